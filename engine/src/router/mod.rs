@@ -418,6 +418,13 @@ impl Router {
         self.dispatch_some(now, INTERNAL_CONNECTION, [id].into());
     }
 
+    /// Returns true if a request comes from a connection of this node and has no reply yet.
+    #[must_use]
+    pub fn is_unanswered(&self, conn: ConnId, request: u64) -> bool {
+        (conn.node, conn.boot()) == (self.me, self.boot)
+            && self.connections.get(&conn.number()).is_some_and(|conn| conn.requests.contains_key(&request))
+    }
+
     /// Processes the response of a shard to a request that this node has sent.
     pub fn answered(&mut self, now: u64, answer: Answer) {
         if answer.conn.boot() != self.boot {

@@ -13,11 +13,12 @@ use crate::deliberate_bugs::Bug;
 use crate::journal::{CONFIGURATION, Entry};
 use crate::state::command_batch::{Batch, Logged};
 use crate::state::dedup::Lookup;
-use crate::state::outcome::{Ctx, Outcome, Outcomes, Requester};
+use crate::state::outcome::{Audience, Ctx, Outcome, Outcomes, Requester};
 use crate::state::work_budget::WorkBudget;
 
 impl Shard {
-    pub(super) fn apply(&mut self, now: u64, entry: Entry) {
+    /// Applies an entry. `is_unanswered` says whether a request of this node still needs a reply.
+    pub(super) fn apply(&mut self, now: u64, entry: Entry, is_unanswered: &impl Fn(&Requester) -> bool) {
         assert!(entry.index == self.applied + 1, "entries are applied in order and without gaps");
         (self.applied, self.applied_term) = (entry.index, entry.term);
         self.proposals.applied(now, entry.index);
@@ -40,11 +41,13 @@ impl Shard {
         let time = batch.stamp;
         let ctx = |offset| Ctx { at: LogPos { index: entry.index, offset }, time };
         let mut budget = WorkBudget::of_entry(bytes, batch.commands.len());
+        self.state.queues.audience = self.audience(own, || None);
         self.state.expire(&ctx(0), &mut budget, &mut out);
         self.send_outcomes(now, &mut out, own);
         for (offset, logged) in batch.placed() {
             let writes = own.then(|| logged.work.writes().into_owned()).filter(|keys| !keys.is_empty());
             let asker = logged.asker;
+            self.state.queues.audience = self.audience(own, || (!is_unanswered(&asker)).then_some(asker));
             if let Work::CloseConn(gone) = &logged.work {
                 // When this leader accepted the report that the connection has closed, it removed
                 // the connection's GETV FILL requests. Since then, it may have processed further
@@ -63,6 +66,17 @@ impl Shard {
             // This also stores the reply of a client session. All replicas must do so before the
             // next command, because their decision about that command may depend on it.
             self.send_outcomes(now, &mut out, own);
+        }
+    }
+
+    /// `own` is true if this replica leads and has proposed the entry itself.
+    fn audience(&self, own: bool, answered: impl FnOnce() -> Option<Requester>) -> Audience {
+        if !own && self.applied <= self.replayed {
+            Audience::Empty
+        } else if self.clock.is_some() {
+            Audience::All
+        } else {
+            Audience::Local { node: self.me, answered: answered() }
         }
     }
 
@@ -127,8 +141,7 @@ impl Shard {
 
     fn send_response(&mut self, to: Requester, response: Response) {
         let grant = self.grant_written(&to);
-        let concerns = self.clock.is_some() || to.conn.node == self.me;
-        if concerns && self.applied > self.replayed {
+        if self.state.queues.audience.includes(&to) {
             self.tell_answer(&to, response, grant);
         }
     }

@@ -602,8 +602,13 @@ impl Shard {
             || self.has_expired_rest()
     }
 
-    /// Applies committed entries and returns what must be stored and sent.
-    pub(crate) fn progress(&mut self, now: u64) -> Option<Progress> {
+    /// Applies committed entries and returns what must be stored and sent. `is_unanswered` says
+    /// whether a request of this node still needs a reply.
+    pub(crate) fn progress(
+        &mut self,
+        now: u64,
+        is_unanswered: impl Fn(&Requester) -> bool,
+    ) -> Option<Progress> {
         let ready = self.consensus.progress(now);
         self.update_role(now);
         let mut progress = Progress::default();
@@ -616,7 +621,7 @@ impl Shard {
             }
             self.rounds_answered(ready.reads);
             for entry in ready.committed {
-                self.apply(now, entry);
+                self.apply(now, entry, &is_unanswered);
             }
             self.renew_lease(now);
             self.answer_reads(now);

@@ -3,7 +3,8 @@
 //!
 //! Locks, queues and keys know nothing of Raft, connections or sockets. Their functions receive a
 //! `Ctx` (log position and time) and a `Requester`, and return `Outcome`s. Every replica computes
-//! the same outcomes. `Shard::apply` then decides which of them this node sends to clients.
+//! the same outcomes, but omits queue messages for clients outside its `Audience`. `Shard::apply`
+//! then decides which outcomes this node sends to clients.
 //!
 //! Invariant: every command in the log gets exactly one `Outcome::Reply`. If a LOCK or FETCH must
 //! wait, then a later log entry produces its reply.
@@ -11,7 +12,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use quorate_protocol::id::{ClientSeq, ConnId, LogPos};
+use quorate_protocol::id::{ClientSeq, ConnId, LogPos, NodeId};
 pub use quorate_protocol::peer::{Delivery, EndedSubscription, LostLock, Push};
 use quorate_protocol::reply::Reply;
 use quorate_protocol::wire_struct;
@@ -39,6 +40,34 @@ pub struct Ctx {
     /// The shard time of the log entry, in milliseconds. Deadlines of keys, locks and messages are
     /// compared with it. It never decreases from entry to entry.
     pub time: u64,
+}
+
+/// The clients to which a replica sends the outcomes of a command. A replica does not read queue
+/// messages for other clients, because it may have to read them from the disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Audience {
+    /// The leader replies to the clients of all nodes, and sends messages to subscribers.
+    All,
+    /// A follower replies only to the clients of its own node.
+    Local {
+        node: NodeId,
+        /// A request that needs no reply any more, usually because the leader has replied.
+        answered: Option<Requester>,
+    },
+    /// A replica sends nothing for the entries that were in its log when the node started.
+    Empty,
+}
+
+impl Audience {
+    /// Returns true if the replica sends the reply to this request.
+    #[must_use]
+    pub fn includes(&self, asker: &Requester) -> bool {
+        match self {
+            Self::All => true,
+            Self::Local { node, answered } => asker.conn.node == *node && answered.as_ref() != Some(asker),
+            Self::Empty => false,
+        }
+    }
 }
 
 /// One result of applying a command.

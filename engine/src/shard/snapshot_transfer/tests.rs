@@ -116,11 +116,11 @@ fn the_sync_of_a_cancelled_snapshot_does_not_confirm_the_next_one() {
     // The disk is slow: another snapshot arrives while the first one is being synced.
     fetch(&mut shard, 20);
     shard.background_done(0);
-    while shard.progress(0).is_some() {}
+    while shard.progress(0, |_| true).is_some() {}
     assert_eq!((shard.applied(), shard.row.snapshot.0), (0, 0), "the second snapshot is not synced");
     let done = do_all(&mut shard);
     assert!(matches!(done.last(), Some(Io::Sync { file: File::Snapshot(SHARD, 20) })), "{done:?}");
-    while shard.progress(0).is_some() {}
+    while shard.progress(0, |_| true).is_some() {}
     assert_eq!((shard.applied(), shard.row.snapshot.0), (20, 20));
 }
 
@@ -134,7 +134,7 @@ fn an_empty_piece_at_the_end_of_a_file_does_not_cancel_the_transfer() {
     receive(&mut shard, 10, end, Bytes::new());
     shard.load_rows(0, 1, &mut usize::MAX.clone());
     do_all(&mut shard);
-    while shard.progress(0).is_some() {}
+    while shard.progress(0, |_| true).is_some() {}
     assert_eq!(shard.applied(), 10);
 
     let mut shard = follower();

@@ -17,9 +17,9 @@ use quorate_protocol::reply::{Code, Reply};
 
 use super::Queues;
 use super::tables::{
-    Delivery, DeliveryKey, GroupNumber, Lease, Message, Order, Receiver, State, Subscription, Turn, Waiter,
+    Delivery, DeliveryKey, GroupNumber, Lease, Order, Receiver, State, Subscription, Turn, Waiter,
 };
-use crate::state::outcome::{Ctx, Outcome, Outcomes, Requester, push_reply};
+use crate::state::outcome::{Audience, Ctx, Outcome, Outcomes, Requester, push_reply};
 
 /// A log entry skips at most this many messages that cannot be delivered, because they have failed
 /// too often or their TTL is over.
@@ -44,7 +44,7 @@ enum Consumer {
 /// A message that is about to be delivered.
 struct Next {
     id: u64,
-    message: Message,
+    body_bytes: u32,
     /// True if the group has never received the message, and the message is in the main lane, that
     /// is, it has neither a key nor a priority (`turns.rs`).
     is_new: bool,
@@ -53,15 +53,8 @@ struct Next {
 /// The parameters of a delivery to a consumer, which has sent FETCH or SUB.
 struct Request {
     conn: ConnId,
-    count: u32,
     lease: u64,
     receiver: Receiver,
-    /// True if the reply is stored for retries, because the request belongs to a client session.
-    is_stored: bool,
-    /// The maximum total length of the message bodies. If this limit is at least `FETCH_BYTES_MAX`,
-    /// then the first message may be longer. Otherwise a very long message could never be
-    /// delivered.
-    max_bytes: usize,
 }
 
 impl Queues {
@@ -132,7 +125,10 @@ impl Queues {
     }
 
     /// Leases ready messages to a connection. Returns the reply `[[id, attempt, body], …]`, or
-    /// `None` if there are no messages.
+    /// `None` if there are no messages. The array is empty if this replica does not use the reply.
+    ///
+    /// `max_bytes` limits the total length of the bodies. If it is at least `FETCH_BYTES_MAX`, then
+    /// the first message may be longer. Otherwise a very long message could never be delivered.
     pub(super) fn fetch_ready(
         &mut self,
         ctx: &Ctx,
@@ -142,27 +138,36 @@ impl Queues {
         max_bytes: usize,
     ) -> Option<Reply> {
         let lease = lease.unwrap_or_else(|| self.default_lease(group));
+        let request = Request { conn: asker.conn, lease, receiver };
+        // Each replica stores the replies of client sessions, and limits the reply to a transaction.
         let is_stored = asker.client.is_some();
-        let request = Request { conn: asker.conn, count, lease, receiver, is_stored, max_bytes };
+        let needs_reply = is_stored || self.in_transaction || self.audience.includes(asker);
         let mut messages = Vec::new();
-        let mut bytes = 0;
-        while messages.len() < request.count as usize {
+        let (mut leased, mut bytes) = (0, 0);
+        while leased < count {
             let Some(next) = self.next_message(ctx, group) else { break };
-            bytes += next.message.body.len();
-            let may_exceed = messages.is_empty() && request.max_bytes >= FETCH_BYTES_MAX;
-            if bytes > request.max_bytes && !may_exceed {
+            bytes += next.body_bytes as usize;
+            let may_exceed = leased == 0 && max_bytes >= FETCH_BYTES_MAX;
+            if bytes > max_bytes && !may_exceed {
                 break;
             }
-            let (id, body) = (next.id, next.message.body.clone());
-            let attempt = self.lease_message(ctx, group, next, &request);
-            // A stored reply gets a copy of the body. Without the copy, it would keep the memory of
-            // a whole log entry in use.
-            let body = if request.is_stored { Bytes::copy_from_slice(&body) } else { body };
-            let values = [Reply::int(id), Reply::int(u64::from(attempt)), Reply::Bulk(body)];
-            messages.push(Reply::Array(values.into()));
+            let attempt = self.lease_message(ctx, group, &next, &request);
+            leased += 1;
+            if needs_reply {
+                let body = self.body(next.id);
+                // A stored reply gets a copy of the body. Without the copy, it would keep the
+                // memory of a whole log entry in use.
+                let body = if is_stored { Bytes::copy_from_slice(&body) } else { body };
+                let values = [Reply::int(next.id), Reply::int(u64::from(attempt)), Reply::Bulk(body)];
+                messages.push(Reply::Array(values.into()));
+            }
         }
         self.save_cursor(group);
-        (!messages.is_empty()).then_some(Reply::Array(messages))
+        (leased > 0).then_some(Reply::Array(messages))
+    }
+
+    fn body(&self, id: u64) -> Bytes {
+        self.messages.get(id).expect("a leased message is stored").body
     }
 
     /// Returns the next message that a consumer of the group gets. Messages that have failed too
@@ -176,12 +181,13 @@ impl Queues {
             let new = self.index.next_new(group);
             let id = self.index.groups[&group].turns.next(new)?;
             let is_new = new == Some(id);
-            let failures = self.deliveries.get(&(group, id)).map_or(0, |delivery| delivery.failures);
+            let delivery = if is_new { None } else { self.deliveries.get(&(group, id)) };
+            let failures = delivery.map_or(0, |delivery| delivery.failures);
             let has_failed = failures > 0 && self.has_failed((group, id), failures);
             let is_expired = self.is_expired(ctx, id);
             if !has_failed && !is_expired {
-                let message = self.messages.get(id).expect("a ready message is stored");
-                return Some(Next { id, message, is_new });
+                let body_bytes = self.messages.body_bytes(id).expect("a ready message is stored");
+                return Some(Next { id, body_bytes, is_new });
             }
             let progress = self.entry_progress(ctx);
             if progress.skipped == SKIPPED_MAX {
@@ -240,8 +246,8 @@ impl Queues {
 
     /// Leases a message to a consumer. Returns the number of this delivery: 1 for the first
     /// delivery of the message in the group.
-    fn lease_message(&mut self, ctx: &Ctx, group: GroupNumber, next: Next, request: &Request) -> u32 {
-        let Next { id, message, is_new } = next;
+    fn lease_message(&mut self, ctx: &Ctx, group: GroupNumber, next: &Next, request: &Request) -> u32 {
+        let Next { id, body_bytes: size, is_new } = *next;
         let progress = self.entry_progress(ctx);
         progress.delivered += 1;
         let number = progress.delivered;
@@ -261,7 +267,6 @@ impl Queues {
             number,
             receiver: request.receiver,
         };
-        let size = u32::try_from(message.body.len()).expect("VALUE_MAX limits the body");
         let row = Delivery { attempt, failures, size, order: order.clone(), state: State::Leased(lease) };
         self.insert_delivery((group, id), row);
         let change = self.index.group(group).turns.deliver(id, &order, is_new, turn);
@@ -352,19 +357,14 @@ impl Queues {
         let lease = lease.expect("every index entry has a row").unwrap_or_else(|| self.default_lease(group));
         let row = self.subscriptions.get(&key).expect("the row was just changed");
         self.index.change_subscription(group, conn, row);
-        let topic = self.index.topics[&self.index.groups[&group].topic].name.clone();
-        let (id, body) = (next.id, next.message.body.clone());
-        let request = Request {
-            conn,
-            count: 1,
-            lease,
-            receiver: Receiver::Subscription,
-            is_stored: false,
-            max_bytes: 0,
-        };
-        let attempt = self.lease_message(ctx, group, next, &request);
-        let delivery = Pushed { topic, group: self.shown_name(group), id, attempt, body };
-        out.push(Outcome::Push { to: conn, push: Push::Message(delivery) });
+        let request = Request { conn, lease, receiver: Receiver::Subscription };
+        let attempt = self.lease_message(ctx, group, &next, &request);
+        if self.audience == Audience::All {
+            let topic = self.index.topics[&self.index.groups[&group].topic].name.clone();
+            let (id, body) = (next.id, self.body(next.id));
+            let delivery = Pushed { topic, group: self.shown_name(group), id, attempt, body };
+            out.push(Outcome::Push { to: conn, push: Push::Message(delivery) });
+        }
         true
     }
 

@@ -83,7 +83,7 @@ impl Queues {
         let group = self.add_group(topic, name, cursor);
         for (id, state) in separate {
             let message = self.messages.get(id).expect("a message with a row is stored");
-            let size = u32::try_from(message.body.len()).expect("VALUE_MAX limits the body");
+            let size = message.body_bytes();
             let row = Delivery { attempt: 0, failures: 0, size, order: message.order(), state };
             self.insert_delivery((group, id), row);
         }

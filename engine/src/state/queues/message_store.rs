@@ -210,9 +210,19 @@ impl NewChunk {
 struct FileRow {
     id: u64,
     hash: u64,
+    /// The offset of the encoded message in the chunk's payload. It ends where the next one begins.
     offset: u32,
-    /// The length of the encoded message, including its ID, in bytes; 0 if the message was deleted.
-    length: u32,
+    /// The length of the message's body, or `DELETED`.
+    body_bytes: u32,
+}
+
+impl FileRow {
+    /// An `Option` would need 8 more bytes for each message.
+    const DELETED: u32 = u32::MAX;
+
+    fn is_live(&self) -> bool {
+        self.body_bytes != Self::DELETED
+    }
 }
 
 /// How much of a message file is in use: the number of chunks that have messages, the bytes of all
@@ -228,20 +238,27 @@ struct FileUse {
 impl Chunk {
     fn find(&self, id: u64) -> Option<usize> {
         let at = self.rows.binary_search_by_key(&id, |row| row.id).ok()?;
-        (self.rows[at].length > 0).then_some(at)
+        self.rows[at].is_live().then_some(at)
     }
 
     /// The bytes of a message with its ID, as they are encoded in the file.
-    fn row(&self, row: &FileRow) -> &[u8] {
-        &self.mapped.payload[row.offset as usize..][..row.length as usize]
+    fn row(&self, at: usize) -> &[u8] {
+        let payload = &self.mapped.payload;
+        let end = self.rows.get(at + 1).map_or(payload.len(), |next| next.offset as usize);
+        &payload[self.rows[at].offset as usize..end]
+    }
+
+    /// The positions of the messages that are not deleted.
+    fn live_rows(&self) -> impl Iterator<Item = usize> {
+        (0..self.rows.len()).filter(|at| self.rows[*at].is_live())
     }
 
     fn live_bytes(&self) -> u64 {
-        self.rows.iter().map(|row| u64::from(row.length)).sum()
+        self.live_rows().map(|at| self.row(at).len() as u64).sum()
     }
 
     fn record(&self) -> ChunkRecord {
-        let deleted = self.rows.iter().zip(0..).filter(|(row, _)| row.length == 0).map(|(_, at)| at);
+        let deleted = self.rows.iter().zip(0..).filter(|(row, _)| !row.is_live()).map(|(_, at)| at);
         let deletions = self.rows.len() - self.live;
         ChunkRecord {
             checksum: self.mapped.checksum,
@@ -266,7 +283,7 @@ fn decode(payload: &Bytes) -> Result<Vec<(FileRow, Message)>, Malformed> {
         }
         let number = |n: usize| u32::try_from(n).map_err(|_| Malformed("a chunk of messages is too long"));
         rows.push((
-            FileRow { id, hash: hash_of(row), offset: number(start)?, length: number(row.len())? },
+            FileRow { id, hash: hash_of(row), offset: number(start)?, body_bytes: message.body_bytes() },
             message,
         ));
     }
@@ -274,9 +291,9 @@ fn decode(payload: &Bytes) -> Result<Vec<(FileRow, Message)>, Malformed> {
 }
 
 impl Chunks {
-    fn find(&self, id: u64) -> Option<(&Chunk, FileRow)> {
+    fn find(&self, id: u64) -> Option<(&Chunk, usize)> {
         let chunk = self.rows.range(..=id).next_back()?.1;
-        Some((chunk, chunk.rows[chunk.find(id)?]))
+        Some((chunk, chunk.find(id)?))
     }
 
     fn insert(&mut self, chunk: Chunk) {
@@ -307,9 +324,10 @@ impl Chunks {
     fn delete(&mut self, id: u64) -> bool {
         let Some((&first, chunk)) = self.rows.range_mut(..=id).next_back() else { return false };
         let Some(at) = chunk.find(id) else { return false };
-        let row = &mut chunk.rows[at];
         let file = self.files.get_mut(&chunk.mapped.place.file).expect("every chunk belongs to a file");
-        file.live -= u64::from(core::mem::take(&mut row.length));
+        file.live -= chunk.row(at).len() as u64;
+        let row = &mut chunk.rows[at];
+        row.body_bytes = FileRow::DELETED;
         chunk.live -= 1;
         self.live -= 1;
         chunk.digest = chunk.digest.wrapping_sub(row.hash);
@@ -360,6 +378,12 @@ impl MessageStore {
         self.memory.rows.contains_key(&id) || self.chunks.find(id).is_some()
     }
 
+    /// Returns the length of a message's body, without reading a file.
+    pub(super) fn body_bytes(&self, id: u64) -> Option<u32> {
+        let in_memory = self.memory.rows.get(&id).map(|row| row.message.body_bytes());
+        in_memory.or_else(|| self.chunks.find(id).map(|(chunk, at)| chunk.rows[at].body_bytes))
+    }
+
     /// Returns a copy of a message, which shares no memory with a file.
     ///
     /// If the file is damaged, the copy is wrong. No client receives it, because the engine stops
@@ -368,9 +392,9 @@ impl MessageStore {
         if let Some(row) = self.memory.rows.get(&id) {
             return Some(row.message.clone());
         }
-        let (chunk, row) = self.chunks.find(id)?;
-        let mut copy = Bytes::copy_from_slice(chunk.row(&row));
-        let is_intact = hash_of(&copy) == row.hash || self.bug.is(Bug::PayloadsUnchecked);
+        let (chunk, at) = self.chunks.find(id)?;
+        let mut copy = Bytes::copy_from_slice(chunk.row(at));
+        let is_intact = hash_of(&copy) == chunk.rows[at].hash || self.bug.is(Bug::PayloadsUnchecked);
         let message = take_row::<u64, Message>(&mut copy).ok().filter(|_| is_intact);
         if message.is_none() {
             self.damaged.set(Some(chunk.mapped.place.file));
@@ -418,8 +442,8 @@ impl MessageStore {
             let start = bytes.len();
             id.put(&mut bytes);
             row.message.put(&mut bytes);
-            let length = number(bytes.len() - start);
-            rows.push(FileRow { id, hash: row.hash, offset: number(start - FRAME), length });
+            let body_bytes = row.message.body_bytes();
+            rows.push(FileRow { id, hash: row.hash, offset: number(start - FRAME), body_bytes });
         }
         snapshot_chunks::complete(MESSAGES, (shard, first, 0), &mut bytes);
         let chunk =
@@ -446,7 +470,7 @@ impl MessageStore {
         for row in &mut rows {
             // A message that was deleted meanwhile is only in the file.
             if self.memory.remove(row.id).is_none() {
-                row.length = 0;
+                row.body_bytes = FileRow::DELETED;
             }
         }
         let place = ChunkPlace { file, offset, length: length as u64 };
@@ -456,7 +480,7 @@ impl MessageStore {
     }
 
     fn add_chunk(&mut self, mapped: MappedChunk, rows: Vec<FileRow>) {
-        let live = rows.iter().filter(|row| row.length > 0);
+        let live = rows.iter().filter(|row| row.is_live());
         let digest = live.clone().fold(0, |sum: u64, row| sum.wrapping_add(row.hash));
         let live = live.count();
         if live > 0 {
@@ -488,7 +512,7 @@ impl MessageStore {
         for &at in &record.deleted {
             let row =
                 decoded.get_mut(at as usize).ok_or(Malformed("a chunk has fewer messages than deleted"))?;
-            row.0.length = 0;
+            row.0.body_bytes = FileRow::DELETED;
         }
         let rows: Vec<FileRow> = decoded.iter().map(|(row, _)| *row).collect();
         let before = self.chunks.digest;
@@ -496,7 +520,7 @@ impl MessageStore {
         if self.chunks.digest.wrapping_sub(before) != record.digest {
             return Err(Malformed("the messages of a chunk do not match the snapshot"));
         }
-        let live = decoded.into_iter().filter(|(row, _)| row.length > 0);
+        let live = decoded.into_iter().filter(|(row, _)| row.is_live());
         Ok(live.map(|(row, message)| (row.id, message)).collect())
     }
 
@@ -522,9 +546,9 @@ impl MessageStore {
             .find(|(_, chunk)| chunk.mapped.place.file == file)
             .map(|(&first, _)| first);
         let chunk = first.and_then(|first| self.chunks.remove(first)).expect("the file has a chunk");
-        for row in chunk.rows.iter().filter(|row| row.length > 0) {
-            let mut copy = Bytes::copy_from_slice(chunk.row(row));
-            let is_intact = hash_of(&copy) == row.hash;
+        for at in chunk.live_rows() {
+            let mut copy = Bytes::copy_from_slice(chunk.row(at));
+            let is_intact = hash_of(&copy) == chunk.rows[at].hash;
             match take_row::<u64, Message>(&mut copy) {
                 Ok((id, message)) if is_intact => self.insert(id, message),
                 _ => self.damaged.set(Some(file)),
@@ -579,7 +603,7 @@ impl MessageStore {
     #[cfg(test)]
     pub(super) fn ids(&self) -> Vec<u64> {
         let in_files = self.chunks.rows.values().flat_map(|chunk| chunk.rows.iter());
-        let in_files = in_files.filter(|row| row.length > 0).map(|row| row.id);
+        let in_files = in_files.filter(|row| row.is_live()).map(|row| row.id);
         let mut ids: Vec<u64> = self.memory.rows.keys().copied().chain(in_files).collect();
         ids.sort_unstable();
         ids

@@ -58,7 +58,7 @@ use crate::compact_bytes::compact_bytes;
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::state::ordered_table::{Rows, Table, load_row, take_row};
-use crate::state::outcome::{Ctx, Outcomes, push_reply};
+use crate::state::outcome::{Audience, Ctx, Outcomes, push_reply};
 use crate::state::work_budget::WorkBudget;
 use disconnect::Disconnecting;
 use message_store::{CHUNK_TABLE, MEMORY_TABLE, MessageStore};
@@ -125,6 +125,9 @@ pub struct Queues {
     deferred: DeferredDrop,
     /// True while a transaction is applied. Messages are delivered only when it ends.
     in_transaction: bool,
+    /// The clients that get the results of the present command from this replica. This is not
+    /// replicated, so it must not affect the tables.
+    pub audience: Audience,
     bug: ActiveBug,
 }
 
@@ -186,6 +189,7 @@ impl Queues {
             latest_entry: EntryProgress::default(),
             deferred: DeferredDrop::default(),
             in_transaction: false,
+            audience: Audience::All,
             bug: ActiveBug::default(),
         }
     }

@@ -102,7 +102,7 @@ impl Queues {
             return;
         }
         let message = self.messages.get(id).expect("a waiting message is stored");
-        let size = u32::try_from(message.body.len()).expect("VALUE_MAX limits the body");
+        let size = message.body_bytes();
         for group in self.index.topics[&topic].groups.clone() {
             if !self.deliveries.contains(&(group, id)) {
                 let (order, state) = (message.order(), State::Delayed(NEVER));
@@ -282,7 +282,7 @@ impl Queues {
         let purged = self.topic(topic).purged;
         self.index.add_message(id, &message, purged);
         let (is_main, order) = (message.is_main(), message.order());
-        let size = u32::try_from(message.body.len()).expect("VALUE_MAX limits the body");
+        let size = message.body_bytes();
         let state = if recipients == Recipients::Later { &State::Delayed(NEVER) } else { state };
         self.messages.insert(id, message);
         for at in 0..self.index.topics[&topic].groups.len() {

@@ -233,6 +233,10 @@ impl Message {
         })
     }
 
+    pub(super) fn body_bytes(&self) -> u32 {
+        u32::try_from(self.body.len()).expect("VALUE_MAX limits the body")
+    }
+
     pub(super) fn ttl(&self) -> Option<u64> {
         self.options.as_ref()?.ttl
     }
