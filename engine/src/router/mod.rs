@@ -55,6 +55,7 @@ use quorate_protocol::reply::Reply;
 use crate::cache::client::{CacheClient, Fill};
 use crate::compact_bytes::compact_bytes;
 use crate::deliberate_bugs::ActiveBug;
+use crate::deque_map::{DequeMap, DequeSet};
 use crate::effect::{Effect, Effects, Request, RequestKind};
 use crate::shard_set::ShardSet;
 use connection_shards::{Lane, Lanes};
@@ -89,9 +90,9 @@ struct Route {
 #[derive(Debug, Default)]
 struct Connection {
     ordered: bool,
-    requests: BTreeMap<u64, PendingRequest>,
+    requests: DequeMap<u64, PendingRequest>,
     /// The numbers of the requests that must still be sent, or sent again.
-    pending: BTreeSet<u64>,
+    pending: DequeSet<u64>,
     /// On an unordered connection, a client can demand that a request is sent only after the reply
     /// to an earlier one. For each such earlier request, this map contains the requests that wait
     /// for its reply.
@@ -206,8 +207,8 @@ impl Router {
     /// in this part. So even if it has reported no outcome of a request, the request may have taken
     /// effect.
     pub fn skipped(&mut self, shard: ShardId) {
-        let requests = self.connections.values_mut().flat_map(|conn| conn.requests.values_mut());
-        let parts = requests.flat_map(|request| &mut request.parts);
+        let requests = self.connections.values_mut().flat_map(|conn| conn.requests.iter_mut());
+        let parts = requests.flat_map(|(_, request)| &mut request.parts);
         parts
             .filter(|part| part.shard == shard)
             .for_each(|part| (part.waits, part.may_miss_outcome) = (false, true));
@@ -313,14 +314,12 @@ impl Router {
     fn forget_closed(&mut self, shard: ShardId) {
         let own =
             self.connections.get_mut(&INTERNAL_CONNECTION).expect("the internal connection always exists");
-        own.requests.retain(|id, request| {
-            let closes = matches!(request.kind, Kind::Internal(InternalRequest::CloseConnection(of, _)) if of == shard);
-            let stays = !closes || !own.pending.contains(id);
-            if !stays {
-                own.pending.remove(id);
-            }
-            stays
-        });
+        let closes = |id: &u64| matches!(own.requests[id].kind, Kind::Internal(InternalRequest::CloseConnection(of, _)) if of == shard);
+        let notices: Vec<u64> = own.pending.range(..).copied().filter(closes).collect();
+        for id in &notices {
+            own.requests.remove(id);
+            own.pending.remove(id);
+        }
     }
 
     /// Sets the leader of a shard; `None` if it is unknown. Does nothing if the router knows a
@@ -399,7 +398,9 @@ impl Router {
                 }
             }
             conn.requests.insert(id, pending);
-            new_ids.push_back(id);
+            if !conn.ordered {
+                new_ids.push_back(id);
+            }
         }
         self.busy.insert(counter);
         self.dispatch_some(now, counter, new_ids);
@@ -499,9 +500,10 @@ impl Router {
     /// If all parts are answered, completes the request, and sends the requests that waited for its
     /// reply.
     fn settle(&mut self, now: u64, counter: u64, id: u64) {
-        let mut unblocked = VecDeque::from([id]);
-        unblocked.extend(self.settle_without_dispatch(counter, id));
-        self.dispatch_some(now, counter, unblocked);
+        let unblocked = self.settle_without_dispatch(counter, id);
+        if self.connections.get(&counter).is_some_and(|conn| !conn.pending.is_empty()) {
+            self.dispatch_some(now, counter, [id].into_iter().chain(unblocked).collect());
+        }
     }
 
     /// Like `settle`, handles a part of a request that was answered or must be sent again, but
@@ -573,12 +575,12 @@ impl Router {
     }
 
     fn send_ready_replies(&mut self, counter: u64, conn: &mut Connection) {
-        while let Some(first) = conn.requests.first_entry() {
-            let request = *first.key();
-            if first.get().ready.is_none() || conn.pending.first() == Some(&request) {
+        while let Some((&request, first)) = conn.requests.first_key_value() {
+            if first.ready.is_none() || conn.pending.first() == Some(&request) {
                 break;
             }
-            let reply = first.remove().ready.expect("the reply exists");
+            let reply =
+                conn.requests.remove(&request).and_then(|first| first.ready).expect("the reply exists");
             self.effects.push(Effect::Reply { conn: counter, request, reply });
         }
     }

@@ -2,7 +2,7 @@
 //! because the link to its node has failed.
 
 use alloc::borrow::ToOwned;
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -12,6 +12,7 @@ use quorate_protocol::reply::{Code, Reply};
 
 use super::pending_request::{Kind, Part, PartState, PendingRequest, in_doubt, unanswered_read};
 use super::{INTERNAL_CONNECTION, Router};
+use crate::deque_map::{DequeMap, DequeSet};
 
 /// If a request cannot be sent because its shard has no known leader, it is refused after this
 /// time.
@@ -71,8 +72,8 @@ impl Router {
             let Some(conn) = idle else { continue };
             // Replaces the empty collections by new ones, because they would keep their memory. An
             // idle connection should use little memory.
-            conn.requests = BTreeMap::new();
-            conn.pending = BTreeSet::new();
+            conn.requests = DequeMap::default();
+            conn.pending = DequeSet::default();
             self.busy.remove(&counter);
         }
     }
@@ -104,7 +105,7 @@ impl Router {
         for counter in busy {
             let Some(conn) = self.connections.get_mut(&counter) else { continue };
             let mut changed = Vec::new();
-            for (&id, request) in &mut conn.requests {
+            for (&id, request) in conn.requests.iter_mut() {
                 let is_sent_again = outcome == Outcome::Void
                     || request.client.is_some()
                     || !request.is_logged()
@@ -156,7 +157,7 @@ impl Router {
             let since = conn.requests[*id].pending_since;
             since != 0 && now > since + NO_LEADER_US
         };
-        let late: Vec<u64> = conn.pending.iter().filter(is_late).copied().collect();
+        let late: Vec<u64> = conn.pending.range(..).filter(is_late).copied().collect();
         for id in &late {
             let refusal = Reply::error(Code::ClusterDown, self.no_leader_text(*id, counter));
             let conn = self.connections.get_mut(&counter).expect("the connection exists");

@@ -37,6 +37,7 @@ use super::tables::Message;
 use crate::compact_bytes::compact_bytes;
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
+use crate::deque_map::DequeMap;
 use crate::state::ordered_table::{Rows, take_row};
 
 /// The ID of the table of messages in memory (`Rows::id`).
@@ -107,7 +108,7 @@ fn hash_of(row: &[u8]) -> u64 {
 /// The messages in memory.
 #[derive(Default)]
 struct Memory {
-    rows: BTreeMap<u64, MemoryRow>,
+    rows: DequeMap<u64, MemoryRow>,
     bytes: usize,
     /// The sum of the hashes of all messages.
     digest: u64,
@@ -604,13 +605,13 @@ impl MessageStore {
     pub(super) fn ids(&self) -> Vec<u64> {
         let in_files = self.chunks.rows.values().flat_map(|chunk| chunk.rows.iter());
         let in_files = in_files.filter(|row| row.is_live()).map(|row| row.id);
-        let mut ids: Vec<u64> = self.memory.rows.keys().copied().chain(in_files).collect();
+        let mut ids: Vec<u64> = self.memory.rows.range(..).map(|(id, _)| *id).chain(in_files).collect();
         ids.sort_unstable();
         ids
     }
 
     pub(super) fn discard(self, deferred: &mut DeferredDrop) {
-        deferred.push(self.memory.rows.into_values().map(|row| row.message.body.len()));
+        deferred.push(self.memory.rows.into_iter().map(|(_, row)| row.message.body.len()));
         deferred.push(self.chunks.rows.into_values().map(|chunk| size_of_val(&*chunk.rows)));
     }
 }

@@ -19,6 +19,7 @@ use super::tables::{
 use super::turns::{TurnRow, Turns};
 use crate::compact_bytes::compact_bytes;
 use crate::deferred_drop::DeferredDrop;
+use crate::deque_map::DequeSet;
 
 /// The topic and the group in which a dead letter has failed.
 pub(super) type OriginGroup = Arc<(Bytes, Bytes)>;
@@ -30,7 +31,7 @@ pub(super) struct TopicIndex {
     /// All groups except the deleted ones (`Index::deleted`).
     pub(super) groups: Vec<GroupNumber>,
     /// The messages without a key, a priority or a delay. They are the main lane in `turns.rs`.
-    pub(super) main: BTreeSet<u64>,
+    pub(super) main: DequeSet<u64>,
     /// The number of messages that some group has not settled, that is, neither acknowledged nor
     /// moved to the dead letters.
     pub(super) messages: usize,
@@ -146,12 +147,12 @@ pub(super) struct Index {
     pub(super) interrupted: BTreeSet<GroupNumber>,
     /// Everything with a deadline in shard time, sorted by the deadlines: leases, delays, TTLs of
     /// messages, waiting FETCHes and publisher IDs.
-    pub(super) due: BTreeSet<(u64, Due)>,
+    pub(super) due: DequeSet<(u64, Due)>,
     /// Messages that become ready at a wall-clock time (PUB AT), in milliseconds since 1970.
     pub(super) scheduled: BTreeSet<(u64, DeliveryKey)>,
     /// Dead letters, and messages with the option UNIQUE or TTL, by their IDs.
     pub(super) special: BTreeMap<u64, Special>,
-    pub(super) held: BTreeMap<ConnId, BTreeSet<Held>>,
+    pub(super) held: BTreeMap<ConnId, DequeSet<Held>>,
     slots: BTreeMap<(GroupNumber, ConnId), ConsumerSlot>,
     /// The deliveries to subscriptions whose lease has ended without an answer of the client, as
     /// (group, message ID, attempt, connection).
@@ -559,13 +560,13 @@ impl Index {
                 group.waiters.into_iter().map(|_| 0).chain(group.with_credit.into_iter().map(|_| 0));
             group.turns.into_items().chain(group.free.into_iter().map(|_| 0)).chain(consumers)
         };
-        deferred.push(self.topics.into_values().flat_map(|topic| topic.main).map(|_| 0));
+        deferred.push(self.topics.into_values().flat_map(|topic| topic.main.into_keys()).map(|_| 0));
         deferred.push(self.groups.into_values().flat_map(entries));
-        deferred.push(self.due.into_iter().map(|_| 0));
+        deferred.push(self.due.into_keys().map(|_| 0));
         deferred.push(self.scheduled.into_iter().map(|_| 0));
         deferred.push(self.special.into_iter().map(|_| 0));
         deferred.push(self.unanswered.into_iter().map(|_| 0));
-        deferred.push(self.held.into_values().flatten().map(|_| 0));
+        deferred.push(self.held.into_values().flat_map(DequeSet::into_keys).map(|_| 0));
         deferred.push(self.slots.into_iter().map(|_| 0));
         deferred.push(self.pushed.into_iter().map(|_| 0));
         deferred.push(self.pushed_bytes.into_iter().map(|_| 0));

@@ -108,7 +108,7 @@ impl Queues {
             index.set_free(id, false, self.topic(message.topic).purged);
         }
         let expiring = self.ttls.iter().filter(|(id, _)| !leased.contains(id));
-        index.due.extend(expiring.map(|(&id, ttl)| (ttl.ends, Due::Message(id))));
+        expiring.for_each(|(&id, ttl)| _ = index.due.insert((ttl.ends, Due::Message(id))));
         self.waiters.iter().for_each(|(&place, waiter)| index.add_waiter(place, waiter));
         self.subscriptions
             .iter()

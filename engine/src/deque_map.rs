@@ -1,0 +1,324 @@
+//! A sorted map and a sorted set for entries that mostly leave in the order in which they came.
+//!
+//! Messages, leases and requests get rising numbers, and the oldest ones are removed first. A
+//! `BTreeMap` is slow at this: it compares each new key with whole nodes, and moves entries between
+//! nodes at most removals. `DequeMap` stores its entries in ring buffers (blocks). An operation at
+//! either end takes constant time. Any other one takes a binary search, and moves up to half a
+//! block.
+//!
+//! Invariants:
+//! - The keys rise within each block, and from block to block.
+//! - A block has at most `BLOCK` entries. All blocks but the first and the last have at least a
+//!   quarter of that, which limits the unused memory and the number of blocks.
+//! - A block is empty only if it is the only one.
+
+use alloc::collections::{VecDeque, vec_deque};
+use core::cmp::Ordering;
+use core::iter::Flatten;
+use core::ops::{Bound, Index, RangeBounds};
+
+/// The maximum number of entries in a block. Tests use small blocks, so that they get many.
+const BLOCK: usize = if cfg!(test) { 8 } else { 128 };
+
+/// The number of a block, and the number of an entry in this block.
+type Position = (usize, usize);
+
+/// A sorted map. Its methods behave like those of `BTreeMap`.
+#[derive(Debug, Clone)]
+pub(crate) struct DequeMap<K, V> {
+    blocks: VecDeque<VecDeque<(K, V)>>,
+    len: usize,
+}
+
+impl<K, V> Default for DequeMap<K, V> {
+    fn default() -> Self {
+        Self { blocks: VecDeque::new(), len: 0 }
+    }
+}
+
+impl<K: Ord, V> DequeMap<K, V> {
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    pub(crate) fn first_key_value(&self) -> Option<(&K, &V)> {
+        self.blocks.front()?.front().map(|(key, value)| (key, value))
+    }
+
+    pub(crate) fn last_key_value(&self) -> Option<(&K, &V)> {
+        self.blocks.back()?.back().map(|(key, value)| (key, value))
+    }
+
+    /// Returns the position of a key. If the key is missing, the error says where it belongs.
+    fn search(&self, key: &K) -> Result<Position, Position> {
+        match self.first_key_value().map(|(first, _)| key.cmp(first)) {
+            None | Some(Ordering::Less) => return Err((0, 0)),
+            Some(Ordering::Equal) => return Ok((0, 0)),
+            Some(Ordering::Greater) => {}
+        }
+        let is_before = |block: &VecDeque<(K, V)>| block.back().is_some_and(|(last, _)| last < key);
+        let block = if !is_before(&self.blocks[0]) {
+            0
+        } else if self.blocks.back().is_some_and(is_before) {
+            return Err(self.end());
+        } else {
+            self.blocks.partition_point(is_before)
+        };
+        let found = self.blocks[block].binary_search_by(|(other, _)| other.cmp(key));
+        found.map(|at| (block, at)).map_err(|at| (block, at))
+    }
+
+    /// The position after the last entry.
+    fn end(&self) -> Position {
+        self.blocks.back().map_or((0, 0), |last| (self.blocks.len() - 1, last.len()))
+    }
+
+    pub(crate) fn contains_key(&self, key: &K) -> bool {
+        self.search(key).is_ok()
+    }
+
+    pub(crate) fn get(&self, key: &K) -> Option<&V> {
+        let (block, at) = self.search(key).ok()?;
+        Some(&self.blocks[block][at].1)
+    }
+
+    pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+        let (block, at) = self.search(key).ok()?;
+        Some(&mut self.blocks[block][at].1)
+    }
+
+    pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
+        let (block, at) = match self.search(&key) {
+            Ok((block, at)) => return Some(core::mem::replace(&mut self.blocks[block][at].1, value)),
+            Err(position) => self.make_room(position),
+        };
+        let entries = &mut self.blocks[block];
+        if at == entries.len() {
+            entries.push_back((key, value));
+        } else {
+            entries.insert(at, (key, value));
+        }
+        self.len += 1;
+        None
+    }
+
+    /// Adds a block if the one at this position is full. Returns where the new entry belongs then.
+    fn make_room(&mut self, (block, at): Position) -> Position {
+        const HALF: usize = BLOCK / 2;
+        match self.blocks.get_mut(block) {
+            Some(entries) if entries.len() < BLOCK => (block, at),
+            Some(entries) if at < BLOCK => {
+                let second_half = entries.split_off(HALF);
+                self.blocks.insert(block + 1, second_half);
+                if at < HALF { (block, at) } else { (block + 1, at - HALF) }
+            }
+            _ => {
+                self.blocks.push_back(VecDeque::with_capacity(self.len.min(BLOCK)));
+                self.end()
+            }
+        }
+    }
+
+    pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
+        let (block, at) = self.search(key).ok()?;
+        let entries = &mut self.blocks[block];
+        let removed = if at == 0 { entries.pop_front() } else { entries.remove(at) };
+        self.len -= 1;
+        if entries.is_empty() && self.len > 0 {
+            self.blocks.remove(block);
+        } else if entries.len() < BLOCK / 4 && block > 0 && block + 1 < self.blocks.len() {
+            self.refill(block);
+        }
+        removed.map(|(_, value)| value)
+    }
+
+    /// Moves entries from the next block to a block that has too few. Moves all of them if they fit.
+    fn refill(&mut self, block: usize) {
+        let mut next = core::mem::take(&mut self.blocks[block + 1]);
+        let entries = &mut self.blocks[block];
+        entries.reserve_exact(BLOCK - entries.len());
+        if entries.len() + next.len() <= BLOCK {
+            entries.append(&mut next);
+            self.blocks.remove(block + 1);
+        } else {
+            entries.extend(next.drain(..BLOCK / 2));
+            self.blocks[block + 1] = next;
+        }
+    }
+
+    /// Returns the entries within `bounds`. There are none if the bounds are in the wrong order.
+    pub(crate) fn range(&self, bounds: impl RangeBounds<K>) -> Range<'_, K, V> {
+        let before = |key| self.search(key).unwrap_or_else(|position| position);
+        let after = |key| self.search(key).map_or_else(|position| position, |(block, at)| (block, at + 1));
+        let start = match bounds.start_bound() {
+            Bound::Included(key) => before(key),
+            Bound::Excluded(key) => after(key),
+            Bound::Unbounded => (0, 0),
+        };
+        let end = match bounds.end_bound() {
+            Bound::Included(key) => after(key),
+            Bound::Excluded(key) => before(key),
+            Bound::Unbounded => self.end(),
+        };
+        Range { blocks: &self.blocks, start, end }
+    }
+
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
+        self.blocks.iter_mut().flatten().map(|(key, value)| (&*key, value))
+    }
+}
+
+/// An iterator over entries of a `DequeMap`, in the order of their keys.
+pub(crate) struct Range<'a, K, V> {
+    blocks: &'a VecDeque<VecDeque<(K, V)>>,
+    start: Position,
+    end: Position,
+}
+
+impl<'a, K, V> Iterator for Range<'a, K, V> {
+    type Item = (&'a K, &'a V);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        while self.start < self.end {
+            let (block, at) = self.start;
+            if let Some((key, value)) = self.blocks[block].get(at) {
+                self.start = (block, at + 1);
+                return Some((key, value));
+            }
+            self.start = (block + 1, 0);
+        }
+        None
+    }
+}
+
+impl<K, V> DoubleEndedIterator for Range<'_, K, V> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        while self.start < self.end {
+            let (block, at) = self.end;
+            if at > 0 {
+                self.end = (block, at - 1);
+                let (key, value) = &self.blocks[block][at - 1];
+                return Some((key, value));
+            }
+            self.end = (block - 1, self.blocks[block - 1].len());
+        }
+        None
+    }
+}
+
+impl<K, V> IntoIterator for DequeMap<K, V> {
+    type Item = (K, V);
+    type IntoIter = Flatten<vec_deque::IntoIter<VecDeque<(K, V)>>>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.blocks.into_iter().flatten()
+    }
+}
+
+impl<K: Ord, V> Index<&K> for DequeMap<K, V> {
+    type Output = V;
+
+    fn index(&self, key: &K) -> &V {
+        self.get(key).expect("the key is in the map")
+    }
+}
+
+/// A sorted set. Its methods behave like those of `BTreeSet`.
+#[derive(Debug, Clone)]
+pub(crate) struct DequeSet<K>(DequeMap<K, ()>);
+
+impl<K> Default for DequeSet<K> {
+    fn default() -> Self {
+        Self(DequeMap::default())
+    }
+}
+
+impl<K: Ord> DequeSet<K> {
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn first(&self) -> Option<&K> {
+        self.0.first_key_value().map(|(key, ())| key)
+    }
+
+    pub(crate) fn last(&self) -> Option<&K> {
+        self.0.last_key_value().map(|(key, ())| key)
+    }
+
+    pub(crate) fn contains(&self, key: &K) -> bool {
+        self.0.contains_key(key)
+    }
+
+    pub(crate) fn insert(&mut self, key: K) -> bool {
+        self.0.insert(key, ()).is_none()
+    }
+
+    pub(crate) fn remove(&mut self, key: &K) -> bool {
+        self.0.remove(key).is_some()
+    }
+
+    pub(crate) fn range(&self, bounds: impl RangeBounds<K>) -> impl DoubleEndedIterator<Item = &K> {
+        self.0.range(bounds).map(|(key, ())| key)
+    }
+
+    pub(crate) fn into_keys(self) -> impl Iterator<Item = K> {
+        self.0.into_iter().map(|(key, ())| key)
+    }
+}
+
+impl<K: Ord> PartialEq for DequeSet<K> {
+    fn eq(&self, other: &Self) -> bool {
+        self.range(..).eq(other.range(..))
+    }
+}
+
+impl<K: Ord> Eq for DequeSet<K> {}
+
+#[cfg(test)]
+mod tests {
+    use alloc::collections::BTreeMap;
+
+    use super::*;
+
+    #[test]
+    fn a_deque_map_behaves_like_a_btree_map() {
+        let mut seed = 1u64;
+        let mut below = |n: u64| {
+            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (seed >> 33) % n
+        };
+        let (mut map, mut model) = (DequeMap::default(), BTreeMap::new());
+        for step in 0..60_000 {
+            // The map grows and shrinks in turn, with rising, falling and random keys.
+            let key = [step % 200, 199 - step % 200, below(200)][usize::try_from(step / 1000 % 3).unwrap()];
+            if below(10) < [9, 1, 5, 0][usize::try_from(step / 1000 % 4).unwrap()] {
+                assert_eq!(map.insert(key, step), model.insert(key, step));
+            } else {
+                assert_eq!(map.remove(&key), model.remove(&key));
+            }
+            let (from, length) = (below(200), 1 + below(30));
+            let mut bound = |key| match below(3) {
+                0 => Bound::Included(key),
+                1 => Bound::Excluded(key),
+                _ => Bound::Unbounded,
+            };
+            let bounds = (bound(from), bound(from + length));
+            assert!(map.range(bounds).eq(model.range(bounds)));
+            assert!(map.range(bounds).rev().eq(model.range(bounds).rev()));
+            assert_eq!((map.len(), map.get(&from)), (model.len(), model.get(&from)));
+            assert_eq!(map.first_key_value(), model.first_key_value());
+            assert_eq!(map.last_key_value(), model.last_key_value());
+            assert!(map.blocks.iter().all(|block| block.capacity() <= BLOCK));
+            assert!(map.blocks.iter().skip(1).rev().skip(1).all(|block| block.len() >= BLOCK / 4));
+        }
+    }
+}
