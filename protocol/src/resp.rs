@@ -15,7 +15,7 @@
 
 use core::ops::Range;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use nom::character::streaming::{char, crlf, i64 as integer};
 use nom::sequence::delimited;
 use nom::{IResult, Parser};
@@ -212,13 +212,12 @@ impl RequestDecoder {
             if buffer.len() < header + length + 2 {
                 return Ok(None);
             }
-            let mut element = buffer.split_to(header + length + 2);
-            if &element[header + length..] != b"\r\n" {
+            if &buffer[header + length..][..2] != b"\r\n" {
                 return Err(ProtocolError::BulkEnd);
             }
-            element.truncate(header + length);
-            let _ = element.split_to(header);
-            partial.args.push(element.freeze());
+            buffer.advance(header);
+            partial.args.push(buffer.split_to(length).freeze());
+            buffer.advance(2);
             partial.bytes += length;
             partial.missing -= 1;
         }
@@ -259,7 +258,7 @@ fn peek_length(mark: u8, buffer: &[u8], error: ProtocolError) -> Result<Option<(
 /// the announced length.
 fn length_line(mark: u8, buffer: &mut BytesMut, error: ProtocolError) -> Result<Option<i64>, ProtocolError> {
     let Some((line, value)) = peek_length(mark, buffer, error)? else { return Ok(None) };
-    let _ = buffer.split_to(line);
+    buffer.advance(line);
     Ok(Some(value))
 }
 

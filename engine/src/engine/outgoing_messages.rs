@@ -151,6 +151,9 @@ impl Engine {
 /// Splits messages into frames of at most `PEER_FRAME_TARGET` bytes. A larger message gets its own
 /// frame.
 fn in_frames<T>(all: Vec<T>, weight: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
+    if !all.is_empty() && all.iter().map(&weight).sum::<usize>() <= PEER_FRAME_TARGET {
+        return alloc::vec![all];
+    }
     let mut frames: Vec<Vec<T>> = Vec::new();
     let mut size = usize::MAX;
     for one in all {

@@ -344,6 +344,7 @@ fn split(op: Op, shards: u16) -> Result<Vec<Part>, Reply> {
         Home::Name(name) => shard_of(name, shards),
         Home::Topic(name) => shard_of_topic(name, shards),
         Home::Each => return Ok(split_by_shard(op, shards)),
+        Home::Together if shards == 1 => ShardId(0),
         Home::Together => common_shard(&op, shards)?,
         Home::All => {
             let all = (0..shards).map(ShardId);
@@ -404,7 +405,6 @@ fn split_by_shard(op: Op, shards: u16) -> Vec<Part> {
 /// write, the client gets INDOUBT, because the others have executed their parts. A read changes
 /// nothing, so the client gets the refusal.
 pub(super) fn combine(parts: &mut [Part], read: bool, gather: &Gather) -> Reply {
-    let shards: Vec<ShardId> = parts.iter().map(|part| part.shard).collect();
     let mut replies =
         parts.iter_mut().map(|part| match core::mem::replace(&mut part.state, PartState::Pending) {
             PartState::Done(reply) => reply,
@@ -430,7 +430,7 @@ pub(super) fn combine(parts: &mut [Part], read: bool, gather: &Gather) -> Reply 
         }
         None => {}
     }
-    merge(shards, replies, gather)
+    merge(parts.iter().map(|part| part.shard).collect(), replies, gather)
 }
 
 fn finish_scan_page(reply: Reply, gather: &Gather) -> Reply {

@@ -216,6 +216,7 @@ impl Proposals {
     /// Removes and returns the commands that can be proposed now.
     pub(super) fn take_next(&mut self) -> Vec<Admitted> {
         let mut next = core::mem::take(&mut self.urgent);
+        next.reserve(self.waiting.len());
         let mut weight = self.weight;
         while weight < self.window
             && let Some(command) = self.waiting.pop_front()

@@ -306,7 +306,7 @@ impl State {
     /// If a token is stale. Returns the reply for the client.
     fn check_fences(&self, ctx: &Ctx, op: &Op) -> Result<(), Reply> {
         match op {
-            Op::Pub(publish) if self.queues.has_known_id(publish) => Ok(()),
+            Op::Pub(publish) if publish.fence.is_some() && self.queues.has_known_id(publish) => Ok(()),
             _ => op.fences().try_for_each(|fence| self.locks.check_fence(ctx.time, fence).map(drop)),
         }
     }

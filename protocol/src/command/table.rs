@@ -522,7 +522,8 @@ fn upper(verb: &[u8]) -> Option<([u8; NAME_BYTES_MAX], usize)> {
 #[must_use]
 pub fn find(verb: &[u8]) -> Option<&'static Spec> {
     let (word, len) = upper(verb)?;
-    let at = TABLE.binary_search_by(|spec| spec.name.as_bytes().cmp(&word[..len])).ok()?;
+    // Most names differ in their first byte, so a loop is faster than a call of `memcmp`.
+    let at = TABLE.binary_search_by(|spec| spec.name.as_bytes().iter().cmp(&word[..len])).ok()?;
     Some(&TABLE[at])
 }
 

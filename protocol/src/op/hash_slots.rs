@@ -22,6 +22,9 @@ const SLOTS: u32 = 16_384;
 #[must_use]
 pub fn shard_of(name: &[u8], shards: u16) -> ShardId {
     assert!(shards > 0, "a cluster has at least one shard");
+    if shards == 1 {
+        return ShardId(0);
+    }
     let shard = u32::from(slot_of(name)) * u32::from(shards) / SLOTS;
     ShardId(u16::try_from(shard).expect("the result is below the number of shards"))
 }

@@ -155,6 +155,8 @@ struct TextRequest {
     /// The new dialect (inline, RESP2 or RESP3), if the request changes it. The reply to this
     /// request is the first in this dialect.
     dialect: Option<Dialect>,
+    /// The last change of the dialect in the pipeline, up to and including this request.
+    latest_dialect: Option<Dialect>,
     /// True if the connection closes after the reply to this request, for example after QUIT.
     is_last: bool,
     /// True if the client has sent RESET, and this request tells the shards to release the locks,
@@ -491,8 +493,8 @@ impl Connection {
         match decoder.decode(&mut self.read_buffer) {
             Ok(None) => false,
             Ok(Some(mut request)) => {
-                let mut pending = self.text_requests.iter().rev();
-                let current = pending.find_map(|request| request.dialect).unwrap_or(*dialect);
+                let current =
+                    self.text_requests.back().and_then(|last| last.latest_dialect).unwrap_or(*dialect);
                 let switch = (current == Dialect::Inline && !request.inline).then_some(Dialect::Resp2);
                 self.detach(&mut request.args);
                 self.text_request(&request.args, switch.unwrap_or(current), switch);
@@ -690,6 +692,7 @@ impl Connection {
             id,
             cost,
             dialect,
+            latest_dialect: dialect.or_else(|| self.text_requests.back()?.latest_dialect),
             is_last,
             is_release,
             subscription,

@@ -153,6 +153,9 @@ impl Queues {
     /// both PUBs have the same value of the option ID, or if both messages have the same UNIQUE
     /// text and the earlier one was not delivered yet.
     fn find_duplicate(&mut self, ctx: &Ctx, op: &Pub) -> Option<u64> {
+        if op.id.is_none() && op.unique.is_none() {
+            return None;
+        }
         let topic = self.topic_number(&op.topic)?;
         if let Some(id) = &op.id
             && !self.bug.is(Bug::DedupeIgnored)
