@@ -5,14 +5,14 @@
 //! A background task (`transfer`) writes the requests to the socket, and gives each reply to the
 //! client that waits for it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Bytes, BytesMut};
 use quorate_protocol::reply::Reply;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::Notify;
 
 use crate::connection::{Encoding, READ_BYTES, Verb};
 use crate::system_under_test::Disconnected;
@@ -23,6 +23,21 @@ pub(crate) struct SharedConnection {
     link: Arc<Link>,
     /// The numbers of the requests that this client has buffered and not awaited yet.
     requests: std::ops::Range<u64>,
+    inbox: Arc<Inbox>,
+}
+
+/// The replies for one client, each with the index of its request.
+#[derive(Debug, Default)]
+struct Inbox {
+    replies: Mutex<VecDeque<(u64, Reply)>>,
+    /// Wakes the client when a reply has arrived or the connection has ended.
+    changed: Notify,
+}
+
+impl Inbox {
+    fn replies(&self) -> MutexGuard<'_, VecDeque<(u64, Reply)>> {
+        self.replies.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// The state that the clients and the background task share.
@@ -48,7 +63,7 @@ struct State {
 #[derive(Debug)]
 struct Waiting {
     unanswered: u64,
-    replies: mpsc::UnboundedSender<(u64, Reply)>,
+    inbox: Arc<Inbox>,
 }
 
 impl Link {
@@ -62,7 +77,7 @@ impl Link {
             let mut state = background.state();
             state.ended = Some(reason);
             // The clients notice that nobody will send them a reply.
-            state.waiting.clear();
+            state.waiting.values().for_each(|waiting| waiting.inbox.changed.notify_one());
         });
         link
     }
@@ -119,8 +134,8 @@ impl State {
             let (&first, waiting) =
                 waiting.ok_or_else(|| Disconnected("a reply without a request".to_owned()))?;
             waiting.unanswered -= 1;
-            // Sending fails only if the run has ended, and the client with it.
-            let _ = waiting.replies.send((number - first, reply));
+            waiting.inbox.replies().push_back((number - first, reply));
+            waiting.inbox.changed.notify_one();
             if waiting.unanswered == 0 {
                 self.waiting.remove(&first);
             }
@@ -131,7 +146,7 @@ impl State {
 
 impl SharedConnection {
     pub(crate) fn new(link: Arc<Link>) -> Self {
-        Self { link, requests: 0..0 }
+        Self { link, requests: 0..0, inbox: Arc::default() }
     }
 
     /// Adds a request to the buffer. The caller must not wait for anything before it calls
@@ -151,22 +166,30 @@ impl SharedConnection {
     pub(crate) async fn exchange(&mut self, mut reply: impl FnMut(usize, Reply)) -> Result<(), Disconnected> {
         let requests = std::mem::take(&mut self.requests);
         let unanswered = requests.end - requests.start;
-        let (sender, mut replies) = mpsc::unbounded_channel();
         {
             let mut state = self.link.state();
             if let Some(reason) = &state.ended {
                 return Err(reason.clone());
             }
-            state.waiting.insert(requests.start, Waiting { unanswered, replies: sender });
+            state.waiting.insert(requests.start, Waiting { unanswered, inbox: Arc::clone(&self.inbox) });
         }
         self.link.has_output.notify_one();
         for _ in 0..unanswered {
-            let Some((index, value)) = replies.recv().await else {
-                let ended = self.link.state().ended.clone();
-                return Err(ended.unwrap_or_else(|| Disconnected("the connection has ended".to_owned())));
-            };
+            let (index, value) = self.next_reply().await?;
             reply(usize::try_from(index).unwrap_or(usize::MAX), value);
         }
         Ok(())
+    }
+
+    async fn next_reply(&self) -> Result<(u64, Reply), Disconnected> {
+        loop {
+            if let Some(reply) = self.inbox.replies().pop_front() {
+                return Ok(reply);
+            }
+            if let Some(reason) = &self.link.state().ended {
+                return Err(reason.clone());
+            }
+            self.inbox.changed.notified().await;
+        }
     }
 }
