@@ -10,7 +10,8 @@
 //!   engine processes the commands of all these inputs together. So they share log entries,
 //!   messages to other nodes, and one write to the disk (`Effect::Persist`).
 //! - If `Engine::has_more` returns true after a turn, then the next turn begins as soon as the
-//!   effects are performed. It does not wait for inputs or for the tick.
+//!   effects are performed. It does not wait for inputs or for the tick. Otherwise it begins at
+//!   `Engine::deadline`, at the latest.
 //! - `Persist` batches are written to the journal in the order of `seq`. `Input::Persisted(n)`
 //!   confirms that all batches up to `n` are durable.
 //! - Connection numbers increase and are never reused before the node restarts. Request numbers

@@ -2,6 +2,7 @@
 //! have to be linked with the whole engine.
 
 mod cluster;
+mod delayed_appends;
 mod elections;
 mod eviction;
 mod getv_fill;

@@ -95,11 +95,11 @@ pub async fn run(mut engine: Engine, shared: Arc<Shared>, disk: StorageThreads) 
     let mut turn = TurnInputs::default();
     let mut batches = Vec::new();
     let mut next_tick = clock::now().mono;
-    let mut tick_timer = pin!(sleep(Duration::ZERO));
+    let mut timer_at = next_tick;
+    let mut timer = pin!(sleep(Duration::ZERO));
     let mut stopped_at = None;
     let mut resigning = false;
     loop {
-        let mut tick_is_due = false;
         if engine.has_more() || shared.engine_queue.has_news() {
             // The tasks that read and write sockets share this thread, so they must run between two
             // turns of the engine.
@@ -108,7 +108,7 @@ pub async fn run(mut engine: Engine, shared: Arc<Shared>, disk: StorageThreads) 
             tokio::select! {
                 biased;
                 () = shared.engine_queue.news() => {}
-                () = &mut tick_timer => tick_is_due = true,
+                () = &mut timer => {}
             }
         }
         shared.engine_queue.take(&mut turn);
@@ -121,13 +121,12 @@ pub async fn run(mut engine: Engine, shared: Arc<Shared>, disk: StorageThreads) 
             engine.step(now, input, &mut fx);
         }
         let mut pushes = Pushes::new();
-        if tick_is_due || now.mono >= next_tick {
+        if now.mono >= next_tick {
             shared.tracking.tick(now.mono, &mut pushes);
             let counts = engine.counts();
             disk.set_message_bytes(counts.message_bytes);
             *shared.counts.lock() = counts;
             next_tick = (next_tick + TICK).max(now.mono);
-            tick_timer.set(sleep(clock::until(next_tick, now)));
             engine.step(now, Input::CacheReads(shared.read_cache.take_shown()), &mut fx);
             engine.step(now, Input::Tick, &mut fx);
         }
@@ -140,6 +139,10 @@ pub async fn run(mut engine: Engine, shared: Arc<Shared>, disk: StorageThreads) 
             yield_now().await;
         }
         batches.drain(..).for_each(|batch| disk.submit(batch));
+        let wake_at = engine.deadline().map_or(next_tick, |deadline| deadline.min(next_tick));
+        if std::mem::replace(&mut timer_at, wake_at) != wake_at || timer.is_elapsed() {
+            timer.set(sleep(clock::until(wake_at, clock::now())));
+        }
         if resigning && engine.is_idle() {
             shared.resigned.notify_one();
         }

@@ -229,15 +229,17 @@ impl World {
             inputs.push(Input::Tick);
         }
         inputs.push(Input::EndOfTurn);
-        let next_tick = node.clock.when(node.next_tick);
         self.send_invalidations(at, pushes);
         if let Some(effects) = self.step(at, now, inputs) {
             self.perform(at, effects);
             self.observe(at);
         }
-        if self.nodes[at].life == life && self.nodes[at].is_up() {
-            let has_more = self.nodes[at].engine.as_ref().is_some_and(Engine::has_more);
-            self.schedule_turn(at, if has_more { time + 1 } else { next_tick.max(time + 1) });
+        let node = &self.nodes[at];
+        if node.life == life && node.is_up() {
+            let has_more = node.engine.as_ref().is_some_and(Engine::has_more);
+            let deadline = node.engine.as_ref().and_then(Engine::deadline).unwrap_or(u64::MAX);
+            let wake = node.clock.when(deadline.min(node.next_tick));
+            self.schedule_turn(at, if has_more { time + 1 } else { wake.max(time + 1) });
         }
     }
 

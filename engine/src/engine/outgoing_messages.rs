@@ -20,6 +20,25 @@ use crate::shard::{Shard, ShardOutput};
 use crate::shard_set::ShardSet;
 
 impl Engine {
+    /// Sends the replies, cache messages and Raft messages that a turn has collected.
+    pub(super) fn send_turn(
+        &mut self,
+        mono: u64,
+        mut messages: Vec<RaftMessage>,
+        cache_words: BTreeMap<NodeId, Vec<CacheMessage>>,
+        fx: &mut Effects,
+    ) {
+        self.deliver_answers(fx);
+        // A reply can also bring a value for the cache of this node. The server must get the cached
+        // value before the reply, because it checks the cache when it processes the reply.
+        self.router.cache.take_effects(fx);
+        self.router.take_effects(fx);
+        self.send_cache_words(cache_words, fx);
+        let with_leading = self.is_leading_report_due(fx);
+        self.delayed_appends.send_due(mono, &mut messages);
+        self.send_raft(messages, with_leading, fx);
+    }
+
     pub(super) fn send_raft(&self, messages: Vec<RaftMessage>, with_leading: bool, fx: &mut Effects) {
         if with_leading {
             self.report_to_peers(fx);
@@ -79,7 +98,7 @@ impl Engine {
     /// Sends the collected cache messages to other nodes. If this node confirms an invalidation,
     /// its server must remove the key from the cache before the confirmation leaves. So the effects
     /// for the cache come first.
-    pub(super) fn send_cache_words(&mut self, words: BTreeMap<NodeId, Vec<CacheMessage>>, fx: &mut Effects) {
+    fn send_cache_words(&mut self, words: BTreeMap<NodeId, Vec<CacheMessage>>, fx: &mut Effects) {
         self.router.cache.take_effects(fx);
         for (to, words) in words {
             for cache in in_frames(words, CacheMessage::weight) {
@@ -139,7 +158,7 @@ impl Engine {
         }
     }
 
-    pub(super) fn deliver_answers(&mut self, fx: &mut Effects) {
+    fn deliver_answers(&mut self, fx: &mut Effects) {
         for (peer, answers) in core::mem::take(&mut self.answers) {
             for answers in in_frames(answers, Answer::weight) {
                 fx.push(Effect::Link { peer, side: Side::Reached, frame: LinkFrame::Answers(answers) });

@@ -545,8 +545,14 @@ impl Shard {
     /// the next command, for example the UNLOCK of this holder, or else at the next tick.
     fn can_propose(&self) -> bool {
         self.proposals.has_next()
-            && (self.proposals.in_flight() < COLLECTED_BEHIND || self.consensus.is_synced())
+            && (!self.is_busy() || self.consensus.is_synced())
             && (self.ends_delay || !self.proposals.must_all_wait(&self.state.locks))
+    }
+
+    /// Returns true if so many commands are in flight that batches matter more than latency.
+    #[must_use]
+    pub(crate) fn is_busy(&self) -> bool {
+        self.proposals.in_flight() >= COLLECTED_BEHIND
     }
 
     fn propose(&mut self, now: u64, stamp: u64) {
