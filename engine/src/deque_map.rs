@@ -2,9 +2,9 @@
 //!
 //! Messages, leases and requests get rising numbers, and the oldest ones are removed first. A
 //! `BTreeMap` is slow at this: it compares each new key with whole nodes, and moves entries between
-//! nodes at most removals. `DequeMap` stores its entries in ring buffers (blocks). An operation at
-//! either end takes constant time. Any other one takes a binary search, and moves up to half a
-//! block.
+//! nodes at most removals. `DequeMap` stores its entries in ring buffers (blocks). A search takes
+//! constant time at the end, and at or after the key of the last search. Otherwise it is binary.
+//! An insertion or removal within a block moves up to half of the block.
 //!
 //! Invariants:
 //! - The keys rise within each block, and from block to block.
@@ -13,12 +13,12 @@
 //! - A block is empty only if it is the only one.
 
 use alloc::collections::{VecDeque, vec_deque};
-use core::cmp::Ordering;
+use core::cell::Cell;
 use core::iter::Flatten;
 use core::ops::{Bound, Index, RangeBounds};
 
 /// The maximum number of entries in a block. Tests use small blocks, so that they get many.
-const BLOCK: usize = if cfg!(test) { 8 } else { 128 };
+const BLOCK: usize = if cfg!(test) { 8 } else { 64 };
 
 /// The number of a block, and the number of an entry in this block.
 type Position = (usize, usize);
@@ -28,11 +28,13 @@ type Position = (usize, usize);
 pub(crate) struct DequeMap<K, V> {
     blocks: VecDeque<VecDeque<(K, V)>>,
     len: usize,
+    /// Where the last search has ended. Later changes may have moved the entries.
+    recent: Cell<Position>,
 }
 
 impl<K, V> Default for DequeMap<K, V> {
     fn default() -> Self {
-        Self { blocks: VecDeque::new(), len: 0 }
+        Self { blocks: VecDeque::new(), len: 0, recent: Cell::default() }
     }
 }
 
@@ -54,22 +56,31 @@ impl<K: Ord, V> DequeMap<K, V> {
     }
 
     /// Returns the position of a key. If the key is missing, the error says where it belongs.
+    #[inline]
     fn search(&self, key: &K) -> Result<Position, Position> {
-        match self.first_key_value().map(|(first, _)| key.cmp(first)) {
-            None | Some(Ordering::Less) => return Err((0, 0)),
-            Some(Ordering::Equal) => return Ok((0, 0)),
-            Some(Ordering::Greater) => {}
+        let (block, at) = self.recent.get();
+        if let Some(entries) = self.blocks.get(block) {
+            for at in [at, at + 1] {
+                if entries.get(at).is_some_and(|(other, _)| other == key) {
+                    self.recent.set((block, at));
+                    return Ok((block, at));
+                }
+            }
         }
-        let is_before = |block: &VecDeque<(K, V)>| block.back().is_some_and(|(last, _)| last < key);
-        let block = if !is_before(&self.blocks[0]) {
-            0
-        } else if self.blocks.back().is_some_and(is_before) {
+        if self.last_key_value().is_none_or(|(last, _)| last < key) {
             return Err(self.end());
-        } else {
-            self.blocks.partition_point(is_before)
-        };
-        let found = self.blocks[block].binary_search_by(|(other, _)| other.cmp(key));
-        found.map(|at| (block, at)).map_err(|at| (block, at))
+        }
+        self.binary_search(key)
+    }
+
+    /// Like `search`, for a key that is not above the last one.
+    fn binary_search(&self, key: &K) -> Result<Position, Position> {
+        let is_before = |block: &VecDeque<(K, V)>| block.back().is_some_and(|(last, _)| last < key);
+        let block = if is_before(&self.blocks[0]) { self.blocks.partition_point(is_before) } else { 0 };
+        let entries = &self.blocks[block];
+        let at = if *key <= entries[0].0 { 0 } else { entries.partition_point(|(other, _)| other < key) };
+        self.recent.set((block, at));
+        if entries[at].0 == *key { Ok((block, at)) } else { Err((block, at)) }
     }
 
     /// The position after the last entry.

@@ -113,11 +113,9 @@ impl Engine {
     pub(super) fn deliver_outputs(&mut self, mono: u64, ready_shards: ShardSet, fx: &mut Effects) -> bool {
         let mut here = false;
         let mut pushes: BTreeMap<NodeId, Vec<_>> = BTreeMap::new();
-        let mut all = core::mem::take(&mut self.final_outputs);
-        for id in ready_shards.iter() {
-            all.append(&mut self.shards.get_mut(&id).map(Shard::take_outputs).unwrap_or_default());
-        }
-        for output in all {
+        let of_shards =
+            ready_shards.iter().filter_map(|id| self.shards.get_mut(&id).map(Shard::take_outputs));
+        for output in self.final_outputs.drain(..).chain(of_shards.flatten()) {
             match output {
                 ShardOutput::Answer(answer) if answer.conn.node == self.me => {
                     here = true;

@@ -11,7 +11,7 @@ use quorate_protocol::reply::Reply;
 use super::{Shard, ShardOutput};
 use crate::deliberate_bugs::Bug;
 use crate::journal::{CONFIGURATION, Entry};
-use crate::state::command_batch::{Batch, Logged};
+use crate::state::command_batch::{BatchReader, Logged, offsets_of};
 use crate::state::dedup::Lookup;
 use crate::state::outcome::{Audience, Ctx, Outcome, Outcomes, Requester};
 use crate::state::work_budget::WorkBudget;
@@ -30,21 +30,25 @@ impl Shard {
             return self.state.queues.note_lost_pushes(entry.index);
         }
         let bytes = entry.data.len();
-        let batch = match Batch::read(entry.data) {
-            Ok(batch) => batch,
-            Err(why) => panic!("entry {} of shard {} cannot be applied: {why}", entry.index, self.id.0),
-        };
+        let shard = self.id.0;
+        let stop = |why| -> ! { panic!("entry {} of shard {shard} cannot be applied: {why}", entry.index) };
+        let mut batch = BatchReader::new(entry.data).unwrap_or_else(|why| stop(why));
         assert!(batch.stamp >= self.time, "shard time never decreases along the log");
         self.time = batch.stamp;
         let own = self.clock.is_some() && entry.term == self.term;
         let mut out = Outcomes::new();
         let time = batch.stamp;
         let ctx = |offset| Ctx { at: LogPos { index: entry.index, offset }, time };
-        let mut budget = WorkBudget::of_entry(bytes, batch.commands.len());
+        let mut budget = WorkBudget::of_entry(bytes, batch.remaining);
         self.state.queues.audience = self.audience(own, || None);
         self.state.expire(&ctx(0), &mut budget, &mut out);
         self.send_outcomes(now, &mut out, own);
-        for (offset, logged) in batch.placed() {
+        // See `Batch::placed` for the offsets.
+        let mut next_offset = 1;
+        while batch.remaining > 0 {
+            let logged = batch.next_command().unwrap_or_else(|why| stop(why));
+            let offset = next_offset;
+            next_offset += offsets_of(&logged.work);
             let writes = own.then(|| logged.work.writes().into_owned()).filter(|keys| !keys.is_empty());
             let asker = logged.asker;
             self.state.queues.audience = self.audience(own, || (!is_unanswered(&asker)).then_some(asker));

@@ -63,18 +63,10 @@ impl Batch {
     ///
     /// # Errors
     /// If the version of the entry is unknown, or the bytes are malformed.
-    pub fn read(mut data: Bytes) -> Result<Self, Malformed> {
-        let input = &mut data;
-        if u8::take(input)? != ENTRY_VERSION {
-            return Err(Malformed("unknown version of a log entry"));
-        }
-        let stamp = u64::take(input)?;
-        let commands = Vec::take(input)?;
-        if input.is_empty() {
-            Ok(Self { stamp, commands })
-        } else {
-            Err(Malformed("unexpected bytes after a log entry"))
-        }
+    pub fn read(data: Bytes) -> Result<Self, Malformed> {
+        let mut reader = BatchReader::new(data)?;
+        let commands = (0..reader.remaining).map(|_| reader.next_command()).collect::<Result<_, _>>()?;
+        Ok(Self { stamp: reader.stamp, commands })
     }
 
     /// Returns the commands, each with its offset in the entry. The index of the entry and the
@@ -95,6 +87,42 @@ impl Batch {
     pub fn stamp_of(data: &Bytes) -> Option<u64> {
         let stamp = data.get(1..9)?;
         Some(u64::from_le_bytes(stamp.try_into().expect("eight bytes")))
+    }
+}
+
+/// Decodes a log entry command by command. A command is then still in the processor's cache when it
+/// is applied.
+pub(crate) struct BatchReader {
+    /// See `Batch::stamp`.
+    pub stamp: u64,
+    /// The number of commands that are not decoded yet.
+    pub remaining: usize,
+    input: Bytes,
+}
+
+impl BatchReader {
+    pub(crate) fn new(mut input: Bytes) -> Result<Self, Malformed> {
+        if u8::take(&mut input)? != ENTRY_VERSION {
+            return Err(Malformed("unknown version of a log entry"));
+        }
+        let (stamp, count) = <(u64, u32)>::take(&mut input)?;
+        let reader = Self { stamp, remaining: count as usize, input };
+        reader.check_end().map(|()| reader)
+    }
+
+    /// Decodes the next command. `remaining` must be above 0.
+    pub(crate) fn next_command(&mut self) -> Result<Logged, Malformed> {
+        let command = Logged::take(&mut self.input);
+        self.remaining -= 1;
+        if command.is_ok() {
+            self.check_end()?;
+        }
+        command
+    }
+
+    fn check_end(&self) -> Result<(), Malformed> {
+        let has_rest = self.remaining == 0 && !self.input.is_empty();
+        if has_rest { Err(Malformed("unexpected bytes after a log entry")) } else { Ok(()) }
     }
 }
 

@@ -31,7 +31,8 @@ impl Queues {
     pub(super) fn dead_letter(&mut self, ctx: &Ctx, key: DeliveryKey, failures: u32) {
         let (group, id) = key;
         let message = self.messages.get(id).expect("the caller has seen it");
-        self.remove_delivery(key).expect("a failed message has a row");
+        assert!(self.deliveries.contains(&key), "a failed message has a row");
+        self.remove_delivery(key);
         let row = self.groups.get(&group).expect("every indexed group has a row");
         let (topic, group_name) = (row.topic, row.name.clone());
         let name = self.index.topics[&topic].name.clone();

@@ -22,9 +22,9 @@
 //!   the present step.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use core::cell::Cell;
 use core::ops::Bound::{Excluded, Included, Unbounded};
 use quorate_protocol::id::ShardId;
@@ -48,6 +48,10 @@ pub(super) const CHUNK_TABLE: u64 = 609;
 const CHUNK_BYTES: usize = 256 << 10;
 /// The approximate memory of a message besides its body, in bytes.
 const MEMORY_OVERHEAD_BYTES: usize = 128;
+/// The size of a buffer that the bodies of new messages share.
+const BUFFER_BYTES: usize = 64 << 10;
+/// Shared buffers may need this much more memory than twice that of the messages.
+const SPARE_BUFFER_BYTES: usize = 1 << 20;
 
 const TOO_SHORT: Malformed = Malformed("the file is too short");
 
@@ -114,6 +118,10 @@ struct Memory {
     digest: u64,
     walk: Option<Walk>,
     scratch: Vec<u8>,
+    /// The unused rest of the newest shared buffer.
+    buffer: BytesMut,
+    /// The first and the last ID in each shared buffer that may still be in use, oldest first.
+    buffers: VecDeque<(u64, u64)>,
 }
 
 struct MemoryRow {
@@ -132,6 +140,40 @@ struct Walk {
 }
 
 impl Memory {
+    /// Copies a short body out of its log entry. New messages share buffers, because to allocate
+    /// and free each body would take longer than to copy it.
+    fn copy_body(&mut self, id: u64, body: Bytes) -> Bytes {
+        let is_new = self.buffers.back().is_none_or(|(_, last)| id > *last);
+        if !is_new || body.is_empty() || body.len() >= BUFFER_BYTES / 16 {
+            return compact_bytes(body);
+        }
+        match self.buffers.back_mut() {
+            Some((_, last)) if body.len() <= self.buffer.capacity() => *last = id,
+            _ => {
+                self.release_buffers();
+                self.buffer = BytesMut::with_capacity(BUFFER_BYTES);
+                self.buffers.push_back((id, id));
+            }
+        }
+        self.buffer.extend_from_slice(&body);
+        self.buffer.split().freeze()
+    }
+
+    /// A single message keeps its whole buffer in memory. So if the buffers are mostly unused, the
+    /// messages in the oldest ones get memory of their own. Two buffers go for each new one.
+    fn release_buffers(&mut self) {
+        if self.buffers.len() * BUFFER_BYTES <= 2 * self.bytes + SPARE_BUFFER_BYTES {
+            return;
+        }
+        for (first, last) in self.buffers.drain(..2) {
+            let ids: Vec<u64> = self.rows.range(first..=last).map(|(id, _)| *id).collect();
+            for id in &ids {
+                let body = &mut self.rows.get_mut(id).expect("the row was just seen").message.body;
+                *body = compact_bytes(core::mem::take(body));
+            }
+        }
+    }
+
     fn insert(&mut self, id: u64, message: Message) {
         self.scratch.clear();
         id.put(&mut self.scratch);
@@ -364,7 +406,7 @@ impl MessageStore {
     /// Stores a message in memory. The ID of the message must not be between the IDs of two
     /// messages of a chunk.
     pub(super) fn insert(&mut self, id: u64, message: Message) {
-        let body = compact_bytes(message.body);
+        let body = self.memory.copy_body(id, message.body);
         self.memory.insert(id, Message { body, ..message });
     }
 
@@ -691,5 +733,29 @@ impl Rows for Chunks {
             count += 1;
         }
         (count, !self.walk.is_empty())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_few_old_messages_do_not_keep_their_shared_buffers() {
+        let mut store = MessageStore::default();
+        let body = |id: u64| Bytes::from(id.to_le_bytes().repeat(128));
+        let mut addresses = Vec::new();
+        for id in 0..20_000 {
+            store.insert(id, Message { topic: 1, options: None, body: body(id) });
+            if id % 100 == 0 {
+                // The clone keeps the buffer, so that no copy can get the same address.
+                addresses.push((id, store.get(id).unwrap().body));
+            } else {
+                store.delete(id);
+            }
+        }
+        assert!(addresses.iter().all(|(id, _)| store.get(*id).unwrap().body == body(*id)));
+        addresses.retain(|(id, first)| store.get(*id).unwrap().body.as_ptr() == first.as_ptr());
+        assert!(addresses.len() < 20, "{} of 200 messages keep a buffer", addresses.len());
     }
 }

@@ -517,12 +517,11 @@ impl Queues {
     }
 
     /// Removes the state of a message in a group: its row in `deliveries`.
-    fn remove_delivery(&mut self, key: DeliveryKey) -> Option<Delivery> {
-        let delivery = self.deliveries.remove(&key)?;
-        let turn = self.index.remove_delivery(key, &delivery);
+    fn remove_delivery(&mut self, key: DeliveryKey) {
+        let Some(delivery) = &self.deliveries.remove(&key) else { return };
+        let turn = self.index.remove_delivery(key, delivery);
         self.store_turn(key.0, &delivery.order, turn);
         self.update_special(key.1);
-        Some(delivery)
     }
 
     /// Starts the TTL of a message that can be delivered now. Does nothing if it has started

@@ -230,12 +230,12 @@ impl Queues {
     /// # Errors
     /// If the PUB would exceed a limit. The text says which one, and what the client can do.
     pub(super) fn check_publish(&self, op: &Pub, plan: &super::QueuePlan) -> Result<(), String> {
-        self.check_topic_limit(&op.topic)?;
+        let topic = self.topics.get(&op.topic);
+        self.check_new_topics(usize::from(topic.is_none()))?;
         let (messages, _, freed) = plan.of_topic(&op.topic);
-        let topic = self.topic_number(&op.topic);
         let (stored, max) = topic.map_or((0, TOPIC_MESSAGES_MAX), |topic| {
-            let index = &self.index.topics[&topic];
-            let max = self.topic(topic).settings.max_len.and_then(|max| usize::try_from(max).ok());
+            let index = &self.index.topics[&topic.number];
+            let max = topic.settings.max_len.and_then(|max| usize::try_from(max).ok());
             (index.messages - index.purged, max.unwrap_or(TOPIC_MESSAGES_MAX))
         });
         if stored + messages >= max + freed {
@@ -252,9 +252,9 @@ impl Queues {
     /// If a limit would be exceeded. The text says which one, and what the client can do.
     pub(super) fn check_publisher_id(&self, op: &Pub, plan: &super::QueuePlan) -> Result<(), String> {
         let (_, ids, _) = plan.of_topic(&op.topic);
-        let topic = self.topic_number(&op.topic);
-        let known_ids = topic.map_or(0, |topic| self.index.topics[&topic].publisher_ids);
-        if op.id.is_some() && known_ids + ids >= DEDUPE_MAX {
+        let known_ids =
+            || self.topic_number(&op.topic).map_or(0, |topic| self.index.topics[&topic].publisher_ids);
+        if op.id.is_some() && known_ids() + ids >= DEDUPE_MAX {
             return Err(format!(
                 "the topic stores {DEDUPE_MAX} publisher IDs; retry later, or publish without ID"
             ));
@@ -305,7 +305,9 @@ impl Queues {
                     };
                     self.insert_delivery((group, id), row);
                 }
-                self.pending.push(group);
+                if self.index.groups[&group].consumers() > 0 {
+                    self.pending.push(group);
+                }
             }
         }
         if *state == State::Ready {

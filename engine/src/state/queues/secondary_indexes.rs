@@ -228,7 +228,7 @@ impl Index {
         if group.new == 0 {
             return None;
         }
-        self.topics[&group.topic].main.range(group.cursor + 1..).next().copied()
+        self.topics[&group.topic].main.range((Excluded(group.cursor), Unbounded)).next().copied()
     }
 
     /// Records that a group has received the message that `next_new` has returned.

@@ -54,14 +54,8 @@ impl Queues {
         // For each consumer: the order of each delivery that this command settles.
         let mut orders: BTreeMap<ConnId, Vec<(u64, u32)>> = BTreeMap::new();
         for receipt in &op.receipts {
-            let Some(delivery) = self.acknowledge(ctx, asker.conn, group, receipt) else { continue };
+            let Some((conn, order)) = self.acknowledge(ctx, asker.conn, group, receipt) else { continue };
             settled += 1;
-            let (conn, order) = match delivery.state {
-                State::Leased(lease) => (lease.conn, lease.order()),
-                // The lease has ended, so the order of this delivery is not known any more. The
-                // order (0, 0) is before all deliveries, so all leases of the connection restart.
-                _ => (asker.conn, (0, 0)),
-            };
             orders.entry(conn).or_default().push(order);
         }
         for (conn, orders) in orders {
@@ -72,15 +66,16 @@ impl Queues {
         self.deliver(ctx, out);
     }
 
-    /// Settles a message if the ACK names its newest delivery, and returns this delivery. An ACK of
-    /// an older delivery has no effect, because another consumer may be processing the message now.
+    /// Settles a message if the ACK names its newest delivery, and returns the consumer and the
+    /// order of this delivery. An ACK of an older delivery has no effect, because another consumer
+    /// may be processing the message now.
     fn acknowledge(
         &mut self,
         ctx: &Ctx,
         conn: ConnId,
         group: GroupNumber,
         receipt: &Receipt,
-    ) -> Option<Delivery> {
+    ) -> Option<(ConnId, (u64, u32))> {
         self.record_answer(conn, group, receipt);
         let key = (group, receipt.id);
         let delivery = self.deliveries.get(&key)?;
@@ -90,13 +85,18 @@ impl Queues {
         if !is_newest {
             return None;
         }
-        if self.bug.is(Bug::LostAck) {
-            return Some(delivery.clone());
+        let answered = match &delivery.state {
+            State::Leased(lease) => (lease.conn, lease.order()),
+            // The lease has ended, so the order of this delivery is not known any more. The order
+            // (0, 0) is before all deliveries, so all leases of the connection restart.
+            _ => (conn, (0, 0)),
+        };
+        if !self.bug.is(Bug::LostAck) {
+            self.remove_delivery(key);
+            let topic = self.index.groups[&group].topic;
+            self.delete_if_settled(ctx, topic, receipt.id);
         }
-        let delivery = self.remove_delivery(key);
-        let topic = self.index.groups[&group].topic;
-        self.delete_if_settled(ctx, topic, receipt.id);
-        delivery
+        Some(answered)
     }
 
     /// Records that a client has answered a delivery, perhaps too late. A subscription with
