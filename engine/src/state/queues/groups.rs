@@ -81,19 +81,16 @@ impl Queues {
         let cursor = if op.from_start { self.topic(topic).purged } else { self.last_id(ctx) };
         let separate = if op.from_start { self.separate_messages(topic) } else { BTreeMap::new() };
         let group = self.add_group(topic, name, cursor);
-        for (id, state) in separate {
-            let message = self.messages.get(id).expect("a message with a row is stored");
-            let size = message.body_bytes();
-            let row = Delivery { attempt: 0, failures: 0, size, order: message.order(), state };
+        for (id, row) in separate {
             self.insert_delivery((group, id), row);
         }
         self.pending.push(group);
     }
 
     /// Returns the messages with a key, a priority or a delay that some group has not settled yet.
-    /// Each comes with the state that it gets in a new group: if no group has received the message,
+    /// Each comes with the row that it gets in a new group: if no group has received the message,
     /// then it keeps its delay. Messages that REDRIVE has returned belong to one group only.
-    fn separate_messages(&self, topic: TopicNumber) -> BTreeMap<u64, State> {
+    fn separate_messages(&self, topic: TopicNumber) -> BTreeMap<u64, Delivery> {
         let index = &self.index.topics[&topic];
         let first = self.topic(topic).purged + 1;
         let rows = index
@@ -105,7 +102,11 @@ impl Queues {
         let mut states = BTreeMap::new();
         for ((_, id), row) in rows {
             let is_delayed = row.attempt == 0 && !matches!(row.state, State::Leased(_));
-            states.insert(*id, if is_delayed { row.state.clone() } else { State::Ready });
+            let state = if is_delayed { row.state.clone() } else { State::Ready };
+            states.insert(
+                *id,
+                Delivery { attempt: 0, failures: 0, size: row.size, order: row.order.clone(), state },
+            );
         }
         states
     }
