@@ -147,7 +147,8 @@ impl<K: Ord, V> DequeMap<K, V> {
         removed.map(|(_, value)| value)
     }
 
-    /// Moves entries from the next block to a block that has too few. Moves all of them if they fit.
+    /// Moves entries from the next block to a block that has too few. Moves all of them if they
+    /// fit.
     fn refill(&mut self, block: usize) {
         let mut next = core::mem::take(&mut self.blocks[block + 1]);
         let entries = &mut self.blocks[block];

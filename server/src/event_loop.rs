@@ -180,6 +180,8 @@ fn perform(
             Effect::Persist(batch) => batches.push(batch),
             Effect::Background { number, ios } => disk.submit_background(number, ios),
             Effect::Map(file) => disk.submit_map(file),
+            Effect::BypassCache(file) => disk.bypass_cache(file),
+            Effect::ReadAhead(parts) => disk.read_ahead(parts),
             Effect::ReadLog { shard, from } => disk.submit_log_read(shard, from),
             Effect::Stop(why) => stop_at_once(&why),
             Effect::Snapshot { to, frame } => shared.peers.send_snapshot(to, frame),

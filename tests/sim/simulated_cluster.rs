@@ -294,6 +294,8 @@ impl World {
                     self.read_piece(at, PieceReceiver::Client(conn, request), parts);
                 }
                 Effect::Map(file) => self.request_map(at, file),
+                // These effects change only the speed.
+                Effect::BypassCache(_) | Effect::ReadAhead(_) => {}
                 Effect::ReadLog { shard, from } => self.request_log_read(at, shard, from),
                 Effect::Stop(why) => self.engine_stopped(at, &why),
                 Effect::Snapshot { to, frame } => {

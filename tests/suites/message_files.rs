@@ -166,6 +166,31 @@ fn a_backlog_uses_little_memory_and_keeps_no_deleted_file_mapped() {
     });
 }
 
+#[test]
+fn a_backlog_in_reused_files_survives_crashes_and_a_change_of_the_leader() {
+    const STEP: usize = (24 << 20) / SIZE;
+    let mut cluster = with_backlog(2 * STEP);
+    let mut client = cluster.client(1);
+    for step in 2..5 {
+        for _ in 0..STEP / WINDOW {
+            let messages = fetch(&mut client, 0).expect("the node runs");
+            let mut words = vec!["ACK", "topic-0"];
+            words.extend(messages.keys().map(|id| &id[1..]));
+            assert_eq!(client.try_ask_line(&command(&words)), Some(format!(":{WINDOW}")));
+        }
+        publish(&mut client, step * STEP..(step + 1) * STEP, 1);
+    }
+    let leader = cluster.leader(1);
+    let followers = [leader % 3 + 1, (leader + 1) % 3 + 1];
+    (1..=3).for_each(|id| cluster.kill(id));
+    followers.iter().for_each(|id| cluster.spawn(*id));
+    followers.iter().for_each(|id| cluster.wait_ready(*id));
+    let mut expected: Vec<String> = (3 * STEP..5 * STEP).map(payload).collect();
+    expected.sort();
+    // The last ACK and PUB were committed, so one of the followers has them.
+    assert!(fetch_all(&mut cluster.client(followers[0]), 1) == expected, "the messages differ");
+}
+
 /// Changes a byte of a message in a message file of a node, as a damaged disk does. Returns the
 /// path of the file.
 fn corrupt(cluster: &Cluster, id: usize, message: usize) -> PathBuf {
@@ -185,8 +210,9 @@ fn corrupt(cluster: &Cluster, id: usize, message: usize) -> PathBuf {
 fn corrupted_messages_are_not_delivered_and_stop_the_node() {
     const COUNT: usize = (48 << 20) / SIZE;
     let mut cluster = with_backlog(COUNT);
-    let path = corrupt(&cluster, 1, 300);
-    let mut client = cluster.client(1);
+    let leader = cluster.leader(1);
+    let path = corrupt(&cluster, leader, 300);
+    let mut client = cluster.client(leader);
     let mut delivered = Vec::new();
     while let Some(batch) = fetch(&mut client, 0) {
         delivered.extend(batch.into_values());
@@ -196,19 +222,19 @@ fn corrupted_messages_are_not_delivered_and_stop_the_node() {
         delivered.iter().all(|message| published.binary_search(message).is_ok()),
         "a corrupted message was delivered"
     );
-    assert_eq!(cluster.wait_exit(1), Some(70));
-    let log = cluster.log(1);
+    assert_eq!(cluster.wait_exit(leader), Some(70));
+    let log = cluster.log(leader);
     let last = log.lines().last().expect("the log has a last line");
     let name = path.file_name().and_then(|name| name.to_str()).expect("the path has a file name");
     assert!(last.contains(name) && last.contains("Start the node again"), "{last}");
 
-    cluster.spawn(1);
-    cluster.wait_ready(1);
+    cluster.spawn(leader);
+    cluster.wait_ready(leader);
     poll("the detection of the damage", || {
-        cluster.log(1).contains("the other nodes will replace the shards").then_some(())
+        cluster.log(leader).contains("the other nodes will replace the shards").then_some(())
     });
     // The old connection has ended, so the messages that it had fetched return to the queue.
-    let mut client = cluster.client(1);
+    let mut client = cluster.client(leader);
     let all = poll("all messages", || {
         let mut all = delivered.clone();
         all.extend(fetch_all(&mut client, 1));
@@ -223,24 +249,25 @@ fn corrupted_messages_are_not_delivered_and_stop_the_node() {
 fn an_unreadable_message_file_stops_the_node_with_a_reason_in_its_log() {
     const COUNT: usize = (48 << 20) / SIZE;
     let mut cluster = with_backlog(COUNT);
+    let leader = cluster.leader(1);
     // The test truncates the mapped file. When the node reads after the new end, it gets the signal
     // SIGBUS, the same as when a disk cannot read a block.
-    for path in message_files(&cluster, 1) {
+    for path in message_files(&cluster, leader) {
         OpenOptions::new()
             .write(true)
             .open(path)
             .and_then(|file| file.set_len(0))
             .expect("the file is writable");
     }
-    let mut client = cluster.client(1);
+    let mut client = cluster.client(leader);
     while fetch(&mut client, 0).is_some() {}
-    assert_eq!(cluster.wait_exit(1), Some(70));
-    let log = cluster.log(1);
+    assert_eq!(cluster.wait_exit(leader), Some(70));
+    let log = cluster.log(leader);
     let last = log.lines().last().expect("the log has a last line");
     assert!(last.contains("SIGBUS") && last.contains("start the node again"), "{last}");
-    cluster.spawn(1);
-    cluster.wait_ready(1);
+    cluster.spawn(leader);
+    cluster.wait_ready(leader);
     poll("the detection of the damage", || {
-        cluster.log(1).contains("the other nodes will replace the shards").then_some(())
+        cluster.log(leader).contains("the other nodes will replace the shards").then_some(())
     });
 }

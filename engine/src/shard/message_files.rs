@@ -362,6 +362,18 @@ impl Shard {
         };
     }
 
+    /// On a follower: returns the message file whose first write is next. A follower seldom reads
+    /// its messages, because the leader sends them to the consumers.
+    pub(crate) fn new_file_of_follower(&self) -> Option<File> {
+        let Work::Writing(file, chunks) = &self.message_files.work else { return None };
+        (chunks.is_empty() && self.leading().is_none()).then_some(File::Messages(self.id, *file))
+    }
+
+    /// Returns the parts of message files that the server should load in advance.
+    pub(crate) fn take_read_ahead(&mut self) -> Option<Vec<Bytes>> {
+        Some(self.state.queues.take_read_ahead()).filter(|parts| !parts.is_empty())
+    }
+
     /// Returns the files that the server must map into memory.
     pub(crate) fn take_wanted_maps(&mut self) -> Vec<File> {
         take(&mut self.wanted_maps)

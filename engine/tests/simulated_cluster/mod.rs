@@ -402,6 +402,8 @@ impl SimulatedCluster {
             }
             Effect::Push { .. }
             | Effect::Close { .. }
+            | Effect::BypassCache(_)
+            | Effect::ReadAhead(_)
             | Effect::Members(_)
             | Effect::Cache(_)
             | Effect::Track(_) => {}

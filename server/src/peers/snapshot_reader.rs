@@ -105,11 +105,17 @@ pub async fn read_pieces(dir: PathBuf, peers: Arc<Peers>) {
 fn read(dir: &Path, parts: &[FilePart]) -> io::Result<Option<Bytes>> {
     let mut bytes = Vec::new();
     for part in parts {
-        let Some(file) = if_exists(File::open(dir.join(part.file.path())))? else { return Ok(None) };
+        let path = dir.join(part.file.path());
+        let Some(file) = if_exists(File::open(&path))? else { return Ok(None) };
         let left = file.metadata()?.len().saturating_sub(part.offset).min(part.length);
         let start = bytes.len();
         bytes.resize(start + usize::try_from(left).expect("a piece fits in memory"), 0);
-        file.read_exact_at(&mut bytes[start..], part.offset)?;
+        let result = file.read_exact_at(&mut bytes[start..], part.offset);
+        // If the file has lost its name meanwhile, it may have been overwritten (`spare_files.rs`).
+        if !path.try_exists()? {
+            return Ok(None);
+        }
+        result?;
     }
     Ok(Some(bytes.into()))
 }

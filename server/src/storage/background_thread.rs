@@ -9,6 +9,7 @@
 //! - A new file never overwrites an existing file of the same name, because the old file may still
 //!   be mapped into memory. The old name is removed first.
 
+use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -23,7 +24,10 @@ use quorate_engine::journal::{File as Name, Io};
 use super::Listener;
 use super::data_directory::if_exists;
 use super::file_operations::{SYNC_INTERVAL_BYTES, ensure_reserve, free_bytes, is_full, remove_if_exists};
-use super::mmap::map;
+use super::mmap::Mappings;
+use super::spare_files::{SpareFiles, limit_old_contents};
+use super::uncached_file::UncachedFile;
+use crate::clock;
 
 /// Interval between two checks of the free space of the disk.
 const FREE_SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -67,6 +71,8 @@ enum Task {
     Plan(u64, Vec<Io>),
     /// A file with queue messages that must be mapped into memory.
     Map(Name),
+    /// A new file that should be written without the page cache.
+    BypassCache(Name),
     /// Removals of files that are no longer needed.
     Remove(Vec<Io>),
 }
@@ -111,10 +117,26 @@ pub(super) struct Background {
 }
 
 impl Background {
-    pub(super) fn start<L: Listener>(path: PathBuf, listener: Arc<L>, disk_space: Arc<DiskSpace<L>>) -> Self {
+    pub(super) fn start<L: Listener>(
+        path: PathBuf,
+        mappings: Arc<Mappings>,
+        listener: Arc<L>,
+        disk_space: Arc<DiskSpace<L>>,
+    ) -> Self {
         let shared = Arc::<Shared>::default();
-        let worker =
-            Worker { path, shared: Arc::clone(&shared), listener, disk_space, open: None, unsynced_bytes: 0 };
+        let worker = Worker {
+            path,
+            shared: Arc::clone(&shared),
+            listener,
+            disk_space,
+            mappings,
+            spare_files: SpareFiles::default(),
+            reused: BTreeMap::new(),
+            next_uncached: None,
+            uncached: None,
+            open: None,
+            unsynced_bytes: 0,
+        };
         let builder = std::thread::Builder::new().name("background".into());
         let thread = builder.spawn(move || worker.run()).expect("the system can create a thread");
         Self { shared, thread: Some(thread) }
@@ -126,6 +148,10 @@ impl Background {
 
     pub(super) fn map(&self, file: Name) {
         self.submit_task(Task::Map(file));
+    }
+
+    pub(super) fn bypass_cache(&self, file: Name) {
+        self.submit_task(Task::BypassCache(file));
     }
 
     fn submit_task(&self, task: Task) {
@@ -154,6 +180,13 @@ struct Worker<L> {
     shared: Arc<Shared>,
     listener: Arc<L>,
     disk_space: Arc<DiskSpace<L>>,
+    mappings: Arc<Mappings>,
+    spare_files: SpareFiles,
+    /// The unfinished files that overwrite a spare file, each with the length of its new contents.
+    reused: BTreeMap<Name, u64>,
+    /// The next file that bypasses the page cache, and the one that does so now.
+    next_uncached: Option<Name>,
+    uncached: Option<(Name, UncachedFile)>,
     /// The file that is being written.
     open: Option<(Name, File)>,
     unsynced_bytes: usize,
@@ -163,12 +196,21 @@ impl<L: Listener> Worker<L> {
     fn run(mut self) {
         loop {
             self.check_free_space();
-            let Some(tasks) = self.wait() else { return };
+            if self.disk_space.has_space() {
+                self.spare_files.remove_expired(clock::mono());
+            } else {
+                self.spare_files.remove_all();
+            }
+            let Some(tasks) = self.wait() else { return self.spare_files.remove_all() };
             for task in tasks {
                 let (number, ios) = match task {
                     Task::Plan(number, ios) => (number, ios),
                     Task::Map(file) => {
                         self.listener.mapped(file, self.map(file));
+                        continue;
+                    }
+                    Task::BypassCache(file) => {
+                        self.next_uncached = Some(file);
                         continue;
                     }
                     Task::Remove(ios) => {
@@ -196,6 +238,7 @@ impl<L: Listener> Worker<L> {
     /// Maps a file into memory. Returns `None` if the file was removed or cannot be mapped.
     fn map(&self, file: Name) -> Option<Bytes> {
         let path = self.path.join(file.path());
+        let map = |open: &File| self.mappings.map(file, open);
         match if_exists(File::open(&path)).and_then(|file| file.as_ref().map(map).transpose()) {
             Ok(bytes) => bytes,
             Err(error) => {
@@ -230,10 +273,13 @@ impl<L: Listener> Worker<L> {
     fn perform(&mut self, ios: &[Io]) -> io::Result<bool> {
         for io in ios {
             while let Err(error) = self.perform_one(io) {
-                if matches!(io, Io::Sync { .. }) || !is_full(&error) {
+                // A failed sync is never repeated. But the last write before it may have failed.
+                let is_sync = matches!(io, Io::Sync { file } if !self.is_uncached(*file));
+                if is_sync || !is_full(&error) {
                     return Err(error);
                 }
                 self.disk_space.set(false);
+                self.spare_files.remove_all();
                 std::thread::sleep(FULL_DISK_RETRY_DELAY);
                 if self.shared.queue.lock().closed {
                     return Ok(false);
@@ -257,11 +303,22 @@ impl<L: Listener> Worker<L> {
                 self.file(*file)?.set_len(*size)
             }
             Io::Write { file, offset, bytes } => {
-                self.file(*file)?.write_all_at(bytes, *offset)?;
-                self.unsynced_bytes += bytes.len();
+                if !self.write_uncached(*file, bytes, *offset)? {
+                    self.file(*file)?.write_all_at(bytes, *offset)?;
+                    self.unsynced_bytes += bytes.len();
+                }
+                if let Some(length) = self.reused.get_mut(file) {
+                    *length = (*length).max(offset + bytes.len() as u64);
+                }
                 Ok(())
             }
             Io::Sync { file } => {
+                if self.is_uncached(*file) {
+                    self.finish_uncached()?;
+                }
+                if let Some(length) = self.reused.remove(file) {
+                    limit_old_contents(self.file(*file)?, length)?;
+                }
                 self.file(*file)?.sync_data()?;
                 self.unsynced_bytes = 0;
                 let path = self.path.join(file.path());
@@ -269,9 +326,44 @@ impl<L: Listener> Worker<L> {
             }
             Io::Remove { file } => {
                 self.open.take_if(|(open, _)| open == file);
-                remove_if_exists(&self.path.join(file.path()))
+                self.uncached.take_if(|(open, _)| open == file);
+                self.reused.remove(file);
+                let path = self.path.join(file.path());
+                if matches!(file, Name::Messages(..)) && !self.mappings.is_held(*file) {
+                    self.spare_files.add(clock::mono(), path)
+                } else {
+                    remove_if_exists(&path)
+                }
             }
         }
+    }
+
+    fn is_uncached(&self, name: Name) -> bool {
+        self.uncached.as_ref().is_some_and(|(open, _)| *open == name)
+    }
+
+    /// Returns false if the caller must write the bytes through the page cache.
+    fn write_uncached(&mut self, name: Name, bytes: &[u8], offset: u64) -> io::Result<bool> {
+        if self.next_uncached == Some(name) {
+            self.finish_uncached()?;
+            self.file(name)?;
+            self.uncached = UncachedFile::open(&self.path.join(name.path())).map(|file| (name, file));
+            self.next_uncached = None;
+        }
+        let Some((_, file)) = self.uncached.as_mut().filter(|(open, _)| *open == name) else {
+            return Ok(false);
+        };
+        let is_written = file.append(bytes, offset)?;
+        if !is_written {
+            self.finish_uncached()?;
+        }
+        Ok(is_written)
+    }
+
+    fn finish_uncached(&mut self) -> io::Result<()> {
+        self.uncached.iter().try_for_each(|(_, file)| file.finish())?;
+        self.uncached = None;
+        Ok(())
     }
 
     fn file(&mut self, name: Name) -> io::Result<&File> {
@@ -284,8 +376,12 @@ impl<L: Listener> Worker<L> {
                 file.sync_data()?;
                 self.unsynced_bytes = 0;
             }
+            let path = self.path.join(name.path());
+            if matches!(name, Name::Messages(..)) && self.spare_files.reuse(&path)? {
+                self.reused.insert(name, 0);
+            }
             let options = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).clone();
-            self.open = Some((name, options.open(self.path.join(name.path()))?));
+            self.open = Some((name, options.open(path)?));
         }
         Ok(&self.open.as_ref().expect("the file was just opened").1)
     }

@@ -18,7 +18,7 @@ use rustix::fs::OFlags;
 
 /// A direct write needs a buffer whose address is a multiple of this number of bytes. No device
 /// requires a larger one.
-const ALIGNMENT: usize = 4096;
+pub(super) const ALIGNMENT: usize = 4096;
 /// The size of a direct write is a multiple of this number of bytes.
 const SECTOR_BYTES: usize = 512;
 const _: () = assert!(SECTOR_BYTES as u64 == SECTOR);

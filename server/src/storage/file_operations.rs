@@ -13,6 +13,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorate_engine::journal::{BLOCK, File as Name, Io, SEGMENT_SIZE, double_buffered_file};
@@ -62,7 +63,7 @@ pub(super) struct Disk {
     /// The name of a new segment (journal file), and the offset up to which it was filled with
     /// zeroes. The segment is filled in parts, while commits are written to it.
     growing: Option<(Name, u64)>,
-    pub(super) mappings: Mappings,
+    pub(super) mappings: Arc<Mappings>,
     /// The segment (journal file) that receives the commits, open for direct writes.
     pub(super) direct: Option<DirectSegment>,
     /// For tests: a file whose syncs fail.
@@ -80,7 +81,7 @@ impl Disk {
             open: Vec::new(),
             synced_names: Vec::new(),
             growing: None,
-            mappings: Mappings::default(),
+            mappings: Arc::default(),
             direct: None,
             #[cfg(test)]
             failing_sync: None,

@@ -24,6 +24,7 @@ use quorate_protocol::id::{Index, ShardId};
 use super::background_thread::{Background, DiskSpace, FULL_DISK_RETRY_DELAY, Remover};
 use super::data_directory::DataDir;
 use super::file_operations::{LARGE_COMMIT_BYTES, is_full, prepare};
+use super::mmap::ReadAhead;
 use crate::clock;
 
 /// If no further commit is written to the journal for this time, the thread writes a frontier
@@ -91,6 +92,7 @@ pub struct StorageThreads {
     message_bytes: Arc<AtomicUsize>,
     thread: Option<std::thread::JoinHandle<()>>,
     background: Background,
+    read_ahead: ReadAhead,
 }
 
 impl StorageThreads {
@@ -104,8 +106,8 @@ impl StorageThreads {
         let shared = Shared::default();
         let listener = Arc::new(listener);
         let disk_space = Arc::new(DiskSpace::new(Arc::clone(&listener)));
-        let path = dir.path().to_owned();
-        let background = Background::start(path, Arc::clone(&listener), Arc::clone(&disk_space));
+        let (path, mappings) = (dir.path().to_owned(), Arc::clone(&dir.disk.mappings));
+        let background = Background::start(path, mappings, Arc::clone(&listener), Arc::clone(&disk_space));
         let remover = background.remover();
         let message_bytes = Arc::<AtomicUsize>::default();
         let worker = Worker {
@@ -119,7 +121,7 @@ impl StorageThreads {
         };
         let builder = std::thread::Builder::new().name("journal".into());
         let thread = builder.spawn(move || worker.run()).expect("the system can create a thread");
-        Self { shared, message_bytes, thread: Some(thread), background }
+        Self { shared, message_bytes, thread: Some(thread), background, read_ahead: ReadAhead::start() }
     }
 
     /// Submits a batch of journal writes and returns at once. `Listener::durable` reports when it
@@ -154,6 +156,16 @@ impl StorageThreads {
     /// `Listener::mapped` delivers the result.
     pub fn submit_map(&self, file: File) {
         self.background.map(file);
+    }
+
+    /// Requests that the next background operations write a new file without the page cache.
+    pub fn bypass_cache(&self, file: File) {
+        self.background.bypass_cache(file);
+    }
+
+    /// Loads parts of mapped files from the disk in the background, and returns at once.
+    pub fn read_ahead(&self, parts: Vec<Bytes>) {
+        self.read_ahead.request(parts);
     }
 
     /// Makes all submitted batches of journal writes durable and ends the threads. If the disk is

@@ -11,6 +11,7 @@
 
 use std::fs::File;
 use std::io;
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -21,6 +22,10 @@ use quorate_engine::journal::File as Name;
 /// Mappings of at least this size are unmapped by a separate thread. Otherwise the engine might
 /// have to wait, because the operating system needs a millisecond for each 100 MiB.
 const BACKGROUND_UNMAP_MIN_BYTES: usize = 16 << 20;
+/// The smallest size of a page of memory.
+const PAGE_BYTES: usize = 4096;
+/// The maximum number of requests that wait for `ReadAhead`.
+const READ_AHEAD_REQUESTS_MAX: usize = 16;
 
 struct Owner {
     map: Option<Mmap>,
@@ -60,6 +65,30 @@ fn map_held(file: &File, held: Option<Arc<()>>) -> io::Result<Bytes> {
     // change it while its bytes are in use: see the module documentation and `is_held`.
     let map = unsafe { Mmap::map(file)? };
     Ok(Bytes::from_owner(Owner { map: Some(map), _held: held }))
+}
+
+/// A thread that reads a byte of each page of mapped files before the engine needs the page. Then
+/// this thread waits for the disk, and not the engine. The thread ends when this value is dropped.
+#[derive(Debug)]
+pub(super) struct ReadAhead(SyncSender<Vec<Bytes>>);
+
+impl ReadAhead {
+    pub(super) fn start() -> Self {
+        let (sender, requests) = sync_channel::<Vec<Bytes>>(READ_AHEAD_REQUESTS_MAX);
+        let work = move || {
+            for part in requests.into_iter().flatten() {
+                part.iter().step_by(PAGE_BYTES).for_each(|byte| _ = std::hint::black_box(*byte));
+            }
+        };
+        let builder = std::thread::Builder::new().name("read-ahead".into());
+        builder.spawn(work).expect("the system can create a thread");
+        Self(sender)
+    }
+
+    /// Drops the request if the thread is far behind. The engine then loads the pages itself.
+    pub(super) fn request(&self, parts: Vec<Bytes>) {
+        let _ = self.0.try_send(parts);
+    }
 }
 
 /// Copies bytes into new memory, for which the operating system may use large pages. This is much

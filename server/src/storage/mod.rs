@@ -10,6 +10,8 @@ mod file_operations;
 mod journal_thread;
 mod mmap;
 mod quarantine;
+mod spare_files;
+mod uncached_file;
 
 pub use backup_restore::RestoreTarget;
 pub(crate) use data_directory::if_exists;

@@ -1,5 +1,6 @@
 //! Tests of the data directory on real files: starts, failing disks, full disks, reused segments.
 
+mod message_files;
 mod quarantine;
 
 use std::ffi::CString;

@@ -139,7 +139,8 @@ impl Queues {
     ) -> Option<Reply> {
         let lease = lease.unwrap_or_else(|| self.default_lease(group));
         let request = Request { conn: asker.conn, lease, receiver };
-        // Each replica stores the replies of client sessions, and limits the reply to a transaction.
+        // Each replica stores the replies of client sessions, and limits the reply to a
+        // transaction.
         let is_stored = asker.client.is_some();
         let needs_reply = is_stored || self.in_transaction || self.audience.includes(asker);
         let mut messages = Vec::new();

@@ -46,6 +46,8 @@ pub(super) const MEMORY_TABLE: u64 = 602;
 pub(super) const CHUNK_TABLE: u64 = 609;
 /// A chunk of a message file is complete when its messages have at least this many bytes.
 const CHUNK_BYTES: usize = 256 << 10;
+/// When a message is read from a file, up to this many of the next chunks are loaded in advance.
+const READ_AHEAD_CHUNKS: usize = 16;
 /// The approximate memory of a message besides its body, in bytes.
 const MEMORY_OVERHEAD_BYTES: usize = 128;
 /// The size of a buffer that the bodies of new messages share.
@@ -228,6 +230,10 @@ struct Chunk {
     /// The number of messages that are not deleted. At 0, the chunk is removed.
     live: usize,
     digest: u64,
+    /// True if `take_read_ahead` has returned this chunk.
+    is_read_ahead: bool,
+    /// The position of the message that was found last. Usually it or the next one is needed again.
+    recent: Cell<usize>,
 }
 
 /// A chunk that is being written to a message file. Its messages are still in memory.
@@ -280,7 +286,9 @@ struct FileUse {
 
 impl Chunk {
     fn find(&self, id: u64) -> Option<usize> {
-        let at = self.rows.binary_search_by_key(&id, |row| row.id).ok()?;
+        let near = (self.recent.get()..self.rows.len()).take(2).find(|at| self.rows[*at].id == id);
+        let at = near.or_else(|| self.rows.binary_search_by_key(&id, |row| row.id).ok())?;
+        self.recent.set(at);
         self.rows[at].is_live().then_some(at)
     }
 
@@ -389,6 +397,8 @@ pub(super) struct MessageStore {
     chunks: Chunks,
     /// A file in which a message was damaged (its hash was wrong), until `take_damage` reports it.
     damaged: Cell<Option<FileNumber>>,
+    /// The last message that was read from a file, until `take_read_ahead` is called.
+    last_read: Cell<Option<u64>>,
     pub(super) bug: ActiveBug,
 }
 
@@ -436,6 +446,7 @@ impl MessageStore {
             return Some(row.message.clone());
         }
         let (chunk, at) = self.chunks.find(id)?;
+        self.last_read.set(Some(id));
         let mut copy = Bytes::copy_from_slice(chunk.row(at));
         let is_intact = hash_of(&copy) == chunk.rows[at].hash || self.bug.is(Bug::PayloadsUnchecked);
         let message = take_row::<u64, Message>(&mut copy).ok().filter(|_| is_intact);
@@ -448,6 +459,23 @@ impl MessageStore {
                 |(_, message)| message,
             ),
         )
+    }
+
+    /// Returns the chunks that consumers will probably read next. Returns each chunk only once, and
+    /// none while the nearer half of them was returned before.
+    pub(super) fn take_read_ahead(&mut self) -> Vec<Bytes> {
+        let Some(id) = self.last_read.take() else { return Vec::new() };
+        let rows = &mut self.chunks.rows;
+        if rows.range(id + 1..).take(READ_AHEAD_CHUNKS / 2).all(|(_, chunk)| chunk.is_read_ahead) {
+            return Vec::new();
+        }
+        let mut payloads = Vec::new();
+        for (_, chunk) in rows.range_mut(id + 1..).take(READ_AHEAD_CHUNKS) {
+            if !core::mem::replace(&mut chunk.is_read_ahead, true) {
+                payloads.push(chunk.mapped.payload.clone());
+            }
+        }
+        payloads
     }
 
     /// Returns a file in which a read has found a damaged message, if there is one. Each damage is
@@ -527,7 +555,14 @@ impl MessageStore {
         let digest = live.clone().fold(0, |sum: u64, row| sum.wrapping_add(row.hash));
         let live = live.count();
         if live > 0 {
-            self.chunks.insert(Chunk { mapped, rows: rows.into(), live, digest });
+            self.chunks.insert(Chunk {
+                mapped,
+                rows: rows.into(),
+                live,
+                digest,
+                is_read_ahead: false,
+                recent: Cell::new(0),
+            });
         }
     }
 

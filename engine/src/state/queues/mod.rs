@@ -858,6 +858,11 @@ impl Queues {
         self.messages.missing_bytes()
     }
 
+    /// Returns the parts of message files that consumers will probably read next.
+    pub fn take_read_ahead(&mut self) -> Vec<Bytes> {
+        self.messages.take_read_ahead()
+    }
+
     /// Returns the message file in which a read has found wrong data, if there is one. Each damage
     /// is reported only once.
     pub fn take_damage(&mut self) -> Option<FileNumber> {
