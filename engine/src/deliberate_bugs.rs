@@ -153,6 +153,16 @@ bugs! {
     /// A message with a UNIQUE text is delivered while a consumer still processes an earlier
     /// message with the same text.
     UniqueOverlaps,
+    /// A key does not lose its turn when one of its messages is delivered.
+    TurnsIgnored,
+    /// The option PRIORITY of PUB has no effect.
+    PriorityIgnored,
+    /// If KEYLIMIT is above 1, consumers get one more message of a key.
+    KeyLimitExceeded,
+    /// NACK KEEP counts as a failure.
+    KeepCountsAsFailure,
+    /// The end of a lease does not count as a failure.
+    ExpiryIsNoFailure,
     /// A node delivers queue messages that it has read from a file, without comparing their
     /// checksums.
     PayloadsUnchecked,

@@ -38,6 +38,7 @@ use quorate_protocol::reply::Reply;
 use super::group_workload::ORDERED;
 use super::history::{Outcome, Record};
 use super::simulated_cluster::{Event, World};
+use super::turn_workload::TURNS;
 use super::workload::{COUNTERS, DEAD_TOPIC, FILLED, LOCKS, PAIR, REGISTERS, fenced_key, message_of, name};
 
 /// The leases and delays of all messages in the backup are shorter than this. So after this time,
@@ -307,7 +308,7 @@ impl World {
     fn acks(&self) -> impl Iterator<Item = (&Record, &Ack)> {
         let records = self.checks.history.records().iter();
         records.filter_map(|record| match &record.op {
-            Op::Ack(op) if op.topic != ORDERED => Some((record, op)),
+            Op::Ack(op) if is_checked(&op.topic) => Some((record, op)),
             _ => None,
         })
     }
@@ -359,7 +360,7 @@ impl World {
         let maybe_acknowledged_bodies = bodies(&maybe_acknowledged);
         for record in self.checks.history.records() {
             let Op::Pub(op) = &record.op else { continue };
-            if op.topic == ORDERED {
+            if !is_checked(&op.topic) {
                 continue;
             }
             let before = record.succeeded() && record.ended < began;
@@ -393,10 +394,15 @@ impl World {
     }
 }
 
+/// Returns true if the messages of this topic are compared with those in the backup.
+fn is_checked(topic: &[u8]) -> bool {
+    topic != ORDERED && topic != TURNS
+}
+
 fn fetched(world: &World) -> impl Iterator<Item = (Bytes, u64, Bytes)> {
     let answered =
         world.checks.history.records().iter().filter_map(|record| match (&record.op, record.reply()) {
-            (Op::Fetch(op), Some(Reply::Array(messages))) if op.topic != ORDERED => {
+            (Op::Fetch(op), Some(Reply::Array(messages))) if is_checked(&op.topic) => {
                 Some((op.topic.clone(), messages))
             }
             _ => None,

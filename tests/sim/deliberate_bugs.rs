@@ -65,6 +65,11 @@ impl Plan {
             Bug::FenceIgnored => self.focus_on_fencing(),
             Bug::KeyOrderIgnored | Bug::GroupOverlooked | Bug::UniqueOverlaps => self.focus_on_order(true),
             Bug::SilentClientServed | Bug::LeasesNotRestarted => self.focus_on_order(false),
+            Bug::TurnsIgnored
+            | Bug::PriorityIgnored
+            | Bug::KeyLimitExceeded
+            | Bug::KeepCountsAsFailure
+            | Bug::ExpiryIsNoFailure => self.only_profile = Some(Profile::Turns),
             Bug::LostPushesCounted => self.focus_on_lost_messages(),
             Bug::PublishOvertakesWrites => self.live_messages = true,
             Bug::PartialExec | Bug::ExecUnchecked => self.only_profile = Some(Profile::Workers),
@@ -81,6 +86,13 @@ impl Plan {
                 (self.partitions, self.pauses, self.lossy) = (true, true, true);
                 self.fault_interval_us = self.fault_interval_us.min(100_000);
             }
+            _ => self.provoke_cache_bug(bug),
+        }
+    }
+
+    /// Like `provoke`, for the bugs of caches and their leases. Does nothing for other bugs.
+    fn provoke_cache_bug(&mut self, bug: Bug) {
+        match bug {
             Bug::InvalidationPushMissed
             | Bug::CachedReplyUnchecked
             | Bug::WriteNoticeMissed

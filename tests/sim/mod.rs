@@ -30,6 +30,7 @@ pub mod snapshot_client;
 pub mod snapshot_files;
 pub mod subscriptions;
 pub mod trace;
+pub mod turn_workload;
 pub mod workload;
 
 pub use check::Violation;

@@ -27,6 +27,7 @@ use super::check::message_order;
 use super::group_workload::{ORDERED, Received};
 use super::rng::Rng;
 use super::simulated_cluster::World;
+use super::turn_workload::TURNS;
 
 /// The number of registers (`r0`, `r1`, …): keys that clients read and write, and whose values the
 /// checks examine.
@@ -73,6 +74,8 @@ pub enum Profile {
     Queues,
     /// Operations on messages with keys, which are delivered in order to two consumer groups.
     Ordered,
+    /// Operations on messages with different keys and priorities, which take turns.
+    Turns,
     /// Work on jobs. A worker completes each job in one transaction.
     Workers,
     /// Operations on keys, mostly reads.
@@ -106,6 +109,7 @@ impl Profile {
                 Self::Locks,
                 Self::Queues,
                 Self::Ordered,
+                Self::Turns,
                 Self::Ordered,
                 Self::Workers,
                 Self::Workers,
@@ -137,6 +141,9 @@ pub struct Knowledge {
     /// The deliveries of the topic `ORDERED` (`group_workload.rs`) that the client has received and
     /// not acknowledged yet.
     pub received_in_groups: Vec<Received>,
+    /// The same for the topic `TURNS`, as message ID and attempt. `None` until the client has set
+    /// the options of this topic.
+    pub received_in_turns: Option<Vec<(u64, u32)>>,
     subscribed: Vec<Bytes>,
     /// The messages that the client has received through the subscriptions of its connection, as
     /// topic, message ID and attempt. Those of the topic `ORDERED` are left out.
@@ -198,6 +205,7 @@ impl World {
             Profile::Locks => Some(self.next_lock_op(at)),
             Profile::Queues => Some(self.next_queue_op(at)),
             Profile::Ordered => Some(self.next_ordered_op(at)),
+            Profile::Turns => Some(self.next_turn_op(at)),
             Profile::Workers => Some(self.next_work_op(at)),
             Profile::Expiring => Some(self.next_expiring_op()),
             Profile::Ambiguous => {
@@ -585,6 +593,13 @@ impl World {
                 let received = messages.iter().filter_map(message_of);
                 let received = received.map(|(id, attempt, _)| (fetch.group.clone(), id, attempt));
                 knowledge.received_in_groups.extend(received);
+            }
+            (Op::QSet(op), Reply::Status(_)) if op.topic == TURNS => {
+                knowledge.received_in_turns.get_or_insert_default();
+            }
+            (Op::Fetch(fetch), Reply::Array(messages)) if fetch.topic == TURNS => {
+                let received = messages.iter().filter_map(message_of).map(|(id, attempt, _)| (id, attempt));
+                knowledge.received_in_turns.get_or_insert_default().extend(received);
             }
             (Op::Fetch(fetch), Reply::Array(messages)) => {
                 for (message, attempt, _) in messages.iter().filter_map(message_of) {

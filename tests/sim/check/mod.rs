@@ -19,6 +19,7 @@ pub mod locks;
 pub mod lost_locks;
 pub mod message_leases;
 pub mod message_order;
+pub mod message_turns;
 pub mod passing_commands;
 pub mod queues;
 pub mod raft_log;
@@ -297,6 +298,7 @@ impl Checks {
                 },
             ),
             ("live messages follow earlier writes", self.live_messages.follow_writes(history)),
+            ("turns, priorities, key limits and failures", message_turns::check(history)),
             ("exactly-once steps", exactly_once::check(history, auditor)),
         ];
         drop(holds);

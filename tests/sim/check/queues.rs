@@ -17,6 +17,7 @@ use quorate_protocol::reply::Reply;
 use super::CheckResult;
 use crate::sim::group_workload::ORDERED;
 use crate::sim::history::{History, Outcome, Record};
+use crate::sim::turn_workload::TURNS;
 use crate::sim::workload::{DEAD_TOPIC, DONE, JOBS, message_of};
 
 /// A message that a client received through a subscription: time, topic, message ID, attempt, body.
@@ -81,11 +82,11 @@ fn deliveries(history: &History, pushed: &[Pushed]) -> Vec<Delivery> {
     all
 }
 
-/// Returns true if `exactly_once.rs` or `message_order.rs` checks the messages of this topic. The
+/// Returns true if another file checks the messages of this topic. The
 /// checks in this file then skip them.
 fn is_checked_elsewhere(topic: &Bytes) -> bool {
     let topic = topic.strip_suffix(DEAD_LETTERS).unwrap_or(topic);
-    topic == JOBS || topic == DONE || topic == ORDERED
+    [JOBS, DONE, ORDERED, TURNS].contains(&topic)
 }
 
 /// Returns the topic to which the messages in this topic were published. For a topic of dead

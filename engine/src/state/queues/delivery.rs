@@ -19,6 +19,7 @@ use super::Queues;
 use super::tables::{
     Delivery, DeliveryKey, GroupNumber, Lease, Order, Receiver, State, Subscription, Turn, Waiter,
 };
+use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Audience, Ctx, Outcome, Outcomes, Requester, push_reply};
 
 /// A log entry skips at most this many messages that cannot be delivered, because they have failed
@@ -252,7 +253,8 @@ impl Queues {
         let progress = self.entry_progress(ctx);
         progress.delivered += 1;
         let number = progress.delivered;
-        let turn = Turn { at: ctx.at.serial(), number };
+        let at = if self.bug.is(Bug::TurnsIgnored) { 0 } else { ctx.at.serial() };
+        let turn = Turn { at, number };
         let (attempt, failures, order) = if is_new {
             self.index.advance(group, id);
             (1, 0, Order { priority: PRIORITY, key: None })

@@ -7,7 +7,7 @@ use alloc::format;
 use alloc::string::String;
 
 use bytes::Bytes;
-use quorate_protocol::limits::{DEDUPE_MAX, DEDUPE_WINDOW, TOPIC_MESSAGES_MAX};
+use quorate_protocol::limits::{DEDUPE_MAX, DEDUPE_WINDOW, PRIORITY, TOPIC_MESSAGES_MAX};
 use quorate_protocol::op::{Pub, Start};
 use quorate_protocol::reply::{Code, Reply};
 
@@ -138,6 +138,9 @@ impl Queues {
 
     /// Removes options of a PUB, if a test has enabled a deliberate bug that ignores them.
     fn apply_deliberate_bugs(&self, topic: TopicNumber, op: &mut Pub) {
+        if self.bug.is(Bug::PriorityIgnored) {
+            op.priority = PRIORITY;
+        }
         if self.bug.is(Bug::KeyOrderIgnored) {
             op.key = None;
         }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use super::Queues;
 use super::tables::{Settings, TopicNumber};
+use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
 
 /// Returns the value of a setting that QSET must store. It is `None` for the default value, so that
@@ -58,7 +59,8 @@ impl Queues {
     /// The KEYLIMIT of a topic: the number of messages with the same key that consumers may process
     /// at a time.
     pub(super) fn key_limit(&self, topic: TopicNumber) -> u32 {
-        self.topic(topic).settings.key_limit.unwrap_or(KEY_LIMIT)
+        let limit = self.topic(topic).settings.key_limit.unwrap_or(KEY_LIMIT);
+        if limit > 1 && self.bug.is(Bug::KeyLimitExceeded) { limit + 1 } else { limit }
     }
 
     /// Applies the KEYLIMIT of a topic to its groups, after it has changed.

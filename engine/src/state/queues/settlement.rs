@@ -318,8 +318,9 @@ impl Queues {
     /// letter. If its TTL is over, it is dropped.
     pub(super) fn return_message(&mut self, ctx: &Ctx, key: DeliveryKey, cause: Cause) {
         let is_failure = match cause {
-            Cause::Rejected(_) | Cause::Expired => true,
-            Cause::Kept(_) => false,
+            Cause::Rejected(_) => true,
+            Cause::Expired => !self.bug.is(Bug::ExpiryIsNoFailure),
+            Cause::Kept(_) => self.bug.is(Bug::KeepCountsAsFailure),
             Cause::Disconnected { is_failure } => is_failure,
         };
         let failures =
@@ -334,7 +335,7 @@ impl Queues {
             Cause::Rejected(Some(delay)) | Cause::Kept(delay) => delay,
             Cause::Rejected(None) | Cause::Expired | Cause::Disconnected { is_failure: true } => {
                 let backoff = &self.settings(key.0).backoff;
-                backoff.get(failures as usize - 1).or(backoff.last()).copied().unwrap_or(0)
+                backoff.get((failures as usize).saturating_sub(1)).or(backoff.last()).copied().unwrap_or(0)
             }
             Cause::Disconnected { is_failure: false } => 0,
         };

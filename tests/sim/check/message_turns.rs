@@ -1,0 +1,235 @@
+//! Checks which message a FETCH gets (docs/commands.md, Rules of queues):
+//! - Key limits: consumers have at most KEYLIMIT messages of a key, and get the oldest one first.
+//! - Priorities: no message is delivered while one with a higher priority could be.
+//! - Turns: a key does not get a second turn for a new message while another key waits for one.
+//! - Failures: a message is delivered until it is acknowledged or has failed MAXDELIVER times. NACK
+//!   and the end of a lease are failures, but NACK KEEP is not.
+//!
+//! The check applies the commands of the topic `TURNS` to a model, in the order of the log. It does
+//! not know the effect of a command without a reply, or in which entry a lease has ended. So it
+//! follows all possible states, and drops those that contradict a reply. One must remain.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use quorate_protocol::op::{Fetch, Op, Receipt};
+use quorate_protocol::reply::Reply;
+
+use super::CheckResult;
+use crate::sim::history::{History, Place, Record};
+use crate::sim::turn_workload::{FAILURES_MAX, TURNS};
+use crate::sim::workload::message_of;
+
+/// If so many replies are missing that more states are possible, the rest of the log is skipped.
+const STATES_MAX: usize = 300;
+
+/// Messages that share their turns: those with one key, or those without a key and one priority.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Lane<'a> {
+    Key(&'a Bytes),
+    Priority(u8),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Message<'a> {
+    body: &'a Bytes,
+    lane: Lane<'a>,
+    priority: u8,
+    /// The log entry of the PUB.
+    published: u64,
+    attempt: u32,
+    failures: u32,
+    leased_until: Option<u64>,
+    /// The lanes that have had a turn while this message could have been delivered.
+    passed_by: BTreeSet<Lane<'a>>,
+}
+
+/// A possible state of the topic. The messages are in the order of their publication.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Topic<'a> {
+    messages: Vec<Message<'a>>,
+    key_limit: usize,
+}
+
+/// The bodies of the messages that clients have received, by their IDs.
+type Bodies = BTreeMap<u64, Bytes>;
+
+/// Checks the replies to all FETCH, ACK and NACK commands of the topic `TURNS`.
+pub fn check(history: &History) -> CheckResult {
+    let mut log = Vec::new();
+    let mut bodies = Bodies::new();
+    for record in history.records().iter().filter(|record| uses_topic(&record.op)) {
+        // In a client session, a repeated command has no further effect.
+        let count = if record.session.is_some() { 1 } else { record.places.len() };
+        let reply = record.reply().filter(|_| record.succeeded() && count == 1);
+        log.extend(record.places.iter().take(count).map(|place| (place, record, reply)));
+        bodies.extend(record.reply().into_iter().flat_map(fetched).map(|(id, _, body)| (id, body)));
+    }
+    log.sort_by_key(|(place, ..)| place.pos);
+    let mut states = BTreeSet::from([Topic { messages: Vec::new(), key_limit: 1 }]);
+    for (place, record, reply) in log {
+        let before: BTreeSet<_> =
+            states.into_iter().flat_map(|state| state.end_leases(place.stamp)).collect();
+        states = BTreeSet::new();
+        let mut reasons = BTreeSet::new();
+        for state in before {
+            match state.apply(place, record, reply, &bodies) {
+                Ok(next) => states.extend(next),
+                Err(reason) => _ = reasons.insert(reason),
+            }
+            if states.len() > STATES_MAX {
+                return Ok(());
+            }
+        }
+        if states.is_empty() {
+            return Err(format!("{}, but {}", record.describe(), Vec::from_iter(reasons).join(", or ")));
+        }
+    }
+    Ok(())
+}
+
+fn uses_topic(op: &Op) -> bool {
+    match op {
+        Op::QSet(op) => op.topic == TURNS,
+        Op::Pub(op) => op.topic == TURNS,
+        Op::Fetch(op) => op.topic == TURNS,
+        Op::Ack(op) => op.topic == TURNS,
+        Op::Nack(op) => op.topic == TURNS,
+        _ => false,
+    }
+}
+
+fn fetched(reply: &Reply) -> Vec<(u64, u32, Bytes)> {
+    if let Reply::Array(all) = reply { all.iter().filter_map(message_of).collect() } else { Vec::new() }
+}
+
+impl<'a> Topic<'a> {
+    /// Returns the states that are possible after a command, or why its reply is impossible.
+    fn apply(
+        mut self,
+        place: &Place,
+        record: &'a Record,
+        reply: Option<&Reply>,
+        bodies: &Bodies,
+    ) -> Result<Vec<Self>, &'static str> {
+        let mut states = if reply.is_none() { vec![self.clone()] } else { Vec::new() };
+        let find = |receipt: &Receipt, needs_lease: bool| {
+            let found = self.messages.iter().position(|message| {
+                (Some(message.body), Some(message.attempt)) == (bodies.get(&receipt.id), receipt.attempt)
+                    && (message.leased_until.is_some() || !needs_lease)
+            });
+            let is_right = reply.is_none_or(|reply| *reply == Reply::Int(found.is_some().into()));
+            is_right.then_some(found).ok_or("the delivery is in another state")
+        };
+        match (&record.op, reply) {
+            (Op::QSet(op), _) => self.key_limit = op.key_limit.expect("the workload sets it") as usize,
+            (Op::Pub(op), _) => self.messages.push(Message {
+                body: &op.body,
+                lane: op.key.as_ref().map_or(Lane::Priority(op.priority), Lane::Key),
+                priority: op.priority,
+                published: place.pos.index,
+                attempt: 0,
+                failures: 0,
+                leased_until: None,
+                passed_by: BTreeSet::new(),
+            }),
+            (Op::Ack(op), _) => {
+                find(&op.receipts[0], false)?.into_iter().for_each(|at| _ = self.messages.remove(at))
+            }
+            (Op::Nack(op), _) => {
+                find(&op.receipt, true)?.into_iter().for_each(|at| self.end_lease(at, !op.keep))
+            }
+            (Op::Fetch(op), Some(reply)) => self.fetch(place, op, reply)?,
+            (Op::Fetch(op), None) => self.clone().fetch_any(place, op, op.count, &mut states),
+            _ => unreachable!("`uses_topic` has selected the commands"),
+        }
+        states.push(self);
+        Ok(states)
+    }
+
+    /// Returns this state, and the states after each lease that may have ended by this time.
+    fn end_leases(mut self, time: u64) -> Vec<Self> {
+        let mut states = Vec::new();
+        loop {
+            let ends = self
+                .messages
+                .iter()
+                .enumerate()
+                .filter_map(|(at, message)| Some((message.leased_until?, at)));
+            let Some((_, at)) = ends.min().filter(|(until, _)| *until < time) else { break };
+            states.push(self.clone());
+            self.end_lease(at, true);
+        }
+        states.push(self);
+        states
+    }
+
+    fn end_lease(&mut self, at: usize, is_failure: bool) {
+        let message = &mut self.messages[at];
+        message.leased_until = None;
+        message.failures += u32::from(is_failure);
+        if message.failures == FAILURES_MAX {
+            self.messages.remove(at);
+        }
+    }
+
+    /// The positions of the oldest waiting message of each lane that is below its limit.
+    fn deliverable(&self) -> Vec<usize> {
+        let mut lanes: BTreeMap<Lane<'_>, (usize, Option<usize>)> = BTreeMap::new();
+        for (at, message) in self.messages.iter().enumerate() {
+            let (leased, first) = lanes.entry(message.lane).or_default();
+            if message.leased_until.is_some() { *leased += 1 } else { *first = first.or(Some(at)) }
+        }
+        lanes.retain(|lane, (leased, _)| matches!(lane, Lane::Priority(_)) || *leased < self.key_limit);
+        lanes.into_values().filter_map(|(_, first)| first).collect()
+    }
+
+    fn deliver(&mut self, at: usize, place: &Place, op: &Fetch) -> Result<(), &'static str> {
+        let deliverable = self.deliverable();
+        if !deliverable.contains(&at) {
+            return Err("the message is leased, behind an older one, or over its key's limit");
+        }
+        let Message { lane, priority, attempt, .. } = self.messages[at];
+        for (position, other) in self.messages.iter_mut().enumerate() {
+            let waits = position != at && deliverable.contains(&position);
+            if waits && other.priority > priority {
+                return Err("a message with a higher priority waits");
+            }
+            if !waits || other.published == place.pos.index {
+                other.passed_by.clear();
+            } else if !other.passed_by.insert(lane) && other.priority == priority && attempt == 0 {
+                return Err("another key has waited since the last turn of this one");
+            }
+        }
+        self.messages[at].attempt += 1;
+        self.messages[at].leased_until = op.lease.map(|lease| place.stamp + lease);
+        Ok(())
+    }
+
+    fn fetch(&mut self, place: &Place, op: &Fetch, reply: &Reply) -> Result<(), &'static str> {
+        let messages = fetched(reply);
+        for (_, attempt, body) in &messages {
+            let at = self
+                .messages
+                .iter()
+                .position(|message| (message.body, message.attempt + 1) == (body, *attempt));
+            self.deliver(at.ok_or("the message is acknowledged, dead, or at another attempt")?, place, op)?;
+        }
+        let is_complete = messages.len() == op.count as usize || self.deliverable().is_empty();
+        if is_complete { Ok(()) } else { Err("another message is ready") }
+    }
+
+    /// Adds the states that are possible after `count` more deliveries of a FETCH without a reply.
+    fn fetch_any(self, place: &Place, op: &Fetch, count: u32, states: &mut Vec<Self>) {
+        let deliverable = self.deliverable();
+        if count == 0 || deliverable.is_empty() {
+            return states.push(self);
+        }
+        for at in deliverable {
+            let mut next = self.clone();
+            if next.deliver(at, place, op).is_ok() {
+                next.fetch_any(place, op, count - 1, states);
+            }
+        }
+    }
+}
