@@ -129,4 +129,5 @@ fn a_subscriber_that_does_not_read_is_disconnected() {
         publisher.send(message.as_bytes());
         (publisher.line() == ":0").then_some(())
     });
+    poll("the reason in the log", || cluster.log(1).contains("does not read").then_some(()));
 }

@@ -239,7 +239,10 @@ impl Connection {
     /// Returns an error that closes the connection, because the client does not read what the
     /// connection sends.
     pub(super) fn output_overflow(&self) -> io::Result<()> {
-        tracing::warn!("closing connection {}: its client does not read its replies", self.number);
+        tracing::warn!(
+            "closing connection {}: its client does not read its replies or messages",
+            self.number
+        );
         Err(io::Error::other("too much unread output"))
     }
 }
