@@ -4,7 +4,8 @@
 //! `BTreeMap` is slow at this: it compares each new key with whole nodes, and moves entries between
 //! nodes at most removals. `DequeMap` stores its entries in ring buffers (blocks). A search takes
 //! constant time at the end, and at or after the key of the last search. Otherwise it is binary.
-//! An insertion or removal within a block moves up to half of the block.
+//! An insertion or removal within a block moves up to half of the block. If a block is split
+//! or merged, up to half of the list of blocks moves too: about 3 MiB with ten million entries.
 //!
 //! Invariants:
 //! - The keys rise within each block, and from block to block.

@@ -312,8 +312,8 @@ pub enum Effect {
     /// Map a file with queue messages into memory, in parallel with writes to the journal. Then
     /// send `Input::Mapped`, also after a failure.
     Map(File),
-    /// The engine will write this new file, but probably not read it. The caller may keep it out of
-    /// the page cache.
+    /// The engine will write this new file, but probably not read it soon. The caller may keep it
+    /// out of the page cache.
     BypassCache(File),
     /// The engine will probably read these parts of mapped files soon. The caller may load them
     /// from the disk in the background, so that the engine need not wait for them.

@@ -95,7 +95,7 @@ pub async fn run(mut engine: Engine, shared: Arc<Shared>, disk: StorageThreads) 
     let mut turn = TurnInputs::default();
     let mut batches = Vec::new();
     let mut next_tick = clock::now().mono;
-    let mut timer_at = next_tick;
+    let mut timer_at_us = next_tick;
     let mut timer = pin!(sleep(Duration::ZERO));
     let mut stopped_at = None;
     let mut resigning = false;
@@ -139,9 +139,9 @@ pub async fn run(mut engine: Engine, shared: Arc<Shared>, disk: StorageThreads) 
             yield_now().await;
         }
         batches.drain(..).for_each(|batch| disk.submit(batch));
-        let wake_at = engine.deadline().map_or(next_tick, |deadline| deadline.min(next_tick));
-        if std::mem::replace(&mut timer_at, wake_at) != wake_at || timer.is_elapsed() {
-            timer.set(sleep(clock::until(wake_at, clock::now())));
+        let wake_at_us = engine.deadline().map_or(next_tick, |deadline| deadline.min(next_tick));
+        if std::mem::replace(&mut timer_at_us, wake_at_us) != wake_at_us || timer.is_elapsed() {
+            timer.set(sleep(clock::until(wake_at_us, clock::now())));
         }
         if resigning && engine.is_idle() {
             shared.resigned.notify_one();

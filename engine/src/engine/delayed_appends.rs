@@ -27,9 +27,9 @@ const BATCH_BYTES: usize = 128 << 10;
 pub(super) struct DelayedAppends {
     messages: Vec<RaftMessage>,
     bytes: usize,
-    deadline: Option<u64>,
+    deadline_us: Option<u64>,
     /// Appends are delayed until this time, because a leader has had many commands in flight.
-    busy_until: u64,
+    busy_until_us: u64,
 }
 
 impl DelayedAppends {
@@ -38,10 +38,10 @@ impl DelayedAppends {
         let follows_delayed =
             self.messages.iter().rev().any(|other| (other.shard, other.to) == (message.shard, message.to));
         if shard.is_busy() {
-            self.busy_until = now + DELAY_US;
+            self.busy_until_us = now + DELAY_US;
         }
-        if now < self.busy_until && shard.consensus().commits_without(&message) {
-            self.deadline.get_or_insert(now + DELAY_US);
+        if now < self.busy_until_us && shard.consensus().commits_without(&message) {
+            self.deadline_us.get_or_insert(now + DELAY_US);
             self.bytes += message.weight();
             return self.messages.push(message);
         }
@@ -53,18 +53,18 @@ impl DelayedAppends {
 
     /// Adds the delayed appends to `out`, if they are old or large enough.
     pub(super) fn send_due(&mut self, now: u64, out: &mut Vec<RaftMessage>) {
-        if self.bytes >= BATCH_BYTES || self.deadline.is_some_and(|deadline| now >= deadline) {
+        if self.bytes >= BATCH_BYTES || self.deadline_us.is_some_and(|deadline| now >= deadline) {
             self.send_all(out);
         }
     }
 
     fn send_all(&mut self, out: &mut Vec<RaftMessage>) {
         out.append(&mut self.messages);
-        (self.bytes, self.deadline) = (0, None);
+        (self.bytes, self.deadline_us) = (0, None);
     }
 
     /// The time at which `send_due` must be called. `None` if no append is delayed.
     pub(super) fn deadline(&self) -> Option<u64> {
-        self.deadline
+        self.deadline_us
     }
 }

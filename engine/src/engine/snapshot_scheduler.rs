@@ -99,7 +99,7 @@ impl Engine {
             }
             fx.extend(shard.take_wanted_maps().into_iter().map(Effect::Map));
             fx.extend(shard.take_read_ahead().map(Effect::ReadAhead));
-            fx.extend(shard.new_file_of_follower().map(Effect::BypassCache));
+            fx.extend(shard.new_cold_file().map(Effect::BypassCache));
             shard.write_messages(&mut self.background.may_slice);
             shard.load_rows(mono, fetching, &mut self.background.load_budget);
             while let Some(ios) = shard.background(&mut self.background.may_slice) {

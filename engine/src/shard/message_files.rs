@@ -40,6 +40,9 @@ const FILE_LIMIT: usize = 2;
 /// When a snapshot is due, the messages in memory first move to a file if they need more than a
 /// quarter of `Config::message_memory`.
 const SNAPSHOT_DIVISOR: usize = 4;
+/// If this many files are unread, further ones bypass the page cache. There they would only
+/// displace the messages that consumers need first.
+const CACHED_FILES: usize = 16;
 
 /// The progress of a new file to which queue messages move from memory.
 #[derive(Debug, Default)]
@@ -362,11 +365,12 @@ impl Shard {
         };
     }
 
-    /// On a follower: returns the message file whose first write is next. A follower seldom reads
-    /// its messages, because the leader sends them to the consumers.
-    pub(crate) fn new_file_of_follower(&self) -> Option<File> {
+    /// Returns the message file whose first write is next, if it will not be read soon: the backlog
+    /// is long, and this replica has read from none of the recent files.
+    pub(crate) fn new_cold_file(&self) -> Option<File> {
         let Work::Writing(file, chunks) = &self.message_files.work else { return None };
-        (chunks.is_empty() && self.leading().is_none()).then_some(File::Messages(self.id, *file))
+        let mut unread = self.message_files.lengths.range(self.state.queues.newest_read_file() + 1..);
+        (chunks.is_empty() && unread.nth(CACHED_FILES).is_some()).then_some(File::Messages(self.id, *file))
     }
 
     /// Returns the parts of message files that the server should load in advance.

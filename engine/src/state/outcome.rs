@@ -46,7 +46,7 @@ pub struct Ctx {
 /// messages for other clients, because it may have to read them from the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Audience {
-    /// The leader replies to the clients of all nodes, and sends messages to subscribers.
+    /// The leader replies to the clients of all nodes, and may send messages to subscribers.
     All,
     /// A follower replies only to the clients of its own node.
     Local {

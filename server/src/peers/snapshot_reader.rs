@@ -111,7 +111,7 @@ fn read(dir: &Path, parts: &[FilePart]) -> io::Result<Option<Bytes>> {
         let start = bytes.len();
         bytes.resize(start + usize::try_from(left).expect("a piece fits in memory"), 0);
         let result = file.read_exact_at(&mut bytes[start..], part.offset);
-        // If the file has lost its name meanwhile, it may have been overwritten (`spare_files.rs`).
+        // If the file was renamed meanwhile, it may have been overwritten (`spare_files.rs`).
         if !path.try_exists()? {
             return Ok(None);
         }

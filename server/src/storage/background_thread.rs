@@ -38,6 +38,8 @@ pub(super) const FULL_DISK_RETRY_DELAY: Duration = Duration::from_millis(100);
 const FREE_SPACE_MIN_BYTES: u64 = 64 << 20;
 /// When the disk has this much free space again, the node accepts writes of clients again.
 const FREE_SPACE_RESUME_BYTES: u64 = 96 << 20;
+/// If the disk has less free space than this, no spare files are kept.
+const SPARE_FILES_SPACE_BYTES: u64 = 1 << 30;
 
 /// Reports to the engine whether the disk has free space, but only when this has changed.
 pub(super) struct DiskSpace<L> {
@@ -196,11 +198,7 @@ impl<L: Listener> Worker<L> {
     fn run(mut self) {
         loop {
             self.check_free_space();
-            if self.disk_space.has_space() {
-                self.spare_files.remove_expired(clock::mono());
-            } else {
-                self.spare_files.remove_all();
-            }
+            self.spare_files.remove_expired(clock::mono());
             let Some(tasks) = self.wait() else { return self.spare_files.remove_all() };
             for task in tasks {
                 let (number, ios) = match task {
@@ -249,7 +247,14 @@ impl<L: Listener> Worker<L> {
         }
     }
 
-    fn check_free_space(&self) {
+    fn check_free_space(&mut self) {
+        if !free_bytes(&self.path).is_ok_and(|free| free >= SPARE_FILES_SPACE_BYTES) {
+            self.spare_files.remove_all();
+        }
+        if !self.disk_space.has_space() {
+            // Now the journal thread removes files itself. An open file would keep its space.
+            self.uncached.take_if(|(name, _)| matches!(self.path.join(name.path()).try_exists(), Ok(false)));
+        }
         let has_reserve = ensure_reserve(&self.path).unwrap_or(false);
         match free_bytes(&self.path) {
             Ok(free) if free < FREE_SPACE_MIN_BYTES => self.disk_space.set(false),
@@ -273,7 +278,8 @@ impl<L: Listener> Worker<L> {
     fn perform(&mut self, ios: &[Io]) -> io::Result<bool> {
         for io in ios {
             while let Err(error) = self.perform_one(io) {
-                // A failed sync is never repeated. But the last write before it may have failed.
+                // A failed sync is never repeated. If the file is still in `uncached`, then the
+                // write of its last bytes has failed, and the sync has not begun.
                 let is_sync = matches!(io, Io::Sync { file } if !self.is_uncached(*file));
                 if is_sync || !is_full(&error) {
                     return Err(error);
@@ -372,8 +378,9 @@ impl<L: Listener> Worker<L> {
         if self.open.as_ref().is_none_or(|(open, _)| *open != name) {
             if let Some((_, file)) = self.open.take() {
                 // `unsynced_bytes` counts only bytes of the open file. So the previous file must be
-                // synced before the counter begins at zero again.
-                file.sync_data()?;
+                // synced before the counter begins at zero again. The error must not look like a
+                // full disk, because the caller would then repeat its operation without this sync.
+                file.sync_data().map_err(io::Error::other)?;
                 self.unsynced_bytes = 0;
             }
             let path = self.path.join(name.path());

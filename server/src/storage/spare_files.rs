@@ -9,7 +9,7 @@
 //! - A file is not reused while it is mapped into memory or has a second name.
 //! - A spare file has its old name. So after a crash, it is removed like any file that no snapshot
 //!   needs. It gets its new name before it is overwritten.
-//! - Old contents may remain after the new ones. They are not loaded, because a snapshot names each
+//! - Old contents may remain after the new ones. They do no harm, because a snapshot names each
 //!   chunk that it needs, with its checksum.
 
 use std::collections::VecDeque;

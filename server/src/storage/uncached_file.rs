@@ -1,6 +1,6 @@
 //! Writes a file from front to back without the page cache (`O_DIRECT`, see open(2)).
 //!
-//! A follower seldom reads its message files. To cache them would take processor time and memory.
+//! The end of a long backlog is not read soon. To cache it would take processor time and memory.
 //! A direct write must consist of whole blocks. So the bytes after the last whole block wait in a
 //! buffer, and `finish` writes them through the page cache.
 

@@ -99,16 +99,16 @@ impl Queues {
             .flat_map(|&group| self.deliveries.range((group, first)..=(group, u64::MAX)))
             .filter(|((_, id), _)| !index.main.contains(id))
             .filter(|((_, id), _)| self.index.special.get(id).is_none_or(|special| !special.is_redriven));
-        let mut states = BTreeMap::new();
+        let mut copies = BTreeMap::new();
         for ((_, id), row) in rows {
             let is_delayed = row.attempt == 0 && !matches!(row.state, State::Leased(_));
             let state = if is_delayed { row.state.clone() } else { State::Ready };
-            states.insert(
+            copies.insert(
                 *id,
                 Delivery { attempt: 0, failures: 0, size: row.size, order: row.order.clone(), state },
             );
         }
-        states
+        copies
     }
 
     /// Creates the default group if the topic has no group, so that its next message has a

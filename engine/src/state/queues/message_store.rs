@@ -25,7 +25,7 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
-use core::cell::Cell;
+use core::cell::{Cell, RefCell};
 use core::ops::Bound::{Excluded, Included, Unbounded};
 use quorate_protocol::id::ShardId;
 use quorate_protocol::snapshot_chunks::{self, FRAME, MESSAGES, MessageChunk};
@@ -46,13 +46,13 @@ pub(super) const MEMORY_TABLE: u64 = 602;
 pub(super) const CHUNK_TABLE: u64 = 609;
 /// A chunk of a message file is complete when its messages have at least this many bytes.
 const CHUNK_BYTES: usize = 256 << 10;
-/// When a message is read from a file, up to this many of the next chunks are loaded in advance.
-const READ_AHEAD_CHUNKS: usize = 16;
+/// When consumers have read half of a chunk, this many of the next chunks are loaded in advance.
+const READ_AHEAD_CHUNKS: usize = 4;
 /// The approximate memory of a message besides its body, in bytes.
 const MEMORY_OVERHEAD_BYTES: usize = 128;
 /// The size of a buffer that the bodies of new messages share.
 const BUFFER_BYTES: usize = 64 << 10;
-/// Shared buffers may need this much more memory than twice that of the messages.
+/// The limit for all shared buffers is twice the memory of the messages, plus this size.
 const SPARE_BUFFER_BYTES: usize = 1 << 20;
 
 const TOO_SHORT: Malformed = Malformed("the file is too short");
@@ -162,7 +162,7 @@ impl Memory {
     }
 
     /// A single message keeps its whole buffer in memory. So if the buffers are mostly unused, the
-    /// messages in the oldest ones get memory of their own. Two buffers go for each new one.
+    /// messages in the two oldest ones get memory of their own.
     fn release_buffers(&mut self) {
         if self.buffers.len() * BUFFER_BYTES <= 2 * self.bytes + SPARE_BUFFER_BYTES {
             return;
@@ -200,6 +200,7 @@ impl Memory {
         {
             walk.deleted.insert(id, row.message.clone());
         }
+        self.release_buffers();
         Some(row)
     }
 }
@@ -230,8 +231,8 @@ struct Chunk {
     /// The number of messages that are not deleted. At 0, the chunk is removed.
     live: usize,
     digest: u64,
-    /// True if `take_read_ahead` has returned this chunk.
-    is_read_ahead: bool,
+    /// How often a message was read. Each consumer group reads all messages once.
+    reads: Cell<usize>,
     /// The position of the message that was found last. Usually it or the next one is needed again.
     recent: Cell<usize>,
 }
@@ -397,8 +398,9 @@ pub(super) struct MessageStore {
     chunks: Chunks,
     /// A file in which a message was damaged (its hash was wrong), until `take_damage` reports it.
     damaged: Cell<Option<FileNumber>>,
-    /// The last message that was read from a file, until `take_read_ahead` is called.
-    last_read: Cell<Option<u64>>,
+    /// The chunks that consumers will probably read next, until `take_read_ahead` is called.
+    read_ahead: RefCell<Vec<Bytes>>,
+    pub(super) newest_read_file: Cell<FileNumber>,
     pub(super) bug: ActiveBug,
 }
 
@@ -446,7 +448,11 @@ impl MessageStore {
             return Some(row.message.clone());
         }
         let (chunk, at) = self.chunks.find(id)?;
-        self.last_read.set(Some(id));
+        self.newest_read_file.update(|newest| newest.max(chunk.mapped.place.file));
+        if chunk.reads.replace(chunk.reads.get() + 1) % chunk.rows.len() == chunk.rows.len() / 2 {
+            let next = self.chunks.rows.range(id + 1..).take(READ_AHEAD_CHUNKS);
+            self.read_ahead.borrow_mut().extend(next.map(|(_, chunk)| chunk.mapped.payload.clone()));
+        }
         let mut copy = Bytes::copy_from_slice(chunk.row(at));
         let is_intact = hash_of(&copy) == chunk.rows[at].hash || self.bug.is(Bug::PayloadsUnchecked);
         let message = take_row::<u64, Message>(&mut copy).ok().filter(|_| is_intact);
@@ -461,21 +467,9 @@ impl MessageStore {
         )
     }
 
-    /// Returns the chunks that consumers will probably read next. Returns each chunk only once, and
-    /// none while the nearer half of them was returned before.
+    /// Returns the chunks that consumers will probably read next.
     pub(super) fn take_read_ahead(&mut self) -> Vec<Bytes> {
-        let Some(id) = self.last_read.take() else { return Vec::new() };
-        let rows = &mut self.chunks.rows;
-        if rows.range(id + 1..).take(READ_AHEAD_CHUNKS / 2).all(|(_, chunk)| chunk.is_read_ahead) {
-            return Vec::new();
-        }
-        let mut payloads = Vec::new();
-        for (_, chunk) in rows.range_mut(id + 1..).take(READ_AHEAD_CHUNKS) {
-            if !core::mem::replace(&mut chunk.is_read_ahead, true) {
-                payloads.push(chunk.mapped.payload.clone());
-            }
-        }
-        payloads
+        self.read_ahead.take()
     }
 
     /// Returns a file in which a read has found a damaged message, if there is one. Each damage is
@@ -560,7 +554,7 @@ impl MessageStore {
                 rows: rows.into(),
                 live,
                 digest,
-                is_read_ahead: false,
+                reads: Cell::new(0),
                 recent: Cell::new(0),
             });
         }

@@ -858,6 +858,12 @@ impl Queues {
         self.messages.missing_bytes()
     }
 
+    /// The highest number of a file from which a message was read; 0 if there is none.
+    #[must_use]
+    pub fn newest_read_file(&self) -> FileNumber {
+        self.messages.newest_read_file.get()
+    }
+
     /// Returns the parts of message files that consumers will probably read next.
     pub fn take_read_ahead(&mut self) -> Vec<Bytes> {
         self.messages.take_read_ahead()

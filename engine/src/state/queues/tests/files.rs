@@ -67,7 +67,7 @@ fn a_follower_reaches_the_same_state_without_reading_the_messages_of_other_nodes
     let run = |audience| {
         let mut q = queues();
         (0..8).for_each(|n| _ = q.send(1, &format!("PUB jobs {} KEY {n}", "x".repeat(100_000 + n))));
-        q.event(|queues, _, _| move_to_files(queues, 1));
+        move_to_files(&mut q.state, 1);
         q.state.audience = audience;
         // `check` reads all messages, so the commands are applied without it.
         for line in ["FETCH jobs COUNT 2", "SUB jobs PREFETCH 2", "GROUPADD jobs g FROM START"] {
@@ -76,9 +76,9 @@ fn a_follower_reaches_the_same_state_without_reading_the_messages_of_other_nodes
             let asker = Requester { conn: conn(2), request: 1, client: None };
             q.state.apply(&q.ctx, &asker, op, &mut Vec::new());
         }
-        (q.state.digest(), q.state.take_read_ahead().len())
+        (q.state.digest(), q.state.newest_read_file(), q.state.take_read_ahead().len())
     };
-    let (digest, chunks_read_ahead) = run(Audience::All);
-    assert_eq!(chunks_read_ahead, 1, "the leader has read from the second of three chunks");
-    assert_eq!(run(Audience::Local { node: NodeId(2), answered: None }), (digest, 0));
+    let (digest, file, chunks_read_ahead) = run(Audience::All);
+    assert_eq!((file, chunks_read_ahead), (1, 2), "the leader has read the first of three chunks");
+    assert_eq!(run(Audience::Local { node: NodeId(2), answered: None }), (digest, 0, 0));
 }
