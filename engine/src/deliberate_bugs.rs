@@ -77,6 +77,8 @@ bugs! {
     /// A replica replaces its old snapshot by a new one that is not synced, so a power failure may
     /// lose both.
     SnapshotUnsynced,
+    /// A snapshot names messages in a file that is not synced, so a power failure may lose them.
+    MessageFileUnsynced,
     /// A leader tries to read old log entries from its journal, although a snapshot has replaced
     /// these entries and the journal may have deleted them.
     DeletedEntriesExpected,

@@ -58,6 +58,10 @@ impl Plan {
             Bug::SnapshotUnsynced | Bug::LostReplicaActs => {
                 self.focus_on_data_loss(bug == Bug::LostReplicaActs)
             }
+            Bug::MessageFileUnsynced => {
+                self.focus_on_data_loss(false);
+                self.only_profile = Some(Profile::Queues);
+            }
             Bug::DeletedEntriesExpected => self.focus_on_old_log_entries(),
             Bug::PayloadsUnchecked => self.focus_on_mapped_bit_flips(),
             Bug::ConfigurationForgotten => self.focus_on_membership(),

@@ -85,7 +85,7 @@ impl Engine {
     /// Continues to write, load and verify snapshots, and emits the resulting file operations and
     /// messages.
     pub(super) fn run_background(&mut self, mono: u64, fx: &mut Effects) {
-        if core::mem::take(&mut self.ticked) || !self.demands.is_empty() {
+        if core::mem::take(&mut self.must_check_snapshots) || !self.demands.is_empty() {
             self.begin_snapshots(mono);
         }
         let mut touched = self.touched;
@@ -100,7 +100,7 @@ impl Engine {
             fx.extend(shard.take_wanted_maps().into_iter().map(Effect::Map));
             fx.extend(shard.take_read_ahead().map(Effect::ReadAhead));
             fx.extend(shard.new_cold_file().map(Effect::BypassCache));
-            shard.write_messages(&mut self.background.may_slice);
+            self.must_check_snapshots |= shard.write_messages(&mut self.background.may_slice);
             shard.load_rows(mono, fetching, &mut self.background.load_budget);
             while let Some(ios) = shard.background(&mut self.background.may_slice) {
                 let number = self.background.next;

@@ -1,17 +1,19 @@
 //! Moves queue messages from memory to message files, and removes files that are not needed.
 //!
-//! When the messages in memory need more than `Config::message_memory`, the replica writes them to
-//! a new file, syncs it, and lets the server map it into memory (`Effect::Map`). Then it replaces
-//! the messages in memory by references into the file (`state/queues/message_store.rs`). So after
-//! the journal, each message is written to the disk only once more: a snapshot does not contain the
-//! messages in such files, but only names them. For the same reason, the messages in memory also
-//! move to a file when the log has grown enough for a snapshot, unless they are few.
+//! When the messages in memory need more than `Config::message_memory`, the replica packs them into
+//! chunks (`state/queues/message_store.rs`) and writes these to a new file. When the file is
+//! synced, the server maps it into memory (`Effect::Map`), and the mapping replaces the buffers of
+//! the chunks. So after the journal, each message is written to the disk only once more: a snapshot
+//! does not contain the messages in chunks, but only names them. For the same reason, the messages
+//! in memory also move to a file when the log has grown enough for a snapshot, unless they are few.
 //!
 //! ```text
-//!  Idle ──▶ Writing ──▶ Syncing ──▶ Mapping ──▶ Moving ──▶ Idle
+//!  Idle ──▶ Writing ──▶ Syncing ──▶ Idle
 //! ```
 //!
 //! Invariants:
+//! - A file is synced before a snapshot that names its chunks. The sync is queued before the
+//!   snapshot begins, and the server executes file operations in order.
 //! - A file is removed when neither the state nor a snapshot needs it, and the record of the newest
 //!   snapshot is on stable storage. A snapshot that is being written or fetched counts, too.
 //! - A turn of the engine does only a limited part of this work.
@@ -19,7 +21,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
-use alloc::vec::{IntoIter, Vec};
+use alloc::vec::Vec;
 use core::mem::take;
 
 use bytes::Bytes;
@@ -28,9 +30,10 @@ use quorate_protocol::snapshot_chunks::has_sound_messages;
 
 use super::Shard;
 use super::snapshot_transfer::Purpose;
+use crate::deliberate_bugs::Bug;
 use crate::journal::{File, FilePart, Io};
 use crate::state::State;
-use crate::state::queues::{FileNumber, MappedChunk, NewChunk};
+use crate::state::queues::{FileNumber, MappedChunk};
 
 /// When a message file is this many times as long as `Config::message_memory`, the next messages go
 /// to a new file. The same length limits the wasted space: if the deleted messages in all files
@@ -45,16 +48,14 @@ const SNAPSHOT_DIVISOR: usize = 4;
 const CACHED_FILES: usize = 16;
 
 /// The progress of a new file to which queue messages move from memory.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Work {
     #[default]
     Idle,
-    Writing(FileNumber, Vec<NewChunk>),
-    Syncing(FileNumber, Vec<NewChunk>),
-    Mapping(FileNumber, Vec<NewChunk>),
-    /// The file is mapped into memory as `Bytes`. The chunks are those whose messages have not
-    /// moved yet.
-    Moving(FileNumber, Bytes, IntoIter<NewChunk>),
+    /// Each turn adds a chunk to the file.
+    Writing(FileNumber),
+    /// The file has all its chunks. The server still has to sync and map it.
+    Syncing(FileNumber),
 }
 
 /// The files to which a replica has moved queue messages from memory.
@@ -65,16 +66,15 @@ pub(super) struct MessageFiles {
     /// The number of the newest message file. Numbers are not used again while the node runs.
     last: FileNumber,
     work: Work,
-    /// The file for which a snapshot waits: the snapshot begins when the messages have moved to it.
-    awaited: Option<FileNumber>,
+    /// True if a snapshot that is due has waited for a file. It then starts no further one.
+    has_delayed_snapshot: bool,
     /// The message file of a snapshot that this replica fetches from another node.
     fetched: Option<FileNumber>,
-    /// If the server could not map a file into memory, the replica tries again when the messages
-    /// need more memory than this. Otherwise 0.
-    raised_limit: usize,
     /// The parts (chunks) of message files that the newest snapshot names, in the order of their
     /// messages.
     snapshot: Vec<MappedChunk>,
+    /// The total length of the chunks in `snapshot`.
+    snapshot_bytes: u64,
     /// If another node could not load the newest snapshot, its messages are checked for damage.
     /// This is the position in `snapshot` of the next chunk to check.
     unchecked: Option<usize>,
@@ -96,7 +96,7 @@ impl MessageFiles {
     /// Begins to move the messages in memory to a new file.
     fn begin_file(&mut self) {
         let file = self.next_file();
-        self.work = Work::Writing(file, Vec::new());
+        self.work = Work::Writing(file);
     }
 
     /// Returns the number for the message file of a snapshot that this replica fetches.
@@ -121,12 +121,9 @@ impl MessageFiles {
 
     /// Returns the message file that is being written, if there is one.
     fn unfinished(&self) -> Option<FileNumber> {
-        match &self.work {
+        match self.work {
             Work::Idle => None,
-            Work::Writing(file, _)
-            | Work::Syncing(file, _)
-            | Work::Mapping(file, _)
-            | Work::Moving(file, ..) => Some(*file),
+            Work::Writing(file) | Work::Syncing(file) => Some(file),
         }
     }
 
@@ -138,7 +135,15 @@ impl MessageFiles {
     /// Returns the length of all messages that the newest snapshot names in message files, in
     /// bytes.
     pub(super) fn snapshot_bytes(&self) -> u64 {
-        self.snapshot.iter().map(|chunk| chunk.place.length).sum()
+        self.snapshot_bytes
+    }
+
+    /// Records the chunks that the newest snapshot names. The files that only the former snapshot
+    /// needed can then be removed.
+    fn set_snapshot(&mut self, chunks: Vec<MappedChunk>, state: &State) {
+        self.snapshot_bytes = chunks.iter().map(|chunk| chunk.place.length).sum();
+        (self.snapshot, self.unchecked) = (chunks, None);
+        self.remove_unneeded(state);
     }
 
     /// Returns the parts of message files that contain `length` bytes of the newest snapshot's
@@ -174,22 +179,20 @@ impl MessageFiles {
     pub(super) fn found(&mut self, files: &BTreeMap<FileNumber, Bytes>, state: &State) {
         self.lengths = files.iter().map(|(&file, bytes)| (file, bytes.len() as u64)).collect();
         self.last = files.last_key_value().map_or(0, |(&last, _)| last);
-        self.snapshot = state.queues.chunks();
-        self.remove_unneeded(state);
+        self.set_snapshot(state.queues.chunks(), state);
     }
 
     /// Records which parts of message files a new snapshot will name.
     pub(super) fn begin_snapshot(&mut self, state: &State) {
+        assert!(!matches!(self.work, Work::Writing(_)), "a snapshot names only complete files");
         self.next_snapshot = state.queues.chunks();
-        self.awaited = None;
+        self.has_delayed_snapshot = false;
     }
 
-    /// Called when a new snapshot is on stable storage, and the next replica record names it. The
-    /// files that only the former snapshot needed can then be removed.
+    /// Called when a new snapshot is on stable storage, and the next replica record names it.
     pub(super) fn adopt_snapshot(&mut self, state: &State) {
-        self.snapshot = take(&mut self.next_snapshot);
-        self.unchecked = None;
-        self.remove_unneeded(state);
+        let chunks = take(&mut self.next_snapshot);
+        self.set_snapshot(chunks, state);
     }
 
     /// Called when another node could not load the newest snapshot. The queue messages of the
@@ -213,15 +216,16 @@ impl MessageFiles {
     /// Called when a snapshot of another node has replaced the state. Then only the message files
     /// of this snapshot are needed.
     pub(super) fn install_snapshot(&mut self, state: &State) {
-        (self.work, self.unchecked, self.fetched, self.awaited) = (Work::Idle, None, None, None);
+        (self.work, self.fetched, self.has_delayed_snapshot) = (Work::Idle, None, false);
         self.next_snapshot = Vec::new();
-        self.snapshot = state.queues.chunks();
-        self.remove_unneeded(state);
+        self.set_snapshot(state.queues.chunks(), state);
     }
 
     fn remove_unneeded(&mut self, state: &State) {
         let snapshots = self.snapshot.iter().chain(&self.next_snapshot);
-        let mut needed: BTreeSet<FileNumber> = snapshots.map(|chunk| chunk.place.file).collect();
+        let mut named: Vec<FileNumber> = snapshots.map(|chunk| chunk.place.file).collect();
+        named.dedup();
+        let mut needed = BTreeSet::from_iter(named);
         needed.extend(state.queues.files());
         needed.extend(self.unfinished().into_iter().chain(self.fetched));
         let unneeded: Vec<FileNumber> = self.all().filter(|file| !needed.contains(file)).collect();
@@ -237,33 +241,28 @@ impl Shard {
     /// messages need too much memory, or the files contain too many deleted messages.
     #[must_use]
     pub(crate) fn has_files_to_write(&self) -> bool {
-        let is_idle = matches!(self.message_files.work, Work::Idle);
-        !is_idle
+        self.message_files.work != Work::Idle
             || self.message_files.unchecked.is_some()
-            || self.state.queues.memory_bytes() > self.memory_limit()
+            || self.state.queues.memory_bytes() > self.config.message_memory
             || self.state.queues.has_garbage(self.file_limit())
     }
 
-    /// Returns true if the next turn should start at once, because it can continue to check
-    /// messages, or to replace messages in memory by references to a file.
+    /// Returns true while the messages of the newest snapshot are checked for damage.
     #[must_use]
-    pub(crate) fn moves_messages(&self) -> bool {
-        let is_moving = matches!(self.message_files.work, Work::Moving(..));
-        self.message_files.unchecked.is_some() || (is_moving && !self.state.queues.is_walking())
+    pub(crate) fn checks_messages(&self) -> bool {
+        self.message_files.unchecked.is_some()
     }
 
-    /// The memory of the messages that are not in files, in bytes.
+    /// The memory of the messages that are not in mapped files yet, in bytes.
     #[must_use]
     pub(crate) fn message_bytes(&self) -> usize {
-        self.state.queues.memory_bytes()
+        let files = &self.message_files;
+        let buffered = files.unfinished().map_or(0, |file| files.lengths[&file]);
+        self.state.queues.memory_bytes() + usize::try_from(buffered).expect("the buffers are in memory")
     }
 
     fn file_limit(&self) -> u64 {
         (FILE_LIMIT * self.config.message_memory) as u64
-    }
-
-    fn memory_limit(&self) -> usize {
-        self.message_files.raised_limit.max(self.config.message_memory)
     }
 
     /// Returns true if a new snapshot would allow the removal of large message files, because only
@@ -277,100 +276,97 @@ impl Shard {
     }
 
     /// Continues the work on message files. `may_slice` is `true` while this turn may still write
-    /// to a file. If the function writes, it sets `may_slice` to `false`.
-    pub(crate) fn write_messages(&mut self, may_slice: &mut bool) {
+    /// to a file. If the function writes, it sets `may_slice` to `false`. Returns true if it has
+    /// completed a file, for which a snapshot may have waited.
+    pub(crate) fn write_messages(&mut self, may_slice: &mut bool) -> bool {
         self.message_files.check_next_chunk(self.id);
-        let (is_walking, limit) = (self.state.queues.is_walking(), self.file_limit());
-        let may_begin = !is_walking && !self.fetches();
-        match &mut self.message_files.work {
-            Work::Idle if may_begin => self.begin_message_file(),
-            Work::Writing(number, chunks) if take(may_slice) => {
-                let (number, from) = (*number, chunks.last().map_or(0, NewChunk::next_id));
-                let offset = self.message_files.lengths[&number];
-                let chunk =
-                    if offset < limit { self.state.queues.encode_chunk(self.id, from, offset) } else { None };
-                let file = File::Messages(self.id, number);
-                if let Some((bytes, chunk)) = chunk {
-                    chunks.push(chunk);
-                    self.message_files.add_length(number, bytes.len());
-                    let write = Io::Write { file, offset, bytes: bytes.into() };
-                    self.transfer.queue_batch(Purpose::Bytes, alloc::vec![write]);
-                } else {
-                    self.message_files.work = Work::Syncing(number, take(chunks));
-                    self.transfer.queue_batch(Purpose::Messages(number), alloc::vec![Io::Sync { file }]);
-                }
-            }
-            Work::Moving(file, bytes, chunks) if !is_walking => {
-                let Some(chunk) = chunks.next() else {
-                    self.message_files.work = Work::Idle;
-                    return self.message_files.remove_unneeded(&self.state);
-                };
-                if let Err(why) = self.state.queues.move_to_chunk(*file, bytes, chunk) {
-                    self.message_files.damage = Some(damage_report(self.id, *file, why.0));
-                    self.message_files.work = Work::Idle;
+        match self.message_files.work {
+            Work::Idle if !self.state.queues.is_walking() && !self.fetches() => self.begin_message_file(),
+            Work::Writing(number) if take(may_slice) => {
+                self.write_chunk(number);
+                let is_full = self.message_files.lengths[&number] >= self.file_limit();
+                if is_full || self.state.queues.memory_bytes() == 0 {
+                    self.end_message_file();
+                    return true;
                 }
             }
             _ => {}
         }
+        false
+    }
+
+    fn write_chunk(&mut self, number: FileNumber) {
+        let offset = self.message_files.lengths[&number];
+        let Some(bytes) = self.state.queues.move_to_chunk(self.id, number, offset) else { return };
+        self.message_files.add_length(number, bytes.len());
+        let write = Io::Write { file: File::Messages(self.id, number), offset, bytes };
+        self.transfer.queue_batch(Purpose::Bytes, alloc::vec![write]);
+    }
+
+    /// Queues the sync of the file that is being written, if there is one. The file gets no further
+    /// chunks.
+    pub(super) fn end_message_file(&mut self) {
+        let Work::Writing(number) = self.message_files.work else { return };
+        self.message_files.work = Work::Syncing(number);
+        let sync = Io::Sync { file: File::Messages(self.id, number) };
+        let is_synced = !self.config.bug.is(Bug::MessageFileUnsynced);
+        self.transfer.queue_batch(Purpose::Messages(number), is_synced.then_some(sync).into_iter().collect());
     }
 
     fn begin_message_file(&mut self) {
         if self.state.queues.reclaim(self.file_limit()) {
             return;
         }
-        if self.state.queues.memory_bytes() > self.memory_limit() {
+        if self.state.queues.memory_bytes() > self.config.message_memory {
             self.message_files.begin_file();
         }
     }
 
     /// Called when a snapshot is due. Returns true if it must wait, because many messages are in
-    /// memory and move to a file first. The snapshot waits for one file only, even if more messages
+    /// memory and move to a file first. The snapshot starts only one file, even if more messages
     /// arrive. `has_space` is false if the disk is full; then no new file begins.
     pub(crate) fn moves_messages_before_snapshot(&mut self, has_space: bool) -> bool {
-        let few = self.message_files.raised_limit.max(self.config.message_memory / SNAPSHOT_DIVISOR);
-        let has_many = self.state.queues.memory_bytes() > few;
+        let has_many = self.state.queues.memory_bytes() > self.config.message_memory / SNAPSHOT_DIVISOR;
         let files = &mut self.message_files;
-        if files.awaited.is_none() {
-            if has_many && has_space && matches!(files.work, Work::Idle) {
-                files.begin_file();
-            }
-            files.awaited = files.unfinished();
+        let needs_file = has_many && has_space && !files.has_delayed_snapshot;
+        if needs_file && files.work == Work::Idle {
+            files.begin_file();
         }
-        files.awaited.is_some() && files.awaited == files.unfinished()
-    }
-
-    /// Called when a new message file is synced to the disk. The server must then map it into
-    /// memory.
-    pub(super) fn message_file_synced(&mut self, synced: FileNumber) {
-        if let Work::Syncing(file, chunks) = &mut self.message_files.work
-            && *file == synced
-        {
-            self.message_files.work = Work::Mapping(synced, take(chunks));
-        }
-        self.wanted_maps.push(File::Messages(self.id, synced));
+        let is_writing = matches!(files.work, Work::Writing(_));
+        files.has_delayed_snapshot |= is_writing;
+        is_writing || needs_file
     }
 
     /// Called when the server has mapped a message file into memory, or has failed to (`None`).
-    pub(crate) fn message_file_mapped(&mut self, now: u64, mapped: FileNumber, bytes: Option<Bytes>) {
-        let chunks = match &mut self.message_files.work {
-            Work::Mapping(file, chunks) if *file == mapped => take(chunks),
-            _ => return self.fetched_messages_mapped(now, mapped, bytes),
-        };
-        self.message_files.work = if let Some(bytes) = bytes {
-            Work::Moving(mapped, bytes, chunks.into_iter())
-        } else {
-            // The messages stay in memory. The next attempt follows when there are more of them.
-            self.message_files.raised_limit = 2 * self.state.queues.memory_bytes();
-            Work::Idle
-        };
+    /// After a failure, the chunks of the file keep their buffers.
+    pub(crate) fn message_file_mapped(&mut self, now: u64, file: FileNumber, bytes: Option<Bytes>) {
+        let files = &mut self.message_files;
+        if files.work != Work::Syncing(file) {
+            return self.fetched_messages_mapped(now, file, bytes);
+        }
+        files.work = Work::Idle;
+        match bytes {
+            Some(bytes) if (bytes.len() as u64) < files.lengths[&file] => {
+                files.damage = Some(damage_report(self.id, file, "the file is too short"));
+            }
+            Some(bytes) => {
+                self.state.queues.use_mapping(file, &bytes);
+                let named = files.snapshot.iter_mut().chain(&mut files.next_snapshot);
+                named.for_each(|chunk| chunk.use_mapping(file, &bytes));
+            }
+            None => {}
+        }
+        files.remove_unneeded(&self.state);
     }
 
     /// Returns the message file whose first write is next, if it will not be read soon: the backlog
     /// is long, and this replica has read from none of the recent files.
     pub(crate) fn new_cold_file(&self) -> Option<File> {
-        let Work::Writing(file, chunks) = &self.message_files.work else { return None };
-        let mut unread = self.message_files.lengths.range(self.state.queues.newest_read_file() + 1..);
-        (chunks.is_empty() && unread.nth(CACHED_FILES).is_some()).then_some(File::Messages(self.id, *file))
+        let MessageFiles { work: Work::Writing(file), lengths, .. } = &self.message_files else {
+            return None;
+        };
+        let mut unread = lengths.range(self.state.queues.newest_read_file() + 1..);
+        (lengths[file] == 0 && unread.nth(CACHED_FILES).is_some()).then_some(File::Messages(self.id, *file))
     }
 
     /// Returns the parts of message files that the server should load in advance.

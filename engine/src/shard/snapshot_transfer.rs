@@ -283,6 +283,7 @@ impl Shard {
         let (at, conf) = ((self.applied, self.applied_term), self.consensus.conf().clone());
         let header = Header::new(self.id, at, self.time, conf);
         let writer = Writer::new(header, &mut self.state);
+        self.end_message_file();
         self.message_files.begin_snapshot(&self.state);
         self.transfer.is_rejected = false;
         self.transfer.begun = counter;
@@ -327,7 +328,7 @@ impl Shard {
         match self.transfer.in_progress.pop_front() {
             Some(Purpose::Written) => self.adopt(),
             Some(Purpose::Fetched) => self.install(now),
-            Some(Purpose::Messages(file)) => self.message_file_synced(file),
+            Some(Purpose::Messages(file)) => self.wanted_maps.push(File::Messages(self.id, file)),
             Some(Purpose::Bytes) | None => {}
         }
     }

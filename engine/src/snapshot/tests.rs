@@ -8,7 +8,6 @@ use quorate_protocol::op::{Expiry, Fetch, Op, Peek, Pub, Set, Start, When};
 use quorate_protocol::peer::Work;
 
 use crate::state::outcome::{Ctx, Outcomes, Requester};
-use crate::state::queues::NewChunk;
 use crate::state::work_budget::WorkBudget;
 
 const SHARD: ShardId = ShardId(3);
@@ -190,16 +189,9 @@ fn a_snapshot_is_loaded_and_a_state_is_dropped_in_small_steps() {
 
 /// Moves all messages in memory to a message file, and returns its bytes.
 fn move_to_file(state: &mut State) -> Vec<u8> {
-    let (mut chunks, mut bytes): (Vec<NewChunk>, Vec<u8>) = (Vec::new(), Vec::new());
-    while let Some((new, chunk)) =
-        state.queues.encode_chunk(SHARD, chunks.last().map_or(0, NewChunk::next_id), bytes.len() as u64)
-    {
-        bytes.extend(new);
-        chunks.push(chunk);
-    }
-    let file = Bytes::copy_from_slice(&bytes);
-    for chunk in chunks {
-        state.queues.move_to_chunk(1, &file, chunk).unwrap();
+    let mut bytes = Vec::new();
+    while let Some(chunk) = state.queues.move_to_chunk(SHARD, 1, bytes.len() as u64) {
+        bytes.extend(chunk);
     }
     bytes
 }

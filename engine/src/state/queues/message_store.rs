@@ -55,8 +55,6 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// The limit for all shared buffers is twice the memory of the messages, plus this size.
 const SPARE_BUFFER_BYTES: usize = 1 << 20;
 
-const TOO_SHORT: Malformed = Malformed("the file is too short");
-
 /// The number of a message file. Each shard numbers its own files.
 pub type FileNumber = u64;
 
@@ -69,7 +67,8 @@ pub struct ChunkPlace {
     pub length: u64,
 }
 
-/// A chunk (a part of a message file) that is mapped into memory.
+/// A chunk (a part of a message file) that is mapped into memory. Until a new file is synced and
+/// mapped, `payload` refers to the buffer from which the chunk is written.
 #[derive(Debug, Clone)]
 pub struct MappedChunk {
     pub place: ChunkPlace,
@@ -85,6 +84,17 @@ impl MappedChunk {
         let MessageChunk { offset, checksum, payload } = chunk;
         let place = ChunkPlace { file, offset, length: (FRAME + payload.len()) as u64 };
         Self { place, checksum, payload }
+    }
+
+    /// If the chunk belongs to `file`, lets it refer to `bytes`, the mapping of this file.
+    ///
+    /// # Panics
+    /// If the mapping ends before the chunk.
+    pub fn use_mapping(&mut self, file: FileNumber, bytes: &Bytes) {
+        if self.place.file == file {
+            let start = usize::try_from(self.place.offset).expect("a mapped file fits in memory") + FRAME;
+            self.payload = bytes.slice(start..start + self.payload.len());
+        }
     }
 }
 
@@ -209,7 +219,7 @@ impl Memory {
 #[derive(Default)]
 struct Chunks {
     /// The loaded chunks, by the ID of their first message.
-    rows: BTreeMap<u64, Chunk>,
+    rows: DequeMap<u64, Chunk>,
     /// Chunks to which the loaded snapshot refers, and that are not loaded yet, by the ID of their
     /// first message.
     missing: BTreeMap<u64, ChunkRecord>,
@@ -217,6 +227,9 @@ struct Chunks {
     /// yet.
     digest: u64,
     files: BTreeMap<FileNumber, FileUse>,
+    /// The sums of `FileUse::total` and `FileUse::live` over all files, which each turn needs.
+    total_bytes: u64,
+    live_bytes: u64,
     /// The number of messages in all loaded chunks, without the deleted ones.
     live: usize,
     /// The records of the chunks that are not written to the present snapshot yet. They are in
@@ -235,25 +248,6 @@ struct Chunk {
     reads: Cell<usize>,
     /// The position of the message that was found last. Usually it or the next one is needed again.
     recent: Cell<usize>,
-}
-
-/// A chunk that is being written to a message file. Its messages are still in memory.
-#[derive(Debug)]
-pub struct NewChunk {
-    /// The offset of the chunk in the file.
-    offset: u64,
-    checksum: u32,
-    /// The length of the chunk, including its frame (length, checksum and kind).
-    length: usize,
-    rows: Vec<FileRow>,
-}
-
-impl NewChunk {
-    /// The ID from which the next chunk begins.
-    #[must_use]
-    pub fn next_id(&self) -> u64 {
-        self.rows.last().map_or(0, |row| row.id + 1)
-    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -352,7 +346,10 @@ impl Chunks {
         let file = self.files.entry(chunk.mapped.place.file).or_default();
         file.chunks += 1;
         file.total += chunk.mapped.place.length;
-        file.live += chunk.live_bytes();
+        self.total_bytes += chunk.mapped.place.length;
+        let live_bytes = chunk.live_bytes();
+        file.live += live_bytes;
+        self.live_bytes += live_bytes;
         self.digest = self.digest.wrapping_add(chunk.digest);
         self.live += chunk.live;
         let before = self.rows.insert(chunk.rows[0].id, chunk);
@@ -364,8 +361,11 @@ impl Chunks {
         let file = self.files.get_mut(&chunk.mapped.place.file).expect("every chunk belongs to a file");
         file.chunks -= 1;
         self.live -= chunk.live;
-        file.live -= chunk.live_bytes();
+        let live_bytes = chunk.live_bytes();
+        file.live -= live_bytes;
+        self.live_bytes -= live_bytes;
         if file.chunks == 0 {
+            self.total_bytes -= file.total;
             self.files.remove(&chunk.mapped.place.file);
         }
         self.digest = self.digest.wrapping_sub(chunk.digest);
@@ -374,10 +374,13 @@ impl Chunks {
 
     /// Deletes a message. Returns false if no chunk contains it.
     fn delete(&mut self, id: u64) -> bool {
-        let Some((&first, chunk)) = self.rows.range_mut(..=id).next_back() else { return false };
+        let Some((&first, _)) = self.rows.range(..=id).next_back() else { return false };
+        let chunk = self.rows.get_mut(&first).expect("the chunk was just seen");
         let Some(at) = chunk.find(id) else { return false };
         let file = self.files.get_mut(&chunk.mapped.place.file).expect("every chunk belongs to a file");
-        file.live -= chunk.row(at).len() as u64;
+        let bytes = chunk.row(at).len() as u64;
+        file.live -= bytes;
+        self.live_bytes -= bytes;
         let row = &mut chunk.rows[at];
         row.body_bytes = FileRow::DELETED;
         chunk.live -= 1;
@@ -489,13 +492,12 @@ impl MessageStore {
         self.memory.walk.is_some()
     }
 
-    /// Encodes the next chunk of a message file: messages in memory from the ID `from` on. Returns
-    /// the bytes to write at `offset`. Returns `None` if there are no more messages.
-    pub(super) fn encode_chunk(&self, shard: ShardId, from: u64, offset: u64) -> Option<(Vec<u8>, NewChunk)> {
-        let (&first, _) = self.memory.rows.range(from..).next()?;
+    /// Moves the oldest messages in memory to a new chunk. Returns the bytes that the caller must
+    /// write to `file` at `offset`, or `None` if no messages are in memory.
+    pub(super) fn move_to_chunk(&mut self, shard: ShardId, file: FileNumber, offset: u64) -> Option<Bytes> {
+        let (&first, _) = self.memory.rows.range(..).next()?;
         let mut bytes = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 8);
         bytes.extend_from_slice(&[0; FRAME]);
-        let number = |n: usize| u32::try_from(n).expect("a chunk is short");
         // The ID range of the new chunk must not include an existing chunk. So the new chunk ends
         // before it.
         let end = self.chunks.rows.range(first..).next().map_or(u64::MAX, |(&next, _)| next);
@@ -504,44 +506,26 @@ impl MessageStore {
             if bytes.len() >= CHUNK_BYTES {
                 break;
             }
-            let start = bytes.len();
+            let offset = u32::try_from(bytes.len() - FRAME).expect("a chunk is short");
             id.put(&mut bytes);
             row.message.put(&mut bytes);
-            let body_bytes = row.message.body_bytes();
-            rows.push(FileRow { id, hash: row.hash, offset: number(start - FRAME), body_bytes });
+            rows.push(FileRow { id, hash: row.hash, offset, body_bytes: row.message.body_bytes() });
         }
+        rows.iter().for_each(|row| drop(self.memory.remove(row.id)));
         snapshot_chunks::complete(MESSAGES, (shard, first, 0), &mut bytes);
-        let chunk =
-            NewChunk { offset, checksum: snapshot_chunks::checksum_in(&bytes), length: bytes.len(), rows };
-        Some((bytes, chunk))
+        if bytes.len() < CHUNK_BYTES {
+            // Many short chunks would otherwise need far more memory than their length.
+            bytes.shrink_to_fit();
+        }
+        let bytes = Bytes::from(bytes);
+        let (checksum, payload) = (snapshot_chunks::checksum_in(&bytes), bytes.slice(FRAME..));
+        self.add_chunk(MappedChunk::new(file, MessageChunk { offset, checksum, payload }), rows);
+        Some(bytes)
     }
 
-    /// Replaces messages in memory by references to a chunk in a message file. `bytes` is this
-    /// file, which is mapped into memory.
-    ///
-    /// # Errors
-    /// If the file is too short.
-    pub(super) fn move_to_chunk(
-        &mut self,
-        file: FileNumber,
-        bytes: &Bytes,
-        chunk: NewChunk,
-    ) -> Result<(), Malformed> {
-        let NewChunk { offset, checksum, length, mut rows } = chunk;
-        let start = usize::try_from(offset).map_err(|_| TOO_SHORT)?;
-        if bytes.len() < start + length {
-            return Err(TOO_SHORT);
-        }
-        for row in &mut rows {
-            // A message that was deleted meanwhile is only in the file.
-            if self.memory.remove(row.id).is_none() {
-                row.body_bytes = FileRow::DELETED;
-            }
-        }
-        let place = ChunkPlace { file, offset, length: length as u64 };
-        let payload = bytes.slice(start + FRAME..start + length);
-        self.add_chunk(MappedChunk { place, checksum, payload }, rows);
-        Ok(())
+    /// Lets the chunks of a new file refer to its mapping, which frees their buffers.
+    pub(super) fn use_mapping(&mut self, file: FileNumber, bytes: &Bytes) {
+        self.chunks.rows.iter_mut().for_each(|(_, chunk)| chunk.mapped.use_mapping(file, bytes));
     }
 
     fn add_chunk(&mut self, mapped: MappedChunk, rows: Vec<FileRow>) {
@@ -599,9 +583,8 @@ impl MessageStore {
     /// Returns true if the deleted messages in the message files use over `max` bytes more than the
     /// messages that are not deleted.
     pub(super) fn has_garbage(&self, max: u64) -> bool {
-        let files = self.chunks.files.values();
-        let (total, live) = files.fold((0, 0), |(total, live), file| (total + file.total, live + file.live));
-        total - live > max + live
+        let Chunks { total_bytes, live_bytes, .. } = self.chunks;
+        total_bytes - live_bytes > max + live_bytes
     }
 
     /// Moves the messages of one chunk back to memory. The chunk is in the file with the largest
@@ -614,7 +597,7 @@ impl MessageStore {
         let first = self
             .chunks
             .rows
-            .iter()
+            .range(..)
             .find(|(_, chunk)| chunk.mapped.place.file == file)
             .map(|(&first, _)| first);
         let chunk = first.and_then(|first| self.chunks.remove(first)).expect("the file has a chunk");
@@ -635,7 +618,7 @@ impl MessageStore {
 
     /// All chunks (parts of message files), in the order of their messages.
     pub(super) fn chunks(&self) -> impl Iterator<Item = &MappedChunk> {
-        self.chunks.rows.values().map(|chunk| &chunk.mapped)
+        self.chunks.rows.range(..).map(|(_, chunk)| &chunk.mapped)
     }
 
     /// The length of all chunks (parts of message files) to which the loaded snapshot refers and
@@ -674,7 +657,7 @@ impl MessageStore {
     /// The IDs of all messages, in order.
     #[cfg(test)]
     pub(super) fn ids(&self) -> Vec<u64> {
-        let in_files = self.chunks.rows.values().flat_map(|chunk| chunk.rows.iter());
+        let in_files = self.chunks.rows.range(..).flat_map(|(_, chunk)| chunk.rows.iter());
         let in_files = in_files.filter(|row| row.is_live()).map(|row| row.id);
         let mut ids: Vec<u64> = self.memory.rows.range(..).map(|(id, _)| *id).chain(in_files).collect();
         ids.sort_unstable();
@@ -683,7 +666,7 @@ impl MessageStore {
 
     pub(super) fn discard(self, deferred: &mut DeferredDrop) {
         deferred.push(self.memory.rows.into_iter().map(|(_, row)| row.message.body.len()));
-        deferred.push(self.chunks.rows.into_values().map(|chunk| size_of_val(&*chunk.rows)));
+        deferred.push(self.chunks.rows.into_iter().map(|(_, chunk)| size_of_val(&*chunk.rows)));
     }
 }
 
@@ -746,7 +729,7 @@ impl Rows for Chunks {
     }
 
     fn begin_walk(&mut self) {
-        self.walk = self.rows.iter().rev().map(|(&first, chunk)| (first, chunk.record())).collect();
+        self.walk = self.rows.range(..).rev().map(|(&first, chunk)| (first, chunk.record())).collect();
     }
 
     fn end_walk(&mut self) {

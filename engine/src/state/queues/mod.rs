@@ -62,7 +62,7 @@ use crate::state::outcome::{Audience, Ctx, Outcomes, push_reply};
 use crate::state::work_budget::WorkBudget;
 use disconnect::Disconnecting;
 use message_store::{CHUNK_TABLE, MEMORY_TABLE, MessageStore};
-pub use message_store::{ChunkPlace, FileNumber, MappedChunk, NewChunk};
+pub use message_store::{ChunkPlace, FileNumber, MappedChunk};
 use secondary_indexes::Index;
 use tables::{
     Answers, Delivery, DeliveryKey, Due, Group, GroupNumber, Lane, Message, MessageTtl, Order, PublisherId,
@@ -783,25 +783,18 @@ impl Queues {
         self.messages.is_walking()
     }
 
-    /// Encodes the next chunk of a message file: messages in memory from the ID `from` on. Returns
-    /// the bytes to write at `offset`. Returns `None` if there are no more messages.
-    #[must_use]
-    pub fn encode_chunk(&self, shard: ShardId, from: u64, offset: u64) -> Option<(Vec<u8>, NewChunk)> {
-        self.messages.encode_chunk(shard, from, offset)
+    /// Moves the oldest messages in memory to a new chunk. Returns the bytes that the caller must
+    /// write to `file` at `offset`, or `None` if no messages are in memory.
+    pub fn move_to_chunk(&mut self, shard: ShardId, file: FileNumber, offset: u64) -> Option<Bytes> {
+        self.messages.move_to_chunk(shard, file, offset)
     }
 
-    /// Replaces messages in memory by references to a chunk in a message file. `bytes` is this
-    /// file, which is mapped into memory.
+    /// Lets the chunks of a new file refer to its mapping, which frees their buffers.
     ///
-    /// # Errors
-    /// If the file is too short.
-    pub fn move_to_chunk(
-        &mut self,
-        file: FileNumber,
-        bytes: &Bytes,
-        chunk: NewChunk,
-    ) -> Result<(), Malformed> {
-        self.messages.move_to_chunk(file, bytes, chunk)
+    /// # Panics
+    /// If the mapping ends before one of the chunks.
+    pub fn use_mapping(&mut self, file: FileNumber, bytes: &Bytes) {
+        self.messages.use_mapping(file, bytes);
     }
 
     /// Moves some messages from a message file back to memory, so that the file can be removed

@@ -712,7 +712,7 @@ fn random_commands_never_lose_a_message() {
         let mut q = queues();
         let mut published: BTreeSet<String> = BTreeSet::new();
         let mut settled: BTreeSet<String> = BTreeSet::new();
-        for _ in 0..400 {
+        for step in 0..400 {
             let client = random.below(4);
             match random.below(13) {
                 0..=3 => {
@@ -727,7 +727,7 @@ fn random_commands_never_lose_a_message() {
                 8 => drop(q.send(client, "UNSUB t")),
                 9 => q.event(|queues, ctx, out| queues.close(ctx, conn(client), out)),
                 10 => q.advance(random.below(50)),
-                11 => q.event(|queues, _, _| files::move_to_files(queues, 1)),
+                11 => q.event(|queues, _, _| files::move_to_files(queues, step + 1)),
                 _ => {
                     let of = |id: &String| settled.contains(id);
                     let pick =

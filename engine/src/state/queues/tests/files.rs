@@ -8,17 +8,11 @@ const SHARD: ShardId = ShardId(1);
 
 /// Moves all messages in memory to a new message file.
 pub(super) fn move_to_files(queues: &mut Queues, file: FileNumber) {
-    let (mut chunks, mut bytes): (Vec<NewChunk>, Vec<u8>) = (Vec::new(), Vec::new());
-    while let Some((new, chunk)) =
-        queues.encode_chunk(SHARD, chunks.last().map_or(0, NewChunk::next_id), bytes.len() as u64)
-    {
-        bytes.extend(new);
-        chunks.push(chunk);
+    let mut bytes = Vec::new();
+    while let Some(chunk) = queues.move_to_chunk(SHARD, file, bytes.len() as u64) {
+        bytes.extend(chunk);
     }
-    let bytes = bytes.into();
-    for chunk in chunks {
-        queues.move_to_chunk(file, &bytes, chunk).unwrap();
-    }
+    queues.use_mapping(file, &bytes.into());
     assert_eq!(queues.memory_bytes(), 0);
 }
 
@@ -51,11 +45,11 @@ fn a_damaged_message_is_reported_and_never_delivered() {
     q.send(1, "PUB jobs secret");
     let queues = &mut q.state;
     {
-        let (mut bytes, chunk) = queues.encode_chunk(SHARD, 0, 0).unwrap();
+        let mut bytes = queues.move_to_chunk(SHARD, 7, 0).unwrap().to_vec();
         let at = bytes.windows(6).position(|part| part == b"secret").unwrap();
         bytes[at] ^= 1;
         assert_eq!(MessageChunks::new(SHARD, bytes.clone().into()).next(), None, "the checksum is wrong");
-        queues.move_to_chunk(7, &bytes.into(), chunk).unwrap();
+        queues.use_mapping(7, &bytes.into());
     }
     assert_eq!(queues.messages.get(queues.messages.ids()[0]).unwrap().body, "");
     assert_eq!(queues.take_damage(), Some(7));
