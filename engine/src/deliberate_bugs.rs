@@ -157,6 +157,8 @@ bugs! {
     UniqueOverlaps,
     /// A key does not lose its turn when one of its messages is delivered.
     TurnsIgnored,
+    /// If a consumer returns the only message of a key, this key is next, although others wait.
+    ReturnedKeyGoesFirst,
     /// The option PRIORITY of PUB has no effect.
     PriorityIgnored,
     /// If KEYLIMIT is above 1, consumers get one more message of a key.

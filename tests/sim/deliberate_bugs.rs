@@ -70,6 +70,7 @@ impl Plan {
             Bug::KeyOrderIgnored | Bug::GroupOverlooked | Bug::UniqueOverlaps => self.focus_on_order(true),
             Bug::SilentClientServed | Bug::LeasesNotRestarted => self.focus_on_order(false),
             Bug::TurnsIgnored
+            | Bug::ReturnedKeyGoesFirst
             | Bug::PriorityIgnored
             | Bug::KeyLimitExceeded
             | Bug::KeepCountsAsFailure

@@ -185,7 +185,7 @@ Delivery:
 - Every message is delivered at least once to each consumer group of its topic, and to one consumer of the group at a
   time. A message is deleted when all groups have settled it: with ACK, as a dead letter, or with the end of its TTL.
 - The consumer has the message for a lease. If the lease ends, if the connection closes, or after NACK, the message is
-  delivered again. It keeps its place, so it comes before later messages.
+  delivered again. It keeps its place before later messages, but other keys still get their turns.
 - *attempt* is the number of the delivery. `id@attempt` names one delivery, and works on any connection. In ACK, a plain
   `id` names the last delivery. In NACK and EXTEND, a plain `id` works only on the connection that received the message.
 - A late ACK counts until the message is delivered again or becomes a dead letter. After that, an ACK of the old

@@ -1,7 +1,7 @@
 //! Checks which message a FETCH gets (docs/commands.md, Rules of queues):
 //! - Key limits: consumers have at most KEYLIMIT messages of a key, and get the oldest one first.
 //! - Priorities: no message is delivered while one with a higher priority could be.
-//! - Turns: a key does not get a second turn for a new message while another key waits for one.
+//! - Turns: a key does not get a second turn while another key waits for one.
 //! - Failures: a message is delivered until it is acknowledged or has failed MAXDELIVER times. NACK
 //!   and the end of a lease are failures, but NACK KEEP is not.
 //!
@@ -189,7 +189,7 @@ impl<'a> Topic<'a> {
         if !deliverable.contains(&at) {
             return Err("the message is leased, behind an older one, or over its key's limit");
         }
-        let Message { lane, priority, attempt, .. } = self.messages[at];
+        let Message { lane, priority, .. } = self.messages[at];
         for (position, other) in self.messages.iter_mut().enumerate() {
             let waits = position != at && deliverable.contains(&position);
             if waits && other.priority > priority {
@@ -197,7 +197,7 @@ impl<'a> Topic<'a> {
             }
             if !waits || other.published == place.pos.index {
                 other.passed_by.clear();
-            } else if !other.passed_by.insert(lane) && other.priority == priority && attempt == 0 {
+            } else if !other.passed_by.insert(lane) && other.priority == priority {
                 return Err("another key has waited since the last turn of this one");
             }
         }

@@ -561,7 +561,14 @@ impl Queues {
             (turn, delivery.order.clone())
         });
         let (turn, order) = turn.expect("the caller has seen it");
-        self.store_turn(key.0, &order, turn);
+        let lane = order.lane();
+        let keeps_turn = turn == TurnRow::Remove
+            && !self.bug.is(Bug::ReturnedKeyGoesFirst)
+            && (self.turns.get(&(key.0, lane.clone())))
+                .is_some_and(|last| self.index.group(key.0).turns.restore_turn(&lane, *last));
+        if !keeps_turn {
+            self.store_turn(key.0, &order, turn);
+        }
         self.update_special(key.1);
     }
 

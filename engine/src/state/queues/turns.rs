@@ -47,7 +47,7 @@ impl Rank {
 }
 
 /// The messages of a lane, that is, with one key or one priority. Only lanes with a key use
-/// `delayed`, `priorities` and `leased`.
+/// `delayed` and `priorities`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Messages {
     ready: BTreeSet<u64>,
@@ -56,7 +56,8 @@ struct Messages {
     delayed: BTreeSet<u64>,
     /// For each message whose priority is not the default: its priority.
     priorities: BTreeMap<u64, u8>,
-    /// The number of messages that consumers are processing. KEYLIMIT limits it.
+    /// The number of messages that consumers are processing. KEYLIMIT limits it for a key. The lane
+    /// and its last turn stay meanwhile, because the messages may return.
     leased: u32,
     last_turn: Turn,
     rank: Option<Rank>,
@@ -211,10 +212,20 @@ impl Turns {
     /// Records that a consumer processes a message. If the message has a key, then it counts
     /// towards KEYLIMIT.
     pub(super) fn begin_lease(&mut self, order: &Order) {
-        if order.key.is_some() {
-            self.lanes.entry(order.lane()).or_default().leased += 1;
-            self.update(&order.lane());
+        let lane = order.lane();
+        if lane != MAIN {
+            self.lanes.entry(lane.clone()).or_default().leased += 1;
+            self.update(&lane);
         }
+    }
+
+    /// Gives a lane its last turn back. The lane was empty for a moment, because the state of its
+    /// only message has changed. Returns false if the lane is still empty.
+    pub(super) fn restore_turn(&mut self, lane: &Lane, turn: Turn) -> bool {
+        let Some(messages) = self.lanes.get_mut(lane) else { return false };
+        messages.last_turn = turn;
+        self.update(lane);
+        true
     }
 
     /// Loads the last turn of a lane (all messages with one key or priority) from a snapshot.
@@ -230,7 +241,7 @@ impl Turns {
     /// the next message with this key may be delivered.
     pub(super) fn end_lease(&mut self, order: &Order) -> TurnRow {
         let lane = order.lane();
-        match self.lanes.get_mut(&lane).filter(|_| order.key.is_some()) {
+        match self.lanes.get_mut(&lane) {
             None => TurnRow::Unchanged,
             Some(messages) => {
                 messages.leased -= 1;

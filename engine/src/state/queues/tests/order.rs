@@ -111,3 +111,17 @@ fn a_unique_message_that_waits_for_another_group_keeps_its_place_among_its_key()
     assert_eq!(q.send(1, &format!("ACK jobs {second}")), "1");
     assert_eq!(fetched(&mut q, 1, "jobs"), format!("{third} 1 v3"));
 }
+
+#[test]
+fn a_message_that_returns_again_and_again_does_not_starve_other_keys() {
+    for option in ["KEY a PRIORITY 7", "PRIORITY 7"] {
+        let mut q = queues();
+        let returning = q.send(1, &format!("PUB jobs a {option}"));
+        let other = q.send(1, "PUB jobs b KEY b PRIORITY 7");
+        assert_eq!(fetched(&mut q, 1, "jobs"), format!("{returning} 1 a"));
+        q.send(1, &format!("EXTEND jobs {returning} LEASE 5000"));
+        assert_eq!(q.send(1, &format!("NACK jobs {returning} KEEP")), "1");
+        assert_eq!(fetched(&mut q, 1, "jobs"), format!("{other} 1 b"), "{option}");
+        assert_eq!(fetched(&mut q, 1, "jobs"), format!("{returning} 2 a"));
+    }
+}
