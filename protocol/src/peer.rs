@@ -37,7 +37,7 @@ use crate::wire::Wire;
 use crate::{wire_enum, wire_struct};
 
 /// The version of the protocol between nodes. Nodes with different versions do not connect.
-pub const PEER_VERSION: u16 = 2;
+pub const PEER_VERSION: u16 = 3;
 
 /// The feature level of this release. It rises when a release introduces new kinds of log entries
 /// or snapshot content.

@@ -103,7 +103,7 @@ fn unknown_nodes_of_the_cluster_are_accepted_and_foreign_nodes_get_a_reason() {
     let wrong = rejection(greet(Hello { to: NodeId(2), ..hello }));
     assert!(wrong.contains("this is node 1, not node 2"), "{wrong}");
     let other = rejection(connect(port, &[7, 0, 1, 2, 3]));
-    assert!(other.contains("speaks peer version 2, not 7; run the same release"), "{other}");
+    assert!(other.contains("speaks peer version 3, not 7; run the same release"), "{other}");
     let garbage = "to the peer port: a frame is over the limit";
     for _ in 0..50 {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("the node listens");

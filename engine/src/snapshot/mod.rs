@@ -38,7 +38,7 @@ use crate::state::queues::{FileNumber, MappedChunk};
 use crate::state::{Sections, State};
 
 /// The version of the snapshot format.
-const VERSION: u8 = 8;
+const VERSION: u8 = 9;
 const MAGIC: u32 = u32::from_le_bytes(*b"QSNP");
 
 wire_struct! {

@@ -233,8 +233,8 @@ Groups:
 - A message belongs to the groups that exist when it is published. Each group counts its own failures. If a topic has no
   group at all, its messages are not stored.
 - A command with an unknown group returns `-NOGROUP`.
-- If you delete a group and add it again with FROM START, *attempt* begins at 1 again. So a late ACK of a former consumer
-  can settle a new delivery. Stop the former consumers first, or choose another name.
+- If you delete a group and then add one with FROM START, *attempt* of the old messages continues above all numbers that
+  the deleted group has used. So a late ACK of a former consumer's `id@attempt` settles nothing.
 
 Duplicates, time and room:
 

@@ -264,7 +264,7 @@ async fn another_release_gets_an_error_text_and_malformed_greetings_are_counted(
     put_frame(&(9u16, "something else".to_owned()), &mut first_frame);
     match response_to(&one, &first_frame).await {
         Welcome::No(why) => {
-            assert!(why.contains("speaks peer version 2, not 9; run the same release"), "{why}")
+            assert!(why.contains("speaks peer version 3, not 9; run the same release"), "{why}")
         }
         other => panic!("{other:?}"),
     }

@@ -246,8 +246,7 @@ impl Queues {
         self.deliver(ctx, out);
     }
 
-    /// Leases a message to a consumer. Returns the number of this delivery: 1 for the first
-    /// delivery of the message in the group.
+    /// Leases a message to a consumer. Returns the number of this delivery.
     fn lease_message(&mut self, ctx: &Ctx, group: GroupNumber, next: &Next, request: &Request) -> u32 {
         let Next { id, body_bytes: size, is_new } = *next;
         let progress = self.entry_progress(ctx);
@@ -255,13 +254,14 @@ impl Queues {
         let number = progress.delivered;
         let at = if self.bug.is(Bug::TurnsIgnored) { 0 } else { ctx.at.serial() };
         let turn = Turn { at, number };
-        let (attempt, failures, order) = if is_new {
+        let (last_attempt, failures, order) = if is_new {
             self.index.advance(group, id);
-            (1, 0, Order { priority: PRIORITY, key: None })
+            (0, 0, Order { priority: PRIORITY, key: None })
         } else {
             let row = self.deliveries.get(&(group, id)).expect("a message without a row is new");
-            (row.attempt.saturating_add(1), row.failures, row.order.clone())
+            (row.attempt, row.failures, row.order.clone())
         };
+        let attempt = self.next_attempt((group, id), last_attempt);
         let lease = Lease {
             until: ctx.time.saturating_add(request.lease),
             length: request.lease,
@@ -274,6 +274,18 @@ impl Queues {
         self.insert_delivery((group, id), row);
         let change = self.index.group(group).turns.deliver(id, &order, is_new, turn);
         self.store_turn(group, &order, change);
+        attempt
+    }
+
+    /// Returns a number for a delivery that no earlier delivery of the message has had in a group
+    /// of this name. `last` is the number of its last delivery in this group, or 0.
+    fn next_attempt(&mut self, (group, id): DeliveryKey, last: u32) -> u32 {
+        let row = self.groups.get(&group).expect("every indexed group has a row");
+        let used = if id <= row.used_attempts.last_message { row.used_attempts.highest } else { 0 };
+        let attempt = last.max(used).saturating_add(1);
+        if attempt > row.highest_attempt {
+            self.groups.change(&group, |row| row.highest_attempt = attempt);
+        }
         attempt
     }
 

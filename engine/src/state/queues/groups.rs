@@ -22,7 +22,7 @@ use quorate_protocol::op::{DEFAULT_GROUP, Group as GroupName, GroupAdd};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::Queues;
-use super::tables::{Delivery, GroupNumber, Settings, State, Sweep, TopicNumber};
+use super::tables::{Delivery, GroupNumber, Settings, State, Sweep, TopicNumber, UsedAttempts};
 use crate::state::outcome::{Ctx, EndedSubscription, Outcome, Outcomes, Push, Requester, push_reply};
 use crate::state::work_budget::WorkBudget;
 
@@ -133,6 +133,7 @@ impl Queues {
         if let Some(group) = group {
             self.end_consumers(group, out);
             let (topic, cursor) = (self.index.groups[&group].topic, self.index.groups[&group].cursor);
+            self.record_used_attempts(ctx, group);
             self.delete_group(group);
             let has_messages = |group: &GroupNumber| {
                 self.index.groups[group].new > 0 || self.first_delivery(*group).is_some()
@@ -147,6 +148,18 @@ impl Queues {
             self.remove_topic_if_idle(topic);
         }
         self.deliver(ctx, out);
+    }
+
+    /// Stores the numbers of a group's deliveries in its topic, because the group is deleted.
+    fn record_used_attempts(&mut self, ctx: &Ctx, group: GroupNumber) {
+        let row = self.groups.get(&group).expect("every indexed group has a row");
+        let (highest, last_message) = (row.highest_attempt, self.last_id(ctx));
+        if highest > 0 {
+            self.topics.change(&self.index.topics[&row.topic].name, |topic| {
+                let highest = highest.max(topic.used_attempts.highest);
+                topic.used_attempts = UsedAttempts { last_message, highest };
+            });
+        }
     }
 
     /// Deletes a group without consumers. If it has rows in `deliveries` or `unanswered`, then

@@ -66,7 +66,8 @@ pub use message_store::{ChunkPlace, FileNumber, MappedChunk};
 use secondary_indexes::Index;
 use tables::{
     Answers, Delivery, DeliveryKey, Due, Group, GroupNumber, Lane, Message, MessageTtl, Order, PublisherId,
-    Redrive, Settings, State, Subscription, Sweep, Topic, TopicNumber, Turn, UnansweredKey, Unique, Waiter,
+    Redrive, Settings, State, Subscription, Sweep, Topic, TopicNumber, Turn, UnansweredKey, Unique,
+    UsedAttempts, Waiter,
 };
 pub use transaction::QueuePlan;
 use turns::TurnRow;
@@ -459,7 +460,15 @@ impl Queues {
         let number = self.next_number();
         let name = Bytes::copy_from_slice(name);
         let settings = Settings::default();
-        let topic = Topic { number, settings, purged: 0, expired: 0, stays_until: 0, forgotten: 0 };
+        let topic = Topic {
+            number,
+            settings,
+            purged: 0,
+            expired: 0,
+            stays_until: 0,
+            forgotten: 0,
+            used_attempts: UsedAttempts::default(),
+        };
         self.topics.insert(name.clone(), topic);
         self.index.add_topic(number, name, 0);
         self.add_group(number, Bytes::from_static(DEFAULT_GROUP), 0);
@@ -468,7 +477,16 @@ impl Queues {
 
     fn add_group(&mut self, topic: TopicNumber, name: Bytes, cursor: u64) -> GroupNumber {
         let number = self.next_number();
-        let group = Group { topic, name, cursor, is_deleted: false, is_interrupted: false };
+        let used_attempts = self.topic(topic).used_attempts;
+        let group = Group {
+            topic,
+            name,
+            cursor,
+            is_deleted: false,
+            is_interrupted: false,
+            used_attempts,
+            highest_attempt: 0,
+        };
         let key_limit = self.key_limit(topic);
         self.index.add_group(number, &group, key_limit);
         self.groups.insert(number, group);

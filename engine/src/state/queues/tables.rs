@@ -53,6 +53,20 @@ wire_struct! {
         /// The highest message ID when QDEL last deleted the topic. A later PUB is not a duplicate
         /// of the messages up to this one, even if it repeats the option ID of one of them.
         pub forgotten: u64,
+        /// The numbers of deliveries that deleted groups have used.
+        pub used_attempts: UsedAttempts,
+    }
+}
+
+wire_struct! {
+    /// The numbers of deliveries (attempts) that the deleted groups of a topic may have used. A new
+    /// group with the same name must not use them again. Otherwise the late ACK of a former
+    /// consumer would settle a new delivery.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+    pub struct UsedAttempts {
+        /// The deleted groups have received no message with a higher ID.
+        pub last_message: u64,
+        pub highest: u32,
     }
 }
 
@@ -96,6 +110,10 @@ wire_struct! {
         /// True if a log entry has interrupted the deliveries of the group, because it had
         /// delivered or skipped too many messages. The next entry continues.
         pub is_interrupted: bool,
+        /// The value of `Topic::used_attempts` when the group was added.
+        pub used_attempts: UsedAttempts,
+        /// The highest number that a delivery of this group has had.
+        pub highest_attempt: u32,
     }
 }
 
@@ -171,8 +189,7 @@ wire_struct! {
     /// that is, acknowledged or moved to the dead letters.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct Delivery {
-        /// The number of the latest delivery of the message in this group, counted from 1; 0 if
-        /// there was none.
+        /// The number of the latest delivery of the message in this group; 0 if there was none.
         pub attempt: u32,
         /// How many deliveries of the message in this group have failed. If there are too many,
         /// then the message becomes a dead letter.

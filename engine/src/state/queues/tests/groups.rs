@@ -188,3 +188,23 @@ fn a_purged_unique_message_does_not_come_back() {
     assert_ne!(q.send(1, "PUB jobs c UNIQUE u"), waiting);
     assert!(fetched(&mut q, 1, "jobs").ends_with(" c"));
 }
+
+#[test]
+fn a_group_that_is_added_again_repeats_no_number_of_a_delivery() {
+    for option in ["", " KEY k"] {
+        let mut q = queues();
+        q.send(1, "GROUPADD jobs g");
+        let old = q.send(1, &format!("PUB jobs old{option}"));
+        for attempt in [1, 3, 5] {
+            assert_eq!(q.send(1, "FETCH jobs GROUP g"), format!("1) {old} {attempt} old"));
+            assert_eq!(q.send(1, &format!("NACK jobs {old} GROUP g KEEP")), "1");
+            assert_eq!(q.send(1, "FETCH jobs GROUP g"), format!("1) {old} {} old", attempt + 1));
+            assert_eq!(q.send(1, "GROUPDEL jobs g"), "1");
+            assert_eq!(q.send(1, "GROUPADD jobs g FROM START"), "+OK");
+        }
+        let new = q.send(1, "PUB jobs new");
+        assert_eq!(q.send(2, "FETCH jobs GROUP g COUNT 2"), format!("1) {old} 7 old\n2) {new} 1 new"));
+        assert_eq!(q.send(1, &format!("ACK jobs {old}@1 {old}@6 GROUP g")), "0");
+        assert_eq!(fetched(&mut q, 1, "jobs"), format!("{old} 1 old"), "older groups are not affected");
+    }
+}
