@@ -214,7 +214,7 @@ Failures and dead letters:
 - After a failure, the message waits for the time that NACK DELAY or QSET BACKOFF sets. Without them, it is ready at once.
 - After MAXDELIVER failures (default 16), or after NACK DEAD, a message becomes a dead letter: it moves to the topic
   `topic.dlq`. The move is atomic. `QSET topic DLQ other` selects another topic of the same shard. A lower MAXDELIVER also
-  applies to earlier failures: such a message moves when its pause (BACKOFF) is over and a consumer asks.
+  applies to earlier failures: such a message moves at once, or when its consumer returns it.
 - Dead letters stay until they are acknowledged. REDRIVE returns them to the topic and group in which they failed, with
   a new id, without failures, UNIQUE and TTL.
 

@@ -11,6 +11,7 @@
 use alloc::boxed::Box;
 
 use bytes::Bytes;
+use quorate_protocol::limits::MAX_DELIVER;
 use quorate_protocol::op::{DEAD_LETTERS, DEFAULT_GROUP};
 use quorate_protocol::reply::Reply;
 
@@ -20,9 +21,9 @@ use super::tables::{DeliveryKey, GroupNumber, Message, MessageOptions, Origin, R
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
 use crate::state::work_budget::WorkBudget;
 
-/// The cost of returning a dead letter, in units of `WorkBudget`, which limits the work of one log
-/// entry.
-const REDRIVE_COST: usize = 4;
+/// The cost of moving a message to another topic, in units of `WorkBudget`, which limits the work
+/// of one log entry.
+const MOVE_COST: usize = 4;
 
 impl Queues {
     /// Moves a message from a group to the topic of dead letters, because it has failed too often
@@ -51,6 +52,18 @@ impl Queues {
         self.pending.push(group);
     }
 
+    /// Makes dead letters of the waiting messages of a group that have failed too often, because
+    /// QSET has lowered MAXDELIVER. If `budget` is used up, the next log entry continues.
+    pub(super) fn move_failed_messages(&mut self, ctx: &Ctx, group: GroupNumber, budget: &mut WorkBudget) {
+        let max = self.settings(group).max_deliver.unwrap_or(MAX_DELIVER);
+        while let Some(&(failures, id)) = self.index.groups[&group].retried.range((max, 0)..).next() {
+            if !budget.take(MOVE_COST) {
+                return self.interrupt(group);
+            }
+            self.dead_letter(ctx, (group, id), failures);
+        }
+    }
+
     /// Applies REDRIVE: returns the dead letters of a topic to the groups in which they failed.
     pub fn redrive(&mut self, ctx: &Ctx, asker: &Requester, topic: &Bytes, out: &mut Outcomes) {
         let Some(number) = self.topic_number(topic) else { return push_reply(out, *asker, Reply::Int(0)) };
@@ -76,7 +89,7 @@ impl Queues {
                 self.remove_topic_if_idle(topic);
                 continue;
             };
-            if !budget.take(REDRIVE_COST) {
+            if !budget.take(MOVE_COST) {
                 break;
             }
             self.redriving.change(&topic, |redrive| redrive.next = id + 1);

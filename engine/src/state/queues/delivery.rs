@@ -21,6 +21,7 @@ use super::tables::{
 };
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Audience, Ctx, Outcome, Outcomes, Requester, push_reply};
+use crate::state::work_budget::WorkBudget;
 
 /// A log entry skips at most this many messages that cannot be delivered, because they have failed
 /// too often or their TTL is over.
@@ -173,8 +174,7 @@ impl Queues {
     }
 
     /// Returns the next message that a consumer of the group gets. Messages that have failed too
-    /// often become dead letters here, because QSET may have lowered MAXDELIVER since their last
-    /// failure.
+    /// often become dead letters here, if `move_failed_messages` has not come to them yet.
     ///
     /// To limit the work, a log entry skips at most `SKIPPED_MAX` messages. Then this function
     /// returns `None`, and the next log entry continues.
@@ -231,7 +231,7 @@ impl Queues {
     /// Continues deliveries that the previous log entry has interrupted, because it had delivered
     /// or skipped too many messages. Skips them even if no consumer waits: otherwise each FETCH
     /// would return nil after 1,000 skipped messages.
-    pub(super) fn resume_deliveries(&mut self, ctx: &Ctx, out: &mut Outcomes) {
+    pub(super) fn resume_deliveries(&mut self, ctx: &Ctx, budget: &mut WorkBudget, out: &mut Outcomes) {
         for group in core::mem::take(&mut self.index.interrupted) {
             self.groups.change(&group, |row| row.is_interrupted = false);
             if self.index.groups[&group].is_deleted {
@@ -239,6 +239,7 @@ impl Queues {
                 // letters.
                 continue;
             }
+            self.move_failed_messages(ctx, group, budget);
             self.next_message(ctx, group);
             self.save_cursor(group);
             self.pending.push(group);
@@ -254,12 +255,12 @@ impl Queues {
         let number = progress.delivered;
         let at = if self.bug.is(Bug::TurnsIgnored) { 0 } else { ctx.at.serial() };
         let turn = Turn { at, number };
-        let (last_attempt, failures, order) = if is_new {
+        let (last_attempt, failures, is_retried, order) = if is_new {
             self.index.advance(group, id);
-            (0, 0, Order { priority: PRIORITY, key: None })
+            (0, 0, false, Order { priority: PRIORITY, key: None })
         } else {
             let row = self.deliveries.get(&(group, id)).expect("a message without a row is new");
-            (row.attempt, row.failures, row.order.clone())
+            (row.attempt, row.failures, row.is_retried, row.order.clone())
         };
         let attempt = self.next_attempt((group, id), last_attempt);
         let lease = Lease {
@@ -270,7 +271,14 @@ impl Queues {
             number,
             receiver: request.receiver,
         };
-        let row = Delivery { attempt, failures, size, order: order.clone(), state: State::Leased(lease) };
+        let row = Delivery {
+            attempt,
+            failures,
+            is_retried,
+            size,
+            order: order.clone(),
+            state: State::Leased(lease),
+        };
         self.insert_delivery((group, id), row);
         let change = self.index.group(group).turns.deliver(id, &order, is_new, turn);
         self.store_turn(group, &order, change);

@@ -105,7 +105,14 @@ impl Queues {
             let state = if is_delayed { row.state.clone() } else { State::Ready };
             copies.insert(
                 *id,
-                Delivery { attempt: 0, failures: 0, size: row.size, order: row.order.clone(), state },
+                Delivery {
+                    attempt: 0,
+                    failures: 0,
+                    is_retried: false,
+                    size: row.size,
+                    order: row.order.clone(),
+                    state,
+                },
             );
         }
         copies

@@ -324,7 +324,7 @@ impl Queues {
         let mut rest = budget.split_off_half();
         self.continue_disconnects(ctx, &mut rest, out);
         self.continue_deletions(ctx, &mut rest);
-        self.resume_deliveries(ctx, out);
+        self.resume_deliveries(ctx, &mut rest, out);
         self.continue_redrives(ctx, &mut rest, out);
         budget.join(rest);
         while let Some(&(time, key)) = self.index.scheduled.first() {

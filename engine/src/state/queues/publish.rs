@@ -106,7 +106,10 @@ impl Queues {
         for group in self.index.topics[&topic].groups.clone() {
             if !self.deliveries.contains(&(group, id)) {
                 let (order, state) = (message.order(), State::Delayed(NEVER));
-                self.insert_delivery((group, id), Delivery { attempt: 0, failures: 0, size, order, state });
+                self.insert_delivery(
+                    (group, id),
+                    Delivery { attempt: 0, failures: 0, is_retried: false, size, order, state },
+                );
             }
         }
     }
@@ -302,6 +305,7 @@ impl Queues {
                     let row = Delivery {
                         attempt: 0,
                         failures: 0,
+                        is_retried: false,
                         size,
                         order: order.clone(),
                         state: state.clone(),

@@ -74,6 +74,8 @@ pub(super) struct GroupIndex {
     /// The messages with a row in `Queues::deliveries` that no consumer has. Without this set, PEEK
     /// would have to search for them among tens of thousands that consumers have.
     pub(super) free: BTreeSet<u64>,
+    /// The messages in `free` that a lower MAXDELIVER could make dead letters: (failures, ID).
+    pub(super) retried: BTreeSet<(u32, u64)>,
     pub(super) delayed: usize,
     pub(super) leased: usize,
     /// The log positions of the FETCHes that wait for a message of the group. The one with the
@@ -212,6 +214,7 @@ impl Index {
             new,
             turns: Turns::new(key_limit),
             free: BTreeSet::new(),
+            retried: BTreeSet::new(),
             delayed: 0,
             leased: 0,
             waiters: BTreeSet::new(),
@@ -330,9 +333,10 @@ impl Index {
         let group = self.groups.get_mut(&key.0).expect("every group with rows is indexed");
         if matches!(delivery.state, State::Leased(_)) {
             // The row of a ready message is replaced without a call of `remove_delivery`.
-            group.free.remove(&key.1);
+            group.remove_free(key.1, delivery);
         } else {
             group.free.insert(key.1);
+            group.retried.extend(delivery.is_retried.then_some((delivery.failures, key.1)));
         }
         match &delivery.state {
             State::Ready => group.turns.add(key.1, &delivery.order, false),
@@ -370,7 +374,7 @@ impl Index {
     /// messages with its key, or with its priority).
     pub(super) fn remove_delivery(&mut self, key: DeliveryKey, delivery: &Delivery) -> TurnRow {
         let group = self.groups.get_mut(&key.0).expect("every group with rows is indexed");
-        group.free.remove(&key.1);
+        group.remove_free(key.1, delivery);
         match &delivery.state {
             State::Ready => group.turns.remove(key.1, &delivery.order),
             State::Delayed(until) => {
@@ -558,7 +562,8 @@ impl Index {
         let entries = |group: GroupIndex| {
             let consumers =
                 group.waiters.into_iter().map(|_| 0).chain(group.with_credit.into_iter().map(|_| 0));
-            group.turns.into_items().chain(group.free.into_iter().map(|_| 0)).chain(consumers)
+            let free = group.free.into_iter().map(|_| 0).chain(group.retried.into_iter().map(|_| 0));
+            group.turns.into_items().chain(free).chain(consumers)
         };
         deferred.push(self.topics.into_values().flat_map(|topic| topic.main.into_keys()).map(|_| 0));
         deferred.push(self.groups.into_values().flat_map(entries));
@@ -607,6 +612,12 @@ pub(super) fn held_lease((group, id): DeliveryKey, lease: &Lease) -> Held {
 }
 
 impl GroupIndex {
+    fn remove_free(&mut self, id: u64, delivery: &Delivery) {
+        if self.free.remove(&id) && delivery.is_retried {
+            self.retried.remove(&(delivery.failures, id));
+        }
+    }
+
     /// Adds a delayed message. If it has no key, it does not affect the order of the others, so it
     /// is only counted.
     fn add_delayed(&mut self, id: u64, order: &Order) {

@@ -12,6 +12,7 @@ use super::Queues;
 use super::tables::{Settings, TopicNumber};
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
+use crate::state::work_budget::WorkBudget;
 
 /// Returns the value of a setting that QSET must store. It is `None` for the default value, so that
 /// a topic with default settings can be removed.
@@ -50,6 +51,10 @@ impl Queues {
         self.topics.change(&name, |topic| topic.settings.apply(op));
         self.apply_key_limit(topic);
         push_reply(out, *asker, Reply::OK);
+        let mut budget = WorkBudget::of_command();
+        for group in self.index.topics[&topic].groups.clone() {
+            self.move_failed_messages(ctx, group, &mut budget);
+        }
         // With a higher KEYLIMIT, messages that had to wait can be delivered.
         self.pending.extend(&self.index.topics[&topic].groups);
         self.deliver(ctx, out);

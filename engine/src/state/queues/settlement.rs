@@ -325,7 +325,8 @@ impl Queues {
         };
         let failures =
             self.deliveries.get(&key).expect("the caller has seen it").failures + u32::from(is_failure);
-        if is_failure && self.has_failed(key, failures) {
+        // QSET may have lowered MAXDELIVER during the lease, so earlier failures can suffice.
+        if self.has_failed(key, failures) {
             return self.dead_letter(ctx, key, failures);
         }
         if self.is_expired(ctx, key.1) {
@@ -340,7 +341,10 @@ impl Queues {
             Cause::Disconnected { is_failure: false } => 0,
         };
         let state = if delay == 0 { State::Ready } else { State::Delayed(ctx.time.saturating_add(delay)) };
-        self.change_delivery(key, |delivery| (delivery.failures, delivery.state) = (failures, state));
+        let is_retried = failures > 0 && !self.is_dead_letter(key);
+        self.change_delivery(key, |delivery| {
+            (delivery.failures, delivery.is_retried, delivery.state) = (failures, is_retried, state);
+        });
         self.pending.push(key.0);
     }
 

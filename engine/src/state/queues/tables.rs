@@ -108,7 +108,7 @@ wire_struct! {
         /// tables are removed, which may take several log entries.
         pub is_deleted: bool,
         /// True if a log entry has interrupted the deliveries of the group, because it had
-        /// delivered or skipped too many messages. The next entry continues.
+        /// delivered, skipped or moved too many messages. The next entry continues.
         pub is_interrupted: bool,
         /// The value of `Topic::used_attempts` when the group was added.
         pub used_attempts: UsedAttempts,
@@ -194,6 +194,9 @@ wire_struct! {
         /// How many deliveries of the message in this group have failed. If there are too many,
         /// then the message becomes a dead letter.
         pub failures: u32,
+        /// True if the message has failed and is no dead letter yet. Then a lower MAXDELIVER may
+        /// make it one.
+        pub is_retried: bool,
         /// The length of the message's body, in bytes. It limits how much a subscription receives
         /// before its client answers.
         pub size: u32,

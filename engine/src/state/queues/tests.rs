@@ -283,11 +283,29 @@ fn a_lower_maxdeliver_takes_effect_at_once() {
         q.send(1, &format!("NACK jobs {a}"));
     }
     assert_eq!(q.send(1, "QSET jobs MAXDELIVER 3"), "+OK");
-    assert_eq!(q.send(1, "FETCH jobs"), "(nil)");
     let letter = q.send(1, "PEEK jobs.dlq");
     for field in ["topic: jobs", "failures: 3", "key: k"] {
         assert!(letter.contains(field), "{letter}");
     }
+    assert_eq!(q.send(1, "FETCH jobs"), "(nil)");
+}
+
+#[test]
+fn a_lower_maxdeliver_ends_pauses_but_no_leases() {
+    let mut q = queues();
+    let paused = q.send(1, "PUB jobs paused KEY k");
+    let leased = q.send(1, "PUB jobs leased");
+    let next = q.send(1, "PUB jobs next KEY k");
+    q.send(1, "FETCH jobs COUNT 2");
+    assert_eq!(q.send(1, &format!("NACK jobs {paused} DELAY 60000")), "1");
+    assert_eq!(q.send(1, &format!("NACK jobs {leased}")), "1");
+    assert_eq!(fetched(&mut q, 1, "jobs"), format!("{leased} 2 leased"));
+    assert_eq!(q.send(2, "FETCH jobs BLOCK 1000"), "");
+    assert_eq!(q.send(1, "QSET jobs MAXDELIVER 1"), "+OK");
+    assert_eq!(q.take_output(), [format!("2: 1) {next} 1 next")]);
+    assert_eq!(field(&mut q, "jobs.dlq", "messages"), "1");
+    assert_eq!(q.send(1, &format!("NACK jobs {leased} KEEP DELAY 60000")), "1");
+    assert_eq!(field(&mut q, "jobs.dlq", "messages"), "2");
 }
 
 #[test]
@@ -510,44 +528,6 @@ fn a_unique_message_keeps_its_delay_while_it_waits_for_the_first() {
     assert_eq!(q.send(1, "FETCH jobs"), "(nil)");
     q.advance(100);
     assert_eq!(q.send(1, "FETCH jobs"), format!("1) {second} 1 b"));
-}
-
-/// Returns queues with `count` messages in the topic `jobs`, each of which has failed once.
-fn queues_with_failed_messages(count: usize) -> Script<Queues> {
-    let mut q = queues();
-    (0..count).for_each(|n| drop(q.send(1, &format!("PUB jobs m{n}"))));
-    for _ in 0..count / 100 {
-        let fetched = q.send(1, "FETCH jobs COUNT 100");
-        let ids: Vec<&str> = fetched.lines().filter_map(|line| line.split(' ').nth(1)).collect();
-        ids.iter().for_each(|id| assert_eq!(q.send(1, &format!("NACK jobs {id} DELAY 100")), "1"));
-    }
-    q.advance(100);
-    q
-}
-
-#[test]
-fn purged_messages_do_not_become_dead_letters() {
-    let mut q = queues_with_failed_messages(1500);
-    assert_eq!(q.send(1, "QSET jobs MAXDELIVER 1"), "+OK");
-    assert_eq!(q.send(1, "FETCH jobs"), "(nil)");
-    assert_eq!(q.send(1, "PURGE jobs"), "500");
-    // PURGE leaves most messages to later log entries, which delete them in small steps.
-    q.next_entry();
-    q.state.resume_deliveries(&q.ctx, &mut Outcomes::new());
-    assert_eq!(field(&mut q, "jobs.dlq", "ready"), "1000");
-}
-
-#[test]
-fn one_log_entry_moves_a_limited_number_of_dead_letters() {
-    let mut q = queues_with_failed_messages(1500);
-    let last = q.send(1, "PUB jobs last");
-    assert_eq!(q.send(1, "QSET jobs MAXDELIVER 1"), "+OK");
-    assert_eq!(q.send(1, "FETCH jobs"), "(nil)");
-    assert_eq!(field(&mut q, "jobs.dlq", "ready"), "1000");
-    assert_eq!(q.state.next_deadline(CLOCK), Some(0), "the next entry continues at once");
-    q.next_entry();
-    assert_eq!(field(&mut q, "jobs.dlq", "ready"), "1500");
-    assert_eq!(q.send(1, "FETCH jobs"), format!("1) {last} 1 last"), "no failed message is delivered");
 }
 
 #[test]
@@ -826,6 +806,7 @@ fn a_dead_letter_stays_in_its_topic_when_it_fails_again() {
     assert_eq!(q.send(1, &format!("NACK dead {letter}")), "1");
     assert_eq!(fetched(&mut q, 1, "dead"), format!("{letter} 2 a"));
     assert_eq!(q.send(1, &format!("NACK dead {letter}")), "1");
+    assert_eq!(q.send(1, "QSET dead MAXDELIVER 2"), "+OK");
     assert_eq!(q.send(1, "REDRIVE dead"), "1");
     assert!(q.send(1, "PEEK jobs").contains("key: k"));
 }

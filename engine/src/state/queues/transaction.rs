@@ -117,8 +117,8 @@ impl Queues {
                         "the message is a dead letter already; ACK it, or NACK it without DEAD".to_owned()
                     );
                 }
-                let failures = self.deliveries.get(&key).map_or(0, |delivery| delivery.failures) + 1;
-                if nack.dead || (!nack.keep && self.has_failed(key, failures)) {
+                let failures = self.deliveries.get(&key).map_or(0, |delivery| delivery.failures);
+                if nack.dead || self.has_failed(key, failures + u32::from(!nack.keep)) {
                     self.plan_removal(&nack.topic, key, plan);
                     plan.added_items += 1;
                 }

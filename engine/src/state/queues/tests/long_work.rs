@@ -100,3 +100,34 @@ fn peek_does_not_read_the_deliveries_that_consumers_have() {
     let Outcome::Reply { reply: Reply::Array(messages), .. } = &out[0] else { panic!("{out:?}") };
     assert_eq!(messages.len(), 1);
 }
+
+fn dead_letters(queues: &Queues) -> usize {
+    queues.topic_number(&"jobs.dlq".into()).map_or(0, |topic| queues.index.topics[&topic].messages)
+}
+
+#[test]
+fn a_lower_maxdeliver_leaves_most_messages_to_later_log_entries() {
+    let (mut queues, mut ctx) = silent_subscribers();
+    // Each message has failed once. With a pause, no attempt to deliver it can move it.
+    let waiting: Vec<DeliveryKey> = queues.deliveries.iter().map(|(key, _)| *key).collect();
+    for key in waiting {
+        queues.change_delivery(key, |delivery| delivery.state = State::Delayed(1_000_000));
+    }
+    apply(&mut queues, &mut ctx, 99, "QSET jobs MAXDELIVER 1");
+    assert!((1..100).contains(&dead_letters(&queues)));
+    finish(&mut queues, &mut ctx);
+    assert_eq!(dead_letters(&queues), 20_000);
+}
+
+#[test]
+fn messages_that_must_become_dead_letters_are_neither_delivered_nor_moved_after_purge() {
+    let (mut queues, mut ctx) = silent_subscribers();
+    apply(&mut queues, &mut ctx, 99, "QSET jobs MAXDELIVER 1");
+    let before = dead_letters(&queues);
+    let fetched = apply(&mut queues, &mut ctx, 99, "FETCH jobs");
+    assert!(matches!(fetched[..], [Outcome::Reply { reply: Reply::Nil, .. }]));
+    assert_eq!(dead_letters(&queues), before + 1000, "one log entry moves a limited number");
+    apply(&mut queues, &mut ctx, 99, "PURGE jobs");
+    finish(&mut queues, &mut ctx);
+    assert_eq!(dead_letters(&queues), before + 1000);
+}
