@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_engine::effect::{Input, Request, RequestKind, TICK};
 use quorate_protocol::id::NodeId;
 use quorate_protocol::limits::{CONTINUED_PER_TURN_MAX, EXAMINED_PER_TURN_MAX};
-use quorate_protocol::op::{Append, GetRange, Incr, MSet, Op, shard_of};
+use quorate_protocol::op::{Append, Commands, GetRange, Incr, MSet, Multi, Op, Rename, shard_of};
 use quorate_protocol::reply::{Code, Reply};
 
 /// The memory limit for the keys of each of the 16 shards, in bytes.
@@ -278,4 +278,42 @@ fn a_turn_examines_a_limited_number_of_keys_if_none_can_be_evicted() {
     let examined: u64 = (1..=3).map(|node| cluster.engine(node).counts().examined).sum();
     assert!(examined > 2 * EXAMINED_PER_TURN_MAX as u64, "{examined} keys were examined");
     assert!(most < EXAMINED_PER_TURN_MAX as u64 + 256, "{most} keys were examined in one turn");
+}
+
+#[test]
+fn a_transaction_needs_memory_only_for_its_net_effect() {
+    let mut cluster = cluster(false);
+    fill(&mut cluster);
+    let value = "v".repeat(100);
+    let exec = |commands| Op::Multi(Multi { watched: Vec::new(), commands: Commands(commands) }.into());
+    let del = |n| Op::Del(vec![key(n).into()]);
+    let add = |n| set(&key(n), &value);
+    assert_eq!(code(&ask(&mut cluster, 1, exec(vec![add(900), del(0)]))), None);
+    let shorter = vec![set(&key(1), ""), set(&key(2), ""), set(&key(3), ""), add(901)];
+    assert_eq!(code(&ask(&mut cluster, 1, exec(shorter))), None);
+    for too_much in
+        [vec![del(4), add(902), add(903), add(904)], vec![del(4), del(4), add(4), add(902), add(903)]]
+    {
+        assert_eq!(code(&ask(&mut cluster, 1, exec(too_much))), Some(Code::Oom));
+    }
+    // Only the first of these transactions frees memory.
+    let first = cluster.ask_next(1, (910..915).map(|n| exec(vec![del(5), add(n)])).collect());
+    cluster.run_until("all replies", |cluster| cluster.answer(1, first + 4).is_some());
+    assert_eq!(cluster.answer(1, first).and_then(|reply| code(&reply)), None);
+    cluster.run(10);
+    assert!(cluster.engine(1).counts().store_bytes <= SHARD_MEMORY_BYTES as u64);
+}
+
+#[test]
+fn memory_that_a_command_frees_is_used_only_once() {
+    let mut cluster = cluster(false);
+    fill(&mut cluster);
+    let add = |n| set(&key(n), &"v".repeat(100));
+    let commands = Commands(vec![Op::Del(vec![key(0).into()]), add(900)]);
+    let exec = Op::Multi(Multi { watched: Vec::new(), commands }.into());
+    let rename = Op::Rename(Rename { from: key(1).into(), to: key(901).into(), absent: false });
+    let first = cluster.ask_next(1, vec![exec, set("{a}", ""), add(0), add(1), rename, add(1)]);
+    cluster.run_until("all replies", |cluster| cluster.answer(1, first + 5).is_some());
+    let codes = (first..first + 6).map(|id| cluster.answer(1, id).and_then(|reply| code(&reply)));
+    assert_eq!(Vec::from_iter(codes), [None, None, Some(Code::Oom), None, None, Some(Code::Oom)]);
 }

@@ -20,17 +20,19 @@
 //! `LINE_LIFE_US` only and must then read it from the leader again. Until then, the leader assumes
 //! that the key is in use.
 
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::id::{ConnId, SessionId};
 use quorate_protocol::limits::{EVICTED_AT_ONCE, EXAMINED_PER_TURN_MAX, STORE_MAX};
+use quorate_protocol::op::Op;
 use quorate_protocol::peer::{Principal, Response, Work};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::Shard;
 use super::invalidation::{Conn, ContinueReason, Job};
+use crate::cache::directory::Directory;
 use crate::state::command_batch::Logged;
 use crate::state::keys::Keys;
 use crate::state::keys::memory::{Sample, most};
@@ -95,6 +97,9 @@ pub(super) struct Eviction {
     /// release, in order. `waiting_bytes` is their sum.
     waiting_eviction_bytes: VecDeque<u64>,
     waiting_bytes: u64,
+    /// Keys whose memory an accepted transaction or RENAME frees and uses for other keys, each with
+    /// this request. While it is in progress, no other write may count on the same memory.
+    spent: BTreeMap<Bytes, (ConnId, u64)>,
     /// The number of writes that were rejected with -OOM since the node started.
     refused: u64,
 }
@@ -112,11 +117,13 @@ impl Eviction {
     /// Forgets all waiting writes and evictions when this node is no longer leader.
     pub(super) fn give_up(&mut self) {
         self.waiting.clear();
+        self.spent.clear();
         self.waiting_eviction_bytes.clear();
         self.waiting_bytes = 0;
     }
 
-    pub(super) fn end_turn(&mut self) {
+    pub(super) fn end_turn(&mut self, directory: &Directory) {
+        self.spent.retain(|key, _| !directory.is_open(key));
         (self.chosen, self.looked.0) = (0, 0);
     }
 
@@ -183,8 +190,9 @@ impl Shard {
         if self.eviction.waiting.is_empty() && claimed + most <= max {
             return Fits::Yes;
         }
-        let growth = self.growth(store, &logged.work);
+        let growth = self.growth(store, logged);
         if growth == 0 || (self.eviction.waiting.is_empty() && claimed + growth <= max) {
+            self.record_spent_memory(logged, growth);
             return Fits::Yes;
         }
         if self.eviction.limit.evicts && growth <= max { Fits::Later } else { Fits::No }
@@ -196,30 +204,56 @@ impl Shard {
         asker.client.as_ref().is_some_and(|seq| self.state.dedup.is_retry(seq))
     }
 
-    fn growth(&self, store: &Keys, work: &Work) -> u64 {
-        let Work::Op(op) = work else { return 0 };
+    fn growth(&self, store: &Keys, logged: &Logged) -> u64 {
+        let Work::Op(op) = &logged.work else { return 0 };
         let directory = &self.invalidations.directory;
-        if self.eviction.limit.evicts && !op.writes().iter().all(|key| directory.is_open(key)) {
-            // A write of one of these keys is in progress. If it is an eviction, the old value will
-            // be gone before the new one is stored. So the size of the old value must not be
-            // subtracted from the memory that is needed.
-            return most(work);
+        let request = (logged.asker.conn, logged.asker.request);
+        let spender = |key: &Bytes| self.eviction.spent.get(key);
+        // If an eviction of a key is in progress, or another request has spent its memory, the old
+        // value will be gone before the new one is stored. So its size must not be subtracted.
+        let may_be_gone = |key: &Bytes| {
+            !directory.is_open(key)
+                && (self.eviction.limit.evicts || spender(key).is_some_and(|spender| *spender != request))
+        };
+        if op.writes().iter().any(may_be_gone) {
+            return most(&logged.work);
         }
-        store.growth_by(op, self.time)
+        let Op::Multi(multi) = op else { return store.growth_by(op, self.time) };
+        let may_count = |key: &Bytes| directory.is_open(key) || spender(key) == Some(&request);
+        let changes = store.memory_changes(&multi.commands.0, self.time, may_count);
+        u64::try_from(changes.iter().sum::<Growth>()).unwrap_or(0)
+    }
+
+    /// Called when a write is accepted near the limit, with the result of `growth`. If the write
+    /// uses memory that it frees, records its keys.
+    fn record_spent_memory(&mut self, logged: &Logged, growth: u64) {
+        let Work::Op(op) = &logged.work else { return };
+        let request = (logged.asker.conn, logged.asker.request);
+        let commands = if let Op::Multi(multi) = op { &multi.commands.0 } else { core::slice::from_ref(op) };
+        for op in commands {
+            if let Op::Rename(rename) = op {
+                self.eviction.spent.insert(rename.from.clone(), request);
+            }
+        }
+        if matches!(op, Op::Multi(_)) && growth < self.state.keys.growth_by(op, self.time) {
+            let keys = op.writes();
+            let open = keys.iter().filter(|key| self.invalidations.directory.is_open(key));
+            self.eviction.spent.extend(open.map(|key| (key.clone(), request)));
+        }
     }
 
     /// Returns by how many bytes an accepted command will increase the memory of the keys. The
     /// exact number is computed only near the memory limit. Otherwise an upper bound is returned,
     /// which is faster to compute.
-    pub(super) fn growth_of(&mut self, work: &Work) -> Growth {
-        let store = &self.state.keys;
+    pub(super) fn growth_of(&mut self, logged: &Logged) -> Growth {
+        let (store, work) = (&self.state.keys, &logged.work);
         if let Work::Evict(lines) = work {
             let frees = lines.iter().map(|(key, version)| store.cost_of(key, *version)).sum();
             return -signed(frees);
         }
         let most = most(work);
         let near = most > 0 && self.claimed(store) + most > self.eviction.limit.max;
-        signed(if near { self.growth(store, work) } else { most })
+        signed(if near { self.growth(store, logged) } else { most })
     }
 
     pub(super) fn reject_for_memory(&mut self, asker: &Requester, sending: u32) {
@@ -244,7 +278,7 @@ impl Shard {
             let claimed = self.claimed(store);
             let first = self.eviction.waiting.front().copied();
             let needs = first.and_then(|conn| self.first_waiting(conn));
-            let needs = needs.map_or(0, |logged| self.growth(store, &logged.work));
+            let needs = needs.map_or(0, |logged| self.growth(store, logged));
             let fits = claimed + needs <= self.eviction.limit.max;
             match first {
                 // There is memory now, or the write needs none any more because another write has

@@ -297,7 +297,7 @@ impl Shard {
         if self.config.bug.is(Bug::FalseOom) && self.consensus.last_index().is_multiple_of(7) {
             self.reject_for_memory(&logged.asker, sending);
         }
-        let growth = self.growth_of(&logged.work);
+        let growth = self.growth_of(&logged);
         let weight = weight_of(&logged.work, &self.state, self.time);
         self.proposals.push(Admitted { sending, logged, growth, weight });
     }

@@ -62,7 +62,7 @@ impl Shard {
     /// Ends a turn. Moves the large objects that are no longer needed to `deferred`, which frees
     /// them in small steps.
     pub(crate) fn take_deferred_drops(&mut self, deferred: &mut DeferredDrop) {
-        self.eviction.end_turn();
+        self.eviction.end_turn(&self.invalidations.directory);
         self.invalidations.end_turn();
         self.examined_bytes = 0;
         self.state.take_deferred_drops(&mut self.deferred);

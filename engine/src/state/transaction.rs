@@ -114,8 +114,7 @@ impl State {
                 _ => {}
             }
         }
-        let growth: u64 = commands.iter().map(|op| self.keys.growth_by(op, ctx.time)).sum();
-        if self.keys.bytes() + growth > STORE_MAX {
+        if !self.keys_have_room(ctx, commands) {
             return Err(format!(
                 "nothing was done: the keys of this shard would exceed {STORE_MAX} bytes; delete some first"
             ));
@@ -124,6 +123,18 @@ impl State {
         VALUES_MAX.checked_sub(reply_bytes).ok_or_else(|| {
             format!("nothing was done: the replies would exceed {VALUES_MAX} bytes; request less at a time")
         })
+    }
+
+    /// Returns true if the keys stay within `STORE_MAX` after each command, because a command that
+    /// exceeds it would fail.
+    fn keys_have_room(&self, ctx: &Ctx, commands: &[Op]) -> bool {
+        let mut room = STORE_MAX.cast_signed() - self.keys.bytes().cast_signed();
+        let growth: u64 = commands.iter().map(|op| self.keys.growth_by(op, ctx.time)).sum();
+        growth.cast_signed() <= room
+            || self.keys.memory_changes(commands, ctx.time, |_| true).into_iter().all(|change| {
+                room -= change;
+                room >= 0
+            })
     }
 
     /// The maximum total size of the values in the reply to a transaction. The messages that FETCH

@@ -300,8 +300,8 @@ Expiry:
 - EXEC first checks all fencing tokens, that each requested lock is free, that the deliveries of ACK, NACK and EXTEND
   are current, and that there is enough memory. If a check fails, nothing changes. The error `-EXECABORT` then names the
   command and the reason.
-- If the memory for keys is full, send DEL before the transaction. The check for `-OOM` does not count the memory that a
-  DEL in the same transaction would free.
+- The check for `-OOM` counts the memory that DEL, GETDEL or a shorter value frees, unless another write of the same
+  key is in progress. If a shard is at its maximum of 16 GiB, such a command must come first.
 - EXEC returns nil only if a watched key has changed.
 - If a command on a key fails (INCR of a text), or if its condition does not hold (NX), only the reply of this command
   shows it. The other commands take effect, as in Redis.

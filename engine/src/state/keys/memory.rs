@@ -4,10 +4,12 @@
 //! To free memory, the leader takes such a sample and evicts keys that were not used for a long
 //! time.
 
+use alloc::collections::BTreeSet;
 use alloc::format;
+use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::limits::{STORE_ROW, VALUE_MAX};
-use quorate_protocol::op::{Copy, FencedSet, MSet, Op, Rename, SetBit, SetRange};
+use quorate_protocol::op::{Copy, FencedSet, MSet, Op, Rename, SetBit, SetRange, When};
 use quorate_protocol::peer::Work;
 
 use super::write::{bit_place, parse_integer};
@@ -74,11 +76,45 @@ impl Keys {
             Op::Copy(Copy { from, to, .. }) => growth_to(to, length(from)),
             // If two commands of the transaction write the same key, then this sum may be higher
             // than the real growth, because each command is computed as if it were the only one.
-            // The memory that DEL frees is not subtracted: another transaction in progress may
-            // count on it.
+            // `memory_changes` also counts the memory that the commands free.
             Op::Multi(multi) => multi.commands.0.iter().map(|op| self.growth_by(op, time)).sum(),
             _ => 0,
         }
+    }
+
+    /// For each command of a transaction: the bytes by which it changes the memory of all keys.
+    ///
+    /// The memory that DEL, GETDEL, SET or MSET frees counts only for the last write of a key, and
+    /// only if `may_count` returns true for the key.
+    #[must_use]
+    pub fn memory_changes(&self, commands: &[Op], time: u64, may_count: impl Fn(&Bytes) -> bool) -> Vec<i64> {
+        // `growth_by` has already counted the memory that RENAME frees.
+        let renamed =
+            commands.iter().filter_map(|op| if let Op::Rename(op) = op { Some(&op.from) } else { None });
+        let mut seen: BTreeSet<Bytes> = renamed.cloned().collect();
+        let mut changes = Vec::new();
+        for op in commands.iter().rev() {
+            let mut freed = |key: &Bytes, new: Option<&Bytes>| {
+                let old = self.peek(key, time).filter(|_| seen.insert(key.clone()) && may_count(key));
+                let cost_with = |value: Option<&Bytes>| value.map_or(0, |value| cost(key, value));
+                cost_with(old).saturating_sub(cost_with(new))
+            };
+            let freed: u64 = match op {
+                Op::Del(keys) => keys.iter().map(|key| freed(key, None)).sum(),
+                Op::GetDel(key) => freed(key, None),
+                Op::Set(set) | Op::FencedSet(FencedSet { set, .. }) if set.when == When::Always => {
+                    freed(&set.key, Some(&set.value))
+                }
+                Op::MSet(MSet { pairs, absent: false }) => {
+                    pairs.iter().rev().map(|(key, value)| freed(key, Some(value))).sum()
+                }
+                _ => 0,
+            };
+            seen.extend(op.writes().iter().cloned());
+            changes.push(self.growth_by(op, time).cast_signed() - freed.cast_signed());
+        }
+        changes.reverse();
+        changes
     }
 
     /// The value of a key. Unlike other reads, this one does not count as a use of the key, so it
