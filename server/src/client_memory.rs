@@ -192,6 +192,13 @@ impl Account {
         self.memory.charged.fetch_sub(bytes, Ordering::Relaxed);
     }
 
+    /// Returns true if the connection was asked to release its memory for other clients.
+    #[must_use]
+    pub fn must_release(&self) -> bool {
+        self.charged > 0
+            && self.large.as_ref().is_some_and(|large| large.since_us.load(Ordering::Relaxed) == NEVER)
+    }
+
     /// Returns the number of bytes that the connection may use without reserving more.
     #[must_use]
     pub fn covered_bytes(&self) -> usize {

@@ -119,10 +119,11 @@ fn a_resp2_connection_with_subscriptions_accepts_few_commands() {
 }
 
 #[test]
-fn a_subscriber_that_does_not_read_is_disconnected() {
+fn a_subscriber_that_does_not_read_is_disconnected_with_a_reason() {
     let cluster = Cluster::start(3);
-    let (mut slow, mut publisher) = (cluster.client(1), Socket::new(cluster.address(2)));
-    assert_eq!(slow.ask("SUBSCRIBE c"), "subscribe c 1");
+    let (mut slow, mut publisher) = (Socket::new(cluster.address(1)), Socket::new(cluster.address(2)));
+    slow.send(b"*2\r\n$9\r\nSUBSCRIBE\r\n$1\r\nc\r\n");
+    slow.expect(b"*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n");
     let body = "x".repeat(4 << 20);
     poll("the end of the connection", || {
         let message = format!("*3\r\n$7\r\nPUBLISH\r\n$1\r\nc\r\n${}\r\n{body}\r\n", body.len());
@@ -130,4 +131,8 @@ fn a_subscriber_that_does_not_read_is_disconnected() {
         (publisher.line() == ":0").then_some(())
     });
     poll("the reason in the log", || cluster.log(1).contains("does not read").then_some(()));
+    let rest = slow.rest();
+    let reason =
+        rest.trim_start_matches(&format!("*3\r\n$7\r\nmessage\r\n$1\r\nc\r\n${}\r\n{body}\r\n", body.len()));
+    assert!(reason.starts_with("-ERR more than 32 MiB of messages were waiting"), "{reason:.100}");
 }

@@ -260,7 +260,8 @@ no harm; use [queues](work-queues.md) for everything else.
 - PUBLISH takes effect after all earlier commands of its connection. So a subscriber that reads a key after the message
   sees what the publisher had written before. PUBLISH in MULTI sends its message after EXEC has committed.
 - The messages of one connection arrive in their order.
-- If a subscriber does not read its messages, the node disconnects it when 32 MiB are waiting, and logs the reason.
+- If a subscriber does not read its messages, its subscriptions end when 32 MiB are waiting. Its last output is an
+  error with the reason. If it reads nothing for 30 s, or if other clients need the memory, only the log has the reason.
 - A connection has at most 10,000 subscriptions. A RESP2 connection with a subscription accepts only commands that
   change subscriptions, PING, RESET and QUIT.
 - SSUBSCRIBE and SPUBLISH have channels of their own. They also reach all nodes.
@@ -343,7 +344,7 @@ Connections:
 - When a client loses its connection, the client must drop all cached values.
 - A client gets no invalidations from a node that hangs or is unreachable. To detect this, the client sends PING. If no
   reply comes, the client closes the connection.
-- If a client does not read its invalidations, the node disconnects the client when 32 MiB are waiting, and logs the reason.
+- If a client does not read its invalidations, the node disconnects it like a [slow subscriber](#rules-of-live-messages).
 
 Guarantees:
 

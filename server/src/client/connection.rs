@@ -91,6 +91,9 @@ const READ_AHEAD_BYTES_MAX: usize = 4 << 20;
 /// After the client has closed its sending side, the connection ends if no reply comes for this
 /// time.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The error with which a connection ends if more than `PUSHES_MAX` bytes of push messages wait. No
+/// socket returns this kind of error.
+const PUSH_OVERFLOW: io::ErrorKind = io::ErrorKind::QuotaExceeded;
 
 thread_local! {
     /// An empty read buffer for the next connection that reads. The connections of a thread share
@@ -313,6 +316,7 @@ impl Connection {
         match result {
             Ok(()) if self.closing && !self.half_closed => Box::pin(self.linger()).await,
             Ok(()) => {}
+            Err(error) if error.kind() == PUSH_OVERFLOW => Box::pin(self.report_push_overflow()).await,
             Err(error) => tracing::debug!("connection {}: {error}", self.number),
         }
     }
@@ -784,7 +788,7 @@ impl Connection {
     /// Takes the output that the engine has queued for this connection, and adds it to the write
     /// buffer.
     fn write_output(&mut self) -> io::Result<()> {
-        let Some(outs) = self.output_queue.take() else { return self.output_overflow() };
+        let Some(outs) = self.output_queue.take() else { return Err(PUSH_OVERFLOW.into()) };
         for out in outs {
             self.pushed_bytes += out.pushed_bytes();
             match out {
@@ -798,7 +802,7 @@ impl Connection {
                 Out::ReleaseMemory => self.release_memory()?,
             }
         }
-        if self.pushed_bytes.min(self.unwritten()) > PUSHES_MAX { self.output_overflow() } else { Ok(()) }
+        if self.pushed_bytes.min(self.unwritten()) > PUSHES_MAX { Err(PUSH_OVERFLOW.into()) } else { Ok(()) }
     }
 
     fn write_reply(&mut self, id: u64, mut reply: Reply) {

@@ -115,7 +115,8 @@ impl Connection {
         let max = if self.closing { 0 } else { self.account.record_refusal() };
         let input = self.read_peak_bytes + self.partial_request_bytes();
         if has_output && held - input > covered {
-            return self.output_overflow();
+            self.log_unread_output();
+            return Err(io::Error::other("too much unread output"));
         }
         if !self.closing {
             let advice = if has_output { "read replies while you send requests" } else { "retry later" };
@@ -236,14 +237,12 @@ impl Connection {
         }
     }
 
-    /// Returns an error that closes the connection, because the client does not read what the
-    /// connection sends.
-    pub(super) fn output_overflow(&self) -> io::Result<()> {
+    /// Logs that the connection closes, because the client does not read what the connection sends.
+    pub(super) fn log_unread_output(&self) {
         tracing::warn!(
             "closing connection {}: its client does not read its replies or messages",
             self.number
         );
-        Err(io::Error::other("too much unread output"))
     }
 }
 

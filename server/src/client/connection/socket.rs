@@ -5,6 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use quorate_protocol::limits::PUSHES_MAX;
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
@@ -22,6 +23,10 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// side.
 const STALL_TIME: Duration = Duration::from_millis(100);
 
+/// A client that has not read its push messages in time gets the rest of its output and the reason
+/// why the connection ends. The node gives up if the client reads nothing for this time.
+const SLOW_READER_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// The result of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReadResult {
@@ -34,6 +39,43 @@ pub(super) enum ReadResult {
 }
 
 impl Connection {
+    /// Called when the connection has ended because too many push messages wait. Sends the reason
+    /// behind the unread output, unless other clients need this memory or the node stops.
+    pub(super) async fn report_push_overflow(&mut self) {
+        self.log_unread_output();
+        let mib = PUSHES_MAX >> 20;
+        self.close(&format!(
+            "more than {mib} MiB of messages were waiting for this connection, so it is closed and messages are \
+             lost; connect again, and read faster or subscribe to fewer messages"
+        ));
+        self.shrink_read_buffer();
+        if !self.account.charge(self.held_bytes(), &self.output_queue) {
+            return;
+        }
+        while self.flush().is_ok() && !self.account.must_release() {
+            if self.unwritten() == 0 {
+                return self.linger().await;
+            }
+            let waiting = async {
+                tokio::select! {
+                    ready = self.stream.writable() => ready.is_ok(),
+                    () = self.output_queue.news() => true,
+                    () = self.shared.stopping.cancelled() => false,
+                }
+            };
+            match timeout(SLOW_READER_TIMEOUT, waiting).await {
+                Ok(true) => {}
+                Ok(false) => return,
+                // A socket becomes writable only when much of its buffer is free. A write shows
+                // whether the client has read at all.
+                Err(_) => match rustix::io::write(&self.stream, &self.write_buffer[self.written..]) {
+                    Ok(count) => self.written += count,
+                    Err(_) => return,
+                },
+            }
+        }
+    }
+
     /// Closes the sending side of the socket. Then reads and discards the last requests of the
     /// client, until the client closes the connection or sends nothing more.
     ///
