@@ -579,13 +579,12 @@ impl Queues {
             (turn, delivery.order.clone())
         });
         let (turn, order) = turn.expect("the caller has seen it");
-        let lane = order.lane();
-        let keeps_turn = turn == TurnRow::Remove
-            && !self.bug.is(Bug::ReturnedKeyGoesFirst)
-            && (self.turns.get(&(key.0, lane.clone())))
-                .is_some_and(|last| self.index.group(key.0).turns.restore_turn(&lane, *last));
-        if !keeps_turn {
+        if self.bug.is(Bug::ReturnedKeyGoesFirst) {
             self.store_turn(key.0, &order, turn);
+        } else if turn == TurnRow::Remove
+            && let Some(&last) = self.turns.get(&(key.0, order.lane()))
+        {
+            self.index.group(key.0).turns.restore_turn(&order.lane(), last);
         }
         self.update_special(key.1);
     }

@@ -16,7 +16,7 @@ use super::tables::{
     Delivery, DeliveryKey, Due, Group, GroupNumber, Held, Lease, Message, Order, PublisherId, Receiver,
     State, Subscription, TopicNumber, UnansweredKey, Waiter,
 };
-use super::turns::{TurnRow, Turns};
+use super::turns::{MAIN, TurnRow, Turns};
 use crate::compact_bytes::compact_bytes;
 use crate::deferred_drop::DeferredDrop;
 use crate::deque_map::DequeSet;
@@ -618,17 +618,17 @@ impl GroupIndex {
         }
     }
 
-    /// Adds a delayed message. If it has no key, it does not affect the order of the others, so it
-    /// is only counted.
+    /// Adds a delayed message. In the main lane, it affects neither the order of the others nor the
+    /// last turn, so it is only counted.
     fn add_delayed(&mut self, id: u64, order: &Order) {
         self.delayed += 1;
-        if order.key.is_some() {
+        if order.lane() != MAIN {
             self.turns.add(id, order, true);
         }
     }
 
     fn remove_delayed(&mut self, id: u64, order: &Order) -> TurnRow {
         self.delayed -= 1;
-        if order.key.is_some() { self.turns.remove(id, order) } else { TurnRow::Unchanged }
+        if order.lane() == MAIN { TurnRow::Unchanged } else { self.turns.remove(id, order) }
     }
 }

@@ -47,12 +47,12 @@ impl Rank {
 }
 
 /// The messages of a lane, that is, with one key or one priority. Only lanes with a key use
-/// `delayed` and `priorities`.
+/// `priorities`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Messages {
     ready: BTreeSet<u64>,
-    /// Messages that become ready later. They count towards KEYLIMIT, so that later messages with
-    /// the same key do not overtake them.
+    /// Messages that become ready later. If they have a key, they count towards KEYLIMIT, so that
+    /// later messages do not overtake them.
     delayed: BTreeSet<u64>,
     /// For each message whose priority is not the default: its priority.
     priorities: BTreeMap<u64, u8>,
@@ -141,8 +141,8 @@ impl Turns {
         self.ready
     }
 
-    /// Adds a message that no consumer has. A delayed message without a key must not be added
-    /// before it is ready, because other messages need not wait for it.
+    /// Adds a message that no consumer has. A delayed message of the main lane must not be added
+    /// before it is ready.
     pub(super) fn add(&mut self, id: u64, order: &Order, is_delayed: bool) {
         self.ready += usize::from(!is_delayed);
         let lane = order.lane();
@@ -220,12 +220,10 @@ impl Turns {
     }
 
     /// Gives a lane its last turn back. The lane was empty for a moment, because the state of its
-    /// only message has changed. Returns false if the lane is still empty.
-    pub(super) fn restore_turn(&mut self, lane: &Lane, turn: Turn) -> bool {
-        let Some(messages) = self.lanes.get_mut(lane) else { return false };
-        messages.last_turn = turn;
+    /// only message has changed.
+    pub(super) fn restore_turn(&mut self, lane: &Lane, turn: Turn) {
+        self.load_turn(lane, turn);
         self.update(lane);
-        true
     }
 
     /// Loads the last turn of a lane (all messages with one key or priority) from a snapshot.

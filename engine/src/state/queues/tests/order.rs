@@ -114,14 +114,15 @@ fn a_unique_message_that_waits_for_another_group_keeps_its_place_among_its_key()
 
 #[test]
 fn a_message_that_returns_again_and_again_does_not_starve_other_keys() {
-    for option in ["KEY a PRIORITY 7", "PRIORITY 7"] {
+    for (option, delay) in [("KEY a", 0), ("KEY a", 5), ("", 0), ("", 5)] {
         let mut q = queues();
-        let returning = q.send(1, &format!("PUB jobs a {option}"));
+        let returning = q.send(1, format!("PUB jobs a PRIORITY 7 {option}").trim_end());
         let other = q.send(1, "PUB jobs b KEY b PRIORITY 7");
         assert_eq!(fetched(&mut q, 1, "jobs"), format!("{returning} 1 a"));
         q.send(1, &format!("EXTEND jobs {returning} LEASE 5000"));
-        assert_eq!(q.send(1, &format!("NACK jobs {returning} KEEP")), "1");
-        assert_eq!(fetched(&mut q, 1, "jobs"), format!("{other} 1 b"), "{option}");
+        assert_eq!(q.send(1, &format!("NACK jobs {returning} KEEP DELAY {delay}")), "1");
+        q.advance(delay);
+        assert_eq!(fetched(&mut q, 1, "jobs"), format!("{other} 1 b"), "{option}, {delay}");
         assert_eq!(fetched(&mut q, 1, "jobs"), format!("{returning} 2 a"));
     }
 }
