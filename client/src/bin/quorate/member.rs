@@ -117,12 +117,14 @@ pub(crate) async fn run(
         return Ok(ExitCode::SUCCESS);
     }
     tokio::select! {
-        () = watch(cluster, screen, &planned, node) => Ok(ExitCode::SUCCESS),
+        // The first poll installs the signal handler, which must happen before `watch` prints.
+        biased;
         _ = tokio::signal::ctrl_c() => {
             let back = if planned.standing == "active" { "" } else { "; `quorate member cancel` cancels it" };
             let text = format!("interrupted, but the change continues; `quorate status` shows the progress{back}");
             Err(CliError::new(INTERRUPTED, text))
         }
+        () = watch(cluster, screen, &planned, node) => Ok(ExitCode::SUCCESS),
     }
 }
 
