@@ -345,6 +345,14 @@ impl Cluster {
     /// # Panics
     /// If the node runs already, or its process cannot be started.
     pub fn spawn(&mut self, id: usize) {
+        self.spawn_with(id, self.command(id));
+    }
+
+    /// Starts a node that does not run, with a changed form of `Cluster::command`.
+    ///
+    /// # Panics
+    /// If the node runs already, or its process cannot be started.
+    pub fn spawn_with(&mut self, id: usize, mut command: Command) {
         let log = std::fs::File::options()
             .create(true)
             .append(true)
@@ -353,7 +361,6 @@ impl Cluster {
         // With `--end-with-stdin`, the server exits when its standard input is closed. The system
         // closes it when the test process ends. So no server keeps running, even if the test is
         // killed.
-        let mut command = self.command(id);
         command.arg("--end-with-stdin").stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log);
         let node = self.node(id);
         assert!(node.child.is_none(), "node {id} runs already");

@@ -24,6 +24,7 @@ mod locks;
 mod loom_read_cache;
 mod memory_limit;
 mod metrics;
+mod old_kernel;
 mod peer_port;
 mod protocol_test_vectors;
 mod queues;

@@ -8,6 +8,7 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::mem::offset_of;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
@@ -26,11 +27,34 @@ const SILENT_CHECKS_MAX: u32 = 3;
 /// after this number of unanswered ones.
 const PROBES_MAX: u32 = 3;
 
-nix::getsockopt_impl!(TcpInfo, libc::IPPROTO_TCP, libc::TCP_INFO, libc::tcp_info, GetStruct<libc::tcp_info>);
+nix::getsockopt_impl!(TcpInfo, libc::IPPROTO_TCP, libc::TCP_INFO, TcpState, GetStruct<TcpState>);
 
 /// The socket option `TCP_INFO`, which returns the state of a TCP connection; see tcp(7).
 #[derive(Debug, Clone, Copy)]
 struct TcpInfo;
+
+/// The first fields of `struct tcp_info`, which every version of Linux fills.
+///
+/// The struct grows with the kernel, and the kernel copies at most the bytes that it has. nix
+/// panics if it gets fewer than it asked for, so `libc::tcp_info` works only on the newest kernels.
+#[repr(C)]
+struct TcpState {
+    _states: [u8; 3],
+    probes: u8,
+    _options_and_sizes: [u32; 5],
+    unacked: u32,
+    _losses: [u32; 4],
+    last_data_sent_ms: u32,
+    _other_times: [u32; 2],
+    last_ack_received_ms: u32,
+}
+
+const _: () = assert!(
+    offset_of!(TcpState, probes) == offset_of!(libc::tcp_info, tcpi_probes)
+        && offset_of!(TcpState, unacked) == offset_of!(libc::tcp_info, tcpi_unacked)
+        && offset_of!(TcpState, last_data_sent_ms) == offset_of!(libc::tcp_info, tcpi_last_data_sent)
+        && offset_of!(TcpState, last_ack_received_ms) == offset_of!(libc::tcp_info, tcpi_last_ack_recv)
+);
 
 /// Checks regularly whether the client's machine still answers.
 #[derive(Debug)]
@@ -80,7 +104,7 @@ pub(super) async fn client_failure(
 fn is_silent(stream: &TcpStream) -> io::Result<bool> {
     let info = getsockopt(stream, TcpInfo)?;
     // While messages are sent all the time, some of them are always unacknowledged.
-    let is_recent = u128::from(info.tcpi_last_ack_recv) < CHECK_INTERVAL.as_millis();
-    let awaits_data_ack = info.tcpi_unacked > 0 && info.tcpi_last_ack_recv > info.tcpi_last_data_sent;
-    Ok(!is_recent && (awaits_data_ack || info.tcpi_probes > 0))
+    let is_recent = u128::from(info.last_ack_received_ms) < CHECK_INTERVAL.as_millis();
+    let awaits_data_ack = info.unacked > 0 && info.last_ack_received_ms > info.last_data_sent_ms;
+    Ok(!is_recent && (awaits_data_ack || info.probes > 0))
 }
