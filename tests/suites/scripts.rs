@@ -73,3 +73,35 @@ fn every_node_knows_a_loaded_script_also_after_a_restart() {
     assert!(client.ask(&format!("EVALSHA {sha} 0")).starts_with("-NOSCRIPT"));
     assert!(client.ask("SCRIPT LOAD \"if\"").starts_with("-ERR Error compiling script"));
 }
+
+#[test]
+fn bounds_that_overflow_a_c_integer_do_not_end_the_node() {
+    let cluster = Cluster::start(1);
+    let mut client = cluster.client(1);
+    let mut eval = |script: &str| client.ask_all(&format!("EVAL \"{script}\" 0"));
+    for bounds in
+        ["-2,2147483647", "0,2147483647", "-2147483648,1", "'-2','2147483647'", "-2,6442450943", "0/0,1"]
+    {
+        let reply = eval(&format!("return {{unpack({{1,2,3}},{bounds})}}"));
+        assert!(
+            reply.starts_with("-ERR") && reply.contains("too many results to unpack"),
+            "{bounds}: {reply}"
+        );
+    }
+    assert_eq!(eval("return {unpack({1,2,3})}"), "1) 1\n2) 2\n3) 3\n");
+    assert_eq!(eval("return {unpack({1,2,3},2)}"), "1) 2\n2) 3\n");
+    assert_eq!(eval("return select('#',unpack({},-1,1))"), "3\n");
+
+    // The other functions that take positions.
+    for (script, reply) in [
+        ("return {string.byte('ab',-2147483648,2147483647)}", "1) 97\n2) 98\n"),
+        ("return string.sub('ab',-2147483648,2147483647)", "ab\n"),
+        ("return string.find('ab','b',-2147483648)", "2\n"),
+        ("return table.remove({1},-2147483648)", "(nil)\n"),
+    ] {
+        assert_eq!(eval(script), reply, "{script}");
+    }
+    for script in ["return table.concat({1},'',-2,2147483647)", "return select(-2147483648,1)"] {
+        assert!(eval(script).starts_with("-ERR"), "{script}");
+    }
+}

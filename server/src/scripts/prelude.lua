@@ -51,6 +51,19 @@ end
 local function is_less(a, b) return a < b end
 table.sort = function(list, compare) return sort(list, compare or is_less) end
 
+-- Lua 5.1.5 converts the bounds of `unpack` to C integers and subtracts them without a check. An
+-- overflow ends the process.
+local INDEX_MAX = 2 ^ 30 - 1
+local function is_in_range(index)
+  index = tonumber(index)
+  return index == nil or (index >= -INDEX_MAX and index <= INDEX_MAX)
+end
+local function checked_unpack(list, first, last)
+  if last == nil and type(list) == "table" then last = #list end
+  if not (is_in_range(first) and is_in_range(last)) then error("too many results to unpack", 2) end
+  return unpack(list, first, last)
+end
+
 local function read_only(library)
   local refuse = function() error("the libraries of scripts are read-only", 2) end
   return setmetatable({}, { __index = library, __newindex = refuse, __metatable = false })
@@ -69,7 +82,7 @@ end
 local scripts = {
   assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, next = next,
   pairs = pairs, rawequal = rawequal, rawget = rawget, select = select, setmetatable = setmetatable,
-  tonumber = tonumber, tostring = tostring, type = type, unpack = unpack,
+  tonumber = tonumber, tostring = tostring, type = type, unpack = checked_unpack,
   pcall = function(...) return caught(pcall(...)) end,
   xpcall = function(...) return caught(xpcall(...)) end,
   math = read_only(math), string = read_only(string), table = read_only(table),
