@@ -9,6 +9,7 @@
 //! - `loom_cache`: the server's read cache, compiled for the loom model checker.
 //! - `documented_examples`: code blocks of the documentation.
 //! - `external_programs`: programs that a machine may lack, such as redis-cli.
+//! - `releases`: the recorded files and the programs of earlier releases.
 //! - `sim`: the simulator.
 
 pub mod documented_examples;
@@ -20,5 +21,6 @@ pub mod metrics;
 pub mod network_namespaces;
 pub mod raw_connection;
 pub mod real_cluster;
+pub mod releases;
 pub mod sim;
 pub mod small_disk;
