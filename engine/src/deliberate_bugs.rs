@@ -93,6 +93,11 @@ bugs! {
     /// locks.
     MemberSessionEndsEarly,
 
+    /// A new release applies a change to log entries of a level that does not have it.
+    LevelIgnored,
+    /// A leader writes entries of its own release's level, although a member lacks this level.
+    LevelRisesEarly,
+
     /// Successive grants of a lock get the same fencing token.
     TokenReused,
     /// A lock is granted to a second owner while the first one holds it.
@@ -170,6 +175,8 @@ bugs! {
     /// A node delivers queue messages that it has read from a file, without comparing their
     /// checksums.
     PayloadsUnchecked,
+    /// REDRIVE replies before it has moved all dead letters, so a later QDEL deletes the others.
+    RedriveRepliesFirst,
 
     /// PUBLISH sends its message before the earlier writes of its connection are committed.
     PublishOvertakesWrites,

@@ -25,6 +25,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
 pub use quorate_protocol::command::NodeCommand;
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{ClientId, ClientSeq, Index, NodeId, ShardId};
 use quorate_protocol::live_messages::{LiveCommand, LiveMessage};
 pub use quorate_protocol::members::MemberList;
@@ -183,6 +184,13 @@ pub enum Input {
     Disconnected {
         /// The number of the client connection.
         conn: u64,
+    },
+    /// Another node has connected to this one. The caller passes this input before the frames of
+    /// the connection.
+    Greeted {
+        peer: NodeId,
+        /// The highest feature level to which the other node lets the cluster rise.
+        allowed: FeatureLevel,
     },
     /// Another node has sent a frame on the channel for Raft messages.
     Raft {
@@ -392,6 +400,9 @@ pub enum Effect {
     },
     /// The new list of cluster members, after a change.
     Members(MemberList),
+    /// The cluster has this feature level. From now on, exchange no frames with a node whose
+    /// release does not support it.
+    FeatureLevel(FeatureLevel),
     /// Change the read cache of the node.
     Cache(CacheEffect),
     /// Notify clients with CLIENT TRACKING, for example that a key was written.

@@ -3,7 +3,7 @@
 //! connections of this node hold there.
 //!
 //! The node always has a session in shard 0. With this session, shard 0 also records the address of
-//! the node, and which features its software supports. The node opens a session in another shard
+//! the node, and the feature level that it allows. The node opens a session in another shard
 //! when a connection first needs one there.
 //!
 //! Invariants:
@@ -19,9 +19,10 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{Boot, ConnId, Identity, NodeId, SessionId, ShardId};
 use quorate_protocol::limits::SESSION_LEASE;
-use quorate_protocol::peer::{FEATURE_LEVEL, OpenSession, Renewal, Work};
+use quorate_protocol::peer::{OpenSession, Renewal, Work};
 use quorate_protocol::reply::{Code, Reply};
 
 use crate::effect::{Effect, Effects, Level};
@@ -48,6 +49,8 @@ pub(crate) struct Me {
     pub boot: Boot,
     /// The address to which clients connect.
     pub client_address: String,
+    /// The feature level that the node reports.
+    pub level: FeatureLevel,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -96,6 +99,17 @@ impl NodeSessions {
         self.sessions.values().all(|session| matches!(session, Session::Live { .. }))
     }
 
+    /// Sets the feature level that the node reports when it opens a session.
+    pub(crate) fn set_level(&mut self, level: FeatureLevel) {
+        self.me.level = level;
+    }
+
+    /// Returns the feature level of the node if shard 0 has stored it: its session there is open.
+    #[must_use]
+    pub(crate) fn reported_level(&self) -> Option<FeatureLevel> {
+        matches!(self.sessions.get(&ShardId::FIRST), Some(Session::Live { .. })).then_some(self.me.level)
+    }
+
     /// Opens a node session in each shard where requests of clients wait for one.
     pub(crate) fn open_wanted(&mut self, now: u64, router: &mut Router) {
         for shard in router.take_wanted_sessions().iter() {
@@ -139,8 +153,8 @@ impl NodeSessions {
 
     fn open(&mut self, now: u64, shard: ShardId, router: &mut Router) {
         self.sessions.insert(shard, Session::Opening);
-        let Me { node, identity, boot, client_address } = self.me.clone();
-        let open = OpenSession { node, identity, boot, level: FEATURE_LEVEL, client_address };
+        let Me { node, identity, boot, client_address, level } = self.me.clone();
+        let open = OpenSession { node, identity, boot, level, client_address };
         let request = InternalRequest::OpenSession(shard);
         router.request_internally(now, shard, Work::OpenSession(open), request);
     }

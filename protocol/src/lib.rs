@@ -11,6 +11,7 @@
 pub mod backup;
 pub mod cache;
 pub mod command;
+pub mod feature_level;
 pub mod frame;
 pub mod id;
 pub mod limits;

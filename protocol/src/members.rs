@@ -3,6 +3,7 @@
 //! Shard 0 decides who is a member. Nodes use their copies of the list only to find each other, to
 //! route requests and to place replicas.
 
+use crate::feature_level::FeatureLevel;
 use crate::id::{Identity, Index, NodeId};
 use crate::limits::{ADDRESS_MAX, NODES_EVER_MAX, NODES_MAX, RETIRED_MAX};
 use crate::{wire_enum, wire_struct};
@@ -77,9 +78,8 @@ wire_struct! {
         /// higher index is newer. 0 means that the node does not know the present members yet. The
         /// list then contains the nodes with which the cluster was created.
         pub version: Index,
-        /// The cluster's feature level: a number for the set of features that the releases of all
-        /// members support.
-        pub level: u16,
+        /// The cluster's feature level.
+        pub level: FeatureLevel,
         /// The members, in ID order.
         pub members: Vec<Member>,
         /// The nodes that were removed. Each comes with its last life number, which counts how
@@ -98,6 +98,13 @@ impl MemberList {
         let member = 8 + (1 + 16) + 4 + 1 + 2 * (4 + ADDRESS_MAX);
         8 + 2 + (4 + NODES_MAX * member) + (4 + NODES_EVER_MAX * (8 + 4)) + (4 + RETIRED_MAX * 16)
     };
+
+    /// Returns true if a member has opened a session. Until then, the first leader of shard 0 has
+    /// not decided with which feature level the cluster begins.
+    #[must_use]
+    pub fn is_founded(&self) -> bool {
+        self.members.iter().any(|member| member.identity.is_some())
+    }
 
     /// The member with this node id, if there is one.
     #[must_use]

@@ -35,7 +35,7 @@ pub use queues::{
 pub use scripts::SaveScript;
 
 use crate::id::NodeId;
-use crate::limits::VALUE_MAX;
+use crate::limits::{REDRIVE_TIMEOUT, VALUE_MAX};
 use crate::{wire_enum, wire_struct};
 
 /// The length of the longest number that INCR can write, including the minus sign.
@@ -454,6 +454,13 @@ impl Op {
             Self::FillV(fill) => fill.ms,
             _ => 0,
         }
+    }
+
+    /// The longest time from the log entry of the command to its reply, in milliseconds. 0 means
+    /// that this entry produces the reply. Unlike `wait_ms`, this includes work in several entries.
+    #[must_use]
+    pub fn reply_delay_ms(&self) -> u64 {
+        if let Self::Redrive(_) = self { REDRIVE_TIMEOUT } else { self.wait_ms() }
     }
 
     /// The name of the command. The error of a rejected transaction uses it to say which command

@@ -19,12 +19,18 @@
 //! parts are the same in all releases: the version at the start of a `Greeting`, and the encoding
 //! of `Welcome::No`. So if two releases are incompatible, the node that rejects the connection can
 //! still tell the other node why.
+//!
+//! Existing messages never change. A new message is a new variant, and is sent only at its feature
+//! level (`feature_level.rs`). Greetings are the exception, because a node may not know the level
+//! of its cluster: it first tries a greeting with its levels, which a release of level 1 cannot
+//! decode.
 
 use std::borrow::Cow;
 
 use bytes::Bytes;
 
 use crate::cache::{CacheMessage, Grant};
+use crate::feature_level::{FeatureLevel, NodeLevels};
 use crate::id::{
     Boot, ClientId, ClientSeq, ClusterId, ConnId, Identity, Index, NodeId, Replica, SessionId, ShardId, Term,
 };
@@ -38,13 +44,6 @@ use crate::{wire_enum, wire_struct};
 
 /// The version of the protocol between nodes. Nodes with different versions do not connect.
 pub const PEER_VERSION: u16 = 3;
-
-/// The feature level of this release. It rises when a release introduces new kinds of log entries
-/// or snapshot content.
-///
-/// The cluster uses the highest level that the releases of all members support. So no member
-/// receives an entry that it cannot decode, even during an upgrade.
-pub const FEATURE_LEVEL: u16 = 1;
 
 wire_enum! {
     /// The kind of frames that a connection between nodes carries. Two nodes have a separate
@@ -85,10 +84,14 @@ wire_enum! {
     /// What a node wants when it connects to the peer port of another node.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub enum Opening {
-        /// A member of the cluster opens a channel: a connection for one kind of frames.
+        /// `HelloWithLevels` as a release of level 1 sends and understands it.
         Hello(hello: Hello) = 1,
-        /// A node without data asks to join the cluster.
+        /// `JoinWithLevels` as a release of level 1 sends and understands it.
         Join(join: Join) = 2,
+        /// A member of the cluster opens a channel: a connection for one kind of frames.
+        HelloWithLevels(hello: (Hello, NodeLevels)) = 3,
+        /// A node without data asks to join the cluster.
+        JoinWithLevels(join: (Join, NodeLevels)) = 4,
     }
 }
 
@@ -153,7 +156,8 @@ wire_struct! {
 }
 
 wire_enum! {
-    /// The response to a `Greeting`. The connection stays open only after `Yes`.
+    /// The response to a `Greeting`. The connection stays open only after `Yes` or
+    /// `YesWithLevels`.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub enum Welcome {
         /// The channel is open. The message contains the identity of the responding node.
@@ -169,6 +173,8 @@ wire_enum! {
         /// The node that connects was removed from the cluster, so it should not retry. The text
         /// says what the operator can do.
         Removed(why: String) = 5,
+        /// `Yes` in response to `Opening::HelloWithLevels`.
+        YesWithLevels(me: (Hello, NodeLevels)) = 6,
     }
 }
 
@@ -314,8 +320,8 @@ wire_struct! {
         pub identity: Identity,
         /// The number of the node's start.
         pub boot: Boot,
-        /// `FEATURE_LEVEL` of the node's release.
-        pub level: u16,
+        /// The highest feature level to which the node lets the cluster rise.
+        pub level: FeatureLevel,
         /// The address for the node's clients.
         pub client_address: String,
     }
@@ -521,6 +527,19 @@ wire_enum! {
     }
 }
 
+wire_struct! {
+    /// The hash of a replica's state after a log entry.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub struct ReplicaDigest {
+        /// The shard.
+        pub shard: ShardId,
+        /// The index of the log entry.
+        pub index: Index,
+        /// The hash.
+        pub digest: u64,
+    }
+}
+
 wire_enum! {
     /// A frame on a link, which is a connection for forwarded requests and their responses.
     #[derive(Debug, Clone, PartialEq, Eq)]
@@ -538,6 +557,9 @@ wire_enum! {
         /// The replies to `LiveRequests`, from the node that has received them. Each has the number
         /// of its request.
         LiveReplies(replies: Vec<(u64, Vec<Reply>)>) = 5,
+        /// Recent digests of the replicas on the node that opened the link, in the order of their
+        /// indexes (`LevelChange::DigestsCompared`).
+        Digests(digests: Vec<ReplicaDigest>) = 6,
     }
 }
 
@@ -651,6 +673,7 @@ impl LinkFrame {
             Self::Answers(answers) => answers.iter().map(Answer::weight).sum(),
             Self::Pushes(pushes) => pushes.iter().map(|(_, push)| push.weight()).sum(),
             Self::LiveRequests(requests) => requests.iter().map(|(_, request)| request.weight()).sum(),
+            Self::Digests(digests) => BASE + size_of::<ReplicaDigest>() * digests.len(),
             Self::LiveReplies(replies) => {
                 replies.iter().flat_map(|(_, replies)| replies).map(|reply| BASE + reply.weight()).sum()
             }

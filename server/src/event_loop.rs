@@ -206,6 +206,7 @@ fn perform(
                 shared.output_queues.add(conn, Out::Close(reason), &mut touched)
             }
             Effect::Members(members) => shared.peers.address_book.set_members(members),
+            Effect::FeatureLevel(level) => shared.peers.address_book.set_cluster_level(level),
             Effect::Cache(effect) => {
                 shared.tracking.apply(&shared.read_cache, effect, evicted, &mut pushes);
                 shared.output_queues.add_stale(&mut pushes, &mut touched);

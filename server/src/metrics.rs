@@ -84,6 +84,20 @@ fn key_metrics(counts: &Counts) -> Vec<Metric> {
     ]
 }
 
+/// Returns the metrics that show whether all replicas follow the same rules.
+fn level_metrics(counts: &Counts) -> Vec<Metric> {
+    use Value::{Counter, Gauge};
+    vec![
+        ("feature_level", "Feature level of the cluster", Gauge(counts.feature_level.0.into())),
+        (
+            "diverged_replicas",
+            "Replicas on other nodes whose state differs from that on this node",
+            Gauge(counts.diverged_replicas as u64),
+        ),
+        ("divergences", "Times that such a difference began", Counter(counts.divergences)),
+    ]
+}
+
 /// Returns all metrics with their present values.
 fn all_metrics(shared: &Shared, client_registry: &ClientRegistry) -> Vec<Metric> {
     use Value::{Counter, Gauge, Gauges};
@@ -143,7 +157,7 @@ fn all_metrics(shared: &Shared, client_registry: &ClientRegistry) -> Vec<Metric>
             Counter(counts.invalidations_heard),
         ),
     ];
-    [client_metrics(shared, client_registry), engine, key_metrics(&counts), cache]
+    [client_metrics(shared, client_registry), engine, key_metrics(&counts), cache, level_metrics(&counts)]
         .into_iter()
         .flatten()
         .collect()

@@ -147,9 +147,10 @@ impl Client {
 impl World {
     /// Adds the clients that the plan of this run contains.
     pub fn add_clients(&mut self) {
-        for client in 0..self.plan.clients {
+        for client in 0..self.plan.clients + usize::from(self.plan.redrives) {
             let profile = Profile::of(client, &mut self.client_rng);
             let profile = match self.plan.only_profile {
+                _ if client == self.plan.clients => Profile::Redrives,
                 Some(_) if client < self.plan.readers => Profile::Readers,
                 only => only.unwrap_or(profile),
             };

@@ -75,6 +75,8 @@ impl Plan {
             | Bug::KeyLimitExceeded
             | Bug::KeepCountsAsFailure
             | Bug::ExpiryIsNoFailure => self.only_profile = Some(Profile::Turns),
+            Bug::LevelIgnored | Bug::LevelRisesEarly => (self.upgrade, self.redrives) = (true, true),
+            Bug::RedriveRepliesFirst => self.redrives = true,
             Bug::LostPushesCounted => self.focus_on_lost_messages(),
             Bug::PublishOvertakesWrites => self.live_messages = true,
             Bug::PartialExec | Bug::ExecUnchecked => self.only_profile = Some(Profile::Workers),

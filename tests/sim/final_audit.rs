@@ -53,7 +53,11 @@ impl World {
             self.disconnect(at);
         }
         let leases_end = self.time + LEASES_END_US;
-        self.run_until(leases_end) && self.wait_for_close_reports() && self.audit() && self.replicas_agree()
+        self.run_until(leases_end)
+            && self.wait_for_close_reports()
+            && self.audit()
+            && self.replicas_agree()
+            && self.levels_have_risen()
     }
 
     /// Waits until the nodes have reported all closed connections to the shards. This takes long if

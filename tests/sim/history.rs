@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_engine::command_batch::Logged;
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{ClientId, LogPos, ShardId};
 use quorate_protocol::op::{Commands, Multi, Op};
 use quorate_protocol::peer::Work;
@@ -44,6 +45,8 @@ pub struct Place {
     /// The time that the leader wrote into the log entry of the command. The shard uses this time,
     /// not a clock, to decide which deadlines have passed.
     pub stamp: u64,
+    /// The feature level of the log entry.
+    pub level: FeatureLevel,
     /// The simulated time at which a replica first applied the command.
     pub time: u64,
 }

@@ -23,6 +23,7 @@ pub mod mapped_files;
 pub mod membership_changes;
 pub mod network;
 pub mod node;
+pub mod redrive_workload;
 pub mod rng;
 pub mod run_plan;
 pub mod simulated_cluster;
@@ -31,6 +32,7 @@ pub mod snapshot_files;
 pub mod subscriptions;
 pub mod trace;
 pub mod turn_workload;
+pub mod upgrades;
 pub mod workload;
 
 pub use check::Violation;
@@ -63,6 +65,10 @@ pub struct Report {
     /// 1 if a second cluster was restored from a backup at the end of the run, to check the backup.
     /// Otherwise 0.
     pub restored: u64,
+    /// 1 if the cluster began with a node of level 1, and rose to a higher level. Otherwise 0.
+    pub upgraded: u64,
+    /// How often a node went back to the release of level 1.
+    pub downgrades: u64,
     /// The length of the run in simulated time, in microseconds.
     pub simulated: u64,
     /// The first violation of a safety property, if there was one.
@@ -91,6 +97,8 @@ pub fn run(seed: u64, settings: &Settings) -> Report {
         log_reads: world.checks.log_reads,
         mapped: world.checks.mapped,
         restored: world.checks.restored,
+        upgraded: u64::from(world.plan.upgrade && world.upgrades.has_risen),
+        downgrades: world.upgrades.downgrades,
         simulated: world.time,
         violation: world.checks.violation.clone(),
         lines: world.trace.lines(),

@@ -110,7 +110,8 @@ impl World {
     /// Sends a frame that may get lost or arrive twice.
     fn send_lossy(&mut self, from: usize, to: usize, arrival: impl Fn() -> Event) {
         let network = &mut self.network;
-        if network.blocked[from][to] || network.rng.chance(network.quality.loss) {
+        let is_refused = self.upgrades.refuse_each_other(from, to);
+        if is_refused || network.blocked[from][to] || network.rng.chance(network.quality.loss) {
             return;
         }
         if network.rng.chance(network.quality.duplicated) {
@@ -125,6 +126,7 @@ impl World {
     /// partition has begun, the frame is lost.
     pub fn receive_raft(&mut self, from: usize, to: usize, frame: RaftFrame) {
         if !self.network.blocked[from][to] {
+            self.greet(from, to);
             let from = self.nodes[from].id;
             self.post(to, Input::Raft { from, frame });
         }
@@ -253,7 +255,7 @@ impl World {
         }
         let frozen = self.time < self.nodes[to].paused_until.max(dialler.paused_until);
         let blocked = self.network.blocked[from][to] || self.network.blocked[to][from];
-        if !self.nodes[to].is_up() || frozen || blocked {
+        if !self.nodes[to].is_up() || frozen || blocked || self.upgrades.refuse_each_other(from, to) {
             return self.dial_later(from, to);
         }
         let id = self.network.next;

@@ -179,7 +179,10 @@ impl World {
         if !node.is_up() {
             return;
         }
-        if matches!(input, Input::Raft { .. } | Input::Persisted(_) | Input::BackgroundDone(_)) {
+        if matches!(
+            input,
+            Input::Greeted { .. } | Input::Raft { .. } | Input::Persisted(_) | Input::BackgroundDone(_)
+        ) {
             node.urgent.push(input);
         } else {
             node.work.push(input);
@@ -442,7 +445,7 @@ impl World {
         let boot = recovered.meta.boot.0;
         self.checks.started(self.time, at, &recovered);
         let now = self.nodes[at].clock.read(self.time);
-        let config = self.plan.config(self.nodes[at].id);
+        let config = self.upgrades.releases[at].configure(self.plan.config(self.nodes[at].id));
         let read_cache = ReadCache::new(recovered.meta.shards, self.plan.cache_memory);
         let tracking = Tracking::new(recovered.meta.shards, TRACKED_MAX);
         self.nodes[at].mapped_files.map_recovered(&mut recovered);
@@ -457,6 +460,14 @@ impl World {
         node.turn_at = None;
         node.accepted = 0;
         self.note(at, &[31, boot], || format!("starts, boot {boot}"));
+        if let Some(engine) = &self.nodes[at].engine {
+            let (level, refusal) =
+                (engine.feature_level(), engine.directory_refusal().map(ToString::to_string));
+            self.set_known_level(at, level);
+            refusal
+                .into_iter()
+                .for_each(|refusal| self.fail("journal recovery", format!("node {}: {refusal}", at + 1)));
+        }
         self.schedule_turn(at, self.time + 1);
         self.dial_all(at);
     }

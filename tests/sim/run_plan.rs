@@ -83,6 +83,10 @@ pub struct Plan {
     /// The time at which a backup of the cluster begins, if the run has one. At the end of the run,
     /// a second cluster is restored from this backup, to check it.
     pub backup: Option<u64>,
+    /// If true, nodes begin with a release of feature level 1, and an operator upgrades them.
+    pub upgrade: bool,
+    /// If true, one more client returns dead letters (`redrive_workload.rs`).
+    pub redrives: bool,
     /// The number of clients.
     pub clients: usize,
     /// If true, clients that hold a lock also write keys with its fencing token.
@@ -153,6 +157,8 @@ impl Plan {
             mostly_mapped_bit_flips: false,
             snapshot_requests: false,
             backup: None,
+            upgrade: false,
+            redrives: false,
             clients: if settings.idle { 0 } else { rng.index(10) + 4 },
             fenced: false,
             only_profile: None,
@@ -172,23 +178,7 @@ impl Plan {
         if !settings.idle {
             plan.choose_long_term_features(&mut rng);
         }
-        // The following decisions were added later. They use random number generators of their own,
-        // so that each seed still gives the same decisions above.
-        let mut rng = Rng::new(seed, 7);
-        if !settings.idle && bug.is_none() && rng.chance(600) {
-            plan.fenced = true;
-        }
-        plan.map(&mut Rng::new(seed, 8), settings.idle);
-        let mut rng = Rng::new(seed, 9);
-        if !settings.idle && bug.is_none() && rng.chance(500) {
-            plan.backup = Some(rng.between(plan.end / 5..plan.end));
-        }
-        if settings.nodes.is_none() && plan.nodes == 5 && Rng::new(seed, 10).chance(500) {
-            // Shard 0 has five replicas. So two of the seven nodes have no replica of shard 0,
-            // which is a case that the simulator must test too.
-            plan.nodes = 7;
-        }
-        plan.live_messages = !settings.idle && bug.is_none() && Rng::new(seed, 11).chance(500);
+        plan.choose_independent_features(settings);
         plan.choose_reliability();
         if settings.rot {
             plan.focus_on_mapped_bit_flips();
@@ -197,6 +187,28 @@ impl Plan {
             plan.provoke(bug);
         }
         plan
+    }
+
+    /// Makes the decisions that have random number generators of their own. So a new one does not
+    /// change the other decisions of a seed.
+    fn choose_independent_features(&mut self, settings: &Settings) {
+        let mut rng = Rng::new(self.seed, 7);
+        if !settings.idle && self.bug.is_none() && rng.chance(600) {
+            self.fenced = true;
+        }
+        self.map(&mut Rng::new(self.seed, 8), settings.idle);
+        let mut rng = Rng::new(self.seed, 9);
+        if !settings.idle && self.bug.is_none() && rng.chance(500) {
+            self.backup = Some(rng.between(self.end / 5..self.end));
+        }
+        if settings.nodes.is_none() && self.nodes == 5 && Rng::new(self.seed, 10).chance(500) {
+            // Shard 0 has five replicas. So two of the seven nodes have no replica of shard 0,
+            // which is a case that the simulator must test too.
+            self.nodes = 7;
+        }
+        self.live_messages = !settings.idle && self.bug.is_none() && Rng::new(self.seed, 11).chance(500);
+        let (mut rng, is_ordinary) = (Rng::new(self.seed, 13), !settings.idle && self.bug.is_none());
+        (self.upgrade, self.redrives) = (is_ordinary && rng.chance(400), is_ordinary && rng.chance(500));
     }
 
     /// Disables all faults in some runs. Some properties are guaranteed, and checked, only while no
@@ -260,7 +272,7 @@ impl Plan {
     pub fn for_restored_cluster(&self) -> Self {
         let mut plan = Self { seed: self.seed ^ (1 << 63), ..self.clone() };
         plan.disable_faults();
-        (plan.clients, plan.snapshot_requests, plan.backup) = (0, false, None);
+        (plan.clients, plan.redrives, plan.snapshot_requests, plan.backup) = (0, false, false, None);
         (plan.store_max, plan.small_in_flight) = (None, None);
         plan
     }
@@ -283,6 +295,7 @@ impl Plan {
         (self.membership, self.spares, self.disk_losses, self.bit_flips) = (false, 0, false, false);
         (self.mapped_bit_flips, self.mostly_mapped_bit_flips) = (true, true);
         (self.crashes, self.pauses, self.node_stops, self.full_disks) = (false, false, false, false);
+        self.upgrade = false;
         (self.partitions, self.link_cuts, self.lossy, self.disconnects) = (false, false, false, false);
         self.fault_interval_us = 60_000;
         self.log_floor = 2 << 10;
@@ -299,10 +312,10 @@ impl Plan {
         self.log_floor = 8 << 10;
     }
 
-    /// Disables faults and changes of members.
+    /// Disables faults, upgrades and changes of members.
     pub fn disable_faults(&mut self) {
         self.fault_interval_us = 0;
-        (self.membership, self.spares) = (false, 0);
+        (self.membership, self.spares, self.upgrade) = (false, 0, false);
     }
 
     /// Changes the plan: many clients compete for few locks. The holders write keys with the

@@ -29,6 +29,7 @@ use super::run_plan::Plan;
 use super::snapshot_client::{self, BackupClient};
 use super::snapshot_files::PieceReceiver;
 use super::trace::{Trace, hash_bytes};
+use super::upgrades::{Release, Upgrades};
 
 /// An event of the simulation. `life` is the value of `Node::life` when the event was scheduled; if
 /// the node has crashed or restarted since, the event has no effect.
@@ -76,6 +77,11 @@ pub enum Event {
     Fault(Fault),
     /// The simulated operator, who adds and removes nodes, chooses the next action.
     Operator,
+    /// The operator restarts a node with another release.
+    Upgrade,
+    /// The operator notices that the cluster refuses a node because of its release, and upgrades
+    /// it.
+    Refused { node: usize },
     /// The simulated backup client asks a node to take snapshots.
     RequestSnapshot,
     /// A backup of the cluster begins, or continues with the shards that it does not contain yet.
@@ -132,6 +138,8 @@ pub struct World {
     pub client_rng: Rng,
     /// The simulated operator, who adds and removes nodes.
     pub operator: Operator,
+    /// The releases of the nodes.
+    pub upgrades: Upgrades,
     /// The client that asks nodes to take snapshots (SNAPSHOT).
     pub backup_client: BackupClient,
     /// The backup of this cluster, in progress or complete. `None` before it begins.
@@ -162,6 +170,7 @@ impl World {
             fault_rng: Rng::new(seed, 4),
             client_rng: Rng::new(seed, 5),
             operator: Operator::new(0),
+            upgrades: Upgrades::new(&plan, count),
             backup_client: BackupClient::new(Rng::new(seed, 6)),
             backup: None,
             load_stopped: false,
@@ -176,6 +185,7 @@ impl World {
         world.add_clients();
         world.operator = Operator::new(world.add_auditor());
         world.schedule_operator();
+        world.schedule_upgrade();
         world.schedule_snapshot_requests();
         world.schedule_backup();
         world.schedule_faults();
@@ -223,6 +233,8 @@ impl World {
             Event::ClientStep { client } => self.client_step(client),
             Event::Fault(fault) => self.fault(fault),
             Event::Operator => self.operate(),
+            Event::Upgrade => self.upgrade_step(),
+            Event::Refused { node } => self.restart_with(node, Release::New),
             Event::RequestSnapshot => self.snapshot_step(),
             Event::Backup => self.backup_step(),
         }
@@ -283,6 +295,7 @@ impl World {
                         let entries: Vec<String> = batch.entries.iter().map(of).collect();
                         format!("writes batch {} {:?} {}", batch.seq, batch.rows, entries.join(" "))
                     });
+                    self.check_written_levels(at, &batch);
                     self.checks.submitted(self.time, at, &batch);
                     self.submit(at, batch);
                 }
@@ -324,6 +337,7 @@ impl World {
                 Effect::Push { conn, push } => self.send_push(at, conn, push),
                 Effect::Close { conn, reason } => self.close_connection(at, conn, reason),
                 Effect::Members(_) => {}
+                Effect::FeatureLevel(level) => self.set_known_level(at, level),
                 Effect::Cache(effect) => {
                     self.note(at, &[6], || format!("{effect:?}"));
                     self.cache_effect(at, effect);
@@ -357,8 +371,12 @@ impl World {
     pub fn observe(&mut self, at: usize) {
         let Some(engine) = &self.nodes[at].engine else { return };
         let reports = engine.report();
+        let divergences = engine.divergences();
         let clock = self.nodes[at].clock.clone();
         self.checks.observe(self.time, at, &reports, |mono| clock.when(mono));
+        if divergences > 0 {
+            self.fail("equal digests", format!("node {} reports that a replica differs", at + 1));
+        }
     }
 
     /// Closes all connections of a node whose process has ended, to other nodes and to clients.

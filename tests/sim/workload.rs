@@ -25,6 +25,7 @@ use quorate_protocol::reply::Reply;
 
 use super::check::message_order;
 use super::group_workload::{ORDERED, Received};
+use super::redrive_workload::Round;
 use super::rng::Rng;
 use super::simulated_cluster::World;
 use super::turn_workload::TURNS;
@@ -76,6 +77,8 @@ pub enum Profile {
     Ordered,
     /// Operations on messages with different keys and priorities, which take turns.
     Turns,
+    /// REDRIVE of many dead letters, and the deletion of their topic.
+    Redrives,
     /// Work on jobs. A worker completes each job in one transaction.
     Workers,
     /// Operations on keys, mostly reads.
@@ -144,6 +147,8 @@ pub struct Knowledge {
     /// The same for the topic `TURNS`, as message ID and attempt. `None` until the client has set
     /// the options of this topic.
     pub received_in_turns: Option<Vec<(u64, u32)>>,
+    /// The progress of a client with `Profile::Redrives`.
+    pub redrive_round: Round,
     subscribed: Vec<Bytes>,
     /// The messages that the client has received through the subscriptions of its connection, as
     /// topic, message ID and attempt. Those of the topic `ORDERED` are left out.
@@ -206,6 +211,7 @@ impl World {
             Profile::Queues => Some(self.next_queue_op(at)),
             Profile::Ordered => Some(self.next_ordered_op(at)),
             Profile::Turns => Some(self.next_turn_op(at)),
+            Profile::Redrives => self.next_redrive_op(at),
             Profile::Workers => Some(self.next_work_op(at)),
             Profile::Expiring => Some(self.next_expiring_op()),
             Profile::Ambiguous => {

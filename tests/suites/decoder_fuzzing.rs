@@ -14,6 +14,7 @@ use quorate_protocol::backup;
 use quorate_protocol::cache::{
     CacheMessage, Changed, Evicted, Grant, Invalidation, LeaseGranted, LeaseName, LeaseWanted, Noted, Purged,
 };
+use quorate_protocol::feature_level::{FeatureLevel, NodeLevels};
 use quorate_protocol::frame::{self, Frame, RequestFrame};
 use quorate_protocol::id::{
     Boot, ClientId, ClientSeq, ClusterId, ConnId, Identity, NodeId, Replica, SessionId, ShardId,
@@ -248,7 +249,13 @@ fn members() -> MemberList {
         peer_address: "a:2".into(),
     };
     let members = vec![member.clone(), Member { identity: None, ..member }];
-    MemberList { version: 4, level: 5, members, removed: vec![(NodeId(6), 7)], retired: vec![Identity(8)] }
+    MemberList {
+        version: 4,
+        level: FeatureLevel(5),
+        members,
+        removed: vec![(NodeId(6), 7)],
+        retired: vec![Identity(8)],
+    }
 }
 
 fn raft_frame() -> RaftFrame {
@@ -312,17 +319,21 @@ fn hello() -> Hello {
     }
 }
 
-fn greetings() -> [Greeting; 2] {
+fn greetings() -> [Greeting; 4] {
     let join = Join { node: NodeId(4), peer_address: "127.0.0.1:7442".into() };
-    [Opening::Hello(hello()), Opening::Join(join)].map(|opening| Greeting { version: 1, opening })
+    let with_levels = Opening::JoinWithLevels((join.clone(), NodeLevels::NEWEST));
+    let hello_with_levels = Opening::HelloWithLevels((hello(), NodeLevels::NEWEST));
+    [Opening::Hello(hello()), Opening::Join(join), hello_with_levels, with_levels]
+        .map(|opening| Greeting { version: 1, opening })
 }
 
-fn welcomes() -> [Welcome; 5] {
+fn welcomes() -> [Welcome; 6] {
     let nodes = vec![(NodeId(1), "127.0.0.1:7412".to_owned()), (NodeId(2), "127.0.0.1:7422".to_owned())];
     let joined =
         Joined { cluster: ClusterId(1), shards: 16, founders: nodes.clone(), members: nodes, life: 2 };
     [
         Welcome::Yes(hello()),
+        Welcome::YesWithLevels((hello(), NodeLevels::NEWEST)),
         Welcome::No("because".into()),
         Welcome::Joined(joined),
         Welcome::Later("not yet".into()),

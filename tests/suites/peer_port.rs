@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use bytes::Bytes;
+use quorate_protocol::feature_level::NodeLevels;
 use quorate_protocol::id::{Boot, ClusterId, Identity, NodeId};
 use quorate_protocol::peer::{Channel, Greeting, Hello, Opening, PEER_VERSION, Welcome};
 use quorate_protocol::wire::Wire;
@@ -89,11 +90,14 @@ fn unknown_nodes_of_the_cluster_are_accepted_and_foreign_nodes_get_a_reason() {
         peer_address: String::new(),
     };
     let greet = |hello: Hello| {
-        let greeting = Greeting { version: PEER_VERSION, opening: Opening::Hello(hello) };
+        let greeting = Greeting {
+            version: PEER_VERSION,
+            opening: Opening::HelloWithLevels((hello, NodeLevels::NEWEST)),
+        };
         connect(port, &greeting.to_wire())
     };
     assert!(
-        matches!(greet(hello.clone()), Welcome::Yes(me) if me.node == NodeId(1)),
+        matches!(greet(hello.clone()), Welcome::YesWithLevels((me, _)) if me.node == NodeId(1)),
         "node 1 may not know the newest members"
     );
     let foreign = rejection(greet(Hello { cluster: ClusterId(1), ..hello.clone() }));

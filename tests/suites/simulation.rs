@@ -54,6 +54,20 @@ fn backups_are_taken_under_faults_and_restored() {
 }
 
 #[test]
+fn clusters_are_upgraded_under_faults_and_nodes_go_back() {
+    let (mut upgraded, mut downgrades) = (0, 0);
+    for seed in 1..=60 {
+        let report = run(seed, &settings(8));
+        assert_eq!(report.violation, None, "seed {seed}");
+        (upgraded, downgrades) = (upgraded + report.upgraded, downgrades + report.downgrades);
+        if upgraded > 3 && downgrades > 0 {
+            return;
+        }
+    }
+    panic!("too few upgrades or downgrades: {upgraded}, {downgrades}");
+}
+
+#[test]
 fn leaders_read_old_log_entries_from_the_journal_for_followers() {
     let mut log_reads = 0;
     for seed in 1..=60 {

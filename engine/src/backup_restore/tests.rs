@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use quorate_protocol::command::{Command, parse};
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{
     Boot, ClientId, ClientSeq, ClusterId, ConnId, Identity, LogPos, NodeId, SessionId,
 };
@@ -50,7 +51,8 @@ impl Old {
 
     fn apply(&mut self, client: Option<ClientSeq>, work: Work) -> Reply {
         self.index += 1;
-        let ctx = Ctx { at: LogPos { index: self.index, offset: 0 }, time: self.time };
+        let ctx =
+            Ctx { at: LogPos { index: self.index, offset: 0 }, time: self.time, level: FeatureLevel::NEWEST };
         let conn = ConnId { node: NodeId(1), session: self.session, counter: 1 << 36 | 7 };
         let asker = Requester { conn, request: self.index, client };
         let mut out = Vec::new();
@@ -79,7 +81,7 @@ impl Old {
 
     fn open(&mut self, node: u64) -> SessionId {
         let (identity, boot, client_address) = (Identity(node.into()), Boot(1), String::from("there:7411"));
-        let open = OpenSession { node: NodeId(node), identity, boot, level: 2, client_address };
+        let open = OpenSession { node: NodeId(node), identity, boot, level: FeatureLevel(2), client_address };
         SessionId(number(&self.apply(None, Work::OpenSession(open))))
     }
 }
@@ -110,7 +112,7 @@ fn full() -> (Old, Vec<u64>) {
     }
     assert_eq!(old.run("MEMBER REMOVE 3"), Reply::OK);
     old.time += SESSION_LEASE + 1;
-    let ctx = Ctx { at: LogPos { index: 10, offset: 0 }, time: old.time };
+    let ctx = Ctx { at: LogPos { index: 10, offset: 0 }, time: old.time, level: FeatureLevel::NEWEST };
     old.state.expire(&ctx, &mut WorkBudget::endless(), &mut Vec::new());
     assert_eq!(old.apply(None, Work::Forget(NodeId(3))), Reply::Int(1));
 

@@ -33,7 +33,7 @@ pub(super) fn founders(meta: &Meta) -> MemberList {
         client_address: String::new(),
         peer_address: peer_address.clone(),
     };
-    MemberList { level: 1, members: meta.founders.iter().map(founder).collect(), ..MemberList::default() }
+    MemberList { members: meta.founders.iter().map(founder).collect(), ..MemberList::default() }
 }
 
 /// Returns the hash ring of the active members, which assigns shards to nodes.
@@ -54,6 +54,7 @@ impl Engine {
             return;
         }
         self.members_changed = true;
+        self.levels.observe(self.members.level);
         self.ring = ring(&self.members);
         self.replicas.set_peers(&self.members, self.me);
         fx.push(Effect::Members(self.members.clone()));

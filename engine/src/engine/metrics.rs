@@ -3,6 +3,8 @@
 //! The server calls `counts` at intervals. Only this call computes sums over all shards, so the
 //! counters cost little in between.
 
+use quorate_protocol::feature_level::FeatureLevel;
+
 use super::{Engine, StopRisk};
 use crate::cache::mesi_states::State;
 
@@ -13,6 +15,12 @@ pub struct Counts {
     pub session: bool,
     /// Why service would be interrupted if the node stopped now. `None` if it can stop.
     pub stop_risk: Option<StopRisk>,
+    /// The cluster's feature level, as far as the node knows.
+    pub feature_level: FeatureLevel,
+    /// The number of replicas on other nodes that differ from a local one now.
+    pub diverged_replicas: usize,
+    /// How often a replica on another node began to differ from a local one.
+    pub divergences: u64,
     /// The number of shards of which the node holds a replica.
     pub replicas: usize,
     /// The number of shards that the node leads.
@@ -72,6 +80,9 @@ impl Engine {
         let mut counts = Counts {
             session: self.sessions.are_open(),
             stop_risk: self.stop_risk,
+            feature_level: self.feature_level(),
+            diverged_replicas: self.divergence.replicas().count(),
+            divergences: self.divergences(),
             replicas: self.shards.len(),
             asked: self.asked,
             store_max: self.replica_config.memory_limit.max * u64::from(self.meta.shards),

@@ -26,10 +26,10 @@ use super::{Engine, LEADING_TICKS};
 use crate::consensus::is_of_leader;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::effect::{Effect, Effects, Level};
-use crate::journal::{Configuration, Damage, Entry, File, HardState, Meta, ReplicaRecord, Standing};
+use crate::journal::{Configuration, Damage, Entry, File, HardState, Meta, Refusal, ReplicaRecord, Standing};
 use crate::placement::Ring;
 use crate::router::InternalRequest;
-use crate::shard::{LoadedReplica, ReplicaConfig, Shard};
+use crate::shard::{LoadError, LoadedReplica, ReplicaConfig, Shard};
 use crate::state::queues::FileNumber;
 
 /// A node starts at most one transfer of leadership to a shard's preferred leader in this number of
@@ -56,8 +56,10 @@ pub(super) struct Replicas {
     rows: Vec<(ShardId, ReplicaRecord)>,
     /// Files of removed replicas, which can be deleted.
     pub(super) unneeded: Vec<File>,
-    /// Shards whose snapshot could not be loaded when the node started.
+    /// Shards whose message files were damaged or missing when the node started.
     unreadable: BTreeMap<ShardId, Damage>,
+    /// The first data that this release could not decode when the node started.
+    undecodable: Option<Refusal>,
     /// Replicas of other nodes that have lost acknowledged data.
     lost: BTreeSet<(ShardId, Replica)>,
     /// Shards that cannot elect a leader, because too many voters have lost their data.
@@ -141,7 +143,11 @@ impl Replicas {
         let loaded = LoadedReplica { row: row.clone(), snapshot, messages, entries };
         match Shard::recovered(now, replica_config, loaded, meta) {
             Ok(shard) => Some(shard),
-            Err(malformed) => {
+            Err(LoadError::Undecodable(what)) => {
+                self.undecodable.get_or_insert(Refusal::Undecodable(what));
+                None
+            }
+            Err(LoadError::Damaged(malformed)) => {
                 let text = format!(
                     "cannot read the snapshot of shard {} ({malformed}): the local replica is inactive until the \
                      leader of the shard replaces it",
@@ -177,7 +183,14 @@ impl Replicas {
 }
 
 impl Engine {
-    /// Returns the shards whose snapshot could not be loaded when the node started. If there are
+    /// Returns why the caller must discard this engine before its first turn, and leave the data
+    /// directory unchanged: this release cannot decode a part of it.
+    #[must_use]
+    pub fn directory_refusal(&self) -> Option<&Refusal> {
+        self.replicas.undecodable.as_ref()
+    }
+
+    /// Returns the shards whose message files were damaged when the node started. If there are
     /// any, the server discards this engine before its first turn and opens the data directory
     /// again, with these shards in `Options::unreadable`. The journal then treats the snapshots as
     /// damaged files and does not delete them, because each may be the only copy. If the server

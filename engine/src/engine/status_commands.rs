@@ -5,6 +5,7 @@
 
 use alloc::format;
 use alloc::vec::Vec;
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{NodeId, ShardId};
 use quorate_protocol::members::{Member, MemberStanding};
 use quorate_protocol::reply::Reply;
@@ -27,6 +28,7 @@ impl Engine {
             lease: shard.lease(),
             digest: shard.digest(),
             snapshot: shard.snapshot_report().map_or(0, |report| report.at.0),
+            level: shard.level(),
         };
         self.shards.iter().map(report).collect()
     }
@@ -81,6 +83,7 @@ impl Engine {
 
     fn status(&self) -> Reply {
         let shard = |r: ShardReport| {
+            let differing = self.divergence.replicas().filter(|(shard, _)| *shard == r.shard);
             let fields = [
                 ("shard", Reply::int(u64::from(r.shard.0))),
                 ("role", Reply::text(r.role.word())),
@@ -90,6 +93,8 @@ impl Engine {
                 ("applied", Reply::int(r.applied)),
                 ("digest", Reply::text(format!("{:016x}", r.digest))),
                 ("snapshot", Reply::int(r.snapshot)),
+                ("level", level(Some(r.level))),
+                ("differs_from", Reply::Array(differing.map(|(_, node)| Reply::int(node.0)).collect())),
             ];
             map(fields)
         };
@@ -99,7 +104,7 @@ impl Engine {
             ("cluster", Reply::text(format!("{:016x}", self.meta.cluster.0))),
             ("boot", Reply::int(self.meta.boot.0)),
             ("role", Reply::text(system.map_or("none", |shard| shard.role().word()))),
-            ("level", Reply::int(u64::from(self.members.level))),
+            ("level", level(Some(self.feature_level()))),
             ("session", Reply::text(if self.sessions.are_open() { "open" } else { "none" })),
             ("stop", Reply::text(self.stop_risk.map_or_else(|| "ok".into(), |risk| format!("no: {risk}")))),
             (
@@ -107,6 +112,7 @@ impl Engine {
                 Reply::Array(self.replicas.lost_here().map(|shard| Reply::int(shard.0.into())).collect()),
             ),
             ("shards", Reply::Array(self.report().into_iter().map(shard).collect())),
+            ("reported_level", level(self.reported_level())),
         ])
     }
 
@@ -122,6 +128,7 @@ impl Engine {
                 ("standing", Reply::text(standing)),
                 ("leads", Reply::int(self.led_by(member.node))),
                 ("holds", Reply::int(self.held_by(member.node))),
+                ("reported_level", level(self.level_of(member.node))),
             ])
         };
         Reply::Array(self.members.members.iter().map(row).collect())
@@ -148,6 +155,10 @@ impl Engine {
         };
         Reply::Array((0..self.meta.shards).map(shard).collect())
     }
+}
+
+fn level(level: Option<FeatureLevel>) -> Reply {
+    level.map_or(Reply::Nil, |level| Reply::int(level.0.into()))
 }
 
 fn map<const N: usize>(fields: [(&str, Reply); N]) -> Reply {

@@ -24,12 +24,18 @@ pub enum StopRisk {
     NoLeader(ShardId),
     /// Without this node, fewer than a majority of the shard's replicas would be up to date.
     NoMajority(ShardId),
+    /// The local replica differs from that on another node, so a new leader could give other
+    /// replies.
+    Diverged(ShardId, NodeId),
 }
 
 impl fmt::Display for StopRisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoLeader(shard) => write!(f, "shard {} has no known leader", shard.0),
+            Self::Diverged(shard, node) => {
+                write!(f, "the replicas of shard {} on this node and on node {} differ", shard.0, node.0)
+            }
             Self::NoMajority(shard) => {
                 write!(f, "shard {} would have no majority of up-to-date replicas", shard.0)
             }
@@ -73,7 +79,9 @@ impl Engine {
                 self.required_nodes.store(mono, shard, replica.required_nodes(mono));
             }
         }
-        let shards = (0..self.meta.shards).map(ShardId);
-        self.stop_risk = shards.into_iter().find_map(|shard| self.required_nodes.risk(mono, shard, self.me));
+        let diverged = self.divergence.replicas().next().map(|(shard, node)| StopRisk::Diverged(shard, node));
+        let mut shards = (0..self.meta.shards).map(ShardId);
+        self.stop_risk =
+            diverged.or_else(|| shards.find_map(|shard| self.required_nodes.risk(mono, shard, self.me)));
     }
 }

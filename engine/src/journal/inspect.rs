@@ -40,8 +40,8 @@ pub struct Inspection {
     pub segments: Vec<SegmentReport>,
 }
 
-/// Inspects a data directory. `unreadable` contains the shards whose snapshots could not be loaded,
-/// although their checksums are correct.
+/// Inspects a data directory. `unreadable` contains the shards whose snapshots name message files
+/// that are damaged or missing.
 ///
 /// # Errors
 /// If the identity of the directory is lost, or a newer release has written a part of it.

@@ -12,8 +12,10 @@
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use bytes::Bytes;
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::{Index, ShardId};
-use quorate_protocol::wire::Wire;
+use quorate_protocol::wire::{Malformed, Wire};
 use quorate_protocol::wire_struct;
 
 use super::{Entry, File, Io, Meta, Persist, RESET, ReplicaRecord, Standing, double_buffered_file};
@@ -35,6 +37,34 @@ wire_struct! {
         /// ignores earlier entries of the shard. If a shard is not in this list, all its entries
         /// are valid.
         pub since: Vec<(ShardId, (u64, u64))>,
+        pub level: DirectoryLevel,
+    }
+}
+
+/// The highest feature level of anything in a data directory. It is the last field of the manifest,
+/// and has no bytes before `LevelChange::LevelInManifest`. So every release without this level
+/// fails to decode the manifest, and refuses the directory before it changes a file.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct DirectoryLevel(pub FeatureLevel);
+
+impl Wire for DirectoryLevel {
+    fn put(&self, out: &mut Vec<u8>) {
+        if self.0.has(LevelChange::LevelInManifest) {
+            self.0.put(out);
+        }
+    }
+
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        let level = if input.is_empty() { FeatureLevel::FIRST } else { FeatureLevel::take(input)? };
+        if level.is_supported() { Ok(Self(level)) } else { Err(Malformed("unknown feature level")) }
+    }
+}
+
+impl HardFile {
+    /// The manifest of a directory without a journal.
+    pub(super) fn new(meta: Meta, rows: Vec<(ShardId, ReplicaRecord)>) -> Self {
+        let level = DirectoryLevel::default();
+        Self { meta, segments: (0, 0), synced: (0, 0), rows, since: Vec::new(), level }
     }
 }
 
@@ -140,6 +170,7 @@ pub(super) struct Manifest {
     pub(super) rows: BTreeMap<ShardId, ReplicaRecord>,
     pub(super) since: BTreeMap<ShardId, (u64, u64)>,
     pub(super) pins: Pins,
+    pub(super) level: FeatureLevel,
     /// The file `hardstate` has two numbered copies of the manifest. This is the number of the
     /// newer one.
     pub(super) number: u64,
@@ -176,6 +207,8 @@ impl Manifest {
         let mut changed = false;
         let mut at = 0;
         for batch in batches {
+            changed |= batch.level > self.level;
+            self.level = self.level.max(batch.level);
             for (shard, row) in &batch.rows {
                 let before = self.rows.insert(*shard, row.clone());
                 if before.as_ref() == Some(row) {
@@ -239,6 +272,7 @@ impl Manifest {
             synced,
             rows: self.rows.iter().map(|(&shard, row)| (shard, row.clone())).collect(),
             since: self.since.iter().map(|(&shard, &since)| (shard, since)).collect(),
+            level: DirectoryLevel(self.level),
         };
         double_buffered_file::replace(File::Manifest, self.number, &contents.to_wire(), out);
     }

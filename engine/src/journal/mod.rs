@@ -33,6 +33,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{Boot, Index, Replica, ShardId};
 use quorate_protocol::members::MemberList;
 use quorate_protocol::wire::Wire;
@@ -61,6 +62,9 @@ pub struct Persist {
     pub rows: Vec<(ShardId, ReplicaRecord)>,
     /// The new log entries. The entries of each shard are in the order of its log.
     pub entries: Vec<Entry>,
+    /// The highest feature level that the node knows. The manifest gets it before any entry is
+    /// written.
+    pub level: FeatureLevel,
     /// The member list, if it has changed.
     pub members: Option<MemberList>,
     /// Files that are not needed any more when `rows` are on stable storage.
@@ -433,8 +437,7 @@ pub fn found(meta: &Meta, life: u32, out: &mut Vec<Io>) {
         |shard| (ShardId(shard), ReplicaRecord { incarnation: base_incarnation, ..ReplicaRecord::default() });
     let rows = if life > 0 { (0..meta.shards).map(empty_record).collect() } else { Vec::new() };
     double_buffered_file::replace(File::Meta, 1, &meta_before_start.to_wire(), out);
-    let contents =
-        HardFile { meta: meta_before_start, segments: (0, 0), synced: (0, 0), rows, since: Vec::new() };
+    let contents = HardFile::new(meta_before_start, rows);
     double_buffered_file::replace(File::Manifest, 1, &contents.to_wire(), out);
 }
 
@@ -446,7 +449,7 @@ pub fn found_with(meta: &Meta, rows: Vec<(ShardId, ReplicaRecord)>, out: &mut Ve
     // The boot number is that of a directory after its first start. So if the manifest is lost, a
     // start reports damage and does not treat the directory as new.
     let meta = &Meta { boot: Boot(meta.boot.0 + 1), ..meta.clone() };
-    let contents = HardFile { meta: meta.clone(), segments: (0, 0), synced: (0, 0), rows, since: Vec::new() };
+    let contents = HardFile::new(meta.clone(), rows);
     double_buffered_file::replace(File::Manifest, 1, &contents.to_wire(), out);
     double_buffered_file::replace(File::Meta, 1, &meta.to_wire(), out);
 }

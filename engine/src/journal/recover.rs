@@ -77,6 +77,8 @@ pub enum Refusal {
     /// A newer release has written this file, and this release cannot read it. Contains the offset
     /// of the part that is too new.
     Newer(File, u64),
+    /// Data has correct checksums, but this release cannot decode it. The text says which data.
+    Undecodable(String),
     /// An earlier build has written the directory, in a format that is not read any more.
     Earlier,
 }
@@ -94,6 +96,7 @@ impl core::fmt::Display for Refusal {
             Self::Earlier => {
                 f.write_str("it was written by an earlier build, in a format that is not read any more")
             }
+            Self::Undecodable(what) => write!(f, "this release cannot decode {what}"),
             Self::Newer(file, offset) => {
                 write!(f, "{} was written by a newer release (at offset {offset})", file.path())
             }
@@ -106,8 +109,8 @@ impl core::fmt::Display for Refusal {
 pub struct Options {
     /// The size of new segments (files of the journal) in bytes.
     pub segment_size: u64,
-    /// Shards whose snapshots could not be loaded, although their checksums are correct. Their
-    /// replicas are marked as lost.
+    /// Shards whose snapshots name message files that are damaged or missing. Their replicas are
+    /// marked as lost.
     pub unreadable: BTreeMap<ShardId, Damage>,
     /// A deliberate bug, which tests enable.
     pub bug: ActiveBug,
@@ -183,6 +186,7 @@ pub fn recover(contents: &Contents, options: &Options) -> Result<(Recovered, Jou
     let Some((meta_number, mut meta)) = read_meta(contents)? else {
         return Refusal::nameless("the directory was never founded");
     };
+    refuse_newer::<MemberList>(File::Members, &copies_of(contents.members.as_ref()))?;
     let mut recovery = Recovery::default();
     let mut out = Vec::new();
     let (number, hard) = recovery.read_hard(contents, &meta, options, &mut out);
@@ -195,8 +199,8 @@ pub fn recover(contents: &Contents, options: &Options) -> Result<(Recovered, Jou
     // not use them again, so it skips many numbers.
     let highest = if recovery.manifest_is_lost { highest.max(meta.boot.0 << 24) } else { highest };
     let since = hard.since.iter().copied().collect();
-    let manifest =
-        Manifest { meta: meta.clone(), first: 0, rows: recovery.rows.clone(), since, pins, number };
+    let (rows, level) = (recovery.rows.clone(), hard.level.0);
+    let manifest = Manifest { meta: meta.clone(), first: 0, rows, since, pins, level, number };
     let (members_number, members) = read_members(contents, &mut out);
     let mut journal = Journal {
         manifest,
@@ -307,13 +311,7 @@ impl Recovery {
             }
             what = "the file belongs to another data directory";
         }
-        let mut hard = HardFile {
-            meta: meta.clone(),
-            segments: (0, 0),
-            synced: (0, 0),
-            rows: Vec::new(),
-            since: Vec::new(),
-        };
+        let mut hard = HardFile::new(meta.clone(), Vec::new());
         // If `boot` is 0, the first start was never completed. Then the node has not acknowledged
         // anything, and a missing manifest is no loss.
         if meta.boot > Boot(0) {

@@ -261,7 +261,7 @@ impl PendingRequest {
                     passes_waiting: op.passes_waiting(),
                     may_have_large_reply: op.may_have_large_reply(),
                     needs_session: op.needs_session(),
-                    wait_us: op.wait_ms().saturating_mul(1000),
+                    wait_us: op.reply_delay_ms().saturating_mul(1000),
                     ..base
                 };
                 let gather = gather(&op, shards);

@@ -34,11 +34,12 @@ impl Shard {
         let stop = |why| -> ! { panic!("entry {} of shard {shard} cannot be applied: {why}", entry.index) };
         let mut batch = BatchReader::new(entry.data).unwrap_or_else(|why| stop(why));
         assert!(batch.stamp >= self.time, "shard time never decreases along the log");
-        self.time = batch.stamp;
+        let earlier_time = core::mem::replace(&mut self.time, batch.stamp);
+        self.state.begin_entry(batch.level);
         let own = self.clock.is_some() && entry.term == self.term;
         let mut out = Outcomes::new();
-        let time = batch.stamp;
-        let ctx = |offset| Ctx { at: LogPos { index: entry.index, offset }, time };
+        let (time, level) = (batch.stamp, batch.level);
+        let ctx = |offset| Ctx { at: LogPos { index: entry.index, offset }, time, level };
         let mut budget = WorkBudget::of_entry(bytes, batch.remaining);
         self.state.queues.audience = self.audience(own, || None);
         self.state.expire(&ctx(0), &mut budget, &mut out);
@@ -71,6 +72,7 @@ impl Shard {
             // next command, because their decision about that command may depend on it.
             self.send_outcomes(now, &mut out, own);
         }
+        self.record_checkpoint(earlier_time);
     }
 
     /// `own` is true if this replica leads and has proposed the entry itself.

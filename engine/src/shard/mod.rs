@@ -23,13 +23,16 @@
 
 mod admission;
 mod apply;
+mod checkpoints;
 mod eviction;
 mod getv_fill;
 mod invalidation;
+mod load;
 mod message_files;
 mod metrics;
 mod proposals;
 mod reads;
+pub mod replay;
 mod replica_changes;
 mod snapshot_transfer;
 
@@ -37,11 +40,12 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{ConnId, Index, NodeId, Replica, SessionId, ShardId, Term};
 use quorate_protocol::members::MemberList;
 use quorate_protocol::peer::{Answer, Principal, Push, RaftMessage, Response, Work};
 use quorate_protocol::reply::{Code, Reply};
-use quorate_protocol::wire::{Malformed, Wire};
+use quorate_protocol::wire::Wire;
 
 use crate::consensus::{Consensus, Role, SNAPSHOT, Setup};
 use crate::deferred_drop::DeferredDrop;
@@ -49,15 +53,17 @@ use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::effect::TICK;
 use crate::journal::{COMMANDS, Configuration, Entry, File, HardState, Meta, RESET, ReplicaRecord, Standing};
 use crate::shard_time::ShardClock;
-use crate::snapshot::Loader;
 use crate::state::State;
 use crate::state::command_batch::{Batch, Logged};
 use crate::state::outcome::Requester;
 use crate::state::queues::FileNumber;
+use checkpoints::Checkpoints;
 use eviction::Eviction;
 pub(crate) use eviction::MemoryLimit;
 use getv_fill::Fills;
 use invalidation::Invalidations;
+pub(crate) use load::LoadError;
+use load::{check_entry, load_snapshot};
 use message_files::MessageFiles;
 pub(crate) use metrics::ShardCounters;
 use proposals::{Admitted, Proposal, Proposals, split_for_entry};
@@ -196,6 +202,7 @@ pub(crate) struct Shard {
     wanted_maps: Vec<File>,
     applied: Index,
     applied_term: Term,
+    checkpoints: Checkpoints,
     /// The last index that was in the journal when the node started. Entries up to this index cause
     /// no replies, because the connections of their clients no longer exist.
     replayed: Index,
@@ -250,25 +257,18 @@ impl Shard {
     /// Creates a replica from the data that the node had stored before it stopped.
     ///
     /// # Errors
-    /// If the snapshot file is damaged or incomplete.
+    /// If a message file is damaged, or this release cannot decode the snapshot or an entry.
     pub(crate) fn recovered(
         now: u64,
         replica_config: ReplicaConfig,
         found: LoadedReplica,
         meta: &Meta,
-    ) -> Result<Self, Malformed> {
+    ) -> Result<Self, LoadError> {
         let LoadedReplica { row, snapshot, messages, entries } = found;
-        let mut loaded = None;
-        if row.snapshot.0 > 0 {
-            let mut loader = Loader::new(replica_config.shard, row.snapshot.0, meta);
-            loader.copy_input();
-            loader.take(snapshot.clone());
-            if !loader.work(&mut usize::MAX.clone())? {
-                return Err(Malformed("the snapshot ends without its footer"));
-            }
-            loader.load_messages(&messages)?;
-            loaded = Some(loader.into_state());
-        }
+        entries.iter().try_for_each(check_entry)?;
+        let has_snapshot = row.snapshot.0 > 0;
+        let at = (replica_config.shard, row.snapshot.0);
+        let loaded = has_snapshot.then(|| load_snapshot(at, &snapshot, &messages, meta)).transpose()?;
         let setup = Setup {
             seed: replica_config.seed,
             me: Replica { node: meta.node, incarnation: row.incarnation },
@@ -347,6 +347,7 @@ impl Shard {
             wanted_maps: Vec::new(),
             applied: 0,
             applied_term: 0,
+            checkpoints: Checkpoints::default(),
             time: 0,
             clock: None,
             wall_offset_ms: 0,
@@ -404,6 +405,24 @@ impl Shard {
     #[must_use]
     pub(crate) fn digest(&self) -> u64 {
         self.state.digest()
+    }
+
+    /// Returns the feature level of the newest entry in the log, which may not be applied yet.
+    #[must_use]
+    pub(crate) fn log_level(&self) -> FeatureLevel {
+        self.consensus.data_after(self.applied).find_map(Batch::level_of).unwrap_or(self.state.level())
+    }
+
+    /// Returns the feature level of the applied state.
+    #[must_use]
+    pub(crate) fn level(&self) -> FeatureLevel {
+        self.state.level()
+    }
+
+    /// Returns the level that a member has reported. Only shard 0 has it.
+    #[must_use]
+    pub(crate) fn reported_level(&self, node: NodeId) -> Option<FeatureLevel> {
+        self.state.membership()?.reported_level(node)
     }
 
     /// Returns the list of cluster members if it may have changed since the last call. Only shard 0
@@ -472,8 +491,9 @@ impl Shard {
 
     /// On the leader: proposes the commands that have arrived in this turn, and answers the reads.
     /// Without a leader lease, the reads must wait until other replicas have confirmed that this
-    /// node still leads.
-    pub(crate) fn flush(&mut self, now: u64) {
+    /// node still leads. `cluster_level` is the feature level for new entries. While it is unknown,
+    /// the commands stay queued.
+    pub(crate) fn flush(&mut self, now: u64, cluster_level: Option<FeatureLevel>) {
         self.update_role(now);
         self.renew_lease(now);
         self.continue_transfer(now);
@@ -491,21 +511,25 @@ impl Shard {
         self.answer_reads(now);
         self.continue_ready(now);
         self.evict_for_waiting(now);
+        let Some(cluster_level) = cluster_level else { return };
+        let log_level = self.log_level();
+        let level = cluster_level.max(log_level);
         let is_due = clock.is_due(now, self.state.next_deadline());
         self.ends_delay = self.proposals.has_waiting() && (self.ends_delay || is_due);
         self.log_clock(&clock);
-        let due = self.has_expired_rest() || (!self.proposals.has_waiting() && is_due);
+        // A shard without commands needs an entry to reach a new level.
+        let due = level > log_level || self.has_expired_rest() || (!self.proposals.has_waiting() && is_due);
         if due || self.can_propose() {
             let stamp = clock.stamp(now);
             self.clock = Some(clock);
             if due {
                 // This entry contains no commands, only the time. It may remove more expired locks,
                 // keys and leases than an entry with commands.
-                self.propose_entry(now, Batch::begin(stamp, 0), &[]);
+                self.propose_entry(now, Batch::begin(level, stamp, 0), &[]);
                 self.expiration_index = self.consensus.last_index();
             }
             if self.can_propose() {
-                self.propose(now, stamp);
+                self.propose(now, level, stamp);
             }
         }
         self.ask_read_round(now);
@@ -555,7 +579,7 @@ impl Shard {
         self.proposals.in_flight() >= COLLECTED_BEHIND
     }
 
-    fn propose(&mut self, now: u64, stamp: u64) {
+    fn propose(&mut self, now: u64, level: FeatureLevel, stamp: u64) {
         self.ends_delay = false;
         let commands = self.proposals.take_next();
         if self.config.bug.is(Bug::FalseTryAgain) && self.consensus.last_index().is_multiple_of(7) {
@@ -568,7 +592,7 @@ impl Shard {
         while !rest.is_empty() {
             let (commands, bytes);
             (commands, rest, bytes) = split_for_entry(rest);
-            let mut entry = Batch::begin(stamp, bytes);
+            let mut entry = Batch::begin(level, stamp, bytes);
             commands.iter().for_each(|command| command.logged.put(&mut entry));
             self.propose_entry(now, entry, commands);
         }

@@ -268,6 +268,7 @@ impl Proposals {
 mod tests {
     use alloc::vec;
 
+    use quorate_protocol::feature_level::FeatureLevel;
     use quorate_protocol::id::{Boot, ConnId, NodeId, SessionId};
     use quorate_protocol::op::Append;
     use quorate_protocol::peer::{Principal, Renewal};
@@ -327,7 +328,7 @@ mod tests {
         let mut counts = Vec::new();
         while !rest.is_empty() {
             let (next, others, bytes) = split_for_entry(rest);
-            let mut entry = Batch::begin(0, bytes);
+            let mut entry = Batch::begin(FeatureLevel::FIRST, 0, bytes);
             next.iter().for_each(|command| command.logged.put(&mut entry));
             assert!(entry.capacity() < entry.len() + 1000, "{} of {}", entry.len(), entry.capacity());
             counts.push(next.len());

@@ -26,6 +26,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::cmp::Ordering;
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{Index, ShardId, Term};
 use quorate_protocol::limits::SNAPSHOT_SLICE as SLICE;
 use quorate_protocol::snapshot_chunks::{self, Chunks, FOOTER, FRAME, HEADER, MessageChunks, Place, ROWS};
@@ -37,8 +38,8 @@ use crate::persistent_types::{Configuration, Meta};
 use crate::state::queues::{FileNumber, MappedChunk};
 use crate::state::{Sections, State};
 
-/// The version of the snapshot format.
-const VERSION: u8 = 9;
+/// The version of the snapshot format at feature level 1. Each further level has the next version.
+const FIRST_VERSION: u8 = 9;
 const MAGIC: u32 = u32::from_le_bytes(*b"QSNP");
 
 wire_struct! {
@@ -62,19 +63,38 @@ wire_struct! {
 }
 
 impl Header {
-    /// Creates a header in the format of this release.
+    /// Creates a header of feature level 1. `Writer` gives it the level of the state.
     #[must_use]
     pub fn new(shard: ShardId, at: (Index, Term), time: u64, conf: Configuration) -> Self {
-        Self { magic: MAGIC, version: VERSION, shard, index: at.0, term: at.1, time, conf }
+        Self { magic: MAGIC, version: FIRST_VERSION, shard, index: at.0, term: at.1, time, conf }
     }
 
     fn decode(payload: Bytes, of: (ShardId, Index)) -> Result<Self, Malformed> {
+        if payload.get(4).is_some_and(|version| compare(*version) == Ordering::Greater) {
+            return Err(Malformed("a newer release has written it; use that release, or a later one"));
+        }
         let header = Self::from_wire(payload)?;
-        if (header.magic, header.version, (header.shard, header.index)) != (MAGIC, VERSION, of) {
+        if header.magic != MAGIC || compare(header.version).is_ne() || (header.shard, header.index) != of {
             return Err(Malformed("the snapshot belongs to another release, shard or index"));
         }
         Ok(header)
     }
+
+    /// The feature level of the state, which determines the tables and their rows.
+    #[must_use]
+    pub fn level(&self) -> FeatureLevel {
+        level_of(self.version)
+    }
+}
+
+fn level_of(version: u8) -> FeatureLevel {
+    FeatureLevel(version.saturating_sub(FIRST_VERSION - 1).into())
+}
+
+/// Compares a version with the range of versions that this release reads.
+fn compare(version: u8) -> Ordering {
+    let level = level_of(version);
+    level.cmp(&level.clamp(FeatureLevel::FIRST, FeatureLevel::NEWEST))
 }
 
 /// Encodes a snapshot chunk by chunk.
@@ -90,6 +110,8 @@ pub struct Writer {
 impl Writer {
     /// Starts a snapshot of the state as it is now.
     pub fn new(header: Header, state: &mut State) -> Self {
+        let version = FIRST_VERSION - 1 + u8::try_from(state.level().0).expect("there are few levels");
+        let header = Header { version, ..header };
         state.begin_walk();
         Self { header, offset: 0, table: 0, rows: 0, digest: state.digest(), is_complete: false }
     }
@@ -124,7 +146,7 @@ impl Writer {
         }
         let rows = out.len();
         out.extend_from_slice(&[0; FRAME]);
-        let (count, more) = state.show(&mut self.table, rows + SLICE, &mut out);
+        let (count, more) = state.show(self.header.level(), &mut self.table, rows + SLICE, &mut out);
         self.rows += count;
         self.offset += snapshot_chunks::complete(ROWS, self.place(), &mut out[rows..]);
         if !more {
@@ -231,7 +253,9 @@ impl Loader {
             *budget = budget.saturating_sub(payload.len() / 8);
             match kind {
                 HEADER if self.header.is_none() => {
-                    self.header = Some(Header::decode(payload, self.chunks.of())?)
+                    let header = Header::decode(payload, self.chunks.of())?;
+                    self.state.set_snapshot_level(header.level());
+                    self.header = Some(header);
                 }
                 ROWS if self.header.is_some() && !self.complete => {
                     let payload = if self.is_mapped { Bytes::copy_from_slice(&payload) } else { payload };
@@ -250,11 +274,25 @@ impl Loader {
     /// # Errors
     /// If messages are missing or damaged.
     pub fn load_messages(&mut self, files: &BTreeMap<FileNumber, Bytes>) -> Result<(), Malformed> {
+        self.load_sound_messages(files)?;
+        self.check_messages()
+    }
+
+    /// The first step of `load_messages`: loads the messages whose checksums are correct.
+    pub(crate) fn load_sound_messages(
+        &mut self,
+        files: &BTreeMap<FileNumber, Bytes>,
+    ) -> Result<(), Malformed> {
         for (&file, bytes) in files {
             for chunk in MessageChunks::new(self.chunks.of().0, bytes.clone()) {
                 self.state.queues.load_chunk(MappedChunk::new(file, chunk))?;
             }
         }
+        Ok(())
+    }
+
+    /// The second step of `load_messages`: checks that no message is missing.
+    pub(crate) fn check_messages(&self) -> Result<(), Malformed> {
         let lacks_chunks = self.state.queues.lacks_chunks();
         if lacks_chunks { Err(Malformed("a message file is damaged or missing")) } else { Ok(()) }
     }
@@ -284,8 +322,8 @@ impl Loader {
     }
 }
 
-/// Compares the version of a snapshot file with the version that this release reads. Returns `None`
-/// if the beginning of the file is damaged.
+/// Compares the version of a snapshot file with the versions that this release reads. Returns
+/// `None` if the beginning of the file is damaged.
 #[must_use]
 pub fn compare_version(file: &Bytes, shard: ShardId, index: Index) -> Option<Ordering> {
     let Some(&[l0, l1, l2, l3, c0, c1, c2, c3, HEADER]) = file.first_chunk::<FRAME>() else { return None };
@@ -296,7 +334,7 @@ pub fn compare_version(file: &Bytes, shard: ShardId, index: Index) -> Option<Ord
     // In every version of the format, the header begins with "QSNP" and the version number. So this
     // release can always read the version.
     let version = payload.get(4).filter(|_| sound && payload.starts_with(&MAGIC.to_le_bytes()))?;
-    Some(version.cmp(&VERSION))
+    Some(compare(*version))
 }
 
 /// Checks all checksums of a snapshot file, and returns its header. Does not decode the data of the
@@ -338,7 +376,7 @@ pub fn check_until_damage(
         match (kind, header) {
             (HEADER, None) => {
                 let found = Header::from_wire(file.slice(at + FRAME..at + FRAME + length))?;
-                if (found.magic, found.version) != (MAGIC, VERSION) {
+                if found.magic != MAGIC || compare(found.version).is_ne() {
                     return Err(Malformed("the snapshot belongs to another release"));
                 }
                 header = Some(found);

@@ -3,6 +3,7 @@
 use super::*;
 use alloc::format;
 use alloc::vec::Vec;
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{Boot, ClusterId, ConnId, Identity, LogPos, NodeId};
 use quorate_protocol::op::{Expiry, Fetch, Op, Peek, Pub, Set, Start, When};
 use quorate_protocol::peer::Work;
@@ -25,7 +26,7 @@ fn meta() -> Meta {
 
 fn apply(state: &mut State, index: u64, op: Op) {
     let asker = Requester { conn: ConnId::default(), request: index, client: None };
-    let ctx = Ctx { at: LogPos { index, offset: 1 }, time: index };
+    let ctx = Ctx { at: LogPos { index, offset: 1 }, time: index, level: FeatureLevel::NEWEST };
     state.apply(&ctx, &asker, Work::Op(op), &mut Outcomes::new());
 }
 
@@ -120,7 +121,11 @@ fn derived_data_is_rebuilt_from_loaded_rows() {
     for (index, time) in [(20_000, 40_000), (20_001, 90_000), (20_002, 2_000_000)] {
         let mut outs = [Outcomes::new(), Outcomes::new()];
         for (state, out) in [&mut state, &mut loaded].into_iter().zip(&mut outs) {
-            state.expire(&Ctx { at: LogPos { index, offset: 0 }, time }, &mut WorkBudget::endless(), out);
+            state.expire(
+                &Ctx { at: LogPos { index, offset: 0 }, time, level: FeatureLevel::NEWEST },
+                &mut WorkBudget::endless(),
+                out,
+            );
         }
         assert_eq!(outs[0], outs[1]);
         assert_eq!(state.digest(), loaded.digest());

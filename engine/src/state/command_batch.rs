@@ -1,21 +1,18 @@
-//! The contents of a log entry: the commands that the leader proposed together, and the shard time,
-//! which is the clock for all deadlines of the shard.
+//! The contents of a log entry: its feature level, the shard time, which is the clock for all
+//! deadlines of the shard, and the commands that the leader proposed together.
 //!
 //! Invariant: a node stops when it reads a log entry in a format that it does not know. If the node
 //! skipped the entry, then its state would differ from that of the other replicas.
 
 use alloc::vec::Vec;
 use bytes::Bytes;
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::op::Op;
 use quorate_protocol::peer::{Principal, Work};
 use quorate_protocol::wire::{Malformed, Wire};
 use quorate_protocol::wire_struct;
 
 use crate::state::outcome::Requester;
-
-/// The version of the format in which this release writes log entries. A new release may write a
-/// new version only if all nodes of the cluster can read it.
-pub const ENTRY_VERSION: u8 = 1;
 
 wire_struct! {
     /// A command in the log.
@@ -33,6 +30,8 @@ wire_struct! {
 /// The decoded contents of a log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Batch {
+    /// The level by whose rules the entry is applied. It never falls along a log.
+    pub level: FeatureLevel,
     /// The shard time at which the leader proposed the entry, in milliseconds. The deadlines of
     /// keys, locks and messages are compared with it.
     pub stamp: u64,
@@ -46,9 +45,9 @@ impl Batch {
     /// passes the number of commands to `finish`. `bytes` is the expected size of all commands. A
     /// good estimate matters, because messages and values share the memory of their log entry.
     #[must_use]
-    pub fn begin(stamp: u64, bytes: usize) -> Vec<u8> {
+    pub fn begin(level: FeatureLevel, stamp: u64, bytes: usize) -> Vec<u8> {
         let mut out = Vec::with_capacity(32 + bytes);
-        ENTRY_VERSION.put(&mut out);
+        u8::try_from(level.0).expect("there are few levels").put(&mut out);
         stamp.put(&mut out);
         0u32.put(&mut out);
         out
@@ -62,11 +61,11 @@ impl Batch {
     /// Decodes a log entry.
     ///
     /// # Errors
-    /// If the version of the entry is unknown, or the bytes are malformed.
+    /// If the level of the entry is unknown, or the bytes are malformed.
     pub fn read(data: Bytes) -> Result<Self, Malformed> {
         let mut reader = BatchReader::new(data)?;
         let commands = (0..reader.remaining).map(|_| reader.next_command()).collect::<Result<_, _>>()?;
-        Ok(Self { stamp: reader.stamp, commands })
+        Ok(Self { level: reader.level, stamp: reader.stamp, commands })
     }
 
     /// Returns the commands, each with its offset in the entry. The index of the entry and the
@@ -82,6 +81,21 @@ impl Batch {
         })
     }
 
+    /// Checks that `read` can decode a log entry, without keeping its commands.
+    ///
+    /// # Errors
+    /// As for `read`.
+    pub fn check(data: Bytes) -> Result<(), Malformed> {
+        let mut reader = BatchReader::new(data)?;
+        (0..reader.remaining).try_for_each(|_| reader.next_command().map(drop))
+    }
+
+    /// Reads the feature level of an encoded entry. `None` for an entry without data.
+    #[must_use]
+    pub fn level_of(data: &Bytes) -> Option<FeatureLevel> {
+        data.first().map(|level| FeatureLevel(u16::from(*level)))
+    }
+
     /// Reads the shard time of an encoded entry, without decoding its commands.
     #[must_use]
     pub fn stamp_of(data: &Bytes) -> Option<u64> {
@@ -93,6 +107,7 @@ impl Batch {
 /// Decodes a log entry command by command. A command is then still in the processor's cache when it
 /// is applied.
 pub(crate) struct BatchReader {
+    pub level: FeatureLevel,
     /// See `Batch::stamp`.
     pub stamp: u64,
     /// The number of commands that are not decoded yet.
@@ -102,11 +117,12 @@ pub(crate) struct BatchReader {
 
 impl BatchReader {
     pub(crate) fn new(mut input: Bytes) -> Result<Self, Malformed> {
-        if u8::take(&mut input)? != ENTRY_VERSION {
-            return Err(Malformed("unknown version of a log entry"));
+        let level = FeatureLevel(u8::take(&mut input)?.into());
+        if !level.is_supported() {
+            return Err(Malformed("unknown feature level of a log entry"));
         }
         let (stamp, count) = <(u64, u32)>::take(&mut input)?;
-        let reader = Self { stamp, remaining: count as usize, input };
+        let reader = Self { level, stamp, remaining: count as usize, input };
         reader.check_end().map(|()| reader)
     }
 
@@ -148,7 +164,7 @@ mod tests {
         let asker =
             Requester { conn: ConnId { node: NodeId(1), ..ConnId::default() }, request: 9, client: None };
         let logged = Logged { asker, principal: Principal::Anonymous, work: Work::OpenClient };
-        let mut entry = Batch::begin(77, 0);
+        let mut entry = Batch::begin(FeatureLevel::FIRST, 77, 0);
         logged.put(&mut entry);
         logged.put(&mut entry);
         Batch::finish(&mut entry, 2);
@@ -156,10 +172,10 @@ mod tests {
         assert_eq!(Batch::stamp_of(&data), Some(77));
         assert_eq!(
             Batch::read(data.clone()),
-            Ok(Batch { stamp: 77, commands: [logged.clone(), logged].into() })
+            Ok(Batch { level: FeatureLevel::FIRST, stamp: 77, commands: [logged.clone(), logged].into() })
         );
         let mut newer = data.to_vec();
-        newer[0] = 2;
+        newer[0] = u8::try_from(FeatureLevel::NEWEST.0 + 1).unwrap();
         assert!(Batch::read(newer.into()).is_err());
     }
 }

@@ -1,12 +1,15 @@
-//! The membership of the cluster: its members, and the feature level. The feature level is a number
-//! for the set of features that the releases of all members support. Only shard 0 stores the
-//! membership.
+//! The membership of the cluster: its members, and the feature level that all of them support. Only
+//! shard 0 stores the membership.
+//!
+//! Invariant: `Membership::new` and `raise_level` never change, because nodes of all releases
+//! execute them in one cluster.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{Identity, Index, NodeId};
 use quorate_protocol::members::{Member, MemberList};
 use quorate_protocol::op::MemberOp;
@@ -26,8 +29,8 @@ wire_struct! {
     pub struct NodeRow {
         /// The random number that identifies the member's data directory.
         pub identity: Identity,
-        /// The highest feature level that the member's release supports.
-        pub level: u16,
+        /// The highest feature level to which the member lets the cluster rise.
+        pub level: FeatureLevel,
         /// The address to which clients of this member connect.
         pub client_address: String,
     }
@@ -40,7 +43,7 @@ pub struct Membership {
     nodes: Table<NodeId, NodeRow>,
     /// The feature level of the cluster, which stands for the features that the releases of all
     /// members support. The table has one row.
-    level: Table<u8, u16>,
+    level: Table<u8, FeatureLevel>,
     changed: bool,
 }
 
@@ -73,7 +76,7 @@ impl Membership {
     #[must_use]
     pub fn new(meta: &Meta) -> Self {
         let mut level = Table::new(207);
-        level.insert(0, 1);
+        level.insert(0, FeatureLevel::FIRST);
         Self { members: Members::new(&meta.founders), nodes: Table::new(201), level, changed: false }
     }
 
@@ -189,17 +192,29 @@ impl Membership {
 
     /// The cluster's feature level. All members support the features of this level.
     #[must_use]
-    pub fn level(&self) -> u16 {
+    pub fn level(&self) -> FeatureLevel {
         *self.level.get(&0).expect("the row always exists")
     }
 
     /// Raises the feature level to the highest one that the releases of all members support.
     fn raise_level(&mut self) {
-        let of = |node| self.nodes.get(&node).map_or(0, |row| row.level);
-        let known = self.members.present().map(|(node, _)| of(node)).min().unwrap_or(0);
-        if known > self.level() {
-            self.level.insert(0, known);
+        let of = |node| self.nodes.get(&node).map_or(FeatureLevel::FIRST, |row| row.level);
+        self.raise_level_to(self.members.present().map(|(node, _)| of(node)).min().unwrap_or_default());
+    }
+
+    /// Sets the feature level, unless it is higher already.
+    pub(super) fn raise_level_to(&mut self, level: FeatureLevel) {
+        if level > self.level() {
+            self.level.insert(0, level);
+            self.changed = true;
         }
+    }
+
+    /// The level that a member reported when it last opened a session. `None` if it has opened
+    /// none.
+    #[must_use]
+    pub fn reported_level(&self, node: NodeId) -> Option<FeatureLevel> {
+        self.nodes.get(&node).map(|row| row.level)
     }
 
     /// Returns the list of members if it may have changed since the last call. `applied` is the

@@ -32,6 +32,7 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::{ClientId, NodeId, ShardId};
 use quorate_protocol::op::Op;
 use quorate_protocol::peer::{OpenSession, Renewal, Work};
@@ -92,6 +93,8 @@ impl Sections {
 
 /// The replicated state of one shard.
 pub struct State {
+    /// The feature level of the last applied entry. Snapshots have the form of this level.
+    level: FeatureLevel,
     pub keys: Keys,
     /// The queues, by topic.
     pub queues: Queues,
@@ -112,6 +115,7 @@ impl State {
     #[must_use]
     pub fn new(shard: ShardId, meta: &Meta) -> Self {
         Self {
+            level: FeatureLevel::FIRST,
             keys: Keys::new(),
             queues: Queues::new(meta.shards),
             locks: Locks::new(),
@@ -129,7 +133,7 @@ impl State {
     #[must_use]
     pub fn empty(shard: ShardId, meta: &Meta) -> Self {
         let mut state = Self::new(shard, meta);
-        state.tables().into_iter().for_each(Rows::clear);
+        state.tables(FeatureLevel::NEWEST).into_iter().for_each(Rows::clear);
         state
     }
 
@@ -140,9 +144,10 @@ impl State {
     /// # Errors
     /// If the cluster was restored so often that no fencing tokens or client session IDs are left.
     pub fn restored(self, shard: ShardId, meta: &Meta) -> Result<Self, &'static str> {
-        let Self { keys, mut queues, locks, sessions, scripts, membership, .. } = self;
+        let Self { level, keys, mut queues, locks, sessions, scripts, membership, .. } = self;
         queues.restore();
         Ok(Self {
+            level,
             keys,
             queues,
             locks: locks.restored()?,
@@ -160,6 +165,31 @@ impl State {
         self.locks.set_bug(bug);
         self.queues.set_bug(bug);
         self.keys.set_bug(bug);
+    }
+
+    /// The feature level of the last applied entry.
+    #[must_use]
+    pub fn level(&self) -> FeatureLevel {
+        self.level
+    }
+
+    /// Sets the level of a state into which a snapshot of this level is loaded.
+    pub(crate) fn set_snapshot_level(&mut self, level: FeatureLevel) {
+        self.level = level;
+    }
+
+    /// Begins a log entry. The first entry of a higher level migrates the state.
+    pub fn begin_entry(&mut self, level: FeatureLevel) {
+        assert!(level >= self.level, "the feature level never falls along the log");
+        if level == self.level {
+            return;
+        }
+        self.level = level;
+        if let Some(membership) = &mut self.membership
+            && level.has(LevelChange::EntryRaisesCluster)
+        {
+            membership.raise_level_to(level);
+        }
     }
 
     /// The members of the cluster; `None` in all shards but shard 0.
@@ -452,14 +482,14 @@ impl State {
         self.queues.take_deferred_drops(deferred);
     }
 
-    /// All tables of the state, in the order in which a snapshot contains them.
-    pub(crate) fn tables(&mut self) -> Vec<&mut dyn Rows> {
+    /// All tables of a level, in the order in which a snapshot contains them.
+    pub(crate) fn tables(&mut self, level: FeatureLevel) -> Vec<&mut dyn Rows> {
         let mut tables = self.membership.as_mut().map_or_else(Vec::new, |membership| membership.tables());
         tables.extend(self.sessions.tables());
         tables.extend(self.dedup.tables());
         tables.extend(self.locks.tables());
         tables.extend(self.keys.tables());
-        tables.extend(self.queues.tables());
+        tables.extend(self.queues.tables(level));
         tables.extend(self.scripts.tables());
         tables
     }
@@ -483,21 +513,28 @@ impl State {
     /// Begins to copy the present state into a snapshot. `show` then returns the copy in parts.
     /// Later changes of the state do not affect the copy.
     pub fn begin_walk(&mut self) {
-        self.tables().into_iter().for_each(Rows::begin_walk);
+        self.tables(self.level).into_iter().for_each(Rows::begin_walk);
     }
 
     /// Ends the copy that `begin_walk` has begun, even if it is not complete.
     pub fn end_walk(&mut self) {
-        self.tables().into_iter().for_each(Rows::end_walk);
+        self.tables(self.level).into_iter().for_each(Rows::end_walk);
     }
 
     /// Appends the next rows of the snapshot to `out`, until `out` holds `target` bytes. The rows
     /// of one table form a section: the ID of the table (u64), the number of rows (u64), and the
-    /// rows. `from` is the index of the current table in `tables()`; this function increases it
-    /// when a table is complete. Returns the number of appended rows, and whether more rows follow.
-    pub fn show(&mut self, from: &mut usize, target: usize, out: &mut Vec<u8>) -> (u64, bool) {
+    /// rows. `level` is the level that the state had at `begin_walk`. `from` is the index of the
+    /// current table in `tables`; this function increases it when a table is complete. Returns the
+    /// number of appended rows, and whether more rows follow.
+    pub fn show(
+        &mut self,
+        level: FeatureLevel,
+        from: &mut usize,
+        target: usize,
+        out: &mut Vec<u8>,
+    ) -> (u64, bool) {
         let mut count = 0;
-        let mut tables = self.tables();
+        let mut tables = self.tables(level);
         while let Some(table) = tables.get_mut(*from) {
             if out.len() >= target {
                 return (count, true);

@@ -6,12 +6,13 @@
 //! the same outcomes, but omits queue messages for clients outside its `Audience`. `Shard::apply`
 //! then decides which outcomes this node sends to clients.
 //!
-//! Invariant: every command in the log gets exactly one `Outcome::Reply`. If a LOCK or FETCH must
-//! wait, then a later log entry produces its reply.
+//! Invariant: every command in the log gets exactly one `Outcome::Reply`. If a LOCK, FETCH or
+//! REDRIVE must wait, then a later log entry produces its reply.
 
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{ClientSeq, ConnId, LogPos, NodeId};
 pub use quorate_protocol::peer::{Delivery, EndedSubscription, LostLock, Push};
 use quorate_protocol::reply::Reply;
@@ -32,7 +33,8 @@ wire_struct! {
     }
 }
 
-/// The log position and the time at which a command is applied. They are equal on every replica.
+/// The log position, the time and the level at which a command is applied. They are equal on every
+/// replica.
 #[derive(Debug, Clone, Copy)]
 pub struct Ctx {
     /// The position of the command in the shard's log.
@@ -40,6 +42,8 @@ pub struct Ctx {
     /// The shard time of the log entry, in milliseconds. Deadlines of keys, locks and messages are
     /// compared with it. It never decreases from entry to entry.
     pub time: u64,
+    /// The feature level of the log entry, which selects the rules.
+    pub level: FeatureLevel,
 }
 
 /// The clients to which a replica sends the outcomes of a command. A replica does not read queue

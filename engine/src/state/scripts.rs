@@ -126,6 +126,7 @@ impl Default for Scripts {
 
 #[cfg(test)]
 mod tests {
+    use quorate_protocol::feature_level::FeatureLevel;
     use quorate_protocol::id::{Index, LogPos};
 
     use super::*;
@@ -133,7 +134,10 @@ mod tests {
     fn save(scripts: &mut Scripts, index: Index, name: &'static str, length: usize) {
         let at = LogPos { index, offset: 0 };
         let op = SaveScript { sha: name.into(), text: alloc::vec![b' '; length].into() };
-        assert_eq!(scripts.save(&Ctx { at, time: 0 }, op), Reply::Bulk(name.into()));
+        assert_eq!(
+            scripts.save(&Ctx { at, time: 0, level: FeatureLevel::NEWEST }, op),
+            Reply::Bulk(name.into())
+        );
     }
 
     #[test]

@@ -264,10 +264,15 @@ impl Sessions {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_protocol::feature_level::FeatureLevel;
     use quorate_protocol::id::{Identity, LogPos};
 
     fn ctx(at: u32, time: u64) -> Ctx {
-        Ctx { at: LogPos { index: u64::from(at / 1000), offset: at % 1000 }, time }
+        Ctx {
+            at: LogPos { index: u64::from(at / 1000), offset: at % 1000 },
+            time,
+            level: FeatureLevel::NEWEST,
+        }
     }
 
     fn open(sessions: &mut Sessions, at: u32, node: u64, boot: u64) -> Result<SessionId, Reply> {
@@ -276,7 +281,7 @@ mod tests {
             node: NodeId(node),
             identity: Identity(1),
             boot: Boot(boot),
-            level: 1,
+            level: FeatureLevel::FIRST,
             client_address,
         };
         sessions.open(&ctx(at, u64::from(at)), &open)

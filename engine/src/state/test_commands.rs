@@ -7,6 +7,7 @@ use alloc::{format, vec};
 
 use bytes::Bytes;
 use quorate_protocol::command::{Command, parse};
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{ConnId, LogPos, NodeId, SessionId};
 use quorate_protocol::limits::ENTRY_OFFSETS;
 use quorate_protocol::op::Op;
@@ -41,7 +42,7 @@ pub(crate) fn conn(counter: u64) -> ConnId {
 
 impl<S: StateMachine> Script<S> {
     pub(crate) fn new(state: S) -> Self {
-        let ctx = Ctx { at: LogPos { index: 0, offset: 0 }, time: 1000 };
+        let ctx = Ctx { at: LogPos { index: 0, offset: 0 }, time: 1000, level: FeatureLevel::NEWEST };
         Self { state, ctx, requests: 0, output: Vec::new() }
     }
 

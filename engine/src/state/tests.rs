@@ -15,7 +15,11 @@ use super::*;
 fn apply(state: &mut State, at: u64, work: Work) -> Reply {
     let asker = Requester { conn: ConnId::default(), request: at, client: None };
     let mut out = Outcomes::new();
-    let ctx = Ctx { at: LogPos { index: 0, offset: u32::try_from(at).unwrap() }, time: at };
+    let ctx = Ctx {
+        at: LogPos { index: 0, offset: u32::try_from(at).unwrap() },
+        time: at,
+        level: FeatureLevel::NEWEST,
+    };
     state.apply(&ctx, &asker, work, &mut out);
     let reply = out.into_iter().find_map(|outcome| match outcome {
         Outcome::Reply { reply, .. } => Some(reply),
@@ -29,7 +33,7 @@ fn session(node: u64, identity: u64, boot: u64, level: u16) -> Work {
         node: NodeId(node),
         identity: Identity(identity.into()),
         boot: Boot(boot),
-        level,
+        level: FeatureLevel(level),
         client_address: String::new(),
     })
 }
@@ -64,11 +68,11 @@ fn the_feature_level_follows_the_oldest_release_and_never_falls() {
     for (at, node) in (1..).zip([1, 2]) {
         assert_eq!(open(&mut state, at, node, 1, 2), Reply::int(at));
     }
-    assert_eq!(members(&mut state).level(), 1, "node 3 has not opened a session yet");
+    assert_eq!(members(&mut state).level().0, 1, "node 3 has not opened a session yet");
     open(&mut state, 3, 3, 1, 1);
-    assert_eq!(members(&mut state).level(), 1);
+    assert_eq!(members(&mut state).level().0, 1);
     open(&mut state, 4, 3, 2, 3);
-    assert_eq!(members(&mut state).level(), 2);
+    assert_eq!(members(&mut state).level().0, 2);
     assert_refused(&open(&mut state, 5, 3, 3, 1), "feature level 2");
     assert_eq!(open(&mut state, 6, 1, 2, 2), Reply::int(6));
     assert_refused(&open(&mut state, 7, 1, 1, 2), "started again");
@@ -92,14 +96,15 @@ fn a_removed_member_returns_only_with_a_new_data_directory() {
     assert_eq!(forget(&mut state, 9), Reply::Int(0), "its session is still live");
     assert_eq!(apply(&mut state, 10, renewal()), Reply::Int(0), "a closing member gets no renewal");
     assert_refused(&open(&mut state, 10, 3, 8, 2), "is being removed");
-    let over = Ctx { at: LogPos { index: 0, offset: 10 }, time: 9 + SESSION_LEASE };
+    let over =
+        Ctx { at: LogPos { index: 0, offset: 10 }, time: 9 + SESSION_LEASE, level: FeatureLevel::NEWEST };
     assert_eq!(state.next_deadline(), Some(2 + SESSION_LEASE), "the other sessions were not renewed");
     state.expire(&over, &mut WorkBudget::endless(), &mut Outcomes::new());
     assert_eq!(forget(&mut state, 11), Reply::Int(1));
-    assert_eq!(members(&mut state).level(), 2, "the release of the removed member no longer counts");
+    assert_eq!(members(&mut state).level().0, 2, "the release of the removed member no longer counts");
     assert_refused(&open(&mut state, 11, 3, 8, 2), "was removed from this cluster");
     let list = changed_list(&mut state);
-    assert_eq!((list.version, list.level, list.members.len()), (7, 2, 2));
+    assert_eq!((list.version, list.level.0, list.members.len()), (7, 2, 2));
     assert_eq!((list.removed, list.retired), ([(NodeId(3), 0)].into(), [Identity(3)].into()));
 
     let add = MemberAdd { node: NodeId(3), peer_address: "host33:7412".into() };

@@ -405,6 +405,7 @@ impl SimulatedCluster {
             | Effect::BypassCache(_)
             | Effect::ReadAhead(_)
             | Effect::Members(_)
+            | Effect::FeatureLevel(_)
             | Effect::Cache(_)
             | Effect::Track(_) => {}
             Effect::Log(_, line) => self.logs.push((node, line)),

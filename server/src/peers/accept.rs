@@ -4,7 +4,8 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use quorate_engine::effect::Side;
+use quorate_engine::effect::{Input, Side};
+use quorate_protocol::feature_level::NodeLevels;
 use quorate_protocol::id::NodeId;
 use quorate_protocol::peer::{Channel, Greeting, Hello, Join, Opening, Welcome};
 use quorate_protocol::wire::Wire;
@@ -15,7 +16,7 @@ use super::Peers;
 use super::channels::{receive_raft, receive_snapshots, run_link};
 use super::dial::REDIAL_DELAYS;
 use super::framing::{ReadError, configure_socket, read_frame, write_frame};
-use super::handshake::{HELLO_BYTES_MAX, LocalNode};
+use super::handshake::{HELLO_BYTES_MAX, LocalNode, RemoteNode};
 use super::log_throttle::WarningKind;
 use super::{HANDSHAKE_TIMEOUT, join};
 use crate::connection_limit::ConnectionLimit;
@@ -76,8 +77,12 @@ impl IncomingConnection {
     async fn serve(self, mut stream: TcpStream) {
         let unknown = NodeId(0);
         match timeout(HANDSHAKE_TIMEOUT, read_opening(&mut stream)).await {
-            Ok(Ok(Opening::Hello(hello))) => self.run_channel(stream, hello).await,
-            Ok(Ok(Opening::Join(join))) => self.join(stream, join).await,
+            Ok(Ok(Opening::Hello(hello))) => self.run_channel(stream, hello, None).await,
+            Ok(Ok(Opening::HelloWithLevels((hello, levels)))) => {
+                self.run_channel(stream, hello, Some(levels)).await
+            }
+            Ok(Ok(Opening::Join(join))) => self.join(stream, join, NodeLevels::FIRST).await,
+            Ok(Ok(Opening::JoinWithLevels((join, levels)))) => self.join(stream, join, levels).await,
             Ok(Err(GreetingError::Malformed(why))) => {
                 self.log_refused(WarningKind::Malformed, unknown, &why);
             }
@@ -103,9 +108,10 @@ impl IncomingConnection {
         matches!(timeout(HANDSHAKE_TIMEOUT, write_frame(stream, welcome)).await, Ok(Ok(())))
     }
 
-    async fn run_channel(self, mut stream: TcpStream, hello: Hello) {
-        let (node, peers) = (hello.node, &*self.peers);
-        if let Some(why) = self.local.refusal(&hello, peers) {
+    async fn run_channel(self, mut stream: TcpStream, hello: Hello, levels: Option<NodeLevels>) {
+        let remote = RemoteNode { hello, levels: levels.unwrap_or(NodeLevels::FIRST) };
+        let (hello, node, peers) = (&remote.hello, remote.hello.node, &*self.peers);
+        if let Some(why) = self.local.refusal(&remote, peers) {
             // Repeated warnings are suppressed separately for each node id. But a peer from another
             // cluster may send any id, and could fill the log file with new ones. So all such peers
             // count as node 0.
@@ -117,11 +123,18 @@ impl IncomingConnection {
             self.respond(&mut stream, &welcome).await;
             return;
         }
-        if !self.respond(&mut stream, &Welcome::Yes(self.local.hello(node, hello.channel))).await {
+        let own = self.local.hello(node, hello.channel);
+        let welcome = if levels.is_some() {
+            Welcome::YesWithLevels((own, self.local.levels))
+        } else {
+            Welcome::Yes(own)
+        };
+        if !self.respond(&mut stream, &welcome).await {
             return;
         }
+        peers.engine_queue.post_urgent(Input::Greeted { peer: node, allowed: remote.levels.allowed }, 0);
         peers.address_book.record_greeting(node, &hello.peer_address, hello.boot.life());
-        let until = self.local.until_refused(&hello, peers);
+        let until = self.local.until_refused(&remote, peers);
         match hello.channel {
             Channel::Raft => receive_raft(stream, node, peers, until).await,
             Channel::Work => run_link(stream, node, Side::Reached, peers, until).await,
@@ -129,15 +142,15 @@ impl IncomingConnection {
         }
     }
 
-    async fn join(self, mut stream: TcpStream, join: Join) {
+    async fn join(self, mut stream: TcpStream, join: Join, levels: NodeLevels) {
         let (node, address) = (join.node.0, &join.peer_address);
-        let welcome = join::handle_join(&join, &self.local, &self.peers).await;
+        let welcome = join::handle_join(&join, levels, &self.local, &self.peers).await;
         match &welcome {
             Welcome::No(why) | Welcome::Later(why) | Welcome::Removed(why) => {
                 let line = format!("refused the request of node {node} at {address} to join: {why}");
                 self.peers.warn(WarningKind::Join, join.node, line);
             }
-            Welcome::Yes(_) | Welcome::Joined(_) => {
+            Welcome::Yes(_) | Welcome::YesWithLevels(_) | Welcome::Joined(_) => {
                 tracing::info!("node {node} at {address} joins the cluster")
             }
         }

@@ -27,6 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use quorate_protocol::feature_level::{FeatureLevel, NodeLevels};
 use quorate_protocol::id::{Identity, NodeId};
 use quorate_protocol::limits::NODES_MAX;
 use quorate_protocol::members::{Member, MemberList};
@@ -35,6 +36,8 @@ use tokio::sync::futures::Notified;
 
 #[derive(Debug, Default)]
 struct Nodes {
+    /// The feature level that the release of every node must support.
+    cluster_level: FeatureLevel,
     /// The members of the cluster.
     members: BTreeMap<NodeId, Member>,
     /// The nodes that were removed from the cluster, and the life number that each of them had: how
@@ -92,6 +95,31 @@ impl AddressBook {
         nodes.provisional = provisional;
         drop(nodes);
         self.changed.notify_waiters();
+    }
+
+    /// Sets the cluster's feature level. Nodes whose release does not support it are refused.
+    pub fn set_cluster_level(&self, level: FeatureLevel) {
+        self.nodes.lock().cluster_level = level;
+        self.changed.notify_waiters();
+    }
+
+    /// Returns the cluster's feature level, as far as this node knows.
+    #[must_use]
+    pub fn cluster_level(&self) -> FeatureLevel {
+        self.nodes.lock().cluster_level
+    }
+
+    /// Returns the reason why a node must be refused if its release does not support the cluster's
+    /// feature level.
+    #[must_use]
+    pub fn level_refusal(&self, node: NodeId, levels: NodeLevels) -> Option<String> {
+        let (id, supported, level) = (node.0, levels.supported, self.cluster_level());
+        (supported < level).then(|| {
+            format!(
+                "the cluster has feature level {level}, but the release on node {id} supports only level {supported}; \
+                 start node {id} with a newer release"
+            )
+        })
     }
 
     /// Returns a future that completes at the next change of the known nodes after this call.
@@ -253,7 +281,7 @@ mod tests {
     /// their life number is 0.
     fn list(members: Vec<Member>, removed: &[u64]) -> MemberList {
         let removed = removed.iter().map(|node| (NodeId(*node), 0)).collect();
-        MemberList { version: 1, level: 1, members, removed, retired: vec![Identity(99)] }
+        MemberList { version: 1, level: FeatureLevel::FIRST, members, removed, retired: vec![Identity(99)] }
     }
 
     fn dialled(address_book: &AddressBook) -> Vec<(u64, String)> {

@@ -2,6 +2,9 @@
 //!
 //! Each function returns when its connection fails, or when the future `until` returns a reason to
 //! close it, for example that the other node was removed from the cluster.
+//!
+//! Invariant: `until` is polled first. So a frame that was queued after a rise of the feature level
+//! never reaches a node without this level.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,9 +80,10 @@ pub(super) async fn send_raft(
     peers.raft.lock().insert(node, Arc::clone(&queue));
     let (mut reader, mut writer) = stream.into_split();
     tokio::select! {
+        biased;
+        why = until => log_closed(node, &why, peers),
         _ = write_raft_frames(&mut writer, &queue) => {}
         () = until_closed(&mut reader) => {}
-        why = until => log_closed(node, &why, peers),
     }
     let mut channels = peers.raft.lock();
     if channels.get(&node).is_some_and(|current| Arc::ptr_eq(current, &queue)) {
@@ -100,8 +104,9 @@ pub(super) async fn receive_raft(
         true
     });
     tokio::select! {
-        () = receive => {}
+        biased;
         why = until => log_closed(node, &why, peers),
+        () = receive => {}
     }
 }
 
@@ -124,9 +129,10 @@ pub(super) async fn send_snapshots(
         }
     };
     tokio::select! {
+        biased;
+        why = until => log_closed(node, &why, peers),
         () = send => {}
         () = until_closed(&mut reader) => {}
-        why = until => log_closed(node, &why, peers),
     }
 }
 
@@ -144,8 +150,9 @@ pub(super) async fn receive_snapshots(
         true
     });
     tokio::select! {
-        () = receive => {}
+        biased;
         why = until => log_closed(node, &why, peers),
+        () = receive => {}
     }
 }
 
@@ -179,9 +186,10 @@ pub(super) async fn run_link(
         is_current
     });
     tokio::select! {
+        biased;
+        why = until => log_closed(peer, &why, peers),
         () = receive => {}
         _ = write_frames(&mut writer, &queue) => {}
-        why = until => log_closed(peer, &why, peers),
     }
     let mut links = peers.links.lock();
     if links.get(&(peer, side)).is_some_and(|current| Arc::ptr_eq(current, &queue)) {

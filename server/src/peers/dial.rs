@@ -10,12 +10,12 @@ use std::time::Duration;
 use quorate_engine::effect::{Input, Side};
 use quorate_protocol::id::NodeId;
 use quorate_protocol::limits::SNAPSHOT_OUTPUT_MAX;
-use quorate_protocol::peer::{Channel, Hello};
+use quorate_protocol::peer::Channel;
 use tokio_util::sync::CancellationToken;
 
 use super::Peers;
 use super::channels::{run_link, send_raft, send_snapshots};
-use super::handshake::{LocalNode, open_channel};
+use super::handshake::{LocalNode, RemoteNode, open_channel};
 use super::{BoundedQueue, HANDSHAKE_TIMEOUT, SnapshotQueue};
 
 /// The delay before this node connects to a peer again: its first value, and its maximum after
@@ -90,10 +90,10 @@ impl Dialler {
                 return;
             };
             match opened {
-                Ok(Ok((stream, hello))) => {
+                Ok(Ok((stream, remote))) => {
                     delay = REDIAL_DELAYS.0;
                     logged.clear();
-                    let until = self.until_refused_or_cancelled(&hello);
+                    let until = self.until_refused_or_cancelled(&remote);
                     if channel == Channel::Raft {
                         send_raft(stream, node, peers, until).await;
                     } else {
@@ -123,8 +123,8 @@ impl Dialler {
             let opened = open_channel(&self.local, self.node, &self.address, Channel::Snapshot, &self.peers);
             match self.unless_cancelled(tokio::time::timeout(HANDSHAKE_TIMEOUT, opened)).await {
                 None => break,
-                Some(Ok(Ok((stream, hello)))) => {
-                    let until = self.until_refused_or_cancelled(&hello);
+                Some(Ok(Ok((stream, remote)))) => {
+                    let until = self.until_refused_or_cancelled(&remote);
                     send_snapshots(stream, self.node, &queue, &self.peers, until).await;
                 }
                 // The connection for snapshot transfers could not be opened. The queued frames are
@@ -148,10 +148,10 @@ impl Dialler {
 
     /// Waits until an open connection must be closed, for example because the address of the other
     /// node has changed. Returns the reason.
-    async fn until_refused_or_cancelled(&self, hello: &Hello) -> String {
+    async fn until_refused_or_cancelled(&self, remote: &RemoteNode) -> String {
         tokio::select! {
             biased;
-            why = self.local.until_refused(hello, &self.peers) => why,
+            why = self.local.until_refused(remote, &self.peers) => why,
             () = self.cancelled.cancelled() => "its address has changed".to_owned(),
         }
     }

@@ -1,8 +1,14 @@
 //! The handshake between nodes: both sides identify themselves, then each checks the other.
+//!
+//! Subtlety: a release of feature level 1 cannot decode a greeting with levels, and closes the
+//! connection. The node then tries the greeting without levels, but only while it knows of no
+//! higher level. It always tries the greeting with levels first, because it may have missed the
+//! rise.
 
 use std::time::Duration;
 
 use quorate_engine::journal::Meta;
+use quorate_protocol::feature_level::{FeatureLevel, NodeLevels};
 use quorate_protocol::id::NodeId;
 use quorate_protocol::peer::{Channel, Greeting, Hello, Opening, PEER_VERSION, Welcome};
 use quorate_protocol::wire::Wire;
@@ -10,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::Peers;
-use super::framing::{configure_socket, read_frame, write_frame};
+use super::framing::{ReadError, configure_socket, read_frame, write_frame};
 
 /// Maximum size of the first frame in each direction. A longer frame is rejected, because it cannot
 /// come from a node.
@@ -31,6 +37,15 @@ pub struct LocalNode {
     pub client_address: String,
     /// The address for other nodes.
     pub peer_address: String,
+    /// The feature levels that this node supports and allows.
+    pub levels: NodeLevels,
+}
+
+/// What the other node of a connection has said about itself.
+#[derive(Debug, Clone)]
+pub(super) struct RemoteNode {
+    pub(super) hello: Hello,
+    pub(super) levels: NodeLevels,
 }
 
 impl LocalNode {
@@ -61,7 +76,8 @@ impl LocalNode {
 
     /// Returns an error text for the log file of the peer if the peer must be refused, for example
     /// because it belongs to another cluster.
-    pub(super) fn refusal(&self, hello: &Hello, peers: &Peers) -> Option<String> {
+    pub(super) fn refusal(&self, remote: &RemoteNode, peers: &Peers) -> Option<String> {
+        let hello = &remote.hello;
         let local = self.meta.node.0;
         let node = hello.node.0;
         if hello.cluster != self.meta.cluster {
@@ -81,20 +97,61 @@ impl LocalNode {
                 "the id of another node cannot be {node}: it is 0 or the id of this node; correct --node-id"
             ));
         }
-        peers.address_book.refusal(hello.node, hello.identity, hello.boot.life())
+        let book = &peers.address_book;
+        book.refusal(hello.node, hello.identity, hello.boot.life())
+            .or_else(|| book.level_refusal(hello.node, remote.levels))
     }
 
     /// Waits until a node that was accepted must be refused, for example because it was removed
     /// from the cluster. Returns the reason.
-    pub(super) async fn until_refused(&self, hello: &Hello, peers: &Peers) -> String {
+    pub(super) async fn until_refused(&self, remote: &RemoteNode, peers: &Peers) -> String {
         loop {
             let changed = peers.address_book.changed();
-            if let Some(why) = self.refusal(hello, peers) {
+            if let Some(why) = self.refusal(remote, peers) {
                 return why;
             }
             changed.await;
         }
     }
+}
+
+/// Why a greeting got no response.
+pub(super) enum GreetingFailure {
+    /// The other node has closed the connection. A release of level 1 does so if it gets a greeting
+    /// with levels.
+    Closed,
+    Other(String),
+}
+
+impl From<GreetingFailure> for String {
+    fn from(failure: GreetingFailure) -> Self {
+        match failure {
+            GreetingFailure::Closed => ReadError::Closed.to_string(),
+            GreetingFailure::Other(why) => why,
+        }
+    }
+}
+
+/// Sends a greeting on a new connection, and returns the response.
+pub(super) async fn greet(
+    address: &str,
+    opening: Opening,
+    connect_timeout: Duration,
+    response_bytes_max: usize,
+) -> Result<(TcpStream, Welcome), GreetingFailure> {
+    let failed = |why: &dyn std::fmt::Display| GreetingFailure::Other(why.to_string());
+    let connected = timeout(connect_timeout, TcpStream::connect(address)).await;
+    let mut stream = connected.map_err(|_| failed(&"no response"))?.map_err(|error| failed(&error))?;
+    configure_socket(&stream).map_err(|error| failed(&error))?;
+    let greeting = Greeting { version: PEER_VERSION, opening };
+    write_frame(&mut stream, &greeting).await.map_err(|error| failed(&error))?;
+    let response = read_frame(&mut stream, response_bytes_max).await.map_err(|error| match error {
+        ReadError::Closed => GreetingFailure::Closed,
+        error => failed(&error),
+    })?;
+    let welcome = Welcome::from_wire(response)
+        .map_err(|malformed| failed(&format!("the response is not from a Quorate node ({malformed})")))?;
+    Ok((stream, welcome))
 }
 
 /// Opens a connection to a node and checks that the expected node answers. `channel` says which
@@ -105,29 +162,36 @@ pub(super) async fn open_channel(
     address: &str,
     channel: Channel,
     peers: &Peers,
-) -> Result<(TcpStream, Hello), String> {
-    let failed = |error: std::io::Error| error.to_string();
-    let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
-    let mut stream = connected.map_err(|_| "no response".to_owned())?.map_err(failed)?;
-    configure_socket(&stream).map_err(failed)?;
-    let opening = Opening::Hello(local.hello(node, channel));
-    write_frame(&mut stream, &Greeting { version: PEER_VERSION, opening }).await.map_err(failed)?;
-    let response = read_frame(&mut stream, HELLO_BYTES_MAX).await.map_err(|error| error.to_string())?;
-    match Welcome::from_wire(response).map_err(|malformed| malformed.to_string())? {
-        Welcome::Yes(hello) if hello.node != node => Err(format!(
-            "node {} answers at this address; correct --initial-cluster, or the address with which the node was \
-             added",
-            hello.node.0
-        )),
-        Welcome::Yes(hello) => match local.refusal(&hello, peers) {
-            None => Ok((stream, hello)),
-            Some(why) => Err(why),
+) -> Result<(TcpStream, RemoteNode), String> {
+    let greet = |opening| greet(address, opening, CONNECT_TIMEOUT, HELLO_BYTES_MAX);
+    let hello = local.hello(node, channel);
+    let (stream, welcome) = match greet(Opening::HelloWithLevels((hello.clone(), local.levels))).await {
+        Err(GreetingFailure::Closed) => match peers.address_book.cluster_level() {
+            FeatureLevel::FIRST => greet(Opening::Hello(hello)).await?,
+            level => {
+                return Err(format!(
+                    "it has closed the connection; if its release does not support feature level {level}, start it \
+                     with a newer one"
+                ));
+            }
         },
-        Welcome::No(why) | Welcome::Later(why) => Err(why),
+        greeted => greeted?,
+    };
+    let remote = match welcome {
+        Welcome::Yes(hello) => RemoteNode { hello, levels: NodeLevels::FIRST },
+        Welcome::YesWithLevels((hello, levels)) => RemoteNode { hello, levels },
+        Welcome::No(why) | Welcome::Later(why) => return Err(why),
         Welcome::Removed(why) => {
             peers.address_book.set_self_removed();
-            Err(why)
+            return Err(why);
         }
-        Welcome::Joined(_) => Err("unexpected response; run the same release on all nodes".to_owned()),
+        Welcome::Joined(_) => return Err("unexpected response; run the same release on all nodes".to_owned()),
+    };
+    if remote.hello.node != node {
+        return Err(format!(
+            "node {} answers at this address; correct --initial-cluster, or the address with which the node was added",
+            remote.hello.node.0
+        ));
     }
+    local.refusal(&remote, peers).map_or(Ok((stream, remote)), Err)
 }

@@ -11,18 +11,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_engine::effect::{Input, Request, RequestKind};
+use quorate_protocol::feature_level::NodeLevels;
 use quorate_protocol::limits::ADDRESS_MAX;
 use quorate_protocol::op::{MemberAdd, MemberOp, Op};
-use quorate_protocol::peer::{Greeting, Join, Joined, Opening, PEER_VERSION, Welcome};
+use quorate_protocol::peer::{Join, Joined, Opening, Welcome};
 use quorate_protocol::reply::{Code, Reply};
-use quorate_protocol::wire::Wire;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::HANDSHAKE_TIMEOUT;
 use super::Peers;
-use super::framing::{read_frame, write_frame};
-use super::handshake::LocalNode;
+use super::handshake::{GreetingFailure, LocalNode, greet};
 use crate::clock;
 use crate::output_queue::{Out, OutputQueue};
 
@@ -43,19 +42,19 @@ const RESPONSE_BYTES_MAX: usize = 64 << 10;
 ///
 /// # Errors
 /// Returns one line that says what to do.
-pub async fn join_cluster(members: &[String], join: &Join) -> Result<Joined, String> {
+pub async fn join_cluster(members: &[String], join: &Join, levels: NodeLevels) -> Result<Joined, String> {
     let since = clock::now().mono;
     let mut logged = String::new();
     loop {
         let mut last_error = String::new();
         for member in members {
-            match timeout(RESPONSE_TIMEOUT, request_join(member, join)).await {
+            match timeout(RESPONSE_TIMEOUT, request_join(member, join, levels)).await {
                 Ok(Ok(Welcome::Joined(joined))) => return Ok(joined),
                 Ok(Ok(Welcome::No(why) | Welcome::Removed(why))) => {
                     return Err(format!("--join {member}: {why}"));
                 }
                 Ok(Ok(Welcome::Later(why))) => last_error = format!("--join {member}: {why}"),
-                Ok(Ok(Welcome::Yes(_))) => {
+                Ok(Ok(Welcome::Yes(_) | Welcome::YesWithLevels(_))) => {
                     return Err(format!(
                         "--join {member}: unexpected response; run the same release on all nodes"
                     ));
@@ -80,24 +79,27 @@ pub async fn join_cluster(members: &[String], join: &Join) -> Result<Joined, Str
     }
 }
 
-async fn request_join(member: &str, join: &Join) -> Result<Welcome, String> {
-    let connected =
-        timeout(HANDSHAKE_TIMEOUT, TcpStream::connect(member)).await.map_err(|_| "no response")?;
-    let mut stream = connected.map_err(|error| error.to_string())?;
-    let greeting = Greeting { version: PEER_VERSION, opening: Opening::Join(join.clone()) };
-    write_frame(&mut stream, &greeting).await.map_err(|error| error.to_string())?;
-    let response = read_frame(&mut stream, RESPONSE_BYTES_MAX).await.map_err(|error| error.to_string())?;
-    Welcome::from_wire(response)
-        .map_err(|malformed| format!("the response is not from a Quorate node ({malformed})"))
+async fn request_join(member: &str, join: &Join, levels: NodeLevels) -> Result<Welcome, String> {
+    let greet = |opening| greet(member, opening, HANDSHAKE_TIMEOUT, RESPONSE_BYTES_MAX);
+    match greet(Opening::JoinWithLevels((join.clone(), levels))).await {
+        Err(GreetingFailure::Closed) => Ok(greet(Opening::Join(join.clone())).await?.1),
+        greeted => Ok(greeted?.1),
+    }
 }
 
 /// Handles a node's request to join and returns the response.
-pub(super) async fn handle_join(join: &Join, local: &LocalNode, peers: &Peers) -> Welcome {
+pub(super) async fn handle_join(
+    join: &Join,
+    levels: NodeLevels,
+    local: &LocalNode,
+    peers: &Peers,
+) -> Welcome {
     let node = join.node.0;
     if node == 0 || join.node == local.meta.node {
         return Welcome::No(format!("this is node {}; choose another --node-id", local.meta.node.0));
     }
-    if let Some(why) = peers.address_book.join_refusal(join.node) {
+    let book = &peers.address_book;
+    if let Some(why) = book.level_refusal(join.node, levels).or_else(|| book.join_refusal(join.node)) {
         return Welcome::No(why);
     }
     if join.peer_address.len() > ADDRESS_MAX {

@@ -3,6 +3,7 @@
 
 use quorate_engine::effect::{Input, MemberList};
 use quorate_engine::journal::{File, FilePart, Meta};
+use quorate_protocol::feature_level::NodeLevels;
 use quorate_protocol::id::{Boot, ClusterId, Identity, ShardId};
 use quorate_protocol::members::{Member, MemberStanding};
 use quorate_protocol::peer::{Channel, Greeting, Hello, Join, Opening, PEER_VERSION, SnapshotPiece, Welcome};
@@ -38,7 +39,12 @@ impl Node {
             shards: 1,
             founders: founders.clone(),
         };
-        let local = LocalNode { meta, client_address: String::new(), peer_address: address };
+        let local = LocalNode {
+            meta,
+            client_address: String::new(),
+            peer_address: address,
+            levels: NodeLevels::NEWEST,
+        };
         let peers = Arc::new(Peers::new(Arc::default(), Arc::default()));
         peers.address_book.begin(founders, BTreeMap::new());
         tokio::spawn(accept_all(listener, 100, local.clone(), Arc::clone(&peers)));
@@ -223,7 +229,8 @@ async fn snapshot_requests_and_pieces_are_delivered() {
 async fn accept_channel(listener: &TcpListener) -> (Channel, TcpStream) {
     let (mut stream, _) = listener.accept().await.expect("node 1 connects");
     let frame = read_frame(&mut stream, 4096).await.expect("node 1 sends a greeting");
-    let Ok(Greeting { opening: Opening::Hello(hello), .. }) = Greeting::from_wire(frame) else {
+    let Ok(Greeting { opening: Opening::HelloWithLevels((hello, _)), .. }) = Greeting::from_wire(frame)
+    else {
         panic!("the greeting does not open a channel");
     };
     let local = Hello { node: hello.to, to: hello.node, identity: Identity(2), ..hello.clone() };

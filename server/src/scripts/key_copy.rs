@@ -7,6 +7,7 @@ use bytes::Bytes;
 use quorate_engine::state::keys::Keys;
 use quorate_engine::state::outcome::Ctx;
 use quorate_protocol::command::{Command, ConnectionCommand, parse};
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::LogPos;
 use quorate_protocol::limits::{MULTI_MAX, REQUEST_MAX};
 use quorate_protocol::live_messages::{LiveCommand, LiveMessage};
@@ -134,7 +135,9 @@ impl KeyCopy {
 
     fn apply(&mut self, op: Op) -> Reply {
         let time = self.time.0 * 1000 + self.time.1 / 1000;
-        self.keys.apply(&Ctx { at: LogPos { index: 1, offset: 1 }, time }, op)
+        // Key commands have the same rules at all feature levels.
+        let level = FeatureLevel::FIRST;
+        self.keys.apply(&Ctx { at: LogPos { index: 1, offset: 1 }, time, level }, op)
     }
 }
 

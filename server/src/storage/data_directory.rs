@@ -90,6 +90,13 @@ impl std::fmt::Display for OpenError {
                 "data directory {}: {refusal}; nothing was changed: start the release that wrote it, or a newer one",
                 path.display()
             ),
+            Self::Refused(path, refusal @ Refusal::Undecodable(_)) => write!(
+                f,
+                "data directory {}: {refusal}; its checksums are correct, so nothing was changed: start the release that \
+                 wrote it, or a newer one. If this release wrote it, remove the node from the cluster's members, and add it \
+                 again with an empty directory",
+                path.display()
+            ),
             Self::Refused(path, refusal @ Refusal::Nameless(_)) => write!(
                 f,
                 "data directory {}: {refusal}; the identity of this node is lost: remove it from the cluster's members, \

@@ -72,6 +72,9 @@ pub(crate) fn report(flags: &CheckFlags, out: &mut Vec<u8>) -> Result<bool, Stri
 fn inspect_and_load(contents: &Contents) -> Result<Inspection, Refusal> {
     let inspection = inspect(contents, &Unreadable::new())?;
     let engine = Engine::new(now(), Config::new(0, String::new()), inspection.recovered.clone());
+    if let Some(refusal) = engine.directory_refusal() {
+        return Err(refusal.clone());
+    }
     if engine.unreadable().is_empty() { Ok(inspection) } else { inspect(contents, engine.unreadable()) }
 }
 
@@ -212,8 +215,12 @@ fn describe_entry(entry: &Entry) -> Vec<String> {
         COMMANDS if entry.data.is_empty() => vec!["no commands: the first entry of a new leader".to_owned()],
         COMMANDS => match Batch::read(entry.data.clone()) {
             Ok(batch) => {
-                let mut lines =
-                    vec![format!("shard time {}, {} commands", batch.stamp, batch.commands.len())];
+                let mut lines = vec![format!(
+                    "shard time {}, {} commands, feature level {}",
+                    batch.stamp,
+                    batch.commands.len(),
+                    batch.level
+                )];
                 let numbered = (1..).zip(&batch.commands);
                 lines.extend(numbered.map(|(n, logged)| {
                     format!("{n}. {:?} by {:?}, {:?}", logged.work, logged.asker, logged.principal)

@@ -23,6 +23,7 @@ pub mod message_turns;
 pub mod passing_commands;
 pub mod queues;
 pub mod raft_log;
+pub mod redrives;
 pub mod replica_digests;
 pub mod reply_correctness;
 
@@ -299,6 +300,7 @@ impl Checks {
             ),
             ("live messages follow earlier writes", self.live_messages.follow_writes(history)),
             ("turns, priorities, key limits and failures", message_turns::check(history)),
+            ("REDRIVE loses nothing", redrives::check(history)),
             ("exactly-once steps", exactly_once::check(history, auditor)),
         ];
         drop(holds);

@@ -17,6 +17,7 @@ use quorate_protocol::reply::Reply;
 use super::CheckResult;
 use crate::sim::group_workload::ORDERED;
 use crate::sim::history::{History, Outcome, Record};
+use crate::sim::redrive_workload::REDRIVEN;
 use crate::sim::turn_workload::TURNS;
 use crate::sim::workload::{DEAD_TOPIC, DONE, JOBS, message_of};
 
@@ -86,7 +87,7 @@ fn deliveries(history: &History, pushed: &[Pushed]) -> Vec<Delivery> {
 /// checks in this file then skip them.
 fn is_checked_elsewhere(topic: &Bytes) -> bool {
     let topic = topic.strip_suffix(DEAD_LETTERS).unwrap_or(topic);
-    [JOBS, DONE, ORDERED, TURNS].contains(&topic)
+    [JOBS, DONE, ORDERED, TURNS].contains(&topic) || topic.starts_with(REDRIVEN.as_bytes())
 }
 
 /// Returns the topic to which the messages in this topic were published. For a topic of dead

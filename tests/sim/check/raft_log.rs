@@ -254,10 +254,10 @@ impl Logs {
 
 fn note_commands(shard: ShardId, index: Index, data: &Bytes, time: u64, history: &mut History) {
     let Ok(batch) = Batch::read(data.clone()) else { return };
-    let stamp = batch.stamp;
+    let (stamp, level) = (batch.stamp, batch.level);
     for (offset, logged) in batch.placed() {
         let pos = LogPos { index, offset };
-        history.applied(&logged, Place { shard, pos, stamp, time });
+        history.applied(&logged, Place { shard, pos, stamp, level, time });
     }
 }
 

@@ -12,6 +12,7 @@ mod arguments;
 mod connection;
 mod error;
 mod interactive_mode;
+mod levels;
 mod lock;
 mod member;
 mod output;

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
-use quorate_client::{Error, Member, ShardInfo, Status};
+use quorate_client::{Error, Member, Node, ShardInfo, Status};
 use serde_json::json;
 
-use crate::connection::{Cluster, View, status_of};
+use crate::connection::{Cluster, NODE_TIMEOUT, View};
 use crate::error::CliError;
+use crate::levels::{LevelReport, reported_level};
 use crate::output::Screen;
 
 /// The state of a shard, combined from the replies of all nodes.
@@ -20,6 +21,8 @@ struct Shard {
     applied: BTreeMap<u64, u64>,
     replicas: Vec<u64>,
     target: Option<Vec<u64>>,
+    /// The pairs of nodes whose replicas have different states after the same log entry.
+    differing: BTreeSet<(u64, u64)>,
 }
 
 impl Shard {
@@ -32,7 +35,10 @@ impl Shard {
             self.replicas.iter().copied().filter(|node| !self.applied.contains_key(node)).collect();
         let behind = self.applied.iter().filter(|&(_, &at)| at + Self::LAG_ENTRIES_MAX < self.commit);
         let behind: Vec<u64> = behind.map(|(&node, _)| node).collect();
-        if self.leader.is_none() {
+        if !self.differing.is_empty() {
+            let pairs: Vec<String> = self.differing.iter().map(|(a, b)| format!("{a} from {b}")).collect();
+            format!("replicas differ: {}", pairs.join(", "))
+        } else if self.leader.is_none() {
             "no leader".to_owned()
         } else if !missing.is_empty() {
             format!("no answer from {}", numbers(&missing))
@@ -57,23 +63,34 @@ fn numbers(nodes: &[u64]) -> String {
     nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// Requests the status of all nodes. The result of a node that does not reply is an error.
-async fn ask_all(members: &[Member]) -> BTreeMap<u64, Result<Status, Error>> {
-    let present = members.iter().filter(|member| !member.client.is_empty() && member.standing != "gone");
-    let tasks: Vec<_> = present
-        .map(|member| {
-            let address = member.client.clone();
-            (member.node, tokio::spawn(async move { status_of(&address).await }))
-        })
-        .collect();
-    let mut all = BTreeMap::new();
-    for (node, task) in tasks {
-        all.insert(node, task.await.unwrap_or(Err(Error::Timeout)));
-    }
-    all
+type Statuses = BTreeMap<u64, Result<Status, Error>>;
+
+async fn ask(address: String) -> Result<(Status, LevelReport), Error> {
+    let mut node = Node::connect(&address, NODE_TIMEOUT).await?;
+    Ok((node.status().await?, LevelReport::read(&mut node).await?))
 }
 
-fn shards(known: &[ShardInfo], statuses: &BTreeMap<u64, Result<Status, Error>>) -> BTreeMap<u64, Shard> {
+/// Requests the status of all nodes. The result of a node that does not reply is an error.
+async fn ask_all(members: &[Member]) -> (Statuses, BTreeMap<u64, LevelReport>) {
+    let present = members.iter().filter(|member| !member.client.is_empty() && member.standing != "gone");
+    let tasks: Vec<_> =
+        present.map(|member| (member.node, tokio::spawn(ask(member.client.clone())))).collect();
+    let (mut statuses, mut reports) = (BTreeMap::new(), BTreeMap::new());
+    for (node, task) in tasks {
+        let status = task.await.unwrap_or(Err(Error::Timeout)).map(|(status, report)| {
+            reports.insert(node, report);
+            status
+        });
+        statuses.insert(node, status);
+    }
+    (statuses, reports)
+}
+
+fn shards(
+    known: &[ShardInfo],
+    statuses: &Statuses,
+    reports: &BTreeMap<u64, LevelReport>,
+) -> BTreeMap<u64, Shard> {
     let mut shards: BTreeMap<u64, Shard> = BTreeMap::new();
     for info in known {
         let shard = shards.entry(info.shard).or_default();
@@ -81,15 +98,26 @@ fn shards(known: &[ShardInfo], statuses: &BTreeMap<u64, Result<Status, Error>>) 
         shard.replicas = info.replicas.clone();
         shard.target = info.target.clone();
     }
+    // Nodes compare their digests only at level 2. This comparison also covers older nodes.
+    let mut digests: BTreeMap<(u64, u64), Vec<(u64, &str)>> = BTreeMap::new();
     for (&node, status) in statuses.iter().filter_map(|(node, status)| Some((node, status.as_ref().ok()?))) {
         for row in &status.shards {
             let shard = shards.entry(row.shard).or_default();
             shard.commit = shard.commit.max(row.commit);
             shard.applied.insert(node, row.applied);
+            let others = digests.entry((row.shard, row.applied)).or_default();
+            let differing = others.iter().filter(|(_, digest)| *digest != row.digest);
+            shard.differing.extend(differing.map(|(other, _)| (*other, node)));
+            others.push((node, &row.digest));
             if row.term >= shard.term && (row.role == "leader" || row.term > shard.term) {
                 shard.leader = row.leader;
             }
             shard.term = shard.term.max(row.term);
+        }
+    }
+    for (&node, report) in reports {
+        for &(shard, other) in &report.differing {
+            shards.entry(shard).or_default().differing.insert((node.min(other), node.max(other)));
         }
     }
     for shard in shards.values_mut().filter(|shard| shard.replicas.is_empty()) {
@@ -101,10 +129,15 @@ fn shards(known: &[ShardInfo], statuses: &BTreeMap<u64, Result<Status, Error>>) 
 /// Prints nodes and shards.
 pub(crate) async fn status(cluster: &mut Cluster, screen: &Screen) -> Result<ExitCode, CliError> {
     let view = cluster.view(None).await?;
-    let statuses = ask_all(&view.members).await;
-    let shards = shards(&view.shards, &statuses);
+    let (statuses, reports) = ask_all(&view.members).await;
+    let shards = shards(&view.shards, &statuses, &reports);
+    let level = reports.values().map(|report| report.cluster).max();
+    let or_dash = |level: Option<u64>| level.map_or_else(|| "-".to_owned(), |level| level.to_string());
     let health = |member: &Member| match statuses.get(&member.node) {
         Some(Ok(status)) if !status.lost.is_empty() => "lost shards".to_owned(),
+        Some(Ok(_)) if reports.get(&member.node).is_some_and(|report| !report.differing.is_empty()) => {
+            "replicas differ".to_owned()
+        }
         Some(Ok(status)) if status.shards.iter().any(|shard| shard.leader.is_none()) => {
             "no leader".to_owned()
         }
@@ -124,13 +157,14 @@ pub(crate) async fn status(cluster: &mut Cluster, screen: &Screen) -> Result<Exi
         let nodes = view.members.iter().map(|member| {
             let mut row = member_json(&view, member);
             row["health"] = json!(health(member));
+            row["reported_level"] = json!(reported_level(member.node, &reports));
             row
         });
         let rows = shards.iter().map(|(number, shard)| {
             json!({ "shard": number, "leader": shard.leader, "term": shard.term, "commit": shard.commit,
                     "replicas": shard.replicas, "health": shard.health() })
         });
-        screen.value(&json!({ "nodes": nodes.collect::<Vec<_>>(), "shards": rows.collect::<Vec<_>>() }));
+        screen.value(&json!({ "nodes": nodes.collect::<Vec<_>>(), "shards": rows.collect::<Vec<_>>(), "level": level }));
         return Ok(ExitCode::SUCCESS);
     }
     let mut rows = vec![heading(&["node", "client", "peer", "standing", "holds", "leads", "health"])];
@@ -148,6 +182,11 @@ pub(crate) async fn status(cluster: &mut Cluster, screen: &Screen) -> Result<Exi
         vec![number.to_string(), leader, term, commit, numbers(&shard.replicas), shard.health()]
     }));
     screen.table(&rows);
+    screen.line("");
+    let reported =
+        |member: &Member| format!("node {}: {}", member.node, or_dash(reported_level(member.node, &reports)));
+    let reported: Vec<String> = view.members.iter().map(reported).collect();
+    screen.line(&format!("feature level {} ({})", or_dash(level), reported.join(", ")));
     Ok(ExitCode::SUCCESS)
 }
 
@@ -197,7 +236,15 @@ mod tests {
 
     fn shard(leader: Option<u64>, applied: &[(u64, u64)]) -> Shard {
         let applied = applied.iter().copied().collect();
-        Shard { leader, term: 2, commit: 5000, applied, replicas: vec![1, 2, 3], target: Some(vec![3, 2, 1]) }
+        Shard {
+            leader,
+            term: 2,
+            commit: 5000,
+            applied,
+            replicas: vec![1, 2, 3],
+            target: Some(vec![3, 2, 1]),
+            differing: BTreeSet::new(),
+        }
     }
 
     #[test]
@@ -207,6 +254,8 @@ mod tests {
         assert_eq!(shard(None, &all).health(), "no leader");
         assert_eq!(shard(Some(1), &all[..2]).health(), "no answer from 3");
         assert_eq!(shard(Some(1), &[(1, 5000), (2, 10), (3, 5000)]).health(), "node 2 is behind");
+        let diverged = Shard { differing: [(1, 3), (2, 3)].into(), ..shard(None, &all) };
+        assert_eq!(diverged.health(), "replicas differ: 1 from 3, 2 from 3");
         let moving = Shard { target: Some(vec![1, 2, 4]), ..shard(Some(1), &all) };
         assert_eq!(moving.health(), "moves to 1,2,4");
     }

@@ -153,7 +153,7 @@ fn a_missing_or_foreign_file_loses_only_the_replicas_that_need_it() {
     let snapshot = *expected.snapshots.keys().next().unwrap();
     let foreign = |disk: &mut Disk| {
         let meta = Meta { identity: Identity(78), ..meta() };
-        let other = HardFile { meta, segments: (0, 0), synced: (0, 0), rows: Vec::new(), since: Vec::new() };
+        let other = HardFile::new(meta, Vec::new());
         let mut ios = Vec::new();
         double_buffered_file::replace(File::Manifest, 1 << 40, &other.to_wire(), &mut ios);
         disk.perform(&ios);

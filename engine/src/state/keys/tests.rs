@@ -5,6 +5,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::LogPos;
 use quorate_protocol::limits::VALUE_MAX;
 use quorate_protocol::op::{
@@ -21,7 +22,10 @@ struct Script {
 
 impl Script {
     fn new() -> Self {
-        Self { store: Keys::new(), ctx: Ctx { at: LogPos { index: 1, offset: 1 }, time: 1000 } }
+        Self {
+            store: Keys::new(),
+            ctx: Ctx { at: LogPos { index: 1, offset: 1 }, time: 1000, level: FeatureLevel::NEWEST },
+        }
     }
 
     fn apply(&mut self, op: Op) -> Reply {

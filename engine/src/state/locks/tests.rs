@@ -5,6 +5,7 @@ use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{ClientId, ClientSeq, NodeId, SessionId};
 use quorate_protocol::limits::LOCKINFO_MAX;
 use quorate_protocol::op::{Lock, LockMode, Op};
@@ -252,7 +253,11 @@ struct ManyOwners {
 impl ManyOwners {
     fn lock(&mut self, name: &str, owner: &str, wait: u64) -> Outcomes {
         self.requests += 1;
-        let ctx = Ctx { at: quorate_protocol::id::LogPos { index: self.requests, offset: 0 }, time: 0 };
+        let ctx = Ctx {
+            at: quorate_protocol::id::LogPos { index: self.requests, offset: 0 },
+            time: 0,
+            level: FeatureLevel::NEWEST,
+        };
         let asker = Requester { conn: conn(1), request: self.requests, client: None };
         let op = Lock {
             name: Bytes::from(name.to_string()),
@@ -463,7 +468,7 @@ fn a_full_shared_lock_can_be_part_of_a_deadlock() {
         let owner = Some(Bytes::from(alloc::format!("o{n}")));
         let op = Lock { name: name.into(), mode, owner, ttl: 100_000, wait, notify: false };
         out.clear();
-        locks.lock(&Ctx { at, time: 0 }, &asker, op, &mut out);
+        locks.lock(&Ctx { at, time: 0, level: FeatureLevel::NEWEST }, &asker, op, &mut out);
         out.iter().find_map(|outcome| match outcome {
             Outcome::Reply { reply, .. } => reply.failure().map(|failure| failure.code),
             _ => None,
@@ -537,7 +542,11 @@ fn lockinfo_lists_a_thousand_holders_and_counts_all() {
     let mut locks = Locks::new();
     let mut out = Outcomes::new();
     for n in 1..=1500u32 {
-        let ctx = Ctx { at: quorate_protocol::id::LogPos { index: 0, offset: n }, time: 0 };
+        let ctx = Ctx {
+            at: quorate_protocol::id::LogPos { index: 0, offset: n },
+            time: 0,
+            level: FeatureLevel::NEWEST,
+        };
         let asker = Requester { conn: conn(1), request: u64::from(n), client: None };
         let owner = Some(Bytes::from(alloc::format!("o{n}")));
         let op =

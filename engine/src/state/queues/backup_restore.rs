@@ -1,6 +1,7 @@
 //! Prepares topics for a cluster that is restored from a backup. The consumers of the old cluster
 //! do not belong to the new one.
 
+use crate::state::ordered_table::Rows;
 use alloc::vec::Vec;
 use quorate_protocol::id::ConnId;
 
@@ -8,9 +9,10 @@ use super::Queues;
 use super::tables::{DeliveryKey, GroupNumber, State, TopicNumber};
 
 impl Queues {
-    /// Removes all subscriptions and waiting FETCHes, and makes leased messages ready for their
-    /// next delivery.
+    /// Removes all subscriptions, waiting FETCHes and unanswered REDRIVEs, and makes leased
+    /// messages ready for their next delivery.
     pub fn restore(&mut self) {
+        self.redrives.clear();
         let waiters: Vec<u64> = self.waiters.iter().map(|(&place, _)| place).collect();
         for place in waiters {
             self.remove_waiter(place);

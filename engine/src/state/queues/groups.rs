@@ -259,7 +259,7 @@ impl Queues {
         index.letters.clear();
         let (name, last) = (index.name.clone(), self.last_id(ctx));
         self.topics.change(&name, |topic| topic.purged = last);
-        self.redriving.remove(&topic);
+        self.answered_redrives.remove(&topic);
         self.sweeps.insert(topic, Sweep { next: 0, last, repeat_after: None });
         (count, last)
     }

@@ -9,7 +9,8 @@
 //! | `turns.rs` | which message is next: keys and priorities |
 //! | `delivery.rs` | FETCH and SUB: which consumer gets it |
 //! | `settlement.rs` | ACK, NACK and EXTEND, failures and leases that end |
-//! | `dead_letters.rs` | messages that fail too often, and their way back |
+//! | `dead_letters.rs` | messages that fail too often |
+//! | `redrive.rs` | their way back |
 //! | `groups.rs` | GROUPADD, GROUPDEL, PURGE and QDEL |
 //! | `settings.rs`, `inspect.rs` | QSET; QINFO, QLIST and PEEK |
 //! | `disconnect.rs` | the end of connections |
@@ -35,6 +36,7 @@ mod groups;
 mod inspect;
 mod message_store;
 mod publish;
+mod redrive;
 mod secondary_indexes;
 mod settings;
 mod settlement;
@@ -46,6 +48,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::{ConnId, ShardId};
 #[cfg(not(test))]
 use quorate_protocol::limits::MESSAGES_MAX;
@@ -65,9 +68,9 @@ use message_store::{CHUNK_TABLE, MEMORY_TABLE, MessageStore};
 pub use message_store::{ChunkPlace, FileNumber, MappedChunk};
 use secondary_indexes::Index;
 use tables::{
-    Answers, Delivery, DeliveryKey, Due, Group, GroupNumber, Lane, Message, MessageTtl, Order, PublisherId,
-    Redrive, Settings, State, Subscription, Sweep, Topic, TopicNumber, Turn, UnansweredKey, Unique,
-    UsedAttempts, Waiter,
+    AnsweredRedrive, Answers, Delivery, DeliveryKey, Due, Group, GroupNumber, Lane, Message, MessageTtl,
+    Order, PublisherId, Redrive, Settings, State, Subscription, Sweep, Topic, TopicNumber, Turn,
+    UnansweredKey, Unique, UsedAttempts, Waiter,
 };
 pub use transaction::QueuePlan;
 use turns::TurnRow;
@@ -113,8 +116,8 @@ pub struct Queues {
     /// connections of a node whose session has ended. The key is the last of these connections; the
     /// value says where the release continues.
     disconnecting: Table<ConnId, Disconnecting>,
-    /// Topics whose dead letters are being returned to the groups in which they failed (REDRIVE).
-    redriving: Table<TopicNumber, Redrive>,
+    redrives: Table<u64, Redrive>,
+    answered_redrives: Table<TopicNumber, AnsweredRedrive>,
     /// Topics that may have messages which no group needs any more, because of PURGE or GROUPDEL.
     sweeps: Table<TopicNumber, Sweep>,
     index: Index,
@@ -183,8 +186,9 @@ impl Queues {
             ttls: Table::new(614),
             counters,
             disconnecting: Table::new(608),
-            redriving: Table::new(613),
+            answered_redrives: Table::new(613),
             sweeps: Table::new(617),
+            redrives: Table::new(618),
             index: Index::default(),
             pending: Vec::new(),
             latest_entry: EntryProgress::default(),
@@ -270,8 +274,9 @@ impl Queues {
             self.ttls.digest(),
             self.counters.digest(),
             self.disconnecting.digest(),
-            self.redriving.digest(),
+            self.answered_redrives.digest(),
             self.sweeps.digest(),
+            self.redrives.digest(),
         ];
         parts.into_iter().fold(0, u64::wrapping_add)
     }
@@ -300,8 +305,9 @@ impl Queues {
     #[must_use]
     pub fn next_deadline(&self, clock: i64) -> Option<u64> {
         let Index { deleted, interrupted, .. } = &self.index;
-        let is_idle = self.disconnecting.is_empty() && self.redriving.is_empty() && self.sweeps.is_empty();
-        if !is_idle || !deleted.is_empty() || !interrupted.is_empty() {
+        let is_idle =
+            self.disconnecting.is_empty() && self.answered_redrives.is_empty() && self.sweeps.is_empty();
+        if !is_idle || !self.redrives.is_empty() || !deleted.is_empty() || !interrupted.is_empty() {
             return Some(0);
         }
         let due = self.index.due.first().map(|(time, _)| *time);
@@ -501,7 +507,7 @@ impl Queues {
             return;
         }
         // Later log entries still need the topic.
-        let is_in_use = self.redriving.contains(&number)
+        let is_in_use = self.answered_redrives.contains(&number)
             || self.sweeps.contains(&number)
             || self.index.deleted_groups(number).next().is_some();
         let name = index.name.clone();
@@ -626,11 +632,11 @@ impl Queues {
         Some(row)
     }
 
-    /// All tables, in the order in which a snapshot contains them. Each table precedes those that
-    /// refer to it.
-    pub fn tables(&mut self) -> Vec<&mut dyn Rows> {
+    /// All tables of a level, in the order in which a snapshot contains them. Each table precedes
+    /// those that refer to it.
+    pub fn tables(&mut self, level: FeatureLevel) -> Vec<&mut dyn Rows> {
         let [chunks, memory] = self.messages.tables();
-        alloc::vec![
+        let mut tables: Vec<&mut dyn Rows> = alloc::vec![
             &mut self.counters,
             &mut self.topics,
             &mut self.groups,
@@ -646,9 +652,13 @@ impl Queues {
             &mut self.uniques,
             &mut self.ttls,
             &mut self.disconnecting,
-            &mut self.redriving,
+            &mut self.answered_redrives,
             &mut self.sweeps,
-        ]
+        ];
+        if level.has(LevelChange::RedriveRepliesLast) {
+            tables.push(&mut self.redrives);
+        }
+        tables
     }
 
     /// Loads a row of the table with the ID `table` from a snapshot.
@@ -720,8 +730,9 @@ impl Queues {
                 self.update_special(id);
             }
             n if n == self.disconnecting.id() => load_row(&mut self.disconnecting, input)?,
-            n if n == self.redriving.id() => load_row(&mut self.redriving, input)?,
+            n if n == self.answered_redrives.id() => load_row(&mut self.answered_redrives, input)?,
             n if n == self.sweeps.id() => load_row(&mut self.sweeps, input)?,
+            n if n == self.redrives.id() => load_row(&mut self.redrives, input)?,
             _ => return Err(Malformed("unknown table")),
         }
         Ok(())

@@ -469,10 +469,27 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// The progress of a REDRIVE, which returns dead letters to the groups in which they failed.
-    /// The key of this row is the number of the topic with the dead letters.
+    /// A REDRIVE that has more dead letters to move. The key of this row is its log position, as a
+    /// number.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub struct Redrive {
+        /// The topic with the dead letters.
+        pub topic: u64,
+        pub requester: Requester,
+        /// The lowest ID that is not examined yet.
+        pub next: u64,
+        /// The last message to examine. Messages that arrive later stay in the topic.
+        pub last: u64,
+        /// The number of dead letters that are moved.
+        pub moved: u64,
+    }
+}
+
+wire_struct! {
+    /// The progress of a REDRIVE that began before `LevelChange::RedriveRepliesLast`. The key of
+    /// this row is the number of the topic with the dead letters.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub struct AnsweredRedrive {
         /// The ID from which REDRIVE continues: the next message that it returns has this ID or a
         /// higher one.
         pub next: u64,

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 
 use quorate_protocol::command::{Command, parse};
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{Boot, ClusterId, ConnId, Identity, NodeId, SessionId, ShardId};
 use quorate_protocol::limits::VALUE_MAX;
 use quorate_protocol::op::Commands;
@@ -35,7 +36,13 @@ impl Shard {
         let state = State::new(ShardId(0), &meta);
         let mut shard = Self { state, index: 0, time: 1000, session: SessionId(0), output: Vec::new() };
         let client_address = String::new();
-        let open = OpenSession { node: NodeId(1), identity, boot: Boot(1), level: 1, client_address };
+        let open = OpenSession {
+            node: NodeId(1),
+            identity,
+            boot: Boot(1),
+            level: FeatureLevel::FIRST,
+            client_address,
+        };
         let session = shard.apply(1, Work::OpenSession(open));
         shard.session = SessionId(session.parse().expect("the session is open"));
         shard
@@ -45,7 +52,8 @@ impl Shard {
         self.index += 1;
         let conn = ConnId { node: NodeId(1), session: self.session, counter };
         let asker = Requester { conn, request: self.index, client: None };
-        let ctx = Ctx { at: LogPos { index: self.index, offset: 1 }, time: self.time };
+        let ctx =
+            Ctx { at: LogPos { index: self.index, offset: 1 }, time: self.time, level: FeatureLevel::NEWEST };
         let mut out = Outcomes::new();
         self.state.expire(&ctx, &mut WorkBudget::endless(), &mut out);
         self.state.apply(&ctx, &asker, work, &mut out);

@@ -3,6 +3,7 @@
 use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{ConnId, LogPos, NodeId, SessionId};
 use quorate_protocol::op::{Expiry, Fetch, Lock, LockMode, Op, Pub, Set, Unlock, When};
 use quorate_protocol::reply::Reply;
@@ -15,7 +16,7 @@ use crate::state::outcome::{Ctx, Outcome, Outcomes, Requester};
 use crate::state::queues::Queues;
 
 fn ctx(index: u64, time: u64) -> Ctx {
-    Ctx { at: LogPos { index, offset: 0 }, time }
+    Ctx { at: LogPos { index, offset: 0 }, time, level: FeatureLevel::NEWEST }
 }
 
 fn conn(counter: u64) -> ConnId {

@@ -137,7 +137,7 @@ fn create_unloadable_dir(scratch: &Scratch, founding: &Founding) -> Name {
     let name = Name::Snapshot(ShardId(3), 1);
     let (mut dir, _, mut journal) = DataDir::open(&scratch.0, founding).unwrap();
     fs::write(scratch.0.join(name.path()), miscounted_snapshot()).unwrap();
-    fill(&mut dir, &mut journal, 1..=2, (1, 1));
+    fill(&mut dir, &mut journal, 1..=1, (1, 1));
     name
 }
 
@@ -146,45 +146,17 @@ fn settings(seed: u64) -> EngineConfig {
 }
 
 #[test]
-fn a_snapshot_that_cannot_be_loaded_is_reported_as_damage() {
+fn a_snapshot_that_cannot_be_loaded_is_refused_and_not_changed() {
     let scratch = scratch("unloadable");
     let name = create_unloadable_dir(&scratch, &founding(2));
-    let flags = crate::config::CheckFlags { dir: scratch.0.clone(), explain: None, shard: None };
-    let mut report = Vec::new();
-    let is_sound = crate::subcommands::check::report(&flags, &mut report).unwrap();
-    let report = String::from_utf8(report).unwrap();
-    assert!(!is_sound && report.contains("LOST: 1 of") && report.contains(&name.path()), "{report}");
-    let earlier = scratch.0.join("damaged/1");
-    fs::create_dir_all(&earlier).unwrap();
-    let opened = crate::node::open(&scratch.0, &founding(2), settings).unwrap();
-    assert!(opened.engine.unreadable().is_empty());
-    assert!(earlier.exists(), "the earlier quarantine stays, because a shard is lost");
-    assert!(!scratch.0.join(name.path()).exists());
-    let quarantine_dirs = fs::read_dir(scratch.0.join("damaged")).unwrap();
-    let copies: Vec<_> = quarantine_dirs.map(|dir| dir.unwrap().path().join(name.path())).collect();
-    assert!(copies.iter().any(|copy| copy.exists()), "{copies:?}");
-    drop(opened);
-    let opened = crate::node::open(&scratch.0, &founding(2), settings).unwrap();
-    assert!(
-        opened.dir.path().join("damaged").exists(),
-        "the damage is reported once, and the files are kept"
-    );
-}
-
-#[test]
-fn an_unloadable_snapshot_without_another_replica_is_refused_and_not_changed() {
-    let scratch = scratch("unloadable-alone");
-    let alone = Founding { founders: vec![(NodeId(2), "b:2".to_owned())], ..founding(2) };
-    let name = create_unloadable_dir(&scratch, &alone);
     let before = files_of(&scratch.0);
-    for _ in 0..2 {
-        let refused = crate::node::open(&scratch.0, &alone, settings).map(|_| ()).unwrap_err();
-        assert!(
-            refused.contains(&name.path()) && refused.contains("no other node has this data"),
-            "{refused}"
-        );
-        assert!(files_of(&scratch.0) == before, "no file has changed");
+    let flags = crate::config::CheckFlags { dir: scratch.0.clone(), explain: None, shard: None };
+    let checked = crate::subcommands::check::report(&flags, &mut Vec::new()).unwrap_err();
+    let started = crate::node::open(&scratch.0, &founding(2), settings).map(|_| ()).unwrap_err();
+    for refused in [checked, started] {
+        assert!(refused.contains(&name.path()) && refused.contains("do not match its footer"), "{refused}");
     }
+    assert!(files_of(&scratch.0) == before, "no file has changed");
 }
 
 #[test]

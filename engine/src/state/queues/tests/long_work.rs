@@ -17,7 +17,8 @@ fn apply(queues: &mut Queues, ctx: &mut Ctx, counter: u64, line: &str) -> Outcom
 
 /// Returns a shard on which 20 clients have each left 1000 deliveries unanswered.
 fn silent_subscribers() -> (Queues, Ctx) {
-    let (mut queues, mut ctx) = (Queues::new(1), Ctx { at: LogPos { index: 0, offset: 0 }, time: 0 });
+    let (mut queues, mut ctx) =
+        (Queues::new(1), Ctx { at: LogPos { index: 0, offset: 0 }, time: 0, level: FeatureLevel::NEWEST });
     (1..=20).for_each(|client| drop(apply(&mut queues, &mut ctx, client, "SUB jobs PREFETCH 1000 LEASE 10")));
     (0..20_000).for_each(|_| drop(apply(&mut queues, &mut ctx, 99, "PUB jobs m")));
     ctx.time = 100;
@@ -88,7 +89,8 @@ fn after_a_change_of_the_leader_each_log_entry_delivers_a_part_of_the_messages()
 
 #[test]
 fn peek_does_not_read_the_deliveries_that_consumers_have() {
-    let (mut queues, mut ctx) = (Queues::new(1), Ctx { at: LogPos { index: 0, offset: 0 }, time: 0 });
+    let (mut queues, mut ctx) =
+        (Queues::new(1), Ctx { at: LogPos { index: 0, offset: 0 }, time: 0, level: FeatureLevel::NEWEST });
     (0..1000).for_each(|_| drop(apply(&mut queues, &mut ctx, 99, "PUB jobs m")));
     (0..10).for_each(|_| drop(apply(&mut queues, &mut ctx, 1, "FETCH jobs COUNT 100")));
     let last = *queues.deliveries.iter().last().unwrap().0;

@@ -1,0 +1,68 @@
+//! The feature levels and the differing replicas that `quorate status` shows.
+//!
+//! A node of a release with level 1 does not send these fields of STATUS and MEMBERS.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_client::reply::Reply;
+use quorate_client::{Error, Node};
+
+/// What one node says about levels and digests.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct LevelReport {
+    /// The cluster's feature level.
+    pub(crate) cluster: u64,
+    /// The level that the node has reported since its start. `None` until the cluster has stored
+    /// it.
+    pub(crate) own: Option<u64>,
+    /// The last reported level of each member, if the node knows them.
+    pub(crate) members: BTreeMap<u64, u64>,
+    /// The shards and the nodes whose replicas differ from those of this node.
+    pub(crate) differing: BTreeSet<(u64, u64)>,
+}
+
+impl LevelReport {
+    pub(crate) async fn read(node: &mut Node) -> Result<Self, Error> {
+        let (status, members) = (node.call(["STATUS"]).await?, node.call(["MEMBERS"]).await?);
+        let has_session = field(&status, "session") == Some(&Reply::text("open"));
+        let own = field(&status, "reported_level").map_or(has_session.then_some(1), number);
+        let level =
+            |member| Some((number(field(member, "node")?)?, number(field(member, "reported_level")?)?));
+        let mut differing = BTreeSet::new();
+        for row in items(field(&status, "shards")) {
+            let nodes = items(field(row, "differs_from")).iter().filter_map(number);
+            let shard = field(row, "shard").and_then(number).unwrap_or_default();
+            differing.extend(nodes.map(|node| (shard, node)));
+        }
+        Ok(Self {
+            cluster: field(&status, "level").and_then(number).unwrap_or(1),
+            own,
+            members: items(Some(&members)).iter().filter_map(level).collect(),
+            differing,
+        })
+    }
+}
+
+/// The level that the cluster has stored for a node. A node that answers knows this best.
+pub(crate) fn reported_level(node: u64, reports: &BTreeMap<u64, LevelReport>) -> Option<u64> {
+    match reports.get(&node) {
+        Some(report) => report.own,
+        None => {
+            let mut current = reports.values().filter(|report| report.own.is_some());
+            current.find_map(|report| report.members.get(&node).copied())
+        }
+    }
+}
+
+fn field<'a>(map: &'a Reply, name: &str) -> Option<&'a Reply> {
+    let Reply::Map(fields) = map else { return None };
+    fields.iter().find(|(key, _)| *key == Reply::text(name)).map(|(_, value)| value)
+}
+
+fn items(list: Option<&Reply>) -> &[Reply] {
+    if let Some(Reply::Array(items)) = list { items } else { &[] }
+}
+
+fn number(reply: &Reply) -> Option<u64> {
+    if let Reply::Int(number) = reply { u64::try_from(*number).ok() } else { None }
+}

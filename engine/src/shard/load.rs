@@ -1,0 +1,62 @@
+//! Decodes the stored data of a replica when its node starts.
+//!
+//! Invariant: data with correct checksums is never treated as damage. Another release may have
+//! written it to all nodes, and to drop it there would lose every copy.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+
+use bytes::Bytes;
+use quorate_protocol::id::{Index, ShardId};
+use quorate_protocol::wire::{Malformed, Wire};
+
+use crate::consensus::Change;
+use crate::journal::{COMMANDS, CONFIGURATION, Entry, File, Meta};
+use crate::snapshot::{Header, Loader};
+use crate::state::State;
+use crate::state::command_batch::Batch;
+use crate::state::queues::FileNumber;
+
+/// Why a replica cannot start.
+#[derive(Debug)]
+pub(crate) enum LoadError {
+    /// A message file is damaged or missing. Other replicas must replace this one.
+    Damaged(Malformed),
+    /// The node must refuse the data directory. The text says which data it cannot decode.
+    Undecodable(String),
+}
+
+/// Checks that this release can apply an entry. Otherwise the node would stop when the entry is
+/// committed, after it has changed its files.
+pub(super) fn check_entry(entry: &Entry) -> Result<(), LoadError> {
+    let decoded = match entry.kind {
+        COMMANDS if entry.data.is_empty() => Ok(()),
+        COMMANDS => Batch::check(entry.data.clone()),
+        CONFIGURATION => Change::from_wire(entry.data.clone()).map(drop),
+        _ => Err(Malformed("unknown kind of entry")),
+    };
+    let (index, shard) = (entry.index, entry.shard.0);
+    decoded.map_err(|why| LoadError::Undecodable(format!("entry {index} of shard {shard} ({})", why.0)))
+}
+
+/// Loads a snapshot file, whose checksums the journal has checked, and the messages that it names.
+pub(super) fn load_snapshot(
+    (shard, index): (ShardId, Index),
+    snapshot: &Bytes,
+    messages: &BTreeMap<FileNumber, Bytes>,
+    meta: &Meta,
+) -> Result<(Header, State), LoadError> {
+    let undecodable = |why: Malformed| {
+        LoadError::Undecodable(format!("{} ({})", File::Snapshot(shard, index).path(), why.0))
+    };
+    let mut loader = Loader::new(shard, index, meta);
+    loader.copy_input();
+    loader.take(snapshot.clone());
+    if !loader.work(&mut usize::MAX.clone()).map_err(undecodable)? {
+        return Err(undecodable(Malformed("the snapshot ends without its footer")));
+    }
+    loader.load_sound_messages(messages).map_err(undecodable)?;
+    loader.check_messages().map_err(LoadError::Damaged)?;
+    Ok(loader.into_state())
+}

@@ -1,0 +1,164 @@
+//! REDRIVE: returns dead letters to the groups in which they failed.
+//!
+//! A topic can hold millions of dead letters, so each log entry moves a limited number.
+//!
+//! Invariant: the reply comes after the last move, and counts the moves. So a command that follows
+//! the reply sees the complete result. If another client deletes the dead letters in the meantime,
+//! each of them is counted by exactly one of the two commands.
+//!
+//! Before `LevelChange::RedriveRepliesLast`, the reply comes first.
+
+use alloc::boxed::Box;
+use alloc::format;
+
+use bytes::Bytes;
+use quorate_protocol::feature_level::LevelChange;
+use quorate_protocol::limits::REDRIVES_MAX;
+use quorate_protocol::op::DEFAULT_GROUP;
+use quorate_protocol::reply::{Code, Reply};
+
+use super::Queues;
+use super::dead_letters::MOVE_COST;
+use super::publish::Recipients;
+use super::tables::{AnsweredRedrive, GroupNumber, Message, MessageOptions, Redrive, State, TopicNumber};
+use crate::deliberate_bugs::Bug;
+use crate::state::outcome::{Ctx, Outcome, Outcomes, Requester, push_reply};
+use crate::state::work_budget::WorkBudget;
+
+/// A move costs one unit of `WorkBudget`, and one more for each of these many bytes of its body.
+const MOVED_BYTES_PER_UNIT: usize = 4096;
+
+impl Queues {
+    /// Applies REDRIVE.
+    pub fn redrive(&mut self, ctx: &Ctx, asker: &Requester, topic: &Bytes, out: &mut Outcomes) {
+        let Some(topic) = self.topic_number(topic) else { return push_reply(out, *asker, Reply::Int(0)) };
+        let replies_last = ctx.level.has(LevelChange::RedriveRepliesLast) || self.bug.is(Bug::LevelIgnored);
+        if !replies_last || self.bug.is(Bug::RedriveRepliesFirst) {
+            return self.begin_answered_redrive(ctx, asker, topic, out);
+        }
+        if self.redrives.len() >= REDRIVES_MAX {
+            let text = format!("{REDRIVES_MAX} REDRIVEs are in progress, which is the limit; retry later");
+            return push_reply(out, *asker, Reply::error(Code::Err, text));
+        }
+        let last = self.index.topics[&topic].main.last().copied().unwrap_or(0);
+        let redrive = Redrive { topic, requester: *asker, next: 0, last, moved: 0 };
+        if !self.advance_redrive(ctx, ctx.at.serial(), redrive, &mut WorkBudget::of_command(), out) {
+            out.push(Outcome::Waits { to: *asker });
+        }
+        self.deliver(ctx, out);
+    }
+
+    /// Continues the REDRIVEs in progress, the oldest first, as far as `budget` permits.
+    pub(super) fn continue_redrives(&mut self, ctx: &Ctx, budget: &mut WorkBudget, out: &mut Outcomes) {
+        self.continue_answered_redrives(ctx, budget);
+        while let Some((&position, &redrive)) = self.redrives.first() {
+            if !self.advance_redrive(ctx, position, redrive, budget, out) {
+                break;
+            }
+        }
+        self.deliver(ctx, out);
+    }
+
+    /// Moves as many dead letters as `budget` permits. If none is left, replies and returns true.
+    /// Otherwise stores the progress under the log position of the REDRIVE.
+    fn advance_redrive(
+        &mut self,
+        ctx: &Ctx,
+        position: u64,
+        mut redrive: Redrive,
+        budget: &mut WorkBudget,
+        out: &mut Outcomes,
+    ) -> bool {
+        while let Some(id) = self.next_dead_letter(&redrive) {
+            let body_bytes = self.messages.body_bytes(id).expect("an indexed message is stored");
+            if !budget.take(1 + body_bytes as usize / MOVED_BYTES_PER_UNIT) {
+                self.redrives.insert(position, redrive);
+                return false;
+            }
+            redrive.next = id + 1;
+            redrive.moved += u64::from(self.return_dead_letter(ctx, redrive.topic, id));
+        }
+        self.redrives.remove(&position);
+        self.remove_topic_if_idle(redrive.topic);
+        push_reply(out, redrive.requester, Reply::int(redrive.moved));
+        true
+    }
+
+    fn next_dead_letter(&self, redrive: &Redrive) -> Option<u64> {
+        // Other clients may have deleted the messages, or the whole topic.
+        let messages = &self.index.topics.get(&redrive.topic)?.main;
+        let first = redrive.next.max(self.topic(redrive.topic).purged + 1);
+        messages.range(first..).next().copied().filter(|id| *id <= redrive.last)
+    }
+
+    /// Applies REDRIVE as before `LevelChange::RedriveRepliesLast`.
+    fn begin_answered_redrive(
+        &mut self,
+        ctx: &Ctx,
+        asker: &Requester,
+        topic: TopicNumber,
+        out: &mut Outcomes,
+    ) {
+        let index = &self.index.topics[&topic];
+        let returned =
+            index.letters.iter().filter(|(origin, _)| self.find_origin(&origin.0, &origin.1).is_ok());
+        let count: usize = returned.map(|(_, count)| count).sum();
+        push_reply(out, *asker, Reply::int(count as u64));
+        if let Some(&last) = index.main.last() {
+            let next = self.topic(topic).purged + 1;
+            self.answered_redrives.insert(topic, AnsweredRedrive { next, last });
+            self.continue_answered_redrives(ctx, &mut WorkBudget::of_command());
+            self.deliver(ctx, out);
+        }
+    }
+
+    fn continue_answered_redrives(&mut self, ctx: &Ctx, budget: &mut WorkBudget) {
+        while let Some((&topic, &AnsweredRedrive { next, last })) = self.answered_redrives.first() {
+            let id = self.index.topics[&topic].main.range(next..=last.max(next)).next().copied();
+            let Some(id) = id.filter(|id| *id <= last) else {
+                self.answered_redrives.remove(&topic);
+                self.remove_topic_if_idle(topic);
+                continue;
+            };
+            if !budget.take(MOVE_COST) {
+                break;
+            }
+            self.answered_redrives.change(&topic, |redrive| redrive.next = id + 1);
+            self.return_dead_letter(ctx, topic, id);
+        }
+    }
+
+    /// Finds the group to which a dead letter returns. Returns `None` if its topic does not exist
+    /// any more, but can be created again with this group.
+    fn find_origin(&self, topic: &Bytes, group: &Bytes) -> Result<Option<GroupNumber>, Reply> {
+        self.find_group(topic, Some(group).filter(|name| *name != DEFAULT_GROUP))
+    }
+
+    /// Moves a dead letter back to the group in which it failed. Returns false and does nothing if
+    /// a consumer has the dead letter now, or if the group does not exist any more.
+    fn return_dead_letter(&mut self, ctx: &Ctx, topic: TopicNumber, id: u64) -> bool {
+        if self.index.special.get(&id).is_none_or(|special| !special.is_free) {
+            return false;
+        }
+        let message = self.messages.get(id).expect("an indexed message is stored");
+        let Some(origin) = message.origin().cloned() else { return false };
+        let Ok(group) = self.find_origin(&origin.topic, &origin.group) else { return false };
+        let target = self.open_topic(&origin.topic);
+        let group = group.unwrap_or_else(|| self.index.topics[&target].groups[0]);
+        let options = MessageOptions {
+            priority: origin.priority,
+            key: origin.key,
+            is_separate: true,
+            is_redriven: true,
+            ..MessageOptions::default()
+        };
+        let returned = Message { topic: target, options: Some(Box::new(options)), body: message.body };
+        let new_id = self.next_moved_id(ctx);
+        self.add_message(ctx, new_id, returned, (&State::Ready, Recipients::One(group)));
+        for group in self.index.topics[&topic].groups.clone() {
+            self.remove_delivery((group, id));
+        }
+        self.delete_message(ctx, topic, id);
+        true
+    }
+}

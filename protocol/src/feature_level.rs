@@ -1,0 +1,177 @@
+//! Feature levels, and the list of all changes that belong to them.
+//!
+//! Replicas of different releases must compute the same state from the same log. So each log entry
+//! has a level, and is applied by the rules of this level. A cluster uses a level only when all its
+//! members support it. docs/upgrades.md describes this for operators, and docs/releases.md for
+//! developers.
+//!
+//! Invariants:
+//! - Every change of a replicated result, a stored row, a default, a limit, a work budget or a
+//!   message between nodes is a `LevelChange`. That includes the repair of a bug.
+//! - Code asks for a change by its name (`FeatureLevel::has`), never for a number.
+//! - A released level never changes.
+
+use crate::op::Op;
+use crate::{wire_newtype, wire_struct};
+
+wire_newtype! {
+    /// A version of the rules by which replicas apply log entries, and of the formats that they use.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+    pub struct FeatureLevel(pub u16);
+}
+
+/// A difference between a feature level and the level before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LevelChange {
+    /// REDRIVE replies when it has moved the last dead letter, so a later PURGE or QDEL deletes
+    /// none that it has counted.
+    RedriveRepliesLast,
+    /// The first entry of a level in shard 0 raises the cluster's level, so a new cluster need not
+    /// wait for absent founders.
+    EntryRaisesCluster,
+    /// The manifest of a data directory contains its level, so a release without this level refuses
+    /// the directory.
+    LevelInManifest,
+    /// Replicas send each other their digests, and report a difference.
+    DigestsCompared,
+}
+
+impl LevelChange {
+    /// The first level with this change.
+    #[must_use]
+    pub const fn level(self) -> FeatureLevel {
+        match self {
+            Self::RedriveRepliesLast
+            | Self::EntryRaisesCluster
+            | Self::LevelInManifest
+            | Self::DigestsCompared => FeatureLevel(2),
+        }
+    }
+}
+
+impl FeatureLevel {
+    /// The level with which the log of a shard begins.
+    pub const FIRST: Self = Self(1);
+    /// The highest level that this release supports.
+    pub const NEWEST: Self = Self(2);
+
+    /// Returns true if the change is in effect at this level.
+    #[must_use]
+    pub const fn has(self, change: LevelChange) -> bool {
+        self.0 >= change.level().0
+    }
+
+    /// Returns true if this release knows the rules and formats of the level.
+    #[must_use]
+    pub fn is_supported(self) -> bool {
+        (Self::FIRST..=Self::NEWEST).contains(&self)
+    }
+}
+
+impl Default for FeatureLevel {
+    fn default() -> Self {
+        Self::FIRST
+    }
+}
+
+impl core::fmt::Display for FeatureLevel {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+wire_struct! {
+    /// The feature levels of a node, which it announces when it connects to another node.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub struct NodeLevels {
+        /// The highest level of the node's release.
+        pub supported: FeatureLevel,
+        /// The highest level to which the node lets the cluster rise (`--max-feature-level`).
+        pub allowed: FeatureLevel,
+    }
+}
+
+impl NodeLevels {
+    /// The levels of a node that announces none.
+    pub const FIRST: Self = Self { supported: FeatureLevel::FIRST, allowed: FeatureLevel::FIRST };
+    /// The levels of this release without `--max-feature-level`.
+    pub const NEWEST: Self = Self { supported: FeatureLevel::NEWEST, allowed: FeatureLevel::NEWEST };
+}
+
+impl Op {
+    /// The first level whose replicas can execute the command with these options. A node refuses
+    /// the command until the cluster has this level.
+    #[must_use]
+    pub fn level(&self) -> FeatureLevel {
+        match self {
+            Self::Multi(multi) => multi.commands.0.iter().map(Self::level).max().unwrap_or_default(),
+            Self::Lock(_)
+            | Self::Unlock(_)
+            | Self::Renew(_)
+            | Self::LockInfo(_)
+            | Self::Downgrade(_)
+            | Self::KeepAlive(_)
+            | Self::CheckFence(_)
+            | Self::ListLocks(_)
+            | Self::LockWaits
+            | Self::ForceUnlock(_)
+            | Self::Pub(_)
+            | Self::Fetch(_)
+            | Self::Ack(_)
+            | Self::Nack(_)
+            | Self::Sub(_)
+            | Self::Unsub(_)
+            | Self::QSet(_)
+            | Self::QInfo(_)
+            | Self::Extend(_)
+            | Self::GroupAdd(_)
+            | Self::GroupDel(_)
+            | Self::ListTopics(_)
+            | Self::Peek(_)
+            | Self::Redrive(_)
+            | Self::Purge(_)
+            | Self::QDel(_)
+            | Self::Get(_)
+            | Self::Set(_)
+            | Self::Del(_)
+            | Self::Exists(_)
+            | Self::Incr(_)
+            | Self::Expire(_)
+            | Self::Ttl(_)
+            | Self::CacheInfo(_)
+            | Self::MGet(_)
+            | Self::MSet(_)
+            | Self::Append(_)
+            | Self::SetRange(_)
+            | Self::GetDel(_)
+            | Self::GetEx(_)
+            | Self::Strlen(_)
+            | Self::GetRange(_)
+            | Self::Persist(_)
+            | Self::Type(_)
+            | Self::ExpireAt(_)
+            | Self::ExpireTime(_)
+            | Self::DbSize
+            | Self::Keys(_)
+            | Self::Scan(_)
+            | Self::FlushAll
+            | Self::Versions(_)
+            | Self::GetV(_)
+            | Self::FillV(_)
+            | Self::Rename(_)
+            | Self::Copy(_)
+            | Self::IncrByFloat(_)
+            | Self::SetBit(_)
+            | Self::GetBit(_)
+            | Self::BitCount(_)
+            | Self::Encoding(_)
+            | Self::MemoryUsage(_)
+            | Self::Member(_)
+            | Self::FencedSet(_)
+            | Self::SaveScript(_)
+            | Self::ReadScript(_)
+            | Self::FindScripts(_)
+            | Self::DeleteScripts => FeatureLevel::FIRST,
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! Simulated upgrades: an operator moves the nodes from a release of level 1 to this one, and some
+//! of them back, while faults happen.
+//!
+//! A node of the old release is this engine with the limit of level 1. The recorded log of the
+//! real release (`tests/suites/recorded_releases.rs`) shows that both apply entries alike. As the
+//! server does, a node that knows a higher level exchanges no frames with an old one.
+//!
+//! Checks:
+//! - An old node never learns of a higher level, by a message or from its data directory.
+//! - The level does not rise while a member runs the old release.
+//! - A node writes no entry of a level that its manifest does not get first.
+//! - When all members allow it, every replica reaches the newest level.
+
+use quorate_engine::command_batch::Batch;
+use quorate_engine::deliberate_bugs::{ActiveBug, Bug};
+use quorate_engine::effect::Input;
+use quorate_engine::engine::{Config, Engine};
+use quorate_engine::journal::{COMMANDS, Persist};
+use quorate_engine::state::member_list::MemberStanding;
+use quorate_protocol::feature_level::FeatureLevel;
+
+use super::rng::Rng;
+use super::run_plan::Plan;
+use super::simulated_cluster::{Event, World};
+
+const PROPERTY: &str = "feature levels";
+/// The longest time between two actions of the operator.
+const STEP_MAX_US: u64 = 600_000;
+
+/// The program and the setting with which a node starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Release {
+    /// A release that supports only level 1.
+    Old,
+    /// This release with `--max-feature-level 1`.
+    Limited,
+    /// This release.
+    New,
+}
+
+impl Release {
+    fn allowed(self) -> FeatureLevel {
+        if self == Self::New { FeatureLevel::NEWEST } else { FeatureLevel::FIRST }
+    }
+
+    /// Changes the configuration of an engine, so that it behaves as this release.
+    #[must_use]
+    pub fn configure(self, config: Config) -> Config {
+        // The old release does not contain the code of later levels, so it cannot have this bug.
+        let bug = config.bug.0.filter(|bug| self != Self::Old || *bug != Bug::LevelIgnored);
+        Config { max_level: self.allowed(), bug: ActiveBug(bug), ..config }
+    }
+}
+
+/// The releases of the nodes, and what the nodes know of each other's levels.
+#[derive(Debug)]
+pub struct Upgrades {
+    /// The release of each node.
+    pub releases: Vec<Release>,
+    /// The cluster's level as the server of each node knows it.
+    levels: Vec<FeatureLevel>,
+    /// `greetings[to][from]` is the value of `Node::life` of both nodes at their last greeting.
+    greetings: Vec<Vec<(u64, u64)>>,
+    /// True if the old release has founded the cluster. Otherwise the first leader may raise the
+    /// level although an old founder has not connected yet.
+    is_old_cluster: bool,
+    /// From this time on, the operator moves no node back.
+    finish_at: u64,
+    /// True if any node has learned of a higher level than 1.
+    pub has_risen: bool,
+    /// How often a node went back to the old release.
+    pub downgrades: u64,
+    rng: Rng,
+}
+
+impl Upgrades {
+    /// Chooses the first release of each node.
+    #[must_use]
+    pub fn new(plan: &Plan, nodes: usize) -> Self {
+        let mut rng = Rng::new(plan.seed, 14);
+        let is_old_cluster = plan.upgrade && rng.chance(750);
+        let mut first = || match (plan.upgrade, is_old_cluster) {
+            (false, _) => Release::New,
+            (true, true) => Release::Old,
+            (true, false) => rng.pick(&[Release::Old, Release::Limited, Release::New, Release::New]),
+        };
+        Self {
+            releases: (0..nodes).map(|_| first()).collect(),
+            levels: vec![FeatureLevel::FIRST; nodes],
+            greetings: vec![vec![(0, 0); nodes]; nodes],
+            is_old_cluster,
+            finish_at: rng.below(plan.end + 1),
+            has_risen: false,
+            downgrades: 0,
+            rng,
+        }
+    }
+
+    /// Returns true if one of two nodes knows a level that the release of the other one lacks.
+    #[must_use]
+    pub fn refuse_each_other(&self, a: usize, b: usize) -> bool {
+        let refuses =
+            |a: usize, b: usize| self.levels[a] > FeatureLevel::FIRST && self.releases[b] == Release::Old;
+        refuses(a, b) || refuses(b, a)
+    }
+}
+
+impl World {
+    /// Schedules the first action of the operator, if the run has an upgrade.
+    pub fn schedule_upgrade(&mut self) {
+        if self.plan.upgrade {
+            self.schedule(1_200_000, Event::Upgrade);
+        }
+    }
+
+    /// Lets the operator restart one node with another release or setting.
+    pub fn upgrade_step(&mut self) {
+        if self.load_stopped {
+            return;
+        }
+        let upgrades = &mut self.upgrades;
+        let at = upgrades.rng.index(self.nodes.len());
+        let reported = self.nodes[at].engine.as_ref().and_then(Engine::reported_level);
+        let may_go_back = self.time < upgrades.finish_at && upgrades.rng.chance(600);
+        let next = match upgrades.releases[at] {
+            Release::Old | Release::New if may_go_back => Release::Limited,
+            Release::Limited
+                if may_go_back && reported == Some(FeatureLevel::FIRST) && !upgrades.has_risen =>
+            {
+                upgrades.downgrades += 1;
+                Release::Old
+            }
+            Release::Limited if may_go_back => Release::Limited,
+            _ => Release::New,
+        };
+        self.restart_with(at, next);
+        let pause = self.upgrades.rng.below(STEP_MAX_US);
+        self.schedule(self.time + pause, Event::Upgrade);
+    }
+
+    /// Replaces the release of a node. If its process runs, it ends and starts again soon.
+    pub fn restart_with(&mut self, at: usize, release: Release) {
+        if self.upgrades.releases[at] == release {
+            return;
+        }
+        self.note(at, &[70, release as u64], || format!("gets the release {release:?}"));
+        self.crash(at, false, false);
+        self.upgrades.releases[at] = release;
+        let start_at = self.time + 1000 + self.upgrades.rng.below(100_000);
+        self.schedule(start_at, Event::Start { node: at });
+    }
+
+    /// Passes the greeting of node `from` to node `to`, if these processes have not met yet.
+    pub fn greet(&mut self, from: usize, to: usize) {
+        let lives = (self.nodes[from].life, self.nodes[to].life);
+        if self.nodes[to].is_up() && std::mem::replace(&mut self.upgrades.greetings[to][from], lives) != lives
+        {
+            let (peer, allowed) = (self.nodes[from].id, self.upgrades.releases[from].allowed());
+            self.post(to, Input::Greeted { peer, allowed });
+        }
+    }
+
+    /// Called when a node starts, and when its engine announces a higher level.
+    pub fn set_known_level(&mut self, at: usize, level: FeatureLevel) {
+        self.upgrades.levels[at] = level;
+        if level == FeatureLevel::FIRST {
+            return;
+        }
+        if self.upgrades.releases[at] == Release::Old {
+            return self
+                .fail(PROPERTY, format!("node {} has the old release, but got level {level}", at + 1));
+        }
+        let is_first = !std::mem::replace(&mut self.upgrades.has_risen, true);
+        for old in 0..self.nodes.len() {
+            if self.upgrades.releases[old] != Release::Old {
+                continue;
+            }
+            let node = &self.nodes[old];
+            let standing = self.nodes[at].engine.as_ref().and_then(|engine| engine.standing_of(node.id));
+            let is_founder = node.id.0 <= self.plan.nodes && node.directories == 0;
+            if is_first
+                && self.upgrades.is_old_cluster
+                && is_founder
+                && standing == Some(MemberStanding::Active)
+            {
+                self.fail(PROPERTY, format!("the level rises although node {} has the old release", old + 1));
+            }
+            // The node is refused from now on. The operator reads this in its log, and upgrades it.
+            self.close_links(old);
+            let noticed_at = self.time + self.upgrades.rng.below(STEP_MAX_US);
+            self.schedule(noticed_at, Event::Refused { node: old });
+        }
+    }
+
+    /// Checks the levels of the entries that a node is about to write.
+    pub fn check_written_levels(&mut self, at: usize, batch: &Persist) {
+        let commands = batch.entries.iter().filter(|entry| entry.kind == COMMANDS);
+        if let Some(level) = commands.filter_map(|entry| Batch::level_of(&entry.data)).max()
+            && level > batch.level.min(self.upgrades.levels[at])
+        {
+            self.fail(
+                PROPERTY,
+                format!("node {} writes an entry of level {level} before it announces it", at + 1),
+            );
+        }
+    }
+
+    /// At the end of a run: checks that all replicas have the newest level, if every member has
+    /// allowed it. Returns false if the check fails.
+    pub fn levels_have_risen(&mut self) -> bool {
+        // A member that was added or has lost its disk may never have reported a level.
+        let have_all_reported =
+            !self.plan.membership && !self.plan.disk_losses && self.nodes.iter().all(|node| node.is_up());
+        if have_all_reported && self.upgrades.releases.iter().all(|release| *release == Release::New) {
+            let reports = self.nodes.iter().filter_map(|node| node.engine.as_ref()).flat_map(Engine::report);
+            if let Some(behind) = reports.into_iter().find(|report| report.level != FeatureLevel::NEWEST) {
+                self.fail(
+                    PROPERTY,
+                    format!("all nodes are upgraded, but a replica stays behind: {behind:?}"),
+                );
+            }
+        }
+        self.checks.violation.is_none()
+    }
+}
