@@ -148,12 +148,14 @@ struct Node {
     /// True if the node joins an existing cluster (`--join`). Otherwise it is one of the nodes with
     /// which the cluster is created (`--initial-cluster`).
     joins: bool,
+    /// The server's program. `None`: that of this checkout.
+    program: Option<PathBuf>,
 }
 
 impl Node {
     fn at(place: Place) -> Self {
         let [client, peer, admin] = free_ports();
-        Self { child: None, place, client, peer, admin, joins: false }
+        Self { child: None, place, client, peer, admin, joins: false, program: None }
     }
 }
 
@@ -209,7 +211,7 @@ impl Cluster {
         let logs = std::env::var_os("QUORATE_TEST_LOGS")?;
         let node = |port: &str| {
             let client = port.parse().expect("QUORATE_TEST_PORTS lists ports");
-            Node { child: None, place: Place::here(), client, peer: 0, admin: 0, joins: false }
+            Node { child: None, place: Place::here(), client, peer: 0, admin: 0, joins: false, program: None }
         };
         let nodes: Vec<Node> = ports.split(',').map(node).collect();
         let scratch = Scratch { path: logs.into(), keep: true };
@@ -307,6 +309,11 @@ impl Cluster {
         &mut self.nodes[id - 1]
     }
 
+    /// Sets the program with which a node starts from now on, for example that of another release.
+    pub fn set_program(&mut self, id: usize, program: &Path) {
+        self.node(id).program = Some(program.to_owned());
+    }
+
     /// The command that starts a node.
     #[must_use]
     pub fn command(&self, id: usize) -> Command {
@@ -315,13 +322,14 @@ impl Cluster {
         let node = &self.nodes[id - 1];
         let known: Vec<String> = founders.filter(|founder| founder.peer != node.peer).map(peer).collect();
         let address = |port: u16| format!("{}:{port}", node.place.ip);
+        let program = node.program.as_deref().unwrap_or_else(|| binary());
         let mut command = match &node.place.namespace {
-            None => Command::new(binary()),
+            None => Command::new(program),
             // `ip netns exec` replaces itself by the server. So signals to the started process
             // reach the server.
             Some(namespace) => {
                 let mut ip = Command::new("ip");
-                ip.args(["netns", "exec", namespace]).arg(binary());
+                ip.args(["netns", "exec", namespace]).arg(program);
                 ip
             }
         };

@@ -1,12 +1,18 @@
-//! Earlier releases: the files that they wrote, and their programs.
+//! Earlier releases: the files that they wrote, their programs, and the feature levels of nodes.
 //!
 //! `tests/data/RELEASE/` contains what the programs of a release have written. These files are
 //! never edited.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::real_cluster::Scratch;
+use quorate_protocol::reply::Reply;
+use quorate_protocol::resp::{Dialect, encode};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::file_corruption::files;
+use crate::real_cluster::{Cluster, RunOutput, Scratch, cli, poll, run};
 
 /// The first release. Its data moves to later ones by its backup.
 pub const FIRST: &str = "04eefe0";
@@ -44,4 +50,103 @@ pub fn programs(release: &str) -> PathBuf {
         Command::new(script).arg(release).stderr(Stdio::inherit()).output().expect("the script starts");
     assert!(output.status.success(), "the release {release} cannot be built");
     String::from_utf8_lossy(&output.stdout).trim_end().into()
+}
+
+/// The only founder of the recorded data directories. A node does not connect to its own address.
+const RECORDED_FOUNDERS: &str = "1=recorded.invalid:7412";
+
+/// Returns a cluster whose only node uses a recorded or restored data directory, and the command
+/// that starts this node.
+#[must_use]
+pub fn plan_recorded(server: &Path, directory: &Path) -> (Cluster, Command) {
+    let cluster = Cluster::plan(1);
+    let mut command = Command::new(server);
+    command.args(["--initial-cluster", RECORDED_FOUNDERS, "--data-dir"]).arg(directory);
+    command.args(["--listen", &cluster.address(1).to_string()]);
+    command.args(["--peer-listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0"]);
+    (cluster, command)
+}
+
+/// Starts a single node on a recorded or restored data directory, and waits until it is ready.
+#[must_use]
+pub fn start_recorded(server: &Path, directory: &Path, flags: &[&str]) -> Cluster {
+    let (mut cluster, mut command) = plan_recorded(server, directory);
+    command.args(flags);
+    cluster.spawn_with(1, command);
+    cluster.wait_ready(1);
+    cluster
+}
+
+/// Restores a backup into a directory for `start_recorded`.
+#[must_use]
+pub fn restore_recorded(server: &Path, backup: &Path, directory: &Path) -> RunOutput {
+    let mut restore = Command::new(server);
+    restore.arg("restore").arg(backup).arg("--data-dir").arg(directory);
+    run(restore.args(["--node-id", "1", "--initial-cluster", RECORDED_FOUNDERS]), "")
+}
+
+/// Copies a data directory.
+///
+/// # Panics
+/// If it cannot be copied.
+pub fn copy_directory(from: &Path, to: &Path) {
+    assert_eq!(run(Command::new("cp").arg("-R").arg(from).arg(to), "").code, Some(0));
+}
+
+/// Returns a hash of the contents of each file in a data directory. The file `LOCK` is left out,
+/// because every start writes its process ID there.
+///
+/// # Panics
+/// If a file cannot be read.
+#[must_use]
+pub fn file_hashes(directory: &Path) -> BTreeMap<PathBuf, u64> {
+    let mut hashes = BTreeMap::new();
+    for path in files(directory, "").into_iter().filter(|path| !path.ends_with("LOCK")) {
+        if path.is_dir() {
+            hashes.extend(file_hashes(&path));
+        } else {
+            hashes.insert(path.clone(), xxh3_64(&std::fs::read(path).expect("the file is readable")));
+        }
+    }
+    hashes
+}
+
+/// Returns a reply as one line of a recorded transcript.
+#[must_use]
+pub fn transcript_text(reply: &Reply) -> String {
+    let mut bytes = Vec::new();
+    encode(Dialect::Resp3, reply, &mut bytes);
+    bytes.escape_ascii().to_string()
+}
+
+/// Returns the first value of a field in a node's reply to STATUS.
+///
+/// # Panics
+/// If the reply has no such field.
+#[must_use]
+pub fn status_field(cluster: &Cluster, node: usize, name: &str) -> String {
+    let status = cluster.client(node).ask_all("STATUS");
+    let value = status.lines().find_map(|line| line.trim().strip_prefix(name)?.strip_prefix(": "));
+    value.unwrap_or_else(|| panic!("no {name} in {status}")).to_owned()
+}
+
+/// Returns the feature levels in a node's reply to STATUS: that of the cluster, and that of each
+/// replica.
+#[must_use]
+pub fn levels(cluster: &Cluster, node: usize) -> BTreeSet<u64> {
+    let status = cluster.client(node).ask_all("STATUS");
+    status.lines().filter_map(|line| line.trim().strip_prefix("level: ")?.parse().ok()).collect()
+}
+
+/// Waits until a node and all its replicas have this feature level.
+pub fn wait_for_level(cluster: &Cluster, node: usize, level: u64) {
+    poll(&format!("level {level} on node {node}"), || {
+        (levels(cluster, node) == [level].into()).then_some(())
+    });
+}
+
+/// Runs `quorate` with these arguments against a node.
+#[must_use]
+pub fn quorate(cluster: &Cluster, node: usize, arguments: &[&str]) -> RunOutput {
+    run(Command::new(cli()).args(["--server", &cluster.address(node).to_string()]).args(arguments), "")
 }

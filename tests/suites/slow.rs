@@ -7,5 +7,6 @@ mod network_partition;
 mod node_replacement;
 mod node_sessions;
 mod postgres_relay;
+mod rolling_upgrade;
 mod simulation;
 mod vanished_clients;

@@ -1,0 +1,103 @@
+//! Records a data directory and a backup, and the replies that the release gives for each of them.
+//!
+//! The node has four shards. Its directory has snapshots, a message file, and log entries after the
+//! snapshots.
+
+use std::fmt::Write;
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use quorate_tests::real_cluster::{Client, Cluster, Scratch, run};
+use quorate_tests::releases::{copy_directory, restore_recorded, start_recorded};
+
+/// 30 days, in milliseconds. Shard time stands still while the files lie in the repository.
+const LONG: u64 = 2_592_000_000;
+
+pub(crate) fn record(programs: &Path, out: &Path) {
+    let server = programs.join("quorate-server");
+    let mut cluster = start_recorded(&server, &out.join("directory"), &["--shards", "4"]);
+    let mut client = cluster.client(1);
+    let mut questions = fill(&mut client, "early");
+    let body = "x".repeat(64 << 10);
+    (0..160).for_each(|n| drop(ask(&mut client, &format!("PUB large {n}{body}"))));
+    questions.extend(["QINFO large", "FETCH large COUNT 2"].map(str::to_owned));
+    let mut save = Command::new(programs.join("quorate"));
+    save.args(["--server", &cluster.address(1).to_string(), "snapshot", "save"]).arg(out.join("backup"));
+    assert_eq!(run(&mut save, "").code, Some(0));
+    let backup_questions = questions.clone();
+    questions.extend(fill(&mut client, "late"));
+    cluster.stop(1);
+
+    let scratch = Scratch::new();
+    let (copy, restored) = (scratch.path().join("copy"), scratch.path().join("restored"));
+    copy_directory(&out.join("directory"), &copy);
+    write_replies(&start_recorded(&server, &copy, &[]), &questions, &out.join("directory.txt"));
+    assert_eq!(restore_recorded(&server, &out.join("backup"), &restored).code, Some(0));
+    write_replies(&start_recorded(&server, &restored, &[]), &backup_questions, &out.join("backup.txt"));
+}
+
+fn ask(client: &mut Client, line: &str) -> String {
+    let reply = client.ask_all(line);
+    assert!(!reply.starts_with('-'), "{line:.80}: {reply}");
+    reply.trim_end().to_owned()
+}
+
+/// Stores data of every kind under names that begin with `p`. Returns the commands that show it.
+/// Their replies depend neither on the time nor on the position in the log.
+fn fill(client: &mut Client, p: &str) -> Vec<String> {
+    let mut ask = |line: String| ask(client, &line);
+    let mut questions = vec!["DBSIZE".to_owned(), "QLIST".to_owned()];
+    for n in 0..8 {
+        ask(format!("SET {p}:key{n} \"value\\x00\\xff {n}\""));
+        questions.push(format!("GETV {p}:key{n}"));
+    }
+    ask(format!("SET {p}:relative v PX {LONG}"));
+    ask(format!("SET {p}:absolute v EXAT 4102444800"));
+    let sha = ask(format!("SCRIPT LOAD \"return '{p}'\""));
+    let token = ask(format!("LOCK {p}:lock OWNER a TTL {LONG}"));
+    ask(format!("LOCK {p}:slots SLOTS 2 OWNER a TTL {LONG}"));
+    questions.extend([
+        format!("PERSIST {p}:relative"),
+        format!("EXPIRETIME {p}:absolute"),
+        format!("EVALSHA {sha} 0"),
+        format!("FENCE {p}:lock {token}"),
+        format!("LOCK {p}:lock OWNER b"),
+        format!("LOCK {p}:slots SLOTS 2 OWNER b"),
+        format!("LOCK {p}:slots SLOTS 2 OWNER c"),
+    ]);
+
+    let t = format!("{p}:jobs");
+    ask(format!("QSET {t} MAXDELIVER 3 BACKOFF {LONG} DEDUP {LONG} MAXLEN 1000 KEYLIMIT 2 LEASE {LONG}"));
+    ask(format!("GROUPADD {t} audit"));
+    let [leased, failed, dead] = ["leased", "failed", "dead"].map(|body| ask(format!("PUB {t} {body}")));
+    ask(format!("FETCH {t} COUNT 3 DETACHED"));
+    ask(format!("NACK {t} {failed}@1"));
+    ask(format!("NACK {t} {dead}@1 DEAD"));
+    for options in ["ID once", "UNIQUE u", "KEY k", "KEY k", "PRIORITY 9", "AT 4102444800000"] {
+        ask(format!("PUB {t} \"{options}\" {options}"));
+    }
+    ask(format!("PUB {t} delayed DELAY {LONG} TTL {LONG}"));
+    questions.extend([
+        format!("QINFO {t}"),
+        format!("PEEK {t} COUNT 20"),
+        format!("PEEK {t}.dlq"),
+        format!("PUB {t} again ID once"),
+        format!("PUB {t} again UNIQUE u"),
+        format!("FETCH {t} COUNT 20"),
+        format!("FETCH {t} GROUP audit COUNT 20"),
+        format!("ACK {t} {leased}"),
+        format!("REDRIVE {t}.dlq"),
+        format!("QINFO {t}"),
+    ]);
+    questions
+}
+
+/// Writes each command in a line that begins with `> `, and its reply in the lines after it.
+fn write_replies(cluster: &Cluster, questions: &[String], file: &Path) {
+    let (mut client, mut text) = (cluster.client(1), String::new());
+    for question in questions {
+        writeln!(text, "> {question}\n{}", ask(&mut client, question)).expect("a string grows");
+    }
+    fs::write(file, text).expect("the directory is writable");
+}

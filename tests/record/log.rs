@@ -1,0 +1,228 @@
+//! Records a log with every command, and the replies and digests that the release gave for it.
+//!
+//! The result is the data directory `directory` of node 1, and the file `transcript.txt`:
+//!
+//! ```text
+//! reply CONNECTION REQUEST COMMAND => REPLY     the reply in RESP3, with escapes
+//! digest INDEX DIGEST                           as STATUS has shown it
+//! ```
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::fs;
+use std::path::Path;
+
+use bytes::Bytes;
+use quorate_protocol::command::{Command, parse};
+use quorate_protocol::frame::{Frame, RequestFrame};
+use quorate_protocol::id::{ClientId, ClientSeq};
+use quorate_protocol::reply::Reply;
+use quorate_tests::raw_connection::Socket;
+use quorate_tests::real_cluster::{Client, Cluster, poll};
+use quorate_tests::releases::{copy_directory, transcript_text};
+
+use crate::random_commands::RandomCommands;
+
+const CONNECTIONS: usize = 4;
+const RANDOM_COMMANDS: usize = 6000;
+
+/// A connection with the binary protocol. Every request reaches the engine, so the number of a
+/// request in the log is its correlation ID.
+struct Connection {
+    socket: Socket,
+    number: i64,
+    requests: u64,
+    session: ClientId,
+    unanswered: BTreeMap<u64, String>,
+}
+
+impl Connection {
+    fn open(cluster: &Cluster) -> Self {
+        let mut socket = Socket::new(cluster.address(1));
+        let id = socket.ask(frame(1, "CLIENT ID"));
+        let (Reply::Int(number), Reply::Array(opened)) = (id, socket.ask(frame(1, "SESSION OPEN"))) else {
+            panic!("the node does not open a session")
+        };
+        let Reply::Int(session) = opened[0] else { panic!("{opened:?} is no session") };
+        Self {
+            socket,
+            number,
+            requests: 1,
+            session: ClientId(session.cast_unsigned()),
+            unanswered: BTreeMap::new(),
+        }
+    }
+}
+
+fn frame(correlation: u64, line: &str) -> RequestFrame {
+    let args = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
+    RequestFrame { correlation, args, ..RequestFrame::default() }
+}
+
+/// Returns the arguments of a binary EXEC without watched keys.
+pub(crate) fn exec<S: AsRef<str>>(commands: &[S]) -> String {
+    let counted = |command: &S| format!(" {} {}", command.as_ref().split(' ').count(), command.as_ref());
+    format!("EXEC 0{}", commands.iter().map(counted).collect::<String>())
+}
+
+struct Recorder {
+    connections: Vec<Connection>,
+    status: Client,
+    transcript: String,
+}
+
+impl Recorder {
+    /// Sends a command that writes. Returns its reply, unless the command may wait.
+    fn send(&mut self, at: usize, line: &str, seq: Option<u64>) -> Option<Reply> {
+        let connection = &mut self.connections[at];
+        connection.requests += 1;
+        let client =
+            seq.map(|seq| ClientSeq { client: connection.session, seq, lowest: seq.saturating_sub(20) });
+        let request = RequestFrame { client, ..frame(connection.requests, line) };
+        let may_wait = match parse(&request.args) {
+            Ok(Command::Op(op)) if !op.is_read() => op.wait_ms() > 0,
+            _ if line.starts_with("EXEC ") => false,
+            other => panic!("{line} would not be logged: {other:?}"),
+        };
+        connection.socket.send_frame(request);
+        connection.unanswered.insert(connection.requests, line.to_owned());
+        let reply = (!may_wait).then(|| self.read_replies(at));
+        self.record_digest();
+        reply
+    }
+
+    fn ask(&mut self, line: &str) -> Reply {
+        self.send(0, line, None).expect("the command does not wait")
+    }
+
+    /// Records the replies of a connection up to that to its last request, and returns this one.
+    fn read_replies(&mut self, at: usize) -> Reply {
+        let connection = &mut self.connections[at];
+        loop {
+            let frame = connection.socket.frame().expect("the connection is open");
+            let Frame::Reply { correlation, reply } = frame else { continue };
+            let line = connection.unanswered.remove(&correlation).expect("a request has one reply");
+            if !reply.rejected_before_log() {
+                let (number, text) = (connection.number, transcript_text(&reply));
+                writeln!(self.transcript, "reply {number} {correlation} {line} => {text}")
+                    .expect("a string grows");
+            }
+            if correlation == connection.requests {
+                return reply;
+            }
+        }
+    }
+
+    fn record_digest(&mut self) {
+        let status = self.status.ask_all("STATUS");
+        let field =
+            |name| status.lines().find_map(|line| line.trim().strip_prefix(name)).expect("a field of STATUS");
+        writeln!(self.transcript, "digest {} {}", field("applied: "), field("digest: "))
+            .expect("a string grows");
+    }
+}
+
+pub(crate) fn record(programs: &Path, out: &Path) {
+    let mut cluster = Cluster::plan(1);
+    let (_, _) = (cluster.plan_node(), cluster.plan_node());
+    (1..=3).for_each(|id| cluster.set_program(id, &programs.join("quorate-server")));
+    cluster.flags = vec!["--store-max-memory", "64k", "--store-eviction", "lru"];
+    cluster.spawn(1);
+    cluster.wait_ready(1);
+    let connections = (0..CONNECTIONS).map(|_| Connection::open(&cluster)).collect();
+    let mut recorder = Recorder { connections, status: cluster.client(1), transcript: String::new() };
+    long_work(&mut recorder, &cluster);
+    random_commands(&mut recorder, &cluster);
+    text_commands(&mut recorder, &cluster);
+    membership(&mut recorder, &mut cluster);
+    cluster.stop(1);
+    copy_directory(&cluster.data_dir(1), &out.join("directory"));
+    fs::write(out.join("transcript.txt"), recorder.transcript).expect("the directory is writable");
+}
+
+/// Commands whose work continues in later entries, so that the log shows the work budgets.
+fn long_work(recorder: &mut Recorder, cluster: &Cluster) {
+    let many =
+        |command: &str| exec(&(0..300).map(|n| command.replace('#', &n.to_string())).collect::<Vec<_>>());
+    for deletion in ["QDEL many.dlq", "PURGE many", "GROUPDEL many second"] {
+        recorder.ask("QSET many MAXDELIVER 2");
+        recorder.ask("GROUPADD many second FROM START");
+        recorder.ask(&many("PUB many m# KEY k#"));
+        recorder.ask("FETCH many COUNT 300 LEASE 1 DETACHED");
+        let mut has = |topic, field| recorder.status.ask_all(&format!("QINFO {topic}")).contains(field);
+        poll("the end of the leases", || has("many", "delayed: 0\n      unacknowledged: 0").then_some(()));
+        recorder.ask("QSET many MAXDELIVER 1");
+        poll("the dead letters", || {
+            recorder.status.ask_all("PEEK many.dlq COUNT 300").contains("300)").then_some(())
+        });
+        recorder.ask("REDRIVE many.dlq");
+        recorder.ask(deletion);
+        recorder.ask("QDEL many");
+    }
+    recorder.ask(&many("SET short# v PX 1"));
+    recorder.ask(&many("LOCK short# OWNER o TTL 1"));
+    recorder.send(1, &many("LOCK owned#"), None);
+    recorder.connections[1] = Connection::open(cluster);
+    // These values exceed the memory limit, so keys are evicted.
+    (0..40).for_each(|n| drop(recorder.ask(&format!("SETRANGE large{n} 3000 x"))));
+    recorder.ask("FLUSHALL");
+}
+
+fn random_commands(recorder: &mut Recorder, cluster: &Cluster) {
+    let mut commands = RandomCommands::new();
+    for seq in 1..=RANDOM_COMMANDS as u64 {
+        let at = commands.rng.index(CONNECTIONS);
+        if commands.rng.chance(10) {
+            recorder.connections[at] = Connection::open(cluster);
+        }
+        let line = commands.next();
+        let seq = commands.rng.chance(300).then_some(seq);
+        let Some(reply) = recorder.send(at, &line, seq) else { continue };
+        commands.learn(&line, &reply);
+        if seq.is_some() && commands.rng.chance(100) {
+            recorder.send(at, &line, seq);
+        }
+    }
+}
+
+/// Commands that the binary protocol lacks, and reads that are logged because they follow a write.
+fn text_commands(recorder: &mut Recorder, cluster: &Cluster) {
+    let mut client = cluster.client(1);
+    for lines in [
+        "SCRIPT LOAD \"return redis.call('incr', KEYS[1])\"",
+        "EVAL \"return redis.call('incr', KEYS[1])\" 1 scripted",
+        "SCRIPT FLUSH",
+        "SET watched 1\nGET watched\nWATCH watched\nMULTI\nINCR watched\nPUBLISH channel m\nEXEC",
+        "LOCK reset\nSUB reset\nRESET",
+    ] {
+        client.ask_all(lines);
+        recorder.record_digest();
+    }
+}
+
+/// Nodes join, one loses its manifest, and one is removed while its client holds a lock.
+fn membership(recorder: &mut Recorder, cluster: &mut Cluster) {
+    let wait_for = |recorder: &mut Recorder, command: &str, text: &str, count: usize| {
+        poll(text, || (recorder.status.ask_all(command).matches(text).count() == count).then_some(()));
+        recorder.record_digest();
+    };
+    for id in [2, 3] {
+        cluster.spawn(id);
+        cluster.wait_ready(id);
+    }
+    wait_for(recorder, "MEMBERS", "holds: 1", 3);
+    let is_voter = |cluster: &Cluster, id| !cluster.client(id).ask_all("STATUS").contains("role: learner");
+    poll("three voters", || (is_voter(cluster, 2) && is_voter(cluster, 3)).then_some(()));
+    cluster.kill(3);
+    fs::remove_file(cluster.data_dir(3).join("hardstate")).expect("the node has a manifest");
+    cluster.spawn(3);
+    poll("the new replica", || cluster.client(3).ask_all("STATUS").contains("role: follower").then_some(()));
+    let mut holder = cluster.client(3);
+    poll("the lock", || holder.ask("LOCK orphan").parse::<u64>().ok());
+    cluster.kill(3);
+    let address = cluster.peer_address(2);
+    for line in [&format!("MEMBER ADD 2 {address}"), "MEMBER DRAIN 3", "MEMBER CANCEL 3", "MEMBER REMOVE 3"] {
+        assert_eq!(recorder.ask(line), Reply::OK, "{line}");
+    }
+    wait_for(recorder, "MEMBERS", "standing:", 2);
+}

@@ -1,0 +1,309 @@
+//! Tests upgrades with real processes of this release and of the release with level 1, as
+//! docs/upgrades.md describes them.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use quorate_client::{Client, Error, Fetch, Lock, Publish, Set};
+use quorate_tests::real_cluster::{Cluster, Scratch, binary, poll, run};
+use quorate_tests::releases::{
+    LEVEL_1, file_hashes, levels, programs, quorate, restore_recorded, status_field, wait_for_level,
+};
+use rustix::process::Signal;
+use tokio::runtime::Runtime;
+use tokio::task::JoinHandle;
+
+fn old_server() -> PathBuf {
+    static SERVER: std::sync::OnceLock<PathBuf> = std::sync::OnceLock::new();
+    SERVER.get_or_init(|| programs(LEVEL_1).join("quorate-server")).clone()
+}
+
+fn start_old(shards: u16) -> Cluster {
+    let mut cluster = Cluster::plan(3);
+    cluster.shards = shards;
+    (1..=3).for_each(|node| cluster.set_program(node, &old_server()));
+    cluster.spawn_all();
+    cluster
+}
+
+fn stop_safely(cluster: &mut Cluster, node: usize) {
+    poll("can-stop", || (quorate(cluster, node, &["can-stop"]).code == Some(0)).then_some(()));
+    assert_eq!(cluster.stop(node), Some(0));
+}
+
+fn start(cluster: &mut Cluster, node: usize, program: &std::path::Path, flags: &[&str]) {
+    cluster.set_program(node, program);
+    let mut command = cluster.command(node);
+    command.args(flags);
+    cluster.spawn_with(node, command);
+    cluster.wait_ready(node);
+}
+
+fn upgrade(cluster: &mut Cluster, node: usize) {
+    stop_safely(cluster, node);
+    start(cluster, node, binary(), &[]);
+}
+
+/// Clients that use keys, locks, queues and transactions without a pause. Each of them checks its
+/// own data in every round, and ends at the first error.
+struct Load {
+    runtime: Runtime,
+    workers: Vec<(Arc<AtomicU64>, JoinHandle<Result<(), Error>>)>,
+    stopping: Arc<AtomicBool>,
+}
+
+impl Load {
+    fn start(cluster: &Cluster) -> Self {
+        let (runtime, stopping) = (Runtime::new().expect("a runtime"), Arc::default());
+        let worker = |number: usize| {
+            let addresses = (0..3).map(|n| cluster.address(1 + (number + n) % 3).to_string());
+            let client = runtime.block_on(Client::connect(addresses)).expect("the client connects");
+            let rounds = Arc::default();
+            (Arc::clone(&rounds), runtime.spawn(work(client, number, rounds, Arc::clone(&stopping))))
+        };
+        Self { workers: (0..6).map(worker).collect(), runtime, stopping }
+    }
+
+    /// Waits until every client has completed some more rounds.
+    fn wait_for_progress(&mut self) {
+        for (rounds, task) in &mut self.workers {
+            let goal = rounds.load(Ordering::Relaxed) + 10;
+            poll("progress", || (task.is_finished() || rounds.load(Ordering::Relaxed) >= goal).then_some(()));
+            assert!(!task.is_finished(), "a client has failed: {:?}", self.runtime.block_on(task));
+        }
+    }
+
+    fn finish(mut self) {
+        self.wait_for_progress();
+        self.stopping.store(true, Ordering::Relaxed);
+        for (_, task) in self.workers {
+            assert_eq!(self.runtime.block_on(task).expect("no check has failed"), Ok(()));
+        }
+    }
+}
+
+async fn work(
+    client: Client,
+    number: usize,
+    rounds: Arc<AtomicU64>,
+    stopping: Arc<AtomicBool>,
+) -> Result<(), Error> {
+    const LEASE: Duration = Duration::from_secs(600);
+    let name = |kind: &str| format!("{{worker{number}}}{kind}");
+    let (mut round, mut last_token, mut last_id) = (0_u64, 0, 0);
+    while !stopping.load(Ordering::Relaxed) {
+        round += 1;
+        let lock = client
+            .lock(name("lock"), Lock::owned_by(name("owner")).ttl(LEASE))
+            .await?
+            .expect("the lock is free");
+        let id = client.publish(name("jobs"), round.to_string(), Publish::default()).await?;
+        assert!(lock.token() > std::mem::replace(&mut last_token, lock.token()) && id > last_id);
+        last_id = id;
+        let jobs = client.fetch(name("jobs"), Fetch::default().count(10).detached(LEASE)).await?;
+        assert_eq!(jobs.iter().map(|job| (job.id, job.attempt)).collect::<Vec<_>>(), [(id, 1)]);
+        let step = client.transaction().ack(&jobs[0]).command(["INCR".to_owned(), name("count")]);
+        let step = step.set(name(&format!("key{round}")), "v", Set::default());
+        step.publish(name("done"), round.to_string(), Publish::default())
+            .exec()
+            .await?
+            .expect("nothing is watched");
+        assert_eq!(client.get(name("count")).await?, Some(round.to_string().into()));
+        assert!(lock.unlock().await?, "the lock was held all the time");
+        rounds.store(round, Ordering::Relaxed);
+    }
+    for first in (1..=round).step_by(1000) {
+        let keys: Vec<String> =
+            (first..=round).take(1000).map(|round| name(&format!("key{round}"))).collect();
+        let count = keys.len() as u64;
+        assert_eq!(client.exists(keys).await?, count);
+        let done = client.fetch(name("done"), Fetch::default().count(1000).detached(LEASE)).await?;
+        assert!(
+            done.iter()
+                .map(|message| &message.body[..])
+                .eq((first..first + count).map(|n| n.to_string().into_bytes()))
+        );
+    }
+    Ok(())
+}
+
+/// The index of the newest snapshot of each shard on a node.
+fn snapshot_indexes(cluster: &Cluster, node: usize) -> Vec<u64> {
+    let status = cluster.client(node).ask_all("STATUS");
+    status.lines().filter_map(|line| line.trim().strip_prefix("snapshot: ")?.parse().ok()).collect()
+}
+
+/// Stops node 3 until the others have dropped the log that it needs. Then starts it with this
+/// program, and waits until it has installed a snapshot of each shard.
+fn return_by_snapshot(cluster: &mut Cluster, load: &mut Load, program: &std::path::Path) {
+    stop_safely(cluster, 3);
+    load.wait_for_progress();
+    let log_bytes =
+        |cluster: &Cluster, node| quorate_tests::metrics::metric(cluster, node, "quorate_log_bytes");
+    for node in [1, 2] {
+        // A leader keeps the entries for a follower that it has heard of lately.
+        poll("the compaction of the log", || {
+            let before = log_bytes(cluster, node);
+            let is_written = cluster.client(node).ask("SNAPSHOT") == "+OK";
+            (is_written && log_bytes(cluster, node) < before).then_some(())
+        });
+    }
+    let sent = [1, 2].map(|node| snapshot_indexes(cluster, node));
+    start(cluster, 3, program, &[]);
+    poll("the snapshots on node 3", || {
+        let installed = snapshot_indexes(cluster, 3);
+        let is_sent = |(shard, index): (usize, &u64)| sent.iter().any(|indexes| indexes[shard] == *index);
+        installed.iter().enumerate().all(is_sent).then_some(())
+    });
+    load.wait_for_progress();
+}
+
+fn upgrade_under_load(shards: u16) {
+    let mut cluster = start_old(shards);
+    let mut load = Load::start(&cluster);
+    load.wait_for_progress();
+    return_by_snapshot(&mut cluster, &mut load, binary());
+
+    // The way back.
+    stop_safely(&mut cluster, 3);
+    start(&mut cluster, 3, binary(), &["--max-feature-level", "1"]);
+    let status = quorate(&cluster, 1, &["status"]).out;
+    assert!(status.ends_with("feature level 1 (node 1: 1, node 2: 1, node 3: 1)\n"), "{status}");
+    stop_safely(&mut cluster, 3);
+    start(&mut cluster, 3, &old_server(), &[]);
+
+    for node in [1, 2] {
+        load.wait_for_progress();
+        upgrade(&mut cluster, node);
+    }
+    return_by_snapshot(&mut cluster, &mut load, &old_server());
+    (1..=3).for_each(|node| assert_eq!(levels(&cluster, node), [1].into(), "node {node}"));
+
+    upgrade(&mut cluster, 3);
+    (1..=3).for_each(|node| wait_for_level(&cluster, node, 2));
+    load.finish();
+    poll("equal digests", || {
+        let digests = |node| {
+            let status = cluster.client(node).ask_all("STATUS");
+            status.lines().filter(|line| line.contains("digest: ")).collect::<String>()
+        };
+        ((1..=3).map(digests).collect::<BTreeSet<_>>().len() == 1).then_some(())
+    });
+    let logs = cluster.logs();
+    assert!(
+        !logs.contains("differ after") && !logs.contains("cannot load a snapshot") && !logs.contains("ERROR"),
+        "{logs}"
+    );
+}
+
+#[test]
+fn a_cluster_with_one_shard_is_upgraded_under_load() {
+    upgrade_under_load(1);
+}
+
+#[test]
+fn a_cluster_with_four_shards_is_upgraded_under_load() {
+    upgrade_under_load(4);
+}
+
+fn write(cluster: &Cluster, node: usize, command: &str) {
+    poll(command, || (cluster.client(node).ask(command) == "+OK").then_some(()));
+}
+
+/// Upgrades the last old node while `absent` keeps node 3 away. Node 3 has reported level 2 before.
+fn rise_without_node_3(absent: impl FnOnce(&mut Cluster)) -> Cluster {
+    let mut cluster = start_old(4);
+    write(&cluster, 1, "SET before 1");
+    upgrade(&mut cluster, 3);
+    upgrade(&mut cluster, 2);
+    stop_safely(&mut cluster, 1);
+    absent(&mut cluster);
+    start(&mut cluster, 1, binary(), &[]);
+    (1..=2).for_each(|node| wait_for_level(&cluster, node, 2));
+    write(&cluster, 1, "SET after 2");
+    cluster
+}
+
+fn assert_node_3_returns(cluster: &mut Cluster) {
+    wait_for_level(cluster, 3, 2);
+    cluster.wait_ready(3);
+    stop_safely(cluster, 1);
+    write(cluster, 3, "SET last 3");
+    poll("the data", || (cluster.client(3).ask_all("MGET before after") == "1) 1\n2) 2\n").then_some(()));
+}
+
+#[test]
+fn a_node_that_was_cut_off_during_the_rise_returns() {
+    let mut cluster = rise_without_node_3(|cluster| cluster.signal(3, Signal::STOP));
+    cluster.signal(3, Signal::CONT);
+    assert_node_3_returns(&mut cluster);
+}
+
+#[test]
+fn the_old_release_is_refused_after_the_rise() {
+    const SENTENCE: &str = "the cluster has feature level 2, but the release on node";
+    let mut cluster = rise_without_node_3(|cluster| cluster.kill(3));
+
+    // The directory of node 3 does not know of the rise, so the other nodes must refuse it.
+    cluster.set_program(3, &old_server());
+    cluster.spawn(3);
+    let refusal = format!("{SENTENCE} 3 supports only level 1; start node 3 with a newer release");
+    poll("both refusals", || (cluster.log(3).matches(&refusal).count() >= 2).then_some(()));
+    assert_eq!([status_field(&cluster, 3, "level"), status_field(&cluster, 3, "commit")], ["1", "0"]);
+    assert_eq!(cluster.stop(3), Some(0));
+    start(&mut cluster, 3, binary(), &[]);
+
+    let joining = cluster.plan_node();
+    cluster.set_program(joining, &old_server());
+    let output = run(&mut cluster.command(joining), "");
+    assert!(output.code == Some(1) && output.err.contains(SENTENCE), "{output:?}");
+    assert!(!cluster.data_dir(joining).exists() && !cluster.client(1).ask_all("MEMBERS").contains("node: 4"));
+
+    let scratch = Scratch::new();
+    let (backup, restored) = (scratch.path().join("backup"), scratch.path().join("restored"));
+    assert_eq!(quorate(&cluster, 1, &["snapshot", "save", backup.to_str().expect("text")]).code, Some(0));
+    let output = restore_recorded(&old_server(), &backup, &restored);
+    assert!(
+        output.code == Some(1) && output.err.contains("another release") && !restored.exists(),
+        "{output:?}"
+    );
+
+    assert_node_3_returns(&mut cluster);
+    // This directory has entries of level 2, but no snapshot of it.
+    cluster.kill(3);
+    cluster.set_program(3, &old_server());
+    let before = file_hashes(&cluster.data_dir(3));
+    let output = run(cluster.command(3).arg("--end-with-stdin"), "");
+    assert!(
+        output.code == Some(1) && output.err.contains("hardstate was written by a newer release"),
+        "{output:?}"
+    );
+    assert_eq!(file_hashes(&cluster.data_dir(3)), before);
+}
+
+#[test]
+fn nodes_of_both_releases_found_and_join_one_cluster() {
+    let mut cluster = Cluster::plan(3);
+    cluster.set_program(2, &old_server());
+    // Without the old node, the new one has no majority. So it must not raise the level.
+    (1..=2).for_each(|node| cluster.spawn(node));
+    (1..=2).for_each(|node| cluster.wait_ready(node));
+    write(&cluster, 2, "SET k v");
+    assert_eq!(levels(&cluster, 1), [1].into());
+
+    // The new node joins through the old one, and the old one through the new one.
+    for (program, member) in [(binary().to_owned(), 2), (old_server(), 1)] {
+        let node = cluster.plan_node();
+        let mut command = std::process::Command::new(program);
+        command.args(["--node-id", &node.to_string(), "--join", &cluster.peer_address(member).to_string()]);
+        command.args(["--listen", &cluster.address(node).to_string(), "--admin-listen", "127.0.0.1:0"]);
+        command.args(["--peer-listen", &cluster.peer_address(node).to_string(), "--data-dir"]);
+        command.arg(cluster.data_dir(node));
+        cluster.spawn_with(node, command);
+        cluster.wait_ready(node);
+        poll("a read", || (cluster.client(node).ask("GET k") == "v").then_some(()));
+    }
+}
