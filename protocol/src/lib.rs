@@ -1,4 +1,7 @@
-//! Commands, replies and wire formats of Quorate.
+//! Internal crate of Quorate: its commands, replies and wire formats.
+//!
+//! Any release may change this API. Programs use `quorate-client`, which exports the module `reply`
+//! and keeps it stable.
 //!
 //! Clients send requests as RESP or inline text (`resp`), or as binary frames (`frame`). `command`
 //! parses a request into an `op`, whatever its format. `reply` defines the replies. Nodes exchange

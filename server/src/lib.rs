@@ -1,5 +1,7 @@
-//! The server: the sockets, files and threads around the engine (`quorate_engine`), which performs
-//! no I/O itself.
+//! Internal library of the program `quorate-server`: sockets, files and threads around the engine.
+//!
+//! The engine (`quorate_engine`) performs no I/O itself. Any release may change this API. Programs
+//! use `quorate-client`.
 
 pub mod admin_port;
 pub mod cache;
