@@ -21,6 +21,8 @@
 //!   an empty state, and copies only the items that are kept or advanced.
 //! - Shard time continues from the snapshot, so each deadline has the same time left.
 
+pub mod first_release;
+
 use quorate_protocol::id::{Index, ShardId};
 
 use crate::engine::founding;

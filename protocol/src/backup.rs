@@ -11,6 +11,9 @@
 //!
 //! Integers are little-endian. `snapshot_chunks.rs` describes the format of the snapshot files.
 //!
+//! A backup of the first release has the version 1 and the same layout. Its field `shards` counts
+//! the partitions of that release, and one more part precedes them.
+//!
 //! Invariant: a file is valid only if it contains a complete snapshot of every shard, and the tail.
 //! So a truncated backup is never restored.
 
@@ -22,13 +25,19 @@ use crate::snapshot_chunks::Checker;
 use crate::wire::{Malformed, Wire};
 use crate::wire_struct;
 
-/// The version of the backup format that this release reads and writes.
+/// The version of the backup format that this release writes.
 const VERSION: u8 = 2;
+/// The version of the backups that the first release (`04eefe0`) has written.
+const FIRST_RELEASE_VERSION: u8 = 1;
 const MAGIC: u32 = u32::from_le_bytes(*b"QBAK");
 const END: u32 = u32::from_le_bytes(*b"QEND");
 const HEAD_BYTES: usize = 23;
 const PART_BYTES: usize = 34;
 const TAIL_BYTES: usize = 16;
+
+/// The error for a backup whose format is newer than this release.
+pub const NEWER_RELEASE: Malformed = Malformed("the backup was written by a newer release");
+const NOT_A_BACKUP: Malformed = Malformed("not a Quorate backup");
 
 wire_struct! {
     /// The first bytes of a backup file. They say which cluster was saved, and when.
@@ -52,6 +61,12 @@ impl Head {
     #[must_use]
     pub fn new(cluster: ClusterId, shards: u16, saved: u64) -> Self {
         Self { magic: MAGIC, version: VERSION, cluster, shards, saved }
+    }
+
+    /// Returns true if the first release has written the backup. Its parts are not shards.
+    #[must_use]
+    pub fn is_of_first_release(&self) -> bool {
+        self.version == FIRST_RELEASE_VERSION
     }
 
     /// All shards, in the order of their snapshots in the file.
@@ -168,7 +183,7 @@ enum Expected {
 /// size.
 pub struct Reader {
     checksum: Writer,
-    shards: u16,
+    parts: u16,
     expected: Expected,
 }
 
@@ -176,7 +191,7 @@ impl Reader {
     /// Creates a reader for a new file.
     #[must_use]
     pub fn new() -> Self {
-        Self { checksum: Writer::default(), shards: 0, expected: Expected::Head }
+        Self { checksum: Writer::default(), parts: 0, expected: Expected::Head }
     }
 
     /// Returns true if the backup was read up to its end.
@@ -189,7 +204,7 @@ impl Reader {
     /// of the file are needed.
     ///
     /// # Errors
-    /// When the file is damaged, is not a backup, or has another version.
+    /// When the file is damaged, is not a backup, or has a newer version (`NEWER_RELEASE`).
     #[allow(clippy::should_implement_trait, reason = "`None` does not mean the end: more bytes may follow")]
     pub fn next(&mut self, input: &mut BytesMut) -> Result<Option<Piece>, Malformed> {
         let piece = match &mut self.expected {
@@ -198,20 +213,20 @@ impl Reader {
                 // file that is not a backup causes the error "not a Quorate backup", and not an
                 // error that it is incomplete.
                 if input.len() >= 4 && input[..4] != MAGIC.to_le_bytes() {
-                    return Err(Malformed("not a Quorate backup"));
+                    return Err(NOT_A_BACKUP);
                 }
                 let Some(head) = take_fixed::<Head>(input, HEAD_BYTES, Some(&mut self.checksum))? else {
                     return Ok(None);
                 };
-                if head.version != VERSION {
-                    return Err(Malformed(
-                        "unsupported version of the backup format; use the release that wrote it",
-                    ));
+                match head.version {
+                    0 => return Err(NOT_A_BACKUP),
+                    FIRST_RELEASE_VERSION..=VERSION => {}
+                    _ => return Err(NEWER_RELEASE),
                 }
                 if !(1..=SHARDS_MAX).contains(&head.shards) {
                     return Err(Malformed("invalid number of shards in the backup"));
                 }
-                self.shards = head.shards;
+                self.parts = head.shards + u16::from(head.is_of_first_release());
                 self.expected = Expected::Part(ShardId(0));
                 Piece::Head(head)
             }
@@ -243,7 +258,7 @@ impl Reader {
                     return Err(Malformed("a snapshot in the backup is incomplete"));
                 }
                 let next = ShardId(part.shard.0 + 1);
-                let more = next.0 < self.shards;
+                let more = next.0 < self.parts;
                 self.expected = if more { Expected::Part(next) } else { Expected::Tail };
                 return self.next(input);
             }

@@ -81,6 +81,8 @@ pub enum Refusal {
     Undecodable(String),
     /// An earlier build has written the directory, in a format that is not read any more.
     Earlier,
+    /// The first release has written the directory. Its data moves by a backup.
+    FirstRelease,
 }
 
 impl Refusal {
@@ -97,6 +99,9 @@ impl core::fmt::Display for Refusal {
                 f.write_str("it was written by an earlier build, in a format that is not read any more")
             }
             Self::Undecodable(what) => write!(f, "this release cannot decode {what}"),
+            Self::FirstRelease => {
+                f.write_str("it was written by release 04eefe0, whose data moves by a backup")
+            }
             Self::Newer(file, offset) => {
                 write!(f, "{} was written by a newer release (at offset {offset})", file.path())
             }
@@ -131,7 +136,7 @@ impl Options {
 /// identity.
 pub fn read_meta(contents: &Contents) -> Result<Option<(u64, Meta)>, Refusal> {
     if contents.meta.as_ref().is_some_and(|meta| meta.starts_with(double_buffered_file::EARLIER_MAGIC)) {
-        return Err(Refusal::Earlier);
+        return Err(Refusal::FirstRelease);
     }
     let copies = copies_of(contents.meta.as_ref());
     refuse_newer::<Meta>(File::Meta, &copies)?;

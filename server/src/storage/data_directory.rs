@@ -25,6 +25,7 @@ use rustix::fs::{FlockOperation, flock};
 use super::file_operations::{Disk, OnDiskFull, prepared_path};
 use super::mmap::{self, Mappings};
 use super::quarantine;
+use crate::founding_record::founding_meta;
 
 /// Approximate number of bytes that a journal record needs in addition to its log entry.
 const RECORD_OVERHEAD_BYTES: usize = 32;
@@ -84,6 +85,12 @@ impl std::fmt::Display for OpenError {
                 "data directory {}: {}; choose another directory, or start the build that wrote it",
                 path.display(),
                 Refusal::Earlier
+            ),
+            Self::Refused(path, refusal @ Refusal::FirstRelease) => write!(
+                f,
+                "data directory {}: {refusal}; nothing was changed: start that release and run its `quorate snapshot \
+                 save FILE`, then run this release's `quorate snapshot restore FILE` with a new directory",
+                path.display()
             ),
             Self::Refused(path, refusal @ Refusal::Newer(..)) => write!(
                 f,
@@ -448,7 +455,13 @@ pub fn check_place(path: &Path) -> Result<(), OpenError> {
     for entry in if_exists(fs::read_dir(path)).map_err(failed)?.into_iter().flatten() {
         let entry = entry.map_err(failed)?;
         match entry.file_name().to_string_lossy() {
-            name if (name == "meta" || name == "hardstate") && entry.path().is_file() => return Ok(()),
+            name if (name == "meta" || name == "hardstate") && entry.path().is_file() => {
+                // This refusal comes before the lock file is written, so that nothing changes.
+                return match founding_meta(path) {
+                    Err(refusal @ Refusal::FirstRelease) => Err(OpenError::Refused(path.to_owned(), refusal)),
+                    _ => Ok(()),
+                };
+            }
             name if ["LOCK", "journal", "snapshots", "messages", "lost+found"].contains(&&*name)
                 || name.starts_with('.') => {}
             name => others.push(name.into_owned()),

@@ -321,5 +321,5 @@ fn a_directory_of_an_earlier_build_is_refused() {
     let mut disk = Disk::founded(3);
     disk.start().unwrap();
     disk.live.get_mut(&File::Meta).unwrap()[..4].copy_from_slice(double_buffered_file::EARLIER_MAGIC);
-    assert_eq!(disk.start().err(), Some(Refusal::Earlier));
+    assert_eq!(disk.start().err(), Some(Refusal::FirstRelease));
 }
