@@ -17,6 +17,7 @@ mod dev_subcommand;
 mod failover;
 mod feature_levels;
 mod fencing_tokens;
+mod first_release;
 mod functional;
 mod getv_fill;
 mod live_messages;
