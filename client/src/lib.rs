@@ -68,6 +68,7 @@
 //! acquire the lock later, and then holds it until the lease ends.
 #![warn(missing_docs)]
 
+mod aliases;
 mod cluster_status;
 mod connection;
 mod decode;
@@ -93,6 +94,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_protocol::reply::Reply;
 
+#[allow(deprecated, reason = "programs of the first release use these names")]
+#[doc(hidden)]
+pub use aliases::{GroupStatus, Held, PartitionInfo};
 pub use cluster_status::{Member, ShardInfo, ShardStatus, SnapshotInfo, Status};
 pub use error::Error;
 pub use kept_lock::KeptLock;

@@ -11,6 +11,7 @@
 //! This crate does no I/O and reads no clock.
 #![warn(missing_docs)]
 
+mod aliases;
 pub mod backup;
 pub mod cache;
 pub mod command;

@@ -4,6 +4,7 @@
 //! use `quorate-client`.
 
 pub mod admin_port;
+mod aliases;
 pub mod cache;
 pub mod client;
 pub mod client_memory;

@@ -18,6 +18,7 @@ use prometheus_client::registry::Registry;
 
 use quorate_engine::engine::Counts;
 
+use crate::aliases;
 use crate::client::local_commands::ClientRegistry;
 use crate::shared_state::Shared;
 
@@ -160,6 +161,8 @@ fn all_metrics(shared: &Shared, client_registry: &ClientRegistry) -> Vec<Metric>
     [client_metrics(shared, client_registry), engine, key_metrics(&counts), cache, level_metrics(&counts)]
         .into_iter()
         .flatten()
+        .chain(aliases::counters().map(|(name, help, n)| (name, help, Counter(n))))
+        .chain(aliases::gauges(&counts).map(|(name, help, n)| (name, help, Gauge(n))))
         .collect()
 }
 

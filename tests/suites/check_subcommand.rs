@@ -138,7 +138,7 @@ fn lost_shards_are_reported_until_they_are_replaced() {
     (1..=3).for_each(|id| cluster.spawn(id));
     poll("the replacement of all lost shards", || {
         let status = Client::try_new(cluster.address(3))?.try_ask_all("STATUS")?;
-        (status.contains("\nlost: (empty)") && status.matches("digest").count() == 16).then_some(())
+        (status.contains("\nlost: (empty)") && status.matches("shard: ").count() == 16).then_some(())
     });
     cluster.stop(3);
     let output = check(&cluster.data_dir(3), &[]);

@@ -87,10 +87,9 @@ fn shards(cluster: &Cluster, id: usize) -> Option<BTreeMap<u64, (u64, String)>> 
 fn wait_for_votes(cluster: &Cluster, id: usize) {
     poll(&format!("a voting replica of every shard on node {id}"), || {
         let status = cluster.client(id).ask_all("STATUS");
-        let votes = status.matches("role: follower").count() + status.matches("role: leader").count();
-        // STATUS shows the role of the node in shard 0 twice, so there is one match more than there
-        // are shards.
-        (votes == SHARDS + 1).then_some(())
+        let roles = status.split("shard: ").skip(1).filter_map(|row| row.split("role: ").nth(1));
+        let votes = roles.filter(|role| role.starts_with("follower") || role.starts_with("leader"));
+        (votes.count() == SHARDS).then_some(())
     });
 }
 

@@ -45,10 +45,14 @@ fn metrics_follow_the_work_of_the_cluster() {
         "{text}"
     );
     assert!(text.contains("# TYPE quorate_cache_hits counter") && text.ends_with("# EOF\n"), "{text}");
-    // docs/operations.md must explain every metric.
+    // docs/operations.md must explain every metric, except for the aliases.
     let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operations.md");
     let manual = std::fs::read_to_string(manual).expect("docs/operations.md");
     for name in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
-        assert!(manual.contains(&format!("`{name}")), "docs/operations.md does not explain {name}");
+        let is_alias = text.contains(&format!("# HELP {name} Deprecated"));
+        assert!(
+            is_alias || manual.contains(&format!("`{name}")),
+            "docs/operations.md does not explain {name}"
+        );
     }
 }

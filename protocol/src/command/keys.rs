@@ -6,6 +6,7 @@ use bytes::Bytes;
 use super::argument_reader::{Words, shown};
 use super::parse::{Parsed, connection, op, subcommand, unknown_subcommand};
 use super::{ConnectionCommand, failure};
+use crate::aliases::WRITEBACK;
 use crate::limits::{KEYS_PER_COMMAND_MAX, NAME_MAX, SCAN_MAX, VALUE_MAX};
 use crate::op::{
     Append, BitCount, Copy, Cursor, Expire, ExpireAt, ExpireTime, Expiry, Fence, FencedSet, FillV, GetBit,
@@ -43,7 +44,8 @@ fn plain_set(key: Bytes, value: Bytes) -> Set {
 }
 
 pub(super) fn set(words: &mut Words<'_>) -> Parsed {
-    const OPTIONS: &[&str] = &["NX", "XX", "IFVER", "EX", "PX", "EXAT", "PXAT", "KEEPTTL", "GET", "FENCE"];
+    const OPTIONS: &[&str] =
+        &["NX", "XX", "IFVER", "EX", "PX", "EXAT", "PXAT", "KEEPTTL", "GET", "FENCE", WRITEBACK];
     let key = words.name("key")?;
     let mut set = plain_set(key, words.value("value")?);
     let (mut fence, mut seen) = (None, 0);
@@ -56,6 +58,7 @@ pub(super) fn set(words: &mut Words<'_>) -> Parsed {
             "XX" => set.when = When::Present,
             "IFVER" => set.when = When::Version(words.number("IFVER", 0, i64::MAX as u64)?),
             "GET" => set.get = true,
+            WRITEBACK => {}
             "FENCE" => {
                 let lock = words.name("lock")?;
                 fence = Some(Fence { lock, token: words.number("FENCE", 1, i64::MAX as u64)? });

@@ -26,6 +26,7 @@ pub use docs::{command_count, command_docs, command_info, command_list, help, ma
 pub use scripts::{Eval, ScriptCommand, ScriptSource};
 pub use table::{Family, Flags, Resend, Spec, TABLE, find, find_number};
 
+use crate::aliases;
 use crate::id::{ClientId, ShardId};
 use crate::limits::REQUEST_MAX;
 use crate::live_messages::LiveCommand;
@@ -168,7 +169,9 @@ pub fn parse(args: &[Bytes]) -> Result<Command, Failure> {
     let Some((verb, rest)) = args.split_first() else {
         return Err(failure(Code::Err, "empty request; send HELP for a list of commands"));
     };
-    let Some(spec) = find(verb) else { return Err(unknown(verb, rest)) };
+    let Some(spec) = find(verb).or_else(|| find(aliases::command_name(verb))) else {
+        return Err(unknown(verb, rest));
+    };
     parse_as(spec, rest)
 }
 

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::argument_reader::{Words, integer, shown};
 use super::failure;
 use super::parse::{Parsed, op};
+use crate::aliases;
 use crate::limits::{
     BACKOFF_MAX, FETCH_MAX, MANY_MAX, MAX_DELIVER, PREFETCH, PREFETCH_MAX, PRIORITY_MAX, TOPIC_MESSAGES_MAX,
     TOPICS_COUNT, TOPICS_COUNT_MAX,
@@ -123,10 +124,10 @@ pub(super) fn nack(words: &mut Words<'_>) -> Parsed {
             _ => nack.dead = true,
         }
     }
-    if nack.dead && (nack.keep || nack.delay.is_some()) {
-        return Err(words.syntax("DEAD excludes DELAY and KEEP"));
+    if nack.dead && nack.keep {
+        return Err(words.syntax("DEAD and KEEP exclude each other"));
     }
-    op(Op::Nack(nack))
+    op(Op::Nack(aliases::without_delay_if_dead(nack)))
 }
 
 pub(super) fn extend(words: &mut Words<'_>) -> Parsed {

@@ -136,7 +136,7 @@ fn errors_say_what_is_wrong_and_what_to_send() {
         ("ACK t GROUP g", "ERR syntax error: a message id is missing"),
         ("PUB t b AT 5 DELAY 5", "ERR syntax error: DELAY and AT exclude each other"),
         ("PUB t b PRIORITY 10", "ERR PRIORITY must be a number from 0 to 9, not 10"),
-        ("NACK t 1 DEAD KEEP", "ERR syntax error: DEAD excludes DELAY and KEEP"),
+        ("NACK t 1 DEAD KEEP", "ERR syntax error: DEAD and KEEP exclude each other"),
         ("EXTEND t 1 GROUP g", "ERR syntax error: LEASE is missing"),
         ("GROUPADD t g FROM x", "ERR syntax error: FROM needs START or NOW"),
         ("LOCK db TTL", "ERR syntax error: an argument is missing; usage: LOCK"),

@@ -59,6 +59,7 @@ use tokio::net::TcpStream;
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
+use crate::aliases::AliasFields;
 use crate::cache::client_tracking::TrackedReply;
 use crate::client::local_commands::{LocalCommands, LocalReply};
 use crate::client::subscriptions::{SubscriptionChange, Subscriptions};
@@ -121,6 +122,8 @@ struct RequestCost {
     reply_bytes: usize,
     is_blocking: bool,
     class: RequestClass,
+    /// The fields that the connection adds to the reply.
+    alias_fields: Option<AliasFields>,
 }
 
 /// What a request may have done. This decides which error the client gets if there is no memory for
@@ -753,15 +756,20 @@ impl Connection {
             }
             _ => 0,
         };
+        let alias_fields = AliasFields::of(&want);
         self.batch.push(Request { id, want, client, after });
         self.batch_bytes += bytes;
         self.unanswered_bytes += bytes;
         self.expected_bytes += reply_bytes;
         self.blocking_requests += usize::from(is_blocking);
-        (id, RequestCost { bytes, reply_bytes, is_blocking, class })
+        (id, RequestCost { bytes, reply_bytes, is_blocking, class, alias_fields })
     }
 
-    fn release_cost(&mut self, cost: RequestCost, reply: &Reply) {
+    /// Completes the engine's reply to a request, and releases the resources of the request.
+    fn finish_request(&mut self, cost: RequestCost, reply: &mut Reply) {
+        if let Some(alias_fields) = cost.alias_fields {
+            alias_fields.add_to(reply);
+        }
         self.unanswered_bytes -= cost.bytes;
         self.expected_bytes -= cost.reply_bytes;
         self.blocking_requests -= usize::from(cost.is_blocking);
@@ -808,13 +816,13 @@ impl Connection {
     fn write_reply(&mut self, id: u64, mut reply: Reply) {
         if let Some((correlation, cost)) = self.frame_requests.remove(&id) {
             self.correlations.remove(&correlation);
-            self.release_cost(cost, &reply);
+            self.finish_request(cost, &mut reply);
             let reply = self.reply_or_refusal(reply, cost.class);
             return Frame::Reply { correlation, reply }.encode(&mut self.write_buffer);
         }
         if let Some(mut request) = self.text_requests.pop_front() {
             assert!(request.id == id, "the engine sends replies in the order of the requests");
-            self.release_cost(request.cost, &reply);
+            self.finish_request(request.cost, &mut reply);
             if self.text_requests.is_empty()
                 && let Some(dialect) = self.resetting.take_if(|_| request.is_release)
             {

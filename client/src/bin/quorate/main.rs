@@ -8,6 +8,7 @@
 //! Invariant: standard output contains only results. Errors and notes go to standard error. An
 //! error says what to do, and the exit code shows its kind (docs/operations.md).
 
+mod aliases;
 mod arguments;
 mod connection;
 mod error;

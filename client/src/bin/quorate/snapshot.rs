@@ -32,6 +32,7 @@ use quorate_protocol::wire::Wire as _;
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::json;
 
+use crate::aliases::with_groups;
 use crate::connection::{Cluster, NODE_TIMEOUT, SNAPSHOT_TIMEOUT, View};
 use crate::error::{CliError, INTERRUPTED, NOT_FOUND};
 use crate::output::Screen;
@@ -399,8 +400,8 @@ impl Report {
             let shard = |(part, node): &(Part, u64)| json!({ "shard": part.shard.0, "index": part.index, "term": part.term, "bytes": part.bytes, "node": node });
             let shards: Vec<_> = self.parts.iter().map(shard).collect();
             let file = path.display().to_string();
-            return screen
-                .value(&json!({ "file": file, "cluster": cluster, "bytes": bytes, "shards": shards }));
+            let output = json!({ "file": file, "cluster": cluster, "bytes": bytes, "shards": shards });
+            return screen.value(&with_groups(output));
         }
         let heading = ["SHARD", "INDEX", "TERM", "BYTES", "NODE"].map(str::to_owned).to_vec();
         let row = |(part, node): &(Part, u64)| {

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use quorate_client::{Error, Member, Node, ShardInfo, Status};
 use serde_json::json;
 
+use crate::aliases::with_groups;
 use crate::connection::{Cluster, NODE_TIMEOUT, View};
 use crate::error::CliError;
 use crate::levels::{LevelReport, reported_level};
@@ -164,7 +165,8 @@ pub(crate) async fn status(cluster: &mut Cluster, screen: &Screen) -> Result<Exi
             json!({ "shard": number, "leader": shard.leader, "term": shard.term, "commit": shard.commit,
                     "replicas": shard.replicas, "health": shard.health() })
         });
-        screen.value(&json!({ "nodes": nodes.collect::<Vec<_>>(), "shards": rows.collect::<Vec<_>>(), "level": level }));
+        let (nodes, rows) = (nodes.collect::<Vec<_>>(), rows.collect::<Vec<_>>());
+        screen.value(&with_groups(json!({ "nodes": nodes, "shards": rows, "level": level })));
         return Ok(ExitCode::SUCCESS);
     }
     let mut rows = vec![heading(&["node", "client", "peer", "standing", "holds", "leads", "health"])];
