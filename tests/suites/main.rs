@@ -21,6 +21,7 @@ mod fencing_tokens;
 mod first_release;
 mod functional;
 mod getv_fill;
+mod interface;
 mod live_messages;
 mod lock_holder_failures;
 mod locks;
