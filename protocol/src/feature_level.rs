@@ -15,7 +15,7 @@ use crate::op::Op;
 use crate::{wire_newtype, wire_struct};
 
 wire_newtype! {
-    /// A version of the rules by which replicas apply log entries, and of the formats that they use.
+    /// A version of the rules by which replicas apply log entries, and of their formats.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
     pub struct FeatureLevel(pub u16);
 }

@@ -19,8 +19,8 @@ pub(crate) fn record(programs: &Path, out: &Path) {
     let mut cluster = start_recorded(&server, &out.join("directory"), &["--shards", "4"]);
     let mut client = cluster.client(1);
     let mut questions = fill(&mut client, "early");
-    let body = "x".repeat(64 << 10);
-    (0..160).for_each(|n| drop(ask(&mut client, &format!("PUB large {n}{body}"))));
+    let body = "x".repeat(32 << 10);
+    (0..1100).for_each(|n| drop(ask(&mut client, &format!("PUB large {n}{body}"))));
     questions.extend(["QINFO large", "FETCH large COUNT 2"].map(str::to_owned));
     let mut save = Command::new(programs.join("quorate"));
     save.args(["--server", &cluster.address(1).to_string(), "snapshot", "save"]).arg(out.join("backup"));
@@ -49,7 +49,7 @@ fn fill(client: &mut Client, p: &str) -> Vec<String> {
     let mut ask = |line: String| ask(client, &line);
     let mut questions = vec!["DBSIZE".to_owned(), "QLIST".to_owned()];
     for n in 0..8 {
-        ask(format!("SET {p}:key{n} \"value\\x00\\xff {n}\""));
+        ask(format!("SET {p}:key{n} \"value\\x00 {n}\""));
         questions.push(format!("GETV {p}:key{n}"));
     }
     ask(format!("SET {p}:relative v PX {LONG}"));

@@ -33,6 +33,7 @@ fn terms(cluster: &Cluster) -> Vec<String> {
     status
         .split_whitespace()
         .skip_while(|word| *word != "shards:")
+        .take_while(|word| *word != "groups:")
         .collect::<Vec<_>>()
         .windows(2)
         .filter(|pair| pair[0] == "term:")

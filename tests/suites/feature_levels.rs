@@ -213,7 +213,7 @@ fn data_with_correct_checksums_that_cannot_be_decoded_is_refused_and_not_changed
             &|directory| edit_snapshot(directory, HEADER, |header| header[4] += 1),
             ".snap was written by a newer release",
         ),
-        (&|directory| edit_snapshot(directory, ROWS, |rows| rows[0] += 50), ".snap (unknown table)"),
+        (&|directory| edit_snapshot(directory, ROWS, |rows| rows[0] = 250), ".snap (unknown table)"),
         (
             &|directory| append(directory, FeatureLevel::NEWEST, Some(Batch::begin(NEXT, 0, 0))),
             "(unknown feature level",

@@ -133,7 +133,8 @@ async fn work(
 /// The index of the newest snapshot of each shard on a node.
 fn snapshot_indexes(cluster: &Cluster, node: usize) -> Vec<u64> {
     let status = cluster.client(node).ask_all("STATUS");
-    status.lines().filter_map(|line| line.trim().strip_prefix("snapshot: ")?.parse().ok()).collect()
+    let indexes = status.lines().filter_map(|line| line.trim().strip_prefix("snapshot: ")?.parse().ok());
+    indexes.take(cluster.shards.into()).collect()
 }
 
 /// Stops node 3 until the others have dropped the log that it needs. Then starts it with this
@@ -272,7 +273,6 @@ fn the_old_release_is_refused_after_the_rise() {
     );
 
     assert_node_3_returns(&mut cluster);
-    // This directory has entries of level 2, but no snapshot of it.
     cluster.kill(3);
     cluster.set_program(3, &old_server());
     let before = file_hashes(&cluster.data_dir(3));

@@ -94,7 +94,7 @@ fn table_rows(state: &mut State) -> BTreeMap<u64, Vec<u8>> {
         assert!(!table.show(usize::MAX, &mut out).1, "one call returns all rows");
         (table.id(), out)
     };
-    state.tables().into_iter().map(show).collect()
+    state.tables(FeatureLevel::NEWEST).into_iter().map(show).collect()
 }
 
 fn number(reply: &Reply) -> u64 {
@@ -132,6 +132,13 @@ fn full() -> (Old, Vec<u64>) {
     old.run("PUB long 2");
     old.run("FETCH long COUNT 2");
     assert_eq!(old.run(&format!("EXTEND long {first} LEASE 40000")), Reply::Int(40_000));
+    old.run("QSET failing MAXDELIVER 1");
+    for _ in 0..40 {
+        let id = number(&old.run("PUB failing m"));
+        old.run("FETCH failing");
+        old.run(&format!("NACK failing {id}"));
+    }
+    assert_eq!(old.run("REDRIVE failing.dlq"), Reply::Nil, "it has no reply yet");
     old.run("SUB listened");
     old.run("FETCH awaited BLOCK 60000");
     (old, ids)
@@ -172,7 +179,7 @@ fn only_keys_topics_scripts_and_numbers_are_kept() {
     }
     assert_eq!((header.index, header.term, header.time), (60 + (1 << 32), 6, 1234));
     assert_eq!(header.conf, founding(HERE, &meta(2, &[1])));
-    assert_eq!(state.queues.len(), 2, "topics with only consumers are removed");
+    assert_eq!(state.queues.len(), 4, "topics with only consumers are removed");
 
     let mut new = Old::new(state, 60 + SKIPPED_INDEXES);
     new.session = new.open(1);

@@ -1,7 +1,7 @@
 //! Decides at which feature level this node works (`protocol/src/feature_level.rs`).
 //!
 //! Shard 0 raises the cluster's level when all members have reported a higher one. A node learns
-//! this from the member list, or from a log entry or a snapshot of any shard, whichever comes first.
+//! this from the member list, or from a log entry or a snapshot of any shard.
 //!
 //! Invariants:
 //! - The level that a node knows never falls, and is at least that of every entry in its logs.

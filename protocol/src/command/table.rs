@@ -336,7 +336,7 @@ pub static TABLE: &[Spec] = &[
         "OK as soon as the change is decided; replicas move afterwards, see SHARDS", "O(nodes)"),
     row!(65 "MEMBERS" 1 FAST, NONE, Cluster, Read, members, "MEMBERS", "Lists the nodes.",
         "a map for each node: node, client and peer (addresses), standing (active, draining, leaving, closing), \
-        leads and holds (numbers of shards)",
+        leads and holds (numbers of shards), reported_level (nil if this node does not know it)",
         "O(nodes)"),
     row!(123 "MEMORY" -2 READ, (2, 2, 1), Keys, Read, memory, "MEMORY USAGE key", "Returns the memory of a key.",
         "bytes, or nil if the key does not exist", "O(log n)"),
@@ -411,7 +411,7 @@ pub static TABLE: &[Spec] = &[
     row!(79 "QUIT" -1 FAST, NONE, Connection, Idempotent, quit, "QUIT", "Closes the connection after all replies.", "OK", "O(1)"),
     row!(29 "REDRIVE" 2 WRITE, ONE, Queues, SoleWriter, redrive, "REDRIVE dlq",
         "Moves dead letters back to the topics and groups from which they came, except those that are leased to a consumer.",
-        "the number of dead letters that are moved", "O(messages), in small steps"),
+        "after the last move: the number of moved dead letters (at feature level 1: before the moves)", "O(messages), in small steps"),
     row!(125 "RENAME" 3 WRITE, (1, 2, 1), Keys, No, rename, "RENAME key new-key",
         "Renames a key. An existing new key is replaced. Both names must belong to the same shard.",
         "OK, or an error if the key does not exist", "O(length)"),
@@ -462,8 +462,9 @@ pub static TABLE: &[Spec] = &[
         "Subscribes to channels of SPUBLISH. Messages arrive as `smessage channel message`.",
         "for each channel: ssubscribe, channel, number of these subscriptions", "O(log n) per channel"),
     row!(64 "STATUS" 1 FAST, NONE, Cluster, Read, status, "STATUS", "Shows the state of this node and of its replicas.",
-        "a map: node, cluster, boot, role, level, session, lost (shards whose replica on this node must be replaced), and shards: \
-        for each its role, term, leader, commit and applied index, digest, and snapshot index",
+        "a map: node, cluster, boot, role, level (the cluster's feature level), reported_level (this node's; nil until the \
+        cluster has stored it), session, lost (shards whose replica on this node must be replaced), and shards: for each its \
+        role, term, leader, commit and applied index, digest, snapshot index, level, and differs_from (nodes whose replica differs)",
         "O(shards)"),
     row!(101 "STRLEN" 2 READ, ONE, Keys, Read, strlen, "STRLEN key", "Returns the length of a value.",
         "bytes; 0 if the key does not exist", "O(log n)"),

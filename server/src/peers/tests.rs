@@ -294,7 +294,7 @@ async fn a_refused_join_returns_the_reason() {
     one.peers.address_book.set_members(list(vec![one.as_member(), four.as_member()]));
     let refusal = async |node, address: &str| {
         let join = Join { node: NodeId(node), peer_address: address.to_owned() };
-        join::join_cluster(std::slice::from_ref(&one.local.peer_address), &join)
+        join::join_cluster(std::slice::from_ref(&one.local.peer_address), &join, NodeLevels::NEWEST)
             .await
             .expect_err("the join is refused")
     };

@@ -47,7 +47,7 @@ fn settle(q: &mut Script<Queues>, steps: usize, group: &str, count: usize) -> us
 /// Loads the state from the rows that a snapshot would contain.
 fn reloaded(queues: &mut Queues) -> Queues {
     let mut copy = Queues::new(1);
-    for table in queues.tables() {
+    for table in queues.tables(FeatureLevel::NEWEST) {
         let (id, mut rows) = (table.id(), Vec::new());
         table.begin_walk();
         let (count, has_more) = table.show(usize::MAX, &mut rows);
