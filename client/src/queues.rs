@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use quorate_protocol::limits::REDRIVE_TIMEOUT;
 use quorate_protocol::limits::{MANY_MAX, TOPICS_COUNT_MAX};
 use quorate_protocol::op::DEFAULT_GROUP;
 use quorate_protocol::reply::Reply;
@@ -564,12 +565,14 @@ impl Client {
     }
 
     /// REDRIVE: returns all dead letters of a topic to the topics and groups in which they failed.
-    /// Returns their number.
+    /// Returns their number when the last one has arrived. For this, the call may take ten minutes
+    /// longer than [`Options::timeout`](crate::Options::timeout).
     ///
     /// # Errors
     /// See [`Error`].
     pub async fn redrive(&self, dead_letters: impl Into<Bytes>) -> Result<u64, Error> {
-        number(self.send("REDRIVE", vec![dead_letters.into()], RetryPolicy::InSession).await?)
+        let (args, wait) = (vec![dead_letters.into()], Duration::from_millis(REDRIVE_TIMEOUT));
+        number(self.send_waiting("REDRIVE", args, RetryPolicy::InSession, wait).await?)
     }
 
     /// PURGE: deletes all messages of a topic, and returns their number. Settings, groups and

@@ -49,7 +49,7 @@ fn kind_of(command: &Command) -> Result<(RetryPolicy, u64), Error> {
         Command::Op(Op::Sub(_) | Op::Unsub(_)) => {
             usage("use subscribe(), which renews the subscription after a reconnect")
         }
-        Command::Op(op) => Ok((retry_policy(op), op.wait_ms())),
+        Command::Op(op) => Ok((retry_policy(op), op.reply_delay_ms())),
         Command::Connection(ConnectionCommand::SessionOpen(_) | ConnectionCommand::SessionResume(_)) => {
             usage("the client manages its sessions itself; do not send SESSION")
         }

@@ -218,7 +218,7 @@ pub const TOPICS_MAX: usize = 65_536;
 pub const CONSUMERS_MAX: usize = 65_536;
 /// The maximum number of REDRIVEs that are in progress in a shard. Further ones get `-ERR`.
 pub const REDRIVES_MAX: usize = 1024;
-/// A node waits this long for the reply to a REDRIVE, which comes after its last move.
+/// Nodes and clients wait this long for the reply to a REDRIVE, which comes after its last move.
 pub const REDRIVE_TIMEOUT: u64 = 600_000;
 /// The default time for which a shard remembers the ID of a PUB. If a client sends a PUB with the
 /// same ID within this time, the message is not published again.
