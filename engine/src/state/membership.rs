@@ -145,8 +145,8 @@ impl Membership {
         }
         if open.level < self.level() {
             return refused(format!(
-                "the cluster requires feature level {}, but this release supports only {}; \
-                 install a newer release",
+                "the cluster has feature level {}, but this node allows only level {}; start it without \
+                 --max-feature-level, or with a newer release",
                 self.level(),
                 open.level
             ));
