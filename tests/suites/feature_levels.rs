@@ -206,7 +206,8 @@ fn data_with_correct_checksums_that_cannot_be_decoded_is_refused_and_not_changed
         );
         perform(directory, ios);
     };
-    let edits: [(&dyn Fn(&Path), &str); 6] = [
+    type Edit<'a> = &'a dyn Fn(&Path);
+    let edits: [(Edit<'_>, &str); 6] = [
         (&|directory| append(directory, NEXT, None), "hardstate was written by a newer release"),
         (&longer_member_list, "members was written by a newer release"),
         (
