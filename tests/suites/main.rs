@@ -7,8 +7,6 @@ mod bench_client;
 mod cache_hits;
 mod check_subcommand;
 mod cli;
-mod client_libraries;
-mod client_memory;
 mod client_protocols;
 mod client_tracking;
 mod commands_to_any_node;

@@ -1,6 +1,8 @@
 //! The tests that take long or need PostgreSQL. `cargo test` skips them, and `.ci/run` runs them.
 
 mod cache_coherence;
+mod client_libraries;
+mod client_memory;
 mod disk_failures;
 mod message_files;
 mod network_partition;
