@@ -9,6 +9,7 @@ pub mod cache;
 pub mod client;
 pub mod client_memory;
 pub mod clock;
+pub mod command_line;
 pub mod config;
 pub mod connection_limit;
 pub mod engine_queue;

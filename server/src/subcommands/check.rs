@@ -17,8 +17,8 @@ use quorate_engine::journal::{
 use quorate_protocol::id::{Index, Replica, ShardId};
 use quorate_protocol::wire::Wire;
 
+use super::flags::CheckFlags;
 use crate::clock::now;
-use crate::config::CheckFlags;
 use crate::storage::{OpenError, ReadOnlyDir, Unreadable, is_irreplaceable};
 
 /// Maximum length of a command in the output. The rest is cut off.

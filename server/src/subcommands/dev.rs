@@ -15,7 +15,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::config::DevFlags;
+use super::flags::DevFlags;
 use crate::founding_record::founding_meta;
 
 /// Interval between two checks whether all nodes still run.

@@ -27,7 +27,8 @@ use quorate_protocol::id::{Boot, ClusterId, Identity};
 use quorate_protocol::wire::Malformed;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use crate::config::{RestoreFlags, founders_spec};
+use super::flags::RestoreFlags;
+use crate::config::founders_spec;
 use crate::storage::{OpenError, RestoreTarget, map};
 
 const READ_BUFFER_BYTES: usize = 1 << 20;

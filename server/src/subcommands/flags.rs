@@ -1,0 +1,74 @@
+//! The flags of the subcommands.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use quorate_protocol::id::{Index, NodeId};
+
+use crate::config::{check_node_id, parse_cluster};
+
+/// The flags of `quorate-server dev`.
+#[derive(Debug, Clone, Args)]
+pub struct DevFlags {
+    /// Number of nodes.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
+    pub nodes: u16,
+    /// Client port of the first node. Node i uses BASE_PORT + 10 * (i - 1) for clients, the next
+    /// port for peers and the one after that for admin.
+    #[arg(long, default_value_t = 7411, value_parser = clap::value_parser!(u16).range(1..=65_400))]
+    pub base_port: u16,
+    /// Directory for the data and the logs of all nodes.
+    #[arg(long, default_value = "quorate-data")]
+    pub data_dir: PathBuf,
+}
+
+/// The flags of `quorate-server check`.
+#[derive(Debug, Clone, Args)]
+pub struct CheckFlags {
+    /// The data directory.
+    #[arg(value_name = "DIR")]
+    pub dir: PathBuf,
+    /// Show the content of all journal entries with this index.
+    #[arg(long, value_name = "INDEX")]
+    pub explain: Option<Index>,
+    /// Show only entries of this shard.
+    #[arg(long, alias = crate::aliases::SHARD_FLAG, value_name = "N", requires = "explain")]
+    pub shard: Option<u16>,
+}
+
+/// The flags of `quorate-server restore`.
+#[derive(Debug, Clone, Args)]
+pub struct RestoreFlags {
+    /// The backup file, as written by `quorate snapshot save`.
+    #[arg(value_name = "FILE")]
+    pub file: PathBuf,
+    /// The new data directory of the node. It must be empty, or must not exist.
+    #[arg(long, env = "QUORATE_DATA_DIR", value_name = "DIR")]
+    pub data_dir: PathBuf,
+    /// The id of the node in the new cluster.
+    #[arg(long, env = "QUORATE_NODE_ID", value_name = "N")]
+    pub node_id: u64,
+    /// All nodes of the new cluster, as ID=HOST:PEERPORT,...; the same on all of them.
+    #[arg(long, env = "QUORATE_INITIAL_CLUSTER", value_name = "SPEC")]
+    pub initial_cluster: String,
+    /// A word that makes the new cluster's id unique if one file is restored several times for the
+    /// same nodes; the same on all of them.
+    #[arg(long, env = "QUORATE_INITIAL_CLUSTER_TOKEN", value_name = "WORD", default_value = "")]
+    pub initial_cluster_token: String,
+}
+
+impl RestoreFlags {
+    /// Checks and returns the id of this node and the nodes of the new cluster.
+    ///
+    /// # Errors
+    /// Returns one line that says what to correct.
+    pub fn founders(&self) -> Result<(NodeId, Vec<(NodeId, String)>), String> {
+        let node = check_node_id(self.node_id)?;
+        let founders = parse_cluster(&self.initial_cluster)?;
+        if !founders.iter().any(|(id, _)| *id == node) {
+            let id = node.0;
+            return Err(format!("--initial-cluster does not name node {id}; add it, or correct --node-id"));
+        }
+        Ok((node, founders))
+    }
+}
