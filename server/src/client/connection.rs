@@ -835,6 +835,7 @@ impl Connection {
                     return self.continue_reset();
                 }
             }
+            let is_exec = matches!(request.reply_handler.as_deref(), Some(ReplyHandler::Exec(_)));
             match request.reply_handler.take().map(|reply_handler| *reply_handler) {
                 Some(ReplyHandler::Watch(keys)) => reply = self.transaction.watch_replied(&keys, reply),
                 Some(ReplyHandler::Exec(local_replies)) => reply = local_replies.add_to(reply),
@@ -842,7 +843,11 @@ impl Connection {
                 None => {}
             }
             let reply = self.reply_or_refusal(reply, request.cost.class);
-            self.write_text(request.dialect, &reply);
+            if is_exec && reply == Reply::Nil {
+                self.write_nil_array(request.dialect);
+            } else {
+                self.write_text(request.dialect, &reply);
+            }
             self.track_reply(request.tracked_reply, &reply);
             self.closing |= request.is_last;
             self.continue_reset();
@@ -850,11 +855,25 @@ impl Connection {
     }
 
     fn write_text(&mut self, switch: Option<Dialect>, reply: &Reply) {
-        let WireProtocol::Text { dialect, .. } = &mut self.protocol else { return };
-        if let Some(switch) = switch {
-            *dialect = switch;
+        let Some(dialect) = self.switch_dialect(switch) else { return };
+        resp::encode(dialect, reply, &mut self.write_buffer);
+    }
+
+    /// Writes the reply to an EXEC whose watched keys were changed. RESP2 has a nil of its own for
+    /// a missing array.
+    fn write_nil_array(&mut self, switch: Option<Dialect>) {
+        match self.switch_dialect(switch) {
+            Some(Dialect::Resp2) => self.write_buffer.extend_from_slice(b"*-1\r\n"),
+            _ => self.write_text(None, &Reply::Nil),
         }
-        resp::encode(*dialect, reply, &mut self.write_buffer);
+    }
+
+    /// Changes the dialect if `switch` has one, and returns the dialect of the next reply. Returns
+    /// `None` for the binary protocol.
+    fn switch_dialect(&mut self, switch: Option<Dialect>) -> Option<Dialect> {
+        let WireProtocol::Text { dialect, .. } = &mut self.protocol else { return None };
+        *dialect = switch.unwrap_or(*dialect);
+        Some(*dialect)
     }
 }
 
