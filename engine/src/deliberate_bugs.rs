@@ -42,6 +42,16 @@ bugs! {
     RecycledRecord,
     /// After a restart, a node has forgotten its terms and votes, so it may vote twice in a term.
     VoteForgotten,
+    /// The only voter of a shard sends entries to its learners before its new term is durable.
+    TermSentUnsynced,
+    /// Election timeouts are the same on slow disks as on fast ones.
+    ElectionIgnoresDisk,
+    /// A node with a new data directory votes before it has asked the other founders.
+    NewDirectoryVotes,
+    /// After a step of its wall clock, a node compares the clock with others only at the next tick.
+    ClockCheckedLate,
+    /// A leader answers reads from its lease, although lease reads are switched off.
+    LeaseReadsKept,
     /// After a restart, a voter votes at once, although the lease of the old leader may be valid.
     VoteLockoutForgotten,
     /// A leader's lease lasts longer than the time in which the other nodes grant no votes.

@@ -136,6 +136,9 @@ pub enum Input {
     /// necessary because the node may never receive the log entry that removes it. From now on, the
     /// clients of this node get an error.
     Removed,
+    /// Another node knows this node with another data directory. So this one may lack votes and
+    /// entries. From now on, the node takes no part in any shard, and its clients get an error.
+    DirectoryRefused,
     /// Reports if the disk has free space. If not, the node rejects writes of clients.
     DiskHasSpace(bool),
     /// Another node has sent a frame on the channel for snapshot transfers.

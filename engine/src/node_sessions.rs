@@ -214,6 +214,8 @@ impl NodeSessions {
             // Even after an error, the node need not repeat this request: the leader of shard 0
             // regularly checks if the record of a removed member can be deleted.
             InternalRequest::ForgetMember(_) => {}
+            // The node repeats this request until the member list shows the result.
+            InternalRequest::Move => {}
             InternalRequest::Renounce => {
                 self.renouncing = false;
                 self.renounced = number.and_then(|life| u32::try_from(life).ok());

@@ -29,6 +29,11 @@ pub enum LevelChange {
     /// The first entry of a level in shard 0 raises the cluster's level, so a new cluster need not
     /// wait for absent founders.
     EntryRaisesCluster,
+    /// The only member of a cluster can change its peer address (`Work::Move`).
+    SoleMemberMoves,
+    /// Replicas tell each other how much disk space and memory they have, and a leader admits
+    /// writes accordingly.
+    ResourcesReported,
     /// The manifest of a data directory contains its level, so a release without this level refuses
     /// the directory.
     LevelInManifest,
@@ -43,6 +48,8 @@ impl LevelChange {
         match self {
             Self::RedriveRepliesLast
             | Self::EntryRaisesCluster
+            | Self::SoleMemberMoves
+            | Self::ResourcesReported
             | Self::LevelInManifest
             | Self::DigestsCompared => FeatureLevel(2),
         }

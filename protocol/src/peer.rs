@@ -36,7 +36,7 @@ use crate::id::{
 };
 use crate::live_messages::{LiveDelivery, LiveRequest};
 use crate::members::MemberList;
-use crate::op::Op;
+use crate::op::{MemberAdd, Op};
 use crate::reply::Reply;
 pub use crate::snapshot_messages::{SnapshotAt, SnapshotFrame, SnapshotPiece};
 use crate::wire::Wire;
@@ -382,6 +382,8 @@ wire_enum! {
         /// the shard's clock was 0, in milliseconds since 1970. With it, all replicas decide in the
         /// same way when a deadline has passed that a client gave as a wall clock time.
         SetClock(unix_ms: i64) = 14,
+        /// Changes the address at which other nodes reach a member.
+        Move(member: MemberAdd) = 15,
     }
 }
 

@@ -20,6 +20,7 @@ pub mod metrics;
 pub mod node;
 pub mod output_queue;
 pub mod peers;
+mod refusal_file;
 pub mod scripts;
 pub mod shared_state;
 pub mod storage;

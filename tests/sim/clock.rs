@@ -6,7 +6,7 @@
 //!   two nodes' clocks differ by at most 1 %, which is the limit that the leases of Quorate assume.
 //!
 //! The monotonic clock behaves like CLOCK_BOOTTIME of Linux: it continues when a process is killed,
-//! and restarts when the machine reboots.
+//! and restarts when the machine reboots. In some runs, it stands still while the node is frozen.
 
 use quorate_engine::effect::Now;
 
@@ -18,6 +18,8 @@ const DRIFT_MILLIONTHS: u64 = 5000;
 /// If a node's clock runs fast, less time has passed than the clock shows. This is the smallest
 /// possible ratio of the simulated time to the time on the clock, as (numerator, denominator).
 pub const MIN_REAL_PER_CLOCK_TIME: (u64, u64) = (1_000_000, 1_000_000 + DRIFT_MILLIONTHS);
+/// The true Unix time at the beginning of a run, in milliseconds.
+pub const START_UNIX_MS: u64 = 1_760_000_000_000;
 
 /// A node's monotonic clock and wall clock.
 #[derive(Debug, Clone)]
@@ -37,14 +39,14 @@ impl Clock {
             base: rng.between(1_000_000..1_000_000_000_000),
             since: 0,
             rate: 1_000_000 - DRIFT_MILLIONTHS + rng.below(2 * DRIFT_MILLIONTHS + 1),
-            wall: 1_760_000_000_000 + rng.below(1_000_000),
+            wall: START_UNIX_MS + rng.below(1_000_000),
         }
     }
 
     /// Returns what the clocks show at this simulated time.
     #[must_use]
     pub fn read(&self, time: u64) -> Now {
-        let passed = time - self.since;
+        let passed = time.saturating_sub(self.since);
         let mono = self.base + passed / 1000 * self.rate / 1000 + passed % 1000 * self.rate / 1_000_000;
         Now { mono, wall: self.wall + time / 1000 }
     }
@@ -66,9 +68,19 @@ impl Clock {
         self.since = time;
     }
 
+    /// Stops the monotonic clock from `time` until `until`.
+    pub fn stop(&mut self, time: u64, until: u64) {
+        (self.base, self.since) = (self.read(time).mono, self.since.max(until));
+    }
+
+    /// Sets the wall clock to the true time.
+    pub fn set_right(&mut self) {
+        self.wall = START_UNIX_MS;
+    }
+
     /// Sets the wall clock to a random time.
     pub fn jump(&mut self, rng: &mut Rng) {
-        self.wall = 1_000_000_000_000 + rng.below(1_000_000_000_000);
+        self.wall = START_UNIX_MS / 2 + rng.below(START_UNIX_MS);
     }
 }
 

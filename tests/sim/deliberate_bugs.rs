@@ -93,6 +93,31 @@ impl Plan {
                 (self.partitions, self.pauses, self.lossy) = (true, true, true);
                 self.fault_interval_us = self.fault_interval_us.min(100_000);
             }
+            _ => self.provoke_by_surroundings(bug),
+        }
+    }
+
+    /// Like `provoke`, for the bugs that need faults of volumes or clocks.
+    fn provoke_by_surroundings(&mut self, bug: Bug) {
+        match bug {
+            Bug::TermSentUnsynced => {
+                self.focus_on_sole_voter();
+                (self.clients, self.fault_interval_us) = (2, 100_000);
+            }
+            Bug::ElectionIgnoresDisk => (self.slow_elections, self.clients) = (true, 1),
+            Bug::NewDirectoryVotes => {
+                self.focus_on_missing_volumes();
+                (self.clients, self.fault_interval_us) = (2, 100_000);
+            }
+            Bug::ClockCheckedLate => {
+                (self.crashes, self.pauses, self.partitions, self.node_stops) = (false, false, false, false);
+                (self.wrong_clock, self.fault_interval_us) = (Some(0), 20_000);
+            }
+            Bug::LeaseReadsKept => {
+                self.focus_on_reads();
+                self.focus_on_stopping_clocks();
+                (self.partitions, self.crashes, self.fault_interval_us) = (true, false, 100_000);
+            }
             _ => self.provoke_cache_bug(bug),
         }
     }

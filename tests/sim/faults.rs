@@ -23,6 +23,8 @@ pub enum Fault {
     RestoreQuality,
     /// Frees space on the disk of this node, which was full.
     FreeDisk(usize),
+    /// Restarts a node with the volume that it has lacked.
+    Remount(usize),
     /// Ends the process of a node that an operator has asked to stop. The node had some time to
     /// transfer its leadership.
     Stopped(usize),
@@ -47,6 +49,7 @@ impl World {
             Fault::Heal => self.network.blocked.iter_mut().for_each(|row| row.fill(false)),
             Fault::RestoreQuality => self.network.quality = Quality::GOOD,
             Fault::FreeDisk(at) => self.post(at, Input::DiskHasSpace(true)),
+            Fault::Remount(at) => self.remount(at),
             Fault::Stopped(at) => {
                 self.crash(at, false, false);
                 let restart_at = self.time + 1000 + self.fault_rng.below(2_000_000);
@@ -78,9 +81,12 @@ impl World {
             11 | 12 if self.plan.lossy => self.degrade_network(),
             13 if self.plan.slow_disks => {
                 self.nodes[at].slow_until = self.time + self.fault_rng.below(3_000_000);
+                self.nodes[at].slow_sync_us =
+                    self.fault_rng.pick(&[5_000..80_000, 5_000..500_000].each_ref()).clone();
             }
             14 if self.plan.disconnects => self.disconnect_random_client(),
-            15 => self.nodes[at].clock.jump(&mut self.fault_rng),
+            15 => self.nodes[self.plan.wrong_clock.unwrap_or(at)].clock.jump(&mut self.fault_rng),
+            16 if self.plan.missing_volumes => self.unmount_all_but(at),
             16 if self.plan.disk_losses => self.lose_disk(at),
             17 if self.plan.full_disks => self.fill_disk(at),
             18 if self.plan.node_stops => self.stop(at),
@@ -140,7 +146,13 @@ impl World {
 
     fn pause(&mut self, at: usize) {
         let longest = self.fault_rng.pick(&[50_000, 600_000, 2_000_000, 12_000_000]);
+        // A node whose clock stands still may rely on its session for too long, which only fencing
+        // tokens make harmless. The checks of locks would fail after long pauses of this kind.
+        let longest = if self.plan.stopping_clocks { 600_000 } else { longest };
         let until = (self.time + self.fault_rng.below(longest)).min(self.plan.end);
+        if self.plan.stopping_clocks {
+            self.nodes[at].clock.stop(self.time, until);
+        }
         if until > self.time + LONG_PAUSE_US {
             // While the node is frozen, the cluster may consider it dead, and release the locks of
             // its clients. The clients do not notice this. So from now on, the checks must not
@@ -197,6 +209,7 @@ impl World {
         self.load_stopped = true;
         self.network.heal();
         for at in 0..self.nodes.len() {
+            self.remount(at);
             self.nodes[at].paused_until = 0;
             self.nodes[at].slow_until = 0;
             self.post(at, Input::DiskHasSpace(true));

@@ -33,6 +33,9 @@ impl World {
     /// check fails.
     pub fn finish_and_audit(&mut self) -> bool {
         self.end_faults();
+        if self.plan.slow_elections && !self.elects_on_slow_disks() {
+            return false;
+        }
         let deadline = self.time + CLIENTS_IDLE_TIMEOUT_US;
         while self.time < deadline && !self.clients.iter().all(super::client::Client::is_idle) {
             let next = self.time + 100_000;

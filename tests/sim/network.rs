@@ -109,8 +109,8 @@ impl World {
 
     /// Sends a frame that may get lost or arrive twice.
     fn send_lossy(&mut self, from: usize, to: usize, arrival: impl Fn() -> Event) {
+        let is_refused = self.refuse_each_other(from, to);
         let network = &mut self.network;
-        let is_refused = self.upgrades.refuse_each_other(from, to);
         if is_refused || network.blocked[from][to] || network.rng.chance(network.quality.loss) {
             return;
         }
@@ -255,7 +255,11 @@ impl World {
         }
         let frozen = self.time < self.nodes[to].paused_until.max(dialler.paused_until);
         let blocked = self.network.blocked[from][to] || self.network.blocked[to][from];
-        if !self.nodes[to].is_up() || frozen || blocked || self.upgrades.refuse_each_other(from, to) {
+        if !self.nodes[to].is_up() || frozen || blocked {
+            return self.dial_later(from, to);
+        }
+        if self.refuse_each_other(from, to) {
+            self.dial_refused(from);
             return self.dial_later(from, to);
         }
         let id = self.network.next;

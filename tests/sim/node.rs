@@ -10,6 +10,7 @@
 //! this, each event contains the value that `Node::life` had when the event was scheduled.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 use bytes::Bytes;
 use quorate_engine::effect::{Input, TICK};
@@ -23,6 +24,7 @@ use quorate_server::cache::read_cache::ReadCache;
 use super::clock::Clock;
 use super::disk::Disk;
 use super::mapped_files::MappedFiles;
+use super::missing_volumes::Volume;
 use super::rng::Rng;
 use super::simulated_cluster::{Event, World};
 use super::snapshot_files::Background;
@@ -111,6 +113,10 @@ pub struct Node {
     pub paused_until: u64,
     /// Until this time the disk is slow: each sync takes long.
     pub slow_until: u64,
+    /// The time that a sync takes while the disk is slow.
+    pub slow_sync_us: Range<u64>,
+    /// The node's own volume, while the node runs without it.
+    pub missing_volume: Option<Volume>,
     /// The number of client connections that the node has accepted since its start.
     pub accepted: u64,
     /// The open client connections. Maps the number that this node gave to a connection to the
@@ -146,6 +152,8 @@ impl Node {
             directories: 0,
             paused_until: 0,
             slow_until: 0,
+            slow_sync_us: 0..1,
+            missing_volume: None,
             accepted: 0,
             conns: BTreeMap::new(),
             rng,
@@ -162,7 +170,7 @@ impl Node {
     pub fn sync_latency(&mut self, time: u64) -> u64 {
         let rng = &mut self.rng;
         if time < self.slow_until {
-            rng.between(5_000..80_000)
+            rng.between(self.slow_sync_us.clone())
         } else if rng.chance(10) {
             rng.between(1_000..20_000)
         } else {

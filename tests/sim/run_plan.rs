@@ -4,7 +4,7 @@
 //! of them (Groce et al., "Swarm testing", ISSTA 2012).
 
 use quorate_engine::deliberate_bugs::{ActiveBug, Bug};
-use quorate_engine::engine::Config;
+use quorate_engine::engine::{Config, InitialQuorum};
 use quorate_engine::journal::{Meta, Options};
 use quorate_engine::placement::Ring;
 use quorate_protocol::id::{Boot, ClusterId, Identity, NodeId, ShardId};
@@ -87,6 +87,15 @@ pub struct Plan {
     pub upgrade: bool,
     /// If true, one more client returns dead letters (`redrive_workload.rs`).
     pub redrives: bool,
+    /// If true, the run ends with a restart of all nodes on slow disks (`slow_elections.rs`).
+    pub slow_elections: bool,
+    /// If true, nodes start without their data directories for a while (`missing_volumes.rs`).
+    pub missing_volumes: bool,
+    /// If set, all wall clocks are right, except that of this node, which steps. Otherwise all are
+    /// wrong.
+    pub wrong_clock: Option<usize>,
+    /// If true, the monotonic clock of a frozen node stands still, and no read relies on a lease.
+    pub stopping_clocks: bool,
     /// The number of clients.
     pub clients: usize,
     /// If true, clients that hold a lock also write keys with its fencing token.
@@ -159,6 +168,10 @@ impl Plan {
             backup: None,
             upgrade: false,
             redrives: false,
+            slow_elections: false,
+            missing_volumes: false,
+            wrong_clock: None,
+            stopping_clocks: false,
             clients: if settings.idle { 0 } else { rng.index(10) + 4 },
             fenced: false,
             only_profile: None,
@@ -179,6 +192,9 @@ impl Plan {
             plan.choose_long_term_features(&mut rng);
         }
         plan.choose_independent_features(settings);
+        if !settings.idle && !settings.rot && bug.is_none() {
+            plan.choose_surroundings();
+        }
         plan.choose_reliability();
         if settings.rot {
             plan.focus_on_mapped_bit_flips();
@@ -209,6 +225,39 @@ impl Plan {
         self.live_messages = !settings.idle && self.bug.is_none() && Rng::new(self.seed, 11).chance(500);
         let (mut rng, is_ordinary) = (Rng::new(self.seed, 13), !settings.idle && self.bug.is_none());
         (self.upgrade, self.redrives) = (is_ordinary && rng.chance(400), is_ordinary && rng.chance(500));
+    }
+
+    /// Chooses the faults of volumes, clocks and small clusters.
+    fn choose_surroundings(&mut self) {
+        let mut rng = Rng::new(self.seed, 15);
+        self.slow_elections = rng.chance(200);
+        self.wrong_clock = (rng.chance(500) && self.nodes >= 3).then(|| rng.index(3));
+        match rng.below(8) {
+            0 if self.nodes == 3 => self.focus_on_missing_volumes(),
+            1 => self.focus_on_stopping_clocks(),
+            2..=5 if self.nodes == 1 => self.focus_on_sole_voter(),
+            _ => {}
+        }
+    }
+
+    /// Changes the plan: up to two of three nodes start without their data directories.
+    pub fn focus_on_missing_volumes(&mut self) {
+        self.missing_volumes = true;
+        (self.membership, self.spares, self.disk_losses, self.upgrade) = (false, 0, false, false);
+        (self.bit_flips, self.mapped_bit_flips) = (false, false);
+    }
+
+    /// Changes the plan: nodes freeze together with their clocks, as virtual machines can.
+    pub fn focus_on_stopping_clocks(&mut self) {
+        (self.stopping_clocks, self.pauses, self.cache_memory, self.upgrade) = (true, true, 0, false);
+    }
+
+    /// Changes the plan: a single node crashes while others join it.
+    pub fn focus_on_sole_voter(&mut self) {
+        (self.nodes, self.spares, self.membership, self.crashes) = (1, 2, true, true);
+        (self.disk_losses, self.bit_flips, self.mapped_bit_flips, self.upgrade) =
+            (false, false, false, false);
+        self.fault_interval_us = self.fault_interval_us.min(400_000);
     }
 
     /// Disables all faults in some runs. Some properties are guaranteed, and checked, only while no
@@ -273,7 +322,7 @@ impl Plan {
         let mut plan = Self { seed: self.seed ^ (1 << 63), ..self.clone() };
         plan.disable_faults();
         (plan.clients, plan.redrives, plan.snapshot_requests, plan.backup) = (0, false, false, None);
-        (plan.store_max, plan.small_in_flight) = (None, None);
+        (plan.store_max, plan.small_in_flight, plan.wrong_clock) = (None, None, None);
         plan
     }
 
@@ -315,7 +364,7 @@ impl Plan {
     /// Disables faults, upgrades and changes of members.
     pub fn disable_faults(&mut self) {
         self.fault_interval_us = 0;
-        (self.membership, self.spares, self.upgrade) = (false, 0, false);
+        (self.membership, self.spares, self.upgrade, self.slow_elections) = (false, 0, false, false);
     }
 
     /// Changes the plan: many clients compete for few locks. The holders write keys with the
@@ -362,6 +411,10 @@ impl Plan {
         }
         config.store_evicts = self.store_evicts;
         config.in_flight_max = self.small_in_flight.unwrap_or(config.in_flight_max);
+        config.quorum_reads = self.stopping_clocks;
+        if self.missing_volumes {
+            config.initial_quorum = InitialQuorum::All;
+        }
         config.bug = ActiveBug(self.bug);
         config
     }

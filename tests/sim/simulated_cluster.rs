@@ -12,13 +12,13 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use quorate_engine::effect::{Effect, Effects, Input, Now};
-use quorate_engine::journal::{File, FilePart};
+use quorate_engine::journal::{Entry, File, FilePart, Persist};
 use quorate_protocol::id::{Index, NodeId, ShardId};
 use quorate_protocol::peer::{LinkFrame, RaftFrame, SnapshotFrame};
 use quorate_protocol::wire::Wire;
 
 use super::backup_and_restore::Backup;
-use super::check::Checks;
+use super::check::{Checks, durable_terms, wall_clock};
 use super::client::{Client, ClientMessage, Conn, ServerMessage};
 use super::faults::Fault;
 use super::membership_changes::{Operator, founder_life};
@@ -179,6 +179,9 @@ impl World {
             plan,
         };
         for node in 0..count {
+            if world.plan.wrong_clock.is_some() {
+                world.nodes[node].clock.set_right();
+            }
             let at = world.fault_rng.below(300_000);
             world.schedule(at, Event::Start { node });
         }
@@ -286,19 +289,7 @@ impl World {
     pub fn perform(&mut self, at: usize, effects: Effects) {
         for effect in effects {
             match effect {
-                Effect::Persist(batch) => {
-                    let entries = batch.entries.len() as u64;
-                    self.note(at, &[1, batch.seq, entries], || {
-                        let of = |entry: &quorate_engine::journal::Entry| {
-                            format!("{}:{}@{}", entry.shard.0, entry.index, entry.term)
-                        };
-                        let entries: Vec<String> = batch.entries.iter().map(of).collect();
-                        format!("writes batch {} {:?} {}", batch.seq, batch.rows, entries.join(" "))
-                    });
-                    self.check_written_levels(at, &batch);
-                    self.checks.submitted(self.time, at, &batch);
-                    self.submit(at, batch);
-                }
+                Effect::Persist(batch) => self.persist(at, batch),
                 Effect::Background { number, ios } => self.submit_background(at, number, ios),
                 Effect::SendPiece { to, at: place, parts } => {
                     self.read_piece(at, PieceReceiver::Node(node_index(to), place), parts);
@@ -319,6 +310,8 @@ impl World {
                 }
                 Effect::Raft { to, frame } => {
                     self.trace.count(self.time, &[2, at as u64, to.0, hash_bytes(2, &frame.to_wire())]);
+                    let verdict = durable_terms::check(&frame.messages, &self.checks.journal[at]);
+                    self.checks.record_result("terms are durable", self.time, verdict);
                     if let Some(decoded) = self.encode_and_decode(frame) {
                         self.send_raft(at, node_index(to), decoded);
                     }
@@ -353,6 +346,21 @@ impl World {
         }
         let node = &mut self.nodes[at];
         node.read_cache.retain_absent(&mut node.evicted);
+    }
+
+    /// Checks a batch of changes, and passes it to the node's journal.
+    fn persist(&mut self, at: usize, batch: Persist) {
+        self.note(at, &[1, batch.seq, batch.entries.len() as u64], || {
+            let of = |entry: &Entry| format!("{}:{}@{}", entry.shard.0, entry.index, entry.term);
+            let entries: Vec<String> = batch.entries.iter().map(of).collect();
+            format!("writes batch {} {:?} {}", batch.seq, batch.rows, entries.join(" "))
+        });
+        self.check_written_levels(at, &batch);
+        if self.plan.wrong_clock.is_some() {
+            self.checks.record_result("one wrong clock", self.time, wall_clock::check(self.time, &batch));
+        }
+        self.checks.submitted(self.time, at, &batch);
+        self.submit(at, batch);
     }
 
     /// Encodes and decodes a frame, as the real network does. If the decoded frame differs from the

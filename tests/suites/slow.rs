@@ -11,4 +11,5 @@ mod node_sessions;
 mod postgres_relay;
 mod rolling_upgrade;
 mod simulation;
+mod slow_services;
 mod vanished_clients;

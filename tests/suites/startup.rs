@@ -112,7 +112,7 @@ fn a_data_directory_of_another_node_or_cluster_is_rejected() {
     };
     check_error(&start_as("2=127.0.0.1:7412", "2"), &["belongs to node 1, not to node 2", "--node-id"]);
     let output = start_as("1=127.0.0.1:7412,2=127.0.0.1:7422", "1");
-    check_error(&output, &["was founded with --initial-cluster", "1=127.0.0.1:7412", "--initial-cluster"]);
+    check_error(&output, &["was founded as a single node", "without --initial-cluster"]);
 }
 
 #[test]
@@ -427,7 +427,7 @@ fn a_node_that_lost_its_data_directory_is_rejected_by_its_peers() {
 
 /// An older copy of a data directory lacks log entries that the node has acknowledged.
 #[test]
-fn a_node_with_an_older_copy_of_its_data_directory_stops_with_advice() {
+fn a_node_with_an_older_copy_of_its_data_directory_is_repaired() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader(1);
     let follower = 1 + leader % 3;
@@ -445,7 +445,13 @@ fn a_node_with_an_older_copy_of_its_data_directory_stops_with_advice() {
     fs::remove_dir_all(cluster.data_dir(follower)).expect("the directory can be removed");
     copy(scratch.path(), &cluster.data_dir(follower));
     cluster.spawn(follower);
-    assert_ne!(cluster.wait_exit(follower), Some(0));
-    let log = cluster.log(follower);
-    assert!(log.contains("Probably it is an older copy") && log.contains("join again"), "{log}");
+    poll("a new replica", || cluster.log(follower).contains("now holds a replica of shard 0").then_some(()));
+    assert!(cluster.log(follower).contains("has lost log entries of shard 0"));
+    poll("the new replica's vote", || {
+        cluster.client(follower).ask_all("STATUS").contains("role: follower").then_some(())
+    });
+    cluster.kill(leader);
+    let mut client = cluster.client(6 - leader - follower);
+    poll("a write", || (client.ask("SET other 1") == "+OK").then_some(()));
+    assert_eq!(client.ask("GET k"), "19");
 }

@@ -17,6 +17,7 @@
 //!   may not campaign (because of its vote lockout, or because it is passive), this tick is not
 //!   passed to the crate. All other ticks are passed to it, also on passive replicas, because the
 //!   crate grants votes only after enough ticks without a leader.
+//! - Once an election has begun, slow disks lengthen the timeouts (`election_backoff.rs`).
 //!
 //! Subtlety: the vote lockouts of the replicas do not end at exactly the same time. If the first
 //! replica asks for pre-votes when the lockout of another one has not ended, it gets no response.
@@ -25,7 +26,8 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{Consensus, Role};
+use super::{Consensus, ElectionBackoff, Role};
+use crate::deliberate_bugs::Bug;
 use crate::effect::TICK;
 
 /// The number of ticks between two heartbeats of a leader.
@@ -74,6 +76,13 @@ impl Consensus {
         if self.unsynced_snapshot.is_some() {
             return;
         }
+        if self.leader().is_some() {
+            self.backoff = ElectionBackoff::new(self.term());
+        } else if self.backoff.tick(!self.unsynced_hard_states.is_empty(), self.priority.rank)
+            && !self.lease.bug.is(Bug::ElectionIgnoresDisk)
+        {
+            return;
+        }
         let raft = &self.raw.raft;
         if self.leads() {
             if beat || raft.heartbeat_elapsed() + 1 < HEARTBEAT_TICKS {
@@ -89,9 +98,11 @@ impl Consensus {
         } else if self.role() == Role::Follower {
             self.priority.missed_turns = 0;
         }
+        // The only voter of a shard leads at once, and the `raft` crate then asserts this.
+        let is_log_durable = raft.raft_log.persisted == raft.raft_log.last_index();
         if !due {
             self.raw.tick();
-        } else if !self.is_passive() && now >= self.vote_lockout_until {
+        } else if !self.is_passive() && now >= self.vote_lockout_until && is_log_durable {
             // The `raft` crate returns an error if a committed change of replicas is not applied
             // yet. The replica then tries again after the next timeout.
             let _ = self.raw.campaign();

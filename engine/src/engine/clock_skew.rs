@@ -3,40 +3,121 @@
 //!
 //! A node uses its own wall clock while that is within `TOLERANCE_MS` of the median of all nodes.
 //! Otherwise it uses the median. So a leader whose clock is wrong by a year expires no key early.
+//!
+//! Invariant: a shard with several voters gets no wall clock that was not compared with another
+//! node's. This holds after a start, and from the first input after a step of the clock.
 
 use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use quorate_protocol::id::NodeId;
+
+use crate::deliberate_bugs::{ActiveBug, Bug};
+use crate::effect::Now;
 
 /// If the local wall clock differs by more than this from the median of all nodes' clocks, the node
 /// uses the median.
 const TOLERANCE_MS: u64 = 1000;
 /// The clock of another node is ignored if the last message with its time is older than this.
 const VALID_US: u64 = 10_000_000;
+/// A difference is logged when it has lasted this long. A shorter one may come from late messages.
+const WARNING_DELAY_US: u64 = 1_000_000;
 
-/// For each other node: the local time at which its last message arrived, and its wall clock minus
-/// the local monotonic clock, in milliseconds.
-#[derive(Debug, Default)]
-pub(super) struct WallClocks(BTreeMap<NodeId, (u64, i64)>);
+/// The wall clocks of this node and of the others. An *offset* is a wall clock minus this node's
+/// monotonic clock, in milliseconds.
+#[derive(Debug)]
+pub(super) struct WallClocks {
+    own: Now,
+    /// For each other node: the time at which its last message arrived, and its offset.
+    others: BTreeMap<NodeId, (u64, i64)>,
+    /// This node's offset at the last comparison, and the median of all offsets. `None` if no other
+    /// clock was known.
+    compared: Option<(i64, i64)>,
+    /// This node's offset at the last tick.
+    last_offset: Option<i64>,
+    /// If this node's clock is outvoted: the time at which to log this.
+    warn_at: Option<u64>,
+    bug: ActiveBug,
+}
+
+fn offset_of(now: Now) -> i64 {
+    let millis = |time: u64| i64::try_from(time).unwrap_or(i64::MAX);
+    millis(now.wall).saturating_sub(millis(now.mono / 1000))
+}
 
 impl WallClocks {
-    /// Records the wall clock of another node, in milliseconds since 1970.
-    pub(super) fn heard(&mut self, now: u64, node: NodeId, unix_ms: u64) {
-        let millis = |time: u64| i64::try_from(time).unwrap_or(i64::MAX);
-        self.0.insert(node, (now, millis(unix_ms).saturating_sub(millis(now / 1000))));
+    pub(super) fn new(bug: ActiveBug) -> Self {
+        let (own, others) = (Now::default(), BTreeMap::new());
+        Self { own, others, compared: None, last_offset: None, warn_at: None, bug }
     }
 
-    /// Returns the wall clock that this node should use. `own` is the node's own wall clock. Both
-    /// clocks are given as the difference to the monotonic clock, in milliseconds.
-    pub(super) fn agreed(&self, now: u64, own: i64) -> i64 {
-        let valid = self.0.values().filter(|(heard, _)| now < heard + VALID_US).map(|(_, clock)| *clock);
-        let mut clocks: Vec<i64> = valid.chain([own]).collect();
-        clocks.sort_unstable();
-        // With an even number of clocks, the earlier of the two middle ones is used: a key may
-        // expire late, but not early.
-        let median = clocks[(clocks.len() - 1) / 2];
-        if median.abs_diff(own) > TOLERANCE_MS { median } else { own }
+    /// Records the clocks of this node.
+    pub(super) fn set_own(&mut self, now: Now) {
+        self.own = now;
+    }
+
+    /// This node's own wall clock, in milliseconds since 1970.
+    pub(super) fn own_unix_ms(&self) -> u64 {
+        self.own.wall
+    }
+
+    /// Records the wall clock of another node, in milliseconds since 1970.
+    pub(super) fn heard(&mut self, now: u64, node: NodeId, unix_ms: u64) {
+        self.others.insert(node, (now, offset_of(Now { mono: now, wall: unix_ms })));
+    }
+
+    /// Returns the offset that a shard must use. `None` if the shard has other voters, and this
+    /// node knows no other clock.
+    pub(super) fn offset(&mut self, has_other_voters: bool) -> Option<i64> {
+        let own = offset_of(self.own);
+        // A difference of 1 ms is a rounding error.
+        let has_stepped = |before: i64| before.abs_diff(own) > 1 && !self.bug.is(Bug::ClockCheckedLate);
+        if self.compared.is_none_or(|(before, _)| has_stepped(before)) {
+            self.compare();
+        }
+        match self.compared {
+            Some((before, median)) if median.abs_diff(before) > TOLERANCE_MS => {
+                Some(median.saturating_add(own - before))
+            }
+            None if has_other_voters => None,
+            _ => Some(own),
+        }
+    }
+
+    fn compare(&mut self) {
+        let valid = self.others.values().filter(|(heard, _)| self.own.mono < heard + VALID_US);
+        let mut offsets: Vec<i64> = valid.map(|(_, offset)| *offset).collect();
+        self.compared = (!offsets.is_empty()).then(|| {
+            let own = offset_of(self.own);
+            offsets.push(own);
+            offsets.sort_unstable();
+            // With an even number of clocks, the earlier of the two middle ones is used: a key may
+            // expire late, but not early.
+            (own, offsets[(offsets.len() - 1) / 2])
+        });
+    }
+
+    /// Processes a tick, and returns a warning for the log if one is due.
+    pub(super) fn tick(&mut self, now: u64) -> Option<String> {
+        self.compare();
+        let own = offset_of(self.own);
+        let before = self.last_offset.replace(own).unwrap_or(own);
+        let median = self.compared.map_or(own, |(_, median)| median);
+        if median.abs_diff(own) <= TOLERANCE_MS {
+            self.warn_at = None;
+        } else if now >= *self.warn_at.get_or_insert(now + WARNING_DELAY_US) {
+            self.warn_at = Some(u64::MAX);
+            return Some(format!(
+                "the wall clock of this node differs by {:+} s from that of the other nodes, so it uses theirs; check \
+                 the time synchronization of all nodes",
+                own.saturating_sub(median) / 1000
+            ));
+        }
+        (before.abs_diff(own) > TOLERANCE_MS).then(|| {
+            format!("the wall clock of this node has stepped by {:+} s", own.saturating_sub(before) / 1000)
+        })
     }
 }
 
@@ -44,14 +125,37 @@ impl WallClocks {
 mod tests {
     use super::*;
 
+    const HOUR_MS: u64 = 3_600_000;
+
+    fn clocks_at(mono: u64, wall: u64) -> WallClocks {
+        let mut clocks = WallClocks::new(ActiveBug::default());
+        clocks.set_own(Now { mono, wall });
+        clocks
+    }
+
     #[test]
     fn one_wrong_clock_is_outvoted() {
-        let mut clocks = WallClocks::default();
-        assert_eq!(clocks.agreed(0, 5_000_000), 5_000_000, "a single node uses its own clock");
+        let mut clocks = clocks_at(1_000_000, 901_100);
         clocks.heard(1_000_000, NodeId(2), 901_000);
         clocks.heard(1_000_000, NodeId(3), 901_500);
-        assert_eq!(clocks.agreed(2_000_000, 5_000_000), 900_500);
-        assert_eq!(clocks.agreed(2_000_000, 900_100), 900_100);
-        assert_eq!(clocks.agreed(1_000_000 + VALID_US, 5_000_000), 5_000_000, "old reports do not count");
+        assert_eq!(clocks.tick(1_000_000), None);
+        assert_eq!(clocks.offset(true), Some(900_100));
+        clocks.set_own(Now { mono: 1_005_000, wall: 901_105 + HOUR_MS });
+        assert_eq!(clocks.offset(true), Some(900_500), "a step between two ticks is checked");
+        assert_eq!(clocks.tick(1_005_000).unwrap(), "the wall clock of this node has stepped by +3600 s");
+        clocks.set_own(Now { mono: 2_005_000, wall: 902_105 + HOUR_MS });
+        assert!(clocks.tick(2_005_000).unwrap().contains("differs by +3599 s"));
+        assert_eq!(clocks.tick(2_005_000), None);
+    }
+
+    #[test]
+    fn only_a_sole_voter_uses_an_unchecked_clock() {
+        let mut clocks = clocks_at(1_000_000, 5_001_000);
+        assert_eq!((clocks.offset(false), clocks.offset(true)), (Some(5_000_000), None));
+        clocks.heard(1_000_000, NodeId(2), 901_000);
+        assert_eq!(clocks.offset(true), Some(900_000), "of two clocks, the earlier one counts");
+        clocks.set_own(Now { mono: 1_000_000 + VALID_US, wall: 5_011_000 });
+        clocks.tick(1_000_000 + VALID_US);
+        assert_eq!(clocks.offset(true), None, "old reports do not count");
     }
 }

@@ -78,7 +78,7 @@ impl Engine {
     pub fn counts(&self) -> Counts {
         let cache = &self.router.cache;
         let mut counts = Counts {
-            session: self.sessions.are_open(),
+            session: self.has_sessions(),
             stop_risk: self.stop_risk,
             feature_level: self.feature_level(),
             diverged_replicas: self.divergence.replicas().count(),

@@ -49,7 +49,9 @@ impl Engine {
         }
         for (to, messages) in by_peer {
             for messages in in_frames(messages, RaftMessage::weight) {
-                let frame = RaftFrame { messages, ..RaftFrame::default() };
+                // With each vote, a candidate gets a clock to compare its own with.
+                let unix_ms = self.wall_clocks.own_unix_ms();
+                let frame = RaftFrame { messages, unix_ms, ..RaftFrame::default() };
                 fx.push(Effect::Raft { to, frame });
             }
         }

@@ -22,6 +22,7 @@ use quorate_protocol::id::{NodeId, Replica, ShardId, Term};
 use quorate_protocol::members::MemberList;
 use quorate_protocol::peer::{LedShard, RaftFrame, RaftMessage, Work};
 
+use super::members::Contacts;
 use super::{Engine, LEADING_TICKS};
 use crate::consensus::is_of_leader;
 use crate::deliberate_bugs::{ActiveBug, Bug};
@@ -41,10 +42,6 @@ const _: () = assert!(
 );
 /// After this time, the report of a leader about the replicas of its shard is too old to rely on.
 const LEADER_REPORT_VALID_US: u64 = 1_000_000;
-/// A disk is slow if a write takes longer than this.
-const SLOW_DISK_US: u64 = 1_000_000;
-/// After a slow write, a node avoids leadership for this time.
-const DISK_RECOVERY_US: u64 = 10_000_000;
 
 /// The inactive replicas of this node, and what other nodes have reported about their replicas.
 #[derive(Default)]
@@ -71,9 +68,9 @@ pub(super) struct Replicas {
     /// Other nodes that have reported that they avoid leadership, for example because of a slow
     /// disk.
     avoids_leadership: BTreeSet<NodeId>,
+    contacts: Contacts,
     pub(super) resigning: bool,
     pub(super) room: bool,
-    slow_until: u64,
     ticks: u64,
     notices: Vec<(Level, alloc::string::String)>,
 }
@@ -201,12 +198,18 @@ impl Engine {
     }
 
     pub(super) fn raft(&mut self, mono: u64, from: NodeId, frame: RaftFrame, fx: &mut Effects) {
+        let is_waiting =
+            self.founding_check.is_waiting() && !self.replica_config.bug.is(Bug::NewDirectoryVotes);
+        if is_waiting || self.founding_check.is_refused() {
+            return;
+        }
         self.replicas.peers.insert(from);
         if frame.unix_ms > 0 {
             self.wall_clocks.heard(mono, from, frame.unix_ms);
         }
         if let Some(version) = frame.members_version {
             self.send_members(from, version, fx);
+            self.replicas.contacts.record_report(mono, from, version >= self.members.version);
             if frame.avoids_leadership {
                 self.replicas.avoids_leadership.insert(from);
             } else {
@@ -229,8 +232,12 @@ impl Engine {
             self.make_replica(mono, &message);
             let shard = self.shards.get_mut(&message.shard);
             if let Some(shard) = shard.filter(|shard| self.replicas.room || !shard.would_write(&message)) {
-                self.ready_shards.insert(message.shard);
+                let id = message.shard;
+                self.ready_shards.insert(id);
                 shard.receive(mono, message, &self.meta);
+                if shard.consensus().has_lost_entries() {
+                    self.lose_replica(id);
+                }
             }
         }
         for word in frame.cache {
@@ -268,7 +275,19 @@ impl Engine {
         self.replicas.notices.push((Level::Info, text));
     }
 
-    fn drop_replica(&mut self, id: ShardId) -> Option<ReplicaRecord> {
+    /// Ends a replica that has lost acknowledged entries. The leader then replaces it.
+    fn lose_replica(&mut self, id: ShardId) {
+        let Some(row) = self.drop_replica(id) else { return };
+        self.replicas.lose(id, row);
+        let text = format!(
+            "the data directory has lost log entries of shard {} that this node had acknowledged: it is an older copy, \
+             or the disk has dropped synced data. The other nodes replace this replica; check the disk",
+            id.0
+        );
+        self.replicas.notices.push((Level::Warn, text));
+    }
+
+    pub(super) fn drop_replica(&mut self, id: ShardId) -> Option<ReplicaRecord> {
         let mut shard = self.shards.remove(&id)?;
         self.final_outputs.append(&mut shard.give_up_all());
         self.replicas.unneeded.append(&mut shard.all_message_files());
@@ -324,7 +343,7 @@ impl Engine {
                 leading,
                 lost,
                 avoids_leadership: self.avoids_leadership(),
-                unix_ms: self.unix_ms,
+                unix_ms: self.wall_clocks.own_unix_ms(),
                 members_version: Some(self.members.version),
                 ..RaftFrame::default()
             };
@@ -333,13 +352,14 @@ impl Engine {
     }
 
     fn avoids_leadership(&self) -> bool {
-        self.replicas.resigning || !self.replicas.room || self.replicas.slow_until > 0
+        self.replicas.resigning || !self.replicas.room || self.disk_speed.is_stalled()
     }
 
     /// For the shards that this node leads: adds replicas on the nodes that should have one,
     /// removes replicas from all other nodes, and transfers leadership to the preferred leader.
     pub(super) fn manage_replicas(&mut self, mono: u64) {
-        self.watch_disk(mono);
+        let oldest_write = self.awaiting_sync.front().map(|awaiting_sync| awaiting_sync.since);
+        self.replicas.notices.extend(self.disk_speed.tick(mono, oldest_write));
         self.replicas.ticks += 1;
         if !self.replicas.ticks.is_multiple_of(LEADING_TICKS) {
             return;
@@ -351,7 +371,9 @@ impl Engine {
         }
         self.renounce_unknown(mono);
         let avoids_leadership = self.avoids_leadership();
-        let mut may_transfer = self.replicas.ticks.is_multiple_of(TRANSFER_EVERY_TICKS);
+        // On slow disks, an election interrupts the shard for longer than the preference is worth.
+        let mut may_transfer =
+            self.replicas.ticks.is_multiple_of(TRANSFER_EVERY_TICKS) && !self.disk_speed.is_slow();
         if self.current_replicas(mono, ShardId::FIRST).is_none() {
             // This node has no recent report of the leader of shard 0. So its member list may be
             // out of date, and it must not change any replicas.
@@ -366,7 +388,8 @@ impl Engine {
             let life = |node: NodeId| current_lives.get(&node).copied().unwrap_or(0);
             let is_lost =
                 |replica: Replica| replica.life() < life(replica.node) || lost.contains(&(id, replica));
-            let changed = shard.balance(mono, &wanted, is_lost, life);
+            let is_in_contact = |node| self.replicas.contacts.is_confirmed(mono, node);
+            let changed = shard.balance(mono, &wanted, is_lost, life, is_in_contact);
             if avoids_leadership {
                 shard.transfer_leadership(mono, |node| avoiding.contains(&node));
             } else if !changed && may_transfer {
@@ -468,25 +491,6 @@ impl Engine {
         }
         let (heard, led) = self.replicas.led.get(&shard)?;
         (mono < heard + LEADER_REPORT_VALID_US).then(|| led.replicas.clone())
-    }
-
-    /// Makes this node avoid leadership while its disk is slow, because a leader with a slow disk
-    /// delays all writes of its shard.
-    fn watch_disk(&mut self, mono: u64) {
-        let waits =
-            self.awaiting_sync.front().is_some_and(|awaiting_sync| mono > awaiting_sync.since + SLOW_DISK_US);
-        if waits {
-            if self.replicas.slow_until == 0 {
-                let text = "slow disk: transferring leadership to other nodes";
-                self.replicas.notices.push((Level::Warn, text.into()));
-            }
-            self.replicas.slow_until = mono + DISK_RECOVERY_US;
-        } else if self.replicas.slow_until > 0 && mono > self.replicas.slow_until {
-            self.replicas.slow_until = 0;
-            self.replicas
-                .notices
-                .push((Level::Info, "the disk has recovered: this node accepts leadership again".into()));
-        }
     }
 
     /// Passes the collected log lines to the server, which writes them to its log output.

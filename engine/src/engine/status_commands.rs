@@ -105,7 +105,7 @@ impl Engine {
             ("boot", Reply::int(self.meta.boot.0)),
             ("role", Reply::text(system.map_or("none", |shard| shard.role().word()))),
             ("level", level(Some(self.feature_level()))),
-            ("session", Reply::text(if self.sessions.are_open() { "open" } else { "none" })),
+            ("session", Reply::text(if self.has_sessions() { "open" } else { "none" })),
             ("stop", Reply::text(self.stop_risk.map_or_else(|| "ok".into(), |risk| format!("no: {risk}")))),
             (
                 "lost",

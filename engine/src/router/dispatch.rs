@@ -146,7 +146,7 @@ impl Router {
     /// sends nothing: the others are about to close their connections, so the outcome would be
     /// unknown.
     fn can_reach_shards(&mut self, request: &PendingRequest) -> bool {
-        if self.removed {
+        if self.refusal.is_some() {
             return false;
         }
         for part in request.parts.iter().filter(|part| part.is_pending()) {

@@ -43,6 +43,7 @@ use alloc::borrow::ToOwned;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -123,8 +124,8 @@ pub struct Router {
     /// it, and insert it again. This way, only a pointer is moved.
     connections: BTreeMap<u64, Box<Connection>>,
     routes: Vec<Route>,
-    /// True if this node was removed from the cluster. No other node then answers its requests.
-    removed: bool,
+    /// If this node is no valid member of the cluster: the error text for all requests.
+    refusal: Option<String>,
     /// Shards of which this node holds a replica.
     replicas: BTreeSet<ShardId>,
     /// Nodes to which requests can be sent, because the link to them is open.
@@ -163,7 +164,7 @@ impl Router {
             boot,
             shards,
             connections: BTreeMap::new(),
-            removed: false,
+            refusal: None,
             routes: alloc::vec![Route::default(); usize::from(shards)],
             replicas: BTreeSet::new(),
             links: [me].into(),
@@ -280,9 +281,10 @@ impl Router {
         all.filter(|client| client.shard() == shard).collect()
     }
 
-    /// Records that this node was removed from its cluster. From now on, its clients get errors.
-    pub fn remove(&mut self) {
-        self.removed = true;
+    /// Records that this node is no valid member of its cluster. From now on, its clients get an
+    /// error with this text.
+    pub fn refuse_all(&mut self, text: String) {
+        self.refusal = Some(text);
     }
 
     /// Sets the node session in a shard; 0 means none. When the former session ended, the shard

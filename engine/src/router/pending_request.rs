@@ -29,6 +29,8 @@ pub enum InternalRequest {
     /// Declares all former replicas of this node lost, because this node cannot read their records.
     /// The leaders of the shards then remove them and give the node new ones.
     Renounce,
+    /// Stores the new address of this node.
+    Move,
 }
 
 #[derive(Debug)]

@@ -177,9 +177,8 @@ impl Router {
 
     /// Returns the error text for a request that cannot be sent to any leader.
     fn no_leader_text(&self, id: u64, counter: u64) -> String {
-        if self.removed {
-            let me = self.me.0;
-            return format!("node {me} was removed from the cluster; use another node");
+        if let Some(refusal) = &self.refusal {
+            return refusal.clone();
         }
         let pending = self.connections[&counter].requests[&id].parts.iter().find(|part| part.is_pending());
         match pending.map(|part| part.shard) {

@@ -392,22 +392,13 @@ impl Shard {
         self.message_files.all().map(|file| File::Messages(self.id, file)).collect()
     }
 
-    /// If a message file has returned wrong data, or the log has lost entries, returns a text for
-    /// the operator. The engine then stops.
+    /// If a message file has returned wrong data, returns a text for the operator. The engine then
+    /// stops.
     pub(crate) fn take_damage(&mut self) -> Option<String> {
         let wrong = "the checksum of a message is wrong";
         let damage = self.state.queues.take_damage().map(|file| damage_report(self.id, file, wrong));
-        let is_old_copy = || self.consensus.has_lost_entries.then(|| lost_entries_report(self.id));
-        damage.or_else(|| self.message_files.damage.take()).or_else(is_old_copy)
+        damage.or_else(|| self.message_files.damage.take())
     }
-}
-
-fn lost_entries_report(shard: ShardId) -> String {
-    format!(
-        "the data directory has lost log entries of shard {} that this node had acknowledged. Probably it is an older copy. This \
-         node stops. Remove the node from the cluster, and let it join again with an empty directory",
-        shard.0
-    )
 }
 
 fn damage_report(shard: ShardId, file: FileNumber, why: &str) -> String {

@@ -128,6 +128,8 @@ pub(crate) struct ReplicaConfig {
     pub log_memory: usize,
     /// The maximum number of commands in progress in the shard. Further commands get `-BUSY`.
     pub in_flight_max: usize,
+    /// If true, a majority confirms each read, even during the leader lease.
+    pub quorum_reads: bool,
     pub bug: ActiveBug,
 }
 
@@ -211,7 +213,8 @@ pub(crate) struct Shard {
     /// The clock of shard time. Only the leader has it, so it is `None` on all other nodes.
     clock: Option<ShardClock>,
     /// The difference between the wall clock and the monotonic clock `now`, in milliseconds.
-    wall_offset_ms: i64,
+    /// `None` while the node cannot check its wall clock.
+    wall_offset_ms: Option<i64>,
     /// The wall clock time at which shard time was 0, as this leader has logged it last
     /// (`Work::SetClock`).
     logged_clock: Option<i64>,
@@ -350,7 +353,7 @@ impl Shard {
             checkpoints: Checkpoints::default(),
             time: 0,
             clock: None,
-            wall_offset_ms: 0,
+            wall_offset_ms: None,
             logged_clock: None,
             read_floor: 0,
             led_since: 0,
@@ -537,8 +540,8 @@ impl Shard {
 
     /// Sets the difference between the wall clock and the monotonic clock `now`, in milliseconds. A
     /// change by 1 ms is ignored, because it is a rounding error.
-    pub(crate) fn set_wall(&mut self, wall: i64) {
-        if wall.abs_diff(self.wall_offset_ms) > 1 {
+    pub(crate) fn set_wall(&mut self, wall: Option<i64>) {
+        if wall.zip(self.wall_offset_ms).is_none_or(|(new, old)| new.abs_diff(old) > 1) {
             self.wall_offset_ms = wall;
         }
     }
@@ -549,7 +552,8 @@ impl Shard {
     /// or because an operator set the clock. The command is not added if the shard has no other
     /// commands to log and no absolute deadlines.
     fn log_clock(&mut self, clock: &ShardClock) {
-        let unix_ms = self.wall_offset_ms.saturating_add(clock.origin());
+        let Some(wall_offset_ms) = self.wall_offset_ms else { return };
+        let unix_ms = wall_offset_ms.saturating_add(clock.origin());
         let has_moved = self.logged_clock.is_none_or(|logged| logged.abs_diff(unix_ms) > CLOCK_TOLERANCE_MS);
         if has_moved && (self.can_propose() || self.state.has_absolute_deadlines()) {
             let conn = ConnId { node: self.me, session: SessionId(0), counter: INTERNAL_CONNECTION };

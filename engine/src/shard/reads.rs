@@ -2,7 +2,8 @@
 //!
 //! A read is answered when every entry is applied that was committed when the read arrived. To know
 //! these entries, the leader must be sure that no newer leader exists. While it has a lease, this
-//! is certain. Without a lease, it asks a quorum to confirm that it still leads (a read round).
+//! is certain, unless its clock has stood still. Without a lease, or with `--lease-reads off`, it
+//! asks a quorum to confirm that it still leads (a read round).
 //!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", 2014, §6.4.
 
@@ -27,10 +28,10 @@ impl Shard {
     }
 
     /// Returns the time at which the leader lease and all cache leases that this leader granted
-    /// have ended, by the clock of this node. 0 if there are none.
+    /// have ended, by the clock of this node. 0 if there are none, or no read relies on them.
     #[must_use]
     pub(crate) fn lease(&self) -> u64 {
-        self.lease.max(self.invalidations.relied_on_until())
+        if self.config.quorum_reads { 0 } else { self.lease.max(self.invalidations.relied_on_until()) }
     }
 
     pub(super) fn renew_lease(&mut self, now: u64) {
@@ -39,7 +40,9 @@ impl Shard {
     }
 
     pub(super) fn ask_read_round(&mut self, now: u64) {
-        if now < self.lease && !self.rounds.is_empty() {
+        let has_lease =
+            now < self.lease && (!self.config.quorum_reads || self.config.bug.is(Bug::LeaseReadsKept));
+        if has_lease && !self.rounds.is_empty() {
             self.answer_rounds_in_lease(now);
         }
         if self.reads.is_empty() {
@@ -50,7 +53,7 @@ impl Shard {
             self.ready_reads.entry(0).or_default().extend(reads);
             return self.answer_reads(now);
         }
-        if now < self.lease {
+        if has_lease {
             return self.read_in_lease(now, reads);
         }
         self.start_round(now, reads);

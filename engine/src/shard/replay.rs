@@ -26,6 +26,7 @@ impl Replay {
             memory_limit: MemoryLimit { max: STORE_MAX, evicts: false },
             log_memory: 0,
             in_flight_max: IN_FLIGHT_MAX,
+            quorum_reads: false,
             bug,
         };
         Self(Shard::newborn(0, config, 0, HardState::default(), Configuration::default(), meta))

@@ -9,8 +9,8 @@
 //! Invariants:
 //! - If a replica has lost acknowledged data, the leader removes it before any other change. After
 //!   that, it adds a new replica (a new incarnation) on the same node.
-//! - A learner becomes a voter only when its log is close to the leader's log. So the new voters
-//!   can confirm writes at once.
+//! - A learner becomes a voter only when its log is close to the leader's log, and both reach each
+//!   other at the addresses in the member list. So the new voters can confirm writes at once.
 //! - No replica is removed unless a majority of those that remain is up to date. So the removal of
 //!   a node cannot stop the shard while another node is down.
 //! - Learners exist only during these changes.
@@ -73,13 +73,15 @@ impl Shard {
     /// On the leader: makes the next change that brings the replicas to the nodes in `targets`.
     /// Returns true if there was a change to make. `lost` says if a replica has lost acknowledged
     /// data. `life` says how often a node has declared all its replicas lost; this number is part
-    /// of the number (the incarnation) of each new replica.
+    /// of the number (the incarnation) of each new replica. `is_in_contact` says if a node reaches
+    /// this one at its address in the member list.
     pub(crate) fn balance(
         &mut self,
         now: u64,
         targets: &[NodeId],
         lost: impl Fn(Replica) -> bool,
         life: impl Fn(NodeId) -> u32,
+        is_in_contact: impl Fn(NodeId) -> bool,
     ) -> bool {
         if self.leading().is_none() || self.is_transferring() || !self.consensus.may_change() {
             return false;
@@ -94,7 +96,7 @@ impl Shard {
         let step = if self.consensus.conf().is_joint() {
             self.consensus.may_leave(now).then_some(Change::Leave)
         } else {
-            self.next_step(now, targets, lost, life).map(Change::To)
+            self.next_step(now, targets, lost, life, is_in_contact).map(Change::To)
         };
         let Some(step) = step else { return false };
         self.consensus.propose_change(&step);
@@ -107,6 +109,7 @@ impl Shard {
         targets: &[NodeId],
         lost: impl Fn(Replica) -> bool,
         life: impl Fn(NodeId) -> u32,
+        is_in_contact: impl Fn(NodeId) -> bool,
     ) -> Option<Target> {
         let conf = self.consensus.conf();
         let me = self.consensus.me();
@@ -128,6 +131,9 @@ impl Shard {
         if !missing.is_empty() {
             let new = missing.into_iter().map(|node| Replica::new(node, life(node), conf.next));
             return Some(Target { voters, learners: learners.into_iter().chain(new).collect() });
+        }
+        if !nodes(&learners).filter(|node| targets.contains(node)).all(is_in_contact) {
+            return None;
         }
         self.promote_and_remove(now, targets, conf, me)
     }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{Identity, Index, NodeId};
 use quorate_protocol::members::{Member, MemberList};
-use quorate_protocol::op::MemberOp;
+use quorate_protocol::op::{MemberAdd, MemberOp};
 use quorate_protocol::peer::{OpenSession, Work};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::Malformed;
@@ -169,6 +169,14 @@ impl Membership {
     pub fn renounce(&mut self, node: NodeId) -> Option<u32> {
         self.changed = true;
         self.members.renounce(node)
+    }
+
+    /// Changes the address at which other nodes reach a member.
+    pub fn set_address(&mut self, member: &MemberAdd) {
+        if self.members.rows.contains(&member.node) {
+            self.members.rows.change(&member.node, |row| row.peer_address.clone_from(&member.peer_address));
+            self.changed = true;
+        }
     }
 
     /// Prevents further renewals of a leaving member's session. The member can be removed when the

@@ -293,6 +293,10 @@ impl State {
                 Reply::OK
             }
             Work::Forget(node) => Reply::Int(i64::from(self.forget(ctx, node, out))),
+            Work::Move(member) => {
+                self.membership.iter_mut().for_each(|membership| membership.set_address(&member));
+                Reply::OK
+            }
             Work::Renounce(node) => {
                 let life = self.membership.as_mut().and_then(|membership| membership.renounce(node));
                 life.map_or(Reply::Nil, |life| Reply::int(u64::from(life)))

@@ -24,6 +24,7 @@
 //! refused.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
@@ -62,6 +63,8 @@ pub struct AddressBook {
     nodes: Mutex<Nodes>,
     /// True if another member has reported that this node was removed from the cluster.
     self_removed: AtomicBool,
+    /// If another member knows this node with another data directory: the text of its refusal.
+    directory_refusal: OnceLock<String>,
     changed: Notify,
 }
 
@@ -148,6 +151,33 @@ impl AddressBook {
     #[must_use]
     pub fn is_self_removed(&self, local: NodeId, life: u32) -> bool {
         self.self_removed.load(Ordering::Relaxed) || self.is_removed(local, life)
+    }
+
+    /// Records that another member knows this node with another data directory. Returns false if
+    /// this was known already.
+    pub(super) fn set_directory_refused(&self, reason: String) -> bool {
+        let is_new = self.directory_refusal.set(reason).is_ok();
+        if is_new {
+            self.changed.notify_waiters();
+        }
+        is_new
+    }
+
+    /// Returns true if another member knows this node with another data directory.
+    #[must_use]
+    pub fn is_directory_refused(&self) -> bool {
+        self.directory_refusal.get().is_some()
+    }
+
+    /// Waits until another member refuses this node's data directory, and returns its reason.
+    pub async fn until_directory_refused(&self) -> &str {
+        loop {
+            let changed = self.changed();
+            if let Some(reason) = self.directory_refusal.get() {
+                return reason;
+            }
+            changed.await;
+        }
     }
 
     /// Returns true if the cluster will never accept a node with this data directory again.
@@ -252,10 +282,16 @@ impl Nodes {
     }
 }
 
+/// The beginning of the refusal of a node with another data directory. The refused node recognizes
+/// it by these words, which are the same in all releases.
+pub(super) fn other_directory(node: NodeId) -> String {
+    format!("node {} is known with another data directory", node.0)
+}
+
 fn other_directory_refusal(node: NodeId) -> String {
-    let node = node.0;
+    let (reason, node) = (other_directory(node), node.0);
     format!(
-        "node {node} is known with another data directory; restore that directory, or remove the node with `quorate \
+        "{reason}; restore that directory, or remove the node with `quorate \
          member remove {node}` and start it with an empty directory and --join"
     )
 }

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::Peers;
 use super::channels::{run_link, send_raft, send_snapshots};
 use super::handshake::{LocalNode, RemoteNode, open_channel};
-use super::{BoundedQueue, HANDSHAKE_TIMEOUT, SnapshotQueue};
+use super::{BoundedQueue, SnapshotQueue};
 
 /// The delay before this node connects to a peer again: its first value, and its maximum after
 /// repeated failures.
@@ -85,12 +85,11 @@ impl Dialler {
         let mut logged = String::new();
         loop {
             let opened = open_channel(&self.local, node, &self.address, channel, peers);
-            let opened = tokio::time::timeout(HANDSHAKE_TIMEOUT, opened);
             let Some(opened) = self.unless_cancelled(opened).await else {
                 return;
             };
             match opened {
-                Ok(Ok((stream, remote))) => {
+                Ok((stream, remote)) => {
                     delay = REDIAL_DELAYS.0;
                     logged.clear();
                     let until = self.until_refused_or_cancelled(&remote);
@@ -100,13 +99,12 @@ impl Dialler {
                         run_link(stream, node, Side::Opener, peers, until).await;
                     }
                 }
-                Ok(Err(why)) => {
+                Err(why) => {
                     if logged != why && channel == Channel::Raft {
                         tracing::warn!("cannot connect to node {} at {}: {why}", node.0, self.address);
                         logged = why;
                     }
                 }
-                Err(_) => tracing::debug!("no response from node {} at {}", node.0, self.address),
             }
             if self.unless_cancelled(tokio::time::sleep(delay)).await.is_none() {
                 return;
@@ -121,16 +119,16 @@ impl Dialler {
         self.peers.snapshots.lock().insert(self.node, Arc::clone(&queue));
         while self.unless_cancelled(queue.wait()).await.is_some() {
             let opened = open_channel(&self.local, self.node, &self.address, Channel::Snapshot, &self.peers);
-            match self.unless_cancelled(tokio::time::timeout(HANDSHAKE_TIMEOUT, opened)).await {
+            match self.unless_cancelled(opened).await {
                 None => break,
-                Some(Ok(Ok((stream, remote)))) => {
+                Some(Ok((stream, remote))) => {
                     let until = self.until_refused_or_cancelled(&remote);
                     send_snapshots(stream, self.node, &queue, &self.peers, until).await;
                 }
                 // The connection for snapshot transfers could not be opened. The queued frames are
                 // dropped, because the nodes repeat them if necessary. The reason is not logged
                 // here, because the task of the Raft connection logs it.
-                Some(Ok(Err(_)) | Err(_)) => {
+                Some(Err(_)) => {
                     queue.clear();
                     self.unless_cancelled(tokio::time::sleep(REDIAL_DELAYS.1)).await;
                 }

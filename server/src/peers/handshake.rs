@@ -15,17 +15,14 @@ use quorate_protocol::wire::Wire;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::Peers;
+use super::address_book::other_directory;
 use super::framing::{ReadError, configure_socket, read_frame, write_frame};
+use super::resolver::Resolver;
+use super::{HANDSHAKE_TIMEOUT, Peers};
 
 /// Maximum size of the first frame in each direction. A longer frame is rejected, because it cannot
 /// come from a node.
 pub(super) const HELLO_BYTES_MAX: usize = 4096;
-
-/// Time limit for connecting. If a node is unreachable, TCP repeats its first packet after one
-/// second, and doubles this delay every time. A new attempt after one second avoids the longer
-/// delays. So a node that becomes reachable is connected soon.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The identity and the addresses of this node, for handshakes.
 #[derive(Debug, Clone)]
@@ -98,6 +95,12 @@ impl LocalNode {
             ));
         }
         let book = &peers.address_book;
+        if book.is_directory_refused() {
+            // What this node knows of other directories may come from a second founding.
+            return Some(format!(
+                "the cluster has refused the data directory of node {local}; read the log of that node"
+            ));
+        }
         book.refusal(hello.node, hello.identity, hello.boot.life())
             .or_else(|| book.level_refusal(hello.node, remote.levels))
     }
@@ -134,21 +137,23 @@ impl From<GreetingFailure> for String {
 
 /// Sends a greeting on a new connection, and returns the response.
 pub(super) async fn greet(
+    resolver: &Resolver,
     address: &str,
     opening: Opening,
-    connect_timeout: Duration,
+    response_timeout: Duration,
     response_bytes_max: usize,
 ) -> Result<(TcpStream, Welcome), GreetingFailure> {
     let failed = |why: &dyn std::fmt::Display| GreetingFailure::Other(why.to_string());
-    let connected = timeout(connect_timeout, TcpStream::connect(address)).await;
-    let mut stream = connected.map_err(|_| failed(&"no response"))?.map_err(|error| failed(&error))?;
+    let mut stream = resolver.connect(address).await.map_err(GreetingFailure::Other)?;
     configure_socket(&stream).map_err(|error| failed(&error))?;
     let greeting = Greeting { version: PEER_VERSION, opening };
     write_frame(&mut stream, &greeting).await.map_err(|error| failed(&error))?;
-    let response = read_frame(&mut stream, response_bytes_max).await.map_err(|error| match error {
-        ReadError::Closed => GreetingFailure::Closed,
-        error => failed(&error),
-    })?;
+    let response = timeout(response_timeout, read_frame(&mut stream, response_bytes_max)).await;
+    let response =
+        response.map_err(|_| failed(&"no response to the greeting"))?.map_err(|error| match error {
+            ReadError::Closed => GreetingFailure::Closed,
+            error => failed(&error),
+        })?;
     let welcome = Welcome::from_wire(response)
         .map_err(|malformed| failed(&format!("the response is not from a Quorate node ({malformed})")))?;
     Ok((stream, welcome))
@@ -163,7 +168,7 @@ pub(super) async fn open_channel(
     channel: Channel,
     peers: &Peers,
 ) -> Result<(TcpStream, RemoteNode), String> {
-    let greet = |opening| greet(address, opening, CONNECT_TIMEOUT, HELLO_BYTES_MAX);
+    let greet = |opening| greet(&peers.resolver, address, opening, HANDSHAKE_TIMEOUT, HELLO_BYTES_MAX);
     let hello = local.hello(node, channel);
     let (stream, welcome) = match greet(Opening::HelloWithLevels((hello.clone(), local.levels))).await {
         Err(GreetingFailure::Closed) => match peers.address_book.cluster_level() {
@@ -180,6 +185,10 @@ pub(super) async fn open_channel(
     let remote = match welcome {
         Welcome::Yes(hello) => RemoteNode { hello, levels: NodeLevels::FIRST },
         Welcome::YesWithLevels((hello, levels)) => RemoteNode { hello, levels },
+        Welcome::No(why) if why.starts_with(&other_directory(local.meta.node)) => {
+            peers.set_directory_refused(why.clone());
+            return Err(why);
+        }
         Welcome::No(why) | Welcome::Later(why) => return Err(why),
         Welcome::Removed(why) => {
             peers.address_book.set_self_removed();

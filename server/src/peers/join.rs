@@ -16,12 +16,11 @@ use quorate_protocol::limits::ADDRESS_MAX;
 use quorate_protocol::op::{MemberAdd, MemberOp, Op};
 use quorate_protocol::peer::{Join, Joined, Opening, Welcome};
 use quorate_protocol::reply::{Code, Reply};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::HANDSHAKE_TIMEOUT;
 use super::Peers;
 use super::handshake::{GreetingFailure, LocalNode, greet};
+use super::resolver::Resolver;
 use crate::clock;
 use crate::output_queue::{Out, OutputQueue};
 
@@ -45,26 +44,23 @@ const RESPONSE_BYTES_MAX: usize = 64 << 10;
 pub async fn join_cluster(members: &[String], join: &Join, levels: NodeLevels) -> Result<Joined, String> {
     let since = clock::now().mono;
     let mut logged = String::new();
+    let resolver = Resolver::default();
     loop {
         let mut last_error = String::new();
         for member in members {
-            match timeout(RESPONSE_TIMEOUT, request_join(member, join, levels)).await {
-                Ok(Ok(Welcome::Joined(joined))) => return Ok(joined),
-                Ok(Ok(Welcome::No(why) | Welcome::Removed(why))) => {
+            match request_join(&resolver, member, join, levels).await {
+                Ok(Welcome::Joined(joined)) => return Ok(joined),
+                Ok(Welcome::No(why) | Welcome::Removed(why)) => {
                     return Err(format!("--join {member}: {why}"));
                 }
-                Ok(Ok(Welcome::Later(why))) => last_error = format!("--join {member}: {why}"),
-                Ok(Ok(Welcome::Yes(_) | Welcome::YesWithLevels(_))) => {
+                Ok(Welcome::Later(why)) => last_error = format!("--join {member}: {why}"),
+                Ok(Welcome::Yes(_) | Welcome::YesWithLevels(_)) => {
                     return Err(format!(
                         "--join {member}: unexpected response; run the same release on all nodes"
                     ));
                 }
-                Ok(Err(why)) => {
+                Err(why) => {
                     last_error = format!("--join {member}: {why}; give the peer address of a running member");
-                }
-                Err(_) => {
-                    last_error =
-                        format!("--join {member}: no response; give the peer address of a running member");
                 }
             }
         }
@@ -79,8 +75,13 @@ pub async fn join_cluster(members: &[String], join: &Join, levels: NodeLevels) -
     }
 }
 
-async fn request_join(member: &str, join: &Join, levels: NodeLevels) -> Result<Welcome, String> {
-    let greet = |opening| greet(member, opening, HANDSHAKE_TIMEOUT, RESPONSE_BYTES_MAX);
+async fn request_join(
+    resolver: &Resolver,
+    member: &str,
+    join: &Join,
+    levels: NodeLevels,
+) -> Result<Welcome, String> {
+    let greet = |opening| greet(resolver, member, opening, RESPONSE_TIMEOUT, RESPONSE_BYTES_MAX);
     match greet(Opening::JoinWithLevels((join.clone(), levels))).await {
         Err(GreetingFailure::Closed) => Ok(greet(Opening::Join(join.clone())).await?.1),
         greeted => Ok(greeted?.1),
@@ -105,7 +106,23 @@ pub(super) async fn handle_join(
     if join.peer_address.len() > ADDRESS_MAX {
         return Welcome::No(format!("the address of node {node} exceeds {ADDRESS_MAX} bytes"));
     }
-    if let Err(why) = check_reachable(&join.peer_address).await {
+    if book.is_directory_refused() {
+        return Welcome::Later(format!(
+            "the cluster has refused the data directory of node {}",
+            local.meta.node.0
+        ));
+    }
+    let addresses = book.addresses();
+    if let Some(listed) =
+        addresses.get(&local.meta.node).filter(|at| addresses.len() == 1 && **at != local.peer_address)
+    {
+        return Welcome::Later(format!(
+            "node {} has moved to {}, but is listed at {listed}; a move needs feature level 2",
+            local.meta.node.0, local.peer_address
+        ));
+    }
+    // A member that cannot be reached would never get a replica.
+    if let Err(why) = peers.resolver.connect(&join.peer_address).await {
         return Welcome::No(format!(
             "node {} cannot reach node {node} at {}: {why}; correct --peer-listen or --peer-advertise",
             local.meta.node.0, join.peer_address,
@@ -114,16 +131,6 @@ pub(super) async fn handle_join(
     match admit(peers, join_command(join)).await {
         Ok(life) => Welcome::Joined(joined(local, peers, life)),
         Err(refusal) => refusal,
-    }
-}
-
-/// Checks that the new node accepts connections. Otherwise the cluster would get a member that
-/// counts for majorities, but never answers.
-async fn check_reachable(address: &str) -> Result<(), String> {
-    match timeout(HANDSHAKE_TIMEOUT, TcpStream::connect(address)).await {
-        Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err("no response".to_owned()),
     }
 }
 

@@ -27,6 +27,7 @@ mod framing;
 mod handshake;
 pub mod join;
 pub mod log_throttle;
+mod resolver;
 mod send_queue;
 mod snapshot_reader;
 #[cfg(test)]
@@ -37,7 +38,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_engine::effect::Side;
+use quorate_engine::effect::{Input, Side};
 use quorate_engine::journal::FilePart;
 use quorate_protocol::id::NodeId;
 use quorate_protocol::peer::{LinkFrame, RaftFrame, SnapshotAt, SnapshotFrame};
@@ -52,10 +53,11 @@ use crate::engine_queue::EngineQueue;
 use crate::output_queue::OutputQueues;
 use address_book::AddressBook;
 use log_throttle::{LogThrottle, WarningKind};
+use resolver::Resolver;
 use send_queue::BoundedQueue;
 use snapshot_reader::PieceQueue;
 
-/// Time limit for opening a connection and for its handshake.
+/// Time limit for the handshake on an open connection.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval at which `log_suppressed_warnings` looks for warnings to log.
 const SUPPRESSED_WARNINGS_INTERVAL: Duration = Duration::from_secs(5);
@@ -81,6 +83,7 @@ pub struct Peers {
     /// connection to open.
     snapshots: Mutex<BTreeMap<NodeId, SnapshotQueue>>,
     pieces: PieceQueue,
+    resolver: Resolver,
     log_throttle: Mutex<LogThrottle>,
 }
 
@@ -96,7 +99,15 @@ impl Peers {
             links: Mutex::default(),
             snapshots: Mutex::default(),
             pieces: PieceQueue::default(),
+            resolver: Resolver::default(),
             log_throttle: Mutex::default(),
+        }
+    }
+
+    /// Ends this node's part in the cluster, because a member knows it with another data directory.
+    pub fn set_directory_refused(&self, reason: String) {
+        if self.address_book.set_directory_refused(reason) {
+            self.engine_queue.post_urgent(Input::DirectoryRefused, 0);
         }
     }
 

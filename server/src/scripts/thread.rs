@@ -1,15 +1,20 @@
-//! The thread that runs the scripts of all connections.
-//!
-//! A function of the Lua libraries cannot be interrupted, and not every slow use of one can be
-//! foreseen. So a slow script must not delay the event loop: then it delays only other scripts.
+//! The thread that runs the scripts of all connections. So a slow script delays other scripts, but
+//! no other commands.
 
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, OnceLock};
 use std::thread;
 
-use quorate_protocol::reply::Reply;
+use parking_lot::Mutex;
+use quorate_protocol::reply::{Code, Reply};
 
-use super::{ScriptLibrary, ScriptRun, ScriptStep};
+use super::{ScriptLibrary, ScriptRun, ScriptStep, failed};
+
+/// The stack of the thread. The interpreter limits the depth of its recursions: 1,000 levels in the
+/// compiler, and 200 calls through its libraries. Only the used part takes memory.
+const STACK_BYTES: usize = 16 << 20;
 
 /// A script that begins or continues.
 pub struct Job {
@@ -25,7 +30,8 @@ pub struct Job {
 #[derive(Default)]
 pub struct ScriptThread {
     library: Arc<ScriptLibrary>,
-    jobs: OnceLock<Sender<Job>>,
+    jobs: Mutex<Option<Sender<Job>>>,
+    is_off: AtomicBool,
 }
 
 impl ScriptThread {
@@ -35,19 +41,40 @@ impl ScriptThread {
         &self.library
     }
 
+    /// Refuses all later scripts: `--scripts off`.
+    pub fn switch_off(&self) {
+        self.is_off.store(true, Ordering::Relaxed);
+    }
+
     /// Runs the next step of a script.
-    ///
-    /// # Panics
-    /// If the operating system cannot start a thread.
     pub fn submit(&self, job: Job) {
-        let jobs = self.jobs.get_or_init(|| {
-            let (sender, receiver) = channel();
-            let library = Arc::clone(&self.library);
-            let thread = thread::Builder::new().name("scripts".to_owned());
-            thread.spawn(move || serve(&receiver, &library)).expect("a thread can be started");
-            sender
-        });
-        jobs.send(job).expect("the thread runs as long as the process");
+        if self.is_off.load(Ordering::Relaxed) {
+            let text = "scripts are switched off on this node; start it with --scripts on";
+            return (job.done)(job.run, failed(Code::Err, text));
+        }
+        match self.sender() {
+            Ok(jobs) => jobs.send(job).expect("the thread runs as long as the process"),
+            Err(error) => {
+                let text = format!(
+                    "the node cannot start its thread for scripts: {error}; retry, or raise its limits for \
+                     processes and memory"
+                );
+                (job.done)(job.run, failed(Code::Busy, text));
+            }
+        }
+    }
+
+    /// Starts the thread unless it runs. After a failure, the next script tries again.
+    fn sender(&self) -> io::Result<Sender<Job>> {
+        let mut jobs = self.jobs.lock();
+        if let Some(sender) = &*jobs {
+            return Ok(sender.clone());
+        }
+        let (sender, receiver) = channel();
+        let library = Arc::clone(&self.library);
+        let thread = thread::Builder::new().name("scripts".to_owned()).stack_size(STACK_BYTES);
+        thread.spawn(move || serve(&receiver, &library))?;
+        Ok(jobs.insert(sender).clone())
     }
 }
 

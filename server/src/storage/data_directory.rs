@@ -323,7 +323,13 @@ impl DataDir {
         }
         // The founders are compared instead of the cluster's id, because a restored cluster has
         // another id than a new cluster of the same founders.
-        if meta.founders != founding.founders {
+        // A node that was founded alone may have moved since.
+        let is_alone = meta.founders.len() == 1 && founding.founders.len() == 1;
+        if meta.founders != founding.founders && !is_alone {
+            if meta.founders.len() == 1 {
+                let text = "was founded as a single node; start it without --initial-cluster, and other nodes with --join";
+                return foreign(text.to_owned());
+            }
             let known: Vec<String> =
                 meta.founders.iter().map(|(id, address)| format!("{}={address}", id.0)).collect();
             let known = known.join(",");

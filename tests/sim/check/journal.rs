@@ -32,7 +32,7 @@ pub fn chain(before: Chain, entry: &Entry) -> Chain {
 pub type Chains = Vec<Chain>;
 
 /// What one node must read from its journal after a restart.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct ExpectedJournal {
     logs: BTreeMap<ShardId, Chains>,
     rows: BTreeMap<ShardId, ReplicaRecord>,
@@ -93,6 +93,12 @@ impl ExpectedJournal {
             logs.get(&shard).and_then(|log| log.get(place)) == Some(&chain)
         };
         has(&self.logs) || has(&self.former)
+    }
+
+    /// Returns the record of a replica as the node has stored it durably.
+    #[must_use]
+    pub fn record(&self, shard: ShardId) -> Option<&ReplicaRecord> {
+        self.rows.get(&shard)
     }
 
     /// Records that the node has started. After the next restart, it must again read the data that

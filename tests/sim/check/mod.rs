@@ -6,6 +6,7 @@
 
 pub mod command_order;
 pub mod deadlock;
+pub mod durable_terms;
 pub mod election_safety;
 pub mod exactly_once;
 pub mod fencing_tokens;
@@ -26,6 +27,7 @@ pub mod raft_log;
 pub mod redrives;
 pub mod replica_digests;
 pub mod reply_correctness;
+pub mod wall_clock;
 
 use std::collections::BTreeMap;
 
@@ -94,7 +96,8 @@ pub struct Checks {
     leases: leader_leases::Leases,
     log: raft_log::Logs,
     digests: replica_digests::Digests,
-    journal: Vec<journal::ExpectedJournal>,
+    /// For each node, what it must read from its journal after a restart.
+    pub journal: Vec<journal::ExpectedJournal>,
     /// For each node, true if the simulator has damaged its disk. If any other node reports damage,
     /// this is a violation.
     damaged: Vec<bool>,
@@ -135,7 +138,8 @@ impl Checks {
         }
     }
 
-    fn record_result(&mut self, property: &'static str, time: u64, verdict: CheckResult) {
+    /// Records a violation if a check has found one.
+    pub fn record_result(&mut self, property: &'static str, time: u64, verdict: CheckResult) {
         if let Err(text) = verdict {
             self.fail(property, time, text);
         }

@@ -34,6 +34,7 @@ fn follower() -> Shard {
         memory_limit: MemoryLimit::default(),
         log_memory: 1 << 20,
         in_flight_max: IN_FLIGHT_MAX,
+        quorum_reads: false,
         bug: ActiveBug::default(),
     };
     let hard = HardState { term: 1, vote: LEADER };

@@ -141,8 +141,8 @@ fn create_unloadable_dir(scratch: &Scratch, founding: &Founding) -> Name {
     name
 }
 
-fn settings(seed: u64) -> EngineConfig {
-    EngineConfig::new(seed, "a:1".into())
+fn settings(recovered: &Recovered) -> Result<EngineConfig, String> {
+    Ok(EngineConfig::new(recovered.meta.cluster.0, String::new()))
 }
 
 #[test]

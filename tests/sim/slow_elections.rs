@@ -1,0 +1,58 @@
+//! The check that shards elect leaders on slow disks.
+//!
+//! When the other faults have ended, all nodes restart. Their disks then need 130 to 500 ms for
+//! each sync. In some runs, one node keeps a fast disk, and so cannot know how long the others
+//! need.
+
+use quorate_engine::consensus::Role;
+use quorate_protocol::id::ShardId;
+
+use super::node::ProcessState;
+use super::simulated_cluster::{Event, World};
+
+/// After the last node has started, every shard must have a leader within this time.
+const ELECTION_TIMEOUT_US: u64 = 15_000_000;
+/// The time that the cluster gets to repair what the other faults have left.
+const REPAIR_US: u64 = 3_000_000;
+const STEP_US: u64 = 100_000;
+
+impl World {
+    /// Restarts all nodes on slow disks, and waits for leaders. Returns false if a check fails.
+    pub fn elects_on_slow_disks(&mut self) -> bool {
+        if !self.run_until(self.time + REPAIR_US) {
+            return false;
+        }
+        let sync_us = self.fault_rng.pick(&[130_000, 250_000, 500_000]);
+        let fast = self.fault_rng.index(2 * self.nodes.len());
+        for at in 0..self.nodes.len() {
+            self.crash(at, false, false);
+            self.nodes[at].slow_until = if at == fast { 0 } else { u64::MAX };
+            self.nodes[at].slow_sync_us = sync_us..sync_us + 1000;
+            self.schedule(self.time + 1000, Event::Start { node: at });
+        }
+        let mut deadline = self.time + ELECTION_TIMEOUT_US;
+        let mut waiting: Vec<ShardId> = (0..self.plan.shards).map(ShardId).collect();
+        while let Some(shard) = waiting.first() {
+            if self.time > deadline {
+                let text = format!("shard {} has no leader on disks with syncs of {sync_us} us", shard.0);
+                self.fail("service recovers", text);
+            }
+            if !self.run_until(self.time + STEP_US) {
+                return false;
+            }
+            if self.nodes.iter().any(|node| node.state == ProcessState::Starting) {
+                deadline = self.time + ELECTION_TIMEOUT_US;
+            }
+            let reports =
+                self.nodes.iter().filter_map(|node| node.engine.as_ref()).flat_map(|engine| engine.report());
+            // After a restart, a leader applies entries only when it has committed one of its own.
+            for led in
+                reports.filter(|report| report.role == Role::Leader && report.applied > report.snapshot)
+            {
+                waiting.retain(|shard| *shard != led.shard);
+            }
+        }
+        self.nodes.iter_mut().for_each(|node| node.slow_until = 0);
+        true
+    }
+}

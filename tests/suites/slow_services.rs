@@ -1,0 +1,66 @@
+//! Tests clusters whose disks or name service are slow. `slow_services.c` plays both.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use quorate_tests::external_programs::is_installed;
+use quorate_tests::real_cluster::{Cluster, Scratch, poll};
+
+fn compile_library(scratch: &Scratch) -> Option<PathBuf> {
+    let library = scratch.path().join("slow_services.so");
+    let mut compile = Command::new("cc");
+    compile.args(["-Wall", "-Werror", "-shared", "-fPIC", "-o"]).arg(&library);
+    compile.args([concat!(env!("CARGO_MANIFEST_DIR"), "/suites/slow_services.c"), "-ldl"]);
+    is_installed("cc", &mut compile).then_some(library)
+}
+
+fn write_through(cluster: &Cluster, id: usize, command: &str) {
+    poll("an acknowledged write", || (cluster.client(id).ask(command) == "+OK").then_some(()));
+}
+
+#[test]
+fn leaders_are_elected_if_each_sync_takes_half_a_second() {
+    let scratch = Scratch::new();
+    let Some(library) = compile_library(&scratch) else { return };
+    let mut cluster = Cluster::plan(3);
+    for id in 1..=3 {
+        let mut command = cluster.command(id);
+        command.env("LD_PRELOAD", &library).env("SYNC_MS", "500");
+        cluster.spawn_with(id, command);
+    }
+    write_through(&cluster, 1, "SET k v");
+    let leader = cluster.leader(1);
+    let survivor = 1 + leader % 3;
+    cluster.kill(leader);
+    write_through(&cluster, survivor, "SET other w");
+    assert_eq!(cluster.client(survivor).ask("GET k"), "v");
+    assert!(cluster.log(survivor).contains("slow disk: a write took"), "{}", cluster.log(survivor));
+}
+
+#[test]
+fn a_cluster_forms_with_slow_lookups_and_keeps_its_addresses_when_they_fail() {
+    let scratch = Scratch::new();
+    let Some(library) = compile_library(&scratch) else { return };
+    let broken = scratch.path().join("broken");
+    let mut cluster = Cluster::plan(3);
+    let founders = cluster.founders();
+    let start = |cluster: &mut Cluster, id: usize, may_break: bool| {
+        let usual = cluster.command(id);
+        let by_name = |word: &str| {
+            if word == founders { word.replace("127.0.0.1", "node.test") } else { word.to_owned() }
+        };
+        let mut command = Command::new(usual.get_program());
+        command.args(usual.get_args().map(|word| by_name(&word.to_string_lossy())));
+        command.env("LD_PRELOAD", &library).env("LOOKUP_MS", "1200");
+        command.envs(may_break.then_some(("LOOKUP_BROKEN", &broken)));
+        cluster.spawn_with(id, command);
+    };
+    (1..=3).for_each(|id| start(&mut cluster, id, true));
+    (1..=3).for_each(|id| cluster.wait_ready(id));
+
+    std::fs::write(&broken, "").expect("the file can be written");
+    cluster.kill(2);
+    cluster.kill(3);
+    start(&mut cluster, 2, false);
+    write_through(&cluster, 1, "SET k v");
+}
