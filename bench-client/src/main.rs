@@ -1,5 +1,4 @@
 //! `bench-client`: a load generator for Quorate. `docs/bench-client.md` shows how to use it.
-#![allow(clippy::print_stdout, clippy::print_stderr, reason = "this program's output is its purpose")]
 
 mod arguments;
 mod clock;
@@ -10,6 +9,7 @@ mod failover;
 mod interrupt;
 mod key_distribution;
 mod load_generator;
+mod output;
 mod plot;
 mod quorate;
 mod recorder;
@@ -55,7 +55,7 @@ fn main() -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("bench-client: {error}");
+            output::note(&format!("bench-client: {error}\n"));
             ExitCode::FAILURE
         }
     }
@@ -91,9 +91,9 @@ fn run(workload: &Workload, options: &LoadOptions) -> Result<(), String> {
         write_file(path, &plot(format!("{workload}, {}", options.summary()), &runs, workload).to_svg()?)?;
     }
     if shows_tables(output.json.as_deref()) {
-        println!("{}", report::runs_table(&figures));
+        output::print(&report::runs_table(&figures))?;
     }
-    eprint!("{}{}", report::errors(&runs), report::notes(&figures, &load));
+    output::note(&format!("{}{}", report::errors(&runs), report::notes(&figures, &load)));
     let json = json!({
         "workload": workload.to_string(),
         "clients": load.clients,
@@ -147,7 +147,7 @@ fn failover(options: &FailoverOptions) -> Result<(), String> {
     }
     let json = json!({ "milliseconds_to_first_write": millis });
     if shows_tables(options.json.as_deref()) {
-        println!("{}", report::failover_table(&[("Quorate", millis)]));
+        output::print(&report::failover_table(&[("Quorate", millis)]))?;
     }
     write_json(options.json.as_deref(), &json)
 }
@@ -162,10 +162,7 @@ fn shows_tables(json: Option<&Path>) -> bool {
 fn write_json(json: Option<&Path>, figures: &Value) -> Result<(), String> {
     match json {
         Some(path) if shows_tables(json) => write_file(path, &format!("{figures:#}\n")),
-        Some(_) => {
-            println!("{figures:#}");
-            Ok(())
-        }
+        Some(_) => output::print(&format!("{figures:#}")),
         None => Ok(()),
     }
 }

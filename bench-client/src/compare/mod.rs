@@ -278,7 +278,7 @@ pub(crate) fn run(options: &CompareOptions) -> Result<(), String> {
             }
         };
         if shows_tables(json) {
-            println!("### {name}\n\n{table}\n");
+            crate::output::print(&format!("### {name}\n\n{table}\n"))?;
         }
         all.insert(name, figures);
     }

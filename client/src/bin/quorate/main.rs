@@ -43,6 +43,7 @@ fn main() -> ExitCode {
         None => interactive_mode::run(&runtime, &mut cluster, &screen),
         Some(verb) => runtime.block_on(run_command(verb, &mut cluster, &screen)),
     };
+    let result = result.and_then(|code| screen.check_written().map(|()| code));
     let code = result.unwrap_or_else(|error| screen.print_error(&error));
     // The program ends now, so it does not wait for background tasks, such as the client's
     // connection.

@@ -1,7 +1,8 @@
 //! Prints results as text or as JSON.
 
-use std::io::Write as _;
+use std::io::{self, ErrorKind, Write as _};
 use std::process::ExitCode;
+use std::sync::OnceLock;
 
 use quorate_protocol::reply::Reply;
 use quorate_protocol::resp::{self, Dialect};
@@ -14,11 +15,13 @@ use crate::error::CliError;
 #[derive(Debug)]
 pub(crate) struct Screen {
     output: Output,
+    /// The first error of standard output.
+    write_error: OnceLock<io::Error>,
 }
 
 impl Screen {
     pub(crate) fn new(output: Output) -> Self {
-        Self { output }
+        Self { output, write_error: OnceLock::new() }
     }
 
     pub(crate) fn is_json(&self) -> bool {
@@ -39,7 +42,7 @@ impl Screen {
             out.pop();
         }
         out.push(b'\n');
-        write_out(&out);
+        self.write_out(&out);
     }
 
     /// Prints a message of a subscription on one line.
@@ -56,41 +59,57 @@ impl Screen {
 
     /// Prints a line of text.
     pub(crate) fn line(&self, line: &str) {
-        write_out(format!("{line}\n").as_bytes());
+        self.write_out(format!("{line}\n").as_bytes());
     }
 
     /// Prints a JSON value on one line.
     pub(crate) fn value(&self, value: &Value) {
-        write_out(format!("{value}\n").as_bytes());
+        self.write_out(format!("{value}\n").as_bytes());
     }
 
     /// Prints rows in columns. The first row is the heading.
     pub(crate) fn table(&self, rows: &[Vec<String>]) {
-        write_out(columns(rows).as_bytes());
+        self.write_out(columns(rows).as_bytes());
     }
 
     /// Prints a note to standard error.
     pub(crate) fn note(&self, text: &str) {
-        let _ = writeln!(std::io::stderr(), "quorate: {text}");
+        let _ = writeln!(io::stderr(), "quorate: {text}");
     }
 
     /// Prints an error to standard error. Returns its exit code.
     pub(crate) fn print_error(&self, error: &CliError) -> ExitCode {
         if self.is_json() {
             let error = json!({ "code": error.code, "text": error.text, "exit": error.exit });
-            let _ = writeln!(std::io::stderr(), "{}", json!({ "error": error }));
+            let _ = writeln!(io::stderr(), "{}", json!({ "error": error }));
         } else {
             self.note(&error.to_string());
         }
         ExitCode::from(error.exit)
     }
-}
 
-/// Writes to standard output. Errors are ignored, because the program that reads the output may
-/// have closed the pipe (`quorate … | head`).
-fn write_out(bytes: &[u8]) {
-    let mut out = std::io::stdout().lock();
-    let _ = out.write_all(bytes).and_then(|()| out.flush());
+    /// Returns true if standard output has refused a result.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.write_error.get().is_some()
+    }
+
+    /// Fails if a result was lost, for example on a full disk. It is no error if the reader has
+    /// ended, as in `quorate … | head`.
+    pub(crate) fn check_written(&self) -> Result<(), CliError> {
+        match self.write_error.get().filter(|error| error.kind() != ErrorKind::BrokenPipe) {
+            Some(error) => Err(CliError::internal(format!(
+                "the command has run, but its result cannot be written to standard output: {error}"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    fn write_out(&self, bytes: &[u8]) {
+        let mut out = io::stdout().lock();
+        if let Err(error) = out.write_all(bytes).and_then(|()| out.flush()) {
+            self.write_error.get_or_init(|| error);
+        }
+    }
 }
 
 fn columns(rows: &[Vec<String>]) -> String {

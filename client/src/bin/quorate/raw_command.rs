@@ -61,7 +61,7 @@ pub(crate) async fn send(
     Ok(ExitCode::SUCCESS)
 }
 
-/// SUB: prints messages until Ctrl-C.
+/// SUB: prints messages until Ctrl-C, or until the output fails.
 async fn follow(cluster: &mut Cluster, screen: &Screen, sub: Sub) -> Result<ExitCode, CliError> {
     let mut options = Subscribe::default().prefetch(sub.prefetch);
     if let Some(lease) = sub.lease {
@@ -73,7 +73,7 @@ async fn follow(cluster: &mut Cluster, screen: &Screen, sub: Sub) -> Result<Exit
     let client = cluster.client().await?;
     let mut subscription = client.subscribe(sub.topic, options).await?;
     let mut interrupted = pin!(tokio::signal::ctrl_c());
-    loop {
+    while !screen.has_failed() {
         let message = tokio::select! {
             biased;
             _ = &mut interrupted => break,
@@ -89,10 +89,10 @@ async fn follow(cluster: &mut Cluster, screen: &Screen, sub: Sub) -> Result<Exit
         screen.message(values.into());
     }
     subscription.close().await?;
-    Ok(ExitCode::from(INTERRUPTED))
+    Ok(subscription_exit_code(screen))
 }
 
-/// SUBSCRIBE and PSUBSCRIBE: prints live messages until Ctrl-C.
+/// SUBSCRIBE and PSUBSCRIBE: prints live messages until Ctrl-C, or until the output fails.
 async fn follow_channels(
     cluster: &mut Cluster,
     screen: &Screen,
@@ -107,7 +107,7 @@ async fn follow_channels(
         }
     };
     let mut interrupted = pin!(tokio::signal::ctrl_c());
-    loop {
+    while !screen.has_failed() {
         let message = tokio::select! {
             biased;
             _ = &mut interrupted => break,
@@ -121,5 +121,9 @@ async fn follow_channels(
         screen.message(values);
     }
     subscription.close().await?;
-    Ok(ExitCode::from(INTERRUPTED))
+    Ok(subscription_exit_code(screen))
+}
+
+fn subscription_exit_code(screen: &Screen) -> ExitCode {
+    if screen.has_failed() { ExitCode::SUCCESS } else { ExitCode::from(INTERRUPTED) }
 }
