@@ -19,14 +19,13 @@ use tokio::time::timeout;
 use crate::client::local_commands::ClientRegistry;
 use crate::connection_limit::ConnectionLimit;
 use crate::metrics;
+use crate::os::sockets;
 use crate::shared_state::Shared;
 
 /// The time limit for a client to send the header of its HTTP request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time limit for a whole HTTP connection.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause after a failed `accept`, for example because no file descriptor is free.
-const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Answers HTTP requests until the process ends, on up to `max` connections at a time.
 ///
@@ -42,10 +41,7 @@ pub async fn serve(
 ) {
     let mut gate = ConnectionLimit::new("admin", max);
     loop {
-        let Ok((stream, _)) = listener.accept().await else {
-            tokio::time::sleep(ACCEPT_RETRY_PAUSE).await;
-            continue;
-        };
+        let (stream, _) = sockets::accept(&listener, "admin").await;
         let Some(permit) = gate.enter() else { continue };
         let (shared, client_registry) = (Arc::clone(&shared), Arc::clone(&client_registry));
         tokio::spawn(async move {

@@ -18,6 +18,7 @@ pub mod founding_record;
 pub mod io_threads;
 pub mod metrics;
 pub mod node;
+pub mod os;
 pub mod output_queue;
 pub mod peers;
 mod refusal_file;

@@ -20,6 +20,7 @@ use quorate_engine::engine::Counts;
 
 use crate::aliases;
 use crate::client::local_commands::ClientRegistry;
+use crate::os::output::STDERR;
 use crate::shared_state::Shared;
 
 /// The value of the HTTP header `Content-Type` for the text format of Prometheus.
@@ -128,6 +129,7 @@ fn all_metrics(shared: &Shared, client_registry: &ClientRegistry) -> Vec<Metric>
             "Queue messages in memory, without those in files, in bytes",
             Gauge(size(counts.message_bytes)),
         ),
+        ("dropped_log_lines", "Lines that standard error did not accept", Counter(STDERR.dropped_lines())),
         (
             "journal_commits",
             "Journal commits on stable storage, each with one or more syncs",

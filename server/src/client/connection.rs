@@ -730,7 +730,7 @@ impl Connection {
             // If the check of the client's machine cannot start, the usual time limit of TCP
             // remains. This limit may end the connection of a subscriber that reads nothing for a
             // while. Then the client must connect again.
-            self.subscriber_check = SubscriberCheck::start(&self.stream).ok().map(Box::new);
+            self.subscriber_check = SubscriberCheck::start(&self.stream).map(Box::new);
         }
         let id = self.next_id;
         self.next_id += 1;

@@ -51,7 +51,7 @@ enum GreetingError {
 }
 
 async fn read_opening(stream: &mut TcpStream) -> Result<Opening, GreetingError> {
-    configure_socket(stream).map_err(|_| GreetingError::Closed)?;
+    configure_socket(stream);
     let frame = read_frame(stream, HELLO_BYTES_MAX).await.map_err(|error| match error {
         ReadError::Closed => GreetingError::Closed,
         ReadError::Malformed(why) => GreetingError::Malformed(why),

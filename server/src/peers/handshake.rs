@@ -145,7 +145,7 @@ pub(super) async fn greet(
 ) -> Result<(TcpStream, Welcome), GreetingFailure> {
     let failed = |why: &dyn std::fmt::Display| GreetingFailure::Other(why.to_string());
     let mut stream = resolver.connect(address).await.map_err(GreetingFailure::Other)?;
-    configure_socket(&stream).map_err(|error| failed(&error))?;
+    configure_socket(&stream);
     let greeting = Greeting { version: PEER_VERSION, opening };
     write_frame(&mut stream, &greeting).await.map_err(|error| failed(&error))?;
     let response = timeout(response_timeout, read_frame(&mut stream, response_bytes_max)).await;

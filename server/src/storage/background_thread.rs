@@ -28,6 +28,8 @@ use super::mmap::Mappings;
 use super::spare_files::{SpareFiles, limit_old_contents};
 use super::uncached_file::UncachedFile;
 use crate::clock;
+use crate::os::open_files::open_patiently;
+use crate::os::threads;
 
 /// Interval between two checks of the free space of the disk.
 const FREE_SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -139,8 +141,7 @@ impl Background {
             open: None,
             unsynced_bytes: 0,
         };
-        let builder = std::thread::Builder::new().name("background".into());
-        let thread = builder.spawn(move || worker.run()).expect("the system can create a thread");
+        let thread = threads::start("background", move || worker.run());
         Self { shared, thread: Some(thread) }
     }
 
@@ -328,7 +329,7 @@ impl<L: Listener> Worker<L> {
                 self.file(*file)?.sync_data()?;
                 self.unsynced_bytes = 0;
                 let path = self.path.join(file.path());
-                File::open(path.parent().expect("the file is in a directory"))?.sync_all()
+                open_patiently(|| File::open(path.parent().expect("the file is in a directory")))?.sync_all()
             }
             Io::Remove { file } => {
                 self.open.take_if(|(open, _)| open == file);
@@ -388,7 +389,7 @@ impl<L: Listener> Worker<L> {
                 self.reused.insert(name, 0);
             }
             let options = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).clone();
-            self.open = Some((name, options.open(path)?));
+            self.open = Some((name, open_patiently(|| options.open(&path))?));
         }
         Ok(&self.open.as_ref().expect("the file was just opened").1)
     }

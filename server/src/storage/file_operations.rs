@@ -21,6 +21,7 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 use super::direct_io::DirectSegment;
 use super::mmap::Mappings;
+use crate::os::open_files::open_patiently;
 
 /// Size of each write that fills a new segment (journal file) with zeroes.
 const ZERO_WRITE_BYTES: usize = 1 << 20;
@@ -156,7 +157,7 @@ impl Disk {
         }
         let options =
             OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).clone();
-        let file = options.open(self.path_of(name))?;
+        let file = open_patiently(|| options.open(self.path_of(name)))?;
         if matches!(name, Name::Meta | Name::Manifest | Name::Members) && file.metadata()?.len() == 0 {
             // Allocates the whole file, so that a vote can be stored even if the disk is full
             // later.
@@ -251,7 +252,7 @@ impl Disk {
         }
         if !self.synced_names.contains(&name) {
             let path = self.path_of(name);
-            File::open(path.parent().unwrap_or(&self.path))?.sync_all()?;
+            open_patiently(|| File::open(path.parent().unwrap_or(&self.path)))?.sync_all()?;
             self.synced_names.push(name);
         }
         Ok(())
@@ -415,10 +416,10 @@ pub(super) fn ensure_reserve(path: &Path) -> io::Result<bool> {
     }
     let unfinished = reserve.with_extension("making");
     let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
-    // If the file system cannot allocate space without writing, zeroes are written instead.
+    // If the file system or a sandbox refuses to allocate space, zeroes are written instead.
     let allocated = fallocate(&file, FallocateFlags::empty(), 0, SEGMENT_SIZE).map_err(io::Error::from);
     let made = match allocated {
-        Err(error) if error.kind() == ErrorKind::Unsupported => write_zeroes(&file, 0, SEGMENT_SIZE),
+        Err(error) if !is_full(&error) => write_zeroes(&file, 0, SEGMENT_SIZE),
         done => done,
     };
     if let Err(error) = made.and_then(|()| file.sync_all()) {

@@ -26,6 +26,7 @@ use super::data_directory::DataDir;
 use super::file_operations::{LARGE_COMMIT_BYTES, is_full, prepare};
 use super::mmap::ReadAhead;
 use crate::clock;
+use crate::os::threads;
 
 /// If no further commit is written to the journal for this time, the thread writes a frontier
 /// record, which proves that all earlier commits were synced. So recovery can distinguish a damaged
@@ -98,9 +99,6 @@ pub struct StorageThreads {
 impl StorageThreads {
     /// Starts the journal thread, the thread that creates the next journal file in advance, and the
     /// background thread for snapshots. The directory stays locked until the journal thread ends.
-    ///
-    /// # Panics
-    /// If the operating system cannot create a thread.
     #[must_use]
     pub fn start(dir: DataDir, journal: Journal, listener: impl Listener) -> Self {
         let shared = Shared::default();
@@ -119,8 +117,7 @@ impl StorageThreads {
             disk_space,
             remover,
         };
-        let builder = std::thread::Builder::new().name("journal".into());
-        let thread = builder.spawn(move || worker.run()).expect("the system can create a thread");
+        let thread = threads::start("journal", move || worker.run());
         Self { shared, message_bytes, thread: Some(thread), background, read_ahead: ReadAhead::start() }
     }
 
@@ -312,8 +309,7 @@ impl Preparer {
                 }
             }
         };
-        let builder = std::thread::Builder::new().name("journal-ahead".into());
-        builder.spawn(work).expect("the system can create a thread");
+        threads::start("journal-ahead", work);
         Self { requests }
     }
 

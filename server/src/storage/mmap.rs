@@ -19,6 +19,8 @@ use memmap2::{Mmap, MmapOptions};
 use parking_lot::Mutex;
 use quorate_engine::journal::File as Name;
 
+use crate::os::threads;
+
 /// Mappings of at least this size are unmapped by a separate thread. Otherwise the engine might
 /// have to wait, because the operating system needs a millisecond for each 100 MiB.
 const BACKGROUND_UNMAP_MIN_BYTES: usize = 16 << 20;
@@ -80,8 +82,7 @@ impl ReadAhead {
                 part.iter().step_by(PAGE_BYTES).for_each(|byte| _ = std::hint::black_box(*byte));
             }
         };
-        let builder = std::thread::Builder::new().name("read-ahead".into());
-        builder.spawn(work).expect("the system can create a thread");
+        threads::start("read-ahead", work);
         Self(sender)
     }
 
@@ -112,6 +113,9 @@ log names the disk. Repair or replace the disk and start the node again: the oth
 /// If the operating system returns an error.
 pub fn stop_on_unreadable_pages() -> io::Result<()> {
     let stop = || {
+        // The write blocks if standard error is a full pipe. Then SIGALRM ends the process.
+        // SAFETY: `alarm` has no preconditions, and is allowed in a signal handler.
+        unsafe { nix::libc::alarm(1) };
         // An error is ignored: standard error may be closed, and the process exits in any case.
         let _ = rustix::io::write(rustix::stdio::stderr(), DISK_ERROR_MESSAGE);
         signal_hook::low_level::exit(70)

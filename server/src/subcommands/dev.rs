@@ -5,7 +5,7 @@
 //! stops when its standard input is closed.
 
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader, Write, stdout};
+use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
@@ -17,6 +17,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::flags::DevFlags;
 use crate::founding_record::founding_meta;
+use crate::os::output::STDOUT;
 
 /// Interval between two checks whether all nodes still run.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -261,11 +262,7 @@ fn print_cluster(nodes: &[Node], leader: &str) {
 }
 
 fn print(text: &str) {
-    let mut out = stdout().lock();
-    // The error is ignored: it only means that the program that reads the output has closed the
-    // pipe.
-    let _ = out.write_all(text.as_bytes());
-    let _ = out.flush();
+    STDOUT.print(text.as_bytes());
 }
 
 fn stop(nodes: &mut [Node]) {

@@ -19,6 +19,8 @@ use rustix::net::sockopt;
 use tokio::net::TcpStream;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
+use crate::os::sockets::warn_if_refused;
+
 const CHECK_INTERVAL: Duration = Duration::from_secs(8);
 /// The connection ends if this number of checks in a row find that the client's machine
 /// acknowledges nothing.
@@ -66,12 +68,14 @@ pub(super) struct SubscriberCheck {
 impl SubscriberCheck {
     /// Starts the check of a connection. Turns off the time limit of TCP for unacknowledged data,
     /// because this limit would disconnect a slow subscriber.
-    pub(super) fn start(stream: &TcpStream) -> io::Result<Self> {
-        sockopt::set_tcp_keepcnt(stream, PROBES_MAX)?;
-        sockopt::set_tcp_user_timeout(stream, 0)?;
+    /// Returns `None`, and keeps the limit, if the system refuses an option that the check needs.
+    pub(super) fn start(stream: &TcpStream) -> Option<Self> {
+        warn_if_refused("TCP_INFO", is_silent(stream))?;
+        warn_if_refused("TCP_KEEPCNT", sockopt::set_tcp_keepcnt(stream, PROBES_MAX))?;
+        warn_if_refused("TCP_USER_TIMEOUT", sockopt::set_tcp_user_timeout(stream, 0))?;
         let mut interval = interval(CHECK_INTERVAL);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Ok(Self { interval, silent_checks: 0 })
+        Some(Self { interval, silent_checks: 0 })
     }
 }
 
