@@ -94,8 +94,11 @@ pub const CLIENT_MEMORY: usize = 1 << 30;
 pub const CLIENT_MEMORY_MIN: usize = 64 << 20;
 /// If a connection uses more memory than `CLIENT_ALLOWANCE` for this time without a break, the node
 /// may close it. The node does this only while all client connections together have used up
-/// `CLIENT_MEMORY`, and begins with the connection that uses the most memory.
+/// `CLIENT_MEMORY`, and another connection needs memory.
 pub const CLIENT_PATIENCE: u64 = 10_000;
+/// Like `CLIENT_PATIENCE`, for a connection that waits for its client: the client has read nothing
+/// for this time, or has no output to read and has sent nothing.
+pub const CLIENT_STALL: u64 = 500;
 /// The maximum number of requests that a node has received and not begun to execute. At this limit
 /// the node stops reading from clients.
 pub const ENGINE_QUEUE_REQUESTS_MAX: usize = 65_536;

@@ -3,71 +3,87 @@
 //! Each connection adds up the memory that it uses (`client/connection/memory.rs`). It may always
 //! use `limits::CLIENT_ALLOWANCE` bytes. For more memory, it needs a charge: a part of the common
 //! limit that is reserved for this connection. Charges change in large steps, so that few requests
-//! touch the shared counter. If a charge would exceed the limit, it is refused, and the connection
-//! reports this to its client.
+//! touch the shared table.
 //!
-//! Invariant: the sum of all charges never exceeds the limit. The memory in use can be slightly
-//! higher, because a connection first stores the bytes of a read or the replies of an engine turn,
-//! and then charges them. If the charge is refused, the connection frees the bytes at once. Each
-//! I/O thread has at most one connection with uncharged bytes at a time.
+//! If a charge would exceed the limit, the connections that hold memory without need are evicted:
+//! they lose their charges and close. `Holder::fault` says which these are. If that would not make
+//! enough room, the charge is refused, and the connection reports this to its client.
 //!
-//! Subtlety: a few clients that use much memory for a long time must not block all other clients.
-//! So after a refused charge, the node looks for connections that have used more than
-//! `limits::CLIENT_ALLOWANCE` without a break for `limits::CLIENT_PATIENCE`. It asks them to
-//! release their memory or close, the largest first, until enough memory will be free.
+//! Invariant: the sum of all charges never exceeds the limit. The memory in use can be higher for a
+//! moment. A connection first stores the bytes of a read or the replies of an engine turn, and then
+//! charges them. An evicted connection frees its memory when its task runs next.
+//!
+//! Subtlety: a connection that makes progress is not evicted for one that needs as much. Otherwise
+//! many large requests would evict each other, and none would be completed.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
-use quorate_protocol::limits::{CLIENT_ALLOWANCE, CLIENT_PATIENCE};
+use quorate_protocol::limits::{CLIENT_ALLOWANCE, CLIENT_PATIENCE, CLIENT_STALL};
 
 use crate::clock;
 use crate::output_queue::{Out, OutputQueue};
 
-/// The memory that is reserved for a connection is a multiple of this number of bytes. So the
-/// shared counter of all connections changes rarely.
+/// A charge is a multiple of this number of bytes.
 const CHARGE_STEP_BYTES: usize = CLIENT_ALLOWANCE;
-/// The shortest time between two searches for connections that must release memory.
-const SEARCH_INTERVAL_US: u64 = 100_000;
-/// The value of `LargeConnection::since_us` for a connection that must not be asked to release
-/// memory.
-const NEVER: u64 = u64::MAX;
 
-/// A connection that has used more than `CLIENT_ALLOWANCE` bytes at least once.
+/// What must happen before a connection can free its memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WaitsFor {
+    /// The node must answer requests.
+    Node,
+    /// The client must complete a request or a transaction, or a blocking request must end.
+    ClientInput,
+    /// The client must read its output.
+    ClientRead,
+}
+
+/// Why a connection may be evicted. The lowest value is evicted first.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Fault {
+    /// Its client has made no progress for `CLIENT_STALL`.
+    Stalled(Reverse<usize>),
+    /// Its client is behind with reading, and it holds more than the requester needs. Messages for
+    /// subscribers can fill the memory in less time than `CLIENT_STALL`.
+    UnreadOutput { progress_us: u64 },
+    /// It has had a charge for `CLIENT_PATIENCE` without a break.
+    Overdue(Reverse<usize>),
+}
+
+/// A connection that has a charge.
 #[derive(Debug)]
-struct LargeConnection {
+struct Holder {
     output_queue: Arc<OutputQueue>,
-    /// The number of bytes that are reserved for the connection. Only the task of this connection
-    /// changes it. `reclaim` reads it to find the largest connections.
-    charged: AtomicUsize,
-    /// The time at which the connection last began to use more than `CLIENT_ALLOWANCE` bytes. It is
-    /// `NEVER` after `reclaim` has asked the connection to release memory, so that the connection
-    /// is asked only once.
-    since_us: AtomicU64,
+    charged: usize,
+    charged_since_us: u64,
+    waits_for: WaitsFor,
+    /// When the client last made progress, or the connection began to wait for it.
+    progress_us: u64,
 }
 
-#[derive(Debug, Default)]
-struct LargeConnections {
-    by_number: HashMap<u64, Arc<LargeConnection>>,
-    /// Before this time, `reclaim` does not search for connections that must release memory.
-    next_search_us: u64,
-}
+impl Holder {
+    fn is_stalled(&self, now: u64) -> bool {
+        self.waits_for != WaitsFor::Node && now >= self.progress_us + 1000 * CLIENT_STALL
+    }
 
-/// Counts and limits the memory that all client connections of the node use together. The first
-/// `CLIENT_ALLOWANCE` bytes of each connection are not counted.
-#[derive(Debug, Default)]
-pub struct ClientMemory {
-    max: usize,
-    charged: AtomicUsize,
-    refused: AtomicU64,
-    disconnected: AtomicU64,
-    large: Mutex<LargeConnections>,
+    /// Returns why this connection may be evicted for one that needs `wanted` bytes in all.
+    fn fault(&self, wanted: usize, now: u64) -> Option<Fault> {
+        if self.is_stalled(now) {
+            Some(Fault::Stalled(Reverse(self.charged)))
+        } else if self.waits_for == WaitsFor::ClientRead && self.charged > wanted {
+            Some(Fault::UnreadOutput { progress_us: self.progress_us })
+        } else if now >= self.charged_since_us + 1000 * CLIENT_PATIENCE {
+            Some(Fault::Overdue(Reverse(self.charged)))
+        } else {
+            None
+        }
+    }
 }
 
 /// The memory use of all client connections, for metrics and INFO.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub struct MemoryUsage {
     /// The memory that connections have reserved, in bytes. Each connection may use another
     /// `CLIENT_ALLOWANCE` bytes, which are not counted here.
@@ -80,57 +96,83 @@ pub struct MemoryUsage {
     pub disconnected: u64,
 }
 
+/// The charges of all connections, by the numbers of the connections.
+#[derive(Debug, Default)]
+struct Charges {
+    usage: MemoryUsage,
+    holders: HashMap<u64, Holder>,
+}
+
+impl Charges {
+    /// Changes the charge of a connection to `wanted`. Returns false if there is no room.
+    fn set(&mut self, number: u64, wanted: usize, output_queue: &Arc<OutputQueue>, now: u64) -> bool {
+        if wanted == 0 {
+            self.remove(number);
+            return true;
+        }
+        let before = self.holders.get(&number).map_or(0, |holder| holder.charged);
+        let missing = (self.usage.bytes - before + wanted).saturating_sub(self.usage.max);
+        if missing > 0 && !self.evict(missing, number, wanted, now) {
+            return false;
+        }
+        let holder = self.holders.entry(number).or_insert_with(|| Holder {
+            output_queue: Arc::clone(output_queue),
+            charged: 0,
+            charged_since_us: now,
+            waits_for: WaitsFor::Node,
+            progress_us: now,
+        });
+        holder.charged = wanted;
+        self.usage.bytes = self.usage.bytes - before + wanted;
+        true
+    }
+
+    fn remove(&mut self, number: u64) -> Option<Holder> {
+        self.holders.remove(&number).inspect(|holder| self.usage.bytes -= holder.charged)
+    }
+
+    /// Evicts connections that hold `missing` bytes together, for a requester that needs `wanted`
+    /// bytes in all. Returns false and evicts none if too few are at fault. A requester that is at
+    /// fault itself evicts only those whose turn would come before its own.
+    fn evict(&mut self, missing: usize, requester: u64, wanted: usize, now: u64) -> bool {
+        let faults = self.holders.iter().filter_map(|(&number, holder)| {
+            let fault = holder.fault(wanted, now)?;
+            Some((fault, number, holder.charged))
+        });
+        let mut faults: Vec<_> = faults.collect();
+        faults.sort_unstable();
+        let mut freed = 0;
+        let last =
+            faults.iter().take_while(|(_, number, _)| *number != requester).position(|(.., charged)| {
+                freed += charged;
+                freed >= missing
+            });
+        let Some(last) = last else { return false };
+        for holder in faults[..=last].iter().filter_map(|(_, number, _)| self.remove(*number)) {
+            holder.output_queue.add(Out::ReleaseMemory);
+            holder.output_queue.wake();
+        }
+        true
+    }
+}
+
+/// Counts and limits the memory that all client connections of the node use together. The first
+/// `CLIENT_ALLOWANCE` bytes of each connection are not counted.
+#[derive(Debug, Default)]
+pub struct ClientMemory(Mutex<Charges>);
+
 impl ClientMemory {
     /// Creates the account of a node whose client connections may use `max` bytes together.
     #[must_use]
     pub fn new(max: usize) -> Self {
-        Self { max, ..Self::default() }
+        let usage = MemoryUsage { max, ..MemoryUsage::default() };
+        Self(Mutex::new(Charges { usage, holders: HashMap::new() }))
     }
 
     /// Returns the present memory use.
     #[must_use]
     pub fn usage(&self) -> MemoryUsage {
-        MemoryUsage {
-            bytes: self.charged.load(Ordering::Relaxed),
-            max: self.max,
-            refused: self.refused.load(Ordering::Relaxed),
-            disconnected: self.disconnected.load(Ordering::Relaxed),
-        }
-    }
-
-    fn reserve(&self, bytes: usize) -> bool {
-        let fits = |charged: usize| charged.checked_add(bytes).filter(|sum| *sum <= self.max);
-        self.charged.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fits).is_ok()
-    }
-
-    /// Finds the connections that have used more than `CLIENT_ALLOWANCE` bytes for at least
-    /// `CLIENT_PATIENCE`, and asks them to release their memory or close. The largest are asked
-    /// first, until an eighth of the limit will be free.
-    fn reclaim(&self, now: u64) {
-        let mut large = self.large.lock();
-        if now < large.next_search_us {
-            return;
-        }
-        large.next_search_us = now + SEARCH_INTERVAL_US;
-        let is_overdue = |connection: &&Arc<LargeConnection>| {
-            let since = connection.since_us.load(Ordering::Relaxed);
-            since.checked_add(1000 * CLIENT_PATIENCE).is_some_and(|due| due <= now)
-        };
-        let charge = |connection: &Arc<LargeConnection>| connection.charged.load(Ordering::Relaxed);
-        let mut overdue: Vec<_> = large.by_number.values().filter(is_overdue).collect();
-        overdue.sort_unstable_by_key(|connection| core::cmp::Reverse(charge(connection)));
-        let mut remaining = self.charged.load(Ordering::Relaxed);
-        for connection in overdue {
-            let charged = charge(connection);
-            if remaining <= self.max - self.max / 8 || charged == 0 {
-                return;
-            }
-            remaining = remaining.saturating_sub(charged);
-            connection.since_us.store(NEVER, Ordering::Relaxed);
-            self.disconnected.fetch_add(1, Ordering::Relaxed);
-            connection.output_queue.add(Out::ReleaseMemory);
-            connection.output_queue.wake();
-        }
+        self.0.lock().usage
     }
 }
 
@@ -139,64 +181,81 @@ impl ClientMemory {
 pub struct Account {
     memory: Arc<ClientMemory>,
     number: u64,
+    /// The last charge. If `ClientMemory` no longer has it, the connection was evicted.
     charged: usize,
-    /// `None` until the connection uses more than `CLIENT_ALLOWANCE` bytes for the first time.
-    large: Option<Arc<LargeConnection>>,
+    /// True if the client has made progress since the last call of `record_wait`.
+    has_progress: bool,
 }
 
 impl Account {
     /// Creates the account of a new connection.
     #[must_use]
     pub fn new(number: u64, memory: Arc<ClientMemory>) -> Self {
-        Self { memory, number, charged: 0, large: None }
+        Self { memory, number, charged: 0, has_progress: false }
     }
 
     /// Reserves memory for the connection, which now uses `held` bytes, or releases what it no
     /// longer needs. Returns false and changes nothing if the limit of all connections does not
-    /// allow this.
+    /// allow this, or if the connection was evicted and still needs a charge.
     pub fn charge(&mut self, held: usize, output_queue: &Arc<OutputQueue>) -> bool {
         if held <= CLIENT_ALLOWANCE && self.charged == 0 {
             return true;
         }
         let wanted = held.saturating_sub(CLIENT_ALLOWANCE).next_multiple_of(CHARGE_STEP_BYTES);
-        if wanted <= self.charged {
-            self.release(self.charged - wanted);
-            return true;
-        }
-        if !self.memory.reserve(wanted - self.charged) {
+        let mut charges = self.memory.0.lock();
+        if wanted > 0 && self.is_evicted_from(&charges) {
             return false;
         }
-        let large = self.large.get_or_insert_with(|| {
-            let output_queue = Arc::clone(output_queue);
-            let large = LargeConnection {
-                output_queue,
-                charged: AtomicUsize::new(0),
-                since_us: AtomicU64::new(NEVER),
-            };
-            let large = Arc::new(large);
-            self.memory.large.lock().by_number.insert(self.number, Arc::clone(&large));
-            large
-        });
-        if self.charged == 0 {
-            large.since_us.store(clock::mono(), Ordering::Relaxed);
+        let is_charged =
+            wanted == self.charged || charges.set(self.number, wanted, output_queue, clock::mono());
+        if is_charged {
+            self.charged = wanted;
         }
-        self.charged = wanted;
-        large.charged.store(wanted, Ordering::Relaxed);
-        true
+        is_charged
     }
 
-    fn release(&mut self, bytes: usize) {
-        let Some(large) = self.large.as_ref().filter(|_| bytes > 0) else { return };
-        self.charged -= bytes;
-        large.charged.store(self.charged, Ordering::Relaxed);
-        self.memory.charged.fetch_sub(bytes, Ordering::Relaxed);
-    }
-
-    /// Returns true if the connection was asked to release its memory for other clients.
+    /// Returns true if the connection uses more than `CLIENT_ALLOWANCE`.
     #[must_use]
-    pub fn must_release(&self) -> bool {
+    pub fn has_charge(&self) -> bool {
         self.charged > 0
-            && self.large.as_ref().is_some_and(|large| large.since_us.load(Ordering::Relaxed) == NEVER)
+    }
+
+    /// Records that the client has read output, or has sent input while it had none to read.
+    pub fn record_progress(&mut self) {
+        self.has_progress = true;
+    }
+
+    /// Records what the connection waits for from now on.
+    pub fn record_wait(&mut self, waits_for: WaitsFor) {
+        let has_progress = std::mem::take(&mut self.has_progress);
+        if let Some(holder) = self.memory.0.lock().holders.get_mut(&self.number)
+            && (has_progress || holder.waits_for != waits_for)
+        {
+            (holder.waits_for, holder.progress_us) = (waits_for, clock::mono());
+        }
+    }
+
+    /// Returns true if another connection has taken the charge of this one.
+    #[must_use]
+    pub fn is_evicted(&self) -> bool {
+        self.is_evicted_from(&self.memory.0.lock())
+    }
+
+    fn is_evicted_from(&self, charges: &Charges) -> bool {
+        self.charged > 0 && !charges.holders.contains_key(&self.number)
+    }
+
+    /// Returns true, once, if the connection must close because it was evicted. It may stay open if
+    /// it needs no charge for the `held` bytes that it uses by now.
+    pub fn end_eviction(&mut self, held: usize) -> bool {
+        let mut charges = self.memory.0.lock();
+        if !self.is_evicted_from(&charges) {
+            return false;
+        }
+        self.charged = 0;
+        let must_close = held > CLIENT_ALLOWANCE;
+        charges.usage.disconnected += u64::from(must_close);
+        must_close
     }
 
     /// Returns the number of bytes that the connection may use without reserving more.
@@ -205,30 +264,18 @@ impl Account {
         CLIENT_ALLOWANCE + self.charged
     }
 
-    /// Called when `reclaim` has asked the connection to release memory, but the connection uses
-    /// little memory by now. So the connection stays open. It will be asked again only if it uses
-    /// more than `CLIENT_ALLOWANCE` for the whole time `CLIENT_PATIENCE` again.
-    pub fn cancel_disconnect(&self) {
-        if let Some(large) = &self.large {
-            large.since_us.store(clock::mono(), Ordering::Relaxed);
-            self.memory.disconnected.fetch_sub(1, Ordering::Relaxed);
-        }
-    }
-
-    /// Counts a refused request or reply, and asks connections that have used much memory for a
-    /// long time to release it. Returns the limit in bytes, for the error message.
+    /// Counts a refused request or reply. Returns the limit in bytes, for the error message.
     pub fn record_refusal(&self) -> usize {
-        self.memory.refused.fetch_add(1, Ordering::Relaxed);
-        self.memory.reclaim(clock::mono());
-        self.memory.max
+        let usage = &mut self.memory.0.lock().usage;
+        usage.refused += 1;
+        usage.max
     }
 }
 
 impl Drop for Account {
     fn drop(&mut self) {
-        if self.large.is_some() {
-            self.release(self.charged);
-            self.memory.large.lock().by_number.remove(&self.number);
+        if self.has_charge() {
+            self.memory.0.lock().remove(self.number);
         }
     }
 }
@@ -237,79 +284,63 @@ impl Drop for Account {
 mod tests {
     use super::*;
 
-    struct Client {
-        account: Account,
-        output_queue: Arc<OutputQueue>,
-    }
+    const STALL_US: u64 = 1000 * CLIENT_STALL;
+    const REQUESTER: u64 = 99;
 
-    impl Client {
-        fn new(number: u64, memory: &Arc<ClientMemory>) -> Self {
-            Self { account: Account::new(number, Arc::clone(memory)), output_queue: Arc::default() }
+    /// Returns the connections that are evicted at the time `now` when one wants a charge, or
+    /// `None` if it is refused. `holders` fill the memory, and have waited since the time 0.
+    fn evicted(holders: &[(usize, WaitsFor)], requester: u64, wanted: usize, now: u64) -> Option<Vec<u64>> {
+        let max = holders.iter().map(|(charged, _)| charged).sum();
+        let mut charges = ClientMemory::new(max).0.into_inner();
+        for (number, &(charged, waits_for)) in (0..).zip(holders) {
+            assert!(charges.set(number, charged, &Arc::default(), 0));
+            charges.holders.get_mut(&number).unwrap().waits_for = waits_for;
         }
-
-        fn holds(&mut self, steps: usize) -> bool {
-            self.account.charge((1 + steps) * CHARGE_STEP_BYTES, &self.output_queue)
-        }
-
-        fn must_release(&self) -> bool {
-            self.output_queue.take().is_some_and(|outs| matches!(outs[..], [Out::ReleaseMemory]))
-        }
-
-        /// Changes the recorded time, as if the connection had used more than `CLIENT_ALLOWANCE`
-        /// bytes for the whole time `CLIENT_PATIENCE`.
-        fn age(&self) {
-            let large = self.account.large.as_ref().expect("the connection exceeds its allowance");
-            let long_ago = clock::mono().saturating_sub(1000 * CLIENT_PATIENCE);
-            large.since_us.store(long_ago, Ordering::Relaxed);
-        }
+        let is_charged = charges.set(requester, wanted, &Arc::default(), now);
+        let numbers = 0..holders.len() as u64;
+        let evicted: Vec<u64> = numbers.filter(|number| !charges.holders.contains_key(number)).collect();
+        assert!(charges.usage.bytes <= max && (is_charged || evicted.is_empty()));
+        is_charged.then_some(evicted)
     }
 
     #[test]
-    fn charges_stay_below_the_limit_and_are_released() {
-        let memory = Arc::new(ClientMemory::new(10 * CHARGE_STEP_BYTES));
-        let (mut a, mut b) = (Client::new(1, &memory), Client::new(2, &memory));
-        assert!(a.account.charge(CLIENT_ALLOWANCE, &a.output_queue) && memory.usage().bytes == 0);
-        assert!(
-            a.account.charge(CLIENT_ALLOWANCE + 1, &a.output_queue)
-                && memory.usage().bytes == CHARGE_STEP_BYTES
-        );
-        assert!(a.holds(6) && b.holds(4) && !b.holds(5));
-        assert_eq!(memory.usage().bytes, 10 * CHARGE_STEP_BYTES, "a refused charge changes nothing");
-        assert!(b.holds(0) && a.holds(10), "released memory is available to other connections");
-        drop(a);
+    fn the_largest_stalled_connections_make_room() {
+        let holders = [(2, WaitsFor::ClientInput), (5, WaitsFor::ClientInput), (9, WaitsFor::Node)];
+        assert_eq!(evicted(&holders, REQUESTER, 1, STALL_US - 1), None);
+        assert_eq!(evicted(&holders, REQUESTER, 1, STALL_US), Some(vec![1]));
+        assert_eq!(evicted(&holders, REQUESTER, 7, STALL_US), Some(vec![0, 1]));
+        assert_eq!(evicted(&holders, REQUESTER, 8, STALL_US), None, "the node is slow, not the client");
+        assert_eq!(evicted(&holders, REQUESTER, 8, 1000 * CLIENT_PATIENCE), Some(vec![0, 1, 2]));
+    }
+
+    #[test]
+    fn unread_output_makes_room_at_once_for_a_smaller_requester() {
+        let holders = [(4, WaitsFor::ClientRead), (9, WaitsFor::ClientInput)];
+        assert_eq!(evicted(&holders, REQUESTER, 3, 0), Some(vec![0]));
+        assert_eq!(evicted(&holders, REQUESTER, 4, 0), None);
+    }
+
+    #[test]
+    fn a_stalled_requester_evicts_only_larger_connections() {
+        let holders = [(2, WaitsFor::ClientRead), (5, WaitsFor::ClientRead)];
+        assert_eq!(evicted(&holders, 0, 3, STALL_US), Some(vec![1]));
+        assert_eq!(evicted(&holders, 1, 6, STALL_US), None);
+    }
+
+    #[test]
+    fn an_evicted_connection_gets_no_charge_and_closes_if_it_still_needs_one() {
+        let (memory, queue) = (Arc::new(ClientMemory::new(4 * CHARGE_STEP_BYTES)), Arc::default());
+        let holding = |steps| CLIENT_ALLOWANCE + steps * CHARGE_STEP_BYTES;
+        let [mut holder, mut requester] = [1, 2].map(|number| Account::new(number, Arc::clone(&memory)));
+        for (held, must_close) in [(holding(0), false), (holding(4), true)] {
+            assert!(requester.charge(0, &queue) && holder.charge(holding(4), &queue));
+            assert!(!requester.charge(holding(1), &queue));
+            holder.record_wait(WaitsFor::ClientRead);
+            assert!(requester.charge(holding(1), &queue) && !holder.charge(holding(1), &queue));
+            assert_eq!((holder.end_eviction(held), holder.end_eviction(held)), (must_close, false));
+        }
+        assert_eq!((memory.usage().bytes, memory.usage().disconnected), (CHARGE_STEP_BYTES, 1));
+        drop(requester);
         assert_eq!(memory.usage().bytes, 0);
-        assert_eq!(memory.large.lock().by_number.len(), 1);
-        drop(b);
-        assert!(memory.large.lock().by_number.is_empty());
-    }
-
-    #[test]
-    fn the_largest_connections_that_hold_much_memory_for_long_must_release_it() {
-        let memory = Arc::new(ClientMemory::new(16 * CHARGE_STEP_BYTES));
-        let mut clients: Vec<Client> = (0..5).map(|number| Client::new(number, &memory)).collect();
-        for (client, steps) in clients.iter_mut().zip([2, 5, 1, 6, 2]) {
-            assert!(client.holds(steps));
-        }
-        let mut late = Client::new(9, &memory);
-        assert!(!late.holds(1));
-        late.account.record_refusal();
-        assert!(!clients.iter().any(Client::must_release), "no connection has held its memory for long");
-        clients[..3].iter().for_each(Client::age);
-        memory.large.lock().next_search_us = 0;
-        late.account.record_refusal();
-        let released: Vec<usize> = (0..5).filter(|n| clients[*n].must_release()).collect();
-        assert_eq!(released, [1], "the fourth is larger, but has not held its memory for long");
-        memory.large.lock().next_search_us = 0;
-        late.account.record_refusal();
-        assert!(clients[0].must_release() && !clients[1].must_release(), "each connection is asked once");
-        assert_eq!((memory.usage().refused, memory.usage().disconnected), (3, 2));
-        // The first connection has released its memory, so it stays open. If it uses much memory
-        // again, it must be asked again.
-        clients[0].account.cancel_disconnect();
-        assert_eq!(memory.usage().disconnected, 1);
-        clients[0].age();
-        memory.large.lock().next_search_us = 0;
-        late.account.record_refusal();
-        assert!(clients[0].must_release());
     }
 }

@@ -2,10 +2,12 @@
 //! requests, and replies that the client has not read.
 //!
 //! All clients together use at most `client-max-memory`. When the limit is reached, the node
-//! rejects further requests with `-BUSY`. If other clients need memory, the node disconnects
-//! clients that have used much memory for a long time.
+//! disconnects clients that hold memory without need. If there are none, it rejects further
+//! requests with `-BUSY`.
 
 use std::io::Write;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::time::Duration;
 
 use quorate_protocol::frame::{Frame, RequestFrame};
 use quorate_protocol::limits::{CLIENT_ALLOWANCE, VALUE_MAX};
@@ -62,11 +64,12 @@ impl Node {
     }
 }
 
-/// Returns a SET request of the largest size without its last eight bytes. The node must store it
-/// until the rest arrives.
+/// Returns a SET request of the largest size without its last 8 KiB. The node must store it until
+/// the rest arrives. The long key makes up for the missing bytes.
 fn unfinished_set() -> Vec<u8> {
-    let head = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${VALUE_MAX}\r\n");
-    [head.as_bytes(), &vec![b'v'; VALUE_MAX - 8]].concat()
+    let mut request = resp(&[b"SET", &[b'k'; 16 << 10], &vec![b'v'; VALUE_MAX]]);
+    request.truncate(request.len() - (8 << 10));
+    request
 }
 
 /// Returns the request `line` with an additional argument of `size` bytes.
@@ -86,16 +89,29 @@ fn received(socket: &Socket) -> String {
 }
 
 /// Connects as many clients as are needed to reach the node's memory limit for clients. Each of
-/// them sends a large incomplete request, which the node must store.
-fn reach_limit(node: &Node) -> Vec<Socket> {
+/// them sends a large incomplete request, which the node must store. They go on sending single
+/// bytes until the returned sender is dropped.
+fn reach_limit(node: &Node) -> (Vec<Socket>, Sender<std::net::TcpStream>) {
+    let (sender, new_streams) = channel::<std::net::TcpStream>();
+    std::thread::spawn(move || {
+        let mut streams = Vec::new();
+        loop {
+            match new_streams.recv_timeout(Duration::from_millis(20)) {
+                Ok(stream) => streams.push(stream),
+                Err(RecvTimeoutError::Timeout) => streams.retain_mut(|stream| stream.write(b"v").is_ok()),
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
+        }
+    });
     let bytes = unfinished_set();
     let clients = (1..=LIMIT / VALUE_MAX).map(|n| {
         let mut client = node.connect();
         client.send(&bytes);
+        sender.send(client.stream.try_clone().expect("the socket can be cloned")).expect("the thread runs");
         poll("the memory of the request", || (node.held() == n * VALUE_MAX).then_some(()));
         client
     });
-    clients.collect()
+    (clients.collect(), sender)
 }
 
 #[test]
@@ -171,18 +187,12 @@ fn the_memory_of_all_clients_is_bounded_and_rejected_clients_get_an_error() {
 }
 
 #[test]
-fn clients_that_hold_much_memory_for_long_are_disconnected_for_others() {
+fn clients_that_do_not_complete_their_requests_are_disconnected_for_others() {
     let node = Node::start();
-    let mut clients = reach_limit(&node);
+    let (clients, _) = reach_limit(&node);
     let mut late = node.connect();
     let set = encoded(large_request(1, "SET k", 4 * CLIENT_ALLOWANCE));
-    let mut trickle = 0..7;
     poll("free memory for another client", || {
-        // This client uses much memory for its incomplete request, and sends another byte of the
-        // request from time to time. The node must be able to disconnect it nevertheless.
-        if trickle.next().is_some() {
-            clients[0].try_send(b"v");
-        }
         late.try_send(&set);
         match late.frame() {
             Some(Frame::Reply { reply: Reply::OK, .. }) => Some(()),
@@ -194,18 +204,61 @@ fn clients_that_hold_much_memory_for_long_are_disconnected_for_others() {
             other => panic!("{other:?}"),
         }
     });
-    let errors: Vec<String> = clients.iter().map(received).filter(|text| !text.is_empty()).collect();
-    assert!(!errors.is_empty() && errors.len() <= 2, "an eighth of the memory is freed: {errors:?}");
-    for words in errors {
-        assert!(
-            words.starts_with("-BUSY this connection has held 8388") && words.contains("for more than 10 s"),
-            "{words}"
-        );
-    }
-    assert!(node.metric("quorate_client_cut_total") >= 1);
-    let log = node.0.log(1);
-    assert!(log.contains(": it has held 8388"), "{log}");
+    let errors = poll("the error of a holder", || {
+        let errors: Vec<String> = clients.iter().map(received).filter(|text| !text.is_empty()).collect();
+        (!errors.is_empty()).then_some(errors)
+    });
+    assert!(errors.len() == 1 && errors[0].starts_with("-BUSY this connection has held 839"), "{errors:?}");
+    assert_eq!(node.metric("quorate_client_cut_total"), 1);
+    poll("the log line", || node.0.log(1).contains(": it has held 839").then_some(()));
     node.serves_small();
+}
+
+/// Publishes pipelines of 8 messages of 64 KiB, until the node has disconnected another client. A
+/// subscriber reads all of them.
+fn publish_until_a_client_is_disconnected(node: &Node) {
+    let [mut publisher, mut reader] = [(); 2].map(|()| node.connect());
+    reader.send(b"SUBSCRIBE news\r\n");
+    assert_eq!(reader.line(), "subscribe news 1");
+    let body = "v".repeat(64 << 10);
+    let pipeline = resp(&[b"PUBLISH", b"news", body.as_bytes()]).repeat(8);
+    poll("a disconnected client", || {
+        for _ in 0..8 {
+            publisher.send(&pipeline);
+            for _ in 0..8 {
+                let reply = publisher.line();
+                assert!(reply.starts_with(':'), "{reply}");
+                reader.expect(format!("message news {body}\r\n").as_bytes());
+            }
+        }
+        (node.metric("quorate_client_cut_total") > 0).then_some(())
+    });
+}
+
+#[test]
+fn subscribers_that_read_nothing_are_disconnected_and_not_their_publisher() {
+    let node = Node::start();
+    let mut subscribers: Vec<Socket> = (0..20).map(|_| node.connect()).collect();
+    for subscriber in &mut subscribers {
+        subscriber.send(b"SUBSCRIBE news\r\n");
+        assert_eq!(subscriber.line(), "subscribe news 1");
+    }
+    publish_until_a_client_is_disconnected(&node);
+}
+
+#[test]
+fn clients_that_read_no_replies_are_disconnected_and_not_the_next_client() {
+    let node = Node::start();
+    assert_eq!(node.connect().ask(large_request(1, "SET big", 128 << 10)), Reply::OK);
+    let mut holders = Vec::new();
+    poll("full memory", || {
+        holders.push(node.connect());
+        holders.last_mut()?.send(&b"GET big\r\n".repeat(200));
+        let is_full =
+            node.metric("quorate_client_cut_total") + node.metric("quorate_client_refused_total") > 0;
+        is_full.then_some(())
+    });
+    publish_until_a_client_is_disconnected(&node);
 }
 
 /// All memory that a node uses for a client counts towards the limit. The node releases this memory

@@ -3,6 +3,7 @@
 mod cache_coherence;
 mod client_libraries;
 mod client_memory;
+mod connections;
 mod disk_failures;
 mod message_files;
 mod network_partition;

@@ -27,6 +27,7 @@
 //! - If the client closes only its sending side (`nc -N`), or if the node stops, earlier requests
 //!   still get their replies. Blocking requests do not: LOCK or FETCH must not acquire anything for
 //!   a client that has gone.
+//! - After an error that closes the connection, it ends at a deadline, whatever the client does.
 
 mod binary_protocol;
 mod local_reads;
@@ -41,7 +42,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::io;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,7 +58,7 @@ use quorate_protocol::reply::{Code, Failure, Reply};
 use quorate_protocol::resp::{self, Dialect, RequestDecoder};
 use tokio::net::TcpStream;
 use tokio::task::yield_now;
-use tokio::time::sleep;
+use tokio::time::{Sleep, sleep};
 
 use crate::aliases::AliasFields;
 use crate::cache::client_tracking::TrackedReply;
@@ -72,7 +73,7 @@ use memory::local_reply_bytes;
 use pipeline_order::PipelineOrder;
 use push_messages::ClientTracking;
 use scripts::PendingScript;
-use socket::{ReadResult, read_once, readable, stalled};
+use socket::{PROTOCOL_ERROR_TIMEOUT, ReadResult, passed, read_once, readable, stalled};
 use subscriber_check::{SubscriberCheck, client_failure};
 
 /// The free space that the read buffer usually has before a read from the socket. A pipeline of 64
@@ -256,6 +257,9 @@ pub struct Connection {
     half_closed: bool,
     /// True if the connection accepts no further requests, and closes after the last reply.
     closing: bool,
+    /// When a connection that closes because of an error stops waiting for earlier replies, and for
+    /// the client to read them.
+    close_deadline: Option<Pin<Box<Sleep>>>,
 }
 
 impl Connection {
@@ -303,6 +307,7 @@ impl Connection {
             reads_ahead: false,
             half_closed: false,
             closing: false,
+            close_deadline: None,
         }
     }
 
@@ -353,6 +358,7 @@ impl Connection {
             let may_read = !self.half_closed && (self.closing || reads_ahead || self.may_decode());
             tokio::select! {
                 biased;
+                () = passed(&mut self.close_deadline) => return self.abandon_requests(),
                 () = &mut news => {
                     news.set(output_queue.news());
                     self.write_output()?;
@@ -430,6 +436,7 @@ impl Connection {
                 Ok(count) => {
                     self.written += count;
                     self.reads_ahead = false;
+                    self.account.record_progress();
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.shrink_write_buffer();
@@ -454,6 +461,10 @@ impl Connection {
         let result = match read_once(&self.stream, &mut self.read_buffer) {
             Ok(0) => ReadResult::End,
             Ok(_) => {
+                // A client that sends, but does not read, makes no progress.
+                if self.unwritten() == 0 {
+                    self.account.record_progress();
+                }
                 let is_full = self.read_buffer.len() == self.read_buffer.capacity();
                 self.read_peak_bytes = self.read_peak_bytes.max(self.read_buffer.len());
                 self.decode();
@@ -510,7 +521,7 @@ impl Connection {
             Err(error) => {
                 let reply = Reply::error(Code::Err, error.to_string());
                 self.reply_text(reply, 0, None, true);
-                self.closing = true;
+                self.close_within(PROTOCOL_ERROR_TIMEOUT);
                 false
             }
         }

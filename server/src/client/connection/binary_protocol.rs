@@ -16,6 +16,7 @@ use quorate_protocol::limits::WAITS_MAX;
 use quorate_protocol::reply::{Code, Failure, Reply};
 use quorate_protocol::resp::Dialect;
 
+use super::socket::PROTOCOL_ERROR_TIMEOUT;
 use super::{Connection, RequestClass, error_reply};
 use crate::client::transaction::{engine_request, exec_request};
 
@@ -29,14 +30,19 @@ impl Connection {
                 true
             }
             Ok(Some(_)) => {
-                self.goodbye("only request frames are accepted");
+                self.protocol_error("only request frames are accepted");
                 false
             }
             Err(error) => {
-                self.goodbye(&error.to_string());
+                self.protocol_error(&error.to_string());
                 false
             }
         }
+    }
+
+    fn protocol_error(&mut self, why: &str) {
+        self.goodbye(why);
+        self.close_within(PROTOCOL_ERROR_TIMEOUT);
     }
 
     pub(super) fn goodbye(&mut self, why: &str) {
@@ -56,7 +62,7 @@ impl Connection {
     fn frame_request(&mut self, request: RequestFrame) {
         let RequestFrame { correlation, opcode, client, after, args } = request;
         if self.correlations.contains_key(&correlation) {
-            return self.goodbye("an unanswered request has the same correlation id; use another id");
+            return self.protocol_error("an unanswered request has the same correlation id; use another id");
         }
         let weight = args.iter().map(|arg| 32 + arg.len()).sum();
         let after = after.and_then(|after| self.correlations.get(&after).copied());

@@ -3,8 +3,8 @@
 //! A connection adds up the sizes of its input, a partly decoded request, the unanswered requests,
 //! the data of a transaction, and the unwritten replies. The connection charges the sum to the
 //! memory account of all clients (`client_memory.rs`) after each read and each write, before it
-//! waits for anything. If the account is full, the charge is refused. This is what "there is no
-//! memory" means below.
+//! waits for anything. If the account is full, and no other connection must make room, the charge
+//! is refused. This is what "there is no memory" means below.
 //!
 //! Invariants:
 //! - If there is no memory for a reply, the client gets an error instead of the reply. Then the
@@ -22,12 +22,14 @@ use std::io;
 use bytes::{Bytes, BytesMut};
 use quorate_engine::effect::RequestKind;
 use quorate_protocol::command::NodeCommand;
-use quorate_protocol::limits::{CLIENT_ALLOWANCE, CLIENT_PATIENCE, SNAPSHOT_READ};
+use quorate_protocol::limits::{CLIENT_ALLOWANCE, SNAPSHOT_READ};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::resp::RequestDecoder;
 
+use super::socket::SLOW_READER_TIMEOUT;
 use super::{Connection, READ_BYTES, RequestClass, SPARE_READ_BUFFER, WRITE_BUFFER_BYTES, WireProtocol};
 use crate::client::transaction::Transaction;
+use crate::client_memory::WaitsFor;
 
 /// The arguments of a partly decoded request refer to the read buffer. If there are more arguments
 /// than this, they are copied, so that the buffer can be freed.
@@ -86,7 +88,9 @@ impl Connection {
         let code = if is_harmless { Code::Busy } else { Code::InDoubt };
         // The refused reply may contain leased messages. Closing the connection ends the leases, so
         // that another client can fetch the messages.
-        self.closing |= class == RequestClass::Lease;
+        if class == RequestClass::Lease {
+            self.close_within(SLOW_READER_TIMEOUT);
+        }
         let text = format!(
             "no memory for the reply of {weight} bytes: client connections of this node use all {max} \
              bytes of client-max-memory; read replies promptly, retry later, or raise client-max-memory"
@@ -97,14 +101,33 @@ impl Connection {
         Reply::error(code, text)
     }
 
+    /// Charges the memory that the connection uses now, and records what the connection waits for.
+    /// The output must be flushed. Returns false if there is no memory.
+    pub(super) fn charge_held_bytes(&mut self) -> bool {
+        let is_charged = self.account.charge(self.held_bytes(), &self.output_queue);
+        if self.account.has_charge() {
+            self.account.record_wait(if self.unwritten() > 0 {
+                WaitsFor::ClientRead
+            } else if self.awaits_replies() {
+                WaitsFor::Node
+            } else {
+                WaitsFor::ClientInput
+            });
+        }
+        is_charged
+    }
+
     /// Counts the memory that the connection uses now towards the limit of all clients
     /// (`client-max-memory`). If the limit does not allow this, the connection closes, with an
     /// error message if possible.
     pub(super) fn charge_memory(&mut self) -> io::Result<()> {
-        let held = self.held_bytes();
-        if self.account.charge(held, &self.output_queue) {
+        if self.charge_held_bytes() {
             return Ok(());
         }
+        if self.account.is_evicted() {
+            return self.release_memory();
+        }
+        let held = self.held_bytes();
         // The memory for small replies is not reserved in advance, and encoded replies need a
         // little more than was reserved. So the connection may use slightly more than was reserved.
         let has_output = self.unwritten() > CLIENT_ALLOWANCE;
@@ -133,8 +156,7 @@ impl Connection {
     /// the connection uses little memory by now.
     pub(super) fn release_memory(&mut self) -> io::Result<()> {
         let held = self.held_bytes();
-        if held <= CLIENT_ALLOWANCE {
-            self.account.cancel_disconnect();
+        if !self.account.end_eviction(held) {
             return Ok(());
         }
         tracing::warn!(
@@ -145,9 +167,8 @@ impl Connection {
             return Err(io::Error::other("other clients need memory"));
         }
         let why = format!(
-            "this connection has held {held} bytes for more than {} s, and other clients need memory; \
-             complete requests and read replies promptly, or raise client-max-memory",
-            CLIENT_PATIENCE / 1000
+            "this connection has held {held} bytes for too long, and other clients need memory; complete \
+             requests and read replies promptly, or raise client-max-memory"
         );
         self.close_with_error(&why, false);
         Ok(())
@@ -178,7 +199,7 @@ impl Connection {
             self.goodbye_with_code(Code::Busy, why);
             self.unanswered_bytes = 0;
         }
-        self.closing = true;
+        self.close_within(SLOW_READER_TIMEOUT);
     }
 
     /// Frees the memory of the queue of unanswered requests if it is empty but large, which happens

@@ -20,6 +20,7 @@ use quorate_protocol::peer::{Delivery, EndedSubscription, LostLock, Push};
 use quorate_protocol::reply::{Code, Failure, Reply};
 use quorate_protocol::resp::{self, Dialect};
 
+use super::socket::SLOW_READER_TIMEOUT;
 use super::{Connection, WireProtocol, error_reply};
 use crate::cache::client_tracking::{Pushes, Stale, TrackedReply};
 use crate::clock;
@@ -264,6 +265,6 @@ impl Connection {
         self.frame_requests.clear();
         self.blocking_requests = 0;
         drop(self.end_script());
-        self.closing = true;
+        self.close_within(SLOW_READER_TIMEOUT);
     }
 }

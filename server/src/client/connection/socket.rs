@@ -2,13 +2,16 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::pin::Pin;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::BytesMut;
 use quorate_protocol::limits::PUSHES_MAX;
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use tokio::task::yield_now;
+use tokio::time::{Sleep, sleep, timeout};
 
 use super::{Connection, READ_BYTES};
 use crate::engine_queue::Room;
@@ -18,14 +21,19 @@ use crate::shared_state::Shared;
 /// the client does not lose the last output. The node stops reading when the client has sent
 /// nothing for this time.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The node also stops reading after this time, although the client still sends.
+const LINGER_TIME_MAX: Duration = Duration::from_secs(2);
+/// After a protocol error, earlier requests have this time for their replies.
+pub(super) const PROTOCOL_ERROR_TIMEOUT: Duration = Duration::from_secs(3);
 /// If a connection has stopped reading requests, for example because of a limit, the connection
 /// waits for this time, and then checks whether the client has sent more input or has closed its
 /// side.
 const STALL_TIME: Duration = Duration::from_millis(100);
 
 /// A client that has not read its push messages in time gets the rest of its output and the reason
-/// why the connection ends. The node gives up if the client reads nothing for this time.
-const SLOW_READER_TIMEOUT: Duration = Duration::from_secs(30);
+/// why the connection ends. The node gives up if the client reads nothing for this time. Clients
+/// whose connections close for other reasons than a protocol error have this time in all.
+pub(super) const SLOW_READER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The result of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,6 +47,23 @@ pub(super) enum ReadResult {
 }
 
 impl Connection {
+    /// Accepts no further requests. The connection ends after its last reply, or after `limit`.
+    pub(super) fn close_within(&mut self, limit: Duration) {
+        self.closing = true;
+        self.close_deadline.get_or_insert_with(|| Box::pin(sleep(limit)));
+    }
+
+    /// Ends a closing connection at its deadline. Fails if the client has not read its output.
+    pub(super) fn abandon_requests(&mut self) -> io::Result<()> {
+        if self.unanswered() > 0 {
+            self.close(
+                "the connection closes after an error in a later request, before this one was answered",
+            );
+        }
+        self.flush()?;
+        if self.unwritten() > 0 { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) }
+    }
+
     /// Called when the connection has ended because too many push messages wait. Sends the reason
     /// behind the unread output, unless other clients need this memory or the node stops.
     pub(super) async fn report_push_overflow(&mut self) {
@@ -49,10 +74,7 @@ impl Connection {
              lost; connect again, and read faster or subscribe to fewer messages"
         ));
         self.shrink_read_buffer();
-        if !self.account.charge(self.held_bytes(), &self.output_queue) {
-            return;
-        }
-        while self.flush().is_ok() && !self.account.must_release() {
+        while self.flush().is_ok() && self.charge_held_bytes() {
             if self.unwritten() == 0 {
                 return self.linger().await;
             }
@@ -77,14 +99,18 @@ impl Connection {
     }
 
     /// Closes the sending side of the socket. Then reads and discards the last requests of the
-    /// client, until the client closes the connection or sends nothing more.
+    /// client, until it closes the connection or sends nothing more, at most for `LINGER_TIME_MAX`.
     ///
     /// If the node closed the whole socket while there is unread input, the operating system would
     /// reset the connection, and the client would lose the last output.
     pub(super) async fn linger(&mut self) {
-        if self.stream.shutdown().await.is_err() {
-            return;
+        if self.stream.shutdown().await.is_ok() {
+            // The result is ignored: the socket is closed in either case.
+            let _ = timeout(LINGER_TIME_MAX, self.discard_input()).await;
         }
+    }
+
+    async fn discard_input(&mut self) {
         let mut scratch = Vec::with_capacity(READ_BYTES);
         while !self.shared.stopping.is_cancelled()
             && matches!(timeout(LINGER_TIMEOUT, self.stream.readable()).await, Ok(Ok(())))
@@ -93,10 +119,16 @@ impl Connection {
             match self.stream.try_read_buf(&mut scratch) {
                 Ok(0) => return,
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return,
-                _ => {}
+                // The client may send without a pause.
+                _ => yield_now().await,
             }
         }
     }
+}
+
+/// Waits until the deadline has passed. If there is none, waits forever.
+pub(super) fn passed(deadline: &mut Option<Pin<Box<Sleep>>>) -> impl Future<Output = ()> {
+    poll_fn(|context| deadline.as_mut().map_or(Poll::Pending, |deadline| deadline.as_mut().poll(context)))
 }
 
 /// Waits until the engine queue has space, and then until the socket has input.
