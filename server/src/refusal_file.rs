@@ -29,7 +29,7 @@ pub(crate) fn restore(dir: &Path, peers: &Peers) {
 pub(crate) async fn save(dir: PathBuf, peers: Arc<Peers>) {
     let reason = peers.address_book.until_directory_refused().await;
     // This blocks the event loop for a moment, but the node serves no one any more.
-    if let Err(error) = write(&dir, &reason) {
+    if let Err(error) = write(&dir, reason) {
         tracing::warn!("cannot write {}: {error}; do not restart this node", dir.join(NAME).display());
     }
 }

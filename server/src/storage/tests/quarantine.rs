@@ -2,6 +2,7 @@
 //! refused.
 
 use quorate_engine::engine::Config as EngineConfig;
+use quorate_engine::journal::Recovered;
 
 use super::super::quarantine::{preserve, unused_dir};
 use super::*;
