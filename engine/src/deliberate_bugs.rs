@@ -40,6 +40,9 @@ bugs! {
     ReplyBeforeDurable,
     /// After a restart, the journal accepts an old record that is left in a reused segment file.
     RecycledRecord,
+    /// A commit begins in the disk block in which the previous one ends, so a torn block destroys
+    /// both.
+    CommitSharesBlock,
     /// After a restart, a node has forgotten its terms and votes, so it may vote twice in a term.
     VoteForgotten,
     /// The only voter of a shard sends entries to its learners before its new term is durable.

@@ -41,7 +41,7 @@ impl Plan {
                 self.limit_in_flight(3);
                 self.pipeline = 16;
             }
-            Bug::RecycledRecord | Bug::VoteForgotten => {
+            Bug::RecycledRecord | Bug::CommitSharesBlock | Bug::VoteForgotten => {
                 self.crashes = true;
                 self.fault_interval_us = self.fault_interval_us.min(400_000);
             }

@@ -5,9 +5,11 @@
 //! once, but reaches the medium only with the next sync. So for each 512-byte sector that was
 //! written since the last sync, the disk also stores the old bytes, which the medium still has. If
 //! a process is killed, nothing is lost. After a power failure, each unsynced sector has its old
-//! bytes, its new bytes, or a part of both.
+//! bytes, its new bytes, or a part of both. Or its whole block of 4 KiB is destroyed, with the
+//! synced bytes in it, as on a disk whose physical sectors have this size.
 //!
-//! Invariant: synced bytes survive, unless the simulator deliberately flips a bit.
+//! Invariant: a block without unsynced writes survives, unless the simulator deliberately flips a
+//! bit.
 //!
 //! Subtleties:
 //! - The journal consists of segment files. It may reuse the file of a removed segment for a new
@@ -26,6 +28,8 @@ use super::rng::Rng;
 /// The size of a sector in bytes, the same as `SECTOR` of the journal.
 const SECTOR_SIZE: usize = 512;
 const _: () = assert!(SECTOR_SIZE as u64 == SECTOR, "disk and journal must use the same sector size");
+/// The size of a physical sector in bytes. The medium can only write all of it.
+const BLOCK_SIZE: usize = 4096;
 
 /// The contents of a file, as a process reads them and as the medium has them.
 #[derive(Debug, Clone, Default)]
@@ -142,6 +146,8 @@ impl Disk {
             // Chooses how many of the unsynced sectors of this file have reached the medium, per
             // thousand. Often it is none or all of them.
             let kept = rng.pick(&[0, 200, 500, 800, 1000]);
+            let blocks: BTreeSet<usize> =
+                state.unsynced.keys().map(|sector| sector * SECTOR_SIZE / BLOCK_SIZE).collect();
             for (sector, held) in std::mem::take(&mut state.unsynced) {
                 let begin = sector * SECTOR_SIZE;
                 let end = (begin + SECTOR_SIZE).min(state.live.len());
@@ -149,6 +155,13 @@ impl Disk {
                 let keep = if rng.chance(100) { rng.index(SECTOR_SIZE) } else { keep };
                 let torn = (begin + keep).min(end);
                 state.live[torn..end].copy_from_slice(&held[torn - begin..end - begin]);
+            }
+            for block in blocks {
+                if rng.chance(200) {
+                    let bytes = state.live[block * BLOCK_SIZE..].iter_mut().take(BLOCK_SIZE);
+                    let filler = rng.pick(&[0, 0xa5]);
+                    bytes.for_each(|byte| *byte = filler);
+                }
             }
             state.named = true;
         }
@@ -284,19 +297,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn synced_bytes_survive_a_power_failure_and_unsynced_bytes_may_be_lost() {
-        let (mut lost, mut kept) = (0, 0);
+    fn a_power_failure_can_damage_only_blocks_with_unsynced_writes() {
+        let (mut lost, mut kept, mut destroyed) = (0, 0, 0);
         for seed in 0..100 {
             let mut disk = Disk::new(Rng::new(seed, 1));
             let file = File::Segment(1);
-            disk.perform(&Io::Create { file, size: 4096 });
-            disk.perform(&Io::Write { file, offset: 0, bytes: vec![1; 1024].into() });
+            disk.perform(&Io::Create { file, size: 8192 });
+            disk.perform(&Io::Write { file, offset: 0, bytes: vec![1; 5120].into() });
             disk.perform(&Io::Sync { file });
-            disk.perform(&Io::Write { file, offset: 1024, bytes: vec![2; 2048].into() });
+            disk.perform(&Io::Write { file, offset: 5120, bytes: vec![2; 2048].into() });
             disk.lose_power();
             let bytes = disk.contents().segments[&1].clone();
-            assert!(bytes[..1024].iter().all(|&b| b == 1));
-            let there = bytes[1024..3072].iter().filter(|&&b| b == 2).count();
+            assert!(bytes[..4096].iter().all(|&b| b == 1));
+            destroyed += usize::from(bytes[4096] != 1);
+            let there = bytes[5120..7168].iter().filter(|&&b| b == 2).count();
             lost += usize::from(there == 0);
             kept += usize::from(there == 2048);
         }
@@ -304,5 +318,6 @@ mod tests {
             lost > 5 && kept > 5 && lost + kept < 95,
             "some runs must lose all, some keep all, some keep a part: {lost} lost, {kept} kept"
         );
+        assert!(destroyed > 5, "only {destroyed} runs have destroyed synced bytes");
     }
 }

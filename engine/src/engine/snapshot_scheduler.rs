@@ -21,7 +21,7 @@ use quorate_protocol::peer::SnapshotFrame;
 
 use super::Engine;
 use crate::effect::{Effect, Effects};
-use crate::journal::{Entry, File, SEGMENT_SIZE};
+use crate::journal::{BLOCK, Entry, File, SEGMENT_SIZE};
 use crate::shard::{PIECE, Shard, gone};
 
 /// A shard writes a snapshot when the journal has grown by at least this many bytes. This is the
@@ -74,6 +74,12 @@ impl Background {
 
     pub(super) fn written(&self) -> u64 {
         self.written
+    }
+
+    /// Counts the unused rest of the last disk block of a commit, which is most of a small commit.
+    /// Tests lower the floor, and then this amount falls with it.
+    pub(super) fn note_commit(&mut self) {
+        self.written += BLOCK * self.floor.min(LOG_FLOOR) / LOG_FLOOR;
     }
 
     pub(super) fn note_written(&mut self, entries: &[Entry]) {

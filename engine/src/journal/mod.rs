@@ -6,7 +6,8 @@
 //! format.
 //!
 //! Invariants:
-//! - Synced bytes are never written again: commits begin at multiples of `SECTOR`.
+//! - A disk block with synced records is never written again, because a power failure can destroy
+//!   all of a block that is being written. So every write consists of whole, unused blocks.
 //! - Every commit begins with a marker record. The marker says up to which segment and offset the
 //!   journal was already synced, and where the previous record ends. If no commit follows for a
 //!   while, a `Frontier` record in a separate block says the same. If the segment has no room for
@@ -44,6 +45,7 @@ pub use manifest::HardFile;
 pub use reader::EntryPlace;
 pub use recover::{Contents, Damage, Options, Refusal, read_meta, recover};
 
+use crate::deliberate_bugs::{ActiveBug, Bug};
 pub use crate::persistent_types::{
     COMMANDS, CONFIGURATION, Configuration, Entry, HardState, Meta, RESET, ReplicaRecord, Standing,
 };
@@ -164,12 +166,14 @@ pub enum Io {
     Remove { file: File },
 }
 
-/// A commit and the last record of a segment begin at a multiple of this many bytes, the size of a
-/// disk sector. So no synced sector is written again.
+/// The size of a logical disk sector in bytes. A reader accepts a marker at the next multiple of it
+/// too, because release `5ed6bab` has written commits there.
 pub const SECTOR: u64 = 512;
-/// `Frontier` records, which say how far the journal is synced, begin at multiples of this many
-/// bytes. So they never share a disk block with the records before them.
-pub const BLOCK: u64 = 4096;
+/// The size of a physical disk sector in bytes. Every marker begins at a multiple of it.
+pub const BLOCK: u64 = BLOCK_BYTES as u64;
+const BLOCK_BYTES: usize = 4096;
+/// The last block of a segment is kept free for its seal.
+const SEAL_BYTES: u64 = BLOCK;
 /// The size of a segment on a server, in bytes. A segment is large enough for the largest entry,
 /// and small enough that the disk space of old entries is soon free again. See docs/decisions/0008.
 pub const SEGMENT_SIZE: u64 = 16 << 20;
@@ -216,6 +220,7 @@ pub struct Journal {
     /// True if nothing on the disk says yet that the last commit was synced. Then `idle` writes
     /// this to the disk.
     needs_frontier: bool,
+    bug: ActiveBug,
 }
 
 impl Journal {
@@ -232,15 +237,15 @@ impl Journal {
         while entries.peek().is_some() {
             let first =
                 size_of_body(entries.peek().expect("the iterator has a next entry").data.len()) as u64;
-            if self.end.next_multiple_of(SECTOR) + MARKER + first + seal_reserve() > self.size {
+            if self.next_offset() + MARKER + first + SEAL_BYTES > self.size {
                 self.roll(first, out);
             }
-            let offset = self.end.next_multiple_of(SECTOR);
-            let mut bytes = Vec::with_capacity(MARKER_BYTES + total);
+            let offset = self.next_offset();
+            let mut bytes = Vec::with_capacity((MARKER_BYTES + total).next_multiple_of(BLOCK_BYTES));
             self.put_marker(Kind::Batch, offset, &mut bytes);
             while let Some(entry) = entries.peek() {
                 let at = offset + bytes.len() as u64;
-                if at + size_of_body(entry.data.len()) as u64 + seal_reserve() > self.size {
+                if at + size_of_body(entry.data.len()) as u64 + SEAL_BYTES > self.size {
                     break;
                 }
                 record_of(entry).put(self.place(at), &mut bytes);
@@ -271,11 +276,11 @@ impl Journal {
     /// says so yet. The server calls this when no commit follows for a while. As after `plan`, the
     /// caller performs the operations and then calls `done`.
     pub fn idle(&mut self, out: &mut Vec<Io>) {
-        let offset = self.end.next_multiple_of(BLOCK);
+        let offset = self.next_offset();
         if !core::mem::take(&mut self.needs_frontier) {
             return;
         }
-        if offset + MARKER + seal_reserve() > self.size {
+        if offset + MARKER + SEAL_BYTES > self.size {
             // The segment has no room for a `Frontier` record, so the manifest records the synced
             // offset. A new segment would need disk space, which a full disk may not have.
             return self.manifest.write(self.segment, self.synced, out);
@@ -317,6 +322,11 @@ impl Journal {
         self.end >= self.size / 4
     }
 
+    /// The offset of the next write: the first block after the last record.
+    fn next_offset(&self) -> u64 {
+        self.end.next_multiple_of(if self.bug.is(Bug::CommitSharesBlock) { SECTOR } else { BLOCK })
+    }
+
     fn place(&self, offset: u64) -> Place {
         Place { identity: self.manifest.meta.identity, segment: self.segment, offset }
     }
@@ -331,11 +341,12 @@ impl Journal {
         marker_record(kind, marker).put(self.place(offset), bytes);
     }
 
-    fn write(&mut self, offset: u64, bytes: Vec<u8>, out: &mut Vec<Io>) {
+    fn write(&mut self, offset: u64, mut bytes: Vec<u8>, out: &mut Vec<Io>) {
         assert!(offset >= self.end && offset.is_multiple_of(ALIGN as u64), "records are only appended");
         self.end = offset + bytes.len() as u64;
         assert!(self.end <= self.size, "a record fits its segment");
         self.planned = (self.segment, self.end);
+        bytes.resize(usize::try_from(self.next_offset() - offset).expect("a commit fits in memory"), 0);
         out.push(Io::Write { file: File::Segment(self.segment), offset, bytes: bytes.into() });
     }
 
@@ -356,7 +367,7 @@ impl Journal {
     }
 
     fn seal(&mut self, out: &mut Vec<Io>) {
-        let offset = self.end.next_multiple_of(SECTOR);
+        let offset = self.next_offset();
         let mut bytes = Vec::new();
         self.put_marker(Kind::Seal, offset, &mut bytes);
         self.write(offset, bytes, out);
@@ -370,8 +381,7 @@ impl Journal {
         self.manifest.pins.open(number);
         self.segment = number;
         self.end = 0;
-        self.size =
-            self.segment_size.max((2 * SECTOR + MARKER + first + seal_reserve()).next_multiple_of(BLOCK));
+        self.size = self.segment_size.max((BLOCK + MARKER + first + SEAL_BYTES).next_multiple_of(BLOCK));
         out.push(Io::Create { file: File::Segment(number), size: self.size });
         let marker = Marker {
             synced_segment: previous_segment,
@@ -383,10 +393,6 @@ impl Journal {
         marker_record(Kind::Segment, marker).put(self.place(0), &mut bytes);
         self.write(0, bytes, out);
     }
-}
-
-fn seal_reserve() -> u64 {
-    SECTOR + MARKER
 }
 
 fn marker_record(kind: Kind, marker: Marker) -> Record {

@@ -30,7 +30,7 @@ use quorate_protocol::wire::Wire;
 use super::manifest::{HardFile, Manifest, Pins};
 use super::reader::{LastSegment, Reader};
 use super::{
-    Entry, File, Io, Journal, MARKER, Meta, Recovered, ReplicaRecord, SECTOR, double_buffered_file, is_sound,
+    Entry, File, Io, Journal, Meta, Recovered, ReplicaRecord, SEAL_BYTES, double_buffered_file, is_sound,
 };
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::snapshot;
@@ -217,6 +217,7 @@ pub fn recover(contents: &Contents, options: &Options) -> Result<(Recovered, Jou
         synced: (last.number, last.end),
         planned: (last.number, last.end),
         needs_frontier: false,
+        bug: options.bug,
     };
     journal.continue_after(&last, highest + 1, &mut out);
     for shard in &recovery.void_logs {
@@ -270,7 +271,7 @@ impl Journal {
         if !last.sealed {
             // After the last valid record, the segment may contain the rest of an interrupted
             // write. The seal marks the end, so that later starts do not read these bytes.
-            self.size = self.size.max(last.end.next_multiple_of(SECTOR) + MARKER);
+            self.size = self.size.max(self.next_offset() + SEAL_BYTES);
             self.seal(out);
         }
         self.open(number, 0, out);

@@ -4,6 +4,7 @@
 mod damage;
 mod replica_records;
 
+use alloc::collections::BTreeSet;
 use alloc::string::ToString;
 use alloc::vec;
 use quorate_protocol::id::{ClusterId, Identity, NodeId};
@@ -11,14 +12,16 @@ use quorate_protocol::id::{ClusterId, Identity, NodeId};
 use super::*;
 
 /// Segments are small, so that the journal often opens a new one.
-const SEGMENT_BYTES: u64 = 16 << 10;
+const SEGMENT_BYTES: u64 = 32 << 10;
 
 /// A simulated disk. `live` contains the bytes that the node reads, and `durable` the synced ones.
-/// A crash keeps a random part of the unsynced sectors.
+/// A crash keeps a random part of the unsynced sectors, and destroys some blocks around them.
 #[derive(Clone, Default)]
 struct Disk {
     live: BTreeMap<File, Vec<u8>>,
     durable: BTreeMap<File, Vec<u8>>,
+    /// The blocks that were written since the last sync of their file.
+    written: BTreeSet<(File, usize)>,
     seed: u64,
 }
 
@@ -45,8 +48,11 @@ impl Disk {
                     let at = usize::try_from(*offset).unwrap();
                     live.resize(live.len().max(at + bytes.len()), 0);
                     live[at..at + bytes.len()].copy_from_slice(bytes);
+                    let blocks = at / BLOCK_BYTES..(at + bytes.len()).div_ceil(BLOCK_BYTES);
+                    self.written.extend(blocks.map(|block| (*file, block)));
                 }
                 Io::Sync { file } => {
+                    self.written.retain(|(other, _)| other != file);
                     self.durable.insert(*file, self.live[file].clone());
                 }
                 Io::Remove { file } => {
@@ -74,6 +80,13 @@ impl Disk {
                 }
             }
             self.durable.insert(file, kept);
+        }
+        for (file, block) in core::mem::take(&mut self.written) {
+            if self.random(3) == 0
+                && let Some(bytes) = self.durable.get_mut(&file)
+            {
+                bytes.iter_mut().skip(block * BLOCK_BYTES).take(BLOCK_BYTES).for_each(|byte| *byte = 0xa5);
+            }
         }
         self.live = self.durable.clone();
     }
@@ -418,6 +431,38 @@ fn entry(index: u64) -> Persist {
     Persist { seq: index, entries: vec![entry], ..Persist::default() }
 }
 
+/// Writes one commit for each pair of index and term.
+fn disk_with_log(log: &[(Index, u64)]) -> (Disk, Journal) {
+    let mut disk = Disk::founded(1);
+    let (_, mut journal) = disk.start().unwrap();
+    disk.perform(&plan(&mut journal, vote(9, 1)));
+    for &(index, term) in log {
+        let mut batch = entry(index);
+        batch.entries[0].term = term;
+        disk.perform(&plan(&mut journal, batch));
+        journal.done();
+    }
+    (disk, journal)
+}
+
+#[test]
+fn a_start_writes_no_block_with_commits_that_an_earlier_release_has_packed() {
+    let (mut disk, journal) = disk_with_log(&[(1, 1)]);
+    let (offset, mut bytes) = (journal.end.next_multiple_of(SECTOR), Vec::new());
+    journal.put_marker(Kind::Batch, offset, &mut bytes);
+    record_of(&entry(2).entries[0]).put(journal.place(offset + MARKER), &mut bytes);
+    disk.perform(&[Io::Write { file: File::Segment(1), offset, bytes: bytes.into() }]);
+    let (.., ios) = recover(&disk.contents(), &Options::new(SEGMENT_BYTES)).unwrap();
+    let seals = ios.iter().filter_map(|io| match io {
+        Io::Write { file: File::Segment(1), offset, bytes } => Some((*offset, bytes.len())),
+        _ => None,
+    });
+    assert_eq!(seals.collect::<Vec<_>>(), [(2 * BLOCK, BLOCK_BYTES)]);
+    for _ in 0..2 {
+        assert_eq!(disk.start().unwrap().0.entries[&ShardId(0)].len(), 2);
+    }
+}
+
 #[test]
 fn a_start_marks_only_synced_data_as_synced() {
     for seed in 0..400 {
@@ -468,7 +513,7 @@ fn an_unused_segment_may_reappear_after_its_removal() {
     within.live.get_mut(&File::Segment(3)).unwrap()[20] ^= 1;
     let mut behind = disk.clone();
     behind.start().unwrap();
-    behind.live.get_mut(&File::Segment(3)).unwrap()[..4096].fill(0);
+    behind.live.get_mut(&File::Segment(3)).unwrap().fill(0);
     for (mut disk, expected) in
         [(within, "3.seg is damaged at offset 0"), (behind, "4.seg is damaged at offset 0")]
     {

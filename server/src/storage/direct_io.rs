@@ -1,27 +1,23 @@
 //! Direct writes to the segment (journal file) that receives the commits. They bypass the page
 //! cache and are durable when they return.
 //!
-//! They use `O_DIRECT` and `O_DSYNC`, see open(2). After a buffered commit of 512 bytes, the kernel
-//! writes back the whole cached range around it, up to a megabyte. A direct write stores only its
-//! own sectors and needs no second system call for the sync.
+//! They use `O_DIRECT` and `O_DSYNC`, see open(2). A direct write stores only its own blocks, and
+//! needs no second system call for the sync.
 //!
-//! Invariant: only whole sectors are written. Zeroes fill the rest of the last sector. This is
-//! safe, because every commit begins at a new sector (`SECTOR`).
+//! Invariant: only whole blocks are written, as the journal plans them. So a disk never has to read
+//! a physical sector and write its old bytes again.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
-use quorate_engine::journal::{File as Name, SECTOR};
+use quorate_engine::journal::{BLOCK, File as Name};
 use rustix::fs::OFlags;
 
 /// A direct write needs a buffer whose address is a multiple of this number of bytes. No device
 /// requires a larger one.
 pub(super) const ALIGNMENT: usize = 4096;
-/// The size of a direct write is a multiple of this number of bytes.
-const SECTOR_BYTES: usize = 512;
-const _: () = assert!(SECTOR_BYTES as u64 == SECTOR);
 /// If a large write has made the write buffer larger than this, the buffer is freed afterwards.
 const BUFFER_BYTES_MAX: usize = 1 << 20;
 
@@ -30,7 +26,7 @@ const BUFFER_BYTES_MAX: usize = 1 << 20;
 #[derive(Debug)]
 pub(super) struct DirectSegment {
     name: Name,
-    /// `None` if the file system or the device does not support direct writes of single sectors.
+    /// `None` if the file system or the device does not support direct writes of single blocks.
     file: Option<File>,
     /// True if all bytes that were written to this journal file through the page cache are on
     /// stable storage. Then the next sync can be skipped.
@@ -54,18 +50,17 @@ impl DirectSegment {
     /// supported. Then the caller must write through the page cache.
     pub(super) fn write(&mut self, bytes: &[u8], offset: u64) -> io::Result<bool> {
         let Some(file) = &self.file else { return Ok(false) };
-        if !offset.is_multiple_of(SECTOR) {
+        let length = bytes.len();
+        if !offset.is_multiple_of(BLOCK) || !(length as u64).is_multiple_of(BLOCK) {
             return Ok(false);
         }
-        let length = bytes.len().next_multiple_of(SECTOR_BYTES);
         if self.buffer.len() < length + ALIGNMENT {
             self.buffer.resize(length + ALIGNMENT, 0);
         }
         let start = self.buffer.as_ptr().align_offset(ALIGNMENT);
-        let sectors = &mut self.buffer[start..start + length];
-        sectors[..bytes.len()].copy_from_slice(bytes);
-        sectors[bytes.len()..].fill(0);
-        match file.write_all_at(sectors, offset) {
+        let blocks = &mut self.buffer[start..start + length];
+        blocks.copy_from_slice(bytes);
+        match file.write_all_at(blocks, offset) {
             Ok(()) => {}
             // The device has larger sectors, so it cannot write these bytes directly. All further
             // writes use the page cache.
@@ -95,18 +90,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_direct_write_fills_its_last_sector_with_zeroes() {
+    fn only_whole_blocks_are_written_directly() {
         let path = std::env::temp_dir().join(format!("quorate-direct-{}", std::process::id()));
-        std::fs::write(&path, [1; 2048]).unwrap();
+        std::fs::write(&path, [1; 3 * 4096]).unwrap();
         let mut segment = DirectSegment::open(Name::Segment(1), &path);
-        let wrote = segment.write(&[2; 700], 512).unwrap();
-        assert!(!segment.write(&[3; 10], 100).unwrap(), "the offset is not the beginning of a sector");
+        let wrote = segment.write(&[2; 4096], 4096).unwrap();
+        assert!(!segment.write(&[3; 4096], 512).unwrap(), "the offset is not the beginning of a block");
+        assert!(!segment.write(&[3; 512], 0).unwrap(), "the bytes do not fill a block");
         let bytes = std::fs::read(&path).unwrap();
         std::fs::remove_file(&path).unwrap();
         // The file system of the temporary directory may not support direct writes. Then the file
         // is unchanged.
-        let expected =
-            if wrote { [&[1; 512][..], &[2; 700], &[0; 324], &[1; 512]].concat() } else { vec![1; 2048] };
+        let expected = [[1; 4096], [1 + u8::from(wrote); 4096], [1; 4096]].concat();
         assert_eq!(bytes, expected);
     }
 }

@@ -109,7 +109,10 @@ fn a_restart_recovers_all_commits() {
         commit(&mut dir, &mut journal, boot);
     }
     let size = |number| fs::metadata(scratch.0.join(Name::Segment(number).path())).unwrap().len();
-    assert!(size(1) < 16 << 10 && size(2) < 16 << 10, "sealed segments are truncated");
+    assert!(
+        size(1) <= 16 << 10 && size(2) == size(1) && size(1) % 4096 == 0,
+        "sealed segments are truncated"
+    );
     assert_eq!(size(3), SEGMENT_SIZE);
 }
 
@@ -139,7 +142,7 @@ fn commit_with_frontier(dir: &mut DataDir, journal: &mut Journal) {
 fn flip_byte(scratch: &Scratch) {
     let path = scratch.0.join(Name::Segment(1).path());
     let mut bytes = fs::read(&path).unwrap();
-    bytes[600] ^= 1;
+    bytes[4200] ^= 1;
     fs::write(path, bytes).unwrap();
 }
 
@@ -267,7 +270,7 @@ fn a_refused_start_returns_the_reason() {
     );
     let segment = scratch.0.join(Name::Segment(1).path());
     let mut bytes = fs::read(&segment).unwrap();
-    bytes[1000] ^= 1;
+    bytes[4600] ^= 1;
     fs::write(&segment, bytes).unwrap();
     // The journal does not contain a record yet that proves that the last commit was synced. So the
     // start takes the damaged commit for an unfinished write and drops it.
@@ -292,7 +295,7 @@ fn a_damaged_directory_starts_without_its_lost_shards() {
     }
     let segment = scratch.0.join(Name::Segment(1).path());
     let mut bytes = fs::read(&segment).unwrap();
-    bytes[1000] ^= 1;
+    bytes[4600] ^= 1;
     fs::write(&segment, bytes).unwrap();
     for start in 1..=2 {
         let (_, recovered, _) = DataDir::open(&scratch.0, &founding(2)).unwrap();

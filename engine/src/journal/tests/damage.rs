@@ -204,7 +204,10 @@ fn the_manifest_covers_the_last_commit_of_a_full_segment() {
     journal.done();
     let mut without_room = 0;
     for index in 1..=60 {
-        disk.perform(&plan(&mut journal, entry(index)));
+        // Every third commit takes two blocks, and leaves room only for the seal.
+        let mut batch = entry(index);
+        batch.entries[0].data = vec![1; if index % 3 == 0 { 5000 } else { 1000 }].into();
+        disk.perform(&plan(&mut journal, batch));
         journal.done();
         let (segment, end) = journal.synced;
         let mut ios = Vec::new();
@@ -285,7 +288,7 @@ fn files_of_another_release_are_refused_and_are_not_damage() {
         (File::Manifest, &|disk| newer_copy(disk, File::Manifest)),
         (last, &|disk| newer_record(disk, number, 0)),
         (File::Segment(paused), &|disk| newer_record(disk, paused, frontier)),
-        (File::Segment(number - 1), &|disk| newer_record(disk, number - 1, 512)),
+        (File::Segment(number - 1), &|disk| newer_record(disk, number - 1, BLOCK)),
         (snapshot, &|disk| write_snapshot(disk, 200)),
     ];
     for (file, change) in cases {
