@@ -17,13 +17,16 @@
 //! - The old cluster may continue to run after the snapshot. The new cluster issues no token, id or
 //!   version that the old cluster has issued. This holds until the old cluster has written
 //!   `SKIPPED_INDEXES` more entries to a shard.
+//! - Generation N skips N times as far. So it also skips the numbers of the clusters that were
+//!   restored from the same backup with a lower generation.
 //! - No other data of the old cluster gets into the new one: each `restored` function starts with
 //!   an empty state, and copies only the items that are kept or advanced.
 //! - Shard time continues from the snapshot, so each deadline has the same time left.
 
 pub mod first_release;
+pub mod salvage;
 
-use quorate_protocol::id::{Index, ShardId};
+use quorate_protocol::id::{Index, LogPos, ShardId};
 
 use crate::engine::founding;
 use crate::journal::{HardState, Meta, ReplicaRecord, Standing};
@@ -38,17 +41,31 @@ const SKIPPED_INDEXES: Index = 1 << 32;
 const INDEX_MAX: Index = 1 << 42;
 
 /// Converts the snapshot of a shard into the first state of this shard in the new cluster. `meta`
-/// describes the new cluster.
+/// describes the new cluster. `generation` is at least 1.
 ///
 /// # Errors
 /// If a log index, a fencing token or an id would become too large. The error text gives the
 /// reason.
-pub fn restore_shard(header: &Header, state: State, meta: &Meta) -> Result<(Header, State), &'static str> {
+pub fn restore_shard(
+    header: &Header,
+    state: State,
+    meta: &Meta,
+    generation: u16,
+) -> Result<(Header, State), &'static str> {
     let shard = header.shard;
-    let index = header.index.checked_add(SKIPPED_INDEXES).filter(|&index| index <= INDEX_MAX);
+    let index =
+        header.index.checked_add(u64::from(generation) * SKIPPED_INDEXES).filter(|&index| index <= INDEX_MAX);
     let index = index.ok_or("the shard has been restored so often that no log indexes are left")?;
-    let (state, conf) = (state.restored(shard, meta)?, founding(shard, meta));
+    let (state, conf) = (state.restored(shard, meta, generation)?, founding(shard, meta));
     Ok((Header::new(shard, (index, header.term), header.time, conf), state))
+}
+
+/// Returns true if the IDs, versions or tokens that follow a restored state reach 2^53. A program
+/// that stores numbers as doubles cannot keep them apart.
+#[must_use]
+pub fn exceeds_doubles(header: &Header, state: &State) -> bool {
+    let next_id = LogPos { index: header.index + 1, offset: 0 }.serial();
+    next_id.max(state.locks.last_token()).max(state.last_client_id()) >= 1 << 53
 }
 
 /// Returns the replica record (term, configuration, snapshot) with which a node of the new cluster

@@ -19,6 +19,7 @@
 //!   to reads during the backup.
 //! - The fencing tokens, versions and message IDs that the restored cluster assigns are higher than
 //!   all that the first cluster assigned.
+//! - `quorate-server salvage` computes from the disks of all nodes a state that the replicas had.
 //!
 //! Subtlety: a node may replace a snapshot by a newer one before the backup has copied it. The
 //! backup then copies the newer one. So the copies can come from different times and nodes.
@@ -26,6 +27,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorate_engine::backup_restore::salvage::{Directory, salvage};
 use quorate_engine::backup_restore::{holds, restore_shard, row};
 use quorate_engine::journal::{File, Io, found_with};
 use quorate_engine::snapshot::{Loader, Writer};
@@ -122,7 +124,8 @@ impl World {
             violation
                 .map_or(Ok(()), |violation| Err(format!("{}: {}", violation.property, violation.text)))?;
             assert!(complete, "an incomplete audit has a violation");
-            self.compare(&other, (backup.began, ended))
+            self.compare(&other, (backup.began, ended))?;
+            self.check_salvage(&backup.parts)
         });
         if let Err(text) = verdict {
             self.fail(PROPERTY, text);
@@ -130,9 +133,28 @@ impl World {
         self.checks.violation.is_none()
     }
 
+    /// Salvages each shard from the disks of all nodes. The result must be at least as new as the
+    /// backup, and equal to the replicas at its index.
+    fn check_salvage(&self, parts: &Parts) -> Result<(), String> {
+        let contents: Vec<_> = self.nodes.iter().map(|node| node.disk.contents()).collect();
+        let directories: Vec<_> =
+            contents.iter().filter_map(|one| Directory::read(one, false).ok()).collect();
+        for (&shard, (saved, ..)) in parts {
+            let salvaged = salvage(&directories, shard).map_err(|(_, why)| why.to_string())?;
+            let salvaged = salvaged.ok_or_else(|| format!("salvage finds nothing of shard {}", shard.0))?;
+            let (index, digest) = (salvaged.header.index, salvaged.state.digest());
+            let differs = self.checks.digest_at(shard, index).is_some_and(|had| had != digest);
+            if index < *saved || differs && salvaged.losses.is_empty() {
+                return Err(format!("salvage gives a wrong state of shard {} at entry {index}", shard.0));
+            }
+        }
+        Ok(())
+    }
+
     fn restore_from(&self, parts: &Parts) -> Result<Self, String> {
         let mut other = Self::new(self.plan.for_restored_cluster(), 0);
         other.checks.is_restored = true;
+        let generation = [1, 2, 255][(self.plan.seed % 3) as usize];
         for at in 0..other.nodes.len() {
             let meta = other.plan.meta(other.nodes[at].id, 0);
             let meta = quorate_engine::journal::Meta { boot: Boot::before(0), ..meta };
@@ -152,7 +174,7 @@ impl World {
                         shard.0
                     ));
                 }
-                let (header, mut state) = restore_shard(&header, state, &meta).map_err(failed)?;
+                let (header, mut state) = restore_shard(&header, state, &meta, generation).map_err(failed)?;
                 let mut writer = Writer::new(header.clone(), &mut state);
                 let file = File::Snapshot(shard, header.index);
                 while let Some((offset, bytes)) = writer.slice(&mut state) {

@@ -1,6 +1,9 @@
 //! Tests backups: `quorate snapshot save` while clients write, and `quorate-server restore`, which
 //! creates a new cluster from the backup.
 
+mod generations;
+mod salvage;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -17,6 +17,7 @@ use quorate_protocol::peer::{OpenSession, Work};
 use quorate_protocol::reply::Reply;
 
 use super::*;
+use crate::journal::Configuration;
 use crate::snapshot::{Loader, Writer};
 use crate::state::dedup::Lookup;
 use crate::state::ordered_table::Rows;
@@ -146,7 +147,7 @@ fn full() -> (Old, Vec<u64>) {
 
 fn restored(old: State, index: Index, nodes: &[u64]) -> (Header, State) {
     let header = Header::new(HERE, (index, 6), 1234, founding(HERE, &meta(1, &[1, 2, 3])));
-    restore_shard(&header, old, &meta(2, nodes)).expect("the numbers are small enough")
+    restore_shard(&header, old, &meta(2, nodes), 1).expect("the numbers are small enough")
 }
 
 #[test]
@@ -226,7 +227,23 @@ fn a_restore_with_too_high_indexes_is_refused() {
     let header = |index| Header::new(HERE, (index, 1), 0, founding(HERE, &meta(1, &[1])));
     let state = || State::new(HERE, &meta(1, &[1]));
     let last = INDEX_MAX - SKIPPED_INDEXES;
-    assert!(restore_shard(&header(last), state(), &meta(2, &[1])).is_ok());
-    let refused = restore_shard(&header(last + 1), state(), &meta(2, &[1])).map(|_| ());
+    assert!(restore_shard(&header(last), state(), &meta(2, &[1]), 1).is_ok());
+    let refused = restore_shard(&header(last + 1), state(), &meta(2, &[1]), 1).map(|_| ());
     assert!(refused.is_err_and(|why| why.contains("restored so often")));
+}
+
+#[test]
+fn a_generation_multiplies_every_gap() {
+    let restore = |index, generation| {
+        let header = Header::new(ShardId(0), (index, 1), 0, Configuration::default());
+        restore_shard(&header, State::new(ShardId(0), &meta(1, &[1])), &meta(2, &[1]), generation)
+    };
+    for (generation, exceeds) in [(1, false), (127, false), (128, true), (1023, true)] {
+        let (header, state) = restore(7, generation).expect("the numbers are small enough");
+        let n = u64::from(generation);
+        let numbers = (header.index, state.locks.last_token(), state.last_client_id());
+        assert_eq!(numbers, (7 + (n << 32), n << 40, n << 46));
+        assert_eq!(exceeds_doubles(&header, &state), exceeds, "generation {n}");
+    }
+    assert!(restore(7, 1024).is_err() && restore(u64::MAX, u16::MAX).is_err());
 }

@@ -28,6 +28,7 @@ mod manifest;
 mod reader;
 pub mod record;
 mod recover;
+mod remains;
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -44,6 +45,7 @@ pub use inspect::{Inspection, SegmentReport, entries_at, inspect};
 pub use manifest::HardFile;
 pub use reader::EntryPlace;
 pub use recover::{Contents, Damage, Options, Refusal, read_meta, recover};
+pub(crate) use remains::{Continuation, Remains};
 
 use crate::deliberate_bugs::{ActiveBug, Bug};
 pub use crate::persistent_types::{

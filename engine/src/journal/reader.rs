@@ -117,7 +117,7 @@ impl Source {
         Record::read(bytes, Place { identity: self.identity, segment: number, offset }, self.check_place)
     }
 
-    fn marker(self, number: u64, bytes: &Bytes, offset: u64) -> Option<(Kind, Marker)> {
+    pub(super) fn marker(self, number: u64, bytes: &Bytes, offset: u64) -> Option<(Kind, Marker)> {
         // All markers (the records that are not log entries) have the same length. This cheap
         // comparison avoids a checksum over an arbitrary length at each sector, so the time of a
         // search is linear.
@@ -162,7 +162,17 @@ impl Source {
     /// Reads the records of a segment in order, and calls `visit` with each log entry and its
     /// offset.
     pub(super) fn walk(self, number: u64, bytes: &Bytes, visit: &mut dyn FnMut(u64, Record)) -> SegmentEnd {
-        let mut end = MARKER;
+        self.walk_from(number, bytes, MARKER, visit)
+    }
+
+    /// Like `walk`, but begins after the marker that ends at the offset `end`.
+    pub(super) fn walk_from(
+        self,
+        number: u64,
+        bytes: &Bytes,
+        mut end: u64,
+        visit: &mut dyn FnMut(u64, Record),
+    ) -> SegmentEnd {
         loop {
             if let Some(record) = self.record(number, bytes, end).filter(|record| record.kind == Kind::Entry)
             {

@@ -174,6 +174,12 @@ fn refuse_newer<T: Wire>(file: File, copies: &[double_buffered_file::ValidCopy])
     newer.map_or(Ok(()), |copy| Err(Refusal::Newer(file, copy.offset)))
 }
 
+/// Returns the manifest as it is stored, if it is readable and belongs to this directory.
+pub(super) fn stored_manifest(contents: &Contents, meta: &Meta) -> Option<HardFile> {
+    let (_, hard) = newest::<HardFile>(&copies_of(contents.hard.as_ref()))?;
+    (hard.meta.identity == meta.identity).then_some(hard)
+}
+
 /// Returns the newest copy that can be decoded.
 fn newest<T: Wire>(
     copies: &[double_buffered_file::ValidCopy],

@@ -278,8 +278,16 @@ fn synced_data_is_recovered_after_any_crash() {
         let mut writer = Writer::default();
         let (mut durable, mut last) = (writer.clone(), None);
         for boot in 1..=6 {
+            let remains = Remains::read(&disk.contents()).unwrap();
             let (recovered, mut journal) =
                 disk.start().unwrap_or_else(|d| panic!("seed {seed} boot {boot}: {d}"));
+            for (shard, row) in &recovered.rows {
+                let log = recovered.entries.get(shard).cloned().unwrap_or_default();
+                assert!(
+                    remains.log_after(*shard, row.snapshot).entries == log,
+                    "salvage differs: seed {seed}"
+                );
+            }
             assert_eq!(recovered.meta.boot, Boot(boot));
             check(&recovered, &durable, &writer, last.as_ref(), &format!("seed {seed} boot {boot}"));
             writer.adopt(recovered);
@@ -460,6 +468,21 @@ fn a_start_writes_no_block_with_commits_that_an_earlier_release_has_packed() {
     assert_eq!(seals.collect::<Vec<_>>(), [(2 * BLOCK, BLOCK_BYTES)]);
     for _ in 0..2 {
         assert_eq!(disk.start().unwrap().0.entries[&ShardId(0)].len(), 2);
+    }
+}
+
+#[test]
+fn salvage_continues_after_damage_only_within_one_term() {
+    // The second commit is damaged. In the last case it had replaced the first one.
+    for (log, snapshot, expected) in [
+        ([(1, 1), (2, 1), (3, 1)], (0, 0), (1, 3)),
+        ([(1, 1), (2, 1), (3, 1)], (2, 1), (3, 0)),
+        ([(1, 1), (1, 2), (2, 2)], (0, 0), (1, 2)),
+    ] {
+        let (mut disk, _) = disk_with_log(&log);
+        disk.live.get_mut(&File::Segment(1)).unwrap()[2 * BLOCK_BYTES + 200] ^= 1;
+        let found = Remains::read(&disk.contents()).unwrap().log_after(ShardId(0), snapshot);
+        assert_eq!((found.entries.last().unwrap().index, found.unreachable), expected, "{log:?}");
     }
 }
 

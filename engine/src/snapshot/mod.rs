@@ -283,12 +283,7 @@ impl Loader {
         &mut self,
         files: &BTreeMap<FileNumber, Bytes>,
     ) -> Result<(), Malformed> {
-        for (&file, bytes) in files {
-            for chunk in MessageChunks::new(self.chunks.of().0, bytes.clone()) {
-                self.state.queues.load_chunk(MappedChunk::new(file, chunk))?;
-            }
-        }
-        Ok(())
+        load_chunks(&mut self.state, self.chunks.of().0, files)
     }
 
     /// The second step of `load_messages`: checks that no message is missing.
@@ -322,18 +317,42 @@ impl Loader {
     }
 }
 
+/// Loads the sound chunks of message files that the snapshot in `state` names.
+pub(crate) fn load_chunks(
+    state: &mut State,
+    shard: ShardId,
+    files: &BTreeMap<FileNumber, Bytes>,
+) -> Result<(), Malformed> {
+    for (&file, bytes) in files {
+        for chunk in MessageChunks::new(shard, bytes.clone()) {
+            state.queues.load_chunk(MappedChunk::new(file, chunk))?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the kind and the payload of the chunk at an offset of a snapshot file, if it is sound.
+pub(crate) fn chunk_at(file: &Bytes, (shard, index): (ShardId, Index), offset: usize) -> Option<(u8, Bytes)> {
+    let &[l0, l1, l2, l3, c0, c1, c2, c3, kind] = file.get(offset..)?.first_chunk::<FRAME>()?;
+    let payload = file[offset + FRAME..].get(..u32::from_le_bytes([l0, l1, l2, l3]) as usize)?;
+    let checksum = snapshot_chunks::checksum(kind, payload, (shard, index, offset as u64));
+    (checksum == u32::from_le_bytes([c0, c1, c2, c3])).then(|| (kind, file.slice_ref(payload)))
+}
+
+/// Returns the header of a snapshot file if it is sound, even if the rest of the file is not.
+pub(crate) fn read_header(file: &Bytes, shard: ShardId, index: Index) -> Option<Header> {
+    let (HEADER, payload) = chunk_at(file, (shard, index), 0)? else { return None };
+    Header::decode(payload, (shard, index)).ok()
+}
+
 /// Compares the version of a snapshot file with the versions that this release reads. Returns
 /// `None` if the beginning of the file is damaged.
 #[must_use]
 pub fn compare_version(file: &Bytes, shard: ShardId, index: Index) -> Option<Ordering> {
-    let Some(&[l0, l1, l2, l3, c0, c1, c2, c3, HEADER]) = file.first_chunk::<FRAME>() else { return None };
-    let length = u32::from_le_bytes([l0, l1, l2, l3]) as usize;
-    let payload = file.get(FRAME..)?.get(..length)?;
-    let sound =
-        snapshot_chunks::checksum(HEADER, payload, (shard, index, 0)) == u32::from_le_bytes([c0, c1, c2, c3]);
+    let (HEADER, payload) = chunk_at(file, (shard, index), 0)? else { return None };
     // In every version of the format, the header begins with "QSNP" and the version number. So this
     // release can always read the version.
-    let version = payload.get(4).filter(|_| sound && payload.starts_with(&MAGIC.to_le_bytes()))?;
+    let version = payload.get(4).filter(|_| payload.starts_with(&MAGIC.to_le_bytes()))?;
     Some(compare(*version))
 }
 

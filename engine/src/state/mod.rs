@@ -139,23 +139,29 @@ impl State {
 
     /// Converts the state of a backup into the first state of a restored cluster. Keys and messages
     /// remain. Locks, sessions and subscriptions are removed, because their owners belong to the
-    /// old cluster.
+    /// old cluster. Tokens and IDs of client sessions skip `generation` times their usual gap.
     ///
     /// # Errors
     /// If the cluster was restored so often that no fencing tokens or client session IDs are left.
-    pub fn restored(self, shard: ShardId, meta: &Meta) -> Result<Self, &'static str> {
+    pub fn restored(self, shard: ShardId, meta: &Meta, generation: u16) -> Result<Self, &'static str> {
         let Self { level, keys, mut queues, locks, sessions, scripts, membership, .. } = self;
         queues.restore();
         Ok(Self {
             level,
             keys,
             queues,
-            locks: locks.restored()?,
-            sessions: sessions.restored()?,
+            locks: locks.restored(generation)?,
+            sessions: sessions.restored(generation)?,
             scripts,
             membership: membership.map(|membership| Box::new(membership.restored(meta))),
             ..Self::new(shard, meta)
         })
+    }
+
+    /// The ID of the newest client session. The next one is higher.
+    #[must_use]
+    pub fn last_client_id(&self) -> u64 {
+        self.sessions.last_client_id()
     }
 
     /// Enables a deliberate bug. The tests must then report an error, which proves that they would

@@ -82,18 +82,23 @@ impl Sessions {
     }
 
     /// The session data of a restored cluster. It contains no sessions, only the number from which
-    /// new session IDs continue.
+    /// new session IDs continue. It skips `generation` times the usual gap.
     ///
     /// # Errors
     /// If the cluster was restored so often that no client session IDs are left.
-    pub fn restored(&self) -> Result<Self, &'static str> {
-        let opened = self.opened() + RESTORE_CLIENT_ID_GAP;
+    pub fn restored(&self, generation: u16) -> Result<Self, &'static str> {
+        let opened = self.opened().saturating_add(u64::from(generation) * RESTORE_CLIENT_ID_GAP);
         if ClientId::new(self.shard, opened).is_none() {
             return Err("no client session IDs are left: the cluster was restored too often");
         }
         let mut fresh = Self::new(self.shard);
         fresh.opened.insert(0, opened);
         Ok(fresh)
+    }
+
+    /// The ID of the newest client session. The next one is higher.
+    pub(super) fn last_client_id(&self) -> u64 {
+        ClientId::new(self.shard, self.opened()).map_or(u64::MAX, |client| client.0)
     }
 
     fn opened(&self) -> u64 {

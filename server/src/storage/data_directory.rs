@@ -115,7 +115,8 @@ impl std::fmt::Display for OpenError {
                 write!(
                     f,
                     "data directory {}: {}; no other node has this data, so nothing was changed: restore the damaged file, or \
-                     restore the newest backup into a new directory (quorate snapshot restore). If other nodes have joined the \
+                     restore the newest backup into a new directory (quorate snapshot restore); `quorate-server salvage` \
+                     writes a backup of what is readable. If other nodes have joined the \
                      cluster since this one was founded, remove this node from it, and add it again with an empty directory",
                     path.display(),
                     damage.join("; ")
@@ -285,6 +286,7 @@ impl DataDir {
                 && contents.segments.contains_key(number)
             {
                 let path = self.path().join(Name::Segment(*number).path());
+                // The write ends with a whole block, so the cut writes no part of the seal again.
                 // A later operation in `ios` may have removed the file.
                 if let Some(file) = if_exists(OpenOptions::new().write(true).open(path))? {
                     file.set_len(offset + bytes.len() as u64)?;
@@ -415,6 +417,16 @@ impl ReadOnlyDir {
             if holder.is_some() { segment_numbers(path)?.into_iter().collect() } else { BTreeSet::new() };
         let contents = read_files(path, &Mappings::default(), &copies)?.contents;
         Ok(Self { contents, holder, _lock: lock })
+    }
+
+    /// Returns the places in a data directory where starts after damage have preserved files.
+    ///
+    /// # Errors
+    /// If the operating system returns an error.
+    pub fn quarantines(path: &Path) -> io::Result<Vec<PathBuf>> {
+        let parent = path.join(quarantine::QUARANTINE);
+        let places: BTreeSet<PathBuf> = file_names(&parent)?.iter().map(|name| parent.join(name)).collect();
+        Ok(places.into_iter().filter(|place| place.is_dir()).collect())
     }
 }
 

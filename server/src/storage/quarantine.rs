@@ -30,7 +30,7 @@ use super::data_directory::if_exists;
 
 /// The subdirectory of the data directory for damaged files, and for all other files that a start
 /// after damage would remove.
-const QUARANTINE: &str = "damaged";
+pub(super) const QUARANTINE: &str = "damaged";
 /// The suffix of directories in `damaged` that the node never removes. Only an operator removes
 /// them.
 const MANUAL_SUFFIX: &str = ".keep";

@@ -1,4 +1,5 @@
-//! `quorate-server check`: shows the content of a data directory, and whether it is damaged.
+//! `quorate-server check`: shows the content of a data directory or a backup, and whether it is
+//! damaged.
 //!
 //! Invariants:
 //! - The command writes nothing, and does not disturb a node that uses the directory.
@@ -6,17 +7,20 @@
 //!   may show the unfinished write as damage.
 
 use std::io::{self, Write};
+use std::path::Path;
 
 use bytes::Bytes;
 use quorate_engine::command_batch::Batch;
 use quorate_engine::engine::{Config, Engine};
 use quorate_engine::journal::{
-    COMMANDS, CONFIGURATION, Configuration, Contents, Entry, Inspection, RESET, Refusal, ReplicaRecord,
+    COMMANDS, CONFIGURATION, Configuration, Contents, Entry, Inspection, Meta, RESET, Refusal, ReplicaRecord,
     Standing, double_buffered_file, entries_at, inspect, unsound_at,
 };
-use quorate_protocol::id::{Index, Replica, ShardId};
+use quorate_protocol::backup::Head;
+use quorate_protocol::id::{Boot, Identity, Index, NodeId, Replica, ShardId};
 use quorate_protocol::wire::Wire;
 
+use super::backup_reader::{Backup, describe_shard, load};
 use super::flags::CheckFlags;
 use crate::clock::now;
 use crate::storage::{OpenError, ReadOnlyDir, Unreadable, is_irreplaceable};
@@ -24,10 +28,11 @@ use crate::storage::{OpenError, ReadOnlyDir, Unreadable, is_irreplaceable};
 /// Maximum length of a command in the output. The rest is cut off.
 const COMMAND_CHARS_MAX: usize = 400;
 
-/// Prints a report on the directory. Returns false if the directory is damaged.
+/// Prints a report on the directory or the backup. Returns false if the directory is damaged.
 ///
 /// # Errors
-/// If the directory cannot be read, or does not hold the identity of a node.
+/// If the directory cannot be read, or does not hold the identity of a node. If the backup is
+/// damaged.
 pub fn run(flags: &CheckFlags) -> Result<bool, String> {
     let mut out = Vec::new();
     let is_sound = report(flags, &mut out)?;
@@ -40,8 +45,17 @@ pub fn run(flags: &CheckFlags) -> Result<bool, String> {
 pub(crate) fn report(flags: &CheckFlags, out: &mut Vec<u8>) -> Result<bool, String> {
     let path = flags.dir.display();
     let failed = |error: &dyn std::fmt::Display| format!("data directory {path}: {error}");
-    if !flags.dir.is_dir() {
-        return Err(failed(&"there is no such directory; give the --data-dir of a node"));
+    match flags.dir.metadata() {
+        Ok(found) if found.is_dir() => {}
+        Ok(_) if flags.explain.is_some() => return Err(format!("{path}: --explain needs a data directory")),
+        Ok(found) if found.is_file() => return report_backup(&flags.dir, out).map(|()| true),
+        Ok(_) => return Err(format!("{path}: give a data directory, or a backup in a regular file")),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            return Err(format!(
+                "{path}: there is no such directory or file; give the --data-dir of a node, or a backup"
+            ));
+        }
+        Err(error) => return Err(format!("{path}: {error}; check the path and its permissions")),
     }
     let dir = ReadOnlyDir::open(&flags.dir).map_err(|error| failed(&error))?;
     let refused = |refusal| OpenError::Refused(flags.dir.clone(), refusal).to_string();
@@ -65,6 +79,23 @@ pub(crate) fn report(flags: &CheckFlags, out: &mut Vec<u8>) -> Result<bool, Stri
     };
     write(out).map_err(|error| failed(&error))?;
     Ok(inspection.recovered.damage.is_empty() && inspection.recovered.lost().next().is_none())
+}
+
+/// Loads every shard of a backup, as a restore does, and describes it.
+fn report_backup(path: &Path, out: &mut Vec<u8>) -> Result<(), String> {
+    let backup = Backup::open(path)?;
+    let Head { cluster, shards, .. } = backup.head;
+    let meta =
+        Meta { cluster, node: NodeId(1), identity: Identity(0), boot: Boot(0), shards, founders: Vec::new() };
+    let mut lines = backup.describe(path);
+    lines.push(format!("shards {shards}"));
+    for (part, bytes) in &backup.parts {
+        let (header, state, _) = load(part, bytes, &meta, path)?;
+        lines.push(describe_shard(&header, &state));
+    }
+    lines.push("no damage\n".to_owned());
+    out.extend(lines.join("\n").bytes());
+    Ok(())
 }
 
 /// Inspects the directory, and also loads the snapshots into an engine, as the start of a node
@@ -126,7 +157,7 @@ fn overview(dir: &ReadOnlyDir, inspection: &Inspection, out: &mut Vec<u8>) -> io
         let (n, all, list) = (lost.len(), inspection.recovered.rows.len(), lost.join(", "));
         let advice = if is_irreplaceable(&inspection.recovered) {
             "no other node has this data, so the node refuses to start: restore the damaged files, or restore the newest \
-             backup into a new directory"
+             backup into a new directory; `quorate-server salvage` writes a backup of what is readable"
         } else {
             "start the node while the other nodes run; they replace the lost data; keep this directory until then"
         };

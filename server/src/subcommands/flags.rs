@@ -25,8 +25,8 @@ pub struct DevFlags {
 /// The flags of `quorate-server check`.
 #[derive(Debug, Clone, Args)]
 pub struct CheckFlags {
-    /// The data directory.
-    #[arg(value_name = "DIR")]
+    /// The data directory, or a backup file.
+    #[arg(value_name = "DIR|FILE")]
     pub dir: PathBuf,
     /// Show the content of all journal entries with this index.
     #[arg(long, value_name = "INDEX")]
@@ -34,6 +34,18 @@ pub struct CheckFlags {
     /// Show only entries of this shard.
     #[arg(long, alias = crate::aliases::SHARD_FLAG, value_name = "N", requires = "explain")]
     pub shard: Option<u16>,
+}
+
+/// The flags of `quorate-server salvage`.
+#[derive(Debug, Clone, Args)]
+pub struct SalvageFlags {
+    /// The data directories of stopped nodes of one cluster. They are not changed. Each shard is
+    /// taken from the directory with its newest state.
+    #[arg(value_name = "DIR", required = true)]
+    pub dirs: Vec<PathBuf>,
+    /// The new backup file; it must not exist.
+    #[arg(value_name = "FILE")]
+    pub file: PathBuf,
 }
 
 /// The flags of `quorate-server restore`.
@@ -55,6 +67,11 @@ pub struct RestoreFlags {
     /// same nodes; the same on all of them.
     #[arg(long, env = "QUORATE_INITIAL_CLUSTER_TOKEN", value_name = "WORD", default_value = "")]
     pub initial_cluster_token: String,
+    /// Skip N times as many fencing tokens and IDs. If a backup of the same cluster was restored
+    /// before, give a higher number than then; the same on all nodes.
+    // From 256 on, every message ID would exceed 2^53.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=255))]
+    pub generation: u16,
 }
 
 impl RestoreFlags {

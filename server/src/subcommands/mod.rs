@@ -1,23 +1,28 @@
-//! Subcommands of `quorate-server`: a local cluster, the check of a data directory, a restore.
+//! Subcommands of `quorate-server`: a local cluster, and tools for data directories and backups.
 
+mod backup_reader;
+mod backup_writer;
 pub mod check;
 pub mod dev;
 pub mod flags;
 pub mod restore;
+pub mod salvage;
 
 use std::process::ExitCode;
 
-use flags::{CheckFlags, DevFlags, RestoreFlags};
+use flags::{CheckFlags, DevFlags, RestoreFlags, SalvageFlags};
 
 /// A subcommand with its flags.
 #[derive(Debug, clap::Subcommand)]
 pub enum Subcommand {
     /// Start a test cluster on this machine.
     Dev(DevFlags),
-    /// Show the contents of a data directory and check them for damage.
+    /// Show the contents of a data directory or a backup, and check them for damage.
     Check(CheckFlags),
     /// Create the data directory of a node of a new cluster from a backup.
     Restore(RestoreFlags),
+    /// Write a backup from the data directories of stopped nodes, even if they are damaged.
+    Salvage(SalvageFlags),
 }
 
 impl Subcommand {
@@ -27,7 +32,7 @@ impl Subcommand {
     /// Returns one line that says what to correct.
     pub fn check_flags(&self) -> Result<(), String> {
         match self {
-            Self::Dev(_) | Self::Check(_) => Ok(()),
+            Self::Dev(_) | Self::Check(_) | Self::Salvage(_) => Ok(()),
             Self::Restore(flags) => flags.founders().map(drop),
         }
     }
@@ -42,6 +47,7 @@ impl Subcommand {
             Self::Check(flags) if !check::run(flags)? => return Ok(ExitCode::FAILURE),
             Self::Check(_) => {}
             Self::Restore(flags) => restore::run(flags)?,
+            Self::Salvage(flags) => salvage::run(flags)?,
         }
         Ok(ExitCode::SUCCESS)
     }

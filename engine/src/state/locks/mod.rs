@@ -224,14 +224,21 @@ impl Locks {
         }
     }
 
+    /// The newest fencing token. The next grant gets a higher one.
+    #[must_use]
+    pub fn last_token(&self) -> u64 {
+        *self.token.get(&0).expect("the row always exists")
+    }
+
     /// The lock data of a restored cluster. It contains no locks, and its next token is higher than
-    /// all tokens that the old cluster may still grant (`backup_restore.rs`).
+    /// all tokens that the old cluster may still grant (`backup_restore.rs`). It skips `generation`
+    /// times the usual gap.
     ///
     /// # Errors
     /// If the cluster was restored so often that no fencing tokens are left.
-    pub fn restored(self) -> Result<Self, &'static str> {
-        let last = *self.token.get(&0).expect("the row always exists");
-        let skipped = last.checked_add(RESTORE_TOKEN_GAP).filter(|&token| i64::try_from(token).is_ok());
+    pub fn restored(self, generation: u16) -> Result<Self, &'static str> {
+        let gap = u64::from(generation) * RESTORE_TOKEN_GAP;
+        let skipped = self.last_token().checked_add(gap).filter(|&token| i64::try_from(token).is_ok());
         let mut fresh = Self::new();
         fresh
             .token

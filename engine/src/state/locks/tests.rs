@@ -565,7 +565,7 @@ fn a_restore_skips_tokens_until_none_are_left() {
     let with = |token| {
         let mut locks = Locks::new();
         locks.token.insert(0, token);
-        locks.restored().map(|locks| *locks.token.get(&0).expect("the row always exists"))
+        locks.restored(1).map(|locks| locks.last_token())
     };
     assert_eq!(with(5), Ok(5 + (1 << 40)));
     let last = (1 << 63) - 1 - (1 << 40);

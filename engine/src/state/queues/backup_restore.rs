@@ -2,6 +2,7 @@
 //! do not belong to the new one.
 
 use crate::state::ordered_table::Rows;
+use crate::state::outcome::Ctx;
 use alloc::vec::Vec;
 use quorate_protocol::id::ConnId;
 
@@ -9,6 +10,37 @@ use super::Queues;
 use super::tables::{DeliveryKey, GroupNumber, State, TopicNumber};
 
 impl Queues {
+    /// The number of messages in all topics.
+    #[must_use]
+    pub fn message_count(&self) -> usize {
+        self.index.topics.values().map(|topic| topic.messages - topic.purged).sum()
+    }
+
+    /// Gives up the messages that the loaded snapshot names and that no message file has provided,
+    /// and removes the rows that refer to them.
+    pub(crate) fn drop_missing_messages(&mut self, ctx: &Ctx) {
+        self.messages.drop_missing_chunks();
+        let deliveries: Vec<DeliveryKey> = self.deliveries.iter().map(|(&key, _)| key).collect();
+        for key in deliveries {
+            if !self.messages.contains(key.1) {
+                self.remove_delivery(key);
+            }
+        }
+        let ttls: Vec<u64> = self.ttls.iter().map(|(&id, _)| id).collect();
+        for id in ttls.into_iter().filter(|id| !self.messages.contains(*id)) {
+            self.ttls.remove(&id);
+        }
+        let uniques: Vec<_> =
+            self.uniques.iter().map(|(key, row)| (key.clone(), row.next, row.first)).collect();
+        for ((topic, text), next, first) in uniques {
+            for id in next.into_iter().chain([first]) {
+                if !self.messages.contains(id) {
+                    self.forget_unique(ctx, topic, Some(&text), id);
+                }
+            }
+        }
+    }
+
     /// Removes all subscriptions, waiting FETCHes and unanswered REDRIVEs, and makes leased
     /// messages ready for their next delivery.
     pub fn restore(&mut self) {

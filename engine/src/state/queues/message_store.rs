@@ -550,6 +550,13 @@ impl MessageStore {
         !self.chunks.missing.is_empty()
     }
 
+    /// Gives up the chunks that are not loaded. Their messages are lost.
+    pub(super) fn drop_missing_chunks(&mut self) {
+        for record in core::mem::take(&mut self.chunks.missing).into_values() {
+            self.chunks.digest = self.chunks.digest.wrapping_sub(record.digest);
+        }
+    }
+
     /// Loads a chunk of a message file if the loaded snapshot refers to it. Returns its messages,
     /// which the caller must add to the indexes. These messages are not copied: they refer to the
     /// mapped memory of the file.

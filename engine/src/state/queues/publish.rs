@@ -361,7 +361,7 @@ impl Queues {
 
     /// Records that a message with a UNIQUE text was deleted. If another message with this text
     /// waits for it, then the other one becomes ready.
-    fn forget_unique(&mut self, ctx: &Ctx, topic: TopicNumber, unique: Option<&Bytes>, id: u64) {
+    pub(super) fn forget_unique(&mut self, ctx: &Ctx, topic: TopicNumber, unique: Option<&Bytes>, id: u64) {
         let Some(text) = unique else { return };
         let key = (topic, text.clone());
         let Some(row) = self.uniques.get(&key).cloned() else { return };
