@@ -207,21 +207,6 @@ impl Queues {
         }
     }
 
-    /// Drops a message for one group, because its TTL is over. `is_new` is true if the group has
-    /// never received the message (`Next::is_new`).
-    pub(super) fn drop_expired(&mut self, ctx: &Ctx, (group, id): DeliveryKey, is_new: bool) {
-        let topic = self.index.groups[&group].topic;
-        self.count_expired(ctx, topic, id);
-        if is_new {
-            self.index.advance(group, id);
-        } else {
-            self.remove_delivery((group, id));
-        }
-        self.delete_if_settled(ctx, topic, id);
-        // `deliver` then removes the topic if it is empty.
-        self.pending.push(group);
-    }
-
     /// Lets the next log entry deliver the ready messages of a group.
     pub(super) fn interrupt(&mut self, group: GroupNumber) {
         self.groups.change(&group, |row| row.is_interrupted = true);

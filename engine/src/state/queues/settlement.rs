@@ -99,30 +99,6 @@ impl Queues {
         Some(answered)
     }
 
-    /// Records that a client has answered a delivery, perhaps too late. A subscription with
-    /// deliveries that were not answered in time gets no messages until all of them are answered.
-    /// If the client names the delivery as `id@attempt`, the answer counts on any connection. If it
-    /// names only the message ID, the connection `conn` must have received the delivery.
-    pub(super) fn record_answer(&mut self, conn: ConnId, group: GroupNumber, receipt: &Receipt) {
-        if self.index.unanswered.is_empty() {
-            return;
-        }
-        let first = (group, receipt.id, receipt.attempt.unwrap_or(0), ConnId::default());
-        let of_message = self
-            .index
-            .unanswered
-            .range(first..)
-            .take_while(|(other_group, id, ..)| (*other_group, *id) == (group, receipt.id));
-        let answered: Vec<(u32, ConnId)> = of_message
-            .filter(|(.., attempt, by)| receipt.attempt.map_or(*by == conn, |named| named == *attempt))
-            .map(|(.., attempt, by)| (*attempt, *by))
-            .collect();
-        for (attempt, conn) in answered {
-            self.remove_unanswered(((group, conn), (receipt.id, attempt)));
-            self.pending.push(group);
-        }
-    }
-
     /// Called when a consumer has answered the deliveries with these orders. Restarts the leases of
     /// the deliveries that the connection got after the first of them, from all topics. After an
     /// EXTEND, they last at least until `extended_until`.
@@ -301,17 +277,6 @@ impl Queues {
         self.change_delivery(key, |delivery| delivery.state = State::Ready);
         self.start_ttl(ctx, key.1);
         self.pending.push(key.0);
-    }
-
-    /// Stops deliveries to a subscription, because its client has not answered the delivery
-    /// `attempt` of a message in time.
-    fn suspend_subscription(&mut self, (group, id): DeliveryKey, conn: ConnId, attempt: u32) {
-        if self.bug.is(Bug::SilentClientServed) {
-            return;
-        }
-        if self.subscriptions.contains(&(group, conn)) {
-            self.add_unanswered(((group, conn), (id, attempt)));
-        }
     }
 
     /// Ends a delivery that was not successful. The message becomes ready, delayed, or a dead

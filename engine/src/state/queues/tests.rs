@@ -13,13 +13,17 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use quorate_protocol::command::{Command, parse};
-use quorate_protocol::id::{LogPos, NodeId, SessionId};
+use quorate_protocol::feature_level::FeatureLevel;
+use quorate_protocol::id::{LogPos, NodeId, SessionId, ShardId};
 use quorate_protocol::limits::{DEDUPE_WINDOW, FETCH_BYTES_MAX, MESSAGE_LEASE};
 use quorate_protocol::op::Op;
+use quorate_protocol::reply::Reply;
 
+use super::tables::State;
 use super::*;
-use crate::state::outcome::Requester;
+use crate::state::outcome::{Outcomes, Requester, push_reply};
 use crate::state::test_commands::{Random, Script, StateMachine, conn};
+use crate::state::work_budget::WorkBudget;
 
 /// Shard time 0 corresponds to this wall-clock time, in milliseconds since 1970.
 const CLOCK: i64 = 1_000_000;

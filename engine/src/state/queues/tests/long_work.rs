@@ -2,6 +2,7 @@
 //! has. Otherwise the command would delay all other clients.
 
 use super::*;
+use crate::state::ordered_table::Rows;
 use crate::state::outcome::Outcome;
 
 /// Applies a command without the checks of `Script`, which take long if there are many messages.
