@@ -190,6 +190,16 @@ bugs! {
     PayloadsUnchecked,
     /// REDRIVE replies before it has moved all dead letters, so a later QDEL deletes the others.
     RedriveRepliesFirst,
+    /// GROUPDEL replies while the messages that only its group needed still count.
+    GroupDelRepliesFirst,
+    /// PURGE and QDEL do not wait for a REDRIVE in progress, and delete its dead letters.
+    DeletionOvertakesRedrive,
+    /// A message with a UNIQUE text waits for an earlier one that PURGE has deleted.
+    PurgedUniqueAwaited,
+    /// A message expires with the TTL of its first PUB, although a later one has asked for more.
+    FirstTtlWins,
+    /// The end of a node's session counts as a failure of the messages that its clients have.
+    SessionEndIsFailure,
 
     /// PUBLISH sends its message before the earlier writes of its connection are committed.
     PublishOvertakesWrites,

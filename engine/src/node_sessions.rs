@@ -19,7 +19,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use quorate_protocol::feature_level::FeatureLevel;
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::{Boot, ConnId, Identity, NodeId, SessionId, ShardId};
 use quorate_protocol::limits::SESSION_LEASE;
 use quorate_protocol::peer::{OpenSession, Renewal, Work};
@@ -27,6 +27,7 @@ use quorate_protocol::reply::{Code, Reply};
 
 use crate::effect::{Effect, Effects, Level};
 use crate::router::{InternalRequest, Router};
+use crate::state::outcome::EndedBy;
 
 /// A node renews its session in each shard at this interval, in microseconds. This proves to the
 /// shard that the node is alive.
@@ -63,10 +64,12 @@ enum Session {
 /// The sessions of this node in the shards.
 pub(crate) struct NodeSessions {
     me: Me,
+    /// The highest feature level that the cluster is known to have.
+    cluster_level: FeatureLevel,
     sessions: BTreeMap<ShardId, Session>,
     /// Closed connections that could not be reported to a shard. The node reports them again at the
     /// time `untold_at`.
-    unreported: Vec<(ShardId, ConnId)>,
+    unreported: Vec<(ShardId, ConnId, EndedBy)>,
     untold_at: u64,
     renouncing: bool,
     /// If shard 0 has agreed to replace all replicas of this node (see `renounce`): the number that
@@ -84,6 +87,7 @@ impl NodeSessions {
     pub(crate) fn new(me: Me) -> Self {
         Self {
             me,
+            cluster_level: FeatureLevel::FIRST,
             sessions: [(ShardId(0), Session::None { open_at: 0 })].into(),
             unreported: Vec::new(),
             untold_at: 0,
@@ -99,9 +103,10 @@ impl NodeSessions {
         self.sessions.values().all(|session| matches!(session, Session::Live { .. }))
     }
 
-    /// Sets the feature level that the node reports when it opens a session.
-    pub(crate) fn set_level(&mut self, level: FeatureLevel) {
-        self.me.level = level;
+    /// Sets the feature level that the node reports when it opens a session, and that of the
+    /// cluster.
+    pub(crate) fn set_levels(&mut self, reported: FeatureLevel, cluster: FeatureLevel) {
+        (self.me.level, self.cluster_level) = (reported, cluster);
     }
 
     /// Returns the feature level of the node if shard 0 has stored it: its session there is open.
@@ -123,8 +128,9 @@ impl NodeSessions {
     /// Opens missing sessions, renews open ones, and handles sessions that have expired.
     pub(crate) fn tick(&mut self, now: u64, router: &mut Router, fx: &mut Effects) {
         if now >= self.untold_at {
-            let unreported = core::mem::take(&mut self.unreported);
-            self.close(now, unreported, router);
+            for report in core::mem::take(&mut self.unreported) {
+                self.report(now, report, router);
+            }
         }
         let all: Vec<(ShardId, Session)> =
             self.sessions.iter().map(|(&shard, &session)| (shard, session)).collect();
@@ -163,17 +169,25 @@ impl NodeSessions {
         self.sessions.insert(shard, Session::None { open_at: now });
         // The shard itself releases the locks and messages of these connections when the session
         // ends. So the node need not report that they were closed.
-        self.unreported.retain(|(other, _)| *other != shard);
+        self.unreported.retain(|(other, ..)| *other != shard);
         let elsewhere = router.set_session(shard, SessionId(0));
-        self.close(now, elsewhere, router);
+        self.abort(now, elsewhere, router);
     }
 
     /// Reports closed connections to the shards that may still hold locks or messages for them.
-    pub(crate) fn close(&mut self, now: u64, closed: Vec<(ShardId, ConnId)>, router: &mut Router) {
-        for (shard, conn) in closed {
-            let request = InternalRequest::CloseConnection(shard, conn);
-            router.request_internally(now, shard, Work::CloseConn(conn), request);
-        }
+    pub(crate) fn close(&self, now: u64, closed: Vec<(ShardId, ConnId)>, router: &mut Router) {
+        closed.into_iter().for_each(|(shard, conn)| self.report(now, (shard, conn, EndedBy::Client), router));
+    }
+
+    /// Like `close`, for connections that this node has ended, without a fault of their clients.
+    pub(crate) fn abort(&self, now: u64, closed: Vec<(ShardId, ConnId)>, router: &mut Router) {
+        closed.into_iter().for_each(|(shard, conn)| self.report(now, (shard, conn, EndedBy::Node), router));
+    }
+
+    fn report(&self, now: u64, (shard, conn, by): (ShardId, ConnId, EndedBy), router: &mut Router) {
+        let is_abort = by == EndedBy::Node && self.cluster_level.has(LevelChange::ClusterFaultsNotCounted);
+        let work = if is_abort { Work::AbortConn(conn) } else { Work::CloseConn(conn) };
+        router.request_internally(now, shard, work, InternalRequest::CloseConnection(shard, conn, by));
     }
 
     /// Returns true if no report of a closed connection waits until it can be sent again.
@@ -220,12 +234,12 @@ impl NodeSessions {
                 self.renouncing = false;
                 self.renounced = number.and_then(|life| u32::try_from(life).ok());
             }
-            InternalRequest::CloseConnection(shard, conn) => {
+            InternalRequest::CloseConnection(shard, conn, by) => {
                 // `Code::Err` means that the shard has accepted the report, and that later log
                 // entries release the rest of what the connection held. After any other error, the
                 // node must report the closed connection again.
                 if reply.failure().is_some_and(|failure| failure.code != Code::Err) {
-                    self.unreported.push((shard, conn));
+                    self.unreported.push((shard, conn, by));
                     self.untold_at = now + RETRY_US;
                 }
             }
@@ -245,7 +259,7 @@ impl NodeSessions {
             let renew_at = now + RENEW_EVERY_US;
             self.sessions.insert(shard, Session::Live { id, until, renew_at, renewing: false });
             let elsewhere = router.set_session(shard, id);
-            self.close(now, elsewhere, router);
+            self.abort(now, elsewhere, router);
             fx.push(Effect::Log(Level::Info, format!("session {} in shard {} is open", id.0, shard.0)));
             self.logged.clear();
             return;

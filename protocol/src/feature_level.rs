@@ -12,6 +12,7 @@
 //! - A released level never changes.
 
 use crate::op::Op;
+use crate::peer::Work;
 use crate::{wire_newtype, wire_struct};
 
 wire_newtype! {
@@ -23,9 +24,21 @@ wire_newtype! {
 /// A difference between a feature level and the level before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LevelChange {
-    /// REDRIVE replies when it has moved the last dead letter, so a later PURGE or QDEL deletes
-    /// none that it has counted.
-    RedriveRepliesLast,
+    /// REDRIVE, GROUPDEL and QSET reply after their last step, and other commands on the whole
+    /// topic wait for them.
+    TopicCommandsReplyLast,
+    /// Deleted or expired messages that are still stored affect no command. Nor do the holders of
+    /// a lock whose release waits for a later log entry.
+    LeftoversIgnored,
+    /// A PUB that stores nothing extends the TTL of the message that stands for it.
+    DuplicateExtendsTtl,
+    /// A delivery is no failure if it ends because of a node or a link. Nodes report the
+    /// connections that they end themselves (`Work::AbortConn`).
+    ClusterFaultsNotCounted,
+    /// The cursors of SCAN are below 2^53.
+    ShortScanCursors,
+    /// INCRBYFLOAT accepts all numbers that Redis accepts.
+    LongFloats,
     /// The first entry of a level in shard 0 raises the cluster's level, so a new cluster need not
     /// wait for absent founders.
     EntryRaisesCluster,
@@ -46,7 +59,12 @@ impl LevelChange {
     #[must_use]
     pub const fn level(self) -> FeatureLevel {
         match self {
-            Self::RedriveRepliesLast
+            Self::TopicCommandsReplyLast
+            | Self::LeftoversIgnored
+            | Self::DuplicateExtendsTtl
+            | Self::ClusterFaultsNotCounted
+            | Self::ShortScanCursors
+            | Self::LongFloats
             | Self::EntryRaisesCluster
             | Self::SoleMemberMoves
             | Self::ResourcesReported
@@ -179,6 +197,18 @@ impl Op {
             | Self::ReadScript(_)
             | Self::FindScripts(_)
             | Self::DeleteScripts => FeatureLevel::FIRST,
+        }
+    }
+}
+
+impl Work {
+    /// The first level whose replicas can decode and execute the request.
+    #[must_use]
+    pub fn level(&self) -> FeatureLevel {
+        match self {
+            Self::Op(op) => op.level(),
+            Self::AbortConn(_) => LevelChange::ClusterFaultsNotCounted.level(),
+            _ => FeatureLevel::FIRST,
         }
     }
 }

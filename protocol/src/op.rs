@@ -456,8 +456,21 @@ impl Op {
         }
     }
 
-    /// The longest time from the log entry of the command to its reply, in milliseconds. 0 means
-    /// that this entry produces the reply. Unlike `wait_ms`, this includes work in several entries.
+    /// The topic, if the command may move or delete any number of its messages, or depends on all
+    /// of them. Such commands take effect one after another, and each may need many log entries.
+    #[must_use]
+    pub fn whole_topic(&self) -> Option<&Bytes> {
+        match self {
+            Self::Redrive(topic) | Self::Purge(topic) | Self::QDel(topic) => Some(topic),
+            Self::GroupDel(op) => Some(&op.topic),
+            Self::GroupAdd(op) if op.from_start => Some(&op.topic),
+            Self::QSet(op) if op.max_deliver.is_some() || op.dlq.is_some() => Some(&op.topic),
+            _ => None,
+        }
+    }
+
+    /// The time that a client adds to its timeout for this command, in milliseconds. Unlike
+    /// `wait_ms`, this includes the moves of a REDRIVE.
     #[must_use]
     pub fn reply_delay_ms(&self) -> u64 {
         if let Self::Redrive(_) = self { REDRIVE_TIMEOUT } else { self.wait_ms() }

@@ -384,6 +384,9 @@ wire_enum! {
         SetClock(unix_ms: i64) = 14,
         /// Changes the address at which other nodes reach a member.
         Move(member: MemberAdd) = 15,
+        /// Like `CloseConn`, but the node has ended the connection, for example because it stops.
+        /// So no delivery of the connection counts as a failure.
+        AbortConn(conn: ConnId) = 16,
     }
 }
 
@@ -570,6 +573,12 @@ wire_enum! {
 pub(crate) const BASE: usize = 128;
 
 impl Work {
+    /// The connection whose end this request reports.
+    #[must_use]
+    pub fn ended_conn(&self) -> Option<ConnId> {
+        if let Self::CloseConn(conn) | Self::AbortConn(conn) = self { Some(*conn) } else { None }
+    }
+
     /// The keys that the command may change.
     #[must_use]
     pub fn writes(&self) -> Cow<'_, [Bytes]> {

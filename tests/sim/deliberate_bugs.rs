@@ -76,7 +76,12 @@ impl Plan {
             | Bug::KeepCountsAsFailure
             | Bug::ExpiryIsNoFailure => self.only_profile = Some(Profile::Turns),
             Bug::LevelIgnored | Bug::LevelRisesEarly => (self.upgrade, self.redrives) = (true, true),
-            Bug::RedriveRepliesFirst => self.redrives = true,
+            Bug::RedriveRepliesFirst
+            | Bug::GroupDelRepliesFirst
+            | Bug::DeletionOvertakesRedrive
+            | Bug::PurgedUniqueAwaited
+            | Bug::FirstTtlWins => (self.redrives, self.fault_interval_us) = (true, 0),
+            Bug::SessionEndIsFailure => (self.redrives, self.crashes) = (true, true),
             Bug::LostPushesCounted => self.focus_on_lost_messages(),
             Bug::PublishOvertakesWrites => self.live_messages = true,
             Bug::PartialExec | Bug::ExecUnchecked => self.only_profile = Some(Profile::Workers),

@@ -11,12 +11,12 @@
 //! operations may have the same ones. The checks therefore also compare the contents of the
 //! command, which the workload makes unique.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_engine::command_batch::Logged;
 use quorate_protocol::feature_level::FeatureLevel;
-use quorate_protocol::id::{ClientId, LogPos, ShardId};
+use quorate_protocol::id::{ClientId, LogPos, NodeId, ShardId};
 use quorate_protocol::op::{Commands, Multi, Op};
 use quorate_protocol::peer::Work;
 use quorate_protocol::reply::{Code, Reply};
@@ -153,6 +153,10 @@ pub struct History {
     /// node restarts.
     by_request: BTreeMap<(u64, u64, u64), Vec<u64>>,
     by_session: BTreeMap<(ClientId, u64), u64>,
+    /// For each topic, the connections with a FETCH in the log, as (node, counter).
+    consumers: BTreeMap<Bytes, BTreeSet<(NodeId, u64)>>,
+    /// The connections that their clients have closed, as far as the log says.
+    closed: BTreeSet<(NodeId, u64)>,
     /// The keys that leaders have evicted to free memory. Each eviction is recorded like an
     /// operation: a transaction that deletes the key if it still has the evicted version. Its time
     /// is the time at which a replica first applied the eviction.
@@ -174,6 +178,13 @@ impl History {
     pub fn evictions_and_rejections(&self) -> [usize; 2] {
         let refused = |record: &&Record| record.outcome == Outcome::Refused(Code::Oom);
         [self.evictions.len(), self.records.iter().filter(refused).count()]
+    }
+
+    /// Returns the number of connections that have fetched from a topic, and that their clients
+    /// have closed.
+    #[must_use]
+    pub fn closed_consumers(&self, topic: &[u8]) -> i64 {
+        self.consumers.get(topic).map_or(0, |conns| conns.intersection(&self.closed).map(|_| 1).sum())
     }
 
     /// Returns the number that the next operation will get.
@@ -249,8 +260,14 @@ impl History {
         if let Work::Evict(lines) = &logged.work {
             return lines.iter().for_each(|line| self.evicted(line, place));
         }
+        if let Work::CloseConn(conn) = &logged.work {
+            self.closed.insert((conn.node, conn.counter));
+        }
         let Work::Op(op) = &logged.work else { return };
         let asker = &logged.asker;
+        if let Op::Fetch(op) = op {
+            self.consumers.entry(op.topic.clone()).or_default().insert((asker.conn.node, asker.conn.counter));
+        }
         let key = (asker.conn.node.0, asker.conn.number(), asker.request);
         let from_session = asker.client.and_then(|seq| self.by_session.get(&(seq.client, seq.seq)));
         let from_connection = || {

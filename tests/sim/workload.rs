@@ -77,7 +77,7 @@ pub enum Profile {
     Ordered,
     /// Operations on messages with different keys and priorities, which take turns.
     Turns,
-    /// REDRIVE of many dead letters, and the deletion of their topic.
+    /// Commands that move or delete many messages, such as REDRIVE and PURGE.
     Redrives,
     /// Work on jobs. A worker completes each job in one transaction.
     Workers,

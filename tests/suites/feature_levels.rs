@@ -126,10 +126,11 @@ fn every_dead_letter_that_redrive_counts_has_arrived_for_the_next_command() {
         assert_eq!(other.ask("QDEL t"), "1000", "after {next}");
     }
 
-    // A deletion by another client may come in between. Then the replies say what has happened.
+    // A deletion by another client takes effect before the REDRIVE or after it.
     make_dead_letters(&mut client, 1000);
     client.send("REDRIVE t.dlq");
     let deleted: u64 = other.ask("QDEL t.dlq").parse().expect("a number");
+    assert!(deleted == 0 || deleted == 1000, "{deleted}");
     assert_eq!(client.line(), (1000 - deleted).to_string());
     assert_eq!(messages(&mut other, "t"), 1000 - deleted);
 }
@@ -301,4 +302,23 @@ fn replicas_that_differ_are_logged_counted_and_shown_and_must_not_stop() {
     wait_for(&cluster, 1, 0);
     wait_for(&cluster, 2, 0);
     assert_eq!(metric(&cluster, 1, "quorate_divergences_total"), 1);
+}
+
+#[test]
+fn a_client_can_keep_the_cursor_of_scan_in_a_double() {
+    let mut cluster = Cluster::plan(1);
+    cluster.shards = 64;
+    cluster.spawn_all();
+    let mut client = cluster.client(1);
+    let pairs: Vec<String> = (0..500).map(|n| format!("key{n} v")).collect();
+    poll("the keys", || (client.ask(&format!("MSET {}", pairs.join(" "))) == "+OK").then_some(()));
+    let (mut cursor, mut keys) = (0.0, 0);
+    while cursor != 0.0 || keys == 0 {
+        let page = client.ask_all(&format!("SCAN {cursor} COUNT 3"));
+        let number = page.split_whitespace().nth(1).expect("a cursor");
+        assert!(number.parse::<u64>().is_ok_and(|number| number < 1 << 53), "{page}");
+        cursor = number.parse::<f64>().expect("a number");
+        keys += page.matches("key").count();
+    }
+    assert_eq!(keys, 500);
 }

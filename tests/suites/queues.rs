@@ -1,5 +1,7 @@
 //! Tests the commands on queues on three real nodes, over all protocols.
 
+mod complete_results;
+
 use quorate_protocol::frame::Frame;
 use quorate_protocol::reply::Reply;
 use quorate_tests::raw_connection::{Socket, request};

@@ -116,7 +116,8 @@ fn a_recorded_log_contains_every_command_of_its_level() {
             assert!(!is_missing, "the log of {release} lacks {tag}: {op:?}; a new command needs a new level");
         }
         for (tag, work) in variants::<Work>("Work") {
-            let is_missing = !work.as_ref().is_ok_and(Work::is_read) && !works.contains(&tag);
+            let is_exempt = |work: &Work| work.is_read() || work.level() > level;
+            let is_missing = !work.as_ref().is_ok_and(is_exempt) && !works.contains(&tag);
             assert!(!is_missing, "the log of {release} lacks {tag}: {work:?}");
         }
     }

@@ -337,3 +337,33 @@ fn random_commands_get_the_same_replies_as_from_redis() {
         assert_eq!(ours.is_empty(), pattern == "nothing");
     }
 }
+
+/// Redis rounds to the `long double` of its processor, and Quorate to that of x86-64.
+#[cfg(target_arch = "x86_64")]
+#[test]
+fn incrbyfloat_reads_and_rounds_large_and_small_numbers_as_redis_does() {
+    let [port] = free_ports();
+    let Some(_redis) = redis(port) else { return };
+    let cluster = Cluster::start(1);
+    let mut both =
+        Both { ours: Connection::to(cluster.port(1)), theirs: Connection::to(port), sent: Vec::new() };
+    let special = "1e20 -1E+20 1e30 1.5e300 1e4932 1.18973149535723176502e4932 1.2e4932 1e99999999999 0e99999999999 \
+                   6e-18 5e-18 -4e-18 1e-400 1e-4950 1e-4951 1e-5000 0.000003814697265625 0x10 -0X1.8p1 0x.8 0x1p-16445 \
+                   0x1p-16446 0x1p16384 0x 0x1p inf -Infinity infinit nan 1e 1e+ e5 . -.5 +7. --1 1_0 1e2.5 -0";
+    for number in special.split(' ') {
+        both.line("DEL f");
+        (0..2).for_each(|_| both.line(&format!("INCRBYFLOAT f {number}")));
+        both.line(&format!("SET f {number}"));
+        ["1", "x"].iter().for_each(|by| both.line(&format!("INCRBYFLOAT f {by}")));
+    }
+    let mut generator = Generator(11);
+    for _ in 0..150 {
+        let scale = generator.choose(&["-19", "-12", "-3", "20", "21", "25", "300", "4000"]);
+        let mut number = || {
+            let [whole, fraction] = [9, 1 << 30].map(|limit| 1 + generator.below(limit));
+            format!("{}{whole}.{fraction:010}123456789e{scale}", generator.choose(&["", "-"]))
+        };
+        both.line(&format!("SET f {}", number()));
+        both.line(&format!("INCRBYFLOAT f {}", number()));
+    }
+}

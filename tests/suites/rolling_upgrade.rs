@@ -307,3 +307,30 @@ fn nodes_of_both_releases_found_and_join_one_cluster() {
         poll("a read", || (cluster.client(node).ask("GET k") == "v").then_some(()));
     }
 }
+
+#[test]
+fn a_scan_continues_on_every_node_during_and_after_the_upgrade() {
+    let mut cluster = start_old(4);
+    write(
+        &cluster,
+        1,
+        &format!("MSET {}", (0..400).map(|n| format!("key{n} v")).collect::<Vec<_>>().join(" ")),
+    );
+    let (mut cursor, mut keys) = (0, Vec::new());
+    let mut next_page = |cluster: &Cluster, node| {
+        let scan = || cluster.client(node).ask_all(&format!("SCAN {cursor} COUNT 10"));
+        let page = poll("a page", || Some(scan()).filter(|page| page.starts_with("1)")));
+        cursor = page.split_whitespace().nth(1).and_then(|word| word.parse::<u64>().ok()).expect("a cursor");
+        keys.extend(page.split_whitespace().filter(|word| word.starts_with("key")).map(str::to_owned));
+        cursor
+    };
+    for upgraded in 1..=3 {
+        (1..=3).for_each(|node| assert!(next_page(&cluster, node) >= 1 << 56, "old nodes must read it"));
+        upgrade(&mut cluster, upgraded);
+    }
+    (1..=3).for_each(|node| wait_for_level(&cluster, node, 2));
+    while let next @ 1.. = next_page(&cluster, 1) {
+        assert!(next < 1 << 53);
+    }
+    assert_eq!((keys.len(), keys.iter().collect::<BTreeSet<_>>().len()), (400, 400));
+}

@@ -316,7 +316,7 @@ impl Router {
     fn forget_closed(&mut self, shard: ShardId) {
         let own =
             self.connections.get_mut(&INTERNAL_CONNECTION).expect("the internal connection always exists");
-        let closes = |id: &u64| matches!(own.requests[id].kind, Kind::Internal(InternalRequest::CloseConnection(of, _)) if of == shard);
+        let closes = |id: &u64| matches!(own.requests[id].kind, Kind::Internal(InternalRequest::CloseConnection(of, ..)) if of == shard);
         let notices: Vec<u64> = own.pending.range(..).copied().filter(closes).collect();
         for id in &notices {
             own.requests.remove(id);

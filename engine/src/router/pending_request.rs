@@ -7,13 +7,14 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use quorate_protocol::id::{ClientSeq, ConnId, Index, NodeId, SessionId, ShardId, Term};
-use quorate_protocol::limits::VALUES_MAX;
+use quorate_protocol::limits::{REDRIVE_TIMEOUT, VALUES_MAX};
 use quorate_protocol::live_messages::{LiveCommand, LiveMessage};
 use quorate_protocol::op::{Cursor, Home, MSet, Op, shard_of, shard_of_topic};
 use quorate_protocol::peer::{SnapshotAt, Work};
 use quorate_protocol::reply::{Code, Reply};
 
 use crate::effect::{NodeCommand, Request, RequestKind};
+use crate::state::outcome::EndedBy;
 
 /// A request that the node sends for itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,7 +24,7 @@ pub enum InternalRequest {
     /// Renews the node session in a shard.
     RenewSession(ShardId, SessionId),
     /// Reports that a connection has closed.
-    CloseConnection(ShardId, ConnId),
+    CloseConnection(ShardId, ConnId, EndedBy),
     /// Removes a leaving member from the member list, because it holds no replica any more.
     ForgetMember(NodeId),
     /// Declares all former replicas of this node lost, because this node cannot read their records.
@@ -263,7 +264,7 @@ impl PendingRequest {
                     passes_waiting: op.passes_waiting(),
                     may_have_large_reply: op.may_have_large_reply(),
                     needs_session: op.needs_session(),
-                    wait_us: op.reply_delay_ms().saturating_mul(1000),
+                    wait_us: reply_delay_ms(&op).saturating_mul(1000),
                     ..base
                 };
                 let gather = gather(&op, shards);
@@ -337,6 +338,12 @@ fn gather(op: &Op, shards: u16) -> Gather {
         Op::Scan(_) => Gather::Page(shards),
         _ => Gather::Sum,
     }
+}
+
+/// The longest time from the log entry of a command to its reply. Any command on a whole topic may
+/// have to wait for a REDRIVE.
+fn reply_delay_ms(op: &Op) -> u64 {
+    if op.whole_topic().is_some() { REDRIVE_TIMEOUT } else { op.wait_ms() }
 }
 
 /// Splits a command into parts: one for each shard that must execute it.

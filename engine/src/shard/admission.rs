@@ -55,15 +55,15 @@ impl Shard {
             self.counters.refused_busy += u64::from(reply.failure().is_some_and(|f| f.code == Code::Busy));
             return self.reject(conn, ask.request, ask.sending, Response::Reply(reply));
         }
-        if let Work::CloseConn(gone) = &ask.work {
+        if let Some(gone) = ask.work.ended_conn() {
             self.refused.remove(&(gone.node, gone.counter));
             self.close_fills(now, (gone.node, gone.counter));
         }
         // The notice that a connection has closed must take effect after all requests of that
         // connection. So the notice waits in the queue of the closed connection, not in that of the
         // connection on which the notice arrived.
-        let whose = match &ask.work {
-            Work::CloseConn(gone) if !self.config.bug.is(Bug::CloseOvertakesRequests) => *gone,
+        let whose = match ask.work.ended_conn() {
+            Some(gone) if !self.config.bug.is(Bug::CloseOvertakesRequests) => gone,
             _ => conn,
         };
         let ForwardedRequest { sending, line, principal, work, .. } = ask;

@@ -5,7 +5,7 @@
 
 use quorate_protocol::cache::Grant;
 use quorate_protocol::id::{ConnId, LogPos};
-use quorate_protocol::peer::{Answer, Push, Response, Work};
+use quorate_protocol::peer::{Answer, Push, Response};
 use quorate_protocol::reply::Reply;
 
 use super::{Shard, ShardOutput};
@@ -53,7 +53,7 @@ impl Shard {
             let writes = own.then(|| logged.work.writes().into_owned()).filter(|keys| !keys.is_empty());
             let asker = logged.asker;
             self.state.queues.audience = self.audience(own, || (!is_unanswered(&asker)).then_some(asker));
-            if let Work::CloseConn(gone) = &logged.work {
+            if let Some(gone) = logged.work.ended_conn() {
                 // When this leader accepted the report that the connection has closed, it removed
                 // the connection's GETV FILL requests. Since then, it may have processed further
                 // ones, which are removed here.

@@ -155,10 +155,10 @@ impl Shard {
         let reply = match &read.work {
             Work::SeeIndex => Reply::int(self.applied),
             Work::Op(Op::CacheInfo(key)) => self.cache_info(now, key),
-            // KEYS and SCAN read all keys, and some may have expired since the last applied entry.
-            // Both commands use the time of that entry. So a key that is missing in one reply
-            // cannot appear again in a later one.
-            Work::Op(Op::Keys(_) | Op::Scan(_)) => self.state.read(self.time, &read.work),
+            // These commands read all keys, and some may have expired since the last applied entry.
+            // They use the time of that entry. So a key that is missing in one reply cannot appear
+            // again in a later one.
+            Work::Op(Op::Keys(_) | Op::Scan(_) | Op::DbSize) => self.state.read(self.time, &read.work),
             work => self.state.read(time, work),
         };
         let grant = self.grant_for(now, &read);

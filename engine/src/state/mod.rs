@@ -33,7 +33,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
-use quorate_protocol::id::{ClientId, NodeId, ShardId};
+use quorate_protocol::id::{ClientId, ConnId, NodeId, ShardId};
 use quorate_protocol::op::Op;
 use quorate_protocol::peer::{OpenSession, Renewal, Work};
 use quorate_protocol::reply::{Code, Reply};
@@ -48,7 +48,7 @@ use crate::state::locks::Locks;
 use crate::state::member_list::MemberStanding;
 use crate::state::membership::Membership;
 use crate::state::ordered_table::Rows;
-use crate::state::outcome::{Ctx, Outcome, Outcomes, Requester, push_reply};
+use crate::state::outcome::{Ctx, EndedBy, Outcome, Outcomes, Requester, push_reply};
 use crate::state::queues::Queues;
 use crate::state::scripts::Scripts;
 use crate::state::sessions::{ExpiredSessions, Sessions};
@@ -273,15 +273,8 @@ impl State {
             Work::Op(op) => return self.apply_op(ctx, asker, op, out),
             Work::OpenSession(open) => self.open_session(ctx, open, out),
             Work::Renew(renewal) => Reply::Int(i64::from(self.renew(ctx, &renewal))),
-            Work::CloseConn(conn) => {
-                self.locks.close(ctx, conn, out);
-                self.queues.close(ctx, conn, out);
-                if self.locks.is_disconnecting(conn) || self.queues.is_disconnecting(conn) {
-                    Reply::error(Code::Err, "later log entries release the rest of what the connection holds")
-                } else {
-                    Reply::OK
-                }
-            }
+            Work::CloseConn(conn) => self.end_conn(ctx, conn, EndedBy::Client, out),
+            Work::AbortConn(conn) => self.end_conn(ctx, conn, EndedBy::Node, out),
             Work::OpenClient => match self.sessions.open_client(ctx) {
                 Ok((client, ended)) => {
                     ended.into_iter().for_each(|client| self.end_client(ctx, client, out));
@@ -312,6 +305,16 @@ impl State {
         push_reply(out, *asker, reply);
     }
 
+    fn end_conn(&mut self, ctx: &Ctx, conn: ConnId, by: EndedBy, out: &mut Outcomes) -> Reply {
+        self.locks.close(ctx, conn, out);
+        self.queues.close(ctx, conn, by, out);
+        if self.locks.is_disconnecting(conn) || self.queues.is_disconnecting(conn) {
+            Reply::error(Code::Err, "later log entries release the rest of what the connection holds")
+        } else {
+            Reply::OK
+        }
+    }
+
     /// Handles a retry of a command that took effect earlier or still waits, for example for a
     /// lock. The command is not executed again. But if it is a LOCK or RENEW, then later messages
     /// about this lock go to the connection of the retry.
@@ -330,6 +333,7 @@ impl State {
             let text = "the session of this connection's node has ended; reconnect and retry";
             return push_reply(out, *asker, Reply::error(Code::Err, text));
         }
+        self.locks.catch_up(ctx, &op, out);
         if let Op::Multi(multi) = op {
             return self.exec(ctx, asker, *multi, out);
         }
@@ -362,19 +366,16 @@ impl State {
             Op::ForceUnlock(name) => self.locks.force_unlock(ctx, asker, &name, out),
             // The caller has checked the fencing token, so the reply is always 1.
             Op::CheckFence(_) => push_reply(out, *asker, Reply::Int(1)),
-            Op::Pub(op) => self.queues.publish(ctx, asker, *op, out),
+            Op::Pub(op) => self.queues.publish(ctx, asker, *op, self.keys.clock(), out),
             Op::Fetch(op) => self.queues.fetch(ctx, asker, op, out),
             Op::Ack(op) => self.queues.ack(ctx, asker, op, out),
             Op::Nack(op) => self.queues.nack(ctx, asker, op, out),
             Op::Sub(op) => self.queues.sub(ctx, asker, op, out),
             Op::Unsub(op) => self.queues.unsub(ctx, asker, &op, out),
             Op::Extend(op) => self.queues.extend(ctx, asker, &op, out),
-            Op::GroupAdd(op) => self.queues.add_consumer_group(ctx, asker, op, out),
-            Op::GroupDel(op) => self.queues.delete_consumer_group(ctx, asker, &op, out),
-            Op::Redrive(topic) => self.queues.redrive(ctx, asker, &topic, out),
-            Op::Purge(topic) => self.queues.purge(ctx, asker, &topic, out),
-            Op::QDel(topic) => self.queues.delete_topic(ctx, asker, &topic, out),
-            Op::QSet(op) => self.queues.qset(ctx, asker, *op, out),
+            Op::GroupAdd(_) | Op::GroupDel(_) | Op::Redrive(_) | Op::Purge(_) | Op::QDel(_) | Op::QSet(_) => {
+                self.queues.apply_to_topic(ctx, asker, op, out);
+            }
             Op::Member(op) => {
                 let reply = match &mut self.membership {
                     Some(membership) => membership.change(op),
@@ -451,6 +452,7 @@ impl State {
             Work::Op(Op::Peek(peek)) => self.queues.peek(peek),
             Work::Op(Op::ReadScript(sha)) => self.scripts.read(sha),
             Work::Op(Op::FindScripts(shas)) => self.scripts.find(shas),
+            Work::Op(Op::Scan(scan)) => self.keys.scan(scan, time, self.level),
             Work::Op(op) => self.keys.read(op, time),
             Work::SeeClient(client) if self.sessions.has_client(*client) => Reply::int(client.0),
             Work::SeeClient(_) => Reply::Nil,

@@ -6,8 +6,8 @@
 //! the same outcomes, but omits queue messages for clients outside its `Audience`. `Shard::apply`
 //! then decides which outcomes this node sends to clients.
 //!
-//! Invariant: every command in the log gets exactly one `Outcome::Reply`. If a LOCK, FETCH or
-//! REDRIVE must wait, then a later log entry produces its reply.
+//! Invariant: every command in the log gets exactly one `Outcome::Reply`. If a command must wait,
+//! as a LOCK, FETCH or REDRIVE may, then a later log entry produces its reply.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -44,6 +44,15 @@ pub struct Ctx {
     pub time: u64,
     /// The feature level of the log entry, which selects the rules.
     pub level: FeatureLevel,
+}
+
+/// The side that has ended a client's connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EndedBy {
+    /// The client has closed the connection, or has died.
+    Client,
+    /// The node stops, or has lost its session in another shard.
+    Node,
 }
 
 /// The clients to which a replica sends the outcomes of a command. A replica does not read queue

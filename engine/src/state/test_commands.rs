@@ -107,7 +107,8 @@ impl<S: StateMachine> Script<S> {
     }
 }
 
-fn text(reply: &Reply) -> String {
+/// A reply as a client of the inline protocol gets it.
+pub(crate) fn text(reply: &Reply) -> String {
     let mut out = Vec::new();
     encode(Dialect::Inline, reply, &mut out);
     String::from_utf8(out).expect("replies are text").trim_end().replace("\r\n", "\n")

@@ -9,7 +9,7 @@
 //! same log position.
 //!
 //! Subtlety: an item may therefore be removed some entries later than its deadline says, but never
-//! earlier. An expired key is invisible even before it is removed.
+//! earlier. docs/consistency.md says what commands see in the meantime.
 
 /// The units of work that a log entry without commands may spend on the removal of expired state.
 /// The removal of a key costs one unit.
@@ -54,14 +54,22 @@ impl WorkBudget {
         self.0 += other.0;
     }
 
+    /// Runs work whose items are cheap: `per_unit` of them together cost one unit.
+    pub fn spend_in_parts<R>(&mut self, per_unit: usize, work: impl FnOnce(&mut Self) -> R) -> R {
+        let mut parts = Self(self.0.saturating_mul(per_unit));
+        let result = work(&mut parts);
+        self.0 = parts.0 / per_unit;
+        result
+    }
+
     /// A budget with this number of units.
     #[cfg(test)]
     pub fn of_units(units: usize) -> Self {
         Self(units)
     }
 
-    /// A budget without a limit.
-    #[cfg(test)]
+    /// A budget without a limit, for tests.
+    #[must_use]
     pub fn endless() -> Self {
         Self(usize::MAX)
     }

@@ -7,6 +7,8 @@
 use bytes::Bytes;
 
 use super::Op;
+use crate::feature_level::{FeatureLevel, LevelChange};
+use crate::limits::SHARDS_MAX;
 use crate::wire::{Malformed, Wire};
 use crate::{wire_enum, wire_struct};
 
@@ -273,30 +275,37 @@ wire_struct! {
 pub struct Cursor {
     /// The shard in which the next SCAN continues.
     pub shard: u16,
-    /// The upper 56 bits of a hash. The next SCAN continues with the keys whose hashes are not
-    /// lower than this one.
+    /// The next SCAN continues with the keys whose hashes are not lower than this one. The number
+    /// has room for the upper bits only.
     pub hash: u64,
 }
 
-/// The number of bits of an encoded cursor that hold the hash. The bits above them hold the shard.
-const HASH_BITS: u32 = 56;
+/// The number of bits of an encoded cursor that hold the hash. The bits above them hold the shard
+/// plus one. The number stays below 2^53, so a double (JavaScript) represents it exactly.
+const SHORT_HASH_BITS: u32 = 46;
+/// The same before `LevelChange::ShortScanCursors`. Each such cursor is higher than all short ones.
+const LONG_HASH_BITS: u32 = 56;
+const _: () = assert!((SHARDS_MAX as u64 + 2) << SHORT_HASH_BITS <= 1 << 53, "a short cursor fits a double");
 
 impl Cursor {
-    /// Decodes the cursor that a client has sent as a number. Returns `None` if no cursor has this
-    /// number.
+    /// Decodes the cursor of any level that a client has sent as a number. Returns `None` if no
+    /// cursor has this number.
     #[must_use]
     pub fn read(number: u64) -> Option<Self> {
         if number == 0 {
             return Some(Self { shard: 0, hash: 0 });
         }
-        let shard = u16::try_from(number >> HASH_BITS).ok()?.checked_sub(1)?;
-        Some(Self { shard, hash: number & ((1 << HASH_BITS) - 1) })
+        let bits = if number >> LONG_HASH_BITS == 0 { SHORT_HASH_BITS } else { LONG_HASH_BITS };
+        let shard = u16::try_from(number >> bits).ok()?.checked_sub(1)?;
+        Some(Self { shard, hash: number << (64 - bits) })
     }
 
-    /// The cursor as the number that the client receives. It fits a signed 64-bit integer.
+    /// The cursor as the number that the client receives. Cursors whose hashes differ only in the
+    /// lower bits have the same number.
     #[must_use]
-    pub fn number(self) -> u64 {
-        ((u64::from(self.shard) + 1) << HASH_BITS) | self.hash
+    pub fn number(self, level: FeatureLevel) -> u64 {
+        let bits = if level.has(LevelChange::ShortScanCursors) { SHORT_HASH_BITS } else { LONG_HASH_BITS };
+        ((u64::from(self.shard) + 1) << bits) | (self.hash >> (64 - bits))
     }
 }
 

@@ -5,6 +5,7 @@
 //! consequences.
 
 pub mod command_order;
+pub mod complete_work;
 pub mod deadlock;
 pub mod durable_terms;
 pub mod election_safety;
@@ -21,10 +22,10 @@ pub mod lost_locks;
 pub mod message_leases;
 pub mod message_order;
 pub mod message_turns;
+pub mod node_faults;
 pub mod passing_commands;
 pub mod queues;
 pub mod raft_log;
-pub mod redrives;
 pub mod replica_digests;
 pub mod reply_correctness;
 pub mod wall_clock;
@@ -304,7 +305,8 @@ impl Checks {
             ),
             ("live messages follow earlier writes", self.live_messages.follow_writes(history)),
             ("turns, priorities, key limits and failures", message_turns::check(history)),
-            ("REDRIVE loses nothing", redrives::check(history)),
+            ("work in steps looks complete", complete_work::check(history)),
+            ("the end of a node fails no job", node_faults::check(history)),
             ("exactly-once steps", exactly_once::check(history, auditor)),
         ];
         drop(holds);

@@ -1,25 +1,44 @@
 //! Decimal numbers for INCRBYFLOAT.
 //!
 //! The sum is computed with integers, so it is equal on all replicas, and 0.1 + 0.2 is 0.3. As in
-//! Redis, a number has up to 17 digits after the point.
+//! Redis, a number has up to 17 digits after the point. `long_float.rs` adds the numbers that are
+//! too large or too fine for this.
 
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
+
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
+
+use super::long_float::{self, SumError};
 
 const FRACTION_DIGITS: i32 = 17;
 const ONE: i128 = 10_i128.pow(17);
 /// Numbers of this size or above are rejected, so that sums do not overflow.
 const MAX: i128 = ONE * 10_i128.pow(20);
 
+/// Returns the text of the sum of two numbers.
+pub(super) fn sum(a: &[u8], b: &[u8], level: FeatureLevel) -> Result<String, SumError> {
+    let has_long_floats = level.has(LevelChange::LongFloats);
+    let parse = |text| Decimal::parse(text, has_long_floats).ok_or(SumError::Invalid);
+    match parse(a).and_then(|a| a.plus(parse(b)?).ok_or(SumError::Infinite)) {
+        Err(_) if has_long_floats => long_float::sum(a, b),
+        sum => sum.map(|sum| sum.to_string()),
+    }
+}
+
+/// Returns true if a sum with this number may have many more digits than the number's text.
+pub(super) fn may_be_long(text: &[u8], level: FeatureLevel) -> bool {
+    level.has(LevelChange::LongFloats) && Decimal::parse(text, false).is_none()
+}
+
 /// A decimal number, as a multiple of 10^-17.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Decimal(i128);
+struct Decimal(i128);
 
 impl Decimal {
-    pub(super) const ZERO: Self = Self(0);
-
-    /// Parses a number such as `-10.5` or `5.0e3`. Digits after the 17th decimal place are ignored.
-    pub(super) fn parse(text: &[u8]) -> Option<Self> {
+    /// Parses a number such as `-10.5` or `5.0e3`. Digits after the 17th decimal place are
+    /// ignored, unless the result `must_be_exact`.
+    fn parse(text: &[u8], must_be_exact: bool) -> Option<Self> {
         let text = core::str::from_utf8(text).ok()?;
         let (number, exponent) = match text.split_once(['e', 'E']) {
             Some((number, exponent)) => (number, exponent.parse::<i16>().ok()?),
@@ -40,6 +59,9 @@ impl Decimal {
             let digit = i128::from(digit.checked_sub(b'0').filter(|digit| *digit < 10)?);
             let power = u32::try_from(place + FRACTION_DIGITS).ok();
             place -= 1;
+            if must_be_exact && digit > 0 && power.is_none() {
+                return None;
+            }
             if let Some(power) = power.filter(|_| digit > 0) {
                 sum = sum.checked_add(digit.checked_mul(10i128.checked_pow(power)?)?)?;
             }
@@ -48,7 +70,7 @@ impl Decimal {
     }
 
     /// Returns the sum, or `None` if it is too large.
-    pub(super) fn plus(self, other: Self) -> Option<Self> {
+    fn plus(self, other: Self) -> Option<Self> {
         let sum = self.0 + other.0;
         (sum.abs() < MAX).then_some(Self(sum))
     }
@@ -67,8 +89,6 @@ impl core::fmt::Display for Decimal {
 
 #[cfg(test)]
 mod tests {
-    use alloc::string::ToString;
-
     use super::*;
 
     #[test]
@@ -85,13 +105,13 @@ mod tests {
             ("0.000000000000000001", "0"),
             ("99999999999999999999", "99999999999999999999"),
         ] {
-            assert_eq!(Decimal::parse(text.as_bytes()).unwrap().to_string(), shown, "{text}");
+            assert_eq!(Decimal::parse(text.as_bytes(), false).unwrap().to_string(), shown, "{text}");
         }
         for text in ["", "-", ".", "x", "1x", "inf", "nan", " 1", "1 ", "1e", "--1", "1e400", "1e20", "0x1"] {
-            assert_eq!(Decimal::parse(text.as_bytes()), None, "{text}");
+            assert_eq!(Decimal::parse(text.as_bytes(), false), None, "{text}");
         }
         let sum = |a: &str, b: &str| {
-            Decimal::parse(a.as_bytes()).unwrap().plus(Decimal::parse(b.as_bytes()).unwrap())
+            Decimal::parse(a.as_bytes(), false).unwrap().plus(Decimal::parse(b.as_bytes(), false).unwrap())
         };
         assert_eq!(sum("0.1", "0.2").unwrap().to_string(), "0.3");
         assert_eq!(sum("99999999999999999999", "1"), None);

@@ -14,6 +14,7 @@ use quorate_protocol::peer::Work;
 
 use super::write::{bit_place, parse_integer};
 use super::{Keys, Name, cost};
+use super::{decimal, long_float};
 
 /// A key of a random sample, which the leader may evict.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,6 +64,9 @@ impl Keys {
             Op::SetRange(SetRange { key, offset, value }) => {
                 let end = usize::try_from(*offset).unwrap_or(VALUE_MAX).saturating_add(value.len());
                 growth_to(key, end.min(VALUE_MAX).max(length(key)))
+            }
+            Op::IncrByFloat(op) if decimal::may_be_long(&op.by, self.level) => {
+                growth_to(&op.key, long_float::TEXT_BYTES_MAX)
             }
             // The sum has about as many digits as the longer of both numbers.
             Op::IncrByFloat(op) => growth_to(&op.key, length(&op.key).max(op.by.len()) + 1),

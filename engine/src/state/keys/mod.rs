@@ -12,10 +12,11 @@
 //!   keys expire at once, a later entry does (`work_budget.rs`).
 //! - A command takes effect completely, or is refused and changes nothing.
 //!
-//! Subtlety: keys are sorted by the hashes of their names, so a cursor of 56 bits can describe the
-//! progress of SCAN.
+//! Subtlety: keys are sorted by the hashes of their names, so one number can describe the progress
+//! of SCAN.
 
 mod decimal;
+mod long_float;
 pub mod memory;
 mod read;
 mod scan;
@@ -26,6 +27,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::cell::Cell;
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::limits::{STORE_MAX, STORE_ROW, VALUES_MAX};
 use quorate_protocol::op::{FencedSet, Moment, Op};
 use quorate_protocol::reply::{Code, Reply};
@@ -119,6 +121,8 @@ pub struct Keys {
     bytes: u64,
     /// The number of keys that were evicted since the node started.
     evicted: u64,
+    /// The feature level of the latest log entry that this process has applied.
+    level: FeatureLevel,
     bug: ActiveBug,
 }
 
@@ -135,6 +139,7 @@ impl Keys {
             dropped: Vec::new(),
             bytes: 0,
             evicted: 0,
+            level: FeatureLevel::FIRST,
             bug: ActiveBug::default(),
         }
     }
@@ -212,6 +217,14 @@ impl Keys {
         heads.into_iter().flatten().map(|(moment, key)| (self.shard_time(*moment), key))
     }
 
+    /// The number of keys that have expired at the shard time `time`, but still have a row.
+    fn expired_rows(&self, time: u64) -> usize {
+        let relative = (Moment::Shard(0), Bytes::new());
+        let has_passed = |(moment, _): &&(Moment, Bytes)| is_over(self.shard_time(*moment), time);
+        let kinds = [self.deadlines.range(..&relative), self.deadlines.range(&relative..)];
+        kinds.into_iter().map(|deadlines| deadlines.take_while(has_passed).count()).sum()
+    }
+
     /// The first shard time at which a key expires.
     #[must_use]
     pub fn next_deadline(&self) -> Option<u64> {
@@ -234,6 +247,7 @@ impl Keys {
     /// Removes expired keys, but only as many as `budget` permits for one log entry. Later entries
     /// remove the rest.
     pub fn expire(&mut self, ctx: &Ctx, budget: &mut WorkBudget, out: &mut Outcomes) {
+        self.level = ctx.level;
         loop {
             let expired = self.earliest().find(|(deadline, _)| is_over(*deadline, ctx.time));
             let Some(key) = expired.map(|(_, key)| key.clone()).filter(|_| budget.take(1)) else { break };

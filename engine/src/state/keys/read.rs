@@ -70,9 +70,8 @@ impl Keys {
             Op::MemoryUsage(key) => {
                 self.live_row(key, time).map_or(Reply::Nil, |row| Reply::int(cost(key, &row.value)))
             }
-            Op::DbSize => Reply::int(self.len() as u64),
+            Op::DbSize => Reply::int((self.len() - self.expired_rows(time)) as u64),
             Op::Keys(pattern) => self.keys(pattern, time),
-            Op::Scan(scan) => self.scan(scan, time),
             Op::Multi(multi) => self.exec_reads(multi, time),
             _ => Reply::error(Code::Err, "this command does not read keys"),
         }

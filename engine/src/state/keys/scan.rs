@@ -3,17 +3,18 @@
 //! Invariant: a key that exists from the first call of SCAN to the last is returned, whatever
 //! changes meanwhile. SCAN returns keys in the order of the hashes of their names. The cursor
 //! contains the hash with which the next call continues, so the server stores no state between
-//! calls. The cursor has room for only 56 bits of the hash. Keys whose hashes agree in these bits
-//! are returned in one call.
+//! calls. The cursor has room for only the upper bits of the hash. Keys whose hashes agree in these
+//! bits are returned in one call.
 //!
 //! Subtlety: the comparison of a name with a pattern that contains many stars may take many steps.
 //! The steps are counted, and a call of SCAN ends early if there are too many. A call exceeds this
-//! limit only if the hashes of many keys agree in 56 bits, because it must return all these keys.
+//! limit only if the hashes of many keys agree in these bits, because it must return them all.
 //! An attacker could hardly find enough such names.
 
 use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::limits::{KEYS_MAX, MATCH_WORK};
 use quorate_protocol::op::{Cursor, Scan};
 use quorate_protocol::reply::{Code, Reply};
@@ -21,32 +22,29 @@ use quorate_protocol::reply::{Code, Reply};
 use super::{Keys, Name};
 use crate::state::pattern::matches_pattern;
 
-/// How many of the last bits of a hash are left out of the cursor of SCAN. The cursor needs this
-/// space for the number of the shard.
-const DROPPED_HASH_BITS: u32 = 8;
-
 impl Keys {
     /// Answers SCAN. The reply contains the cursor for the next call. After the last key of this
     /// shard, this is the cursor for the beginning of the next shard.
-    pub(super) fn scan(&self, op: &Scan, time: u64) -> Reply {
+    #[must_use]
+    pub fn scan(&self, op: &Scan, time: u64, level: FeatureLevel) -> Reply {
         let Some(from) = Cursor::read(op.cursor) else { return Reply::error(Code::Err, "invalid cursor") };
-        let first = Name { hash: from.hash << DROPPED_HASH_BITS, key: Bytes::new() };
+        let first = Name { hash: from.hash, key: Bytes::new() };
         let (mut names, mut work, mut examined, mut last) = (Vec::new(), MATCH_WORK, 0, None);
-        let mut next = Cursor { shard: from.shard + 1, hash: 0 };
+        let mut next = Cursor { shard: from.shard + 1, hash: 0 }.number(level);
         for (name, row) in self.rows.range(first..) {
-            let hash = name.hash >> DROPPED_HASH_BITS;
-            if (examined >= op.count || work == 0) && last != Some(hash) {
-                next = Cursor { hash, ..from };
+            let cursor = Cursor { hash: name.hash, ..from }.number(level);
+            if (examined >= op.count || work == 0) && last != Some(cursor) {
+                next = cursor;
                 break;
             }
-            (examined, last) = (examined + 1, Some(hash));
+            (examined, last) = (examined + 1, Some(cursor));
             let matches =
                 op.pattern.as_ref().is_none_or(|pattern| matches_pattern(pattern, &name.key, &mut work));
             if matches && !op.none && self.is_live(row, time) {
                 names.push(Reply::Bulk(name.key.clone()));
             }
         }
-        Reply::Array([Reply::text(format!("{}", next.number())), Reply::Array(names)].into())
+        Reply::Array([Reply::text(format!("{next}")), Reply::Array(names)].into())
     }
 
     /// Answers KEYS. Returns an error if the shard has too many keys, or if the comparison of their

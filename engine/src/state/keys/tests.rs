@@ -9,8 +9,8 @@ use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::LogPos;
 use quorate_protocol::limits::VALUE_MAX;
 use quorate_protocol::op::{
-    Append, Copy, Expire, ExpireAt, ExpireTime, Expiry, GetEx, GetRange, Incr, IncrByFloat, MSet, Moment,
-    Only, Rename, Scan, Set, SetBit, SetRange, Ttl, When,
+    Append, Copy, Cursor, Expire, ExpireAt, ExpireTime, Expiry, GetEx, GetRange, Incr, IncrByFloat, MSet,
+    Moment, Only, Rename, Scan, Set, SetBit, SetRange, Ttl, When,
 };
 
 use super::*;
@@ -330,14 +330,17 @@ fn a_scan_returns_every_key_that_exists_throughout() {
     let mut s = Script::new();
     (0..500).for_each(|n| s.put(&alloc::format!("stays:{n}"), "v"));
     let (mut cursor, mut calls, mut shown) = (0, 0, BTreeMap::new());
-    while cursor >> 56 < 2 {
+    while Cursor::read(cursor).unwrap().shard == 0 {
         let pattern = Some(bytes("stays:*"));
-        let reply = s.apply(Op::Scan(Scan { cursor, pattern, count: 7, none: false }));
+        // The feature level rises during the scan.
+        let level = if calls < 20 { FeatureLevel::FIRST } else { FeatureLevel::NEWEST };
+        let reply = s.store.scan(&Scan { cursor, pattern, count: 7, none: false }, 0, level);
         let Reply::Array(page) = reply else { panic!("{reply:?}") };
         let [Reply::Bulk(next), Reply::Array(names)] = &page[..] else { panic!("{page:?}") };
         assert!(names.len() <= 7, "COUNT limits the names in a reply");
         names.iter().for_each(|name| *shown.entry(alloc::format!("{name:?}")).or_insert(0) += 1);
         cursor = core::str::from_utf8(next).unwrap().parse().unwrap();
+        assert_eq!(cursor < 1 << 53, level == FeatureLevel::NEWEST);
         calls += 1;
         // Between the calls of SCAN, other keys are created and removed. This must not affect the
         // result.
@@ -346,10 +349,13 @@ fn a_scan_returns_every_key_that_exists_throughout() {
     }
     assert_eq!(shown.len(), 500);
     assert!(shown.values().all(|&times| times == 1));
-    assert_eq!(s.apply(Op::Scan(Scan { cursor: 1 << 56, pattern: None, count: 10, none: true })), {
-        let first = s.store.rows.iter().nth(10).unwrap().0.hash >> 8;
-        Reply::Array([text(&((1 << 56) | first).to_string()), Reply::Array(Vec::new())].into())
-    });
+    assert_eq!(
+        s.store.scan(&Scan { cursor: 1 << 56, pattern: None, count: 10, none: true }, 0, FeatureLevel::FIRST),
+        {
+            let first = s.store.rows.iter().nth(10).unwrap().0.hash >> 8;
+            Reply::Array([text(&((1 << 56) | first).to_string()), Reply::Array(Vec::new())].into())
+        }
+    );
     let Reply::Array(names) = s.apply(Op::Keys(bytes("stays:4?"))) else { panic!() };
     assert_eq!(names.len(), 10);
 }

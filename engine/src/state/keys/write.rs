@@ -13,7 +13,8 @@ use quorate_protocol::op::{
 };
 use quorate_protocol::reply::{Code, Reply};
 
-use super::decimal::Decimal;
+use super::decimal;
+use super::long_float::SumError;
 use super::{Keys, Row, cost};
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::Ctx;
@@ -145,14 +146,14 @@ impl Keys {
     pub(super) fn incr_by_float(&mut self, ctx: &Ctx, op: &IncrByFloat) -> Reply {
         self.remove_expired(ctx, &op.key);
         let old = self.live_row(&op.key, ctx.time);
-        let number = old.map_or(Some(Decimal::ZERO), |row| Decimal::parse(&row.value));
-        let (Some(number), Some(by)) = (number, Decimal::parse(&op.by)) else {
-            return Reply::error(Code::Err, "value is not a valid float");
+        let value = match decimal::sum(old.map_or(b"0", |row| &row.value), &op.by, ctx.level) {
+            Ok(sum) => Bytes::from(sum),
+            Err(SumError::Invalid) => return Reply::error(Code::Err, "value is not a valid float"),
+            Err(SumError::Infinite) => {
+                return Reply::error(Code::Err, "increment would produce NaN or Infinity");
+            }
         };
-        let Some(sum) = number.plus(by) else {
-            return Reply::error(Code::Err, "increment would produce NaN or Infinity");
-        };
-        let (value, deadline) = (Bytes::from(format!("{sum}")), old.and_then(|row| row.deadline));
+        let deadline = old.and_then(|row| row.deadline);
         if let Err(full) = self.check_capacity(growth(old, &op.key, value.len())) {
             return full;
         }

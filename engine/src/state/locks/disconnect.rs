@@ -7,14 +7,19 @@
 //!   `disconnecting` are closed, so they cannot send new requests meanwhile.
 //! - The locks of a connection are released before its waiting requests are withdrawn. If one of
 //!   these requests gets a lock for the connection meanwhile, then this lock is released too.
+//! - No LOCK is refused because of a release or grant that waits for a later entry (`catch_up`).
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::{ClientId, ConnId, NodeId, SessionId};
+use quorate_protocol::limits::LOCK_HOLDERS_MAX;
+use quorate_protocol::op::Op;
 use quorate_protocol::reply::Reply;
 
 use super::secondary_indexes::Key;
 use super::{Hold, Locks, Name, Owner, Wait};
+use crate::shard_time::is_over;
 use crate::state::outcome::{Ctx, Outcomes, push_reply};
 use crate::state::work_budget::WorkBudget;
 
@@ -85,6 +90,50 @@ impl Locks {
             budget.take(GRANTS_AT_ONCE * RELEASE_COST);
             self.grant(ctx, &name, out);
         }
+    }
+
+    /// Called before a command. If it is a LOCK that does not wait, then the releases and grants of
+    /// this lock that earlier log entries have left are done first.
+    pub fn catch_up(&mut self, ctx: &Ctx, op: &Op, out: &mut Outcomes) {
+        match op {
+            Op::Lock(op) if op.wait == 0 && self.is_behind(ctx) => {
+                self.catch_up_on(ctx, &Name::from(&op.name), out)
+            }
+            Op::Multi(multi) => multi.commands.0.iter().for_each(|op| self.catch_up(ctx, op, out)),
+            _ => {}
+        }
+    }
+
+    fn is_behind(&self, ctx: &Ctx) -> bool {
+        let is_overdue =
+            self.index.first_deadline().is_some_and(|(deadline, ..)| is_over(deadline, ctx.time));
+        (is_overdue || self.has_deferred()) && ctx.level.has(LevelChange::LeftoversIgnored)
+    }
+
+    fn catch_up_on(&mut self, ctx: &Ctx, name: &Name, out: &mut Outcomes) {
+        // A grant may go to another closed connection. The limit suffices to fill any lock.
+        for _ in 0..=LOCK_HOLDERS_MAX / GRANTS_AT_ONCE {
+            let has_ended = |hold: &Hold| is_over(hold.deadline, ctx.time) || self.is_closed(&hold.owner);
+            let ended = self.holds_of(name).filter(|(_, hold)| has_ended(hold));
+            let ended: Vec<Key> = ended.map(|(key, _)| key.clone()).collect();
+            if self.granting.remove(name).is_none() && ended.is_empty() {
+                return;
+            }
+            for key in &ended {
+                let hold = self.lose_hold(key, out);
+                if is_over(hold.deadline, ctx.time) {
+                    self.report_expiry(name, &hold.owner, out);
+                }
+            }
+            self.grant(ctx, name, out);
+        }
+    }
+
+    /// Returns true if the owner is a closed connection whose locks are being released.
+    fn is_closed(&self, owner: &Owner) -> bool {
+        let Owner::Conn(conn) = owner else { return false };
+        self.disconnecting.contains(conn)
+            || self.disconnecting.contains(&ConnId { counter: u64::MAX, ..**conn })
     }
 
     /// Returns true if earlier log entries have left locks that later entries must release or

@@ -41,10 +41,10 @@ impl Queues {
         }
     }
 
-    /// Removes all subscriptions, waiting FETCHes and unanswered REDRIVEs, and makes leased
+    /// Removes all subscriptions, waiting FETCHes and unanswered commands, and makes leased
     /// messages ready for their next delivery.
     pub fn restore(&mut self) {
-        self.redrives.clear();
+        self.topic_commands.clear();
         let waiters: Vec<u64> = self.waiters.iter().map(|(&place, _)| place).collect();
         for place in waiters {
             self.remove_waiter(place);

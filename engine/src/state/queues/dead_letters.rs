@@ -10,13 +10,11 @@
 
 use alloc::boxed::Box;
 
-use bytes::Bytes;
 use quorate_protocol::limits::MAX_DELIVER;
-use quorate_protocol::op::DEAD_LETTERS;
 
 use super::Queues;
 use super::publish::Recipients;
-use super::tables::{DeliveryKey, GroupNumber, Message, MessageOptions, Origin, State};
+use super::tables::{DeliveryKey, GroupNumber, Message, MessageOptions, Origin, State, TopicNumber};
 use crate::state::outcome::Ctx;
 use crate::state::work_budget::WorkBudget;
 
@@ -36,8 +34,7 @@ impl Queues {
         let row = self.groups.get(&group).expect("every indexed group has a row");
         let (topic, group_name) = (row.topic, row.name.clone());
         let name = self.index.topics[&topic].name.clone();
-        let target = self.topic(topic).settings.dlq.clone();
-        let target = target.unwrap_or_else(|| Bytes::from([&name, DEAD_LETTERS].concat()));
+        let target = self.dead_letter_topic(topic);
         let order = message.order();
         let origin =
             Origin { topic: name, group: group_name, failures, priority: order.priority, key: order.key };
@@ -54,12 +51,22 @@ impl Queues {
     /// Makes dead letters of the waiting messages of a group that have failed too often, because
     /// QSET has lowered MAXDELIVER. If `budget` is used up, the next log entry continues.
     pub(super) fn move_failed_messages(&mut self, ctx: &Ctx, group: GroupNumber, budget: &mut WorkBudget) {
-        let max = self.settings(group).max_deliver.unwrap_or(MAX_DELIVER);
-        while let Some(&(failures, id)) = self.index.groups[&group].retried.range((max, 0)..).next() {
+        while let Some((failures, id)) = self.next_failed_message(group) {
             if !budget.take(MOVE_COST) {
                 return self.interrupt(group);
             }
             self.dead_letter(ctx, (group, id), failures);
         }
+    }
+
+    /// Returns true if `move_failed_messages` has work in a group of the topic.
+    pub(super) fn has_failed_messages(&self, topic: TopicNumber) -> bool {
+        self.index.topics[&topic].groups.iter().any(|group| self.next_failed_message(*group).is_some())
+    }
+
+    /// The failures and the ID of a waiting message that has reached MAXDELIVER.
+    fn next_failed_message(&self, group: GroupNumber) -> Option<(u32, u64)> {
+        let max = self.settings(group).max_deliver.unwrap_or(MAX_DELIVER);
+        self.index.groups[&group].retried.range((max, 0)..).next().copied()
     }
 }

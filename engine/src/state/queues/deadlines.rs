@@ -18,7 +18,7 @@ impl Queues {
         let Index { deleted, interrupted, .. } = &self.index;
         let is_idle =
             self.disconnecting.is_empty() && self.answered_redrives.is_empty() && self.sweeps.is_empty();
-        if !is_idle || !self.redrives.is_empty() || !deleted.is_empty() || !interrupted.is_empty() {
+        if !is_idle || !self.topic_commands.is_empty() || !deleted.is_empty() || !interrupted.is_empty() {
             return Some(0);
         }
         let due = self.index.due.first().map(|(time, _)| *time);
@@ -40,9 +40,11 @@ impl Queues {
         // delays must end in time.
         let mut rest = budget.split_off_half();
         self.continue_disconnects(ctx, &mut rest, out);
+        self.continue_topic_commands(ctx, &mut rest, out);
         self.continue_deletions(ctx, &mut rest);
         self.resume_deliveries(ctx, &mut rest, out);
-        self.continue_redrives(ctx, &mut rest, out);
+        self.continue_answered_redrives(ctx, &mut rest);
+        self.deliver(ctx, out);
         budget.join(rest);
         while let Some(&(time, key)) = self.index.scheduled.first() {
             if !crate::shard_time::is_over(shard_time(time, clock), ctx.time) || !budget.take(2) {
@@ -83,7 +85,7 @@ impl Queues {
 
 /// Converts a time in milliseconds since 1970 to shard time. `clock` is the time in milliseconds
 /// since 1970 at which shard time was 0.
-fn shard_time(unix_ms: u64, clock: i64) -> u64 {
+pub(super) fn shard_time(unix_ms: u64, clock: i64) -> u64 {
     let ms = i64::try_from(unix_ms).unwrap_or(i64::MAX).saturating_sub(clock);
     u64::try_from(ms).unwrap_or(0)
 }

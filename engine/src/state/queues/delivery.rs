@@ -78,7 +78,7 @@ impl Queues {
             push_reply(out, *asker, Reply::Nil);
             return self.deliver(ctx, out);
         }
-        let group = match self.open_for_consumer(&op.topic, group) {
+        let group = match self.open_for_consumer(ctx, &op.topic, group) {
             Ok(group) => group,
             Err(full) => return push_reply(out, *asker, Reply::error(Code::Err, full)),
         };
@@ -98,10 +98,11 @@ impl Queues {
     /// command was.
     fn open_for_consumer(
         &mut self,
+        ctx: &Ctx,
         topic: &Bytes,
         group: Option<GroupNumber>,
     ) -> Result<GroupNumber, String> {
-        self.check_topic_limit(topic)?;
+        self.check_topic_limit(ctx, topic)?;
         if group.is_some_and(|group| self.index.groups[&group].consumers() >= CONSUMERS_MAX) {
             return Err(format!(
                 "the group has {CONSUMERS_MAX} consumers, which is the limit; end some of them"
@@ -389,7 +390,7 @@ impl Queues {
             self.index.change_subscription(key.0, key.1, row);
             key.0
         } else {
-            let group = match self.open_for_consumer(&op.topic, group) {
+            let group = match self.open_for_consumer(ctx, &op.topic, group) {
                 Ok(group) => group,
                 Err(full) => return push_reply(out, *asker, Reply::error(Code::Err, full)),
             };

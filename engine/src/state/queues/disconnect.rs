@@ -9,6 +9,7 @@
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::{ConnId, NodeId, SessionId};
 use quorate_protocol::reply::Reply;
 use quorate_protocol::wire_struct;
@@ -16,7 +17,8 @@ use quorate_protocol::wire_struct;
 use super::Queues;
 use super::settlement::Cause;
 use super::tables::{GroupNumber, Held};
-use crate::state::outcome::{Ctx, Outcomes, push_reply};
+use crate::deliberate_bugs::Bug;
+use crate::state::outcome::{Ctx, EndedBy, Outcomes, push_reply};
 use crate::state::work_budget::WorkBudget;
 
 /// The cost of releasing a message, a subscription or a waiting FETCH, in units of `WorkBudget`,
@@ -49,7 +51,10 @@ impl Queues {
     /// Makes the unacknowledged messages of a closed connection ready again, and removes its
     /// subscriptions and waiting FETCHes. One command does only a limited part of this work; later
     /// log entries do the rest.
-    pub fn close(&mut self, ctx: &Ctx, conn: ConnId, out: &mut Outcomes) {
+    pub fn close(&mut self, ctx: &Ctx, conn: ConnId, by: EndedBy, out: &mut Outcomes) {
+        if by == EndedBy::Node && ctx.level.has(LevelChange::ClusterFaultsNotCounted) {
+            self.aborted.insert(conn, 0);
+        }
         self.close_range(ctx, conn, conn.counter, out);
     }
 
@@ -58,6 +63,18 @@ impl Queues {
     #[must_use]
     pub fn is_disconnecting(&self, conn: ConnId) -> bool {
         self.disconnecting.contains(&conn)
+    }
+
+    /// If a connection is being released because of its node: the cause with which its deliveries
+    /// end.
+    pub(super) fn cause_of_node(&self, ctx: &Ctx, conn: ConnId) -> Option<Cause> {
+        if self.aborted.contains(&conn) {
+            return Some(Cause::Disconnected { is_failure: false });
+        }
+        let has_lost_session = self.is_disconnecting(ConnId { counter: u64::MAX, ..conn });
+        let is_excused =
+            ctx.level.has(LevelChange::ClusterFaultsNotCounted) && !self.bug.is(Bug::SessionEndIsFailure);
+        (has_lost_session && is_excused).then_some(Cause::ClusterFault)
     }
 
     /// Releases what the connections of an ended node session held: makes their unacknowledged
@@ -72,17 +89,31 @@ impl Queues {
     fn close_range(&mut self, ctx: &Ctx, last: ConnId, first: u64, out: &mut Outcomes) {
         // RESET sends the command again until everything is released. Each repetition continues
         // where the last log entry has stopped.
-        let disconnecting = self.disconnecting.remove(&last).unwrap_or(Disconnecting {
+        let disconnecting = self.disconnecting.get(&last).cloned().unwrap_or(Disconnecting {
             consumers_removed: false,
             first,
             next: first,
             failed_groups: Vec::new(),
         });
-        if let Some(rest) =
-            self.close_within_budget(ctx, last, disconnecting, &mut WorkBudget::of_command(), out)
-        {
+        self.disconnecting.insert(last, disconnecting.clone());
+        self.advance_disconnect(ctx, last, disconnecting, &mut WorkBudget::of_command(), out);
+    }
+
+    /// Continues a row of `disconnecting`, and removes it if nothing is left to release.
+    fn advance_disconnect(
+        &mut self,
+        ctx: &Ctx,
+        last: ConnId,
+        disconnecting: Disconnecting,
+        budget: &mut WorkBudget,
+        out: &mut Outcomes,
+    ) {
+        let first = disconnecting.first;
+        if let Some(rest) = self.close_within_budget(ctx, last, disconnecting, budget, out) {
             self.disconnecting.insert(last, rest);
         } else {
+            self.disconnecting.remove(&last);
+            self.aborted.remove(&last);
             self.forget_answers(first, last);
         }
     }
@@ -100,14 +131,7 @@ impl Queues {
         while budget.has_units()
             && let Some((&last, disconnecting)) = self.disconnecting.first()
         {
-            let disconnecting = disconnecting.clone();
-            let first = disconnecting.first;
-            if let Some(rest) = self.close_within_budget(ctx, last, disconnecting, budget, out) {
-                self.disconnecting.insert(last, rest);
-            } else {
-                self.disconnecting.remove(&last);
-                self.forget_answers(first, last);
-            }
+            self.advance_disconnect(ctx, last, disconnecting.clone(), budget, out);
         }
     }
 
@@ -141,8 +165,13 @@ impl Queues {
             if core::mem::replace(&mut failed_conn, conn) != conn {
                 failed_groups.clear();
             }
-            let is_failure = failed_groups.insert(group);
-            self.return_message(ctx, (group, id), Cause::Disconnected { is_failure });
+            let is_oldest = failed_groups.insert(group);
+            let cause = self.cause_of_node(ctx, conn).filter(|_| is_oldest);
+            self.return_message(
+                ctx,
+                (group, id),
+                cause.unwrap_or(Cause::Disconnected { is_failure: is_oldest }),
+            );
         }
         self.deliver(ctx, out);
         failed_groups.retain(|_| rest.as_ref().is_some_and(|rest| rest.next == failed_conn.counter));

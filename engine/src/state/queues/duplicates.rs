@@ -3,24 +3,58 @@
 use alloc::string::String;
 
 use bytes::Bytes;
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::limits::DEDUPE_WINDOW;
 use quorate_protocol::op::Pub;
+use quorate_protocol::reply::{Code, Reply};
 
 use super::Queues;
 use super::publish::{NEVER, Recipients};
 use super::tables::{Delivery, PublisherId, State, TopicNumber, Unique};
 use crate::compact_bytes::compact_bytes;
 use crate::deliberate_bugs::Bug;
-use crate::state::outcome::Ctx;
+use crate::state::outcome::{Ctx, Outcomes};
 
 impl Queues {
+    /// If an earlier message stands for this PUB, returns the reply. No message is stored then.
+    pub(super) fn publish_duplicate(&mut self, ctx: &Ctx, op: &Pub, clock: i64) -> Option<Reply> {
+        let is_repeated = self.has_known_id(op);
+        let first = self.find_duplicate(ctx, op)?;
+        self.add_new_groups(op, first);
+        if let Err(full) = self.store_id_of_duplicate(ctx, op, first) {
+            return Some(Reply::error(Code::QFull, full));
+        }
+        // A client that repeats its PUB after a lost reply asks for nothing new.
+        if !is_repeated || self.asks_for_longer_ttl(op, first) {
+            self.extend_ttl(ctx, first, op, clock);
+        }
+        Some(Reply::int(first))
+    }
+
+    /// Removes the messages with the UNIQUE text of a PUB that are purged or expired, but still
+    /// stored. Otherwise the new message would wait until a later log entry has removed them.
+    pub(super) fn remove_leftover_unique(&mut self, ctx: &Ctx, op: &Pub, out: &mut Outcomes) {
+        if !ctx.level.has(LevelChange::LeftoversIgnored) || self.bug.is(Bug::PurgedUniqueAwaited) {
+            return;
+        }
+        while let (Some(text), Some(topic)) = (&op.unique, self.topic_number(&op.topic))
+            && let Some(&Unique { first, .. }) = self.uniques.get(&(topic, text.clone()))
+        {
+            if first <= self.topic(topic).purged {
+                self.delete_message(ctx, topic, first);
+            } else if self.is_expired(ctx, first) && self.index.special[&first].is_free {
+                self.expire_message(ctx, first);
+            } else {
+                return;
+            }
+            self.deliver(ctx, out);
+        }
+    }
+
     /// If the message is a duplicate, returns the ID of the earlier message. It is a duplicate if
     /// both PUBs have the same value of the option ID, or if both messages have the same UNIQUE
     /// text and the earlier one was not delivered yet.
-    pub(super) fn find_duplicate(&mut self, ctx: &Ctx, op: &Pub) -> Option<u64> {
-        if op.id.is_none() && op.unique.is_none() {
-            return None;
-        }
+    fn find_duplicate(&mut self, ctx: &Ctx, op: &Pub) -> Option<u64> {
         let topic = self.topic_number(&op.topic)?;
         if let Some(id) = &op.id
             && !self.bug.is(Bug::DedupeIgnored)
@@ -68,15 +102,15 @@ impl Queues {
     ///
     /// # Errors
     /// If no further publisher ID can be stored.
-    pub(super) fn store_id_of_duplicate(&mut self, ctx: &Ctx, op: Pub, first: u64) -> Result<(), String> {
+    fn store_id_of_duplicate(&mut self, ctx: &Ctx, op: &Pub, first: u64) -> Result<(), String> {
         let topic = self.topic_number(&op.topic).expect("the topic has a message with this text");
         if op.id.as_ref().is_none_or(|id| self.publisher_ids.contains(&(topic, id.clone()))) {
             return Ok(());
         }
         if !self.in_transaction {
-            self.check_publisher_id(&op, &super::QueuePlan::default())?;
+            self.check_publisher_id(ctx, op, &super::QueuePlan::default())?;
         }
-        op.id.into_iter().for_each(|id| self.store_publisher_id(ctx, topic, id, first));
+        op.id.iter().for_each(|id| self.store_publisher_id(ctx, topic, id.clone(), first));
         Ok(())
     }
 
@@ -128,7 +162,7 @@ impl Queues {
     /// Called when a PUB stores nothing, because the message `id` with the same UNIQUE text waits
     /// until an earlier one is settled. The consumer groups that were added since then must get
     /// this message too, because they exist at the present PUB.
-    pub(super) fn add_new_groups(&mut self, op: &Pub, id: u64) {
+    fn add_new_groups(&mut self, op: &Pub, id: u64) {
         let (Some(topic), Some(text)) = (self.topic_number(&op.topic), &op.unique) else { return };
         let next = self.uniques.get(&(topic, text.clone())).and_then(|row| row.next);
         if next != Some(id) || id <= self.topic(topic).purged {

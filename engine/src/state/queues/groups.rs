@@ -14,15 +14,18 @@ use alloc::borrow::ToOwned;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
+use core::ops::RangeInclusive;
 
 use bytes::Bytes;
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::ConnId;
 use quorate_protocol::limits::GROUPS_MAX;
 use quorate_protocol::op::{DEFAULT_GROUP, Group as GroupName, GroupAdd};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::Queues;
-use super::tables::{Delivery, GroupNumber, Settings, State, Sweep, TopicNumber, UsedAttempts};
+use super::tables::{Delivery, GroupNumber, Settings, Stage, State, Sweep, TopicNumber, UsedAttempts};
+use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, EndedSubscription, Outcome, Outcomes, Push, Requester, push_reply};
 use crate::state::work_budget::WorkBudget;
 
@@ -33,8 +36,14 @@ const COPIED_MAX: usize = 20_000;
 
 impl Queues {
     /// Applies GROUPADD: creates a consumer group.
-    pub fn add_consumer_group(&mut self, ctx: &Ctx, asker: &Requester, op: GroupAdd, out: &mut Outcomes) {
-        let reply = match self.check_new_group(&op) {
+    pub(super) fn add_consumer_group(
+        &mut self,
+        ctx: &Ctx,
+        asker: &Requester,
+        op: GroupAdd,
+        out: &mut Outcomes,
+    ) {
+        let reply = match self.check_new_group(ctx, &op) {
             Ok(true) => {
                 self.create_group(ctx, &op);
                 Reply::OK
@@ -47,20 +56,26 @@ impl Queues {
     }
 
     /// Checks that GROUPADD may create the group. Returns false if the group exists already.
-    fn check_new_group(&self, op: &GroupAdd) -> Result<bool, String> {
-        self.check_topic_limit(&op.topic)?;
+    fn check_new_group(&self, ctx: &Ctx, op: &GroupAdd) -> Result<bool, String> {
+        self.check_topic_limit(ctx, &op.topic)?;
         if matches!(self.find_group(&op.topic, op.group.as_ref()), Ok(Some(_))) {
             return Ok(false);
         }
-        let Some(index) = self.topic_number(&op.topic).map(|topic| &self.index.topics[&topic]) else {
-            return Ok(true);
-        };
+        let Some(topic) = self.topic_number(&op.topic) else { return Ok(true) };
+        let index = &self.index.topics[&topic];
         if index.groups.len() >= GROUPS_MAX {
             return Err(format!(
                 "the topic has {GROUPS_MAX} groups, which is the limit; delete one with GROUPDEL"
             ));
         }
-        if op.from_start && index.messages - index.main.len() > COPIED_MAX {
+        let purged_separate = || {
+            if !ctx.level.has(LevelChange::LeftoversIgnored) {
+                return 0;
+            }
+            index.purged - index.main.range(..=self.topic(topic).purged).count()
+        };
+        let separate = index.messages - index.main.len();
+        if op.from_start && separate > COPIED_MAX && separate > COPIED_MAX + purged_separate() {
             return Err(format!(
                 "the topic holds more than {COPIED_MAX} messages with a key, a priority or a delay; send GROUPADD without \
                  FROM START, or create groups before such messages are published"
@@ -127,34 +142,48 @@ impl Queues {
         }
     }
 
-    /// Applies GROUPDEL: deletes a consumer group.
-    pub fn delete_consumer_group(
+    /// Begins a GROUPDEL: deletes a consumer group. Either replies, or returns the work that comes
+    /// before the reply.
+    pub(super) fn delete_consumer_group(
         &mut self,
         ctx: &Ctx,
         asker: &Requester,
         op: &GroupName,
         out: &mut Outcomes,
-    ) {
+    ) -> Option<Stage> {
+        let is_leftover = |group: &GroupNumber| {
+            ctx.level.has(LevelChange::LeftoversIgnored) && self.is_leftover(self.index.groups[group].topic)
+        };
         let group = self.find_group(&op.topic, op.group.as_ref()).ok().flatten();
-        push_reply(out, *asker, Reply::Int(i64::from(group.is_some())));
-        if let Some(group) = group {
-            self.end_consumers(group, out);
-            let (topic, cursor) = (self.index.groups[&group].topic, self.index.groups[&group].cursor);
-            self.record_used_attempts(ctx, group);
-            self.delete_group(group);
-            let has_messages = |group: &GroupNumber| {
-                self.index.groups[group].new > 0 || self.first_delivery(*group).is_some()
-            };
-            if self.index.topics[&topic].groups.iter().any(has_messages) {
-                self.start_sweep(topic, cursor);
-            } else {
-                // No group needs the messages, so they do not count towards MAXLEN any more.
-                self.discard_messages(ctx, topic);
-            }
-            self.continue_deletions(ctx, &mut WorkBudget::of_command());
-            self.remove_topic_if_idle(topic);
+        let Some(group) = group.filter(|group| !is_leftover(group)) else {
+            push_reply(out, *asker, Reply::Int(0));
+            self.deliver(ctx, out);
+            return None;
+        };
+        let (topic, cursor) = (self.index.groups[&group].topic, self.index.groups[&group].cursor);
+        let has_messages = |other: &GroupNumber| {
+            *other != group && (self.index.groups[other].new > 0 || self.first_delivery(*other).is_some())
+        };
+        // If other groups have messages, then only a sweep finds out which messages stay.
+        let needs_sweep = self.index.topics[&topic].groups.iter().any(has_messages);
+        let replies_last =
+            ctx.level.has(LevelChange::TopicCommandsReplyLast) && !self.bug.is(Bug::GroupDelRepliesFirst);
+        let rest = (needs_sweep && replies_last).then_some(Stage::Sweeping);
+        if rest.is_none() {
+            push_reply(out, *asker, Reply::Int(1));
         }
+        self.end_consumers(group, out);
+        self.record_used_attempts(ctx, group);
+        self.delete_group(group);
+        if needs_sweep {
+            self.start_sweep(topic, cursor);
+        } else {
+            self.discard_messages(ctx, topic);
+        }
+        self.continue_deletions(ctx, &mut WorkBudget::of_command());
+        self.remove_topic_if_idle(topic);
         self.deliver(ctx, out);
+        rest
     }
 
     /// Stores the numbers of a group's deliveries in its topic, because the group is deleted.
@@ -216,7 +245,7 @@ impl Queues {
     }
 
     /// Applies PURGE: deletes all messages of a topic.
-    pub fn purge(&mut self, ctx: &Ctx, asker: &Requester, topic: &Bytes, out: &mut Outcomes) {
+    pub(super) fn purge(&mut self, ctx: &Ctx, asker: &Requester, topic: &Bytes, out: &mut Outcomes) {
         let count = self.topic_number(topic).map_or(0, |topic| self.delete_messages(ctx, topic));
         push_reply(out, *asker, Reply::int(count));
         self.continue_deletions(ctx, &mut WorkBudget::of_command());
@@ -225,7 +254,7 @@ impl Queues {
 
     /// Applies QDEL: deletes all messages, settings and groups of a topic. Consumers of the default
     /// group continue to wait for messages.
-    pub fn delete_topic(&mut self, ctx: &Ctx, asker: &Requester, topic: &Bytes, out: &mut Outcomes) {
+    pub(super) fn delete_topic(&mut self, ctx: &Ctx, asker: &Requester, topic: &Bytes, out: &mut Outcomes) {
         let Some(number) = self.topic_number(topic) else { return push_reply(out, *asker, Reply::Int(0)) };
         let count = self.delete_messages(ctx, number);
         push_reply(out, *asker, Reply::int(count));
@@ -243,6 +272,8 @@ impl Queues {
         self.topics.change(topic, |topic| {
             (topic.settings, topic.expired, topic.forgotten) = (Settings::default(), 0, last);
         });
+        let index = self.index.topic(number);
+        (index.forgotten, index.forgotten_ids) = (last, index.publisher_ids);
         self.keep_topic_until(number, 0);
         self.apply_key_limit(number);
         self.continue_deletions(ctx, &mut WorkBudget::of_command());
@@ -329,11 +360,24 @@ impl Queues {
     /// Removes the rows of deleted groups, and the messages that no group needs any more, but only
     /// as many as `budget` permits for one log entry.
     pub(super) fn continue_deletions(&mut self, ctx: &Ctx, budget: &mut WorkBudget) {
-        while let Some(&(topic, group)) = self.index.deleted.first() {
+        if !self.index.deleted.is_empty() || !self.sweeps.is_empty() {
+            self.continue_deletions_in(ctx, 0..=TopicNumber::MAX, budget);
+        }
+    }
+
+    /// Like `continue_deletions`, for some topics. Returns true if nothing is left to do in them.
+    pub(super) fn continue_deletions_in(
+        &mut self,
+        ctx: &Ctx,
+        topics: RangeInclusive<TopicNumber>,
+        budget: &mut WorkBudget,
+    ) -> bool {
+        let groups = (*topics.start(), 0)..=(*topics.end(), GroupNumber::MAX);
+        while let Some(&(topic, group)) = self.index.deleted.range(groups.clone()).next() {
             let Some(id) = self.first_delivery(group) else {
                 if let Some(conn) = self.first_unanswered(group) {
                     if !budget.take(1) {
-                        return;
+                        return false;
                     }
                     self.forget_unanswered(group, conn);
                     continue;
@@ -343,14 +387,15 @@ impl Queues {
                 continue;
             };
             if !budget.take(1) {
-                return;
+                return false;
             }
             self.remove_delivery((group, id));
             if self.messages.contains(id) {
                 self.delete_if_settled(ctx, topic, id);
             }
         }
-        while let Some((&topic, &sweep)) = self.sweeps.first() {
+        loop {
+            let Some((&topic, &sweep)) = self.sweeps.range(topics.clone()).next() else { return true };
             let next = self.index.topics[&topic].main.range(sweep.next..).next().copied();
             let Some(id) = next.filter(|id| *id <= sweep.last) else {
                 self.sweeps.remove(&topic);
@@ -361,7 +406,7 @@ impl Queues {
                 continue;
             };
             if !budget.take(1) {
-                return;
+                return false;
             }
             self.sweeps.change(&topic, |sweep| sweep.next = id + 1);
             self.delete_if_settled(ctx, topic, id);

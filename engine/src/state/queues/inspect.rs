@@ -30,7 +30,8 @@ impl Queues {
     /// Answers QINFO: describes a topic. The reply is nil if the topic does not exist.
     #[must_use]
     pub fn info(&self, name: &Bytes) -> Reply {
-        let Some(Topic { number, settings, expired, .. }) = self.topics.get(name) else { return Reply::Nil };
+        let topic = self.topics.get(name).filter(|topic| !self.is_leftover(topic.number));
+        let Some(Topic { number, settings, expired, .. }) = topic else { return Reply::Nil };
         let index = &self.index.topics[number];
         // A topic of dead letters has no dead-letter topic of its own: its messages stay until they
         // are acknowledged.
@@ -43,7 +44,7 @@ impl Queues {
             ("topic", Reply::Bulk(name.clone())),
             ("messages", count(index.messages - index.purged)),
             ("expired", Reply::int(*expired)),
-            ("ids", count(index.publisher_ids)),
+            ("ids", count(index.publisher_ids - index.forgotten_ids)),
             ("groups", Reply::Array(index.groups.iter().map(|group| self.group_info(*group)).collect())),
             ("lease", Reply::int(settings.lease.unwrap_or(MESSAGE_LEASE))),
             ("maxdeliver", Reply::int(u64::from(settings.max_deliver.unwrap_or(MAX_DELIVER)))),
@@ -78,7 +79,8 @@ impl Queues {
             if topics.len() == op.count as usize || !name.starts_with(&prefix) {
                 break;
             }
-            if op.pattern.as_ref().is_none_or(|pattern| matches_pattern(pattern, name, &mut work)) {
+            let matches = op.pattern.as_ref().is_none_or(|pattern| matches_pattern(pattern, name, &mut work));
+            if matches && !self.is_leftover(topic.number) {
                 let index = &self.index.topics[&topic.number];
                 topics.push(map([
                     ("topic", Reply::Bulk(name.clone())),

@@ -16,6 +16,7 @@
 //! | `unanswered.rs` | subscribers that do not answer |
 //! | `dead_letters.rs` | messages that fail too often |
 //! | `redrive.rs` | their way back |
+//! | `topic_commands.rs` | the order of commands that need many log entries |
 //! | `groups.rs` | GROUPADD, GROUPDEL, PURGE and QDEL |
 //! | `settings.rs`, `inspect.rs` | QSET; QINFO, QLIST and PEEK |
 //! | `disconnect.rs` | the end of connections |
@@ -47,6 +48,7 @@ mod settings;
 mod settlement;
 mod snapshots;
 mod tables;
+mod topic_commands;
 mod topics;
 mod transaction;
 mod ttl;
@@ -68,8 +70,9 @@ use message_store::MessageStore;
 pub use message_store::{ChunkPlace, FileNumber, MappedChunk};
 use secondary_indexes::Index;
 use tables::{
-    AnsweredRedrive, Answers, Delivery, DeliveryKey, Due, Group, GroupNumber, Lane, MessageTtl, Order,
-    PublisherId, Redrive, Subscription, Sweep, Topic, TopicNumber, Turn, UnansweredKey, Unique, Waiter,
+    AnsweredRedrive, Answers, Delivery, DeliveryKey, Due, Group, GroupNumber, Lane, LongerTtl, MessageTtl,
+    Order, PublisherId, Subscription, Sweep, Topic, TopicCommand, TopicNumber, Turn, UnansweredKey, Unique,
+    Waiter,
 };
 pub use transaction::QueuePlan;
 use turns::TurnRow;
@@ -104,6 +107,7 @@ pub struct Queues {
     /// When the TTLs of messages end, by the IDs of the messages. A message gets its row when it
     /// can first be delivered.
     ttls: Table<u64, MessageTtl>,
+    longer_ttls: Table<u64, LongerTtl>,
     /// Three numbers. The row `LAST_NUMBER` contains the last number that was given to a topic or a
     /// group. The row `LAST_MESSAGE` contains the last message ID that is not the log position of a
     /// PUB, for example of a message that was moved to another topic. The row `PUSHES_LOST`
@@ -115,7 +119,10 @@ pub struct Queues {
     /// connections of a node whose session has ended. The key is the last of these connections; the
     /// value says where the release continues.
     disconnecting: Table<ConnId, Disconnecting>,
-    redrives: Table<u64, Redrive>,
+    /// The connections in `disconnecting` that their node has ended. The table is used as a set, so
+    /// the value is always 0.
+    aborted: Table<ConnId, u8>,
+    topic_commands: Table<u64, TopicCommand>,
     answered_redrives: Table<TopicNumber, AnsweredRedrive>,
     /// Topics that may have messages which no group needs any more, because of PURGE or GROUPDEL.
     sweeps: Table<TopicNumber, Sweep>,
@@ -183,7 +190,9 @@ impl Queues {
             disconnecting: Table::new(608),
             answered_redrives: Table::new(613),
             sweeps: Table::new(617),
-            redrives: Table::new(618),
+            topic_commands: Table::new(618),
+            longer_ttls: Table::new(619),
+            aborted: Table::new(620),
             index: Index::default(),
             pending: Vec::new(),
             latest_entry: EntryProgress::default(),
@@ -226,7 +235,9 @@ impl Queues {
             self.disconnecting.digest(),
             self.answered_redrives.digest(),
             self.sweeps.digest(),
-            self.redrives.digest(),
+            self.topic_commands.digest(),
+            self.longer_ttls.digest(),
+            self.aborted.digest(),
         ];
         parts.into_iter().fold(0, u64::wrapping_add)
     }
@@ -383,6 +394,7 @@ impl Queues {
         self.publisher_ids.discard(deferred, |_| 0);
         self.uniques.discard(deferred, |_| 0);
         self.ttls.discard(deferred, |_| 0);
+        self.longer_ttls.discard(deferred, |_| 0);
         self.index.discard(deferred);
     }
 }

@@ -6,12 +6,13 @@ use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::limits::{DEDUPE_MAX, PRIORITY, TOPIC_MESSAGES_MAX};
 use quorate_protocol::op::{Pub, Start};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::Queues;
-use super::tables::{Delivery, DeliveryKey, Due, GroupNumber, Message, MessageOptions, State, TopicNumber};
+use super::tables::{Delivery, DeliveryKey, GroupNumber, Message, MessageOptions, State, TopicNumber};
 use crate::compact_bytes::compact_bytes;
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
@@ -30,20 +31,20 @@ pub(super) enum Recipients {
 }
 
 impl Queues {
-    /// Applies PUB: stores a message, and delivers it if a consumer is ready.
-    pub fn publish(&mut self, ctx: &Ctx, asker: &Requester, mut op: Pub, out: &mut Outcomes) {
-        if let Some(first) = self.find_duplicate(ctx, &op) {
-            self.add_new_groups(&op, first);
-            let reply = self
-                .store_id_of_duplicate(ctx, op, first)
-                .map_or_else(|full| Reply::error(Code::QFull, full), |()| Reply::int(first));
-            return push_reply(out, *asker, reply);
+    /// Applies PUB: stores a message, and delivers it if a consumer is ready. `clock` is the
+    /// wall-clock time at which shard time was 0.
+    pub fn publish(&mut self, ctx: &Ctx, asker: &Requester, mut op: Pub, clock: i64, out: &mut Outcomes) {
+        if op.id.is_some() || op.unique.is_some() {
+            self.remove_leftover_unique(ctx, &op, out);
+            if let Some(reply) = self.publish_duplicate(ctx, &op, clock) {
+                return push_reply(out, *asker, reply);
+            }
         }
         // The PUBs of a transaction were checked before its first command. To refuse one of them
         // now would leave the transaction half done. So it may exceed a limit, for example if
         // another command of the transaction has moved a dead letter to the same topic.
         if !self.in_transaction
-            && let Err(full) = self.check_publish(&op, &super::QueuePlan::default())
+            && let Err(full) = self.check_publish(ctx, &op, &super::QueuePlan::default())
         {
             return push_reply(out, *asker, Reply::error(Code::QFull, full));
         }
@@ -105,9 +106,9 @@ impl Queues {
     ///
     /// # Errors
     /// If the PUB would exceed a limit. The text says which one, and what the client can do.
-    pub(super) fn check_publish(&self, op: &Pub, plan: &super::QueuePlan) -> Result<(), String> {
+    pub(super) fn check_publish(&self, ctx: &Ctx, op: &Pub, plan: &super::QueuePlan) -> Result<(), String> {
         let topic = self.topics.get(&op.topic);
-        self.check_new_topics(usize::from(topic.is_none()))?;
+        self.check_new_topics(ctx, usize::from(topic.is_none()))?;
         let (messages, _, freed) = plan.of_topic(&op.topic);
         let (stored, max) = topic.map_or((0, TOPIC_MESSAGES_MAX), |topic| {
             let index = &self.index.topics[&topic.number];
@@ -117,7 +118,7 @@ impl Queues {
         if stored + messages >= max + freed {
             return Err(format!("the topic holds {max} messages; FETCH and ACK some first"));
         }
-        self.check_publisher_id(op, plan)
+        self.check_publisher_id(ctx, op, plan)
     }
 
     /// Checks that the option ID of a PUB can be stored, and that the shard has room for one more
@@ -126,17 +127,29 @@ impl Queues {
     ///
     /// # Errors
     /// If a limit would be exceeded. The text says which one, and what the client can do.
-    pub(super) fn check_publisher_id(&self, op: &Pub, plan: &super::QueuePlan) -> Result<(), String> {
+    pub(super) fn check_publisher_id(
+        &self,
+        ctx: &Ctx,
+        op: &Pub,
+        plan: &super::QueuePlan,
+    ) -> Result<(), String> {
         let (_, ids, _) = plan.of_topic(&op.topic);
-        let known_ids =
-            || self.topic_number(&op.topic).map_or(0, |topic| self.index.topics[&topic].publisher_ids);
+        let known_ids = || {
+            let Some(topic) = self.topic_number(&op.topic) else { return 0 };
+            let index = &self.index.topics[&topic];
+            let ignores_forgotten = ctx.level.has(LevelChange::LeftoversIgnored);
+            index.publisher_ids - if ignores_forgotten { index.forgotten_ids } else { 0 }
+        };
         if op.id.is_some() && known_ids() + ids >= DEDUPE_MAX {
             return Err(format!(
                 "the topic stores {DEDUPE_MAX} publisher IDs; retry later, or publish without ID"
             ));
         }
         let max = self.max_items;
-        if self.items() + plan.added_items >= max + plan.removed_items {
+        let (items, room) = (self.items() + plan.added_items, max + plan.removed_items);
+        let purged =
+            || self.swept_topics(ctx).map(|topic| self.index.topics[&topic].purged as u64).sum::<u64>();
+        if items >= room && items >= room + purged() {
             return Err(format!(
                 "this shard holds {max} messages and publisher IDs; FETCH and ACK some messages, or retry later"
             ));
@@ -222,9 +235,7 @@ impl Queues {
     pub(super) fn delete_message(&mut self, ctx: &Ctx, topic: TopicNumber, id: u64) {
         let purged = self.topic(topic).purged;
         let unique = self.index.remove_message(id, topic, purged);
-        if let Some(ttl) = self.ttls.remove(&id) {
-            self.index.due.remove(&(ttl.ends, Due::Message(id)));
-        }
+        self.remove_ttl(id);
         self.messages.delete(id);
         self.forget_unique(ctx, topic, unique.as_ref(), id);
     }

@@ -2,96 +2,79 @@
 //!
 //! A topic can hold millions of dead letters, so each log entry moves a limited number.
 //!
-//! Invariant: the reply comes after the last move, and counts the moves. So a command that follows
-//! the reply sees the complete result. If another client deletes the dead letters in the meantime,
-//! each of them is counted by exactly one of the two commands.
-//!
-//! Before `LevelChange::RedriveRepliesLast`, the reply comes first.
+//! Invariant: the reply comes after the last move, and counts the moves (`topic_commands.rs`).
+//! Before `LevelChange::TopicCommandsReplyLast`, the reply comes first.
 
 use alloc::boxed::Box;
-use alloc::format;
 
 use bytes::Bytes;
 use quorate_protocol::feature_level::LevelChange;
-use quorate_protocol::limits::REDRIVES_MAX;
 use quorate_protocol::op::DEFAULT_GROUP;
-use quorate_protocol::reply::{Code, Reply};
+use quorate_protocol::reply::Reply;
 
 use super::Queues;
 use super::dead_letters::MOVE_COST;
 use super::publish::Recipients;
-use super::tables::{AnsweredRedrive, GroupNumber, Message, MessageOptions, Redrive, State, TopicNumber};
+use super::tables::{
+    AnsweredRedrive, GroupNumber, Message, MessageOptions, Redrive, Stage, State, TopicNumber,
+};
 use crate::deliberate_bugs::Bug;
-use crate::state::outcome::{Ctx, Outcome, Outcomes, Requester, push_reply};
+use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
 use crate::state::work_budget::WorkBudget;
 
 /// A move costs one unit of `WorkBudget`, and one more for each of these many bytes of its body.
 const MOVED_BYTES_PER_UNIT: usize = 4096;
 
 impl Queues {
-    /// Applies REDRIVE.
-    pub fn redrive(&mut self, ctx: &Ctx, asker: &Requester, topic: &Bytes, out: &mut Outcomes) {
-        let Some(topic) = self.topic_number(topic) else { return push_reply(out, *asker, Reply::Int(0)) };
-        let replies_last = ctx.level.has(LevelChange::RedriveRepliesLast) || self.bug.is(Bug::LevelIgnored);
-        if !replies_last || self.bug.is(Bug::RedriveRepliesFirst) {
-            return self.begin_answered_redrive(ctx, asker, topic, out);
-        }
-        if self.redrives.len() >= REDRIVES_MAX {
-            let text = format!("{REDRIVES_MAX} REDRIVEs are in progress, which is the limit; retry later");
-            return push_reply(out, *asker, Reply::error(Code::Err, text));
-        }
-        let last = self.index.topics[&topic].main.last().copied().unwrap_or(0);
-        let redrive = Redrive { topic, requester: *asker, next: 0, last, moved: 0 };
-        if !self.advance_redrive(ctx, ctx.at.serial(), redrive, &mut WorkBudget::of_command(), out) {
-            out.push(Outcome::Waits { to: *asker });
-        }
-        self.deliver(ctx, out);
-    }
-
-    /// Continues the REDRIVEs in progress, the oldest first, as far as `budget` permits.
-    pub(super) fn continue_redrives(&mut self, ctx: &Ctx, budget: &mut WorkBudget, out: &mut Outcomes) {
-        self.continue_answered_redrives(ctx, budget);
-        while let Some((&position, &redrive)) = self.redrives.first() {
-            if !self.advance_redrive(ctx, position, redrive, budget, out) {
-                break;
-            }
-        }
-        self.deliver(ctx, out);
-    }
-
-    /// Moves as many dead letters as `budget` permits. If none is left, replies and returns true.
-    /// Otherwise stores the progress under the log position of the REDRIVE.
-    fn advance_redrive(
+    /// Begins a REDRIVE. Either replies, or returns the work that comes before the reply.
+    pub(super) fn redrive(
         &mut self,
         ctx: &Ctx,
-        position: u64,
-        mut redrive: Redrive,
-        budget: &mut WorkBudget,
+        asker: &Requester,
+        topic: &Bytes,
         out: &mut Outcomes,
-    ) -> bool {
-        while let Some(id) = self.next_dead_letter(&redrive) {
+    ) -> Option<Stage> {
+        let Some(topic) = self.topic_number(topic) else {
+            push_reply(out, *asker, Reply::Int(0));
+            return None;
+        };
+        let replies_last =
+            ctx.level.has(LevelChange::TopicCommandsReplyLast) || self.bug.is(Bug::LevelIgnored);
+        if !replies_last || self.bug.is(Bug::RedriveRepliesFirst) {
+            self.begin_answered_redrive(ctx, asker, topic, out);
+            return None;
+        }
+        let last = self.index.topics[&topic].main.last().copied().unwrap_or(0);
+        Some(Stage::Redriving(Redrive { topic, next: 0, last, moved: 0 }))
+    }
+
+    /// Moves as many dead letters as `budget` permits. Returns the reply if none is left.
+    pub(super) fn advance_redrive(
+        &mut self,
+        ctx: &Ctx,
+        redrive: &mut Redrive,
+        budget: &mut WorkBudget,
+    ) -> Option<Reply> {
+        while let Some(id) = self.next_dead_letter(redrive) {
             let body_bytes = self.messages.body_bytes(id).expect("an indexed message is stored");
             if !budget.take(1 + body_bytes as usize / MOVED_BYTES_PER_UNIT) {
-                self.redrives.insert(position, redrive);
-                return false;
+                return None;
             }
             redrive.next = id + 1;
             redrive.moved += u64::from(self.return_dead_letter(ctx, redrive.topic, id));
         }
-        self.redrives.remove(&position);
         self.remove_topic_if_idle(redrive.topic);
-        push_reply(out, redrive.requester, Reply::int(redrive.moved));
-        true
+        Some(Reply::int(redrive.moved))
     }
 
     fn next_dead_letter(&self, redrive: &Redrive) -> Option<u64> {
-        // Other clients may have deleted the messages, or the whole topic.
+        // Consumers may have settled the messages, and so removed the topic.
         let messages = &self.index.topics.get(&redrive.topic)?.main;
         let first = redrive.next.max(self.topic(redrive.topic).purged + 1);
         messages.range(first..).next().copied().filter(|id| *id <= redrive.last)
     }
 
-    /// Applies REDRIVE as before `LevelChange::RedriveRepliesLast`.
+    /// Applies REDRIVE as before `LevelChange::TopicCommandsReplyLast`.
     fn begin_answered_redrive(
         &mut self,
         ctx: &Ctx,
@@ -112,7 +95,7 @@ impl Queues {
         }
     }
 
-    fn continue_answered_redrives(&mut self, ctx: &Ctx, budget: &mut WorkBudget) {
+    pub(super) fn continue_answered_redrives(&mut self, ctx: &Ctx, budget: &mut WorkBudget) {
         while let Some((&topic, &AnsweredRedrive { next, last })) = self.answered_redrives.first() {
             let id = self.index.topics[&topic].main.range(next..=last.max(next)).next().copied();
             let Some(id) = id.filter(|id| *id <= last) else {

@@ -14,7 +14,7 @@ use quorate_protocol::limits::FETCH_BYTES_MAX;
 
 use super::tables::{
     Delivery, DeliveryKey, Due, Group, GroupNumber, Held, Lease, Message, Order, PublisherId, Receiver,
-    State, Subscription, TopicNumber, UnansweredKey, Waiter,
+    State, Subscription, Topic, TopicNumber, UnansweredKey, Waiter,
 };
 use super::turns::{MAIN, TurnRow, Turns};
 use crate::compact_bytes::compact_bytes;
@@ -39,12 +39,23 @@ pub(super) struct TopicIndex {
     /// are removed in small steps.
     pub(super) purged: usize,
     pub(super) publisher_ids: usize,
+    /// The value of `Topic::forgotten`.
+    pub(super) forgotten: u64,
+    /// The number of publisher IDs that QDEL has deleted. `publisher_ids` includes them until their
+    /// time is over.
+    pub(super) forgotten_ids: usize,
     /// The number of dead letters that no consumer has, for each topic and group in which they have
     /// failed. REDRIVE can return them.
     pub(super) letters: BTreeMap<OriginGroup, usize>,
 }
 
 impl TopicIndex {
+    /// Returns true if the topic has a dead letter that REDRIVE would return to the topic `origin`.
+    pub(super) fn has_letters_from(&self, origin: &Bytes) -> bool {
+        let mut origins = self.letters.range::<(Bytes, Bytes), _>((origin.clone(), Bytes::new())..);
+        origins.next().is_some_and(|(first, _)| first.0 == origin)
+    }
+
     /// Changes the number of dead letters that REDRIVE can return.
     fn count_letter(&mut self, origin: &OriginGroup, is_added: bool) {
         let count = self.letters.entry(origin.clone()).or_default();
@@ -171,12 +182,12 @@ pub(super) struct Index {
 }
 
 impl Index {
-    /// Adds a topic. `stays_until` is the value of its row.
-    pub(super) fn add_topic(&mut self, number: TopicNumber, name: Bytes, stays_until: u64) {
+    pub(super) fn add_topic(&mut self, name: Bytes, topic: &Topic) {
+        let Topic { number, stays_until, forgotten, .. } = *topic;
         if stays_until > 0 {
             self.due.insert((stays_until, Due::Topic(number)));
         }
-        self.topics.insert(number, TopicIndex { name, ..TopicIndex::default() });
+        self.topics.insert(number, TopicIndex { name, forgotten, ..TopicIndex::default() });
     }
 
     pub(super) fn topic(&mut self, number: TopicNumber) -> &mut TopicIndex {
@@ -547,12 +558,16 @@ impl Index {
     }
 
     pub(super) fn add_publisher_id(&mut self, key: &(TopicNumber, Bytes), row: &PublisherId) {
-        self.topic(key.0).publisher_ids += 1;
+        let topic = self.topic(key.0);
+        topic.publisher_ids += 1;
+        topic.forgotten_ids += usize::from(row.message <= topic.forgotten);
         self.due.insert((row.until, Due::PublisherId(key.clone())));
     }
 
     pub(super) fn remove_publisher_id(&mut self, key: &(TopicNumber, Bytes), row: &PublisherId) {
-        self.topic(key.0).publisher_ids -= 1;
+        let topic = self.topic(key.0);
+        topic.publisher_ids -= 1;
+        topic.forgotten_ids -= usize::from(row.message <= topic.forgotten);
         self.due.remove(&(row.until, Due::PublisherId(key.clone())));
     }
 

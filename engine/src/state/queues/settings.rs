@@ -2,6 +2,7 @@
 
 use alloc::vec::Vec;
 
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::limits::{DEDUPE_WINDOW, KEY_LIMIT, MAX_DELIVER, MESSAGE_LEASE, TOPIC_MESSAGES_MAX};
 use quorate_protocol::op::{DEAD_LETTERS, QSet};
 use quorate_protocol::reply::{Code, Reply};
@@ -9,7 +10,7 @@ use quorate_protocol::reply::{Code, Reply};
 use bytes::Bytes;
 
 use super::Queues;
-use super::tables::{Settings, TopicNumber};
+use super::tables::{Settings, Stage, TopicNumber};
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
 use crate::state::work_budget::WorkBudget;
@@ -41,16 +42,28 @@ impl Settings {
 }
 
 impl Queues {
-    /// Applies QSET: changes the settings of a topic.
-    pub fn qset(&mut self, ctx: &Ctx, asker: &Requester, op: QSet, out: &mut Outcomes) {
-        if let Err(full) = self.check_topic_limit(&op.topic) {
-            return push_reply(out, *asker, Reply::error(Code::QFull, full));
+    /// Begins a QSET: changes the settings of a topic. Either replies, or returns the work that
+    /// comes before the reply.
+    pub(super) fn qset(
+        &mut self,
+        ctx: &Ctx,
+        asker: &Requester,
+        op: QSet,
+        out: &mut Outcomes,
+    ) -> Option<Stage> {
+        if let Err(full) = self.check_topic_limit(ctx, &op.topic) {
+            push_reply(out, *asker, Reply::error(Code::QFull, full));
+            return None;
         }
+        let replies_last = op.max_deliver.is_some() && ctx.level.has(LevelChange::TopicCommandsReplyLast);
         let topic = self.open_topic(&op.topic);
         let name = op.topic.clone();
         self.topics.change(&name, |topic| topic.settings.apply(op));
         self.apply_key_limit(topic);
-        push_reply(out, *asker, Reply::OK);
+        let rest = (replies_last && self.has_failed_messages(topic)).then_some(Stage::MovingFailed);
+        if rest.is_none() {
+            push_reply(out, *asker, Reply::OK);
+        }
         let mut budget = WorkBudget::of_command();
         for group in self.index.topics[&topic].groups.clone() {
             self.move_failed_messages(ctx, group, &mut budget);
@@ -59,6 +72,7 @@ impl Queues {
         self.pending.extend(&self.index.topics[&topic].groups);
         self.deliver(ctx, out);
         self.remove_topic_if_idle(topic);
+        rest
     }
 
     /// The KEYLIMIT of a topic: the number of messages with the same key that consumers may process

@@ -9,6 +9,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::ConnId;
 use quorate_protocol::limits::MAX_DELIVER;
 use quorate_protocol::op::{Ack, Extend, Nack, Receipt, holds_dead_letters};
@@ -26,6 +27,9 @@ use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
 /// several messages at a time.
 const ANSWERS_MAX: usize = 64;
 
+/// See `Cause::ClusterFault`.
+const UNCOUNTED_MAX: u32 = 16;
+
 /// Why a delivery has ended without an ACK.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
@@ -40,6 +44,10 @@ pub(super) enum Cause {
     /// The connection has ended. Only the oldest unanswered delivery of each group counts as a
     /// failure, because the client has probably not begun with the others.
     Disconnected { is_failure: bool },
+    /// A node or a link has failed, and the consumer may have done nothing wrong. But a job can
+    /// also take its machine down, with the node on it. So this counts as a failure if the message
+    /// has had more than `UNCOUNTED_MAX` deliveries that did not count.
+    ClusterFault,
 }
 
 impl Queues {
@@ -268,7 +276,13 @@ impl Queues {
         if lease.receiver == Receiver::Subscription && is_certain {
             self.suspend_subscription(key, lease.conn, attempt);
         }
-        self.return_message(ctx, key, Cause::Expired);
+        let may_be_lost = lease.receiver == Receiver::Subscription && !is_certain;
+        let cause = match self.cause_of_node(ctx, lease.conn) {
+            Some(cause) if lease.receiver != Receiver::Detached => cause,
+            _ if may_be_lost && ctx.level.has(LevelChange::ClusterFaultsNotCounted) => Cause::ClusterFault,
+            _ => Cause::Expired,
+        };
+        self.return_message(ctx, key, cause);
         self.deliver(ctx, out);
     }
 
@@ -282,14 +296,15 @@ impl Queues {
     /// Ends a delivery that was not successful. The message becomes ready, delayed, or a dead
     /// letter. If its TTL is over, it is dropped.
     pub(super) fn return_message(&mut self, ctx: &Ctx, key: DeliveryKey, cause: Cause) {
+        let &Delivery { attempt, failures, .. } = self.deliveries.get(&key).expect("the caller has seen it");
         let is_failure = match cause {
+            Cause::ClusterFault => attempt.saturating_sub(failures) > UNCOUNTED_MAX,
             Cause::Rejected(_) => true,
             Cause::Expired => !self.bug.is(Bug::ExpiryIsNoFailure),
             Cause::Kept(_) => self.bug.is(Bug::KeepCountsAsFailure),
             Cause::Disconnected { is_failure } => is_failure,
         };
-        let failures =
-            self.deliveries.get(&key).expect("the caller has seen it").failures + u32::from(is_failure);
+        let failures = failures + u32::from(is_failure);
         // QSET may have lowered MAXDELIVER during the lease, so earlier failures can suffice.
         if self.has_failed(key, failures) {
             return self.dead_letter(ctx, key, failures);
@@ -299,11 +314,11 @@ impl Queues {
         }
         let delay = match cause {
             Cause::Rejected(Some(delay)) | Cause::Kept(delay) => delay,
-            Cause::Rejected(None) | Cause::Expired | Cause::Disconnected { is_failure: true } => {
+            Cause::Disconnected { .. } | Cause::ClusterFault if !is_failure => 0,
+            Cause::Rejected(None) | Cause::Expired | Cause::Disconnected { .. } | Cause::ClusterFault => {
                 let backoff = &self.settings(key.0).backoff;
                 backoff.get((failures as usize).saturating_sub(1)).or(backoff.last()).copied().unwrap_or(0)
             }
-            Cause::Disconnected { is_failure: false } => 0,
         };
         let state = if delay == 0 { State::Ready } else { State::Delayed(ctx.time.saturating_add(delay)) };
         let is_retried = failures > 0 && !self.is_dead_letter(key);

@@ -40,8 +40,14 @@ impl Queues {
             &mut self.answered_redrives,
             &mut self.sweeps,
         ];
-        if level.has(LevelChange::RedriveRepliesLast) {
-            tables.push(&mut self.redrives);
+        if level.has(LevelChange::TopicCommandsReplyLast) {
+            tables.push(&mut self.topic_commands);
+        }
+        if level.has(LevelChange::DuplicateExtendsTtl) {
+            tables.push(&mut self.longer_ttls);
+        }
+        if level.has(LevelChange::ClusterFaultsNotCounted) {
+            tables.push(&mut self.aborted);
         }
         tables
     }
@@ -61,7 +67,7 @@ impl Queues {
             n if n == self.topics.id() => {
                 let (name, topic) = take_row::<Bytes, Topic>(input)?;
                 let name = compact_bytes(name);
-                self.index.add_topic(topic.number, name.clone(), topic.stays_until);
+                self.index.add_topic(name.clone(), &topic);
                 self.topics.insert(name, topic);
             }
             n if n == self.groups.id() => {
@@ -117,7 +123,9 @@ impl Queues {
             n if n == self.disconnecting.id() => load_row(&mut self.disconnecting, input)?,
             n if n == self.answered_redrives.id() => load_row(&mut self.answered_redrives, input)?,
             n if n == self.sweeps.id() => load_row(&mut self.sweeps, input)?,
-            n if n == self.redrives.id() => load_row(&mut self.redrives, input)?,
+            n if n == self.topic_commands.id() => load_row(&mut self.topic_commands, input)?,
+            n if n == self.longer_ttls.id() => load_row(&mut self.longer_ttls, input)?,
+            n if n == self.aborted.id() => load_row(&mut self.aborted, input)?,
             _ => return Err(Malformed("unknown table")),
         }
         Ok(())

@@ -19,6 +19,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::id::ConnId;
 use quorate_protocol::limits::PRIORITY;
+use quorate_protocol::op::Op;
 use quorate_protocol::{wire_enum, wire_struct};
 
 use crate::compact_bytes::compact_bytes;
@@ -469,13 +470,49 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// A REDRIVE that has more dead letters to move. The key of this row is its log position, as a
-    /// number.
+    /// What later PUBs have asked for a message whose TTL has not started. The key of this row is
+    /// the message's ID.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+    pub struct LongerTtl {
+        /// The longest TTL, in milliseconds.
+        pub length_ms: u64,
+        /// The latest shard time at which the message of one of these PUBs would have expired.
+        pub until: u64,
+    }
+}
+
+wire_struct! {
+    /// A command on a whole topic that has no reply yet. The key of this row is its log position,
+    /// as a number.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct TopicCommand {
+        pub requester: Requester,
+        pub topic: Bytes,
+        pub stage: Stage,
+    }
+}
+
+wire_enum! {
+    /// What a `TopicCommand` does next.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub enum Stage {
+        /// The command begins when all earlier ones have replied.
+        Waiting(op: Op) = 0,
+        /// REDRIVE moves dead letters.
+        Redriving(redrive: Redrive) = 1,
+        /// QSET makes dead letters of the messages that have reached the new MAXDELIVER.
+        MovingFailed = 2,
+        /// GROUPDEL deletes the messages that only its group needed.
+        Sweeping = 3,
+    }
+}
+
+wire_struct! {
+    /// The progress of a REDRIVE that has more dead letters to move.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub struct Redrive {
         /// The topic with the dead letters.
         pub topic: u64,
-        pub requester: Requester,
         /// The lowest ID that is not examined yet.
         pub next: u64,
         /// The last message to examine. Messages that arrive later stay in the topic.
@@ -486,8 +523,8 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// The progress of a REDRIVE that began before `LevelChange::RedriveRepliesLast`. The key of
-    /// this row is the number of the topic with the dead letters.
+    /// The progress of a REDRIVE that began before `LevelChange::TopicCommandsReplyLast`. The key
+    /// of this row is the number of the topic with the dead letters.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub struct AnsweredRedrive {
         /// The ID from which REDRIVE continues: the next message that it returns has this ID or a

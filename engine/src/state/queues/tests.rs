@@ -1,8 +1,11 @@
 //! Tests the rules of queues, with fixed and random commands.
 
+mod cluster_faults;
 mod deletions;
 mod files;
 mod groups;
+mod leftovers;
+mod lifetimes;
 mod long_work;
 mod order;
 mod subscriptions;
@@ -21,7 +24,7 @@ use quorate_protocol::reply::Reply;
 
 use super::tables::State;
 use super::*;
-use crate::state::outcome::{Outcomes, Requester, push_reply};
+use crate::state::outcome::{EndedBy, Outcomes, Requester, push_reply};
 use crate::state::test_commands::{Random, Script, StateMachine, conn};
 use crate::state::work_budget::WorkBudget;
 
@@ -35,23 +38,17 @@ impl StateMachine for Queues {
 
     fn apply(&mut self, ctx: &Ctx, asker: &Requester, op: Op, out: &mut Outcomes) {
         match op {
-            Op::Pub(op) => self.publish(ctx, asker, *op, out),
+            Op::Pub(op) => self.publish(ctx, asker, *op, CLOCK, out),
             Op::Fetch(op) => self.fetch(ctx, asker, op, out),
             Op::Ack(op) => self.ack(ctx, asker, op, out),
             Op::Nack(op) => self.nack(ctx, asker, op, out),
             Op::Extend(op) => self.extend(ctx, asker, &op, out),
             Op::Sub(op) => self.sub(ctx, asker, op, out),
             Op::Unsub(op) => self.unsub(ctx, asker, &op, out),
-            Op::QSet(op) => self.qset(ctx, asker, *op, out),
             Op::QInfo(topic) => push_reply(out, *asker, self.info(&topic)),
             Op::ListTopics(op) => push_reply(out, *asker, self.list(&op)),
             Op::Peek(op) => push_reply(out, *asker, self.peek(&op)),
-            Op::GroupAdd(op) => self.add_consumer_group(ctx, asker, op, out),
-            Op::GroupDel(op) => self.delete_consumer_group(ctx, asker, &op, out),
-            Op::Redrive(topic) => self.redrive(ctx, asker, &topic, out),
-            Op::Purge(topic) => self.purge(ctx, asker, &topic, out),
-            Op::QDel(topic) => self.delete_topic(ctx, asker, &topic, out),
-            other => panic!("{other:?} is not a queue command"),
+            op => self.apply_to_topic(ctx, asker, op, out),
         }
     }
 
@@ -86,9 +83,7 @@ impl Queues {
     /// `check` compares the result with the real indexes.
     fn rebuilt(&self) -> Index {
         let mut index = Index::default();
-        self.topics
-            .iter()
-            .for_each(|(name, topic)| index.add_topic(topic.number, name.clone(), topic.stays_until));
+        self.topics.iter().for_each(|(name, topic)| index.add_topic(name.clone(), topic));
         for (&number, group) in self.groups.iter() {
             index.add_group(number, group, self.key_limit(group.topic));
         }
@@ -336,7 +331,7 @@ fn only_the_oldest_delivery_fails_when_a_connection_ends() {
     assert_eq!(q.send(1, "SUB jobs PREFETCH 9"), "+OK");
     let ids: Vec<String> =
         ["a", "b", "c"].iter().map(|body| q.send(9, &format!("PUB jobs {body}"))).collect();
-    q.event(|queues, ctx, out| queues.close(ctx, conn(1), out));
+    q.event(|queues, ctx, out| queues.close(ctx, conn(1), EndedBy::Client, out));
     assert_eq!(q.send(2, "FETCH jobs COUNT 9"), format!("1) {} 2 b\n2) {} 2 c", ids[1], ids[2]));
     assert!(q.send(2, "PEEK jobs.dlq").contains("body: a"));
 }
@@ -348,7 +343,7 @@ fn detached_messages_survive_their_connection() {
     let b = q.send(1, "PUB jobs b");
     assert_eq!(q.send(1, "FETCH jobs LEASE 100 DETACHED"), format!("1) {a} 1 a"));
     assert_eq!(q.send(1, "FETCH jobs LEASE 100"), format!("1) {b} 1 b"));
-    q.event(|queues, ctx, out| queues.close(ctx, conn(1), out));
+    q.event(|queues, ctx, out| queues.close(ctx, conn(1), EndedBy::Client, out));
     assert_eq!(q.send(2, "FETCH jobs COUNT 2"), format!("1) {b} 2 b"));
     assert_eq!(q.send(2, &format!("EXTEND jobs {a}@1 LEASE 500")), "500");
     q.advance(499);
@@ -370,7 +365,7 @@ fn subscriptions_share_messages_up_to_their_prefetch() {
     assert_eq!(q.take_output(), [served(2, 4)], "an acknowledgement gives credit for one message");
     assert_eq!(q.send(1, "UNSUB jobs"), "1");
     assert_eq!(q.send(1, "UNSUB jobs"), "0");
-    q.event(|queues, ctx, out| queues.close(ctx, conn(1), out));
+    q.event(|queues, ctx, out| queues.close(ctx, conn(1), EndedBy::Client, out));
     assert_eq!(field(&mut q, "jobs", "ready"), "2", "messages of the closed connection are ready again");
     assert_eq!(q.send(3, "SUB jobs"), "+OK");
     let again = |n: usize| format!("push 3: {} 2 m{n}", ids[n]);
@@ -430,7 +425,7 @@ fn a_purged_message_does_not_become_a_dead_letter() {
     (0..200).for_each(|_| _ = q.send(9, "PUB jobs m"));
     q.send(1, "FETCH jobs COUNT 200");
     assert_eq!(q.send(9, "PURGE jobs"), "200");
-    q.event(|queues, ctx, out| queues.close(ctx, conn(1), out));
+    q.event(|queues, ctx, out| queues.close(ctx, conn(1), EndedBy::Client, out));
     assert_eq!(q.send(9, "FETCH jobs.dlq"), "(nil)");
 }
 
@@ -709,7 +704,7 @@ fn random_commands_never_lose_a_message() {
                 6 => drop(q.send(client, "FETCH t BLOCK 80 LEASE 60")),
                 7 => drop(q.send(client, &format!("SUB t PREFETCH {} LEASE 90", 1 + random.below(3)))),
                 8 => drop(q.send(client, "UNSUB t")),
-                9 => q.event(|queues, ctx, out| queues.close(ctx, conn(client), out)),
+                9 => q.event(|queues, ctx, out| queues.close(ctx, conn(client), EndedBy::Client, out)),
                 10 => q.advance(random.below(50)),
                 11 => q.event(|queues, _, _| files::move_to_files(queues, step + 1)),
                 _ => {

@@ -7,12 +7,14 @@ use alloc::format;
 use alloc::string::String;
 
 use bytes::Bytes;
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::limits::TOPICS_MAX;
-use quorate_protocol::op::DEFAULT_GROUP;
+use quorate_protocol::op::{DEAD_LETTERS, DEFAULT_GROUP};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::tables::{Due, Group, GroupNumber, Settings, Topic, TopicNumber, UsedAttempts};
 use super::{LAST_NUMBER, Queues, turns};
+use crate::state::outcome::Ctx;
 
 impl Queues {
     pub(super) fn topic_number(&self, topic: &Bytes) -> Option<TopicNumber> {
@@ -73,12 +75,14 @@ impl Queues {
     }
 
     /// Checks that a command may use this topic: it exists, or the limit permits a new topic.
-    pub(super) fn check_topic_limit(&self, topic: &Bytes) -> Result<(), String> {
-        self.check_new_topics(usize::from(self.topic_number(topic).is_none()))
+    pub(super) fn check_topic_limit(&self, ctx: &Ctx, topic: &Bytes) -> Result<(), String> {
+        self.check_new_topics(ctx, usize::from(self.topic_number(topic).is_none()))
     }
 
-    pub(super) fn check_new_topics(&self, new: usize) -> Result<(), String> {
-        if new > 0 && self.topics.len() + new > TOPICS_MAX {
+    pub(super) fn check_new_topics(&self, ctx: &Ctx, new: usize) -> Result<(), String> {
+        let leftovers = || self.swept_topics(ctx).filter(|topic| self.is_leftover(*topic)).count();
+        let total = self.topics.len() + new;
+        if new > 0 && total > TOPICS_MAX && total > TOPICS_MAX + leftovers() {
             return Err(format!(
                 "this shard has {TOPICS_MAX} topics, which is the limit; delete some with QDEL"
             ));
@@ -104,8 +108,8 @@ impl Queues {
             forgotten: 0,
             used_attempts: UsedAttempts::default(),
         };
-        self.topics.insert(name.clone(), topic);
-        self.index.add_topic(number, name, 0);
+        self.index.add_topic(name.clone(), &topic);
+        self.topics.insert(name, topic);
         self.add_group(number, Bytes::from_static(DEFAULT_GROUP), 0);
         number
     }
@@ -126,6 +130,31 @@ impl Queues {
         self.index.add_group(number, &group, key_limit);
         self.groups.insert(number, group);
         number
+    }
+
+    /// The topics whose deleted messages may still be stored, but do not count towards a limit.
+    pub(super) fn swept_topics(&self, ctx: &Ctx) -> impl Iterator<Item = TopicNumber> {
+        let are_ignored = ctx.level.has(LevelChange::LeftoversIgnored);
+        self.sweeps.iter().map(|(topic, _)| *topic).take_while(move |_| are_ignored)
+    }
+
+    /// Returns true if the topic has a row only because deleted messages or publisher IDs are still
+    /// stored. For clients, it does not exist.
+    pub(super) fn is_leftover(&self, number: TopicNumber) -> bool {
+        let index = &self.index.topics[&number];
+        let [group] = index.groups[..] else { return false };
+        let Topic { settings, stays_until, .. } = self.topic(number);
+        (index.messages, index.publisher_ids) == (index.purged, index.forgotten_ids)
+            && self.index.groups[&group].consumers() == 0
+            && self.shown_name(group).is_none()
+            && *stays_until == 0
+            && *settings == Settings::default()
+    }
+
+    /// The topic to which the dead letters of a topic move.
+    pub(super) fn dead_letter_topic(&self, number: TopicNumber) -> Bytes {
+        let default = || Bytes::from([&self.index.topics[&number].name, DEAD_LETTERS].concat());
+        self.topic(number).settings.dlq.clone().unwrap_or_else(default)
     }
 
     pub(super) fn remove_topic_if_idle(&mut self, number: TopicNumber) {

@@ -202,14 +202,17 @@ impl Queues {
         let is_fetched = plan.fetched.contains(&op.topic);
         if added.is_some_and(has_text) || (!is_fetched && self.has_waiting_duplicate(ctx, op)) {
             if op.id.is_some() {
-                self.check_publisher_id(op, plan)?;
+                self.check_publisher_id(ctx, op, plan)?;
                 plan.add_id(op);
             }
             return Ok(());
         }
         let is_new = self.topic_number(&op.topic).is_none();
-        self.check_new_topics(plan.new_topics + usize::from(is_new && !plan.added.contains_key(&op.topic)))?;
-        self.check_publish(op, plan)?;
+        self.check_new_topics(
+            ctx,
+            plan.new_topics + usize::from(is_new && !plan.added.contains_key(&op.topic)),
+        )?;
+        self.check_publish(ctx, op, plan)?;
         plan.add_message(op, is_new);
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! Deliveries to subscriptions whose lease has ended without an answer. The client may have stopped,
-//! so its subscription gets no message until it has answered them all.
+//! Deliveries to subscriptions whose lease has ended without an answer. The client may have
+//! stopped, so its subscription gets no message until it has answered them all.
 
 use alloc::vec::Vec;
 

@@ -143,7 +143,7 @@ fn a_lock_is_granted_to_many_waiters_in_steps() {
 fn messages_of_an_ended_session_return_in_steps() {
     let (mut queues, mut out) = (Queues::new(1), Outcomes::new());
     let publish = || Pub::new("jobs", "b");
-    (0..2000).for_each(|n| queues.publish(&ctx(n, 0), &asker(9), publish(), &mut out));
+    (0..2000).for_each(|n| queues.publish(&ctx(n, 0), &asker(9), publish(), 0, &mut out));
     let fetch = |count, block| Fetch { block, lease: Some(1_000_000), ..Fetch::new("jobs", count) };
     (0..20).for_each(|n| queues.fetch(&ctx(3000 + n, 0), &asker(n), fetch(100, 0), &mut out));
     (0..20).for_each(|n| queues.fetch(&ctx(3100 + n, 0), &asker(n), fetch(1, 1000), &mut out));
@@ -167,11 +167,61 @@ fn messages_of_an_ended_session_return_in_steps() {
 fn an_expired_unique_message_that_is_still_stored_is_no_duplicate() {
     let (mut queues, mut out) = (Queues::new(1), Outcomes::new());
     let publish = |body| Pub { unique: Some("u".into()), ttl: Some(10), ..Pub::new("jobs", body) };
-    queues.publish(&ctx(1, 0), &asker(1), publish("old"), &mut out);
-    queues.publish(&ctx(2, 50), &asker(1), publish("new"), &mut out);
+    queues.publish(&ctx(1, 0), &asker(1), publish("old"), 0, &mut out);
+    queues.publish(&ctx(2, 50), &asker(1), publish("new"), 0, &mut out);
     queues.expire(&ctx(3, 50), 0, &mut empty_entry(), &mut out);
     out.clear();
     queues.fetch(&ctx(3, 50), &asker(1), Fetch::new("jobs", 9), &mut out);
     let [Outcome::Reply { reply: Reply::Array(all), .. }] = &out[..] else { panic!("{out:?}") };
     assert!(all.len() == 1 && format!("{all:?}").contains("new"), "{all:?}");
+}
+
+#[test]
+fn dbsize_does_not_count_expired_keys_that_are_still_stored() {
+    let mut store = Keys::new();
+    for (n, expiry) in
+        [Expiry::After(10), Expiry::After(10), Expiry::After(99), Expiry::Never].into_iter().enumerate()
+    {
+        let (key, value) = (format!("key{n}").into(), "v".into());
+        store.apply(&ctx(1, 0), Op::Set(Set { key, value, when: When::Always, expiry, get: false }));
+    }
+    assert_eq!([10, 11, 100].map(|time| store.read(&Op::DbSize, time)), [4, 2, 1].map(Reply::Int));
+}
+
+#[test]
+fn no_lock_is_refused_because_of_work_that_is_left_to_later_entries() {
+    let lock = |n: u64, mode, wait| Lock {
+        name: format!("lock{n:04}").into(),
+        mode,
+        owner: None,
+        ttl: 100,
+        wait,
+        notify: false,
+    };
+    let is_granted = |locks: &mut Locks, time, mode| {
+        let (op, mut out) = (lock(999, mode, 0), Outcomes::new());
+        locks.catch_up(&ctx(5000, time), &Op::Lock(op.clone()), &mut out);
+        locks.lock(&ctx(5000, time), &asker(5000), op, &mut out);
+        matches!(out.last(), Some(Outcome::Reply { reply: Reply::Int(_), .. }))
+    };
+    let held = || {
+        let mut locks = Locks::new();
+        (0..1000).for_each(|n| {
+            locks.lock(&ctx(n, 0), &asker(1), lock(n, LockMode::Exclusive, 0), &mut Vec::new())
+        });
+        locks
+    };
+    let out = &mut Outcomes::new();
+    assert!(!is_granted(&mut held(), 100, LockMode::Exclusive));
+    assert!(is_granted(&mut held(), 101, LockMode::Exclusive), "the lease has ended");
+    let mut locks = held();
+    locks.close(&ctx(2000, 0), conn(1), out);
+    assert!(is_granted(&mut locks, 0, LockMode::Exclusive), "the connection has closed");
+    let mut locks = held();
+    locks.end_session(&ctx(2000, 0), NodeId(1), SessionId(1), out);
+    assert!(is_granted(&mut locks, 0, LockMode::Exclusive), "the session has ended");
+    let mut locks = held();
+    (2..500).for_each(|n| locks.lock(&ctx(2000 + n, 0), &asker(n), lock(999, LockMode::Shared, 1000), out));
+    locks.unlock(&ctx(3000, 0), &asker(1), Unlock { name: "lock0999".into(), owner: None, token: None }, out);
+    assert!(is_granted(&mut locks, 0, LockMode::Shared), "all earlier requests can share the lock");
 }

@@ -10,6 +10,8 @@ use crate::state::outcome::Outcome;
 /// earlier entries have left. This function removes at most `steps` messages.
 fn send(q: &mut Script<Queues>, steps: usize, line: &str) -> Reply {
     q.next_entry();
+    // At this level, GROUPDEL replies at once, and no deletion waits for another one.
+    q.ctx.level = FeatureLevel::FIRST;
     let words: Vec<Bytes> = line.split(' ').map(|word| Bytes::from(word.to_string())).collect();
     let Ok(Command::Op(op)) = parse(&words) else { panic!("{line} is not a command for the shard") };
     let asker = Requester { conn: conn(1), request: 1, client: None };
@@ -45,7 +47,7 @@ fn settle(q: &mut Script<Queues>, steps: usize, group: &str, count: usize) -> us
 }
 
 /// Loads the state from the rows that a snapshot would contain.
-fn reloaded(queues: &mut Queues) -> Queues {
+pub(super) fn reloaded(queues: &mut Queues) -> Queues {
     let mut copy = Queues::new(1);
     for table in queues.tables(FeatureLevel::NEWEST) {
         let (id, mut rows) = (table.id(), Vec::new());
@@ -148,7 +150,7 @@ fn random_deletions_leave_only_messages_that_a_group_needs() {
                 10 => format!("FETCH jobs GROUP {group} COUNT 20 LEASE 60"),
                 11 => format!("SUB jobs GROUP {group} PREFETCH 3 LEASE 60"),
                 12 => {
-                    q.event(|queues, ctx, out| queues.close(ctx, conn(1), out));
+                    q.event(|queues, ctx, out| queues.close(ctx, conn(1), EndedBy::Client, out));
                     continue;
                 }
                 13 => {

@@ -60,7 +60,7 @@ fn purge_leaves_unanswered_deliveries_to_later_log_entries() {
 fn closed_connections_leave_unanswered_deliveries_to_later_log_entries() {
     let (mut queues, mut ctx) = silent_subscribers();
     let mut out = Outcomes::new();
-    (1..=20).for_each(|client| queues.close(&ctx, conn(client), &mut out));
+    (1..=20).for_each(|client| queues.close(&ctx, conn(client), EndedBy::Client, &mut out));
     queues.check();
     assert!(queues.unanswered.len() > 15_000);
     finish(&mut queues, &mut ctx);
@@ -125,6 +125,8 @@ fn a_lower_maxdeliver_leaves_most_messages_to_later_log_entries() {
 #[test]
 fn messages_that_must_become_dead_letters_are_neither_delivered_nor_moved_after_purge() {
     let (mut queues, mut ctx) = silent_subscribers();
+    // At later levels, PURGE waits for the moves.
+    ctx.level = FeatureLevel::FIRST;
     apply(&mut queues, &mut ctx, 99, "QSET jobs MAXDELIVER 1");
     let before = dead_letters(&queues);
     let fetched = apply(&mut queues, &mut ctx, 99, "FETCH jobs");

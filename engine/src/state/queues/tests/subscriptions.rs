@@ -186,7 +186,7 @@ fn a_message_whose_consumer_has_died_waits_for_its_backoff() {
     q.send(1, "QSET jobs BACKOFF 5000");
     let ids: Vec<String> = (0..2).map(|n| q.send(9, &format!("PUB jobs m{n}"))).collect();
     q.send(1, "FETCH jobs COUNT 2");
-    q.event(|queues, ctx, out| queues.close(ctx, conn(1), out));
+    q.event(|queues, ctx, out| queues.close(ctx, conn(1), EndedBy::Client, out));
     assert_eq!(fetched(&mut q, 2, "jobs"), format!("{} 2 m1", ids[1]), "the consumer had not begun with it");
     assert_eq!(fetched(&mut q, 2, "jobs"), "(nil)");
     q.advance(5000);
@@ -201,7 +201,7 @@ fn a_connection_that_is_released_in_several_steps_has_one_failure() {
     q.send(1, "FETCH jobs COUNT 1000");
     let mut steps = 0;
     while steps == 0 || q.state.is_disconnecting(conn(1)) {
-        q.event(|queues, ctx, out| queues.close(ctx, conn(1), out));
+        q.event(|queues, ctx, out| queues.close(ctx, conn(1), EndedBy::Client, out));
         steps += 1;
     }
     assert!(steps > 1, "RESET repeats the command until everything is released");

@@ -1,0 +1,45 @@
+//! Checks that the end of a node is no failure of the jobs that its clients have.
+//!
+//! The client of `redrive_workload.rs` fetches the jobs of the topic `HELD` with a long lease, and
+//! never answers them. So each dead letter of this topic needs a connection that the client has
+//! closed.
+
+use quorate_protocol::feature_level::LevelChange;
+use quorate_protocol::op::{DEAD_LETTERS, Op};
+use quorate_protocol::reply::Reply;
+
+use super::CheckResult;
+use crate::sim::history::{History, Record};
+use crate::sim::redrive_workload::HELD;
+use crate::sim::workload::message_of;
+
+/// After many deliveries of a job, the end of a node counts. The check then ends.
+const ATTEMPTS_MAX: u32 = 8;
+
+/// Checks each reply that shows the number of dead letters.
+pub fn check(history: &History) -> CheckResult {
+    let closed = history.closed_consumers(HELD.as_bytes());
+    for record in history.records() {
+        match (&record.op, record.reply()) {
+            (Op::Fetch(op), _) if op.topic == HELD && may_count_node_faults(record) => break,
+            (Op::QInfo(topic), Some(Reply::Map(fields)))
+                if topic.strip_suffix(DEAD_LETTERS) == Some(HELD.as_bytes()) =>
+            {
+                let is_too_many = |(name, value): &(Reply, Reply)| {
+                    *name == Reply::text("messages") && matches!(value, Reply::Int(count) if *count > closed)
+                };
+                if fields.iter().any(is_too_many) {
+                    return Err(format!("{}, but only {closed} consumers have closed", record.describe()));
+                }
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+fn may_count_node_faults(fetch: &Record) -> bool {
+    let messages = if let Some(Reply::Array(messages)) = fetch.reply() { &messages[..] } else { &[] };
+    messages.iter().filter_map(message_of).any(|(_, attempt, _)| attempt > ATTEMPTS_MAX)
+        || fetch.places.iter().any(|place| !place.level.has(LevelChange::ClusterFaultsNotCounted))
+}
