@@ -210,11 +210,11 @@ Subscriptions:
 Failures and dead letters:
 
 - These are failures: a NACK without KEEP, and a lease that ends. If a connection closes, only the oldest delivery in
-  each topic and group is a failure.
+  each topic and group is a failure. The stop or crash of a node is none; work-queues.md has the details.
 - After a failure, the message waits for the time that NACK DELAY or QSET BACKOFF sets. Without them, it is ready at once.
 - After MAXDELIVER failures (default 16), or after NACK DEAD, a message becomes a dead letter: it moves to the topic
   `topic.dlq`. The move is atomic. `QSET topic DLQ other` selects another topic of the same shard. A lower MAXDELIVER also
-  applies to earlier failures: such a message moves at once, or when its consumer returns it.
+  applies to earlier failures: such a message moves before QSET replies, or when its consumer returns it.
 - Dead letters stay until they are acknowledged. REDRIVE returns them to the topic and group in which they failed, with
   a new id, without failures, UNIQUE and TTL.
 
@@ -242,7 +242,8 @@ Duplicates, time and room:
   when it was not used for 2 minutes (QSET DEDUP).
 - `PUB UNIQUE u`: while a message with this text waits for its first delivery, PUB returns its id and stores nothing.
   After that, one more is stored, and is delivered when all groups have settled the first. With both options, ID is
-  checked first.
+  checked first. The message lives as long as each PUB that it stands for has asked; its other options are those of the
+  first PUB.
 - The time of PUB TTL starts when the message is ready. It runs while earlier messages with the same KEY are processed.
   Messages that a consumer has do not expire, nor do dead letters. If a message is returned after its time is over, it is
   dropped and not delivered again. QINFO counts them, also for an hour after the last one if the topic is empty.
@@ -280,7 +281,7 @@ Reads and writes:
   key must lie in the same shard.
 - MSET, MGET and DEL are atomic within each shard, but not across several shards.
 - SCAN returns every key that exists during the whole scan. A page may be empty although more pages follow. A cursor
-  works on every node and never expires.
+  works on every node, never expires, and is below 2^53.
 
 Expiry:
 
