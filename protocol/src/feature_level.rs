@@ -207,6 +207,7 @@ impl Work {
     pub fn level(&self) -> FeatureLevel {
         match self {
             Self::Op(op) => op.level(),
+            Self::Move(_) => LevelChange::SoleMemberMoves.level(),
             Self::AbortConn(_) => LevelChange::ClusterFaultsNotCounted.level(),
             _ => FeatureLevel::FIRST,
         }
