@@ -2,9 +2,12 @@
 #
 # Other base images: docker compose build --build-arg RUNTIME_IMAGE=debian:bookworm-slim
 ARG RUST_IMAGE=rust:1-slim-bookworm
+# The server needs libstdc++, which both of these images have.
 ARG RUNTIME_IMAGE=gcr.io/distroless/cc-debian12
 
 FROM ${RUST_IMAGE} AS build
+# Luau, which runs the scripts, is written in C++. The slim images of Rust have only a C compiler.
+RUN command -v c++ || (apt-get update && apt-get install --yes --no-install-recommends g++)
 WORKDIR /src
 COPY . .
 # The profile 'release', because 'dist' takes minutes more to build; it saves some 10 % of CPU time for each request.

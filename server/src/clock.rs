@@ -21,6 +21,12 @@ pub fn mono() -> u64 {
     micros(&clock_gettime(ClockId::Boottime))
 }
 
+/// Returns the processor time that the calling thread has used, in microseconds.
+#[must_use]
+pub fn thread_cpu_us() -> u64 {
+    micros(&clock_gettime(ClockId::ThreadCPUTime))
+}
+
 /// Returns the wall-clock time as seconds since 1970 and the microseconds of the present second.
 #[must_use]
 pub fn wall() -> (u64, u64) {

@@ -1,8 +1,11 @@
-//! Tests Lua scripts through real nodes. `client_libraries.rs` also runs the scripts of redis-py.
+//! Tests Lua scripts through real nodes. `client_libraries.rs` also runs the scripts of redis-py,
+//! and `script_limits.rs` those that reach a limit of work.
 
 use std::thread;
 
+use quorate_tests::raw_connection::Socket;
 use quorate_tests::real_cluster::{Cluster, poll};
+use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 
 /// Increments a number in two steps. Without the guarantees of scripts, other clients could change
 /// the number in between.
@@ -104,4 +107,154 @@ fn bounds_that_overflow_a_c_integer_do_not_end_the_node() {
     for script in ["return table.concat({1},'',-2,2147483647)", "return select(-2147483648,1)"] {
         assert!(eval(script).starts_with("-ERR"), "{script}");
     }
+}
+
+/// Reads a reply in RESP, and joins its lines with spaces.
+fn resp_reply(socket: &mut Socket) -> String {
+    let head = socket.line();
+    let length: usize = head[1..].parse().unwrap_or(0);
+    let rest = match head.as_bytes()[0] {
+        b'$' | b'=' if head != "$-1" => vec![socket.line()],
+        b'*' | b'~' => (0..length).map(|_| resp_reply(socket)).collect(),
+        b'%' => (0..2 * length).map(|_| resp_reply(socket)).collect(),
+        _ => Vec::new(),
+    };
+    [vec![head], rest].concat().join(" ")
+}
+
+fn ask_resp(socket: &mut Socket, words: &[&str]) -> String {
+    let bulks: String = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
+    socket.send(format!("*{}\r\n{bulks}", words.len()).as_bytes());
+    resp_reply(socket)
+}
+
+#[test]
+fn replies_are_those_of_redis() {
+    let cluster = Cluster::start(1);
+    for version in ["2", "3"] {
+        let mut socket = Socket::new(cluster.address(1));
+        ask_resp(&mut socket, &["HELLO", version]);
+        assert_eq!(ask_resp(&mut socket, &["FLUSHALL"]), "+OK");
+        let lines = include_str!("scripts/as_in_redis.txt").lines();
+        let mut lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#')).peekable();
+        while let Some(request) = lines.next() {
+            let mut next_reply = || lines.next_if(|line| line.starts_with(' ')).map(str::trim);
+            let (resp2, resp3) = (next_reply().expect("a reply"), next_reply());
+            let expected = resp3.filter(|_| version == "3").unwrap_or(resp2);
+            let reply = match request.strip_prefix("lua ") {
+                Some(script) => ask_resp(&mut socket, &["EVAL", &script.replace('⏎', "\n"), "0"]),
+                None => {
+                    let words: Vec<&str> = request.split(' ').map(|word| word.trim_matches('"')).collect();
+                    ask_resp(&mut socket, &words)
+                }
+            };
+            let is_same_error = expected.starts_with('-') && reply.starts_with(expected);
+            assert!(
+                reply.trim() == expected || is_same_error,
+                "RESP{version}: {request}: {reply}, not {expected}"
+            );
+        }
+    }
+}
+
+#[test]
+fn scripts_that_are_too_deep_or_too_large_get_an_error() {
+    let cluster = Cluster::start(1);
+    let mut socket = Socket::new(cluster.address(1));
+    let nested = |open: &str, close: &str| format!("return {}1{}", open.repeat(2000), close.repeat(2000));
+    let texts = [nested("(", ")"), nested("{", "}"), nested("-#", ""), nested("''..", ""), nested("", "+1")];
+    let scripts = [
+        "local function f() return 1 + f() end return f()",
+        "local function f() return ('x'):gsub('x', f) end return f()",
+        "local function f() table.sort({1, 2}, f) end return f()",
+        "return setmetatable({}, {__index = function(t, k) return t[k] end}).x",
+        "return string.match(string.rep('a', 1000), string.rep('a?', 1000))",
+        "return string.find(string.rep('a', 1e6), '[' .. string.rep('b', 1e6) .. 'a]*')",
+        "return string.rep('x', 1e9)",
+        "local s = string.rep('x', 1e6) return s:rep(40) .. s:rep(40)",
+        "local t = {} t[1] = t return t",
+        "local t = {} t.map = {[t] = t} return t",
+        "local t = {} t[1] = t return cjson.encode(t)",
+        "return cjson.decode(string.rep('[', 1e5))",
+        "local t = {string.rep('x', 1e6)} for i = 1, 20 do t = {t, t} end return t",
+        "local s, t = string.rep('x', 1e6), {} for i = 1, 3000 do t[i] = s end return redis.call('mset', unpack(t))",
+        "for i = 1, 1000 do redis.call('setrange', 'k' .. i, 8e6, 'x') end",
+        "for i = 1, 2000 do redis.call('exists', 'k' .. i) end",
+        "error({})",
+    ];
+    for script in texts.iter().map(String::as_str).chain(scripts) {
+        let reply = ask_resp(&mut socket, &["EVAL", script, "0"]);
+        assert!(reply.starts_with("-ERR") || reply.starts_with("-TOOBIG"), "{script}: {reply}");
+    }
+    let search = "return string.find(string.rep('a', 4e5), string.rep('a', 2e5) .. 'b')";
+    assert_eq!(ask_resp(&mut socket, &["EVAL", search, "0"]), "$-1");
+}
+
+#[test]
+fn a_script_leaves_nothing_behind_for_the_next_one() {
+    let cluster = Cluster::start(1);
+    let mut client = cluster.client(1);
+    let mut eval = |script: &str| client.ask(&format!("EVAL \"{script}\" 0"));
+    assert_eq!(eval("x = 5 function f() return x end type = nil redis.setresp(3) return f()"), "5");
+    assert_eq!(eval("return type(x) .. type(f) .. type(redis.call('get', 'missing'))"), "nilnilboolean");
+    for library in ["string", "table", "math", "bit", "cjson", "redis"] {
+        for change in ["L.x = 1", "rawset(L, 'x', 1)", "table.insert(L, 1)", "setmetatable(L, {})"] {
+            let reply = eval(&change.replace('L', library));
+            assert!(reply.contains("readonly"), "{change} of {library}: {reply}");
+        }
+    }
+    assert_eq!(eval("return getmetatable('') or getmetatable(_G) or getmetatable(cjson.null)"), "(nil)");
+    for name in
+        ["loadstring", "require", "getfenv", "setfenv", "coroutine", "os", "debug", "print", "newproxy"]
+    {
+        assert_eq!(eval(&format!("return type({name})")), "nil", "{name}");
+    }
+    let seeded = eval("math.randomseed(1) return math.random(1e9)");
+    let numbers = [(); 2].map(|()| (eval("math.randomseed(1)"), eval("return math.random(1e9)")).1);
+    assert!(numbers[0] != numbers[1] && !numbers.contains(&seeded), "{seeded} {numbers:?}");
+}
+
+#[test]
+fn unknown_flags_are_ignored_and_errors_name_the_line_of_the_script() {
+    let cluster = Cluster::start(1);
+    let reply =
+        cluster.client(1).ask("EVAL \"#!lua flags=allow-key-locking\\n\\nreturn ('%d'):format({})\" 0");
+    assert!(reply.starts_with("-ERR user_script:3: invalid argument #2 to 'format'"), "{reply}");
+}
+
+#[test]
+fn a_key_that_a_script_only_seemed_to_need_may_be_in_another_shard() {
+    let cluster = Cluster::start_sharded(1);
+    let mut client = cluster.client(1);
+    assert_eq!(client.ask("SET pointer here"), "+OK");
+    let script = "local value = redis.call('get', 'pointer') \
+                  if not value then for i = 1, 20 do redis.call('incr', 'k' .. i) end end return value";
+    assert_eq!(client.ask(&format!("EVAL \"{script}\" 0")), "here");
+}
+
+#[test]
+fn a_node_without_scripts_refuses_them() {
+    let mut cluster = Cluster::plan(1);
+    cluster.flags = vec!["--scripts", "off"];
+    cluster.spawn_all();
+    let mut client = cluster.client(1);
+    for command in ["EVAL \"return 1\" 0", "EVALSHA 0 1 k", "SCRIPT LOAD \"return 1\""] {
+        assert!(client.ask(command).contains("--scripts on"), "{command}");
+    }
+    assert_eq!(client.ask("SET k v"), "+OK");
+}
+
+#[test]
+fn a_script_is_refused_while_its_thread_cannot_start() {
+    let cluster = Cluster::start(1);
+    let mut client = cluster.client(1);
+    assert_eq!(client.ask("SET k v"), "+OK");
+    let pid = Pid::from_raw(cluster.pid(1).try_into().expect("a process id"));
+    // The stack of a thread needs a new mapping. The allocator has reserved its memory already.
+    let no_mappings = Rlimit { current: Some(0), maximum: getrlimit(Resource::As).maximum };
+    let usual = prlimit(pid, Resource::As, no_mappings).expect("the limit can be lowered");
+    let reply = client.ask("EVAL \"return 1\" 1 k");
+    prlimit(pid, Resource::As, usual).expect("the limit can be restored");
+    assert!(reply.starts_with("-BUSY the node cannot start its thread"), "{reply}");
+    assert_eq!(client.ask("EVAL \"return 1\" 1 k"), "1");
 }

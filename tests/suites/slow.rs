@@ -11,6 +11,7 @@ mod node_replacement;
 mod node_sessions;
 mod postgres_relay;
 mod rolling_upgrade;
+mod script_limits;
 mod simulation;
 mod slow_services;
 mod vanished_clients;

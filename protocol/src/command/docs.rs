@@ -100,7 +100,7 @@ const INTRODUCTION: &str = "\
 <!-- Written by the command table (protocol/src/command/table.rs): QUORATE_BLESS=1 cargo test -p quorate-protocol -->
 
 - Upper and lower case are the same in the names of commands and options.
-- Options are `NAME value` pairs in any order.
+- Options are `NAME value` pairs in any order. Each may be given once.
 - Times are in milliseconds, unless the command says seconds.
 - If the lock is held, the topic is empty or the key does not exist, the reply is **nil, not an error**.
 - Every error begins with a code in upper case, and says what to do next.
@@ -289,12 +289,13 @@ Expiry:
   readers.
 - The times of EX, PX and EXPIRE do not run while the shard has no leader.
 - EXAT, PXAT and EXPIREAT set a wall clock time. This time also passes while the cluster is down.
+- A time above 2^50 ms (35,000 years) counts as 2^50 ms.
 
 ## Rules of transactions
 
 - MULTI starts a transaction, and the commands after it are queued. EXEC executes all of them at one moment, or none.
 - A transaction may contain commands that name their keys, PUB, FETCH without BLOCK, ACK, NACK, EXTEND, LOCK without
-  WAIT, UNLOCK, RENEW, FENCE and PUBLISH. Between MULTI and EXEC, PING, ECHO and SELECT are allowed too.
+  WAIT, UNLOCK, RENEW, FENCE and PUBLISH. Between MULTI and EXEC, PING, ECHO, SELECT and UNWATCH are allowed too.
 - All names in the transaction, and all keys of WATCH, must lie in one shard. Otherwise EXEC returns `-CROSSSLOT`.
 - A watched key that did not exist, and does not exist again, counts as unchanged.
 - ACK, NACK and EXTEND take effect first, then the other commands in their order. Name each message and each lock in only
@@ -318,19 +319,7 @@ For your own work, LOCK, SET IFVER and MULTI are simpler and faster.
 
 - A script sees its keys as they were at one moment, and its own changes. Its changes take effect together.
 - **A script that ends in an error changes nothing.** In Redis, its earlier changes remain.
-- A script can use commands that name their keys, TIME and PUBLISH. The messages of PUBLISH are sent after the changes have
-  taken effect, so PUBLISH returns 0. Locks, queues, SCAN, IFVER and FENCE are not available.
-- Name all keys in KEYS. For each other key, the script begins again.
-- If another client changes a key while the script runs, the script begins again. Scripts with the same first key run one
-  after another on a node. But if many clients change one key through several nodes, the nodes that do not lead the shard
-  seldom succeed. Then use INCR, or send these scripts to one node.
-- Scripts do not work between MULTI and EXEC. With redis-py, use `pipeline(transaction=False)`.
-- The language is Lua 5.1 with `string`, `table` and `math`, and `redis.call`, `pcall`, `status_reply`, `error_reply` and
-  `sha1hex`. cjson, bit, struct and cmsgpack do not exist.
-- A script can have 32 KiB, run a million steps and 0.1 s, and use 64 MiB. All scripts of a node run one after another on
-  a thread of their own. So a slow script delays other scripts, but no other commands.
-- SCRIPT LOAD stores a script for all nodes, also after a restart. EVAL makes it known to the node of the client. After
-  SCRIPT FLUSH, the other nodes may still know it.
+- [scripts.md](scripts.md) describes the commands and libraries of scripts, their limits, and the differences from Redis.
 
 ## Rules of tracking
 

@@ -15,9 +15,12 @@ use crate::op::{
 };
 use crate::reply::{Code, Failure};
 
-/// Times of this value or above are rejected, so that sums of times cannot overflow. No real date
-/// is affected, because the limit is after the year 30,000.
+/// Longer times count as this one, so that sums of times cannot overflow. No real date is affected,
+/// because the limit is after the year 30,000.
 const TIME_MAX_MS: i64 = 1 << 50;
+/// Redis refuses a duration if its end does not fit in 64 bits. This leaves room for the present
+/// time until the year 2100.
+const DURATION_MAX_MS: i64 = i64::MAX - (1 << 42);
 
 pub(super) fn cache_info(words: &mut Words<'_>) -> Parsed {
     op(Op::CacheInfo(words.name("key")?))
@@ -79,18 +82,21 @@ pub(super) fn set(words: &mut Words<'_>) -> Parsed {
 /// Parses the value of the option EX, PX, EXAT or PXAT, which sets the deadline of a key.
 fn deadline(words: &mut Words<'_>, option: &str) -> Result<Expiry, Failure> {
     let unit = if option.starts_with('E') { 1000 } else { 1 };
-    let ms = positive_time(words, unit)?;
-    Ok(if option.ends_with("AT") { Expiry::At(Moment::Unix(ms)) } else { Expiry::After(ms) })
+    Ok(if option.ends_with("AT") {
+        Expiry::At(Moment::Unix(positive_time(words, unit, i64::MAX)?))
+    } else {
+        Expiry::After(positive_time(words, unit, DURATION_MAX_MS)?)
+    })
 }
 
-fn positive_time(words: &mut Words<'_>, unit: i64) -> Result<u64, Failure> {
-    let ms = time(words, unit)?;
+fn positive_time(words: &mut Words<'_>, unit: i64, max_ms: i64) -> Result<u64, Failure> {
+    let ms = time(words, unit, max_ms)?;
     u64::try_from(ms).ok().filter(|&ms| ms > 0).ok_or_else(|| invalid_time(words))
 }
 
-fn time(words: &mut Words<'_>, unit: i64) -> Result<i64, Failure> {
-    let ms = words.integer()?.checked_mul(unit).filter(|&ms| ms < TIME_MAX_MS);
-    ms.ok_or_else(|| invalid_time(words))
+fn time(words: &mut Words<'_>, unit: i64, max_ms: i64) -> Result<i64, Failure> {
+    let ms = words.integer()?.checked_mul(unit).filter(|&ms| ms <= max_ms);
+    ms.map(|ms| ms.min(TIME_MAX_MS)).ok_or_else(|| invalid_time(words))
 }
 
 fn invalid_time(words: &Words<'_>) -> Failure {
@@ -100,7 +106,7 @@ fn invalid_time(words: &Words<'_>) -> Failure {
 
 fn set_for(words: &mut Words<'_>, unit: i64) -> Parsed {
     let key = words.name("key")?;
-    let expiry = Expiry::After(positive_time(words, unit)?);
+    let expiry = Expiry::After(positive_time(words, unit, DURATION_MAX_MS)?);
     op(Op::Set(Set { expiry, ..plain_set(key, words.value("value")?) }))
 }
 
@@ -243,7 +249,13 @@ pub(super) fn rename_nx(words: &mut Words<'_>) -> Parsed {
 
 pub(super) fn copy(words: &mut Words<'_>) -> Parsed {
     let (from, to) = (words.name("key")?, words.name("new key")?);
-    let replace = words.option(&["REPLACE"], &mut 0)?.is_some();
+    let (mut replace, mut seen) = (false, 0);
+    while let Some(option) = words.option(&["REPLACE", "DB"], &mut seen)? {
+        replace |= option == "REPLACE";
+        if option == "DB" && words.integer()? != 0 {
+            return Err(failure(Code::Err, "DB index is out of range; the only database is 0"));
+        }
+    }
     if from == to {
         return Err(failure(Code::Err, "source and destination objects are the same"));
     }
@@ -292,7 +304,12 @@ pub(super) fn object(words: &mut Words<'_>) -> Parsed {
 }
 
 pub(super) fn memory(words: &mut Words<'_>) -> Parsed {
-    about_key(words, "USAGE", Op::MemoryUsage)
+    let command = about_key(words, "USAGE", Op::MemoryUsage)?;
+    // Redis takes samples only of nested values.
+    if words.option(&["SAMPLES"], &mut 0)?.is_some() {
+        words.number("SAMPLES", 0, i64::MAX as u64)?;
+    }
+    Ok(command)
 }
 
 /// Parses the conditions of an EXPIRE: NX, XX, GT and LT. XX GT is parsed as GT, because both have
@@ -330,16 +347,16 @@ fn only(words: &mut Words<'_>) -> Result<Only, Failure> {
 
 /// Parses the time of an EXPIRE and the conditions after it, such as NX. If both are invalid, the
 /// error is about the conditions, as in Redis.
-fn time_and_only(words: &mut Words<'_>, unit: i64) -> Result<(i64, Only), Failure> {
+fn time_and_only(words: &mut Words<'_>, unit: i64, max_ms: i64) -> Result<(i64, Only), Failure> {
     let mut number = Words::new(words.spec, &words.rest[..1]);
     words.next()?;
     let only = only(words)?;
-    Ok((time(&mut number, unit)?, only))
+    Ok((time(&mut number, unit, max_ms)?, only))
 }
 
 fn expire_in(words: &mut Words<'_>, unit: i64) -> Parsed {
     let key = words.name("key")?;
-    let (ms, only) = time_and_only(words, unit)?;
+    let (ms, only) = time_and_only(words, unit, DURATION_MAX_MS)?;
     op(Op::Expire(Expire { key, ms, only }))
 }
 
@@ -353,7 +370,7 @@ pub(super) fn pexpire(words: &mut Words<'_>) -> Parsed {
 
 fn expire_on(words: &mut Words<'_>, unit: i64) -> Parsed {
     let key = words.name("key")?;
-    let (ms, only) = time_and_only(words, unit)?;
+    let (ms, only) = time_and_only(words, unit, i64::MAX)?;
     let at = Moment::Unix(u64::try_from(ms).unwrap_or(0));
     op(Op::ExpireAt(ExpireAt { key, at, only }))
 }

@@ -32,7 +32,11 @@ use crate::limits::REQUEST_MAX;
 use crate::live_messages::LiveCommand;
 use crate::op::Op;
 use crate::peer::SnapshotAt;
-use crate::reply::{Code, Failure};
+use crate::reply::{Code, Failure, Reply};
+
+/// HELLO, INFO and scripts report this version of Redis. Client libraries derive from it which
+/// features they can use.
+pub const REDIS_VERSION: &str = "7.4.0";
 
 /// A command about the cluster that one node answers without asking others. The reply shows what
 /// this node knows, which may be out of date.
@@ -130,6 +134,23 @@ pub enum ConnectionCommand {
     SessionOpen(ShardId),
     /// SESSION RESUME id: continues a client session on this connection.
     SessionResume(ClientId),
+}
+
+impl ConnectionCommand {
+    /// Returns the reply to PING, ECHO or SELECT, which depends on nothing but the command itself.
+    /// So they are also allowed in transactions and scripts. Returns `None` for all other commands.
+    #[must_use]
+    pub fn constant_reply(&self) -> Option<Reply> {
+        match self {
+            Self::Ping(None) => Some(Reply::Status("PONG")),
+            // Without a copy, the message would keep the whole read buffer in memory.
+            Self::Ping(Some(message)) | Self::Echo(message) => {
+                Some(Reply::Bulk(Bytes::copy_from_slice(message)))
+            }
+            Self::Select => Some(Reply::OK),
+            _ => None,
+        }
+    }
 }
 
 /// The connections that CLIENT KILL closes: those that match all filters.

@@ -59,7 +59,7 @@ fn run(words: &mut Words<'_>, script: ScriptSource, read_only: bool) -> Parsed {
         return Err(failure(Code::TooBig, text));
     }
     let args = rest.split_off(count);
-    rest.iter().try_for_each(|key| check_name(key, "key"))?;
+    rest.iter().filter(|key| !key.is_empty()).try_for_each(|key| check_name(key, "key"))?;
     Ok(Command::Script(ScriptCommand::Run(Eval { script, keys: rest, args, read_only })))
 }
 

@@ -217,7 +217,7 @@ pub static TABLE: &[Spec] = &[
         "Describes the commands.", "as in Redis", "O(commands)"),
     row!(73 "CONFIG" -2 FAST, NONE, Connection, Read, config, "CONFIG GET pattern [pattern ...]",
         "Shows the configuration of the node.", "a map of names and values", "O(parameters)"),
-    row!(120 "COPY" -3 WRITE, (1, 2, 1), Keys, SoleWriter, copy, "COPY key new-key [REPLACE]",
+    row!(120 "COPY" -3 WRITE, (1, 2, 1), Keys, SoleWriter, copy, "COPY key new-key [DB 0] [REPLACE]",
         "Copies a key with its deadline. Both names must belong to the same shard.",
         "1, or 0 if the key does not exist or the new one exists", "O(length)"),
     row!(47 "DBSIZE" 1 READ, NONE, Keys, Read, db_size, "DBSIZE", "Counts all keys.", "the number of keys", "O(shards)"),
@@ -338,7 +338,7 @@ pub static TABLE: &[Spec] = &[
         "a map for each node: node, client and peer (addresses), standing (active, draining, leaving, closing), \
         leads and holds (numbers of shards), reported_level (nil if this node does not know it)",
         "O(nodes)"),
-    row!(123 "MEMORY" -2 READ, (2, 2, 1), Keys, Read, memory, "MEMORY USAGE key", "Returns the memory of a key.",
+    row!(123 "MEMORY" -2 READ, (2, 2, 1), Keys, Read, memory, "MEMORY USAGE key [SAMPLES n]", "Returns the memory of a key.",
         "bytes, or nil if the key does not exist", "O(log n)"),
     row!(58 "MGET" -2 READ, ALL, Keys, Read, m_get, "MGET key [key ...]",
         "Returns the values of keys, at most 16 MiB. The read is atomic within each shard.",

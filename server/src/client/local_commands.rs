@@ -10,17 +10,14 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_engine::engine::Counts;
 use quorate_protocol::command::{
-    ClientKill, ConnectionCommand, command_count, command_docs, command_info, command_list, help,
+    ClientKill, ConnectionCommand, REDIS_VERSION, command_count, command_docs, command_info, command_list,
+    help,
 };
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::resp::Dialect;
 
 use crate::client_memory::ClientMemory;
 use crate::clock;
-
-/// HELLO and INFO report this version of Redis. Client libraries derive from it which features they
-/// can use.
-const REDIS_VERSION: &str = "7.4.0";
 
 /// The data that CLIENT LIST shows for one client.
 #[derive(Debug, Clone)]
@@ -137,7 +134,7 @@ impl LocalCommands {
         let mut new_dialect = None;
         let reply = match ask {
             ConnectionCommand::Ping(_) | ConnectionCommand::Echo(_) | ConnectionCommand::Select => {
-                constant_reply(&ask).expect("these commands have a constant reply")
+                ask.constant_reply().expect("these commands have a constant reply")
             }
             ConnectionCommand::SelectOther => {
                 Reply::error(Code::Err, "DB index is out of range; the only database is 0")
@@ -156,7 +153,10 @@ impl LocalCommands {
                 self.hello(dialect, name)
             }
             ConnectionCommand::ClientId => Reply::int(self.number),
-            ConnectionCommand::ClientGetName => self.with_row(|row| Reply::Bulk(row.identity().name.clone())),
+            ConnectionCommand::ClientGetName => match self.with_row(|row| row.identity().name.clone()) {
+                name if name.is_empty() => Reply::Nil,
+                name => Reply::Bulk(name),
+            },
             ConnectionCommand::ClientSetName(name) => {
                 self.with_row(|row| set(&mut row.identity().name, &name))
             }
@@ -276,8 +276,14 @@ impl LocalCommands {
         let clients = format!("connected_clients:{}\r\n", self.client_registry.len());
         let memory = self.memory();
         let replication = "role:master\r\nconnected_slaves:0\r\n".to_owned();
-        let all =
-            [("Server", server), ("Clients", clients), ("Memory", memory), ("Replication", replication)];
+        let all = [
+            ("Server", server),
+            ("Clients", clients),
+            ("Memory", memory),
+            ("Persistence", "loading:0\r\n".to_owned()),
+            ("Replication", replication),
+            ("Cluster", "cluster_enabled:0\r\n".to_owned()),
+        ];
         let everything = ["all", "default", "everything"];
         let is_requested = |title: &str| {
             sections.is_empty()
@@ -291,20 +297,6 @@ impl LocalCommands {
             let _ = write!(text, "# {title}\r\n{lines}\r\n");
         }
         Reply::text(text)
-    }
-}
-
-/// Returns the reply to PING, ECHO or SELECT, which depends on nothing but the command itself.
-/// These commands are also allowed between MULTI and EXEC. Returns `None` for all other commands.
-pub(super) fn constant_reply(ask: &ConnectionCommand) -> Option<Reply> {
-    match ask {
-        ConnectionCommand::Ping(None) => Some(Reply::Status("PONG")),
-        ConnectionCommand::Ping(Some(message)) | ConnectionCommand::Echo(message) => {
-            // The message is copied. Without a copy, it would keep the whole read buffer in memory.
-            Some(Reply::Bulk(Bytes::copy_from_slice(message)))
-        }
-        ConnectionCommand::Select => Some(Reply::OK),
-        _ => None,
     }
 }
 

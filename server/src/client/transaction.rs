@@ -25,7 +25,6 @@ use quorate_protocol::reply::{Code, Failure, Reply};
 use quorate_protocol::wire::Wire;
 
 use super::connection::error_reply;
-use super::local_commands::constant_reply;
 
 /// The replies to the commands of a transaction that need no shard, such as PING. Each has the
 /// position of its command in the transaction.
@@ -260,9 +259,13 @@ impl Queue {
     }
 
     fn handle(&mut self, command: &Result<Command, Failure>) -> TransactionStep {
-        if let Ok(Command::Connection(ask)) = command
-            && let Some(reply) = constant_reply(ask)
-        {
+        let local_reply = match command {
+            // As in Redis, it changes nothing: EXEC checks the watched keys before it runs.
+            Ok(Command::Connection(ConnectionCommand::Unwatch)) => Some(Reply::OK),
+            Ok(Command::Connection(ask)) => ask.constant_reply(),
+            _ => None,
+        };
+        if let Some(reply) = local_reply {
             let at = self.len();
             return TransactionStep::Reply(match self.count(1, 64 + reply.weight()) {
                 Ok(()) => {

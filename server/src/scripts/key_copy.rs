@@ -9,27 +9,32 @@ use quorate_engine::state::outcome::Ctx;
 use quorate_protocol::command::{Command, ConnectionCommand, parse};
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::LogPos;
-use quorate_protocol::limits::{MULTI_MAX, REQUEST_MAX};
+use quorate_protocol::limits::{MANY_MAX, MULTI_MAX, REQUEST_MAX};
 use quorate_protocol::live_messages::{LiveCommand, LiveMessage};
-use quorate_protocol::op::{Expiry, Op, Set, When};
+use quorate_protocol::op::{ExpireTime, Expiry, Moment, Op, Set, Ttl, When};
 use quorate_protocol::reply::{Code, Reply};
 
 use crate::clock;
+
+/// A script can change no further key when all keys of its copy have more than this size.
+const COPY_BYTES_MAX: u64 = 64 << 20;
 
 /// The keys of a script, and what the script has done with them.
 pub(super) struct KeyCopy {
     keys: Keys,
     /// The version of each key when it was read; 0 if the key did not exist.
     versions: BTreeMap<Bytes, u64>,
-    /// The keys that the script has used.
-    used: BTreeSet<Bytes>,
-    /// The time at which the script began: seconds since 1970, and microseconds. The script sees no
-    /// other time.
+    /// The reply to TIME: seconds since 1970, and microseconds.
     time: (u64, u64),
+    /// The time of the commands, in milliseconds since 1970. It stands still while the script runs.
+    command_time_ms: u64,
+    level: FeatureLevel,
     read_only: bool,
-    /// The keys that the script has used, but that are not in this copy. If there are any, the
-    /// results of the script are useless.
-    pub(super) missing: Vec<Bytes>,
+    /// The keys that the script has used, up to the first command with a key that was not read.
+    pub(super) used: BTreeSet<Bytes>,
+    /// `None` while all used keys were read. After that, the results of the script are useless. It
+    /// continues as if such keys did not exist, to show which further keys it probably needs.
+    pub(super) guessed: Option<BTreeSet<Bytes>>,
     /// The commands that have changed something, in order.
     pub(super) commands: Vec<Op>,
     /// The messages of PUBLISH, each with the position of its reply in the reply to the
@@ -39,33 +44,60 @@ pub(super) struct KeyCopy {
 }
 
 impl KeyCopy {
-    /// Creates a copy of `keys`. For each key, `replies` contains the replies to GETV and PTTL.
-    pub(super) fn new(keys: &[Bytes], replies: Vec<Reply>, read_only: bool) -> Self {
+    /// The commands that read a key for the copy.
+    pub(super) fn reads(key: &Bytes) -> [Op; 3] {
+        [
+            Op::GetV(key.clone()),
+            Op::Ttl(Ttl { key: key.clone(), millis: true }),
+            Op::ExpireTime(ExpireTime { key: key.clone(), millis: true }),
+        ]
+    }
+
+    /// Creates a copy of `keys` from the replies to their `reads`. `time` is the reply to TIME.
+    pub(super) fn new<'a>(
+        keys: impl Iterator<Item = &'a Bytes>,
+        replies: &[Reply],
+        time: (u64, u64),
+        level: FeatureLevel,
+    ) -> Self {
+        let replies = replies.as_chunks::<3>().0;
+        // The shard's time of the read gives each key both its exact deadline and its exact TTL.
+        let read_times = replies.iter().filter_map(|replies| match replies {
+            [_, Reply::Int(ttl @ 0..), Reply::Int(deadline)] => u64::try_from(deadline - ttl).ok(),
+            _ => None,
+        });
         let mut copy = Self {
             keys: Keys::new(),
             versions: BTreeMap::new(),
+            time,
+            command_time_ms: read_times.max().unwrap_or_else(|| clock::now().wall),
+            level,
+            read_only: false,
             used: BTreeSet::new(),
-            time: clock::wall(),
-            read_only,
-            missing: Vec::new(),
+            guessed: None,
             commands: Vec::new(),
             messages: Vec::new(),
             bytes: 0,
         };
-        let mut replies = replies.into_iter();
-        for key in keys {
-            let (Some(Reply::Array(fields)), Some(Reply::Int(ttl))) = (replies.next(), replies.next()) else {
-                continue;
-            };
+        for (key, replies) in keys.zip(replies) {
+            let [Reply::Array(fields), _, Reply::Int(deadline)] = replies else { continue };
             let [value, Reply::Int(version), ..] = &fields[..] else { continue };
             copy.versions.insert(key.clone(), u64::try_from(*version).unwrap_or(0));
             if let Reply::Bulk(value) = value {
-                let expiry = u64::try_from(ttl).map_or(Expiry::Never, Expiry::After);
+                // A key exists until the millisecond of its deadline is over. But SET removes a key
+                // in this millisecond.
+                let at = |ms: u64| Expiry::At(Moment::Unix(ms.max(copy.command_time_ms + 1)));
+                let expiry = u64::try_from(*deadline).map_or(Expiry::Never, at);
                 let (key, value) = (key.clone(), value.clone());
                 copy.apply(Op::Set(Set { key, value, when: When::Always, expiry, get: false }));
             }
         }
         copy
+    }
+
+    /// Returns a copy that refuses all changes.
+    pub(super) fn read_only(self) -> Self {
+        Self { read_only: true, ..self }
     }
 
     /// The keys that the script has used, with their versions. The changes may only take effect if
@@ -82,7 +114,8 @@ impl KeyCopy {
                 let (seconds, micros) = self.time;
                 Reply::Array([seconds, micros].map(|n| Reply::text(n.to_string())).into())
             }
-            Ok(Command::Live(LiveCommand::Publish(message))) if !self.read_only => {
+            Ok(Command::Connection(command)) => command.constant_reply().unwrap_or_else(not_allowed),
+            Ok(Command::Live(LiveCommand::Publish(message))) => {
                 // The message is sent when the changes are committed. How many clients receive it
                 // is not known before.
                 let bytes = message.channel.len() + message.body.len();
@@ -91,27 +124,22 @@ impl KeyCopy {
                     Reply::Int(0)
                 })
             }
-            Ok(_) => {
-                let text = "a script can only use TIME, PUBLISH and commands that name their keys";
-                Reply::error(Code::Err, text)
-            }
+            Ok(_) => not_allowed(),
             Err(failure) => Reply::Error(Box::new(failure)),
         }
     }
 
     fn run_on_keys(&mut self, op: Op) -> Reply {
-        let unknown = op.keys().into_iter().filter(|key| !self.versions.contains_key(*key));
-        let unknown: BTreeSet<Bytes> = unknown.cloned().collect();
-        if !unknown.is_empty() {
-            self.missing.extend(unknown);
-            return Reply::Nil;
+        let keys = op.keys().into_iter().cloned();
+        match &mut self.guessed {
+            Some(guessed) => guessed.extend(keys.take(MANY_MAX.saturating_sub(guessed.len()))),
+            None => {
+                self.guessed = keys.clone().any(|key| !self.versions.contains_key(&key)).then(BTreeSet::new);
+                self.used.extend(keys);
+            }
         }
-        self.used.extend(op.keys().into_iter().cloned());
         if op.is_read() {
             return self.apply(op);
-        }
-        if self.read_only {
-            return Reply::error(Code::Err, "Write commands are not allowed from read-only scripts.");
         }
         if let Some(refusal) = self.count(op.weight()) {
             return refusal;
@@ -123,8 +151,16 @@ impl KeyCopy {
         reply
     }
 
-    /// Counts the size of a change. Returns an error if all changes together are too large.
+    /// Counts the size of a change. Returns an error if the script may not make it.
     fn count(&mut self, bytes: usize) -> Option<Reply> {
+        if self.read_only {
+            return Some(Reply::error(Code::Err, "Write commands are not allowed from read-only scripts."));
+        }
+        if self.keys.bytes() > COPY_BYTES_MAX {
+            let text =
+                format!("the keys of a script can have at most {COPY_BYTES_MAX} bytes; divide its work");
+            return Some(Reply::error(Code::TooBig, text));
+        }
         self.bytes += bytes;
         let is_too_large = self.commands.len() + self.messages.len() >= MULTI_MAX || self.bytes > REQUEST_MAX;
         is_too_large.then(|| {
@@ -134,11 +170,16 @@ impl KeyCopy {
     }
 
     fn apply(&mut self, op: Op) -> Reply {
-        let time = self.time.0 * 1000 + self.time.1 / 1000;
-        // Key commands have the same rules at all feature levels.
-        let level = FeatureLevel::FIRST;
+        let (time, level) = (self.command_time_ms, self.level);
         self.keys.apply(&Ctx { at: LogPos { index: 1, offset: 1 }, time, level }, op)
     }
+}
+
+fn not_allowed() -> Reply {
+    Reply::error(
+        Code::Err,
+        "a script can only use PING, ECHO, TIME, PUBLISH and commands that name their keys",
+    )
 }
 
 /// Returns true for commands that name all their keys. Versions and fencing tokens are left out:

@@ -1,7 +1,7 @@
 //! Lua scripts: EVAL, EVALSHA and SCRIPT.
 //!
 //! The engine knows no scripts. The node of the client runs a script in three steps:
-//! 1. It reads the keys of the script, with their versions and the time until they expire.
+//! 1. It reads the keys of the script, with their versions and their deadlines.
 //! 2. It runs the script on a copy of these keys (`key_copy.rs`, `interpreter.rs`). This collects
 //!    the commands that change something.
 //! 3. It sends these commands as one transaction, like EXEC after WATCH. If one of the keys has
@@ -15,33 +15,45 @@
 //! - While a script runs, its connection decodes no further request. So the commands of a
 //!   connection take effect in order.
 //!
-//! Subtlety: a script may use keys that are not in its list of keys. The run then stops, and begins
-//! again with a copy that contains them too.
+//! Subtlety: a script may use keys that are not in its list of keys. It then begins again with a
+//! copy that contains them too. It gets the same time and the same random numbers again, because
+//! the names of these keys may depend on them.
 
 mod interpreter;
+mod json;
 mod key_copy;
 mod library;
+mod random;
+mod reply;
+mod source;
 mod thread;
 mod turns;
+mod values;
+mod work_limit;
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_engine::effect::RequestKind;
 use quorate_protocol::command::{Eval, ScriptSource};
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::limits::MANY_MAX;
-use quorate_protocol::op::{Commands, Multi, Op, SaveScript, Ttl};
+use quorate_protocol::op::{Commands, Multi, Op, SaveScript};
 use quorate_protocol::reply::{Code, Reply};
+use quorate_protocol::resp::Dialect;
 
 use crate::clock;
 use key_copy::KeyCopy;
 pub use library::ScriptLibrary;
 use library::sha_of;
+use random::Random;
+use reply::ScriptReply;
 pub use thread::{Job, ScriptThread};
 pub use turns::ScriptTurns;
+use work_limit::Work;
 
 /// A script begins again up to this many times because other clients have changed its keys.
 const ATTEMPTS_MAX: usize = 1000;
-/// A script can run for this time, in all attempts that begin with the same versions of the keys.
-const TIME_MAX_US: u64 = 100_000;
 
 /// The next step of a script.
 #[derive(Debug)]
@@ -50,6 +62,73 @@ pub enum ScriptStep {
     Request(RequestKind),
     /// Send this reply to the client. The script is complete.
     Reply(Reply),
+    /// Send these bytes to the client. They are what the script has returned.
+    Encoded(Bytes),
+}
+
+fn failed(code: Code, text: impl Into<String>) -> ScriptStep {
+    ScriptStep::Reply(Reply::error(code, text))
+}
+
+fn request(op: Op) -> ScriptStep {
+    ScriptStep::Request(RequestKind::Op(op))
+}
+
+/// A command about scripts that a client has sent and that has no reply yet.
+#[derive(Debug)]
+pub enum ScriptRun {
+    /// EVAL and its variants.
+    Eval(Box<Evaluation>),
+    /// SCRIPT LOAD of this text.
+    Load(Bytes),
+    /// SCRIPT EXISTS of these SHA-1s.
+    Exists(Vec<Bytes>),
+}
+
+impl ScriptRun {
+    /// Returns the first step.
+    pub fn begin(&mut self, library: &ScriptLibrary) -> ScriptStep {
+        match self {
+            Self::Eval(evaluation) => evaluation.begin(library),
+            Self::Load(text) => match learn(text, library) {
+                Ok(()) => request(Op::SaveScript(SaveScript { sha: sha_of(text), text: text.clone() })),
+                Err(error) => ScriptStep::Reply(error),
+            },
+            Self::Exists(shas) => request(Op::FindScripts(shas.clone())),
+        }
+    }
+
+    /// Called with the engine's reply to the last request. Returns the next step.
+    pub fn replied(&mut self, reply: Reply, library: &ScriptLibrary) -> ScriptStep {
+        match (self, reply) {
+            (Self::Eval(evaluation), reply) => evaluation.replied(reply, library),
+            // The shard knows the scripts of SCRIPT LOAD. Only this node knows those of EVAL.
+            (Self::Exists(shas), Reply::Array(stored)) => {
+                let known = |(sha, stored)| library.find(sha).map_or(stored, |_| Reply::Int(1));
+                ScriptStep::Reply(Reply::Array(shas.iter().zip(stored).map(known).collect()))
+            }
+            (_, reply) => ScriptStep::Reply(reply),
+        }
+    }
+
+    /// The memory that the run holds, in bytes.
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        match self {
+            Self::Eval(evaluation) => evaluation.weight(),
+            Self::Load(text) => text.len(),
+            Self::Exists(shas) => weight(shas),
+        }
+    }
+}
+
+/// Adds a script to those that this node knows. Returns an error if it is no Lua program.
+fn learn(text: &Bytes, library: &ScriptLibrary) -> Result<(), Reply> {
+    interpreter::check_syntax(text).map(|()| library.add(text))
+}
+
+fn weight<'a>(words: impl IntoIterator<Item = &'a Bytes>) -> usize {
+    words.into_iter().map(|word| 32 + word.len()).sum()
 }
 
 /// The request for whose reply a script waits.
@@ -57,93 +136,99 @@ pub enum ScriptStep {
 enum Awaited {
     /// The text of the script, because this node does not know it.
     Text,
-    /// The shard's reply to SCRIPT LOAD, which the client gets.
-    Stored,
-    /// The values, versions and remaining times of the keys.
+    /// The values, versions and deadlines of the keys.
     Keys,
     /// The transaction that contains the changes. If it succeeds, this is the reply of the script.
-    Changes(Reply),
+    Changes(Bytes),
 }
 
-/// A script that a client has sent and that has no reply yet.
+/// All runs of one EVAL.
 #[derive(Debug)]
-pub struct ScriptRun {
+pub struct Evaluation {
     eval: Eval,
-    /// True for SCRIPT LOAD.
-    is_only_stored: bool,
-    /// The keys that are read before the script runs: those of the client, and those that the
-    /// script has used in an earlier attempt.
-    keys: Vec<Bytes>,
+    dialect: Dialect,
+    level: FeatureLevel,
+    /// The keys that are read before a run: those of the client, and those that the script has used
+    /// in an earlier run.
+    keys: BTreeSet<Bytes>,
+    /// Further keys that are read, because the script probably needs them (`KeyCopy::guessed`).
+    guessed_keys: Vec<Bytes>,
+    /// False after guessed keys could not be read, for example because one is in another shard.
+    may_guess: bool,
+    /// The time that the script sees; `None` until it runs on the present versions of its keys.
+    time: Option<(u64, u64)>,
+    random: Random,
     attempts: usize,
-    /// The time for which the script has run since its keys were last found changed.
-    used_us: u64,
+    work: Work,
     awaited: Awaited,
 }
 
-fn failed(code: Code, text: impl Into<String>) -> ScriptStep {
-    ScriptStep::Reply(Reply::error(code, text))
-}
-
-impl ScriptRun {
-    /// Creates the run of a script, which `begin` then starts.
+impl Evaluation {
+    /// Prepares a script for a client with this dialect, in a cluster with this feature level.
     #[must_use]
-    pub fn new(eval: Eval) -> Self {
-        let keys = eval.keys.clone();
-        Self { eval, is_only_stored: false, keys, attempts: 0, used_us: 0, awaited: Awaited::Text }
+    pub fn new(eval: Eval, dialect: Dialect, level: FeatureLevel) -> Self {
+        Self {
+            // Libraries pass an empty name for a key that the script does not need.
+            keys: eval.keys.iter().filter(|key| !key.is_empty()).cloned().collect(),
+            eval,
+            dialect,
+            level,
+            guessed_keys: Vec::new(),
+            may_guess: true,
+            time: None,
+            random: Random::new(),
+            attempts: 0,
+            work: Work::default(),
+            awaited: Awaited::Text,
+        }
     }
 
-    /// Creates the run of SCRIPT LOAD, which only checks and stores the script.
-    #[must_use]
-    pub fn load(text: Bytes) -> Self {
-        let (keys, args) = (Vec::new(), Vec::new());
-        let eval = Eval { script: ScriptSource::Text(text), keys, args, read_only: false };
-        Self { is_only_stored: true, ..Self::new(eval) }
+    fn weight(&self) -> usize {
+        let (ScriptSource::Text(script) | ScriptSource::Sha(script)) = &self.eval.script;
+        let reply_bytes = if let Awaited::Changes(reply) = &self.awaited { reply.len() } else { 0 };
+        script.len()
+            + reply_bytes
+            + weight(self.eval.keys.iter().chain(&self.eval.args).chain(self.copied_keys()))
     }
 
-    /// Returns the first step of the script.
-    pub fn begin(&mut self, library: &ScriptLibrary) -> ScriptStep {
+    fn copied_keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.keys.iter().chain(&self.guessed_keys)
+    }
+
+    fn begin(&mut self, library: &ScriptLibrary) -> ScriptStep {
         match &self.eval.script {
-            ScriptSource::Text(text) if self.is_only_stored => {
-                if let Some(error) = interpreter::syntax_error(text) {
+            ScriptSource::Text(text) => {
+                if let Err(error) = learn(text, library) {
                     return ScriptStep::Reply(error);
                 }
-                library.add(text);
-                self.awaited = Awaited::Stored;
-                let op = Op::SaveScript(SaveScript { sha: sha_of(text), text: text.clone() });
-                return ScriptStep::Request(RequestKind::Op(op));
             }
-            ScriptSource::Text(text) => library.add(text),
             ScriptSource::Sha(sha) => match library.find(sha) {
                 Some(text) => self.eval.script = ScriptSource::Text(text),
-                None => return ScriptStep::Request(RequestKind::Op(Op::ReadScript(sha.clone()))),
+                None => return request(Op::ReadScript(sha.clone())),
             },
         }
         self.read_keys()
     }
 
-    /// The memory that the run holds, in bytes.
-    #[must_use]
-    pub fn weight(&self) -> usize {
-        let (ScriptSource::Text(script) | ScriptSource::Sha(script)) = &self.eval.script;
-        let words = self.eval.keys.iter().chain(&self.eval.args).chain(&self.keys);
-        script.len() + words.map(|word| 32 + word.len()).sum::<usize>()
-    }
-
-    /// Called with the engine's reply to the last request of the script. Returns the next step.
-    pub fn replied(&mut self, reply: Reply, library: &ScriptLibrary) -> ScriptStep {
+    fn replied(&mut self, reply: Reply, library: &ScriptLibrary) -> ScriptStep {
         match (std::mem::replace(&mut self.awaited, Awaited::Keys), reply) {
             (Awaited::Text, Reply::Bulk(text)) => {
-                library.add(&text);
                 self.eval.script = ScriptSource::Text(text);
-                self.read_keys()
+                self.begin(library)
             }
             (Awaited::Text, Reply::Nil) => failed(Code::NoScript, "No matching script. Please use EVAL."),
-            (Awaited::Keys, Reply::Array(replies)) => self.run(replies),
-            (Awaited::Changes(reply), Reply::Array(_)) => ScriptStep::Reply(reply),
+            (Awaited::Keys, Reply::Array(replies)) => {
+                match replies.iter().find(|reply| reply.failure().is_some()) {
+                    None => self.run(&replies),
+                    Some(error) => self.read_failed(error.clone()),
+                }
+            }
+            (Awaited::Keys, error) => self.read_failed(error),
+            (Awaited::Changes(reply), Reply::Array(_)) => ScriptStep::Encoded(reply),
             (Awaited::Changes(_), Reply::Nil) => {
                 self.attempts += 1;
-                self.used_us = 0;
-                if self.attempts == ATTEMPTS_MAX {
+                self.time = None;
+                if self.attempts == ATTEMPTS_MAX || !self.work.allows_another_run() {
                     return failed(Code::TryAgain, "other clients change the keys of this script too often");
                 }
                 self.read_keys()
@@ -155,33 +240,40 @@ impl ScriptRun {
     /// Reads all keys in one request, so that the script sees them as they were at one moment.
     fn read_keys(&mut self) -> ScriptStep {
         if self.keys.is_empty() {
-            return self.run(Vec::new());
+            return self.run(&[]);
         }
         self.awaited = Awaited::Keys;
-        let reads = |key: &Bytes| [Op::GetV(key.clone()), Op::Ttl(Ttl { key: key.clone(), millis: true })];
-        let commands = Commands(self.keys.iter().flat_map(reads).collect());
-        ScriptStep::Request(RequestKind::Op(Op::Multi(Multi { watched: Vec::new(), commands }.into())))
+        let commands = Commands(self.copied_keys().flat_map(KeyCopy::reads).collect());
+        request(Op::Multi(Multi { watched: Vec::new(), commands }.into()))
     }
 
-    fn run(&mut self, replies: Vec<Reply>) -> ScriptStep {
-        if let Some(error) = replies.iter().find(|reply| reply.failure().is_some()) {
-            return ScriptStep::Reply(error.clone());
+    /// A wrong guess must not fail the script. So the read is repeated without the guessed keys.
+    fn read_failed(&mut self, error: Reply) -> ScriptStep {
+        if self.guessed_keys.is_empty() {
+            return ScriptStep::Reply(error);
         }
+        (self.guessed_keys, self.may_guess) = (Vec::new(), false);
+        self.read_keys()
+    }
+
+    fn run(&mut self, replies: &[Reply]) -> ScriptStep {
+        let time = *self.time.get_or_insert_with(clock::wall);
         let ScriptSource::Text(text) = &self.eval.script else { unreachable!("the text was read before") };
-        let copy = KeyCopy::new(&self.keys, replies, self.eval.read_only);
-        let began_us = clock::mono();
-        let deadline_us = began_us + TIME_MAX_US.saturating_sub(self.used_us);
-        let (reply, copy) = interpreter::run(text, &self.eval, copy, deadline_us);
-        self.used_us += clock::mono() - began_us;
-        if !copy.missing.is_empty() {
-            self.keys.extend(copy.missing);
-            if self.keys.len() > MANY_MAX {
-                return failed(Code::TooBig, format!("the script uses more than {MANY_MAX} keys"));
-            }
-            return self.read_keys();
+        let copy = KeyCopy::new(self.copied_keys(), replies, time, self.level);
+        let (reply, copy, work) = match interpreter::run(text, &self.eval, copy, self.random) {
+            Ok(results) => results,
+            Err(error) => return ScriptStep::Reply(error),
+        };
+        self.work.add(work);
+        if let Some(guessed) = copy.guessed {
+            return self.read_more_keys(copy.used, guessed);
         }
-        if reply.failure().is_some() || copy.commands.is_empty() && copy.messages.is_empty() {
-            return ScriptStep::Reply(reply);
+        let reply = match reply {
+            ScriptReply::Plain(error @ Reply::Error(_)) => return ScriptStep::Reply(error),
+            reply => reply.encode(self.dialect),
+        };
+        if copy.commands.is_empty() && copy.messages.is_empty() {
+            return ScriptStep::Encoded(reply);
         }
         let multi = Multi { watched: copy.watched(), commands: Commands(copy.commands) };
         let op = Op::Multi(multi.into());
@@ -190,5 +282,19 @@ impl ScriptRun {
             messages if messages.is_empty() => RequestKind::Op(op),
             messages => RequestKind::Exec(op, messages),
         })
+    }
+
+    fn read_more_keys(&mut self, used: BTreeSet<Bytes>, guessed: BTreeSet<Bytes>) -> ScriptStep {
+        self.keys.extend(used);
+        let Some(room) = MANY_MAX.checked_sub(self.keys.len()) else {
+            return failed(Code::TooBig, format!("the script uses more than {MANY_MAX} keys"));
+        };
+        if !self.work.allows_another_run() {
+            return failed(Code::Err, "the script begins again too often; name all its keys in KEYS");
+        }
+        if self.may_guess {
+            self.guessed_keys = guessed.difference(&self.keys).take(room).cloned().collect();
+        }
+        self.read_keys()
     }
 }

@@ -49,6 +49,12 @@ const DIFFERENCES_OF_THE_FIRST_RELEASE: &[(&str, &str)] = &[
     ("quorate-server --help", "shell: quorate-server check --group"),
 ];
 
+/// The facts of earlier releases that were wrong results: the probe, and the fact.
+const CORRECTIONS: &[(&str, &str)] = &[
+    // After a change of a watched key, Redis sends the nil of arrays, `*-1`.
+    ("EXEC", "resp2: nil($-1)"),
+];
+
 fn probes() -> Vec<Scenario> {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/suites/interface/probes.txt");
     transcript::read(Path::new(path))
@@ -97,6 +103,7 @@ fn missing_facts(release: &str) -> Vec<(String, String)> {
             missing.push((probe.line.clone(), "not sent, because the probe before it failed".to_owned()));
         }
     }
+    missing.retain(|(probe, fact)| !CORRECTIONS.contains(&(probe, fact)));
     missing
 }
 

@@ -13,10 +13,10 @@ use quorate_protocol::op::Op;
 use quorate_protocol::reply::Reply;
 use quorate_protocol::resp::Dialect;
 
-use super::{Connection, ReplyHandler, RequestClass, TextRequest};
+use super::{Connection, ReplyHandler, RequestClass, TextRequest, WireProtocol};
 use crate::cache::client_tracking::TrackedReply;
 use crate::output_queue::Out;
-use crate::scripts::{Job, ScriptRun, ScriptStep};
+use crate::scripts::{Evaluation, Job, ScriptRun, ScriptStep};
 
 /// A script that the client has sent and that has no reply yet.
 pub(super) struct PendingScript {
@@ -43,19 +43,22 @@ impl PendingScript {
 
 impl Connection {
     pub(super) fn script_command(&mut self, command: ScriptCommand, weight: usize, switch: Option<Dialect>) {
-        let op = match command {
+        match command {
             ScriptCommand::Run(eval) => {
-                let key = eval.keys.first().cloned();
-                return self.add_script(ScriptRun::new(eval), key, switch);
+                let WireProtocol::Text { dialect, .. } = self.protocol else { return };
+                let latest = self.text_requests.back().and_then(|last| last.latest_dialect);
+                let dialect = switch.or(latest).unwrap_or(dialect);
+                let key = eval.keys.first().filter(|key| !key.is_empty()).cloned();
+                let level = self.shared.peers.address_book.cluster_level();
+                self.add_script(ScriptRun::Eval(Evaluation::new(eval, dialect, level).into()), key, switch);
             }
-            ScriptCommand::Load(text) => return self.add_script(ScriptRun::load(text), None, switch),
-            ScriptCommand::Exists(shas) => Op::FindScripts(shas),
+            ScriptCommand::Load(text) => self.add_script(ScriptRun::Load(text), None, switch),
+            ScriptCommand::Exists(shas) => self.add_script(ScriptRun::Exists(shas), None, switch),
             ScriptCommand::Flush => {
                 self.shared.scripts.library().clear();
-                Op::DeleteScripts
+                self.send_text(RequestKind::Op(Op::DeleteScripts), weight, switch, false);
             }
-        };
-        self.send_text(RequestKind::Op(op), weight, switch, false);
+        }
     }
 
     fn add_script(&mut self, run: ScriptRun, key: Option<Bytes>, dialect: Option<Dialect>) {
@@ -119,15 +122,24 @@ impl Connection {
                 self.send_handled_request(want, weight, None, ReplyHandler::Script(run));
                 self.send_batch();
             }
-            ScriptStep::Reply(reply) => {
-                let Some(script) = self.end_script() else { return };
-                let reply = self.reply_or_refusal(reply, RequestClass::Write);
-                self.write_text(script.dialect, &reply);
-                // The reply of a script says nothing about the keys that it has used. So a client
-                // with its own cache must drop them.
-                self.track_reply(script.tracked_reply, &Reply::Nil);
-            }
+            ScriptStep::Reply(reply) => self.finish_script(reply, false),
+            ScriptStep::Encoded(bytes) => self.finish_script(Reply::Bulk(bytes), true),
         }
+    }
+
+    /// Sends the reply of the script. If `is_encoded`, it is a byte string that is sent as it is.
+    fn finish_script(&mut self, reply: Reply, is_encoded: bool) {
+        let Some(script) = self.end_script() else { return };
+        match self.reply_or_refusal(reply, RequestClass::Write) {
+            Reply::Bulk(bytes) if is_encoded => {
+                self.switch_dialect(script.dialect);
+                self.write_buffer.extend_from_slice(&bytes);
+            }
+            reply => self.write_text(script.dialect, &reply),
+        }
+        // The reply of a script says nothing about the keys that it has used. So a client with its
+        // own cache must drop them.
+        self.track_reply(script.tracked_reply, &Reply::Nil);
     }
 
     /// Called with the engine's reply to a request of a script.
