@@ -42,7 +42,7 @@ impl Plan {
                 self.pipeline = 16;
             }
             Bug::RecycledRecord | Bug::CommitSharesBlock | Bug::VoteForgotten => {
-                self.crashes = true;
+                (self.crashes, self.crashes_in_writes) = (true, bug != Bug::VoteForgotten);
                 self.fault_interval_us = self.fault_interval_us.min(400_000);
             }
             Bug::DeadlockIgnored

@@ -28,6 +28,8 @@ pub enum Fault {
     /// Ends the process of a node that an operator has asked to stop. The node had some time to
     /// transfer its leadership.
     Stopped(usize),
+    /// Crashes this node as soon as its journal waits for a sync.
+    CrashInWrite(usize),
 }
 
 impl World {
@@ -55,6 +57,7 @@ impl World {
                 let restart_at = self.time + 1000 + self.fault_rng.below(2_000_000);
                 self.schedule(restart_at, Event::Start { node: at });
             }
+            Fault::CrashInWrite(at) => self.crash_in_write(at),
             Fault::Next => {
                 self.inject_fault();
                 let pause = self.fault_rng.below(2 * self.plan.fault_interval_us);
@@ -69,6 +72,7 @@ impl World {
             return self.try_corrupt_mapped_file(at);
         }
         match self.fault_rng.below(20) {
+            0..=3 if self.plan.crashes && self.plan.crashes_in_writes => self.crash_in_write(at),
             0..=3 if self.plan.crashes => self.crash_and_restart(at),
             4 if self.plan.crashes => {
                 for at in 0..self.nodes.len() {
@@ -92,6 +96,15 @@ impl World {
             18 if self.plan.node_stops => self.stop(at),
             19 if self.plan.mapped_bit_flips => self.try_corrupt_mapped_file(at),
             _ => {}
+        }
+    }
+
+    /// Syncs take a small part of the time, so a crash at a random time seldom tears a write.
+    fn crash_in_write(&mut self, at: usize) {
+        match self.nodes[at].is_writing() {
+            Some(true) => self.crash_and_restart(at),
+            Some(false) => self.schedule(self.time + 300, Event::Fault(Fault::CrashInWrite(at))),
+            None => {}
         }
     }
 

@@ -166,6 +166,12 @@ impl Node {
         self.state == ProcessState::Up
     }
 
+    /// Returns true if the journal waits for a sync. `None` if the node is down.
+    #[must_use]
+    pub fn is_writing(&self) -> Option<bool> {
+        self.journal_thread.as_ref().map(|thread| !thread.remaining.is_empty())
+    }
+
     /// Returns a random duration for the next sync. It is longer while the disk is slow.
     pub fn sync_latency(&mut self, time: u64) -> u64 {
         let rng = &mut self.rng;

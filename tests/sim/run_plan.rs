@@ -47,6 +47,8 @@ pub struct Plan {
     pub fault_interval_us: u64,
     /// If true, nodes crash: their process is killed, or their machine loses power.
     pub crashes: bool,
+    /// If true, the crash of a single node waits until its journal writes.
+    pub crashes_in_writes: bool,
     /// If true, bits flip on the disk of a machine that has lost power.
     pub bit_flips: bool,
     /// If true, processes of nodes freeze for a while and then continue.
@@ -150,6 +152,7 @@ impl Plan {
             end: settings.seconds * 1_000_000,
             fault_interval_us: if settings.idle { 0 } else { fault_interval_us },
             crashes: rng.chance(700),
+            crashes_in_writes: bug.is_none() && seed.is_multiple_of(3),
             bit_flips: rng.chance(300),
             pauses: rng.chance(400),
             partitions: rng.chance(500) && nodes > 1,
