@@ -140,14 +140,17 @@ fn a_damaged_snapshot_gives_its_sound_keys_and_tokens_stay_safe() {
     let highest_token = number(&client.ask("LOCK held OWNER me"));
     old.stop(1);
 
+    // The snapshot has four chunks with five keys each, and then one with the queues.
+    let snapshot = |dir: &Path| files(&dir.join("snapshots"), ".snap").remove(0);
+    let length = fs::read(snapshot(&old.data_dir(1))).expect("the file is readable").len();
     for (offset, keys, messages, loss) in [
         (1000, "15", 2, "needed a session"),
         (400_000, "15", 2, "MISSING: keys"),
-        (1_200_000, "15", 1, "MISSING: all topics"),
+        (length - 100, "20", 1, "MISSING: all topics"),
     ] {
         let dir = scratch.path().join(offset.to_string());
         copy_directory(&old.data_dir(1), &dir);
-        edit(&files(&dir.join("snapshots"), ".snap")[0], |bytes| bytes[offset] ^= 1);
+        edit(&snapshot(&dir), |bytes| bytes[offset] ^= 1);
         let (new, report) = salvage(&[&dir]);
         assert!(report.contains(loss), "{report}");
         let mut client = new.client(1);
