@@ -4,8 +4,16 @@
 //! would keep the whole entry in memory. A large value takes up most of its entry, so it is shared.
 
 use bytes::Bytes;
+use quorate_protocol::limits::ENTRY_TARGET;
 
 const COPY_BELOW_BYTES: usize = 16 << 10;
+
+/// Like `compact_bytes`, for the value of a key. It may outlive all other values of its entry, so
+/// it is shared only if it is at least half of the entry.
+#[must_use]
+pub(crate) fn compact_value(bytes: Bytes) -> Bytes {
+    if bytes.len() < ENTRY_TARGET { Bytes::copy_from_slice(&bytes) } else { bytes }
+}
 
 /// Returns the same bytes, but copies a small value, so that it does not keep its whole log entry
 /// in memory.

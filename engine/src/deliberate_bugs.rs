@@ -100,6 +100,10 @@ bugs! {
     SnapshotAnsweredEarly,
     /// A replica that has lost acknowledged entries still votes and can become leader.
     LostReplicaActs,
+    /// A node with a full disk also refuses the commands that free space.
+    FullDiskRefusesDeletes,
+    /// A shard whose data was deleted writes no snapshot, so its files stay.
+    DeletedDataKept,
     /// After a restart, a node uses the first configuration of a shard, not the latest one.
     ConfigurationForgotten,
     /// When a node is removed from the cluster, its session ends while its clients still hold

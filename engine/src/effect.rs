@@ -32,6 +32,7 @@ pub use quorate_protocol::members::MemberList;
 use quorate_protocol::op::Op;
 use quorate_protocol::peer::{LinkFrame, Push, RaftFrame, SnapshotAt, SnapshotFrame};
 use quorate_protocol::reply::Reply;
+pub use quorate_protocol::resources::NodeMemory;
 
 use crate::journal::{Entry, File, FilePart, Io, Persist};
 pub use crate::shard_time::TICK;
@@ -139,8 +140,11 @@ pub enum Input {
     /// Another node knows this node with another data directory. So this one may lack votes and
     /// entries. From now on, the node takes no part in any shard, and its clients get an error.
     DirectoryRefused,
-    /// Reports if the disk has free space. If not, the node rejects writes of clients.
-    DiskHasSpace(bool),
+    /// The number of bytes that the node can still write to its disk. Unlimited until the first
+    /// such input.
+    DiskSpace(u64),
+    /// The memory that the node has left. Unlimited until the first such input.
+    Memory(NodeMemory),
     /// Another node has sent a frame on the channel for snapshot transfers.
     Snapshot {
         /// The node that has sent the frame.

@@ -12,6 +12,7 @@ mod key_expiry;
 mod leader_leases;
 mod rejected_requests;
 mod router;
+mod shortages;
 mod simulated_cluster;
 mod snapshot_commands;
 mod snapshots_and_compaction;

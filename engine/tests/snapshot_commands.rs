@@ -127,10 +127,10 @@ fn a_client_that_copies_a_snapshot_delays_the_next_one_for_a_while() {
 #[test]
 fn a_rejected_snapshot_request_gets_the_reason() {
     let mut cluster = cluster_with_data();
-    cluster.post(1, Input::DiskHasSpace(false));
+    cluster.post(1, Input::DiskSpace(0));
     let reply = ask(&mut cluster, 1, NodeCommand::Snapshot);
     assert!(code_of(Some(&reply)) == Some(Code::Busy) && format!("{reply:?}").contains("free some space"));
-    cluster.post(1, Input::DiskHasSpace(true));
+    cluster.post(1, Input::DiskSpace(u64::MAX));
     cluster.run(2);
 
     let all: Vec<u64> =

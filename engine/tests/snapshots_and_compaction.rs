@@ -289,9 +289,9 @@ fn a_leader_gets_a_lease_again_after_a_failed_transfer() {
     let before = with_lease(&cluster, 1);
     assert!(before > 0);
     cluster.lost_message_kind = Some(TIMEOUT_NOW);
-    cluster.post(1, Input::DiskHasSpace(false));
+    cluster.post(1, Input::DiskSpace(16 << 20));
     cluster.run_until("node 1 tries to transfer its leadership", |cluster| with_lease(cluster, 1) == 0);
-    cluster.post(1, Input::DiskHasSpace(true));
+    cluster.post(1, Input::DiskSpace(u64::MAX));
     cluster.run(200);
     assert!(with_lease(&cluster, 1) == 0, "node 1 must not get a lease in the same term");
     cluster.lost_message_kind = None;
@@ -436,7 +436,7 @@ fn led(cluster: &SimulatedCluster, node: u64) -> usize {
 fn a_node_with_a_full_disk_stops_writing_and_recovers_when_there_is_space() {
     let mut cluster = SimulatedCluster::with_floor(3, 64 << 10);
     cluster.run(30);
-    cluster.post(1, Input::DiskHasSpace(false));
+    cluster.post(1, Input::DiskSpace(0));
     cluster.run_until("node 1 leads no shard", |cluster| led(cluster, 1) == 0);
     let before = cluster.engine(1).report();
     write_and_publish(&mut cluster, 1, 1, 50);
@@ -463,7 +463,7 @@ fn a_node_with_a_full_disk_stops_writing_and_recovers_when_there_is_space() {
     let left = 5 - other;
     cluster.run_until("the remaining node leads with the vote of node 1", |cluster| led(cluster, left) == 16);
     cluster.cut_off.clear();
-    cluster.post(1, Input::DiskHasSpace(true));
+    cluster.post(1, Input::DiskSpace(u64::MAX));
     cluster.run_until("equal replicas", |cluster| cluster.agree(&[1, 2, 3]));
 }
 
@@ -472,7 +472,7 @@ fn if_all_disks_are_full_writes_are_rejected_and_reads_are_served() {
     let mut cluster = SimulatedCluster::new(3);
     cluster.run(30);
     write_and_publish(&mut cluster, 1, 1, 5);
-    (1..=3).for_each(|node| cluster.post(node, Input::DiskHasSpace(false)));
+    (1..=3).for_each(|node| cluster.post(node, Input::DiskSpace(16 << 20)));
     cluster.run(20);
     let first = cluster.ask_next(2, vec![set("key1", "v"), get("key1")]);
     cluster.run(10);
@@ -487,7 +487,7 @@ fn if_all_disks_are_full_writes_are_rejected_and_reads_are_served() {
     let second = cluster.ask_next(3, vec![get("key1")]);
     cluster.run(5);
     assert!(matches!(cluster.replies_of(3).iter().find(|(id, _)| *id == second), Some((_, Reply::Bulk(_)))));
-    (1..=3).for_each(|node| cluster.post(node, Input::DiskHasSpace(true)));
+    (1..=3).for_each(|node| cluster.post(node, Input::DiskSpace(u64::MAX)));
     cluster.run(5);
     cluster.ask_next(1, vec![set("key1", "again")]);
     cluster.run(20);
@@ -574,10 +574,10 @@ fn a_node_with_a_full_disk_removes_as_much_log_as_possible() {
         cluster.run(1);
     }
     assert_eq!(taken(&cluster), 0, "the log is still short");
-    cluster.post(1, Input::DiskHasSpace(false));
+    cluster.post(1, Input::DiskSpace(16 << 20));
     cluster.run(20);
     assert!(taken(&cluster) > 0);
-    cluster.post(1, Input::DiskHasSpace(true));
+    cluster.post(1, Input::DiskSpace(u64::MAX));
     let before = taken(&cluster);
     cluster.run(20);
     assert_eq!(taken(&cluster), before);

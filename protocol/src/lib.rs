@@ -24,6 +24,7 @@ pub mod members;
 pub mod op;
 pub mod peer;
 pub mod reply;
+pub mod resources;
 pub mod resp;
 pub mod snapshot_chunks;
 pub mod snapshot_messages;

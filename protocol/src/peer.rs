@@ -38,6 +38,7 @@ use crate::live_messages::{LiveDelivery, LiveRequest};
 use crate::members::MemberList;
 use crate::op::{MemberAdd, Op};
 use crate::reply::Reply;
+use crate::resources::ResourceReport;
 pub use crate::snapshot_messages::{SnapshotAt, SnapshotFrame, SnapshotPiece};
 use crate::wire::Wire;
 use crate::{wire_enum, wire_struct};
@@ -565,6 +566,9 @@ wire_enum! {
         /// Recent digests of the replicas on the node that opened the link, in the order of their
         /// indexes (`LevelChange::DigestsCompared`).
         Digests(digests: Vec<ReplicaDigest>) = 6,
+        /// The disk space and memory of the node that opened the link
+        /// (`LevelChange::ResourcesReported`).
+        Resources(report: ResourceReport) = 7,
     }
 }
 
@@ -685,6 +689,7 @@ impl LinkFrame {
             Self::Pushes(pushes) => pushes.iter().map(|(_, push)| push.weight()).sum(),
             Self::LiveRequests(requests) => requests.iter().map(|(_, request)| request.weight()).sum(),
             Self::Digests(digests) => BASE + size_of::<ReplicaDigest>() * digests.len(),
+            Self::Resources(report) => BASE + 16 * report.replica_bytes.len(),
             Self::LiveReplies(replies) => {
                 replies.iter().flat_map(|(_, replies)| replies).map(|reply| BASE + reply.weight()).sum()
             }

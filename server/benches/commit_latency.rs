@@ -22,7 +22,7 @@ impl Listener for Durable {
     fn background_done(&self, _: u64) {}
     fn mapped(&self, _: File, _: Option<bytes::Bytes>) {}
     fn log_read(&self, _: ShardId, _: u64, _: Option<Vec<Entry>>) {}
-    fn free_space_changed(&self, _: bool) {}
+    fn free_space_changed(&self, _: u64) {}
     fn failed(&self, why: String) {
         panic!("{why}");
     }

@@ -81,7 +81,10 @@ fn respond(
                 None if is_verbose => "can stop\n".to_owned(),
                 None => String::new(),
             };
-            text(StatusCode::OK, format!("ready\n{stop}"))
+            // A full node stays ready, because clients must reach it to delete data.
+            let shortage = shared.counts.lock().shortage;
+            let writes = shortage.map_or_else(String::new, |why| format!("refuses new data: {why}\n"));
+            text(StatusCode::OK, format!("ready\n{stop}{writes}"))
         }
         "/metrics" => {
             let mut response = Response::new(Full::new(Bytes::from(metrics::text(shared, client_registry))));

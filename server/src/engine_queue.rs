@@ -38,18 +38,24 @@ struct Channels {
     work: VecDeque<(Input, usize)>,
     requests: usize,
     bytes: usize,
+    /// Replaces `ENGINE_QUEUE_BYTES_MAX` on a node with little memory.
+    bytes_max: Option<usize>,
     stopped: bool,
 }
 
 impl Channels {
+    fn bytes_max(&self) -> usize {
+        self.bytes_max.unwrap_or(ENGINE_QUEUE_BYTES_MAX)
+    }
+
     fn are_full(&self) -> bool {
-        self.requests >= ENGINE_QUEUE_REQUESTS_MAX || self.bytes + self.urgent_bytes >= ENGINE_QUEUE_BYTES_MAX
+        self.requests >= ENGINE_QUEUE_REQUESTS_MAX || self.bytes + self.urgent_bytes >= self.bytes_max()
     }
 
     fn has_room(&self, channel: Room) -> bool {
         match channel {
             Room::Work => !self.are_full(),
-            Room::Urgent => self.urgent_bytes < ENGINE_QUEUE_BYTES_MAX,
+            Room::Urgent => self.urgent_bytes < self.bytes_max(),
         }
     }
 
@@ -107,6 +113,11 @@ pub struct TurnInputs {
 }
 
 impl EngineQueue {
+    /// Sets the total weight at which the queue is full.
+    pub fn set_bytes_max(&self, bytes: usize) {
+        self.channels.lock().bytes_max = Some(bytes);
+    }
+
     /// Adds an input of `weight` bytes to the urgent channel.
     pub fn post_urgent(&self, input: Input, weight: usize) {
         let mut channels = self.channels.lock();

@@ -28,6 +28,7 @@ use tokio::time::sleep;
 use crate::cache::client_tracking::Pushes;
 use crate::clock;
 use crate::engine_queue::TurnInputs;
+use crate::memory::allocator::release_if_requested;
 use crate::output_queue::Out;
 use crate::shared_state::Shared;
 use crate::storage::{Listener, StorageThreads};
@@ -54,16 +55,8 @@ impl Listener for DiskListener {
         self.0.engine_queue.post_urgent(Input::LogRead { shard, from, entries }, 0);
     }
 
-    fn free_space_changed(&self, has: bool) {
-        if has {
-            tracing::info!("the disk has free space again");
-        } else {
-            tracing::warn!(
-                "the disk is full: until space is free, this node stores no client writes and tries to \
-                 transfer its leadership"
-            );
-        }
-        self.0.engine_queue.post_urgent(Input::DiskHasSpace(has), 0);
+    fn free_space_changed(&self, free_bytes: u64) {
+        self.0.engine_queue.post_urgent(Input::DiskSpace(free_bytes), 0);
     }
 
     fn failed(&self, why: String) {
@@ -123,6 +116,8 @@ pub async fn run(mut engine: Engine, shared: Arc<Shared>, disk: StorageThreads) 
         let mut pushes = Pushes::new();
         if now.mono >= next_tick {
             shared.tracking.tick(now.mono, &mut pushes);
+            shared.read_cache.drop_old_generations();
+            release_if_requested();
             let counts = engine.counts();
             disk.set_message_bytes(counts.message_bytes);
             *shared.counts.lock() = counts;

@@ -16,6 +16,7 @@ pub mod engine_queue;
 pub mod event_loop;
 pub mod founding_record;
 pub mod io_threads;
+pub mod memory;
 pub mod metrics;
 pub mod node;
 pub mod os;

@@ -86,6 +86,19 @@ fn key_metrics(counts: &Counts) -> Vec<Metric> {
     ]
 }
 
+/// Returns the metrics that warn of a full disk and of full memory.
+fn resource_metrics(counts: &Counts) -> Vec<Metric> {
+    use Value::Gauge;
+    vec![
+        ("memory_free_bytes", "Memory that new data may still take on this node", Gauge(counts.free_memory)),
+        (
+            "disk_full",
+            "1 if the disk of this node has no space for new data",
+            Gauge(counts.is_disk_full.into()),
+        ),
+    ]
+}
+
 /// Returns the metrics that show whether all replicas follow the same rules.
 fn level_metrics(counts: &Counts) -> Vec<Metric> {
     use Value::{Counter, Gauge};
@@ -160,12 +173,19 @@ fn all_metrics(shared: &Shared, client_registry: &ClientRegistry) -> Vec<Metric>
             Counter(counts.invalidations_heard),
         ),
     ];
-    [client_metrics(shared, client_registry), engine, key_metrics(&counts), cache, level_metrics(&counts)]
-        .into_iter()
-        .flatten()
-        .chain(aliases::counters().map(|(name, help, n)| (name, help, Counter(n))))
-        .chain(aliases::gauges(&counts).map(|(name, help, n)| (name, help, Gauge(n))))
-        .collect()
+    [
+        client_metrics(shared, client_registry),
+        engine,
+        key_metrics(&counts),
+        cache,
+        level_metrics(&counts),
+        resource_metrics(&counts),
+    ]
+    .into_iter()
+    .flatten()
+    .chain(aliases::counters().map(|(name, help, n)| (name, help, Counter(n))))
+    .chain(aliases::gauges(&counts).map(|(name, help, n)| (name, help, Gauge(n))))
+    .collect()
 }
 
 /// The values of all metrics at one moment. The Prometheus library reads them from here.

@@ -3,7 +3,7 @@
 //! Invariant: at most one node loses data in a run, either by flipped bits or with its whole disk.
 //! So for every shard, a majority of the replicas keeps all data.
 
-use quorate_engine::effect::Input;
+use quorate_engine::effect::{Input, NodeMemory};
 
 use super::network::Quality;
 use super::simulated_cluster::{Event, World};
@@ -21,8 +21,8 @@ pub enum Fault {
     Heal,
     /// Ends the period in which messages between nodes are lost, duplicated or late.
     RestoreQuality,
-    /// Frees space on the disk of this node, which was full.
-    FreeDisk(usize),
+    /// Frees the disk and the memory of this node.
+    EndShortage(usize),
     /// Restarts a node with the volume that it has lacked.
     Remount(usize),
     /// Ends the process of a node that an operator has asked to stop. The node had some time to
@@ -50,7 +50,7 @@ impl World {
         match fault {
             Fault::Heal => self.network.blocked.iter_mut().for_each(|row| row.fill(false)),
             Fault::RestoreQuality => self.network.quality = Quality::GOOD,
-            Fault::FreeDisk(at) => self.post(at, Input::DiskHasSpace(true)),
+            Fault::EndShortage(at) => self.end_shortage(at),
             Fault::Remount(at) => self.remount(at),
             Fault::Stopped(at) => {
                 self.crash(at, false, false);
@@ -92,7 +92,7 @@ impl World {
             15 => self.nodes[self.plan.wrong_clock.unwrap_or(at)].clock.jump(&mut self.fault_rng),
             16 if self.plan.missing_volumes => self.unmount_all_but(at),
             16 if self.plan.disk_losses => self.lose_disk(at),
-            17 if self.plan.full_disks => self.fill_disk(at),
+            17 if self.plan.full_disks => self.begin_shortage(at),
             18 if self.plan.node_stops => self.stop(at),
             19 if self.plan.mapped_bit_flips => self.try_corrupt_mapped_file(at),
             _ => {}
@@ -141,11 +141,23 @@ impl World {
         }
     }
 
-    fn fill_disk(&mut self, at: usize) {
-        self.note(at, &[52], || "has a full disk".into());
-        self.post(at, Input::DiskHasSpace(false));
+    fn begin_shortage(&mut self, at: usize) {
         let until = self.time + self.fault_rng.below(3_000_000);
-        self.schedule(until, Event::Fault(Fault::FreeDisk(at)));
+        let memory =
+            |is_exhausted| Input::Memory(NodeMemory { free_bytes: 0, is_exhausted, ..NodeMemory::UNLIMITED });
+        let shortage = match until % 6 {
+            0 | 1 => Input::DiskSpace(0),
+            2 | 3 => Input::DiskSpace(16 << 20),
+            kind => memory(kind == 5),
+        };
+        self.note(at, &[52], || format!("is short of resources: {shortage:?}"));
+        self.post(at, shortage);
+        self.schedule(until, Event::Fault(Fault::EndShortage(at)));
+    }
+
+    fn end_shortage(&mut self, at: usize) {
+        self.post(at, Input::DiskSpace(u64::MAX));
+        self.post(at, Input::Memory(NodeMemory::UNLIMITED));
     }
 
     /// Stops a node as an operator does. The node gets some time to transfer its leadership before
@@ -225,7 +237,7 @@ impl World {
             self.remount(at);
             self.nodes[at].paused_until = 0;
             self.nodes[at].slow_until = 0;
-            self.post(at, Input::DiskHasSpace(true));
+            self.end_shortage(at);
             let soon = self.time + 1000;
             self.schedule(soon, Event::Start { node: at });
         }

@@ -5,7 +5,7 @@
 
 use quorate_protocol::feature_level::FeatureLevel;
 
-use super::{Engine, StopRisk};
+use super::{Engine, Shortage, StopRisk};
 use crate::cache::mesi_states::State;
 
 /// The counters and other measured values of one node. Counters start at 0 when the node starts.
@@ -15,6 +15,12 @@ pub struct Counts {
     pub session: bool,
     /// Why service would be interrupted if the node stopped now. `None` if it can stop.
     pub stop_risk: Option<StopRisk>,
+    /// Why a shard with a replica on the node refuses writes. `None` if all accept them.
+    pub shortage: Option<Shortage>,
+    /// True if the node's disk has no space for new data.
+    pub is_disk_full: bool,
+    /// The memory that the node may still fill, in bytes.
+    pub free_memory: u64,
     /// The cluster's feature level, as far as the node knows.
     pub feature_level: FeatureLevel,
     /// The number of replicas on other nodes that differ from a local one now.
@@ -80,6 +86,9 @@ impl Engine {
         let mut counts = Counts {
             session: self.has_sessions(),
             stop_risk: self.stop_risk,
+            shortage: self.shortage(),
+            is_disk_full: self.resources.disk.is_full(),
+            free_memory: self.resources.memory.free_bytes,
             feature_level: self.feature_level(),
             diverged_replicas: self.divergence.replicas().count(),
             divergences: self.divergences(),

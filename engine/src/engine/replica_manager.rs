@@ -70,7 +70,6 @@ pub(super) struct Replicas {
     avoids_leadership: BTreeSet<NodeId>,
     contacts: Contacts,
     pub(super) resigning: bool,
-    pub(super) room: bool,
     ticks: u64,
     notices: Vec<(Level, alloc::string::String)>,
 }
@@ -107,9 +106,14 @@ pub(super) fn apply_start_bugs(
 
 impl Replicas {
     pub(super) fn new(members: &MemberList, me: NodeId) -> Self {
-        let mut replicas = Self { room: true, ..Self::default() };
+        let mut replicas = Self::default();
         replicas.set_peers(members, me);
         replicas
+    }
+
+    /// Returns true if another node has reported that it avoids leadership.
+    pub(super) fn avoids_leadership(&self, node: NodeId) -> bool {
+        self.avoids_leadership.contains(&node)
     }
 
     /// Sets the nodes to which this node (`me`) sends its regular reports: all other members.
@@ -231,7 +235,7 @@ impl Engine {
             }
             self.make_replica(mono, &message);
             let shard = self.shards.get_mut(&message.shard);
-            if let Some(shard) = shard.filter(|shard| self.replicas.room || !shard.would_write(&message)) {
+            if let Some(shard) = shard.filter(|shard| self.resources.may_store(shard, &message)) {
                 let id = message.shard;
                 self.ready_shards.insert(id);
                 shard.receive(mono, message, &self.meta);
@@ -352,7 +356,7 @@ impl Engine {
     }
 
     fn avoids_leadership(&self) -> bool {
-        self.replicas.resigning || !self.replicas.room || self.disk_speed.is_stalled()
+        self.replicas.resigning || self.resources.disk.is_full() || self.disk_speed.is_stalled()
     }
 
     /// For the shards that this node leads: adds replicas on the nodes that should have one,

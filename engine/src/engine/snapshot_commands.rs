@@ -10,8 +10,8 @@
 //! - A node writes one snapshot at a time. Several SNAPSHOT requests can share a snapshot. If the
 //!   newest snapshot of a shard is recent enough for a request, no new one is written.
 //! - The numbers of waiting SNAPSHOT requests and of concurrent SNAPSHOT READ requests are limited.
-//!   A SNAPSHOT request fails if the disk is full, if this node no longer holds the shard, or if
-//!   its replica lacks committed entries for too long.
+//!   A SNAPSHOT request fails if a snapshot does not fit on the disk, if this node no longer holds
+//!   the shard, or if its replica lacks committed entries for too long.
 //! - A client that copies a snapshot delays the next snapshot of that shard, but only for a limited
 //!   time (`COPY_GRACE_US`, and `DELAYED_LOG_MIN` in `snapshot_scheduler.rs`).
 
@@ -119,15 +119,22 @@ impl Engine {
         if demand.named_by.is_some() {
             return None;
         }
-        if !self.replicas.room {
-            let text = "the disk of this node is full; free some space there and send SNAPSHOT again";
-            return Some(Reply::error(Code::Busy, text));
-        }
         let try_again = |text| Some(Reply::error(Code::TryAgain, text));
         for (id, index) in &demand.wanted {
             let Some(shard) = self.shards.get(id) else {
                 return try_again(format!("this node no longer holds shard {}; send SNAPSHOT again", id.0));
             };
+            let disk = &self.resources.disk;
+            let lacks_space = if shard.applied() < *index {
+                disk.is_full() && !shard.resources().needs_full_replicas
+            } else {
+                shard.is_writing_postponed(mono) || !disk.has_space_for_snapshot(shard)
+            };
+            let is_written = shard.snapshot_report().is_some_and(|report| report.at.0 >= *index);
+            if lacks_space && !is_written && !shard.is_writing() {
+                let text = "the disk of this node is full; free some space there and send SNAPSHOT again";
+                return Some(Reply::error(Code::Busy, text));
+            }
             if shard.applied() < *index && mono > demand.since + CATCH_UP_TIMEOUT_US {
                 let text = "lacks committed entries; retry later, or use another node";
                 return try_again(format!("this node's replica of shard {} {text}", id.0));
@@ -143,7 +150,7 @@ impl Engine {
             self.shards.get(&id).is_some_and(|shard| {
                 let reached = shard.snapshot_report().map_or(0, |report| report.at.0);
                 let free = !shard.is_snapshot_needed(mono) || mono > since + COPY_GRACE_US;
-                reached < index && shard.applied() >= index && shard.may_begin_snapshot() && free
+                reached < index && shard.applied() >= index && self.can_write_snapshot(mono, shard) && free
             })
         };
         let demands = self.demands.waiting.iter();

@@ -4,11 +4,12 @@
 //! replaced all entries in them. So a shard writes a snapshot when its oldest log entry is too old:
 //! since this entry was written, the journal has grown by `log_floor` plus half the size of all
 //! snapshots. If this holds for several shards, the shard with the oldest entry goes first. This
-//! keeps the disk use below about twice the live data. Snapshots that clients request have priority
+//! keeps the disk use below about twice the live data. A shard also writes a snapshot after a
+//! fifth of its data was deleted. Snapshots that clients request have priority
 //! (`snapshot_commands.rs`).
 //!
 //! Invariants:
-//! - A node writes one snapshot at a time.
+//! - A node writes one snapshot at a time, and only if it probably fits on the disk.
 //! - Work on snapshots takes at most a few milliseconds of a turn.
 
 use alloc::collections::VecDeque;
@@ -20,9 +21,12 @@ use quorate_protocol::id::{Index, NodeId, ShardId};
 use quorate_protocol::peer::SnapshotFrame;
 
 use super::Engine;
+use super::resources::postponement_line;
+use crate::deliberate_bugs::Bug;
 use crate::effect::{Effect, Effects};
 use crate::journal::{BLOCK, Entry, File, SEGMENT_SIZE};
 use crate::shard::{PIECE, Shard, gone};
+use crate::shard_set::ShardSet;
 
 /// A shard writes a snapshot when the journal has grown by at least this many bytes. This is the
 /// default of `Config::log_floor`.
@@ -40,6 +44,9 @@ const _: () = assert!(LOG_MEMORY as u64 >= 4 * SEGMENT_SIZE, "followers rarely n
 /// more than twice the size of the snapshot with its messages. The follower is then too slow to
 /// catch up.
 const DELAYED_LOG_MIN: u64 = 1 << 30;
+
+/// A shard writes a snapshot this long after much of its data was deleted.
+const SHRINK_DELAY_US: u64 = 4_000_000;
 
 /// In one turn, all shards together load about this many bytes of the snapshots that they fetch
 /// from other nodes. This takes a few milliseconds.
@@ -106,7 +113,8 @@ impl Engine {
             fx.extend(shard.take_wanted_maps().into_iter().map(Effect::Map));
             fx.extend(shard.take_read_ahead().map(Effect::ReadAhead));
             fx.extend(shard.new_cold_file().map(Effect::BypassCache));
-            self.must_check_snapshots |= shard.write_messages(&mut self.background.may_slice);
+            let has_space = self.resources.disk.has_space_for(shard.message_bytes() as u64);
+            self.must_check_snapshots |= shard.write_messages(has_space, &mut self.background.may_slice);
             shard.load_rows(mono, fetching, &mut self.background.load_budget);
             while let Some(ios) = shard.background(&mut self.background.may_slice) {
                 let number = self.background.next;
@@ -126,41 +134,71 @@ impl Engine {
         if self.shards.values().any(Shard::is_writing) {
             return;
         }
-        let counter = self.background.written;
-        if let Some((&id, shard)) = self.shards.iter_mut().find(|(_, shard)| shard.wants_snapshot()) {
-            self.in_background.insert(id);
-            return shard.begin_snapshot(counter);
+        let shrunk = self.shrunk_shard(mono);
+        let wanted = self
+            .shards
+            .iter()
+            .find(|(_, shard)| shard.wants_snapshot() && self.can_write_snapshot(mono, shard));
+        let urgent = wanted.map(|(&id, _)| id).or_else(|| self.requested_snapshot(mono));
+        let Some(id) = urgent.or(shrunk).or_else(|| self.due_shard(mono)) else { return };
+        let Some(shard) = self.shards.get_mut(&id) else { return };
+        self.in_background.insert(id);
+        if urgent.is_some() || !shard.moves_messages_before_snapshot(!self.resources.disk.is_full()) {
+            shard.begin_snapshot(self.background.written);
         }
-        if let Some(id) = self.requested_snapshot(mono)
-            && let Some(shard) = self.shards.get_mut(&id)
-        {
-            self.in_background.insert(id);
-            return shard.begin_snapshot(counter);
+    }
+
+    /// Returns true if the shard can begin a snapshot now, and the disk has space for it.
+    pub(super) fn can_write_snapshot(&self, mono: u64, shard: &Shard) -> bool {
+        shard.may_begin_snapshot()
+            && !shard.is_writing_postponed(mono)
+            && self.resources.disk.has_space_for_snapshot(shard)
+    }
+
+    /// Returns a shard whose files contain much deleted data. Followers do not delay its snapshot,
+    /// because they catch up sooner with the new one.
+    fn shrunk_shard(&mut self, mono: u64) -> Option<ShardId> {
+        let is_full = self.resources.disk.is_full();
+        let least_bytes = self.background.floor / 4 / u64::from(self.meta.shards);
+        let mut shrunk = ShardSet::default();
+        for (&id, shard) in &mut self.shards {
+            let footprint = shard.footprint();
+            let (bytes, delay_us) = if is_full {
+                (least_bytes / 4 + footprint.snapshot_bytes / 16, SHRINK_DELAY_US / 8)
+            } else {
+                (least_bytes + footprint.stored_bytes / 4, SHRINK_DELAY_US)
+            };
+            shrunk.set(id, shard.has_shrunk(mono, bytes, delay_us));
         }
+        let can_begin =
+            |shard: &Shard| self.can_write_snapshot(mono, shard) && !shard.is_snapshot_copied(mono);
+        let is_ignored = self.replica_config.bug.is(Bug::DeletedDataKept);
+        shrunk.iter().find(|id| !is_ignored && self.shards.get(id).is_some_and(can_begin))
+    }
+
+    /// Returns the shard with the oldest log entry, if that is too old.
+    fn due_shard(&self, mono: u64) -> Option<ShardId> {
+        let Background { written, floor, .. } = self.background;
         let live: u64 = self.shards.values().map(Shard::snapshot_size).sum();
         let reports = self.shards.values().filter_map(Shard::snapshot_report);
         let fetched: u64 = reports.map(|report| report.bytes).sum();
         // On a full disk, a snapshot is due early, because the journal files that it replaces can
         // then be deleted.
-        let has_space = self.replicas.room;
-        let bound = if has_space { self.background.floor + live / 2 } else { self.background.floor / 16 };
+        let has_space = !self.resources.disk.is_full();
+        let bound = if has_space { floor + live / 2 } else { (live / 2).clamp(floor / 16, floor) };
         // Bytes that this node has written since the oldest entry of this shard. Each shard is
         // judged by its own oldest entry: if another shard has older entries but cannot take a
         // snapshot (for example, because they are not committed), then a new snapshot of this shard
         // would free no file.
-        let kept = |shard: &Shard| shard.oldest_entry().map_or(0, |oldest| counter - oldest);
-        let due = |(_, shard): &(&ShardId, &mut Shard)| {
+        let kept = |shard: &Shard| shard.oldest_entry().map_or(0, |oldest| written - oldest);
+        let due = |(_, shard): &(&ShardId, &Shard)| {
             let kept = kept(shard);
-            let may_delay = has_space && kept <= DELAYED_LOG_MIN.max(2 * fetched);
+            let all_have_space = has_space && !shard.resources().has_full_replica;
+            let may_delay = all_have_space && kept <= DELAYED_LOG_MIN.max(2 * fetched);
             let is_due = kept > bound || shard.wants_to_remove_files();
-            is_due && shard.may_begin_snapshot() && !(may_delay && shard.is_snapshot_needed(mono))
+            is_due && self.can_write_snapshot(mono, shard) && !(may_delay && shard.is_snapshot_needed(mono))
         };
-        if let Some((&id, shard)) = self.shards.iter_mut().filter(due).max_by_key(|(_, shard)| kept(shard)) {
-            self.in_background.insert(id);
-            if !shard.moves_messages_before_snapshot(has_space) {
-                shard.begin_snapshot(counter);
-            }
-        }
+        self.shards.iter().filter(due).max_by_key(|(_, shard)| kept(shard)).map(|(&id, _)| id)
     }
 
     /// Called when the server has mapped a file with queue messages into memory, or has failed to
@@ -236,6 +274,10 @@ impl Engine {
             }
             SnapshotFrame::Piece(piece) => {
                 if let Some(shard) = self.shards.get_mut(&piece.at.shard) {
+                    if shard.fetches() && !self.resources.disk.take_credit(piece.bytes.len() as u64) {
+                        shard.postpone_fetching(mono);
+                        fx.push(postponement_line("disk space to fetch", piece.at.shard));
+                    }
                     shard.receive_piece(mono, &piece);
                     self.ready_shards.insert(piece.at.shard);
                 }

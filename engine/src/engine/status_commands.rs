@@ -84,6 +84,7 @@ impl Engine {
     fn status(&self) -> Reply {
         let shard = |r: ShardReport| {
             let differing = self.divergence.replicas().filter(|(shard, _)| *shard == r.shard);
+            let shortage = self.shards.get(&r.shard).and_then(|shard| shard.resources().shortage());
             let fields = [
                 ("shard", Reply::int(u64::from(r.shard.0))),
                 ("role", Reply::text(r.role.word())),
@@ -95,6 +96,7 @@ impl Engine {
                 ("snapshot", Reply::int(r.snapshot)),
                 ("level", level(Some(r.level))),
                 ("differs_from", Reply::Array(differing.map(|(_, node)| Reply::int(node.0)).collect())),
+                ("writes", Reply::text(shortage.map_or_else(|| "ok".into(), |why| format!("no: {why}")))),
             ];
             map(fields)
         };
@@ -113,6 +115,8 @@ impl Engine {
             ),
             ("shards", Reply::Array(self.report().into_iter().map(shard).collect())),
             ("reported_level", level(self.reported_level())),
+            ("disk", fullness(self.resources.disk.is_full())),
+            ("memory", fullness(self.resources.memory.free_bytes == 0)),
         ])
     }
 
@@ -155,6 +159,10 @@ impl Engine {
         };
         Reply::Array((0..self.meta.shards).map(shard).collect())
     }
+}
+
+fn fullness(is_full: bool) -> Reply {
+    Reply::text(if is_full { "full" } else { "ok" })
 }
 
 fn level(level: Option<FeatureLevel>) -> Reply {

@@ -76,9 +76,8 @@ impl Shard {
     }
 
     /// Returns an error if the leader must reject a request: because too many requests are in
-    /// progress, or because an earlier request of the same connection was rejected. If the disk is
-    /// full, writes of clients are rejected too. The requests of nodes (session renewals and
-    /// notices of closed connections) are still accepted then.
+    /// progress, because an earlier request of the same connection was rejected, or because the
+    /// disks are full.
     fn check(&self, asker: &Requester, run: u64, work: &Work) -> Result<(), Reply> {
         let refused = self.refused.get(&(asker.conn.node, asker.conn.counter));
         if refused.is_some_and(|&refused| run <= refused) && !self.config.bug.is(Bug::AppliedAfterRejection) {
@@ -95,17 +94,7 @@ impl Shard {
             let text = format!("shard {} has too many commands in flight; retry later", self.id.0);
             return Err(Reply::error(Code::Busy, text));
         }
-        let is_of_client = matches!(work, Work::Op(_) | Work::OpenClient);
-        if let Some(why) = self.write_refusal.filter(|_| is_of_client && !work.is_read()) {
-            let text = format!("shard {} rejects writes: {why}", self.id.0);
-            return Err(Reply::error(Code::Busy, text));
-        }
-        Ok(())
-    }
-
-    /// Sets the reason why writes of clients are rejected, or `None` to accept them.
-    pub(crate) fn set_no_room(&mut self, why: Option<&'static str>) {
-        self.write_refusal = why;
+        self.check_disk_space(work)
     }
 
     /// Called when the link from a node is down, and when there is a new one. Forgets which

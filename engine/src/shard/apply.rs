@@ -19,6 +19,10 @@ use crate::state::work_budget::WorkBudget;
 impl Shard {
     /// Applies an entry. `is_unanswered` says whether a request of this node still needs a reply.
     pub(super) fn apply(&mut self, now: u64, entry: Entry, is_unanswered: &impl Fn(&Requester) -> bool) {
+        if self.is_state_dropped {
+            self.misses_state = true;
+            return;
+        }
         assert!(entry.index == self.applied + 1, "entries are applied in order and without gaps");
         (self.applied, self.applied_term) = (entry.index, entry.term);
         self.proposals.applied(now, entry.index);

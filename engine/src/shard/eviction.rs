@@ -4,7 +4,7 @@
 //! computes how much memory its keys will use when all accepted commands are applied. If this
 //! exceeds the limit, the write is rejected with -OOM, or it waits until the least recently used
 //! keys have been evicted. An eviction is a command in the log, so all replicas evict the same
-//! keys.
+//! keys. The same happens when a node with a replica has no memory left (`shortage.rs`).
 //!
 //! Invariants:
 //! - A write that is rejected with -OOM was never proposed.
@@ -29,9 +29,10 @@ use quorate_protocol::limits::{EVICTED_AT_ONCE, EXAMINED_PER_TURN_MAX, STORE_MAX
 use quorate_protocol::op::Op;
 use quorate_protocol::peer::{Principal, Response, Work};
 use quorate_protocol::reply::{Code, Reply};
+use quorate_protocol::resources::Demand;
 
-use super::Shard;
 use super::invalidation::{Conn, ContinueReason, Job};
+use super::{Shard, Shortage};
 use crate::cache::directory::Directory;
 use crate::state::command_batch::Logged;
 use crate::state::keys::Keys;
@@ -49,6 +50,8 @@ const LINE_LIFE_US: u64 = 5_000_000;
 const SAMPLES: usize = 16;
 /// The search for `SAMPLES` keys that can be evicted examines at most this many random keys.
 const EXAMINED_MAX: usize = 256;
+/// Eviction keeps one part in this many of each node's memory free.
+const MARGIN_PARTS: u64 = 16;
 /// The largest number of keys that one eviction command removes.
 const KEYS_PER_COMMAND: usize = 16;
 /// Every logged command names a connection. To evict keys, a leader uses these two connection
@@ -77,7 +80,10 @@ pub(super) enum Fits {
     Yes,
     /// There will be enough memory when other keys have been evicted.
     Later,
+    /// The keys have reached their limit.
     No,
+    /// A node with a replica has too little memory.
+    NodeIsFull,
 }
 
 /// The memory limit of a shard and the writes that wait for memory.
@@ -182,7 +188,14 @@ impl Shard {
     /// longer to compute.
     pub(super) fn fits(&mut self, logged: &Logged) -> Fits {
         let most = most(&logged.work);
-        if most == 0 || self.has_stored_reply(&logged.asker) {
+        let is_tight = self.free_memory_bytes() <= most + self.eviction_margin_bytes();
+        if (most == 0 && !is_tight) || self.has_stored_reply(&logged.asker) {
+            return Fits::Yes;
+        }
+        if is_tight && !self.fits_nodes(logged) {
+            return Fits::NodeIsFull;
+        }
+        if most == 0 {
             return Fits::Yes;
         }
         let store = &self.state.keys;
@@ -196,6 +209,41 @@ impl Shard {
             return Fits::Yes;
         }
         if self.eviction.limit.evicts && growth <= max { Fits::Later } else { Fits::No }
+    }
+
+    /// With eviction, keys leave this much memory of the nodes to locks and messages.
+    fn eviction_margin_bytes(&self) -> u64 {
+        if self.eviction.limit.evicts { self.resources.tightest.1.capacity_bytes / MARGIN_PARTS } else { 0 }
+    }
+
+    /// Returns true if all replicas have memory for a write, or can get it by eviction. In the
+    /// second case, lowers the limit for keys. The write then evicts twice as much as it adds, so
+    /// the shortage ends.
+    fn fits_nodes(&mut self, logged: &Logged) -> bool {
+        let (demand, free) = (logged.work.demand(), self.free_memory_bytes());
+        if demand == Demand::Frees {
+            return true;
+        }
+        if self.resources.tightest.1.is_exhausted || (demand == Demand::Adds && free == 0) {
+            return false;
+        }
+        let growth = self.growth(&self.state.keys, logged);
+        let kept = self.claimed(&self.state.keys).min(self.eviction.limit.max).saturating_sub(growth);
+        let must_evict =
+            self.eviction.limit.evicts && growth > 0 && growth + self.eviction_margin_bytes() > free;
+        if must_evict && kept >= growth {
+            self.eviction.limit.max = kept;
+            return true;
+        }
+        // A snapshot in progress keeps the old values.
+        (if self.is_writing() { most(&logged.work) } else { growth }) <= free
+    }
+
+    /// Gives the keys their configured limit again, if the nodes have enough memory.
+    pub(super) fn restore_key_limit(&mut self) {
+        if self.free_memory_bytes() > self.eviction_margin_bytes() || self.eviction.waiting.is_empty() {
+            self.eviction.limit = self.config.memory_limit;
+        }
     }
 
     /// Returns true if this request took effect earlier and was sent again. It then only gets its
@@ -252,16 +300,32 @@ impl Shard {
             return -signed(frees);
         }
         let most = most(work);
-        let near = most > 0 && self.claimed(store) + most > self.eviction.limit.max;
+        let is_tight =
+            || self.free_memory_bytes().saturating_sub(most) < self.resources.tightest.1.free_bytes / 8 * 7;
+        let near = most > 0 && (self.claimed(store) + most > self.eviction.limit.max || is_tight());
         signed(if near { self.growth(store, logged) } else { most })
     }
 
     pub(super) fn reject_for_memory(&mut self, asker: &Requester, sending: u32) {
+        if self.eviction.limit != self.config.memory_limit {
+            return self.reject_for_node_memory(asker, sending);
+        }
         self.eviction.refused += 1;
         let text = format!(
             "command not allowed when used memory > 'maxmemory'. The keys of shard {} use all {} bytes: delete \
              keys, or raise store-max-memory",
             self.id.0, self.eviction.limit.max
+        );
+        self.reject(asker.conn, asker.request, sending, Response::Reply(Reply::error(Code::Oom, text)));
+    }
+
+    pub(super) fn reject_for_node_memory(&mut self, asker: &Requester, sending: u32) {
+        self.eviction.refused += 1;
+        let text = format!(
+            "command not allowed when used memory > 'maxmemory'. Shard {} takes no more data, because {}: delete \
+             data, or give the node more memory",
+            self.id.0,
+            Shortage::Memory(self.resources.tightest.0)
         );
         self.reject(asker.conn, asker.request, sending, Response::Reply(Reply::error(Code::Oom, text)));
     }

@@ -211,6 +211,7 @@ impl Shard {
                 self.block_connection(conn, Job::Write { sending, logged, gave_up });
             }
             Fits::No => self.reject_for_memory(&logged.asker, sending),
+            Fits::NodeIsFull => self.reject_for_node_memory(&logged.asker, sending),
         }
     }
 
@@ -429,7 +430,7 @@ impl Shard {
     /// If the node that forwarded this read may cache the value in the reply, returns the
     /// permission. It is sent with the reply.
     pub(super) fn grant_for(&mut self, now: u64, read: &Read) -> Option<Grant> {
-        if read.line == 0 || now >= self.lease {
+        if read.line == 0 || now >= self.lease || !self.has_memory_for_caching() {
             return None;
         }
         let key = read.work.line()?;

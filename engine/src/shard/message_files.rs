@@ -189,6 +189,11 @@ impl MessageFiles {
         self.has_delayed_snapshot = false;
     }
 
+    /// Called when the snapshot in progress is given up.
+    pub(super) fn cancel_snapshot(&mut self) {
+        self.next_snapshot = Vec::new();
+    }
+
     /// Called when a new snapshot is on stable storage, and the next replica record names it.
     pub(super) fn adopt_snapshot(&mut self, state: &State) {
         let chunks = take(&mut self.next_snapshot);
@@ -261,6 +266,17 @@ impl Shard {
         self.state.queues.memory_bytes() + usize::try_from(buffered).expect("the buffers are in memory")
     }
 
+    /// The length of the mapped message files that contain messages which are not deleted.
+    pub(super) fn used_file_bytes(&self) -> u64 {
+        let files = &self.message_files;
+        let mapped = self.state.queues.files().filter(|file| Some(*file) != files.unfinished());
+        mapped.filter_map(|file| files.lengths.get(&file)).sum()
+    }
+
+    pub(super) fn writes_message_file(&self) -> bool {
+        self.message_files.work != Work::Idle
+    }
+
     fn file_limit(&self) -> u64 {
         (FILE_LIMIT * self.config.message_memory) as u64
     }
@@ -277,11 +293,14 @@ impl Shard {
 
     /// Continues the work on message files. `may_slice` is `true` while this turn may still write
     /// to a file. If the function writes, it sets `may_slice` to `false`. Returns true if it has
-    /// completed a file, for which a snapshot may have waited.
-    pub(crate) fn write_messages(&mut self, may_slice: &mut bool) -> bool {
+    /// completed a file, for which a snapshot may have waited. A new file begins only if the disk
+    /// `has_space` for it.
+    pub(crate) fn write_messages(&mut self, has_space: bool, may_slice: &mut bool) -> bool {
         self.message_files.check_next_chunk(self.id);
         match self.message_files.work {
-            Work::Idle if !self.state.queues.is_walking() && !self.fetches() => self.begin_message_file(),
+            Work::Idle if has_space && !self.state.queues.is_walking() && !self.fetches() => {
+                self.begin_message_file()
+            }
             Work::Writing(number) if take(may_slice) => {
                 self.write_chunk(number);
                 let is_full = self.message_files.lengths[&number] >= self.file_limit();
@@ -397,7 +416,7 @@ impl Shard {
     pub(crate) fn take_damage(&mut self) -> Option<String> {
         let wrong = "the checksum of a message is wrong";
         let damage = self.state.queues.take_damage().map(|file| damage_report(self.id, file, wrong));
-        damage.or_else(|| self.message_files.damage.take())
+        damage.or_else(|| self.message_files.damage.take()).or_else(|| self.dropped_state_report())
     }
 }
 

@@ -25,6 +25,7 @@ mod admission;
 mod apply;
 mod checkpoints;
 mod eviction;
+mod footprint;
 mod getv_fill;
 mod invalidation;
 mod load;
@@ -34,6 +35,7 @@ mod proposals;
 mod reads;
 pub mod replay;
 mod replica_changes;
+mod shortage;
 mod snapshot_transfer;
 
 use alloc::collections::BTreeMap;
@@ -60,6 +62,7 @@ use crate::state::queues::FileNumber;
 use checkpoints::Checkpoints;
 use eviction::Eviction;
 pub(crate) use eviction::MemoryLimit;
+use footprint::Footprint;
 use getv_fill::Fills;
 use invalidation::Invalidations;
 pub(crate) use load::LoadError;
@@ -67,6 +70,8 @@ use load::{check_entry, load_snapshot};
 use message_files::MessageFiles;
 pub(crate) use metrics::ShardCounters;
 use proposals::{Admitted, Proposal, Proposals, split_for_entry};
+pub(crate) use shortage::ShardResources;
+pub use shortage::Shortage;
 use snapshot_transfer::SnapshotTransfer;
 pub(crate) use snapshot_transfer::{PIECE, SnapshotReport, gone};
 
@@ -239,8 +244,12 @@ pub(crate) struct Shard {
     eviction: Eviction,
     counters: ShardCounters,
     fills: Fills,
-    /// If the node must reject writes of clients, for example because its disk is full: the reason.
-    write_refusal: Option<&'static str>,
+    resources: ShardResources,
+    footprint: Footprint,
+    /// True if `state` lacks its data, which a fetched snapshot will replace (`drop_state`).
+    is_state_dropped: bool,
+    /// True if an entry was committed while the state was dropped.
+    misses_state: bool,
     reads: Vec<Read>,
     rounds: BTreeMap<u64, Round>,
     ready_reads: BTreeMap<Index, Vec<Read>>,
@@ -294,6 +303,7 @@ impl Shard {
             this.state = replica_config.configure(state);
         }
         this.message_files.found(&messages, &this.state);
+        this.measure();
         this.replayed = replayed;
         this.transfer.has_entries(has_entries);
         this.changed = false;
@@ -366,7 +376,10 @@ impl Shard {
             eviction: Eviction::new(config.memory_limit),
             counters: ShardCounters::default(),
             fills: Fills::default(),
-            write_refusal: None,
+            resources: ShardResources::unlimited(meta.node),
+            footprint: Footprint::default(),
+            is_state_dropped: false,
+            misses_state: false,
             reads: Vec::new(),
             rounds: BTreeMap::new(),
             ready_reads: BTreeMap::new(),
@@ -435,7 +448,7 @@ impl Shard {
     }
 
     /// Returns true if this message would make the replica write data of clients to the disk. A
-    /// node with a full disk ignores such messages.
+    /// node with a full disk may ignore such messages.
     #[must_use]
     pub(crate) fn would_write(&self, message: &RaftMessage) -> bool {
         message.kind == SNAPSHOT
@@ -456,6 +469,7 @@ impl Shard {
         self.tick_directory(now);
         self.tick_fills(now);
         self.watch_transfers(now);
+        self.measure();
     }
 
     /// Processes a Raft message of another replica. The offer of a snapshot is handled here,

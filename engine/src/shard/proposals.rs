@@ -131,6 +131,7 @@ pub(super) struct Proposals {
     growth: Growth,
     /// The window: no further command is proposed while `weight` is at least this large.
     window: usize,
+    window_max: usize,
 }
 
 impl Default for Proposals {
@@ -145,6 +146,7 @@ impl Default for Proposals {
             bytes: 0,
             growth: 0,
             window: 4 * WINDOW_BYTES_MIN,
+            window_max: IN_FLIGHT_BYTES_MAX,
         }
     }
 }
@@ -163,6 +165,12 @@ impl Proposals {
     /// Returns the total size in bytes of the commands that are not applied yet.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Keeps the window below about this many bytes.
+    pub(super) fn limit_window(&mut self, bytes: usize) {
+        self.window_max = bytes.clamp(4 * WINDOW_BYTES_MIN, IN_FLIGHT_BYTES_MAX);
+        self.window = self.window.min(self.window_max);
     }
 
     /// Returns true if a further heavy command can be accepted. Other commands do not count here,
@@ -251,7 +259,7 @@ impl Proposals {
             if latency > TARGET_LATENCY_US {
                 self.window = self.window.saturating_sub(proposal.weight / 2).max(WINDOW_BYTES_MIN);
             } else if latency < TARGET_LATENCY_US / 2 {
-                self.window = (self.window + proposal.weight).min(IN_FLIGHT_BYTES_MAX);
+                self.window = (self.window + proposal.weight).min(self.window_max);
             }
         }
     }

@@ -54,6 +54,10 @@ const OFFER_RETRY_US: u64 = 150 * TICK;
 /// waits for a new offer.
 const SENDER_TIMEOUT_US: u64 = 500 * TICK;
 
+/// After a snapshot was given up for lack of disk space or memory, the next attempt waits this
+/// long, in microseconds.
+const POSTPONEMENT_US: u64 = 500 * TICK;
+
 /// A client copies a snapshot piece by piece. If it reads no piece for this time, in microseconds,
 /// the snapshot may be replaced.
 const COPY_TIMEOUT_US: u64 = 250 * TICK;
@@ -181,6 +185,13 @@ pub(super) struct SnapshotTransfer {
     /// The time at which a client last read a piece of the newest snapshot. `None` if no client has
     /// read one, or if a client has read the last piece, so that its copy is complete.
     copied: Option<u64>,
+    /// No snapshot is written before this time.
+    write_after_us: u64,
+    /// The snapshot with this index is not fetched before this time.
+    fetch_after: (Index, u64),
+    /// True if `batches` end with the removal of an unfinished file. They do not wait then, because
+    /// on a full disk the writes in progress end only when the server sees the removal.
+    is_removal_queued: bool,
 }
 
 impl SnapshotTransfer {
@@ -203,6 +214,13 @@ impl SnapshotTransfer {
         if let Some((_, state)) = self.loaded.take() {
             state.discard(deferred);
         }
+    }
+
+    /// Lets nothing happen when the batches with this purpose are done. The sync of a snapshot that
+    /// was given up must not be taken for the sync of the next one.
+    fn ignore(&mut self, ignored: Purpose) {
+        let purposes = self.in_progress.iter_mut().chain(&mut self.purposes);
+        purposes.filter(|purpose| **purpose == ignored).for_each(|purpose| *purpose = Purpose::Bytes);
     }
 
     pub(super) fn queue_batch(&mut self, purpose: Purpose, batch: Vec<Io>) {
@@ -266,7 +284,7 @@ impl Shard {
         // use the same file.
         let files = &self.transfer;
         let free = files.writing.is_none() && files.fetching.is_none() && files.loaded.is_none();
-        free && self.applied > self.row.snapshot.0
+        free && !self.is_state_dropped && self.applied > self.row.snapshot.0
     }
 
     /// Returns true if the leader should write a new snapshot, because a follower cannot use the
@@ -285,16 +303,54 @@ impl Shard {
         let writer = Writer::new(header, &mut self.state);
         self.end_message_file();
         self.message_files.begin_snapshot(&self.state);
+        self.footprint.forget_peak();
+        self.measure();
         self.transfer.is_rejected = false;
         self.transfer.begun = counter;
         self.transfer.writing = Some(Writing { writer, complete: false });
+    }
+
+    /// The disk space that the next snapshot, or the one in progress, still needs.
+    #[must_use]
+    pub(crate) fn unwritten_snapshot_bytes(&self) -> u64 {
+        let written = self.transfer.writing.as_ref().map_or(0, |writing| writing.writer.len());
+        self.footprint.snapshot_bytes.saturating_sub(written)
+    }
+
+    /// Gives up the snapshot that is being written, and begins no other for a while.
+    pub(crate) fn postpone_writing(&mut self, now: u64) {
+        self.cancel_writing();
+        self.transfer.write_after_us = now + POSTPONEMENT_US;
+    }
+
+    #[must_use]
+    pub(crate) fn is_writing_postponed(&self, now: u64) -> bool {
+        now < self.transfer.write_after_us
+    }
+
+    pub(super) fn cancel_writing(&mut self) {
+        let Some(Writing { writer, .. }) = self.transfer.writing.take() else { return };
+        self.transfer.ignore(Purpose::Written);
+        self.state.end_walk();
+        self.message_files.cancel_snapshot();
+        self.footprint.raise_peak(self.snapshot_report().map_or(0, |report| report.bytes));
+        self.drop_file(writer.header().index);
+    }
+
+    /// Gives up the snapshot that is being fetched, and ignores offers of it for a while.
+    pub(crate) fn postpone_fetching(&mut self, now: u64) {
+        if let Some(fetching) = &self.transfer.fetching {
+            self.transfer.fetch_after = (fetching.offer.index, now + POSTPONEMENT_US);
+        }
+        self.give_up_fetching();
     }
 
     /// Returns the next batch of file operations, unless too many are in progress. `may_slice` is
     /// `true` while this turn may still write a part of a snapshot, and becomes `false` when one
     /// was written.
     pub(crate) fn background(&mut self, may_slice: &mut bool) -> Option<Vec<Io>> {
-        if self.transfer.in_progress.len() >= BATCHES_IN_PROGRESS_MAX {
+        self.transfer.is_removal_queued &= !self.transfer.batches.is_empty();
+        if self.transfer.in_progress.len() >= BATCHES_IN_PROGRESS_MAX && !self.transfer.is_removal_queued {
             return None;
         }
         if self.transfer.batches.is_empty() && *may_slice {
@@ -382,6 +438,9 @@ impl Shard {
         }
         if offer.index <= self.applied {
             return self.consensus.decline(now, offer);
+        }
+        if offer.index == self.transfer.fetch_after.0 && now < self.transfer.fetch_after.1 {
+            return;
         }
         match &mut self.transfer.fetching {
             Some(fetching) if (fetching.offer.index, fetching.offer.from) == (offer.index, offer.from) => {
@@ -560,12 +619,7 @@ impl Shard {
 
     fn give_up_fetching(&mut self) {
         let Some(fetching) = self.transfer.fetching.take() else { return };
-        // A sync of this file may still be in progress. When it is done, it must not be taken for
-        // the sync of the next fetched snapshot.
-        let purposes = self.transfer.in_progress.iter_mut().chain(&mut self.transfer.purposes);
-        purposes
-            .filter(|purpose| **purpose == Purpose::Fetched)
-            .for_each(|purpose| *purpose = Purpose::Bytes);
+        self.transfer.ignore(Purpose::Fetched);
         self.remove_fetched(fetching.offer.index);
         fetching.loader.discard(&mut self.deferred);
     }
@@ -582,6 +636,7 @@ impl Shard {
     fn drop_file(&mut self, index: Index) {
         let file = File::Snapshot(self.id, index);
         self.transfer.queue_batch(Purpose::Bytes, alloc::vec![Io::Remove { file }]);
+        self.transfer.is_removal_queued = true;
     }
 
     /// Called when a fetched snapshot is synced. Asks Raft to install it, or discards it if it is
@@ -617,6 +672,8 @@ impl Shard {
         (self.transfer.time, self.transfer.copied) = (header.time, None);
         self.reset = Some(at);
         self.transfer.oldest = None;
+        self.is_state_dropped = false;
+        self.footprint.forget_peak();
         self.message_files.install_snapshot(&self.state);
     }
 
@@ -655,7 +712,13 @@ impl Shard {
     pub(crate) fn is_snapshot_needed(&self, now: u64) -> bool {
         !self.transfer.asked.is_empty()
             || self.consensus.has_follower_far_behind(now)
-            || self.transfer.copied.is_some_and(|copied| now < copied + COPY_TIMEOUT_US)
+            || self.is_snapshot_copied(now)
+    }
+
+    /// Returns true while a client copies the newest snapshot.
+    #[must_use]
+    pub(crate) fn is_snapshot_copied(&self, now: u64) -> bool {
+        self.transfer.copied.is_some_and(|at| now < at + COPY_TIMEOUT_US)
     }
 
     /// Returns the parts of files that contain the next `length` bytes of the newest snapshot. `at`
@@ -676,9 +739,14 @@ impl Shard {
         self.parts_of_snapshot(&SnapshotAt { of_messages, offset, ..*at }, length)
     }
 
-    /// Removes log entries that are part of the snapshot and that no follower needs.
+    /// Removes log entries that are part of the snapshot and that no follower needs. A follower
+    /// with a full disk takes no entries, but a snapshot may free its disk.
     pub(crate) fn compact(&mut self) {
-        self.consensus.compact();
+        if self.resources.has_full_replica {
+            self.consensus.compact_fully()
+        } else {
+            self.consensus.compact()
+        }
     }
 }
 

@@ -259,6 +259,11 @@ pub trait Rows {
     /// The ID of the table, which precedes its rows in a snapshot.
     fn id(&self) -> u64;
 
+    /// The number of rows, for estimates of size. 0 if the table counts its size itself.
+    fn count(&self) -> usize {
+        0
+    }
+
     /// Removes all rows.
     fn clear(&mut self);
 
@@ -278,6 +283,10 @@ pub trait Rows {
 impl<K: Ord + Clone + Wire, V: Clone + Wire> Rows for Table<K, V> {
     fn id(&self) -> u64 {
         self.seed
+    }
+
+    fn count(&self) -> usize {
+        self.len()
     }
 
     fn clear(&mut self) {

@@ -463,8 +463,9 @@ pub static TABLE: &[Spec] = &[
         "for each channel: ssubscribe, channel, number of these subscriptions", "O(log n) per channel"),
     row!(64 "STATUS" 1 FAST, NONE, Cluster, Read, status, "STATUS", "Shows the state of this node and of its replicas.",
         "a map: node, cluster, boot, role, level (the cluster's feature level), reported_level (this node's; nil until the \
-        cluster has stored it), session, lost (shards whose replica on this node must be replaced), and shards: for each its \
-        role, term, leader, commit and applied index, digest, snapshot index, level, and differs_from (nodes whose replica differs)",
+        cluster has stored it), session, lost (shards whose replica on this node must be replaced), disk and memory (ok or \
+        full), and shards: for each its role, term, leader, commit and applied index, digest, snapshot index, level, \
+        differs_from (nodes whose replica differs), and writes (ok, or why new data is refused)",
         "O(shards)"),
     row!(101 "STRLEN" 2 READ, ONE, Keys, Read, strlen, "STRLEN key", "Returns the length of a value.",
         "bytes; 0 if the key does not exist", "O(log n)"),

@@ -41,6 +41,8 @@ const STRIPES: usize = 64;
 /// The memory that a cached key needs in addition to the key and its value: two allocations, and
 /// its entries in the hash table and the LRU list.
 const LINE_COST: usize = 160;
+/// One call of `drop_old_generations` frees at most this many keys of each stripe.
+const DROPPED_PER_STRIPE: usize = 32;
 
 #[derive(Debug, Default)]
 struct Lease {
@@ -275,6 +277,22 @@ impl ReadCache {
             }
         }
         (0..).zip(all).filter_map(|(slot, shown)| shown.then_some(ShardId(slot))).collect()
+    }
+
+    /// Frees some of the least recently used keys if their lease has ended, for example because of
+    /// FLUSHALL. No client can read them, and the engine has forgotten them.
+    pub fn drop_old_generations(&self) {
+        for stripe in &self.stripes {
+            let mut stripe = stripe.lock();
+            for _ in 0..DROPPED_PER_STRIPE {
+                let is_old = |(_, line): (&Bytes, &Line)| line.generation != self.generation(line.shard);
+                if !stripe.lines.peek_lru().is_some_and(is_old) {
+                    break;
+                }
+                let freed = stripe.lines.pop_lru().map_or(0, |(key, line)| cost(&key, &line));
+                stripe.bytes -= freed;
+            }
+        }
     }
 
     /// Removes from `evicted` the keys that have been cached again since their eviction. So the

@@ -11,10 +11,13 @@ use tokio_util::task::TaskTracker;
 use crate::client::connection::Connection;
 use crate::client::local_commands::{ClientRegistry, LocalCommands};
 use crate::io_threads::IoThreads;
+use crate::memory::is_critical;
 use crate::os::open_files::ConnectionLimits;
 use crate::os::sockets::{self, KeepAlive};
 use crate::shared_state::Shared;
 
+/// A node that is about to reach its memory limit accepts only this many further clients.
+const CRITICAL_CONNECTIONS: usize = 128;
 /// A client connection ends if the client's machine has not acknowledged data or keep-alive probes
 /// for this time.
 ///
@@ -57,7 +60,7 @@ pub async fn accept_all(
     io_threads: Arc<IoThreads>,
 ) {
     let count = Arc::new(AtomicUsize::new(0));
-    let max = limits.clients;
+    let mut critical_max = None;
     loop {
         let (stream, address) = tokio::select! {
             accepted = sockets::accept(&listener, "client") => accepted,
@@ -66,6 +69,8 @@ pub async fn accept_all(
         let number = shared.output_queues.next_conn();
         let counted = ConnectionCount(Arc::clone(&count));
         let before = count.fetch_add(1, Ordering::Relaxed);
+        critical_max = is_critical().then(|| critical_max.unwrap_or(before + CRITICAL_CONNECTIONS));
+        let max = critical_max.map_or(limits.clients, |max| limits.clients.min(max));
         if before >= max {
             if before < max + limits.refused {
                 tokio::spawn(async move {

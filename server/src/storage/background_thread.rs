@@ -4,12 +4,13 @@
 //! Invariants:
 //! - A plan is a list of file operations. Plans are performed in order, and `background_done` is
 //!   called after each plan.
+//! - On a full disk, a write waits for space, unless a later plan removes its file.
 //! - The bytes of a file are synced in small steps. One large sync at the end would delay the
 //!   commits of the journal.
 //! - A new file never overwrites an existing file of the same name, because the old file may still
 //!   be mapped into memory. The old name is removed first.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -23,50 +24,26 @@ use quorate_engine::journal::{File as Name, Io};
 
 use super::Listener;
 use super::data_directory::if_exists;
-use super::file_operations::{SYNC_INTERVAL_BYTES, ensure_reserve, free_bytes, is_full, remove_if_exists};
+use super::disk_space::{DiskSpace, Writer};
+use super::file_operations::{SYNC_INTERVAL_BYTES, ensure_reserve, is_full, remove_if_exists, use_reserve};
 use super::mmap::Mappings;
-use super::spare_files::{SpareFiles, limit_old_contents};
+use super::spare_files::{SpareFiles, SpareSegments, limit_old_contents};
 use super::uncached_file::UncachedFile;
 use crate::clock;
+use crate::memory::allocator::release_if_requested;
 use crate::os::open_files::open_patiently;
 use crate::os::threads;
 
 /// Interval between two checks of the free space of the disk.
 const FREE_SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The same interval while tasks wait.
+const BUSY_CHECK_INTERVAL_US: u64 = 20_000;
+/// With less free space than this, no file is kept or removed later to save time.
+pub(super) const LITTLE_SPACE_BYTES: u64 = 128 << 20;
 /// If a write fails because the disk is full, it is repeated after this delay.
 pub(super) const FULL_DISK_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// If the disk has less free space than this, the node refuses writes of clients. The remaining
-/// space is needed for votes, for log entries that other nodes send, and for compaction.
-const FREE_SPACE_MIN_BYTES: u64 = 64 << 20;
-/// When the disk has this much free space again, the node accepts writes of clients again.
-const FREE_SPACE_RESUME_BYTES: u64 = 96 << 20;
 /// If the disk has less free space than this, no spare files are kept.
 const SPARE_FILES_SPACE_BYTES: u64 = 1 << 30;
-
-/// Reports to the engine whether the disk has free space, but only when this has changed.
-pub(super) struct DiskSpace<L> {
-    listener: Arc<L>,
-    has_space: Mutex<bool>,
-}
-
-impl<L: Listener> DiskSpace<L> {
-    pub(super) fn new(listener: Arc<L>) -> Self {
-        Self { listener, has_space: Mutex::new(true) }
-    }
-
-    /// Returns true if the disk had free space at the last write or check.
-    pub(super) fn has_space(&self) -> bool {
-        *self.has_space.lock()
-    }
-
-    /// Reports to the engine whether the disk has free space, if this has changed.
-    pub(super) fn set(&self, has_space: bool) {
-        let mut reported = self.has_space.lock();
-        if std::mem::replace(&mut *reported, has_space) != has_space {
-            self.listener.free_space_changed(has_space);
-        }
-    }
-}
 
 #[derive(Debug)]
 enum Task {
@@ -83,7 +60,7 @@ enum Task {
 
 #[derive(Debug, Default)]
 struct Queue {
-    tasks: Vec<Task>,
+    tasks: VecDeque<Task>,
     closed: bool,
 }
 
@@ -95,7 +72,7 @@ struct Shared {
 
 impl Shared {
     fn submit(&self, task: Task) {
-        self.queue.lock().tasks.push(task);
+        self.queue.lock().tasks.push_back(task);
         self.wake.notify_one();
     }
 }
@@ -135,6 +112,8 @@ impl Background {
             disk_space,
             mappings,
             spare_files: SpareFiles::default(),
+            spare_segments: SpareSegments::default(),
+            check_at_us: 0,
             reused: BTreeMap::new(),
             next_uncached: None,
             uncached: None,
@@ -185,6 +164,9 @@ struct Worker<L> {
     disk_space: Arc<DiskSpace<L>>,
     mappings: Arc<Mappings>,
     spare_files: SpareFiles,
+    spare_segments: SpareSegments,
+    /// The time of the next check of the free space while tasks wait.
+    check_at_us: u64,
     /// The unfinished files that overwrite a spare file, each with the length of its new contents.
     reused: BTreeMap<Name, u64>,
     /// The next file that bypasses the page cache, and the one that does so now.
@@ -197,31 +179,18 @@ struct Worker<L> {
 
 impl<L: Listener> Worker<L> {
     fn run(mut self) {
-        loop {
-            self.check_free_space();
-            self.spare_files.remove_expired(clock::mono());
-            let Some(tasks) = self.wait() else { return self.spare_files.remove_all() };
-            for task in tasks {
-                let (number, ios) = match task {
-                    Task::Plan(number, ios) => (number, ios),
-                    Task::Map(file) => {
-                        self.listener.mapped(file, self.map(file));
-                        continue;
+        while let Some(task) = self.next_task() {
+            match task {
+                Task::Map(file) => self.listener.mapped(file, self.map(file)),
+                Task::BypassCache(file) => self.next_uncached = Some(file),
+                Task::Remove(ios) => {
+                    // Nothing depends on a removal, so an error is only logged. The next start of
+                    // the node repeats the removal.
+                    if let Err(error) = ios.iter().try_for_each(|io| self.perform_one(io)) {
+                        tracing::warn!("cannot remove a file that is no longer needed: {error}");
                     }
-                    Task::BypassCache(file) => {
-                        self.next_uncached = Some(file);
-                        continue;
-                    }
-                    Task::Remove(ios) => {
-                        // Nothing depends on a removal, so an error is only logged. The next start
-                        // of the node repeats the removal.
-                        if let Err(error) = ios.iter().try_for_each(|io| self.perform_one(io)) {
-                            tracing::warn!("cannot remove a file that is no longer needed: {error}");
-                        }
-                        continue;
-                    }
-                };
-                match self.perform(&ios) {
+                }
+                Task::Plan(number, ios) => match self.perform(&ios) {
                     Ok(true) => self.listener.background_done(number),
                     Ok(false) => return,
                     Err(error) => {
@@ -229,9 +198,10 @@ impl<L: Listener> Worker<L> {
                         let why = format!("the disk failed, so this node stops: {path}: {error}");
                         return self.listener.failed(why);
                     }
-                }
+                },
             }
         }
+        self.spare_files.remove_all();
     }
 
     /// Maps a file into memory. Returns `None` if the file was removed or cannot be mapped.
@@ -249,29 +219,47 @@ impl<L: Listener> Worker<L> {
     }
 
     fn check_free_space(&mut self) {
-        if !free_bytes(&self.path).is_ok_and(|free| free >= SPARE_FILES_SPACE_BYTES) {
+        let free = self.disk_space.last_free_bytes();
+        if free < SPARE_FILES_SPACE_BYTES {
             self.spare_files.remove_all();
         }
-        if !self.disk_space.has_space() {
+        self.spare_files.remove_expired(clock::mono());
+        self.spare_segments.remove_unused(&self.path, clock::mono(), free < LITTLE_SPACE_BYTES);
+        if free < LITTLE_SPACE_BYTES {
             // Now the journal thread removes files itself. An open file would keep its space.
-            self.uncached.take_if(|(name, _)| matches!(self.path.join(name.path()).try_exists(), Ok(false)));
+            let is_removed = |name: &Name| matches!(self.path.join(name.path()).try_exists(), Ok(false));
+            self.uncached.take_if(|(name, _)| is_removed(name));
+            self.open.take_if(|(name, _)| is_removed(name));
         }
-        let has_reserve = ensure_reserve(&self.path).unwrap_or(false);
-        match free_bytes(&self.path) {
-            Ok(free) if free < FREE_SPACE_MIN_BYTES => self.disk_space.set(false),
-            Ok(free) if free >= FREE_SPACE_RESUME_BYTES && has_reserve => self.disk_space.set(true),
-            _ => {}
+        self.disk_space.reserve_checked(ensure_reserve(&self.path).unwrap_or(false));
+    }
+
+    /// Returns the next task. If there is none, checks the free space and waits for one. Returns
+    /// `None` if the thread must end.
+    fn next_task(&mut self) -> Option<Task> {
+        loop {
+            let is_idle = self.shared.queue.lock().tasks.is_empty();
+            if is_idle || clock::mono() >= self.check_at_us {
+                self.check_free_space();
+                self.check_at_us = clock::mono() + BUSY_CHECK_INTERVAL_US;
+                release_if_requested();
+            }
+            let mut queue = self.shared.queue.lock();
+            if queue.tasks.is_empty() && !queue.closed {
+                let _ = self.shared.wake.wait_for(&mut queue, FREE_SPACE_CHECK_INTERVAL);
+            }
+            if queue.closed || !queue.tasks.is_empty() {
+                return queue.tasks.pop_front().filter(|_| !queue.closed);
+            }
         }
     }
 
-    /// Waits for tasks until the next check of the free space is due. Returns `None` if the thread
-    /// must end.
-    fn wait(&self) -> Option<Vec<Task>> {
-        let mut queue = self.shared.queue.lock();
-        if queue.tasks.is_empty() && !queue.closed {
-            let _ = self.shared.wake.wait_for(&mut queue, FREE_SPACE_CHECK_INTERVAL);
-        }
-        (!queue.closed).then(|| std::mem::take(&mut queue.tasks))
+    /// Returns true if a waiting task removes the file that `io` writes.
+    fn is_abandoned(&self, io: &Io) -> bool {
+        let (Io::Create { file, .. } | Io::Write { file, .. } | Io::Sync { file }) = io else { return false };
+        let removal = Io::Remove { file: *file };
+        let removes = |task: &Task| matches!(task, Task::Plan(_, ios) if ios.contains(&removal));
+        self.shared.queue.lock().tasks.iter().any(removes)
     }
 
     /// Performs the operations in order. Returns false if the node stops while the disk is full and
@@ -285,13 +273,20 @@ impl<L: Listener> Worker<L> {
                 if is_sync || !is_full(&error) {
                     return Err(error);
                 }
-                self.disk_space.set(false);
+                if self.is_abandoned(io) {
+                    break;
+                }
                 self.spare_files.remove_all();
-                std::thread::sleep(FULL_DISK_RETRY_DELAY);
+                let waits = !use_reserve(&self.path)?;
+                self.disk_space.write_failed(Writer::Background, waits);
+                if waits {
+                    std::thread::sleep(FULL_DISK_RETRY_DELAY);
+                }
                 if self.shared.queue.lock().closed {
                     return Ok(false);
                 }
             }
+            self.disk_space.write_done(Writer::Background);
             if self.unsynced_bytes >= SYNC_INTERVAL_BYTES
                 && let Some((_, file)) = &self.open
             {

@@ -42,6 +42,9 @@ const SPARE_SEGMENTS_MAX: u8 = 4;
 /// If the disk has less free space, only one spare segment is kept.
 const SPARE_SEGMENTS_SPACE_BYTES: u64 = 1 << 30;
 
+/// Only one thread at a time may change the reserve file.
+static RESERVE: Mutex<()> = Mutex::new(());
+
 /// False only in a special build that syncs nothing. With this build, the test in `tests/power`
 /// must find lost writes. This proves that the test can detect them.
 const SYNC_IS_ENABLED: bool = !cfg!(quorate_no_sync);
@@ -97,7 +100,7 @@ impl Disk {
         for io in ios {
             while let Err(error) = self.perform_one(io) {
                 let waits = !matches!(io, Io::Sync { .. }) && is_full(&error);
-                if !waits || !on_disk_full(!self.use_reserve(io)?) {
+                if !waits || !on_disk_full(!use_reserve(&self.path)?) {
                     return Err(error);
                 }
             }
@@ -281,33 +284,23 @@ impl Disk {
         }
         remove_if_exists(&path)
     }
+}
 
-    /// Uses the space of the reserve file after an operation has failed because the disk is full.
-    /// The reserve file is deleted, or becomes the segment that needs the space. Then the operation
-    /// can be repeated. Returns false if there is no reserve file.
-    fn use_reserve(&mut self, io: &Io) -> io::Result<bool> {
-        let reserve = reserve_path(&self.path);
-        if !reserve.exists() {
-            return Ok(false);
-        }
-        if let Io::Write { file: name, .. } = io
-            && let Some((growing, zeroed)) = self.growing
-            && growing == *name
-        {
-            let size = self.file(*name)?.metadata()?.len();
-            if zeroed == 0 && size == SEGMENT_SIZE {
-                self.forget(*name);
-                fs::rename(reserve, self.path_of(*name))?;
-                return Ok(true);
-            }
-            fs::remove_file(reserve)?;
-            // Allocates the freed space to this segment at once, before another file uses it.
-            let _ = fallocate(self.file(*name)?, FallocateFlags::empty(), zeroed, size - zeroed);
-            return Ok(true);
-        }
-        fs::remove_file(reserve)?;
-        Ok(true)
+/// Shortens the reserve file after an operation has failed because the disk is full. Then the
+/// operation can be repeated. Returns false if the reserve is used up. The steps are small, so that
+/// the journal and snapshots can share the reserve, and other programs get little of it.
+pub(super) fn use_reserve(path: &Path) -> io::Result<bool> {
+    let _guard = RESERVE.lock();
+    let file = match open_patiently(|| OpenOptions::new().write(true).open(reserve_path(path))) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+        file => file?,
+    };
+    let rest = file.metadata()?.len().saturating_sub(ZERO_WRITE_BYTES as u64);
+    // A file system that copies on write may need space to shorten a file.
+    if rest == 0 || file.set_len(rest).is_err() {
+        fs::remove_file(reserve_path(path))?;
     }
+    Ok(true)
 }
 
 /// Returns true if an error means that the disk or the quota is full.
@@ -401,12 +394,10 @@ pub(super) fn prepare(path: &Path, name: Name, size: u64) -> io::Result<()> {
     if segment_exists() { remove_if_exists(&prepared) } else { Ok(()) }
 }
 
-/// Creates the reserve, if it does not exist: a file that keeps the space of one segment for the
+/// Creates the reserve, if it is not whole: a file that keeps the space of one segment for the
 /// time when the disk is full. Returns false if there is not enough free space.
 pub(super) fn ensure_reserve(path: &Path) -> io::Result<bool> {
-    // Two threads call this function, and only one of them may create the file.
-    static CREATION: Mutex<()> = Mutex::new(());
-    let _guard = CREATION.lock();
+    let _guard = RESERVE.lock();
     let reserve = reserve_path(path);
     if fs::metadata(&reserve).is_ok_and(|meta| meta.len() == SEGMENT_SIZE) {
         return Ok(true);

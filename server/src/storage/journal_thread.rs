@@ -21,11 +21,13 @@ use parking_lot::{Condvar, Mutex};
 use quorate_engine::journal::{Entry, File, Io, Journal, Persist};
 use quorate_protocol::id::{Index, ShardId};
 
-use super::background_thread::{Background, DiskSpace, FULL_DISK_RETRY_DELAY, Remover};
+use super::background_thread::{Background, FULL_DISK_RETRY_DELAY, LITTLE_SPACE_BYTES, Remover};
 use super::data_directory::DataDir;
+use super::disk_space::{DiskSpace, Writer};
 use super::file_operations::{LARGE_COMMIT_BYTES, is_full, prepare};
 use super::mmap::ReadAhead;
 use crate::clock;
+use crate::memory::allocator::release_if_requested;
 use crate::os::threads;
 
 /// If no further commit is written to the journal for this time, the thread writes a frontier
@@ -41,6 +43,8 @@ const PAUSE_STEP_BYTES: usize = 64 << 20;
 /// The longest pause. A node whose commits take a second would count as slow, and lose its
 /// leadership.
 const PAUSE_MAX: Duration = Duration::from_millis(200);
+/// The thread measures the free space of the disk after it has written this many bytes.
+const MEASURE_INTERVAL_BYTES: usize = 2 << 20;
 
 /// Receives the results of the storage threads.
 pub trait Listener: Send + Sync + 'static {
@@ -54,9 +58,8 @@ pub trait Listener: Send + Sync + 'static {
     /// Log entries were read from the journal, because the engine needs them and no longer has them
     /// in memory. `entries` is `None` if the journal does not have them any more.
     fn log_read(&self, shard: ShardId, from: Index, entries: Option<Vec<Entry>>);
-    /// The disk has become full (false), or has free space again (true). Initially it has free
-    /// space.
-    fn free_space_changed(&self, has_space: bool);
+    /// The node can still write this many bytes to its disk.
+    fn free_space_changed(&self, free_bytes: u64);
     /// The disk has failed. No further batch of journal writes becomes durable.
     fn failed(&self, why: String);
 }
@@ -103,7 +106,7 @@ impl StorageThreads {
     pub fn start(dir: DataDir, journal: Journal, listener: impl Listener) -> Self {
         let shared = Shared::default();
         let listener = Arc::new(listener);
-        let disk_space = Arc::new(DiskSpace::new(Arc::clone(&listener)));
+        let disk_space = Arc::new(DiskSpace::new(dir.path(), Arc::clone(&listener)));
         let (path, mappings) = (dir.path().to_owned(), Arc::clone(&dir.disk.mappings));
         let background = Background::start(path, mappings, Arc::clone(&listener), Arc::clone(&disk_space));
         let remover = background.remover();
@@ -116,6 +119,7 @@ impl StorageThreads {
             listener,
             disk_space,
             remover,
+            unmeasured_bytes: 0,
         };
         let thread = threads::start("journal", move || worker.run());
         Self { shared, message_bytes, thread: Some(thread), background, read_ahead: ReadAhead::start() }
@@ -189,6 +193,8 @@ struct Worker<L> {
     listener: Arc<L>,
     disk_space: Arc<DiskSpace<L>>,
     remover: Remover,
+    /// The bytes that this thread has written since it measured the free space.
+    unmeasured_bytes: usize,
 }
 
 impl<L: Listener> Worker<L> {
@@ -207,6 +213,7 @@ impl<L: Listener> Worker<L> {
             let Some((batches, reads)) = self.wait() else { return };
             reads.into_iter().for_each(|(shard, from)| self.read_log(shard, from));
             ios.clear();
+            release_if_requested();
             if batches.is_empty() {
                 self.journal.idle(&mut ios);
             } else {
@@ -215,7 +222,7 @@ impl<L: Listener> Worker<L> {
             was_large = ios.iter().any(is_large_write);
             // Another thread removes the files of messages and snapshots, because no commit should
             // wait for that. But while the disk is full, that thread may wait for free space.
-            let may_delay = self.disk_space.has_space();
+            let may_delay = self.disk_space.last_free_bytes() >= LITTLE_SPACE_BYTES;
             let is_late = |io: &mut Io| {
                 may_delay && matches!(io, Io::Remove { file: File::Messages(..) | File::Snapshot(..) })
             };
@@ -246,12 +253,20 @@ impl<L: Listener> Worker<L> {
     fn perform(&mut self, ios: &[Io]) -> io::Result<()> {
         let (disk_space, shared) = (&self.disk_space, &self.shared);
         self.dir.perform(ios, &mut |wait| {
-            disk_space.set(false);
+            disk_space.write_failed(Writer::Journal, wait);
             if wait {
                 std::thread::sleep(FULL_DISK_RETRY_DELAY);
             }
             !(wait && shared.0.lock().closed)
-        })
+        })?;
+        disk_space.write_done(Writer::Journal);
+        let length = |io: &Io| if let Io::Write { bytes, .. } = io { bytes.len() } else { 0 };
+        self.unmeasured_bytes += ios.iter().map(length).sum::<usize>();
+        if self.unmeasured_bytes >= MEASURE_INTERVAL_BYTES {
+            self.unmeasured_bytes = 0;
+            disk_space.measure();
+        }
+        Ok(())
     }
 
     /// Reads entries of a log in a thread of its own, so that no commit waits for it. The segment

@@ -6,6 +6,7 @@ mod background_thread;
 mod backup_restore;
 mod data_directory;
 mod direct_io;
+mod disk_space;
 mod file_operations;
 mod journal_thread;
 mod mmap;

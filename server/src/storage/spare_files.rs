@@ -1,4 +1,4 @@
-//! Reuses message files whose messages were all consumed.
+//! Reuses message files whose messages were all consumed, and removes spare files that stay unused.
 //!
 //! While consumers work through a backlog, a node removes a file for each one that it creates. To
 //! free blocks and allocate them again is slow, above all on virtual disks and with the mount
@@ -18,12 +18,37 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use super::data_directory::if_exists;
-use super::file_operations::remove_if_exists;
+use super::file_operations::{remove_if_exists, spare_paths};
 
 /// The maximum size of all spare files together.
 const SPARE_BYTES_MAX: u64 = 128 << 20;
 /// A spare file is removed if no new file needs it within this time.
 const SPARE_LIFETIME_US: u64 = 3_000_000;
+/// Spare segments are removed if the journal has neither added nor taken one for this time.
+const SPARE_SEGMENT_LIFETIME_US: u64 = 10_000_000;
+
+/// Watches the spare segments, which the journal keeps for reuse (`file_operations.rs`).
+#[derive(Debug, Default)]
+pub(super) struct SpareSegments {
+    count: usize,
+    changed_at_us: u64,
+}
+
+impl SpareSegments {
+    /// Removes the spare segments of the data directory if the journal grows too slowly to need
+    /// them, or if the disk `lacks_space`.
+    pub(super) fn remove_unused(&mut self, directory: &Path, now_us: u64, lacks_space: bool) {
+        let spares: Vec<PathBuf> = spare_paths(directory).filter(|path| path.exists()).collect();
+        if std::mem::replace(&mut self.count, spares.len()) != spares.len() {
+            self.changed_at_us = now_us;
+        }
+        if (lacks_space || now_us > self.changed_at_us + SPARE_SEGMENT_LIFETIME_US)
+            && let Err(error) = spares.iter().try_for_each(|path| remove_if_exists(path))
+        {
+            tracing::warn!("cannot remove a file that is no longer needed: {error}");
+        }
+    }
+}
 
 #[derive(Debug)]
 struct SpareFile {

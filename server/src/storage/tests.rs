@@ -30,7 +30,7 @@ use super::*;
 struct Events {
     durable: u64,
     background: u64,
-    free_space: Vec<bool>,
+    free_bytes: Option<u64>,
     failed: Option<String>,
 }
 
@@ -63,8 +63,8 @@ impl Listener for TestListener {
     }
     fn mapped(&self, _: Name, _: Option<bytes::Bytes>) {}
     fn log_read(&self, _: ShardId, _: u64, _: Option<Vec<Entry>>) {}
-    fn free_space_changed(&self, has_space: bool) {
-        self.record(|events| events.free_space.push(has_space));
+    fn free_space_changed(&self, free_bytes: u64) {
+        self.record(|events| events.free_bytes = Some(free_bytes));
     }
     fn failed(&self, why: String) {
         self.record(|events| events.failed = Some(why));
@@ -507,7 +507,7 @@ fn commits_wait_while_the_disk_is_full_and_none_is_lost() {
     let mut ballast = fs::File::create(disk.0.join("ballast")).unwrap();
     let filled = std::io::copy(&mut std::io::repeat(1), &mut ballast).unwrap_err();
     assert_eq!(filled.kind(), std::io::ErrorKind::StorageFull);
-    listener.wait("the full disk is reported", |events| events.free_space == [false]);
+    listener.wait("the full disk is reported", |events| events.free_bytes == Some(16 << 20));
     // The reserve file keeps some space for the time when the disk is full. The first commits use
     // this space, and the others wait.
     for seq in 2..=80 {
@@ -523,7 +523,7 @@ fn commits_wait_while_the_disk_is_full_and_none_is_lost() {
     listener.wait("all commits are durable", |events| events.durable == 80);
     // Free space is reported only after the reserve file was created again.
     listener.wait("free space is reported", |events| {
-        events.free_space.last() == Some(&true) || events.failed.is_some()
+        events.free_bytes > Some(128 << 20) || events.failed.is_some()
     });
     thread.close();
     assert_eq!(listener.0.0.lock().failed, None);
@@ -543,7 +543,7 @@ fn a_node_can_stop_while_its_disk_is_full() {
     assert_eq!(filled.kind(), std::io::ErrorKind::StorageFull);
     let thread = StorageThreads::start(dir, journal, listener.clone());
     thread.submit(batch(1, (0, 0), 40 << 20));
-    listener.wait("the full disk is reported", |events| events.free_space == [false]);
+    listener.wait("the full disk is reported", |events| events.free_bytes == Some(0));
     thread.close();
     let events = listener.0.0.lock();
     assert_eq!((events.durable, events.failed.as_ref()), (0, None));

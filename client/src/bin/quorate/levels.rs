@@ -1,4 +1,4 @@
-//! The feature levels and the differing replicas that `quorate status` shows.
+//! The feature levels, differing replicas and shortages that `quorate status` shows.
 //!
 //! A node of a release with level 1 does not send these fields of STATUS and MEMBERS.
 
@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_client::reply::Reply;
 use quorate_client::{Error, Node};
 
-/// What one node says about levels and digests.
+/// What one node says about levels, digests and its resources.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LevelReport {
     /// The cluster's feature level.
@@ -19,6 +19,10 @@ pub(crate) struct LevelReport {
     pub(crate) members: BTreeMap<u64, u64>,
     /// The shards and the nodes whose replicas differ from those of this node.
     pub(crate) differing: BTreeSet<(u64, u64)>,
+    /// The resource of the node that is full: `disk` or `memory`.
+    pub(crate) full: Option<&'static str>,
+    /// For the shards that refuse writes: the reason.
+    pub(crate) refusals: BTreeMap<u64, String>,
 }
 
 impl LevelReport {
@@ -28,17 +32,26 @@ impl LevelReport {
         let own = field(&status, "reported_level").map_or(has_session.then_some(1), number);
         let level =
             |member| Some((number(field(member, "node")?)?, number(field(member, "reported_level")?)?));
-        let mut differing = BTreeSet::new();
+        let (mut differing, mut refusals) = (BTreeSet::new(), BTreeMap::new());
         for row in items(field(&status, "shards")) {
             let nodes = items(field(row, "differs_from")).iter().filter_map(number);
             let shard = field(row, "shard").and_then(number).unwrap_or_default();
             differing.extend(nodes.map(|node| (shard, node)));
+            if let Some(Reply::Bulk(text)) = field(row, "writes")
+                && let Some(why) = text.strip_prefix(b"no: ")
+            {
+                refusals.insert(shard, String::from_utf8_lossy(why).into_owned());
+            }
         }
         Ok(Self {
             cluster: field(&status, "level").and_then(number).unwrap_or(1),
             own,
             members: items(Some(&members)).iter().filter_map(level).collect(),
             differing,
+            full: ["disk", "memory"]
+                .into_iter()
+                .find(|name| field(&status, name) == Some(&Reply::text("full"))),
+            refusals,
         })
     }
 }

@@ -24,6 +24,8 @@ struct Shard {
     target: Option<Vec<u64>>,
     /// The pairs of nodes whose replicas have different states after the same log entry.
     differing: BTreeSet<(u64, u64)>,
+    /// Why the leader refuses writes.
+    refusal: Option<String>,
 }
 
 impl Shard {
@@ -41,6 +43,8 @@ impl Shard {
             format!("replicas differ: {}", pairs.join(", "))
         } else if self.leader.is_none() {
             "no leader".to_owned()
+        } else if let Some(why) = &self.refusal {
+            format!("refuses writes: {why}")
         } else if !missing.is_empty() {
             format!("no answer from {}", numbers(&missing))
         } else if !behind.is_empty() {
@@ -121,24 +125,24 @@ fn shards(
             shards.entry(shard).or_default().differing.insert((node.min(other), node.max(other)));
         }
     }
+    for (number, shard) in &mut shards {
+        shard.refusal = shard.leader.and_then(|leader| reports.get(&leader)?.refusals.get(number).cloned());
+    }
     for shard in shards.values_mut().filter(|shard| shard.replicas.is_empty()) {
         shard.replicas = shard.applied.keys().copied().collect();
     }
     shards
 }
 
-/// Prints nodes and shards.
-pub(crate) async fn status(cluster: &mut Cluster, screen: &Screen) -> Result<ExitCode, CliError> {
-    let view = cluster.view(None).await?;
-    let (statuses, reports) = ask_all(&view.members).await;
-    let shards = shards(&view.shards, &statuses, &reports);
-    let level = reports.values().map(|report| report.cluster).max();
-    let or_dash = |level: Option<u64>| level.map_or_else(|| "-".to_owned(), |level| level.to_string());
-    let health = |member: &Member| match statuses.get(&member.node) {
+/// Returns the worst problem of a node, or `ok`.
+fn node_health(member: &Member, statuses: &Statuses, report: Option<&LevelReport>) -> String {
+    let full = report.and_then(|report| report.full).unwrap_or_default();
+    match statuses.get(&member.node) {
         Some(Ok(status)) if !status.lost.is_empty() => "lost shards".to_owned(),
-        Some(Ok(_)) if reports.get(&member.node).is_some_and(|report| !report.differing.is_empty()) => {
+        Some(Ok(_)) if report.is_some_and(|report| !report.differing.is_empty()) => {
             "replicas differ".to_owned()
         }
+        Some(Ok(_)) if !full.is_empty() => format!("{full} full"),
         Some(Ok(status)) if status.shards.iter().any(|shard| shard.leader.is_none()) => {
             "no leader".to_owned()
         }
@@ -153,7 +157,17 @@ pub(crate) async fn status(cluster: &mut Cluster, screen: &Screen) -> Result<Exi
         // with which the cluster was created.
         None if member.standing == "unknown" => "unknown".to_owned(),
         None => "not started".to_owned(),
-    };
+    }
+}
+
+/// Prints nodes and shards.
+pub(crate) async fn status(cluster: &mut Cluster, screen: &Screen) -> Result<ExitCode, CliError> {
+    let view = cluster.view(None).await?;
+    let (statuses, reports) = ask_all(&view.members).await;
+    let shards = shards(&view.shards, &statuses, &reports);
+    let level = reports.values().map(|report| report.cluster).max();
+    let or_dash = |level: Option<u64>| level.map_or_else(|| "-".to_owned(), |level| level.to_string());
+    let health = |member: &Member| node_health(member, &statuses, reports.get(&member.node));
     if screen.is_json() {
         let nodes = view.members.iter().map(|member| {
             let mut row = member_json(&view, member);
@@ -245,7 +259,7 @@ mod tests {
             applied,
             replicas: vec![1, 2, 3],
             target: Some(vec![3, 2, 1]),
-            differing: BTreeSet::new(),
+            ..Shard::default()
         }
     }
 

@@ -35,7 +35,7 @@ use quorate_protocol::wire::{Malformed, Wire};
 use quorate_protocol::wire_struct;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::compact_bytes::compact_bytes;
+use crate::compact_bytes::{compact_bytes, compact_value};
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::shard_time::{is_over, over_at};
@@ -329,7 +329,7 @@ impl Keys {
 
     fn put(&mut self, ctx: &Ctx, key: &Bytes, value: Bytes, deadline: Option<Moment>) {
         let touched = Touched(Cell::new(ctx.time));
-        let row = Row { value: compact_bytes(value), version: ctx.at.serial(), deadline, touched };
+        let row = Row { value: compact_value(value), version: ctx.at.serial(), deadline, touched };
         if let Some(row) = self.replace(key, row) {
             self.remove(key);
             self.add(compact_bytes(key.clone()), row);

@@ -255,7 +255,7 @@ impl Queues {
     }
 
     /// The number of messages and publisher IDs.
-    fn items(&self) -> u64 {
+    pub(crate) fn items(&self) -> u64 {
         (self.messages.len() + self.publisher_ids.len()) as u64
     }
 

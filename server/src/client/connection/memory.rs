@@ -30,6 +30,7 @@ use super::socket::SLOW_READER_TIMEOUT;
 use super::{Connection, READ_BYTES, RequestClass, SPARE_READ_BUFFER, WRITE_BUFFER_BYTES, WireProtocol};
 use crate::client::transaction::Transaction;
 use crate::client_memory::WaitsFor;
+use crate::memory::is_critical;
 
 /// The arguments of a partly decoded request refer to the read buffer. If there are more arguments
 /// than this, they are copied, so that the buffer can be freed.
@@ -121,6 +122,9 @@ impl Connection {
     /// (`client-max-memory`). If the limit does not allow this, the connection closes, with an
     /// error message if possible.
     pub(super) fn charge_memory(&mut self) -> io::Result<()> {
+        if is_critical() {
+            self.give_up_buffers()?;
+        }
         if self.charge_held_bytes() {
             return Ok(());
         }
@@ -148,6 +152,20 @@ impl Connection {
                  another node, or raise client-max-memory"
             );
             self.close_with_error(&why, self.blocking_requests == 0);
+        }
+        Ok(())
+    }
+
+    /// Called while the whole node is about to reach its memory limit. Closes the connection unless
+    /// it holds only a few complete requests. So an operator can still delete data.
+    fn give_up_buffers(&mut self) -> io::Result<()> {
+        if self.unwritten() > NODE_REPLY_BYTES {
+            return Err(io::Error::other("the node has no memory for unread output"));
+        }
+        if !self.closing && (!self.read_buffer.is_empty() || self.held_bytes() > 2 * NODE_REPLY_BYTES) {
+            self.account.record_refusal();
+            let why = "this node has almost no memory left; retry later, or use another node";
+            self.close_with_error(why, self.blocking_requests == 0);
         }
         Ok(())
     }

@@ -111,12 +111,12 @@ impl Connection {
     }
 
     async fn discard_input(&mut self) {
-        let mut scratch = Vec::with_capacity(READ_BYTES);
         while !self.shared.stopping.is_cancelled()
             && matches!(timeout(LINGER_TIMEOUT, self.stream.readable()).await, Ok(Ok(())))
         {
-            scratch.clear();
-            match self.stream.try_read_buf(&mut scratch) {
+            // The buffer is freed at once, because thousands of connections may linger.
+            let result = self.stream.try_read_buf(&mut Vec::with_capacity(READ_BYTES));
+            match result {
                 Ok(0) => return,
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return,
                 // The client may send without a pause.

@@ -1,0 +1,86 @@
+//! Estimates how much memory and disk space the state of a replica needs, and notices when much of
+//! it was deleted.
+//!
+//! Invariant: the estimates steer admission and snapshots, but never the result of a log entry.
+
+use quorate_protocol::id::Index;
+use quorate_protocol::limits::STORE_ROW;
+
+use super::Shard;
+
+/// The memory of a key beyond what `store-max-memory` counts.
+const KEY_MEMORY_BYTES: u64 = 48;
+/// The size of a key in a snapshot, without its name and value.
+const KEY_SNAPSHOT_BYTES: u64 = 32;
+/// The memory of a message whose body is in a file.
+const MESSAGE_MEMORY_BYTES: u64 = 48;
+/// The memory of any other row with its indexes, for example of a lock.
+const ROW_MEMORY_BYTES: u64 = 256;
+/// The size of any other row in a snapshot.
+const ROW_SNAPSHOT_BYTES: u64 = 128;
+
+/// The estimated size of a replica's state.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Footprint {
+    /// The applied index and the bytes of the messages in memory for which the estimate holds.
+    measured_at: (Index, usize),
+    /// The memory of the state, without the bodies of messages, which move to files.
+    pub memory_bytes: u64,
+    /// The disk space that a new snapshot needs, with the messages that are not in files.
+    pub snapshot_bytes: u64,
+    /// `snapshot_bytes` and the message files that are in use.
+    pub stored_bytes: u64,
+    /// The highest `stored_bytes` since the newest snapshot began. The files contain about as much.
+    peak_bytes: u64,
+    /// The time since which `Shard::has_shrunk` finds much deleted data.
+    shrunk_since_us: Option<u64>,
+}
+
+impl Footprint {
+    /// Called when a snapshot begins or is installed.
+    pub(super) fn forget_peak(&mut self) {
+        (self.peak_bytes, self.shrunk_since_us) = (0, None);
+    }
+
+    /// Records that the files contain a state of this size.
+    pub(super) fn raise_peak(&mut self, bytes: u64) {
+        self.peak_bytes = self.peak_bytes.max(bytes);
+    }
+}
+
+impl Shard {
+    #[must_use]
+    pub(crate) fn footprint(&self) -> Footprint {
+        self.footprint
+    }
+
+    /// Updates the estimates if the state has changed.
+    pub(super) fn measure(&mut self) {
+        let measured_at = (self.applied, self.message_bytes());
+        if measured_at != self.footprint.measured_at {
+            let rows: usize = self.state.tables(self.state.level()).iter().map(|table| table.count()).sum();
+            let (keys, key_bytes) = (self.state.keys.len() as u64, self.state.keys.bytes());
+            let other_rows = rows as u64 - keys;
+            let memory_bytes = key_bytes
+                + keys * KEY_MEMORY_BYTES
+                + other_rows * ROW_MEMORY_BYTES
+                + self.state.queues.items() * MESSAGE_MEMORY_BYTES;
+            let snapshot_bytes = key_bytes - keys * (STORE_ROW - KEY_SNAPSHOT_BYTES)
+                + other_rows * ROW_SNAPSHOT_BYTES
+                + self.message_bytes() as u64;
+            let stored_bytes = snapshot_bytes + self.used_file_bytes();
+            self.footprint =
+                Footprint { measured_at, memory_bytes, snapshot_bytes, stored_bytes, ..self.footprint };
+        }
+        self.footprint.raise_peak(self.footprint.stored_bytes);
+    }
+
+    /// Returns true if a snapshot would have freed more than `bytes` at each call for `delay_us`.
+    /// The delay lets a long deletion continue, so that few snapshots follow it.
+    pub(crate) fn has_shrunk(&mut self, now: u64, bytes: u64, delay_us: u64) -> bool {
+        let Footprint { peak_bytes, stored_bytes, shrunk_since_us, .. } = &mut self.footprint;
+        let has_shrunk = peak_bytes.saturating_sub(*stored_bytes) > bytes;
+        *shrunk_since_us = has_shrunk.then(|| shrunk_since_us.unwrap_or(now));
+        shrunk_since_us.is_some_and(|since_us| now >= since_us + delay_us)
+    }
+}

@@ -1,0 +1,160 @@
+//! Tests of shards whose nodes are short of disk space or memory.
+
+use crate::simulated_cluster::{SimulatedCluster, get, set};
+use quorate_engine::effect::{Input, NodeCommand, NodeMemory};
+use quorate_engine::engine::Shortage;
+use quorate_engine::journal::File;
+use quorate_protocol::id::{NodeId, ShardId};
+use quorate_protocol::op::{Fetch, Op, Pub, shard_of};
+use quorate_protocol::reply::{Code, Reply};
+
+const LITTLE_SPACE_BYTES: u64 = 16 << 20;
+const CAPACITY_BYTES: u64 = 4 << 20;
+
+/// The shard of all keys and topics in these tests.
+fn shard() -> ShardId {
+    shard_of(b"{a}", 16)
+}
+
+/// Returns a cluster with some data, the leader of this data, and its two followers.
+fn cluster(evicts: bool) -> (SimulatedCluster, u64, [u64; 2]) {
+    let mut cluster = SimulatedCluster::with_bounds(3, 1 << 20, (u64::MAX, evicts));
+    cluster.run(150);
+    for op in [set("{a}old", "value"), publish()] {
+        assert_eq!(code(&mut cluster, 1, op), None);
+    }
+    let report = cluster.engine(1).report()[shard().slot()];
+    let leader = report.leader.expect("the shard has a leader").0;
+    (cluster, leader, [leader % 3 + 1, (leader + 1) % 3 + 1])
+}
+
+fn publish() -> Op {
+    Op::Pub(Pub::new("{a}jobs", "job").into())
+}
+
+fn fetch() -> Op {
+    Op::Fetch(Fetch::new("{a}jobs", 1))
+}
+
+fn reply(cluster: &mut SimulatedCluster, node: u64, id: u64) -> Reply {
+    cluster.run_until("a reply", |cluster| cluster.answer(node, id).is_some());
+    cluster.answer(node, id).expect("the reply has arrived")
+}
+
+fn code(cluster: &mut SimulatedCluster, node: u64, op: Op) -> Option<Code> {
+    let id = cluster.ask_next(node, vec![op]);
+    reply(cluster, node, id).failure().map(|failure| failure.code)
+}
+
+fn set_memory(cluster: &mut SimulatedCluster, node: u64, free_bytes: u64, is_exhausted: bool) {
+    cluster
+        .post(node, Input::Memory(NodeMemory { capacity_bytes: CAPACITY_BYTES, free_bytes, is_exhausted }));
+    cluster.run(3);
+}
+
+/// Writes up to `count` values of 50,000 bytes, and returns how many are accepted.
+fn write(cluster: &mut SimulatedCluster, node: u64, count: usize) -> usize {
+    let mut accept = |n: &usize| {
+        cluster.run(1);
+        code(cluster, node, set(&format!("{{a}}{n}"), &"v".repeat(50_000))).is_none()
+    };
+    (0..count).take_while(&mut accept).count()
+}
+
+fn snapshot_bytes(cluster: &SimulatedCluster, node: u64) -> usize {
+    let disk = &cluster.disks[&NodeId(node)];
+    disk.files.get(&File::Snapshot(shard(), disk.rows[&shard()].snapshot.0)).map_or(0, Vec::len)
+}
+
+#[test]
+fn the_leader_admits_by_the_memory_of_a_follower() {
+    let (mut cluster, leader, [small, _]) = cluster(false);
+    set_memory(&mut cluster, small, 0, false);
+    assert_eq!(cluster.engine(leader).shortage(), Some(Shortage::Memory(NodeId(small))));
+    let mut codes = |ops: [Op; 5]| ops.map(|op| code(&mut cluster, leader, op));
+    let ops =
+        || [set("{a}new", "v"), publish(), set("{a}old", "other"), fetch(), Op::Del(vec!["{a}x".into()])];
+    let oom = Some(Code::Oom);
+    assert_eq!(codes(ops()), [oom, oom, None, None, None]);
+    set_memory(&mut cluster, small, 0, true);
+    assert_eq!(ops().map(|op| code(&mut cluster, leader, op)), [oom, oom, oom, oom, None]);
+    assert_eq!(code(&mut cluster, small, get("{a}old")), None);
+    set_memory(&mut cluster, small, CAPACITY_BYTES, false);
+    assert_eq!(ops().map(|op| code(&mut cluster, leader, op)), [None; 5]);
+}
+
+#[test]
+fn a_follower_that_fails_in_a_shortage_limits_its_shard_by_its_capacity() {
+    let (mut cluster, leader, [small, _]) = cluster(false);
+    set_memory(&mut cluster, small, 0, true);
+    cluster.cut_off.insert(NodeId(small));
+    cluster.run(120);
+    let accepted = write(&mut cluster, leader, 200);
+    assert!((60..=68).contains(&accepted), "{accepted} values of 50,000 bytes are accepted for 4 MiB");
+}
+
+#[test]
+fn with_eviction_a_full_node_makes_room_for_keys() {
+    let (mut cluster, leader, [small, _]) = cluster(true);
+    assert_eq!(write(&mut cluster, leader, 20), 20);
+    set_memory(&mut cluster, small, 0, false);
+    let before = cluster.engine(leader).counts().store_bytes;
+    assert_eq!(code(&mut cluster, leader, set("{a}new", &"v".repeat(100_000))), None);
+    let after = cluster.engine(leader).counts().store_bytes;
+    assert!(after <= before - 100_000 && after > before / 2, "{before} bytes have become {after}");
+}
+
+#[test]
+fn followers_with_full_disks_store_what_frees_space() {
+    let (mut cluster, leader, followers) = cluster(false);
+    cluster.post(followers[0], Input::DiskSpace(LITTLE_SPACE_BYTES));
+    cluster.run(3);
+    assert_eq!(write(&mut cluster, leader, 3), 3, "a majority has space");
+    cluster.post(followers[1], Input::DiskSpace(LITTLE_SPACE_BYTES));
+    cluster.run(3);
+    let ops = [set("{a}old", "v"), publish(), fetch(), Op::Purge("{a}jobs".into()), Op::FlushAll];
+    let busy = Some(Code::Busy);
+    assert_eq!(ops.map(|op| code(&mut cluster, leader, op)), [busy, busy, None, None, None]);
+    cluster.run_until("equal replicas", |cluster| cluster.agree(&[1, 2, 3]));
+    let id = cluster.ask_node(followers[0], NodeCommand::Snapshot);
+    assert_eq!(reply(&mut cluster, followers[0], id), Reply::OK);
+}
+
+#[test]
+fn a_snapshot_that_fills_the_disk_is_removed_and_written_later() {
+    let (mut cluster, leader, _) = cluster(false);
+    cluster.suspended_writers.insert(NodeId(leader));
+    write(&mut cluster, leader, 60);
+    cluster.post(leader, Input::DiskSpace(0));
+    cluster.run(3);
+    cluster.resume_writes();
+    cluster.run(3);
+    assert_eq!(cluster.disks[&NodeId(leader)].files.keys().collect::<Vec<_>>(), [&File::Meta; 0]);
+    cluster.post(leader, Input::DiskSpace(u64::MAX));
+    cluster.run_until("a snapshot", |cluster| snapshot_bytes(cluster, leader) > 2 << 20);
+}
+
+#[test]
+fn a_follower_without_memory_for_two_states_drops_the_old_one() {
+    let (mut cluster, leader, [small, _]) = cluster(false);
+    write(&mut cluster, leader, 40);
+    cluster.cut_off.insert(NodeId(small));
+    cluster.run(120);
+    // The follower needs more than one tick for this much.
+    for n in 0..4 {
+        assert_eq!(code(&mut cluster, leader, set(&format!("{{a}}large{n}"), &"v".repeat(4 << 20))), None);
+    }
+    let id = cluster.ask_node(leader, NodeCommand::Snapshot);
+    assert_eq!(reply(&mut cluster, leader, id), Reply::OK);
+    set_memory(&mut cluster, small, 0, false);
+    cluster.suspended_writers.insert(NodeId(small));
+    cluster.cut_off.clear();
+    let is_dropped = |_: u32| {
+        cluster.run(1);
+        cluster.engine(small).counts().store_keys == 0
+    };
+    assert!((0..500).any(is_dropped), "{:?}", cluster.engine(small).report()[shard().slot()]);
+    cluster.resume_writes();
+    cluster.run_until("equal replicas", |cluster| cluster.agree(&[1, 2, 3]));
+    assert_eq!(cluster.engine(small).counts().store_keys, 45);
+}

@@ -1,0 +1,123 @@
+//! Computes from measurements how much memory a node has left under one limit.
+//!
+//! ```text
+//!  0                              full           exhausted    critical     limit
+//!  ├──────────── capacity ─────────┼────────────── reserve ──────┼───────────┤
+//!                                  no new data    only commands  clients lose
+//!                                                 that free      their buffers
+//! ```
+//!
+//! Subtlety: after scattered deletions, the allocator cannot return the freed memory to the system,
+//! but new data can probably use it. So such memory counts as free. If new data does not fit into
+//! it, the process grows until it is exhausted.
+
+use quorate_engine::effect::NodeMemory;
+
+/// The part of a limit that stays free for work in progress: requests, replies, log entries,
+/// snapshots and scripts.
+fn reserve_bytes(limit_bytes: u64) -> u64 {
+    (limit_bytes / 4).min((256 << 20) + limit_bytes / 16)
+}
+
+/// The memory of a node under one limit, or under all of them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Headroom {
+    pub(super) memory: NodeMemory,
+    /// The number of bytes by which the process may grow until it is full.
+    pub(super) growth_bytes: u64,
+    /// The number of bytes by which it may grow until it is about to reach the limit.
+    pub(super) until_critical_bytes: u64,
+}
+
+impl Headroom {
+    pub(super) const UNLIMITED: Self =
+        Self { memory: NodeMemory::UNLIMITED, growth_bytes: u64::MAX, until_critical_bytes: u64::MAX };
+
+    pub(super) fn min(self, other: Self) -> Self {
+        let memory = NodeMemory {
+            capacity_bytes: self.memory.capacity_bytes.min(other.memory.capacity_bytes),
+            free_bytes: self.memory.free_bytes.min(other.memory.free_bytes),
+            is_exhausted: self.memory.is_exhausted || other.memory.is_exhausted,
+        };
+        let growth_bytes = self.growth_bytes.min(other.growth_bytes);
+        Self {
+            memory,
+            growth_bytes,
+            until_critical_bytes: self.until_critical_bytes.min(other.until_critical_bytes),
+        }
+    }
+}
+
+/// Follows one measure of the size of the process.
+#[derive(Debug, Default)]
+pub(super) struct Gauge {
+    size_bytes: u64,
+    allocated_bytes: u64,
+    /// The part of the size that was freed, and neither used again nor returned to the system.
+    reusable_bytes: u64,
+}
+
+impl Gauge {
+    pub(super) fn update(&mut self, size_bytes: u64, allocated_bytes: u64) {
+        let returned = self.size_bytes.saturating_sub(size_bytes);
+        let reusable =
+            (self.reusable_bytes + self.allocated_bytes).saturating_sub(allocated_bytes + returned);
+        let reusable_bytes = reusable.min(size_bytes.saturating_sub(allocated_bytes));
+        *self = Self { size_bytes, allocated_bytes, reusable_bytes };
+    }
+
+    /// `others_bytes` is what other processes use of the limit. A node claims an eighth of the limit
+    /// in any case, because a smaller one would help nobody by refusing writes.
+    pub(super) fn headroom(&self, limit_bytes: u64, others_bytes: u64) -> Headroom {
+        let reserve = reserve_bytes(limit_bytes);
+        let capacity_bytes = limit_bytes - reserve;
+        let full = capacity_bytes.saturating_sub(others_bytes).max(limit_bytes / 8);
+        // The more is reusable, the larger are the free blocks, and the more data fits into them.
+        let size = self.size_bytes - self.reusable_bytes / 8;
+        let until_exhausted = (full + reserve / 2).saturating_sub(size);
+        let free_bytes = full.saturating_sub(self.size_bytes - self.reusable_bytes).min(until_exhausted);
+        Headroom {
+            memory: NodeMemory { capacity_bytes, free_bytes, is_exhausted: until_exhausted == 0 },
+            growth_bytes: full.saturating_sub(self.size_bytes),
+            until_critical_bytes: (full + reserve / 4 * 3).saturating_sub(size),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the free MiB under a limit of 400 MiB, and whether the memory is exhausted.
+    fn after(gauge: &mut Gauge, size: u64, allocated: u64, others: u64) -> (u64, bool) {
+        gauge.update(size << 20, allocated << 20);
+        let memory = gauge.headroom(400 << 20, others << 20).memory;
+        (memory.free_bytes >> 20, memory.is_exhausted)
+    }
+
+    #[test]
+    fn freed_memory_is_free_although_the_process_keeps_it() {
+        let gauge = &mut Gauge::default();
+        assert_eq!(after(gauge, 100, 80, 0), (200, false));
+        assert_eq!(after(gauge, 304, 250, 0), (0, false));
+        assert_eq!(after(gauge, 304, 210, 0), (36, false), "40 MiB were deleted");
+        assert_eq!(after(gauge, 304, 250, 0), (0, false), "new data has taken their place");
+        assert_eq!(after(gauge, 304, 10, 0).0, 76, "all was deleted");
+        assert_eq!(after(gauge, 24, 10, 0), (276, false), "the system has got it back");
+    }
+
+    #[test]
+    fn data_that_does_not_fit_into_freed_memory_stops_before_the_limit() {
+        let gauge = &mut Gauge::default();
+        after(gauge, 300, 280, 0);
+        after(gauge, 300, 100, 0);
+        assert_eq!(after(gauge, 370, 170, 0), (0, true));
+    }
+
+    #[test]
+    fn other_processes_take_memory_but_not_all() {
+        let gauge = &mut Gauge::default();
+        assert_eq!(after(gauge, 20, 10, 200), (80, false));
+        assert_eq!(after(gauge, 20, 10, 380), (30, false));
+    }
+}

@@ -1,0 +1,173 @@
+//! The memory of the process: its limits, the budgets that follow from them, and the thread that
+//! measures its use.
+//!
+//! Nothing counts what the single parts of a node need. The thread measures the whole process, so
+//! it sees whatever fills the memory. The engine then refuses new data (docs/memory.md).
+
+pub mod allocator;
+mod gauge;
+mod limits;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use quorate_engine::effect::NodeMemory;
+use quorate_protocol::limits::{CACHE_MEMORY, CLIENT_MEMORY, CLIENT_MEMORY_MIN};
+
+use crate::clock;
+use crate::os::threads;
+use gauge::{Gauge, Headroom};
+use limits::{Limit, ProcessMemory, Source};
+
+/// The thread measures again before a process that grows by this many bytes in a microsecond is
+/// full, but within `PAUSES_US`.
+const GROWTH_BYTES_PER_US: u64 = 4096;
+const PAUSES_US: (u64, u64) = (10_000, 500_000);
+/// The thread reads what other processes use after this time.
+const SHARED_USE_INTERVAL_US: u64 = 50_000;
+/// The thread reads the limits again after this time, because an operator may change them.
+const LIMITS_INTERVAL_US: u64 = 2_000_000;
+/// Freed memory returns to the system if it is at least this much, and an eighth of the former use.
+const RELEASED_MIN_BYTES: u64 = 8 << 20;
+/// Freed memory returns to the system if it was not needed for this time. A full node waits for the
+/// second time only, and an exhausted one does not wait.
+const RELEASE_DELAYS_US: (u64, u64) = (3_000_000, 200_000);
+
+/// With this many allocated bytes, the process is about to reach its limit. Clients can take the
+/// rest before the thread measures again, so they compare this number themselves.
+static CRITICAL_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
+
+/// Returns true if the process is about to reach its limit, although it takes no new data.
+#[must_use]
+pub fn is_critical() -> bool {
+    allocator::live_bytes() >= CRITICAL_BYTES.load(Ordering::Relaxed)
+}
+
+/// The smallest memory limit of the process, from which the defaults of its budgets follow.
+#[derive(Debug, Clone, Copy)]
+pub struct Budgets {
+    /// The limit in bytes.
+    pub limit_bytes: u64,
+    /// What sets the limit, for the log.
+    pub source: &'static str,
+}
+
+impl Budgets {
+    /// Finds the limit. `setting` is the value of `--max-memory`.
+    #[must_use]
+    pub fn detect(setting: Option<u64>) -> Self {
+        let all = [limits::resident_limits(setting), limits::rlimits()].concat();
+        let smallest = all.iter().min_by_key(|limit| limit.bytes);
+        let (limit_bytes, source) =
+            smallest.map_or((u64::MAX, "nothing"), |limit| (limit.bytes, limit.name()));
+        Self { limit_bytes, source }
+    }
+
+    /// Returns one of `parts` equal parts of the limit, but at least 1 MiB and at most `max`.
+    #[must_use]
+    pub fn part(self, parts: u64, max: usize) -> usize {
+        usize::try_from(self.limit_bytes / parts).unwrap_or(max).max(1 << 20).min(max)
+    }
+
+    /// The default of `--cache-max-memory`.
+    #[must_use]
+    pub fn cache_bytes(self) -> usize {
+        self.part(16, CACHE_MEMORY)
+    }
+
+    /// The default of `--client-max-memory`.
+    #[must_use]
+    pub fn client_bytes(self) -> usize {
+        self.part(8, CLIENT_MEMORY).max(CLIENT_MEMORY_MIN)
+    }
+}
+
+/// Starts the thread that measures the memory until the process ends. It calls `report` after each
+/// change.
+pub fn watch(setting: Option<u64>, report: impl Fn(NodeMemory) + Send + 'static) {
+    let mut watcher = Watcher { setting, rlimits: limits::rlimits(), ..Watcher::default() };
+    let mut reported = NodeMemory::UNLIMITED;
+    let work = move || loop {
+        let headroom = watcher.measure(clock::mono());
+        if std::mem::replace(&mut reported, headroom.memory) != headroom.memory {
+            report(headroom.memory);
+        }
+        let pause_us = (headroom.growth_bytes / GROWTH_BYTES_PER_US).clamp(PAUSES_US.0, PAUSES_US.1);
+        std::thread::sleep(Duration::from_micros(pause_us));
+    };
+    threads::start("memory", work);
+}
+
+#[derive(Default)]
+struct Watcher {
+    setting: Option<u64>,
+    /// The rlimits at the start of the process, because they have decided its allocator.
+    rlimits: Vec<Limit>,
+    /// All limits, each with the bytes that other processes use of it.
+    limits: Vec<(Limit, u64)>,
+    read_limits_at_us: u64,
+    read_shared_use_at_us: u64,
+    resident: Gauge,
+    data: Gauge,
+    address_space: Gauge,
+    /// The most that was allocated since memory was last returned to the system.
+    peak_bytes: u64,
+    /// The last time at which nearly `peak_bytes` were allocated.
+    peak_at_us: u64,
+}
+
+impl Watcher {
+    fn measure(&mut self, now_us: u64) -> Headroom {
+        let allocated = allocator::live_bytes();
+        let process = ProcessMemory::read(allocated);
+        self.resident.update(process.resident_bytes, allocated);
+        self.data.update(process.data_bytes, allocated);
+        self.address_space.update(process.address_space_bytes, allocated);
+        if now_us >= self.read_limits_at_us {
+            let all = limits::resident_limits(self.setting).into_iter().chain(self.rlimits.iter().cloned());
+            self.limits = all.map(|limit| (limit, 0)).collect();
+            (self.read_limits_at_us, self.read_shared_use_at_us) = (now_us + LIMITS_INTERVAL_US, 0);
+        }
+        if now_us >= self.read_shared_use_at_us {
+            for (limit, others) in &mut self.limits {
+                *others = limit.shared_use_bytes().saturating_sub(process.resident_bytes);
+            }
+            self.read_shared_use_at_us = now_us + SHARED_USE_INTERVAL_US;
+        }
+        let each = self.limits.iter().map(|(limit, others)| {
+            let gauge = match limit.source {
+                Source::Setting | Source::Machine | Source::Cgroup { .. } => &self.resident,
+                Source::Data => &self.data,
+                Source::AddressSpace => &self.address_space,
+            };
+            gauge.headroom(limit.bytes, *others)
+        });
+        let headroom = each.fold(Headroom::UNLIMITED, Headroom::min);
+        let critical = match headroom.until_critical_bytes {
+            0 => 0,
+            bytes => allocated.saturating_add(bytes),
+        };
+        CRITICAL_BYTES.store(critical, Ordering::Relaxed);
+        self.release_freed_memory(now_us, allocated, headroom);
+        headroom
+    }
+
+    /// The allocator returns freed memory only during later allocations, so an idle node would keep
+    /// it.
+    fn release_freed_memory(&mut self, now_us: u64, allocated: u64, headroom: Headroom) {
+        self.peak_bytes = self.peak_bytes.max(allocated);
+        let (least_bytes, delay_us) = if headroom.memory.is_exhausted {
+            (0, 0)
+        } else if headroom.growth_bytes == 0 {
+            (0, RELEASE_DELAYS_US.1)
+        } else {
+            (self.peak_bytes / 8, RELEASE_DELAYS_US.0)
+        };
+        if self.peak_bytes - allocated < least_bytes.max(RELEASED_MIN_BYTES) {
+            self.peak_at_us = now_us;
+        } else if now_us >= self.peak_at_us + delay_us {
+            allocator::release();
+            self.peak_bytes = allocated;
+        }
+    }
+}

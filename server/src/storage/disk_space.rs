@@ -1,0 +1,91 @@
+//! Measures the free space of the disk. It includes the reserve, a file that keeps space for the
+//! time when another program has filled the disk.
+//!
+//! The engine decides what a node does with little space (`engine/resources.rs`). The threads here
+//! only measure it, and take from the reserve when a write fails.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use quorate_engine::journal::SEGMENT_SIZE;
+
+use super::Listener;
+use super::file_operations::{free_bytes, reserve_path};
+
+/// The engine learns of changes of the free space in steps of this size.
+const STEP_BYTES: u64 = 256 << 10;
+
+/// The threads that write to the disk.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Writer {
+    Journal,
+    Background,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The free bytes that the engine knows. `None` before the first report.
+    reported: Option<u64>,
+    /// For each `Writer`: true while it waits for space.
+    waits: [bool; 2],
+    /// True from a failed write until the reserve is whole again. The system may show free space
+    /// meanwhile, if the limit is a quota.
+    is_short: bool,
+}
+
+/// Reports the free space of the disk to the engine when it has changed.
+pub(super) struct DiskSpace<L> {
+    path: PathBuf,
+    listener: Arc<L>,
+    state: Mutex<State>,
+}
+
+impl<L: Listener> DiskSpace<L> {
+    pub(super) fn new(path: &Path, listener: Arc<L>) -> Self {
+        Self { path: path.to_owned(), listener, state: Mutex::default() }
+    }
+
+    /// The free bytes at the last measurement, including the reserve.
+    pub(super) fn last_free_bytes(&self) -> u64 {
+        self.state.lock().reported.unwrap_or(u64::MAX)
+    }
+
+    /// Records that a write has found no space. `waits` is true if the reserve is used up too.
+    pub(super) fn write_failed(&self, writer: Writer, waits: bool) {
+        let mut state = self.state.lock();
+        (state.waits[writer as usize], state.is_short) = (waits, true);
+        self.report(&mut state);
+    }
+
+    /// Records that a thread does not wait for space any more.
+    pub(super) fn write_done(&self, writer: Writer) {
+        let mut state = self.state.lock();
+        if std::mem::take(&mut state.waits[writer as usize]) {
+            self.report(&mut state);
+        }
+    }
+
+    /// Records whether the reserve is whole, and measures the free space.
+    pub(super) fn reserve_checked(&self, is_whole: bool) {
+        let mut state = self.state.lock();
+        state.is_short = !is_whole;
+        self.report(&mut state);
+    }
+
+    pub(super) fn measure(&self) {
+        self.report(&mut self.state.lock());
+    }
+
+    fn report(&self, state: &mut State) {
+        let Ok(free) = free_bytes(&self.path) else { return };
+        let reserve = fs::metadata(reserve_path(&self.path)).map_or(0, |meta| meta.len());
+        let free = if state.is_short { free.min(2 * SEGMENT_SIZE) } else { free };
+        let free = if state.waits.contains(&true) { 0 } else { free.saturating_add(reserve) };
+        let free = free / STEP_BYTES * STEP_BYTES;
+        if state.reported.replace(free) != Some(free) {
+            self.listener.free_space_changed(free);
+        }
+    }
+}
