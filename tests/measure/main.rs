@@ -1,9 +1,9 @@
 //! Measures real clusters on this machine, for docs/benchmarks.md, and tests them under faults
 //! (`soak`).
 //!
-//! Only `soak` checks its results and can fail. The other commands just measure, because the test
-//! suites check the same properties with generous limits. `QUORATE_SERVER` selects another server
-//! binary, to compare two builds.
+//! Only `soak` and `memory-limit` check their results and can fail. The other commands just
+//! measure, because the test suites check the same properties with generous limits.
+//! `QUORATE_SERVER` selects another server binary, to compare two builds.
 #![allow(clippy::print_stdout, reason = "this program's output is its purpose")]
 
 mod elections_under_load;
@@ -12,6 +12,7 @@ mod idle_nodes;
 mod leader_stop;
 mod leaders_and_terms;
 mod lock_memory;
+mod memory_limit;
 mod soak;
 
 use std::process::ExitCode;
@@ -51,6 +52,8 @@ enum Args {
         #[arg(long, default_value_t = 1_000_000)]
         locks: usize,
     },
+    /// Fill a node with a memory limit in many ways, and check that it survives
+    MemoryLimit(memory_limit::Flags),
     /// Inject random faults under load, and audit all acknowledged operations
     Soak(soak::Flags),
 }
@@ -62,6 +65,7 @@ fn main() -> ExitCode {
         Args::Idle { seconds } => idle_nodes::measure(seconds),
         Args::Lag { gib } => follower_catch_up::measure(gib),
         Args::LockMemory { locks } => lock_memory::measure(locks),
+        Args::MemoryLimit(flags) => return memory_limit::run(&flags),
         Args::Soak(flags) => return soak::run(&flags),
     }
     ExitCode::SUCCESS

@@ -261,6 +261,12 @@ impl Disk {
         files.collect()
     }
 
+    /// Returns the size of all files.
+    #[must_use]
+    pub fn used_bytes(&self) -> u64 {
+        self.files.values().map(|state| state.live.len() as u64).sum()
+    }
+
     /// Returns the contents of all files, as a starting node reads them.
     #[must_use]
     pub fn contents(&self) -> Contents {

@@ -16,6 +16,7 @@ pub mod deliberate_bugs;
 pub mod disk;
 pub mod faults;
 pub mod final_audit;
+pub mod full_disks;
 pub mod group_workload;
 pub mod history;
 pub mod live_messages;
@@ -84,7 +85,12 @@ pub struct Report {
 pub fn run(seed: u64, settings: &Settings) -> Report {
     let mut world = World::new(Plan::new(seed, settings), settings.keep);
     let end = world.plan.end;
-    if world.run_until(end) && !settings.idle && world.finish_and_audit() && world.restore() {
+    if world.run_until(end)
+        && !settings.idle
+        && world.finish_and_audit()
+        && world.restore()
+        && world.fill_small_disks()
+    {
         let auditor = world.clients.len() - 1;
         let reliable = world.plan.fault_interval_us == 0;
         world.checks.conclude(world.time, world.plan.shards, auditor, reliable);

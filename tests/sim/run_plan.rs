@@ -70,7 +70,7 @@ pub struct Plan {
     pub membership: bool,
     /// If true, nodes lose their whole disk, and return with an empty one.
     pub disk_losses: bool,
-    /// If true, disks are full for a while.
+    /// If true, the disk or the memory of nodes is full for a while.
     pub full_disks: bool,
     /// If true, an operator shuts nodes down. Before it stops, each node transfers its leadership
     /// to other nodes.
@@ -128,6 +128,8 @@ pub struct Plan {
     /// The memory limit for the queue messages of a shard, in bytes. Above this limit, the messages
     /// are moved to a file.
     message_memory: usize,
+    /// If set, replaces the disk space that nodes keep free.
+    disk_reserve: Option<u64>,
     /// If set, a shard answers `-BUSY` when more commands than this are in progress. The limit is
     /// low, so that clients often get this reply.
     small_in_flight: Option<usize>,
@@ -188,6 +190,7 @@ impl Plan {
             log_floor: 64 << 20,
             log_memory: 64 << 20,
             message_memory: 200,
+            disk_reserve: None,
             small_in_flight: rng.chance(300).then(|| rng.index(10) + 1),
             bug,
         };
@@ -329,6 +332,19 @@ impl Plan {
         plan
     }
 
+    /// Returns the plan of a second cluster, whose nodes keep `reserve_bytes` of small disks free.
+    #[must_use]
+    pub fn for_small_disks(&self, reserve_bytes: u64) -> Self {
+        Self {
+            shards: self.shards.min(4),
+            segment: 64 << 10,
+            log_floor: 128 << 10,
+            message_memory: self.message_memory.max(64 << 10),
+            disk_reserve: Some(reserve_bytes),
+            ..self.for_restored_cluster()
+        }
+    }
+
     /// Changes the plan: machines often lose power, and nodes often take snapshots. If `bit_flips`
     /// is true, bits on the disks of these machines flip too.
     pub fn focus_on_data_loss(&mut self, bit_flips: bool) {
@@ -418,6 +434,7 @@ impl Plan {
         if self.missing_volumes {
             config.initial_quorum = InitialQuorum::All;
         }
+        config.disk_reserve = self.disk_reserve.unwrap_or(config.disk_reserve);
         config.bug = ActiveBug(self.bug);
         config
     }

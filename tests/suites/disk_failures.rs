@@ -4,6 +4,8 @@
 //! Each test starts real nodes, and damages the files of one node or fills its disk. It then checks
 //! that clients of the other nodes are served, and that the node gets all data back.
 
+mod deletions;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt;

@@ -1,0 +1,125 @@
+//! Checks that clients can empty a full disk, and that deleted data frees disk space and memory.
+
+use std::fs;
+use std::process::Command;
+
+use quorate_tests::raw_connection::Socket;
+use quorate_tests::real_cluster::{Cluster, Scratch, cli, millis, poll, run};
+use quorate_tests::small_disk::SmallDisk;
+
+use super::{disk_use, move_to_small_disk, wait_for_log};
+
+/// Sends a command whose last argument has 1 MiB, and returns the reply.
+fn write(socket: &mut Socket, command: &str) -> String {
+    let value = "v".repeat(1 << 20);
+    let words: Vec<&str> = command.split(' ').chain([value.as_str()]).collect();
+    let arguments: String = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
+    socket.send(format!("*{}\r\n{arguments}", words.len()).as_bytes());
+    socket.line()
+}
+
+/// Writes until the cluster has refused for a second.
+fn fill(cluster: &Cluster, command: impl Fn(usize) -> String) {
+    let mut socket = Socket::new(cluster.address(1));
+    let (mut count, mut accepted_at) = (0, millis());
+    poll("refused writes", || {
+        loop {
+            let reply = write(&mut socket, &command(count));
+            if reply.starts_with('-') {
+                return (reply.starts_with("-BUSY") && millis() > accepted_at + 1000).then_some(());
+            }
+            (count, accepted_at) = (count + 1, millis());
+        }
+    });
+    assert!(count > 50, "only {count} MiB are accepted");
+}
+
+fn quorate(cluster: &Cluster, arguments: &[&str]) -> String {
+    let output =
+        run(Command::new(cli()).args(["--server", &cluster.address(1).to_string()]).args(arguments), "");
+    assert_eq!(output.code, Some(0), "{output:?}");
+    output.out
+}
+
+fn save_backup(cluster: &Cluster) -> u64 {
+    let scratch = Scratch::new();
+    let path = scratch.path().join("backup");
+    quorate(cluster, &["snapshot", "save", &path.display().to_string()]);
+    fs::metadata(path).expect("the backup exists").len()
+}
+
+fn wait_for_writes(cluster: &Cluster) {
+    let mut socket = Socket::new(cluster.address(1));
+    poll("an accepted write", || (write(&mut socket, "SET again") == "+OK").then_some(()));
+}
+
+#[test]
+fn consumers_and_purge_empty_a_disk_that_messages_have_filled() {
+    let mut cluster = Cluster::start(1);
+    let Some(_disk) = move_to_small_disk(&mut cluster, 1) else { return };
+    let mut client = cluster.client(1);
+    let (token, id) = (client.ask("LOCK held OWNER me TTL 600000"), client.ask("PUB small job"));
+    fill(&cluster, |_| "PUB jobs".into());
+    let status = quorate(&cluster, &["status"]);
+    assert!(
+        status.contains("disk full") && status.contains("refuses writes: the disk of node 1 is full"),
+        "{status}"
+    );
+    assert!(client.ask_all("FETCH small").contains(&id));
+    assert_eq!(client.ask(&format!("ACK small {id}")), "1");
+    assert_eq!(client.ask("RENEW held OWNER me"), "30000");
+    assert_eq!(client.ask(&format!("UNLOCK held TOKEN {token}")), "1");
+    assert_eq!(client.ask("QDEL small"), "0");
+    assert!(save_backup(&cluster) > 50 << 20);
+    assert!(!client.ask("PURGE jobs").starts_with('-'));
+    wait_for_writes(&cluster);
+}
+
+#[test]
+fn flushall_empties_the_disks_of_followers_that_keys_have_filled() {
+    let mut cluster = Cluster::start(3);
+    let disks: Option<Vec<SmallDisk>> = (2..=3).map(|id| move_to_small_disk(&mut cluster, id)).collect();
+    let Some(_disks) = disks else { return };
+    fill(&cluster, |n| format!("SET k{n}"));
+    poll("a snapshot on a full follower", || (cluster.client(2).ask("SNAPSHOT") == "+OK").then_some(()));
+    assert_eq!(cluster.client(3).ask("FLUSHALL"), "+OK");
+    wait_for_writes(&cluster);
+    for id in 2..=3 {
+        poll("free space", || cluster.client(id).ask_all("STATUS").contains("disk: ok").then_some(()));
+    }
+}
+
+#[test]
+fn deleted_data_frees_a_disk_that_another_program_has_filled() {
+    let mut cluster = Cluster::start(1);
+    let Some(disk) = move_to_small_disk(&mut cluster, 1) else { return };
+    let mut socket = Socket::new(cluster.address(1));
+    (0..150).for_each(|_| assert!(write(&mut socket, "PUB jobs").starts_with(':')));
+    assert_eq!(cluster.client(1).ask("SNAPSHOT"), "+OK");
+    disk.fill();
+    wait_for_log(&cluster, 1, "the disk is full", 1);
+    assert_eq!(cluster.client(1).ask("PURGE jobs"), "150");
+    wait_for_writes(&cluster);
+}
+
+#[test]
+fn deleted_data_frees_disk_space_and_memory_without_further_writes() {
+    let cluster = Cluster::start(1);
+    let resident_mib = || {
+        let status = fs::read_to_string(format!("/proc/{}/status", cluster.pid(1))).expect("the node runs");
+        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("/proc reports it");
+        line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") >> 10
+    };
+    let (mut socket, mut client) = (Socket::new(cluster.address(1)), cluster.client(1));
+    for n in 0..60 {
+        assert_eq!(write(&mut socket, &format!("SET k{n}")), "+OK");
+        assert_eq!(client.ask(&format!("GET k{n}")).len(), 1 << 20, "the node caches the key");
+        assert!(write(&mut socket, "PUB jobs").starts_with(':'));
+    }
+    assert!(resident_mib() > 60 && disk_use(&cluster.data_dir(1)) > 120 << 20);
+    assert_eq!((client.ask("FLUSHALL").as_str(), client.ask("QDEL jobs").as_str()), ("+OK", "60"));
+    let start = millis();
+    poll("freed disk space", || (disk_use(&cluster.data_dir(1)) < 65 << 20).then_some(()));
+    poll("freed memory", || (resident_mib() < 30).then_some(()));
+    assert!(millis() < start + 30_000, "this took {} ms", millis() - start);
+}
