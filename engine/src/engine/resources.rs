@@ -297,6 +297,11 @@ impl Engine {
                 shard.postpone_writing(mono);
                 warn("disk space to write");
             }
+            // A snapshot keeps replaced values, and no leader can refuse committed writes.
+            if shard.is_writing() && memory.is_exhausted && shard.applied() < shard.consensus().commit() {
+                shard.postpone_writing(mono);
+                warn("memory to write");
+            }
             if !shard.fetches() {
                 continue;
             }

@@ -195,7 +195,9 @@ impl Engine {
             let kept = kept(shard);
             let all_have_space = has_space && !shard.resources().has_full_replica;
             let may_delay = all_have_space && kept <= DELAYED_LOG_MIN.max(2 * fetched);
-            let is_due = kept > bound || shard.wants_to_remove_files();
+            // A snapshot during the replay of the log would keep all values that the log replaces.
+            let replays = !shard.tells() && shard.applied() < shard.consensus().commit();
+            let is_due = !replays && (kept > bound || shard.wants_to_remove_files());
             is_due && self.can_write_snapshot(mono, shard) && !(may_delay && shard.is_snapshot_needed(mono))
         };
         self.shards.iter().filter(due).max_by_key(|(_, shard)| kept(shard)).map(|(&id, _)| id)
