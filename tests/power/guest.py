@@ -64,27 +64,34 @@ def libraries(binary):
     return [word for word in words if word.startswith("/")]
 
 
-def make_root(work, servers):
-    """Creates a read-only image with busybox, both servers, their libraries and `init`."""
+def make_root(work, init, programs, files):
+    """Creates a read-only image with busybox, the script `init`, and programs with their libraries.
+
+    `programs` maps paths in the guest to paths on the host. `files` maps paths in the guest to bytes.
+    """
     tree = work / "root"
+
+    def place(path):
+        inside = tree / str(path).lstrip("/")
+        inside.parent.mkdir(parents=True, exist_ok=True)
+        return inside
+
     for name in ("bin", "dev", "proc", "tmp", "data"):
         (tree / name).mkdir(parents=True)
     shutil.copy(BUSYBOX, tree / "bin/busybox")
     for applet in subprocess.run([BUSYBOX, "--list"], check=True, capture_output=True, text=True).stdout.split():
         if applet != "busybox":
             (tree / "bin" / applet).symlink_to("busybox")
-    for name, path in servers.items():
-        shutil.copy(path, tree / f"bin/quorate-{name}")
+    for name, path in programs.items():
+        shutil.copy(path, place(name))
         for library in libraries(path):
-            copy = tree / library.lstrip("/")
-            copy.parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy(library, copy)
-    shutil.copy(HERE / "init", tree / "init")
+            shutil.copy(library, place(library))
+    for name, contents in files.items():
+        place(name).write_bytes(contents)
+    (tree / "init").write_text(init)
     os.chmod(tree / "init", 0o755)
-    body = bytes(range(256)) * 4096
-    (tree / "volume").write_bytes(b"*3\r\n$3\r\nSET\r\n$6\r\nvolume\r\n$%d\r\n%s\r\n" % (len(body), body))
     size = sum(file.stat().st_size for file in tree.rglob("*") if file.is_file() and not file.is_symlink())
-    return make_image(work / "root.img", size + (32 << 20), "-d", str(tree))
+    return make_image(work / "root.img", size + size // 8 + (32 << 20), "-d", str(tree))
 
 
 def make_disk(path):
@@ -109,7 +116,8 @@ class Guest:
 
     alive = None
 
-    def __init__(self, work, root, disk, build, journal="ordered", settle=False):
+    def __init__(self, work, root, disk, **variables):
+        """Boots the machine. Its `init` gets the variables."""
         self.console_lines = []
         self.inbox = [bytearray() for _ in range(LINES)]
         self.ended = False
@@ -128,7 +136,7 @@ class Guest:
         self._listen(console, None)
         command = [KERNEL, f"mem={MEMORY}", f"ubd0r={root}", f"ubd1={disk}", "root=/dev/ubda", "ro", "init=/init"]
         command += ["quiet", "con=null", f"con0=null,fd:{says}", "ssl=null", *channels, f"uml_dir={work / 'uml'}"]
-        command += [f"BUILD={build}", f"JOURNAL={journal}", f"SETTLE={int(settle)}"]
+        command += [f"{name}={value}" for name, value in variables.items()]
         # The kernel's messages also go to this pipe, never to a file, because a dying guest can
         # print gigabytes.
         options = {"stdin": subprocess.DEVNULL, "stdout": says, "stderr": says, "start_new_session": True}

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use quorate_protocol::command::find;
+use quorate_protocol::command::{TABLE, find};
 use quorate_protocol::frame::{self, Frame, RequestFrame};
 use quorate_protocol::reply::Reply;
 use quorate_protocol::wire::Wire;
@@ -17,8 +17,8 @@ use quorate_tests::raw_connection::encoded;
 use quorate_tests::real_cluster::{Client, Cluster, poll};
 
 use super::shapes::{Value, line_shape};
-use super::start_node;
 use super::transcript::{Channel, Outcome, Probe, Scenario};
+use super::{present_programs, probes, start_node};
 
 /// Splits a command into words. Double quotes enclose a word with spaces.
 pub(super) fn words(line: &str) -> Vec<String> {
@@ -38,7 +38,10 @@ pub(super) struct Nodes {
 
 impl Nodes {
     pub(super) fn start(programs: &Path) -> Self {
-        let channels = [Channel::Resp3, Channel::Resp2, Channel::Binary, Channel::Inline];
+        Self::start_for([Channel::Resp3, Channel::Resp2, Channel::Binary, Channel::Inline], programs)
+    }
+
+    fn start_for<const N: usize>(channels: [Channel; N], programs: &Path) -> Self {
         let nodes = std::thread::scope(|scope| {
             let starts = channels.map(|channel| scope.spawn(move || (channel, start_node(programs))));
             starts.map(|start| start.join().expect("the node starts")).into()
@@ -247,4 +250,23 @@ fn value_of(reply: &Reply) -> Value {
             Value::Map(pairs.iter().map(|(name, value)| (value_of(name).text(), value_of(value))).collect())
         }
     }
+}
+
+/// `tests/power/commands` runs this test in a guest with one slow processor. So only one node runs
+/// at a time.
+#[test]
+fn one_node_runs_every_command_of_the_table() {
+    let mut unsent: BTreeSet<&str> = TABLE.iter().map(|spec| spec.name).collect();
+    for channel in [Channel::Resp3, Channel::Binary] {
+        let mut nodes = Nodes::start_for([channel], &present_programs());
+        for scenario in probes().into_iter().filter(|scenario| scenario.channels.contains(&channel)) {
+            let mut observed = nodes.run(&Scenario { channels: vec![channel], ..scenario });
+            let failed = observed.take_failed_probe();
+            assert!(failed.is_none(), "unexpected result: {failed:#?}");
+            for probe in &observed.probes {
+                unsent.remove(probe.request().split(' ').next().unwrap_or_default());
+            }
+        }
+    }
+    assert!(unsent.is_empty(), "probes.txt does not send {unsent:?} in RESP3 or in a frame");
 }
