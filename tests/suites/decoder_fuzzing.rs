@@ -8,6 +8,9 @@
 //! Equal seeds give equal inputs. This is a simple fuzzer, which runs with all other tests and
 //! needs only stable Rust.
 
+mod corpus;
+mod targets;
+
 use allocation_counter::measure;
 use bytes::{Bytes, BytesMut};
 use quorate_protocol::backup;
@@ -93,7 +96,7 @@ fn memory_limit(input: usize) -> usize {
     1024 + 160 * input
 }
 
-/// The number of inputs for each decoder. The nightly fuzzers try many more.
+/// The number of inputs for each decoder. The fuzzers in `fuzz/` try many more.
 const ROUNDS: usize = 20_000;
 
 /// Passes random and changed inputs to a decoder. For an accepted input, `decode` encodes the
