@@ -179,8 +179,8 @@ impl Chunks {
     /// Returns true if enough bytes have arrived for `next` to return a chunk or an error.
     #[must_use]
     pub fn has_next(&self) -> bool {
-        self.peek().is_some_and(|length| {
-            let length = u32::from_le_bytes(length) as usize;
+        self.peek::<FRAME>().is_some_and(|[l0, l1, l2, l3, ..]| {
+            let length = u32::from_le_bytes([l0, l1, l2, l3]) as usize;
             length > PAYLOAD_MAX || self.waiting >= FRAME + length
         })
     }

@@ -9,6 +9,7 @@
 //! needs only stable Rust.
 
 mod corpus;
+mod findings;
 mod targets;
 
 use allocation_counter::measure;

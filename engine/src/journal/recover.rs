@@ -24,6 +24,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::cmp::Ordering;
 use quorate_protocol::id::{Boot, Index, ShardId};
+use quorate_protocol::limits::SHARDS_MAX;
 use quorate_protocol::members::MemberList;
 use quorate_protocol::wire::Wire;
 
@@ -197,6 +198,9 @@ pub fn recover(contents: &Contents, options: &Options) -> Result<(Recovered, Jou
     let Some((meta_number, mut meta)) = read_meta(contents)? else {
         return Refusal::nameless("the directory was never founded");
     };
+    if meta.shards > SHARDS_MAX || meta.boot >= Boot(1 << 63) {
+        return Err(Refusal::Undecodable("the number of shards or starts in the file meta".into()));
+    }
     refuse_newer::<MemberList>(File::Members, &copies_of(contents.members.as_ref()))?;
     let mut recovery = Recovery::default();
     let mut out = Vec::new();

@@ -302,6 +302,9 @@ impl Loader {
         if rows != self.rows || digest != self.state.digest() {
             return Err(Malformed("the rows of the snapshot do not match its footer"));
         }
+        if !self.state.has_counters() {
+            return Err(Malformed("the snapshot lacks a counter"));
+        }
         self.complete = true;
         Ok(())
     }

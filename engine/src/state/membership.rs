@@ -198,6 +198,11 @@ impl Membership {
         was_leaving
     }
 
+    /// See `State::has_counters`.
+    pub(crate) fn has_counters(&self) -> bool {
+        self.level.get(&0).is_some()
+    }
+
     /// The cluster's feature level. All members support the features of this level.
     #[must_use]
     pub fn level(&self) -> FeatureLevel {

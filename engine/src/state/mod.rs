@@ -506,6 +506,14 @@ impl State {
         tables
     }
 
+    /// Returns true if the rows exist that every state has from its beginning.
+    pub(crate) fn has_counters(&self) -> bool {
+        self.locks.has_counters()
+            && self.queues.has_counters()
+            && self.sessions.has_counters()
+            && self.membership().is_none_or(Membership::has_counters)
+    }
+
     fn load_row(&mut self, table: u64, input: &mut Bytes) -> Result<(), Malformed> {
         match table / 100 {
             1 => self.dedup.load(table, input),

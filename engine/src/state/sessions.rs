@@ -101,6 +101,11 @@ impl Sessions {
         ClientId::new(self.shard, self.opened()).map_or(u64::MAX, |client| client.0)
     }
 
+    /// See `State::has_counters`.
+    pub(crate) fn has_counters(&self) -> bool {
+        self.opened.get(&0).is_some()
+    }
+
     fn opened(&self) -> u64 {
         *self.opened.get(&0).expect("the row always exists")
     }

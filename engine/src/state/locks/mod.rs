@@ -224,6 +224,11 @@ impl Locks {
         }
     }
 
+    /// See `State::has_counters`.
+    pub(crate) fn has_counters(&self) -> bool {
+        self.token.get(&0).is_some()
+    }
+
     /// The newest fencing token. The next grant gets a higher one.
     #[must_use]
     pub fn last_token(&self) -> u64 {

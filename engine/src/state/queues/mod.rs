@@ -279,6 +279,11 @@ impl Queues {
         ctx.at.serial().max(self.last_counted_id())
     }
 
+    /// See `State::has_counters`.
+    pub(crate) fn has_counters(&self) -> bool {
+        [LAST_NUMBER, LAST_MESSAGE].iter().all(|counter| self.counters.get(counter).is_some())
+    }
+
     fn last_counted_id(&self) -> u64 {
         *self.counters.get(&LAST_MESSAGE).expect("the row always exists")
     }
