@@ -39,6 +39,7 @@ use quorate_protocol::reply::Reply;
 
 use super::group_workload::ORDERED;
 use super::history::{Outcome, Record};
+use super::redrive_workload::REDRIVEN;
 use super::simulated_cluster::{Event, World};
 use super::turn_workload::TURNS;
 use super::workload::{COUNTERS, DEAD_TOPIC, FILLED, LOCKS, PAIR, REGISTERS, fenced_key, message_of, name};
@@ -418,7 +419,7 @@ impl World {
 
 /// Returns true if the messages of this topic are compared with those in the backup.
 fn is_checked(topic: &[u8]) -> bool {
-    topic != ORDERED && topic != TURNS
+    topic != ORDERED && topic != TURNS && !topic.starts_with(REDRIVEN.as_bytes())
 }
 
 fn fetched(world: &World) -> impl Iterator<Item = (Bytes, u64, Bytes)> {

@@ -80,8 +80,8 @@ impl Plan {
             | Bug::GroupDelRepliesFirst
             | Bug::DeletionOvertakesRedrive
             | Bug::PurgedUniqueAwaited
-            | Bug::FirstTtlWins => (self.redrives, self.fault_interval_us) = (true, 0),
-            Bug::SessionEndIsFailure => (self.redrives, self.crashes) = (true, true),
+            | Bug::FirstTtlWins => self.focus_on_long_work(false),
+            Bug::SessionEndIsFailure => self.focus_on_long_work(true),
             Bug::LostPushesCounted => self.focus_on_lost_messages(),
             Bug::PublishOvertakesWrites => self.live_messages = true,
             Bug::PartialExec | Bug::ExecUnchecked => self.only_profile = Some(Profile::Workers),
@@ -163,6 +163,14 @@ impl Plan {
         if !with_faults {
             self.fault_interval_us = 0;
         }
+    }
+
+    /// Changes the plan of a run, to find bugs with the client of `redrive_workload.rs`. Nodes
+    /// crash only if `with_crashes` is true.
+    fn focus_on_long_work(&mut self, with_crashes: bool) {
+        (self.redrives, self.clients, self.shards, self.pipeline) = (true, 0, 1, 16);
+        (self.crashes, self.disconnects) = (with_crashes, false);
+        self.fault_interval_us = if with_crashes { 400_000 } else { 0 };
     }
 
     /// Changes the plan of a run, to find bugs of subscriptions: links between nodes fail while

@@ -36,8 +36,8 @@ const ACTIONS: &[&[&str]] = &[
     &["QSET T MAXDELIVER 1", "PURGE T"],
     &["QSET T MAXDELIVER 1", "REDRIVE T.dlq", "QDEL T.dlq", "QINFO T"],
     &["QSET T MAXDELIVER 1", "REDRIVE T.dlq", "PURGE T", "QINFO T"],
-    &["GROUPDEL T audit", "QINFO T"],
-    &["GROUPDEL T audit", "GROUPADD T late FROM START", "QINFO T"],
+    &["QSET T MAXDELIVER 1", "PUB T m", "GROUPDEL T audit", "PURGE T"],
+    &["QSET T MAXDELIVER 1", "PUB T m", "GROUPDEL T audit", "GROUPADD T late FROM START", "QINFO T"],
     &["GROUPDEL T default", "PURGE T"],
     &["PURGE T", "PUB T m UNIQUE last;FETCH T COUNT 1000 DETACHED LEASE 3600000"],
     &["QDEL T", "QINFO T"],
@@ -67,7 +67,11 @@ impl World {
         // Commands on a whole topic follow each other without a wait for the reply.
         let is_pipelined = last.is_some_and(|last| last.op.whole_topic().is_some())
             && matches!(round.steps.front(), Some(Step::Send(op)) if op.whole_topic().is_some());
-        if !is_pipelined {
+        // A PURGE that waits for no other command is complete for the next command in the log.
+        let follows_purge = round.sent.len() == 1
+            && last.is_some_and(|last| matches!(last.op, Op::Purge(_)))
+            && matches!(round.steps.front(), Some(Step::Send(Op::Multi(_))));
+        if !is_pipelined && !follows_purge {
             if round.sent.iter().any(|id| history.get(*id).outcome == Outcome::Open) {
                 return None;
             }
@@ -99,7 +103,7 @@ fn steps(topic: &str, rng: &mut Rng) -> VecDeque<Step> {
     };
     let send = |line: &&str| send(&format!("{line} "));
     let mut steps: VecDeque<Step> = HOLD_JOB.iter().chain(&["GROUPADD T audit"]).map(send).collect();
-    let (count, priority) = (rng.pick(&[3, 40, 200]), rng.pick(&[4, 4, 5]));
+    let (count, priority) = (rng.pick(&[3, 40, 200, 300]), rng.pick(&[4, 4, 5]));
     let publications = format!("PUB T m PRIORITY {priority};").repeat(count) + "PUB T m UNIQUE last";
     steps.extend([publications.as_str(), "FETCH T COUNT 1000 DETACHED LEASE 3600000"].iter().map(send));
     steps.push_back(Step::Reject(topic.to_owned()));
