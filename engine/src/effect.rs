@@ -140,6 +140,8 @@ pub enum Input {
     /// Another node knows this node with another data directory. So this one may lack votes and
     /// entries. From now on, the node takes no part in any shard, and its clients get an error.
     DirectoryRefused,
+    /// This node has dialled another one, which belongs to another cluster.
+    ForeignPeer(NodeId),
     /// The number of bytes that the node can still write to its disk. Unlimited until the first
     /// such input.
     DiskSpace(u64),

@@ -81,6 +81,19 @@ fn with_initial_quorum_all_new_directories_wait_for_every_founder() {
     wait_for_refusal(&cluster, 1);
 }
 
+#[test]
+fn new_directories_wait_for_a_founder_whose_cluster_has_another_id() {
+    let mut cluster = cluster_with_data(&["--shards", "2"]);
+    cluster.flags.clear();
+    lose_two_directories(&mut cluster);
+    poll("the warning", || cluster.log(1).contains("founder 3 belongs to another cluster").then_some(()));
+    // Each reply takes 600 ms, so the last ones come after the time limit for absent founders.
+    for _ in 0..7 {
+        assert!(cluster.client(1).ask("GET k").starts_with("-CLUSTERDOWN"));
+    }
+    assert!(!cluster.logs().contains("do not answer"));
+}
+
 /// The command that starts node 1 as a single node, with this peer port.
 fn single_node(cluster: &Cluster, peer_port: u16) -> Command {
     let mut command = Command::new(binary());

@@ -38,6 +38,24 @@ fn leaders_are_elected_if_each_sync_takes_half_a_second() {
 }
 
 #[test]
+fn a_leader_with_a_slow_disk_can_be_drained() {
+    let scratch = Scratch::new();
+    let Some(library) = compile_library(&scratch) else { return };
+    let mut cluster = Cluster::plan(3);
+    for id in 1..=3 {
+        let mut command = cluster.command(id);
+        command.env("LD_PRELOAD", &library).env("SYNC_MS", "130");
+        cluster.spawn_with(id, command);
+    }
+    write_through(&cluster, 1, "SET k v");
+    let leader = cluster.leader(1);
+    write_through(&cluster, 1, &format!("MEMBER DRAIN {leader}"));
+    poll("the end of the replica", || {
+        cluster.log(leader).contains("no longer holds a replica").then_some(())
+    });
+}
+
+#[test]
 fn a_cluster_forms_with_slow_lookups_and_keeps_its_addresses_when_they_fail() {
     let scratch = Scratch::new();
     let Some(library) = compile_library(&scratch) else { return };

@@ -273,8 +273,7 @@ fn only_the_event_loop_steps_and_only_the_clock_reads_time() {
 fn unsafe_stands_in_few_files() {
     let may_have = ["storage/mmap.rs", "main.rs", "memory/allocator.rs", "scripts/work_limit.rs"];
     let may_have = may_have.map(|file| format!("server/src/{file}"));
-    let hits =
-        lines_with(&["unsafe "], |source| is_not_this(source) && !may_have.contains(&source.name));
+    let hits = lines_with(&["unsafe "], |source| is_not_this(source) && !may_have.contains(&source.name));
     none("unsafe code", &hits);
 }
 

@@ -40,6 +40,9 @@ pub(super) struct FoundingCheck {
     awaited: BTreeSet<NodeId>,
     /// When the founders in `awaited` count as absent. `None` before the first answer.
     deadline: Option<u64>,
+    /// The founders that run in another cluster, for example one that was restored from a backup.
+    /// They are not absent, and may have the data that this node has lost.
+    foreign: BTreeSet<NodeId>,
     is_refused: bool,
 }
 
@@ -52,13 +55,25 @@ impl FoundingCheck {
         {
             awaited.clear();
         }
-        Self { quorum, awaited, deadline: None, is_refused: false }
+        Self { quorum, awaited, deadline: None, foreign: BTreeSet::new(), is_refused: false }
     }
 
     /// Records that another node has accepted this node's data directory.
     pub(super) fn accepted_by(&mut self, now: u64, node: NodeId) {
         self.awaited.remove(&node);
         self.deadline.get_or_insert(now + ANSWER_TIMEOUT_US);
+    }
+
+    /// Records that a node belongs to another cluster. Returns a warning for the log if this node
+    /// waits for it from now on.
+    pub(super) fn found_foreign(&mut self, node: NodeId) -> Option<String> {
+        (self.awaited.contains(&node) && self.foreign.insert(node)).then(|| {
+            format!(
+                "founder {} belongs to another cluster, so this node does not begin a new one; correct the settings of \
+                 one of them, or add this node to that cluster with --join and an empty data directory",
+                node.0
+            )
+        })
     }
 
     /// Returns true while this node must not vote.
@@ -78,6 +93,10 @@ impl FoundingCheck {
         }
         self.deadline = Some(u64::MAX);
         let absent = self.awaited.iter().map(|node| node.0.to_string()).collect::<Vec<_>>().join(", ");
+        if !self.awaited.is_disjoint(&self.foreign) {
+            self.awaited.retain(|node| self.quorum == InitialQuorum::All || self.foreign.contains(node));
+            return None;
+        }
         if self.quorum == InitialQuorum::All {
             return Some(format!(
                 "--initial-quorum all: this node waits for the founders {absent}; start them"
@@ -103,7 +122,10 @@ impl Engine {
         self.replicas.unneeded.truncate(unneeded);
         let id = self.me.0;
         let reason = format!("node {id} is known with another data directory");
-        fx.push(Effect::Log(Level::Warn, format!("{reason}, so it serves no clients")));
+        fx.push(Effect::Log(
+            Level::Warn,
+            format!("{reason}, so it serves no clients; see the file REFUSED in its directory"),
+        ));
         self.router.refuse_all(format!("{reason}; use another node, and read the log of this one"));
     }
 

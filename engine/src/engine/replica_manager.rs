@@ -375,9 +375,7 @@ impl Engine {
         }
         self.renounce_unknown(mono);
         let avoids_leadership = self.avoids_leadership();
-        // On slow disks, an election interrupts the shard for longer than the preference is worth.
-        let mut may_transfer =
-            self.replicas.ticks.is_multiple_of(TRANSFER_EVERY_TICKS) && !self.disk_speed.is_slow();
+        let mut may_transfer = self.replicas.ticks.is_multiple_of(TRANSFER_EVERY_TICKS);
         if self.current_replicas(mono, ShardId::FIRST).is_none() {
             // This node has no recent report of the leader of shard 0. So its member list may be
             // out of date, and it must not change any replicas.
@@ -392,11 +390,15 @@ impl Engine {
             let life = |node: NodeId| current_lives.get(&node).copied().unwrap_or(0);
             let is_lost =
                 |replica: Replica| replica.life() < life(replica.node) || lost.contains(&(id, replica));
+            // On a slow disk, an election costs more than a preferred leader is worth.
+            let stays = self.disk_speed.is_slow()
+                && wanted.contains(&self.me)
+                && !shard.consensus().has_given_lease_up();
             let is_in_contact = |node| self.replicas.contacts.is_confirmed(mono, node);
             let changed = shard.balance(mono, &wanted, is_lost, life, is_in_contact);
             if avoids_leadership {
                 shard.transfer_leadership(mono, |node| avoiding.contains(&node));
-            } else if !changed && may_transfer {
+            } else if !changed && may_transfer && !stays {
                 may_transfer = !shard.transfer_to_preferred(mono, &wanted, |node| avoiding.contains(&node));
             }
         }

@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use quorate_engine::effect::Input;
 use quorate_engine::journal::Meta;
 use quorate_protocol::feature_level::{FeatureLevel, NodeLevels};
 use quorate_protocol::id::NodeId;
@@ -79,8 +80,9 @@ impl LocalNode {
         let node = hello.node.0;
         if hello.cluster != self.meta.cluster {
             return Some(format!(
-                "node {local} belongs to another cluster; compare --initial-cluster, --shards and --join of both \
-                 nodes; after a restore, check that all nodes were restored from the same file"
+                "{}; compare --initial-cluster, --shards and --join of both nodes; after a restore, check that all \
+                 nodes were restored from the same file",
+                other_cluster(self.meta.node)
             ));
         }
         if hello.to != self.meta.node {
@@ -116,6 +118,12 @@ impl LocalNode {
             changed.await;
         }
     }
+}
+
+/// The beginning of the refusal by a node of another cluster. The refused node recognizes it by
+/// these words, which are the same in all releases.
+fn other_cluster(node: NodeId) -> String {
+    format!("node {} belongs to another cluster", node.0)
 }
 
 /// Why a greeting got no response.
@@ -187,6 +195,10 @@ pub(super) async fn open_channel(
         Welcome::YesWithLevels((hello, levels)) => RemoteNode { hello, levels },
         Welcome::No(why) if why.starts_with(&other_directory(local.meta.node)) => {
             peers.set_directory_refused(why.clone());
+            return Err(why);
+        }
+        Welcome::No(why) if why.starts_with(&other_cluster(node)) => {
+            peers.engine_queue.post_urgent(Input::ForeignPeer(node), 0);
             return Err(why);
         }
         Welcome::No(why) | Welcome::Later(why) => return Err(why),

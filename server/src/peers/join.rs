@@ -121,6 +121,8 @@ pub(super) async fn handle_join(
             local.meta.node.0, local.peer_address
         ));
     }
+    // The node may replace an earlier one with the same name.
+    peers.resolver.look_up(&join.peer_address).await;
     // A member that cannot be reached would never get a replica.
     if let Err(why) = peers.resolver.connect(&join.peer_address).await {
         return Welcome::No(format!(

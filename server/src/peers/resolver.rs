@@ -53,6 +53,14 @@ impl Resolver {
         Err(why)
     }
 
+    /// Waits for a new look-up of a name, so that `connect` does not use an earlier result.
+    pub(super) async fn look_up(&self, name: &str) {
+        if name.parse::<SocketAddr>().is_err() {
+            // An error would mean that the name was forgotten. `connect` then looks it up itself.
+            let _ = self.refresh(name).wait_for(|lookup| !lookup.is_running).await;
+        }
+    }
+
     async fn resolve(&self, name: &str) -> Result<Vec<SocketAddr>, String> {
         if let Ok(address) = name.parse() {
             return Ok(vec![address]);
