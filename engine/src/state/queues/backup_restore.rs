@@ -26,10 +26,9 @@ impl Queues {
                 self.remove_delivery(key);
             }
         }
-        let ttls: Vec<u64> = self.ttls.iter().map(|(&id, _)| id).collect();
-        for id in ttls.into_iter().filter(|id| !self.messages.contains(*id)) {
-            self.ttls.remove(&id);
-        }
+        let ttls = self.ttls.iter().map(|(&id, _)| id).chain(self.longer_ttls.iter().map(|(&id, _)| id));
+        let missing: Vec<u64> = ttls.filter(|id| !self.messages.contains(*id)).collect();
+        missing.into_iter().for_each(|id| self.remove_ttl(id));
         let uniques: Vec<_> =
             self.uniques.iter().map(|(key, row)| (key.clone(), row.next, row.first)).collect();
         for ((topic, text), next, first) in uniques {
