@@ -133,8 +133,8 @@ pub(super) fn spend(steps: u64) -> Result<(), Error> {
 
 /// Makes an interpreter count its steps.
 pub(super) fn install(lua: &Lua) -> Result<(), Error> {
-    // SAFETY: the state is the main thread of the interpreter, which runs all scripts. The callbacks
-    // live as long as it does. mlua sets these two only on request, and does not read them.
+    // SAFETY: the state is the main thread of the interpreter, which runs all scripts. mlua sets
+    // these two callbacks only on request.
     unsafe {
         lua.exec_raw((), |state| {
             let callbacks = ffi::lua_callbacks(state);
