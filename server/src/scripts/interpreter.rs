@@ -28,6 +28,9 @@ use super::source::Source;
 use super::values::{self, LUA_DIGITS};
 use super::work_limit::{self, Work};
 
+/// The steps for catching the error of one of the node's functions. Each such error has some KiB
+/// that the memory limit of Lua does not count, so this limits their sum.
+const CAUGHT_ERROR_STEPS: u64 = 2500;
 /// The memory of an interpreter, in bytes.
 const MEMORY_MAX: usize = 64 << 20;
 /// An interpreter that still uses more than this number of bytes after a script is replaced.
@@ -169,7 +172,8 @@ fn node_functions(lua: &Lua) -> Result<Table, Error> {
     node.set("json_null", Value::NULL)?;
     node.set("json_encode", lua.create_function(|lua, value| json::encode(lua, &value))?)?;
     node.set("json_decode", lua.create_function(|lua, text| json::decode(lua, &text))?)?;
-    node.set("error_text", lua.create_function(|_, error: Error| Ok(error_text(&error)))?)?;
+    let caught = |_: &Lua, error: Error| work_limit::spend(CAUGHT_ERROR_STEPS).map(|()| error_text(&error));
+    node.set("error_text", lua.create_function(caught)?)?;
     let sha1 = |lua: &Lua, text: LuaString| lua.create_string(sha_of(&text.as_bytes()));
     node.set("sha1", lua.create_function(sha1)?)?;
     let set_resp3 = |lua: &Lua, is_resp3| running(lua).map(|mut running| running.is_resp3 = is_resp3);

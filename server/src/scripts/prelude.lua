@@ -81,7 +81,13 @@ function strings.gsub(subject, pattern, replacement, count)
     -- Lua 5.1 ignores a needless `%`, as in "%-".
     replacement = gsub(replacement, "%%(.?)", function(next) return not find(next, "[%d%%]") and next end)
   end
-  return gsub(subject, pattern, text(replacement), count)
+  local original = replacement
+  if type(original) == "function" then
+    replacement = function(...) return text((original(...))) end
+  elseif type(original) == "table" then
+    replacement = function(capture) return text(original[capture]) end
+  end
+  return gsub(subject, pattern, text(replacement), count and min(count, POSITION_MAX))
 end
 
 function strings.format(template, ...)
@@ -100,7 +106,7 @@ local tables = {}
 
 function tables.concat(list, separator, first, last)
   if type(list) ~= "table" then error("invalid argument #1 to 'concat' (table expected)", 2) end
-  first, last = first or 1, last or rawlen(list)
+  first, last = math.modf(first or 1), (math.modf(last or rawlen(list)))
   return table.concat(node.with_number_texts(list, first, last), text(separator), first, last)
 end
 
@@ -167,9 +173,7 @@ end
 function redis.error_reply(message)
   message = text(message)
   if type(message) ~= "string" then return { err = "ERR wrong number or type of arguments" } end
-  message = gsub(message, "^%-", "")
-  -- The first of several words is the code of the error.
-  return { err = find(message, " ", 1, true) and message or "ERR " .. message }
+  return { err = (gsub(message, "^%-", "")) }
 end
 
 function redis.status_reply(message)
@@ -209,7 +213,13 @@ end
 local shared = library({
   _VERSION = "Lua 5.1",
   pcall = function(...) return caught(pcall(...)) end,
-  xpcall = function(body, handler) return caught(xpcall(body, handler)) end,
+  xpcall = function(body, handler)
+    return caught(xpcall(body, function(value)
+      return handler(typeof(value) == "error" and node.error_text(value) or value)
+    end))
+  end,
+  -- `source.rs` defines the variable `arg` with this function.
+  __arg = table.pack,
   tostring = function(value) return tostring(text(value)) end,
   unpack = function(list, first, last) return unpack(list, first, last and min(last, POSITION_MAX)) end,
   string = strings,

@@ -3,7 +3,7 @@
 //! Invariant: every line keeps its number.
 
 /// Lua 5.1 gives each function with `...` this variable.
-const ARG_VARIABLE: &[u8] = b" local arg={n=select('#',...),...};";
+const ARG_VARIABLE: &[u8] = b" local arg=__arg(...);";
 
 /// A script that Luau can compile.
 pub(super) struct Source {

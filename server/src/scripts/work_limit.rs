@@ -25,7 +25,7 @@ compile_error!("Luau raises errors as C++ exceptions, so each would end the node
 
 /// The steps of one run. An instruction is a step, and so are a call, a repetition of a loop, and
 /// an attempt to match a part of a pattern.
-const STEPS_MAX: u64 = 5_000_000;
+const STEPS_MAX: u64 = 10_000_000;
 /// The processor time of one run.
 const CPU_MAX_US: u64 = 3_000_000;
 /// All runs of a script that begins again can do this many times the work of one run.
