@@ -36,8 +36,10 @@ pub enum WaitsFor {
     Node,
     /// The client must complete a request or a transaction, or a blocking request must end.
     ClientInput,
-    /// The client must read its output.
+    /// The client must read the replies that it has asked for.
     ClientRead,
+    /// The client must read its output, which grows with the commands of other clients.
+    SubscriberRead,
 }
 
 /// Why a connection may be evicted. The lowest value is evicted first.
@@ -45,8 +47,8 @@ pub enum WaitsFor {
 enum Fault {
     /// Its client has made no progress for `CLIENT_STALL`.
     Stalled(Reverse<usize>),
-    /// Its client is behind with reading, and it holds more than the requester needs. Messages for
-    /// subscribers can fill the memory in less time than `CLIENT_STALL`.
+    /// Its subscriber is behind with reading, and it holds more than the requester needs. Messages
+    /// can fill the memory in less time than `CLIENT_STALL`.
     UnreadOutput { progress_us: u64 },
     /// It has had a charge for `CLIENT_PATIENCE` without a break.
     Overdue(Reverse<usize>),
@@ -72,7 +74,7 @@ impl Holder {
     fn fault(&self, wanted: usize, now: u64) -> Option<Fault> {
         if self.is_stalled(now) {
             Some(Fault::Stalled(Reverse(self.charged)))
-        } else if self.waits_for == WaitsFor::ClientRead && self.charged > wanted {
+        } else if self.waits_for == WaitsFor::SubscriberRead && self.charged > wanted {
             Some(Fault::UnreadOutput { progress_us: self.progress_us })
         } else if now >= self.charged_since_us + 1000 * CLIENT_PATIENCE {
             Some(Fault::Overdue(Reverse(self.charged)))
@@ -314,8 +316,8 @@ mod tests {
     }
 
     #[test]
-    fn unread_output_makes_room_at_once_for_a_smaller_requester() {
-        let holders = [(4, WaitsFor::ClientRead), (9, WaitsFor::ClientInput)];
+    fn unread_messages_make_room_at_once_for_a_smaller_requester() {
+        let holders = [(4, WaitsFor::SubscriberRead), (9, WaitsFor::ClientInput), (9, WaitsFor::ClientRead)];
         assert_eq!(evicted(&holders, REQUESTER, 3, 0), Some(vec![0]));
         assert_eq!(evicted(&holders, REQUESTER, 4, 0), None);
     }
@@ -335,7 +337,7 @@ mod tests {
         for (held, must_close) in [(holding(0), false), (holding(4), true)] {
             assert!(requester.charge(0, &queue) && holder.charge(holding(4), &queue));
             assert!(!requester.charge(holding(1), &queue));
-            holder.record_wait(WaitsFor::ClientRead);
+            holder.record_wait(WaitsFor::SubscriberRead);
             assert!(requester.charge(holding(1), &queue) && !holder.charge(holding(1), &queue));
             assert_eq!((holder.end_eviction(held), holder.end_eviction(held)), (must_close, false));
         }

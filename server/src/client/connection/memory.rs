@@ -107,8 +107,10 @@ impl Connection {
     pub(super) fn charge_held_bytes(&mut self) -> bool {
         let is_charged = self.account.charge(self.held_bytes(), &self.output_queue);
         if self.account.has_charge() {
+            let gets_pushes =
+                self.subscriptions.may_push() || self.subscriptions.has_channels() || self.tracking.is_on();
             self.account.record_wait(if self.unwritten() > 0 {
-                WaitsFor::ClientRead
+                if gets_pushes { WaitsFor::SubscriberRead } else { WaitsFor::ClientRead }
             } else if self.awaits_replies() {
                 WaitsFor::Node
             } else {
