@@ -160,6 +160,28 @@ fn a_damaged_snapshot_gives_its_sound_keys_and_tokens_stay_safe() {
 }
 
 #[test]
+fn the_log_after_a_damaged_snapshot_continues_an_older_directory() {
+    let scratch = Scratch::new();
+    let (file, older, first) =
+        (scratch.path().join("backup"), scratch.path().join("older"), Cluster::start(1));
+    assert_eq!(first.client(1).ask("SET early 1"), "+OK");
+    assert_eq!(save(&first, 1, &file).code, Some(0));
+    let mut old = Cluster::plan(1);
+    assert_eq!(restore(&file, &old, 1, &[]).code, Some(0));
+    old.spawn_all();
+    old.stop(1);
+    copy_directory(&old.data_dir(1), &older);
+    old.spawn_all();
+    assert_eq!(old.client(1).ask("SET late 2"), "+OK");
+    old.stop(1);
+    damage_text(&files(&old.data_dir(1).join("snapshots"), ".snap")[0], "early");
+
+    let (new, report) = salvage(&[&old.data_dir(1), &older]);
+    assert!(!report.contains("MISSING"), "{report}");
+    assert_eq!(["GET early", "GET late"].map(|get| new.client(1).ask(get)), ["1", "2"]);
+}
+
+#[test]
 fn a_shard_of_which_nothing_is_left_is_empty_and_repeats_no_token() {
     let scratch = Scratch::new();
     let file = scratch.path().join("backup");

@@ -2,11 +2,12 @@
 //! (`quorate-server salvage`).
 //!
 //! Invariants:
-//! - A shard comes from one directory: a snapshot, and all entries that follow it. The log with the
-//!   highest last term and index is taken, as in an election. So if the directories are whole and a
-//!   majority of the voters, the result contains every acknowledged write.
+//! - A shard comes from a snapshot, and all entries that follow it. The log with the highest last
+//!   term and index is taken, as in an election. So if the directories are whole and a majority of
+//!   the voters, the result contains every acknowledged write.
 //! - No directory says which of its last entries are committed. All of them are applied.
-//! - A damaged snapshot is used only if no sound state reaches its index.
+//! - A damaged snapshot is used only if no sound state reaches its index. Otherwise its log
+//!   continues the sound state.
 
 mod damaged_snapshot;
 
@@ -62,6 +63,21 @@ impl Candidate<'_> {
     fn end(&self) -> (Term, Index) {
         let last = self.log.entries.last();
         last.map_or((self.header.term, self.header.index), |entry| (entry.term, entry.index))
+    }
+
+    /// Appends the entries of a newer candidate, if its log contains the last entry of this one.
+    fn continue_with(&mut self, newer: &Self) {
+        let end = self.end();
+        let positions = newer.log.entries.iter().map(|entry| (entry.term, entry.index));
+        let mut positions = [(newer.header.term, newer.header.index)].into_iter().chain(positions);
+        if newer.end() <= end {
+            return;
+        }
+        if let Some(shared) = positions.position(|position| position == end) {
+            self.log.entries.extend_from_slice(&newer.log.entries[shared..]);
+            self.directory = newer.directory;
+        }
+        self.log.unreachable = self.log.unreachable.max(newer.log.unreachable).max(newer.end().1);
     }
 }
 
@@ -217,6 +233,10 @@ fn choose<'a>(
             break;
         }
         damaged.push(candidate);
+    }
+    if let Some((candidate, _)) = &mut sound {
+        // From the oldest to the newest, because each log may lead to the next one.
+        damaged.iter().rev().for_each(|newer| candidate.continue_with(newer));
     }
     let reached = sound.as_ref().map_or(0, |(candidate, _)| candidate.end().1);
     for candidate in damaged {

@@ -103,7 +103,6 @@ impl Queues {
                 self.index.add_unanswered(key);
                 self.unanswered.insert(key, value);
             }
-            n if n == self.answers.id() => load_row(&mut self.answers, input)?,
             n if n == self.publisher_ids.id() => {
                 let (key, row) = take_row::<(TopicNumber, Bytes), PublisherId>(input)?;
                 self.check_topic(key.0)?;
@@ -120,15 +119,23 @@ impl Queues {
                 self.ttls.insert(id, ttl);
                 self.update_special(id);
             }
-            n if n == self.disconnecting.id() => load_row(&mut self.disconnecting, input)?,
-            n if n == self.answered_redrives.id() => load_row(&mut self.answered_redrives, input)?,
-            n if n == self.sweeps.id() => load_row(&mut self.sweeps, input)?,
-            n if n == self.topic_commands.id() => load_row(&mut self.topic_commands, input)?,
-            n if n == self.longer_ttls.id() => load_row(&mut self.longer_ttls, input)?,
-            n if n == self.aborted.id() => load_row(&mut self.aborted, input)?,
-            _ => return Err(Malformed("unknown table")),
+            _ => self.load_unindexed(table, input)?,
         }
         Ok(())
+    }
+
+    /// Loads a row of a table to which no secondary index refers.
+    fn load_unindexed(&mut self, table: u64, input: &mut Bytes) -> Result<(), Malformed> {
+        match table {
+            n if n == self.answers.id() => load_row(&mut self.answers, input),
+            n if n == self.disconnecting.id() => load_row(&mut self.disconnecting, input),
+            n if n == self.answered_redrives.id() => load_row(&mut self.answered_redrives, input),
+            n if n == self.sweeps.id() => load_row(&mut self.sweeps, input),
+            n if n == self.topic_commands.id() => load_row(&mut self.topic_commands, input),
+            n if n == self.longer_ttls.id() => load_row(&mut self.longer_ttls, input),
+            n if n == self.aborted.id() => load_row(&mut self.aborted, input),
+            _ => Err(Malformed("unknown table")),
+        }
     }
 
     fn load_delivery(&mut self, input: &mut Bytes) -> Result<(), Malformed> {
