@@ -428,7 +428,7 @@ impl Keys {
             return Err(Malformed("unknown table"));
         }
         let (key, row) = take_row::<Bytes, Row>(input)?;
-        self.add(compact_bytes(key), Row { value: compact_bytes(row.value), ..row });
+        self.add(compact_bytes(key), Row { value: compact_value(row.value), ..row });
         Ok(())
     }
 
