@@ -349,7 +349,7 @@ fn incrbyfloat_reads_and_rounds_large_and_small_numbers_as_redis_does() {
         Both { ours: Connection::to(cluster.port(1)), theirs: Connection::to(port), sent: Vec::new() };
     let special = "1e20 -1E+20 1e30 1.5e300 1e4932 1.18973149535723176502e4932 1.2e4932 1e99999999999 0e99999999999 \
                    6e-18 5e-18 -4e-18 1e-400 1e-4950 1e-4951 1e-5000 0.000003814697265625 0x10 -0X1.8p1 0x.8 0x1p-16445 \
-                   0x1p-16446 0x1p16384 0x 0x1p inf -Infinity infinit nan 1e 1e+ e5 . -.5 +7. --1 1_0 1e2.5 -0";
+                   0x1p-16446 0x1p16384 0x 0x1p inf -Infinity infin nan 1e 1e+ e5 . -.5 +7. --1 1_0 1e2.5 -0";
     for number in special.split(' ') {
         both.line("DEL f");
         (0..2).for_each(|_| both.line(&format!("INCRBYFLOAT f {number}")));

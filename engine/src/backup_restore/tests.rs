@@ -156,10 +156,11 @@ fn only_keys_topics_scripts_and_numbers_are_kept() {
     old.state.keys.set_clock(5);
     let before = table_rows(&mut old.state);
     let mut fresh = table_rows(&mut State::new(HERE, &meta(2, &[1])));
-    // Some tables have no rows in this test: tables 504, 505, 608, 613 and 617 have rows only
-    // while a large task is in progress, table 609 only if there are message files, and table 616
-    // only if a consumer has not answered in time.
-    let temporary = [504, 505, 608, 609, 613, 616, 617];
+    // Some tables have no rows in this test: tables 504, 505, 608, 613, 617 and 620 have rows only
+    // while a large task is in progress, table 609 only if there are message files, table 616 only
+    // if a consumer has not answered in time, and table 619 only if a waiting message has a
+    // duplicate.
+    let temporary = [504, 505, 608, 609, 613, 616, 617, 619, 620];
     for (table, rows) in &before {
         assert!(rows != &fresh[table] || temporary.contains(table), "the test has no rows in table {table}");
     }
