@@ -65,8 +65,20 @@ fn matches(ours: &Reply, theirs: &Reply) -> bool {
         (Reply::List(ours), Reply::List(theirs)) => {
             ours.len() == theirs.len() && ours.iter().zip(theirs).all(|(ours, theirs)| matches(ours, theirs))
         }
-        (ours, theirs) => ours == theirs,
+        // The servers get a relative TTL at different moments, which may round to different
+        // seconds.
+        (ours, theirs) => match (unix_time(ours), unix_time(theirs)) {
+            (Some(ours), Some(theirs)) => ours.abs_diff(theirs) <= 1,
+            _ => ours == theirs,
+        },
     }
+}
+
+/// Returns the number in a reply if it is a Unix time of the coming days.
+fn unix_time(reply: &Reply) -> Option<u64> {
+    let Reply::Value(text) = reply else { return None };
+    let now = quorate_server::clock::wall().0;
+    text.strip_prefix(':')?.parse().ok().filter(|time| (now..now + 1_000_000).contains(time))
 }
 
 struct Redis(Child);

@@ -198,7 +198,7 @@ fn damaged_files_are_reported_and_not_changed() {
         }
     };
     check_damage(&first, &|bytes| bytes[20] ^= 1, &[&first, "the first record is unreadable"]);
-    check_damage(&first, &|bytes| bytes[600] ^= 1, &[&first]);
+    check_damage(&first, &|bytes| bytes[4096 + 88] ^= 1, &[&first]);
     check_damage("hardstate", &|bytes| bytes.fill(7), &["neither copy can be read"]);
     check_damage("hardstate", &Vec::clear, &["neither copy can be read"]);
     // `meta` and `hardstate` each contain two copies of their data, and `hardstate` also contains a
@@ -383,6 +383,7 @@ fn the_peer_and_admin_ports_accept_a_limited_number_of_connections() {
         assert_eq!(open, Err(ErrorKind::WouldBlock), "the first connection must stay open");
         let line =
             format!("the {name} port has {max} connections, the maximum; new connections are closed at once");
+        poll("the warning", || cluster.log(1).contains(&line).then_some(()));
         assert_eq!(cluster.log(1).matches(&line).count(), 1, "the node must log this once: {line}");
         assert_eq!(cluster.client(1).ask("SET k v"), "+OK");
     }

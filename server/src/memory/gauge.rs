@@ -66,8 +66,8 @@ impl Gauge {
         *self = Self { size_bytes, allocated_bytes, reusable_bytes };
     }
 
-    /// `others_bytes` is what other processes use of the limit. A node claims an eighth of the limit
-    /// in any case, because a smaller one would help nobody by refusing writes.
+    /// `others_bytes` is what other processes use of the limit. A node claims an eighth of the
+    /// limit in any case, because a smaller one would help nobody by refusing writes.
     pub(super) fn headroom(&self, limit_bytes: u64, others_bytes: u64) -> Headroom {
         let reserve = reserve_bytes(limit_bytes);
         let capacity_bytes = limit_bytes - reserve;

@@ -101,8 +101,8 @@ fn send_all(socket: &mut Socket, commands: impl Iterator<Item = String>) -> usiz
     (0..count).filter(is_accepted).count()
 }
 
-/// Sends `command(n)` for rising n, `window` at a time, until all were refused for a second. Returns
-/// the number of accepted commands.
+/// Sends `command(n)` for rising n, `window` at a time, until all were refused for a second.
+/// Returns the number of accepted commands.
 fn fill(address: SocketAddr, window: usize, command: impl Fn(usize) -> String) -> usize {
     let mut socket = Socket::new(address);
     let (mut accepted, mut accepted_at) = (0, millis());

@@ -51,6 +51,8 @@ const DIFFERENCES_OF_THE_FIRST_RELEASE: &[(&str, &str)] = &[
 
 /// The facts of earlier releases that were wrong results: the probe, and the fact.
 const CORRECTIONS: &[(&str, &str)] = &[
+    // A cursor had so many digits that `is_integer` takes it for text.
+    ("(lists) SCAN 0 MATCH none COUNT 100 TYPE string", "inline: n) text"),
     // After a change of a watched key, Redis sends the nil of arrays, `*-1`.
     ("EXEC", "resp2: nil($-1)"),
 ];
