@@ -173,19 +173,13 @@ fn all_metrics(shared: &Shared, client_registry: &ClientRegistry) -> Vec<Metric>
             Counter(counts.invalidations_heard),
         ),
     ];
-    [
-        client_metrics(shared, client_registry),
-        engine,
-        key_metrics(&counts),
-        cache,
-        level_metrics(&counts),
-        resource_metrics(&counts),
-    ]
-    .into_iter()
-    .flatten()
-    .chain(aliases::counters().map(|(name, help, n)| (name, help, Counter(n))))
-    .chain(aliases::gauges(&counts).map(|(name, help, n)| (name, help, Gauge(n))))
-    .collect()
+    let clients = client_metrics(shared, client_registry);
+    [clients, engine, key_metrics(&counts), cache, level_metrics(&counts), resource_metrics(&counts)]
+        .into_iter()
+        .flatten()
+        .chain(aliases::counters().map(|(name, help, n)| (name, help, Counter(n))))
+        .chain(aliases::gauges(&counts).map(|(name, help, n)| (name, help, Gauge(n))))
+        .collect()
 }
 
 /// The values of all metrics at one moment. The Prometheus library reads them from here.

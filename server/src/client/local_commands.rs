@@ -178,10 +178,7 @@ impl LocalCommands {
             ConnectionCommand::CommandDocs(names) => command_docs(&names),
             ConnectionCommand::Help(verb) => help(verb.as_deref())
                 .unwrap_or_else(|| Reply::error(Code::Err, "unknown command; HELP lists all commands")),
-            ConnectionCommand::Time => {
-                let (seconds, micros) = clock::wall();
-                Reply::Array(vec![Reply::text(seconds.to_string()), Reply::text(micros.to_string())])
-            }
+            ConnectionCommand::Time => time(),
             ConnectionCommand::Reset => {
                 self.with_row(|row| row.identity().name.clear());
                 new_dialect = (dialect != Dialect::Inline).then_some(Dialect::Resp2);
@@ -303,6 +300,12 @@ impl LocalCommands {
 fn set(field: &mut Bytes, value: &Bytes) -> Reply {
     *field = Bytes::copy_from_slice(value);
     Reply::OK
+}
+
+/// Returns the reply to TIME.
+fn time() -> Reply {
+    let (seconds, micros) = clock::wall();
+    Reply::Array(vec![Reply::text(seconds.to_string()), Reply::text(micros.to_string())])
 }
 
 /// Returns a client name as text. The conversion cannot fail, because the parser accepts only

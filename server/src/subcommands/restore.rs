@@ -18,7 +18,7 @@ use bytes::Bytes;
 use quorate_engine::backup_restore::{exceeds_doubles, holds, restore_shard, row};
 use quorate_engine::journal::{File as Name, Meta};
 use quorate_engine::snapshot::Writer;
-use quorate_protocol::id::{Boot, ClusterId, Identity};
+use quorate_protocol::id::{Boot, ClusterId, Identity, NodeId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::backup_reader::{Backup, load};
@@ -49,16 +49,7 @@ fn restore(flags: &RestoreFlags, out: &mut Vec<u8>) -> Result<(), String> {
     let backup = Backup::open(&flags.file)?;
     let generation = flags.generation;
     let spec = founders_spec(&founders);
-    let name = format!("{:016x} {spec} {}", backup.hash, flags.initial_cluster_token);
-    let meta = Meta {
-        // Generation 1 has the seed 0, with which every release computes the same id.
-        cluster: ClusterId(xxh3_64_with_seed(name.as_bytes(), u64::from(generation - 1))),
-        node,
-        identity: random().map_err(|error| format!("cannot read /dev/urandom: {error}"))?,
-        boot: Boot::before(0),
-        shards: backup.head.shards,
-        founders,
-    };
+    let meta = new_meta(flags, &backup, node, founders)?;
     let mut directory = RestoreTarget::begin(&flags.data_dir).map_err(|error| error.to_string())?;
     let failed = |error| write_error(&flags.data_dir, error);
     let write = |out: &mut Vec<u8>, line: String| out.extend(format!("{line}\n").bytes());
@@ -119,6 +110,26 @@ fn restore(flags: &RestoreFlags, out: &mut Vec<u8>) -> Result<(), String> {
         ),
     );
     Ok(())
+}
+
+/// Returns the identity of the new data directory.
+fn new_meta(
+    flags: &RestoreFlags,
+    backup: &Backup,
+    node: NodeId,
+    founders: Vec<(NodeId, String)>,
+) -> Result<Meta, String> {
+    let spec = founders_spec(&founders);
+    let name = format!("{:016x} {spec} {}", backup.hash, flags.initial_cluster_token);
+    Ok(Meta {
+        // Generation 1 has the seed 0, with which every release computes the same id.
+        cluster: ClusterId(xxh3_64_with_seed(name.as_bytes(), u64::from(flags.generation - 1))),
+        node,
+        identity: random().map_err(|error| format!("cannot read /dev/urandom: {error}"))?,
+        boot: Boot::before(0),
+        shards: backup.head.shards,
+        founders,
+    })
 }
 
 fn write_error(path: &Path, error: io::Error) -> String {
