@@ -250,6 +250,7 @@ fn subscribers_that_read_nothing_are_disconnected_and_not_their_publisher() {
 fn clients_that_read_no_replies_are_disconnected_and_not_the_next_client() {
     let node = Node::start();
     assert_eq!(node.connect().ask(large_request(1, "SET big", 128 << 10)), Reply::OK);
+    assert_eq!(node.connect().ask(large_request(1, "SET huge", VALUE_MAX)), Reply::OK);
     let mut holders = Vec::new();
     poll("full memory", || {
         holders.push(node.connect());
@@ -258,7 +259,9 @@ fn clients_that_read_no_replies_are_disconnected_and_not_the_next_client() {
             node.metric("quorate_client_cut_total") + node.metric("quorate_client_refused_total") > 0;
         is_full.then_some(())
     });
-    publish_until_a_client_is_disconnected(&node);
+    let mut reader = node.connect();
+    poll("a large reply", || matches!(reader.ask(request(1, "GET huge")), Reply::Bulk(_)).then_some(()));
+    poll("a closed holder", || (node.metric("quorate_client_cut_total") > 0).then_some(()));
 }
 
 /// All memory that a node uses for a client counts towards the limit. The node releases this memory

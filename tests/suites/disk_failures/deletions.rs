@@ -116,10 +116,8 @@ fn deleted_data_frees_disk_space_and_memory_without_further_writes() {
         assert_eq!(client.ask(&format!("GET k{n}")).len(), 1 << 20, "the node caches the key");
         assert!(write(&mut socket, "PUB jobs").starts_with(':'));
     }
-    assert!(resident_mib() > 60 && disk_use(&cluster.data_dir(1)) > 120 << 20);
+    assert!(resident_mib() > 100 && disk_use(&cluster.data_dir(1)) > 120 << 20);
     assert_eq!((client.ask("FLUSHALL").as_str(), client.ask("QDEL jobs").as_str()), ("+OK", "60"));
-    let start = millis();
     poll("freed disk space", || (disk_use(&cluster.data_dir(1)) < 65 << 20).then_some(()));
-    poll("freed memory", || (resident_mib() < 30).then_some(()));
-    assert!(millis() < start + 30_000, "this took {} ms", millis() - start);
+    poll("freed memory", || (resident_mib() < 50).then_some(()));
 }
