@@ -40,7 +40,13 @@ static CRITICAL_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
 /// Returns true if the process is about to reach its limit, although it takes no new data.
 #[must_use]
 pub fn is_critical() -> bool {
-    allocator::live_bytes() >= CRITICAL_BYTES.load(Ordering::Relaxed)
+    !has_room_for(0)
+}
+
+/// Returns true if the node can allocate this many bytes without becoming critical.
+#[must_use]
+pub fn has_room_for(bytes: usize) -> bool {
+    allocator::live_bytes().saturating_add(bytes as u64) < CRITICAL_BYTES.load(Ordering::Relaxed)
 }
 
 /// The smallest memory limit of the process, from which the defaults of its budgets follow.
@@ -145,7 +151,8 @@ impl Watcher {
         let headroom = each.fold(Headroom::UNLIMITED, Headroom::min);
         let critical = match headroom.until_critical_bytes {
             0 => 0,
-            bytes => allocated.saturating_add(bytes),
+            // A buffer that grows leaves its old copies behind, which stay resident for a while.
+            bytes => allocated.saturating_add(bytes / 2),
         };
         CRITICAL_BYTES.store(critical, Ordering::Relaxed);
         self.release_freed_memory(now_us, allocated, headroom);

@@ -30,7 +30,7 @@ use super::socket::SLOW_READER_TIMEOUT;
 use super::{Connection, READ_BYTES, RequestClass, SPARE_READ_BUFFER, WRITE_BUFFER_BYTES, WireProtocol};
 use crate::client::transaction::Transaction;
 use crate::client_memory::WaitsFor;
-use crate::memory::is_critical;
+use crate::memory::{has_room_for, is_critical};
 
 /// The arguments of a partly decoded request refer to the read buffer. If there are more arguments
 /// than this, they are copied, so that the buffer can be freed.
@@ -81,7 +81,10 @@ impl Connection {
         if weight <= SMALL_REPLY_BYTES && is_little {
             return reply;
         }
-        if self.account.charge(self.held_bytes() + weight, &self.output_queue) {
+        // To take the reply, the write buffer may have to move to a larger one.
+        let fits_node = has_room_for(self.write_buffer.len() + weight);
+        let is_urgent = weight <= NODE_REPLY_BYTES && is_little;
+        if (fits_node || is_urgent) && self.account.charge(self.held_bytes() + weight, &self.output_queue) {
             return reply;
         }
         let max = self.account.record_refusal();
@@ -96,6 +99,13 @@ impl Connection {
             "no memory for the reply of {weight} bytes: client connections of this node use all {max} \
              bytes of client-max-memory; read replies promptly, retry later, or raise client-max-memory"
         );
+        let text = if fits_node {
+            text
+        } else {
+            format!(
+                "no memory for the reply of {weight} bytes: this node has almost no memory left; use another node"
+            )
+        };
         // In addition to its text, the error needs about 64 bytes of memory.
         self.refusal_bytes += text.len() + 64;
         self.is_out_of_memory = true;
