@@ -10,7 +10,7 @@ fn compile_library(scratch: &Scratch) -> Option<PathBuf> {
     let library = scratch.path().join("slow_services.so");
     let mut compile = Command::new("cc");
     compile.args(["-Wall", "-Werror", "-shared", "-fPIC", "-o"]).arg(&library);
-    compile.args([concat!(env!("CARGO_MANIFEST_DIR"), "/suites/slow_services.c"), "-ldl"]);
+    compile.args([concat!(env!("CARGO_MANIFEST_DIR"), "/slow/slow_services.c"), "-ldl"]);
     is_installed("cc", &mut compile).then_some(library)
 }
 

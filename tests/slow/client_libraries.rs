@@ -15,8 +15,8 @@ fn ports(cluster: &Cluster) -> Vec<String> {
     (1..=3).map(|node| cluster.port(node).to_string()).collect()
 }
 
-fn suite(file: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("suites").join(file)
+fn source(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
 }
 
 /// Installs a version of redis-py and returns its directory, or `None` if pip cannot install it.
@@ -44,7 +44,7 @@ fn test_redis_py(name: &str, package: &str, version: &str, hiredis: &str) {
     let query = "import redis; from redis.utils import HIREDIS_AVAILABLE as h; print(redis.__version__, h)";
     let installed = run(python().args(["-c", query]), "");
     assert!(installed.out.starts_with(version) && installed.out.trim().ends_with(hiredis), "{installed:?}");
-    let output = run(python().arg(suite("redis_py.py")).args(ports(&cluster)), "");
+    let output = run(python().arg(source("suites/redis_py.py")).args(ports(&cluster)), "");
     assert_eq!(
         (output.code, output.err.as_str(), output.out.as_str()),
         (Some(0), "", "all checks passed\n"),
@@ -81,7 +81,7 @@ fn redis_py_8_with_hiredis_works_with_every_node() {
 fn hiredis_works_with_every_node() {
     let program = cache_dir("hiredis").join("connection");
     let mut compile = Command::new("cc");
-    compile.args(["-Wall", "-Werror", "-o"]).arg(&program).arg(suite("hiredis.c")).arg("-lhiredis");
+    compile.args(["-Wall", "-Werror", "-o"]).arg(&program).arg(source("slow/hiredis.c")).arg("-lhiredis");
     if !is_installed("cc or hiredis (packages gcc and libhiredis-dev)", &mut compile) {
         return;
     }
