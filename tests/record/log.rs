@@ -17,9 +17,9 @@ use quorate_protocol::command::{Command, parse};
 use quorate_protocol::frame::{Frame, RequestFrame};
 use quorate_protocol::id::{ClientId, ClientSeq};
 use quorate_protocol::reply::Reply;
-use quorate_tests::raw_connection::Socket;
-use quorate_tests::real_cluster::{Client, Cluster, poll};
-use quorate_tests::releases::{copy_directory, transcript_text};
+use quorate_tests::support::raw_connection::Socket;
+use quorate_tests::support::real_cluster::{Client, Cluster, poll};
+use quorate_tests::support::releases::{copy_directory, transcript_text};
 
 use crate::random_commands::RandomCommands;
 

@@ -14,9 +14,9 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::Duration;
 
-use quorate_tests::documented_examples::code_block;
-use quorate_tests::external_programs::is_installed;
-use quorate_tests::real_cluster::{Cluster, Scratch, poll, run};
+use quorate_tests::support::documented_examples::code_block;
+use quorate_tests::support::external_programs::is_installed;
+use quorate_tests::support::real_cluster::{Cluster, Scratch, poll, run};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
 /// The moment of a fault.

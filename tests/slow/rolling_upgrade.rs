@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_client::{Client, Error, Fetch, Lock, Publish, Set};
-use quorate_tests::real_cluster::{Cluster, Scratch, binary, poll, run};
-use quorate_tests::releases::{
+use quorate_tests::support::real_cluster::{Cluster, Scratch, binary, poll, run};
+use quorate_tests::support::releases::{
     LEVEL_1, file_hashes, levels, programs, quorate, restore_recorded, status_field, wait_for_level,
 };
 use rustix::process::Signal;
@@ -143,7 +143,7 @@ fn return_by_snapshot(cluster: &mut Cluster, load: &mut Load, program: &std::pat
     stop_safely(cluster, 3);
     load.wait_for_progress();
     let log_bytes =
-        |cluster: &Cluster, node| quorate_tests::metrics::metric(cluster, node, "quorate_log_bytes");
+        |cluster: &Cluster, node| quorate_tests::support::metrics::metric(cluster, node, "quorate_log_bytes");
     for node in [1, 2] {
         // A leader keeps the entries for a follower that it has heard of lately.
         poll("the compaction of the log", || {

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use quorate_tests::real_cluster::{Cluster, free_ports, poll, run};
+use quorate_tests::support::real_cluster::{Cluster, free_ports, poll, run};
 
 /// The maximum time until an expected message arrives.
 const PUSH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -307,7 +307,7 @@ fn noloop_optin_and_optout_suppress_invalidations() {
 /// before that are not reported.
 fn wait_for_broadcasts(
     client: &mut CachingClient,
-    writer: &mut quorate_tests::real_cluster::Client,
+    writer: &mut quorate_tests::support::real_cluster::Client,
     key: &str,
 ) {
     poll("the first invalidation", || {

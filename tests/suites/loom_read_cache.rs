@@ -15,9 +15,9 @@ use loom::thread;
 use quorate_engine::cache::CacheEffect;
 use quorate_protocol::command::Tracks;
 use quorate_protocol::id::ShardId;
-use quorate_tests::loom_cache::client_tracking::{Pushes, Tracking};
-use quorate_tests::loom_cache::{ReadCacheModel, TrackingModel, lookup_before_lock, table_first};
-use quorate_tests::loom_cache::{end_first, generation_first, read_cache::ReadCache, unordered_end};
+use quorate_tests::support::loom_cache::client_tracking::{Pushes, Tracking};
+use quorate_tests::support::loom_cache::{ReadCacheModel, TrackingModel, lookup_before_lock, table_first};
+use quorate_tests::support::loom_cache::{end_first, generation_first, read_cache::ReadCache, unordered_end};
 use xxhash_rust::xxh3::xxh3_64;
 
 const SHARD: ShardId = ShardId(0);

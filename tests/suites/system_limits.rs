@@ -5,8 +5,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use quorate_tests::external_programs::is_installed;
-use quorate_tests::real_cluster::{Client, Cluster, Scratch, cli, poll, run};
+use quorate_tests::support::external_programs::is_installed;
+use quorate_tests::support::real_cluster::{Client, Cluster, Scratch, cli, poll, run};
 use rustix::io::Errno;
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 

@@ -1,6 +1,6 @@
 //! Tests `restore --generation`, and `quorate-server check` of backup files.
 
-use quorate_tests::releases::{FIRST, LEVEL_1, unpack};
+use quorate_tests::support::releases::{FIRST, LEVEL_1, unpack};
 
 use super::*;
 

@@ -2,8 +2,8 @@
 
 use std::time::SystemTime;
 
-use quorate_tests::file_corruption::{edit, files, segments};
-use quorate_tests::releases::{LEVEL_1, copy_directory, restore_recorded, start_recorded, unpack};
+use quorate_tests::support::file_corruption::{edit, files, segments};
+use quorate_tests::support::releases::{LEVEL_1, copy_directory, restore_recorded, start_recorded, unpack};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::*;

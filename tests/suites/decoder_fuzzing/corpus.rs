@@ -21,8 +21,8 @@ use quorate_protocol::frame::RequestFrame;
 use quorate_protocol::id::{ClusterId, ShardId};
 use quorate_protocol::snapshot_chunks::Chunks;
 use quorate_protocol::wire::Wire;
-use quorate_tests::raw_connection::encoded;
-use quorate_tests::releases::{FIRST, unpack};
+use quorate_tests::support::raw_connection::encoded;
+use quorate_tests::support::releases::{FIRST, unpack};
 
 use super::targets::{self, SEGMENT_BYTES, SEPARATOR, meta};
 use super::{as_resp, greetings, link_frames, members, raft_frame, samples, welcomes};

@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 
-use crate::real_cluster::Cluster;
+use super::real_cluster::Cluster;
 
 /// Returns all metrics of a node, as its HTTP page `/metrics` shows them.
 ///

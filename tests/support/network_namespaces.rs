@@ -13,7 +13,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use crate::real_cluster::Place;
+use super::real_cluster::Place;
 
 /// No network interface has this hardware address, so packets to it are lost.
 const UNUSED_ADDRESS: &str = "02:00:00:00:00:01";

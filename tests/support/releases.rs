@@ -11,8 +11,8 @@ use quorate_protocol::reply::Reply;
 use quorate_protocol::resp::{Dialect, encode};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::file_corruption::files;
-use crate::real_cluster::{Cluster, RunOutput, Scratch, cli, poll, run};
+use super::file_corruption::files;
+use super::real_cluster::{Cluster, RunOutput, Scratch, cli, poll, run};
 
 /// The first release. Its data moves to later ones by its backup.
 pub const FIRST: &str = "04eefe0";

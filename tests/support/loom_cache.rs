@@ -6,7 +6,7 @@
 //! (`build.rs`). `suites/loom_read_cache.rs` tests all of them in every order in which their
 //! threads can run.
 //!
-//! `lib.rs` excludes this module when the library's own unit tests are built. Otherwise the unit
+//! `mod.rs` excludes this module when the library's own unit tests are built. Otherwise the unit
 //! tests in the included files would run outside of loom, where loom's types do not work.
 
 use bytes::Bytes;
@@ -32,10 +32,10 @@ mod sync_primitives {
     }
 }
 
-#[path = "../server/src/cache/read_cache.rs"]
+#[path = "../../server/src/cache/read_cache.rs"]
 pub mod read_cache;
 
-#[path = "../server/src/cache/client_tracking.rs"]
+#[path = "../../server/src/cache/client_tracking.rs"]
 pub mod client_tracking;
 
 include!(concat!(env!("OUT_DIR"), "/buggy_copies.rs"));
