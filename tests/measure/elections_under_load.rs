@@ -9,7 +9,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_tests::support::real_cluster::{Client, Cluster, millis};
+use quorate_tests::support::{Client, Cluster, millis};
 
 use crate::leaders_and_terms::{settle, terms};
 

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quorate_tests::support::real_cluster::{Client, Cluster, millis};
+use quorate_tests::support::{Client, Cluster, millis};
 
 /// The size of a message, in bytes.
 const MESSAGE_BYTES: usize = 1 << 20;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use quorate_tests::support::real_cluster::Cluster;
+use quorate_tests::support::Cluster;
 
 use crate::leaders_and_terms::settle;
 

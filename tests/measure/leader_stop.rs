@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorate_tests::support::real_cluster::{Client, Cluster, millis};
+use quorate_tests::support::{Client, Cluster, millis};
 
 use crate::leaders_and_terms::{key_of, settle};
 use crate::report;

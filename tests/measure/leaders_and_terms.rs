@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_protocol::op::shard_of;
-use quorate_tests::support::real_cluster::{Client, Cluster, poll};
+use quorate_tests::support::{Client, Cluster, poll};
 
 /// The number of shards of a cluster that `Cluster::start_sharded` starts.
 pub(crate) const SHARDS: u16 = 16;

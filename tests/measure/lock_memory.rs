@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use quorate_tests::support::real_cluster::{Client, Cluster};
+use quorate_tests::support::{Client, Cluster};
 
 /// The client sends this many commands before it reads the first reply.
 const WINDOW: usize = 500;

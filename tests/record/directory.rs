@@ -8,8 +8,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use quorate_tests::support::real_cluster::{Client, Cluster, Scratch, run};
 use quorate_tests::support::releases::{copy_directory, restore_recorded, start_recorded};
+use quorate_tests::support::{Client, Cluster, Scratch, run};
 
 /// 30 days, in milliseconds. Shard time stands still while the files lie in the repository.
 const LONG: u64 = 2_592_000_000;

@@ -18,8 +18,8 @@ use quorate_protocol::frame::{Frame, RequestFrame};
 use quorate_protocol::id::{ClientId, ClientSeq};
 use quorate_protocol::reply::Reply;
 use quorate_tests::support::raw_connection::Socket;
-use quorate_tests::support::real_cluster::{Client, Cluster, poll};
 use quorate_tests::support::releases::{copy_directory, transcript_text};
+use quorate_tests::support::{Client, Cluster, poll};
 
 use crate::random_commands::RandomCommands;
 

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::process::Command;
 
 use clap::Parser;
-use quorate_tests::support::real_cluster::Scratch;
+use quorate_tests::support::Scratch;
 use quorate_tests::support::releases::{programs, recorded};
 
 /// Writes a log, a data directory and a backup of a release to tests/data/COMMIT.

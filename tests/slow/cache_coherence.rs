@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use quorate_tests::support::network_namespaces::Network;
-use quorate_tests::support::real_cluster::{Client, Cluster, millis, poll};
+use quorate_tests::support::{Client, Cluster, millis, poll};
 use rustix::process::Signal;
 
 const NODES: [usize; 3] = [1, 2, 3];

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use quorate_tests::support::external_programs::{cache_dir, is_installed};
-use quorate_tests::support::real_cluster::{Cluster, run};
+use quorate_tests::support::{Cluster, run};
 
 fn ports(cluster: &Cluster) -> Vec<String> {
     (1..=3).map(|node| cluster.port(node).to_string()).collect()

@@ -14,7 +14,7 @@ use quorate_protocol::limits::{CLIENT_ALLOWANCE, VALUE_MAX};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_tests::support::metrics::metric;
 use quorate_tests::support::raw_connection::{Socket, encoded, request};
-use quorate_tests::support::real_cluster::{Cluster, poll};
+use quorate_tests::support::{Cluster, poll};
 
 /// The limit for the memory that the node uses for all its clients, in bytes.
 const LIMIT: usize = 64 << 20;

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use quorate_tests::support::raw_connection::{Socket, encoded, request};
-use quorate_tests::support::real_cluster::{Cluster, poll};
+use quorate_tests::support::{Cluster, poll};
 use rustix::process::Signal;
 
 fn ports(cluster: &Cluster) -> [SocketAddr; 3] {

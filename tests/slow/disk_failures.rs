@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use quorate_protocol::op::shard_of;
 use quorate_tests::support::file_corruption::{CORRUPTIONS, corrupt_last_segment, edit, files, segments};
-use quorate_tests::support::real_cluster::{Client, Cluster, millis, poll};
 use quorate_tests::support::small_disk::SmallDisk;
+use quorate_tests::support::{Client, Cluster, millis, poll};
 
 /// The number of shards of a cluster that `Cluster::start_sharded` starts.
 const SHARDS: usize = 16;

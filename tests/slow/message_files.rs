@@ -12,7 +12,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use quorate_tests::support::file_corruption::files;
-use quorate_tests::support::real_cluster::{Client, Cluster, poll};
+use quorate_tests::support::{Client, Cluster, poll};
 
 /// The size of a message in bytes.
 const SIZE: usize = 32 << 10;

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use quorate_protocol::op::shard_of;
 use quorate_tests::support::network_namespaces::Network;
-use quorate_tests::support::real_cluster::{Client, Cluster, millis, poll};
+use quorate_tests::support::{Client, Cluster, millis, poll};
 
 const NODES: [usize; 3] = [1, 2, 3];
 /// The maximum time until a node without a majority rejects a request. It should take at most one

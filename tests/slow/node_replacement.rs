@@ -17,7 +17,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_tests::support::real_cluster::{Client, Cluster, poll};
+use quorate_tests::support::{Client, Cluster, poll};
 
 /// The number of clients. Each of them has its own counter and topic.
 const CLIENTS: usize = 4;

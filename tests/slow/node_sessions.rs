@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_client::{Client as RustClient, Options, Set};
 use quorate_protocol::limits::VALUE_MAX;
-use quorate_tests::support::real_cluster::{Client, Cluster};
+use quorate_tests::support::{Client, Cluster};
 use tokio::task::JoinSet;
 
 /// 64 clients write values of the largest size through all nodes. The nodes must still renew their

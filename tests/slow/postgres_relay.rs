@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use quorate_tests::support::documented_examples::code_block;
 use quorate_tests::support::external_programs::is_installed;
-use quorate_tests::support::real_cluster::{Cluster, Scratch, poll, run};
+use quorate_tests::support::{Cluster, Scratch, poll, run};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
 /// The moment of a fault.

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use quorate_tests::support::real_cluster::{Cluster, poll};
+use quorate_tests::support::{Cluster, poll};
 use rustix::process::Signal;
 
 fn assert_all_fail(scripts: &[&str], error: &str) {

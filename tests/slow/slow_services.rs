@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use quorate_tests::support::external_programs::is_installed;
-use quorate_tests::support::real_cluster::{Cluster, Scratch, poll};
+use quorate_tests::support::{Cluster, Scratch, poll};
 
 fn compile_library(scratch: &Scratch) -> Option<PathBuf> {
     let library = scratch.path().join("slow_services.so");

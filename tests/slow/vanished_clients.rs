@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use quorate_tests::support::network_namespaces::Network;
-use quorate_tests::support::real_cluster::{Cluster, millis, poll};
+use quorate_tests::support::{Cluster, millis, poll};
 
 /// The maximum time from the failure of a client until its locks are free.
 const RELEASE_MAX_MS: u64 = 60_000;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_client::reply::{Code, Reply};
 use quorate_client::{Client, Fetch, Lock, Node, Publish, Set};
 use quorate_tests::support::metrics::metric;
-use quorate_tests::support::real_cluster::{Cluster, Scratch, binary, cli, poll, run};
+use quorate_tests::support::{Cluster, Scratch, binary, cli, poll, run};
 use serde_json::{Value, json};
 
 fn sharded_node() -> Cluster {

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use quorate_tests::support::real_cluster::{Client, Cluster, RunOutput, Scratch, binary, cli, poll, run};
+use quorate_tests::support::{Client, Cluster, RunOutput, Scratch, binary, cli, poll, run};
 use rustix::process::Signal;
 
 /// Runs the command-line client `quorate` with these arguments, and with node `node` as its server.

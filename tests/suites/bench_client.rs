@@ -4,7 +4,7 @@ use std::fs;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use quorate_tests::support::real_cluster::{
+use quorate_tests::support::{
     Client, Cluster, RunOutput, Scratch, bench_client, binary, next_ports, poll, run,
 };
 use rustix::process::{Pid, Signal, kill_process};
@@ -221,7 +221,7 @@ fn existing_data_in_the_data_directory_is_kept() {
 
 #[test]
 fn errors_tell_the_user_what_to_do() {
-    let [port] = quorate_tests::support::real_cluster::free_ports();
+    let [port] = quorate_tests::support::free_ports();
     let fails = |words: &str, expected: &str| {
         let output = run(Command::new(bench_client()).args(words.split(' ')), "");
         assert_ne!(output.code, Some(0));

@@ -2,7 +2,7 @@
 
 use quorate_protocol::op::shard_of;
 use quorate_tests::support::metrics::metric;
-use quorate_tests::support::real_cluster::{Cluster, poll};
+use quorate_tests::support::{Cluster, poll};
 
 /// A node must drop only the cached keys that an invalidation names. Each shard's leader numbers
 /// its invalidations separately, so a high number in one shard must not make the cached keys of

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use quorate_tests::support::file_corruption::{corrupt_last_segment, files};
-use quorate_tests::support::real_cluster::{Client, Cluster, RunOutput, Scratch, binary, cli, poll, run};
+use quorate_tests::support::{Client, Cluster, RunOutput, Scratch, binary, cli, poll, run};
 
 fn check(dir: &Path, more: &[&str]) -> RunOutput {
     run(Command::new(binary()).arg("check").arg(dir).args(more), "")

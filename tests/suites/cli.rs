@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader};
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 
-use quorate_tests::support::real_cluster::{Cluster, RunOutput, cli, free_ports, poll, run};
+use quorate_tests::support::{Cluster, RunOutput, cli, free_ports, poll, run};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Returns a `quorate` command with these arguments, which connects to node `node`.

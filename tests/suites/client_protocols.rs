@@ -14,7 +14,7 @@ use quorate_protocol::id::{ClientId, ClientSeq};
 use quorate_protocol::limits::{ARGS_MAX, INLINE_MAX, PIPELINE_MAX, WAITS_MAX};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_tests::support::raw_connection::{Socket, encoded, request};
-use quorate_tests::support::real_cluster::{Cluster, poll};
+use quorate_tests::support::{Cluster, poll};
 
 /// A cluster of one node.
 struct Node {

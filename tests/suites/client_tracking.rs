@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use quorate_tests::support::real_cluster::{Cluster, free_ports, poll, run};
+use quorate_tests::support::{Cluster, free_ports, poll, run};
 
 /// The maximum time until an expected message arrives.
 const PUSH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -305,11 +305,7 @@ fn noloop_optin_and_optout_suppress_invalidations() {
 /// Writes a key until the client gets an invalidation. A client with BCAST gets invalidations for
 /// all writes. But its node must first ask the leader of the shard to report them, and the writes
 /// before that are not reported.
-fn wait_for_broadcasts(
-    client: &mut CachingClient,
-    writer: &mut quorate_tests::support::real_cluster::Client,
-    key: &str,
-) {
+fn wait_for_broadcasts(client: &mut CachingClient, writer: &mut quorate_tests::support::Client, key: &str) {
     poll("the first invalidation", || {
         writer.ask(&format!("SET {key} x"));
         (0..20).find_map(|_| {

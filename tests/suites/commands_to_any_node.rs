@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_tests::support::real_cluster::{Client, Cluster, millis, poll};
+use quorate_tests::support::{Client, Cluster, millis, poll};
 use rustix::process::Signal;
 
 /// Returns true if a line equals `expected`. If `expected` ends with `…`, only the beginning must

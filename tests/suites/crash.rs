@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use quorate_tests::support::real_cluster::{Client, Cluster, Scratch, binary, free_ports, millis, poll};
+use quorate_tests::support::{Client, Cluster, Scratch, binary, free_ports, millis, poll};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// A client that connects to the next node when its node fails, as real clients do.

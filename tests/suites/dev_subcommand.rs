@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use quorate_tests::support::real_cluster::{Client, Scratch, binary, next_ports, poll, run};
+use quorate_tests::support::{Client, Scratch, binary, next_ports, poll, run};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
 /// A running `quorate-server dev`, and the text that it has printed so far.

@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use quorate_protocol::op::shard_of;
-use quorate_tests::support::real_cluster::{Client, Cluster, millis, poll};
+use quorate_tests::support::{Client, Cluster, millis, poll};
 use rustix::process::Signal;
 
 /// The maximum time that clients may wait for a new leader. The usual time is much shorter, and

@@ -1,7 +1,7 @@
 //! Fencing tokens on real nodes: a client that has lost its lock cannot overwrite data any more,
 //! through any node.
 
-use quorate_tests::support::real_cluster::{Client, Cluster, poll};
+use quorate_tests::support::{Client, Cluster, poll};
 
 fn token(client: &mut Client, line: &str) -> u64 {
     client.ask(line).parse().expect("a fencing token")

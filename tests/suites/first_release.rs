@@ -13,8 +13,8 @@ use quorate_protocol::id::{ClusterId, ShardId};
 use quorate_protocol::snapshot_chunks::{self, FOOTER, HEADER};
 use quorate_protocol::wire::Wire;
 use quorate_tests::support::raw_connection::{Socket, request};
-use quorate_tests::support::real_cluster::{Cluster, RunOutput, Scratch, binary, cli, poll, run};
 use quorate_tests::support::releases::{FIRST, unpack};
+use quorate_tests::support::{Cluster, RunOutput, Scratch, binary, cli, poll, run};
 use serde_json::Value;
 
 const HOUR_MS: i64 = 3_600_000;

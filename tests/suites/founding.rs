@@ -4,7 +4,7 @@
 use std::fs;
 use std::process::Command;
 
-use quorate_tests::support::real_cluster::{Cluster, binary, free_ports, poll, run};
+use quorate_tests::support::{Cluster, binary, free_ports, poll, run};
 
 /// Starts three nodes that have a key, and that know each other's data directories.
 fn cluster_with_data(flags: &[&'static str]) -> Cluster {

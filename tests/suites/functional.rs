@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use quorate_protocol::op::shard_of;
 use quorate_tests::support::metrics::metric;
-use quorate_tests::support::real_cluster::{Client, Cluster, millis, poll};
+use quorate_tests::support::{Client, Cluster, millis, poll};
 
 /// When the lease of a lock ends, the next waiting owner gets the lock. The leader logs that the
 /// old holder did not release the lock.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_client::{Client, Filled, Options, Set};
 use quorate_tests::support::metrics::{metric, metric_sum};
-use quorate_tests::support::real_cluster::{Client as LineClient, Cluster, poll};
+use quorate_tests::support::{Client as LineClient, Cluster, poll};
 use tokio::task::JoinSet;
 
 /// Connects a client whose time limits are long enough for a busy machine.

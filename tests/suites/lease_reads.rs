@@ -1,7 +1,7 @@
 //! Tests `--lease-reads off`. The simulator checks it with clocks that stand still.
 
+use quorate_tests::support::Cluster;
 use quorate_tests::support::metrics::metric_sum;
-use quorate_tests::support::real_cluster::Cluster;
 
 #[test]
 fn without_lease_reads_each_read_needs_a_majority() {

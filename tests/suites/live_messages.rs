@@ -3,7 +3,7 @@
 use quorate_protocol::frame::Frame;
 use quorate_protocol::reply::Reply;
 use quorate_tests::support::raw_connection::{Socket, request};
-use quorate_tests::support::real_cluster::{Cluster, poll};
+use quorate_tests::support::{Cluster, poll};
 
 #[test]
 fn a_message_reaches_the_subscribers_of_all_nodes_and_protocols() {

@@ -5,7 +5,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use quorate_protocol::limits::SESSION_LEASE;
-use quorate_tests::support::real_cluster::{Client, Cluster, cli, millis, poll};
+use quorate_tests::support::{Client, Cluster, cli, millis, poll};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// The lease that the holder of a lock requests directly before the test kills or pauses a process.

@@ -1,7 +1,7 @@
 //! Tests the commands on locks on three real nodes: semaphores, notices of lost locks, and the
 //! release of everything that a connection holds.
 
-use quorate_tests::support::real_cluster::{Client, Cluster};
+use quorate_tests::support::{Client, Cluster};
 
 fn token(reply: &str) -> u64 {
     reply.parse().unwrap_or_else(|_| panic!("a fencing token, not {reply}"))

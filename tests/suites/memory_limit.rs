@@ -1,7 +1,7 @@
 //! Tests the memory limit for keys on real nodes: writes are rejected, or other keys are evicted.
 
 use quorate_tests::support::metrics::metric_sum;
-use quorate_tests::support::real_cluster::{Client, Cluster, poll};
+use quorate_tests::support::{Client, Cluster, poll};
 
 /// The memory limit for the keys of one shard, in bytes. The cluster has 16 shards.
 const SHARD_BYTES: usize = 64 << 10;

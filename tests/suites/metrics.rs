@@ -1,7 +1,7 @@
 //! Tests the metrics of real nodes, and that docs/operations.md explains all of them.
 
 use quorate_tests::support::metrics::{metric, metric_sum, metrics};
-use quorate_tests::support::real_cluster::{Client, Cluster, poll};
+use quorate_tests::support::{Client, Cluster, poll};
 
 #[test]
 fn metrics_follow_the_work_of_the_cluster() {

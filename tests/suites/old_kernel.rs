@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use quorate_tests::support::external_programs::is_installed;
-use quorate_tests::support::real_cluster::{Cluster, Scratch, poll};
+use quorate_tests::support::{Cluster, Scratch, poll};
 
 #[test]
 fn subscribers_are_served_by_a_kernel_with_a_short_tcp_info() {

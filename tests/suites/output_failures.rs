@@ -7,9 +7,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::process::{Child, Command, Stdio};
 
 use quorate_tests::support::metrics::metric;
-use quorate_tests::support::real_cluster::{
-    Client, Cluster, Scratch, bench_client, binary, cli, next_ports, poll,
-};
+use quorate_tests::support::{Client, Cluster, Scratch, bench_client, binary, cli, next_ports, poll};
 use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::process::{Pid, Signal, kill_process};
 

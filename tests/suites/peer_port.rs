@@ -12,9 +12,7 @@ use quorate_protocol::feature_level::NodeLevels;
 use quorate_protocol::id::{Boot, ClusterId, Identity, NodeId};
 use quorate_protocol::peer::{Channel, Greeting, Hello, Opening, PEER_VERSION, Welcome};
 use quorate_protocol::wire::Wire;
-use quorate_tests::support::real_cluster::{
-    Client, Cluster, RunOutput, Scratch, binary, free_ports, poll, run,
-};
+use quorate_tests::support::{Client, Cluster, RunOutput, Scratch, binary, free_ports, poll, run};
 
 /// Returns the command that starts a new node without data. `member` is the peer port of a node of
 /// the cluster, through which the new node joins.

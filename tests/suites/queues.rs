@@ -5,7 +5,7 @@ mod complete_results;
 use quorate_protocol::frame::Frame;
 use quorate_protocol::reply::Reply;
 use quorate_tests::support::raw_connection::{Socket, request};
-use quorate_tests::support::real_cluster::{Cluster, millis, poll};
+use quorate_tests::support::{Cluster, millis, poll};
 
 fn published(reply: &str) -> u64 {
     reply.parse().unwrap_or_else(|_| panic!("a message id, not {reply}"))

@@ -21,10 +21,10 @@ use quorate_protocol::peer::{Response, Work};
 use quorate_protocol::wire::{Malformed, Wire};
 use quorate_server::storage::ReadOnlyDir;
 use quorate_tests::sim::history::commands_of;
-use quorate_tests::support::real_cluster::{Cluster, binary};
 use quorate_tests::support::releases::{
     LEVEL_1, levels, restore_recorded, start_recorded, transcript_text, unpack, wait_for_level,
 };
+use quorate_tests::support::{Cluster, binary};
 
 /// Each released feature level, with the release that has recorded it.
 const RELEASES: [(&str, FeatureLevel); 1] = [(LEVEL_1, FeatureLevel(1))];

@@ -9,7 +9,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 
-use quorate_tests::support::real_cluster::{Cluster, free_ports, poll};
+use quorate_tests::support::{Cluster, free_ports, poll};
 
 /// A reply of Quorate or Redis.
 #[derive(Debug, PartialEq)]

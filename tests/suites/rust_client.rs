@@ -10,7 +10,7 @@ use quorate_client::reply::{Code, Reply};
 use quorate_client::{
     ChannelMessage, Client, Error, Fetch, Lock, Options, Publish, Set, Subscribe, TopicSettings, Ttl,
 };
-use quorate_tests::support::real_cluster::{Cluster, poll};
+use quorate_tests::support::{Cluster, poll};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;

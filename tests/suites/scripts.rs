@@ -4,7 +4,7 @@
 use std::thread;
 
 use quorate_tests::support::raw_connection::Socket;
-use quorate_tests::support::real_cluster::{Cluster, poll};
+use quorate_tests::support::{Cluster, poll};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 
 /// Increments a number in two steps. Without the guarantees of scripts, other clients could change

@@ -10,9 +10,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use quorate_protocol::limits::{ADMIN_CONNECTIONS_MAX, PEER_CONNECTIONS_MAX};
-use quorate_tests::support::real_cluster::{
-    Client, Cluster, RunOutput, Scratch, binary, free_ports, poll, run,
-};
+use quorate_tests::support::{Client, Cluster, RunOutput, Scratch, binary, free_ports, poll, run};
 
 /// Returns the command that starts a single node. The node can start unless a test damages its
 /// directory or changes its settings.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use quorate_tests::support::external_programs::is_installed;
-use quorate_tests::support::real_cluster::{Client, Cluster, Scratch, cli, poll, run};
+use quorate_tests::support::{Client, Cluster, Scratch, cli, poll, run};
 use rustix::io::Errno;
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use quorate_protocol::command::find;
 use quorate_tests::support::documented_examples::code_block;
 use quorate_tests::support::external_programs::is_installed;
-use quorate_tests::support::real_cluster::{Cluster, RunOutput, run};
+use quorate_tests::support::{Cluster, RunOutput, run};
 
 fn has_redis_cli() -> bool {
     is_installed("redis-cli (package redis-tools)", Command::new("redis-cli").arg("--version"))

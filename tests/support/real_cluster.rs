@@ -1,141 +1,19 @@
 //! Starts clusters of real `quorate-server` processes on this machine, for tests.
 //!
 //! `Cluster` starts, stops, kills and freezes nodes. When a `Cluster` is dropped, its nodes end and
-//! their files are removed. `build_programs` builds the programs, and `text_client` connects to the
-//! nodes.
+//! their files are removed.
 
-mod build_programs;
-mod text_client;
-
-use std::io::Write;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-pub use build_programs::{bench_client, binary, cli};
-pub use text_client::Client;
-
-/// The longest time that `poll` waits. It is much longer than any expected time, so that slow
-/// machines do not fail the tests.
-const POLL_TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-/// Returns the time of a monotonic clock in milliseconds, to measure durations.
-#[must_use]
-pub fn millis() -> u64 {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    let part = |n: i64| u64::try_from(n).unwrap_or(0);
-    part(time.tv_sec) * 1000 + part(time.tv_nsec) / 1_000_000
-}
-
-/// Calls `check` until it returns a value. `what` names the awaited condition in the panic message.
-///
-/// # Panics
-/// If `check` returns no value in time.
-pub fn poll<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
-    for _ in 0..POLL_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
-        if let Some(value) = check() {
-            return value;
-        }
-        std::thread::park_timeout(POLL_INTERVAL);
-    }
-    panic!("timed out after {POLL_TIMEOUT:?} while waiting for: {what}");
-}
-
-/// A temporary directory that is removed when the value is dropped.
-#[derive(Debug)]
-pub struct Scratch {
-    path: PathBuf,
-    keep: bool,
-}
-
-impl Scratch {
-    /// Creates an empty directory.
-    ///
-    /// # Panics
-    /// If the directory cannot be created.
-    #[allow(clippy::new_without_default, reason = "it creates a directory")]
-    #[must_use]
-    pub fn new() -> Self {
-        static NEXT: AtomicU32 = AtomicU32::new(0);
-        let name = format!("quorate-test-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        let path = std::env::temp_dir().join(name);
-        std::fs::create_dir_all(&path).expect("the temporary directory is writable");
-        Self { path, keep: false }
-    }
-
-    /// The path of the directory.
-    #[must_use]
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        if !self.keep {
-            let _ = std::fs::remove_dir_all(&self.path);
-        }
-    }
-}
-
-/// Returns ports that are free now. They lie below the range from which the system takes ports for
-/// outgoing connections, so a node finds its port free again after a restart.
-///
-/// # Panics
-/// If no port is free.
-#[must_use]
-pub fn free_ports<const N: usize>() -> [u16; N] {
-    [(); N].map(|()| poll("a free port", || next_ports(1).first().copied()))
-}
-
-/// Tries `n` adjacent ports, and returns them if all of them are free. Otherwise returns an empty
-/// list. Each call tries other ports, so the caller can try again.
-#[must_use]
-pub fn next_ports(n: u16) -> Vec<u16> {
-    const FIRST: u32 = 10_240;
-    const LAST: u32 = 32_000;
-    static STEPS: AtomicU32 = AtomicU32::new(0);
-    // Concurrent test processes begin at different ports, so that they rarely try the same port.
-    let start = std::process::id().wrapping_mul(613);
-    let step = start.wrapping_add(STEPS.fetch_add(u32::from(n), Ordering::Relaxed));
-    let first = FIRST + step % (LAST - FIRST);
-    let row = (first..first + u32::from(n)).map(|port| u16::try_from(port).expect("ports are below 65536"));
-    row.map(|port| TcpListener::bind(("127.0.0.1", port)).is_ok().then_some(port))
-        .collect::<Option<Vec<_>>>()
-        .unwrap_or_default()
-}
-
-/// The result of a program that has ended.
-#[derive(Debug)]
-pub struct RunOutput {
-    /// The exit code; none if a signal ended the program.
-    pub code: Option<i32>,
-    /// The text on standard output.
-    pub out: String,
-    /// The text on standard error.
-    pub err: String,
-}
-
-/// Runs a program with `input` as its standard input, and waits until it ends.
-///
-/// # Panics
-/// If the program cannot be started.
-pub fn run(command: &mut Command, input: &str) -> RunOutput {
-    let pipes = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = pipes.spawn().expect("the program starts");
-    let mut stdin = child.stdin.take().expect("the input is piped");
-    // Writing fails if the program ends before it has read all its input, which is harmless.
-    let _ = stdin.write_all(input.as_bytes());
-    drop(stdin);
-    let output = child.wait_with_output().expect("a child process");
-    let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-    RunOutput { code: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
-}
+use super::inline_client::Client;
+use super::ports::free_ports;
+use super::programs::binary;
+use super::scratch::Scratch;
+use super::wait::poll;
 
 /// One node of a cluster.
 #[derive(Debug)]
@@ -214,7 +92,7 @@ impl Cluster {
             Node { child: None, place: Place::here(), client, peer: 0, admin: 0, joins: false, program: None }
         };
         let nodes: Vec<Node> = ports.split(',').map(node).collect();
-        let scratch = Scratch { path: logs.into(), keep: true };
+        let scratch = Scratch::existing(logs.into());
         Some(Self { scratch, founders: nodes.len(), nodes, shards: 1, flags: Vec::new() })
     }
 
@@ -301,7 +179,7 @@ impl Cluster {
 
     /// Makes the cluster keep its files when it is dropped. Returns their directory.
     pub fn keep(&mut self) -> &Path {
-        self.scratch.keep = true;
+        self.scratch.keep();
         self.scratch.path()
     }
 

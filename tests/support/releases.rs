@@ -12,7 +12,11 @@ use quorate_protocol::resp::{Dialect, encode};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::file_corruption::files;
-use super::real_cluster::{Cluster, RunOutput, Scratch, cli, poll, run};
+use super::process::{RunOutput, run};
+use super::programs::cli;
+use super::real_cluster::Cluster;
+use super::scratch::Scratch;
+use super::wait::poll;
 
 /// The first release. Its data moves to later ones by its backup.
 pub const FIRST: &str = "04eefe0";

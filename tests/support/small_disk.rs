@@ -8,7 +8,8 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::process::Command;
 
-use super::real_cluster::{Cluster, poll};
+use super::real_cluster::Cluster;
+use super::wait::poll;
 
 /// A small file system that replaces a node's data directory. Drop this value before the cluster,
 /// because the cluster cannot remove its directories while the file system is mounted.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use clap::ValueEnum;
-use quorate_tests::support::real_cluster::Cluster;
+use quorate_tests::support::Cluster;
 
 /// What limits the memory of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

@@ -13,7 +13,7 @@ use quorate_protocol::id::{ClientId, ClientSeq};
 use quorate_protocol::reply::Reply;
 use quorate_tests::support::metrics::metric;
 use quorate_tests::support::raw_connection::{Socket, request};
-use quorate_tests::support::real_cluster::{Cluster, millis, poll};
+use quorate_tests::support::{Cluster, millis, poll};
 
 use limit::{Kind, Limit};
 

@@ -11,8 +11,8 @@ use clap::ValueEnum;
 use quorate_tests::sim::rng::Rng;
 use quorate_tests::support::file_corruption::CORRUPTIONS;
 use quorate_tests::support::network_namespaces::Network;
-use quorate_tests::support::real_cluster::{Cluster, millis};
 use quorate_tests::support::small_disk::SmallDisk;
+use quorate_tests::support::{Cluster, millis};
 use rustix::process::Signal;
 use tokio::runtime::Handle;
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use quorate_client::Client;
 use quorate_tests::support::file_corruption::{files, segments};
-use quorate_tests::support::real_cluster::{binary, millis, run};
+use quorate_tests::support::{binary, millis, run};
 
 use super::Load;
 use super::faults::Soak;

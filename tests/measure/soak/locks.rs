@@ -14,7 +14,7 @@ use quorate_client::reply::Code;
 use quorate_client::{Client, Lock};
 use quorate_protocol::op::shard_of;
 use quorate_tests::sim::rng::Rng;
-use quorate_tests::support::real_cluster::millis;
+use quorate_tests::support::millis;
 
 use super::clients::{Clients, pause};
 use super::results::{Ledger, Operation, Phase, lock};

@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_client::Message;
-use quorate_tests::support::real_cluster::millis;
+use quorate_tests::support::millis;
 
 /// The consumer groups of each topic. The records of a group are found by its index here.
 pub(super) const GROUPS: [&str; 2] = ["default", "second"];

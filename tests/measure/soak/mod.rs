@@ -27,7 +27,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use quorate_tests::sim::rng::Rng;
 use quorate_tests::support::network_namespaces::Network;
-use quorate_tests::support::real_cluster::{Cluster, Place, millis};
+use quorate_tests::support::{Cluster, Place, millis};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use quorate_client::Error;
 use quorate_client::reply::Code;
-use quorate_tests::support::real_cluster::millis;
+use quorate_tests::support::millis;
 
 /// The number of shards of the cluster.
 pub(super) const SHARDS: usize = 16;

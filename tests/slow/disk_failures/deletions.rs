@@ -4,8 +4,8 @@ use std::fs;
 use std::process::Command;
 
 use quorate_tests::support::raw_connection::Socket;
-use quorate_tests::support::real_cluster::{Cluster, Scratch, cli, millis, poll, run};
 use quorate_tests::support::small_disk::SmallDisk;
+use quorate_tests::support::{Cluster, Scratch, cli, millis, poll, run};
 
 use super::{disk_use, move_to_small_disk, wait_for_log};
 

@@ -14,7 +14,7 @@ use quorate_protocol::frame::{self, Frame, RequestFrame};
 use quorate_protocol::reply::Reply;
 use quorate_protocol::wire::Wire;
 use quorate_tests::support::raw_connection::encoded;
-use quorate_tests::support::real_cluster::{Client, Cluster, poll};
+use quorate_tests::support::{Client, Cluster, poll};
 
 use super::shapes::{Value, line_shape};
 use super::transcript::{Channel, Outcome, Probe, Scenario};

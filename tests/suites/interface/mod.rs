@@ -29,8 +29,8 @@ use bytes::Bytes;
 use quorate_protocol::command::TABLE;
 use quorate_protocol::reply::Code;
 use quorate_protocol::wire::Wire;
-use quorate_tests::support::real_cluster::{Cluster, cli};
 use quorate_tests::support::releases::{FIRST, recorded};
+use quorate_tests::support::{Cluster, cli};
 
 use transcript::{Channel, Scenario};
 

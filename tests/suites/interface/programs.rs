@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 use std::{env, fs};
 
-use quorate_tests::support::real_cluster::{Cluster, RunOutput, Scratch, free_ports, run};
+use quorate_tests::support::{Cluster, RunOutput, Scratch, free_ports, run};
 
 use super::shapes::{Value, line_shape};
 use super::start_node;

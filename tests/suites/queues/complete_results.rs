@@ -1,6 +1,6 @@
 //! Tests that no client loses a message or an attempt because of another command or a node.
 
-use quorate_tests::support::real_cluster::{Client, Cluster, poll};
+use quorate_tests::support::{Client, Cluster, poll};
 
 fn messages(client: &mut Client, topic: &str) -> u64 {
     let info = client.ask_all(&format!("QINFO {topic}"));

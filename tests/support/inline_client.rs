@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use super::POLL_TIMEOUT;
+use super::wait::POLL_TIMEOUT;
 
 /// A connection that sends commands as lines and reads the replies as text.
 #[derive(Debug)]
