@@ -4,11 +4,11 @@
 //! The load is 64 connections with 16 pending writes of 128 bytes each, and two connections that
 //! write 1 MiB at a time. The connections are spread over the nodes.
 
-use std::io::{BufRead, BufReader, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use quorate_tests::support::resp::{RespClient, Value};
 use quorate_tests::support::{Client, Cluster, millis};
 
 use crate::leaders_and_terms::{settle, terms};
@@ -26,27 +26,20 @@ fn write(
     over: &AtomicBool,
     done: &[AtomicU64; 2],
 ) {
-    let mut stream = BufReader::new(TcpStream::connect(to).expect("the node runs"));
+    let mut client = RespClient::new(to);
     let value = "v".repeat(size);
     for batch in 0.. {
         if over.load(Ordering::Relaxed) {
             return;
         }
-        let mut out = String::new();
-        for n in 0..pipeline {
-            let key = format!(
-                "key-{}",
-                (seed * 7919 + batch * pipeline + n) % if size > 1000 { 16 } else { 100_000 }
-            );
-            out += &format!("*3\r\n$3\r\nSET\r\n${}\r\n{key}\r\n${size}\r\n{value}\r\n", key.len());
-        }
-        stream.get_mut().write_all(out.as_bytes()).expect("the node runs");
-        for _ in 0..pipeline {
-            let mut line = String::new();
-            stream.read_line(&mut line).expect("the node runs");
-            done[usize::from(!line.starts_with("+OK"))].fetch_add(1, Ordering::Relaxed);
-            if !line.starts_with("+OK") && done[1].load(Ordering::Relaxed) < 5 {
-                println!("rejected: {}", line.trim());
+        let key_count = if size > 1000 { 16 } else { 100_000 };
+        let key = |n| format!("key-{}", (seed * 7919 + batch * pipeline + n) % key_count);
+        let keys: Vec<String> = (0..pipeline).map(key).collect();
+        for reply in client.pipeline(keys.iter().map(|key| ["SET", key, &value])) {
+            let is_rejected = !matches!(&reply, Value::Status(status) if status == "OK");
+            done[usize::from(is_rejected)].fetch_add(1, Ordering::Relaxed);
+            if is_rejected && done[1].load(Ordering::Relaxed) < 5 {
+                println!("rejected: {reply}");
             }
         }
         if size > 1000 {

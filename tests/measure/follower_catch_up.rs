@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use quorate_tests::support::resp::{RespClient, Value};
 use quorate_tests::support::{Client, Cluster, millis};
 
 /// The size of a message, in bytes.
@@ -33,15 +34,15 @@ fn applied(address: SocketAddr) -> Option<u64> {
     text.split_once("applied: ")?.1.split_whitespace().next()?.parse().ok()
 }
 
-fn publish(client: &mut Client, count: usize) {
+fn publish(client: &mut RespClient, count: usize) {
     let payload = "m".repeat(MESSAGE_BYTES);
     for _ in 0..count.div_ceil(WINDOW) {
         for _ in 0..WINDOW {
-            client.send(&format!("*3\r\n$3\r\nPUB\r\n$3\r\nlog\r\n${MESSAGE_BYTES}\r\n{payload}\r"));
+            client.send(["PUB", "log", &payload]);
         }
         for _ in 0..WINDOW {
-            let reply = client.line();
-            assert!(reply.starts_with(':'), "a write was rejected: {reply}");
+            let reply = client.read();
+            assert!(matches!(reply, Value::Int(_)), "a write was rejected: {reply}");
         }
     }
 }
@@ -64,7 +65,7 @@ pub(crate) fn measure(gib: usize) {
     std::thread::scope(|scope| {
         let memory = scope.spawn(|| highest(pids));
         let start = millis();
-        publish(&mut cluster.client(leader), gib << 10);
+        publish(&mut cluster.resp_client(leader), gib << 10);
         let seconds = (millis() - start) as f64 / 1000.0;
         over.store(true, Ordering::Relaxed);
         let memory = memory.join().expect("the thread reads /proc");
@@ -72,7 +73,7 @@ pub(crate) fn measure(gib: usize) {
     });
     let start = millis();
     cluster.spawn(late);
-    let mut writer = cluster.client(leader);
+    let mut writer = cluster.resp_client(leader);
     let (mut windows, mut is_behind) = (0, true);
     while is_behind {
         let elapsed = millis() - start;

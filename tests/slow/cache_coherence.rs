@@ -25,6 +25,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use quorate_tests::support::network_namespaces::Network;
+use quorate_tests::support::resp::RespClient;
 use quorate_tests::support::{Client, Cluster, millis, poll};
 use rustix::process::Signal;
 
@@ -88,13 +89,20 @@ struct Traffic {
     done: AtomicBool,
 }
 
-/// Reads a key with RESP or with the text protocol. Returns `None` if the connection is closed.
-fn get(client: &mut Client, key: &str, resp: bool) -> Option<String> {
-    if !resp {
-        return client.try_ask_line(&format!("GET {key}"));
+/// A connection that reads keys.
+enum Reader {
+    Inline(Client),
+    Resp(RespClient),
+}
+
+impl Reader {
+    /// Returns the value or the error as text, or `None` if the connection is closed.
+    fn get(&mut self, key: &str) -> Option<String> {
+        match self {
+            Self::Inline(client) => client.try_ask_line(&format!("GET {key}")),
+            Self::Resp(client) => client.try_ask(["GET", key]).map(|reply| reply.text()),
+        }
     }
-    let head = client.try_ask_line(&format!("*2\r\n$3\r\nGET\r\n${}\r\n{key}\r", key.len()))?;
-    if head.starts_with('$') && head != "$-1" { client.try_line() } else { Some(head) }
 }
 
 impl Traffic {
@@ -132,8 +140,8 @@ impl Traffic {
         }
     }
 
-    fn connect(&self, node: usize) -> Option<Client> {
-        let client = Client::try_new(self.addresses[node - 1]);
+    fn connect<C>(&self, node: usize, open: fn(SocketAddr) -> Option<C>) -> Option<C> {
+        let client = open(self.addresses[node - 1]);
         if client.is_none() {
             std::thread::park_timeout(Duration::from_millis(20));
         }
@@ -144,10 +152,14 @@ impl Traffic {
         let mut client = None;
         while !self.is_done() {
             let Some(talk) = client.as_mut() else {
-                client = self.connect(node);
+                client = if resp {
+                    self.connect(node, RespClient::try_new).map(Reader::Resp)
+                } else {
+                    self.connect(node, Client::try_new).map(Reader::Inline)
+                };
                 continue;
             };
-            if self.keys.iter().any(|key| !self.read_key(talk, key, node, resp)) {
+            if self.keys.iter().any(|key| !self.read_key(talk, key, node)) {
                 client = None;
             }
             std::thread::park_timeout(Duration::from_millis(1));
@@ -155,12 +167,12 @@ impl Traffic {
     }
 
     /// Reads a key and checks the value. Returns false if the connection is closed.
-    fn read_key(&self, client: &mut Client, key: &HotKey, node: usize, resp: bool) -> bool {
+    fn read_key(&self, reader: &mut Reader, key: &HotKey, node: usize) -> bool {
         let known = key.newest.load(Ordering::SeqCst);
         let (sent, faulty) = (millis(), self.faulty[node - 1].load(Ordering::SeqCst));
-        let Some(reply) = get(client, &key.name, resp) else { return false };
+        let Some(reply) = reader.get(&key.name) else { return false };
         self.record_latency(node, sent, faulty);
-        if reply.starts_with('-') && reply != "$-1" {
+        if reply.starts_with('-') {
             if !["-CLUSTERDOWN", "-TRYAGAIN", "-INDOUBT", "-LOADING"]
                 .iter()
                 .any(|code| reply.starts_with(code))
@@ -188,7 +200,7 @@ impl Traffic {
         for n in key.newest.load(Ordering::SeqCst) + 1.. {
             std::thread::park_timeout(Duration::from_millis(15));
             while client.is_none() && !self.is_done() {
-                client = self.connect(key.writer);
+                client = self.connect(key.writer, Client::try_new);
             }
             let Some(talk) = client.as_mut().filter(|_| !self.is_done()) else { return };
             let (sent, faulty) = (millis(), self.faulty[key.writer - 1].load(Ordering::SeqCst));

@@ -14,7 +14,7 @@ use quorate_protocol::limits::{CLIENT_ALLOWANCE, VALUE_MAX};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_tests::support::metrics::metric;
 use quorate_tests::support::raw_connection::{Socket, encoded, request};
-use quorate_tests::support::{Cluster, poll};
+use quorate_tests::support::{Cluster, poll, resp};
 
 /// The limit for the memory that the node uses for all its clients, in bytes.
 const LIMIT: usize = 64 << 20;
@@ -67,7 +67,7 @@ impl Node {
 /// Returns a SET request of the largest size without its last 8 KiB. The node must store it until
 /// the rest arrives. The long key makes up for the missing bytes.
 fn unfinished_set() -> Vec<u8> {
-    let mut request = resp(&[b"SET", &[b'k'; 16 << 10], &vec![b'v'; VALUE_MAX]]);
+    let mut request = resp::encode([&b"SET"[..], &[b'k'; 16 << 10], &vec![b'v'; VALUE_MAX]]);
     request.truncate(request.len() - (8 << 10));
     request
 }
@@ -151,7 +151,7 @@ fn the_memory_of_all_clients_is_bounded_and_rejected_clients_get_an_error() {
     // If there is no memory for the reply to a GET, the client gets an error instead, and can
     // continue to use the connection.
     let mut text = node.connect();
-    text.send(b"*2\r\n$3\r\nGET\r\n$3\r\nbig\r\n*1\r\n$4\r\nPING\r\n*2\r\n$5\r\nFETCH\r\n$4\r\njobs\r\n");
+    text.send(&["GET big", "PING", "FETCH jobs"].map(|line| resp::encode(line.split(' '))).concat());
     let lines = [text.line(), text.line(), text.rest()];
     assert!(lines[0].starts_with("-BUSY no memory for the reply of 8388608 bytes"), "{lines:?}");
     assert_eq!(lines[1], "+PONG");
@@ -221,7 +221,7 @@ fn publish_until_a_client_is_disconnected(node: &Node) {
     reader.send(b"SUBSCRIBE news\r\n");
     assert_eq!(reader.line(), "subscribe news 1");
     let body = "v".repeat(64 << 10);
-    let pipeline = resp(&[b"PUBLISH", b"news", body.as_bytes()]).repeat(8);
+    let pipeline = resp::encode(["PUBLISH", "news", &body]).repeat(8);
     poll("a disconnected client", || {
         for _ in 0..8 {
             publisher.send(&pipeline);
@@ -273,15 +273,14 @@ fn all_memory_that_a_node_holds_for_a_client_counts() {
     let mut holder = node.connect();
     assert!(matches!(holder.ask(request(1, "LOCK held OWNER holder TTL 600000")), Reply::Int(_)));
     let half = VALUE_MAX / 2;
-    let value = format!("${half}\r\n{}\r\n", "v".repeat(half));
-    let set = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n{value}");
+    let set = resp::encode(["SET", "k", &"v".repeat(half)]);
     let waits = encoded(request(1, "LOCK held WAIT 600000"));
     let after = encoded(RequestFrame { after: Some(1), ..large_request(2, "SET k", half) });
     let cases: [(&str, Vec<u8>); 6] = [
-        ("a part of a request", set.as_bytes()[..set.len() - 1].to_vec()),
-        ("elements of an array", format!("*4\r\n$3\r\nSET\r\n$1\r\nk\r\n{value}").into()),
-        ("a transaction", format!("MULTI\r\n{set}").into()),
-        ("requests after a waiting one", format!("LOCK held WAIT 600000\r\n{set}").into()),
+        ("a part of a request", set[..set.len() - 1].to_vec()),
+        ("elements of an array", [b"*4", &set[2..]].concat()),
+        ("a transaction", [b"MULTI\r\n", &set[..]].concat()),
+        ("requests after a waiting one", [b"LOCK held WAIT 600000\r\n", &set[..]].concat()),
         ("frames after a waiting one", [waits, after].concat()),
         ("replies that are not read", b"GET big\r\n".repeat(2)),
     ];
@@ -304,11 +303,11 @@ fn a_small_request_keeps_no_large_buffer() {
     let before = node.memory("VmRSS");
     // The node rejects the request because the name of its key is too long. Only the bytes after
     // this request must stay in memory.
-    let large = format!("*2\r\n$3\r\nGET\r\n${VALUE_MAX}\r\n{}\r\n", "v".repeat(VALUE_MAX));
+    let large = resp::encode(["GET", &"v".repeat(VALUE_MAX)]);
     let mut clients = Vec::new();
     for n in 0..6 {
         let mut text = node.connect();
-        text.send(&[large.as_bytes(), b"*2\r\n$4\r\nECHO\r\n$"].concat());
+        text.send(&[&large[..], b"*2\r\n$4\r\nECHO\r\n$"].concat());
         assert!(text.line().starts_with('-'), "a name that is too long is rejected");
         let mut binary = node.connect();
         let lock = encoded(request(2, &format!("LOCK held OWNER waiter{n} WAIT 600000")));
@@ -334,8 +333,7 @@ fn replies_are_released_as_soon_as_the_client_has_read_them() {
     assert_eq!(node.connect().ask(large_request(1, "SET big", MIB)), Reply::OK);
     let mut reader = node.connect();
     let mut writer = reader.stream.try_clone().expect("the socket can be cloned");
-    let requests =
-        std::thread::spawn(move || writer.write_all(&b"*2\r\n$3\r\nGET\r\n$3\r\nbig\r\n".repeat(600)));
+    let requests = std::thread::spawn(move || writer.write_all(&resp::encode(["GET", "big"]).repeat(600)));
     let reply = [&b"$1048576\r\n"[..], &[b'v'; MIB], b"\r\n"].concat();
     for n in 0..600 {
         reader.expect(&reply);
@@ -364,15 +362,6 @@ fn replies_that_wait_for_an_earlier_one_count() {
     poll("the release of all client memory", || (node.held() == 0).then_some(()));
 }
 
-/// Encodes the words of a command as a RESP request.
-fn resp(args: &[&[u8]]) -> Vec<u8> {
-    let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
-    for arg in args {
-        bytes.extend([format!("${}\r\n", arg.len()).as_bytes(), arg, b"\r\n"].concat());
-    }
-    bytes
-}
-
 /// Redis clients write a whole pipeline before they read the first reply. The kernel buffers a part
 /// of the requests and replies. The node must store the others.
 #[test]
@@ -386,12 +375,12 @@ fn a_client_may_send_a_whole_pipeline_before_it_reads_replies() {
     assert_eq!(client.ask(large_request(2, "SET small", small.len())), Reply::OK);
 
     let mut text = node.connect();
-    let (get, set) = (resp(&[b"GET", b"big"]), resp(&[b"SET", b"other", &big]));
+    let (get, set) = (resp::encode(["GET", "big"]), resp::encode([&b"SET"[..], b"other", &big]));
     text.send(&[get.repeat(3), set.clone(), get.repeat(4), set.repeat(4)].concat());
     let value = [format!("${}\r\n", big.len()).as_bytes(), &big, b"\r\n"].concat();
     text.expect(&[value.repeat(3), b"+OK\r\n".to_vec(), value.repeat(4), b"+OK\r\n".repeat(4)].concat());
 
-    text.send(&resp(&[b"GET", b"small"]).repeat(500_000));
+    text.send(&resp::encode(["GET", "small"]).repeat(500_000));
     let replies = [&b"$64\r\n"[..], &small, b"\r\n"].concat().repeat(1000);
     (0..500).for_each(|_| text.expect(&replies));
 
@@ -421,7 +410,7 @@ fn large_replies_after_small_ones_are_sent() {
     let mut client = node.connect();
     assert_eq!(client.ask(large_request(1, "SET big", MIB)), Reply::OK);
     let mut text = node.connect();
-    let (small, large) = (resp(&[b"MGET", b"nothing"]), resp(&[b"MGET", b"big"]));
+    let (small, large) = (resp::encode(["MGET", "nothing"]), resp::encode(["MGET", "big"]));
     text.send(&[small.repeat(40), large.repeat(48)].concat());
     text.expect(&b"*1\r\n$-1\r\n".repeat(40));
     let reply = [format!("*1\r\n${MIB}\r\n").as_bytes(), &[b'v'; MIB], b"\r\n"].concat();
@@ -435,9 +424,9 @@ fn a_client_that_sends_too_much_before_it_reads_gets_an_error() {
     let node = Node::start();
     let mut client = node.connect();
     assert_eq!(client.ask(large_request(1, "SET big", VALUE_MAX)), Reply::OK);
-    let set = resp(&[b"SET", b"other", &vec![b'v'; VALUE_MAX]]);
+    let set = resp::encode([&b"SET"[..], b"other", &vec![b'v'; VALUE_MAX]]);
     let mut text = node.connect();
-    text.send(&[resp(&[b"GET", b"big"]).repeat(3), set.repeat(2 * LIMIT / VALUE_MAX)].concat());
+    text.send(&[resp::encode(["GET", "big"]).repeat(3), set.repeat(2 * LIMIT / VALUE_MAX)].concat());
     let replies = text.rest();
     assert!(replies.starts_with(&format!("${VALUE_MAX}\r\nvvv")));
     let end = replies.rsplit_once("v\r\n").expect("a value").1;
@@ -453,7 +442,7 @@ fn a_client_that_sends_too_much_before_it_reads_gets_an_error() {
     // The node also reads the requests after an invalid one, but ignores them. If it closed the
     // connection with unread input, the client could lose the error message.
     let mut text = node.connect();
-    text.send(&[resp(&[b"GET", b"big"]), b"*1\r\nx\r\n".to_vec(), set.repeat(16)].concat());
+    text.send(&[resp::encode(["GET", "big"]), b"*1\r\nx\r\n".to_vec(), set.repeat(16)].concat());
     assert!(text.rest().ends_with("v\r\n-ERR Protocol error: expected '$', got 'x'\r\n"));
     node.serves_small();
 }

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use quorate_protocol::op::shard_of;
 use quorate_tests::support::file_corruption::{CORRUPTIONS, corrupt_last_segment, edit, files, segments};
+use quorate_tests::support::resp::RespClient;
 use quorate_tests::support::small_disk::SmallDisk;
 use quorate_tests::support::{Client, Cluster, millis, poll};
 
@@ -38,18 +39,17 @@ fn keys() -> Vec<String> {
 
 /// Writes all values, up to 16 at a time. If the cluster rejects a write for a temporary reason,
 /// sends it again.
-fn write_all(client: &mut Client, values: impl Iterator<Item = (String, String)>) {
+fn write_all(client: &mut RespClient, values: impl Iterator<Item = (String, String)>) {
     const WINDOW: usize = 16;
     let values: Vec<(String, String)> = values.collect();
     for batch in values.chunks(WINDOW) {
         let mut left: Vec<&(String, String)> = batch.iter().collect();
         poll("a batch of writes", || {
             for (key, value) in &left {
-                let (k, v) = (key.len(), value.len());
-                client.send(&format!("*3\r\n$3\r\nSET\r\n${k}\r\n{key}\r\n${v}\r\n{value}\r"));
+                client.send(["SET", key, value]);
             }
             left.retain(|_| {
-                let reply = client.line();
+                let reply = client.read().to_string();
                 let retryable = ["-BUSY", "-TRYAGAIN", "-CLUSTERDOWN", "-INDOUBT"];
                 assert!(reply == "+OK" || retryable.iter().any(|code| reply.starts_with(code)), "{reply}");
                 reply != "+OK"
@@ -67,7 +67,7 @@ fn value(n: usize, size: usize) -> String {
 }
 
 /// Writes to a few large keys until every shard has taken a snapshot.
-fn write_until_snapshots(client: &mut Client) {
+fn write_until_snapshots(client: &mut RespClient) {
     const SIZE: usize = 256 << 10;
     write_all(client, (0..SNAPSHOT_LOG_BYTES / SIZE).map(|n| (format!("large-{}", n % 48), value(n, SIZE))));
 }
@@ -199,7 +199,7 @@ fn ensure_segments(cluster: &mut Cluster, id: usize, wanted: usize, load: &Load)
 #[test]
 fn every_kind_of_damage_is_logged_and_repaired_while_the_cluster_serves() {
     let mut cluster = Cluster::start_sharded(3);
-    write_until_snapshots(&mut cluster.client(1));
+    write_until_snapshots(&mut cluster.resp_client(1));
     let addresses: Vec<_> = (1..=3).map(|id| cluster.address(id)).collect();
     let load = Load::new();
     let (acknowledged, slowest) = std::thread::scope(|scope| {
@@ -282,7 +282,7 @@ fn a_node_with_a_full_disk_serves_reads_and_recovers_when_there_is_room() {
     let mut cluster = Cluster::start_sharded(3);
     let Some(disk) = move_to_small_disk(&mut cluster, 3) else { return };
     let keys = keys();
-    write_all(&mut cluster.client(1), keys.iter().map(|key| (key.clone(), "before".to_owned())));
+    write_all(&mut cluster.resp_client(1), keys.iter().map(|key| (key.clone(), "before".to_owned())));
     disk.fill();
     wait_for_log(&cluster, 3, "the disk is full", 1);
     let set = |cluster: &Cluster, id: usize, value: &str| {
@@ -296,7 +296,7 @@ fn a_node_with_a_full_disk_serves_reads_and_recovers_when_there_is_room() {
     let start = millis();
     set(&cluster, 1, "full");
     note(&format!("writes to all shards with a full disk: {} ms", millis() - start));
-    write_until_snapshots(&mut cluster.client(2));
+    write_until_snapshots(&mut cluster.resp_client(2));
     wait_for_values(&cluster, 3, &keys, "full");
     set(&cluster, 3, "through-it");
     assert_eq!(shards(&cluster, 3).expect("a reply to STATUS").len(), SHARDS);
@@ -320,7 +320,7 @@ fn a_single_node_with_a_full_disk_rejects_writes_and_names_the_reason() {
     let mut cluster = Cluster::start_sharded(1);
     let Some(disk) = move_to_small_disk(&mut cluster, 1) else { return };
     let keys = keys();
-    write_all(&mut cluster.client(1), keys.iter().map(|key| (key.clone(), "before".to_owned())));
+    write_all(&mut cluster.resp_client(1), keys.iter().map(|key| (key.clone(), "before".to_owned())));
     for round in 1..=2 {
         disk.fill();
         wait_for_log(&cluster, 1, "the disk is full", 2 * round - 1);
@@ -353,7 +353,7 @@ fn a_single_node_with_a_full_disk_rejects_writes_and_names_the_reason() {
 fn shards_with_a_damaged_majority_are_reported_and_serve_no_data() {
     let mut cluster = Cluster::start_sharded(3);
     let keys = keys();
-    write_all(&mut cluster.client(1), keys.iter().map(|key| (key.clone(), "before".to_owned())));
+    write_all(&mut cluster.resp_client(1), keys.iter().map(|key| (key.clone(), "before".to_owned())));
     (2..=3).for_each(|id| cluster.kill(id));
     for id in 2..=3 {
         // Node 2 loses its last journal segment. Node 3 loses its manifest, the list of the files
@@ -414,7 +414,7 @@ fn disk_use_follows_the_live_data_and_a_killed_node_restarts_quickly() {
     let mut most = 0;
     for round in 0..ROUNDS {
         let values = (0..LIVE / SIZE).map(|n| (format!("k{n}"), value(n + round, SIZE)));
-        write_all(&mut cluster.client(1), values);
+        write_all(&mut cluster.resp_client(1), values);
         most = most.max(disk_use(&data));
     }
     let used = disk_use(&data);
@@ -446,10 +446,10 @@ fn disk_use_follows_the_live_data_and_a_killed_node_restarts_quickly() {
 fn a_node_that_missed_compacted_log_entries_catches_up_with_snapshots() {
     let mut cluster = Cluster::start_sharded(3);
     cluster.kill(3);
-    write_until_snapshots(&mut cluster.client(1));
+    write_until_snapshots(&mut cluster.resp_client(1));
     // After a snapshot, leaders keep some older log entries for slow followers. A second snapshot
     // ensures that the entries that node 3 needs are removed.
-    write_until_snapshots(&mut cluster.client(2));
+    write_until_snapshots(&mut cluster.resp_client(2));
     let start = millis();
     cluster.spawn(3);
     cluster.wait_ready(3);

@@ -12,7 +12,8 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use quorate_tests::support::file_corruption::files;
-use quorate_tests::support::{Client, Cluster, poll};
+use quorate_tests::support::resp::{RespClient, Value};
+use quorate_tests::support::{Cluster, poll};
 
 /// The size of a message in bytes.
 const SIZE: usize = 32 << 10;
@@ -29,12 +30,6 @@ fn payload(n: usize) -> String {
     payload
 }
 
-/// Encodes a command in RESP, but without the last line feed, which `Client::send` adds.
-fn command(words: &[&str]) -> String {
-    let all: String = words.iter().map(|word| format!("\r\n${}\r\n{word}", word.len())).collect();
-    format!("*{}{all}\r", words.len())
-}
-
 /// Makes a node take a snapshot of every shard.
 fn take_snapshots(cluster: &Cluster, id: usize) {
     poll("snapshots of all shards", || {
@@ -42,36 +37,33 @@ fn take_snapshots(cluster: &Cluster, id: usize) {
     });
 }
 
-fn publish(client: &mut Client, numbers: std::ops::Range<usize>, topics: usize) {
+fn publish(client: &mut RespClient, numbers: std::ops::Range<usize>, topics: usize) {
     let numbers: Vec<usize> = numbers.collect();
     for batch in numbers.chunks(WINDOW) {
         for n in batch {
             let topic = format!("topic-{}", n % topics);
-            client.send(&command(&["PUB", &topic, &payload(*n)]));
+            client.send(["PUB", &topic, &payload(*n)]);
         }
         for _ in batch {
-            let reply = client.line();
-            assert!(reply.starts_with(':'), "{reply}");
+            let reply = client.read();
+            assert!(matches!(reply, Value::Int(_)), "{reply}");
         }
     }
 }
 
 /// Fetches the next messages of a topic. Returns them by ID, or `None` if the connection is closed.
-fn fetch(client: &mut Client, topic: usize) -> Option<BTreeMap<String, String>> {
+fn fetch(client: &mut RespClient, topic: usize) -> Option<BTreeMap<String, String>> {
     let (topic, count) = (format!("topic-{topic}"), WINDOW.to_string());
-    let first = client.try_ask_line(&command(&["FETCH", &topic, "COUNT", &count, "LEASE", "600000"]))?;
-    let mut messages = BTreeMap::new();
-    let count = first.strip_prefix('*').and_then(|count| count.parse().ok()).unwrap_or(0);
-    for _ in 0..count {
-        // The reply contains five lines for each message: *3, :id, :attempt, $length, payload.
-        let [_, id, _, _, payload] = [(); 5].map(|()| client.try_line());
-        messages.insert(id?, payload?);
-    }
-    Some(messages)
+    let reply = client.try_ask(["FETCH", &topic, "COUNT", &count, "LEASE", "600000"])?;
+    let message = |message: &Value| match message.elements() {
+        [id, _attempt, payload] => (id.text(), payload.text()),
+        _ => panic!("{message} is no message"),
+    };
+    Some(reply.elements().iter().map(message).collect())
 }
 
 /// Fetches all messages of the first `topics` topics, and returns them in sorted order.
-fn fetch_all(client: &mut Client, topics: usize) -> Vec<String> {
+fn fetch_all(client: &mut RespClient, topics: usize) -> Vec<String> {
     let mut all = Vec::new();
     for topic in 0..topics {
         loop {
@@ -125,7 +117,7 @@ fn wait_for_mapped_files(cluster: &Cluster, id: usize, count: usize) {
 /// messages to a message file.
 fn with_backlog(count: usize) -> Cluster {
     let cluster = Cluster::start(3);
-    publish(&mut cluster.client(1), 0..count, 1);
+    publish(&mut cluster.resp_client(1), 0..count, 1);
     for id in 1..=3 {
         wait_for_mapped_files(&cluster, id, 1);
     }
@@ -137,7 +129,7 @@ fn a_backlog_uses_little_memory_and_keeps_no_deleted_file_mapped() {
     const COUNT: usize = (192 << 20) / SIZE;
     const TOPICS: usize = 64;
     let mut cluster = Cluster::start(1);
-    publish(&mut cluster.client(1), 0..COUNT, TOPICS);
+    publish(&mut cluster.resp_client(1), 0..COUNT, TOPICS);
     wait_for_mapped_files(&cluster, 1, 2);
     let wait_for_little_memory = |cluster: &Cluster, what: &str| {
         poll(what, || {
@@ -151,9 +143,9 @@ fn a_backlog_uses_little_memory_and_keeps_no_deleted_file_mapped() {
     take_snapshots(&cluster, 1);
     cluster.crash(1);
     wait_for_little_memory(&cluster, "little memory after a restart");
-    publish(&mut cluster.client(1), COUNT..COUNT + COUNT / 8, TOPICS);
+    publish(&mut cluster.resp_client(1), COUNT..COUNT + COUNT / 8, TOPICS);
     assert!(
-        fetch_all(&mut cluster.client(1), TOPICS) == payloads(COUNT + COUNT / 8),
+        fetch_all(&mut cluster.resp_client(1), TOPICS) == payloads(COUNT + COUNT / 8),
         "the messages differ from those that were published"
     );
     wait_for_little_memory(&cluster, "little memory after all messages were fetched");
@@ -170,13 +162,13 @@ fn a_backlog_uses_little_memory_and_keeps_no_deleted_file_mapped() {
 fn a_backlog_in_reused_files_survives_crashes_and_a_change_of_the_leader() {
     const STEP: usize = (24 << 20) / SIZE;
     let mut cluster = with_backlog(2 * STEP);
-    let mut client = cluster.client(1);
+    let mut client = cluster.resp_client(1);
     for step in 2..5 {
         for _ in 0..STEP / WINDOW {
             let messages = fetch(&mut client, 0).expect("the node runs");
             let mut words = vec!["ACK", "topic-0"];
-            words.extend(messages.keys().map(|id| &id[1..]));
-            assert_eq!(client.try_ask_line(&command(&words)), Some(format!(":{WINDOW}")));
+            words.extend(messages.keys().map(String::as_str));
+            assert_eq!(client.ask(words).to_string(), format!(":{WINDOW}"));
         }
         publish(&mut client, step * STEP..(step + 1) * STEP, 1);
     }
@@ -188,7 +180,7 @@ fn a_backlog_in_reused_files_survives_crashes_and_a_change_of_the_leader() {
     let mut expected: Vec<String> = (3 * STEP..5 * STEP).map(payload).collect();
     expected.sort();
     // The last ACK and PUB were committed, so one of the followers has them.
-    assert!(fetch_all(&mut cluster.client(followers[0]), 1) == expected, "the messages differ");
+    assert!(fetch_all(&mut cluster.resp_client(followers[0]), 1) == expected, "the messages differ");
 }
 
 /// Changes a byte of a message in a message file of a node, as a damaged disk does. Returns the
@@ -212,7 +204,7 @@ fn corrupted_messages_are_not_delivered_and_stop_the_node() {
     let mut cluster = with_backlog(COUNT);
     let leader = cluster.leader(1);
     let path = corrupt(&cluster, leader, 300);
-    let mut client = cluster.client(leader);
+    let mut client = cluster.resp_client(leader);
     let mut delivered = Vec::new();
     while let Some(batch) = fetch(&mut client, 0) {
         delivered.extend(batch.into_values());
@@ -234,7 +226,7 @@ fn corrupted_messages_are_not_delivered_and_stop_the_node() {
         cluster.log(leader).contains("the other nodes will replace the shards").then_some(())
     });
     // The old connection has ended, so the messages that it had fetched return to the queue.
-    let mut client = cluster.client(leader);
+    let mut client = cluster.resp_client(leader);
     let all = poll("all messages", || {
         let mut all = delivered.clone();
         all.extend(fetch_all(&mut client, 1));
@@ -259,7 +251,7 @@ fn an_unreadable_message_file_stops_the_node_with_a_reason_in_its_log() {
             .and_then(|file| file.set_len(0))
             .expect("the file is writable");
     }
-    let mut client = cluster.client(leader);
+    let mut client = cluster.resp_client(leader);
     while fetch(&mut client, 0).is_some() {}
     assert_eq!(cluster.wait_exit(leader), Some(70));
     let log = cluster.log(leader);

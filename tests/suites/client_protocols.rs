@@ -14,7 +14,7 @@ use quorate_protocol::id::{ClientId, ClientSeq};
 use quorate_protocol::limits::{ARGS_MAX, INLINE_MAX, PIPELINE_MAX, WAITS_MAX};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_tests::support::raw_connection::{Socket, encoded, request};
-use quorate_tests::support::{Cluster, poll};
+use quorate_tests::support::{Cluster, poll, resp};
 
 /// A cluster of one node.
 struct Node {
@@ -186,8 +186,8 @@ fn invalid_frames_get_a_goodbye_with_the_reason() {
 fn an_incomplete_request_has_no_effect() {
     let node = Node::start();
     let frame = encoded(request(1, "SET broken off"));
-    let resp = b"*3\r\n$3\r\nSET\r\n$6\r\nbroken\r\n$3\r\noff\r\n";
-    for bytes in [&frame[..], resp, b"SET broken off\r\n"] {
+    let array = resp::encode(["SET", "broken", "off"]);
+    for bytes in [&frame[..], &array, b"SET broken off\r\n"] {
         for cut in 0..bytes.len() {
             let mut socket = node.connect();
             socket.send(&bytes[..cut]);
@@ -230,8 +230,7 @@ fn requests_are_decoded_from_pieces_of_any_size() {
 #[test]
 fn the_time_to_decode_an_array_is_linear_in_its_length() {
     let node = Node::start();
-    let mut bytes = b"*100001\r\n$4\r\nPING\r\n".to_vec();
-    (0..100_000).for_each(|_| bytes.extend_from_slice(b"$1\r\nx\r\n"));
+    let bytes = resp::encode(["PING"].into_iter().chain(std::iter::repeat_n("x", 100_000)));
     let mut socket = node.connect();
     // The first 20,000 bytes arrive one by one, and the rest in pieces of five bytes. If the node
     // decoded the array from its beginning after each piece, this would take much too long.
@@ -263,10 +262,9 @@ fn hello_changes_the_protocol_version_from_its_own_reply_on() {
     people.send(b"PING\r\n*1\r\n$4\r\nPING\r\nPING\r\n");
     people.expect(b"+PONG\r\n+PONG\r\n+PONG\r\n");
     let mut two = node.connect();
-    two.send(b"*2\r\n$3\r\nSUB\r\n$1\r\nt\r\n");
+    two.send(&resp::encode(["SUB", "t"]));
     assert!(two.line().starts_with("-ERR RESP2 cannot carry pushed messages"));
-    let lock = b"*3\r\n$4\r\nLOCK\r\n$1\r\nl\r\n$6\r\nNOTIFY\r\n";
-    two.send(&[b"*1\r\n$5\r\nMULTI\r\n", &lock[..], b"*1\r\n$4\r\nEXEC\r\n"].concat());
+    two.send(&["MULTI", "LOCK l NOTIFY", "EXEC"].map(|line| resp::encode(line.split(' '))).concat());
     assert_eq!(two.line(), "+OK");
     assert!(two.line().starts_with("-ERR RESP2 cannot carry pushed messages"));
     assert!(two.line().starts_with("-EXECABORT"));
@@ -307,11 +305,11 @@ fn a_connection_with_a_subscription_cannot_switch_to_resp2() {
     let mut lines = node.connect();
     lines.send(b"SUB quiet\r\n");
     assert_eq!(lines.line(), "+OK");
-    for ask in [&b"*1\r\n$4\r\nPING\r\n"[..], b"*2\r\n$5\r\nHELLO\r\n$1\r\n2\r\n", b"HELLO\r\n"] {
-        check_rejected(&mut lines, ask);
+    for ask in [resp::encode(["PING"]), resp::encode(["HELLO", "2"]), b"HELLO\r\n".to_vec()] {
+        check_rejected(&mut lines, &ask);
     }
     publish(&mut lines);
-    lines.send(b"*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n");
+    lines.send(&resp::encode(["HELLO", "3"]));
     assert_eq!(lines.line(), "%7", "RESP3 can carry messages");
     publish(&mut lines);
     lines.send(b"UNSUB quiet\r\n");
@@ -324,11 +322,7 @@ fn the_names_that_clients_set_are_limited_in_size() {
     let mut socket = node.connect();
     let long = "n".repeat(1 << 20);
     for words in [&["CLIENT", "SETNAME"][..], &["HELLO", "3", "SETNAME"], &["CLIENT", "SETINFO", "lib-ver"]] {
-        let mut ask = format!("*{}\r\n", words.len() + 1);
-        for word in words.iter().copied().chain([long.as_str()]) {
-            ask.push_str(&format!("${}\r\n{word}\r\n", word.len()));
-        }
-        socket.send(ask.as_bytes());
+        socket.send(&resp::encode(words.iter().chain([&long.as_str()])));
         let line = socket.line();
         assert!(line.starts_with("-TOOBIG") && line.contains("of 1048576 bytes"), "{words:?}: {line}");
     }
@@ -661,7 +655,7 @@ fn a_client_that_reads_no_replies_uses_a_bounded_amount_of_memory() {
     let node = Node::start();
     let mut setter = node.connect();
     let value = vec![b'v'; 1 << 20];
-    setter.send(&[&b"*3\r\n$3\r\nSET\r\n$3\r\nbig\r\n$1048576\r\n"[..], &value, b"\r\n"].concat());
+    setter.send(&resp::encode([&b"SET"[..], b"big", &value]));
     setter.expect(b"+OK\r\n");
     let before = node.memory();
     let mut slow_readers: Vec<Socket> = Vec::new();

@@ -5,16 +5,14 @@
 //! cache of redis-py. If one of these programs is not installed, its test is skipped, or fails if
 //! `CI` is set.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
-use quorate_tests::support::{Cluster, free_ports, poll, run};
-
-/// The maximum time until an expected message arrives.
-const PUSH_TIMEOUT: Duration = Duration::from_secs(30);
+use quorate_tests::support::external_programs::{RedisServer, is_installed};
+use quorate_tests::support::resp::{RespClient, Value};
+use quorate_tests::support::{Client, Cluster, poll, run};
 
 /// A message that a client receives.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,79 +26,41 @@ enum Message {
 }
 
 /// A RESP3 connection whose client caches values.
-struct CachingClient(BufReader<TcpStream>);
+struct CachingClient(RespClient);
 
 impl CachingClient {
     /// Connects with RESP3, but does not enable tracking.
-    fn to(port: u16) -> Self {
-        let stream = poll("a connection", || TcpStream::connect(("127.0.0.1", port)).ok());
-        stream.set_read_timeout(Some(PUSH_TIMEOUT)).expect("a timeout can be set");
-        let mut this = Self(BufReader::new(stream));
+    fn to(address: SocketAddr) -> Self {
+        let mut this = Self(RespClient::new(address));
         assert!(this.ask("HELLO 3").contains("proto 3"));
         this
     }
 
     /// Connects and enables tracking with these options.
-    fn tracking(port: u16, options: &str) -> Self {
-        let mut this = Self::to(port);
+    fn tracking(address: SocketAddr, options: &str) -> Self {
+        let mut this = Self::to(address);
         assert_eq!(this.ask(format!("CLIENT TRACKING ON {options}").trim_end()), "OK");
         this
     }
 
-    fn send(&mut self, line: &str) {
-        let words: Vec<&str> = line.split(' ').collect();
-        let mut request = format!("*{}\r\n", words.len());
-        words.iter().for_each(|word| request.push_str(&format!("${}\r\n{word}\r\n", word.len())));
-        self.0.get_mut().write_all(request.as_bytes()).expect("the node listens");
-    }
-
-    /// Reads the first line of the next RESP value. Returns its type and the rest of the line.
-    fn head(&mut self) -> (char, String) {
-        let mut line = String::new();
-        self.0.read_line(&mut line).expect("the node sends a reply");
-        let mark = line.chars().next().expect("the connection is open");
-        (mark, line[1..].trim_end().to_owned())
-    }
-
-    fn value(&mut self) -> String {
-        let (mark, rest) = self.head();
-        let count = || rest.parse::<usize>().expect("a number");
-        match mark {
-            '+' | ':' => rest,
-            '-' => format!("-{rest}"),
-            '_' => "nil".to_owned(),
-            '$' => {
-                let mut bytes = vec![0; count() + 2];
-                self.0.read_exact(&mut bytes).expect("the value");
-                bytes.truncate(count());
-                String::from_utf8(bytes).expect("text")
-            }
-            '*' | '~' | '>' => self.values(count()).join(" "),
-            '%' => self.values(2 * count()).join(" "),
-            other => panic!("a reply of unknown type {other}"),
-        }
-    }
-
-    fn values(&mut self, count: usize) -> Vec<String> {
-        (0..count).map(|_| self.value()).collect()
-    }
-
     fn read_message(&mut self) -> Message {
-        let push = self.0.fill_buf().expect("the node sends a reply").first() == Some(&b'>');
-        if !push {
-            return Message::Reply(self.value());
-        }
-        assert_eq!(self.head().1, "2");
-        assert_eq!(self.value(), "invalidate");
-        match self.head() {
-            ('_', _) => Message::InvalidateAll,
-            (_, count) => Message::Invalidate(self.values(count.parse().expect("a number"))),
+        match self.0.read() {
+            Value::Push(push) => {
+                let [kind, keys] = &push[..] else { panic!("{push:?} is no invalidation") };
+                assert_eq!(kind.text(), "invalidate");
+                match keys {
+                    Value::Nil(line) if line == "_" => Message::InvalidateAll,
+                    Value::Array(keys) => Message::Invalidate(keys.iter().map(Value::text).collect()),
+                    _ => panic!("{push:?} names no keys"),
+                }
+            }
+            reply => Message::Reply(reply.text()),
         }
     }
 
     /// Sends a command. Returns its reply, and the invalidations that arrived before the reply.
     fn ask_with_pushes(&mut self, line: &str) -> (String, Vec<Message>) {
-        self.send(line);
+        self.0.send(line.split(' '));
         let mut pushes = Vec::new();
         loop {
             match self.read_message() {
@@ -149,7 +109,7 @@ fn invalidation(keys: &[&str]) -> Message {
 fn clients_get_an_invalidation_when_any_node_writes_a_cached_key() {
     let cluster = Cluster::start(3);
     let mut clients: Vec<CachingClient> =
-        (1..=3).map(|node| CachingClient::tracking(cluster.port(node), "")).collect();
+        (1..=3).map(|node| CachingClient::tracking(cluster.address(node), "")).collect();
     let mut writers: Vec<_> = (1..=3).map(|node| cluster.client(node)).collect();
     let mut value = "nil".to_owned();
     for round in 0..12 {
@@ -185,7 +145,7 @@ fn clients_get_an_invalidation_when_any_node_writes_a_cached_key() {
 #[test]
 fn an_uncacheable_value_is_invalidated_right_after_its_reply() {
     let cluster = Cluster::start(1);
-    let mut client = CachingClient::tracking(cluster.port(1), "");
+    let mut client = CachingClient::tracking(cluster.address(1), "");
     cluster.client(1).ask("MSET {t}a 1 {t}b 22");
     assert_eq!(client.read_cacheable("{t}a"), "1");
     for (line, reply) in [("STRLEN {t}b", "2"), ("EXISTS {t}b", "1"), ("TTL {t}b", "-1")] {
@@ -208,7 +168,7 @@ fn an_uncacheable_value_is_invalidated_right_after_its_reply() {
 #[test]
 fn expiry_flush_and_the_end_of_a_lease_cause_invalidations() {
     let mut cluster = Cluster::start(3);
-    let mut client = CachingClient::tracking(cluster.port(1), "");
+    let mut client = CachingClient::tracking(cluster.address(1), "");
     let mut writer = cluster.client(2);
     writer.ask("SET mortal v PX 1500");
     poll("a value that the client may cache, or the expiry of the key", || {
@@ -234,7 +194,7 @@ fn expiry_flush_and_the_end_of_a_lease_cause_invalidations() {
         .expect("CACHEINFO names the home");
     let home: usize = words[at + 1].parse().expect("the home is a node's id");
     let survivor = if home == 1 { 2 } else { 1 };
-    let mut client = CachingClient::tracking(cluster.port(survivor), "");
+    let mut client = CachingClient::tracking(cluster.address(survivor), "");
     assert_eq!(client.read_cacheable("{t}k"), "v");
     cluster.kill(home);
     client.wait_for(&invalidation(&["{t}k"]));
@@ -248,7 +208,7 @@ fn expiry_flush_and_the_end_of_a_lease_cause_invalidations() {
 fn noloop_optin_and_optout_suppress_invalidations() {
     let cluster = Cluster::start(3);
     let mut other = cluster.client(2);
-    let mut quiet = CachingClient::tracking(cluster.port(1), "NOLOOP");
+    let mut quiet = CachingClient::tracking(cluster.address(1), "NOLOOP");
     other.ask("SET k v");
     quiet.read_cacheable("k");
     assert_eq!(quiet.ask_with_pushes("SET k own"), ("OK".to_owned(), vec![]));
@@ -280,7 +240,7 @@ fn noloop_optin_and_optout_suppress_invalidations() {
     other.ask("SET k other");
     quiet.wait_for(&invalidation(&["k"]));
 
-    let mut opted = CachingClient::tracking(cluster.port(1), "OPTIN");
+    let mut opted = CachingClient::tracking(cluster.address(1), "OPTIN");
     quiet.read_cacheable("k");
     opted.ask("GET k");
     assert_eq!(opted.ask("CLIENT CACHING YES"), "OK");
@@ -294,7 +254,7 @@ fn noloop_optin_and_optout_suppress_invalidations() {
     other.ask("SET k most");
     assert_eq!(opted.pushes(), []);
 
-    let mut opted = CachingClient::tracking(cluster.port(1), "OPTOUT");
+    let mut opted = CachingClient::tracking(cluster.address(1), "OPTOUT");
     assert_eq!(opted.ask("CLIENT CACHING NO"), "OK");
     assert_eq!(opted.ask("STRLEN k"), "4");
     assert_eq!(opted.pushes(), []);
@@ -305,7 +265,7 @@ fn noloop_optin_and_optout_suppress_invalidations() {
 /// Writes a key until the client gets an invalidation. A client with BCAST gets invalidations for
 /// all writes. But its node must first ask the leader of the shard to report them, and the writes
 /// before that are not reported.
-fn wait_for_broadcasts(client: &mut CachingClient, writer: &mut quorate_tests::support::Client, key: &str) {
+fn wait_for_broadcasts(client: &mut CachingClient, writer: &mut Client, key: &str) {
     poll("the first invalidation", || {
         writer.ask(&format!("SET {key} x"));
         (0..20).find_map(|_| {
@@ -319,7 +279,7 @@ fn wait_for_broadcasts(client: &mut CachingClient, writer: &mut quorate_tests::s
 fn clients_that_track_prefixes_get_every_matching_write_on_any_node() {
     let cluster = Cluster::start(3);
     let mut writer = cluster.client(2);
-    let mut client = CachingClient::tracking(cluster.port(1), "BCAST PREFIX user: PREFIX shop: NOLOOP");
+    let mut client = CachingClient::tracking(cluster.address(1), "BCAST PREFIX user: PREFIX shop: NOLOOP");
     wait_for_broadcasts(&mut client, &mut writer, "user:{t}1");
     writer.ask("SET user:{t}2 never-read");
     writer.ask("SET other:{t} x");
@@ -331,7 +291,7 @@ fn clients_that_track_prefixes_get_every_matching_write_on_any_node() {
     client.wait_for(&invalidation(&["user:{t}6"]));
     client.wait_for(&invalidation(&["user:{t}6"]));
     assert_eq!(client.pushes(), [], "the expiry causes one invalidation, and the client's own write none");
-    let mut same = CachingClient::to(cluster.port(1));
+    let mut same = CachingClient::to(cluster.address(1));
     assert_eq!(same.ask("SET user:{t}7 x"), "OK", "NOLOOP concerns only the client's own connection");
     client.wait_for(&invalidation(&["user:{t}7"]));
     assert_eq!(writer.ask("FLUSHALL"), "+OK");
@@ -343,7 +303,7 @@ fn tracking_needs_resp3() {
     let cluster = Cluster::start(1);
     let mut lines = cluster.client(1);
     assert!(lines.ask("CLIENT TRACKING ON").contains("send HELLO 3 first"));
-    let mut client = CachingClient::to(cluster.port(1));
+    let mut client = CachingClient::to(cluster.address(1));
     assert!(client.ask("CLIENT TRACKING ON REDIRECT 7").starts_with("-ERR REDIRECT is not supported"));
     assert_eq!(client.ask("CLIENT TRACKING ON"), "OK");
     client.read_cacheable("k");
@@ -356,8 +316,8 @@ fn tracking_needs_resp3() {
 #[test]
 fn a_client_that_does_not_read_its_invalidations_is_disconnected() {
     let cluster = Cluster::start(1);
-    let mut writer = CachingClient::to(cluster.port(1));
-    let mut slow_reader = CachingClient::tracking(cluster.port(1), "BCAST");
+    let mut writer = CachingClient::to(cluster.address(1));
+    let mut slow_reader = CachingClient::tracking(cluster.address(1), "BCAST");
     wait_for_broadcasts(&mut slow_reader, &mut cluster.client(1), "{t}");
     // The client does not read its messages. The kernel buffers some MiB of them, and then the node
     // stores up to `PUSHES_MAX` bytes. After that, the node must disconnect the client.
@@ -371,32 +331,12 @@ fn a_client_that_does_not_read_its_invalidations_is_disconnected() {
     assert_eq!(writer.ask("GET {t}"), "x");
 }
 
-struct Redis(Child);
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-fn skip(name: &str) {
-    assert!(std::env::var_os("CI").is_none(), "{name} is not installed, and CI must not skip its tests");
-    let _ = writeln!(std::io::stdout(), "skipped: {name} is not installed");
-}
-
 #[test]
 fn the_tracking_commands_reply_as_redis_does() {
-    let [port] = free_ports();
-    let mut command = Command::new("redis-server");
-    command.args(["--port", &port.to_string(), "--save", "", "--appendonly", "no"]);
-    let Ok(child) = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn() else {
-        return skip("redis-server");
-    };
-    let _redis = Redis(child);
+    let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1);
-    CachingClient::tracking(cluster.port(1), "").read_cacheable("{t}a");
-    let (mut ours, mut theirs) = (CachingClient::to(cluster.port(1)), CachingClient::to(port));
+    CachingClient::tracking(cluster.address(1), "").read_cacheable("{t}a");
+    let (mut ours, mut theirs) = (CachingClient::to(cluster.address(1)), CachingClient::to(redis.address));
     let script = "\
         CLIENT TRACKING|CLIENT TRACKING MAYBE|CLIENT TRACKING ON WHAT|CLIENT TRACKING ON PREFIX|CLIENT CACHING|\
         CLIENT CACHING YES|CLIENT TRACKINGINFO|CLIENT GETREDIR|CLIENT TRACKING ON PREFIX a|\
@@ -435,7 +375,8 @@ fn the_tracking_commands_reply_as_redis_does() {
             (reply, pushes)
         });
         let [(ours, our_pushes), (theirs, their_pushes)] = &both;
-        let equal = if theirs.starts_with('-') { ours.starts_with(theirs.as_str()) } else { ours == theirs };
+        let equal =
+            if theirs.starts_with('-') { ours.starts_with(theirs.trim_end()) } else { ours == theirs };
         assert!(equal, "{line}\nours: {ours}\nredis: {theirs}");
         assert_eq!(our_pushes, their_pushes, "{line}");
     }
@@ -444,8 +385,8 @@ fn the_tracking_commands_reply_as_redis_does() {
 #[test]
 fn the_client_side_cache_of_redis_py_works_with_every_node() {
     let mut probe = Command::new("python3");
-    if !probe.args(["-c", "import redis.cache"]).output().is_ok_and(|out| out.status.success()) {
-        return skip("redis-py with client-side caching (pip install redis)");
+    if !is_installed("redis-py with client-side caching", probe.args(["-c", "import redis.cache"])) {
+        return;
     }
     let cluster = Cluster::start(3);
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("suites/redis_py_cache.py");

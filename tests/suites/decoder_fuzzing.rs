@@ -37,6 +37,7 @@ use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::resp::RequestDecoder;
 use quorate_protocol::snapshot_chunks;
 use quorate_protocol::wire::Wire;
+use quorate_tests::support::resp;
 
 /// The random number generator SplitMix64 (Steele, Lea and Flood 2014).
 struct Rng(u64);
@@ -446,20 +447,6 @@ fn the_backup_decoder_survives_any_input() {
     test_decoder("Backup", 10, &[backup(b"rows"), backup(&[7; 700])], decode);
 }
 
-/// Encodes requests as RESP arrays.
-fn as_resp(requests: &[Vec<Bytes>]) -> Vec<u8> {
-    let mut out = Vec::new();
-    for args in requests {
-        out.extend_from_slice(format!("*{}\r\n", args.len()).as_bytes());
-        for arg in args {
-            out.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
-            out.extend_from_slice(arg);
-            out.extend_from_slice(b"\r\n");
-        }
-    }
-    out
-}
-
 #[test]
 fn the_text_decoder_survives_any_input() {
     let samples = [
@@ -475,7 +462,7 @@ fn the_text_decoder_survives_any_input() {
         while let Some(request) = decoder.decode(&mut buffer).ok()? {
             requests.push(request.args);
         }
-        (!requests.is_empty()).then(|| as_resp(&requests))
+        (!requests.is_empty()).then(|| requests.iter().flat_map(resp::encode).collect())
     };
     test_decoder("RequestDecoder", 8, &samples, whole);
     // The bytes of a request may arrive in pieces of any size. The decoder must return the same

@@ -3,14 +3,14 @@
 use quorate_protocol::frame::Frame;
 use quorate_protocol::reply::Reply;
 use quorate_tests::support::raw_connection::{Socket, request};
-use quorate_tests::support::{Cluster, poll};
+use quorate_tests::support::{Cluster, poll, resp};
 
 #[test]
 fn a_message_reaches_the_subscribers_of_all_nodes_and_protocols() {
     let cluster = Cluster::start(3);
     let [mut resp2, mut resp3, mut binary] = [1, 2, 3].map(|node| Socket::new(cluster.address(node)));
     let (mut lines, mut publisher) = (cluster.client(2), cluster.client(3));
-    resp2.send(b"*3\r\n$9\r\nSUBSCRIBE\r\n$4\r\nnews\r\n$5\r\nother\r\n");
+    resp2.send(&resp::encode(["SUBSCRIBE", "news", "other"]));
     resp2.expect(
         b"*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n*3\r\n$9\r\nsubscribe\r\n$5\r\nother\r\n:2\r\n",
     );
@@ -100,10 +100,7 @@ fn a_resp2_connection_with_subscriptions_accepts_few_commands() {
     let cluster = Cluster::start(1);
     let mut client = Socket::new(cluster.address(1));
     let mut ask = |command: &str, reply: &str| {
-        let words: Vec<&str> = command.split(' ').collect();
-        let mut bytes = format!("*{}\r\n", words.len());
-        words.iter().for_each(|word| bytes.push_str(&format!("${}\r\n{word}\r\n", word.len())));
-        client.send(bytes.as_bytes());
+        client.send(&resp::encode(command.split(' ')));
         client.expect(reply.as_bytes());
     };
     ask("SUBSCRIBE a", "*3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n");
@@ -121,14 +118,12 @@ fn a_resp2_connection_with_subscriptions_accepts_few_commands() {
 #[test]
 fn a_subscriber_that_does_not_read_is_disconnected_with_a_reason() {
     let cluster = Cluster::start(3);
-    let (mut slow, mut publisher) = (Socket::new(cluster.address(1)), Socket::new(cluster.address(2)));
-    slow.send(b"*2\r\n$9\r\nSUBSCRIBE\r\n$1\r\nc\r\n");
+    let (mut slow, mut publisher) = (Socket::new(cluster.address(1)), cluster.resp_client(2));
+    slow.send(&resp::encode(["SUBSCRIBE", "c"]));
     slow.expect(b"*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n");
     let body = "x".repeat(4 << 20);
     poll("the end of the connection", || {
-        let message = format!("*3\r\n$7\r\nPUBLISH\r\n$1\r\nc\r\n${}\r\n{body}\r\n", body.len());
-        publisher.send(message.as_bytes());
-        (publisher.line() == ":0").then_some(())
+        (publisher.ask(["PUBLISH", "c", &body]) == resp::Value::Int(0)).then_some(())
     });
     poll("the reason in the log", || cluster.log(1).contains("does not read").then_some(()));
     let rest = slow.rest();

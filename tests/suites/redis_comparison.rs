@@ -5,64 +5,15 @@
 //!
 //! If redis-server is not installed, the test is skipped, or fails if `CI` is set.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
-use std::process::{Child, Command, Stdio};
-
-use quorate_tests::support::{Cluster, free_ports, poll};
-
-/// A reply of Quorate or Redis.
-#[derive(Debug, PartialEq)]
-enum Reply {
-    Nil,
-    /// A simple string, an integer or a bulk string. The text begins with the type character of
-    /// RESP, so that the comparison includes the type.
-    Value(String),
-    Error(String),
-    List(Vec<Reply>),
-}
-
-/// A RESP2 connection to Quorate or to Redis.
-struct Connection(BufReader<TcpStream>);
-
-impl Connection {
-    fn to(port: u16) -> Self {
-        Self(poll("a connection", || TcpStream::connect(("127.0.0.1", port)).ok().map(BufReader::new)))
-    }
-
-    fn ask(&mut self, words: &[String]) -> Reply {
-        let mut request = format!("*{}\r\n", words.len());
-        words.iter().for_each(|word| request.push_str(&format!("${}\r\n{word}\r\n", word.len())));
-        self.0.get_mut().write_all(request.as_bytes()).expect("the server reads its input");
-        self.reply()
-    }
-
-    fn reply(&mut self) -> Reply {
-        let mut line = String::new();
-        self.0.read_line(&mut line).expect("a reply");
-        let rest = line[1..].trim_end();
-        let length = || rest.parse::<i64>().expect("a length");
-        match &line[..1] {
-            "+" | ":" => Reply::Value(line.trim_end().to_owned()),
-            "-" => Reply::Error(rest.to_owned()),
-            "$" if length() >= 0 => {
-                let mut bytes = vec![0; usize::try_from(length()).expect("a length") + 2];
-                self.0.read_exact(&mut bytes).expect("the value");
-                bytes.truncate(bytes.len() - 2);
-                Reply::Value(format!("${}", String::from_utf8_lossy(&bytes)))
-            }
-            "*" if length() >= 0 => Reply::List((0..length()).map(|_| self.reply()).collect()),
-            "$" | "*" => Reply::Nil,
-            other => panic!("a reply of unknown type {other}"),
-        }
-    }
-}
+use quorate_tests::support::Cluster;
+use quorate_tests::support::external_programs::RedisServer;
+use quorate_tests::support::resp::{RespClient, Value};
 
 /// Returns true if a reply of Quorate is compatible with the reply of Redis to the same command.
-fn matches(ours: &Reply, theirs: &Reply) -> bool {
+fn matches(ours: &Value, theirs: &Value) -> bool {
     match (ours, theirs) {
-        (Reply::Error(ours), Reply::Error(theirs)) => ours.starts_with(theirs.as_str()),
-        (Reply::List(ours), Reply::List(theirs)) => {
+        (Value::Error(ours), Value::Error(theirs)) => ours.starts_with(theirs.trim_end()),
+        (Value::Array(ours), Value::Array(theirs)) => {
             ours.len() == theirs.len() && ours.iter().zip(theirs).all(|(ours, theirs)| matches(ours, theirs))
         }
         // The servers get a relative TTL at different moments, which may round to different
@@ -75,33 +26,10 @@ fn matches(ours: &Reply, theirs: &Reply) -> bool {
 }
 
 /// Returns the number in a reply if it is a Unix time of the coming days.
-fn unix_time(reply: &Reply) -> Option<u64> {
-    let Reply::Value(text) = reply else { return None };
+fn unix_time(reply: &Value) -> Option<u64> {
+    let Value::Int(time) = reply else { return None };
     let now = quorate_server::clock::wall().0;
-    text.strip_prefix(':')?.parse().ok().filter(|time| (now..now + 1_000_000).contains(time))
-}
-
-struct Redis(Child);
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-fn redis(port: u16) -> Option<Redis> {
-    let mut command = Command::new("redis-server");
-    command.args(["--port", &port.to_string(), "--save", "", "--appendonly", "no"]);
-    let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-    if child.is_err() {
-        assert!(
-            std::env::var_os("CI").is_none(),
-            "redis-server is not installed, and CI must not skip its tests"
-        );
-        let _ = writeln!(std::io::stdout(), "skipped: redis-server is not installed");
-    }
-    child.ok().map(Redis)
+    u64::try_from(*time).ok().filter(|time| (now..now + 1_000_000).contains(time))
 }
 
 /// Generates random commands. The number is the state of the random number generator.
@@ -270,18 +198,22 @@ const OTHER_COMMANDS: &[&str] =
 
 /// A connection to Quorate and a connection to Redis. Both get the same commands.
 struct Both {
-    ours: Connection,
-    theirs: Connection,
+    ours: RespClient,
+    theirs: RespClient,
     /// All commands so far, for the message of a failed test.
     sent: Vec<String>,
 }
 
 impl Both {
+    fn connect(cluster: &Cluster, redis: &RedisServer) -> Self {
+        Self { ours: cluster.resp_client(1), theirs: RespClient::new(redis.address), sent: Vec::new() }
+    }
+
     fn ask(&mut self, words: &[String]) {
         self.sent.push(words.join(" "));
         let (ours, theirs) = (self.ours.ask(words), self.theirs.ask(words));
         let last = self.sent.len().saturating_sub(12);
-        assert!(matches(&ours, &theirs), "{:#?}\nours: {ours:?}\nredis: {theirs:?}", &self.sent[last..]);
+        assert!(matches(&ours, &theirs), "{:#?}\nours: {ours}\nredis: {theirs}", &self.sent[last..]);
     }
 
     fn line(&mut self, line: &str) {
@@ -291,11 +223,9 @@ impl Both {
 
 #[test]
 fn random_commands_get_the_same_replies_as_from_redis() {
-    let [port] = free_ports();
-    let Some(_redis) = redis(port) else { return };
+    let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1);
-    let both =
-        || Both { ours: Connection::to(cluster.port(1)), theirs: Connection::to(port), sent: Vec::new() };
+    let both = || Both::connect(&cluster, &redis);
     let (mut one, mut other) = (both(), both());
     let mut generator = Generator(7);
     for _ in 0..1200 {
@@ -324,17 +254,15 @@ fn random_commands_get_the_same_replies_as_from_redis() {
     }
     (0..40).for_each(|n| one.line(&format!("SET key:{n} {n}")));
     let mut scan = |pattern: &str| {
-        let words = |line: String| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
         [&mut one.ours, &mut one.theirs].map(|talk| {
             let (mut cursor, mut names) = ("0".to_owned(), Vec::new());
             loop {
-                let Reply::List(page) = talk.ask(&words(format!("SCAN {cursor} MATCH {pattern} COUNT 5")))
-                else {
+                let Value::Array(page) = talk.ask(["SCAN", &cursor, "MATCH", pattern, "COUNT", "5"]) else {
                     panic!("the reply to SCAN is not a list")
                 };
-                let [Reply::Value(next), Reply::List(shown)] = &page[..] else { panic!("{page:?}") };
+                let [next @ Value::Bulk(_), Value::Array(shown)] = &page[..] else { panic!("{page:?}") };
                 names.extend(shown.iter().map(|name| format!("{name:?}")));
-                cursor = next[1..].to_owned();
+                cursor = next.text();
                 if cursor == "0" {
                     names.sort();
                     names.dedup();
@@ -354,11 +282,9 @@ fn random_commands_get_the_same_replies_as_from_redis() {
 #[cfg(target_arch = "x86_64")]
 #[test]
 fn incrbyfloat_reads_and_rounds_large_and_small_numbers_as_redis_does() {
-    let [port] = free_ports();
-    let Some(_redis) = redis(port) else { return };
+    let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1);
-    let mut both =
-        Both { ours: Connection::to(cluster.port(1)), theirs: Connection::to(port), sent: Vec::new() };
+    let mut both = Both::connect(&cluster, &redis);
     let special = "1e20 -1E+20 1e30 1.5e300 1e4932 1.18973149535723176502e4932 1.2e4932 1e99999999999 0e99999999999 \
                    6e-18 5e-18 -4e-18 1e-400 1e-4950 1e-4951 1e-5000 0.000003814697265625 0x10 -0X1.8p1 0x.8 0x1p-16445 \
                    0x1p-16446 0x1p16384 0x 0x1p inf -Infinity infin nan 1e 1e+ e5 . -.5 +7. --1 1_0 1e2.5 -0";

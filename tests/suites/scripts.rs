@@ -1,9 +1,8 @@
-//! Tests Lua scripts through real nodes. `client_libraries.rs` also runs the scripts of redis-py,
-//! and `script_limits.rs` those that reach a limit of work.
+//! Tests Lua scripts through real nodes. `slow/client_libraries.rs` also runs the scripts of
+//! redis-py, and `slow/script_limits.rs` those that reach a limit of work.
 
 use std::thread;
 
-use quorate_tests::support::raw_connection::Socket;
 use quorate_tests::support::{Cluster, poll};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 
@@ -109,32 +108,13 @@ fn bounds_that_overflow_a_c_integer_do_not_end_the_node() {
     }
 }
 
-/// Reads a reply in RESP, and joins its lines with spaces.
-fn resp_reply(socket: &mut Socket) -> String {
-    let head = socket.line();
-    let length: usize = head[1..].parse().unwrap_or(0);
-    let rest = match head.as_bytes()[0] {
-        b'$' | b'=' if head != "$-1" => vec![socket.line()],
-        b'*' | b'~' => (0..length).map(|_| resp_reply(socket)).collect(),
-        b'%' => (0..2 * length).map(|_| resp_reply(socket)).collect(),
-        _ => Vec::new(),
-    };
-    [vec![head], rest].concat().join(" ")
-}
-
-fn ask_resp(socket: &mut Socket, words: &[&str]) -> String {
-    let bulks: String = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
-    socket.send(format!("*{}\r\n{bulks}", words.len()).as_bytes());
-    resp_reply(socket)
-}
-
 #[test]
 fn replies_are_those_of_redis() {
     let cluster = Cluster::start(1);
     for version in ["2", "3"] {
-        let mut socket = Socket::new(cluster.address(1));
-        ask_resp(&mut socket, &["HELLO", version]);
-        assert_eq!(ask_resp(&mut socket, &["FLUSHALL"]), "+OK");
+        let mut client = cluster.resp_client(1);
+        client.ask(["HELLO", version]);
+        assert_eq!(client.ask(["FLUSHALL"]).to_string(), "+OK");
         let lines = include_str!("scripts/as_in_redis.txt").lines();
         let mut lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#')).peekable();
         while let Some(request) = lines.next() {
@@ -142,12 +122,10 @@ fn replies_are_those_of_redis() {
             let (resp2, resp3) = (next_reply().expect("a reply"), next_reply());
             let expected = resp3.filter(|_| version == "3").unwrap_or(resp2);
             let reply = match request.strip_prefix("lua ") {
-                Some(script) => ask_resp(&mut socket, &["EVAL", &script.replace('⏎', "\n"), "0"]),
-                None => {
-                    let words: Vec<&str> = request.split(' ').map(|word| word.trim_matches('"')).collect();
-                    ask_resp(&mut socket, &words)
-                }
+                Some(script) => client.ask(["EVAL", &script.replace('⏎', "\n"), "0"]),
+                None => client.ask(request.split(' ').map(|word| word.trim_matches('"'))),
             };
+            let reply = reply.to_string();
             let is_same_error = expected.starts_with('-') && reply.starts_with(expected);
             assert!(
                 reply.trim() == expected || is_same_error,
@@ -160,7 +138,7 @@ fn replies_are_those_of_redis() {
 #[test]
 fn scripts_that_are_too_deep_or_too_large_get_an_error() {
     let cluster = Cluster::start(1);
-    let mut socket = Socket::new(cluster.address(1));
+    let mut client = cluster.resp_client(1);
     let nested = |open: &str, close: &str| format!("return {}1{}", open.repeat(2000), close.repeat(2000));
     let texts = [nested("(", ")"), nested("{", "}"), nested("-#", ""), nested("''..", ""), nested("", "+1")];
     let scripts = [
@@ -183,11 +161,11 @@ fn scripts_that_are_too_deep_or_too_large_get_an_error() {
         "error({})",
     ];
     for script in texts.iter().map(String::as_str).chain(scripts) {
-        let reply = ask_resp(&mut socket, &["EVAL", script, "0"]);
+        let reply = client.ask(["EVAL", script, "0"]).to_string();
         assert!(reply.starts_with("-ERR") || reply.starts_with("-TOOBIG"), "{script}: {reply}");
     }
     let search = "return string.find(string.rep('a', 4e5), string.rep('a', 2e5) .. 'b')";
-    assert_eq!(ask_resp(&mut socket, &["EVAL", search, "0"]), "$-1");
+    assert_eq!(client.ask(["EVAL", search, "0"]).to_string(), "$-1");
 }
 
 #[test]

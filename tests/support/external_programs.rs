@@ -2,8 +2,11 @@
 //! skipped, or fail if the environment variable `CI` is set.
 
 use std::io::Write;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
+
+use super::ports::free_ports;
 
 /// Returns true if a program is installed, that is, if the command `probe` succeeds. Otherwise
 /// prints that the test is skipped.
@@ -34,4 +37,36 @@ pub fn cache_dir(name: &str) -> PathBuf {
     let directory = target.join("clients").join(name);
     std::fs::create_dir_all(&directory).expect("the target directory is writable");
     directory
+}
+
+/// A redis-server without files, which ends when the value is dropped.
+#[derive(Debug)]
+pub struct RedisServer {
+    child: Child,
+    pub address: SocketAddr,
+}
+
+impl RedisServer {
+    /// Starts the server. Returns `None` if it is not installed.
+    ///
+    /// # Panics
+    /// If it is not installed and `CI` is set.
+    #[must_use]
+    pub fn start() -> Option<Self> {
+        if !is_installed("redis-server", Command::new("redis-server").arg("--version")) {
+            return None;
+        }
+        let [port] = free_ports();
+        let mut command = Command::new("redis-server");
+        command.args(["--port", &port.to_string(), "--save", "", "--appendonly", "no"]);
+        let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the server starts");
+        Some(Self { child, address: (Ipv4Addr::LOCALHOST, port).into() })
+    }
+}
+
+impl Drop for RedisServer {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
 }

@@ -6,6 +6,15 @@ use std::time::Duration;
 
 use super::wait::POLL_TIMEOUT;
 
+/// Opens a connection on which no read or write waits for ever.
+pub(super) fn connect(address: SocketAddr) -> Option<TcpStream> {
+    let stream = TcpStream::connect_timeout(&address, Duration::from_secs(2)).ok()?;
+    stream.set_read_timeout(Some(POLL_TIMEOUT)).ok()?;
+    stream.set_write_timeout(Some(POLL_TIMEOUT)).ok()?;
+    stream.set_nodelay(true).ok()?;
+    Some(stream)
+}
+
 /// A connection that sends commands as lines and reads the replies as text.
 #[derive(Debug)]
 pub struct Client {
@@ -16,10 +25,7 @@ impl Client {
     /// Connects to a node. Returns `None` if the node does not listen.
     #[must_use]
     pub fn try_new(address: SocketAddr) -> Option<Self> {
-        let stream = TcpStream::connect_timeout(&address, Duration::from_secs(2)).ok()?;
-        stream.set_read_timeout(Some(POLL_TIMEOUT)).ok()?;
-        stream.set_nodelay(true).ok()?;
-        Some(Self { stream: BufReader::new(stream) })
+        Some(Self { stream: BufReader::new(connect(address)?) })
     }
 
     /// Sends a line without reading the reply.

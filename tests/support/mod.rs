@@ -16,6 +16,7 @@ mod programs;
 pub mod raw_connection;
 mod real_cluster;
 pub mod releases;
+pub mod resp;
 mod scratch;
 pub mod small_disk;
 mod wait;

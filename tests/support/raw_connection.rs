@@ -68,12 +68,19 @@ impl Socket {
     /// # Panics
     /// If the stream ends before the line does.
     pub fn line(&mut self) -> String {
+        self.try_line().expect("the connection ended before the line")
+    }
+
+    /// Reads the next line. Returns `None` if the stream ends before the line does.
+    pub fn try_line(&mut self) -> Option<String> {
         loop {
             if let Some(end) = self.buffer.iter().position(|&byte| byte == b'\n') {
                 let line = self.buffer.split_to(end + 1);
-                return String::from_utf8_lossy(&line).trim_end().to_owned();
+                return Some(String::from_utf8_lossy(&line).trim_end().to_owned());
             }
-            assert!(self.more(), "the connection ended before the line");
+            if !self.more() {
+                return None;
+            }
         }
     }
 

@@ -12,6 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::inline_client::Client;
 use super::ports::free_ports;
 use super::programs::binary;
+use super::resp::RespClient;
 use super::scratch::Scratch;
 use super::wait::poll;
 
@@ -332,6 +333,12 @@ impl Cluster {
     #[must_use]
     pub fn client(&self, id: usize) -> Client {
         poll("a connection to the node", || Client::try_new(self.address(id)))
+    }
+
+    /// Connects to a node with RESP, as a Redis client does.
+    #[must_use]
+    pub fn resp_client(&self, id: usize) -> RespClient {
+        RespClient::new(self.address(id))
     }
 
     /// The node that leads shard 0, as node `seen_by` reports it.

@@ -13,6 +13,7 @@ use quorate_protocol::id::{ClientId, ClientSeq};
 use quorate_protocol::reply::Reply;
 use quorate_tests::support::metrics::metric;
 use quorate_tests::support::raw_connection::{Socket, request};
+use quorate_tests::support::resp::{self, RespClient};
 use quorate_tests::support::{Cluster, millis, poll};
 
 use limit::{Kind, Limit};
@@ -83,31 +84,24 @@ fn start(limit: &Limit, flags: &[&'static str]) -> Cluster {
     cluster
 }
 
-/// Sends the commands as one pipeline, and returns how many are not refused with `-OOM`. Each reply
-/// must be one line.
-fn send_all(socket: &mut Socket, commands: impl Iterator<Item = String>) -> usize {
-    let (mut bytes, mut count) = (String::new(), 0);
-    for command in commands {
-        bytes += &format!("*{}\r\n", command.split(' ').count());
-        command.split(' ').for_each(|word| bytes += &format!("${}\r\n{word}\r\n", word.len()));
-        count += 1;
-    }
-    socket.send(bytes.as_bytes());
-    let is_accepted = |_: &usize| {
-        let reply = socket.line();
-        assert!(!reply.starts_with('-') || reply.starts_with("-OOM "), "{reply}");
-        !reply.starts_with('-')
+/// Sends the commands as one pipeline, and returns how many are not refused with `-OOM`.
+fn send_all(client: &mut RespClient, commands: impl Iterator<Item = String>) -> usize {
+    let commands: Vec<String> = commands.collect();
+    let is_accepted = |reply: &&resp::Value| {
+        let resp::Value::Error(error) = reply else { return true };
+        assert!(error.starts_with("OOM "), "{reply}");
+        false
     };
-    (0..count).filter(is_accepted).count()
+    client.pipeline(commands.iter().map(|command| command.split(' '))).iter().filter(is_accepted).count()
 }
 
 /// Sends `command(n)` for rising n, `window` at a time, until all were refused for a second.
 /// Returns the number of accepted commands.
 fn fill(address: SocketAddr, window: usize, command: impl Fn(usize) -> String) -> usize {
-    let mut socket = Socket::new(address);
+    let mut client = RespClient::new(address);
     let (mut accepted, mut accepted_at) = (0, millis());
     while millis() < accepted_at + 1000 {
-        let more = send_all(&mut socket, (accepted..accepted + window).map(&command));
+        let more = send_all(&mut client, (accepted..accepted + window).map(&command));
         if more > 0 {
             (accepted, accepted_at) = (accepted + more, millis());
         }
@@ -122,12 +116,12 @@ fn fill_with_keys(cluster: &Cluster, prefix: &str, bytes: usize) -> usize {
 
 /// Deletes the data with `commands`, and waits until a write succeeds.
 fn free(cluster: &Cluster, commands: impl Iterator<Item = String>) {
-    let (mut socket, commands) = (Socket::new(cluster.address(1)), commands.collect::<Vec<_>>());
+    let (mut client, commands) = (cluster.resp_client(1), commands.collect::<Vec<_>>());
     for window in commands.chunks(1000) {
-        assert_eq!(send_all(&mut socket, window.iter().cloned()), window.len(), "{} is refused", window[0]);
+        assert_eq!(send_all(&mut client, window.iter().cloned()), window.len(), "{} is refused", window[0]);
     }
     let write = || (0..8).map(|_| format!("SETRANGE again-{} 1000000 v", millis()));
-    poll("an accepted write", || (send_all(&mut socket, write()) == 8).then_some(()));
+    poll("an accepted write", || (send_all(&mut client, write()) == 8).then_some(()));
 }
 
 fn flush(cluster: &Cluster) {
@@ -245,17 +239,20 @@ fn cache(limit: &Limit) -> String {
 fn clients(limit: &Limit) -> String {
     let cluster = start(limit, &[]);
     fill_with_keys(&cluster, "k", 100_000);
-    let partial =
-        |length: usize| format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{}", length + 1, "v".repeat(length));
+    let partial = |length: usize| {
+        let mut set = resp::encode(["SET", "k", &"v".repeat(length)]);
+        set.truncate(set.len() - 3);
+        set
+    };
     let channels = |c: usize| (0..2000).map(|n| format!("SUBSCRIBE {c:0500}{n:0500}\n")).collect::<String>();
     let mut sockets = Vec::new();
-    let mut connect = |bytes: &str| {
+    let mut connect = |bytes: &[u8]| {
         sockets.push(Socket::new(cluster.address(1)));
-        sockets.last_mut().expect("it was just added").try_send(bytes.as_bytes());
+        sockets.last_mut().expect("it was just added").try_send(bytes);
     };
     (0..60).for_each(|_| connect(&partial(8_000_000)));
-    (0..60).for_each(|_| connect(&"GET k1\n".repeat(1000)));
-    (0..60).for_each(|c| connect(&channels(c)));
+    (0..60).for_each(|_| connect(&b"GET k1\n".repeat(1000)));
+    (0..60).for_each(|c| connect(channels(c).as_bytes()));
     (0..6000).for_each(|_| connect(&partial(60_000)));
     poll("a reply to PING", || (cluster.client(1).try_ask_line("PING")? == "+PONG").then_some(()));
     let connected = metric(&cluster, 1, "quorate_connections");
@@ -267,10 +264,10 @@ fn clients(limit: &Limit) -> String {
 fn snapshots(limit: &Limit) -> String {
     let mut cluster = start(limit, &[]);
     let count = fill_with_keys(&cluster, "k", 100_000);
-    let (mut socket, value, mut replaced) = (Socket::new(cluster.address(1)), "w".repeat(100_000), 0);
+    let (mut client, value, mut replaced) = (cluster.resp_client(1), "w".repeat(100_000), 0);
     for first in (0..4 * count).step_by(100) {
         replaced +=
-            send_all(&mut socket, (first..first + 100).map(|n| format!("SET k{} {value}", n % count)));
+            send_all(&mut client, (first..first + 100).map(|n| format!("SET k{} {value}", n % count)));
     }
     assert!(replaced > 0, "only {replaced} writes that need no memory were accepted");
     // A starting node maps its files, which needs as much address space again.
@@ -319,8 +316,8 @@ fn follower(limit: &Limit) -> String {
 /// With `--store-eviction lru`, keys are evicted although `--store-max-memory` is far away.
 fn eviction(limit: &Limit) -> String {
     let cluster = start(limit, &["--store-eviction", "lru"]);
-    let (mut socket, value) = (Socket::new(cluster.address(1)), "v".repeat(100_000));
-    let write = |round: usize| send_all(&mut socket, (0..10).map(|n| format!("SET {round}:{n} {value}")));
+    let (mut client, value) = (cluster.resp_client(1), "v".repeat(100_000));
+    let write = |round: usize| send_all(&mut client, (0..10).map(|n| format!("SET {round}:{n} {value}")));
     let (accepted, all) = ((0..3 * limit.mib).map(write).sum::<usize>(), 30 * limit.mib);
     let used = metric(&cluster, 1, "quorate_store_bytes") >> 20;
     assert!(accepted > all * 3 / 4 && used > limit.mib as u64 / 4, "{accepted} writes, {used} MiB");

@@ -3,28 +3,24 @@
 use std::fs;
 use std::process::Command;
 
-use quorate_tests::support::raw_connection::Socket;
+use quorate_tests::support::resp::RespClient;
 use quorate_tests::support::small_disk::SmallDisk;
 use quorate_tests::support::{Cluster, Scratch, cli, millis, poll, run};
 
 use super::{disk_use, move_to_small_disk, wait_for_log};
 
 /// Sends a command whose last argument has 1 MiB, and returns the reply.
-fn write(socket: &mut Socket, command: &str) -> String {
-    let value = "v".repeat(1 << 20);
-    let words: Vec<&str> = command.split(' ').chain([value.as_str()]).collect();
-    let arguments: String = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
-    socket.send(format!("*{}\r\n{arguments}", words.len()).as_bytes());
-    socket.line()
+fn write(writer: &mut RespClient, command: &str) -> String {
+    writer.ask(command.split(' ').chain(["v".repeat(1 << 20).as_str()])).to_string()
 }
 
 /// Writes until the cluster has refused for a second.
 fn fill(cluster: &Cluster, command: impl Fn(usize) -> String) {
-    let mut socket = Socket::new(cluster.address(1));
+    let mut writer = cluster.resp_client(1);
     let (mut count, mut accepted_at) = (0, millis());
     poll("refused writes", || {
         loop {
-            let reply = write(&mut socket, &command(count));
+            let reply = write(&mut writer, &command(count));
             if reply.starts_with('-') {
                 return (reply.starts_with("-BUSY") && millis() > accepted_at + 1000).then_some(());
             }
@@ -49,8 +45,8 @@ fn save_backup(cluster: &Cluster) -> u64 {
 }
 
 fn wait_for_writes(cluster: &Cluster) {
-    let mut socket = Socket::new(cluster.address(1));
-    poll("an accepted write", || (write(&mut socket, "SET again") == "+OK").then_some(()));
+    let mut writer = cluster.resp_client(1);
+    poll("an accepted write", || (write(&mut writer, "SET again") == "+OK").then_some(()));
 }
 
 #[test]
@@ -93,8 +89,8 @@ fn flushall_empties_the_disks_of_followers_that_keys_have_filled() {
 fn deleted_data_frees_a_disk_that_another_program_has_filled() {
     let mut cluster = Cluster::start(1);
     let Some(disk) = move_to_small_disk(&mut cluster, 1) else { return };
-    let mut socket = Socket::new(cluster.address(1));
-    (0..150).for_each(|_| assert!(write(&mut socket, "PUB jobs").starts_with(':')));
+    let mut writer = cluster.resp_client(1);
+    (0..150).for_each(|_| assert!(write(&mut writer, "PUB jobs").starts_with(':')));
     assert_eq!(cluster.client(1).ask("SNAPSHOT"), "+OK");
     disk.fill();
     wait_for_log(&cluster, 1, "the disk is full", 1);
@@ -110,11 +106,11 @@ fn deleted_data_frees_disk_space_and_memory_without_further_writes() {
         let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("/proc reports it");
         line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") >> 10
     };
-    let (mut socket, mut client) = (Socket::new(cluster.address(1)), cluster.client(1));
+    let (mut writer, mut client) = (cluster.resp_client(1), cluster.client(1));
     for n in 0..60 {
-        assert_eq!(write(&mut socket, &format!("SET k{n}")), "+OK");
+        assert_eq!(write(&mut writer, &format!("SET k{n}")), "+OK");
         assert_eq!(client.ask(&format!("GET k{n}")).len(), 1 << 20, "the node caches the key");
-        assert!(write(&mut socket, "PUB jobs").starts_with(':'));
+        assert!(write(&mut writer, "PUB jobs").starts_with(':'));
     }
     assert!(resident_mib() > 100 && disk_use(&cluster.data_dir(1)) > 120 << 20);
     assert_eq!((client.ask("FLUSHALL").as_str(), client.ask("QDEL jobs").as_str()), ("+OK", "60"));

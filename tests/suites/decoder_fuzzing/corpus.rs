@@ -23,9 +23,10 @@ use quorate_protocol::snapshot_chunks::Chunks;
 use quorate_protocol::wire::Wire;
 use quorate_tests::support::raw_connection::encoded;
 use quorate_tests::support::releases::{FIRST, unpack};
+use quorate_tests::support::resp;
 
 use super::targets::{self, SEGMENT_BYTES, SEPARATOR, meta};
-use super::{as_resp, greetings, link_frames, members, raft_frame, samples, welcomes};
+use super::{greetings, link_frames, members, raft_frame, samples, welcomes};
 
 /// Returns the commands of each scenario in probes.txt, which uses every command and option.
 fn scenarios() -> Vec<Vec<String>> {
@@ -152,7 +153,7 @@ fn corpus() -> [(&'static str, Target, Vec<Vec<u8>>); 7] {
     let backups = snapshots.chunks(1).map(|parts| backup_pieces(&Head::new(ClusterId(1), 1, 2), parts));
     let peer = [samples(link_frames()), samples([raft_frame()]), samples(greetings()), samples(welcomes())];
     [
-        ("resp", targets::resp, commands().map(|words| as_resp(&[words])).collect()),
+        ("resp", targets::resp, commands().map(resp::encode).collect()),
         ("inline", targets::inline, scenarios().iter().map(|commands| text(commands)).collect()),
         ("frame", targets::frame, frames()),
         ("peer", targets::peer, peer.concat()),

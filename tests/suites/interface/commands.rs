@@ -3,17 +3,16 @@
 //! Each protocol has a node of its own, so a command finds the same data in all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::path::Path;
-use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use quorate_protocol::command::{TABLE, find};
-use quorate_protocol::frame::{self, Frame, RequestFrame};
+use quorate_protocol::frame::{Frame, RequestFrame};
 use quorate_protocol::reply::Reply;
 use quorate_protocol::wire::Wire;
-use quorate_tests::support::raw_connection::encoded;
+use quorate_tests::support::raw_connection::Socket;
+use quorate_tests::support::resp::{self, RespClient};
 use quorate_tests::support::{Client, Cluster, poll};
 
 use super::shapes::{Value, line_shape};
@@ -62,11 +61,16 @@ impl Nodes {
     }
 }
 
+enum Transport {
+    Resp(RespClient),
+    Binary(Socket),
+    Inline(Socket),
+}
+
 struct Connection<'a> {
     channel: Channel,
     node: &'a Cluster,
-    stream: BufReader<TcpStream>,
-    frames: BytesMut,
+    transport: Transport,
     variables: BTreeMap<String, String>,
     /// The connections of `(send)`, which stay open until the scenario ends.
     others: Vec<Client>,
@@ -74,16 +78,19 @@ struct Connection<'a> {
 
 impl<'a> Connection<'a> {
     fn open(channel: Channel, node: &'a Cluster, peer: &str) -> Self {
-        let stream = TcpStream::connect(node.address(1)).expect("the node listens");
-        stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a timeout can be set");
+        let transport = match channel {
+            Channel::Binary => Transport::Binary(Socket::new(node.address(1))),
+            Channel::Inline => Transport::Inline(Socket::new(node.address(1))),
+            _ => {
+                let mut client = node.resp_client(1);
+                if channel == Channel::Resp3 {
+                    client.ask(["HELLO", "3"]);
+                }
+                Transport::Resp(client)
+            }
+        };
         let variables = [("peer".to_owned(), peer.to_owned()), ("long".to_owned(), "x".repeat(2000))].into();
-        let (stream, frames) = (BufReader::new(stream), BytesMut::new());
-        let mut this = Self { channel, node, stream, frames, variables, others: Vec::new() };
-        if channel == Channel::Resp3 {
-            this.write(b"HELLO 3\r\n");
-            this.read_resp();
-        }
-        this
+        Self { channel, node, transport, variables, others: Vec::new() }
     }
 
     /// Runs a probe. `resp3` passes the reply in RESP3 on to the connection with RESP2.
@@ -96,35 +103,24 @@ impl<'a> Connection<'a> {
         if self.run_elsewhere(probe, &command) {
             return Outcome::default();
         }
-        let (facts, integers) = if self.channel == Channel::Inline {
-            let lines = self.ask_inline(&command);
-            let words = lines.iter().flat_map(|line| line.split(' '));
-            let integers = words.clone().filter_map(|word| word.parse().ok()).collect();
-            let mut facts: Vec<String> = lines.iter().map(|line| line_shape(line)).collect();
-            facts.retain(|fact| !fact.is_empty());
-            if command.is_empty() {
-                let shapes: Vec<String> = words.clone().map(line_shape).collect();
-                facts = words.take(1).map(|kind| format!("kind {kind}")).chain([shapes.join(" ")]).collect();
+        let (facts, integers) = match &mut self.transport {
+            Transport::Inline(socket) => ask_inline(socket, &command),
+            Transport::Binary(socket) => {
+                let (reply, numbers) = ask_binary(socket, &command, opcodes);
+                ([numbers, facts_of(&reply, probe, &command)].concat(), reply.integers())
             }
-            (facts, integers)
-        } else {
-            let mut facts = Vec::new();
-            let mut reply = match self.channel {
-                Channel::Binary => self.ask_binary(&command, opcodes, &mut facts),
-                _ => self.ask_resp(&command),
-            };
-            match (self.channel, &resp3) {
-                (Channel::Resp3, _) => *resp3 = Some(reply.clone()),
-                (Channel::Resp2, None) if probe.directive("map").is_some() => {
-                    reply = reply.with_maps_of(&Value::Map(Vec::new()));
+            Transport::Resp(client) => {
+                let mut reply = ask_resp(client, &command);
+                match (self.channel, &resp3) {
+                    (Channel::Resp3, _) => *resp3 = Some(reply.clone()),
+                    (_, Some(resp3)) => reply = reply.with_maps_of(resp3),
+                    (_, None) if probe.directive("map").is_some() => {
+                        reply = reply.with_maps_of(&Value::Map(Vec::new()));
+                    }
+                    (_, None) => {}
                 }
-                (Channel::Resp2, Some(resp3)) => reply = reply.with_maps_of(resp3),
-                _ => {}
+                (facts_of(&reply, probe, &command), reply.integers())
             }
-            let kind = reply.elements().first().filter(|_| command.is_empty());
-            facts.extend(kind.map(|kind| format!("kind {}", kind.text())));
-            facts.extend(reply.facts(probe.directive("lists").is_some()));
-            (facts, reply.integers())
         };
         let values = integers.iter().map(i64::to_string);
         self.variables.extend(names.split_whitespace().map(str::to_owned).zip(values));
@@ -147,94 +143,85 @@ impl<'a> Connection<'a> {
         }
         true
     }
+}
 
-    fn write(&mut self, bytes: &[u8]) {
-        self.stream.get_mut().write_all(bytes).expect("the connection is open");
+fn facts_of(reply: &Value, probe: &Probe, command: &str) -> Vec<String> {
+    let kind = reply.elements().first().filter(|_| command.is_empty());
+    let kind = kind.map(|kind| format!("kind {}", kind.text()));
+    kind.into_iter().chain(reply.facts(probe.directive("lists").is_some())).collect()
+}
+
+/// Returns the facts and the integers of the reply. For the empty command, reads the next push
+/// message.
+fn ask_inline(socket: &mut Socket, command: &str) -> (Vec<String>, Vec<i64>) {
+    let lines: Vec<String> = if command.is_empty() {
+        socket.try_line().into_iter().collect()
+    } else {
+        socket.send(format!("{command}\nECHO end-of-reply\n").as_bytes());
+        std::iter::from_fn(|| socket.try_line().filter(|line| line != "end-of-reply")).collect()
+    };
+    let words = lines.iter().flat_map(|line| line.split(' '));
+    let integers = words.clone().filter_map(|word| word.parse().ok()).collect();
+    let facts = if command.is_empty() {
+        let shapes: Vec<String> = words.clone().map(line_shape).collect();
+        words.take(1).map(|kind| format!("kind {kind}")).chain([shapes.join(" ")]).collect()
+    } else {
+        lines.iter().map(|line| line_shape(line)).filter(|fact| !fact.is_empty()).collect()
+    };
+    (facts, integers)
+}
+
+/// Returns the reply. For the empty command, returns the next push message.
+fn ask_resp(client: &mut RespClient, command: &str) -> Value {
+    let words = words(command);
+    if !words.is_empty() {
+        client.send(&words);
     }
-
-    /// Returns `None` at the end of the stream.
-    fn read_line(&mut self) -> Option<String> {
-        let mut line = Vec::new();
-        self.stream.read_until(b'\n', &mut line).expect("the node replies");
-        (!line.is_empty()).then(|| String::from_utf8_lossy(&line).trim_end().to_owned())
-    }
-
-    /// Returns the lines of the reply. For the empty command, returns the next push message.
-    fn ask_inline(&mut self, command: &str) -> Vec<String> {
-        if command.is_empty() {
-            return self.read_line().into_iter().collect();
-        }
-        self.write(format!("{command}\nECHO end-of-reply\n").as_bytes());
-        std::iter::from_fn(|| self.read_line().filter(|line| line != "end-of-reply")).collect()
-    }
-
-    /// Returns the reply. For the empty command, returns the next push message.
-    fn ask_resp(&mut self, command: &str) -> Value {
-        let words = words(command);
-        if !words.is_empty() {
-            let bulks: String = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
-            self.write(format!("*{}\r\n{bulks}", words.len()).as_bytes());
-        }
-        loop {
-            let value = self.read_resp();
-            // Invalidations may come at any time.
-            if words.is_empty() || !matches!(&value, Value::Push(push) if push[0].text() == "invalidate") {
-                return value;
-            }
-        }
-    }
-
-    fn read_resp(&mut self) -> Value {
-        let line = self.read_line().expect("the connection is open");
-        let (mark, rest) = line.split_at(1);
-        let mut elements = |count: usize| (0..count).map(|_| self.read_resp()).collect::<Vec<_>>();
-        match (mark, rest.parse::<usize>()) {
-            (":", _) => Value::Int(rest.parse().expect("an integer")),
-            ("*", Ok(count)) => Value::Array(elements(count)),
-            (">", Ok(count)) => Value::Push(elements(count)),
-            ("%", Ok(count)) => Value::Map(Value::fields(&elements(2 * count))),
-            ("$", Ok(length)) => {
-                let mut bytes = vec![0; length + 2];
-                self.stream.read_exact(&mut bytes).expect("the node sends the whole string");
-                bytes.truncate(length);
-                Value::Text(bytes)
-            }
-            ("_", _) => Value::Literal("nil".to_owned()),
-            ("$" | "*", _) => Value::Literal(format!("nil({line})")),
-            _ => Value::Literal(line.split(' ').next().unwrap_or_default().to_owned()),
+    loop {
+        let value = value_of_resp(&client.read());
+        // Invalidations may come at any time.
+        if words.is_empty() || !matches!(&value, Value::Push(push) if push[0].text() == "invalidate") {
+            return value;
         }
     }
+}
 
-    /// Returns the reply. For the empty command, returns the next push message. Adds the numbers of
-    /// the command and of an error code to `facts`.
-    fn ask_binary(&mut self, command: &str, opcodes: &mut BTreeSet<u16>, facts: &mut Vec<String>) -> Value {
-        let mut args: Vec<Bytes> = words(command).into_iter().map(Bytes::from).collect();
-        let mut opcode = 0;
-        if let Some(name) = args.first() {
-            let number = || str::from_utf8(name).ok()?.parse().ok();
-            opcode = find(name).map(|spec| spec.number).or_else(number).unwrap_or(0);
-            args.drain(..usize::from(opcode > 0));
-            self.write(&encoded(RequestFrame { correlation: 1, opcode, args, ..RequestFrame::default() }));
-        }
-        let reply = loop {
-            match frame::decode(&mut self.frames).expect("the node sends valid frames") {
-                Some(Frame::Reply { reply, .. } | Frame::Goodbye { reply }) => break reply,
-                Some(Frame::Push { reply }) if command.is_empty() => break reply,
-                Some(other) => panic!("{command}: unexpected frame {other:?}"),
-                None => {
-                    let mut bytes = [0; 4096];
-                    let count = self.stream.read(&mut bytes).expect("the node replies");
-                    assert!(count > 0, "{command}: the node has closed the connection");
-                    self.frames.extend_from_slice(&bytes[..count]);
-                }
-            }
-        };
-        match reply.failure() {
-            Some(failure) => facts.push(format!("error number {}", failure.code.to_wire()[0])),
-            None if opcode > 0 && opcodes.insert(opcode) => facts.push(format!("opcode {opcode}")),
-            None => {}
-        }
-        value_of(&reply)
+/// Returns the reply, and the number of the command or of the error code as a fact. For the empty
+/// command, returns the next push message.
+fn ask_binary(socket: &mut Socket, command: &str, opcodes: &mut BTreeSet<u16>) -> (Value, Vec<String>) {
+    let mut args: Vec<Bytes> = words(command).into_iter().map(Bytes::from).collect();
+    let mut opcode = 0;
+    if let Some(name) = args.first() {
+        let number = || str::from_utf8(name).ok()?.parse().ok();
+        opcode = find(name).map(|spec| spec.number).or_else(number).unwrap_or(0);
+        args.drain(..usize::from(opcode > 0));
+        socket.send_frame(RequestFrame { correlation: 1, opcode, args, ..RequestFrame::default() });
+    }
+    let reply = match socket.frame() {
+        Some(Frame::Reply { reply, .. } | Frame::Goodbye { reply }) => reply,
+        Some(Frame::Push { reply }) if command.is_empty() => reply,
+        Some(other) => panic!("{command}: unexpected frame {other:?}"),
+        None => panic!("{command}: the node has closed the connection"),
+    };
+    let numbers = match reply.failure() {
+        Some(failure) => vec![format!("error number {}", failure.code.to_wire()[0])],
+        None if opcode > 0 && opcodes.insert(opcode) => vec![format!("opcode {opcode}")],
+        None => Vec::new(),
+    };
+    (value_of(&reply), numbers)
+}
+
+fn value_of_resp(value: &resp::Value) -> Value {
+    let elements: Vec<Value> = value.elements().iter().map(value_of_resp).collect();
+    match value {
+        resp::Value::Int(n) => Value::Int(*n),
+        resp::Value::Bulk(bytes) => Value::Text(bytes.clone()),
+        resp::Value::Array(_) => Value::Array(elements),
+        resp::Value::Push(_) => Value::Push(elements),
+        resp::Value::Map(_) => Value::Map(Value::fields(&elements)),
+        resp::Value::Nil(line) if line == "_" => Value::Literal("nil".to_owned()),
+        resp::Value::Nil(line) => Value::Literal(format!("nil({line})")),
+        _ => Value::Literal(value.to_string().split(' ').next().unwrap_or_default().to_owned()),
     }
 }
 
