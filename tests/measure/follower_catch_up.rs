@@ -1,13 +1,12 @@
 //! Measures how a node that has missed gigabytes of writes catches up, and how much memory the
 //! nodes need for a large log.
 
-use std::fs;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_tests::support::resp::{RespClient, Value};
-use quorate_tests::support::{Client, Cluster, millis};
+use quorate_tests::support::{Client, Cluster, memory_bytes, millis};
 
 /// The size of a message, in bytes.
 const MESSAGE_BYTES: usize = 1 << 20;
@@ -22,10 +21,8 @@ const WINDOW_INTERVAL_MS: u64 = 500;
 const CATCH_UP_MAX_MS: u64 = 1_200_000;
 
 /// Returns the memory that a process uses, without mapped files, in MiB.
-fn memory(pid: u32) -> Option<u64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
-    Some(line.trim().strip_suffix(" kB")?.parse::<u64>().ok()? >> 10)
+fn memory(pid: u32) -> Option<usize> {
+    Some(memory_bytes(pid, "RssAnon")? >> 20)
 }
 
 /// Returns the index of the last log entry that a node has applied in shard 0.
@@ -56,7 +53,7 @@ pub(crate) fn measure(gib: usize) {
     let highest = |pids: Vec<u32>| {
         let mut highest = 0;
         while !over.load(Ordering::Relaxed) {
-            highest = pids.iter().filter_map(|&pid| memory(pid)).fold(highest, u64::max);
+            highest = pids.iter().filter_map(|&pid| memory(pid)).fold(highest, usize::max);
             std::thread::park_timeout(Duration::from_millis(100));
         }
         highest

@@ -1,6 +1,5 @@
 //! Measures the memory that a node needs for a held lock.
 
-use std::fs;
 use std::time::Duration;
 
 use quorate_tests::support::{Client, Cluster};
@@ -14,13 +13,6 @@ const LOG_MIB: usize = 128;
 /// After a snapshot, the test waits for this time before it measures the memory, so that the node
 /// can return freed memory to the system.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
-
-/// Returns the memory that a process uses, without mapped files, in bytes.
-fn memory(pid: u32) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("the process runs");
-    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("/proc reports it");
-    1024 * line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number")
-}
 
 fn send_all(client: &mut Client, lines: impl Iterator<Item = String>) {
     let lines: Vec<String> = lines.collect();
@@ -38,7 +30,7 @@ fn send_all(client: &mut Client, lines: impl Iterator<Item = String>) {
 fn settled_memory(cluster: &Cluster, client: &mut Client) -> u64 {
     assert_eq!(client.ask("SNAPSHOT"), "+OK");
     std::thread::park_timeout(SETTLE_TIME);
-    memory(cluster.pid(1))
+    cluster.memory_bytes(1, "RssAnon") as u64
 }
 
 pub(crate) fn measure(locks: usize) {

@@ -41,17 +41,6 @@ impl Node {
         self.metric("quorate_client_bytes")
     }
 
-    /// Returns a value that the kernel reports for the node's process, for example `VmRSS`, the
-    /// memory in use. The result is in bytes.
-    fn memory(&self, name: &str) -> usize {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.0.pid(1)));
-        let status = status.expect("the node runs");
-        let line =
-            status.lines().find_map(|line| line.strip_prefix(name)).expect("the kernel reports this value");
-        let kib = line.trim_start_matches(':').split_whitespace().next().map(str::parse::<usize>);
-        1024 * kib.expect("a number").expect("a number")
-    }
-
     /// Checks that clients with small requests are served even when the memory limit for clients is
     /// reached.
     fn serves_small(&self) {
@@ -120,7 +109,7 @@ fn the_memory_of_all_clients_is_bounded_and_rejected_clients_get_an_error() {
     let mut client = node.connect();
     assert_eq!(client.ask(large_request(1, "SET big", VALUE_MAX)), Reply::OK);
     assert!(matches!(client.ask(large_request(2, "PUB jobs", VALUE_MAX / 2)), Reply::Int(_)));
-    let before = node.memory("VmRSS");
+    let before = node.0.memory_bytes(1, "VmRSS");
     let clients = reach_limit(&node);
     node.serves_small();
     let mut replies = 0;
@@ -165,7 +154,7 @@ fn the_memory_of_all_clients_is_bounded_and_rejected_clients_get_an_error() {
     let rejected = client.ask(request(3, "GET big"));
     assert!(rejected.failure().is_some_and(|failure| failure.code == Code::Busy), "{rejected:?}");
     assert_eq!(client.ask(request(4, "GET n")), Reply::text(replies.to_string()));
-    let grown = node.memory("VmHWM").saturating_sub(before);
+    let grown = node.0.memory_bytes(1, "VmHWM").saturating_sub(before);
     assert!(grown < LIMIT + LIMIT / 2, "the node's memory has grown by {} MiB", grown >> 20);
     assert!(node.metric("quorate_client_refused_total") >= 20);
     assert_eq!(node.metric("quorate_client_max_bytes"), LIMIT);
@@ -178,7 +167,7 @@ fn the_memory_of_all_clients_is_bounded_and_rejected_clients_get_an_error() {
         // The allocator returns free memory to the system only when the node does some work. So the
         // test sends a few requests.
         node.serves_small();
-        (node.memory("VmRSS").saturating_sub(before) < LIMIT / 2).then_some(())
+        (node.0.memory_bytes(1, "VmRSS").saturating_sub(before) < LIMIT / 2).then_some(())
     });
     let Reply::Bulk(big) = client.ask(request(5, "GET big")) else {
         panic!("GET is rejected though memory is free")
@@ -300,7 +289,7 @@ fn a_small_request_keeps_no_large_buffer() {
     let node = Node::start();
     let mut holder = node.connect();
     assert!(matches!(holder.ask(request(1, "LOCK held OWNER holder TTL 600000")), Reply::Int(_)));
-    let before = node.memory("VmRSS");
+    let before = node.0.memory_bytes(1, "VmRSS");
     // The node rejects the request because the name of its key is too long. Only the bytes after
     // this request must stay in memory.
     let large = resp::encode(["GET", &"v".repeat(VALUE_MAX)]);
@@ -318,7 +307,7 @@ fn a_small_request_keeps_no_large_buffer() {
     }
     poll("no memory that counts", || (node.held() == 0).then_some(()));
     poll("free memory of the process", || {
-        (node.memory("VmRSS").saturating_sub(before) < 4 * VALUE_MAX).then_some(())
+        (node.0.memory_bytes(1, "VmRSS").saturating_sub(before) < 4 * VALUE_MAX).then_some(())
     });
     drop(clients);
     node.serves_small();

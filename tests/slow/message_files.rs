@@ -20,7 +20,7 @@ const SIZE: usize = 32 << 10;
 /// The maximum memory of a node with a backlog (many messages that are not consumed yet), in MiB.
 /// It needs 32 MiB for its newest messages, 64 MiB for the newest log entries, and some for
 /// everything else. Without message files it would need more than 192 MiB.
-const SMALL_MIB: u64 = 144;
+const SMALL_MIB: usize = 144;
 /// How many requests the test sends before it reads the replies.
 const WINDOW: usize = 32;
 
@@ -84,15 +84,6 @@ fn payloads(count: usize) -> Vec<String> {
     payloads
 }
 
-/// Returns a value that the kernel reports for a node's process, for example `RssAnon`, the memory
-/// in use without mapped files. The result is in MiB.
-fn status(cluster: &Cluster, id: usize, name: &str) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{}/status", cluster.pid(id))).expect("the process runs");
-    let line = status.lines().find_map(|line| line.strip_prefix(name)).expect("/proc reports it");
-    let kilobytes = line.trim_matches([':', ' ', '\t']).strip_suffix(" kB").expect("the value is in kB");
-    kilobytes.parse::<u64>().expect("a number") >> 10
-}
-
 /// Returns the message files that a node's process has mapped into memory. The value of a file is
 /// true if the file still exists.
 fn mapped_files(cluster: &Cluster, id: usize) -> BTreeMap<String, bool> {
@@ -136,7 +127,7 @@ fn a_backlog_uses_little_memory_and_keeps_no_deleted_file_mapped() {
             // The allocator returns free memory to the system only when the node does some work. So
             // the test sends a write.
             assert_eq!(cluster.client(1).ask("SET work 1"), "+OK");
-            (status(cluster, 1, "RssAnon") < SMALL_MIB).then_some(())
+            (cluster.memory_bytes(1, "RssAnon") >> 20 < SMALL_MIB).then_some(())
         });
     };
     wait_for_little_memory(&cluster, "little memory after the messages were published");

@@ -11,8 +11,6 @@
 //!   most once.
 
 use std::collections::BTreeMap;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -193,16 +191,6 @@ fn no_write_is_lost_or_repeated_while_two_of_three_nodes_are_replaced() {
     }
 }
 
-/// Returns the reply to the HTTP request `/readyz`. Load balancers use it to find out whether the
-/// node accepts clients.
-fn readyz(cluster: &Cluster, id: usize) -> Option<String> {
-    let mut stream = TcpStream::connect(("127.0.0.1", cluster.admin_port(id))).ok()?;
-    stream.write_all(b"GET /readyz HTTP/1.1\r\nHost: x\r\n\r\n").ok()?;
-    let mut reply = String::new();
-    stream.read_to_string(&mut reply).ok()?;
-    Some(reply)
-}
-
 /// Checks that a removed node rejects all clients, also after a restart. It must do so even if it
 /// has not received the log entry that removes it.
 fn check_removed(cluster: &mut Cluster, id: usize) {
@@ -213,7 +201,7 @@ fn check_removed(cluster: &mut Cluster, id: usize) {
         }
         let word = "this node has been removed from its cluster";
         poll("a removed node that is not ready", || {
-            let reply = readyz(cluster, id)?;
+            let reply = cluster.http(id, "GET /readyz")?;
             (reply.starts_with("HTTP/1.1 503 ") && reply.contains(word)).then_some(())
         });
         let reply = cluster.client(id).ask("SET a b");
@@ -226,7 +214,7 @@ fn check_removed(cluster: &mut Cluster, id: usize) {
     // It must not log each of these rejections.
     let refusals = cluster.log(id).matches("this node could not open a session").count();
     assert!(refusals <= 4, "the node must log a repeated reason only once: {refusals}");
-    assert!(readyz(cluster, 5).is_some_and(|reply| reply.starts_with("HTTP/1.1 200 ")));
+    assert!(cluster.http(5, "GET /readyz").is_some_and(|reply| reply.starts_with("HTTP/1.1 200 ")));
 }
 
 /// Adds two nodes, then removes two of the first three.

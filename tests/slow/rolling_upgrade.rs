@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use quorate_client::{Client, Error, Fetch, Lock, Publish, Set};
 use quorate_tests::support::releases::{
-    LEVEL_1, file_hashes, levels, programs, quorate, restore_recorded, status_field, wait_for_level,
+    LEVEL_1, file_hashes, levels, programs, restore_recorded, status_field, wait_for_level,
 };
-use quorate_tests::support::{Cluster, Scratch, binary, poll, run};
+use quorate_tests::support::{Cluster, Scratch, binary, poll, quorate, run};
 use rustix::process::Signal;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;

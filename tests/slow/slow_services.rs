@@ -1,18 +1,9 @@
 //! Tests clusters whose disks or name service are slow. `slow_services.c` plays both.
 
-use std::path::PathBuf;
 use std::process::Command;
 
-use quorate_tests::support::external_programs::is_installed;
+use quorate_tests::support::external_programs::compile_library;
 use quorate_tests::support::{Cluster, Scratch, poll};
-
-fn compile_library(scratch: &Scratch) -> Option<PathBuf> {
-    let library = scratch.path().join("slow_services.so");
-    let mut compile = Command::new("cc");
-    compile.args(["-Wall", "-Werror", "-shared", "-fPIC", "-o"]).arg(&library);
-    compile.args([concat!(env!("CARGO_MANIFEST_DIR"), "/slow/slow_services.c"), "-ldl"]);
-    is_installed("cc", &mut compile).then_some(library)
-}
 
 fn write_through(cluster: &Cluster, id: usize, command: &str) {
     poll("an acknowledged write", || (cluster.client(id).ask(command) == "+OK").then_some(()));
@@ -21,7 +12,7 @@ fn write_through(cluster: &Cluster, id: usize, command: &str) {
 #[test]
 fn leaders_are_elected_if_each_sync_takes_half_a_second() {
     let scratch = Scratch::new();
-    let Some(library) = compile_library(&scratch) else { return };
+    let Some(library) = compile_library("slow/slow_services.c", &scratch) else { return };
     let mut cluster = Cluster::plan(3);
     for id in 1..=3 {
         let mut command = cluster.command(id);
@@ -40,7 +31,7 @@ fn leaders_are_elected_if_each_sync_takes_half_a_second() {
 #[test]
 fn a_leader_with_a_slow_disk_can_be_drained() {
     let scratch = Scratch::new();
-    let Some(library) = compile_library(&scratch) else { return };
+    let Some(library) = compile_library("slow/slow_services.c", &scratch) else { return };
     let mut cluster = Cluster::plan(3);
     for id in 1..=3 {
         let mut command = cluster.command(id);
@@ -58,7 +49,7 @@ fn a_leader_with_a_slow_disk_can_be_drained() {
 #[test]
 fn a_cluster_forms_with_slow_lookups_and_keeps_its_addresses_when_they_fail() {
     let scratch = Scratch::new();
-    let Some(library) = compile_library(&scratch) else { return };
+    let Some(library) = compile_library("slow/slow_services.c", &scratch) else { return };
     let broken = scratch.path().join("broken");
     let mut cluster = Cluster::plan(3);
     let founders = cluster.founders();

@@ -10,15 +10,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use quorate_tests::support::{Client, Cluster, RunOutput, Scratch, binary, cli, poll, run};
+use quorate_tests::support::{Client, Cluster, RunOutput, Scratch, binary, poll, quorate, run};
 use rustix::process::Signal;
-
-/// Runs the command-line client `quorate` with these arguments, and with node `node` as its server.
-fn quorate(cluster: &Cluster, node: usize, words: &[&str]) -> RunOutput {
-    let mut command = Command::new(cli());
-    command.env_remove("QUORATE_SERVER").arg("--server").arg(cluster.address(node).to_string()).args(words);
-    run(&mut command, "")
-}
 
 fn save(cluster: &Cluster, node: usize, file: &Path) -> RunOutput {
     quorate(cluster, node, &["snapshot", "save", &file.display().to_string()])

@@ -4,18 +4,11 @@ use std::io::{BufRead as _, BufReader};
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 
-use quorate_tests::support::{Cluster, RunOutput, cli, free_ports, poll, run};
+use quorate_tests::support::{Cluster, RunOutput, cli, free_ports, poll, quorate_command, run};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Returns a `quorate` command with these arguments, which connects to node `node`.
-fn quorate(cluster: &Cluster, node: usize, words: &[&str]) -> Command {
-    let mut command = Command::new(cli());
-    command.env_remove("QUORATE_SERVER").arg("--server").arg(cluster.address(node).to_string()).args(words);
-    command
-}
-
 fn run_cli(cluster: &Cluster, words: &[&str]) -> RunOutput {
-    run(&mut quorate(cluster, 1, words), "")
+    run(&mut quorate_command(cluster, 1, words), "")
 }
 
 /// Runs a command, which must succeed, and returns its standard output.
@@ -139,14 +132,14 @@ fn ready_succeeds_while_all_named_nodes_serve_clients() {
 fn lines_from_a_pipe_share_one_connection() {
     let cluster = Cluster::start(1);
     let script = "SET k 'x y'\nINCR k\nLOCK mine\n\nLOCK mine\nPUB t m\nFETCH t\nGET k\n";
-    let output = run(&mut quorate(&cluster, 1, &[]), script);
+    let output = run(&mut quorate_command(&cluster, 1, &[]), script);
     assert_eq!(output.code, Some(1), "one command fails: {output:?}");
     assert!(output.err.contains("not an integer"), "{output:?}");
     let lines: Vec<&str> = output.out.lines().collect();
     assert_eq!((lines[0], lines[lines.len() - 1]), ("OK", "x y"), "{output:?}");
     assert_eq!(lines[1], lines[2], "the owner of a lock gets the same token again: {output:?}");
     assert!(lines[4].ends_with(" 1 m"), "{output:?}");
-    let mut subscriber = Running::start(quorate(&cluster, 1, &["sub", "t"]));
+    let mut subscriber = Running::start(quorate_command(&cluster, 1, &["sub", "t"]));
     stdout(&cluster, &["pub", "t", "later"]);
     assert!(subscriber.read_until("message t").ends_with(" 2 m"));
     assert!(subscriber.read_until("message t").ends_with(" 1 later"));
@@ -160,7 +153,7 @@ fn live_messages_are_printed_until_ctrl_c() {
     let subscribers =
         [(["SUBSCRIBE", "news"], "message news a b"), (["PSUBSCRIBE", "new*"], "pmessage new* news a b")];
     for (words, line) in subscribers {
-        let mut subscriber = Running::start(quorate(&cluster, 1, &words));
+        let mut subscriber = Running::start(quorate_command(&cluster, 1, &words));
         poll("a subscriber", || (stdout(&cluster, &["PUBLISH", "news", "a b"]) == "1\n").then_some(()));
         assert_eq!(subscriber.read_until(""), line);
         signal(&subscriber.child, Signal::INT);
@@ -221,7 +214,7 @@ fn a_program_runs_while_its_lock_is_held() {
     assert_eq!(output.code, Some(0), "{output:?}");
     let fifo = fifo.to_str().expect("the path is UTF-8").to_owned();
     let words = ["lock", "db", "--owner", "job", "--ttl", "400", "--", "sh", "-c", script, &fifo];
-    let mut holder = Running::start(quorate(&cluster, 1, &words));
+    let mut holder = Running::start(quorate_command(&cluster, 1, &words));
     holder.read_until("up");
     for _ in 0..4 {
         let output = run_cli(&cluster, &["lock", "db", "--wait", "300", "--", "true"]);
@@ -238,7 +231,7 @@ fn a_program_ends_when_its_lock_is_lost() {
     let mut cluster = Cluster::start(1);
     let script = "trap 'echo ended; exit 3' TERM; echo up; while :; do sleep 0.05; done";
     let words = ["lock", "db", "--owner", "job", "--ttl", "400", "--", "sh", "-c", script];
-    let mut holder = Running::start(quorate(&cluster, 1, &words));
+    let mut holder = Running::start(quorate_command(&cluster, 1, &words));
     holder.read_until("up");
     assert_eq!(stdout(&cluster, &["UNLOCK", "db", "OWNER", "job"]), "1\n");
     holder.read_until("ended");
@@ -249,14 +242,14 @@ fn a_program_ends_when_its_lock_is_lost() {
     // If an operator takes the lock away with LOCKFORCE, the program ends at once, long before the
     // next renewal.
     let long = ["lock", "db", "--ttl", "3600000", "--", "sh", "-c", script];
-    let mut holder = Running::start(quorate(&cluster, 1, &long));
+    let mut holder = Running::start(quorate_command(&cluster, 1, &long));
     holder.read_until("up");
     assert_eq!(stdout(&cluster, &["LOCKFORCE", "db"]), "1\n");
     holder.read_until("ended");
     assert_eq!(holder.end().0, Some(75));
 
     // `quorate` passes a signal on to the program, and returns the exit code of the program.
-    let mut holder = Running::start(quorate(&cluster, 1, &words));
+    let mut holder = Running::start(quorate_command(&cluster, 1, &words));
     holder.read_until("up");
     signal(&holder.child, Signal::TERM);
     holder.read_until("ended");
@@ -264,7 +257,7 @@ fn a_program_ends_when_its_lock_is_lost() {
 
     // When no node is reachable, `quorate` cannot know whether it still holds the lock, so it must
     // end the program.
-    let mut holder = Running::start(quorate(&cluster, 1, &words));
+    let mut holder = Running::start(quorate_command(&cluster, 1, &words));
     holder.read_until("up");
     cluster.kill(1);
     holder.read_until("ended");
@@ -290,7 +283,7 @@ fn nodes_can_be_added_drained_and_removed() {
 
     // `member add --wait` waits until the new node runs. If the user interrupts it before that, the
     // node is still added.
-    let mut adding = Running::start(quorate(&cluster, 1, &["member", "add", &name, &peer, "--wait"]));
+    let mut adding = Running::start(quorate_command(&cluster, 1, &["member", "add", &name, &peer, "--wait"]));
     assert!(adding.read_until("node 4").contains("start it with --join"));
     signal(&adding.child, Signal::INT);
     let (code, error) = adding.end();
@@ -322,7 +315,7 @@ fn nodes_can_be_added_drained_and_removed() {
     assert_eq!((last["moved"].as_u64(), last["done"].as_bool()), (Some(share), Some(true)), "{shown}");
 
     // This command is sent to the node that it removes.
-    let output = run(&mut quorate(&cluster, id, &["member", "remove", &name, "--wait"]), "");
+    let output = run(&mut quorate_command(&cluster, id, &["member", "remove", &name, "--wait"]), "");
     assert_eq!(output.code, Some(0), "{output:?}");
     assert!(output.out.ends_with("node 4 is removed; its process can be stopped\n"), "{output:?}");
     assert_eq!(row(&cluster), None);

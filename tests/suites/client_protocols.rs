@@ -45,10 +45,7 @@ impl Node {
 
     /// Returns the largest amount of memory that the process of the node has ever used, in bytes.
     fn memory(&self) -> usize {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.cluster.pid(1)));
-        let status = status.expect("the node runs");
-        let line = status.lines().find(|line| line.starts_with("VmHWM:")).expect("/proc reports it");
-        1024 * line.split_whitespace().nth(1).and_then(|kib| kib.parse::<usize>().ok()).expect("a number")
+        self.cluster.memory_bytes(1, "VmHWM")
     }
 }
 

@@ -34,10 +34,11 @@ use quorate_protocol::peer::{
     Welcome, Work,
 };
 use quorate_protocol::reply::{Code, Reply};
-use quorate_protocol::resp::RequestDecoder;
 use quorate_protocol::snapshot_chunks;
 use quorate_protocol::wire::Wire;
 use quorate_tests::support::resp;
+
+use targets::text_requests;
 
 /// The random number generator SplitMix64 (Steele, Lea and Flood 2014).
 struct Rng(u64);
@@ -457,12 +458,9 @@ fn the_text_decoder_survives_any_input() {
     ];
     let samples: Vec<Vec<u8>> = samples.map(<[u8]>::to_vec).into();
     let whole = |input: &[u8]| {
-        let (mut decoder, mut buffer) = (RequestDecoder::default(), BytesMut::from(input));
-        let mut requests = Vec::new();
-        while let Some(request) = decoder.decode(&mut buffer).ok()? {
-            requests.push(request.args);
-        }
-        (!requests.is_empty()).then(|| requests.iter().flat_map(resp::encode).collect())
+        let (requests, error) = text_requests(input, input.len());
+        let encoded = requests.iter().flat_map(|request| resp::encode(&request.args));
+        (error.is_none() && !requests.is_empty()).then(|| encoded.collect())
     };
     test_decoder("RequestDecoder", 8, &samples, whole);
     // The bytes of a request may arrive in pieces of any size. The decoder must return the same
@@ -471,23 +469,8 @@ fn the_text_decoder_survives_any_input() {
     for _ in 0..ROUNDS / 4 {
         let mut input = samples[rng.below(samples.len())].clone();
         rng.mutate(&mut input);
-        let decode_pieces = |pieces: Vec<&[u8]>| {
-            let (mut decoder, mut buffer) = (RequestDecoder::default(), BytesMut::new());
-            let mut requests = Vec::new();
-            for piece in pieces {
-                buffer.extend_from_slice(piece);
-                loop {
-                    match decoder.decode(&mut buffer) {
-                        Ok(Some(request)) => requests.push(request),
-                        Ok(None) => break,
-                        Err(error) => return (requests, Some(error)),
-                    }
-                }
-            }
-            (requests, None)
-        };
         let step = 1 + rng.below(input.len());
-        let (whole, cut) = (decode_pieces(vec![&input[..]]), decode_pieces(input.chunks(step).collect()));
+        let (whole, cut) = (text_requests(&input, input.len()), text_requests(&input, step));
         assert_eq!(whole, cut, "pieces of {step} bytes: {}", input.escape_ascii());
     }
 }

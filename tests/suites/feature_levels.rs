@@ -19,10 +19,8 @@ use quorate_protocol::op::{Append, Op};
 use quorate_protocol::snapshot_chunks::{self, Chunks, HEADER, ROWS};
 use quorate_server::storage::ReadOnlyDir;
 use quorate_tests::support::metrics::metric;
-use quorate_tests::support::releases::{
-    copy_directory, file_hashes, levels, quorate, status_field, wait_for_level,
-};
-use quorate_tests::support::{Client, Cluster, binary, poll, run};
+use quorate_tests::support::releases::{copy_directory, file_hashes, levels, status_field, wait_for_level};
+use quorate_tests::support::{Client, Cluster, binary, poll, quorate, run};
 
 fn spawn_limited(cluster: &mut Cluster, node: usize) {
     let mut command = cluster.command(node);

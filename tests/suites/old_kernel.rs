@@ -1,19 +1,12 @@
 //! Tests a node on a kernel that is older than the one of this machine. `old_kernel.c` plays it.
 
-use std::process::Command;
-
-use quorate_tests::support::external_programs::is_installed;
+use quorate_tests::support::external_programs::compile_library;
 use quorate_tests::support::{Cluster, Scratch, poll};
 
 #[test]
 fn subscribers_are_served_by_a_kernel_with_a_short_tcp_info() {
     let scratch = Scratch::new();
-    let library = scratch.path().join("old_kernel.so");
-    let mut compile = Command::new("cc");
-    compile.args(["-Wall", "-Werror", "-shared", "-fPIC", "-o"]).arg(&library);
-    if !is_installed("cc", compile.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/suites/old_kernel.c"))) {
-        return;
-    }
+    let Some(library) = compile_library("suites/old_kernel.c", &scratch) else { return };
     let mut cluster = Cluster::plan(1);
     let mut command = cluster.command(1);
     command.env("LD_PRELOAD", &library);

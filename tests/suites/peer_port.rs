@@ -179,11 +179,18 @@ struct JoiningNode<'a> {
     ports: [u16; 3],
     data: PathBuf,
     log: PathBuf,
+    _scratch: Scratch,
 }
 
 impl<'a> JoiningNode<'a> {
-    fn new(cluster: &'a Cluster, scratch: &Path) -> Self {
-        Self { cluster, ports: free_ports(), data: scratch.join("d"), log: scratch.join("log") }
+    /// Starts the node for the first time, and waits until it serves clients.
+    fn join(cluster: &'a Cluster) -> (Self, Child) {
+        let scratch = Scratch::new();
+        let (data, log) = (scratch.path().join("d"), scratch.path().join("log"));
+        let this = Self { cluster, ports: free_ports(), data, log, _scratch: scratch };
+        let mut node = this.start(1);
+        this.serves(&mut node, "first");
+        (this, node)
     }
 
     fn start(&self, boot: u64) -> Child {
@@ -228,10 +235,7 @@ fn a_node_joins_once_and_its_directory_belongs_to_its_id() {
 #[test]
 fn a_removed_node_learns_of_its_removal() {
     let cluster = Cluster::start(3);
-    let scratch = Scratch::new();
-    let joining_node = JoiningNode::new(&cluster, scratch.path());
-    let mut node = joining_node.start(1);
-    joining_node.serves(&mut node, "first");
+    let (joining_node, node) = JoiningNode::join(&cluster);
     assert_eq!(cluster.client(2).ask("MEMBER REMOVE 4"), "+OK");
     poll("the error in the log of node 4", || joining_node.log().contains(REMOVED).then_some(()));
     for id in 1..=3 {
@@ -246,10 +250,7 @@ fn a_removed_node_learns_of_its_removal() {
 #[test]
 fn a_joined_node_restarts_without_joining_again() {
     let cluster = Cluster::start(3);
-    let scratch = Scratch::new();
-    let joining_node = JoiningNode::new(&cluster, scratch.path());
-    let mut node = joining_node.start(1);
-    joining_node.serves(&mut node, "first");
+    let (joining_node, node) = JoiningNode::join(&cluster);
     stop(node);
     let mut node = joining_node.start(2);
     assert!(joining_node.log().contains("asks no member in --join"), "{}", joining_node.log());
@@ -263,10 +264,7 @@ fn a_joined_node_restarts_without_joining_again() {
 #[test]
 fn a_removed_node_can_only_rejoin_with_an_empty_directory() {
     let cluster = Cluster::start(3);
-    let scratch = Scratch::new();
-    let joining_node = JoiningNode::new(&cluster, scratch.path());
-    let mut node = joining_node.start(1);
-    joining_node.serves(&mut node, "first");
+    let (joining_node, node) = JoiningNode::join(&cluster);
     assert_eq!(cluster.client(2).ask("MEMBER REMOVE 4"), "+OK");
     poll("the error in the log of node 4", || joining_node.log().contains(REMOVED).then_some(()));
     stop(node);

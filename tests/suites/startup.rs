@@ -3,7 +3,7 @@
 //! configuration file.
 
 use std::fs;
-use std::io::{ErrorKind, Read, Write};
+use std::io::{ErrorKind, Read};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -387,13 +387,7 @@ fn the_peer_and_admin_ports_accept_a_limited_number_of_connections() {
         assert_eq!(cluster.log(1).matches(&line).count(), 1, "the node must log this once: {line}");
         assert_eq!(cluster.client(1).ask("SET k v"), "+OK");
     }
-    let visit = || {
-        let mut stream = TcpStream::connect(("127.0.0.1", cluster.admin_port(1))).ok()?;
-        stream.write_all(b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n").ok()?;
-        let mut text = String::new();
-        stream.read_to_string(&mut text).ok()?;
-        text.contains("alive").then_some(())
-    };
+    let visit = || cluster.http(1, "GET /livez")?.contains("alive").then_some(());
     poll("another accepted connection", visit);
 }
 

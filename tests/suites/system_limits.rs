@@ -2,21 +2,12 @@
 //! `system_limits.c` causes the refusals.
 
 use std::fs;
-use std::path::PathBuf;
 use std::process::Command;
 
-use quorate_tests::support::external_programs::is_installed;
+use quorate_tests::support::external_programs::compile_library;
 use quorate_tests::support::{Client, Cluster, Scratch, cli, poll, run};
 use rustix::io::Errno;
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
-
-fn compile_library(scratch: &Scratch) -> Option<PathBuf> {
-    let library = scratch.path().join("system_limits.so");
-    let mut compile = Command::new("cc");
-    compile.args(["-Wall", "-Werror", "-shared", "-fPIC", "-o"]).arg(&library);
-    compile.args([concat!(env!("CARGO_MANIFEST_DIR"), "/suites/system_limits.c"), "-ldl"]);
-    is_installed("cc", &mut compile).then_some(library)
-}
 
 /// Returns the command of node 1, with a limit of open files.
 fn with_open_files(cluster: &Cluster, limit: usize) -> Command {
@@ -29,7 +20,7 @@ fn with_open_files(cluster: &Cluster, limit: usize) -> Command {
 #[test]
 fn a_cluster_serves_in_a_sandbox_without_tcp_options_and_optional_system_calls() {
     let scratch = Scratch::new();
-    let Some(library) = compile_library(&scratch) else { return };
+    let Some(library) = compile_library("suites/system_limits.c", &scratch) else { return };
     let mut cluster = Cluster::plan(2);
     for (node, error) in [(1, Errno::PERM), (2, Errno::NOSYS)] {
         let mut command = cluster.command(node);
@@ -52,7 +43,7 @@ fn a_cluster_serves_in_a_sandbox_without_tcp_options_and_optional_system_calls()
 #[test]
 fn each_refused_thread_ends_a_start_with_advice() {
     let scratch = Scratch::new();
-    let Some(library) = compile_library(&scratch) else { return };
+    let Some(library) = compile_library("suites/system_limits.c", &scratch) else { return };
     for threads in 0.. {
         let mut cluster = Cluster::plan(1);
         let mut command = cluster.command(1);
@@ -74,7 +65,7 @@ fn each_refused_thread_ends_a_start_with_advice() {
 #[test]
 fn a_node_that_serves_needs_no_further_thread_for_a_backup() {
     let scratch = Scratch::new();
-    let Some(library) = compile_library(&scratch) else { return };
+    let Some(library) = compile_library("suites/system_limits.c", &scratch) else { return };
     let (mut cluster, switch) = (Cluster::plan(1), scratch.path().join("no-threads"));
     let mut command = cluster.command(1);
     command.env("LD_PRELOAD", &library).env("NO_THREADS_FILE", &switch);

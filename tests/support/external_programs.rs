@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use super::ports::free_ports;
+use super::scratch::Scratch;
 
 /// Returns true if a program is installed, that is, if the command `probe` succeeds. Otherwise
 /// prints that the test is skipped.
@@ -37,6 +38,17 @@ pub fn cache_dir(name: &str) -> PathBuf {
     let directory = target.join("clients").join(name);
     std::fs::create_dir_all(&directory).expect("the target directory is writable");
     directory
+}
+
+/// Compiles a C file into a library for `LD_PRELOAD`. `source` is a path below `tests/`. Returns
+/// `None` if there is no compiler.
+#[must_use]
+pub fn compile_library(source: &str, scratch: &Scratch) -> Option<PathBuf> {
+    let library = scratch.path().join("preload.so");
+    let mut compile = Command::new("cc");
+    compile.args(["-Wall", "-Werror", "-shared", "-fPIC", "-o"]).arg(&library);
+    compile.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join(source)).arg("-ldl");
+    is_installed("cc", &mut compile).then_some(library)
 }
 
 /// A redis-server without files, which ends when the value is dropped.

@@ -1,8 +1,5 @@
 //! Reads a node's metrics from its admin port.
 
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-
 use super::real_cluster::Cluster;
 
 /// Returns all metrics of a node, as its HTTP page `/metrics` shows them.
@@ -11,11 +8,7 @@ use super::real_cluster::Cluster;
 /// If the node does not reply.
 #[must_use]
 pub fn metrics(cluster: &Cluster, node: usize) -> String {
-    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, cluster.admin_port(node)));
-    let mut stream = TcpStream::connect(address).expect("the admin port is open");
-    stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n").expect("the node reads the request");
-    let mut text = String::new();
-    stream.read_to_string(&mut text).expect("the reply is text");
+    let text = cluster.http(node, "GET /metrics").expect("the node replies");
     let (head, body) = text.split_once("\r\n\r\n").expect("a head and a body");
     assert!(head.starts_with("HTTP/1.1 200") && head.contains("openmetrics-text"), "{head}");
     body.to_owned()

@@ -23,8 +23,8 @@ mod wait;
 
 pub use inline_client::Client;
 pub use ports::{free_ports, next_ports};
-pub use process::{RunOutput, run};
+pub use process::{RunOutput, memory_bytes, run};
 pub use programs::{bench_client, binary, cli};
-pub use real_cluster::{Cluster, Place};
+pub use real_cluster::{Cluster, Place, quorate, quorate_command};
 pub use scratch::Scratch;
 pub use wait::{millis, poll};

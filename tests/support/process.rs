@@ -1,4 +1,4 @@
-//! Runs other processes.
+//! Runs other processes, and reads how much memory they use.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -28,4 +28,13 @@ pub fn run(command: &mut Command, input: &str) -> RunOutput {
     let output = child.wait_with_output().expect("a child process");
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
     RunOutput { code: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
+}
+
+/// Returns a size in `/proc/PID/status`, or `None` if the process has ended. `VmRSS` is the memory
+/// in use, `VmHWM` its peak, and `RssAnon` the memory in use without mapped files.
+#[must_use]
+pub fn memory_bytes(pid: u32, field: &str) -> Option<usize> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let size = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))?;
+    Some(1024 * size.trim().strip_suffix(" kB")?.parse::<usize>().ok()?)
 }

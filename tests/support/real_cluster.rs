@@ -3,15 +3,17 @@
 //! `Cluster` starts, stops, kills and freezes nodes. When a `Cluster` is dropped, its nodes end and
 //! their files are removed.
 
+use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::inline_client::Client;
+use super::inline_client::{Client, connect};
 use super::ports::free_ports;
-use super::programs::binary;
+use super::process::{RunOutput, memory_bytes, run};
+use super::programs::{binary, cli};
 use super::resp::RespClient;
 use super::scratch::Scratch;
 use super::wait::poll;
@@ -341,6 +343,17 @@ impl Cluster {
         RespClient::new(self.address(id))
     }
 
+    /// Sends a request such as `GET /livez` to a node's admin port. Returns the whole response, or
+    /// `None` if the connection fails.
+    #[must_use]
+    pub fn http(&self, id: usize, request: &str) -> Option<String> {
+        let mut stream = connect((Ipv4Addr::LOCALHOST, self.admin_port(id)).into())?;
+        stream.write_all(format!("{request} HTTP/1.1\r\nHost: node\r\n\r\n").as_bytes()).ok()?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).ok()?;
+        Some(response)
+    }
+
     /// The node that leads shard 0, as node `seen_by` reports it.
     #[must_use]
     pub fn leader(&self, seen_by: usize) -> usize {
@@ -358,6 +371,15 @@ impl Cluster {
     #[must_use]
     pub fn pid(&self, id: usize) -> u32 {
         self.nodes[id - 1].child.as_ref().expect("the node runs").id()
+    }
+
+    /// A size in the status of a node's process: see [`memory_bytes`].
+    ///
+    /// # Panics
+    /// If the node does not run.
+    #[must_use]
+    pub fn memory_bytes(&self, id: usize, field: &str) -> usize {
+        memory_bytes(self.pid(id), field).expect("the kernel reports this size")
     }
 
     /// Sends a signal to a node's process.
@@ -421,4 +443,18 @@ impl Drop for Cluster {
             }
         }
     }
+}
+
+/// The command that runs the command line client with these arguments against a node.
+#[must_use]
+pub fn quorate_command(cluster: &Cluster, id: usize, arguments: &[&str]) -> Command {
+    let mut command = Command::new(cli());
+    command.env_remove("QUORATE_SERVER").args(["--server", &cluster.address(id).to_string()]).args(arguments);
+    command
+}
+
+/// Runs the command line client with these arguments against a node.
+#[must_use]
+pub fn quorate(cluster: &Cluster, id: usize, arguments: &[&str]) -> RunOutput {
+    run(&mut quorate_command(cluster, id, arguments), "")
 }

@@ -13,7 +13,6 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::file_corruption::files;
 use super::process::{RunOutput, run};
-use super::programs::cli;
 use super::real_cluster::Cluster;
 use super::scratch::Scratch;
 use super::wait::poll;
@@ -147,10 +146,4 @@ pub fn wait_for_level(cluster: &Cluster, node: usize, level: u64) {
     poll(&format!("level {level} on node {node}"), || {
         (levels(cluster, node) == [level].into()).then_some(())
     });
-}
-
-/// Runs `quorate` with these arguments against a node.
-#[must_use]
-pub fn quorate(cluster: &Cluster, node: usize, arguments: &[&str]) -> RunOutput {
-    run(Command::new(cli()).args(["--server", &cluster.address(node).to_string()]).args(arguments), "")
 }

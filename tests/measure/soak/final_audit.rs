@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use quorate_client::Client;
 use quorate_tests::support::file_corruption::{files, segments};
-use quorate_tests::support::{binary, millis, run};
+use quorate_tests::support::{binary, memory_bytes, millis, run};
 
 use super::Load;
 use super::faults::Soak;
@@ -122,8 +122,7 @@ async fn wait_for_equal_replicas(nodes: &Nodes, ledger: &Ledger) -> Option<Strin
 
 /// Returns the memory that a process uses, as text.
 fn memory(pid: u32) -> String {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).map_or("?", str::trim);
+    let resident = memory_bytes(pid, "VmRSS").map_or("?".to_owned(), |bytes| format!("{} kB", bytes >> 10));
     format!("{resident} resident")
 }
 

@@ -1,11 +1,10 @@
 //! Checks that clients can empty a full disk, and that deleted data frees disk space and memory.
 
 use std::fs;
-use std::process::Command;
 
 use quorate_tests::support::resp::RespClient;
 use quorate_tests::support::small_disk::SmallDisk;
-use quorate_tests::support::{Cluster, Scratch, cli, millis, poll, run};
+use quorate_tests::support::{Cluster, Scratch, millis, poll, quorate};
 
 use super::{disk_use, move_to_small_disk, wait_for_log};
 
@@ -30,9 +29,8 @@ fn fill(cluster: &Cluster, command: impl Fn(usize) -> String) {
     assert!(count > 50, "only {count} MiB are accepted");
 }
 
-fn quorate(cluster: &Cluster, arguments: &[&str]) -> String {
-    let output =
-        run(Command::new(cli()).args(["--server", &cluster.address(1).to_string()]).args(arguments), "");
+fn quorate_output(cluster: &Cluster, arguments: &[&str]) -> String {
+    let output = quorate(cluster, 1, arguments);
     assert_eq!(output.code, Some(0), "{output:?}");
     output.out
 }
@@ -40,7 +38,7 @@ fn quorate(cluster: &Cluster, arguments: &[&str]) -> String {
 fn save_backup(cluster: &Cluster) -> u64 {
     let scratch = Scratch::new();
     let path = scratch.path().join("backup");
-    quorate(cluster, &["snapshot", "save", &path.display().to_string()]);
+    quorate_output(cluster, &["snapshot", "save", &path.display().to_string()]);
     fs::metadata(path).expect("the backup exists").len()
 }
 
@@ -56,7 +54,7 @@ fn consumers_and_purge_empty_a_disk_that_messages_have_filled() {
     let mut client = cluster.client(1);
     let (token, id) = (client.ask("LOCK held OWNER me TTL 600000"), client.ask("PUB small job"));
     fill(&cluster, |_| "PUB jobs".into());
-    let status = quorate(&cluster, &["status"]);
+    let status = quorate_output(&cluster, &["status"]);
     assert!(
         status.contains("disk full") && status.contains("refuses writes: the disk of node 1 is full"),
         "{status}"
@@ -101,11 +99,7 @@ fn deleted_data_frees_a_disk_that_another_program_has_filled() {
 #[test]
 fn deleted_data_frees_disk_space_and_memory_without_further_writes() {
     let cluster = Cluster::start(1);
-    let resident_mib = || {
-        let status = fs::read_to_string(format!("/proc/{}/status", cluster.pid(1))).expect("the node runs");
-        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("/proc reports it");
-        line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") >> 10
-    };
+    let resident_mib = || cluster.memory_bytes(1, "RssAnon") >> 20;
     let (mut writer, mut client) = (cluster.resp_client(1), cluster.client(1));
     for n in 0..60 {
         assert_eq!(write(&mut writer, &format!("SET k{n}")), "+OK");

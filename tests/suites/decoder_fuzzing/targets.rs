@@ -52,7 +52,8 @@ fn pieces(input: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// Decodes requests of the text protocol that arrive in reads of `step` bytes.
-fn text_requests(input: &[u8], step: usize) -> (Vec<TextRequest>, Option<ProtocolError>) {
+#[must_use]
+pub fn text_requests(input: &[u8], step: usize) -> (Vec<TextRequest>, Option<ProtocolError>) {
     let (mut decoder, mut buffer, mut requests) = (RequestDecoder::default(), BytesMut::new(), Vec::new());
     for read in input.chunks(step.max(1)) {
         buffer.extend_from_slice(read);

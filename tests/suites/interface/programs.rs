@@ -1,8 +1,6 @@
 //! Sends the probes that are shell lines or HTTP requests.
 
 use std::ffi::OsString;
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpStream};
 use std::path::Path;
 use std::process::Command;
 use std::{env, fs};
@@ -118,12 +116,7 @@ impl Shell {
 
     /// Sends an HTTP request, such as `GET /livez`, to the admin port.
     pub(super) fn request(&self, probe: &Probe) -> Outcome {
-        let address = (Ipv4Addr::LOCALHOST, self.node.admin_port(1));
-        let mut stream = TcpStream::connect(address).expect("the admin port is open");
-        let request = format!("{} HTTP/1.1\r\nHost: node\r\n\r\n", probe.request());
-        stream.write_all(request.as_bytes()).expect("the node reads the request");
-        let mut response = String::new();
-        stream.read_to_string(&mut response).expect("the response is text");
+        let response = self.node.http(1, probe.request()).expect("the node replies");
         let (head, body) = response.split_once("\r\n\r\n").expect("a head and a body");
         let status = head.split(' ').nth(1).expect("a status");
         let mut facts = vec![format!("status {status}")];
