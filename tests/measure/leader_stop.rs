@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use quorate_tests::support::{Client, Cluster, millis};
 
 use crate::leaders_and_terms::{key_of, settle};
-use crate::report;
 
 /// Sends one SET after the other until `over` is true. Returns the longest wait for a reply in
 /// milliseconds, the number of replies, and the replies that were not OK.
@@ -68,4 +67,18 @@ pub(crate) fn measure(rounds: usize) {
     report("ms, longest wait of each client in a second of writing, without a stop", undisturbed);
     report("ms, longest wait of each client while the leader of its key stops", during_stop);
     report("ms from SIGTERM to the exit of the process", exits);
+}
+
+/// Prints a summary of measured values: their number, median, 90th percentile and maximum.
+fn report(what: &str, mut values: Vec<u64>) {
+    values.sort_unstable();
+    let at = |part: usize| values.get((values.len() * part / 100).min(values.len().saturating_sub(1)));
+    let show = |value: Option<&u64>| value.map_or_else(|| "-".to_owned(), u64::to_string);
+    println!(
+        "{what}: n {}, median {}, p90 {}, max {}",
+        values.len(),
+        show(at(50)),
+        show(at(90)),
+        show(values.last())
+    );
 }

@@ -70,17 +70,3 @@ fn main() -> ExitCode {
     }
     ExitCode::SUCCESS
 }
-
-/// Prints a summary of measured values: their number, median, 90th percentile and maximum.
-fn report(what: &str, mut values: Vec<u64>) {
-    values.sort_unstable();
-    let at = |part: usize| values.get((values.len() * part / 100).min(values.len().saturating_sub(1)));
-    let show = |value: Option<&u64>| value.map_or_else(|| "-".to_owned(), u64::to_string);
-    println!(
-        "{what}: n {}, median {}, p90 {}, max {}",
-        values.len(),
-        show(at(50)),
-        show(at(90)),
-        show(values.last())
-    );
-}

@@ -21,7 +21,7 @@ use quorate_tests::support::raw_connection::Socket;
 use quorate_tests::support::releases::{copy_directory, transcript_text};
 use quorate_tests::support::{Client, Cluster, poll};
 
-use crate::random_commands::RandomCommands;
+use crate::random_commands::{RandomCommands, exec};
 
 const CONNECTIONS: usize = 4;
 const RANDOM_COMMANDS: usize = 6000;
@@ -57,12 +57,6 @@ impl Connection {
 fn frame(correlation: u64, line: &str) -> RequestFrame {
     let args = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
     RequestFrame { correlation, args, ..RequestFrame::default() }
-}
-
-/// Returns the arguments of a binary EXEC without watched keys.
-pub(crate) fn exec<S: AsRef<str>>(commands: &[S]) -> String {
-    let counted = |command: &S| format!(" {} {}", command.as_ref().split(' ').count(), command.as_ref());
-    format!("EXEC 0{}", commands.iter().map(counted).collect::<String>())
 }
 
 struct Recorder {

@@ -3,8 +3,6 @@
 use quorate_protocol::reply::Reply;
 use quorate_tests::sim::rng::Rng;
 
-use crate::log::exec;
-
 /// In a command, each of these words is replaced by one of its values. `[…]` is left out in half of
 /// the commands.
 const WORDS: [(&str, &[&str]); 10] = [
@@ -185,4 +183,10 @@ impl RandomCommands {
             _ => {}
         }
     }
+}
+
+/// Returns the arguments of a binary EXEC without watched keys.
+pub(crate) fn exec<S: AsRef<str>>(commands: &[S]) -> String {
+    let counted = |command: &S| format!(" {} {}", command.as_ref().split(' ').count(), command.as_ref());
+    format!("EXEC 0{}", commands.iter().map(counted).collect::<String>())
 }

@@ -12,9 +12,9 @@ use quorate_client::Client;
 use quorate_tests::support::file_corruption::{files, segments};
 use quorate_tests::support::{binary, memory_bytes, millis, run};
 
-use super::Load;
 use super::faults::Soak;
 use super::health::{Nodes, difference};
+use super::load::Load;
 use super::results::Ledger;
 
 /// Each step of the audit must be complete within this time, in milliseconds. It usually takes much

@@ -13,6 +13,7 @@ mod counters;
 mod faults;
 mod final_audit;
 mod health;
+mod load;
 mod locks;
 mod message_audit;
 mod queues;
@@ -25,18 +26,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use quorate_tests::sim::rng::Rng;
 use quorate_tests::support::network_namespaces::Network;
 use quorate_tests::support::{Cluster, Place, millis};
-use tokio::runtime::Runtime;
-use tokio::task::JoinHandle;
 
 use clients::Clients;
-use counters::Counters;
 use faults::{Kind, Soak};
-use locks::Locks;
+use load::{FalseAck, Load};
 use queues::Queues;
-use registers::Registers;
 use results::Ledger;
 
 /// The options of a soak test.
@@ -66,108 +62,6 @@ pub(crate) struct Flags {
 enum Faults {
     All,
     None,
-}
-
-#[derive(Debug, Clone, Copy, ValueEnum)]
-enum FalseAck {
-    Register,
-    Counter,
-    Token,
-    Message,
-}
-
-/// The clients of the soak test, and what they have recorded for the final audit.
-#[derive(Debug)]
-struct Load {
-    registers: Arc<Registers>,
-    counters: Arc<Counters>,
-    locks: Arc<Locks>,
-    queues: Arc<Queues>,
-    tasks: Vec<JoinHandle<()>>,
-    threads: Vec<std::thread::JoinHandle<()>>,
-    false_ack: Option<FalseAck>,
-}
-
-impl Load {
-    /// Records the false acknowledgement that `--false-ack` requests, to show that the audit
-    /// detects it. This happens after the load has ended and before the audit. The exception is a
-    /// false token: it is recorded at the start, because tokens are checked as soon as they are
-    /// granted.
-    fn record_false_ack(&self) {
-        match self.false_ack {
-            Some(FalseAck::Register) => self.registers.record_false_ack(),
-            Some(FalseAck::Counter) => self.counters.record_false_ack(),
-            Some(FalseAck::Message) => self.queues.record_false_ack(),
-            Some(FalseAck::Token) | None => {}
-        }
-    }
-
-    fn start(runtime: &Runtime, soak: &Soak, queues: Arc<Queues>, flags: &Flags) -> Self {
-        let mut this = Self {
-            registers: Arc::new(Registers::new()),
-            counters: Arc::new(Counters::new()),
-            locks: Arc::default(),
-            queues,
-            tasks: Vec::new(),
-            threads: Vec::new(),
-            false_ack: flags.false_ack,
-        };
-        if let Some(FalseAck::Token) = flags.false_ack {
-            this.locks.record_false_ack();
-        }
-        let (clients, ledger) = (&soak.clients, &soak.ledger);
-        let mut part = 1000;
-        let mut rng = || {
-            part += 1;
-            Rng::new(flags.seed, part)
-        };
-        let tasks = &mut this.tasks;
-        tasks.push(runtime.spawn(Arc::clone(clients).renew(Arc::clone(ledger))));
-        for at in 0..this.registers.len() {
-            let (clients, ledger) = (Arc::clone(clients), Arc::clone(ledger));
-            tasks.push(runtime.spawn(Arc::clone(&this.registers).write(at, clients, ledger, rng())));
-        }
-        for id in 1..=soak.extra_node {
-            let address = soak.cluster.address(id).to_string();
-            let reader = Arc::clone(&this.registers).read(address.clone(), Arc::clone(ledger), rng());
-            tasks.push(runtime.spawn(reader));
-            let digests = health::compare_digests(id as u64, address.clone(), Arc::clone(ledger));
-            tasks.push(runtime.spawn(digests));
-            if id < soak.extra_node {
-                tasks.push(runtime.spawn(availability_probe::probe(id, address, Arc::clone(ledger), rng())));
-            }
-        }
-        for worker in 0..9 {
-            let (clients, ledger) = (Arc::clone(clients), Arc::clone(ledger));
-            tasks.push(runtime.spawn(Arc::clone(&this.locks).acquire_and_release(
-                worker,
-                clients,
-                ledger,
-                rng(),
-            )));
-            let (clients, ledger) = (Arc::clone(&soak.clients), Arc::clone(&soak.ledger));
-            tasks.push(runtime.spawn(Arc::clone(&this.counters).increment(worker, clients, ledger, rng())));
-        }
-        for at in 0..this.queues.len() {
-            let (clients, ledger) = (Arc::clone(clients), Arc::clone(ledger));
-            tasks.push(runtime.spawn(Arc::clone(&this.queues).publish(at, clients, ledger, rng())));
-            let consumers = [(0, Some(0)), (1, Some(0)), (1, Some(1)), (2, Some(1)), (2, None)];
-            for (offset, group) in consumers {
-                let (clients, ledger) = (Arc::clone(&soak.clients), Arc::clone(&soak.ledger));
-                let consumer =
-                    Arc::clone(&this.queues).consume(at, group, at + offset, clients, ledger, rng());
-                tasks.push(runtime.spawn(consumer));
-            }
-        }
-        let nodes: Vec<_> = (1..soak.extra_node).map(|id| soak.cluster.address(id)).collect();
-        for nth in 0..3 {
-            let (counters, ledger) = (Arc::clone(&this.counters), Arc::clone(ledger));
-            let (nodes, rng) = (nodes.clone(), rng());
-            let work = move || counters.increment_plainly(nth, &nodes, &ledger, rng);
-            this.threads.push(std::thread::spawn(work));
-        }
-        this
-    }
 }
 
 /// Statistics of one kind of fault: how often it was injected, and for each time, how long a shard
@@ -202,7 +96,7 @@ pub(crate) fn run(flags: &Flags) -> ExitCode {
         soak.kinds.clone_from(&flags.only);
     }
     println!("seed {}, {} minutes, {} nodes", flags.seed, flags.minutes, flags.nodes);
-    let load = Load::start(&runtime, &soak, queues, flags);
+    let load = Load::start(&runtime, &soak, queues, flags.seed, flags.false_ack);
     let mut statistics = BTreeMap::new();
     catch_panic(&mut soak, |soak| {
         soak.recover();

@@ -15,9 +15,9 @@ use quorate_tests::support::raw_connection::Socket;
 use quorate_tests::support::resp::{self, RespClient};
 use quorate_tests::support::{Client, Cluster, poll};
 
+use super::node::{present_programs, start_node};
 use super::shapes::{Value, line_shape};
-use super::transcript::{Channel, Outcome, Probe, Scenario};
-use super::{present_programs, probes, start_node};
+use super::transcript::{Channel, Outcome, Probe, Scenario, probes};
 
 /// Splits a command into words. Double quotes enclose a word with spaces.
 pub(super) fn words(line: &str) -> Vec<String> {

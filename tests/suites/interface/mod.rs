@@ -16,13 +16,13 @@
 //! `QUORATE_RECORD_PROGRAMS` can name a directory with other programs.
 
 mod commands;
+mod node;
 mod programs;
 mod shapes;
 mod transcript;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::{env, fs};
 
 use bytes::Bytes;
@@ -30,9 +30,9 @@ use quorate_protocol::command::TABLE;
 use quorate_protocol::reply::Code;
 use quorate_protocol::wire::Wire;
 use quorate_tests::support::releases::{FIRST, recorded};
-use quorate_tests::support::{Cluster, cli};
 
-use transcript::{Channel, Scenario};
+use node::present_programs;
+use transcript::{Channel, Scenario, probes};
 
 const RECORDING: &str = "interface.txt";
 
@@ -56,27 +56,6 @@ const CORRECTIONS: &[(&str, &str)] = &[
     // After a change of a watched key, Redis sends the nil of arrays, `*-1`.
     ("EXEC", "resp2: nil($-1)"),
 ];
-
-fn probes() -> Vec<Scenario> {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/suites/interface/probes.txt");
-    transcript::read(Path::new(path))
-}
-
-fn present_programs() -> PathBuf {
-    cli().parent().expect("the directory of the programs").to_owned()
-}
-
-/// Starts a cluster of one node with the server in the directory `programs`.
-fn start_node(programs: &Path) -> Cluster {
-    let mut cluster = Cluster::plan(1);
-    let mut command = Command::new(programs.join("quorate-server"));
-    // The first release has no flag for the number of shards, and ignores this variable.
-    command.args(cluster.command(1).get_args()).env("QUORATE_SHARDS", "2");
-    command.args(["--store-max-memory", "4m"]);
-    cluster.spawn_with(1, command);
-    cluster.wait_ready(1);
-    cluster
-}
 
 /// Sends the probes to the programs in a directory, and returns them with their facts. A scenario
 /// ends with the first probe that fails in an unexpected way.

@@ -7,8 +7,8 @@ use std::{env, fs};
 
 use quorate_tests::support::{Cluster, RunOutput, Scratch, free_ports, run};
 
+use super::node::start_node;
 use super::shapes::{Value, line_shape};
-use super::start_node;
 use super::transcript::{Outcome, Probe};
 
 /// A node, and a working directory for the programs.

@@ -147,3 +147,8 @@ pub(super) fn text(release: &str, scenarios: &[Scenario]) -> String {
     }
     text
 }
+
+/// Returns the probes for the next release.
+pub(super) fn probes() -> Vec<Scenario> {
+    read(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/suites/interface/probes.txt")))
+}
