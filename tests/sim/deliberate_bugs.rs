@@ -165,7 +165,7 @@ impl Plan {
         }
     }
 
-    /// Changes the plan of a run, to find bugs with the client of `redrive_workload.rs`. Nodes
+    /// Changes the plan of a run, to find bugs with the client of `workload/redrives.rs`. Nodes
     /// crash only if `with_crashes` is true.
     fn focus_on_long_work(&mut self, with_crashes: bool) {
         (self.redrives, self.clients, self.shards, self.pipeline) = (true, 0, 1, 16);

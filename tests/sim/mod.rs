@@ -7,42 +7,22 @@
 //!
 //! Invariant: two runs with the same seed and the same settings have exactly the same events.
 
-pub mod backup_and_restore;
 pub mod check;
-pub mod client;
-pub mod client_tracking;
 pub mod clock;
 pub mod deliberate_bugs;
-pub mod disk;
-pub mod faults;
-pub mod final_audit;
-pub mod full_disks;
-pub mod group_workload;
 pub mod history;
-pub mod live_messages;
-pub mod mapped_files;
-pub mod membership_changes;
-pub mod missing_volumes;
-pub mod network;
-pub mod node;
-pub mod redrive_workload;
+pub mod parts;
 pub mod rng;
 pub mod run_plan;
-pub mod simulated_cluster;
-pub mod slow_elections;
-pub mod snapshot_client;
-pub mod snapshot_files;
-pub mod subscriptions;
 pub mod trace;
-pub mod turn_workload;
-pub mod upgrades;
 pub mod workload;
+pub mod world;
 
 pub use check::Violation;
 pub use quorate_engine::deliberate_bugs::Bug;
 pub use run_plan::{Plan, Settings};
 
-use simulated_cluster::World;
+use world::World;
 
 /// The result of a simulation with one seed.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -87,7 +87,7 @@ pub struct Plan {
     pub backup: Option<u64>,
     /// If true, nodes begin with a release of feature level 1, and an operator upgrades them.
     pub upgrade: bool,
-    /// If true, one more client returns dead letters (`redrive_workload.rs`).
+    /// If true, one more client returns dead letters (`workload/redrives.rs`).
     pub redrives: bool,
     /// If true, the run ends with a restart of all nodes on slow disks (`slow_elections.rs`).
     pub slow_elections: bool,

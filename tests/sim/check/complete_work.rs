@@ -1,6 +1,6 @@
 //! Checks that work which needs many log entries looks complete to later commands.
 //!
-//! The check applies each round of `redrive_workload.rs` to a model, in the order of the log. The
+//! The check applies each round of `workload/redrives.rs` to a model, in the order of the log. The
 //! model is a `State` with an unlimited work budget, so it finishes all work of a command before
 //! the next one. The replies of the cluster must be those of the model.
 //!
@@ -21,7 +21,7 @@ use quorate_protocol::reply::{Code, Reply};
 
 use super::CheckResult;
 use crate::sim::history::{History, Record};
-use crate::sim::redrive_workload::{HELD, REDRIVEN, rejection};
+use crate::sim::workload::redrives::{HELD, REDRIVEN, rejection};
 
 /// Checks each round in which the outcome of every command is known.
 pub fn check(history: &History) -> CheckResult {

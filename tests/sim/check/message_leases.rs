@@ -15,8 +15,8 @@ use quorate_protocol::reply::Reply;
 use super::CheckResult;
 use super::message_order::{Push, observe};
 use crate::sim::clock::MIN_REAL_PER_CLOCK_TIME;
-use crate::sim::group_workload::ORDERED;
 use crate::sim::history::History;
+use crate::sim::workload::groups::ORDERED;
 
 /// Without faults, a message reaches its client within this time after the beginning of its lease.
 const DELIVERY_MAX_US: u64 = 60_000;

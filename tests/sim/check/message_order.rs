@@ -18,8 +18,8 @@ use quorate_protocol::op::{Op, Pub, Receipt};
 use quorate_protocol::reply::Reply;
 
 use super::CheckResult;
-use crate::sim::group_workload::{ORDERED, ORDERED_PREFETCH, SECOND_GROUP};
 use crate::sim::history::{History, Record};
+use crate::sim::workload::groups::{ORDERED, ORDERED_PREFETCH, SECOND_GROUP};
 use crate::sim::workload::message_of;
 
 /// At this time, all nodes of a new cluster have connected to each other. Before that, a message

@@ -17,8 +17,8 @@ use quorate_protocol::reply::Reply;
 
 use super::CheckResult;
 use crate::sim::history::{History, Place, Record};
-use crate::sim::turn_workload::{FAILURES_MAX, TURNS};
 use crate::sim::workload::message_of;
+use crate::sim::workload::turns::{FAILURES_MAX, TURNS};
 
 /// If so many replies are missing that more states are possible, the rest of the log is skipped.
 const STATES_MAX: usize = 300;

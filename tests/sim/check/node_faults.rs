@@ -1,6 +1,6 @@
 //! Checks that the end of a node is no failure of the jobs that its clients have.
 //!
-//! The client of `redrive_workload.rs` fetches the jobs of the topic `HELD` with a long lease, and
+//! The client of `workload/redrives.rs` fetches the jobs of the topic `HELD` with a long lease, and
 //! never answers them. So each dead letter of this topic needs a connection that the client has
 //! closed.
 
@@ -10,8 +10,8 @@ use quorate_protocol::reply::Reply;
 
 use super::CheckResult;
 use crate::sim::history::{History, Record};
-use crate::sim::redrive_workload::HELD;
 use crate::sim::workload::message_of;
+use crate::sim::workload::redrives::HELD;
 
 /// After many deliveries of a job, the end of a node counts. The check then ends.
 const ATTEMPTS_MAX: u32 = 8;

@@ -15,10 +15,10 @@ use quorate_protocol::op::{DEAD_LETTERS, Op};
 use quorate_protocol::reply::Reply;
 
 use super::CheckResult;
-use crate::sim::group_workload::ORDERED;
 use crate::sim::history::{History, Outcome, Record};
-use crate::sim::redrive_workload::REDRIVEN;
-use crate::sim::turn_workload::TURNS;
+use crate::sim::workload::groups::ORDERED;
+use crate::sim::workload::redrives::REDRIVEN;
+use crate::sim::workload::turns::TURNS;
 use crate::sim::workload::{DEAD_TOPIC, DONE, JOBS, message_of};
 
 /// A message that a client received through a subscription: time, topic, message ID, attempt, body.

@@ -21,8 +21,8 @@ use quorate_protocol::reply::Reply;
 use quorate_protocol::snapshot_chunks;
 use quorate_protocol::wire::Wire;
 
-use super::rng::Rng;
-use super::simulated_cluster::{Event, World};
+use super::{Event, World};
+use crate::sim::rng::Rng;
 
 /// The number of the backup client's first connection. All other clients have lower connection
 /// numbers, so the simulator recognizes the replies to the backup client.

@@ -11,10 +11,10 @@ use quorate_protocol::command::{Command, parse};
 use quorate_protocol::op::{Commands, Multi, Op};
 use quorate_protocol::reply::Reply;
 
-use super::history::Outcome;
-use super::rng::Rng;
-use super::simulated_cluster::World;
-use super::workload::message_of;
+use super::message_of;
+use crate::sim::history::Outcome;
+use crate::sim::rng::Rng;
+use crate::sim::world::World;
 
 /// The name of each topic of this workload begins with this text.
 pub const REDRIVEN: &str = "redriven";

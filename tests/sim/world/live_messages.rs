@@ -6,8 +6,8 @@
 use bytes::Bytes;
 use quorate_protocol::live_messages::{ChannelKind, ChannelNames, LiveCommand, LiveMessage};
 
-use super::simulated_cluster::World;
-use super::workload::name;
+use super::World;
+use crate::sim::workload::name;
 
 /// The number of channels (`live0`, `live1`).
 const CHANNELS: u64 = 2;

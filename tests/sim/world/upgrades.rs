@@ -19,9 +19,9 @@ use quorate_engine::journal::{COMMANDS, Persist};
 use quorate_engine::state::member_list::MemberStanding;
 use quorate_protocol::feature_level::FeatureLevel;
 
-use super::rng::Rng;
-use super::run_plan::Plan;
-use super::simulated_cluster::{Event, World};
+use super::{Event, World};
+use crate::sim::rng::Rng;
+use crate::sim::run_plan::Plan;
 
 const PROPERTY: &str = "feature levels";
 /// The longest time between two actions of the operator.

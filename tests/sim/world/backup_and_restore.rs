@@ -37,12 +37,14 @@ use quorate_protocol::op::{
 };
 use quorate_protocol::reply::Reply;
 
-use super::group_workload::ORDERED;
-use super::history::{Outcome, Record};
-use super::redrive_workload::REDRIVEN;
-use super::simulated_cluster::{Event, World};
-use super::turn_workload::TURNS;
-use super::workload::{COUNTERS, DEAD_TOPIC, FILLED, LOCKS, PAIR, REGISTERS, fenced_key, message_of, name};
+use super::{Event, World};
+use crate::sim::history::{Outcome, Record};
+use crate::sim::workload::groups::ORDERED;
+use crate::sim::workload::redrives::REDRIVEN;
+use crate::sim::workload::turns::TURNS;
+use crate::sim::workload::{
+    COUNTERS, DEAD_TOPIC, FILLED, LOCKS, PAIR, REGISTERS, fenced_key, message_of, name,
+};
 
 /// The leases and delays of all messages in the backup are shorter than this. So after this time,
 /// the checks can fetch every message from the restored cluster.

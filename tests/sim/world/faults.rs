@@ -6,7 +6,7 @@
 use quorate_engine::effect::{Input, NodeMemory};
 
 use super::network::Quality;
-use super::simulated_cluster::{Event, World};
+use super::{Event, World};
 
 /// If a node is frozen for longer than this, the cluster may consider it dead, and release the
 /// locks of its clients.

@@ -9,7 +9,7 @@
 //!   through any node. Its requests to other shards do not use the session, so they are not
 //!   repeated.
 //!
-//! `workload.rs` chooses the requests.
+//! `workload/` chooses the requests.
 //!
 //! Invariant: from a reply, a client concludes only what the protocol guarantees. For example, the
 //! reply `-INDOUBT` leaves the outcome of an operation unknown (`history::Outcome`).
@@ -25,9 +25,9 @@ use quorate_protocol::reply::{Code, Reply};
 use quorate_server::cache::client_tracking::{Stale, TrackedReply};
 
 use super::client_tracking::ClientCache;
-use super::history::Outcome;
-use super::simulated_cluster::{Event, World};
-use super::workload::{Knowledge, Profile};
+use super::{Event, World};
+use crate::sim::history::Outcome;
+use crate::sim::workload::{Knowledge, Profile};
 
 /// A message from a client to its node, on their connection.
 pub enum ServerMessage {
@@ -613,5 +613,5 @@ fn conclude(reply: Reply, maybe_applied: bool) -> Outcome {
 
 fn reply_hash(reply: &Reply) -> u64 {
     use quorate_protocol::wire::Wire;
-    super::trace::hash_bytes(7, &reply.to_wire())
+    crate::sim::trace::hash_bytes(7, &reply.to_wire())
 }

@@ -17,10 +17,10 @@ use quorate_protocol::op::Op;
 use quorate_protocol::reply::Reply;
 use quorate_server::cache::client_tracking::{Pushes, Stale, TrackedReply};
 
-use super::check::linearizable_keys::certainly_written;
+use super::World;
 use super::client::ClientMessage;
-use super::simulated_cluster::World;
-use super::workload::{COUNTERS, PAIR, REGISTERS, name};
+use crate::sim::check::linearizable_keys::certainly_written;
+use crate::sim::workload::{COUNTERS, PAIR, REGISTERS, name};
 
 /// After the last fault, every invalidation (the message that a cached key has changed) must reach
 /// its client within this time. By then, the nodes have repeated lost messages, and old cache

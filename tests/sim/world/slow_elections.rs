@@ -8,7 +8,7 @@ use quorate_engine::consensus::Role;
 use quorate_protocol::id::ShardId;
 
 use super::node::ProcessState;
-use super::simulated_cluster::{Event, World};
+use super::{Event, World};
 
 /// After the last node has started, every shard must have a leader within this time.
 const ELECTION_TIMEOUT_US: u64 = 15_000_000;

@@ -7,6 +7,24 @@
 //! Invariant: the result depends only on the seed and the settings. There are no threads, no real
 //! clock, and no iteration in the order of a hash table.
 
+pub mod backup_and_restore;
+pub mod client;
+pub mod client_tracking;
+pub mod faults;
+pub mod final_audit;
+pub mod full_disks;
+pub mod live_messages;
+pub mod mapped_files;
+pub mod membership_changes;
+pub mod missing_volumes;
+pub mod network;
+pub mod node;
+pub mod slow_elections;
+pub mod snapshot_client;
+pub mod snapshot_files;
+pub mod subscriptions;
+pub mod upgrades;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -17,19 +35,19 @@ use quorate_protocol::id::{Index, NodeId, ShardId};
 use quorate_protocol::peer::{LinkFrame, RaftFrame, SnapshotFrame};
 use quorate_protocol::wire::Wire;
 
-use super::backup_and_restore::Backup;
-use super::check::{Checks, durable_terms, wall_clock};
-use super::client::{Client, ClientMessage, Conn, ServerMessage};
-use super::faults::Fault;
-use super::membership_changes::{Operator, founder_life};
-use super::network::Network;
-use super::node::Node;
-use super::rng::Rng;
-use super::run_plan::Plan;
-use super::snapshot_client::{self, BackupClient};
-use super::snapshot_files::PieceReceiver;
-use super::trace::{Trace, hash_bytes};
-use super::upgrades::{Release, Upgrades};
+use crate::sim::check::{Checks, durable_terms, wall_clock};
+use crate::sim::rng::Rng;
+use crate::sim::run_plan::Plan;
+use crate::sim::trace::{Trace, hash_bytes};
+use backup_and_restore::Backup;
+use client::{Client, ClientMessage, Conn, ServerMessage};
+use faults::Fault;
+use membership_changes::{Operator, founder_life};
+use network::Network;
+use node::Node;
+use snapshot_client::{self, BackupClient};
+use snapshot_files::PieceReceiver;
+use upgrades::{Release, Upgrades};
 
 /// An event of the simulation. `life` is the value of `Node::life` when the event was scheduled; if
 /// the node has crashed or restarted since, the event has no effect.

@@ -10,10 +10,10 @@ use quorate_protocol::limits::MANY_MAX;
 use quorate_protocol::op::{Ack, DEAD_LETTERS, Expiry, Fetch, Op, Receipt};
 use quorate_protocol::reply::Reply;
 
-use super::group_workload::{ORDERED, SECOND_GROUP};
-use super::history::Outcome;
-use super::simulated_cluster::World;
-use super::workload::{
+use super::World;
+use crate::sim::history::Outcome;
+use crate::sim::workload::groups::{ORDERED, SECOND_GROUP};
+use crate::sim::workload::{
     COUNTERS, DEAD_TOPIC, DONE, FILLED, JOBS, LOCKS, REGISTERS, STEPS, TOPICS, WORK_LOCK, message_of, name,
 };
 
@@ -37,7 +37,7 @@ impl World {
             return false;
         }
         let deadline = self.time + CLIENTS_IDLE_TIMEOUT_US;
-        while self.time < deadline && !self.clients.iter().all(super::client::Client::is_idle) {
+        while self.time < deadline && !self.clients.iter().all(crate::sim::world::client::Client::is_idle) {
             let next = self.time + 100_000;
             if !self.run_until(next) {
                 return false;
@@ -101,7 +101,7 @@ impl World {
                 return false;
             }
         }
-        let with_deadline = |record: &super::history::Record| match &record.op {
+        let with_deadline = |record: &crate::sim::history::Record| match &record.op {
             Op::Set(set) if set.expiry != Expiry::Never && set.expiry != Expiry::Keep => {
                 Some(set.key.clone())
             }

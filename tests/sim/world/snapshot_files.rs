@@ -14,8 +14,8 @@ use quorate_engine::effect::Input;
 use quorate_engine::journal::{File, FilePart, Io};
 use quorate_protocol::peer::{SnapshotAt, SnapshotFrame, SnapshotPiece};
 
-use super::rng::Rng;
-use super::simulated_cluster::{Event, World};
+use super::{Event, World};
+use crate::sim::rng::Rng;
 
 /// The plans that the node has not completed yet. A plan is a list of disk operations, for example
 /// to write a snapshot.
@@ -174,8 +174,8 @@ mod tests {
     use quorate_protocol::id::ShardId;
 
     use super::*;
-    use crate::sim::node::ProcessState;
     use crate::sim::run_plan::{Plan, Settings};
+    use crate::sim::world::node::ProcessState;
 
     /// Returns a simulation in which the first node has a disk but no engine. So only the test uses
     /// this disk.

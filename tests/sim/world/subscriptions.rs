@@ -4,9 +4,9 @@
 use bytes::Bytes;
 use quorate_protocol::op::{Ack, Op, Pub, Receipt};
 
-use super::group_workload::ORDERED;
-use super::simulated_cluster::World;
-use super::workload::{PREFETCH, name};
+use super::World;
+use crate::sim::workload::groups::ORDERED;
+use crate::sim::workload::{PREFETCH, name};
 
 /// If nothing fails, a message reaches a subscriber within this time.
 const DELIVERY_MAX_US: u64 = 2_000_000;

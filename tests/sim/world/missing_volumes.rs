@@ -7,10 +7,10 @@
 
 use quorate_engine::effect::Input;
 
-use super::check::journal::ExpectedJournal;
-use super::disk::Disk;
 use super::faults::Fault;
-use super::simulated_cluster::{Event, World};
+use super::{Event, World};
+use crate::sim::check::journal::ExpectedJournal;
+use crate::sim::parts::disk::Disk;
 
 /// A volume that is not mounted, and what the checks expect of it.
 pub struct Volume {

@@ -17,7 +17,7 @@ use quorate_engine::effect::Input;
 use quorate_engine::journal::{File, Recovered};
 use rustix::fs::{MemfdFlags, memfd_create};
 
-use super::simulated_cluster::{Event, World};
+use super::{Event, World};
 
 /// The files with queue messages that a node has mapped into memory.
 #[derive(Debug, Default)]

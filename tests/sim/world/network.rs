@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, VecDeque};
 use quorate_engine::effect::{Input, Side};
 use quorate_protocol::peer::{LinkFrame, RaftFrame, SnapshotFrame};
 
-use super::rng::Rng;
-use super::simulated_cluster::{Event, World};
+use super::{Event, World};
+use crate::sim::rng::Rng;
 
 /// How well the network transports frames, which are messages between nodes.
 #[derive(Debug, Clone, Copy)]

@@ -2,7 +2,7 @@
 //!
 //! Inputs for the engine wait in a queue; urgent ones come first. In each turn, the engine gets all
 //! waiting inputs, a tick if one is due, and `EndOfTurn`. It returns effects, such as frames to
-//! send and log entries to write, which the node performs in order (`simulated_cluster.rs`). If
+//! send and log entries to write, which the node performs in order (`world/mod.rs`). If
 //! several batches of log entries wait for the journal, one commit writes them all. This file also
 //! starts and crashes nodes.
 //!
@@ -21,13 +21,13 @@ use quorate_protocol::limits::TRACKED_MAX;
 use quorate_server::cache::client_tracking::{Pushes, Tracking};
 use quorate_server::cache::read_cache::ReadCache;
 
-use super::clock::Clock;
-use super::disk::Disk;
 use super::mapped_files::MappedFiles;
 use super::missing_volumes::Volume;
-use super::rng::Rng;
-use super::simulated_cluster::{Event, World};
 use super::snapshot_files::Background;
+use super::{Event, World};
+use crate::sim::clock::Clock;
+use crate::sim::parts::disk::Disk;
+use crate::sim::rng::Rng;
 
 /// If the journal is idle for this time after a commit, it writes a frontier record, which confirms
 /// that the commit was complete. The server does the same.

@@ -12,6 +12,10 @@
 //! FLUSHALL is an exception, because it has no arguments. The checks find it by its connection and
 //! request number, which are almost always enough.
 
+pub mod groups;
+pub mod redrives;
+pub mod turns;
+
 use bytes::Bytes;
 use quorate_protocol::id::Index;
 use quorate_protocol::limits::DURATION_MAX;
@@ -23,12 +27,12 @@ use quorate_protocol::op::{
 use quorate_protocol::peer::{Delivery, Push};
 use quorate_protocol::reply::Reply;
 
-use super::check::message_order;
-use super::group_workload::{ORDERED, Received};
-use super::redrive_workload::Round;
-use super::rng::Rng;
-use super::simulated_cluster::World;
-use super::turn_workload::TURNS;
+use crate::sim::check::message_order;
+use crate::sim::rng::Rng;
+use crate::sim::world::World;
+use groups::{ORDERED, Received};
+use redrives::Round;
+use turns::TURNS;
 
 /// The number of registers (`r0`, `r1`, …): keys that clients read and write, and whose values the
 /// checks examine.
@@ -141,7 +145,7 @@ pub struct Knowledge {
     /// to the client's connection.
     owner: Option<Bytes>,
     received: Vec<(Bytes, u64, u32)>,
-    /// The deliveries of the topic `ORDERED` (`group_workload.rs`) that the client has received and
+    /// The deliveries of the topic `ORDERED` (`workload/groups.rs`) that the client has received and
     /// not acknowledged yet.
     pub received_in_groups: Vec<Received>,
     /// The same for the topic `TURNS`, as message ID and attempt. `None` until the client has set

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use quorate_engine::journal::{Contents, File, Io, SECTOR};
 use quorate_protocol::id::ShardId;
 
-use super::rng::Rng;
+use crate::sim::rng::Rng;
 
 /// The size of a sector in bytes, the same as `SECTOR` of the journal.
 const SECTOR_SIZE: usize = 512;

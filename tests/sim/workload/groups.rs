@@ -8,8 +8,8 @@
 use bytes::Bytes;
 use quorate_protocol::op::{Ack, Extend, Fetch, GroupAdd, Nack, Op, Pub, QSet, Receipt, Sub};
 
-use super::simulated_cluster::World;
-use super::workload::name;
+use super::name;
+use crate::sim::world::World;
 
 /// The topic to which all messages of this workload go.
 pub const ORDERED: &[u8] = b"ordered";

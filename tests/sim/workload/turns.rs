@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use quorate_protocol::op::{Ack, Fetch, Nack, Op, Pub, QSet, Receipt};
 
-use super::simulated_cluster::World;
-use super::workload::name;
+use super::name;
+use crate::sim::world::World;
 
 /// The topic to which all messages of this workload go.
 pub const TURNS: &[u8] = b"turns";

@@ -18,8 +18,8 @@ use quorate_protocol::id::NodeId;
 use quorate_protocol::op::{MemberAdd, MemberOp, Op};
 use quorate_protocol::reply::Reply;
 
-use super::history::Outcome;
-use super::simulated_cluster::{Event, World};
+use super::{Event, World};
+use crate::sim::history::Outcome;
 
 /// The time between two actions of the operator.
 const OPERATOR_INTERVAL_US: u64 = 150_000;
@@ -180,7 +180,7 @@ impl World {
             .iter()
             .filter_map(|node| node.engine.as_ref())
             .find(|engine| engine.leads_first_shard());
-        let is_active = |node: &&super::node::Node| {
+        let is_active = |node: &&crate::sim::world::node::Node| {
             leader.is_some_and(|leader| leader.standing_of(node.id) == Some(MemberStanding::Active))
         };
         let active = self.nodes.iter().filter(is_active).count();
