@@ -7,7 +7,7 @@
 use quorate_engine::deliberate_bugs::Bug;
 
 use super::run_plan::Plan;
-use super::workload::Profile;
+use super::workload::profile::Profile;
 
 /// Returns the name of a bug on the command line, for example `lost-ack` for `Bug::LostAck`.
 #[must_use]

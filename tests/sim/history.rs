@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorate_engine::command_batch::Logged;
 use quorate_protocol::feature_level::FeatureLevel;
-use quorate_protocol::id::{ClientId, LogPos, NodeId, ShardId};
+use quorate_protocol::id::{ClientId, Index, LogPos, NodeId, ShardId};
 use quorate_protocol::op::{Commands, Multi, Op};
 use quorate_protocol::peer::Work;
 use quorate_protocol::reply::{Code, Reply};
@@ -313,4 +313,12 @@ fn is_part_of(asked: &Op, logged: &Op) -> bool {
 
 fn record_index(id: u64) -> usize {
     usize::try_from(id).expect("operation numbers fit in usize")
+}
+
+/// Returns the ID, the attempt and the body of one message in the reply to a FETCH.
+#[must_use]
+pub fn message_of(reply: &Reply) -> Option<(u64, u32, Bytes)> {
+    let Reply::Array(fields) = reply else { return None };
+    let [Reply::Int(id), Reply::Int(attempt), Reply::Bulk(body)] = &fields[..] else { return None };
+    Some((Index::try_from(*id).ok()?, u32::try_from(*attempt).ok()?, body.clone()))
 }

@@ -18,7 +18,7 @@ pub mod trace;
 pub mod workload;
 pub mod world;
 
-pub use check::Violation;
+pub use check::violation::Violation;
 pub use quorate_engine::deliberate_bugs::Bug;
 pub use run_plan::{Plan, Settings};
 

@@ -10,7 +10,7 @@ use quorate_engine::placement::Ring;
 use quorate_protocol::id::{Boot, ClusterId, Identity, NodeId, ShardId};
 
 use super::rng::Rng;
-use super::workload::Profile;
+use super::workload::profile::Profile;
 
 /// The settings of a simulation run.
 #[derive(Debug, Clone, Default)]

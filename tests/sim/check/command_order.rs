@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use quorate_protocol::id::{LogPos, ShardId};
 use quorate_protocol::reply::Code;
 
-use super::CheckResult;
+use super::violation::CheckResult;
 use crate::sim::history::{History, Outcome, Place, Record};
 
 /// Checks the order of the commands on each ordered connection. `home` returns the shard of a

@@ -19,7 +19,7 @@ use quorate_protocol::op::{DEAD_LETTERS, Home, Op};
 use quorate_protocol::peer::{OpenSession, Work};
 use quorate_protocol::reply::{Code, Reply};
 
-use super::CheckResult;
+use super::violation::CheckResult;
 use crate::sim::history::{History, Record};
 use crate::sim::workload::redrives::{HELD, REDRIVEN, rejection};
 

@@ -10,8 +10,8 @@ use quorate_protocol::id::ShardId;
 use quorate_protocol::op::{LockMode, Op, shard_of};
 use quorate_protocol::reply::{Code, Reply};
 
-use super::CheckResult;
 use super::locks::{Hold, Owner, earliest_end, owner_of};
+use super::violation::CheckResult;
 use crate::sim::history::{History, Outcome, Record};
 
 /// Checks each `-DEADLOCK` reply, and searches for pairs of owners that waited for each other and

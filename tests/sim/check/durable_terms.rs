@@ -3,8 +3,8 @@
 
 use quorate_protocol::peer::RaftMessage;
 
-use super::CheckResult;
 use super::journal::ExpectedJournal;
+use super::violation::CheckResult;
 
 /// The kinds of pre-votes and of their responses. They name a term that has not begun.
 const PRE_VOTES: [u8; 2] = [8, 9];

@@ -6,7 +6,7 @@ use quorate_engine::consensus::Role;
 use quorate_engine::engine::ShardReport;
 use quorate_protocol::id::{ShardId, Term};
 
-use super::CheckResult;
+use super::violation::CheckResult;
 
 /// For each shard and term, the node that was the leader.
 #[derive(Debug, Default)]

@@ -10,9 +10,9 @@ use bytes::Bytes;
 use quorate_protocol::op::{DEAD_LETTERS, Op};
 use quorate_protocol::reply::Reply;
 
-use super::CheckResult;
-use crate::sim::history::{History, Record, commands_of};
-use crate::sim::workload::{DONE, JOBS, STEPS, message_of};
+use super::violation::CheckResult;
+use crate::sim::history::{History, Record, commands_of, message_of};
+use crate::sim::workload::names::{DONE, JOBS, STEPS};
 
 /// Checks every published job. At the end of the run, the client `auditor` has fetched the
 /// remaining jobs and all results.

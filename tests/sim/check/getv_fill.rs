@@ -18,7 +18,7 @@ use quorate_protocol::id::ShardId;
 use quorate_protocol::op::Op;
 use quorate_protocol::reply::Reply;
 
-use super::CheckResult;
+use super::violation::CheckResult;
 use crate::sim::history::{History, Record};
 
 /// Events after which the shard may ask another client to fill a missing key, that is, to write its

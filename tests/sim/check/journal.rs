@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 use quorate_engine::journal::{Entry, Persist, RESET, Recovered, ReplicaRecord, Standing};
 use quorate_protocol::id::{Index, ShardId, Term};
 
-use super::CheckResult;
+use super::violation::CheckResult;
 use crate::sim::trace::hash_bytes;
 
 /// A hash over one entry of a log and all entries before it. If two logs have the same hash at an

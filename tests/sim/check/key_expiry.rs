@@ -9,8 +9,8 @@ use bytes::Bytes;
 use quorate_protocol::op::{Expiry, Op};
 use quorate_protocol::reply::Reply;
 
-use super::CheckResult;
 use super::locks::earliest_end;
+use super::violation::CheckResult;
 use crate::sim::history::{History, Record};
 
 /// Checks all reads of keys that have a time to live. Each of these keys was written only once.

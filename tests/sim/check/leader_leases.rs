@@ -14,7 +14,7 @@ use quorate_engine::consensus::Role;
 use quorate_engine::engine::ShardReport;
 use quorate_protocol::id::{ShardId, Term};
 
-use super::CheckResult;
+use super::violation::CheckResult;
 
 /// The lease of a leader, as the check last saw it.
 #[derive(Debug, Clone, Copy)]

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use quorate_protocol::op::{Expiry, FencedSet, GetEx, Multi, Op, Set, SetRange, When};
 use quorate_protocol::reply::{Code, Reply};
 
-use super::CheckResult;
+use super::violation::CheckResult;
 use crate::sim::history::{History, Outcome, Record};
 use crate::sim::trace::hash_bytes;
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_protocol::live_messages::{ChannelKind, LiveCommand, LiveDelivery, LiveMessage};
 use quorate_protocol::reply::Reply;
 
-use super::CheckResult;
+use super::violation::CheckResult;
 use crate::sim::history::History;
 
 /// A subscription: the client's connection, and the channel or pattern.

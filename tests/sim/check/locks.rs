@@ -18,7 +18,7 @@ use quorate_protocol::id::ShardId;
 use quorate_protocol::op::{Lock, LockMode, Op, shard_of};
 use quorate_protocol::reply::Reply;
 
-use super::CheckResult;
+use super::violation::CheckResult;
 use crate::sim::clock::MIN_REAL_PER_CLOCK_TIME;
 use crate::sim::history::{History, Outcome, Record, commands_of};
 

@@ -17,10 +17,9 @@ use bytes::Bytes;
 use quorate_protocol::op::{Op, Pub, Receipt};
 use quorate_protocol::reply::Reply;
 
-use super::CheckResult;
-use crate::sim::history::{History, Record};
-use crate::sim::workload::groups::{ORDERED, ORDERED_PREFETCH, SECOND_GROUP};
-use crate::sim::workload::message_of;
+use super::violation::CheckResult;
+use crate::sim::history::{History, Record, message_of};
+use crate::sim::workload::names::{ORDERED, ORDERED_PREFETCH, SECOND_GROUP};
 
 /// At this time, all nodes of a new cluster have connected to each other. Before that, a message
 /// can get lost on its way to its subscriber, as after a failure.

@@ -15,10 +15,9 @@ use bytes::Bytes;
 use quorate_protocol::op::{Fetch, Op, Receipt};
 use quorate_protocol::reply::Reply;
 
-use super::CheckResult;
-use crate::sim::history::{History, Place, Record};
-use crate::sim::workload::message_of;
-use crate::sim::workload::turns::{FAILURES_MAX, TURNS};
+use super::violation::CheckResult;
+use crate::sim::history::{History, Place, Record, message_of};
+use crate::sim::workload::names::{FAILURES_MAX, TURNS};
 
 /// If so many replies are missing that more states are possible, the rest of the log is skipped.
 const STATES_MAX: usize = 300;

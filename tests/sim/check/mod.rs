@@ -28,6 +28,7 @@ pub mod queues;
 pub mod raft_log;
 pub mod replica_digests;
 pub mod reply_correctness;
+pub mod violation;
 pub mod wall_clock;
 
 use std::collections::BTreeMap;
@@ -39,20 +40,7 @@ use quorate_protocol::live_messages::LiveDelivery;
 use quorate_protocol::peer::LostLock;
 
 use super::history::{History, Record};
-
-/// A violation of a safety property.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Violation {
-    /// The name of the property. docs/simulation.md lists all properties.
-    pub property: &'static str,
-    /// The simulated time of the check, in microseconds.
-    pub time: u64,
-    /// What the check has found.
-    pub text: String,
-}
-
-/// The result of a check: an error describes the violation.
-pub type CheckResult = Result<(), String>;
+use violation::{CheckResult, Violation};
 
 /// All checks, and the data that they need.
 #[derive(Debug)]

@@ -8,9 +8,8 @@ use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::op::{DEAD_LETTERS, Op};
 use quorate_protocol::reply::Reply;
 
-use super::CheckResult;
-use crate::sim::history::{History, Record};
-use crate::sim::workload::message_of;
+use super::violation::CheckResult;
+use crate::sim::history::{History, Record, message_of};
 use crate::sim::workload::redrives::HELD;
 
 /// After many deliveries of a job, the end of a node counts. The check then ends.

@@ -6,7 +6,7 @@
 
 use quorate_protocol::op::Op;
 
-use super::CheckResult;
+use super::violation::CheckResult;
 use crate::sim::history::History;
 
 /// If no node or link fails, a command must take effect within this time, in microseconds. If it

@@ -14,12 +14,10 @@ use bytes::Bytes;
 use quorate_protocol::op::{DEAD_LETTERS, Op};
 use quorate_protocol::reply::Reply;
 
-use super::CheckResult;
-use crate::sim::history::{History, Outcome, Record};
-use crate::sim::workload::groups::ORDERED;
+use super::violation::CheckResult;
+use crate::sim::history::{History, Outcome, Record, message_of};
+use crate::sim::workload::names::{DEAD_TOPIC, DONE, JOBS, ORDERED, TURNS};
 use crate::sim::workload::redrives::REDRIVEN;
-use crate::sim::workload::turns::TURNS;
-use crate::sim::workload::{DEAD_TOPIC, DONE, JOBS, message_of};
 
 /// A message that a client received through a subscription: time, topic, message ID, attempt, body.
 pub type Pushed = (u64, Bytes, u64, u32, Bytes);

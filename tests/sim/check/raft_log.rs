@@ -15,8 +15,8 @@ use quorate_engine::engine::ShardReport;
 use quorate_engine::journal::{Persist, RESET, Recovered, Standing};
 use quorate_protocol::id::{Index, LogPos, Replica, ShardId, Term};
 
-use super::CheckResult;
 use super::journal::{Chain, ExpectedJournal, chain};
+use super::violation::CheckResult;
 use crate::sim::history::{History, Place};
 
 #[derive(Debug, Clone)]

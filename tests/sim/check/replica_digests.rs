@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use quorate_engine::engine::ShardReport;
 use quorate_protocol::id::{Index, ShardId};
 
-use super::CheckResult;
+use super::violation::CheckResult;
 
 /// For each shard and log index: the hash of the state after that entry, as the first replica
 /// reported it, and that replica's node. The hashes of the other replicas must be equal to it.

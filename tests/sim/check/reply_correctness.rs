@@ -10,7 +10,7 @@
 
 use quorate_protocol::op::Op;
 
-use super::CheckResult;
+use super::violation::CheckResult;
 use crate::sim::history::{History, Outcome};
 
 /// Checks each operation: if it was rejected, it must not be in a committed log. If it is a write

@@ -1,3 +1,13 @@
 //! The parts of a simulated cluster. None of them knows `World`, which connects them.
 
+pub mod background;
+pub mod backup;
+pub mod client;
+pub mod client_cache;
 pub mod disk;
+pub mod event;
+pub mod mapped_files;
+pub mod network;
+pub mod node;
+pub mod operator;
+pub mod releases;

@@ -11,10 +11,8 @@ use quorate_protocol::command::{Command, parse};
 use quorate_protocol::op::{Commands, Multi, Op};
 use quorate_protocol::reply::Reply;
 
-use super::message_of;
-use crate::sim::history::Outcome;
+use crate::sim::history::{History, Outcome, message_of};
 use crate::sim::rng::Rng;
-use crate::sim::world::World;
 
 /// The name of each topic of this workload begins with this text.
 pub const REDRIVEN: &str = "redriven";
@@ -59,34 +57,31 @@ pub struct Round {
     sent: Vec<u64>,
 }
 
-impl World {
-    /// Chooses the next operation of the client. `None` while it waits for a reply.
-    pub fn next_redrive_op(&mut self, at: usize) -> Option<Op> {
-        let (round, history) = (&mut self.clients[at].knowledge.redrive_round, &self.checks.history);
-        let last = round.sent.last().map(|id| history.get(*id));
-        // Commands on a whole topic follow each other without a wait for the reply.
-        let is_pipelined = last.is_some_and(|last| last.op.whole_topic().is_some())
-            && matches!(round.steps.front(), Some(Step::Send(op)) if op.whole_topic().is_some());
-        // A PURGE that waits for no other command is complete for the next command in the log.
-        let follows_purge = round.sent.len() == 1
-            && last.is_some_and(|last| matches!(last.op, Op::Purge(_)))
-            && matches!(round.steps.front(), Some(Step::Send(Op::Multi(_))));
-        if !is_pipelined && !follows_purge {
-            if round.sent.iter().any(|id| history.get(*id).outcome == Outcome::Open) {
-                return None;
-            }
-            round.sent.clear();
+/// Chooses the next operation of the client. `None` while it waits for a reply.
+pub(super) fn next_op(rng: &mut Rng, history: &History, round: &mut Round) -> Option<Op> {
+    let last = round.sent.last().map(|id| history.get(*id));
+    // Commands on a whole topic follow each other without a wait for the reply.
+    let is_pipelined = last.is_some_and(|last| last.op.whole_topic().is_some())
+        && matches!(round.steps.front(), Some(Step::Send(op)) if op.whole_topic().is_some());
+    // A PURGE that waits for no other command is complete for the next command in the log.
+    let follows_purge = round.sent.len() == 1
+        && last.is_some_and(|last| matches!(last.op, Op::Purge(_)))
+        && matches!(round.steps.front(), Some(Step::Send(Op::Multi(_))));
+    if !is_pipelined && !follows_purge {
+        if round.sent.iter().any(|id| history.get(*id).outcome == Outcome::Open) {
+            return None;
         }
-        if round.steps.is_empty() {
-            round.steps = steps(&format!("{REDRIVEN}{}", history.next_id()), &mut self.client_rng);
-        }
-        let op = match round.steps.pop_front()? {
-            Step::Send(op) => op,
-            Step::Reject(topic) => rejection(topic.as_bytes(), last?.reply()?)?,
-        };
-        round.sent.push(history.next_id());
-        Some(op)
+        round.sent.clear();
     }
+    if round.steps.is_empty() {
+        round.steps = steps(&format!("{REDRIVEN}{}", history.next_id()), rng);
+    }
+    let op = match round.steps.pop_front()? {
+        Step::Send(op) => op,
+        Step::Reject(topic) => rejection(topic.as_bytes(), last?.reply()?)?,
+    };
+    round.sent.push(history.next_id());
+    Some(op)
 }
 
 /// Returns a transaction that rejects the messages in the reply to a FETCH, if there are any.

@@ -37,14 +37,14 @@ use quorate_protocol::op::{
 };
 use quorate_protocol::reply::Reply;
 
-use super::{Event, World};
-use crate::sim::history::{Outcome, Record};
-use crate::sim::workload::groups::ORDERED;
-use crate::sim::workload::redrives::REDRIVEN;
-use crate::sim::workload::turns::TURNS;
-use crate::sim::workload::{
-    COUNTERS, DEAD_TOPIC, FILLED, LOCKS, PAIR, REGISTERS, fenced_key, message_of, name,
+use super::World;
+use crate::sim::history::{Outcome, Record, message_of};
+use crate::sim::parts::backup::{Backup, Parts};
+use crate::sim::parts::event::Event;
+use crate::sim::workload::names::{
+    COUNTERS, DEAD_TOPIC, FILLED, LOCKS, ORDERED, PAIR, REGISTERS, TURNS, fenced_key, name,
 };
+use crate::sim::workload::redrives::REDRIVEN;
 
 /// The leases and delays of all messages in the backup are shorter than this. So after this time,
 /// the checks can fetch every message from the restored cluster.
@@ -57,20 +57,6 @@ const ID_MEMORY_US: u64 = 60_000_000;
 const PROBE: &[u8] = b"probe";
 /// The name of the property that this file checks, for the report of a violation.
 const PROPERTY: &str = "backups contain acknowledged operations";
-
-/// The files that a backup has copied. For each shard: the log index of its snapshot, the bytes of
-/// the snapshot file, and the files with its queue messages, by their numbers.
-type Parts = BTreeMap<ShardId, (Index, Bytes, BTreeMap<u64, Bytes>)>;
-
-/// A backup of the simulated cluster, in progress or complete.
-#[derive(Debug)]
-pub struct Backup {
-    began: u64,
-    /// The shards whose snapshots have not been copied yet.
-    missing: BTreeSet<ShardId>,
-    parts: Parts,
-    ended: Option<u64>,
-}
 
 impl World {
     /// Schedules the backup, if the plan of this run contains one.

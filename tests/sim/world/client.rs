@@ -20,129 +20,20 @@ use quorate_engine::effect::{Input, Request, RequestKind};
 use quorate_protocol::id::{ClientId, ClientSeq, ShardId};
 use quorate_protocol::live_messages::LiveCommand;
 use quorate_protocol::op::Op;
-use quorate_protocol::peer::Push;
+use quorate_protocol::peer::{Delivery, Push};
 use quorate_protocol::reply::{Code, Reply};
-use quorate_server::cache::client_tracking::{Stale, TrackedReply};
 
-use super::client_tracking::ClientCache;
-use super::{Event, World};
+use super::World;
+use crate::sim::check::message_order;
 use crate::sim::history::Outcome;
-use crate::sim::workload::{Knowledge, Profile};
-
-/// A message from a client to its node, on their connection.
-pub enum ServerMessage {
-    /// Opens the connection.
-    Connect,
-    /// Sends requests. With each request comes the index of its operation in `History`, the list of
-    /// operations that the checks examine. It is `None` for a request that only opens or resumes a
-    /// client session.
-    Requests(Vec<(Request, Option<u64>)>),
-    /// Closes the connection.
-    Disconnect,
-}
-
-/// A message from a node to a client, on their connection.
-pub enum ClientMessage {
-    /// The reply to the request with this number.
-    Reply(u64, Reply),
-    /// A message of a topic to which the client has subscribed, or the notification that the client
-    /// has lost a lock.
-    Push(Push),
-    /// An invalidation (CLIENT TRACKING): the client must remove these values from its cache.
-    Stale(Stale),
-    /// The connection is closed.
-    Closed,
-}
-
-/// A connection between a client and a node.
-#[derive(Debug)]
-pub struct Conn {
-    /// The index of the client in `World::clients`.
-    pub client: usize,
-    /// The index of the node in `World::nodes`.
-    pub node: usize,
-    /// The number that the node has given to the connection. `None` until the node accepts the
-    /// connection.
-    pub counter: Option<u64>,
-    ordered: bool,
-    client_open: bool,
-    server_open: bool,
-    /// The earliest times at which the next message can arrive: `due[0]` at the node, `due[1]` at
-    /// the client. They ensure that the messages in each direction stay in order.
-    due: [u64; 2],
-    /// The numbers of the requests that the node has received on this connection and not answered
-    /// yet.
-    unanswered: BTreeSet<u64>,
-    /// For each request without a reply, if the client uses CLIENT TRACKING: the keys that the
-    /// request reads or writes. When the node sends the reply, it needs them to decide which values
-    /// the client may cache.
-    pub tracked_replies: BTreeMap<u64, Box<TrackedReply>>,
-}
-
-/// A request of a simulated client that has no reply yet.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum PendingRequest {
-    /// An operation. The value is its index in `History`, the list of operations that the checks
-    /// examine at the end of the run.
-    Operation(u64),
-    /// A command about live messages, such as PUBLISH.
-    Live,
-    /// A request to open or resume the client session.
-    Session,
-}
-
-/// A simulated client.
-#[derive(Debug)]
-pub struct Client {
-    /// The kind of operations that the client sends.
-    pub profile: Profile,
-    /// True if the client uses RESP, where all replies come in the order of the requests.
-    pub ordered: bool,
-    /// The number of the current connection, or `None` while the client is disconnected.
-    pub conn: Option<u64>,
-    /// The locks, messages and jobs that the client has, as far as it knows from replies.
-    pub knowledge: Knowledge,
-    /// The values that the client caches, if it uses CLIENT TRACKING.
-    pub cache: Option<ClientCache>,
-    /// The time at which the client last connected.
-    since: u64,
-    pending: BTreeMap<u64, (PendingRequest, u64)>,
-    next_request: u64,
-    session: Option<ClientId>,
-    /// True if the client has opened or resumed its session on the current connection.
-    ready: bool,
-    next_seq: u64,
-    /// The operations of the client session whose outcome is still unknown. After a disconnect, the
-    /// client must repeat them. Maps the number of each operation in the session to its index in
-    /// `History`, the list of all operations.
-    open: BTreeMap<u64, u64>,
-}
-
-impl Client {
-    fn new(profile: Profile, ordered: bool) -> Self {
-        Self {
-            profile,
-            ordered,
-            conn: None,
-            knowledge: Knowledge::default(),
-            cache: None,
-            since: 0,
-            pending: BTreeMap::new(),
-            next_request: 1,
-            session: None,
-            ready: false,
-            next_seq: 1,
-            open: BTreeMap::new(),
-        }
-    }
-
-    /// Returns true if the client waits for no reply: each of its requests was answered, or its
-    /// outcome will stay unknown.
-    #[must_use]
-    pub fn is_idle(&self) -> bool {
-        self.pending.is_empty() && self.open.is_empty()
-    }
-}
+use crate::sim::parts::client::{Client, ClientMessage, Conn, PendingRequest, ServerMessage};
+use crate::sim::parts::client_cache::ClientCache;
+use crate::sim::parts::event::Event;
+use crate::sim::trace::hash_bytes;
+use crate::sim::workload;
+use crate::sim::workload::locks::Locking;
+use crate::sim::workload::names::ORDERED;
+use crate::sim::workload::profile::Profile;
 
 impl World {
     /// Adds the clients that the plan of this run contains.
@@ -287,6 +178,19 @@ impl World {
             ids.push(id);
         }
         self.send_operations(at, &ids);
+    }
+
+    fn next_op(&mut self, at: usize) -> Option<Op> {
+        let client = &mut self.clients[at];
+        let (rng, history, knowledge) = (&mut self.client_rng, &self.checks.history, &mut client.knowledge);
+        let locking = Locking {
+            client: at,
+            is_ordered: client.ordered,
+            is_only_profile: self.plan.only_profile == Some(Profile::Locks),
+            is_fenced: self.plan.fenced,
+            has_disconnects: self.plan.disconnects,
+        };
+        workload::next_op(client.profile, locking, rng, history, knowledge)
     }
 
     /// Returns the operation of request number `request`, which has no reply yet. Returns `None` if
@@ -501,8 +405,45 @@ impl World {
         match message {
             ClientMessage::Reply(request, reply) => self.receive_reply(at, request, reply),
             ClientMessage::Push(push) => self.receive_push(at, push),
-            ClientMessage::Stale(stale) => self.drop_cached(at, &stale),
+            ClientMessage::Stale(stale) => {
+                self.clients[at].cache.iter_mut().for_each(|cache| cache.invalidate(&stale))
+            }
             ClientMessage::Closed => self.connection_ended(at),
+        }
+    }
+
+    /// Called when a client receives a message of a subscription, or the notification that it has
+    /// lost a lock. Updates what the client knows, and records the message for the checks.
+    fn receive_push(&mut self, at: usize, push: Push) {
+        match push {
+            Push::Message(Delivery { topic, id, attempt, body, .. }) if topic == ORDERED => {
+                let conn = self.clients[at].conn.expect("a push arrives on a connection");
+                self.checks.ordered_pushes.push(message_order::Push {
+                    time: self.time,
+                    conn,
+                    id,
+                    attempt,
+                    body,
+                });
+                self.clients[at].knowledge.received_in_groups.push((None, id, attempt));
+            }
+            Push::Message(Delivery { topic, id, attempt, body, .. }) => {
+                self.checks.deliveries.push((self.time, topic.clone(), id, attempt, body));
+                self.clients[at].knowledge.pushes.push((topic.clone(), id, attempt));
+                self.clients[at].knowledge.received.push((topic, id, attempt));
+            }
+            Push::Live(delivery) => {
+                let conn = self.clients[at].conn.expect("a push arrives on a connection");
+                self.checks.live_message_received(self.time, conn, &delivery);
+            }
+            Push::Ended(_) => panic!("this workload deletes no groups"),
+            Push::Lost(lock) => {
+                self.clients[at]
+                    .knowledge
+                    .held
+                    .retain(|held| held.name != lock.name || held.token != lock.token);
+                self.checks.lost_locks.push((self.time, lock));
+            }
         }
     }
 
@@ -536,7 +477,9 @@ impl World {
                 self.checks.live_messages.answered((conn, request), &reply);
             }
             PendingRequest::Operation(id) if self.checks.history.get(id).session.is_none() => {
-                self.cache_reply(at, id, &reply);
+                if let Some(cache) = &mut self.clients[at].cache {
+                    cache.learn_from_reply(&self.checks.history.get(id).op, &reply);
+                }
                 let outcome = conclude(reply, self.checks.history.get(id).maybe_applied);
                 self.concluded(at, id, outcome);
             }
@@ -598,7 +541,7 @@ impl World {
     /// says about the client's locks, messages and jobs.
     pub fn concluded(&mut self, at: usize, id: u64, outcome: Outcome) {
         self.checks.history.end(id, outcome, self.time);
-        self.learn_from_reply(at, id);
+        self.clients[at].knowledge.learn_from_reply(self.checks.history.get(id));
     }
 }
 
@@ -613,5 +556,5 @@ fn conclude(reply: Reply, maybe_applied: bool) -> Outcome {
 
 fn reply_hash(reply: &Reply) -> u64 {
     use quorate_protocol::wire::Wire;
-    crate::sim::trace::hash_bytes(7, &reply.to_wire())
+    hash_bytes(7, &reply.to_wire())
 }

@@ -7,20 +7,16 @@
 //! the cached values. But at the end of the run, each cached value must equal the value in the
 //! cluster. If it differs, an invalidation was missing.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use quorate_engine::deliberate_bugs::Bug;
-use quorate_engine::effect::{CacheEffect, Input, Request, RequestKind, TrackEffect};
-use quorate_protocol::command::Tracks;
+use quorate_engine::effect::{CacheEffect, Input, TrackEffect};
 use quorate_protocol::op::Op;
 use quorate_protocol::reply::Reply;
 use quorate_server::cache::client_tracking::{Pushes, Stale, TrackedReply};
 
 use super::World;
-use super::client::ClientMessage;
-use crate::sim::check::linearizable_keys::certainly_written;
-use crate::sim::workload::{COUNTERS, PAIR, REGISTERS, name};
+use crate::sim::parts::client::ClientMessage;
+use crate::sim::workload::names::{COUNTERS, PAIR, REGISTERS, name};
 
 /// After the last fault, every invalidation (the message that a cached key has changed) must reach
 /// its client within this time. By then, the nodes have repeated lost messages, and old cache
@@ -31,49 +27,12 @@ const PUSH_DELAY_MAX_US: u64 = 1_000_000;
 /// many times. It is a violation only if the value is still out of date in the last one.
 const COMPARISONS_MAX: usize = 3;
 
-/// The values that a client has cached.
-#[derive(Debug)]
-pub struct ClientCache {
-    tracks: Tracks,
-    cached: BTreeMap<Bytes, Option<Bytes>>,
-}
-
-impl ClientCache {
-    /// Returns the cache of a client. The number of the client decides which keys it tracks, and
-    /// some clients have no cache. Clients without an ordered connection cannot receive
-    /// invalidations, so they have no cache either.
-    #[must_use]
-    pub fn of(client: usize, ordered: bool) -> Option<Self> {
-        let tracks = match client % 4 {
-            0 => Tracks::default(),
-            1 => Tracks { no_loop: true, ..Tracks::default() },
-            3 => Tracks { broadcast: true, prefixes: vec![Bytes::new()], ..Tracks::default() },
-            _ => return None,
-        };
-        ordered.then(|| Self { tracks, cached: BTreeMap::new() })
-    }
-
-    /// Returns the number of the request, and the keys that it reads or writes. When the node sends
-    /// the reply, it needs these keys to decide which values the client may cache. Returns `None`
-    /// if there are no such keys.
-    #[must_use]
-    pub fn tracked_reply(&self, request: &Request) -> Option<(u64, Box<TrackedReply>)> {
-        let RequestKind::Op(op) = &request.want else { return None };
-        Some((request.id, TrackedReply::of(op, &self.tracks, false)?))
-    }
-
-    /// Clears the cache, because the client cannot receive invalidations any more.
-    pub fn connection_ended(&mut self) {
-        self.cached.clear();
-    }
-}
-
 impl World {
     /// Enables CLIENT TRACKING on a new connection, if the client caches values.
     pub fn begin_tracking(&mut self, at: usize, conn: u64, counter: u64) {
         let Some(cache) = &self.clients[self.conns[&conn].client].cache else { return };
         let mut mode = None;
-        self.nodes[at].tracking.begin(counter, cache.tracks.clone(), |tracked| mode = Some(tracked));
+        self.nodes[at].tracking.begin(counter, cache.tracks().clone(), |tracked| mode = Some(tracked));
         mode.into_iter().for_each(|mode| self.post(at, Input::Track(mode)));
     }
 
@@ -132,7 +91,7 @@ impl World {
         let counter = self.conns[&conn].counter.expect("a connection with a reply has a counter");
         let node = &self.nodes[at];
         let (mut pushes, now) = (Pushes::new(), node.clock.read(self.time).mono);
-        let connection = (counter, &cache.tracks);
+        let connection = (counter, cache.tracks());
         let mut stale =
             node.tracking.track_reply(&node.read_cache, connection, *tracked_reply, reply, now, &mut pushes);
         if self.plan.bug == Some(Bug::OwnWriteAssumedDone) && !may_have_no_effect(reply) {
@@ -143,33 +102,6 @@ impl World {
             pushes.insert(0, (counter, Stale::Keys(stale)));
         }
         self.send_invalidations(at, pushes);
-    }
-
-    /// Removes values from a client's cache, because the client has received an invalidation.
-    pub fn drop_cached(&mut self, at: usize, stale: &Stale) {
-        let Some(cache) = &mut self.clients[at].cache else { return };
-        match stale {
-            Stale::All => cache.cached.clear(),
-            Stale::Keys(keys) => keys.iter().for_each(|key| drop(cache.cached.remove(key))),
-        }
-    }
-
-    /// Updates the client's cache after a reply: stores the value that a GET returned, or removes a
-    /// key that the client itself has changed (NOLOOP).
-    pub fn cache_reply(&mut self, at: usize, operation: u64, reply: &Reply) {
-        let Some(cache) = &mut self.clients[at].cache else { return };
-        match (&self.checks.history.get(operation).op, reply) {
-            (Op::Get(key), Reply::Bulk(value)) => drop(cache.cached.insert(key.clone(), Some(value.clone()))),
-            (Op::Get(key), Reply::Nil) => drop(cache.cached.insert(key.clone(), None)),
-            // A client with NOLOOP gets no invalidations for its own writes. So it must drop a key
-            // itself when the reply shows that its write changed the key. If the reply does not
-            // show this, the client keeps the value, and the node must send an invalidation.
-            (op, reply) if cache.tracks.no_loop => {
-                let written = |key: &&Bytes| certainly_written(op, key, reply);
-                op.writes().iter().filter(written).for_each(|key| drop(cache.cached.remove(key)));
-            }
-            _ => {}
-        }
     }
 
     /// Checks at the end of the run that all values in the clients' caches are current. Returns
@@ -190,9 +122,8 @@ impl World {
                     return false;
                 };
                 let value = if let Reply::Bulk(value) = reply { Some(value) } else { None };
-                let of = |cache: &ClientCache| cache.cached.get(&key).cloned();
                 let wrong = self.clients.iter().enumerate().find_map(|(at, client)| {
-                    let cached = client.cache.as_ref().and_then(of).filter(|cached| *cached != value)?;
+                    let cached = client.cache.as_ref()?.get(&key).filter(|cached| *cached != value)?;
                     Some((at, cached))
                 });
                 let Some((at, cached)) = wrong else { break };

@@ -5,32 +5,13 @@
 
 use quorate_engine::effect::{Input, NodeMemory};
 
-use super::network::Quality;
-use super::{Event, World};
+use super::World;
+use crate::sim::parts::event::{Event, Fault};
+use crate::sim::parts::network::Quality;
 
 /// If a node is frozen for longer than this, the cluster may consider it dead, and release the
 /// locks of its clients.
 const LONG_PAUSE_US: u64 = 5_000_000;
-
-/// A step of the fault injection, in which a fault begins or ends.
-#[derive(Debug, Clone, Copy)]
-pub enum Fault {
-    /// Begins a new random fault, and schedules the next one.
-    Next,
-    /// Ends all network partitions.
-    Heal,
-    /// Ends the period in which messages between nodes are lost, duplicated or late.
-    RestoreQuality,
-    /// Frees the disk and the memory of this node.
-    EndShortage(usize),
-    /// Restarts a node with the volume that it has lacked.
-    Remount(usize),
-    /// Ends the process of a node that an operator has asked to stop. The node had some time to
-    /// transfer its leadership.
-    Stopped(usize),
-    /// Crashes this node as soon as its journal waits for a sync.
-    CrashInWrite(usize),
-}
 
 impl World {
     /// Schedules the first fault.

@@ -11,10 +11,11 @@ use quorate_protocol::op::{Ack, DEAD_LETTERS, Expiry, Fetch, Op, Receipt};
 use quorate_protocol::reply::Reply;
 
 use super::World;
-use crate::sim::history::Outcome;
-use crate::sim::workload::groups::{ORDERED, SECOND_GROUP};
-use crate::sim::workload::{
-    COUNTERS, DEAD_TOPIC, DONE, FILLED, JOBS, LOCKS, REGISTERS, STEPS, TOPICS, WORK_LOCK, message_of, name,
+use crate::sim::history::{Outcome, Record, message_of};
+use crate::sim::parts::client::Client;
+use crate::sim::workload::names::{
+    COUNTERS, DEAD_TOPIC, DONE, FILLED, JOBS, LOCKS, ORDERED, REGISTERS, SECOND_GROUP, STEPS, TOPICS,
+    WORK_LOCK, name,
 };
 
 /// All clients must have received their replies within this time after the last fault.
@@ -37,7 +38,7 @@ impl World {
             return false;
         }
         let deadline = self.time + CLIENTS_IDLE_TIMEOUT_US;
-        while self.time < deadline && !self.clients.iter().all(crate::sim::world::client::Client::is_idle) {
+        while self.time < deadline && !self.clients.iter().all(Client::is_idle) {
             let next = self.time + 100_000;
             if !self.run_until(next) {
                 return false;
@@ -101,7 +102,7 @@ impl World {
                 return false;
             }
         }
-        let with_deadline = |record: &crate::sim::history::Record| match &record.op {
+        let with_deadline = |record: &Record| match &record.op {
             Op::Set(set) if set.expiry != Expiry::Never && set.expiry != Expiry::Keep => {
                 Some(set.key.clone())
             }

@@ -16,10 +16,10 @@ use quorate_engine::effect::Input;
 use quorate_protocol::op::{Ack, Expiry, Fetch, Op, Pub, Receipt, Set, When};
 use quorate_protocol::reply::{Code, Reply};
 
-use super::{Event, World};
-use crate::sim::history::Outcome;
+use super::World;
+use crate::sim::history::{Outcome, message_of};
+use crate::sim::parts::event::Event;
 use crate::sim::rng::Rng;
-use crate::sim::workload::message_of;
 
 const PROPERTY: &str = "a full disk has a way out";
 const RESERVE_BYTES: u64 = 1 << 20;

@@ -11,47 +11,18 @@
 //! member, it returns the number of earlier members with the same ID. The node needs this number to
 //! create its data directory.
 
-use std::collections::VecDeque;
-
 use quorate_engine::state::member_list::MemberStanding;
-use quorate_protocol::id::NodeId;
 use quorate_protocol::op::{MemberAdd, MemberOp, Op};
 use quorate_protocol::reply::Reply;
 
-use super::{Event, World};
+use super::World;
 use crate::sim::history::Outcome;
+use crate::sim::parts::event::Event;
+use crate::sim::parts::node::Node;
+use crate::sim::parts::operator::Step;
 
 /// The time between two actions of the operator.
 const OPERATOR_INTERVAL_US: u64 = 150_000;
-
-/// A change of membership. The number is the index of the node in `World::nodes`. `Drain` moves all
-/// replicas away from a node, and `Cancel` takes back a drain or a removal.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
-    Join(usize),
-    Drain(usize),
-    Remove(usize),
-    Cancel(usize),
-}
-
-/// The operator, who adds and removes nodes with MEMBER commands.
-#[derive(Debug)]
-pub struct Operator {
-    client: usize,
-    /// The changes that the operator will request next, in this order.
-    steps: VecDeque<Step>,
-    /// The MEMBER command that has no reply yet: its index in the history of all operations, and
-    /// the change that it requests.
-    pending: Option<(u64, Step)>,
-}
-
-impl Operator {
-    /// Returns an operator who sends commands through this client.
-    #[must_use]
-    pub fn new(client: usize) -> Self {
-        Self { client, steps: VecDeque::new(), pending: None }
-    }
-}
 
 impl World {
     /// Schedules the first decision of the operator, if nodes join, leave or lose their disks in
@@ -180,7 +151,7 @@ impl World {
             .iter()
             .filter_map(|node| node.engine.as_ref())
             .find(|engine| engine.leads_first_shard());
-        let is_active = |node: &&crate::sim::world::node::Node| {
+        let is_active = |node: &&Node| {
             leader.is_some_and(|leader| leader.standing_of(node.id) == Some(MemberStanding::Active))
         };
         let active = self.nodes.iter().filter(is_active).count();
@@ -190,11 +161,4 @@ impl World {
             _ => Step::Cancel(at),
         }
     }
-}
-
-/// Returns how many earlier members had this node ID when the cluster was founded: 0 for a founding
-/// node, `None` for all other nodes, because they are not members yet.
-#[must_use]
-pub fn founder_life(id: NodeId, founders: u64) -> Option<u32> {
-    (id.0 <= founders).then_some(0)
 }

@@ -7,16 +7,9 @@
 
 use quorate_engine::effect::Input;
 
-use super::faults::Fault;
-use super::{Event, World};
-use crate::sim::check::journal::ExpectedJournal;
-use crate::sim::parts::disk::Disk;
-
-/// A volume that is not mounted, and what the checks expect of it.
-pub struct Volume {
-    disk: Disk,
-    expected: ExpectedJournal,
-}
+use super::World;
+use crate::sim::parts::event::{Event, Fault};
+use crate::sim::parts::node::Volume;
 
 impl World {
     /// Restarts all nodes but `keeper` without their volumes. `keeper` may freeze meanwhile.

@@ -1,8 +1,7 @@
 //! The state of a simulation: nodes, network, clients and faults, and the queue of future events.
 //!
-//! `World` handles the events in the order of their times; events with the same time keep the order
-//! in which they were scheduled. It also performs the effects that the engines return, such as
-//! frames to send and files to write.
+//! `World` handles the events in the order of their times, and performs the effects that the
+//! engines return. Each file in this folder adds the events or the checks of one subject.
 //!
 //! Invariant: the result depends only on the seed and the settings. There are no threads, no real
 //! clock, and no iteration in the order of a hash table.
@@ -25,112 +24,27 @@ pub mod snapshot_files;
 pub mod subscriptions;
 pub mod upgrades;
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use quorate_engine::effect::{Effect, Effects, Input, Now};
-use quorate_engine::journal::{Entry, File, FilePart, Persist};
-use quorate_protocol::id::{Index, NodeId, ShardId};
-use quorate_protocol::peer::{LinkFrame, RaftFrame, SnapshotFrame};
+use quorate_engine::journal::{Entry, Persist};
+use quorate_protocol::id::NodeId;
+use quorate_protocol::peer::LinkFrame;
 use quorate_protocol::wire::Wire;
 
 use crate::sim::check::{Checks, durable_terms, wall_clock};
+use crate::sim::parts::background::PieceReceiver;
+use crate::sim::parts::backup::{Backup, BackupClient, FIRST_CONN};
+use crate::sim::parts::client::{Client, Conn};
+use crate::sim::parts::event::{Event, EventQueue};
+use crate::sim::parts::network::Network;
+use crate::sim::parts::node::Node;
+use crate::sim::parts::operator::{Operator, founder_life};
+use crate::sim::parts::releases::{Release, Upgrades};
 use crate::sim::rng::Rng;
 use crate::sim::run_plan::Plan;
 use crate::sim::trace::{Trace, hash_bytes};
-use backup_and_restore::Backup;
-use client::{Client, ClientMessage, Conn, ServerMessage};
-use faults::Fault;
-use membership_changes::{Operator, founder_life};
-use network::Network;
-use node::Node;
-use snapshot_client::{self, BackupClient};
-use snapshot_files::PieceReceiver;
-use upgrades::{Release, Upgrades};
-
-/// An event of the simulation. `life` is the value of `Node::life` when the event was scheduled; if
-/// the node has crashed or restarted since, the event has no effect.
-pub enum Event {
-    /// A node takes a turn: its engine handles the inputs that have arrived.
-    Turn { node: usize, life: u64 },
-    /// A node's disk has completed a sync of the journal (the node's write-ahead log).
-    Disk { node: usize, life: u64 },
-    /// If a node's journal has written nothing since commit number `commit`, it writes a frontier
-    /// record, which confirms that this commit was complete.
-    Idle { node: usize, life: u64, commit: u64 },
-    /// A node starts.
-    Start { node: usize },
-    /// A Raft message from another node arrives.
-    Raft { from: usize, to: usize, frame: Box<RaftFrame> },
-    /// A part of a snapshot, or another message for the transfer of a snapshot, arrives from
-    /// another node.
-    Snapshot { from: usize, to: usize, frame: Box<SnapshotFrame> },
-    /// A node's disk continues its background work, for example writes the next part of a snapshot.
-    Background { node: usize, life: u64 },
-    /// A node has read a piece of a snapshot file, and sends it to another node or to a client.
-    Piece { node: usize, life: u64, to: PieceReceiver, parts: Vec<FilePart> },
-    /// A node maps a file with queue messages into memory.
-    Map { node: usize, life: u64, file: File },
-    /// A leader has read old log entries from its journal, because a follower needs them.
-    LogRead { node: usize, life: u64, shard: ShardId, from: Index },
-    /// The next frame arrives at one end of a link, a connection on which a node forwards client
-    /// requests to another node.
-    LinkArrive { link: u64, end: usize },
-    /// A node notices that the other node has closed a link between them, a connection for
-    /// forwarded client requests.
-    LinkEnd { link: u64, end: usize },
-    /// A node opens a link to another node, to forward requests of its clients.
-    Dial { from: usize, to: usize, life: u64 },
-    /// The node that has opened a link learns that the other node has accepted it, and can now
-    /// forward client requests on this link.
-    LinkOpened { link: u64, life: u64 },
-    /// A message of a client reaches the node to which the client is connected.
-    ToServer { conn: u64, message: ServerMessage },
-    /// A message of a node reaches a client that is connected to it.
-    ToClient { conn: u64, message: ClientMessage },
-    /// A client chooses its next action: it connects, disconnects or sends requests.
-    ClientStep { client: usize },
-    /// A fault begins or ends.
-    Fault(Fault),
-    /// The simulated operator, who adds and removes nodes, chooses the next action.
-    Operator,
-    /// The operator restarts a node with another release.
-    Upgrade,
-    /// The operator notices that the cluster refuses a node because of its release, and upgrades
-    /// it.
-    Refused { node: usize },
-    /// The simulated backup client asks a node to take snapshots.
-    RequestSnapshot,
-    /// A backup of the cluster begins, or continues with the shards that it does not contain yet.
-    Backup,
-}
-
-struct Scheduled {
-    time: u64,
-    number: u64,
-    event: Event,
-}
-
-impl PartialEq for Scheduled {
-    fn eq(&self, other: &Self) -> bool {
-        self.number == other.number
-    }
-}
-
-impl Eq for Scheduled {}
-
-impl PartialOrd for Scheduled {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for Scheduled {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.time, self.number).cmp(&(other.time, other.number))
-    }
-}
 
 /// The whole state of a simulation.
 pub struct World {
@@ -165,8 +79,7 @@ pub struct World {
     /// True when clients send no new requests and no more faults happen, because the final audit of
     /// the data has begun.
     pub load_stopped: bool,
-    events: BinaryHeap<Reverse<Scheduled>>,
-    next_event: u64,
+    events: EventQueue,
 }
 
 impl World {
@@ -192,8 +105,7 @@ impl World {
             backup_client: BackupClient::new(Rng::new(seed, 6)),
             backup: None,
             load_stopped: false,
-            events: BinaryHeap::new(),
-            next_event: 0,
+            events: EventQueue::default(),
             plan,
         };
         for node in 0..count {
@@ -215,20 +127,18 @@ impl World {
 
     /// Schedules an event. If `time` has passed already, the event happens now.
     pub fn schedule(&mut self, time: u64, event: Event) {
-        self.next_event += 1;
-        self.events.push(Reverse(Scheduled { time: time.max(self.time), number: self.next_event, event }));
+        self.events.push(time.max(self.time), event);
     }
 
     /// Runs the simulation until the time `end`. Returns false if a check fails.
     pub fn run_until(&mut self, end: u64) -> bool {
         while self.checks.violation.is_none() {
-            if self.events.peek().is_none_or(|Reverse(next)| next.time > end) {
+            let Some((time, event)) = self.events.pop_until(end) else {
                 self.time = end;
                 return true;
-            }
-            let Some(Reverse(next)) = self.events.pop() else { break };
-            self.time = next.time;
-            self.handle(next.event);
+            };
+            self.time = time;
+            self.handle(event);
         }
         false
     }
@@ -341,7 +251,7 @@ impl World {
                         self.send_link(at, node_index(peer), side, decoded);
                     }
                 }
-                Effect::Reply { conn, reply, .. } if conn >= snapshot_client::FIRST_CONN => {
+                Effect::Reply { conn, reply, .. } if conn >= FIRST_CONN => {
                     self.check_snapshot_reply(at, conn, &reply)
                 }
                 Effect::Reply { conn, request, reply } => self.send_reply(at, conn, request, reply),

@@ -1,4 +1,4 @@
-//! The simulated network between nodes.
+//! Transports frames between nodes.
 //!
 //! The network may lose, delay, duplicate or reorder Raft and snapshot frames. Client requests that
 //! a node forwards to another node travel on links, which behave like TCP connections: the frames
@@ -11,90 +11,14 @@
 //! Invariant: a node uses at most one of the links that it has opened to another node, and at most
 //! one of those that the other node has opened to it. A new link replaces the old one.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use quorate_engine::effect::{Input, Side};
 use quorate_protocol::peer::{LinkFrame, RaftFrame, SnapshotFrame};
 
-use super::{Event, World};
-use crate::sim::rng::Rng;
-
-/// How well the network transports frames, which are messages between nodes.
-#[derive(Debug, Clone, Copy)]
-pub struct Quality {
-    /// How many Raft and snapshot frames get lost, per thousand.
-    pub loss: u64,
-    /// How many Raft and snapshot frames arrive twice, per thousand.
-    pub duplicated: u64,
-    /// How many frames get an additional delay of up to 300 ms, per thousand.
-    pub slow: u64,
-    /// The maximum delay of a normal frame, in microseconds. Some frames take longer (see `slow`).
-    pub delay: u64,
-}
-
-impl Quality {
-    /// The quality of a local network without faults.
-    pub const GOOD: Self = Self { loss: 0, duplicated: 0, slow: 0, delay: 400 };
-}
-
-/// A link: a connection on which a node forwards requests of its clients to another node, and gets
-/// the replies. End 0 is the node that opened the link, end 1 is the other node.
-#[derive(Debug)]
-struct Link {
-    nodes: [usize; 2],
-    open: [bool; 2],
-    /// The frames that were sent to each end and have not arrived yet.
-    in_flight: [VecDeque<LinkFrame>; 2],
-    /// The earliest time at which the next frame can arrive at each end. It ensures that the frames
-    /// in each direction stay in order.
-    due: [u64; 2],
-    /// For each end of the link: since when frames to this end have waited, because a network
-    /// partition blocks them. If they wait too long, the sender closes the link.
-    stalled: [Option<u64>; 2],
-}
-
-/// The network: all links between nodes, and the current faults.
-#[derive(Debug)]
-pub struct Network {
-    /// `blocked[from][to]` is true if no frame can get from one node to the other.
-    pub blocked: Vec<Vec<bool>>,
-    /// The current quality of the network.
-    pub quality: Quality,
-    links: BTreeMap<u64, Link>,
-    /// The number of each link that a node currently uses. The key consists of the node that opened
-    /// the link, the other node, and the end that uses the link: 0 for the first of these nodes, 1
-    /// for the second.
-    active_links: BTreeMap<(usize, usize, usize), u64>,
-    next: u64,
-    rng: Rng,
-}
-
-impl Network {
-    /// Returns a network without links.
-    #[must_use]
-    pub fn new(nodes: usize, seed: u64) -> Self {
-        Self {
-            blocked: vec![vec![false; nodes]; nodes],
-            quality: Quality::GOOD,
-            links: BTreeMap::new(),
-            active_links: BTreeMap::new(),
-            next: 1,
-            rng: Rng::new(seed, 3),
-        }
-    }
-
-    /// Ends all network faults: partitions, and lost, duplicated or late frames.
-    pub fn heal(&mut self) {
-        self.blocked.iter_mut().for_each(|row| row.fill(false));
-        self.quality = Quality::GOOD;
-    }
-
-    /// Returns a random delay for the next frame.
-    pub fn delay(&mut self) -> u64 {
-        let delay = self.rng.between(30..self.quality.delay + 31);
-        if self.rng.chance(self.quality.slow) { delay + self.rng.below(300_000) } else { delay }
-    }
-}
+use super::World;
+use crate::sim::parts::event::Event;
+use crate::sim::parts::network::Link;
 
 impl World {
     /// Sends a Raft frame to another node. The frame may get lost.

@@ -21,46 +21,12 @@ use quorate_protocol::reply::Reply;
 use quorate_protocol::snapshot_chunks;
 use quorate_protocol::wire::Wire;
 
-use super::{Event, World};
-use crate::sim::rng::Rng;
+use super::World;
+use crate::sim::parts::backup::BackupRequest;
+use crate::sim::parts::event::Event;
 
-/// The number of the backup client's first connection. All other clients have lower connection
-/// numbers, so the simulator recognizes the replies to the backup client.
-pub const FIRST_CONN: u64 = 1 << 35;
 /// The name of the property that this file checks, for the report of a violation.
 const PROPERTY: &str = "completed snapshots are durable";
-
-/// A request of the backup client.
-#[derive(Debug, Clone)]
-enum PendingRequest {
-    /// SNAPSHOT, which makes a node take a snapshot of every shard. For each shard, the map
-    /// contains the last log entry that the snapshot must include, and the incarnation, a number
-    /// that changes when the node replaces its replica of the shard. The flag is true if a backup
-    /// copies the snapshots.
-    Snapshot(BTreeMap<ShardId, (Index, u32)>, bool),
-    /// SNAPSHOT READ, which returns a piece of a snapshot file.
-    Read,
-}
-
-/// The backup client and its pending requests.
-pub struct BackupClient {
-    next: u64,
-    /// The requests without a reply. Each key consists of the node, the value of `Node::life` when
-    /// the request was sent, and the connection.
-    pending: BTreeMap<(usize, u64, u64), PendingRequest>,
-    /// The source of the backup client's random decisions.
-    pub rng: Rng,
-    /// The number of successful SNAPSHOT requests.
-    pub done: u64,
-}
-
-impl BackupClient {
-    /// Returns a client that has sent no requests.
-    #[must_use]
-    pub fn new(rng: Rng) -> Self {
-        Self { next: FIRST_CONN, pending: BTreeMap::new(), rng, done: 0 }
-    }
-}
 
 impl World {
     /// Schedules the first request of the backup client, if the plan of this run contains this
@@ -86,11 +52,11 @@ impl World {
     pub fn request_random_snapshot(&mut self, for_backup: bool) {
         let at = self.backup_client.rng.index(self.nodes.len());
         if let Some(required) = self.required(at) {
-            self.send_node_request(at, NodeCommand::Snapshot, PendingRequest::Snapshot(required, for_backup));
+            self.send_node_request(at, NodeCommand::Snapshot, BackupRequest::Snapshot(required, for_backup));
         }
     }
 
-    fn send_node_request(&mut self, at: usize, ask: NodeCommand, pending: PendingRequest) {
+    fn send_node_request(&mut self, at: usize, ask: NodeCommand, pending: BackupRequest) {
         let conn = self.backup_client.next;
         self.backup_client.next += 1;
         self.backup_client.pending.insert((at, self.nodes[at].life, conn), pending);
@@ -124,7 +90,7 @@ impl World {
         let life = self.nodes[at].life;
         self.post(at, Input::Disconnected { conn });
         let verdict = match (self.backup_client.pending.remove(&(at, life, conn)), reply) {
-            (Some(PendingRequest::Snapshot(required, for_backup)), &Reply::OK) => {
+            (Some(BackupRequest::Snapshot(required, for_backup)), &Reply::OK) => {
                 self.backup_client.done += 1;
                 self.read_random_snapshot(at);
                 self.check_saved_snapshots(at, &required).map(|saved| {
@@ -133,12 +99,12 @@ impl World {
                     }
                 })
             }
-            (Some(PendingRequest::Read), Reply::Bulk(bytes))
+            (Some(BackupRequest::Read), Reply::Bulk(bytes))
                 if bytes.get(8).is_none_or(|&kind| kind != snapshot_chunks::HEADER) =>
             {
                 Err(format!("SNAPSHOT READ at offset 0 did not return a snapshot's header: {bytes:?}"))
             }
-            (Some(PendingRequest::Read), Reply::Bulk(_) | Reply::Nil) => Ok(()),
+            (Some(BackupRequest::Read), Reply::Bulk(_) | Reply::Nil) => Ok(()),
             // The node has rejected the request, so there is nothing to check.
             (Some(_), reply) if reply.never_proposed() => Ok(()),
             (pending, reply) => Err(format!("unexpected reply to {pending:?}: {reply:?}")),
@@ -191,7 +157,7 @@ impl World {
         }
         let report = reports[self.backup_client.rng.index(reports.len())];
         let place = SnapshotAt { shard: report.shard, index: report.snapshot, of_messages: false, offset: 0 };
-        self.send_node_request(at, NodeCommand::SnapshotRead(place), PendingRequest::Read);
+        self.send_node_request(at, NodeCommand::SnapshotRead(place), BackupRequest::Read);
     }
 }
 

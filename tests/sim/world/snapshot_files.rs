@@ -7,54 +7,14 @@
 //! happen in any order. A crash stops the plans, and a power failure may also lose their unsynced
 //! bytes.
 
-use std::collections::VecDeque;
-
 use bytes::Bytes;
 use quorate_engine::effect::Input;
 use quorate_engine::journal::{File, FilePart, Io};
-use quorate_protocol::peer::{SnapshotAt, SnapshotFrame, SnapshotPiece};
+use quorate_protocol::peer::{SnapshotFrame, SnapshotPiece};
 
-use super::{Event, World};
-use crate::sim::rng::Rng;
-
-/// The plans that the node has not completed yet. A plan is a list of disk operations, for example
-/// to write a snapshot.
-pub struct Background {
-    plans: VecDeque<(u64, VecDeque<Io>)>,
-    /// The number of the last plan that the engine has submitted. The engine numbers its plans from
-    /// 1.
-    last: u64,
-    rng: Rng,
-}
-
-impl Background {
-    /// Returns an empty queue of plans. A plan is a list of disk operations.
-    #[must_use]
-    pub fn new(rng: Rng) -> Self {
-        Self { plans: VecDeque::new(), last: 0, rng }
-    }
-
-    /// Drops all work that is not complete, because the process of the node has ended.
-    pub fn stop(&mut self) {
-        self.plans.clear();
-        self.last = 0;
-    }
-
-    /// Returns a random duration for disk work that needs no sync: a few writes or one read.
-    pub fn latency(&mut self) -> u64 {
-        if self.rng.chance(50) { self.rng.between(1_000..30_000) } else { self.rng.between(20..800) }
-    }
-}
-
-/// Where a node sends a piece of a snapshot file after it has read the piece.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum PieceReceiver {
-    /// Another node, which needs the snapshot for its own replica, and the position of the piece in
-    /// the snapshot.
-    Node(usize, SnapshotAt),
-    /// A client that makes a backup: its connection and the number of its request.
-    Client(u64, u64),
-}
+use super::World;
+use crate::sim::parts::background::PieceReceiver;
+use crate::sim::parts::event::Event;
 
 impl World {
     /// Adds a plan (a list of disk operations) that the engine of node `at` has submitted. Checks
@@ -63,10 +23,8 @@ impl World {
     pub fn submit_background(&mut self, at: usize, number: u64, ios: Vec<Io>) {
         self.note(at, &[6, number, ios.len() as u64], || format!("background plan ({number}): {ios:?}"));
         let background = &mut self.nodes[at].background;
-        let expected = background.last + 1;
-        background.last = number;
-        background.plans.push_back((number, ios.iter().cloned().collect()));
-        let alone = background.plans.len() == 1;
+        let alone = background.is_idle();
+        let expected = background.push(number, &ios);
         if number != expected {
             self.fail(
                 "effects follow their contract",
@@ -89,12 +47,8 @@ impl World {
     fn schedule_background(&mut self, at: usize) {
         let time = self.time;
         let node = &mut self.nodes[at];
-        let syncs = node
-            .background
-            .plans
-            .front()
-            .is_some_and(|(_, left)| matches!(left.front(), Some(Io::Sync { .. })));
-        let latency = if syncs { node.sync_latency(time) } else { node.background.latency() };
+        let latency =
+            if node.background.syncs_next() { node.sync_latency(time) } else { node.background.latency() };
         let life = node.life;
         self.schedule(time + latency, Event::Background { node: at, life });
     }
@@ -111,17 +65,14 @@ impl World {
             let until = node.paused_until;
             return self.schedule(until, Event::Background { node: at, life });
         }
-        let Some((number, left)) = node.background.plans.front_mut() else { return };
-        let number = *number;
-        while let Some(io) = left.pop_front() {
-            node.disk.perform(&io);
-            if matches!(left.front(), Some(Io::Sync { .. })) {
-                return self.schedule_background(at);
-            }
+        if node.background.is_idle() {
+            return;
         }
-        node.background.plans.pop_front();
-        let more = !node.background.plans.is_empty();
-        self.post(at, Input::BackgroundDone(number));
+        let done = node.background.advance(&mut node.disk);
+        let more = !node.background.is_idle();
+        if let Some(number) = done {
+            self.post(at, Input::BackgroundDone(number));
+        }
         if more {
             self.schedule_background(at);
         }
@@ -174,8 +125,8 @@ mod tests {
     use quorate_protocol::id::ShardId;
 
     use super::*;
+    use crate::sim::parts::node::ProcessState;
     use crate::sim::run_plan::{Plan, Settings};
-    use crate::sim::world::node::ProcessState;
 
     /// Returns a simulation in which the first node has a disk but no engine. So only the test uses
     /// this disk.
@@ -200,7 +151,7 @@ mod tests {
         world.perform(0, plans.chain([last]).collect());
         assert!(world.nodes[0].disk.bytes(file(1)).is_none(), "plans take time");
         assert!(world.run_until(1_000_000));
-        assert!(world.nodes[0].background.plans.is_empty());
+        assert!(world.nodes[0].background.is_idle());
         world.nodes[0].disk.lose_power();
         let length = |index| world.nodes[0].disk.bytes(file(index)).map(<[u8]>::len);
         assert_eq!((length(1), length(2)), (None, Some(3000)), "synced bytes survive");
