@@ -47,11 +47,14 @@ fn upgrade(cluster: &mut Cluster, node: usize) {
     start(cluster, node, binary(), &[]);
 }
 
+/// The number of rounds that a client has completed, and its task.
+type Worker = (Arc<AtomicU64>, JoinHandle<Result<(), Error>>);
+
 /// Clients that use keys, locks, queues and transactions without a pause. Each of them checks its
 /// own data in every round, and ends at the first error.
 struct Load {
     runtime: Runtime,
-    workers: Vec<(Arc<AtomicU64>, JoinHandle<Result<(), Error>>)>,
+    workers: Vec<Worker>,
     stopping: Arc<AtomicBool>,
 }
 
