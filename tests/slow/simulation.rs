@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use quorate_tests::sim::{Bug, Settings, run};
+use quorate_tests::sim::{Bug, Report, Settings, run};
 
 /// For each deliberate bug, the simulator runs with up to this many seeds. At least one run must
 /// find the bug.
@@ -16,69 +16,40 @@ fn settings(seconds: u64) -> Settings {
     Settings { seconds, ..Settings::default() }
 }
 
+/// A check finds nothing in a situation that never occurs. So seeds run until each of the rarer
+/// situations has occurred often enough.
 #[test]
-fn correct_runs_report_no_violation() {
-    for seed in 1..=6 {
+fn correct_runs_report_no_violation_and_reach_rare_situations() {
+    /// A situation, its number in a run, and the number that all runs together must exceed.
+    type Situation = (&'static str, fn(&Report) -> u64, u64);
+    const SITUATIONS: [Situation; 6] = [
+        ("evictions", |report| report.room[0] as u64, 10),
+        ("writes rejected for lack of memory", |report| report.room[1] as u64, 10),
+        ("restored backups", |report| report.restored, 5),
+        ("upgraded clusters", |report| report.upgraded, 3),
+        ("downgraded nodes", |report| report.downgrades, 0),
+        ("log entries read from a journal for followers", |report| report.log_reads, 500),
+    ];
+    let (mut reports, mut too_rare) = (Vec::new(), Vec::new());
+    for seed in 1..=60 {
         let report = run(seed, &settings(6));
         assert_eq!(report.violation, None, "seed {seed}");
-        assert!(report.operations > 50, "seed {seed} has too few operations: {}", report.operations);
-    }
-}
-
-#[test]
-fn memory_limits_cause_evictions_and_rejected_writes() {
-    let mut counts = [0, 0];
-    for seed in 1..=60 {
-        let report = run(seed, &settings(4));
-        assert_eq!(report.violation, None, "seed {seed}");
-        counts = [counts[0] + report.room[0], counts[1] + report.room[1]];
-        if counts.iter().all(|times| *times > 10) {
+        assert!(
+            seed > 6 || report.operations > 50,
+            "seed {seed} has too few operations: {}",
+            report.operations
+        );
+        reports.push(report);
+        too_rare.clear();
+        for (name, count, floor) in SITUATIONS {
+            let total: u64 = reports.iter().map(count).sum();
+            too_rare.extend((total <= floor).then_some((name, total)));
+        }
+        if seed >= 6 && too_rare.is_empty() {
             return;
         }
     }
-    panic!("too few evictions or rejected writes: {counts:?}");
-}
-
-#[test]
-fn backups_are_taken_under_faults_and_restored() {
-    let mut restored = 0;
-    for seed in 1..=60 {
-        let report = run(seed, &settings(4));
-        assert_eq!(report.violation, None, "seed {seed}");
-        restored += report.restored;
-        if restored > 5 {
-            return;
-        }
-    }
-    panic!("too few restored backups: {restored}");
-}
-
-#[test]
-fn clusters_are_upgraded_under_faults_and_nodes_go_back() {
-    let (mut upgraded, mut downgrades) = (0, 0);
-    for seed in 1..=60 {
-        let report = run(seed, &settings(8));
-        assert_eq!(report.violation, None, "seed {seed}");
-        (upgraded, downgrades) = (upgraded + report.upgraded, downgrades + report.downgrades);
-        if upgraded > 3 && downgrades > 0 {
-            return;
-        }
-    }
-    panic!("too few upgrades or downgrades: {upgraded}, {downgrades}");
-}
-
-#[test]
-fn leaders_read_old_log_entries_from_the_journal_for_followers() {
-    let mut log_reads = 0;
-    for seed in 1..=60 {
-        let report = run(seed, &settings(4));
-        assert_eq!(report.violation, None, "seed {seed}");
-        log_reads += report.log_reads;
-        if log_reads > 500 {
-            return;
-        }
-    }
-    panic!("too few entries were read from a journal: {log_reads}");
+    panic!("these situations are too rare: {too_rare:?}");
 }
 
 #[test]
