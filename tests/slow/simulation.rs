@@ -1,6 +1,7 @@
 //! Tests the simulator itself: runs without a deliberate bug report no violation, equal seeds give
 //! equal runs, and the checks find every deliberate bug.
 
+use std::io::Write;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quorate_tests::sim::{Bug, Report, Settings, run};
@@ -11,6 +12,43 @@ const SEEDS_MAX: u64 = 200;
 /// Deliberate bugs that the simulator finds too rarely. So they are not tested here, but in
 /// `engine/tests/leader_leases.rs`.
 const RARE_BUGS: [Bug; 2] = [Bug::LeaseFromResponse, Bug::VoteLockoutForgotten];
+
+/// A seed that finds the bug, for each bug that seed 1 does not find. The table only saves time: if
+/// a seed no longer finds its bug, the test searches for another one and prints its row.
+const KNOWN_SEEDS: &[(Bug, u64)] = &[
+    (Bug::RecycledRecord, 4),
+    (Bug::CommitSharesBlock, 4),
+    (Bug::ElectionIgnoresDisk, 2),
+    (Bug::LeaseReadsKept, 132),
+    (Bug::StaleReads, 3),
+    (Bug::RetryAppliedTwice, 14),
+    (Bug::ReadOvertakesWrites, 4),
+    (Bug::CloseOvertakesRequests, 3),
+    (Bug::MessageFileUnsynced, 2),
+    (Bug::DeletedEntriesExpected, 4),
+    (Bug::LostReplicaActs, 66),
+    (Bug::FullDiskRefusesDeletes, 2),
+    (Bug::DeletedDataKept, 2),
+    (Bug::MemberSessionEndsEarly, 3),
+    (Bug::LevelIgnored, 3),
+    (Bug::DoubleGrant, 3),
+    (Bug::LostLockUnreported, 2),
+    (Bug::PassingCommandWaits, 4),
+    (Bug::DeadlockIgnored, 3),
+    (Bug::LostFlush, 3),
+    (Bug::ExecUnchecked, 3),
+    (Bug::WatchIgnored, 2),
+    (Bug::LeasesNotRestarted, 3),
+    (Bug::LostPushesCounted, 10),
+    (Bug::ReturnedKeyGoesFirst, 7),
+    (Bug::PurgedUniqueAwaited, 2),
+    (Bug::SessionEndIsFailure, 5),
+    (Bug::ExpiredLeaseRenewed, 5),
+    (Bug::OvertakenFillKept, 13),
+    (Bug::LeaseBeyondHome, 6),
+    (Bug::WriteNoticeMissed, 3),
+    (Bug::OwnWriteAssumedDone, 12),
+];
 
 fn settings(seconds: u64) -> Settings {
     Settings { seconds, ..Settings::default() }
@@ -61,6 +99,18 @@ fn equal_seeds_give_equal_runs_and_other_seeds_do_not() {
     assert_eq!(run(5, &traced).hash, first.hash, "recording a trace must not change the run");
 }
 
+fn is_found(bug: Bug) -> bool {
+    let settings = Settings { bug: Some(bug), ..settings(5) };
+    let known = KNOWN_SEEDS.iter().find(|row| row.0 == bug).map_or(1, |row| row.1);
+    let mut seeds = [known].into_iter().chain((1..=SEEDS_MAX).filter(|seed| *seed != known));
+    let found = seeds.find(|seed| run(*seed, &settings).violation.is_some());
+    if let Some(seed) = found.filter(|seed| *seed != known) {
+        // The test framework shows the output of `println!` only for failed tests.
+        let _ = writeln!(std::io::stdout(), "update KNOWN_SEEDS in {}: (Bug::{bug:?}, {seed}),", file!());
+    }
+    found.is_some()
+}
+
 #[test]
 fn every_deliberate_bug_is_found() {
     let bugs: Vec<Bug> = Bug::ALL.iter().copied().filter(|bug| !RARE_BUGS.contains(bug)).collect();
@@ -68,8 +118,7 @@ fn every_deliberate_bug_is_found() {
     let search = || {
         let mut missed = Vec::new();
         while let Some(&bug) = bugs.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let settings = Settings { bug: Some(bug), ..settings(5) };
-            if !(1..=SEEDS_MAX).any(|seed| run(seed, &settings).violation.is_some()) {
+            if !is_found(bug) {
                 missed.push(bug);
             }
         }
