@@ -1,4 +1,4 @@
-//! Tests of the command table, the parser and its errors, and docs/commands.md.
+//! Tests of the command table, the parser and its errors, and the command reference.
 
 use super::*;
 use crate::id::{NodeId, ShardId};
@@ -243,16 +243,22 @@ fn snapshot_commands_are_parsed() {
     }
 }
 
+/// A page of the command reference has its rules above this line, and generated text below it.
+const GENERATED_MARK: &str =
+    "<!-- The rest is generated from the command table: QUORATE_BLESS=1 cargo test -p quorate-protocol -->\n";
+
 #[test]
-fn docs_commands_md_matches_the_table() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/commands.md");
-    if std::env::var_os("QUORATE_BLESS").is_some() {
-        std::fs::write(path, markdown()).expect("docs/commands.md is writable");
+fn the_command_reference_matches_the_table() {
+    for (file, generated) in docs::reference_pages() {
+        let path = format!("{}/../docs/reference/commands/{file}", env!("CARGO_MANIFEST_DIR"));
+        let page = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"));
+        let (rules, on_disk) =
+            page.split_once(GENERATED_MARK).unwrap_or_else(|| panic!("{path} has no mark"));
+        if std::env::var_os("QUORATE_BLESS").is_some() {
+            std::fs::write(&path, [rules, GENERATED_MARK, &generated].concat())
+                .expect("the page is writable");
+        } else {
+            assert_eq!(on_disk, generated, "QUORATE_BLESS=1 cargo test -p quorate-protocol updates {path}");
+        }
     }
-    let on_disk = std::fs::read_to_string(path).expect("docs/commands.md is readable");
-    assert_eq!(
-        on_disk,
-        markdown(),
-        "run QUORATE_BLESS=1 cargo test -p quorate-protocol to update docs/commands.md"
-    );
 }
