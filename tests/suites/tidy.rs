@@ -1,7 +1,8 @@
 //! Checks rules for the source text: file lengths, comments, words, and which modules may import
 //! which others.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod imports;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -136,58 +137,11 @@ fn comments_are_narrow_and_use_todays_terms() {
     none("retired words", &retired);
 }
 
-/// Returns the modules of its own crate that a file imports: the names that follow `crate::`.
-fn imported_modules(source: &Source) -> BTreeSet<String> {
-    let lines = source.without_tests().lines().map(|line| line.split("//").next().unwrap_or_default());
-    let code: String = lines.collect();
-    let mut modules = BTreeSet::new();
-    for path in code.split("crate::").skip(1) {
-        // The path may begin with a list: `crate::{admin, clock}` imports two modules.
-        let list = path.strip_prefix('{').and_then(|list| list.split('}').next());
-        for path in list.unwrap_or(path).split(", ").take(if list.is_some() { usize::MAX } else { 1 }) {
-            modules.insert(path.trim().chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect());
-        }
-    }
-    modules
-}
-
-/// Returns, for each module in a directory, the other modules in this directory that it imports.
-fn imports_in(directory: &str) -> BTreeMap<String, BTreeSet<String>> {
-    let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for source in sources().iter().filter(|source| source.is_in(directory) && !source.name.contains("/tests"))
-    {
-        let path = source.name[directory.len()..].trim_end_matches(".rs");
-        let module = path.split('/').next().unwrap_or_default();
-        if !["lib", "main"].contains(&module) {
-            let others = imported_modules(source).into_iter().filter(|other| other != module);
-            imports.entry(module.to_owned()).or_default().extend(others);
-        }
-    }
-    imports
-}
-
 #[test]
-fn modules_import_each_other_in_one_direction() {
-    for (directory, importer, imported) in
-        [("engine/src/", "engine", "shard"), ("server/src/", "node", "peers")]
-    {
-        let imports = imports_in(directory);
-        assert!(imports[importer].contains(imported), "{imports:?}");
-        let cycle = without_leaves(imports);
-        assert!(cycle.is_empty(), "these modules of {directory} import each other in a cycle: {cycle:#?}");
-    }
-}
-
-/// Removes the modules that import none of the remaining modules, again and again. If modules are
-/// left at the end, they import each other in a cycle.
-fn without_leaves(mut imports: BTreeMap<String, BTreeSet<String>>) -> BTreeMap<String, BTreeSet<String>> {
-    loop {
-        let left: BTreeSet<String> = imports.keys().cloned().collect();
-        imports.retain(|_, others| others.iter().any(|other| left.contains(other)));
-        if imports.len() == left.len() {
-            return imports;
-        }
-    }
+fn imports_run_one_way_in_every_folder() {
+    let sources = sources();
+    let files = sources.iter().map(|source| (source.name.as_str(), source.text.as_str())).collect();
+    none("modules that import each other in a cycle", &imports::cycles(&files));
 }
 
 #[test]
