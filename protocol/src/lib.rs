@@ -23,6 +23,7 @@ pub mod live_messages;
 pub mod members;
 pub mod op;
 pub mod peer;
+mod push;
 pub mod reply;
 pub mod resources;
 pub mod resp;

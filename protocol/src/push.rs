@@ -1,0 +1,119 @@
+//! The form in which clients receive a `Push`: an array whose first element names its kind.
+//!
+//! RESP and binary frames carry the same arrays:
+//!
+//! | push | array |
+//! |---|---|
+//! | `Message` | `message topic id attempt body [group]` |
+//! | `Lost` | `lost name token` |
+//! | `Ended` | `ended topic [group]` |
+//! | `Live` | `message channel body`, `smessage channel body` or `pmessage pattern channel body` |
+
+use bytes::Bytes;
+
+use crate::live_messages::{LiveDelivery, LiveMessage};
+use crate::peer::{Delivery, EndedSubscription, LostLock, Push};
+use crate::reply::Reply::{self, Bulk, Int};
+
+impl Push {
+    /// Returns the elements of the array.
+    #[must_use]
+    pub fn encode(self) -> Vec<Reply> {
+        let kind = |name| Bulk(Bytes::from_static(name));
+        match self {
+            Self::Message(Delivery { topic, group, id, attempt, body }) => {
+                let values = [kind(b"message"), Bulk(topic), Reply::int(id), Int(attempt.into()), Bulk(body)];
+                values.into_iter().chain(group.map(Bulk)).collect()
+            }
+            Self::Lost(LostLock { name, token }) => vec![kind(b"lost"), Bulk(name), Reply::int(token)],
+            Self::Ended(EndedSubscription { topic, group }) => {
+                [kind(b"ended"), Bulk(topic)].into_iter().chain(group.map(Bulk)).collect()
+            }
+            Self::Live(LiveDelivery { pattern, message: LiveMessage { is_sharded, channel, body } }) => {
+                match pattern {
+                    Some(pattern) => vec![kind(b"pmessage"), Bulk(pattern), Bulk(channel), Bulk(body)],
+                    None if is_sharded => vec![kind(b"smessage"), Bulk(channel), Bulk(body)],
+                    None => vec![kind(b"message"), Bulk(channel), Bulk(body)],
+                }
+            }
+        }
+    }
+
+    /// Decodes the elements of an array. Returns `None` for an unknown kind or form. Clients ignore
+    /// such a push, because later releases may add kinds.
+    #[must_use]
+    pub fn decode(values: &[Reply]) -> Option<Self> {
+        let [Bulk(kind), fields @ ..] = values else { return None };
+        let live = |pattern: Option<&Bytes>, channel: &Bytes, body: &Bytes| {
+            let message =
+                LiveMessage { is_sharded: kind == "smessage", channel: channel.clone(), body: body.clone() };
+            Self::Live(LiveDelivery { pattern: pattern.cloned(), message })
+        };
+        Some(match (&kind[..], fields) {
+            (b"message", [Bulk(topic), Int(id), Int(attempt), Bulk(body), rest @ ..]) => {
+                let (id, attempt) = (u64::try_from(*id).ok()?, u32::try_from(*attempt).ok()?);
+                let group = optional_group(rest)?;
+                Self::Message(Delivery { topic: topic.clone(), group, id, attempt, body: body.clone() })
+            }
+            (b"lost", [Bulk(name), Int(token)]) => {
+                Self::Lost(LostLock { name: name.clone(), token: u64::try_from(*token).ok()? })
+            }
+            (b"ended", [Bulk(topic), rest @ ..]) => {
+                Self::Ended(EndedSubscription { topic: topic.clone(), group: optional_group(rest)? })
+            }
+            (b"message" | b"smessage", [Bulk(channel), Bulk(body)]) => live(None, channel, body),
+            (b"pmessage", [Bulk(pattern), Bulk(channel), Bulk(body)]) => live(Some(pattern), channel, body),
+            _ => return None,
+        })
+    }
+}
+
+/// Decodes the end of an array, which names the consumer group unless it is the default group.
+fn optional_group(values: &[Reply]) -> Option<Option<Bytes>> {
+    match values {
+        [] => Some(None),
+        [Bulk(group)] => Some(Some(group.clone())),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn array(text: &str) -> Vec<Reply> {
+        text.split_whitespace().map(|word| word.parse().map_or_else(|_| Reply::text(word), Int)).collect()
+    }
+
+    #[test]
+    fn each_push_has_its_documented_array() {
+        let message = |group| Delivery { topic: "t".into(), group, id: 7, attempt: 2, body: "b".into() };
+        let ended = |group| EndedSubscription { topic: "t".into(), group };
+        let live = |pattern, is_sharded| LiveDelivery {
+            pattern,
+            message: LiveMessage { is_sharded, channel: "c".into(), body: "b".into() },
+        };
+        for (text, push) in [
+            ("message t 7 2 b", Push::Message(message(None))),
+            ("message t 7 2 b g", Push::Message(message(Some("g".into())))),
+            ("lost l 9", Push::Lost(LostLock { name: "l".into(), token: 9 })),
+            ("ended t", Push::Ended(ended(None))),
+            ("ended t g", Push::Ended(ended(Some("g".into())))),
+            ("message c b", Push::Live(live(None, false))),
+            ("smessage c b", Push::Live(live(None, true))),
+            ("pmessage c* c b", Push::Live(live(Some("c*".into()), false))),
+        ] {
+            assert_eq!(push.clone().encode(), array(text));
+            assert_eq!(Push::decode(&array(text)), Some(push));
+        }
+    }
+
+    #[test]
+    fn unknown_and_malformed_pushes_are_not_decoded() {
+        for text in
+            ["", "1", "new t", "lost l -1", "ended t g h", "message t -7 2 b", "message t 7 4294967296 b"]
+        {
+            assert_eq!(Push::decode(&array(text)), None, "{text}");
+        }
+    }
+}
