@@ -4,7 +4,12 @@
 
 use std::time::Duration;
 
-use crate::{Client, Error, HeldLock, Node, Set, ShardInfo, ShardStatus};
+use crate::client::Client;
+use crate::cluster_status::{ShardInfo, ShardStatus};
+use crate::error::Error;
+use crate::keys::Set;
+use crate::locks::HeldLock;
+use crate::single_node::Node;
 
 /// The former name of [`HeldLock`].
 #[deprecated(note = "use `HeldLock`")]

@@ -2,9 +2,10 @@
 
 use quorate_protocol::reply::Reply;
 
+use crate::client::Client;
 use crate::decode::{Fields, list, number, optional, text, unexpected};
-use crate::pending_requests::RetryPolicy;
-use crate::{Client, Error};
+use crate::error::Error;
+use crate::transport::RetryPolicy;
 
 /// The status of a node, from STATUS.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,36 +1,11 @@
-//! Encodes command arguments and decodes replies.
+//! Decodes replies.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
 
 use bytes::Bytes;
 use quorate_protocol::reply::Reply;
 
 use crate::error::Error;
-
-/// Adds an option and its value to a command's arguments, unless the value is `None`.
-pub(crate) fn option(args: &mut Vec<Bytes>, name: &'static str, value: Option<impl Display>) {
-    if let Some(value) = value {
-        args.push(Bytes::from_static(name.as_bytes()));
-        args.push(Bytes::from(value.to_string()));
-    }
-}
-
-/// Adds an option and its value to a command's arguments, unless the value is `None`. The value may
-/// be any bytes.
-pub(crate) fn option_bytes(args: &mut Vec<Bytes>, name: &'static str, value: Option<Bytes>) {
-    if let Some(value) = value {
-        args.push(Bytes::from_static(name.as_bytes()));
-        args.push(value);
-    }
-}
-
-/// Adds an option without a value to a command's arguments if `wanted` is true.
-pub(crate) fn flag(args: &mut Vec<Bytes>, name: &'static str, wanted: bool) {
-    if wanted {
-        args.push(Bytes::from_static(name.as_bytes()));
-    }
-}
 
 pub(crate) fn unexpected(reply: Reply) -> Error {
     Error::Unexpected(Box::new(reply))
@@ -47,11 +22,11 @@ pub(crate) fn number(reply: Reply) -> Result<u64, Error> {
     }
 }
 
-pub(crate) fn yes(reply: Reply) -> Result<bool, Error> {
+pub(crate) fn boolean(reply: Reply) -> Result<bool, Error> {
     Ok(int(reply)? == 1)
 }
 
-pub(crate) fn done(reply: Reply) -> Result<(), Error> {
+pub(crate) fn ok(reply: Reply) -> Result<(), Error> {
     if reply == Reply::OK { Ok(()) } else { Err(unexpected(reply)) }
 }
 

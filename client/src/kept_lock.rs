@@ -9,17 +9,17 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Sleep, sleep};
 
-use crate::lost_locks::LossWatch;
-use crate::{Error, HeldLock};
+use crate::error::Error;
+use crate::locks::HeldLock;
 
 /// The pause before a failed renewal is retried.
 const RENEWAL_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A timer that ends when the lease of the lock ends. It is set 1 % shorter than the lease, because
 /// the clock of this machine may run slower than the clocks of the cluster.
-type Lease = Pin<Box<Sleep>>;
+type LeaseTimer = Pin<Box<Sleep>>;
 
-fn lease(ttl: Duration) -> Lease {
+fn lease_timer(ttl: Duration) -> LeaseTimer {
     Box::pin(sleep(ttl.mul_f64(0.99)))
 }
 
@@ -59,10 +59,11 @@ impl HeldLock {
     /// # Errors
     /// See [`Error`].
     pub async fn keep(self, ttl: Duration) -> Result<Option<KeptLock>, Error> {
-        let mut loss_watch = LossWatch::new(self.client().shared(), self.name().clone(), self.token());
+        let lost_locks = &self.client().transport().subscribers.lost_locks;
+        let mut loss_watch = lost_locks.watch(self.name().clone(), self.token());
         // The timer starts before the renewal is sent, so it never ends later than the lease in the
         // cluster.
-        let (first, epoch) = (lease(ttl), self.client().connections());
+        let (first, renewed_on) = (lease_timer(ttl), self.client().connections());
         if renew(&self, ttl).await?.is_some() {
             return Ok(None);
         }
@@ -72,7 +73,7 @@ impl HeldLock {
         let renewal = tokio::spawn(async move {
             let reason = tokio::select! {
                 () = loss_watch.lost() => "its lease has ended, or LOCKFORCE released it",
-                reason = keep_renewed(&renewed, ttl, first, epoch) => reason,
+                reason = keep_renewed(&renewed, ttl, first, renewed_on) => reason,
             };
             // `send` fails only if the `KeptLock` was dropped. Then nobody needs the reason.
             let _ = report.send(Some(reason));
@@ -130,20 +131,24 @@ impl Drop for KeptLock {
 
 /// Renews the lock again and again, until the lock is lost or its lease ends. Returns the reason.
 ///
-/// The cluster reports the loss of the lock to the connection that renewed it last; `epoch` is the
-/// number of this connection. So after a reconnect, the lock is renewed at once, on the new
-/// connection.
-async fn keep_renewed(held: &HeldLock, ttl: Duration, mut lease: Lease, mut epoch: u64) -> &'static str {
+/// The cluster reports the loss of the lock to the connection that renewed it last, which has the
+/// number `renewed_on`. So after a reconnect, the lock is renewed at once, on the new connection.
+async fn keep_renewed(
+    held: &HeldLock,
+    ttl: Duration,
+    mut lease: LeaseTimer,
+    mut renewed_on: u64,
+) -> &'static str {
     const RAN_OUT: &str = "no node replied before its lease ended";
     let mut pause = ttl / 3;
     loop {
         tokio::select! {
             () = &mut lease => return RAN_OUT,
             () = sleep(pause) => {}
-            () = held.client().shared().reconnected(epoch) => {}
+            _ = held.client().transport().state.reconnected(renewed_on) => {}
         }
-        let fresh = self::lease(ttl);
-        epoch = held.client().connections();
+        let fresh = lease_timer(ttl);
+        renewed_on = held.client().connections();
         let renewed = tokio::select! {
             () = &mut lease => return RAN_OUT,
             renewed = renew(held, ttl) => renewed,

@@ -5,13 +5,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_protocol::reply::Reply;
 
-use crate::decode::{bytes, flag, int, list, number, option, optional, unexpected, yes};
-use crate::pending_requests::RetryPolicy;
-use crate::retries::millis;
-use crate::{Client, Error};
+use crate::arguments::{flag, millis, option};
+use crate::client::Client;
+use crate::decode::{boolean, bytes, int, list, number, ok, optional, unexpected};
+use crate::error::Error;
+use crate::transport::RetryPolicy;
 
 #[derive(Debug, Clone, Copy, Default)]
-enum When {
+enum Condition {
     #[default]
     Always,
     Absent,
@@ -30,7 +31,7 @@ enum Expiry {
 /// Options of [`Client::set`]: conditions and expiry. Default: no condition, no expiry.
 #[derive(Debug, Clone, Default)]
 pub struct Set {
-    when: When,
+    condition: Condition,
     expiry: Expiry,
     fence: Option<(Bytes, u64)>,
 }
@@ -39,21 +40,21 @@ impl Set {
     /// Writes only if the key does not exist.
     #[must_use]
     pub fn if_absent(mut self) -> Self {
-        self.when = When::Absent;
+        self.condition = Condition::Absent;
         self
     }
 
     /// Writes only if the key exists.
     #[must_use]
     pub fn if_present(mut self) -> Self {
-        self.when = When::Present;
+        self.condition = Condition::Present;
         self
     }
 
     /// Writes only if the key has this version. 0 means that the key does not exist.
     #[must_use]
     pub fn if_version(mut self, version: u64) -> Self {
-        self.when = When::Version(version);
+        self.condition = Condition::Version(version);
         self
     }
 
@@ -82,11 +83,11 @@ impl Set {
 
     pub(crate) fn args(self, key: Bytes, value: Bytes) -> Vec<Bytes> {
         let mut args = vec![key, value];
-        match self.when {
-            When::Always => {}
-            When::Absent => flag(&mut args, "NX", true),
-            When::Present => flag(&mut args, "XX", true),
-            When::Version(version) => option(&mut args, "IFVER", Some(version)),
+        match self.condition {
+            Condition::Always => {}
+            Condition::Absent => flag(&mut args, "NX", true),
+            Condition::Present => flag(&mut args, "XX", true),
+            Condition::Version(version) => option(&mut args, "IFVER", Some(version)),
         }
         match self.expiry {
             Expiry::Never => {}
@@ -126,7 +127,7 @@ pub enum Ttl {
 fn versioned(reply: Reply) -> Result<(Option<Bytes>, u64, bool), Error> {
     let Reply::Array(fields) = &reply else { return Err(unexpected(reply)) };
     let [value, version, lead] = &fields[..] else { return Err(unexpected(reply)) };
-    Ok((optional(value.clone(), bytes)?, number(version.clone())?, yes(lead.clone())?))
+    Ok((optional(value.clone(), bytes)?, number(version.clone())?, boolean(lead.clone())?))
 }
 
 impl Client {
@@ -210,10 +211,7 @@ impl Client {
         pairs: impl IntoIterator<Item = (K, V)>,
     ) -> Result<(), Error> {
         let args = pairs.into_iter().flat_map(|(key, value)| [key.into(), value.into()]).collect();
-        match self.send("MSET", args, RetryPolicy::InSession).await? {
-            reply if reply == Reply::OK => Ok(()),
-            other => Err(unexpected(other)),
-        }
+        ok(self.send("MSET", args, RetryPolicy::InSession).await?)
     }
 
     /// SET with GET: writes a key and returns the previous value, even if a condition does not
@@ -268,7 +266,7 @@ impl Client {
     /// See [`Error`].
     pub async fn expire(&self, key: impl Into<Bytes>, time: Duration) -> Result<bool, Error> {
         let args = vec![key.into(), Bytes::from(millis(time).to_string())];
-        yes(self.send("PEXPIRE", args, RetryPolicy::InSession).await?)
+        boolean(self.send("PEXPIRE", args, RetryPolicy::InSession).await?)
     }
 
     /// PTTL: returns the remaining time of a key.

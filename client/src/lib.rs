@@ -69,188 +69,37 @@
 #![warn(missing_docs)]
 
 mod aliases;
+mod arguments;
+mod client;
 mod cluster_status;
-mod connection;
 mod decode;
 mod error;
 mod kept_lock;
 mod keys;
 mod live_messages;
 mod locks;
-mod lost_locks;
-mod multi_shard_writes;
-mod pending_requests;
+mod options;
 mod queues;
 mod raw_command;
-mod retries;
-mod shard_session;
+mod renewed_subscription;
 mod single_node;
 mod subscription;
 mod transaction;
-
-use std::sync::Arc;
-use std::time::Duration;
-
-use bytes::Bytes;
-use quorate_protocol::reply::Reply;
+mod transport;
 
 #[allow(deprecated, reason = "programs of the first release use these names")]
 #[doc(hidden)]
 pub use aliases::{GroupStatus, Held, PartitionInfo};
+pub use client::Client;
 pub use cluster_status::{Member, ShardInfo, ShardStatus, SnapshotInfo, Status};
 pub use error::Error;
 pub use kept_lock::KeptLock;
 pub use keys::{Filled, Set, Ttl};
 pub use live_messages::{ChannelMessage, ChannelSubscription};
 pub use locks::{HeldLock, Holder, Lock, LockInfo, Waiter};
+pub use options::Options;
 pub use queues::{Fetch, GroupInfo, Message, Origin, Publish, StoredMessage, TopicInfo, TopicSettings};
 pub use quorate_protocol::reply::{self, Code};
 pub use single_node::Node;
 pub use subscription::{Subscribe, Subscription};
 pub use transaction::Transaction;
-
-use connection::{Shared, request};
-use pending_requests::RetryPolicy;
-
-/// Time limits of a client.
-#[derive(Debug, Clone)]
-pub struct Options {
-    /// Time limit of a call. If the command itself may wait (LOCK with a wait, FETCH with a block),
-    /// then this waiting time is added to the limit. `None`: no limit. Default: 30 s.
-    pub timeout: Option<Duration>,
-    /// How long the client retries a command if the error guarantees that the command had no
-    /// effect. With 0, the client returns such an error at once. Default: 5 s, which is longer than
-    /// an election.
-    pub retry: Duration,
-    /// How long a node may send nothing, and how long connecting may take, before the client
-    /// connects to the next node. Default: 3 s.
-    pub silence: Duration,
-    /// Time limit of [`Client::connect`]. Default: 10 s.
-    pub connect: Duration,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Self {
-            timeout: Some(Duration::from_secs(30)),
-            retry: Duration::from_secs(5),
-            silence: Duration::from_secs(3),
-            connect: Duration::from_secs(10),
-        }
-    }
-}
-
-/// Closes the client when the last clone of a [`Client`] is dropped.
-#[derive(Debug)]
-struct Handle {
-    shared: Arc<Shared>,
-}
-
-impl Drop for Handle {
-    fn drop(&mut self) {
-        self.shared.close();
-    }
-}
-
-/// A client of a cluster. Clones are cheap and share the connection; any number of tasks may use
-/// it. The [crate documentation](crate) explains connections and retries.
-#[derive(Debug, Clone)]
-pub struct Client {
-    handle: Arc<Handle>,
-}
-
-impl Client {
-    /// Connects to the first node that replies, and opens a client session in shard 0, with default
-    /// [`Options`]. Addresses are `host:port` of client ports. Must be called within a tokio
-    /// runtime.
-    ///
-    /// # Errors
-    /// `Unreachable` if no node serves clients within [`Options::connect`].
-    pub async fn connect<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> Result<Self, Error> {
-        Self::connect_with(addresses, Options::default()).await
-    }
-
-    /// Connects like [`Client::connect`], with other options.
-    ///
-    /// # Errors
-    /// As [`Client::connect`].
-    pub async fn connect_with<A: Into<String>>(
-        addresses: impl IntoIterator<Item = A>,
-        options: Options,
-    ) -> Result<Self, Error> {
-        let addresses: Vec<String> = addresses.into_iter().map(Into::into).collect();
-        if addresses.is_empty() {
-            return Err(Error::Usage(
-                "give at least one address, host:port of a node's client port".to_owned(),
-            ));
-        }
-        let connect_timeout = options.connect;
-        let shared = Arc::new(Shared::new(addresses, options));
-        tokio::spawn(Arc::clone(&shared).run());
-        let client = Self { handle: Arc::new(Handle { shared }) };
-        match tokio::time::timeout(connect_timeout, client.shared().ready()).await {
-            Ok(()) => Ok(client),
-            Err(_) => Err(Error::Unreachable(client.shared().state.borrow().errors())),
-        }
-    }
-
-    pub(crate) fn shared(&self) -> &Arc<Shared> {
-        &self.handle.shared
-    }
-
-    /// Closes the client and all its clones. Calls that have no reply yet fail. A write that may
-    /// have taken effect fails with [`Error::InDoubt`].
-    pub fn close(&self) {
-        self.shared().close();
-    }
-
-    /// Returns how many connections the client has opened so far. If this number has risen since a
-    /// lock was acquired with [`Lock::owned_by_connection`], then the lock is lost.
-    #[must_use]
-    pub fn connections(&self) -> u64 {
-        self.shared().state.borrow().epoch
-    }
-
-    pub(crate) async fn send(
-        &self,
-        verb: &str,
-        args: Vec<Bytes>,
-        retry_policy: RetryPolicy,
-    ) -> Result<Reply, Error> {
-        retries::send(self.shared(), request(verb, args, retry_policy)).await
-    }
-
-    pub(crate) async fn send_waiting(
-        &self,
-        verb: &str,
-        args: Vec<Bytes>,
-        retry_policy: RetryPolicy,
-        wait: Duration,
-    ) -> Result<Reply, Error> {
-        let request = pending_requests::Request { wait, ..request(verb, args, retry_policy) };
-        retries::send(self.shared(), request).await
-    }
-
-    /// PING: checks that the node replies.
-    ///
-    /// # Errors
-    /// `Timeout` if no reply arrives in time.
-    pub async fn ping(&self) -> Result<(), Error> {
-        self.send("PING", Vec::new(), RetryPolicy::Read).await.map(|_| ())
-    }
-
-    /// Subscribes to a topic. The cluster then sends messages to this client without further
-    /// requests. It pauses while `prefetch` messages are unacknowledged. A client can have one
-    /// subscription for each topic and group.
-    ///
-    /// # Errors
-    /// `Usage` if the client already has a subscription for the topic and group. If the cluster
-    /// rejects the subscription, then [`Subscription::next`] returns the error.
-    pub async fn subscribe(
-        &self,
-        topic: impl Into<Bytes>,
-        options: Subscribe,
-    ) -> Result<Subscription, Error> {
-        Subscription::start(self, topic.into(), options).await
-    }
-}

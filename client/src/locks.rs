@@ -5,10 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_protocol::reply::Reply;
 
-use crate::decode::{Fields, bytes, flag, int, list, number, option, option_bytes, optional, text, yes};
-use crate::pending_requests::RetryPolicy;
-use crate::retries::millis;
-use crate::{Client, Error};
+use crate::arguments::{flag, millis, option, option_bytes};
+use crate::client::Client;
+use crate::decode::{Fields, boolean, bytes, int, list, number, optional, text};
+use crate::error::Error;
+use crate::transport::RetryPolicy;
 
 /// Options of [`Client::lock`].
 #[derive(Debug, Clone)]
@@ -153,7 +154,7 @@ impl HeldLock {
     }
 
     pub(crate) async fn release(&self) -> Result<bool, Error> {
-        yes(self.client.send("UNLOCK", self.args(), self.retry_policy()).await?)
+        boolean(self.client.send("UNLOCK", self.args(), self.retry_policy()).await?)
     }
 }
 
@@ -273,7 +274,7 @@ impl Client {
     /// # Errors
     /// See [`Error`].
     pub async fn is_held(&self, name: impl Into<Bytes>, token: u64) -> Result<bool, Error> {
-        yes(self.send("FENCE", vec![name.into(), token.to_string().into()], RetryPolicy::Read).await?)
+        boolean(self.send("FENCE", vec![name.into(), token.to_string().into()], RetryPolicy::Read).await?)
     }
 
     /// LOCKINFO: returns the holders and waiters of a lock.

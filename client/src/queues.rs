@@ -4,25 +4,16 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use quorate_protocol::limits::REDRIVE_TIMEOUT;
-use quorate_protocol::limits::{MANY_MAX, TOPICS_COUNT_MAX};
-use quorate_protocol::op::DEFAULT_GROUP;
+use quorate_protocol::limits::{MANY_MAX, REDRIVE_TIMEOUT, TOPICS_COUNT_MAX};
 use quorate_protocol::reply::Reply;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use crate::decode::{
-    Fields, bytes, done, flag, list, number, option, option_bytes, optional, unexpected, yes,
-};
-use crate::pending_requests::RetryPolicy;
-use crate::retries::millis;
-use crate::{Client, Error};
-
-/// Returns a consumer group in the form in which this crate stores it: `None` for the default
-/// group, otherwise its name.
-pub(crate) fn group_option(group: impl Into<Bytes>) -> Option<Bytes> {
-    Some(group.into()).filter(|group| group != DEFAULT_GROUP)
-}
+use crate::arguments::{flag, group_option, millis, option, option_bytes};
+use crate::client::Client;
+use crate::decode::{Fields, boolean, bytes, list, number, ok, optional, unexpected};
+use crate::error::Error;
+use crate::transport::RetryPolicy;
 
 /// Options of [`Client::publish`].
 #[derive(Debug, Clone, Default)]
@@ -452,7 +443,7 @@ impl Client {
     /// # Errors
     /// See [`Error`].
     pub async fn ack(&self, message: &Message) -> Result<bool, Error> {
-        yes(self.send("ACK", message.args(), RetryPolicy::InSession).await?)
+        boolean(self.send("ACK", message.args(), RetryPolicy::InSession).await?)
     }
 
     /// ACK: acknowledges several deliveries. Returns how many were acknowledged by this call. The
@@ -484,7 +475,7 @@ impl Client {
     /// # Errors
     /// See [`Error`].
     pub async fn nack(&self, message: &Message, delay: Option<Duration>) -> Result<bool, Error> {
-        yes(self.send("NACK", message.nack_args(delay), RetryPolicy::InSession).await?)
+        boolean(self.send("NACK", message.nack_args(delay), RetryPolicy::InSession).await?)
     }
 
     /// NACK KEEP: returns a message that this consumer does not process, for example because it
@@ -496,7 +487,7 @@ impl Client {
     pub async fn release(&self, message: &Message, delay: Duration) -> Result<bool, Error> {
         let mut args = message.nack_args(Some(delay));
         flag(&mut args, "KEEP", true);
-        yes(self.send("NACK", args, RetryPolicy::InSession).await?)
+        boolean(self.send("NACK", args, RetryPolicy::InSession).await?)
     }
 
     /// NACK DEAD: moves the message to the topic for dead letters
@@ -508,7 +499,7 @@ impl Client {
     pub async fn reject(&self, message: &Message) -> Result<bool, Error> {
         let mut args = message.args();
         flag(&mut args, "DEAD", true);
-        yes(self.send("NACK", args, RetryPolicy::InSession).await?)
+        boolean(self.send("NACK", args, RetryPolicy::InSession).await?)
     }
 
     /// EXTEND: gives this consumer the time `lease`, counted from now, to acknowledge the message.
@@ -526,7 +517,7 @@ impl Client {
     /// # Errors
     /// See [`Error`].
     pub async fn set_topic(&self, topic: impl Into<Bytes>, settings: TopicSettings) -> Result<(), Error> {
-        done(self.send("QSET", settings.args(topic.into()), RetryPolicy::InSession).await?)
+        ok(self.send("QSET", settings.args(topic.into()), RetryPolicy::InSession).await?)
     }
 
     /// QINFO: returns the state and settings of a topic, or `None` if the topic does not exist.
@@ -607,7 +598,7 @@ impl Client {
     ) -> Result<(), Error> {
         let from = Bytes::from_static(if from_start { b"START" } else { b"NOW" });
         let args = vec![topic.into(), group.into(), Bytes::from_static(b"FROM"), from];
-        done(self.send("GROUPADD", args, RetryPolicy::InSession).await?)
+        ok(self.send("GROUPADD", args, RetryPolicy::InSession).await?)
     }
 
     /// GROUPDEL: removes a consumer group. Messages that no other group needs are deleted. Returns
@@ -620,7 +611,7 @@ impl Client {
         topic: impl Into<Bytes>,
         group: impl Into<Bytes>,
     ) -> Result<bool, Error> {
-        yes(self.send("GROUPDEL", vec![topic.into(), group.into()], RetryPolicy::InSession).await?)
+        boolean(self.send("GROUPDEL", vec![topic.into(), group.into()], RetryPolicy::InSession).await?)
     }
 }
 

@@ -1,17 +1,17 @@
 //! Sends any command as a list of words, for commands that have no typed method.
 
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_protocol::command::{Command, ConnectionCommand, find, parse};
+use quorate_protocol::command::{Command, ConnectionCommand, parse};
 use quorate_protocol::id::ShardId;
 use quorate_protocol::live_messages::LiveCommand;
 use quorate_protocol::op::{Extend, Nack, Op, Receipt, Renew, Unlock};
 use quorate_protocol::reply::Reply;
 
-use crate::pending_requests::{Request, RetryPolicy};
-use crate::{Client, Error, retries};
+use crate::client::Client;
+use crate::error::Error;
+use crate::transport::{Request, RetryPolicy, take_opcode};
 
 impl Client {
     /// Sends any command of docs/commands.md and returns the reply. The first word is the name of
@@ -26,24 +26,16 @@ impl Client {
         let mut args: Vec<Bytes> = words.into_iter().map(Into::into).collect();
         // If the client cannot parse the command, a newer node may still know it. So the client
         // sends it, but never resends it.
-        let (retry_policy, wait) =
-            parse(&args).map_or(Ok((RetryPolicy::Never, 0)), |command| kind_of(&command))?;
-        let mut opcode = 0;
-        if let Some(spec) = args.first().and_then(|verb| find(verb)) {
-            opcode = spec.number;
-            args.remove(0);
-        }
-        let wait = Duration::from_millis(wait);
-        let shard = ShardId(0);
-        let request =
-            Request { opcode, args, retry_policy, shard, wait, may_have_effect: AtomicBool::new(false) };
-        retries::send(self.shared(), request).await
+        let (retry_policy, wait_ms) =
+            parse(&args).map_or(Ok((RetryPolicy::Never, 0)), |command| policy_and_wait_ms(&command))?;
+        let (opcode, wait) = (take_opcode(&mut args), Duration::from_millis(wait_ms));
+        self.transport().send(Request { opcode, args, retry_policy, shard: ShardId(0), wait }).await
     }
 }
 
 /// Returns whether a command may be resent, and how long it may wait at the server, in
 /// milliseconds.
-fn kind_of(command: &Command) -> Result<(RetryPolicy, u64), Error> {
+fn policy_and_wait_ms(command: &Command) -> Result<(RetryPolicy, u64), Error> {
     let usage = |text: &str| Err(Error::Usage(text.to_owned()));
     match command {
         Command::Op(Op::Sub(_) | Op::Unsub(_)) => {
@@ -126,11 +118,18 @@ mod tests {
         for (line, expected) in cases {
             let words: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
             let command = parse(&words).expect("a command");
-            assert_eq!(kind_of(&command).map(|(retry_policy, _)| retry_policy), Ok(expected), "{line}");
+            assert_eq!(
+                policy_and_wait_ms(&command).map(|(retry_policy, _)| retry_policy),
+                Ok(expected),
+                "{line}"
+            );
         }
         for line in ["SUB t", "SESSION OPEN", "QUIT"] {
             let words: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
-            assert!(matches!(kind_of(&parse(&words).expect("a command")), Err(Error::Usage(_))), "{line}");
+            assert!(
+                matches!(policy_and_wait_ms(&parse(&words).expect("a command")), Err(Error::Usage(_))),
+                "{line}"
+            );
         }
     }
 }

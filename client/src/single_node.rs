@@ -7,16 +7,17 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use quorate_protocol::command::{Command, find, parse};
+use quorate_protocol::command::{Command, parse};
 use quorate_protocol::frame::{self, Frame, RequestFrame};
 use quorate_protocol::reply::Reply;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::Error;
 use crate::cluster_status::{self, Member, ShardInfo, SnapshotInfo, Status};
 use crate::decode;
+use crate::error::Error;
+use crate::transport::take_opcode;
 
 /// A connection to one node, for commands that this node answers alone, such as STATUS. For all
 /// other commands use [`crate::Client`].
@@ -57,11 +58,7 @@ impl Node {
                 "this command needs the whole cluster; send it with a Client".to_owned(),
             ));
         }
-        let mut opcode = 0;
-        if let Some(spec) = args.first().and_then(|verb| find(verb)) {
-            opcode = spec.number;
-            args.remove(0);
-        }
+        let opcode = take_opcode(&mut args);
         self.correlation += 1;
         let correlation = self.correlation;
         let mut out = Vec::new();
@@ -125,7 +122,7 @@ impl Node {
     /// # Errors
     /// See [`Node::call`].
     pub async fn snapshot(&mut self) -> Result<(), Error> {
-        decode::done(self.call(["SNAPSHOT"]).await?)
+        decode::ok(self.call(["SNAPSHOT"]).await?)
     }
 
     /// SNAPSHOT LIST: returns the newest snapshot of each shard that the node holds.

@@ -1,6 +1,5 @@
 //! Transactions: commands that take effect together or not at all.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,12 +8,15 @@ use quorate_protocol::id::ShardId;
 use quorate_protocol::op::{Op, shard_of};
 use quorate_protocol::reply::Reply;
 
-use crate::connection::request;
-use crate::decode::{list, option, optional};
-use crate::locks::token_args;
-use crate::pending_requests::{Request, RetryPolicy};
+use crate::arguments::{millis, option};
+use crate::client::Client;
+use crate::decode::{list, optional};
+use crate::error::Error;
+use crate::keys::Set;
+use crate::locks::{Lock, token_args};
+use crate::queues::{Message, Publish};
 use crate::raw_command::retry_policy;
-use crate::{Client, Error, Lock, Message, Publish, Set, retries};
+use crate::transport::{Request, RetryPolicy};
 
 /// A transaction: commands that take effect together, or not at all. [`Client::transaction`] begins
 /// one, and [`Transaction::exec`] sends it.
@@ -131,7 +133,7 @@ impl Transaction {
     /// aborted.
     pub fn renew(self, name: impl Into<Bytes>, token: u64, ttl: Duration) -> Self {
         let mut args = token_args(name.into(), None, token);
-        option(&mut args, "TTL", Some(retries::millis(ttl)));
+        option(&mut args, "TTL", Some(millis(ttl)));
         self.add("RENEW", args)
     }
 
@@ -150,30 +152,29 @@ impl Transaction {
     /// it contains an ACK, you can safely call `exec` again: if the first attempt took effect, then
     /// the message is already acknowledged, so the ACK aborts the second attempt.
     pub async fn exec(&self) -> Result<Option<Vec<Reply>>, Error> {
-        let shared = self.client.shared();
-        let (shard, retry_policy) = self.shard_and_kind(shared.shards.load(Ordering::Relaxed));
+        let transport = self.client.transport();
+        let (shard, retry_policy) = self.shard_and_policy(transport.shards());
         let commands = self.commands.iter().map(Vec::as_slice).collect();
         let args = ExecArgs { watched: self.watched.clone(), commands }.encode();
-        let request =
-            Request { shard, may_have_effect: AtomicBool::new(false), ..request("EXEC", args, retry_policy) };
-        optional(retries::send(shared, request).await?, |replies| list(replies, Ok))
+        let request = Request { shard, ..Request::new("EXEC", args, retry_policy) };
+        optional(transport.send(request).await?, |replies| list(replies, Ok))
     }
 
     /// Returns the shard of the first key, lock or topic in the transaction, and whether the
     /// transaction may be resent. If another key, lock or topic belongs to another shard, the node
     /// rejects the transaction.
-    fn shard_and_kind(&self, shards: u16) -> (ShardId, RetryPolicy) {
+    fn shard_and_policy(&self, shards: u16) -> (ShardId, RetryPolicy) {
         let mut shard = self.watched.first().map(|(key, _)| shard_of(key, shards));
-        let mut kind = RetryPolicy::InSession;
+        let mut policy = RetryPolicy::InSession;
         for words in &self.commands {
             // A command that the client cannot parse is skipped here, because it is still sent: the
             // node then rejects it and explains the error.
             let Ok(Command::Op(op)) = parse(words) else { continue };
             shard = shard.or_else(|| op.shards(shards).pop_first());
             if matches!(&op, Op::Fetch(fetch) if !fetch.detached) || retry_policy(&op) == RetryPolicy::Never {
-                kind = RetryPolicy::IfRefused;
+                policy = RetryPolicy::IfRefused;
             }
         }
-        (shard.unwrap_or(ShardId(0)), kind)
+        (shard.unwrap_or(ShardId(0)), policy)
     }
 }

@@ -14,12 +14,21 @@ use std::collections::BTreeSet;
 use quorate_protocol::id::{ClientId, ClientSeq};
 use quorate_protocol::limits::CLIENT_WINDOW;
 
+#[derive(Debug, Default, Clone, Copy)]
+enum State {
+    /// No session was opened yet, or the last one has ended.
+    #[default]
+    Absent,
+    /// The client must send SESSION RESUME before it sends more requests in the session.
+    Suspended(ClientId),
+    /// The session is open on the current connection.
+    Open(ClientId),
+}
+
 /// The client session in one shard. In it, a repeated request takes effect only once.
 #[derive(Debug, Default)]
-pub(crate) struct ShardSession {
-    id: Option<ClientId>,
-    /// True if the session is open on the current connection.
-    is_open: bool,
+pub(super) struct ShardSession {
+    state: State,
     /// Sequence numbers of requests whose outcome the caller does not know yet.
     pending_seqs: BTreeSet<u64>,
     last_seq: u64,
@@ -28,26 +37,26 @@ pub(crate) struct ShardSession {
 }
 
 impl ShardSession {
-    /// Returns the id of the client session, even if the session is suspended. Returns `None` if no
-    /// session was opened yet, or if the last one has ended.
-    pub(crate) fn id(&self) -> Option<ClientId> {
-        self.id
+    pub(super) fn id(&self) -> Option<ClientId> {
+        match self.state {
+            State::Absent => None,
+            State::Suspended(id) | State::Open(id) => Some(id),
+        }
     }
 
-    /// Returns whether the session is open on the current connection.
-    pub(crate) fn is_open(&self) -> bool {
-        self.is_open
+    pub(super) fn is_open(&self) -> bool {
+        matches!(self.state, State::Open(_))
     }
 
     /// Returns whether the session has requests without a known outcome. The client must then keep
     /// it open.
-    pub(crate) fn is_in_use(&self) -> bool {
+    pub(super) fn is_in_use(&self) -> bool {
         !self.pending_seqs.is_empty()
     }
 
     /// Assigns the next sequence number. Returns `None` if this number would be `CLIENT_WINDOW` or
     /// more above the number of the oldest pending request, because the cluster would reject it.
-    pub(crate) fn take_seq(&mut self) -> Option<u64> {
+    pub(super) fn take_seq(&mut self) -> Option<u64> {
         let seq = self.last_seq + 1;
         let lowest = self.pending_seqs.first().copied().unwrap_or(seq);
         if seq - lowest >= CLIENT_WINDOW {
@@ -60,45 +69,39 @@ impl ShardSession {
 
     /// Removes a number from the pending numbers, because the caller knows the outcome of the
     /// request or has dropped the call.
-    pub(crate) fn release_seq(&mut self, seq: u64) {
+    pub(super) fn release_seq(&mut self, seq: u64) {
         self.pending_seqs.remove(&seq);
     }
 
     /// Returns the fields of a request frame that belong to the session: the session id, the
     /// sequence number of the request, and the lowest sequence number of all pending requests.
     /// Returns `None` while the session is not open.
-    pub(crate) fn client_seq(&self, seq: u64) -> Option<ClientSeq> {
-        let client = self.id.filter(|_| self.is_open)?;
+    pub(super) fn client_seq(&self, seq: u64) -> Option<ClientSeq> {
+        let State::Open(client) = self.state else { return None };
         let lowest = self.pending_seqs.first().copied().unwrap_or(seq).min(seq);
         Some(ClientSeq { client, seq, lowest })
     }
 
-    /// Marks the session as open on the current connection.
-    pub(crate) fn opened(&mut self, id: ClientId) {
-        self.id = Some(id);
-        self.is_open = true;
+    pub(super) fn opened(&mut self, id: ClientId) {
+        self.state = State::Open(id);
     }
 
-    /// Suspends the session. The client must send SESSION RESUME before it sends more requests in
-    /// it.
-    pub(crate) fn suspend(&mut self) {
-        self.is_open = false;
+    pub(super) fn suspend(&mut self) {
+        self.state = self.id().map_or(State::Absent, State::Suspended);
     }
 
-    /// Marks the session as ended. The next session has another id.
-    pub(crate) fn ended(&mut self) {
-        self.id = None;
-        self.is_open = false;
+    pub(super) fn ended(&mut self) {
+        self.state = State::Absent;
     }
 
     /// Makes a request wait until the session is open.
-    pub(crate) fn park(&mut self, correlation: u64) {
+    pub(super) fn park(&mut self, correlation: u64) {
         self.parked.push(correlation);
     }
 
     /// Removes and returns the requests that wait until the session is open, in the order of their
     /// arrival.
-    pub(crate) fn take_parked(&mut self) -> Vec<u64> {
+    pub(super) fn take_parked(&mut self) -> Vec<u64> {
         core::mem::take(&mut self.parked)
     }
 }

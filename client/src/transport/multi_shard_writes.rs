@@ -5,10 +5,6 @@
 //! is split into one request for each shard.
 
 use std::collections::BTreeMap;
-use std::future::poll_fn;
-use std::pin::Pin;
-use std::sync::atomic::AtomicBool;
-use std::task::Poll;
 
 use bytes::Bytes;
 use quorate_protocol::command::{Command, find_number, parse_as};
@@ -16,12 +12,12 @@ use quorate_protocol::id::ShardId;
 use quorate_protocol::op::{MSet, Op, shard_of};
 use quorate_protocol::reply::Reply;
 
+use super::request::{Request, RetryPolicy};
 use crate::error::Error;
-use crate::pending_requests::{Request, RetryPolicy};
 
 /// Splits a write into one request for each shard that its keys belong to. Returns at least one
 /// request.
-pub(crate) fn split(request: Request, shards: u16) -> Vec<Request> {
+pub(super) fn split(request: Request, shards: u16) -> Vec<Request> {
     let command = find_number(request.opcode).map(|spec| parse_as(spec, &request.args));
     let Some(Ok(Command::Op(op))) = command else {
         // Either the request is a transaction, whose shard is already set, or the command is
@@ -45,14 +41,13 @@ pub(crate) fn split(request: Request, shards: u16) -> Vec<Request> {
     for words in request.args.chunks(words_per_key) {
         parts.entry(shard_of(&words[0], shards)).or_default().extend_from_slice(words);
     }
-    let part = |(shard, args)| Request { shard, args, may_have_effect: AtomicBool::new(false), ..request };
-    parts.into_iter().map(part).collect()
+    parts.into_iter().map(|(shard, args)| Request { shard, args, ..request }).collect()
 }
 
 /// Combines the results of a write that was split by shard into one result: counts are added, and
 /// OK stays OK. If one part of the write failed and another may have taken effect, the result is
 /// `InDoubt`.
-pub(crate) fn combine(results: Vec<Result<Reply, Error>>) -> Result<Reply, Error> {
+pub(super) fn combine(results: Vec<Result<Reply, Error>>) -> Result<Reply, Error> {
     let (shards, done) = (results.len(), results.iter().filter(|result| result.is_ok()).count());
     let is_in_doubt = results.iter().any(|result| matches!(result, Ok(_) | Err(Error::InDoubt(_))));
     let replies: Vec<Reply> = results.into_iter().collect::<Result<_, _>>().map_err(|failure| {
@@ -70,54 +65,18 @@ pub(crate) fn combine(results: Vec<Result<Reply, Error>>) -> Result<Reply, Error
     Ok(replies.into_iter().reduce(add).expect("a request has at least one part"))
 }
 
-/// Futures that run concurrently in one task, at most one for each shard.
-#[derive(Debug)]
-pub(crate) struct PerShard<F>(BTreeMap<ShardId, Pin<Box<F>>>);
-
-impl<F: Future> PerShard<F> {
-    pub(crate) fn new() -> Self {
-        Self(BTreeMap::new())
-    }
-
-    /// Adds a future, unless one is already running for the shard.
-    pub(crate) fn add(&mut self, shard: ShardId, future: F) {
-        self.0.entry(shard).or_insert_with(|| Box::pin(future));
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Waits until one of the futures completes, and returns its output. If there is no future,
-    /// this waits forever.
-    pub(crate) async fn next(&mut self) -> F::Output {
-        poll_fn(|context| {
-            let mut running = self.0.iter_mut();
-            let ended = running.find_map(|(&shard, future)| match future.as_mut().poll(context) {
-                Poll::Ready(output) => Some((shard, output)),
-                Poll::Pending => None,
-            });
-            let Some((shard, output)) = ended else { return Poll::Pending };
-            self.0.remove(&shard);
-            Poll::Ready(output)
-        })
-        .await
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::connection::request;
     use quorate_protocol::reply::{Code, Failure};
 
     /// Returns the shard, arguments and retry policy of each part of a request, in a cluster of two
     /// shards.
     fn parts(verb: &str, words: &str) -> Vec<(u16, String, RetryPolicy)> {
         let args = words.split_whitespace().map(|word| Bytes::from(word.to_owned())).collect();
-        let parts = split(request(verb, args, RetryPolicy::InSession), 2);
-        let shown = |part: &Request| (part.shard.0, text(&part.args.join(&b' ')), part.retry_policy);
-        parts.iter().map(shown).collect()
+        let parts = split(Request::new(verb, args, RetryPolicy::InSession), 2);
+        let summary = |part: &Request| (part.shard.0, text(&part.args.join(&b' ')), part.retry_policy);
+        parts.iter().map(summary).collect()
     }
 
     fn text(bytes: &[u8]) -> String {

@@ -1,0 +1,107 @@
+//! The type `Client`. Its methods for keys, locks, queues and so on have their own files.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_protocol::reply::Reply;
+
+use crate::error::Error;
+use crate::options::Options;
+use crate::transport::{Request, RetryPolicy, Transport};
+
+/// Closes the client when the last clone of a [`Client`] is dropped.
+#[derive(Debug)]
+struct CloseOnDrop(Arc<Transport>);
+
+impl Drop for CloseOnDrop {
+    fn drop(&mut self) {
+        self.0.close();
+    }
+}
+
+/// A client of a cluster. Clones are cheap and share the connection; any number of tasks may use
+/// it. The [crate documentation](crate) explains connections and retries.
+#[derive(Debug, Clone)]
+pub struct Client {
+    transport: Arc<CloseOnDrop>,
+}
+
+impl Client {
+    /// Connects to the first node that replies, and opens a client session in shard 0, with default
+    /// [`Options`]. Addresses are `host:port` of client ports. Must be called within a tokio
+    /// runtime.
+    ///
+    /// # Errors
+    /// `Unreachable` if no node serves clients within [`Options::connect`].
+    pub async fn connect<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> Result<Self, Error> {
+        Self::connect_with(addresses, Options::default()).await
+    }
+
+    /// Connects like [`Client::connect`], with other options.
+    ///
+    /// # Errors
+    /// As [`Client::connect`].
+    pub async fn connect_with<A: Into<String>>(
+        addresses: impl IntoIterator<Item = A>,
+        options: Options,
+    ) -> Result<Self, Error> {
+        let addresses: Vec<String> = addresses.into_iter().map(Into::into).collect();
+        if addresses.is_empty() {
+            return Err(Error::Usage(
+                "give at least one address, host:port of a node's client port".to_owned(),
+            ));
+        }
+        let connect_timeout = options.connect;
+        let client = Self { transport: Arc::new(CloseOnDrop(Transport::start(addresses, options))) };
+        match tokio::time::timeout(connect_timeout, client.transport().state.ready()).await {
+            Ok(_) => Ok(client),
+            Err(_) => Err(Error::Unreachable(client.transport().state.errors())),
+        }
+    }
+
+    pub(crate) fn transport(&self) -> &Arc<Transport> {
+        &self.transport.0
+    }
+
+    /// Closes the client and all its clones. Calls that have no reply yet fail. A write that may
+    /// have taken effect fails with [`Error::InDoubt`].
+    pub fn close(&self) {
+        self.transport().close();
+    }
+
+    /// Returns how many connections the client has opened so far. If this number has risen since a
+    /// lock was acquired with [`Lock::owned_by_connection`](crate::Lock::owned_by_connection), then
+    /// the lock is lost.
+    #[must_use]
+    pub fn connections(&self) -> u64 {
+        self.transport().state.number()
+    }
+
+    pub(crate) async fn send(
+        &self,
+        verb: &str,
+        args: Vec<Bytes>,
+        retry_policy: RetryPolicy,
+    ) -> Result<Reply, Error> {
+        self.transport().send(Request::new(verb, args, retry_policy)).await
+    }
+
+    pub(crate) async fn send_waiting(
+        &self,
+        verb: &str,
+        args: Vec<Bytes>,
+        retry_policy: RetryPolicy,
+        wait: Duration,
+    ) -> Result<Reply, Error> {
+        self.transport().send(Request { wait, ..Request::new(verb, args, retry_policy) }).await
+    }
+
+    /// PING: checks that the node replies.
+    ///
+    /// # Errors
+    /// `Timeout` if no reply arrives in time.
+    pub async fn ping(&self) -> Result<(), Error> {
+        self.send("PING", Vec::new(), RetryPolicy::Read).await.map(|_| ())
+    }
+}

@@ -1,0 +1,64 @@
+//! Whether the client has a connection, for the tasks that wait for one.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use tokio::sync::watch;
+
+/// The state of the client's connection to a node. Connections are numbered from 1. A connection is
+/// *ready* once a client session is open on it, which shows that the node serves clients.
+#[derive(Debug, Default)]
+pub(crate) struct ConnectionState(watch::Sender<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    number: u64,
+    is_ready: bool,
+    /// For each address: why the last connection to it ended, or could not be opened.
+    last_errors: BTreeMap<String, String>,
+}
+
+impl ConnectionState {
+    pub(super) fn note_connected(&self) {
+        self.0.send_modify(|state| state.number += 1);
+    }
+
+    pub(super) fn note_ready(&self) {
+        self.0.send_modify(|state| state.is_ready = true);
+    }
+
+    pub(super) fn note_lost(&self, address: &str, error: &io::Error) {
+        self.0.send_modify(|state| {
+            state.is_ready = false;
+            state.last_errors.insert(address.to_owned(), error.to_string());
+        });
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.0.borrow().is_ready
+    }
+
+    /// Returns the number of the latest connection, or 0 before the first one.
+    pub(crate) fn number(&self) -> u64 {
+        self.0.borrow().number
+    }
+
+    /// Says for each address why the client has no connection to it.
+    pub(crate) fn errors(&self) -> String {
+        let state = self.0.borrow();
+        let errors = state.last_errors.iter().map(|(address, error)| format!("{address}: {error}"));
+        errors.collect::<Vec<_>>().join("; ")
+    }
+
+    /// Waits until a connection is ready, and returns its number.
+    pub(crate) async fn ready(&self) -> u64 {
+        self.reconnected(0).await
+    }
+
+    /// Waits until a later connection than `number` is ready, and returns its number.
+    pub(crate) async fn reconnected(&self, number: u64) -> u64 {
+        let mut changes = self.0.subscribe();
+        let state = changes.wait_for(|state| state.is_ready && state.number > number).await;
+        state.expect("`self` owns the sender").number
+    }
+}

@@ -1,0 +1,246 @@
+//! Lets many tasks share the connection, and opens the client sessions that their writes need.
+//!
+//! `PendingRequests` holds the state. This file adds the waiting: of callers for their replies and
+//! for sequence numbers, and of the connection for requests.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quorate_protocol::id::{ClientId, ShardId};
+use quorate_protocol::reply::{Code, Reply};
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+use super::backoff::Backoff;
+use super::pending_requests::{Call, EarlierAttempts, Outcome, PendingRequests};
+use super::per_shard::PerShard;
+use super::request::{Request, RetryPolicy};
+use crate::error::Error;
+
+/// The maximum number of times that a node may reject the command SESSION, which opens a client
+/// session. After that, the client connects to another node.
+const SESSION_REFUSALS_MAX: u32 = 4;
+
+/// The requests of all tasks, between their callers and the connection.
+#[derive(Debug)]
+pub(super) struct Multiplexer {
+    pending: Mutex<PendingRequests>,
+    request_queued: Notify,
+    seq_released: Notify,
+    session_needed: Notify,
+    /// The number of shards of the cluster. It is 1 until the first reply of SESSION OPEN contains
+    /// the real number. `Client::connect` waits for this reply.
+    shards: AtomicU16,
+}
+
+/// The sequence number of a request in the client session of a shard. While this value exists, the
+/// cluster stores the reply of the request. So if the request is sent again, the cluster returns
+/// the same reply.
+pub(super) struct Seq<'a> {
+    multiplexer: &'a Multiplexer,
+    shard: ShardId,
+    number: u64,
+}
+
+impl Drop for Seq<'_> {
+    fn drop(&mut self) {
+        self.multiplexer.pending.lock().session(self.shard).release_seq(self.number);
+        self.multiplexer.seq_released.notify_waiters();
+    }
+}
+
+/// Removes a request from the pending requests when the caller drops the future of the call.
+/// Otherwise the client would still resend the request after a reconnect.
+struct PendingGuard<'a> {
+    pending: &'a Mutex<PendingRequests>,
+    correlation: u64,
+}
+
+impl Drop for PendingGuard<'_> {
+    fn drop(&mut self) {
+        self.pending.lock().forget(self.correlation);
+    }
+}
+
+impl Multiplexer {
+    pub(super) fn new() -> Self {
+        Self {
+            pending: Mutex::default(),
+            request_queued: Notify::new(),
+            seq_released: Notify::new(),
+            session_needed: Notify::new(),
+            shards: AtomicU16::new(1),
+        }
+    }
+
+    pub(super) fn shards(&self) -> u16 {
+        self.shards.load(Ordering::Relaxed)
+    }
+
+    /// Takes the next sequence number in the session of a shard. Waits while the session has
+    /// `CLIENT_WINDOW` pending requests.
+    pub(super) async fn take_seq(&self, shard: ShardId) -> Seq<'_> {
+        loop {
+            let mut released = std::pin::pin!(self.seq_released.notified());
+            released.as_mut().enable();
+            let (number, is_open) = {
+                let mut pending = self.pending.lock();
+                let session = pending.session(shard);
+                (session.take_seq(), session.is_open())
+            };
+            if let Some(number) = number {
+                if !is_open {
+                    self.session_needed.notify_one();
+                }
+                return Seq { multiplexer: self, shard, number };
+            }
+            released.await;
+        }
+    }
+
+    /// Sends the request of a call, in a client session if it has a sequence number, and waits for
+    /// the outcome.
+    pub(super) async fn attempt(
+        &self,
+        call: &Arc<Call>,
+        seq: Option<&Seq<'_>>,
+        earlier: EarlierAttempts,
+    ) -> Result<Outcome, Error> {
+        let seq = seq.map(|seq| seq.number);
+        let (correlation, outcome) = self.pending.lock().submit(Arc::clone(call), seq, earlier)?;
+        let _guard = PendingGuard { pending: &self.pending, correlation };
+        self.request_queued.notify_one();
+        outcome.await.map_err(|_| Error::Closed)
+    }
+
+    /// Sends a request without a session, and returns the reply, even if it is an error.
+    pub(super) async fn send_once(&self, request: Request) -> Result<Reply, Error> {
+        self.attempt(&Call::new(request), None, EarlierAttempts::default()).await?.result
+    }
+
+    /// Waits until requests can be sent, and writes their frames into the empty buffer `out`.
+    pub(super) async fn next_frames(&self, out: &mut Vec<u8>) {
+        loop {
+            self.pending.lock().write_frames(out);
+            if !out.is_empty() {
+                return;
+            }
+            self.request_queued.notified().await;
+        }
+    }
+
+    pub(super) fn receive_reply(&self, correlation: u64, reply: Reply) {
+        self.pending.lock().receive_reply(correlation, reply);
+    }
+
+    pub(super) fn connection_lost(&self, why: &str) {
+        self.pending.lock().connection_lost(why);
+    }
+
+    pub(super) fn close(&self) {
+        self.pending.lock().close();
+    }
+
+    /// Suspends the client session in a shard. Before the client sends more requests in this
+    /// session, it sends SESSION RESUME to learn whether the session still exists.
+    pub(super) fn suspend_session(&self, shard: ShardId) {
+        self.pending.lock().session(shard).suspend();
+        self.session_needed.notify_one();
+    }
+
+    /// Opens or resumes the client session of each shard that needs one, and calls `on_open` after
+    /// each success. Returns only if the client must connect to another node.
+    ///
+    /// The sessions are opened concurrently, so a shard without a leader does not delay the others.
+    pub(super) async fn keep_sessions(&self, on_open: impl Fn()) -> io::Error {
+        let mut openings = PerShard::new();
+        loop {
+            for shard in (0..self.shards()).map(ShardId) {
+                if self.pending.lock().needs_session(shard) {
+                    openings.add(shard, self.open_session(shard, &on_open));
+                }
+            }
+            tokio::select! {
+                () = self.session_needed.notified() => {}
+                result = openings.next() => if let Err(error) = result { return error },
+            }
+        }
+    }
+
+    /// Retries until the session is open, or until no request needs it.
+    async fn open_session(&self, shard: ShardId, on_open: impl Fn()) -> io::Result<()> {
+        let mut backoff = Backoff::default();
+        let mut refusals = 0;
+        while self.pending.lock().needs_session(shard) {
+            let suspended = self.pending.lock().session(shard).id();
+            match self.request_session(shard, suspended).await.map_err(io::Error::other)? {
+                SessionReply::Open { id, shards } => {
+                    if let Some(shards) = shards {
+                        self.shards.store(shards, Ordering::Relaxed);
+                    }
+                    self.pending.lock().session_opened(shard, id);
+                    on_open();
+                    self.request_queued.notify_one();
+                }
+                SessionReply::Ended => {
+                    self.pending.lock().session_ended(shard);
+                    self.request_queued.notify_one();
+                }
+                SessionReply::Refused(reply) => {
+                    self.pending.lock().session_refused(shard, &reply);
+                    refusals += 1;
+                    if refusals >= SESSION_REFUSALS_MAX {
+                        let why = reply.failure().map_or_else(|| format!("{reply:?}"), ToString::to_string);
+                        return Err(io::Error::other(format!(
+                            "the node cannot open a client session: {why}"
+                        )));
+                    }
+                    sleep(backoff.next()).await;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn request_session(
+        &self,
+        shard: ShardId,
+        suspended: Option<ClientId>,
+    ) -> Result<SessionReply, Error> {
+        let (subcommand, number) = suspended.map_or(("OPEN", u64::from(shard.0)), |id| ("RESUME", id.0));
+        let args = vec![Bytes::from(subcommand), Bytes::from(number.to_string())];
+        Ok(match self.send_once(Request::new("SESSION", args, RetryPolicy::Never)).await? {
+            Reply::Error(failure) if suspended.is_some() && failure.code == Code::Err => SessionReply::Ended,
+            reply => SessionReply::decode_open(&reply).unwrap_or(SessionReply::Refused(reply)),
+        })
+    }
+}
+
+/// What the reply of SESSION OPEN or SESSION RESUME means.
+enum SessionReply {
+    /// Only the reply of SESSION OPEN contains the number of shards.
+    Open {
+        id: ClientId,
+        shards: Option<u16>,
+    },
+    /// The session cannot be resumed, because its lease has ended.
+    Ended,
+    Refused(Reply),
+}
+
+impl SessionReply {
+    fn decode_open(reply: &Reply) -> Option<Self> {
+        let (id, shards) = match reply {
+            Reply::Array(values) => {
+                let [Reply::Int(id), Reply::Int(shards @ 1..)] = &values[..] else { return None };
+                (id, Some(u16::try_from(*shards).ok()?))
+            }
+            Reply::Int(id) => (id, None),
+            _ => return None,
+        };
+        Some(Self::Open { id: ClientId(u64::try_from(*id).ok()?), shards })
+    }
+}

@@ -1,0 +1,54 @@
+//! A request, and the rule by which it may be resent.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_protocol::command::find;
+use quorate_protocol::id::ShardId;
+
+/// Whether a request may be resent after its connection is lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RetryPolicy {
+    /// The request changes nothing.
+    Read,
+    /// A repeated execution has the same effect as a single one. A repeated LOCK with OWNER keeps
+    /// its place in the queue of the lock, or returns the same token. A repeated FETCH loses no
+    /// messages, because the messages of the first FETCH are delivered again when the old
+    /// connection ends.
+    Repeatable,
+    /// The request is sent in a client session, so it takes effect only once, even if it is resent.
+    InSession,
+    /// The request is resent only after an error that guarantees that the request had no effect.
+    IfRefused,
+    /// The request is never resent, because its effect ends with the connection on which it was
+    /// sent.
+    Never,
+}
+
+/// A request to the cluster.
+#[derive(Debug, Clone)]
+pub(crate) struct Request {
+    pub(crate) opcode: u16,
+    pub(crate) args: Vec<Bytes>,
+    pub(crate) retry_policy: RetryPolicy,
+    /// The shard in whose client session the request is sent, if it is sent in one.
+    pub(crate) shard: ShardId,
+    /// How long the command itself may wait at the server (LOCK WAIT, FETCH BLOCK).
+    pub(crate) wait: Duration,
+}
+
+impl Request {
+    /// Creates a request for a command of the command table.
+    pub(crate) fn new(verb: &str, args: Vec<Bytes>, retry_policy: RetryPolicy) -> Self {
+        let opcode = find(verb.as_bytes()).expect("the command table has this command").number;
+        Self { opcode, args, retry_policy, shard: ShardId(0), wait: Duration::ZERO }
+    }
+}
+
+/// Removes the name of the command from `words`, and returns its opcode. A name that the command
+/// table lacks stays, and the opcode is 0, with which the node reads the name from the arguments.
+pub(crate) fn take_opcode(words: &mut Vec<Bytes>) -> u16 {
+    let Some(spec) = words.first().and_then(|verb| find(verb)) else { return 0 };
+    words.remove(0);
+    spec.number
+}

@@ -1,0 +1,130 @@
+//! Sends the request of a call, waits for the reply, and retries while that is safe.
+//!
+//! Invariant: an error such as BUSY guarantees only that the last attempt had no effect. If an
+//! earlier attempt of the same write may have reached the cluster, the call never returns such an
+//! error. It retries in the same session, or it fails with `InDoubt`.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_protocol::limits::{PIPELINE_MAX, WAITS_MAX};
+use quorate_protocol::reply::{Code, Failure, Reply};
+use tokio::sync::Semaphore;
+use tokio::time::{Sleep, sleep, timeout};
+
+use super::backoff::Backoff;
+use super::multiplexer::Multiplexer;
+use super::pending_requests::{Call, EarlierAttempts};
+use super::request::{Request, RetryPolicy};
+use crate::error::Error;
+use crate::options::Options;
+
+/// The maximum number of concurrent calls. Calls that may wait at the server (LOCK WAIT, FETCH
+/// BLOCK) and all other calls are counted separately, so waiting calls do not delay the others.
+/// Both together stay below `PIPELINE_MAX`, because a node stops reading from a connection that has
+/// so many pending requests.
+const CONCURRENT_CALLS_MAX: usize = PIPELINE_MAX / 2 - 16;
+
+const _: () = assert!(CONCURRENT_CALLS_MAX <= WAITS_MAX, "a node accepts all waiting requests of a client");
+
+/// Runs calls within the client's limits on their number and their time.
+#[derive(Debug)]
+pub(super) struct Retrier {
+    timeout: Option<Duration>,
+    retry_for: Duration,
+    call_permits: Semaphore,
+    waiting_call_permits: Semaphore,
+}
+
+impl Retrier {
+    pub(super) fn new(options: &Options) -> Self {
+        Self {
+            timeout: options.timeout,
+            retry_for: options.retry,
+            call_permits: Semaphore::new(CONCURRENT_CALLS_MAX),
+            waiting_call_permits: Semaphore::new(CONCURRENT_CALLS_MAX),
+        }
+    }
+
+    /// Fails the calls that wait for a permit, and all later ones.
+    pub(super) fn close(&self) {
+        self.call_permits.close();
+        self.waiting_call_permits.close();
+    }
+
+    /// Sends a request, and sends it again after errors, until the result is final.
+    pub(super) async fn send(&self, multiplexer: &Multiplexer, request: Request) -> Result<Reply, Error> {
+        let call = Call::new(request);
+        let Some(limit) = self.timeout else { return self.send_with_retries(multiplexer, &call).await };
+        let limit = limit.saturating_add(call.request.wait);
+        match timeout(limit, self.send_with_retries(multiplexer, &call)).await {
+            Ok(result) => result,
+            Err(_) if call.request.retry_policy != RetryPolicy::Read && call.may_have_effect() => {
+                Err(Error::InDoubt(format!("no reply arrived within {limit:?}")))
+            }
+            Err(_) => Err(Error::Timeout),
+        }
+    }
+
+    async fn send_with_retries(&self, multiplexer: &Multiplexer, call: &Arc<Call>) -> Result<Reply, Error> {
+        let request = &call.request;
+        let permits = if request.wait.is_zero() { &self.call_permits } else { &self.waiting_call_permits };
+        let _permit = permits.acquire().await.map_err(|_| Error::Closed)?;
+        let seq = match request.retry_policy {
+            RetryPolicy::InSession => Some(multiplexer.take_seq(request.shard).await),
+            _ => None,
+        };
+        let mut earlier = EarlierAttempts::default();
+        let mut backoff = Backoff::default();
+        let mut deadline: Option<Pin<Box<Sleep>>> = None;
+        loop {
+            let outcome = multiplexer.attempt(call, seq.as_ref(), earlier).await?;
+            earlier = outcome.earlier;
+            let reply = outcome.result?;
+            let Some(failure) = retryable_failure(&reply) else {
+                return match reply {
+                    // The memory for keys was full, so this attempt had no effect. But an earlier
+                    // attempt may have taken effect. In this case the call fails with `InDoubt`.
+                    Reply::Error(failure) if failure.code == Code::Oom => {
+                        Err(final_error(request, earlier, &failure))
+                    }
+                    Reply::Error(failure) => Err(Error::Refused(*failure)),
+                    reply => Ok(reply),
+                };
+            };
+            let in_doubt = failure.code == Code::InDoubt;
+            earlier.maybe_applied |= in_doubt;
+            let retry_deadline = deadline.get_or_insert_with(|| Box::pin(sleep(self.retry_for)));
+            let is_final = match request.retry_policy {
+                RetryPolicy::Never => true,
+                RetryPolicy::IfRefused => earlier.maybe_applied,
+                _ => false,
+            };
+            if is_final || retry_deadline.is_elapsed() || self.retry_for.is_zero() {
+                return Err(final_error(request, earlier, failure));
+            }
+            if in_doubt && request.retry_policy == RetryPolicy::InSession {
+                multiplexer.suspend_session(request.shard);
+            }
+            let pause = backoff.next();
+            tokio::select! {
+                () = retry_deadline.as_mut() => return Err(final_error(request, earlier, failure)),
+                () = sleep(pause) => {}
+            }
+        }
+    }
+}
+
+/// If the reply is an error after which a retry may succeed, returns this error.
+fn retryable_failure(reply: &Reply) -> Option<&Failure> {
+    reply.failure().filter(|failure| failure.code.never_proposed() || failure.code == Code::InDoubt)
+}
+
+fn final_error(request: &Request, earlier: EarlierAttempts, failure: &Failure) -> Error {
+    if earlier.maybe_applied && request.retry_policy != RetryPolicy::Read {
+        Error::InDoubt(failure.text.clone())
+    } else {
+        Error::Refused(failure.clone())
+    }
+}
