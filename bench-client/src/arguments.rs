@@ -1,15 +1,15 @@
-//! The command line.
+//! The options of the subcommands.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand, ValueHint};
+use clap::{Args, ValueHint};
 
 use crate::key_distribution::{Distribution, KeyNames};
 use crate::load_generator::Load;
 use crate::quorate::{Protocol, Quorate};
 use crate::report::{clients, number};
-use crate::workload::{LockPattern, TIMESTAMP_BYTES, Workload, value_name};
+use crate::workload::{TIMESTAMP_BYTES, Workload, value_name};
 
 /// The client addresses of the cluster that `quorate-server dev` starts.
 const DEV_CLUSTER: &str = "127.0.0.1:7411,127.0.0.1:7421,127.0.0.1:7431";
@@ -17,72 +17,6 @@ const DEV_CLUSTER: &str = "127.0.0.1:7411,127.0.0.1:7421,127.0.0.1:7431";
 /// The largest size that the options accept for a value. It is higher than the limit of Quorate (8
 /// MiB), so the server decides which values are too large.
 const VALUE_BYTES_MAX: usize = 64 << 20;
-
-/// Measures a Quorate cluster: latency, throughput and server CPU of each workload.
-///
-/// `bench-client set` measures writes to the cluster of `quorate-server dev` on this machine.
-#[derive(Debug, Parser)]
-#[command(name = "bench-client", version, max_term_width = 100)]
-pub(crate) struct Options {
-    #[command(subcommand)]
-    pub(crate) command: Command,
-}
-
-/// What is measured.
-#[derive(Debug, Subcommand)]
-pub(crate) enum Command {
-    /// Read keys (they are written first)
-    Get {
-        #[command(flatten)]
-        keys: KeyOptions,
-        #[command(flatten)]
-        load: LoadOptions,
-    },
-    /// Write keys
-    Set {
-        #[command(flatten)]
-        keys: KeyOptions,
-        #[command(flatten)]
-        load: LoadOptions,
-    },
-    /// Read and write keys
-    Mix {
-        /// Share of reads, in per cent
-        #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u8).range(1..=99))]
-        reads: u8,
-        #[command(flatten)]
-        keys: KeyOptions,
-        #[command(flatten)]
-        load: LoadOptions,
-    },
-    /// Acquire and release locks
-    Lock {
-        /// How the clients use the locks
-        #[arg(value_enum, default_value_t = LockPattern::Distinct)]
-        pattern: LockPattern,
-        #[command(flatten)]
-        load: LoadOptions,
-    },
-    /// Publish messages that nobody reads
-    Publish {
-        #[command(flatten)]
-        batch: BatchOptions,
-        #[command(flatten)]
-        load: LoadOptions,
-    },
-    /// Publish, fetch and acknowledge messages
-    Queue {
-        #[command(flatten)]
-        queue: QueueOptions,
-        #[command(flatten)]
-        load: LoadOptions,
-    },
-    /// Kill the leader and measure the time to the next successful write
-    Failover(FailoverOptions),
-    /// Measure Quorate and other systems in turn, on this machine
-    #[cfg(feature = "compare")]
-    Compare(crate::compare::CompareOptions),
-}
 
 /// Options of workloads on keys.
 #[derive(Debug, Args)]

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use quorate_protocol::frame::{self, Frame, RequestFrame};
 use quorate_protocol::reply::Reply;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use crate::resp;
+use crate::encoding::{Encoding, READ_BYTES, Verb};
 use crate::shared_connection::{Link, SharedConnection};
 use crate::system_under_test::Disconnected;
 
@@ -24,67 +23,6 @@ const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(40);
 /// The first words of the error if no server accepts the connection. `main.rs` recognizes the error
 /// by these words, and then explains how to start a cluster.
 pub(crate) const CANNOT_CONNECT: &str = "cannot connect to";
-/// The minimum free space in the input buffer before each read from the socket.
-pub(crate) const READ_BYTES: usize = 16 << 10;
-
-/// A command: its name for RESP, and its number for binary frames (docs/protocol.md).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Verb(pub(crate) &'static str, pub(crate) u16);
-
-/// The encoding of requests and replies.
-#[derive(Debug)]
-pub(crate) enum Encoding {
-    /// Binary frames. The same `Frame` is used for each request, which avoids an allocation for the
-    /// arguments.
-    Binary(Frame),
-    Resp,
-}
-
-impl Encoding {
-    fn new(binary: bool) -> Self {
-        if binary { Self::Binary(Frame::Request(RequestFrame::default())) } else { Self::Resp }
-    }
-
-    /// Appends a request to `output`. Binary replies contain its number.
-    pub(crate) fn encode(&mut self, number: u64, verb: Verb, args: &[Bytes], output: &mut Vec<u8>) {
-        match self {
-            Self::Resp => resp::encode(verb.0, args, output),
-            Self::Binary(frame) => {
-                if let Frame::Request(request) = frame {
-                    request.correlation = number;
-                    request.opcode = verb.1;
-                    request.args.clear();
-                    request.args.extend_from_slice(args);
-                }
-                frame.encode(output);
-            }
-        }
-    }
-
-    /// Returns the next reply and the number of the request that it belongs to. RESP replies
-    /// contain no number, but they come in the order of the requests. So for RESP the caller passes
-    /// the number as `next`.
-    pub(crate) fn decode(
-        &self,
-        input: &mut BytesMut,
-        next: u64,
-    ) -> Result<Option<(u64, Reply)>, Disconnected> {
-        let invalid = |reason: String| Disconnected(format!("invalid reply: {reason}"));
-        match self {
-            Self::Resp => Ok(resp::decode(input).map_err(invalid)?.map(|reply| (next, reply))),
-            Self::Binary(_) => match frame::decode(input) {
-                Ok(None) => Ok(None),
-                Ok(Some(Frame::Reply { correlation, reply })) => Ok(Some((correlation, reply))),
-                Ok(Some(Frame::Goodbye { reply })) => {
-                    let reason = reply.failure().map_or_else(String::new, ToString::to_string);
-                    Err(Disconnected(format!("the server closed the connection: {reason}")))
-                }
-                Ok(Some(_)) => Err(invalid("a frame that is no reply".to_owned())),
-                Err(error) => Err(invalid(error.to_string())),
-            },
-        }
-    }
-}
 
 /// Opens the connections of the clients in one thread.
 #[derive(Debug, Clone)]
@@ -243,6 +181,7 @@ mod tests {
     use std::net::TcpListener;
 
     use super::*;
+    use crate::resp;
 
     #[test]
     fn replies_are_read_while_requests_are_written() {
@@ -271,7 +210,7 @@ mod tests {
             }
             connection.exchange(|_, _| replies += 1).await
         };
-        crate::load_generator::new_runtime().unwrap().block_on(exchange).unwrap();
+        crate::runtime::new_runtime().unwrap().block_on(exchange).unwrap();
         assert_eq!(replies, REQUESTS);
         server.join().unwrap();
     }

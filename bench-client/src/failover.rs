@@ -16,9 +16,10 @@ use tokio::task::LocalSet;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use crate::clock::now_ns;
-use crate::connection::{Connection, Verb};
-use crate::load_generator::new_runtime;
+use crate::connection::Connection;
+use crate::encoding::Verb;
 use crate::quorate::Quorate;
+use crate::runtime::new_runtime;
 use crate::system_launcher::Running;
 use crate::system_under_test::{Disconnected, LockMode, Outcome, Session, Target};
 

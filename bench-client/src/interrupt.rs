@@ -8,7 +8,7 @@ use std::thread;
 use tokio::signal::ctrl_c;
 use tokio::sync::watch;
 
-use crate::load_generator::new_runtime;
+use crate::runtime::new_runtime;
 
 /// The usual exit code of a program that was ended by Ctrl-C (128 + SIGINT).
 const INTERRUPTED: i32 = 130;

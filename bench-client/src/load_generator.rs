@@ -5,26 +5,25 @@
 //! the end of every interval, each thread sends its statistics to the main thread, which adds them
 //! up.
 
-use std::cell::Cell;
+use std::ops::Range;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
 use hdrhistogram::Histogram;
-use tokio::runtime::{self, Runtime};
-use tokio::sync::Semaphore;
 use tokio::task::LocalSet;
 use tokio::time::{sleep, timeout};
 
+use crate::client::{Client, Schedule, Shared, UNANSWERED};
 use crate::clock::{Timer, nanos, now_ns};
 use crate::interrupt::unless_interrupted;
 use crate::key_distribution::unique_name;
 use crate::recorder::{Counts, Point, Recorder, Run};
 use crate::resource_usage::{Usage, own_cpu_us};
-use crate::system_under_test::{Disconnected, Outcome, Target};
+use crate::runtime::new_runtime;
+use crate::system_under_test::{Disconnected, Target};
 use crate::workload::{Workload, clean_up, prepare};
 
 /// A measurement is divided into this number of intervals, and the diagrams show one point for
@@ -38,7 +37,6 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
 /// How long the clients still wait for replies after the end of a run. Operations that have no
 /// reply by then count as errors.
 const LAST_OPERATIONS: Duration = Duration::from_secs(3);
-const UNANSWERED: &str = "UNANSWERED 3 s after the end of the run";
 
 /// The settings of the load generator: how much load the clients produce, and for how long.
 #[derive(Debug, Clone)]
@@ -54,193 +52,28 @@ pub(crate) struct Load {
     pub(crate) pids: Vec<u32>,
 }
 
-/// Data that all clients of a measurement share.
-#[derive(Debug)]
-pub(crate) struct Shared {
-    /// The name of the lock or topic that the clients use. Each measurement has its own.
-    pub(crate) name: Bytes,
-    pub(crate) clients: usize,
-    start_ns: u64,
-    end_ns: u64,
-    /// Contains one permit for each message that producers may still publish. Producers take
-    /// permits before they publish messages, and consumers return them when they acknowledge
-    /// messages. So producers cannot get far ahead of the consumers.
-    publish_permits: Semaphore,
-    /// The number of permits in `publish_permits` at the start of the measurement. The producers
-    /// can be ahead of the consumers by this number of messages.
-    backlog_max: usize,
-    /// The number of clients that may still start operations. Consumers do not count, because they
-    /// only react to producers.
-    starters: AtomicUsize,
-    /// The time at which the lock that all clients wait for was last released. 0 if the next client
-    /// has already acquired it.
-    released_ns: AtomicU64,
-}
-
-impl Shared {
-    fn new(name: Bytes, workload: &Workload, clients: usize, start_ns: u64, end_ns: u64) -> Self {
-        let backlog_max = workload.backlog_max();
-        Self {
-            name,
-            clients,
-            start_ns,
-            end_ns,
-            publish_permits: Semaphore::new(backlog_max),
-            backlog_max,
-            starters: AtomicUsize::new(workload.starters(clients)),
-            released_ns: AtomicU64::new(0),
-        }
-    }
-
-    pub(crate) fn name_text(&self) -> std::borrow::Cow<'_, str> {
-        String::from_utf8_lossy(&self.name)
-    }
-
-    pub(crate) fn is_over(&self) -> bool {
-        now_ns() >= self.end_ns
-    }
-
-    pub(crate) fn note_release(&self) {
-        self.released_ns.store(now_ns(), Ordering::Relaxed);
-    }
-
-    pub(crate) fn take_release(&self) -> Option<u64> {
-        Some(self.released_ns.swap(0, Ordering::Relaxed)).filter(|released| *released > 0)
-    }
-
-    /// Takes one permit for each message that a producer is about to publish. Waits until there are
-    /// enough permits.
-    pub(crate) async fn acquire_permits(&self, messages: usize) {
-        let messages = u32::try_from(messages).unwrap_or(u32::MAX);
-        // An error is impossible, because the semaphore is never closed.
-        if let Ok(permits) = self.publish_permits.acquire_many(messages).await {
-            permits.forget();
-        }
-    }
-
-    pub(crate) fn return_permits(&self, messages: usize) {
-        self.publish_permits.add_permits(messages);
-    }
-
-    /// The number of messages that were published, or are being published, and are not acknowledged
-    /// yet.
-    fn backlog(&self) -> usize {
-        self.backlog_max.saturating_sub(self.publish_permits.available_permits())
-    }
-
-    /// Returns true if the run is over and all messages are acknowledged, so that the consumers can
-    /// stop.
-    pub(crate) fn is_drained(&self) -> bool {
-        self.is_over() && self.starters.load(Ordering::Relaxed) == 0 && self.backlog() == 0
-    }
-}
-
-/// If the user has set a rate: the times at which a client starts its operations. The client keeps
-/// to these times even if earlier operations are late.
-struct Schedule {
-    timer: Timer,
-    next_ns: u64,
-    interval_ns: u64,
-}
-
-/// One client of the load generator. It starts operations and records their results.
-pub(crate) struct Client {
-    pub(crate) index: usize,
-    pub(crate) recorder: Rc<Recorder>,
-    pub(crate) shared: Arc<Shared>,
-    schedule: Option<Schedule>,
-    /// The number of operations that the client starts together.
-    batch: usize,
-    /// The number of operations that the client has started and that have no result yet.
-    open: Cell<usize>,
-}
-
-impl Client {
-    /// Waits until the client should start its next operations. Returns their planned start time,
-    /// or `None` if the run ends before it.
-    ///
-    /// If the client is late, its remaining operations start even after the end of the run.
-    /// Otherwise the operations with the longest latency would be missing from the result.
-    pub(crate) async fn next(&mut self) -> Option<u64> {
-        self.open.set(0);
-        if self.has_ended() {
-            return None;
-        }
-        let start_ns = match &mut self.schedule {
-            Some(schedule) => {
-                let start_ns = schedule.next_ns;
-                schedule.timer.sleep_until(start_ns).await.ok()?;
-                schedule.next_ns = start_ns.saturating_add(schedule.interval_ns);
-                start_ns
-            }
-            None => now_ns(),
+/// Runs the workload with one client, which connects again if its connection is lost.
+async fn run_client<T: Target>(mut client: Client, target: T, workload: Rc<Workload>) {
+    loop {
+        let ended = match target.connect(client.index).await {
+            Ok(mut session) => workload.run(&mut session, &mut client).await,
+            Err(error) => Err(error),
         };
-        self.open.set(self.batch);
-        Some(start_ns)
-    }
-
-    /// Returns true if this client must start no more operations, because the run is over.
-    fn has_ended(&self) -> bool {
-        match &self.schedule {
-            Some(schedule) => schedule.next_ns >= self.shared.end_ns,
-            None => self.shared.is_over(),
+        let Err(Disconnected(reason)) = ended else { break };
+        client.recorder.error(&format!("DISCONNECTED {reason}"));
+        client.forget_open();
+        if client.has_ended() {
+            break;
         }
+        sleep(RECONNECT_PAUSE).await;
     }
-
-    /// Records the outcome of an operation. `start_ns` is its planned start time, which `next` has
-    /// returned.
-    pub(crate) fn finish(&self, series: usize, start_ns: u64, outcome: &Outcome) {
-        self.open.set(self.open.get().saturating_sub(1));
-        self.recorder.outcome(series, start_ns, outcome);
-    }
-
-    /// Called when the operations that have no result yet must not count as errors if the run ends
-    /// now.
-    pub(crate) fn forget_open(&self) {
-        self.open.set(0);
-    }
-
-    /// Returns true if the user has set a rate, so that operations start at planned times.
-    pub(crate) fn is_paced(&self) -> bool {
-        self.schedule.is_some()
-    }
-
-    async fn run<T: Target>(mut self, target: T, workload: Rc<Workload>) {
-        loop {
-            let ended = match target.connect(self.index).await {
-                Ok(mut session) => workload.run(&mut session, &mut self).await,
-                Err(error) => Err(error),
-            };
-            let Err(Disconnected(reason)) = ended else { break };
-            self.recorder.error(&format!("DISCONNECTED {reason}"));
-            self.open.set(0);
-            if self.has_ended() {
-                break;
-            }
-            sleep(RECONNECT_PAUSE).await;
-        }
-        if self.index < workload.starters(self.shared.clients) {
-            self.shared.starters.fetch_sub(1, Ordering::Relaxed);
-        }
+    if client.index < workload.starters(client.shared.clients) {
+        client.shared.note_starter_ended();
     }
 }
 
-impl Drop for Client {
-    /// If the run stops a client, its unfinished operations count as errors. These are the
-    /// operations that have no result, and those that should have started but have not. A client
-    /// that has finished normally has no such operations.
-    fn drop(&mut self) {
-        let overdue = self.schedule.as_ref().map_or(0, |schedule| {
-            self.shared.end_ns.saturating_sub(schedule.next_ns).div_ceil(schedule.interval_ns)
-        });
-        let open = self.open.get() as u64 + overdue * self.batch as u64;
-        self.recorder.errors(UNANSWERED, open);
-    }
-}
-
-pub(crate) fn new_runtime() -> Result<Runtime, String> {
-    let built = runtime::Builder::new_current_thread().enable_all().build();
-    built.map_err(|error| format!("cannot start the runtime: {error}"))
+fn new_shared(name: Bytes, workload: &Workload, clients: usize, time_ns: Range<u64>) -> Shared {
+    Shared::new(name, clients, workload.starters(clients), workload.backlog_max(), time_ns)
 }
 
 /// One thread of the load generator.
@@ -280,8 +113,8 @@ impl<T: Target> Worker<T> {
         for index in (self.number..self.load.clients).step_by(self.load.threads) {
             let (recorder, shared) = (Rc::clone(&recorder), Arc::clone(&self.shared));
             let (schedule, batch) = (self.schedule(index)?, self.workload.batch());
-            let client = Client { index, recorder, shared, schedule, batch, open: Cell::new(0) };
-            clients.spawn_local(client.run(target.clone(), Rc::clone(&workload)));
+            let client = Client::new(index, recorder, shared, schedule, batch);
+            clients.spawn_local(run_client(client, target.clone(), Rc::clone(&workload)));
         }
         let timer = Timer::new().map_err(|error| error.to_string())?;
         let mut at_ns = self.shared.start_ns + nanos(self.load.warmup);
@@ -326,7 +159,7 @@ pub(crate) fn measure<T: Target>(
     Usage::of(&load.pids)?;
     let (runtime, local_target) = (new_runtime()?, target.for_runtime());
     let name = Bytes::from(unique_name());
-    let plan = Shared::new(name.clone(), workload, load.clients, 0, 0);
+    let plan = new_shared(name.clone(), workload, load.clients, 0..0);
     progress(Progress::Preparation);
     let prepared =
         async { prepare(workload, &local_target, &plan).await.map_err(|Disconnected(reason)| reason) };
@@ -357,7 +190,7 @@ fn run_clients<T: Target>(
     // The length of an interval was rounded down. So the end is computed from the intervals, not
     // from the requested duration.
     let end_ns = start_ns + nanos(load.warmup) + nanos(interval) * u64::from(intervals);
-    let shared = Arc::new(Shared::new(name, workload, load.clients, start_ns, end_ns));
+    let shared = Arc::new(new_shared(name, workload, load.clients, start_ns..end_ns));
     let (sender, counts) = mpsc::channel();
     let workers: Vec<_> = (0..load.threads)
         .map(|number| {

@@ -1,44 +1,111 @@
 //! `bench-client`: a load generator for Quorate. `docs/bench-client.md` shows how to use it.
 
 mod arguments;
+mod client;
 mod clock;
 #[cfg(feature = "compare")]
 mod compare;
 mod connection;
+mod encoding;
 mod failover;
 mod interrupt;
 mod key_distribution;
 mod load_generator;
 mod output;
 mod plot;
+mod progress;
 mod quorate;
 mod recorder;
 mod report;
 mod resource_usage;
 mod resp;
+mod runtime;
 mod shared_connection;
 mod system_launcher;
 mod system_under_test;
 mod workload;
 
-use std::fs;
-use std::path::Path;
 use std::process::ExitCode;
 
-use clap::Parser;
-use indicatif::{ProgressBar, ProgressStyle};
-use serde_json::{Value, json};
+use clap::{Parser, Subcommand};
+use serde_json::json;
 
-use crate::arguments::{Command, FailoverOptions, LoadOptions, Options};
+use crate::arguments::{BatchOptions, FailoverOptions, KeyOptions, LoadOptions, QueueOptions};
 use crate::connection::CANNOT_CONNECT;
-use crate::load_generator::{Load, Progress};
+use crate::output::{shows_tables, write_file, write_json};
 use crate::plot::Plot;
+use crate::progress::measure;
 use crate::quorate::Quorate;
 use crate::recorder::{Counts, Run};
 use crate::report::Figures;
 use crate::system_launcher::{Running, Systems};
-use crate::system_under_test::Target;
-use crate::workload::{Workload, value_name};
+use crate::workload::{LockPattern, Workload, value_name};
+
+/// Measures a Quorate cluster: latency, throughput and server CPU of each workload.
+///
+/// `bench-client set` measures writes to the cluster of `quorate-server dev` on this machine.
+#[derive(Debug, Parser)]
+#[command(name = "bench-client", version, max_term_width = 100)]
+struct Options {
+    #[command(subcommand)]
+    command: Command,
+}
+
+/// What is measured.
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Read keys (they are written first)
+    Get {
+        #[command(flatten)]
+        keys: KeyOptions,
+        #[command(flatten)]
+        load: LoadOptions,
+    },
+    /// Write keys
+    Set {
+        #[command(flatten)]
+        keys: KeyOptions,
+        #[command(flatten)]
+        load: LoadOptions,
+    },
+    /// Read and write keys
+    Mix {
+        /// Share of reads, in per cent
+        #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u8).range(1..=99))]
+        reads: u8,
+        #[command(flatten)]
+        keys: KeyOptions,
+        #[command(flatten)]
+        load: LoadOptions,
+    },
+    /// Acquire and release locks
+    Lock {
+        /// How the clients use the locks
+        #[arg(value_enum, default_value_t = LockPattern::Distinct)]
+        pattern: LockPattern,
+        #[command(flatten)]
+        load: LoadOptions,
+    },
+    /// Publish messages that nobody reads
+    Publish {
+        #[command(flatten)]
+        batch: BatchOptions,
+        #[command(flatten)]
+        load: LoadOptions,
+    },
+    /// Publish, fetch and acknowledge messages
+    Queue {
+        #[command(flatten)]
+        queue: QueueOptions,
+        #[command(flatten)]
+        load: LoadOptions,
+    },
+    /// Kill the leader and measure the time to the next successful write
+    Failover(FailoverOptions),
+    /// Measure Quorate and other systems in turn, on this machine
+    #[cfg(feature = "compare")]
+    Compare(compare::CompareOptions),
+}
 
 fn main() -> ExitCode {
     let done = match Options::parse().command {
@@ -105,23 +172,6 @@ fn run(workload: &Workload, options: &LoadOptions) -> Result<(), String> {
     if figures.iter().any(Figures::has_success) { Ok(()) } else { Err("no operation succeeded".to_owned()) }
 }
 
-/// Measures a workload once. If the output is a terminal, it shows the progress.
-fn measure<T: Target>(name: &str, target: &T, workload: &Workload, load: &Load) -> Result<Run, String> {
-    let line = ProgressBar::new_spinner();
-    line.set_style(ProgressStyle::with_template("{msg}").map_err(|error| error.to_string())?);
-    let run = load_generator::measure(target, workload, load, |progress| {
-        line.set_message(match progress {
-            Progress::Preparation => format!("{name}: preparation"),
-            Progress::WarmUp => format!("{name}: warm-up"),
-            Progress::Interval(now, errors) => report::progress(name, now, errors),
-            Progress::CleanUp => format!("{name}: clean-up"),
-        });
-        line.tick();
-    });
-    line.finish_and_clear();
-    run
-}
-
 fn plot<'a>(title: String, runs: &'a [Run], workload: &Workload) -> Plot<'a> {
     let mut total = Counts::new(workload.series().len());
     runs.iter().for_each(|run| total.add(&run.counts));
@@ -150,23 +200,4 @@ fn failover(options: &FailoverOptions) -> Result<(), String> {
         output::print(&report::failover_table(&[("Quorate", millis)]))?;
     }
     write_json(options.json.as_deref(), &json)
-}
-
-/// Whether to print tables. They are omitted if the JSON goes to standard output, because a program
-/// may read it from there.
-fn shows_tables(json: Option<&Path>) -> bool {
-    json != Some(Path::new("-"))
-}
-
-/// Writes the results as JSON to the file that the user has named, or to standard output for `-`.
-fn write_json(json: Option<&Path>, figures: &Value) -> Result<(), String> {
-    match json {
-        Some(path) if shows_tables(json) => write_file(path, &format!("{figures:#}\n")),
-        Some(_) => output::print(&format!("{figures:#}")),
-        None => Ok(()),
-    }
-}
-
-fn write_file(path: &Path, text: &str) -> Result<(), String> {
-    fs::write(path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))
 }

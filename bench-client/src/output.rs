@@ -1,6 +1,10 @@
 //! Prints results and notes. `println!` would panic if the output is closed or full.
 
+use std::fs;
 use std::io::{ErrorKind, Write, stderr, stdout};
+use std::path::Path;
+
+use serde_json::Value;
 
 /// Prints a result and a line break to standard output. It is no error if the reader has ended, as
 /// in `bench-client … | head`.
@@ -16,4 +20,23 @@ pub(crate) fn print(text: &str) -> Result<(), String> {
 /// Prints text to standard error. An error is ignored, because there is no place to report it.
 pub(crate) fn note(text: &str) {
     let _ = stderr().write_all(text.as_bytes());
+}
+
+/// Whether to print tables. They are omitted if the JSON goes to standard output, because a program
+/// may read it from there.
+pub(crate) fn shows_tables(json: Option<&Path>) -> bool {
+    json != Some(Path::new("-"))
+}
+
+/// Writes the results as JSON to the file that the user has named, or to standard output for `-`.
+pub(crate) fn write_json(json: Option<&Path>, figures: &Value) -> Result<(), String> {
+    match json {
+        Some(path) if shows_tables(json) => write_file(path, &format!("{figures:#}\n")),
+        Some(_) => print(&format!("{figures:#}")),
+        None => Ok(()),
+    }
+}
+
+pub(crate) fn write_file(path: &Path, text: &str) -> Result<(), String> {
+    fs::write(path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))
 }

@@ -7,7 +7,8 @@ use clap::ValueEnum;
 use quorate_protocol::reply::{Code, Reply};
 
 use crate::clock::now_ns;
-use crate::connection::{Connection, Connector, Verb};
+use crate::connection::{Connection, Connector};
+use crate::encoding::Verb;
 use crate::system_under_test::{Disconnected, KeyRequest, LockMode, Outcome, Session, Target};
 
 const LOCK: Verb = Verb("LOCK", 1);

@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
-use crate::connection::{Encoding, READ_BYTES, Verb};
+use crate::encoding::{Encoding, READ_BYTES, Verb};
 use crate::system_under_test::Disconnected;
 
 /// A client's access to a shared connection.

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use clap::ValueEnum;
 use tokio::task::{JoinSet, LocalSet};
 
+use crate::client::{Client, Shared};
 use crate::clock::now_ns;
 use crate::key_distribution::{Distribution, KeyChooser, KeyNames};
-use crate::load_generator::{Client, Shared};
 use crate::system_under_test::{Disconnected, KeyRequest, LockMode, Outcome, Session, Target};
 
 /// The number of bytes at the start of a message that hold the time of its publication. The

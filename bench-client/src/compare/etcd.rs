@@ -4,7 +4,7 @@ use bytes::Bytes;
 use etcd_client::{Client, DeleteOptions, Error, LockOptions};
 use futures_util::future::join_all;
 
-use super::SharedClients;
+use super::shared_clients::SharedClients;
 use crate::failover::Cluster;
 use crate::system_under_test::{Disconnected, KeyRequest, LockMode, Outcome, Session, Target};
 

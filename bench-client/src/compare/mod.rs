@@ -12,41 +12,39 @@ mod etcd;
 mod memcached;
 mod nats;
 mod redis;
+mod shared_clients;
 mod table;
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use serde_json::{Map, Value, json};
-use tokio::sync::OnceCell;
 
 use self::etcd::Etcd;
 use self::memcached::Memcached;
 use self::nats::Nats;
 use self::redis::Redis;
+use self::shared_clients::CONNECTIONS;
 use crate::arguments::{RunOptions, StartOptions, rate};
 use crate::failover::{self, Cluster};
 use crate::interrupt::is_interrupted;
 use crate::key_distribution::{Distribution, KeyNames};
-use crate::load_generator::{Load, new_runtime};
+use crate::load_generator::Load;
+use crate::output::{shows_tables, write_file, write_json};
 use crate::plot::Plot;
+use crate::progress::measure;
 use crate::quorate::{Protocol, Quorate};
 use crate::recorder::{Counts, Run};
 use crate::report::{self, Figures};
+use crate::runtime::new_runtime;
 use crate::system_launcher::{Running, Systems};
 use crate::system_under_test::Disconnected;
 use crate::workload::{LockPattern, Workload, value_name};
-use crate::{measure, shows_tables, write_file, write_json};
 
 /// The number of keys that the clients read or write. It is so low that every Quorate node has
 /// cached all of them at the end of the warm-up.
 const KEYS: usize = 1000;
-/// The number of connections that the clients of each cluster share, as the tasks of eight programs
-/// do. This is how the client libraries of Quorate, etcd and NATS work, and with a connection for
-/// each of 64 clients, all of them are slower.
-const CONNECTIONS: usize = 8;
 /// The maximum number of test measurements after the start of a system. If the last one still has
 /// errors, the comparison fails.
 const ATTEMPTS: u32 = 150;
@@ -188,31 +186,6 @@ impl System {
             }
             Self::Memcached => measure(name, &Memcached { server }, workload, &load),
         }
-    }
-}
-
-/// The clients of a library that the clients of the load generator share (`CONNECTIONS`).
-#[derive(Debug, Clone)]
-struct SharedClients<C>(Arc<[OnceCell<C>; CONNECTIONS]>);
-
-impl<C> Default for SharedClients<C> {
-    fn default() -> Self {
-        Self(Arc::new(std::array::from_fn(|_| OnceCell::new())))
-    }
-}
-
-impl<C: Clone> SharedClients<C> {
-    /// Returns the library's client for client number `client` of the load generator. Connects it
-    /// at its first use; the connections are spread over the servers.
-    async fn get<E, F: Future<Output = Result<C, E>>>(
-        &self,
-        servers: &[String],
-        client: usize,
-        connect: impl FnOnce(String) -> F,
-    ) -> Result<C, E> {
-        let number = client % CONNECTIONS;
-        let server = servers[number % servers.len()].clone();
-        self.0[number].get_or_try_init(|| connect(server)).await.cloned()
     }
 }
 

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 
-use super::SharedClients;
+use super::shared_clients::SharedClients;
 use crate::system_under_test::{Disconnected, Outcome, Session, Target};
 
 const CONSUMER: &str = "bench";

@@ -10,7 +10,8 @@ use bytes::Bytes;
 use quorate_protocol::reply::Reply;
 
 use crate::clock::now_ns;
-use crate::connection::{Connection, Connector, Verb};
+use crate::connection::{Connection, Connector};
+use crate::encoding::Verb;
 use crate::quorate::{access_keys, outcome};
 use crate::system_under_test::{Disconnected, KeyRequest, LockMode, Outcome, Session, Target};
 
