@@ -22,10 +22,11 @@ use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use quorate_engine::journal::{File as Name, Io};
 
-use super::Listener;
-use super::data_directory::if_exists;
 use super::disk_space::{DiskSpace, Writer};
-use super::file_operations::{SYNC_INTERVAL_BYTES, ensure_reserve, is_full, remove_if_exists, use_reserve};
+use super::file_operations::{
+    SYNC_INTERVAL_BYTES, ensure_reserve, if_exists, is_full, remove_if_exists, use_reserve,
+};
+use super::listener::Listener;
 use super::mmap::Mappings;
 use super::spare_files::{SpareFiles, SpareSegments, limit_old_contents};
 use super::uncached_file::UncachedFile;

@@ -17,8 +17,8 @@ use bytes::Bytes;
 use quorate_engine::journal::{File as Name, Meta, ReplicaRecord, found_with};
 use quorate_protocol::id::ShardId;
 
-use super::data_directory::{OpenError, if_exists, lock, sync_directory_names};
-use super::file_operations::Disk;
+use super::data_directory::{OpenError, lock, sync_directory_names};
+use super::file_operations::{Disk, if_exists};
 
 /// A data directory that is being created. If the value is dropped before `finish`, the directory
 /// is removed again.

@@ -22,6 +22,7 @@ use quorate_engine::journal::{
 use quorate_protocol::id::{Boot, ClusterId, Identity, NodeId, ShardId};
 use rustix::fs::{FlockOperation, flock};
 
+pub(super) use super::file_operations::if_exists;
 use super::file_operations::{Disk, OnDiskFull, prepared_path};
 use super::mmap::{self, Mappings};
 use super::quarantine;
@@ -490,14 +491,6 @@ pub fn check_place(path: &Path) -> Result<(), OpenError> {
         "holds {first}, but is not a data directory of a node; choose an empty directory (--data-dir)"
     );
     Err(OpenError::Foreign(path.to_owned(), text))
-}
-
-/// Returns `None` instead of an error if a file does not exist.
-pub(crate) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        done => done.map(Some),
-    }
 }
 
 impl Founding {

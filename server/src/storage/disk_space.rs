@@ -11,8 +11,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quorate_engine::journal::SEGMENT_SIZE;
 
-use super::Listener;
 use super::file_operations::{free_bytes, reserve_path};
+use super::listener::Listener;
 
 /// The engine learns of changes of the free space in steps of this size.
 const STEP_BYTES: u64 = 256 << 10;

@@ -308,11 +308,16 @@ pub(super) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
-pub(super) fn remove_if_exists(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        done => done,
+/// Returns `None` instead of an error if a file does not exist.
+pub(crate) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        done => done.map(Some),
     }
+}
+
+pub(super) fn remove_if_exists(path: &Path) -> io::Result<()> {
+    if_exists(fs::remove_file(path)).map(drop)
 }
 
 /// Returns the free space of the file system that contains `path`, in bytes.

@@ -18,13 +18,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
-use quorate_engine::journal::{Entry, File, Io, Journal, Persist};
+use quorate_engine::journal::{File, Io, Journal, Persist};
 use quorate_protocol::id::{Index, ShardId};
 
 use super::background_thread::{Background, FULL_DISK_RETRY_DELAY, LITTLE_SPACE_BYTES, Remover};
 use super::data_directory::DataDir;
 use super::disk_space::{DiskSpace, Writer};
 use super::file_operations::{LARGE_COMMIT_BYTES, is_full, prepare};
+use super::listener::Listener;
 use super::mmap::ReadAhead;
 use crate::clock;
 use crate::memory::allocator::release_if_requested;
@@ -45,24 +46,6 @@ const PAUSE_STEP_BYTES: usize = 64 << 20;
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// The thread measures the free space of the disk after it has written this many bytes.
 const MEASURE_INTERVAL_BYTES: usize = 2 << 20;
-
-/// Receives the results of the storage threads.
-pub trait Listener: Send + Sync + 'static {
-    /// All batches of journal writes up to this number are on stable storage.
-    fn durable(&self, seq: u64);
-    /// The background operations with this number are done, and so are all earlier ones.
-    fn background_done(&self, number: u64);
-    /// A file with queue messages was mapped into memory, as the engine has requested. `bytes` is
-    /// `None` if the file cannot be mapped or does not exist any more.
-    fn mapped(&self, file: File, bytes: Option<Bytes>);
-    /// Log entries were read from the journal, because the engine needs them and no longer has them
-    /// in memory. `entries` is `None` if the journal does not have them any more.
-    fn log_read(&self, shard: ShardId, from: Index, entries: Option<Vec<Entry>>);
-    /// The node can still write this many bytes to its disk.
-    fn free_space_changed(&self, free_bytes: u64);
-    /// The disk has failed. No further batch of journal writes becomes durable.
-    fn failed(&self, why: String);
-}
 
 #[derive(Debug, Default)]
 struct Queue {

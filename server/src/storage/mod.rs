@@ -9,15 +9,17 @@ mod direct_io;
 mod disk_space;
 mod file_operations;
 mod journal_thread;
+mod listener;
 mod mmap;
 mod quarantine;
 mod spare_files;
 mod uncached_file;
 
 pub use backup_restore::RestoreTarget;
-pub(crate) use data_directory::if_exists;
 pub use data_directory::{DataDir, Founding, OpenError, ReadOnlyDir, Unreadable, check_place};
-pub use journal_thread::{Listener, StorageThreads};
+pub(crate) use file_operations::if_exists;
+pub use journal_thread::StorageThreads;
+pub use listener::Listener;
 pub use mmap::{map, stop_on_unreadable_pages};
 pub use quarantine::is_irreplaceable;
 

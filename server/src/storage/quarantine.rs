@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_engine::journal::{File as Name, Io, Meta, Recovered, ReplicaRecord, Standing};
 
-use super::data_directory::if_exists;
+use super::file_operations::if_exists;
 
 /// The subdirectory of the data directory for damaged files, and for all other files that a start
 /// after damage would remove.
