@@ -82,6 +82,8 @@ pub const STORED_REPLIES_MAX: usize = 128 << 20;
 /// subscriptions, and reports of changed keys (CLIENT TRACKING). If they exceed this limit, the
 /// node closes the connection. Replies do not count; `CLIENT_MEMORY` limits them.
 pub const PUSHES_MAX: usize = 32 << 20;
+/// The approximate memory that a message between nodes takes in addition to its byte strings.
+pub(crate) const MESSAGE_OVERHEAD_BYTES: usize = 128;
 /// The memory that every client connection may always use, even if all connections together have
 /// used up `CLIENT_MEMORY`. This is enough for small requests and replies.
 pub const CLIENT_ALLOWANCE: usize = 64 << 10;

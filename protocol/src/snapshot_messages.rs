@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use crate::id::{Index, ShardId};
-use crate::peer::BASE;
+use crate::limits::MESSAGE_OVERHEAD_BYTES;
 use crate::{wire_enum, wire_struct};
 
 wire_enum! {
@@ -58,8 +58,8 @@ impl SnapshotFrame {
     #[must_use]
     pub fn weight(&self) -> usize {
         match self {
-            Self::Request(_) | Self::Damaged(_) => BASE,
-            Self::Piece(piece) => BASE + piece.bytes.len(),
+            Self::Request(_) | Self::Damaged(_) => MESSAGE_OVERHEAD_BYTES,
+            Self::Piece(piece) => MESSAGE_OVERHEAD_BYTES + piece.bytes.len(),
         }
     }
 }
