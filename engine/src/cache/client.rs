@@ -29,12 +29,12 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::cache::{
-    CacheMessage, Changed, Evicted, Grant, Invalidation, LEASE_REQUEST, LeaseGranted, LeaseName, LeaseWanted,
-    Noted, Purged,
+    CacheMessage, Changed, Evicted, Grant, Invalidation, LeaseGranted, LeaseName, LeaseWanted, Noted, Purged,
 };
 use quorate_protocol::id::{Boot, NodeId, ShardId, Term};
 
 use super::cached_keys::{Line, Lines};
+use super::lease_claim::LeaseClaim;
 use super::mesi_states::{Event, State};
 use super::{CacheEffect, TrackEffect, Tracked};
 use crate::deliberate_bugs::{ActiveBug, Bug};
@@ -231,14 +231,14 @@ impl CacheClient {
         let home = &mut self.homes[shard.slot()];
         home.last_read_us = now;
         if let Some(lease) = home.lease.filter(|lease| now < lease.until) {
-            return lease.epoch;
+            return LeaseClaim::Held { epoch: lease.epoch }.encode();
         }
         // The read also requests the lease, so no separate message is necessary. If the leader
         // grants the lease, its time counts from now, and not from the arrival of the reply.
         if home.first_request_us == 0 {
             home.first_request_us = now;
         }
-        LEASE_REQUEST | now
+        LeaseClaim::Requested { sent_us: now }.encode()
     }
 
     /// Records that clients have read keys of these shards from the read cache, so that the node

@@ -176,7 +176,7 @@ impl Directory {
 
     /// Handles a message of the cache protocol from a node. `home_until` is the time at which this
     /// leader's own leader lease ends, or 0 if it has none.
-    pub fn hear(&mut self, now: u64, home_until: u64, from: NodeId, word: CacheMessage) {
+    pub fn receive(&mut self, now: u64, home_until: u64, from: NodeId, word: CacheMessage) {
         match word {
             CacheMessage::Want(want) if self.is_mine(want.lease) => {
                 self.handle_lease_request(now, home_until, from, want, true);
@@ -431,16 +431,9 @@ impl Directory {
         self.invalidations
     }
 
-    /// The number of keys that nodes may have in their caches.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.lines.len()
-    }
-
-    /// Returns true if no node caches any key of the shard.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.lines.is_empty()
+    /// Returns the keys that nodes may have in their caches.
+    pub fn keys(&self) -> impl ExactSizeIterator<Item = &Bytes> + Default {
+        self.lines.keys()
     }
 }
 

@@ -103,7 +103,7 @@ impl Cluster {
             for (at, messages) in node_messages.into_iter().enumerate() {
                 let from = NodeId(at as u64 + 2);
                 for (_, message) in messages {
-                    self.home.hear(self.now, self.home_until, from, message);
+                    self.home.receive(self.now, self.home_until, from, message);
                 }
             }
         }
@@ -207,7 +207,7 @@ fn invalidations_of_one_home_do_not_affect_grants_of_another() {
     assert_eq!(two.epoch(now, other), 0);
     two.take_messages()
         .into_iter()
-        .for_each(|(_, message)| home.hear(now, now + LEASE_US, NodeId(2), message));
+        .for_each(|(_, message)| home.receive(now, now + LEASE_US, NodeId(2), message));
     home.take_messages().into_iter().for_each(|(_, message)| two.hear(now, NodeId(3), message));
     let lease = LeaseName { shard: SHARD, term: TERM, epoch: two.epoch(now, SHARD) };
     let keys: Vec<Bytes> = (0..10_000).map(|n| key(&n.to_string())).collect();
@@ -234,7 +234,7 @@ fn an_invalidation_is_repeated_until_the_lease_of_a_silent_node_ends() {
     let lease = LeaseName { shard: SHARD, term: TERM, epoch: cluster.three.client.epoch(cluster.now, SHARD) };
     let want = CacheMessage::Want(LeaseWanted { lease, boot: Boot(3), sent: cluster.now, watch: false });
     cluster.now += 1;
-    cluster.home.hear(cluster.now, cluster.now + LEASE_US, NodeId(3), want);
+    cluster.home.receive(cluster.now, cluster.now + LEASE_US, NodeId(3), want);
     assert!(
         cluster.home.take_messages().is_empty(),
         "the lease of a node that owes an answer is not renewed"
@@ -272,7 +272,7 @@ fn a_late_eviction_does_not_remove_a_newer_line() {
     let late = cluster.two.client.take_messages();
     cluster.read(2, "k");
     for (_, message) in late {
-        cluster.home.hear(cluster.now, cluster.home_until, NodeId(2), message);
+        cluster.home.receive(cluster.now, cluster.home_until, NodeId(2), message);
     }
     assert_eq!(cluster.states("k"), [(2, "E")], "the directory still has the newer line");
     cluster.two.client.evicted(vec![(SHARD, key("k"))]);
@@ -293,7 +293,7 @@ fn a_lease_starts_at_its_request_and_ends_with_all_its_lines() {
     let wants = cluster.two.client.take_messages();
     assert!(matches!(&wants[..], [(HOME, CacheMessage::Want(_))]), "{wants:?}");
     for (_, message) in wants {
-        cluster.home.hear(cluster.now, cluster.home_until, NodeId(2), message);
+        cluster.home.receive(cluster.now, cluster.home_until, NodeId(2), message);
     }
     let answers = cluster.home.take_messages();
     cluster.now += TICK;

@@ -7,9 +7,8 @@
 use alloc::collections::VecDeque;
 
 use quorate_protocol::id::Index;
-use quorate_protocol::peer::ReplicaDigest;
 
-use super::Shard;
+use super::applied_state::AppliedState;
 
 const INTERVAL_MS: u64 = 1000;
 /// A replica keeps this many digests, so that it can check a replica that is behind.
@@ -21,33 +20,30 @@ const SENT_MAX: usize = 3;
 #[derive(Debug, Default)]
 pub(super) struct Checkpoints(VecDeque<(Index, u64)>);
 
-impl Shard {
-    /// Called after an entry was applied. `earlier_time` is the shard time of the entry before it.
-    pub(super) fn record_checkpoint(&mut self, earlier_time: u64) {
-        if self.time / INTERVAL_MS == earlier_time / INTERVAL_MS {
+impl Checkpoints {
+    /// Called after an entry was applied. `earlier_ms` is the shard time of the entry before it.
+    pub(super) fn record(&mut self, earlier_ms: u64, applied: &AppliedState) {
+        if applied.time_ms / INTERVAL_MS == earlier_ms / INTERVAL_MS {
             return;
         }
-        if self.checkpoints.0.len() == KEPT_MAX {
-            self.checkpoints.0.pop_front();
+        if self.0.len() == KEPT_MAX {
+            self.0.pop_front();
         }
-        self.checkpoints.0.push_back((self.applied, self.digest()));
+        self.0.push_back((applied.index, applied.state.digest()));
     }
 
     /// The digests that this replica sends to the others, in the order of their indexes. The last
     /// one is that of the present state, which matters when the shard is idle.
-    pub(crate) fn recent_digests(&self) -> impl Iterator<Item = ReplicaDigest> {
-        let kept = &self.checkpoints.0;
-        let newest = kept.range(kept.len().saturating_sub(SENT_MAX)..).copied();
-        let all = newest.chain([(self.applied, self.digest())]);
-        all.map(|(index, digest)| ReplicaDigest { shard: self.id, index, digest })
+    pub(super) fn recent(&self, applied: &AppliedState) -> impl Iterator<Item = (Index, u64)> {
+        let newest = self.0.range(self.0.len().saturating_sub(SENT_MAX)..).copied();
+        newest.chain([(applied.index, applied.state.digest())])
     }
 
     /// The digest of this replica after an entry. `None` if the replica does not know it.
-    #[must_use]
-    pub(crate) fn digest_at(&self, index: Index) -> Option<u64> {
-        if index == self.applied {
-            return Some(self.digest());
+    pub(super) fn digest_at(&self, index: Index, applied: &AppliedState) -> Option<u64> {
+        if index == applied.index {
+            return Some(applied.state.digest());
         }
-        self.checkpoints.0.iter().rev().find(|(at, _)| *at == index).map(|(_, digest)| *digest)
+        self.0.iter().rev().find(|(at, _)| *at == index).map(|(_, digest)| *digest)
     }
 }

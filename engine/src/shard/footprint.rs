@@ -6,7 +6,8 @@
 use quorate_protocol::id::Index;
 use quorate_protocol::limits::STORE_ROW;
 
-use super::Shard;
+use super::applied_state::AppliedState;
+use super::message_files::MessageFiles;
 
 /// The memory of a key beyond what `store-max-memory` counts.
 const KEY_MEMORY_BYTES: u64 = 48;
@@ -32,7 +33,7 @@ pub(crate) struct Footprint {
     pub stored_bytes: u64,
     /// The highest `stored_bytes` since the newest snapshot began. The files contain about as much.
     peak_bytes: u64,
-    /// The time since which `Shard::has_shrunk` finds much deleted data.
+    /// The time since which `has_shrunk` finds much deleted data.
     shrunk_since_us: Option<u64>,
 }
 
@@ -46,39 +47,33 @@ impl Footprint {
     pub(super) fn raise_peak(&mut self, bytes: u64) {
         self.peak_bytes = self.peak_bytes.max(bytes);
     }
-}
-
-impl Shard {
-    #[must_use]
-    pub(crate) fn footprint(&self) -> Footprint {
-        self.footprint
-    }
 
     /// Updates the estimates if the state has changed.
-    pub(super) fn measure(&mut self) {
-        let measured_at = (self.applied, self.message_bytes());
-        if measured_at != self.footprint.measured_at {
-            let rows: usize = self.state.tables(self.state.level()).iter().map(|table| table.count()).sum();
-            let (keys, key_bytes) = (self.state.keys.len() as u64, self.state.keys.bytes());
+    pub(super) fn measure(&mut self, applied: &mut AppliedState, message_files: &MessageFiles) {
+        let state = &mut applied.state;
+        let message_bytes = message_files.memory_bytes(state);
+        let measured_at = (applied.index, message_bytes);
+        if measured_at != self.measured_at {
+            let rows: usize = state.tables(state.level()).iter().map(|table| table.count()).sum();
+            let (keys, key_bytes) = (state.keys.len() as u64, state.keys.bytes());
             let other_rows = rows as u64 - keys;
             let memory_bytes = key_bytes
                 + keys * KEY_MEMORY_BYTES
                 + other_rows * ROW_MEMORY_BYTES
-                + self.state.queues.items() * MESSAGE_MEMORY_BYTES;
+                + state.queues.items() * MESSAGE_MEMORY_BYTES;
             let snapshot_bytes = key_bytes - keys * (STORE_ROW - KEY_SNAPSHOT_BYTES)
                 + other_rows * ROW_SNAPSHOT_BYTES
-                + self.message_bytes() as u64;
-            let stored_bytes = snapshot_bytes + self.used_file_bytes();
-            self.footprint =
-                Footprint { measured_at, memory_bytes, snapshot_bytes, stored_bytes, ..self.footprint };
+                + message_bytes as u64;
+            let stored_bytes = snapshot_bytes + message_files.used_bytes(state);
+            *self = Self { measured_at, memory_bytes, snapshot_bytes, stored_bytes, ..*self };
         }
-        self.footprint.raise_peak(self.footprint.stored_bytes);
+        self.raise_peak(self.stored_bytes);
     }
 
     /// Returns true if a snapshot would have freed more than `bytes` at each call for `delay_us`.
     /// The delay lets a long deletion continue, so that few snapshots follow it.
-    pub(crate) fn has_shrunk(&mut self, now: u64, bytes: u64, delay_us: u64) -> bool {
-        let Footprint { peak_bytes, stored_bytes, shrunk_since_us, .. } = &mut self.footprint;
+    pub(super) fn has_shrunk(&mut self, now: u64, bytes: u64, delay_us: u64) -> bool {
+        let Self { peak_bytes, stored_bytes, shrunk_since_us, .. } = self;
         let has_shrunk = peak_bytes.saturating_sub(*stored_bytes) > bytes;
         *shrunk_since_us = has_shrunk.then(|| shrunk_since_us.unwrap_or(now));
         shrunk_since_us.is_some_and(|since_us| now >= since_us + delay_us)

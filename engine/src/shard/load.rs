@@ -6,17 +6,32 @@
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use bytes::Bytes;
 use quorate_protocol::id::{Index, ShardId};
 use quorate_protocol::wire::{Malformed, Wire};
 
 use crate::consensus::Change;
-use crate::journal::{COMMANDS, CONFIGURATION, Entry, File, Meta};
+use crate::journal::{COMMANDS, CONFIGURATION, Entry, File, Meta, ReplicaRecord};
 use crate::snapshot::{Header, Loader};
 use crate::state::State;
 use crate::state::command_batch::Batch;
 use crate::state::queues::FileNumber;
+
+/// A replica as loaded from the data directory.
+#[derive(Debug)]
+pub(crate) struct LoadedReplica {
+    /// The record of the replica in the manifest (term, vote, configuration, snapshot).
+    pub row: ReplicaRecord,
+    /// The bytes of the replica's snapshot file, mapped into memory if possible. Empty without a
+    /// snapshot.
+    pub snapshot: Bytes,
+    /// The replica's files with queue messages, mapped into memory.
+    pub messages: BTreeMap<FileNumber, Bytes>,
+    /// The log entries after the snapshot.
+    pub entries: Vec<Entry>,
+}
 
 /// Why a replica cannot start.
 #[derive(Debug)]

@@ -28,9 +28,9 @@ use bytes::Bytes;
 use quorate_protocol::id::ShardId;
 use quorate_protocol::snapshot_chunks::has_sound_messages;
 
-use super::Shard;
-use super::snapshot_transfer::Purpose;
-use crate::deliberate_bugs::Bug;
+use super::config::ReplicaConfig;
+use super::file_queue::{FileQueue, Synced};
+use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::journal::{File, FilePart, Io};
 use crate::state::State;
 use crate::state::queues::{FileNumber, MappedChunk};
@@ -61,6 +61,10 @@ enum Work {
 /// The files to which a replica has moved queue messages from memory.
 #[derive(Debug, Default)]
 pub(super) struct MessageFiles {
+    shard: ShardId,
+    /// `Config::message_memory`.
+    memory_max_bytes: usize,
+    bug: ActiveBug,
     /// The lengths of all message files on the disk.
     lengths: BTreeMap<FileNumber, u64>,
     /// The number of the newest message file. Numbers are not used again while the node runs.
@@ -86,7 +90,15 @@ pub(super) struct MessageFiles {
 }
 
 impl MessageFiles {
-    /// Returns the number for a new file with queue messages.
+    pub(super) fn new(config: &ReplicaConfig) -> Self {
+        Self {
+            shard: config.shard,
+            memory_max_bytes: config.message_memory,
+            bug: config.bug,
+            ..Self::default()
+        }
+    }
+
     fn next_file(&mut self) -> FileNumber {
         self.last += 1;
         self.lengths.insert(self.last, 0);
@@ -106,12 +118,12 @@ impl MessageFiles {
         file
     }
 
-    /// Called when the replica gives up a snapshot that it has fetched. Returns the message file of
-    /// this snapshot, which the caller must remove.
-    pub(super) fn end_fetch(&mut self) -> Option<FileNumber> {
-        let file = self.fetched.take()?;
-        self.lengths.remove(&file);
-        Some(file)
+    /// Removes the message file of a fetched snapshot that the replica gives up.
+    pub(super) fn cancel_fetch(&mut self, queue: &mut FileQueue) {
+        if let Some(file) = self.fetched.take() {
+            self.lengths.remove(&file);
+            queue.push(Io::Remove { file: File::Messages(self.shard, file) });
+        }
     }
 
     /// Records that a message file has grown.
@@ -128,8 +140,8 @@ impl MessageFiles {
     }
 
     /// Returns all message files on the disk. They can be removed if the replica is removed.
-    pub(super) fn all(&self) -> impl Iterator<Item = FileNumber> {
-        self.lengths.keys().copied()
+    pub(super) fn all(&self) -> Vec<File> {
+        self.lengths.keys().map(|file| File::Messages(self.shard, *file)).collect()
     }
 
     /// Returns the length of all messages that the newest snapshot names in message files, in
@@ -148,14 +160,14 @@ impl MessageFiles {
 
     /// Returns the parts of message files that contain `length` bytes of the newest snapshot's
     /// messages. `offset` counts from the start of the first message that the snapshot names.
-    pub(super) fn parts(&self, shard: ShardId, offset: u64, length: u64) -> Vec<FilePart> {
+    pub(super) fn parts(&self, offset: u64, length: u64) -> Vec<FilePart> {
         let (end, mut start) = (offset + length, 0);
         let mut parts: Vec<FilePart> = Vec::new();
         for MappedChunk { place, .. } in &self.snapshot {
             let (from, to) = (start.max(offset), (start + place.length).min(end));
             if from < to {
                 let part = FilePart {
-                    file: File::Messages(shard, place.file),
+                    file: File::Messages(self.shard, place.file),
                     offset: place.offset + from - start,
                     length: to - from,
                 };
@@ -183,8 +195,9 @@ impl MessageFiles {
     }
 
     /// Records which parts of message files a new snapshot will name.
-    pub(super) fn begin_snapshot(&mut self, state: &State) {
-        assert!(!matches!(self.work, Work::Writing(_)), "a snapshot names only complete files");
+    pub(super) fn begin_snapshot(&mut self, state: &State, queue: &mut FileQueue) {
+        // A snapshot names only complete files.
+        self.end_file(queue);
         self.next_snapshot = state.queues.chunks();
         self.has_delayed_snapshot = false;
     }
@@ -208,13 +221,14 @@ impl MessageFiles {
 
     /// If another node could not load the newest snapshot, checks the next chunk of its messages
     /// for damage.
-    fn check_next_chunk(&mut self, shard: ShardId) {
+    fn check_next_chunk(&mut self) {
         let Some(at) = self.unchecked else { return };
         self.unchecked = self.snapshot.get(at).map(|_| at + 1);
         if let Some(MappedChunk { place, checksum, payload }) = self.snapshot.get(at)
-            && !has_sound_messages(shard, payload, *checksum)
+            && !has_sound_messages(self.shard, payload, *checksum)
         {
-            self.damage = Some(damage_report(shard, place.file, "the checksum of its messages is wrong"));
+            self.damage =
+                Some(damage_report(self.shard, place.file, "the checksum of its messages is wrong"));
         }
     }
 
@@ -233,79 +247,84 @@ impl MessageFiles {
         let mut needed = BTreeSet::from_iter(named);
         needed.extend(state.queues.files());
         needed.extend(self.unfinished().into_iter().chain(self.fetched));
-        let unneeded: Vec<FileNumber> = self.all().filter(|file| !needed.contains(file)).collect();
+        let unneeded: Vec<FileNumber> =
+            self.lengths.keys().copied().filter(|file| !needed.contains(file)).collect();
         for file in unneeded {
             self.lengths.remove(&file);
             self.unneeded.push(file);
         }
     }
-}
 
-impl Shard {
     /// Returns true if there is work on message files: a file is being written or checked, the
     /// messages need too much memory, or the files contain too many deleted messages.
-    #[must_use]
-    pub(crate) fn has_files_to_write(&self) -> bool {
-        self.message_files.work != Work::Idle
-            || self.message_files.unchecked.is_some()
-            || self.state.queues.memory_bytes() > self.config.message_memory
-            || self.state.queues.has_garbage(self.file_limit())
+    pub(super) fn has_work(&self, state: &State) -> bool {
+        self.work != Work::Idle
+            || self.unchecked.is_some()
+            || state.queues.memory_bytes() > self.memory_max_bytes
+            || state.queues.has_garbage(self.file_limit())
     }
 
     /// Returns true while the messages of the newest snapshot are checked for damage.
-    #[must_use]
-    pub(crate) fn checks_messages(&self) -> bool {
-        self.message_files.unchecked.is_some()
+    pub(super) fn is_checking(&self) -> bool {
+        self.unchecked.is_some()
     }
 
     /// The memory of the messages that are not in mapped files yet, in bytes.
-    #[must_use]
-    pub(crate) fn message_bytes(&self) -> usize {
-        let files = &self.message_files;
-        let buffered = files.unfinished().map_or(0, |file| files.lengths[&file]);
-        self.state.queues.memory_bytes() + usize::try_from(buffered).expect("the buffers are in memory")
+    pub(super) fn memory_bytes(&self, state: &State) -> usize {
+        let buffered = self.unfinished().map_or(0, |file| self.lengths[&file]);
+        state.queues.memory_bytes() + usize::try_from(buffered).expect("the buffers are in memory")
     }
 
     /// The length of the mapped message files that contain messages which are not deleted.
-    pub(super) fn used_file_bytes(&self) -> u64 {
-        let files = &self.message_files;
-        let mapped = self.state.queues.files().filter(|file| Some(*file) != files.unfinished());
-        mapped.filter_map(|file| files.lengths.get(&file)).sum()
+    pub(super) fn used_bytes(&self, state: &State) -> u64 {
+        let mapped = state.queues.files().filter(|file| Some(*file) != self.unfinished());
+        mapped.filter_map(|file| self.lengths.get(&file)).sum()
     }
 
-    pub(super) fn writes_message_file(&self) -> bool {
-        self.message_files.work != Work::Idle
+    pub(super) fn is_idle(&self) -> bool {
+        self.work == Work::Idle
+    }
+
+    pub(super) fn is_syncing(&self, file: FileNumber) -> bool {
+        self.work == Work::Syncing(file)
     }
 
     fn file_limit(&self) -> u64 {
-        (FILE_LIMIT * self.config.message_memory) as u64
+        (FILE_LIMIT * self.memory_max_bytes) as u64
     }
 
     /// Returns true if a new snapshot would allow the removal of large message files, because only
     /// the present snapshot still needs them.
-    #[must_use]
-    pub(crate) fn wants_to_remove_files(&self) -> bool {
-        let used: BTreeSet<FileNumber> = self.state.queues.files().collect();
-        let lengths = self.message_files.lengths.iter();
+    pub(super) fn has_large_unused_files(&self, state: &State) -> bool {
+        let used: BTreeSet<FileNumber> = state.queues.files().collect();
+        let lengths = self.lengths.iter();
         let unused: u64 = lengths.filter(|(file, _)| !used.contains(file)).map(|(_, length)| length).sum();
-        matches!(self.message_files.work, Work::Idle) && unused > self.file_limit()
+        self.is_idle() && unused > self.file_limit()
     }
 
     /// Continues the work on message files. `may_slice` is `true` while this turn may still write
     /// to a file. If the function writes, it sets `may_slice` to `false`. Returns true if it has
-    /// completed a file, for which a snapshot may have waited. A new file begins only if the disk
-    /// `has_space` for it.
-    pub(crate) fn write_messages(&mut self, has_space: bool, may_slice: &mut bool) -> bool {
-        self.message_files.check_next_chunk(self.id);
-        match self.message_files.work {
-            Work::Idle if has_space && !self.state.queues.is_walking() && !self.fetches() => {
-                self.begin_message_file()
+    /// completed a file, for which a snapshot may have waited.
+    pub(super) fn work(
+        &mut self,
+        state: &mut State,
+        queue: &mut FileQueue,
+        may_begin: bool,
+        may_slice: &mut bool,
+    ) -> bool {
+        self.check_next_chunk();
+        match self.work {
+            Work::Idle if may_begin && !state.queues.is_walking() => {
+                let has_reclaimed = state.queues.reclaim(self.file_limit());
+                if !has_reclaimed && state.queues.memory_bytes() > self.memory_max_bytes {
+                    self.begin_file();
+                }
             }
             Work::Writing(number) if take(may_slice) => {
-                self.write_chunk(number);
-                let is_full = self.message_files.lengths[&number] >= self.file_limit();
-                if is_full || self.state.queues.memory_bytes() == 0 {
-                    self.end_message_file();
+                self.write_chunk(state, queue, number);
+                let is_full = self.lengths[&number] >= self.file_limit();
+                if is_full || state.queues.memory_bytes() == 0 {
+                    self.end_file(queue);
                     return true;
                 }
             }
@@ -314,109 +333,79 @@ impl Shard {
         false
     }
 
-    fn write_chunk(&mut self, number: FileNumber) {
-        let offset = self.message_files.lengths[&number];
-        let Some(bytes) = self.state.queues.move_to_chunk(self.id, number, offset) else { return };
-        self.message_files.add_length(number, bytes.len());
-        let write = Io::Write { file: File::Messages(self.id, number), offset, bytes };
-        self.transfer.queue_batch(Purpose::Bytes, alloc::vec![write]);
+    fn write_chunk(&mut self, state: &mut State, queue: &mut FileQueue, number: FileNumber) {
+        let offset = self.lengths[&number];
+        let Some(bytes) = state.queues.move_to_chunk(self.shard, number, offset) else { return };
+        self.add_length(number, bytes.len());
+        queue.push(Io::Write { file: File::Messages(self.shard, number), offset, bytes });
     }
 
     /// Queues the sync of the file that is being written, if there is one. The file gets no further
     /// chunks.
-    pub(super) fn end_message_file(&mut self) {
-        let Work::Writing(number) = self.message_files.work else { return };
-        self.message_files.work = Work::Syncing(number);
-        let sync = Io::Sync { file: File::Messages(self.id, number) };
-        let is_synced = !self.config.bug.is(Bug::MessageFileUnsynced);
-        self.transfer.queue_batch(Purpose::Messages(number), is_synced.then_some(sync).into_iter().collect());
-    }
-
-    fn begin_message_file(&mut self) {
-        if self.state.queues.reclaim(self.file_limit()) {
-            return;
-        }
-        if self.state.queues.memory_bytes() > self.config.message_memory {
-            self.message_files.begin_file();
-        }
+    fn end_file(&mut self, queue: &mut FileQueue) {
+        let Work::Writing(number) = self.work else { return };
+        self.work = Work::Syncing(number);
+        let sync = Io::Sync { file: File::Messages(self.shard, number) };
+        let is_synced = !self.bug.is(Bug::MessageFileUnsynced);
+        queue.push_sync(Synced::Messages(number), is_synced.then_some(sync).into_iter().collect());
     }
 
     /// Called when a snapshot is due. Returns true if it must wait, because many messages are in
     /// memory and move to a file first. The snapshot starts only one file, even if more messages
     /// arrive. `has_space` is false if the disk is full; then no new file begins.
-    pub(crate) fn moves_messages_before_snapshot(&mut self, has_space: bool) -> bool {
-        let has_many = self.state.queues.memory_bytes() > self.config.message_memory / SNAPSHOT_DIVISOR;
-        let files = &mut self.message_files;
-        let needs_file = has_many && has_space && !files.has_delayed_snapshot;
-        if needs_file && files.work == Work::Idle {
-            files.begin_file();
+    pub(super) fn delay_snapshot(&mut self, state: &State, has_space: bool) -> bool {
+        let has_many = state.queues.memory_bytes() > self.memory_max_bytes / SNAPSHOT_DIVISOR;
+        let needs_file = has_many && has_space && !self.has_delayed_snapshot;
+        if needs_file && self.work == Work::Idle {
+            self.begin_file();
         }
-        let is_writing = matches!(files.work, Work::Writing(_));
-        files.has_delayed_snapshot |= is_writing;
+        let is_writing = matches!(self.work, Work::Writing(_));
+        self.has_delayed_snapshot |= is_writing;
         is_writing || needs_file
     }
 
-    /// Called when the server has mapped a message file into memory, or has failed to (`None`).
+    /// Called when the server has mapped the synced file into memory, or has failed to (`None`).
     /// After a failure, the chunks of the file keep their buffers.
-    pub(crate) fn message_file_mapped(&mut self, now: u64, file: FileNumber, bytes: Option<Bytes>) {
-        let files = &mut self.message_files;
-        if files.work != Work::Syncing(file) {
-            return self.fetched_messages_mapped(now, file, bytes);
-        }
-        files.work = Work::Idle;
+    pub(super) fn mapped(&mut self, state: &mut State, file: FileNumber, bytes: Option<Bytes>) {
+        self.work = Work::Idle;
         match bytes {
-            Some(bytes) if (bytes.len() as u64) < files.lengths[&file] => {
-                files.damage = Some(damage_report(self.id, file, "the file is too short"));
+            Some(bytes) if (bytes.len() as u64) < self.lengths[&file] => {
+                self.damage = Some(damage_report(self.shard, file, "the file is too short"));
             }
             Some(bytes) => {
-                self.state.queues.use_mapping(file, &bytes);
-                let named = files.snapshot.iter_mut().chain(&mut files.next_snapshot);
+                state.queues.use_mapping(file, &bytes);
+                let named = self.snapshot.iter_mut().chain(&mut self.next_snapshot);
                 named.for_each(|chunk| chunk.use_mapping(file, &bytes));
             }
             None => {}
         }
-        files.remove_unneeded(&self.state);
+        self.remove_unneeded(state);
     }
 
     /// Returns the message file whose first write is next, if it will not be read soon: the backlog
     /// is long, and this replica has read from none of the recent files.
-    pub(crate) fn new_cold_file(&self) -> Option<File> {
-        let MessageFiles { work: Work::Writing(file), lengths, .. } = &self.message_files else {
+    pub(super) fn new_cold_file(&self, state: &State) -> Option<File> {
+        let Self { work: Work::Writing(file), lengths, .. } = self else {
             return None;
         };
-        let mut unread = lengths.range(self.state.queues.newest_read_file() + 1..);
-        (lengths[file] == 0 && unread.nth(CACHED_FILES).is_some()).then_some(File::Messages(self.id, *file))
-    }
-
-    /// Returns the parts of message files that the server should load in advance.
-    pub(crate) fn take_read_ahead(&mut self) -> Option<Vec<Bytes>> {
-        Some(self.state.queues.take_read_ahead()).filter(|parts| !parts.is_empty())
-    }
-
-    /// Returns the files that the server must map into memory.
-    pub(crate) fn take_wanted_maps(&mut self) -> Vec<File> {
-        take(&mut self.wanted_maps)
+        let mut unread = lengths.range(state.queues.newest_read_file() + 1..);
+        (lengths[file] == 0 && unread.nth(CACHED_FILES).is_some())
+            .then_some(File::Messages(self.shard, *file))
     }
 
     /// Returns the message files that this replica does not need any more. They can be removed when
     /// its new record in the manifest is on the disk, because the old one names a snapshot that
     /// needs them.
-    pub(super) fn take_unneeded_files(&mut self) -> Vec<File> {
-        let files = take(&mut self.message_files.unneeded);
-        files.into_iter().map(|file| File::Messages(self.id, file)).collect()
-    }
-
-    /// Returns all message files of the replica.
-    pub(crate) fn all_message_files(&self) -> Vec<File> {
-        self.message_files.all().map(|file| File::Messages(self.id, file)).collect()
+    pub(super) fn take_unneeded(&mut self) -> Vec<File> {
+        take(&mut self.unneeded).into_iter().map(|file| File::Messages(self.shard, file)).collect()
     }
 
     /// If a message file has returned wrong data, returns a text for the operator. The engine then
     /// stops.
-    pub(crate) fn take_damage(&mut self) -> Option<String> {
+    pub(super) fn take_damage(&mut self, state: &mut State) -> Option<String> {
         let wrong = "the checksum of a message is wrong";
-        let damage = self.state.queues.take_damage().map(|file| damage_report(self.id, file, wrong));
-        damage.or_else(|| self.message_files.damage.take()).or_else(|| self.dropped_state_report())
+        let damage = state.queues.take_damage().map(|file| damage_report(self.shard, file, wrong));
+        damage.or_else(|| self.damage.take())
     }
 }
 

@@ -1,8 +1,5 @@
 //! Counters of a shard, for metrics only.
 
-use super::Shard;
-use crate::state::keys::Keys;
-
 /// Counters since the node started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct ShardCounters {
@@ -22,20 +19,4 @@ pub(crate) struct ShardCounters {
     /// The number of keys that were examined to find the least recently used ones, which are
     /// evicted.
     pub examined: u64,
-}
-
-impl Shard {
-    /// Returns the counters since the node started.
-    #[must_use]
-    pub(crate) fn counters(&self) -> ShardCounters {
-        let invalidations = self.counters.invalidations + self.invalidations.directory.invalidations();
-        let continued = self.counters.continued + self.invalidations.continued();
-        let (refused_for_room, examined) = (self.eviction.refused(), self.eviction.examined());
-        ShardCounters { refused_for_room, invalidations, continued, examined, ..self.counters }
-    }
-
-    #[must_use]
-    pub(crate) fn store(&self) -> &Keys {
-        &self.state.keys
-    }
 }

@@ -1,164 +1,70 @@
-//! One replica of a shard on this node. It combines consensus (Raft), the replicated state, and the
-//! requests that are in progress.
+//! One replica of a shard on this node. It connects Raft, the replicated state, and the files.
 //!
-//! The leader of a shard accepts requests, collects the writes of a turn (one round of the engine)
-//! into log entries, and answers reads. Every replica applies committed entries. Replies leave as
-//! `ShardOutput`, which names the connection of the client. The router delivers them.
+//! - `leader/` accepts requests, collects the writes of a turn into log entries, and answers reads.
+//! - `apply.rs` applies committed entries on every replica, and sends the replies to writes.
+//! - `snapshots.rs` drives the parts that write, send and fetch snapshots and message files.
+//! - `replica_changes.rs` moves the replicas and the leadership to other nodes.
 //!
 //! Invariants:
-//! - The leader accepts a request only in the term that is named in its `Forward` (the message that
-//!   contains the request). A request that is rejected here was never proposed. After a rejection,
-//!   the leader also rejects the requests that the connection sent before it got the rejection
-//!   (they have the same `Forward::run`). So no request overtakes a rejected one.
-//! - The reply to a write is sent when its log entry is applied. The leader replies to the
-//!   connections of all nodes. Every other replica also replies, but only to the connections of its
-//!   own node. So a client on such a node gets its reply even if the leader fails.
-//! - Entries that were in the log when the node started cause no replies. The connections of this
-//!   node ended with the restart. Clients of other nodes have got their replies from other
-//!   replicas, or learn that the outcome is unknown.
-//! - An entry can cause messages to subscribers and lines for the node's log output. Only the
-//!   leader that proposed the entry sends them, so none is sent twice.
-//! - Reads are linearizable: the state from which a read is answered contains every write that was
-//!   committed when the read arrived.
+//! - A request is accepted only in the term that its `Forward` names.
+//! - A replica that has dropped its state applies no entry until it has installed a snapshot. Its
+//!   files stay, so it forgets nothing that it has acknowledged.
 
-mod admission;
+mod applied_state;
 mod apply;
 mod checkpoints;
-mod eviction;
+mod config;
+mod file_queue;
 mod footprint;
-mod getv_fill;
-mod invalidation;
+mod leader;
 mod load;
 mod message_files;
 mod metrics;
-mod proposals;
-mod reads;
+mod newest_snapshot;
+mod outbox;
+mod record;
 pub mod replay;
 mod replica_changes;
 mod shortage;
-mod snapshot_transfer;
+mod snapshot_fetcher;
+mod snapshot_writer;
+mod snapshots;
+mod status;
 
-use alloc::collections::BTreeMap;
-use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use quorate_protocol::cache::CacheMessage;
 use quorate_protocol::feature_level::FeatureLevel;
-use quorate_protocol::id::{ConnId, Index, NodeId, Replica, SessionId, ShardId, Term};
+use quorate_protocol::id::{Index, NodeId, Replica, Term};
 use quorate_protocol::members::MemberList;
-use quorate_protocol::peer::{Answer, Principal, Push, RaftMessage, Response, Work};
-use quorate_protocol::reply::{Code, Reply};
-use quorate_protocol::wire::Wire;
+use quorate_protocol::peer::{Forward, RaftMessage, Response};
 
-use crate::consensus::{Consensus, Role, SNAPSHOT, Setup};
+use crate::consensus::{Consensus, SNAPSHOT, Setup};
 use crate::deferred_drop::DeferredDrop;
-use crate::deliberate_bugs::{ActiveBug, Bug};
-use crate::effect::TICK;
-use crate::journal::{COMMANDS, Configuration, Entry, File, HardState, Meta, RESET, ReplicaRecord, Standing};
-use crate::shard_time::ShardClock;
+use crate::journal::{Configuration, Entry, File, HardState, Meta, RESET, ReplicaRecord, Standing};
 use crate::state::State;
-use crate::state::command_batch::{Batch, Logged};
 use crate::state::outcome::Requester;
-use crate::state::queues::FileNumber;
+use applied_state::AppliedState;
+use apply::Applier;
 use checkpoints::Checkpoints;
-use eviction::Eviction;
-pub(crate) use eviction::MemoryLimit;
+pub(crate) use config::{MemoryLimit, ReplicaConfig};
+use file_queue::FileQueue;
 use footprint::Footprint;
-use getv_fill::Fills;
-use invalidation::Invalidations;
-pub(crate) use load::LoadError;
+use leader::{Context, Leader};
+pub(crate) use load::{LoadError, LoadedReplica};
 use load::{check_entry, load_snapshot};
 use message_files::MessageFiles;
-pub(crate) use metrics::ShardCounters;
-use proposals::{Admitted, Proposal, Proposals, split_for_entry};
+use metrics::ShardCounters;
+use newest_snapshot::NewestSnapshot;
+pub(crate) use newest_snapshot::SnapshotReport;
+use outbox::Outbox;
+pub(crate) use outbox::ShardOutput;
+use record::Record;
 pub(crate) use shortage::ShardResources;
 pub use shortage::Shortage;
-use snapshot_transfer::SnapshotTransfer;
-pub(crate) use snapshot_transfer::{PIECE, SnapshotReport, gone};
-
-/// If the other replicas do not confirm within this time, in microseconds, that this node still
-/// leads, the leader asks them again. It needs this confirmation before it answers reads, unless it
-/// has a lease.
-const READ_RETRY: u64 = 5 * TICK;
-/// The leader writes its wall clock to the log, so that all replicas use the same clock for
-/// absolute deadlines. It writes the clock again if the logged value is wrong by more than this, in
-/// milliseconds.
-const CLOCK_TOLERANCE_MS: u64 = 10;
-/// Commands are collected while this number of earlier ones is being written to the disk. With
-/// fewer commands, a short latency is more important: a client may wait for another one, for
-/// example for its lock.
-const COLLECTED_BEHIND: usize = 8;
-/// Every logged command names a connection. When a leader logs its wall clock, it uses this
-/// connection number, which no client has.
-const INTERNAL_CONNECTION: u64 = u64::MAX - 2;
-
-/// Output of a shard: a reply, a push message, or a line for the server's log output.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum ShardOutput {
-    /// A reply to a request. The router of the node `answer.conn.node` passes it to the client.
-    Answer(Answer),
-    /// A message for a client that is not a reply.
-    Push(ConnId, Push),
-    /// A line for the log output of this node's server.
-    Notice(String),
-}
-
-struct Read {
-    asker: Requester,
-    sending: u32,
-    /// If the node that sent this read wants to cache the value: the number of its cache lease, or
-    /// a request for such a lease. Otherwise 0. See `ForwardedRequest::line`.
-    line: u64,
-    work: Work,
-}
-
-struct Round {
-    asked: u64,
-    reads: Vec<Read>,
-}
-
-/// The settings with which a replica is created or loaded.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct ReplicaConfig {
-    /// Seed of the pseudo-random election timeouts. The same seed gives the same timeouts.
-    pub seed: u64,
-    pub shard: ShardId,
-    /// The place of this replica in the order in which replicas campaign. The first one has rank 0.
-    pub rank: usize,
-    /// The queue messages of the shard may use this much memory, in bytes. Above that, they move to
-    /// a file.
-    pub message_memory: usize,
-    pub memory_limit: MemoryLimit,
-    /// The shard keeps about this many bytes of applied log entries in memory. Older entries are
-    /// read from the journal if a follower needs them.
-    pub log_memory: usize,
-    /// The maximum number of commands in progress in the shard. Further commands get `-BUSY`.
-    pub in_flight_max: usize,
-    /// If true, a majority confirms each read, even during the leader lease.
-    pub quorum_reads: bool,
-    pub bug: ActiveBug,
-}
-
-impl ReplicaConfig {
-    /// Enables the deliberate bug that a test has chosen, if any, in a new or loaded state.
-    fn configure(&self, mut state: State) -> State {
-        state.set_bug(self.bug);
-        state
-    }
-}
-
-/// A replica as loaded from the data directory.
-#[derive(Debug)]
-pub(crate) struct LoadedReplica {
-    /// The record of the replica in the manifest (term, vote, configuration, snapshot).
-    pub row: ReplicaRecord,
-    /// The bytes of the replica's snapshot file, mapped into memory if possible. Empty without a
-    /// snapshot.
-    pub snapshot: Bytes,
-    /// The replica's files with queue messages, mapped into memory.
-    pub messages: BTreeMap<FileNumber, Bytes>,
-    /// The log entries after the snapshot.
-    pub entries: Vec<Entry>,
-}
+use snapshot_fetcher::{FetchedSnapshot, SnapshotFetcher, Storage};
+pub(crate) use snapshot_fetcher::{PIECE, gone};
+use snapshot_writer::SnapshotWriter;
 
 /// What the replica has to store and to send after it has applied entries.
 #[derive(Debug, Default)]
@@ -176,92 +82,51 @@ pub(crate) struct Progress {
     /// When `row` and `entries` are durable, the engine calls `Shard::persisted` with this number.
     /// 0 if no call is needed.
     pub number: u64,
-    /// The size of the entries that were applied, in bytes. A turn stops applying entries when the
-    /// total reaches `APPLY_BYTES`.
+    /// A turn stops applying entries when the total of these bytes reaches `APPLY_BYTES`.
     pub applied_bytes: usize,
     /// True if a snapshot of another node replaced the state. This replica then skipped log
     /// entries, and does not know the replies to the requests in them.
     pub skipped: bool,
 }
 
-/// One replica of a shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum StateStatus {
+    Whole,
+    /// The state lacks its data, which a fetched snapshot will replace.
+    Dropped,
+    /// An entry was committed while the state was dropped. The node must stop.
+    Missed,
+}
+
 pub(crate) struct Shard {
-    id: ShardId,
     config: ReplicaConfig,
-    me: NodeId,
     consensus: Consensus,
-    state: State,
-    /// The replica record that is on the disk, or that the next `Progress` will write there.
-    row: ReplicaRecord,
-    /// True if `row` differs from the record on the disk, so that the next `Progress` must contain
-    /// it.
-    changed: bool,
-    /// After a snapshot was installed: the journal must drop the former log of this replica, and
-    /// start a new one after this index and term.
-    reset: Option<(Index, Term)>,
-    transfer: SnapshotTransfer,
+    leader: Option<Leader>,
+
+    applied: AppliedState,
+    state_status: StateStatus,
+    /// The last index that was in the journal when the node started.
+    replayed: Index,
+    checkpoints: Checkpoints,
+    footprint: Footprint,
+
+    record: Record,
+    newest: NewestSnapshot,
+    writer: SnapshotWriter,
+    fetcher: SnapshotFetcher,
+    message_files: MessageFiles,
+    file_queue: FileQueue,
     /// If log entries are being read from the journal for a follower: the index of the first one.
     reading_log: Option<Index>,
+
+    resources: ShardResources,
+    /// The wall clock minus the monotonic clock. `None` while the node cannot check its wall clock.
+    wall_offset_ms: Option<i64>,
     /// True if messages to subscribers on other nodes may have been lost, because a link was down.
     may_have_lost_pushes: bool,
-    message_files: MessageFiles,
-    /// Files that the server must map into memory (`Effect::Map`).
-    wanted_maps: Vec<File>,
-    applied: Index,
-    applied_term: Term,
-    checkpoints: Checkpoints,
-    /// The last index that was in the journal when the node started. Entries up to this index cause
-    /// no replies, because the connections of their clients no longer exist.
-    replayed: Index,
-    /// Shard time of the last applied entry, in milliseconds.
-    time: u64,
-    /// The clock of shard time. Only the leader has it, so it is `None` on all other nodes.
-    clock: Option<ShardClock>,
-    /// The difference between the wall clock and the monotonic clock `now`, in milliseconds.
-    /// `None` while the node cannot check its wall clock.
-    wall_offset_ms: Option<i64>,
-    /// The wall clock time at which shard time was 0, as this leader has logged it last
-    /// (`Work::SetClock`).
-    logged_clock: Option<i64>,
-    /// If a read had to wait until a certain log index is applied: that index. Later reads wait for
-    /// it too, so that they do not overtake the earlier one.
-    read_floor: Index,
-    /// Time at which this node became the leader.
-    led_since: u64,
-    /// The index of the last entry without commands. The leader proposes such an entry so that the
-    /// replicas remove expired locks, keys and leases.
-    expiration_index: Index,
-    /// True if a LOCK that must wait is not delayed any longer: a tick has come, or a lease or a
-    /// key expires.
-    ends_delay: bool,
-    /// The end of the leader lease: no other node can become leader before this time. 0 without a
-    /// lease.
-    lease: u64,
-    /// The term to which `clock` and the requests below belong.
-    term: Term,
-    proposals: Proposals,
-    invalidations: Invalidations,
-    eviction: Eviction,
+
+    outbox: Outbox,
     counters: ShardCounters,
-    fills: Fills,
-    resources: ShardResources,
-    footprint: Footprint,
-    /// True if `state` lacks its data, which a fetched snapshot will replace (`drop_state`).
-    is_state_dropped: bool,
-    /// True if an entry was committed while the state was dropped.
-    misses_state: bool,
-    reads: Vec<Read>,
-    rounds: BTreeMap<u64, Round>,
-    ready_reads: BTreeMap<Index, Vec<Read>>,
-    /// The number of bytes that reads with short replies, such as BITCOUNT, have read in this turn.
-    examined_bytes: usize,
-    next_context: u64,
-    /// For each connection (node and number) with a rejected request: the count of rejections
-    /// (`Forward::run`) that came with this request. Requests with the same or a lower count are
-    /// rejected too, because the client sent them before it knew of the rejection. So none of them
-    /// takes effect before the rejected one is sent again.
-    refused: BTreeMap<(NodeId, u64), u64>,
-    outputs: Vec<ShardOutput>,
     deferred: DeferredDrop,
 }
 
@@ -272,41 +137,27 @@ impl Shard {
     /// If a message file is damaged, or this release cannot decode the snapshot or an entry.
     pub(crate) fn recovered(
         now: u64,
-        replica_config: ReplicaConfig,
+        config: ReplicaConfig,
         found: LoadedReplica,
         meta: &Meta,
     ) -> Result<Self, LoadError> {
-        let LoadedReplica { row, snapshot, messages, entries } = found;
+        let LoadedReplica { row: record, snapshot, messages, entries } = found;
         entries.iter().try_for_each(check_entry)?;
-        let has_snapshot = row.snapshot.0 > 0;
-        let at = (replica_config.shard, row.snapshot.0);
-        let loaded = has_snapshot.then(|| load_snapshot(at, &snapshot, &messages, meta)).transpose()?;
-        let setup = Setup {
-            seed: replica_config.seed,
-            me: Replica { node: meta.node, incarnation: row.incarnation },
-            shard: replica_config.shard,
-            rank: replica_config.rank,
-            hard: row.hard,
-            conf: row.conf.clone(),
-            snapshot: row.snapshot,
-            snapshot_conf: loaded.as_ref().map(|(header, _)| header.conf.clone()).unwrap_or_default(),
-            entries,
-            log_memory: replica_config.log_memory,
-            newborn: false,
-        };
-        let replayed = setup.entries.last().map_or(row.snapshot.0, |entry| entry.index);
-        let has_entries = !setup.entries.is_empty();
-        let mut this = Self::new(now, replica_config, setup, row.clone(), meta);
+        let index = record.snapshot.0;
+        let loaded = (index > 0)
+            .then(|| load_snapshot((config.shard, index), &snapshot, &messages, meta))
+            .transpose()?;
+        let snapshot_conf = loaded.as_ref().map(|(header, _)| header.conf.clone()).unwrap_or_default();
+        let last_entry = entries.last().map(|entry| entry.index);
+        let setup = Setup { snapshot_conf, entries, newborn: false, ..setup_of(&config, &record, meta) };
+        let mut this = Self::new(now, config, setup, Record::stored(record), meta);
         if let Some((header, state)) = loaded {
-            (this.applied, this.applied_term, this.time) = (header.index, header.term, header.time);
-            this.transfer.found(snapshot.len() as u64, &header);
-            this.state = replica_config.configure(state);
+            this.applied = AppliedState::of_snapshot(&header, state, config.bug);
         }
-        this.message_files.found(&messages, &this.state);
-        this.measure();
-        this.replayed = replayed;
-        this.transfer.has_entries(has_entries);
-        this.changed = false;
+        this.replayed = last_entry.unwrap_or(index);
+        this.newest.replace(snapshot.len() as u64, this.applied.time_ms, last_entry.map(|_| 0));
+        this.message_files.found(&messages, &this.applied.state);
+        this.footprint.measure(&mut this.applied, &this.message_files);
         Ok(this)
     }
 
@@ -315,181 +166,141 @@ impl Shard {
     #[must_use]
     pub(crate) fn newborn(
         now: u64,
-        replica_config: ReplicaConfig,
+        config: ReplicaConfig,
         incarnation: u32,
         hard: HardState,
         conf: Configuration,
         meta: &Meta,
     ) -> Self {
-        let setup = Setup {
-            seed: replica_config.seed,
-            me: Replica { node: meta.node, incarnation },
-            shard: replica_config.shard,
-            rank: replica_config.rank,
-            hard,
-            conf: conf.clone(),
-            snapshot: (0, 0),
-            snapshot_conf: Configuration::default(),
-            entries: Vec::new(),
-            log_memory: replica_config.log_memory,
-            newborn: true,
-        };
-        let row = ReplicaRecord { hard, incarnation, standing: Standing::Whole, conf, snapshot: (0, 0) };
-        let mut this = Self::new(now, replica_config, setup, row, meta);
-        this.reset = (incarnation > 0).then_some((0, 0));
-        this
+        let record = ReplicaRecord { hard, incarnation, standing: Standing::Whole, conf, snapshot: (0, 0) };
+        Self::new(now, config, setup_of(&config, &record, meta), Record::unstored(record), meta)
     }
 
-    fn new(now: u64, config: ReplicaConfig, setup: Setup, row: ReplicaRecord, meta: &Meta) -> Self {
+    fn new(now: u64, config: ReplicaConfig, setup: Setup, record: Record, meta: &Meta) -> Self {
         let mut consensus = Consensus::new(now, setup);
         consensus.set_bug(config.bug);
         Self {
-            id: config.shard,
             config,
-            me: meta.node,
-            state: config.configure(State::new(config.shard, meta)),
-            replayed: 0,
             consensus,
-            row,
-            changed: true,
-            reset: None,
-            transfer: SnapshotTransfer::default(),
-            reading_log: None,
-            may_have_lost_pushes: false,
-            message_files: MessageFiles::default(),
-            wanted_maps: Vec::new(),
-            applied: 0,
-            applied_term: 0,
+            leader: None,
+            applied: AppliedState::before_first_entry(State::new(config.shard, meta), config.bug),
+            state_status: StateStatus::Whole,
+            replayed: 0,
             checkpoints: Checkpoints::default(),
-            time: 0,
-            clock: None,
-            wall_offset_ms: None,
-            logged_clock: None,
-            read_floor: 0,
-            led_since: 0,
-            expiration_index: 0,
-            ends_delay: false,
-            lease: 0,
-            term: 0,
-            proposals: Proposals::default(),
-            invalidations: Invalidations::default(),
-            eviction: Eviction::new(config.memory_limit),
-            counters: ShardCounters::default(),
-            fills: Fills::default(),
-            resources: ShardResources::unlimited(meta.node),
             footprint: Footprint::default(),
-            is_state_dropped: false,
-            misses_state: false,
-            reads: Vec::new(),
-            rounds: BTreeMap::new(),
-            ready_reads: BTreeMap::new(),
-            examined_bytes: 0,
-            next_context: 1,
-            refused: BTreeMap::new(),
-            outputs: Vec::new(),
+            record,
+            newest: NewestSnapshot::default(),
+            writer: SnapshotWriter::default(),
+            fetcher: SnapshotFetcher::new(config.shard),
+            message_files: MessageFiles::new(&config),
+            file_queue: FileQueue::default(),
+            reading_log: None,
+            resources: ShardResources::unlimited(meta.node),
+            wall_offset_ms: None,
+            may_have_lost_pushes: false,
+            outbox: Outbox::new(config.shard),
+            counters: ShardCounters::default(),
             deferred: DeferredDrop::default(),
         }
     }
 
-    #[must_use]
-    pub(crate) fn consensus(&self) -> &Consensus {
-        &self.consensus
+    /// Returns the leader with what it needs of the replica, if this replica leads.
+    fn leader(&mut self, now: u64) -> Option<(&mut Leader, Context<'_>)> {
+        let Self { leader, config, applied, resources, writer, consensus, outbox, counters, .. } = self;
+        let is_writing_snapshot = writer.is_writing();
+        let cx =
+            Context { now, config, applied, resources, is_writing_snapshot, consensus, outbox, counters };
+        Some((leader.as_mut()?, cx))
     }
 
-    /// Returns the index of the last applied entry.
-    #[must_use]
-    pub(crate) fn applied(&self) -> Index {
-        self.applied
+    fn fetcher(&mut self) -> (&mut SnapshotFetcher, Storage<'_>, &mut Consensus) {
+        let Self { fetcher, file_queue: queue, message_files, deferred, consensus, .. } = self;
+        (fetcher, Storage { queue, message_files, deferred }, consensus)
     }
 
-    /// Returns the term of the last applied entry.
-    #[must_use]
-    pub(crate) fn applied_term(&self) -> Term {
-        self.applied_term
+    /// Accepts requests of a connection if this node leads in the term that `forward` names.
+    /// Otherwise answers `Moved`, and the node that forwarded them sends them to the present
+    /// leader.
+    pub(crate) fn accept(&mut self, now: u64, forward: Forward) {
+        let Forward { term, conn, run: rejection_epoch, asks: requests, .. } = forward;
+        if let Some((leader, mut cx)) = self.leader(now).filter(|(leader, _)| leader.term() == term) {
+            return requests
+                .into_iter()
+                .for_each(|request| leader.accept(&mut cx, conn, rejection_epoch, request));
+        }
+        for request in requests {
+            let requester = Requester { conn, request: request.request, client: request.client };
+            self.outbox.reject(&requester, request.sending, Response::Moved);
+        }
     }
 
-    /// Returns true if this replica sends replies when it applies the next entries. After a
-    /// restart, it sends none for entries that were in the log already, because the connections of
-    /// their clients no longer exist.
-    #[must_use]
-    pub(crate) fn tells(&self) -> bool {
-        self.applied >= self.replayed
+    /// Processes a Raft message. The offer of a snapshot reaches consensus only when the snapshot
+    /// is fetched, or if this replica does not need it.
+    pub(crate) fn receive(&mut self, now: u64, message: RaftMessage, meta: &Meta) {
+        if message.kind != SNAPSHOT {
+            return self.consensus.receive(now, message);
+        }
+        if message.to != self.consensus.me() || message.term < self.consensus.term() {
+            return;
+        }
+        if message.index <= self.applied.index {
+            return self.consensus.decline(now, message);
+        }
+        let (fetcher, mut storage, _) = self.fetcher();
+        fetcher.receive_offer(now, message, meta, &mut storage);
     }
 
-    /// Returns the digest (a hash) of the applied state. Replicas with the same applied index must
-    /// have the same digest.
-    #[must_use]
-    pub(crate) fn digest(&self) -> u64 {
-        self.state.digest()
-    }
-
-    /// Returns the feature level of the newest entry in the log, which may not be applied yet.
-    #[must_use]
-    pub(crate) fn log_level(&self) -> FeatureLevel {
-        self.consensus.data_after(self.applied).find_map(Batch::level_of).unwrap_or(self.state.level())
-    }
-
-    /// Returns the feature level of the applied state.
-    #[must_use]
-    pub(crate) fn level(&self) -> FeatureLevel {
-        self.state.level()
-    }
-
-    /// Returns the level that a member has reported. Only shard 0 has it.
-    #[must_use]
-    pub(crate) fn reported_level(&self, node: NodeId) -> Option<FeatureLevel> {
-        self.state.membership()?.reported_level(node)
-    }
-
-    /// Returns the list of cluster members if it may have changed since the last call. Only shard 0
-    /// has it.
-    pub(crate) fn take_members(&mut self) -> Option<MemberList> {
-        self.state.membership_mut()?.take_list(self.applied)
-    }
-
-    /// Returns true if this message would make the replica write data of clients to the disk. A
-    /// node with a full disk may ignore such messages.
-    #[must_use]
-    pub(crate) fn would_write(&self, message: &RaftMessage) -> bool {
-        message.kind == SNAPSHOT
-            || message.entries.iter().any(|entry| entry.kind == COMMANDS && !entry.data.is_empty())
-    }
-
-    /// Removes and returns the replies, the push messages, and the lines for the server's log
-    /// output.
-    pub(crate) fn take_outputs(&mut self) -> Vec<ShardOutput> {
-        core::mem::take(&mut self.outputs)
+    /// Processes a cache message of a node, for example the answer to an invalidation.
+    pub(crate) fn hear_cache(&mut self, now: u64, from: NodeId, message: CacheMessage) {
+        if let Some(leader) = &mut self.leader {
+            leader.renew_lease(now, &mut self.consensus, &self.applied);
+            leader.receive_cache_message(now, from, message);
+        }
     }
 
     /// Processes a tick of the timers. If `beat` is set, a leader sends heartbeats in this tick.
     pub(crate) fn tick(&mut self, now: u64, beat: bool) {
-        self.ends_delay = true;
         self.consensus.tick(now, beat);
-        self.retry_reads(now);
-        self.tick_directory(now);
-        self.tick_fills(now);
-        self.watch_transfers(now);
-        self.measure();
+        if let Some(leader) = &mut self.leader {
+            leader.tick(now, &mut self.consensus, &mut self.outbox);
+        }
+        self.newest.tick(now, &mut self.consensus);
+        let applied = self.applied.index;
+        let (fetcher, mut storage, _) = self.fetcher();
+        fetcher.tick(now, applied, &mut storage);
+        self.footprint.measure(&mut self.applied, &self.message_files);
     }
 
-    /// Processes a Raft message of another replica. The offer of a snapshot is handled here,
-    /// because the snapshot must be fetched first. All other messages go to consensus.
-    pub(crate) fn receive(&mut self, now: u64, message: RaftMessage, meta: &Meta) {
-        if message.kind == SNAPSHOT {
-            self.receive_offer(now, message, meta);
-        } else {
-            self.consensus.receive(now, message);
+    /// Called when the link from a node is down, and when there is a new one.
+    pub(crate) fn forget_node(&mut self, now: u64, node: NodeId) {
+        if let Some(leader) = &mut self.leader {
+            leader.forget_node(now, node, &mut self.outbox);
+        }
+        self.may_have_lost_pushes = true;
+    }
+
+    pub(crate) fn set_resources(&mut self, resources: ShardResources) {
+        self.resources = resources;
+        if let Some(leader) = &mut self.leader {
+            leader.set_resources(&resources);
+        }
+    }
+
+    /// A change by 1 ms is ignored, because it is a rounding error.
+    pub(crate) fn set_wall(&mut self, offset_ms: Option<i64>) {
+        if offset_ms.zip(self.wall_offset_ms).is_none_or(|(new, old)| new.abs_diff(old) > 1) {
+            self.wall_offset_ms = offset_ms;
         }
     }
 
     /// Returns the first log entry that must be read from the journal, because a follower needs it.
     /// `None` if there is no such entry, or if the server is already reading entries.
     pub(crate) fn take_missing_entry(&mut self) -> Option<Index> {
-        if self.reading_log.is_none() {
-            self.reading_log = self.consensus.missing_entry();
-            return self.reading_log;
+        if self.reading_log.is_some() {
+            return None;
         }
-        None
+        self.reading_log = self.consensus.missing_entry();
+        self.reading_log
     }
 
     /// Processes entries that were read from the journal. `entries` is `None` if the journal no
@@ -506,148 +317,32 @@ impl Shard {
         self.consensus.persisted(number);
     }
 
-    /// On the leader: proposes the commands that have arrived in this turn, and answers the reads.
-    /// Without a leader lease, the reads must wait until other replicas have confirmed that this
-    /// node still leads. `cluster_level` is the feature level for new entries. While it is unknown,
-    /// the commands stay queued.
-    pub(crate) fn flush(&mut self, now: u64, cluster_level: Option<FeatureLevel>) {
-        self.update_role(now);
-        self.renew_lease(now);
-        self.continue_transfer(now);
-        let Some(mut clock) = self.clock else { return };
-        if self.consensus.is_transferring() {
-            // During a transfer of leadership, the commands stay queued. If the transfer fails,
-            // this leader proposes them later. If it succeeds, this node rejects them, and the
-            // nodes that forwarded them send them to the next leader.
-            return;
-        }
-        if core::mem::take(&mut self.may_have_lost_pushes) && self.state.queues.has_subscriptions() {
-            // All replicas must learn this, so it is an entry: the one without data.
-            self.consensus.propose(Vec::new());
-        }
-        self.answer_reads(now);
-        self.continue_ready(now);
-        self.evict_for_waiting(now);
-        let Some(cluster_level) = cluster_level else { return };
-        let log_level = self.log_level();
-        let level = cluster_level.max(log_level);
-        let is_due = clock.is_due(now, self.state.next_deadline());
-        self.ends_delay = self.proposals.has_waiting() && (self.ends_delay || is_due);
-        self.log_clock(&clock);
-        // A shard without commands needs an entry to reach a new level.
-        let due = level > log_level || self.has_expired_rest() || (!self.proposals.has_waiting() && is_due);
-        if due || self.can_propose() {
-            let stamp = clock.stamp(now);
-            self.clock = Some(clock);
-            if due {
-                // This entry contains no commands, only the time. It may remove more expired locks,
-                // keys and leases than an entry with commands.
-                self.propose_entry(now, Batch::begin(level, stamp, 0), &[]);
-                self.expiration_index = self.consensus.last_index();
-            }
-            if self.can_propose() {
-                self.propose(now, level, stamp);
-            }
-        }
-        self.ask_read_round(now);
-    }
-
-    /// Sets the difference between the wall clock and the monotonic clock `now`, in milliseconds. A
-    /// change by 1 ms is ignored, because it is a rounding error.
-    pub(crate) fn set_wall(&mut self, wall: Option<i64>) {
-        if wall.zip(self.wall_offset_ms).is_none_or(|(new, old)| new.abs_diff(old) > 1) {
-            self.wall_offset_ms = wall;
-        }
-    }
-
-    /// Adds a command to the log with the wall clock time at which shard time was 0. With it, all
-    /// replicas can convert absolute deadlines to shard time. This is necessary when the difference
-    /// between wall clock and shard time has changed: because the shard had no leader for a while,
-    /// or because an operator set the clock. The command is not added if the shard has no other
-    /// commands to log and no absolute deadlines.
-    fn log_clock(&mut self, clock: &ShardClock) {
-        let Some(wall_offset_ms) = self.wall_offset_ms else { return };
-        let unix_ms = wall_offset_ms.saturating_add(clock.origin());
-        let has_moved = self.logged_clock.is_none_or(|logged| logged.abs_diff(unix_ms) > CLOCK_TOLERANCE_MS);
-        if has_moved && (self.can_propose() || self.state.has_absolute_deadlines()) {
-            let conn = ConnId { node: self.me, session: SessionId(0), counter: INTERNAL_CONNECTION };
-            let asker = Requester { conn, request: 0, client: None };
-            let principal = Principal::Node(self.me);
-            let logged = Logged { asker, principal, work: Work::SetClock(unix_ms) };
-            self.proposals.push(Admitted { sending: 0, logged, growth: 0, weight: 0 });
-            self.logged_clock = Some(unix_ms);
-        }
-    }
-
-    /// Returns true if commands can be proposed now. While this node writes many commands to its
-    /// disk, further ones are collected for the next entry. They would have to wait for the disk
-    /// anyway, and all nodes have less work with one entry than with many.
-    ///
-    /// For the same reason, a LOCK that must wait for the present holder is written together with
-    /// the next command, for example the UNLOCK of this holder, or else at the next tick.
-    fn can_propose(&self) -> bool {
-        self.proposals.has_next()
-            && (!self.is_busy() || self.consensus.is_synced())
-            && (self.ends_delay || !self.proposals.must_all_wait(&self.state.locks))
-    }
-
-    /// Returns true if so many commands are in flight that batches matter more than latency.
-    #[must_use]
-    pub(crate) fn is_busy(&self) -> bool {
-        self.proposals.in_flight() >= COLLECTED_BEHIND
-    }
-
-    fn propose(&mut self, now: u64, level: FeatureLevel, stamp: u64) {
-        self.ends_delay = false;
-        let commands = self.proposals.take_next();
-        if self.config.bug.is(Bug::FalseTryAgain) && self.consensus.last_index().is_multiple_of(7) {
-            for Admitted { sending, logged: Logged { asker, .. }, .. } in &commands {
-                let reply = Reply::error(Code::TryAgain, "a deliberate bug");
-                self.reject(asker.conn, asker.request, *sending, Response::Reply(reply));
-            }
-        }
-        let mut rest = commands.as_slice();
-        while !rest.is_empty() {
-            let (commands, bytes);
-            (commands, rest, bytes) = split_for_entry(rest);
-            let mut entry = Batch::begin(level, stamp, bytes);
-            commands.iter().for_each(|command| command.logged.put(&mut entry));
-            self.propose_entry(now, entry, commands);
-        }
-    }
-
-    fn propose_entry(&mut self, now: u64, mut entry: Vec<u8>, commands: &[Admitted]) {
-        let (count, bytes) = (commands.len(), entry.len());
-        Batch::finish(&mut entry, u32::try_from(count).expect("ENTRY_TARGET bounds the commands"));
-        let weight: usize = commands.iter().map(|command| command.weight).sum();
-        self.proposals.proposed(Proposal {
-            index: self.consensus.propose(entry),
-            proposed_at: now,
-            commands: count,
-            bytes,
-            weight: weight.max(bytes),
-            heavy_weight: commands.iter().map(Admitted::heavy_weight).sum(),
-            growth: commands.iter().map(|command| command.growth).sum(),
-        });
-    }
-
-    /// Returns true if expired locks, keys or leases are left. An entry removes only a limited
-    /// number of them. So the leader proposes another entry, but only after the previous one was
-    /// applied.
-    fn has_expired_rest(&self) -> bool {
-        let has_rest = || self.state.next_deadline().is_some_and(|deadline| deadline <= self.time);
-        self.clock.is_some() && self.applied >= self.expiration_index && has_rest()
-    }
-
     /// Returns true if `flush` or `progress` has something to do.
     #[must_use]
     pub(crate) fn has_work(&self) -> bool {
-        self.changed
+        self.record.is_changed()
             || self.consensus.has_progress()
-            || self.can_propose()
-            || !self.reads.is_empty()
-            || self.invalidations.has_ready(&self.proposals)
-            || self.has_expired_rest()
+            || self.leader.as_ref().is_some_and(|leader| leader.has_work(&self.consensus, &self.applied))
+    }
+
+    /// On the leader: proposes the commands that have arrived in this turn, and answers the reads.
+    pub(crate) fn flush(&mut self, now: u64, cluster_level: Option<FeatureLevel>) {
+        self.update_role(now);
+        let Some(leader) = &mut self.leader else { return };
+        leader.renew_lease(now, &mut self.consensus, &self.applied);
+        leader.continue_transfer(now, &mut self.consensus);
+        if self.consensus.is_transferring() {
+            // The commands stay queued. If the transfer fails, this leader proposes them later.
+            return;
+        }
+        if core::mem::take(&mut self.may_have_lost_pushes) && self.applied.state.queues.has_subscriptions() {
+            // All replicas must learn this, so it is an entry: the one without data.
+            self.consensus.propose(Vec::new());
+        }
+        let wall_offset_ms = self.wall_offset_ms;
+        if let Some((leader, mut cx)) = self.leader(now) {
+            leader.flush(&mut cx, cluster_level, wall_offset_ms);
+        }
     }
 
     /// Applies committed entries and returns what must be stored and sent. `is_unanswered` says
@@ -660,88 +355,159 @@ impl Shard {
         let ready = self.consensus.progress(now);
         self.update_role(now);
         let mut progress = Progress::default();
-        let has_something = ready.is_some() || self.changed;
         if let Some(ready) = ready {
-            self.changed |= ready.row;
+            if ready.is_record_changed {
+                self.record.set_changed();
+            }
             if let Some(at) = ready.installed {
-                self.take_installed(at);
+                self.replace_state(at);
                 progress.skipped = true;
             }
-            self.rounds_answered(ready.reads);
             for entry in ready.committed {
                 self.apply(now, entry, &is_unanswered);
             }
-            self.renew_lease(now);
-            self.answer_reads(now);
+            if let Some((leader, mut cx)) = self.leader(now) {
+                ready
+                    .reads
+                    .into_iter()
+                    .for_each(|(round, commit)| leader.read_round_confirmed(round, commit));
+                leader.renew_lease(now, cx.consensus, cx.applied);
+                leader.answer_reads(&mut cx);
+            }
             progress.messages = ready.messages;
             progress.after_persist = ready.after_persist;
             progress.entries = ready.entries;
             progress.number = ready.number;
             progress.applied_bytes = ready.committed_bytes;
+        } else if !self.record.is_changed() {
+            return None;
         }
-        if core::mem::take(&mut self.changed) {
-            self.row.hard = self.consensus.hard();
-            self.row.conf.clone_from(self.consensus.conf());
-            progress.row = Some(self.row.clone());
-            progress.unneeded = self.take_unneeded_files();
+        if let Some(record) = self.record.take_changed(&self.consensus) {
+            progress.row = Some(record);
+            progress.unneeded = self.message_files.take_unneeded();
         }
-        if let Some((index, term)) = self.reset.take() {
-            let reset = Entry { shard: self.id, term, index, kind: RESET, data: Bytes::new() };
+        if let Some((index, term)) = self.record.take_log_reset() {
+            let reset = Entry { shard: self.config.shard, term, index, kind: RESET, data: Bytes::new() };
             progress.entries.insert(0, reset);
         }
-        has_something.then_some(progress)
+        Some(progress)
     }
 
-    /// If this replica has become leader or has lost leadership, resets the data that belongs to
-    /// one term of a leader.
+    fn apply(&mut self, now: u64, entry: Entry, is_unanswered: &impl Fn(&Requester) -> bool) {
+        if self.state_status != StateStatus::Whole {
+            self.state_status = StateStatus::Missed;
+            return;
+        }
+        let earlier_ms = self.applied.time_ms;
+        let mut applier = Applier {
+            now,
+            me: self.consensus.me().node,
+            bug: self.config.bug,
+            replayed: self.replayed,
+            applied: &mut self.applied,
+            leader: self.leader.as_mut(),
+            outbox: &mut self.outbox,
+        };
+        applier.apply(entry, is_unanswered);
+        self.checkpoints.record(earlier_ms, &self.applied);
+    }
+
+    /// Called when Raft has installed the fetched snapshot.
+    fn replace_state(&mut self, at: (Index, Term)) {
+        let FetchedSnapshot { header, state, file_bytes } =
+            self.fetcher.take_accepted().expect("Raft installs only a loaded snapshot");
+        assert!((header.index, header.term) == at, "Raft installs the loaded snapshot");
+        let installed = AppliedState::of_snapshot(&header, state, self.config.bug);
+        core::mem::replace(&mut self.applied, installed).state.discard(&mut self.deferred);
+        self.state_status = StateStatus::Whole;
+        self.replayed = self.replayed.max(header.index);
+        self.record.install_snapshot(at);
+        self.newest.replace(file_bytes, header.time, None);
+        self.footprint.forget_peak();
+        self.message_files.install_snapshot(&self.applied.state);
+    }
+
+    /// Makes `leader` follow Raft: it exists while this replica leads, and is new in each term.
     fn update_role(&mut self, now: u64) {
-        let (leads, term) = (self.consensus.leads(), self.consensus.term());
-        if self.clock.is_some() == leads && (!leads || self.term == term) {
+        let led_term = self.consensus.leads().then(|| self.consensus.term());
+        if self.leader.as_ref().map(Leader::term) == led_term {
             return;
         }
         self.end_term();
-        self.term = term;
-        if leads {
-            self.led_since = now;
-            self.logged_clock = None;
+        if led_term.is_some() {
             self.counters.led += 1;
-            self.expiration_index = 0;
-            // Shard time must continue after the highest time in the log, including entries that
-            // are not applied yet. That is the time of the newest entry.
-            let in_log = self.consensus.data_after(self.applied).find_map(Batch::stamp_of);
-            self.clock = Some(ShardClock::new(now, self.time.max(in_log.unwrap_or(0))));
-            self.begin_directory();
+            self.leader = Some(Leader::new(now, &self.config, &self.consensus, &self.applied));
         }
     }
 
     fn end_term(&mut self) {
-        self.reject_waiting();
-        self.end_fills();
-        (self.clock, self.lease, self.read_floor) = (None, 0, 0);
-        self.refused.clear();
-        let waiting = self.proposals.give_up();
-        let rounds = core::mem::take(&mut self.rounds).into_values().flat_map(|round| round.reads);
-        let ready = core::mem::take(&mut self.ready_reads).into_values().flatten();
-        let reads = core::mem::take(&mut self.reads).into_iter().chain(rounds).chain(ready);
-        let given_up: Vec<_> = waiting.chain(reads.map(|read| (read.sending, read.asker))).collect();
-        for (sending, asker) in given_up {
-            self.reject(asker.conn, asker.request, sending, Response::Moved);
+        if let Some(leader) = self.leader.take() {
+            leader.end(&mut self.outbox, &mut self.counters, &mut self.deferred);
         }
     }
 
-    /// Returns the term in which this node leads the shard. `None` if it does not lead.
-    #[must_use]
-    pub(crate) fn leading(&self) -> Option<Term> {
-        self.clock.is_some().then_some(self.term)
+    pub(crate) fn take_outputs(&mut self) -> Vec<ShardOutput> {
+        self.outbox.take()
     }
 
-    /// Returns the role of this replica, for status reports. A follower that does not vote is
-    /// reported as a learner.
+    pub(crate) fn take_cache_messages(&mut self) -> Vec<(NodeId, CacheMessage)> {
+        self.leader.as_mut().map(Leader::take_cache_messages).unwrap_or_default()
+    }
+
+    /// Returns the list of cluster members if it may have changed since the last call. Only shard 0
+    /// has it.
+    pub(crate) fn take_members(&mut self) -> Option<MemberList> {
+        self.applied.state.membership_mut()?.take_list(self.applied.index)
+    }
+
+    /// Returns true if this turn stopped at a limit. The next turn must then start at once.
     #[must_use]
-    pub(crate) fn role(&self) -> Role {
-        match self.consensus.role() {
-            Role::Follower if !self.consensus.counts() => Role::Learner,
-            role => role,
+    pub(crate) fn has_rest(&self) -> bool {
+        self.leader.as_ref().is_some_and(Leader::is_over_budget)
+    }
+
+    /// Ends a turn, and moves the large objects that are no longer needed to `deferred`.
+    pub(crate) fn take_deferred_drops(&mut self, deferred: &mut DeferredDrop) {
+        if let Some(leader) = &mut self.leader {
+            leader.end_turn();
         }
+        self.applied.state.take_deferred_drops(&mut self.deferred);
+        deferred.append(&mut self.deferred);
+        deferred.append(self.consensus.deferred());
+    }
+
+    /// Called when this replica is being removed. Rejects all waiting requests, and returns the
+    /// last outputs, which contain these rejections.
+    pub(crate) fn give_up_all(&mut self) -> Vec<ShardOutput> {
+        self.end_term();
+        self.outbox.take()
+    }
+
+    /// Ends the replica and returns its record. Large data moves to `deferred`.
+    #[must_use]
+    pub(crate) fn into_row(mut self, deferred: &mut DeferredDrop) -> ReplicaRecord {
+        let record = self.record.current(&self.consensus);
+        self.fetcher.discard(deferred);
+        self.applied.state.discard(deferred);
+        deferred.append(&mut self.deferred);
+        self.consensus.discard(deferred);
+        record
+    }
+}
+
+/// Returns the Raft setup of a new replica with this record.
+fn setup_of(config: &ReplicaConfig, record: &ReplicaRecord, meta: &Meta) -> Setup {
+    Setup {
+        seed: config.seed,
+        me: Replica { node: meta.node, incarnation: record.incarnation },
+        shard: config.shard,
+        rank: config.rank,
+        hard: record.hard,
+        conf: record.conf.clone(),
+        snapshot: record.snapshot,
+        snapshot_conf: Configuration::default(),
+        entries: Vec::new(),
+        log_memory: config.log_memory,
+        newborn: true,
     }
 }

@@ -4,45 +4,48 @@
 
 use alloc::vec::Vec;
 
-use quorate_protocol::id::ShardId;
-use quorate_protocol::limits::{IN_FLIGHT_MAX, STORE_MAX};
+use quorate_protocol::id::{NodeId, ShardId};
 use quorate_protocol::peer::Answer;
 
-use super::{MemoryLimit, ReplicaConfig, Shard, ShardOutput};
+use super::applied_state::AppliedState;
+use super::apply::Applier;
+use super::outbox::{Outbox, ShardOutput};
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::ActiveBug;
-use crate::journal::{COMMANDS, CONFIGURATION, Configuration, Entry, HardState, Meta};
+use crate::journal::{COMMANDS, CONFIGURATION, Configuration, Entry, Meta};
 use crate::snapshot::Header;
 use crate::state::State;
 use crate::state::command_batch::Batch;
 
 /// A replica that applies the entries that it is given.
-pub struct Replay(Shard);
+pub struct Replay {
+    shard: ShardId,
+    me: NodeId,
+    bug: ActiveBug,
+    applied: AppliedState,
+}
 
 impl Replay {
     /// Creates a replica on the node that `meta` describes, before its first entry.
     #[must_use]
     pub fn new(shard: ShardId, meta: &Meta, bug: ActiveBug) -> Self {
-        let config = ReplicaConfig {
-            seed: 0,
+        Self {
             shard,
-            rank: 0,
-            message_memory: usize::MAX,
-            memory_limit: MemoryLimit { max: STORE_MAX, evicts: false },
-            log_memory: 0,
-            in_flight_max: IN_FLIGHT_MAX,
-            quorum_reads: false,
+            me: meta.node,
             bug,
-        };
-        Self(Shard::newborn(0, config, 0, HardState::default(), Configuration::default(), meta))
+            applied: AppliedState::before_first_entry(State::new(shard, meta), bug),
+        }
     }
 
     /// Creates a replica that continues after a snapshot.
     pub(crate) fn resume(header: &Header, state: State, meta: &Meta) -> Self {
-        let Self(mut shard) = Self::new(header.shard, meta, ActiveBug::default());
-        (shard.applied, shard.applied_term, shard.time) = (header.index, header.term, header.time);
-        shard.state = state;
-        Self(shard)
+        let bug = ActiveBug::default();
+        Self {
+            shard: header.shard,
+            me: meta.node,
+            bug,
+            applied: AppliedState::of_snapshot(header, state, bug),
+        }
     }
 
     /// Applies the next entry if this release can do so, and frees what the entry has removed.
@@ -53,31 +56,36 @@ impl Replay {
         if entry.kind != CONFIGURATION && !entry.data.is_empty() {
             Batch::check(entry.data.clone()).map_err(|why| why.0)?;
             let (stamp, level) = (Batch::stamp_of(&entry.data), Batch::level_of(&entry.data));
-            if entry.kind != COMMANDS || stamp < Some(self.0.time) || level < Some(self.0.state.level()) {
+            if entry.kind != COMMANDS
+                || stamp < Some(self.applied.time_ms)
+                || level < Some(self.applied.state.level())
+            {
                 return Err("it does not continue the entries before it");
             }
         }
         self.apply(entry);
-        self.0.state.take_deferred_drops(&mut DeferredDrop::default());
+        self.applied.state.take_deferred_drops(&mut DeferredDrop::default());
         Ok(())
     }
 
     /// Returns the state after the last entry, and the header for its snapshot.
     pub(crate) fn finish(self, conf: Configuration) -> (Header, State) {
-        let Self(shard) = self;
-        (Header::new(shard.id, (shard.applied, shard.applied_term), shard.time, conf), shard.state)
+        let AppliedState { state, index, term, time_ms } = self.applied;
+        (Header::new(self.shard, (index, term), time_ms, conf), state)
     }
 
     /// Applies the next entry, and returns the responses for the clients of this node.
     pub fn apply(&mut self, entry: Entry) -> Vec<Answer> {
-        self.0.apply(0, entry, &|_| true);
+        let Self { me, bug, .. } = *self;
+        let (applied, outbox) = (&mut self.applied, &mut Outbox::new(self.shard));
+        Applier { now: 0, me, bug, replayed: 0, applied, leader: None, outbox }.apply(entry, &|_| true);
         let answer = |output| if let ShardOutput::Answer(answer) = output { Some(answer) } else { None };
-        self.0.take_outputs().into_iter().filter_map(answer).collect()
+        outbox.take().into_iter().filter_map(answer).collect()
     }
 
     /// The digest of the state after the last entry.
     #[must_use]
     pub fn digest(&self) -> u64 {
-        self.0.digest()
+        self.applied.state.digest()
     }
 }

@@ -3,8 +3,9 @@
 
 use std::sync::Arc;
 
+use quorate_engine::cache::lease_claim::LeaseClaim;
 use quorate_engine::cache::model_fingerprint::{Fingerprint, Kind};
-use quorate_protocol::cache::{CacheMessage, Grant, LEASE_REQUEST};
+use quorate_protocol::cache::{CacheMessage, Grant};
 use quorate_protocol::id::Term;
 
 use crate::simulated_cluster::{LEASE_US, id};
@@ -12,7 +13,7 @@ use crate::simulated_cluster::{LEASE_US, id};
 #[derive(Debug, Clone)]
 pub(crate) enum InFlight {
     Message { from: usize, to: usize, message: CacheMessage },
-    Read { node: usize, key: usize, line: u64, term: Term },
+    Read { node: usize, key: usize, claim: LeaseClaim, term: Term },
     Write { node: usize, key: usize, gave_up: u64, term: Term },
     Response { node: usize, key: usize, value: u64, grant: Grant, written: bool },
 }
@@ -44,9 +45,12 @@ impl InFlight {
         fingerprint.plain(place);
         match self {
             Self::Message { message, .. } => fingerprint.message(place, message, LEASE_US),
-            Self::Read { key, line, term, .. } => {
+            Self::Read { key, claim, term, .. } => {
                 [1, *key as u64, *term].into_iter().for_each(|number| fingerprint.plain(number));
-                add_line(fingerprint, place, *line);
+                match *claim {
+                    LeaseClaim::Held { epoch } => fingerprint.number(Kind::Epoch(place), epoch),
+                    LeaseClaim::Requested { sent_us } => fingerprint.elapsed(sent_us, LEASE_US),
+                }
             }
             Self::Write { key, gave_up, term, .. } => {
                 [2, *key as u64, *term].into_iter().for_each(|number| fingerprint.plain(number));
@@ -61,17 +65,6 @@ impl InFlight {
                 fingerprint.plain(*written);
             }
         }
-    }
-}
-
-/// Adds the field `ForwardedRequest::line` of a read to the fingerprint. If the node may cache
-/// keys, the field contains the number of the node's cache lease. Otherwise it contains the time at
-/// which the node requested a lease.
-fn add_line(fingerprint: &mut Fingerprint<'_>, place: u8, line: u64) {
-    if line & LEASE_REQUEST == 0 {
-        fingerprint.number(Kind::Epoch(place), line);
-    } else {
-        fingerprint.elapsed(line & !LEASE_REQUEST, LEASE_US);
     }
 }
 

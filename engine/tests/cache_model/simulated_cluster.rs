@@ -18,10 +18,11 @@ use bytes::Bytes;
 use quorate_engine::cache::CacheEffect;
 use quorate_engine::cache::client::{CacheClient, Fill};
 use quorate_engine::cache::directory::{Directory, WriteId};
+use quorate_engine::cache::lease_claim::LeaseClaim;
 use quorate_engine::cache::model_fingerprint::Fingerprint;
 use quorate_engine::deliberate_bugs::ActiveBug;
 use quorate_engine::effect::{Effect, Effects, TICK};
-use quorate_protocol::cache::{CacheMessage, Grant, LEASE_REQUEST, LeaseName};
+use quorate_protocol::cache::{CacheMessage, Grant, LeaseName};
 use quorate_protocol::id::{Boot, NodeId, ShardId, Term};
 
 use crate::messages_in_flight::{History, InFlight, Proposal};
@@ -260,8 +261,8 @@ impl Model {
             return false;
         }
         let node = &mut self.nodes[at];
-        let (line, term) = (node.client.wish(self.now, SHARD), node.term);
-        self.in_flight.push(InFlight::Read { node: at, key, line, term });
+        let claim = LeaseClaim::decode(node.client.wish(self.now, SHARD)).expect("the node wants to cache");
+        self.in_flight.push(InFlight::Read { node: at, key, claim, term: node.term });
         true
     }
 
@@ -298,16 +299,16 @@ impl Model {
         match in_flight {
             InFlight::Message { from, to, message } if message.is_for_home() => {
                 if to == self.home {
-                    self.directory.hear(self.now, self.home_until, id(from), message);
+                    self.directory.receive(self.now, self.home_until, id(from), message);
                 }
             }
             InFlight::Message { from, to, message } => {
                 self.nodes[to].client.hear(self.now, id(from), message)
             }
-            InFlight::Read { node, key, line, term } => {
+            InFlight::Read { node, key, claim, term } => {
                 if term == self.term && self.now < self.home_until {
                     let (now, reader) = (self.now, (id(node), Boot(1)));
-                    let epoch = self.directory.epoch_for(now, self.home_until, reader, line);
+                    let epoch = self.directory.epoch_for(now, self.home_until, reader, claim);
                     let grant = epoch
                         .and_then(|epoch| self.directory.grant(now, id(node), epoch, &key_name(key), false));
                     self.answer(node, key, self.applied[key], grant, false);
@@ -460,9 +461,12 @@ impl Model {
                 }
                 _ => true,
             },
-            InFlight::Read { node, line, term, .. } => {
-                let wishes = line & LEASE_REQUEST > 0 && self.now < (line & !LEASE_REQUEST) + LEASE_US;
-                *term == self.term && (wishes || self.directory.has_lease(id(*node), *line))
+            InFlight::Read { node, claim, term, .. } => {
+                let is_usable = match *claim {
+                    LeaseClaim::Held { epoch } => self.directory.has_lease(id(*node), epoch),
+                    LeaseClaim::Requested { sent_us } => self.now < sent_us + LEASE_US,
+                };
+                *term == self.term && is_usable
             }
             InFlight::Write { term, .. } => *term == self.term,
             InFlight::Response { node, key, grant, .. } => {

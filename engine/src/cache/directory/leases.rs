@@ -15,10 +15,11 @@
 //!   its lease. So a write waits at most until this lease ends.
 
 use alloc::vec::Vec;
-use quorate_protocol::cache::{CacheMessage, LEASE_REQUEST, LeaseGranted, LeaseName, LeaseWanted};
+use quorate_protocol::cache::{CacheMessage, LeaseGranted, LeaseName, LeaseWanted};
 use quorate_protocol::id::{Boot, NodeId};
 
 use super::{Directory, Lease, LineCopy};
+use crate::cache::lease_claim::LeaseClaim;
 use crate::deliberate_bugs::Bug;
 use crate::effect::TICK;
 
@@ -34,21 +35,20 @@ impl Directory {
         self.leases.values().map(|lease| lease.until).max().unwrap_or(0)
     }
 
-    /// Returns the epoch (the number) of the cache lease of a node that has sent a read. `line`
-    /// comes from this read (`ForwardedRequest::line`). It contains either the epoch, or a request
-    /// for a lease, which the leader then grants first. `home_until` is the end of the leader's own
-    /// leader lease.
+    /// Returns the epoch of the cache lease of a node that has sent a read. If the read requests a
+    /// lease, grants it first.
     pub fn epoch_for(
         &mut self,
         now: u64,
         home_until: u64,
         (node, boot): (NodeId, Boot),
-        line: u64,
+        claim: LeaseClaim,
     ) -> Option<u64> {
-        if line & LEASE_REQUEST == 0 {
-            return Some(line);
-        }
-        let want = LeaseWanted { lease: self.lease_name(0), boot, sent: line & !LEASE_REQUEST, watch: false };
+        let sent = match claim {
+            LeaseClaim::Held { epoch } => return Some(epoch),
+            LeaseClaim::Requested { sent_us } => sent_us,
+        };
+        let want = LeaseWanted { lease: self.lease_name(0), boot, sent, watch: false };
         self.handle_lease_request(now, home_until, node, want, false)
     }
 

@@ -18,12 +18,12 @@ fn with_a_line() -> Directory {
 fn want(directory: &mut Directory, now: u64, from: NodeId) {
     let lease = LeaseName { shard: ShardId(1), term: 3, epoch: 0 };
     let want = CacheMessage::Want(LeaseWanted { lease, boot: Boot(1), sent: now, watch: false });
-    directory.hear(now, FAR, from, want);
+    directory.receive(now, FAR, from, want);
 }
 
 fn returned(directory: &mut Directory, node: u64, epoch: u64) {
     let lease = LeaseName { shard: ShardId(1), term: 3, epoch };
-    directory.hear(20, FAR, NodeId(node), CacheMessage::Returned(lease));
+    directory.receive(20, FAR, NodeId(node), CacheMessage::Returned(lease));
 }
 
 #[test]

@@ -75,7 +75,7 @@ fn a_node_that_misses_notifications_loses_its_lease_and_reports_a_gap() {
     cluster.home_until += 5 * TICK;
     cluster.two.client.tick(cluster.now);
     for (_, message) in cluster.two.client.take_messages() {
-        cluster.home.hear(cluster.now, cluster.home_until, NodeId(2), message);
+        cluster.home.receive(cluster.now, cluster.home_until, NodeId(2), message);
     }
     assert!(cluster.home.take_messages().is_empty(), "the lease is not renewed");
     cluster.now += 10 * TICK;

@@ -1,6 +1,7 @@
 //! Tests how a read requests a lease, and how long the lease is renewed.
 
 use super::*;
+use crate::cache::lease_claim::LeaseClaim;
 
 const SECOND: u64 = 1_000_000;
 
@@ -25,10 +26,11 @@ impl Cluster {
     /// Node 2 reads a key and requests a lease with this read. Returns the answer of the shard's
     /// leader.
     fn first_read(&mut self, name: &str) -> FirstRead {
-        let line = self.two.client.wish(self.now, SHARD);
+        let claim =
+            LeaseClaim::decode(self.two.client.wish(self.now, SHARD)).expect("the node wants to cache");
         let reader = (NodeId(2), Boot(2));
         let epoch =
-            self.home.epoch_for(self.now, self.home_until, reader, line).expect("the home has a lease");
+            self.home.epoch_for(self.now, self.home_until, reader, claim).expect("the home has a lease");
         let grant = self.home.grant(self.now, NodeId(2), epoch, &key(name), false).expect("the key is open");
         FirstRead { messages: self.home.take_messages(), grant }
     }
@@ -51,7 +53,7 @@ impl Cluster {
             self.two.client.tick(self.now);
             for (_, message) in self.two.client.take_messages() {
                 request_count += usize::from(matches!(message, CacheMessage::Want(_)));
-                self.home.hear(self.now, self.home_until, NodeId(2), message);
+                self.home.receive(self.now, self.home_until, NodeId(2), message);
             }
             self.deliver();
         }
@@ -162,8 +164,8 @@ fn a_lease_request_of_a_read_does_not_stop_notifications() {
     let mut cluster = Cluster::without_leases();
     cluster.two.client.track(cluster.now, Tracked::Everything);
     cluster.deliver();
-    let line = quorate_protocol::cache::LEASE_REQUEST | cluster.now;
-    assert!(cluster.home.epoch_for(cluster.now, cluster.home_until, (NodeId(2), Boot(2)), line).is_some());
+    let claim = LeaseClaim::Requested { sent_us: cluster.now };
+    assert!(cluster.home.epoch_for(cluster.now, cluster.home_until, (NodeId(2), Boot(2)), claim).is_some());
     cluster.home.written(cluster.now, None, &[key("k")]);
     cluster.deliver();
     let mut effects = Effects::new();

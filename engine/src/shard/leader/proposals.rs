@@ -12,19 +12,26 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::Index;
 use quorate_protocol::limits::{ENTRY_OFFSETS, ENTRY_TARGET, IN_FLIGHT_BYTES_MAX, MULTI_MAX};
 use quorate_protocol::op::Op;
-use quorate_protocol::peer::Work;
+use quorate_protocol::peer::{Response, Work};
+use quorate_protocol::reply::{Code, Reply};
+use quorate_protocol::wire::Wire;
 
-use super::eviction::Growth;
+use super::context::Context;
+use super::memory::Growth;
+use crate::consensus::Consensus;
+use crate::deliberate_bugs::Bug;
+use crate::shard::applied_state::AppliedState;
+use crate::shard::outbox::Outbox;
 use crate::state::State;
-use crate::state::command_batch::{Logged, offsets_of};
+use crate::state::command_batch::{Batch, Logged, offsets_of};
 use crate::state::locks::Locks;
-use crate::state::outcome::Requester;
 
 /// The leader limits the data in progress so that an entry is applied about this long after its
-/// proposal, in microseconds.
+/// proposal.
 const TARGET_LATENCY_US: u64 = 100_000;
 /// The weight of each lock that a KEEPALIVE extends, in bytes. To extend a lock takes about as long
 /// as to store a value of this size.
@@ -32,28 +39,32 @@ const KEPT_LOCK_WEIGHT: usize = 256;
 /// The weight of each message that a FETCH delivers, and of a PUB for each further group.
 const MESSAGE_WEIGHT: usize = 1024;
 /// A command with at least this weight is heavy. The leader accepts the heavy commands of different
-/// connections in turn (`Invalidations::heavy`), because many of them would delay all others.
+/// connections in turn (`Step::Weigh`), because many of them would delay all others.
 pub(super) const HEAVY_WEIGHT: usize = 256 << 10;
 /// The leader limits the size of the entries that are proposed but not applied. This limit (the
 /// window) never falls below this many bytes.
 const WINDOW_BYTES_MIN: usize = 1 << 20;
+/// The window may have one part in this many of the free memory, because each entry exists in
+/// several copies on its way to the disks.
+const WINDOW_FREE_PARTS: u64 = 16;
+/// Commands are collected while this number of earlier ones is being written to the disk. With
+/// fewer commands, a short latency is more important: a client may wait for another one, for
+/// example for its lock.
+const COLLECTED_BEHIND: usize = 8;
 
 /// The approximate size of the fields that a log entry adds to each command: its sender and its
 /// user.
 const ENCODED_SENDER_BYTES: usize = 64;
 
-/// A LOCK that waits for less time than this, in milliseconds, is proposed without a delay.
+/// A LOCK that waits for less time than this is proposed without a delay.
 const DELAYED_WAIT_MIN_MS: u64 = 1000;
 /// With more LOCKs than this, none is delayed, because each turn would examine them all.
 const DELAYED_LOCKS_MAX: usize = 64;
 
 /// A command that waits to be proposed.
 pub(super) struct Admitted {
-    /// How often the node of the client has sent this command. A rejection repeats this number, so
-    /// that the node ignores a late rejection of an earlier attempt.
-    pub(super) sending: u32,
+    pub(super) attempt: u32,
     pub(super) logged: Logged,
-    /// Bytes by which the command increases the memory of the keys. Negative if it releases memory.
     pub(super) growth: Growth,
     /// The work of applying the command, as the size of a value that takes as long to store (see
     /// `weight_of`).
@@ -62,7 +73,7 @@ pub(super) struct Admitted {
 
 impl Admitted {
     /// The weight of the command if it is heavy, otherwise 0.
-    pub(super) fn heavy_weight(&self) -> usize {
+    fn heavy_weight(&self) -> usize {
         if self.weight >= HEAVY_WEIGHT { self.weight } else { 0 }
     }
 }
@@ -70,7 +81,7 @@ impl Admitted {
 /// Returns the weight of a command. It is the size of the command in bytes, and more if a short
 /// command takes long: a KEEPALIVE may extend thousands of locks, and a SETBIT may change a value
 /// of several MiB.
-pub(super) fn weight_of(work: &Work, state: &State, time: u64) -> usize {
+pub(super) fn weight_of(work: &Work, applied: &AppliedState) -> usize {
     fn extra(op: &Op, state: &State, time: u64) -> usize {
         match op {
             Op::KeepAlive(op) => state.locks.kept_alive_by(op) * KEPT_LOCK_WEIGHT,
@@ -79,12 +90,12 @@ pub(super) fn weight_of(work: &Work, state: &State, time: u64) -> usize {
             _ => state.keys.rewritten_bytes(op, time) + state.keys.examined_bytes(op, time),
         }
     }
-    work.weight() + if let Work::Op(op) = work { extra(op, state, time) } else { 0 }
+    work.weight() + if let Work::Op(op) = work { extra(op, &applied.state, applied.time_ms) } else { 0 }
 }
 
 /// Splits off the commands that go into the next log entry. Returns them, the other commands, and
 /// the approximate size of the entry in bytes.
-pub(super) fn split_for_entry(commands: &[Admitted]) -> (&[Admitted], &[Admitted], usize) {
+fn split_for_entry(commands: &[Admitted]) -> (&[Admitted], &[Admitted], usize) {
     let (mut bytes, mut weight, mut count, mut offsets) = (0, 0, 0, 0);
     // The last command can be a transaction, which has up to `MULTI_MAX` commands itself.
     let has_room = |weight, offsets| weight < ENTRY_TARGET && offsets < ENTRY_OFFSETS - 1 - MULTI_MAX as u64;
@@ -99,22 +110,22 @@ pub(super) fn split_for_entry(commands: &[Admitted]) -> (&[Admitted], &[Admitted
 }
 
 /// A proposed entry that is not applied yet.
-pub(super) struct Proposal {
-    pub(super) index: Index,
-    pub(super) proposed_at: u64,
+struct Proposal {
+    index: Index,
+    proposed_at: u64,
     /// The number of commands in the entry.
-    pub(super) commands: usize,
+    commands: usize,
     /// The size of the entry in bytes.
-    pub(super) bytes: usize,
+    bytes: usize,
     /// The sum of the weights of its commands (`weight_of`), at least its size.
-    pub(super) weight: usize,
+    weight: usize,
     /// The weight of its heavy commands.
-    pub(super) heavy_weight: usize,
-    pub(super) growth: Growth,
+    heavy_weight: usize,
+    growth: Growth,
 }
 
 /// The commands that a leader has accepted but not applied yet.
-pub(super) struct Proposals {
+pub(in crate::shard) struct Proposals {
     /// Commands that are proposed before all others: the wall clock, and requests that open or
     /// renew a node session.
     urgent: Vec<Admitted>,
@@ -132,6 +143,11 @@ pub(super) struct Proposals {
     /// The window: no further command is proposed while `weight` is at least this large.
     window: usize,
     window_max: usize,
+    /// True if a LOCK that must wait is not delayed any longer: a tick has come, or a lease or a
+    /// key expires.
+    is_delay_over: bool,
+    /// The index of the last entry without commands.
+    time_entry_index: Index,
 }
 
 impl Default for Proposals {
@@ -147,6 +163,8 @@ impl Default for Proposals {
             growth: 0,
             window: 4 * WINDOW_BYTES_MIN,
             window_max: IN_FLIGHT_BYTES_MAX,
+            is_delay_over: true,
+            time_entry_index: 0,
         }
     }
 }
@@ -157,25 +175,24 @@ impl Proposals {
         self.commands + self.waiting.len() + self.urgent.len()
     }
 
-    /// Returns the number of commands that are proposed and not applied yet.
-    pub(super) fn in_flight(&self) -> usize {
-        self.commands
+    /// Returns true if so many commands are in flight that batches matter more than latency.
+    pub(in crate::shard) fn is_busy(&self) -> bool {
+        self.commands >= COLLECTED_BEHIND
     }
 
     /// Returns the total size in bytes of the commands that are not applied yet.
-    pub(super) fn bytes(&self) -> usize {
+    pub(in crate::shard) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Keeps the window below about this many bytes.
-    pub(super) fn limit_window(&mut self, bytes: usize) {
+    pub(super) fn limit_window(&mut self, free_memory_bytes: u64) {
+        let bytes = usize::try_from(free_memory_bytes / WINDOW_FREE_PARTS).unwrap_or(usize::MAX);
         self.window_max = bytes.clamp(4 * WINDOW_BYTES_MIN, IN_FLIGHT_BYTES_MAX);
         self.window = self.window.min(self.window_max);
     }
 
-    /// Returns true if a further heavy command can be accepted. Other commands do not count here,
-    /// so a heavy one waits only for other heavy ones.
-    pub(super) fn has_room(&self) -> bool {
+    /// Other commands do not count here, so a heavy one waits only for other heavy ones.
+    pub(super) fn has_room_for_heavy(&self) -> bool {
         self.heavy_weight < self.window
     }
 
@@ -190,19 +207,39 @@ impl Proposals {
         !self.waiting.is_empty() || !self.urgent.is_empty()
     }
 
-    /// Returns true if a command waits and can be proposed now. While the window is full, only
-    /// `urgent` commands can.
-    pub(super) fn has_next(&self) -> bool {
+    /// Returns true if commands can be proposed now. While this node writes many commands to its
+    /// disk, further ones are collected for the next entry. They would have to wait for the disk
+    /// anyway, and all nodes have less work with one entry than with many.
+    ///
+    /// For the same reason, a LOCK that must wait for the present holder is written together with
+    /// the next command, for example the UNLOCK of this holder, or else at the next tick.
+    pub(super) fn can_propose(&self, consensus: &Consensus, applied: &AppliedState) -> bool {
+        self.has_next()
+            && (!self.is_busy() || consensus.is_synced())
+            && (self.is_delay_over || !self.must_all_wait(&applied.state.locks))
+    }
+
+    pub(super) fn end_delay(&mut self) {
+        self.is_delay_over = true;
+    }
+
+    /// Called before the proposals of a turn. The end of a delay concerns only waiting commands.
+    pub(super) fn update_delay(&mut self, is_time_due: bool) {
+        self.is_delay_over = self.has_waiting() && (self.is_delay_over || is_time_due);
+    }
+
+    /// While the window is full, only `urgent` commands can be proposed.
+    fn has_next(&self) -> bool {
         !self.urgent.is_empty() || (!self.waiting.is_empty() && self.weight < self.window)
     }
 
     /// Returns true if all commands that wait to be proposed are LOCKs that would only join the
     /// queue of their lock now.
-    pub(super) fn must_all_wait(&self, locks: &Locks) -> bool {
+    fn must_all_wait(&self, locks: &Locks) -> bool {
         let must_wait = |command: &Admitted| {
-            let Logged { asker, work, .. } = &command.logged;
+            let Logged { asker: requester, work, .. } = &command.logged;
             matches!(work, Work::Op(Op::Lock(op))
-                if op.wait >= DELAYED_WAIT_MIN_MS && locks.must_wait(asker, op, self.commands > 0))
+                if op.wait >= DELAYED_WAIT_MIN_MS && locks.must_wait(requester, op, self.commands > 0))
         };
         // The last command is examined first, because it is new: the others had to wait before.
         self.urgent.is_empty()
@@ -221,8 +258,56 @@ impl Proposals {
         self.waiting.push_back(command);
     }
 
-    /// Removes and returns the commands that can be proposed now.
-    pub(super) fn take_next(&mut self) -> Vec<Admitted> {
+    /// Proposes the commands that fit into the window, in one or more entries.
+    pub(super) fn propose(&mut self, cx: &mut Context<'_>, level: FeatureLevel, stamp: u64) {
+        self.is_delay_over = false;
+        let commands = self.take_next();
+        if cx.config.bug.is(Bug::FalseTryAgain) && cx.consensus.last_index().is_multiple_of(7) {
+            for command in &commands {
+                let reply = Reply::error(Code::TryAgain, "a deliberate bug");
+                cx.outbox.reject(&command.logged.asker, command.attempt, Response::Reply(reply));
+            }
+        }
+        let mut rest = commands.as_slice();
+        while !rest.is_empty() {
+            let (commands, bytes);
+            (commands, rest, bytes) = split_for_entry(rest);
+            self.propose_entry(cx, Batch::begin(level, stamp, bytes), commands);
+        }
+    }
+
+    /// Proposes an entry without commands. It may remove more expired locks, keys and leases than
+    /// an entry with commands.
+    pub(super) fn propose_time(&mut self, cx: &mut Context<'_>, level: FeatureLevel, stamp: u64) {
+        self.propose_entry(cx, Batch::begin(level, stamp, 0), &[]);
+        self.time_entry_index = cx.consensus.last_index();
+    }
+
+    /// Returns true if expired locks, keys or leases are left. An entry removes only a limited
+    /// number of them. So the leader proposes another entry, but only after the previous one was
+    /// applied.
+    pub(super) fn has_expired_left(&self, applied: &AppliedState) -> bool {
+        applied.index >= self.time_entry_index
+            && applied.state.next_deadline().is_some_and(|deadline| deadline <= applied.time_ms)
+    }
+
+    fn propose_entry(&mut self, cx: &mut Context<'_>, mut entry: Vec<u8>, commands: &[Admitted]) {
+        commands.iter().for_each(|command| command.logged.put(&mut entry));
+        let (count, bytes) = (commands.len(), entry.len());
+        Batch::finish(&mut entry, u32::try_from(count).expect("ENTRY_TARGET bounds the commands"));
+        let weight: usize = commands.iter().map(|command| command.weight).sum();
+        self.proposed(Proposal {
+            index: cx.consensus.propose(entry),
+            proposed_at: cx.now,
+            commands: count,
+            bytes,
+            weight: weight.max(bytes),
+            heavy_weight: commands.iter().map(Admitted::heavy_weight).sum(),
+            growth: commands.iter().map(|command| command.growth).sum(),
+        });
+    }
+
+    fn take_next(&mut self) -> Vec<Admitted> {
         let mut next = core::mem::take(&mut self.urgent);
         next.reserve(self.waiting.len());
         let mut weight = self.weight;
@@ -236,8 +321,7 @@ impl Proposals {
         next
     }
 
-    /// Records that some of the accepted commands were proposed in one log entry.
-    pub(super) fn proposed(&mut self, proposal: Proposal) {
+    fn proposed(&mut self, proposal: Proposal) {
         self.commands += proposal.commands;
         self.weight += proposal.weight;
         self.bytes += proposal.bytes;
@@ -264,11 +348,11 @@ impl Proposals {
         }
     }
 
-    /// Removes all commands, because this node is no longer leader. Returns the senders of those
-    /// that were not proposed: these commands can safely be sent to the next leader.
-    pub(super) fn give_up(&mut self) -> impl Iterator<Item = (u32, Requester)> + use<> {
-        let Self { urgent, waiting, .. } = core::mem::take(self);
-        urgent.into_iter().chain(waiting).map(|command| (command.sending, command.logged.asker))
+    /// Only the commands that were not proposed can safely be sent to the next leader.
+    pub(super) fn redirect_all(self, outbox: &mut Outbox) {
+        for command in self.urgent.into_iter().chain(self.waiting) {
+            outbox.reject(&command.logged.asker, command.attempt, Response::Moved);
+        }
     }
 }
 
@@ -276,21 +360,19 @@ impl Proposals {
 mod tests {
     use alloc::vec;
 
-    use quorate_protocol::feature_level::FeatureLevel;
     use quorate_protocol::id::{Boot, ConnId, NodeId, SessionId};
     use quorate_protocol::op::Append;
     use quorate_protocol::peer::{Principal, Renewal};
-    use quorate_protocol::wire::Wire;
 
     use super::*;
-    use crate::state::command_batch::Batch;
+    use crate::state::outcome::Requester;
 
     fn command(request: u64, work: Work) -> Admitted {
         let conn = ConnId::new(NodeId(1), SessionId(1), Boot(1), 1);
-        let asker = Requester { conn, request, client: None };
+        let requester = Requester { conn, request, client: None };
         let weight = work.weight();
-        let logged = Logged { asker, principal: Principal::Anonymous, work };
-        Admitted { sending: 1, logged, growth: 0, weight }
+        let logged = Logged { asker: requester, principal: Principal::Anonymous, work };
+        Admitted { attempt: 1, logged, growth: 0, weight }
     }
 
     fn value(request: u64, bytes: usize) -> Admitted {

@@ -4,11 +4,13 @@ use super::*;
 use alloc::string::ToString;
 use quorate_protocol::id::{Boot, ClusterId, Identity, Replica, ShardId};
 use quorate_protocol::limits::IN_FLIGHT_MAX;
+use quorate_protocol::peer::RaftMessage;
 
 use crate::consensus::SNAPSHOT;
 use crate::deliberate_bugs::ActiveBug;
 use crate::journal::{Configuration, HardState};
 use crate::shard::{MemoryLimit, ReplicaConfig};
+use crate::snapshot::Writer;
 
 const SHARD: ShardId = ShardId(3);
 const LEADER: Replica = Replica { node: NodeId(1), incarnation: 0 };
@@ -118,11 +120,11 @@ fn the_sync_of_a_cancelled_snapshot_does_not_confirm_the_next_one() {
     fetch(&mut shard, 20);
     shard.background_done(0);
     while shard.progress(0, |_| true).is_some() {}
-    assert_eq!((shard.applied(), shard.row.snapshot.0), (0, 0), "the second snapshot is not synced");
+    assert_eq!((shard.applied(), shard.record.snapshot().0), (0, 0), "the second snapshot is not synced");
     let done = do_all(&mut shard);
     assert!(matches!(done.last(), Some(Io::Sync { file: File::Snapshot(SHARD, 20) })), "{done:?}");
     while shard.progress(0, |_| true).is_some() {}
-    assert_eq!((shard.applied(), shard.row.snapshot.0), (20, 20));
+    assert_eq!((shard.applied(), shard.record.snapshot().0), (20, 20));
 }
 
 #[test]

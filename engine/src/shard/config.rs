@@ -1,0 +1,43 @@
+//! The settings of a replica.
+
+use quorate_protocol::id::ShardId;
+use quorate_protocol::limits::STORE_MAX;
+
+use crate::deliberate_bugs::ActiveBug;
+
+/// The settings with which a replica is created or loaded.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ReplicaConfig {
+    /// Seed of the pseudo-random election timeouts. The same seed gives the same timeouts.
+    pub seed: u64,
+    pub shard: ShardId,
+    /// The place of this replica in the order in which replicas campaign. The first one has rank 0.
+    pub rank: usize,
+    /// The queue messages of the shard may use this much memory, in bytes. Above that, they move to
+    /// a file.
+    pub message_memory: usize,
+    pub memory_limit: MemoryLimit,
+    /// The shard keeps about this many bytes of applied log entries in memory. Older entries are
+    /// read from the journal if a follower needs them.
+    pub log_memory: usize,
+    /// The maximum number of commands in progress in the shard. Further commands get `-BUSY`.
+    pub in_flight_max: usize,
+    /// If true, a majority confirms each read, even during the leader lease.
+    pub quorum_reads: bool,
+    pub bug: ActiveBug,
+}
+
+/// The memory limit of the keys of a shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct MemoryLimit {
+    /// The limit in bytes.
+    pub max: u64,
+    /// True if the least recently used keys are evicted when the limit is reached.
+    pub evicts: bool,
+}
+
+impl Default for MemoryLimit {
+    fn default() -> Self {
+        Self { max: STORE_MAX, evicts: false }
+    }
+}

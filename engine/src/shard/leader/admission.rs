@@ -1,0 +1,316 @@
+//! Admission: decides whether a request is rejected, waits, or goes on to `Reads` or `Proposals`.
+//!
+//! ```text
+//!  check ──▶ behind the blocked requests ──▶ read ───────────────────────────────────────▶ Reads
+//!            of its connection               write: Weigh, FindMemory, CloseKeys, Propose ─▶ Proposals
+//! ```
+//!
+//! Every request of a client passes `Admission::check` once, when it arrives.
+//!
+//! Invariants:
+//! - A request that is rejected here was never proposed.
+//! - The requests of a connection stay in order. After a rejection by `check`, the leader also
+//!   rejects the requests that the connection sent before it knew of it. So no request overtakes a
+//!   rejected one.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::vec::Vec;
+use quorate_protocol::id::{NodeId, Term};
+use quorate_protocol::limits::IN_FLIGHT_BYTES_MAX;
+use quorate_protocol::op::Op;
+use quorate_protocol::peer::{ForwardedRequest, Response, Work};
+use quorate_protocol::reply::{Code, Reply};
+
+use super::blocked::{BlockedRequests, Step};
+use super::context::Context;
+use super::eviction::Eviction;
+use super::invalidation::Invalidations;
+use super::memory::{Fits, MemoryBudget};
+use super::proposals::{Admitted, HEAVY_WEIGHT, Proposals, weight_of};
+use super::reads::Reads;
+use super::request::{ConnKey, Request, Write};
+use crate::deliberate_bugs::Bug;
+use crate::shard::config::ReplicaConfig;
+use crate::shard::outbox::Outbox;
+use crate::shard::shortage::ShardResources;
+
+/// The parts of the leader to which admission passes requests.
+pub(super) struct Downstream<'a> {
+    pub reads: &'a mut Reads,
+    pub invalidations: &'a mut Invalidations,
+    pub proposals: &'a mut Proposals,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Flow {
+    /// The request has left admission, with or without success.
+    Left,
+    Blocked,
+}
+
+pub(super) struct Admission {
+    /// For each connection with a rejected request: the rejection epoch (`Forward::run`) of this
+    /// request. The client raises the epoch when it learns of the rejection.
+    rejected: BTreeMap<ConnKey, u64>,
+    blocked: BlockedRequests,
+    memory: MemoryBudget,
+    eviction: Eviction,
+}
+
+impl Admission {
+    pub(super) fn new(config: &ReplicaConfig, term: Term) -> Self {
+        Self {
+            rejected: BTreeMap::new(),
+            blocked: BlockedRequests::default(),
+            memory: MemoryBudget::new(config.memory_limit),
+            eviction: Eviction::new(u64::from(config.shard.0) << 32 ^ term),
+        }
+    }
+
+    /// Returns an error if the leader must reject a request that has arrived.
+    pub(super) fn check(
+        &mut self,
+        cx: &mut Context<'_>,
+        down: &Downstream<'_>,
+        (conn, rejection_epoch): (ConnKey, u64),
+        request: &ForwardedRequest,
+    ) -> Result<(), Reply> {
+        let work = &request.work;
+        let checked = self
+            .check_order(cx.config, conn, rejection_epoch)
+            .and_then(|()| self.check_load(cx.config, down, work))
+            .and_then(|()| cx.resources.check_disk_space(cx.config, work));
+        if let Err(reply) = &checked {
+            self.rejected.insert(conn, rejection_epoch);
+            cx.counters.refused_busy += u64::from(reply.failure().is_some_and(|f| f.code == Code::Busy));
+        }
+        checked
+    }
+
+    fn check_order(&self, config: &ReplicaConfig, conn: ConnKey, rejection_epoch: u64) -> Result<(), Reply> {
+        let follows_rejected = self.rejected.get(&conn).is_some_and(|&rejected| rejection_epoch <= rejected);
+        if follows_rejected && !config.bug.is(Bug::AppliedAfterRejection) {
+            let text =
+                "an earlier command of this connection to the same shard was rejected; resend both in order";
+            return Err(Reply::error(Code::TryAgain, text));
+        }
+        Ok(())
+    }
+
+    fn check_load(&self, config: &ReplicaConfig, down: &Downstream<'_>, work: &Work) -> Result<(), Reply> {
+        let commands = down.proposals.len() + down.reads.new_len() + self.blocked.len();
+        let bytes = down.proposals.bytes() + self.blocked.bytes();
+        let quarters = reserve_quarters(work);
+        let with_reserve = |max: usize| max + max / 4 * quarters;
+        if commands >= with_reserve(config.in_flight_max) || bytes >= with_reserve(IN_FLIGHT_BYTES_MAX) {
+            let text = format!("shard {} has too many commands in flight; retry later", config.shard.0);
+            return Err(Reply::error(Code::Busy, text));
+        }
+        Ok(())
+    }
+
+    /// Processes a checked request, or queues it behind the blocked requests of `conn`.
+    pub(super) fn admit(
+        &mut self,
+        cx: &mut Context<'_>,
+        down: &mut Downstream<'_>,
+        conn: ConnKey,
+        request: Request,
+    ) {
+        if self.blocked.is_blocked(conn) {
+            self.blocked.push_back(conn, request);
+        } else {
+            self.advance(cx, down, conn, request, Step::Weigh);
+        }
+    }
+
+    /// Takes a request as far as it can go. A write begins with the step `from`.
+    fn advance(
+        &mut self,
+        cx: &mut Context<'_>,
+        down: &mut Downstream<'_>,
+        conn: ConnKey,
+        request: Request,
+        from: Step,
+    ) -> Flow {
+        let write = match request {
+            Request::Write(write) => write,
+            Request::Read(read) => {
+                down.reads.push(read);
+                return Flow::Left;
+            }
+        };
+        let work = &write.logged.work;
+        if from <= Step::Weigh
+            && (self.blocked.has_heavy() || !down.proposals.has_room_for_heavy())
+            && weight_of(work, cx.applied) >= HEAVY_WEIGHT
+        {
+            self.blocked.block(conn, write, Step::Weigh);
+            return Flow::Blocked;
+        }
+        if from <= Step::FindMemory {
+            match self.memory.fits(cx, down.proposals.growth(), down.invalidations, &write.logged) {
+                Fits::Yes => {}
+                Fits::AfterEviction => {
+                    self.memory.wait(conn);
+                    self.blocked.block(conn, write, Step::FindMemory);
+                    return Flow::Blocked;
+                }
+                Fits::No(error) => {
+                    reject_for_memory(cx, &write, error);
+                    return Flow::Left;
+                }
+            }
+        }
+        if from <= Step::CloseKeys && must_await_invalidation(cx.now, down.invalidations, conn, &write) {
+            self.blocked.block(conn, write, Step::CloseKeys);
+            return Flow::Blocked;
+        }
+        self.queue_proposal(cx, down, write);
+        Flow::Left
+    }
+
+    fn queue_proposal(&mut self, cx: &mut Context<'_>, down: &mut Downstream<'_>, write: Write) {
+        if let Work::Evict(_) = write.logged.work {
+            self.eviction.note_admitted(cx.me(), write.logged.asker.conn);
+        }
+        if cx.config.bug.is(Bug::FalseOom) && cx.consensus.last_index().is_multiple_of(7) {
+            reject_for_memory(cx, &write, self.memory.limit_error(cx));
+        }
+        let Write { attempt, logged, .. } = write;
+        let growth = self.memory.growth_of(cx, down.proposals.growth(), down.invalidations, &logged);
+        let weight = weight_of(&logged.work, cx.applied);
+        down.proposals.push(Admitted { attempt, logged, growth, weight });
+    }
+
+    /// Resumes the writes that waited for room or for invalidations and need not wait any longer.
+    pub(super) fn resume_ready(&mut self, cx: &mut Context<'_>, down: &mut Downstream<'_>) {
+        down.invalidations.take_ready().for_each(|conn| self.blocked.set_ready(conn, Step::Propose));
+        while let Some((conn, step)) = self.blocked.next_ready(down.proposals.has_room_for_heavy()) {
+            self.resume(cx, down, conn, step);
+        }
+    }
+
+    /// Resumes the write that blocks a connection, and then the requests behind it.
+    fn resume(&mut self, cx: &mut Context<'_>, down: &mut Downstream<'_>, conn: ConnKey, from: Step) {
+        let first = self.blocked.pop_first(conn);
+        cx.counters.continued += 1;
+        if self.advance(cx, down, conn, first, from) == Flow::Left {
+            self.resume_behind(cx, down, conn);
+        }
+    }
+
+    fn resume_behind(&mut self, cx: &mut Context<'_>, down: &mut Downstream<'_>, conn: ConnKey) {
+        while let Some(request) = self.blocked.pop_next(conn) {
+            cx.counters.continued += 1;
+            if self.advance(cx, down, conn, request, Step::Weigh) == Flow::Blocked {
+                return;
+            }
+        }
+    }
+
+    /// Resumes the writes for which there is memory now, and evicts keys for the others.
+    pub(super) fn evict_for_blocked(&mut self, cx: &mut Context<'_>, down: &mut Downstream<'_>) {
+        while !self.blocked.is_over_budget() {
+            let first = self.memory.first_waiting();
+            let write = first.and_then(|conn| self.blocked.first_write(conn));
+            let needed = write.map_or(0, |write| self.memory.exact_growth(cx, down.invalidations, write));
+            let excess = self.memory.excess_bytes(cx, down.proposals.growth(), needed);
+            // A write needs no memory any more if another write has changed its key.
+            if (excess == 0 || needed == 0)
+                && let Some(conn) = self.memory.pop_waiting()
+            {
+                self.resume(cx, down, conn, Step::CloseKeys);
+                continue;
+            }
+            if !self.eviction.can_choose(excess) {
+                return;
+            }
+            let spared = write.map_or(Vec::new(), |write| write.work.writes().into_owned());
+            let evictions = self.eviction.choose(cx, down.invalidations, excess, spared);
+            if evictions.is_empty() {
+                // A command in progress could still release memory, or create keys to evict.
+                let may_get_memory = self.eviction.has_pending()
+                    || down.proposals.len() > 0
+                    || down.invalidations.has_waiting()
+                    || self.blocked.has_ready();
+                if may_get_memory {
+                    return;
+                }
+                let Some(conn) = self.memory.pop_waiting() else { return };
+                if let Request::Write(write) = self.blocked.pop_first(conn) {
+                    reject_for_memory(cx, &write, self.memory.limit_error(cx));
+                }
+                cx.counters.continued += 1;
+                self.resume_behind(cx, down, conn);
+            }
+            for eviction in evictions {
+                self.admit(cx, down, eviction.logged.asker.conn.into(), Request::Write(eviction));
+            }
+        }
+    }
+
+    /// Returns true if a blocked request can continue.
+    pub(super) fn has_ready(&self, proposals: &Proposals) -> bool {
+        self.blocked.has_ready() || (self.blocked.has_heavy() && proposals.has_room_for_heavy())
+    }
+
+    pub(super) fn is_over_budget(&self) -> bool {
+        self.blocked.is_over_budget() || self.eviction.is_over_budget()
+    }
+
+    pub(super) fn end_turn(&mut self, invalidations: &Invalidations) {
+        self.blocked.end_turn();
+        self.memory.end_turn(invalidations);
+        self.eviction.end_turn();
+    }
+
+    pub(super) fn set_resources(&mut self, resources: &ShardResources, proposals: &Proposals) {
+        self.memory.restore_limit(resources, proposals.growth());
+    }
+
+    pub(super) fn forget_conn(&mut self, conn: ConnKey) {
+        self.rejected.remove(&conn);
+    }
+
+    pub(super) fn forget_node(&mut self, node: NodeId) {
+        self.rejected.retain(|conn, _| conn.node != node);
+    }
+
+    pub(super) fn redirect_all(self, outbox: &mut Outbox) {
+        self.blocked.redirect_all(outbox);
+    }
+}
+
+/// Returns how far a request may exceed the limits for the requests in progress, in quarters of a
+/// limit. Commands that release locks or settle messages may exceed them, because they reduce the
+/// load. Requests of nodes, such as session renewals, may go even further, because a node whose
+/// session ends loses its locks.
+fn reserve_quarters(work: &Work) -> usize {
+    match work {
+        Work::Op(Op::Unlock(_) | Op::Renew(_) | Op::KeepAlive(_)) => 1,
+        Work::Op(Op::Ack(_) | Op::Nack(_) | Op::Extend(_)) => 1,
+        Work::Op(_) | Work::OpenClient => 0,
+        _ => 2,
+    }
+}
+
+/// Closes the keys of a write, if it has any. Returns true if other nodes must drop them first.
+fn must_await_invalidation(
+    now: u64,
+    invalidations: &mut Invalidations,
+    conn: ConnKey,
+    write: &Write,
+) -> bool {
+    if write.logged.work.writes_all() {
+        return invalidations.close_all(now, conn);
+    }
+    let keys = write.logged.work.writes();
+    !keys.is_empty() && invalidations.close(now, conn, &keys, write.released_grant)
+}
+
+fn reject_for_memory(cx: &mut Context<'_>, write: &Write, error: Reply) {
+    cx.counters.refused_for_room += 1;
+    cx.outbox.reject(&write.logged.asker, write.attempt, Response::Reply(error));
+}

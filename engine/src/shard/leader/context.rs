@@ -1,0 +1,28 @@
+//! What a leader borrows from its replica for one call.
+
+use quorate_protocol::id::NodeId;
+
+use crate::consensus::Consensus;
+use crate::shard::applied_state::AppliedState;
+use crate::shard::config::ReplicaConfig;
+use crate::shard::metrics::ShardCounters;
+use crate::shard::outbox::Outbox;
+use crate::shard::shortage::ShardResources;
+
+/// A leader can read the state, but change it only through the log.
+pub(in crate::shard) struct Context<'a> {
+    pub now: u64,
+    pub config: &'a ReplicaConfig,
+    pub applied: &'a AppliedState,
+    pub resources: &'a ShardResources,
+    pub is_writing_snapshot: bool,
+    pub consensus: &'a mut Consensus,
+    pub outbox: &'a mut Outbox,
+    pub counters: &'a mut ShardCounters,
+}
+
+impl Context<'_> {
+    pub(super) fn me(&self) -> NodeId {
+        self.consensus.me().node
+    }
+}

@@ -1,0 +1,170 @@
+//! The leader's side of the coherent cache: lets nodes cache the values in replies, and makes them
+//! drop a key before it is written. `cache/mod.rs` describes the protocol.
+//!
+//! Invariants:
+//! - Before a write is proposed, its keys are closed: from then on, no node is allowed to cache
+//!   them. They are opened again when the write is applied.
+//! - A write is proposed only when no other node caches the old value.
+
+use alloc::collections::BTreeMap;
+use alloc::vec;
+use bytes::Bytes;
+use quorate_protocol::cache::Grant;
+use quorate_protocol::id::{ConnId, Term};
+use quorate_protocol::reply::Reply;
+
+use super::context::Context;
+use super::request::{ConnKey, Read};
+use crate::cache::directory::{Directory, WriteId};
+use crate::shard::applied_state::AppliedState;
+use crate::shard::config::ReplicaConfig;
+use crate::shard_time::over_at;
+
+/// While eviction is enabled, a node may cache a key for this time. After that, it must read the
+/// key from the leader again, so that the leader learns that the key is in use.
+pub(super) const CACHED_MAX_US: u64 = 5_000_000;
+
+/// The times on which a grant depends.
+#[derive(Clone, Copy)]
+pub(super) struct GrantTime {
+    pub now: u64,
+    pub leader_lease_until: u64,
+    /// Shard time by the clock of the leader.
+    pub shard_ms: u64,
+}
+
+pub(super) struct Invalidations {
+    directory: Directory,
+    /// The writes that wait until other nodes have dropped the old value, each with its connection.
+    waiting: BTreeMap<WriteId, ConnKey>,
+    cached_max_us: Option<u64>,
+}
+
+impl Invalidations {
+    pub(super) fn new(config: &ReplicaConfig, term: Term) -> Self {
+        let mut directory = Directory::new(config.shard, term);
+        directory.set_bug(config.bug);
+        let cached_max_us = config.memory_limit.evicts.then_some(CACHED_MAX_US);
+        Self { directory, waiting: BTreeMap::new(), cached_max_us }
+    }
+
+    pub(super) fn directory(&self) -> &Directory {
+        &self.directory
+    }
+
+    /// For messages, ticks and cache leases. Keys are closed and opened through this type.
+    pub(super) fn directory_mut(&mut self) -> &mut Directory {
+        &mut self.directory
+    }
+
+    pub(super) fn into_directory(self) -> Directory {
+        self.directory
+    }
+
+    /// Closes the keys of a write. Returns true if the write must wait until `take_ready` returns
+    /// its connection.
+    pub(super) fn close(
+        &mut self,
+        now: u64,
+        conn: ConnKey,
+        keys: &[Bytes],
+        released_grant: Option<u64>,
+    ) -> bool {
+        let write = self.directory.close(now, keys, conn.node, released_grant.unwrap_or(0));
+        self.waiting.extend(write.map(|write| (write, conn)));
+        write.is_some()
+    }
+
+    /// Like `close`, for a command such as FLUSHALL.
+    pub(super) fn close_all(&mut self, now: u64, conn: ConnKey) -> bool {
+        let write = self.directory.close_all(now);
+        self.waiting.extend(write.map(|write| (write, conn)));
+        write.is_some()
+    }
+
+    /// Returns the connections whose writes need not wait any longer.
+    pub(super) fn take_ready(&mut self) -> impl Iterator<Item = ConnKey> {
+        let ready = self.directory.take_ready().into_iter();
+        ready.map(|write| self.waiting.remove(&write).expect("every waiting write has a connection"))
+    }
+
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Returns true if no write of the key is in progress.
+    pub(super) fn is_open(&self, key: &Bytes) -> bool {
+        self.directory.is_open(key)
+    }
+
+    pub(super) fn is_cached(&self, now: u64, key: &Bytes) -> bool {
+        self.directory.is_held(now, key)
+    }
+
+    /// Opens the keys of a write that was applied. If the node of the writer had cached the key and
+    /// dropped it for this write, returns a grant for the new value.
+    pub(super) fn open(
+        &mut self,
+        time: GrantTime,
+        applied: &AppliedState,
+        writer: &ConnId,
+        keys: &[Bytes],
+    ) -> Option<Grant> {
+        self.directory.written(time.now, Some(writer), keys);
+        let node = self.directory.open(keys).filter(|node| *node == writer.node)?;
+        let [key] = keys else { return None };
+        let (version, left) = self.version_and_lifetime(time, applied, key)?;
+        let grant = self.directory.grant_written(time.now, node, key)?;
+        Some(Grant { version, left, ..grant })
+    }
+
+    /// Returns a grant if the node that forwarded this read may cache the value in the reply.
+    pub(super) fn grant_for_read(&mut self, cx: &Context<'_>, time: GrantTime, read: &Read) -> Option<Grant> {
+        let claim = read.lease_claim.filter(|_| cx.resources.has_memory_for_caching())?;
+        let key = read.work.line()?;
+        let (version, left) = self.version_and_lifetime(time, cx.applied, key)?;
+        let conn = read.requester.conn;
+        let epoch =
+            self.directory.epoch_for(time.now, time.leader_lease_until, (conn.node, conn.boot()), claim)?;
+        let grant = self.directory.grant(time.now, conn.node, epoch, key, false)?;
+        Some(Grant { version, left, ..grant })
+    }
+
+    /// Returns the version of a key, and the microseconds for which a node may cache it, if they
+    /// are limited. `None` without a leader lease, or if the key expires too soon.
+    fn version_and_lifetime(
+        &self,
+        time: GrantTime,
+        applied: &AppliedState,
+        key: &Bytes,
+    ) -> Option<(u64, Option<u64>)> {
+        if time.now >= time.leader_lease_until {
+            return None;
+        }
+        let (version, deadline) = applied.state.line(key, applied.time_ms);
+        let Some(deadline) = deadline else { return Some((version, self.cached_max_us)) };
+        // The time is shortened by up to 1 ms, because times are rounded, and by 1 %, because the
+        // clock of the caching node may be slower.
+        let left_us = over_at(deadline).saturating_sub(time.shard_ms + 1) * 990;
+        let left_us = self.cached_max_us.map_or(left_us, |max_us| max_us.min(left_us));
+        (left_us > 0).then_some((version, Some(left_us)))
+    }
+
+    /// Returns the reply to CACHEINFO: which nodes cache a key.
+    pub(super) fn cache_info(&self, cx: &Context<'_>, key: &Bytes) -> Reply {
+        let version = cx.applied.state.line(key, cx.applied.time_ms).0;
+        let holders = self.directory.holders(cx.now, key).into_iter().map(|(node, state)| {
+            Reply::Map(vec![
+                (Reply::text("node"), Reply::int(node.0)),
+                (Reply::text("state"), Reply::text(state.letter())),
+            ])
+        });
+        Reply::Map(vec![
+            (Reply::text("key"), Reply::Bulk(key.clone())),
+            (Reply::text("shard"), Reply::int(u64::from(cx.config.shard.0))),
+            (Reply::text("home"), Reply::int(cx.me().0)),
+            (Reply::text("version"), Reply::int(version)),
+            (Reply::text("holders"), Reply::Array(holders.collect())),
+        ])
+    }
+}

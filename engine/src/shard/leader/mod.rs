@@ -1,0 +1,375 @@
+//! What only the leader of a shard has. A `Leader` is created for one term, and ends with it.
+//!
+//! A request passes `Admission`. A write then waits in `Proposals` for the end of the turn, and is
+//! answered when its entry is applied (`shard/apply.rs`). A read waits in `Reads`, and is answered
+//! here. Only requests for keys also meet `Invalidations` and `Fills`.
+//!
+//! Invariant: when the term ends, each request that is neither proposed nor answered gets `Moved`.
+//! The node of its client then sends it to the next leader.
+
+mod admission;
+mod blocked;
+mod context;
+mod eviction;
+mod getv_fill;
+mod invalidation;
+mod memory;
+mod proposals;
+mod reads;
+mod request;
+mod transfer;
+
+use alloc::vec::Vec;
+use bytes::Bytes;
+use quorate_protocol::cache::{CacheMessage, Grant};
+use quorate_protocol::feature_level::FeatureLevel;
+use quorate_protocol::id::{ConnId, Index, NodeId, Replica, Term};
+use quorate_protocol::op::Op;
+use quorate_protocol::peer::{ForwardedRequest, Response, Work};
+use quorate_protocol::reply::Reply;
+
+use super::applied_state::AppliedState;
+use super::config::ReplicaConfig;
+use super::metrics::ShardCounters;
+use super::outbox::Outbox;
+use super::shortage::ShardResources;
+use crate::cache::directory::Directory;
+use crate::cache::lease_claim::LeaseClaim;
+use crate::consensus::Consensus;
+use crate::deferred_drop::DeferredDrop;
+use crate::deliberate_bugs::Bug;
+use crate::shard_time::ShardClock;
+use crate::state::command_batch::{Batch, Logged};
+use crate::state::outcome::Requester;
+use admission::{Admission, Downstream};
+pub(super) use context::Context;
+use getv_fill::Fills;
+use invalidation::{GrantTime, Invalidations};
+use proposals::{Admitted, Proposals};
+use reads::Reads;
+use request::{LeaderConn, Read, Request, Write};
+use transfer::LeadershipTransfer;
+
+/// The leader logs its wall clock again if the logged value is wrong by more than this.
+const CLOCK_TOLERANCE_MS: u64 = 10;
+/// One tick replaces at most this many fillers that have missed their deadline, to stay short.
+const NEW_FILLERS_PER_TICK: usize = 1024;
+
+pub(super) struct Leader {
+    term: Term,
+    clock: ShardClock,
+    /// The Unix time at which shard time was 0, as this leader has logged it last.
+    logged_origin_ms: Option<i64>,
+    /// No other node can become leader before this time.
+    lease_until: u64,
+    admission: Admission,
+    proposals: Proposals,
+    reads: Reads,
+    fills: Fills,
+    invalidations: Invalidations,
+    /// The grant that goes with the reply to the write that was applied last.
+    written_grant: Option<(Requester, Grant)>,
+    transfer: LeadershipTransfer,
+}
+
+impl Leader {
+    pub(super) fn new(
+        now: u64,
+        config: &ReplicaConfig,
+        consensus: &Consensus,
+        applied: &AppliedState,
+    ) -> Self {
+        let term = consensus.term();
+        // Shard time continues from the newest entry, which may not be applied yet.
+        let newest_ms = consensus.data_after(applied.index).find_map(Batch::stamp_of).unwrap_or(0);
+        Self {
+            term,
+            clock: ShardClock::new(now, applied.time_ms.max(newest_ms)),
+            logged_origin_ms: None,
+            lease_until: 0,
+            admission: Admission::new(config, term),
+            proposals: Proposals::default(),
+            reads: Reads::default(),
+            fills: Fills::default(),
+            invalidations: Invalidations::new(config, term),
+            written_grant: None,
+            transfer: LeadershipTransfer::new(now),
+        }
+    }
+
+    pub(super) fn end(self, outbox: &mut Outbox, counters: &mut ShardCounters, deferred: &mut DeferredDrop) {
+        let directory = self.invalidations.into_directory();
+        counters.invalidations += directory.invalidations();
+        directory.discard(deferred);
+        self.admission.redirect_all(outbox);
+        self.fills.redirect_all(outbox);
+        self.proposals.redirect_all(outbox);
+        self.reads.redirect_all(outbox);
+    }
+
+    pub(super) fn term(&self) -> Term {
+        self.term
+    }
+
+    fn admission(&mut self) -> (&mut Admission, Downstream<'_>) {
+        let Self { admission, reads, invalidations, proposals, .. } = self;
+        (admission, Downstream { reads, invalidations, proposals })
+    }
+
+    pub(super) fn accept(
+        &mut self,
+        cx: &mut Context<'_>,
+        conn: ConnId,
+        rejection_epoch: u64,
+        request: ForwardedRequest,
+    ) {
+        let requester = Requester { conn, request: request.request, client: request.client };
+        let (admission, down) = self.admission();
+        if let Err(reply) = admission.check(cx, &down, (conn.into(), rejection_epoch), &request) {
+            return cx.outbox.reject(&requester, request.sending, Response::Reply(reply));
+        }
+        let ForwardedRequest { sending: attempt, principal, is_logged, line, work, .. } = request;
+        let mut ordered_with = conn;
+        if let Some(closed) = work.ended_conn() {
+            self.admission.forget_conn(closed.into());
+            self.close_fills(cx.now, closed, cx.outbox);
+            // The end of a connection must take effect after all requests of that connection.
+            if !cx.config.bug.is(Bug::CloseOvertakesRequests) {
+                ordered_with = closed;
+            }
+        }
+        let request = if work.is_read() && !is_logged {
+            Request::Read(Read { requester, attempt, lease_claim: LeaseClaim::decode(line), work })
+        } else {
+            let logged = Logged { asker: requester, principal, work };
+            Request::Write(Write { attempt, logged, released_grant: (line > 0).then_some(line) })
+        };
+        let (admission, mut down) = self.admission();
+        admission.admit(cx, &mut down, ordered_with.into(), request);
+    }
+
+    /// Proposes the commands of this turn, and answers the reads. Without `cluster_level`, the
+    /// feature level for new entries, the commands stay queued.
+    pub(super) fn flush(
+        &mut self,
+        cx: &mut Context<'_>,
+        cluster_level: Option<FeatureLevel>,
+        wall_offset_ms: Option<i64>,
+    ) {
+        self.answer_reads(cx);
+        // A new leader knows how much memory the keys use only after it has applied all entries of
+        // former leaders.
+        let may_evict = cx.config.memory_limit.evicts && cx.applied.term == self.term;
+        let (admission, mut down) = self.admission();
+        admission.resume_ready(cx, &mut down);
+        if may_evict {
+            admission.evict_for_blocked(cx, &mut down);
+        }
+        let Some(cluster_level) = cluster_level else { return };
+        self.propose(cx, cluster_level, wall_offset_ms);
+        self.reads.confirm(cx, self.lease_until);
+        self.answer_reads(cx);
+    }
+
+    fn propose(&mut self, cx: &mut Context<'_>, cluster_level: FeatureLevel, wall_offset_ms: Option<i64>) {
+        let log_level = cx.applied.log_level(cx.consensus);
+        let level = cluster_level.max(log_level);
+        let is_time_due = self.clock.is_due(cx.now, cx.applied.state.next_deadline());
+        self.proposals.update_delay(is_time_due);
+        if let Some(wall_offset_ms) = wall_offset_ms {
+            self.log_wall_clock(cx, wall_offset_ms);
+        }
+        // A shard without commands needs an entry to reach a new level.
+        if level > log_level
+            || self.proposals.has_expired_left(cx.applied)
+            || (is_time_due && !self.proposals.has_waiting())
+        {
+            self.proposals.propose_time(cx, level, self.clock.stamp(cx.now));
+        }
+        if self.proposals.can_propose(cx.consensus, cx.applied) {
+            self.proposals.propose(cx, level, self.clock.stamp(cx.now));
+        }
+    }
+
+    /// Logs the Unix time at which shard time was 0, so that all replicas convert absolute
+    /// deadlines in the same way. It changes when the shard has no leader for a while, and when an
+    /// operator sets the clock. A shard without other commands and absolute deadlines does not need
+    /// it.
+    fn log_wall_clock(&mut self, cx: &Context<'_>, wall_offset_ms: i64) {
+        let origin_ms = wall_offset_ms.saturating_add(self.clock.origin());
+        if self.logged_origin_ms.is_none_or(|logged| logged.abs_diff(origin_ms) > CLOCK_TOLERANCE_MS)
+            && (self.proposals.can_propose(cx.consensus, cx.applied)
+                || cx.applied.state.has_absolute_deadlines())
+        {
+            let Write { attempt, logged, .. } =
+                LeaderConn::WallClock.write(cx.me(), Work::SetClock(origin_ms));
+            self.proposals.push(Admitted { attempt, logged, growth: 0, weight: 0 });
+            self.logged_origin_ms = Some(origin_ms);
+        }
+    }
+
+    /// The lease counts only when an entry of this term is applied. Until then, the state may lack
+    /// committed entries.
+    pub(super) fn renew_lease(&mut self, now: u64, consensus: &mut Consensus, applied: &AppliedState) {
+        self.lease_until = if applied.term == self.term { consensus.take_lease(now) } else { 0 };
+    }
+
+    /// Returns the time at which the leader lease and all cache leases have ended.
+    pub(super) fn leases_until(&self) -> u64 {
+        self.lease_until.max(self.directory().relied_on_until())
+    }
+
+    fn grant_time(&self, now: u64) -> GrantTime {
+        GrantTime { now, leader_lease_until: self.lease_until, shard_ms: self.clock.read(now) }
+    }
+
+    pub(super) fn read_round_confirmed(&mut self, number: u64, commit: Index) {
+        self.reads.round_confirmed(number, commit);
+    }
+
+    pub(super) fn answer_reads(&mut self, cx: &mut Context<'_>) {
+        let (applied, grant_time) = (cx.applied, self.grant_time(cx.now));
+        let time_ms = grant_time.shard_ms.max(applied.time_ms);
+        while let Some(read) = self.reads.pop_ready(cx, time_ms) {
+            if self.fills.take_if_missing(cx, &read) {
+                continue;
+            }
+            if let Work::Op(op) = &read.work {
+                self.reads.note_examined(applied.state.keys.examined_bytes(op, time_ms));
+            }
+            let reply = match &read.work {
+                Work::SeeIndex => Reply::int(applied.index),
+                Work::Op(Op::CacheInfo(key)) => self.invalidations.cache_info(cx, key),
+                // These commands read all keys, and some may have expired since the last applied
+                // entry. They use the time of that entry. So a key that is missing in one reply
+                // cannot appear again in a later one.
+                Work::Op(Op::Keys(_) | Op::Scan(_) | Op::DbSize) => {
+                    applied.state.read(applied.time_ms, &read.work)
+                }
+                work => applied.state.read(time_ms, work),
+            };
+            let grant = self.invalidations.grant_for_read(cx, grant_time, &read);
+            cx.outbox.answer(&read.requester, Response::Reply(reply), grant);
+        }
+    }
+
+    pub(super) fn entry_applied(&mut self, now: u64, index: Index) {
+        self.proposals.applied(now, index);
+    }
+
+    /// Called when a write of this term is applied, before its reply.
+    pub(super) fn keys_written(
+        &mut self,
+        now: u64,
+        writer: &Requester,
+        keys: &[Bytes],
+        applied: &AppliedState,
+        outbox: &mut Outbox,
+    ) {
+        if let Some(grant) = self.invalidations.open(self.grant_time(now), applied, &writer.conn, keys) {
+            self.written_grant = Some((*writer, grant));
+        }
+        self.fills.answer_waiters(keys, applied, outbox);
+    }
+
+    pub(super) fn all_keys_written(&mut self, now: u64) {
+        self.invalidations.directory_mut().open_all(now);
+    }
+
+    pub(super) fn key_expired(&mut self, now: u64, key: Bytes) {
+        self.invalidations.directory_mut().written(now, None, &[key]);
+    }
+
+    pub(super) fn take_grant(&mut self, to: &Requester) -> Option<Grant> {
+        self.written_grant.take_if(|(writer, _)| writer == to).map(|(_, grant)| grant)
+    }
+
+    /// Removes the GETV FILL requests of a closed connection.
+    pub(super) fn close_fills(&mut self, now: u64, conn: ConnId, outbox: &mut Outbox) {
+        for key in self.fills.close(conn.into()) {
+            self.fills.hand_over(now, self.lease_until, &key, &mut self.reads, outbox);
+        }
+    }
+
+    /// Handles all connections of a node as if they had closed.
+    pub(super) fn forget_node(&mut self, now: u64, node: NodeId, outbox: &mut Outbox) {
+        self.admission.forget_node(node);
+        for key in self.fills.close_node(node) {
+            self.fills.hand_over(now, self.lease_until, &key, &mut self.reads, outbox);
+        }
+    }
+
+    pub(super) fn tick(&mut self, now: u64, consensus: &mut Consensus, outbox: &mut Outbox) {
+        self.proposals.end_delay();
+        self.reads.tick(now, consensus);
+        self.invalidations.directory_mut().tick(now);
+        for _ in 0..NEW_FILLERS_PER_TICK {
+            let Some(key) = self.fills.overdue(now) else { return };
+            self.fills.hand_over(now, self.lease_until, &key, &mut self.reads, outbox);
+        }
+    }
+
+    pub(super) fn receive_cache_message(&mut self, now: u64, from: NodeId, message: CacheMessage) {
+        self.invalidations.directory_mut().receive(now, self.lease_until, from, message);
+    }
+
+    pub(super) fn take_cache_messages(&mut self) -> Vec<(NodeId, CacheMessage)> {
+        self.invalidations.directory_mut().take_messages()
+    }
+
+    pub(super) fn set_resources(&mut self, resources: &ShardResources) {
+        self.proposals.limit_window(resources.tightest.1.free_bytes);
+        self.admission.set_resources(resources, &self.proposals);
+    }
+
+    /// Returns `None` while a transfer is in progress.
+    pub(super) fn idle_transfer(&self, consensus: &Consensus) -> Option<&LeadershipTransfer> {
+        (!self.transfer.is_pending() && !consensus.is_transferring()).then_some(&self.transfer)
+    }
+
+    pub(super) fn begin_transfer(&mut self, now: u64, target: Replica) {
+        self.transfer.set_pending(target);
+        self.invalidations.directory_mut().recall(now);
+    }
+
+    pub(super) fn continue_transfer(&mut self, now: u64, consensus: &mut Consensus) {
+        if !self.transfer.is_pending() || !self.invalidations.directory_mut().is_recalled(now) {
+            return;
+        }
+        if self.transfer.start(now, consensus) {
+            self.lease_until = 0;
+        } else {
+            self.invalidations.directory_mut().resume();
+        }
+    }
+
+    /// Returns true if `flush` has something to do.
+    pub(super) fn has_work(&self, consensus: &Consensus, applied: &AppliedState) -> bool {
+        self.proposals.can_propose(consensus, applied)
+            || self.reads.new_len() > 0
+            || self.directory().has_ready()
+            || self.admission.has_ready(&self.proposals)
+            || self.proposals.has_expired_left(applied)
+    }
+
+    pub(super) fn is_over_budget(&self) -> bool {
+        self.admission.is_over_budget() || self.reads.is_over_budget()
+    }
+
+    pub(super) fn end_turn(&mut self) {
+        self.admission.end_turn(&self.invalidations);
+        self.reads.end_turn();
+    }
+
+    pub(super) fn proposals(&self) -> &Proposals {
+        &self.proposals
+    }
+
+    pub(super) fn fills(&self) -> &Fills {
+        &self.fills
+    }
+
+    pub(super) fn directory(&self) -> &Directory {
+        self.invalidations.directory()
+    }
+}

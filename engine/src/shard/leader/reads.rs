@@ -1,0 +1,151 @@
+//! Decides when a read can be answered. Reads add no entry to the log, and are linearizable
+//! nevertheless.
+//!
+//! A read is answered when every entry is applied that was committed when the read arrived. To know
+//! these entries, the leader must be sure that no newer leader exists. While it has a lease, this
+//! is certain, unless its clock has stood still. Without a lease, or with `--lease-reads off`, it
+//! asks a quorum to confirm that it still leads (a read round).
+//!
+//! Invariant: no read overtakes an earlier one.
+//!
+//! Source: Ongaro, "Consensus: Bridging Theory and Practice", 2014, §6.4.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
+use core::mem::{replace, take};
+use quorate_protocol::id::Index;
+use quorate_protocol::peer::Work;
+
+use super::context::Context;
+use super::request::{Read, Request};
+use crate::consensus::Consensus;
+use crate::deliberate_bugs::Bug;
+use crate::shard::outbox::Outbox;
+use crate::shard_time::TICK;
+
+/// If no quorum has confirmed the newest read round after this time, the leader starts another one.
+const ROUND_RETRY_US: u64 = 5 * TICK;
+/// After reading this many bytes for short replies, such as that of BITCOUNT, the leader answers
+/// the other reads in the next turn. This takes a few milliseconds.
+const EXAMINED_BYTES_MAX: usize = 8 << 20;
+
+struct Round {
+    started_us: u64,
+    reads: Vec<Read>,
+}
+
+#[derive(Default)]
+pub(super) struct Reads {
+    new: Vec<Read>,
+    /// The unconfirmed read rounds, by their numbers.
+    rounds: BTreeMap<u64, Round>,
+    /// The confirmed reads, by the index that must be applied first. No queue is empty.
+    confirmed: BTreeMap<Index, VecDeque<Read>>,
+    /// The index for which a read of an expired key has waited last. Later reads wait for it too.
+    floor: Index,
+    examined_bytes: usize,
+}
+
+impl Reads {
+    pub(super) fn push(&mut self, read: Read) {
+        self.new.push(read);
+    }
+
+    /// Returns the number of reads that have arrived since the last call of `confirm`.
+    pub(super) fn new_len(&self) -> usize {
+        self.new.len()
+    }
+
+    /// Confirms all reads under the leader lease. Without it, starts a read round for the new ones.
+    pub(super) fn confirm(&mut self, cx: &mut Context<'_>, lease_until: u64) {
+        let (new, bug) = (take(&mut self.new), cx.config.bug);
+        if bug.is(Bug::StaleReads) {
+            self.queue(0, new);
+        } else if cx.now < lease_until && (!cx.config.quorum_reads || bug.is(Bug::LeaseReadsKept)) {
+            let index = cx.consensus.commit().max(self.floor);
+            take(&mut self.rounds).into_values().for_each(|round| self.queue(index, round.reads));
+            self.queue(index, new);
+        } else if !new.is_empty() {
+            self.start_round(cx.now, cx.consensus, new);
+        }
+    }
+
+    fn start_round(&mut self, now: u64, consensus: &mut Consensus, reads: Vec<Read>) {
+        self.rounds.insert(consensus.read_index(), Round { started_us: now, reads });
+    }
+
+    /// Starts another round if messages of the newest one may be lost. The older rounds remain
+    /// valid, so reads succeed even if the network is slower than `ROUND_RETRY_US`.
+    pub(super) fn tick(&mut self, now: u64, consensus: &mut Consensus) {
+        if self.rounds.last_key_value().is_some_and(|(_, last)| now >= last.started_us + ROUND_RETRY_US) {
+            self.start_round(now, consensus, Vec::new());
+        }
+    }
+
+    /// Called when a quorum has confirmed a round, and with it all earlier ones.
+    pub(super) fn round_confirmed(&mut self, number: u64, commit: Index) {
+        let later = self.rounds.split_off(&(number + 1));
+        for round in replace(&mut self.rounds, later).into_values() {
+            self.queue(commit.max(self.floor), round.reads);
+        }
+    }
+
+    fn queue(&mut self, index: Index, reads: Vec<Read>) {
+        if !reads.is_empty() {
+            self.confirmed.entry(index).or_default().extend(reads);
+        }
+    }
+
+    /// Returns the next read that can be answered in this turn, at the shard time `time_ms`.
+    ///
+    /// A key may have expired at this time, but not yet at the time of the last applied entry. A
+    /// read of such a key waits until an entry with the newer time is applied. If the leader
+    /// replied at once that the key does not exist, a next leader could still return its value,
+    /// because its clock continues from the time in the log.
+    pub(super) fn pop_ready(&mut self, cx: &Context<'_>, time_ms: u64) -> Option<Read> {
+        if self.is_over_budget() {
+            return None;
+        }
+        let applied = cx.applied;
+        let mut first = self.confirmed.first_entry().filter(|first| *first.key() <= applied.index)?;
+        if let Work::Op(op) = &first.get().front()?.work
+            && applied.state.expires_between(op, applied.time_ms, time_ms)
+            && !cx.config.bug.is(Bug::ExpiredByClock)
+        {
+            // The leader proposes an entry with the newer time in its next tick, unless such an
+            // entry is in the log already.
+            self.raise_floor(cx.consensus.last_index().max(applied.index + 1));
+            return None;
+        }
+        let read = first.get_mut().pop_front();
+        if first.get().is_empty() {
+            first.remove();
+        }
+        read
+    }
+
+    fn raise_floor(&mut self, floor: Index) {
+        self.floor = floor;
+        let later = self.confirmed.split_off(&(floor + 1));
+        let waiting = replace(&mut self.confirmed, later).into_values().flatten().collect();
+        self.confirmed.insert(floor, waiting);
+    }
+
+    pub(super) fn note_examined(&mut self, bytes: usize) {
+        self.examined_bytes += bytes;
+    }
+
+    pub(super) fn is_over_budget(&self) -> bool {
+        self.examined_bytes >= EXAMINED_BYTES_MAX
+    }
+
+    pub(super) fn end_turn(&mut self) {
+        self.examined_bytes = 0;
+    }
+
+    pub(super) fn redirect_all(self, outbox: &mut Outbox) {
+        let in_rounds = self.rounds.into_values().flat_map(|round| round.reads);
+        let all = self.new.into_iter().chain(in_rounds).chain(self.confirmed.into_values().flatten());
+        all.for_each(|read| Request::Read(read).redirect(outbox));
+    }
+}

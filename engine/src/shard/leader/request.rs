@@ -1,0 +1,91 @@
+//! The requests that a leader has accepted.
+
+use quorate_protocol::id::{ConnId, NodeId, SessionId};
+use quorate_protocol::peer::{Principal, Response, Work};
+
+use crate::cache::lease_claim::LeaseClaim;
+use crate::shard::outbox::Outbox;
+use crate::state::command_batch::Logged;
+use crate::state::outcome::Requester;
+
+/// A connection of a client, without the node session, which can change while it is open.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ConnKey {
+    pub node: NodeId,
+    pub number: u64,
+}
+
+impl From<ConnId> for ConnKey {
+    fn from(conn: ConnId) -> Self {
+        Self { node: conn.node, number: conn.counter }
+    }
+}
+
+/// Every logged command names a connection. The leader's own commands name these, whose numbers no
+/// client has.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum LeaderConn {
+    Eviction,
+    /// The eviction of cached keys waits until nodes have dropped them. This must not delay other
+    /// evictions.
+    CachedEviction,
+    WallClock,
+}
+
+impl LeaderConn {
+    pub(super) fn id(self, me: NodeId) -> ConnId {
+        let counter = match self {
+            Self::Eviction => u64::MAX,
+            Self::CachedEviction => u64::MAX - 1,
+            Self::WallClock => u64::MAX - 2,
+        };
+        ConnId { node: me, session: SessionId(0), counter }
+    }
+
+    pub(super) fn write(self, me: NodeId, work: Work) -> Write {
+        let requester = Requester { conn: self.id(me), request: 0, client: None };
+        let logged = Logged { asker: requester, principal: Principal::Node(me), work };
+        Write { attempt: 0, logged, released_grant: None }
+    }
+}
+
+/// A request that the leader answers from its state, without a log entry.
+pub(super) struct Read {
+    pub requester: Requester,
+    pub attempt: u32,
+    /// `None` if the node of the client does not want to cache the value.
+    pub lease_claim: Option<LeaseClaim>,
+    pub work: Work,
+}
+
+/// A request that the leader must write to the log.
+pub(super) struct Write {
+    pub attempt: u32,
+    pub logged: Logged,
+    /// Before a node forwards a write of a single key, it drops the key from its own cache. This is
+    /// the number of the grant under which it had cached the key.
+    pub released_grant: Option<u64>,
+}
+
+pub(super) enum Request {
+    Read(Read),
+    Write(Write),
+}
+
+impl Request {
+    /// Returns the bytes that the request counts toward `IN_FLIGHT_BYTES_MAX`.
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Self::Read(_) => 0,
+            Self::Write(write) => write.logged.work.weight(),
+        }
+    }
+
+    /// Makes the node of the client send the request to the next leader.
+    pub(super) fn redirect(self, outbox: &mut Outbox) {
+        match self {
+            Self::Read(read) => outbox.reject(&read.requester, read.attempt, Response::Moved),
+            Self::Write(write) => outbox.reject(&write.logged.asker, write.attempt, Response::Moved),
+        }
+    }
+}

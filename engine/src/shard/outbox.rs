@@ -1,0 +1,56 @@
+//! Collects what a replica has to say to clients and to the operator, until the engine takes it.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+use quorate_protocol::cache::Grant;
+use quorate_protocol::id::{ConnId, ShardId};
+use quorate_protocol::peer::{Answer, Push, Response};
+
+use crate::state::outcome::Requester;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum ShardOutput {
+    /// A reply to a request. The router of the node `answer.conn.node` passes it to the client.
+    Answer(Answer),
+    /// A message for a client that is not a reply.
+    Push(ConnId, Push),
+    /// A line for the log output of this node's server.
+    Notice(String),
+}
+
+pub(super) struct Outbox {
+    shard: ShardId,
+    outputs: Vec<ShardOutput>,
+}
+
+impl Outbox {
+    pub(super) fn new(shard: ShardId) -> Self {
+        Self { shard, outputs: Vec::new() }
+    }
+
+    pub(super) fn answer(&mut self, to: &Requester, response: Response, grant: Option<Grant>) {
+        let Requester { conn, request, .. } = *to;
+        let answer = Answer { conn, request, shard: self.shard, sending: 0, response, grant };
+        self.outputs.push(ShardOutput::Answer(answer));
+    }
+
+    /// Answers a request that was never proposed. The answer names the `attempt`, so that the node
+    /// of the client ignores a late rejection of an earlier one.
+    pub(super) fn reject(&mut self, to: &Requester, attempt: u32, response: Response) {
+        let Requester { conn, request, .. } = *to;
+        let answer = Answer { conn, request, shard: self.shard, sending: attempt, response, grant: None };
+        self.outputs.push(ShardOutput::Answer(answer));
+    }
+
+    pub(super) fn push(&mut self, to: ConnId, push: Push) {
+        self.outputs.push(ShardOutput::Push(to, push));
+    }
+
+    pub(super) fn notice(&mut self, line: String) {
+        self.outputs.push(ShardOutput::Notice(line));
+    }
+
+    pub(super) fn take(&mut self) -> Vec<ShardOutput> {
+        core::mem::take(&mut self.outputs)
+    }
+}

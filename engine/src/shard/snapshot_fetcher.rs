@@ -1,0 +1,385 @@
+//! Fetches the snapshot that the leader offers, writes it to the disk, and loads it.
+//!
+//! Invariants:
+//! - A fetched snapshot is verified before it replaces the state: the checksum of each chunk while
+//!   it is loaded, and the digest of the whole state at the end.
+//! - A turn of the engine loads only a limited part of a snapshot. While much received data waits
+//!   to be loaded or written, the replica requests no more. So a large snapshot neither blocks the
+//!   node nor fills its memory.
+
+use alloc::vec;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use quorate_protocol::id::{Index, NodeId, ShardId};
+use quorate_protocol::peer::{RaftMessage, SnapshotAt, SnapshotFrame, SnapshotPiece};
+use quorate_protocol::snapshot_chunks::MessageChunks;
+use quorate_protocol::wire::Malformed;
+
+use super::file_queue::{FileQueue, Synced};
+use super::message_files::MessageFiles;
+use super::snapshot_writer::POSTPONEMENT_US;
+use crate::consensus::Consensus;
+use crate::deferred_drop::DeferredDrop;
+use crate::journal::{File, Io, Meta};
+use crate::shard_time::TICK;
+use crate::snapshot::{Header, Loader};
+use crate::state::State;
+use crate::state::queues::{FileNumber, MappedChunk};
+
+/// A snapshot is transferred in pieces of this size, in bytes.
+pub(crate) const PIECE: u64 = 1 << 20;
+/// The replicas of a node share this limit for snapshot data that was requested and has not arrived
+/// yet. But each replica may always request one piece.
+const WINDOW_BYTES: u64 = 8 * PIECE;
+/// If a requested piece has not arrived after this time, the replica requests it again.
+const PIECE_RETRY_US: u64 = 10 * TICK;
+/// If no piece has arrived for this time, the replica gives up and waits for a new offer.
+const SENDER_TIMEOUT_US: u64 = 500 * TICK;
+
+/// Returns the response to a node that requests a snapshot which this node no longer has.
+#[must_use]
+pub(crate) fn gone(at: SnapshotAt) -> SnapshotFrame {
+    SnapshotFrame::Piece(SnapshotPiece { at, bytes: Bytes::new() })
+}
+
+/// Where the fetcher puts the data that it receives, and the data that it gives up.
+pub(super) struct Storage<'a> {
+    pub queue: &'a mut FileQueue,
+    pub message_files: &'a mut MessageFiles,
+    pub deferred: &'a mut DeferredDrop,
+}
+
+/// The part of a snapshot that is being received or loaded now.
+enum Part {
+    /// The snapshot file.
+    State,
+    /// The messages that the snapshot file names, with their total length. They are written to a
+    /// new message file.
+    Messages { file: FileNumber, length: u64 },
+    /// All messages are in the message file, which is being mapped into memory and then loaded.
+    Loading { file: FileNumber, chunks: Option<MessageChunks> },
+    /// Everything is loaded. The snapshot file is being synced.
+    Complete,
+}
+
+struct Fetch {
+    /// The message with which the leader has offered this snapshot most recently.
+    offer: RaftMessage,
+    loader: Loader,
+    part: Part,
+    /// The length of the snapshot file, once all of it has arrived.
+    file_bytes: u64,
+    /// The offsets in `part` up to which data has arrived, and up to which it was requested.
+    received: u64,
+    requested: u64,
+    waiting_since_us: u64,
+    requested_us: u64,
+}
+
+impl Fetch {
+    fn is_complete(&self) -> bool {
+        matches!(self.part, Part::Complete)
+    }
+
+    fn lacks_data(&self) -> bool {
+        match self.part {
+            Part::State => true,
+            Part::Messages { length, .. } => self.received < length,
+            Part::Loading { .. } | Part::Complete => false,
+        }
+    }
+
+    fn is_at_messages(&self) -> bool {
+        matches!(self.part, Part::Messages { .. } | Part::Loading { .. })
+    }
+
+    fn has_data_to_load(&self) -> bool {
+        match &self.part {
+            Part::State => self.loader.has_work(),
+            Part::Loading { chunks, .. } => chunks.is_some(),
+            Part::Messages { .. } | Part::Complete => false,
+        }
+    }
+
+    fn at(&self, shard: ShardId, offset: u64) -> SnapshotAt {
+        SnapshotAt { shard, index: self.offer.index, of_messages: self.is_at_messages(), offset }
+    }
+
+    /// Loads data until `budget` is used up. Returns true when the whole snapshot is loaded.
+    fn load(&mut self, message_files: &mut MessageFiles, budget: &mut usize) -> Result<bool, Malformed> {
+        if let Part::Loading { file, chunks: Some(chunks) } = &mut self.part {
+            return load_chunks(*file, chunks, self.loader.state(), budget);
+        }
+        if !self.loader.work(budget)? {
+            return Ok(false);
+        }
+        self.file_bytes = self.received;
+        let length = self.loader.state().queues.missing_bytes();
+        if length > 0 {
+            self.part = Part::Messages { file: message_files.begin_fetch(), length };
+            (self.received, self.requested) = (0, 0);
+        }
+        Ok(length == 0)
+    }
+}
+
+/// A snapshot that Raft has accepted. It replaces the state when Raft reports it as installed.
+pub(super) struct FetchedSnapshot {
+    pub header: Header,
+    pub state: State,
+    pub file_bytes: u64,
+}
+
+#[derive(Default)]
+pub(super) struct SnapshotFetcher {
+    shard: ShardId,
+    fetch: Option<Fetch>,
+    accepted: Option<FetchedSnapshot>,
+    /// This replica's share of `WINDOW_BYTES`.
+    window_bytes: u64,
+    /// The snapshot with this index is not fetched before this time.
+    postponed: Option<(Index, u64)>,
+    frames: Vec<(NodeId, SnapshotFrame)>,
+}
+
+impl SnapshotFetcher {
+    pub(super) fn new(shard: ShardId) -> Self {
+        Self { shard, ..Self::default() }
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.fetch.is_none() && self.accepted.is_none()
+    }
+
+    /// Returns true while data must still arrive or be loaded.
+    pub(super) fn is_fetching(&self) -> bool {
+        self.fetch.as_ref().is_some_and(|fetch| !fetch.is_complete())
+    }
+
+    pub(super) fn has_data_to_load(&self) -> bool {
+        self.fetch.as_ref().is_some_and(Fetch::has_data_to_load)
+    }
+
+    pub(super) fn take_frames(&mut self) -> Vec<(NodeId, SnapshotFrame)> {
+        core::mem::take(&mut self.frames)
+    }
+
+    pub(super) fn receive_offer(
+        &mut self,
+        now: u64,
+        offer: RaftMessage,
+        meta: &Meta,
+        storage: &mut Storage<'_>,
+    ) {
+        if self.postponed.is_some_and(|(index, until)| index == offer.index && now < until) {
+            return;
+        }
+        if let Some(fetch) = &mut self.fetch
+            && (fetch.offer.index, fetch.offer.from) == (offer.index, offer.from)
+        {
+            fetch.offer = offer;
+            return;
+        }
+        self.cancel(storage);
+        self.fetch = Some(Fetch {
+            loader: Loader::new(self.shard, offer.index, meta),
+            offer,
+            part: Part::State,
+            file_bytes: 0,
+            received: 0,
+            requested: 0,
+            waiting_since_us: now,
+            requested_us: now,
+        });
+        self.request_pieces(now, storage.queue);
+    }
+
+    fn request_pieces(&mut self, now: u64, queue: &FileQueue) {
+        let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.lacks_data()) else { return };
+        let window = self.window_bytes.max(PIECE);
+        // If enough received data waits to be loaded, no more is requested. But if only an
+        // incomplete part is left, which cannot be loaded yet, more data must be requested.
+        if queue.is_full() || (fetch.loader.waiting() as u64 >= window && fetch.loader.has_work()) {
+            // This replica requests nothing now, so it must not take the silence of the sender for
+            // a failure.
+            fetch.waiting_since_us = now;
+            return;
+        }
+        let end = if let Part::Messages { length, .. } = fetch.part { length } else { u64::MAX };
+        while fetch.requested < (fetch.received + window).min(end) {
+            let at = fetch.at(self.shard, fetch.requested);
+            self.frames.push((fetch.offer.from.node, SnapshotFrame::Request(at)));
+            fetch.requested += PIECE;
+            fetch.requested_us = now;
+        }
+    }
+
+    pub(super) fn receive_piece(&mut self, now: u64, piece: &SnapshotPiece, storage: &mut Storage<'_>) {
+        let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.lacks_data()) else { return };
+        let SnapshotAt { index, offset, of_messages, .. } = piece.at;
+        if (index, offset, of_messages) != (fetch.offer.index, fetch.received, fetch.is_at_messages()) {
+            return;
+        }
+        let bytes = piece.bytes.clone();
+        if bytes.is_empty() {
+            // If received data still waits to be loaded, an empty piece only means that the file
+            // ends here. Otherwise the sender no longer has this snapshot and will offer a newer
+            // one.
+            if of_messages || !fetch.loader.has_work() {
+                self.cancel(storage);
+            }
+            return;
+        }
+        fetch.waiting_since_us = now;
+        fetch.received += bytes.len() as u64;
+        if let Part::Messages { file: number, length } = fetch.part {
+            storage.message_files.add_length(number, bytes.len());
+            let file = File::Messages(self.shard, number);
+            let write = Io::Write { file, offset, bytes };
+            if fetch.received < length {
+                storage.queue.push(write);
+            } else {
+                fetch.part = Part::Loading { file: number, chunks: None };
+                storage.queue.push_sync(Synced::Messages(number), vec![write, Io::Sync { file }]);
+            }
+        } else {
+            fetch.loader.take(bytes.clone());
+            storage.queue.push(Io::Write { file: File::Snapshot(self.shard, index), offset, bytes });
+        }
+        self.request_pieces(now, storage.queue);
+    }
+
+    /// Called when the server has mapped a message file into memory, or has failed to (`None`).
+    pub(super) fn mapped(
+        &mut self,
+        now: u64,
+        mapped: FileNumber,
+        bytes: Option<Bytes>,
+        storage: &mut Storage<'_>,
+    ) {
+        let Some(fetch) = &mut self.fetch else { return };
+        let Part::Loading { file, chunks } = &mut fetch.part else { return };
+        match bytes {
+            Some(bytes) if *file == mapped => {
+                *chunks = Some(MessageChunks::new(self.shard, bytes));
+                fetch.waiting_since_us = now;
+            }
+            _ => self.cancel(storage),
+        }
+    }
+
+    /// Loads data that has arrived, and reduces `budget` by the work done. `fetchers` is the number
+    /// of local replicas that fetch a snapshot.
+    ///
+    /// # Errors
+    /// If the snapshot is damaged. It is then given up, and the sender learns of the damage.
+    pub(super) fn load(
+        &mut self,
+        now: u64,
+        fetchers: usize,
+        budget: &mut usize,
+        storage: &mut Storage<'_>,
+    ) -> Result<(), Malformed> {
+        self.window_bytes = WINDOW_BYTES / fetchers.max(1) as u64;
+        let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.has_data_to_load()) else { return Ok(()) };
+        fetch.waiting_since_us = now;
+        match fetch.load(storage.message_files, budget) {
+            Ok(false) => self.request_pieces(now, storage.queue),
+            Ok(true) => {
+                fetch.part = Part::Complete;
+                let file = File::Snapshot(self.shard, fetch.offer.index);
+                storage.queue.push_sync(Synced::FetchedSnapshot, vec![Io::Sync { file }]);
+            }
+            Err(malformed) => {
+                self.frames.push((fetch.offer.from.node, SnapshotFrame::Damaged(fetch.at(self.shard, 0))));
+                self.cancel(storage);
+                return Err(malformed);
+            }
+        }
+        Ok(())
+    }
+
+    /// Called when the snapshot is synced. Returns true if Raft accepts it. Otherwise it is no
+    /// longer newer than the local state, and is removed.
+    pub(super) fn install(
+        &mut self,
+        now: u64,
+        applied: Index,
+        consensus: &mut Consensus,
+        storage: &mut Storage<'_>,
+    ) -> bool {
+        let Some(fetch) = self.fetch.take_if(|fetch| fetch.is_complete()) else { return false };
+        let Fetch { offer, loader, file_bytes, .. } = fetch;
+        let (header, state) = loader.into_state();
+        let fits = offer.log_term == header.term && header.index > applied;
+        if !fits || !consensus.install(now, offer, header.conf.clone()) {
+            state.discard(storage.deferred);
+            self.remove_files(header.index, storage);
+            return false;
+        }
+        self.accepted = Some(FetchedSnapshot { header, state, file_bytes });
+        true
+    }
+
+    pub(super) fn take_accepted(&mut self) -> Option<FetchedSnapshot> {
+        self.accepted.take()
+    }
+
+    /// Requests missing pieces again, or gives up the snapshot.
+    pub(super) fn tick(&mut self, now: u64, applied: Index, storage: &mut Storage<'_>) {
+        let Some(fetch) = self.fetch.as_mut().filter(|fetch| !fetch.is_complete()) else { return };
+        if fetch.offer.index <= applied || now > fetch.waiting_since_us + SENDER_TIMEOUT_US {
+            self.cancel(storage);
+        } else if fetch.lacks_data() && now > fetch.requested_us.max(fetch.waiting_since_us) + PIECE_RETRY_US
+        {
+            fetch.requested = fetch.received;
+            self.request_pieces(now, storage.queue);
+        }
+    }
+
+    /// Gives up the snapshot, and ignores offers of it for a while.
+    pub(super) fn postpone(&mut self, now: u64, storage: &mut Storage<'_>) {
+        if let Some(fetch) = &self.fetch {
+            self.postponed = Some((fetch.offer.index, now + POSTPONEMENT_US));
+        }
+        self.cancel(storage);
+    }
+
+    fn cancel(&mut self, storage: &mut Storage<'_>) {
+        let Some(fetch) = self.fetch.take() else { return };
+        self.remove_files(fetch.offer.index, storage);
+        fetch.loader.discard(storage.deferred);
+    }
+
+    fn remove_files(&self, index: Index, storage: &mut Storage<'_>) {
+        storage.message_files.cancel_fetch(storage.queue);
+        storage.queue.remove_snapshot(File::Snapshot(self.shard, index), Synced::FetchedSnapshot);
+    }
+
+    pub(super) fn discard(self, deferred: &mut DeferredDrop) {
+        if let Some(fetch) = self.fetch {
+            fetch.loader.discard(deferred);
+        }
+        if let Some(accepted) = self.accepted {
+            accepted.state.discard(deferred);
+        }
+    }
+}
+
+/// Loads chunks of messages until `budget` is used up. Returns true when no chunk is left.
+fn load_chunks(
+    file: FileNumber,
+    chunks: &mut MessageChunks,
+    state: &mut State,
+    budget: &mut usize,
+) -> Result<bool, Malformed> {
+    while *budget > 0 {
+        let Some(chunk) = chunks.next() else {
+            let lacks_chunks = state.queues.lacks_chunks();
+            return if lacks_chunks { Err(Malformed("messages are missing")) } else { Ok(true) };
+        };
+        *budget = budget.saturating_sub(chunk.payload.len());
+        state.queues.load_chunk(MappedChunk::new(file, chunk))?;
+    }
+    Ok(false)
+}

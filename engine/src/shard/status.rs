@@ -1,0 +1,126 @@
+//! What the engine can ask about a replica, for routes, status reports and metrics.
+
+use bytes::Bytes;
+use quorate_protocol::feature_level::FeatureLevel;
+use quorate_protocol::id::{Index, NodeId, Term};
+use quorate_protocol::peer::{RaftMessage, ReplicaDigest};
+
+use super::Shard;
+use super::footprint::Footprint;
+use super::leader::Leader;
+use super::metrics::ShardCounters;
+use super::shortage::ShardResources;
+use crate::consensus::{Consensus, Role, SNAPSHOT};
+use crate::journal::COMMANDS;
+use crate::state::keys::Keys;
+
+impl Shard {
+    pub(crate) fn consensus(&self) -> &Consensus {
+        &self.consensus
+    }
+
+    /// Returns the term in which this node leads the shard.
+    pub(crate) fn leading(&self) -> Option<Term> {
+        self.leader.as_ref().map(Leader::term)
+    }
+
+    /// A follower that does not vote is reported as a learner.
+    pub(crate) fn role(&self) -> Role {
+        match self.consensus.role() {
+            Role::Follower if !self.consensus.is_voter() => Role::Learner,
+            role => role,
+        }
+    }
+
+    /// Returns the time at which the leader lease and all cache leases that this leader granted
+    /// have ended, by the clock of this node. 0 if there are none, or no read relies on them.
+    pub(crate) fn lease(&self) -> u64 {
+        self.leader.as_ref().filter(|_| !self.config.quorum_reads).map_or(0, Leader::leases_until)
+    }
+
+    pub(crate) fn applied(&self) -> Index {
+        self.applied.index
+    }
+
+    pub(crate) fn applied_term(&self) -> Term {
+        self.applied.term
+    }
+
+    /// Returns true if this replica sends replies when it applies the next entries.
+    pub(crate) fn tells(&self) -> bool {
+        self.applied.index >= self.replayed
+    }
+
+    /// Replicas with the same applied index must have the same digest.
+    pub(crate) fn digest(&self) -> u64 {
+        self.applied.state.digest()
+    }
+
+    pub(crate) fn digest_at(&self, index: Index) -> Option<u64> {
+        self.checkpoints.digest_at(index, &self.applied)
+    }
+
+    pub(crate) fn recent_digests(&self) -> impl Iterator<Item = ReplicaDigest> {
+        let recent = self.checkpoints.recent(&self.applied);
+        recent.map(|(index, digest)| ReplicaDigest { shard: self.config.shard, index, digest })
+    }
+
+    /// Returns the feature level of the applied state.
+    pub(crate) fn level(&self) -> FeatureLevel {
+        self.applied.state.level()
+    }
+
+    /// Returns the feature level of the newest entry in the log.
+    pub(crate) fn log_level(&self) -> FeatureLevel {
+        self.applied.log_level(&self.consensus)
+    }
+
+    /// Returns the level that a member has reported. Only shard 0 has it.
+    pub(crate) fn reported_level(&self, node: NodeId) -> Option<FeatureLevel> {
+        self.applied.state.membership()?.reported_level(node)
+    }
+
+    /// Returns true if this message would make the replica write data of clients to the disk. A
+    /// node with a full disk may ignore such messages.
+    pub(crate) fn would_write(&self, message: &RaftMessage) -> bool {
+        message.kind == SNAPSHOT
+            || message.entries.iter().any(|entry| entry.kind == COMMANDS && !entry.data.is_empty())
+    }
+
+    /// Returns true if so many commands are in flight that batches matter more than latency.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.leader.as_ref().is_some_and(|leader| leader.proposals().is_busy())
+    }
+
+    /// Returns the size of the commands that the leader has accepted and not applied.
+    pub(crate) fn accepted_bytes(&self) -> u64 {
+        self.leader.as_ref().map_or(0, |leader| leader.proposals().bytes() as u64)
+    }
+
+    pub(crate) fn resources(&self) -> &ShardResources {
+        &self.resources
+    }
+
+    pub(crate) fn footprint(&self) -> Footprint {
+        self.footprint
+    }
+
+    pub(crate) fn counters(&self) -> ShardCounters {
+        let in_term = self.leader.as_ref().map_or(0, |leader| leader.directory().invalidations());
+        ShardCounters { invalidations: self.counters.invalidations + in_term, ..self.counters }
+    }
+
+    pub(crate) fn store(&self) -> &Keys {
+        &self.applied.state.keys
+    }
+
+    /// Returns the number of keys that clients of GETV FILL compute, and of the requests that wait.
+    pub(crate) fn fills(&self) -> [usize; 2] {
+        self.leader.as_ref().map_or([0, 0], |leader| leader.fills().counts())
+    }
+
+    /// Returns the keys of this shard that nodes may have in their caches.
+    pub(crate) fn directory(&self) -> impl ExactSizeIterator<Item = &Bytes> {
+        self.leader.as_ref().map(|leader| leader.directory().keys()).unwrap_or_default()
+    }
+}
