@@ -24,132 +24,146 @@
 //! So it asks again after a few ticks. This is harmless, because a pre-vote does not raise the
 //! term.
 
+use quorate_protocol::id::{NodeId, ShardId, Term};
+use raft::{RawNode, StateRole};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{Consensus, ElectionBackoff, Role};
-use crate::deliberate_bugs::Bug;
-use crate::effect::TICK;
+use super::election_backoff::ElectionBackoff;
+use super::log::Log;
+use super::role::Role;
+use super::setup::Setup;
+use super::timeouts::{ELECTION_TICKS, ELECTION_TICKS_MAX, ELECTION_TIMEOUT, HEARTBEAT_TICKS};
+use crate::deliberate_bugs::{ActiveBug, Bug};
+use crate::journal::Configuration;
 
-/// The number of ticks between two heartbeats of a leader.
-pub const HEARTBEAT_TICKS: usize = 2;
-/// An election may start after this number of ticks without a leader. A leader that hears from no
-/// majority for this time steps down.
-pub(super) const ELECTION_TICKS: usize = 12;
-/// All election timeouts are shorter than this number of ticks.
-pub(super) const ELECTION_TICKS_MAX: usize = 24;
-/// After a message of the leader, a replica grants no votes for this time, in microseconds. This is
-/// the vote lockout.
-pub const ELECTION_TIMEOUT: u64 = ELECTION_TICKS as u64 * TICK;
-/// A passive replica avoids leadership, for example because its disk is slow. It campaigns only if
-/// no leader is elected for this many ticks after its election timeout.
+/// A passive replica campaigns only if no leader is elected for this many ticks after its timeout.
 const PASSIVE_TICKS: usize = 25;
 /// If a replica gets no answer to its request for pre-votes, it asks again after some ticks: the
 /// first number, plus a random number up to the second one.
 const PRE_VOTE_RETRY_TICKS: (usize, u64) = (3, 3);
 
-const _: () =
-    assert!(HEARTBEAT_TICKS * 5 <= ELECTION_TICKS, "a few lost heartbeats must not start an election");
-
-/// The priority of a replica in elections.
 #[derive(Debug)]
-pub(super) struct ElectionPriority {
-    /// The place of this replica in the order in which replicas campaign. The first one has rank 0.
+pub(super) struct ElectionTimer {
+    seed: u64,
+    node: NodeId,
+    shard: ShardId,
     rank: usize,
-    /// True if the replica avoids leadership, for example because its disk is slow.
-    passive: bool,
-    /// The number of ticks since the election timeout expired. A passive replica, which avoids
-    /// leadership, campaigns only when this number reaches `PASSIVE_TICKS`.
-    missed_turns: usize,
+    is_passive: bool,
+    /// The number of ticks since the election timeout expired.
+    overdue_ticks: usize,
+    vote_lockout_until: u64,
+    backoff: ElectionBackoff,
+    bug: ActiveBug,
 }
 
-impl ElectionPriority {
-    /// Returns the priority of a replica that does not avoid leadership.
-    pub(super) fn of(rank: usize) -> Self {
-        Self { rank, passive: false, missed_turns: 0 }
+impl ElectionTimer {
+    pub(super) fn new(now: u64, setup: &Setup) -> Self {
+        Self {
+            seed: setup.seed,
+            node: setup.me.node,
+            shard: setup.shard,
+            rank: setup.rank,
+            is_passive: false,
+            overdue_ticks: 0,
+            vote_lockout_until: if setup.newborn { 0 } else { now + ELECTION_TIMEOUT },
+            backoff: ElectionBackoff::new(setup.hard.term),
+            bug: ActiveBug::default(),
+        }
     }
-}
 
-impl Consensus {
-    /// Processes a tick. `beat` is `true` in those ticks in which all leaders on this node send
-    /// their heartbeats. So the heartbeats of many shards leave in one message.
-    pub fn tick(&mut self, now: u64, beat: bool) {
-        if self.unsynced_snapshot.is_some() {
+    pub(super) fn set_bug(&mut self, bug: ActiveBug) {
+        self.bug = bug;
+        if bug.is(Bug::VoteLockoutForgotten) {
+            self.vote_lockout_until = 0;
+        }
+    }
+
+    pub(super) fn set_rank(&mut self, rank: usize) {
+        self.rank = rank;
+    }
+
+    pub(super) fn set_passive(&mut self, is_passive: bool) {
+        self.is_passive = is_passive;
+    }
+
+    pub(super) fn extend_vote_lockout(&mut self, until: u64) {
+        self.vote_lockout_until = self.vote_lockout_until.max(until);
+    }
+
+    pub(super) fn may_vote(&self, now: u64) -> bool {
+        now >= self.vote_lockout_until
+    }
+
+    pub(super) fn may_campaign(&self, now: u64, conf: &Configuration) -> bool {
+        let waits = self.is_passive && conf.voters.len() > 1 && self.overdue_ticks < PASSIVE_TICKS;
+        !waits && self.may_vote(now)
+    }
+
+    /// Called when the replica begins to write a new term or vote.
+    pub(super) fn begin_election(&mut self, term: Term) {
+        self.backoff.begin_election(term);
+    }
+
+    /// Passes a tick to the `raft` crate, or holds it back, or campaigns.
+    pub(super) fn tick(
+        &mut self,
+        now: u64,
+        beat: bool,
+        is_writing_vote: bool,
+        conf: &Configuration,
+        raw: &mut RawNode<Log>,
+    ) {
+        let raft = &raw.raft;
+        if raft.leader_id != 0 {
+            self.backoff = ElectionBackoff::new(raft.term);
+        } else if self.backoff.tick(is_writing_vote, self.rank) && !self.bug.is(Bug::ElectionIgnoresDisk) {
             return;
         }
-        if self.leader().is_some() {
-            self.backoff = ElectionBackoff::new(self.term());
-        } else if self.backoff.tick(!self.unsynced_hard_states.is_empty(), self.priority.rank)
-            && !self.lease.bug.is(Bug::ElectionIgnoresDisk)
-        {
-            return;
-        }
-        let raft = &self.raw.raft;
-        if self.leads() {
-            if beat || raft.heartbeat_elapsed() + 1 < HEARTBEAT_TICKS {
-                self.raw.tick();
+        let timeout = match raft.state {
+            StateRole::Leader => {
+                if beat || raft.heartbeat_elapsed() + 1 < HEARTBEAT_TICKS {
+                    raw.tick();
+                }
+                return self.set_timeout(raw);
             }
-            return self.set_timeout();
-        }
-        let asks = self.role() == Role::PreCandidate;
-        let timeout = if asks { self.pre_vote_retry_ticks() } else { raft.randomized_election_timeout() };
-        let due = raft.election_elapsed + 1 >= timeout && raft.promotable();
-        if due {
-            self.priority.missed_turns += 1;
-        } else if self.role() == Role::Follower {
-            self.priority.missed_turns = 0;
+            StateRole::PreCandidate => {
+                PRE_VOTE_RETRY_TICKS.0 + to_usize(self.pseudo_random(raw) % (PRE_VOTE_RETRY_TICKS.1 + 1))
+            }
+            StateRole::Follower | StateRole::Candidate => raft.randomized_election_timeout(),
+        };
+        let is_due = raft.election_elapsed + 1 >= timeout && raft.promotable();
+        if is_due {
+            self.overdue_ticks += 1;
+        } else if raft.state == StateRole::Follower {
+            self.overdue_ticks = 0;
         }
         // The only voter of a shard leads at once, and the `raft` crate then asserts this.
         let is_log_durable = raft.raft_log.persisted == raft.raft_log.last_index();
-        if !due {
-            self.raw.tick();
-        } else if !self.is_passive() && now >= self.vote_lockout_until && is_log_durable {
+        if !is_due {
+            raw.tick();
+        } else if self.may_campaign(now, conf) && is_log_durable {
             // The `raft` crate returns an error if a committed change of replicas is not applied
             // yet. The replica then tries again after the next timeout.
-            let _ = self.raw.campaign();
-            self.raw.raft.election_elapsed = 0;
+            let _ = raw.campaign();
+            raw.raft.election_elapsed = 0;
         }
-        self.set_timeout();
-    }
-
-    /// Sets the place of this replica in the order in which replicas campaign. The first one has
-    /// rank 0.
-    pub fn set_rank(&mut self, rank: usize) {
-        self.priority.rank = rank;
-    }
-
-    /// Makes this replica passive (for example because its disk is slow), or active again. A
-    /// passive replica follows and votes. It campaigns only if leadership is transferred to it, if
-    /// it is the only voter, or if the shard has no leader for a long time. In the last case, it
-    /// may be the only replica that can be elected, because the others lack the last entries.
-    pub fn set_passive(&mut self, passive: bool) {
-        self.priority.passive = passive;
-    }
-
-    pub(super) fn is_passive(&self) -> bool {
-        self.priority.passive && self.conf.voters.len() > 1 && self.priority.missed_turns < PASSIVE_TICKS
-    }
-
-    fn pre_vote_retry_ticks(&self) -> usize {
-        PRE_VOTE_RETRY_TICKS.0 + to_usize(self.pseudo_random() % (PRE_VOTE_RETRY_TICKS.1 + 1))
+        self.set_timeout(raw);
     }
 
     /// Returns a pseudo-random number that depends only on the seed, the replica, its term and its
     /// role. So a run of the simulator can be repeated exactly.
-    fn pseudo_random(&self) -> u64 {
-        let role = self.role() as u64;
-        let mut key = [0; 32];
-        for (at, part) in [self.me.node.0, u64::from(self.shard.0), self.term(), role].into_iter().enumerate()
-        {
-            key[8 * at..8 * at + 8].copy_from_slice(&part.to_le_bytes());
-        }
-        xxh3_64_with_seed(&key, self.seed)
+    fn pseudo_random(&self, raw: &RawNode<Log>) -> u64 {
+        let parts =
+            [self.node.0, u64::from(self.shard.0), raw.raft.term, Role::from_raw(raw.raft.state) as u64];
+        xxh3_64_with_seed(parts.map(u64::to_le_bytes).as_flattened(), self.seed)
     }
 
-    pub(super) fn set_timeout(&mut self) {
+    /// Replaces the random election timeout that the `raft` crate may have chosen.
+    pub(super) fn set_timeout(&self, raw: &mut RawNode<Log>) {
         let spread = ELECTION_TICKS_MAX - ELECTION_TICKS - 1;
-        let more = match self.priority.rank {
+        let more = match self.rank {
             // A candidate that was not elected waits for a random time.
-            _ if self.role() != Role::Follower => to_usize(self.pseudo_random() % spread as u64),
+            _ if raw.raft.state != StateRole::Follower => to_usize(self.pseudo_random(raw) % spread as u64),
             0 => 0,
             // The delay rises by two ticks for each rank, but only by one from rank 0 to rank 1.
             // One of these two was usually the failed leader, so they rarely compete.
@@ -157,7 +171,7 @@ impl Consensus {
         };
         // Even rank 0 waits one tick longer than the minimum. The `raft` crate grants votes only
         // after the minimum, so the other replicas are then ready to vote.
-        self.raw.raft.set_randomized_election_timeout(ELECTION_TICKS + 1 + more);
+        raw.raft.set_randomized_election_timeout(ELECTION_TICKS + 1 + more);
     }
 }
 

@@ -12,7 +12,7 @@
 
 use quorate_protocol::id::Term;
 
-use super::election::ELECTION_TICKS;
+use super::timeouts::ELECTION_TICKS;
 
 /// The limit of the delay for rank 0: about two seconds.
 const DELAY_TICKS_MAX: usize = 8 * ELECTION_TICKS;

@@ -31,9 +31,11 @@
 use alloc::vec::Vec;
 use quorate_protocol::id::{Replica, Term};
 
-use super::{Consensus, ELECTION_TIMEOUT, raw_id};
+use super::raft_conversion::raw_id;
+use super::timeouts::ELECTION_TIMEOUT;
 use crate::deliberate_bugs::{ActiveBug, Bug};
-use crate::effect::TICK;
+use crate::journal::Configuration;
+use crate::shard_time::TICK;
 
 /// The duration of a leader lease in microseconds. The other replicas grant no votes for
 /// `ELECTION_TIMEOUT` after a message of the leader. The lease is shorter by one tick, and by 1 %
@@ -43,12 +45,12 @@ pub const LEASE: u64 = (ELECTION_TIMEOUT - TICK) / 100 * 99;
 /// What a replica records about leader leases: as the leader, about its own lease, and as a
 /// follower, about the messages of the leader.
 #[derive(Debug, Default)]
-pub(super) struct Lease {
+pub(super) struct LeaderLease {
     /// The term to which the fields below belong, except `until`.
     term: Term,
     /// On a follower: the leader, and the time at which it sent its newest message, by the clock of
     /// the leader.
-    heard: (u64, u64),
+    received: (u64, u64),
     /// On the leader: for each replica, the time at which the leader sent the newest message that
     /// the replica has answered. The replica returns this time in its response.
     answered: Vec<(u64, u64)>,
@@ -58,31 +60,35 @@ pub(super) struct Lease {
     /// The time until which this replica may have answered reads under a lease, in this term or an
     /// earlier one.
     until: u64,
-    pub(super) bug: ActiveBug,
+    bug: ActiveBug,
 }
 
-impl Lease {
+impl LeaderLease {
+    pub(super) fn set_bug(&mut self, bug: ActiveBug) {
+        self.bug = bug;
+    }
+
     /// Resets the data of the former term, if the term has changed.
     fn enter_term(&mut self, term: Term) {
         if self.term != term {
-            (self.term, self.heard, self.given_up) = (term, (0, 0), false);
+            (self.term, self.received, self.given_up) = (term, (0, 0), false);
             self.answered.clear();
         }
     }
 
     /// On a follower: records a message that the leader of a term sent at `sent`, by the clock of
     /// the leader. The caller has already made sure that this replica grants no votes for a while.
-    pub(super) fn heard(&mut self, term: Term, leader: u64, sent: u64) {
+    pub(super) fn received(&mut self, term: Term, leader: u64, sent: u64) {
         self.enter_term(term);
-        let before = if self.heard.0 == leader { self.heard.1 } else { 0 };
-        self.heard = (leader, before.max(sent));
+        let before = if self.received.0 == leader { self.received.1 } else { 0 };
+        self.received = (leader, before.max(sent));
     }
 
     /// On a follower: returns the time at which the leader sent the newest message that has arrived
     /// from it. The follower returns this time to the leader in its response. 0 if no message has
     /// arrived.
     pub(super) fn echo(&self, term: Term, leader: u64) -> u64 {
-        if (self.term, self.heard.0) == (term, leader) { self.heard.1 } else { 0 }
+        if (self.term, self.received.0) == (term, leader) { self.received.1 } else { 0 }
     }
 
     /// On the leader: records that a replica has responded to a message that this leader sent at
@@ -101,82 +107,51 @@ impl Lease {
         let id = raw_id(replica);
         self.answered.iter().find(|(other, _)| *other == id).map_or(0, |(_, sent)| *sent)
     }
-}
 
-impl Consensus {
-    /// Computes the leader lease from the responses of the replicas. Returns the time at which it
-    /// ends, by the clock of this node, or 0 if there is no lease. The caller may answer reads
-    /// under the lease only after it has applied an entry of its own term. Before that, it may lack
-    /// committed entries.
-    pub fn take_lease(&mut self, now: u64) -> u64 {
-        if !self.leads() {
-            return 0;
+    /// On the leader `me`: returns the end of the lease that it may rely on from now on, if any.
+    pub(super) fn take(&mut self, now: u64, term: Term, me: Replica, conf: &Configuration) -> Option<u64> {
+        self.enter_term(term);
+        if self.given_up {
+            return None;
         }
-        let term = self.term();
-        self.lease.enter_term(term);
-        if self.lease.given_up {
-            return 0;
-        }
-        let until = self.lease_end(now);
-        if until <= now {
-            return 0;
-        }
-        self.lease.until = self.lease.until.max(until);
-        // The leader itself must not vote for another replica before its lease ends, even if it is
-        // no longer leader by then.
-        self.vote_lockout_until = self.vote_lockout_until.max(until);
-        until
+        let until = Some(self.end(now, me, conf)).filter(|until| *until > now)?;
+        self.until = self.until.max(until);
+        Some(until)
     }
 
-    fn lease_end(&self, now: u64) -> u64 {
+    fn end(&self, now: u64, me: Replica, conf: &Configuration) -> u64 {
         let quorum_of = |replicas: &[Replica]| {
             let mut answers: Vec<u64> = replicas
                 .iter()
-                .map(|replica| if *replica == self.me { now } else { self.lease.answer_of(*replica) })
+                .map(|replica| if *replica == me { now } else { self.answer_of(*replica) })
                 .collect();
             answers.sort_unstable();
             // The times are sorted. So a majority of the replicas has answered a message that the
             // leader sent at `answers[at]` or later.
             answers.len().checked_sub(answers.len() / 2 + 1).map_or(0, |at| answers[at])
         };
-        let mut sent = quorum_of(&self.conf.voters);
-        if self.conf.is_joint() {
-            sent = sent.min(quorum_of(&self.conf.outgoing));
+        let mut sent = quorum_of(&conf.voters);
+        if conf.is_joint() {
+            sent = sent.min(quorum_of(&conf.outgoing));
         }
-        if self.lease.bug.is(Bug::LeaseTooLong) && sent > 0 {
+        if self.bug.is(Bug::LeaseTooLong) && sent > 0 {
             return sent + 3 * LEASE;
         }
         if sent == 0 { 0 } else { sent + LEASE }
     }
 
-    /// Makes this leader take no more lease in this term. Called before a leadership transfer.
-    pub fn give_lease_up(&mut self) {
-        let term = self.term();
-        self.lease.enter_term(term);
-        self.lease.given_up = !self.lease.bug.is(Bug::LeaseKeptInTransfer);
+    /// Makes the leader take no more lease in this term.
+    pub(super) fn give_up(&mut self, term: Term) {
+        self.enter_term(term);
+        self.given_up = !self.bug.is(Bug::LeaseKeptInTransfer);
     }
 
-    /// Returns true if this replica still leads but takes no more lease in this term, because a
-    /// leadership transfer has failed.
-    #[must_use]
-    pub fn has_given_lease_up(&self) -> bool {
-        self.leads() && self.lease.given_up && self.lease.term == self.term()
+    pub(super) fn is_given_up(&self, term: Term) -> bool {
+        self.given_up && self.term == term
     }
 
-    /// Returns true if the change of the voters may be completed (`Leave`). After that, an election
-    /// needs only the new voters. So the time for which they grant no votes must last as long as
-    /// every lease that this replica has taken.
-    #[must_use]
-    pub fn may_leave(&self, now: u64) -> bool {
-        now >= self.lease.until || self.lease_end(now) >= self.lease.until
-    }
-
-    /// Sets the deliberate bug that a test has enabled.
-    pub fn set_bug(&mut self, bug: ActiveBug) {
-        self.lease.bug = bug;
-        self.raw.mut_store().bug = bug;
-        if bug.is(Bug::VoteLockoutForgotten) {
-            self.vote_lockout_until = 0;
-        }
+    /// Returns true if the vote lockouts of the voters last as long as every lease taken so far.
+    pub(super) fn is_respected_by(&self, now: u64, me: Replica, conf: &Configuration) -> bool {
+        now >= self.until || self.end(now, me, conf) >= self.until
     }
 }

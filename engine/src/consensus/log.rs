@@ -24,11 +24,17 @@ use raft::{Storage, StorageError};
 
 use super::entries::{Entries, size_of_entry};
 use super::raft_conversion::{is_change, raw_id, replica_of, to_raw_entry};
-use super::{APPLY_BYTES, Setup};
+use super::setup::Setup;
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::journal::Configuration;
 
+/// In one turn of the engine, a shard stops applying entries after this many bytes. The `raft`
+/// crate also returns committed entries in batches of this size. So a turn applies less than twice
+/// this size, or a single larger entry. The limit matters after a restart, when all entries of the
+/// log are committed at once. Without it, a turn could last longer than an election timeout, and
+/// the shard would elect another leader.
+pub const APPLY_BYTES: usize = 32 << 10;
 /// The size of the newest entries that stay in memory even if all followers have them. A new leader
 /// may need them for a follower. With more bytes, the memory of the entries does not fit into the
 /// processor's cache, which costs about 6 % more CPU time for each request.

@@ -8,9 +8,10 @@
 //! heartbeat does not name the term of its index. So it commits only an entry of its own term.
 
 use quorate_protocol::id::{Index, Term};
+use raft::Raft;
 use raft::eraftpb::{Message, MessageType};
 
-use super::Consensus;
+use super::log::Log;
 
 /// What the leader has said about the log of this replica.
 #[derive(Debug, Default)]
@@ -20,33 +21,30 @@ pub(super) struct LostEntries {
     detected: bool,
 }
 
-impl Consensus {
-    /// Returns true if the leader knows of entries that this replica had, and lacks now. The caller
-    /// must end the replica.
-    #[must_use]
-    pub fn has_lost_entries(&self) -> bool {
-        self.lost_entries.detected
+impl LostEntries {
+    pub(super) fn is_detected(&self) -> bool {
+        self.detected
     }
 
     /// Compares a message with the log. Returns false if the replica has lost entries, and must not
     /// process the message.
-    pub(super) fn check_acknowledged(&mut self, message: &mut Message) -> bool {
-        let (log, lost) = (&self.raw.raft.raft_log, &mut self.lost_entries);
+    pub(super) fn check(&mut self, raft: &Raft<Log>, message: &mut Message) -> bool {
+        let log = &raft.raft_log;
         match message.get_msg_type() {
-            _ if message.term < self.raw.raft.term => {}
+            _ if message.term < raft.term => {}
             MessageType::MsgHeartbeat if message.commit > log.committed => {
-                lost.acknowledged = lost.acknowledged.max((message.term, message.commit));
-                lost.detected |= message.commit > log.last_index();
+                self.acknowledged = self.acknowledged.max((message.term, message.commit));
+                self.detected |= message.commit > log.last_index();
                 if !log.match_term(message.commit, message.term) {
                     message.commit = log.committed;
                 }
             }
-            MessageType::MsgAppend if message.term == lost.acknowledged.0 => {
-                let was_acknowledged = (log.committed + 1..=lost.acknowledged.1).contains(&message.index);
-                lost.detected |= was_acknowledged && !log.match_term(message.index, message.log_term);
+            MessageType::MsgAppend if message.term == self.acknowledged.0 => {
+                let was_acknowledged = (log.committed + 1..=self.acknowledged.1).contains(&message.index);
+                self.detected |= was_acknowledged && !log.match_term(message.index, message.log_term);
             }
             _ => {}
         }
-        !lost.detected
+        !self.detected
     }
 }
