@@ -1,18 +1,18 @@
 //! Notifies nodes of all written keys, for clients that track keys by prefix.
 //!
-//! A node with such a client (CLIENT TRACKING BCAST) *watches*. The home (the leader of a shard)
-//! notifies this node of writes after they are applied, and the node confirms each notification.
-//! The reply to the write never waits for this confirmation.
+//! A node with such a client (CLIENT TRACKING BCAST) *watches*. The leader of a shard notifies this
+//! node of writes after they are applied, and the node confirms each notification. The reply to the
+//! write never waits for this confirmation.
 //!
 //! Invariants:
-//! - When the home grants a lease with `watch`, the node is notified of every write from then on
+//! - When the leader grants a lease with `watch`, the node is notified of every write from then on
 //!   until the lease ends. Unconfirmed notifications are sent again. If a notification stays
 //!   unconfirmed for too long, the lease of the node is not renewed. When the lease ends, the
 //!   clients of the node drop all values. So no write is missed silently.
 //! - Memory is limited to `UNCONFIRMED_KEYS_MAX` keys for each node.
 //!
 //! Subtlety: a node can start and stop to watch, and its requests can arrive in the wrong order. A
-//! request that is older than the last one is ignored. Otherwise the home could send no
+//! request that is older than the last one is ignored. Otherwise the leader could send no
 //! notifications while the node relies on them.
 
 use alloc::collections::{BTreeMap, VecDeque};
@@ -90,8 +90,7 @@ impl Watchers {
         watcher.watches && !watcher.has_overflowed
     }
 
-    /// Returns true if this node gets notifications of all writes under the lease with this number
-    /// (epoch).
+    /// Returns true if this node gets notifications of all writes under the lease with this epoch.
     pub fn is_notified(&self, node: NodeId, epoch: u64) -> bool {
         self.0.get(&node).is_some_and(|watcher| watcher.epoch == epoch && watcher.is_notified())
     }
@@ -150,7 +149,7 @@ impl Watchers {
     }
 
     /// Returns the notifications that are not sent yet. `name` returns the full name of the lease
-    /// with a given epoch (lease number).
+    /// with a given epoch.
     pub fn take_messages(&mut self, name: impl Fn(u64) -> LeaseName) -> Vec<(NodeId, CacheMessage)> {
         let mut messages = Vec::new();
         for (node, watcher) in &mut self.0 {
@@ -239,7 +238,7 @@ mod tests {
     fn sent(watchers: &mut Watchers) -> Vec<(u64, Vec<(Bytes, u64)>)> {
         let messages = watchers.take_messages(name).into_iter();
         messages
-            .map(|(node, word)| match word {
+            .map(|(node, message)| match message {
                 CacheMessage::Changed(changed) if node == NODE => (changed.number, changed.keys),
                 other => panic!("{other:?}"),
             })

@@ -1,25 +1,27 @@
-//! The cache client of a node: its cache leases, and the keys that it caches under them (*lines*).
+//! The cache client of a node: its cache leases, and the keys that it caches under them.
 //!
-//! The client requests leases, accepts *grants* (permissions to cache a key), obeys invalidations,
-//! and instructs the read cache. It knows the keys of the lines, but not their values.
+//! The client requests leases, accepts grants, obeys invalidations, and instructs the read cache.
+//! It knows the cached keys, but not their values.
 //!
 //! Invariants:
 //! - The node measures a lease from the time at which it requested the lease, by its own clock. So
-//!   the node stops using the lease before the lease ends at the home (the leader of the shard).
-//! - The client knows every line in the read cache. It answers an invalidation only after the
-//!   effect that removes the line from the read cache.
-//! - Before this node sends a write of a key, it drops its own line. The line comes back with the
+//!   the node stops using the lease before the lease ends at the leader.
+//! - The client knows every key in the read cache. It answers an invalidation only after the effect
+//!   that removes the key from the read cache.
+//! - Before this node sends a write of a key, it drops its own copy. The key comes back with the
 //!   reply at the earliest.
-//! - The client rejects a grant that is older than the last invalidation of its key (`floors`).
+//! - The client rejects a grant that is older than the last invalidation of its key
+//!   (`last_invalidations`).
 //!
-//! A lease is renewed while its lines are read (`IDLE_LEASE_US`). Hits in the read cache do not
-//! pass through the engine, so the read cache reports for which shards it had hits.
+//! A lease is renewed while its keys are read (`IDLE_LEASE_US`). Hits in the read cache do not pass
+//! through the engine, so the read cache reports for which shards it had hits.
 //!
 //! Subtlety: each lease has its own generation, and the read cache compares only this number. So
-//! when a lease ends, the read cache stops using all lines of this lease at once. The client frees
-//! its own records of them in small steps.
+//! when a lease ends, the read cache stops using all cached keys of this lease at once. The client
+//! frees its own records of them in small steps.
 
-mod keys_before_lease;
+mod early_fills;
+mod fill;
 mod last_invalidations;
 mod model_fingerprint;
 
@@ -29,18 +31,19 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::cache::{
-    CacheMessage, Changed, Evicted, Grant, Invalidation, LeaseGranted, LeaseName, LeaseWanted, Noted, Purged,
+    CacheMessage, Changed, Evicted, Invalidation, LeaseGranted, LeaseName, LeaseWanted, Noted, Purged,
 };
 use quorate_protocol::id::{Boot, NodeId, ShardId, Term};
 
-use super::cached_keys::{Line, Lines};
+use super::cached_keys::{CachedKey, CachedKeys};
 use super::lease_claim::LeaseClaim;
 use super::mesi_states::{Event, State};
 use super::{CacheEffect, TrackEffect, Tracked};
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::effect::{Effect, Effects, Level, TICK};
-use keys_before_lease::EarlyLines;
-use last_invalidations::Floors;
+use early_fills::EarlyFills;
+pub use fill::Fill;
+use last_invalidations::LastInvalidations;
 
 /// The node requests the renewal of a cache lease when less than this time is left.
 const RENEW_BELOW_US: u64 = 6 * TICK;
@@ -59,20 +62,19 @@ const IDLE_EMPTY_LEASE_US: u64 = 3 * TICK;
 const FREED_PER_TICK: usize = 4096;
 
 #[derive(Debug, Clone, Copy)]
-struct Lease {
+struct HeldLease {
     epoch: u64,
     generation: u64,
     until: u64,
 }
 
-/// What the node records for the cache about one shard: the leader (the home of the shard's keys),
-/// the cache lease from this leader, and the cached keys.
+/// What the node records for the cache about one shard: the leader, its lease, and the cached keys.
 #[derive(Debug, Clone, Default)]
-struct Home {
+struct ShardCache {
     leader: Option<NodeId>,
     term: Term,
-    lease: Option<Lease>,
-    lines: Lines,
+    lease: Option<HeldLease>,
+    cached_keys: CachedKeys,
     /// When a client last read a key of the shard on this node, whether the key was cached or not.
     /// 0 if never.
     last_read_us: u64,
@@ -83,37 +85,20 @@ struct Home {
     first_request_us: u64,
     /// True if the leader notifies this node of every write in the shard, under the present lease.
     is_watching: bool,
-    /// For the keys of the shard: the numbers of their last invalidations. With them, the node
-    /// recognizes and rejects a permission to cache a key (a grant) that is older than the key's
-    /// last invalidation.
-    floors: Floors,
-}
-
-/// A key and its value that came with a reply, and the permission of the shard's leader to cache
-/// them (`grant`).
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Fill {
-    pub key: Bytes,
-    /// The value. `None` if the key does not exist.
-    pub value: Option<Bytes>,
-    pub grant: Grant,
-    /// When the node sent the request that brought the key, in microseconds.
-    pub asked: u64,
-    /// True if this request was a write, false if it was a read.
-    pub written: bool,
+    last_invalidations: LastInvalidations,
 }
 
 #[derive(Debug, Clone)]
 pub struct CacheClient {
     boot: Boot,
-    homes: Vec<Home>,
+    caches: Vec<ShardCache>,
     generation: u64,
     /// For each leader and lease: the keys that the read cache has evicted, each with the number of
-    /// the permission to cache it. The next tick reports them to the leader.
+    /// the grant for it. The next tick reports them to the leader.
     evicted: BTreeMap<(NodeId, LeaseName), Vec<(Bytes, u64)>>,
-    expired_lines: VecDeque<Lines>,
+    expired_keys: VecDeque<CachedKeys>,
     /// Cached keys that arrived before the lease under which they may be used.
-    early_lines: EarlyLines,
+    early_fills: EarlyFills,
     /// The number of invalidations received, for statistics.
     invalidations: u64,
     messages: Vec<(NodeId, CacheMessage)>,
@@ -125,11 +110,12 @@ pub struct CacheClient {
     bug: ActiveBug,
 }
 
-impl Home {
+impl ShardCache {
     /// Returns true if clients have read keys of the shard recently. If not, the lease is not
     /// renewed.
     fn is_in_use(&self, now: u64) -> bool {
-        now <= self.last_read_us + if self.lines.is_empty() { IDLE_EMPTY_LEASE_US } else { IDLE_LEASE_US }
+        now <= self.last_read_us
+            + if self.cached_keys.is_empty() { IDLE_EMPTY_LEASE_US } else { IDLE_LEASE_US }
     }
 }
 
@@ -144,11 +130,11 @@ impl CacheClient {
     pub fn new(boot: Boot, shards: u16) -> Self {
         Self {
             boot,
-            homes: (0..shards).map(|_| Home::default()).collect(),
+            caches: (0..shards).map(|_| ShardCache::default()).collect(),
             generation: 0,
             evicted: BTreeMap::new(),
-            expired_lines: VecDeque::new(),
-            early_lines: EarlyLines::default(),
+            expired_keys: VecDeque::new(),
+            early_fills: EarlyFills::default(),
             invalidations: 0,
             messages: Vec::new(),
             effects: Effects::new(),
@@ -180,63 +166,62 @@ impl CacheClient {
     /// Sets the leader of a shard. If the term has changed, the node drops its lease and all cached
     /// keys of the shard, because the new leader does not know them.
     pub fn set_route(&mut self, shard: ShardId, leader: Option<NodeId>, term: Term) {
-        let home = &mut self.homes[shard.slot()];
-        if (home.leader, home.term) == (leader, term) {
+        let cache = &mut self.caches[shard.slot()];
+        if (cache.leader, cache.term) == (leader, term) {
             return;
         }
-        if home.term != term {
+        if cache.term != term {
             self.end_lease(shard);
-            self.homes[shard.slot()].floors.begin_term(term);
+            self.caches[shard.slot()].last_invalidations.begin_term(term);
         }
-        let home = &mut self.homes[shard.slot()];
-        (home.leader, home.term, home.last_request_us) = (leader, term, 0);
+        let cache = &mut self.caches[shard.slot()];
+        (cache.leader, cache.term, cache.last_request_us) = (leader, term, 0);
     }
 
     /// Ends the node's cache lease for a shard. From then on, the node does not use the keys that
     /// it cached under this lease.
     fn end_lease(&mut self, shard: ShardId) {
-        drop(self.early_lines.take(shard));
-        let home = &mut self.homes[shard.slot()];
-        let lines = core::mem::take(&mut home.lines);
-        (home.last_request_us, home.first_request_us, home.is_watching) = (0, 0, false);
-        if home.lease.take().is_some() {
+        drop(self.early_fills.take(shard));
+        let cache = &mut self.caches[shard.slot()];
+        let cached_keys = core::mem::take(&mut cache.cached_keys);
+        (cache.last_request_us, cache.first_request_us, cache.is_watching) = (0, 0, false);
+        if cache.lease.take().is_some() {
             if self.tracked == Tracked::Everything {
                 self.effects.push(Effect::Track(TrackEffect::Gap));
             }
             self.effects.push(Effect::Cache(CacheEffect::Lease { shard, generation: 0, until: 0 }));
         }
-        if !lines.is_empty() {
-            let text = format!("the lease of shard {} ended with {} lines. State -> I", shard.0, lines.len());
+        if !cached_keys.is_empty() {
+            let text =
+                format!("the lease of shard {} ended with {} lines. State -> I", shard.0, cached_keys.len());
             self.effects.push(Effect::Log(Level::Debug, text));
-            self.expired_lines.push_back(lines);
+            self.expired_keys.push_back(cached_keys);
         }
     }
 
-    /// Returns the epoch (the number) of the lease of a shard. Without a lease, requests one and
-    /// returns 0.
+    /// Returns the epoch of the lease of a shard. Without a lease, requests one and returns 0.
     #[cfg(test)]
     pub fn epoch(&mut self, now: u64, shard: ShardId) -> u64 {
-        let home = &mut self.homes[shard.slot()];
-        home.last_read_us = now;
-        if let Some(lease) = home.lease.filter(|lease| now < lease.until) {
+        let cache = &mut self.caches[shard.slot()];
+        cache.last_read_us = now;
+        if let Some(lease) = cache.lease.filter(|lease| now < lease.until) {
             return lease.epoch;
         }
         self.request_lease(now, shard);
         0
     }
 
-    /// Returns the value of `ForwardedRequest::line` for a read of one key that the node is about
-    /// to send: the epoch (the number) of its cache lease or, without a lease, a request for one.
+    /// Returns the encoded `LeaseClaim` for a read of one key that the node is about to send.
     pub fn wish(&mut self, now: u64, shard: ShardId) -> u64 {
-        let home = &mut self.homes[shard.slot()];
-        home.last_read_us = now;
-        if let Some(lease) = home.lease.filter(|lease| now < lease.until) {
+        let cache = &mut self.caches[shard.slot()];
+        cache.last_read_us = now;
+        if let Some(lease) = cache.lease.filter(|lease| now < lease.until) {
             return LeaseClaim::Held { epoch: lease.epoch }.encode();
         }
         // The read also requests the lease, so no separate message is necessary. If the leader
         // grants the lease, its time counts from now, and not from the arrival of the reply.
-        if home.first_request_us == 0 {
-            home.first_request_us = now;
+        if cache.first_request_us == 0 {
+            cache.first_request_us = now;
         }
         LeaseClaim::Requested { sent_us: now }.encode()
     }
@@ -245,29 +230,29 @@ impl CacheClient {
     /// continues to renew its leases for the shards.
     pub fn shown(&mut self, now: u64, shards: &[ShardId]) {
         for shard in shards {
-            self.homes[shard.slot()].last_read_us = now;
+            self.caches[shard.slot()].last_read_us = now;
         }
     }
 
     fn request_lease(&mut self, now: u64, shard: ShardId) {
-        let home = &mut self.homes[shard.slot()];
-        let Some(leader) = home.leader.filter(|_| now >= home.last_request_us + REPEAT_REQUEST_US) else {
+        let cache = &mut self.caches[shard.slot()];
+        let Some(leader) = cache.leader.filter(|_| now >= cache.last_request_us + REPEAT_REQUEST_US) else {
             return;
         };
-        home.last_request_us = now;
-        if home.first_request_us == 0 {
-            home.first_request_us = now;
+        cache.last_request_us = now;
+        if cache.first_request_us == 0 {
+            cache.first_request_us = now;
         }
-        let epoch = home.lease.map_or(0, |lease| lease.epoch);
-        let lease = LeaseName { shard, term: home.term, epoch };
+        let epoch = cache.lease.map_or(0, |lease| lease.epoch);
+        let lease = LeaseName { shard, term: cache.term, epoch };
         let watch = self.tracked == Tracked::Everything;
         self.messages
             .push((leader, CacheMessage::Want(LeaseWanted { lease, boot: self.boot, sent: now, watch })));
     }
 
     /// Handles a message from the leader of a shard.
-    pub fn hear(&mut self, now: u64, from: NodeId, word: CacheMessage) {
-        match word {
+    pub fn hear(&mut self, now: u64, from: NodeId, message: CacheMessage) {
+        match message {
             CacheMessage::Lease(granted) => self.handle_lease(now, &granted),
             CacheMessage::Invalid(invalidation) => self.handle_invalidation(from, invalidation),
             CacheMessage::Recall(lease) => self.handle_recall(from, lease),
@@ -283,7 +268,7 @@ impl CacheClient {
     }
 
     fn handle_recall(&mut self, from: NodeId, lease: LeaseName) {
-        if self.homes.get(lease.shard.slot()).is_some_and(|home| home.term == lease.term) {
+        if self.caches.get(lease.shard.slot()).is_some_and(|cache| cache.term == lease.term) {
             self.end_lease(lease.shard);
         }
         self.messages.push((from, CacheMessage::Returned(lease)));
@@ -293,11 +278,11 @@ impl CacheClient {
     pub fn track(&mut self, now: u64, tracked: Tracked) {
         if tracked == Tracked::Everything && self.tracked != tracked {
             self.tracked_since = now;
-            self.homes.iter_mut().for_each(|home| home.is_watching = false);
+            self.caches.iter_mut().for_each(|cache| cache.is_watching = false);
         }
         self.tracked = tracked;
         if tracked > Tracked::Nothing {
-            self.homes.iter_mut().for_each(|home| home.last_request_us = 0);
+            self.caches.iter_mut().for_each(|cache| cache.last_request_us = 0);
             self.request_for_tracking(now);
         }
     }
@@ -305,12 +290,12 @@ impl CacheClient {
     /// Requests the leases and notifications that clients with CLIENT TRACKING need and that are
     /// missing.
     fn request_for_tracking(&mut self, now: u64) {
-        for slot in 0..self.homes.len() {
-            let home = &self.homes[slot];
+        for slot in 0..self.caches.len() {
+            let cache = &self.caches[slot];
             let lacks = match self.tracked {
                 Tracked::Nothing => false,
-                Tracked::Lines => home.lease.is_none(),
-                Tracked::Everything => home.lease.is_none() || !home.is_watching,
+                Tracked::Lines => cache.lease.is_none(),
+                Tracked::Everything => cache.lease.is_none() || !cache.is_watching,
             };
             if lacks {
                 self.request_lease(now, shard_of(slot));
@@ -332,8 +317,8 @@ impl CacheClient {
     /// because the clients have dropped all values when that lease ended.
     fn handle_changed(&mut self, from: NodeId, changed: Changed) {
         let Changed { lease, number, keys } = changed;
-        let Some(home) = self.homes.get(lease.shard.slot()) else { return };
-        if home.term != lease.term || home.lease.is_none_or(|own| own.epoch != lease.epoch) {
+        let Some(cache) = self.caches.get(lease.shard.slot()) else { return };
+        if cache.term != lease.term || cache.lease.is_none_or(|own| own.epoch != lease.epoch) {
             return;
         }
         if !self.bug.is(Bug::WriteNoticeMissed) {
@@ -346,66 +331,69 @@ impl CacheClient {
     /// If the leader has agreed to notify this node of every write, records this. Notifications of
     /// earlier writes may be missing, so the clients must drop all values.
     fn start_watching(&mut self, granted: &LeaseGranted) {
-        let home = &mut self.homes[granted.lease.shard.slot()];
-        let begins = granted.watch && granted.sent >= self.tracked_since && !home.is_watching;
+        let cache = &mut self.caches[granted.lease.shard.slot()];
+        let begins = granted.watch && granted.sent >= self.tracked_since && !cache.is_watching;
         if begins && self.tracked == Tracked::Everything {
-            home.is_watching = true;
+            cache.is_watching = true;
             self.effects.push(Effect::Track(TrackEffect::Gap));
         }
     }
 
     fn handle_lease(&mut self, now: u64, granted: &LeaseGranted) {
         let shard = granted.lease.shard;
-        let Some(home) = self.homes.get(shard.slot()) else { return };
-        let is_for_this_boot = (granted.boot, granted.lease.term) == (self.boot, home.term);
+        let Some(cache) = self.caches.get(shard.slot()) else { return };
+        let is_for_this_boot = (granted.boot, granted.lease.term) == (self.boot, cache.term);
         // Ignores a lease that answers an old request, for example one from before a restart of
         // this node, or from before the end of its last lease.
         if !is_for_this_boot
-            || home.first_request_us == 0
-            || granted.sent < home.first_request_us
+            || cache.first_request_us == 0
+            || granted.sent < cache.first_request_us
             || granted.sent > now
         {
             return;
         }
         let (epoch, until) = (granted.lease.epoch, granted.sent + granted.length);
-        let is_valid = |lease: &Lease| now < lease.until || self.bug.is(Bug::ExpiredLeaseRenewed);
-        let renewed = home.lease.filter(|lease| lease.epoch == epoch && is_valid(lease));
+        let is_valid = |lease: &HeldLease| now < lease.until || self.bug.is(Bug::ExpiredLeaseRenewed);
+        let renewed = cache.lease.filter(|lease| lease.epoch == epoch && is_valid(lease));
         if renewed.is_some() {
             self.start_watching(granted);
         }
         if until <= now || renewed.is_some_and(|lease| until <= lease.until) {
             return;
         }
-        let Some(home) = self.homes.get(shard.slot()) else { return };
-        let since = home.first_request_us;
-        let early_lines = self.early_lines.take(shard);
+        let Some(cache) = self.caches.get(shard.slot()) else { return };
+        let since = cache.first_request_us;
+        let early_fills = self.early_fills.take(shard);
         if renewed.is_none() {
             self.end_lease(shard);
             self.generation += 1;
         }
         let generation = renewed.map_or(self.generation, |lease| lease.generation);
-        let home = &mut self.homes[shard.slot()];
-        (home.last_request_us, home.first_request_us) = (0, since);
-        home.lease = Some(Lease { epoch, generation, until });
+        let cache = &mut self.caches[shard.slot()];
+        (cache.last_request_us, cache.first_request_us) = (0, since);
+        cache.lease = Some(HeldLease { epoch, generation, until });
         self.effect(CacheEffect::Lease { shard, generation, until });
         self.start_watching(granted);
-        for fill in early_lines {
+        for fill in early_fills {
             self.fill(now, fill);
         }
     }
 
     fn handle_invalidation(&mut self, from: NodeId, invalidation: Invalidation) {
         let Invalidation { lease, number, keys } = invalidation;
-        let Some(home) = self.homes.get_mut(lease.shard.slot()) else { return };
+        let Some(cache) = self.caches.get_mut(lease.shard.slot()) else { return };
         self.invalidations += 1;
         let mut dropped = Vec::new();
         for key in &keys {
-            home.floors.raise(key, lease.term, number);
-            // If the node got its permission to cache the key after this invalidation, the
-            // permission has a higher number. Then the node keeps the key.
-            let line = home.lines.get(key).filter(|line| home.term == lease.term && line.number < number);
-            if line.is_some() {
-                home.lines.remove(key);
+            cache.last_invalidations.raise(key, lease.term, number);
+            // If the node got its grant for the key after this invalidation, the grant has a higher
+            // number. Then the node keeps the key.
+            let cached = cache
+                .cached_keys
+                .get(key)
+                .filter(|cached| cache.term == lease.term && cached.number < number);
+            if cached.is_some() {
+                cache.cached_keys.remove(key);
                 let text = format!("Received INVAL for {}. State -> I", escaped(key));
                 self.effects.push(Effect::Log(Level::Info, text));
                 dropped.push(key.clone());
@@ -421,19 +409,19 @@ impl CacheClient {
     }
 
     /// Drops these keys from the cache, because the node is about to send a write of them. For a
-    /// single key, returns the number of the permission to cache it, which the node gives up. The
-    /// leader then need not send an invalidation to this node.
+    /// single key, returns the number of the grant for it, which the node gives up. The leader then
+    /// need not send an invalidation to this node.
     pub fn give_up(&mut self, shard: ShardId, keys: &[Bytes]) -> u64 {
         if self.bug.is(Bug::WriterLineKept) {
-            let lines = &self.homes[shard.slot()].lines;
-            return keys.first().and_then(|key| lines.get(key)).map_or(0, |line| line.number);
+            let cached_keys = &self.caches[shard.slot()].cached_keys;
+            return keys.first().and_then(|key| cached_keys.get(key)).map_or(0, |cached| cached.number);
         }
-        let home = &mut self.homes[shard.slot()];
+        let cache = &mut self.caches[shard.slot()];
         let mut dropped = Vec::new();
         let mut number = 0;
         for key in keys {
-            if let Some(line) = home.lines.remove(key) {
-                number = line.number;
+            if let Some(cached) = cache.cached_keys.remove(key) {
+                number = cached.number;
                 dropped.push(key.clone());
             }
         }
@@ -448,19 +436,20 @@ impl CacheClient {
     /// cached.
     pub fn fill(&mut self, now: u64, fill: Fill) -> bool {
         if self.is_early(now, &fill) {
-            self.early_lines.push(now, fill);
+            self.early_fills.push(now, fill);
             return false;
         }
         let Fill { key, value, grant, asked, written } = fill;
         let LeaseName { shard, term, epoch } = grant.lease;
-        let Some(home) = self.homes.get_mut(shard.slot()) else { return false };
-        let lease = home.lease.filter(|lease| lease.epoch == epoch && home.term == term && now < lease.until);
-        let is_overtaken =
-            home.floors.is_above(&key, term, grant.number) && !self.bug.is(Bug::OvertakenFillKept);
-        let is_older = home.lines.get(&key).is_some_and(|line| line.number > grant.number);
+        let Some(cache) = self.caches.get_mut(shard.slot()) else { return false };
+        let lease =
+            cache.lease.filter(|lease| lease.epoch == epoch && cache.term == term && now < lease.until);
+        let is_overtaken = cache.last_invalidations.is_above(&key, term, grant.number)
+            && !self.bug.is(Bug::OvertakenFillKept);
+        let is_older = cache.cached_keys.get(&key).is_some_and(|cached| cached.number > grant.number);
         let until = grant.left.map_or(u64::MAX, |left| asked.saturating_add(left));
         let Some(lease) = lease.filter(|_| !is_overtaken && !is_older && now < until) else { return false };
-        let old_state = home.lines.get(&key).map_or(State::Invalid, |line| line.state);
+        let old_state = cache.cached_keys.get(&key).map_or(State::Invalid, |cached| cached.state);
         let event = match (grant.exclusive, written) {
             (true, true) => Event::Written,
             (true, false) => Event::ReadAlone,
@@ -469,7 +458,7 @@ impl CacheClient {
         let new_state = old_state.after(event).expect("reads and writes are possible in every state");
         let text = format!("{}: State {} -> {}", escaped(&key), old_state.letter(), new_state.letter());
         self.effects.push(Effect::Log(Level::Debug, text));
-        home.lines.insert(key.clone(), Line { number: grant.number, state: new_state });
+        cache.cached_keys.insert(key.clone(), CachedKey { number: grant.number, state: new_state });
         self.effect(CacheEffect::Fill { shard, generation: lease.generation, key, value, until });
         true
     }
@@ -479,68 +468,69 @@ impl CacheClient {
     /// caches the key when the lease arrives.
     fn is_early(&self, now: u64, fill: &Fill) -> bool {
         let LeaseName { shard, term, .. } = fill.grant.lease;
-        self.homes.get(shard.slot()).is_some_and(|home| {
-            let has = home.lease.is_some_and(|lease| now < lease.until);
-            home.term == term && home.first_request_us > 0 && !has
+        self.caches.get(shard.slot()).is_some_and(|cache| {
+            let has = cache.lease.is_some_and(|lease| now < lease.until);
+            cache.term == term && cache.first_request_us > 0 && !has
         })
     }
 
     /// Records that the read cache has dropped keys to free memory. The next `tick` reports this to
     /// the leaders of their shards.
-    pub fn evicted(&mut self, lines: Vec<(ShardId, Bytes)>) {
-        for (shard, key) in lines {
-            let home = &mut self.homes[shard.slot()];
-            let (Some(line), Some(leader), Some(lease)) = (home.lines.remove(&key), home.leader, home.lease)
+    pub fn evicted(&mut self, cached_keys: Vec<(ShardId, Bytes)>) {
+        for (shard, key) in cached_keys {
+            let cache = &mut self.caches[shard.slot()];
+            let (Some(cached), Some(leader), Some(lease)) =
+                (cache.cached_keys.remove(&key), cache.leader, cache.lease)
             else {
                 continue;
             };
-            let name = LeaseName { shard, term: home.term, epoch: lease.epoch };
-            self.evicted.entry((leader, name)).or_default().push((key, line.number));
+            let name = LeaseName { shard, term: cache.term, epoch: lease.epoch };
+            self.evicted.entry((leader, name)).or_default().push((key, cached.number));
         }
     }
 
     pub fn tick(&mut self, now: u64) {
-        for ((leader, lease), lines) in core::mem::take(&mut self.evicted) {
-            self.messages.push((leader, CacheMessage::Evicted(Evicted { lease, lines })));
+        for ((leader, lease), cached_keys) in core::mem::take(&mut self.evicted) {
+            self.messages.push((leader, CacheMessage::Evicted(Evicted { lease, lines: cached_keys })));
         }
         let tracked = self.tracked > Tracked::Nothing;
-        for slot in 0..self.homes.len() {
+        for slot in 0..self.caches.len() {
             let shard = shard_of(slot);
-            let home = &self.homes[slot];
-            let left = home.lease.map(|lease| lease.until.saturating_sub(now));
+            let cache = &self.caches[slot];
+            let left = cache.lease.map(|lease| lease.until.saturating_sub(now));
             match left {
                 Some(0) if self.bug.is(Bug::ExpiredLeaseRenewed) => self.request_lease(now, shard),
                 Some(0) => self.end_lease(shard),
                 // A lease is renewed only if clients have used it recently, or if CLIENT TRACKING
                 // needs it. Any other lease expires.
-                Some(left) if left < RENEW_BELOW_US && (home.is_in_use(now) || tracked) => {
+                Some(left) if left < RENEW_BELOW_US && (cache.is_in_use(now) || tracked) => {
                     self.request_lease(now, shard);
                 }
                 _ => {}
             }
         }
-        self.early_lines.drop_expired(now);
+        self.early_fills.drop_expired(now);
         self.request_for_tracking(now);
-        self.free_expired_lines();
+        self.free_expired_keys();
     }
 
-    fn free_expired_lines(&mut self) {
+    fn free_expired_keys(&mut self) {
         for _ in 0..FREED_PER_TICK {
-            let Some(lines) = self.expired_lines.front_mut() else { return };
-            if lines.pop_first().is_none() {
-                self.expired_lines.pop_front();
+            let Some(cached_keys) = self.expired_keys.front_mut() else { return };
+            if cached_keys.pop_first().is_none() {
+                self.expired_keys.pop_front();
             }
         }
     }
 
     #[must_use]
     pub fn lines(&self) -> usize {
-        self.homes.iter().map(|home| home.lines.len()).sum()
+        self.caches.iter().map(|cache| cache.cached_keys.len()).sum()
     }
 
     #[must_use]
     pub fn lines_in(&self, state: State) -> usize {
-        self.homes.iter().map(|home| home.lines.in_state(state)).sum()
+        self.caches.iter().map(|cache| cache.cached_keys.in_state(state)).sum()
     }
 
     #[must_use]

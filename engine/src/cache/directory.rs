@@ -1,13 +1,12 @@
-//! The coherence directory at the home (the leader of the shard): which node caches which key of
-//! the shard. A cached key is a *line*.
+//! The coherence directory at the leader: which node caches which key of the shard.
 //!
 //! A directory belongs to one leader in one term, and is empty when the term begins. It decides
-//! which lines are granted, which nodes get an invalidation, and when a write may be proposed.
+//! which keys are granted, which nodes get an invalidation, and when a write may be proposed.
 //! `leases` grants the nodes' leases.
 //!
 //! Invariants:
-//! - When the leader allows a node to cache a key (a *grant*), the directory records this copy. It
-//!   knows the copy until the node reports that it has dropped the key, or the node's lease ends.
+//! - With each grant, the directory records a copy of the key. It knows the copy until the node
+//!   reports that it has dropped the key, or the node's lease ends.
 //! - A write waits for every other node with a copy of the key. The node that sends the write has
 //!   dropped its own copy before, and names the grant of this copy in the request. If the leader
 //!   has given this node a newer grant since, that grant may still arrive. So the node gets an
@@ -26,6 +25,7 @@ mod tests;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::num::NonZeroU64;
 use quorate_protocol::cache::{CacheMessage, Evicted, Grant, Invalidation, LeaseName, Purged};
 use quorate_protocol::id::{Boot, ConnId, NodeId, ShardId, Term};
 use quorate_protocol::limits::DIRECTORY_LINES_MAX;
@@ -44,17 +44,16 @@ const FREED_PER_TICK: usize = 4096;
 
 /// The lease of a node. While the node has it, it may cache keys of the shard.
 #[derive(Debug, Clone)]
-struct Lease {
+struct GrantedLease {
     boot: Boot,
     epoch: u64,
     /// The end of the lease by the clock of the leader. On the node itself, the lease ends earlier.
     until: u64,
 }
 
-/// Records that a node caches a key. `epoch` is the number of the node's lease, and `number` the
-/// number of the permission (grant) to cache the key.
+/// A node that caches a key, under the lease with this epoch and the grant with this number.
 #[derive(Debug, Clone, Copy)]
-struct LineCopy {
+struct Holder {
     node: NodeId,
     epoch: u64,
     number: u64,
@@ -84,27 +83,26 @@ struct ClosedKey {
 /// Identifies a write that waits until nodes have dropped its keys from their caches.
 pub type WriteId = u64;
 
-/// For each node: the epoch (the number) of its lease, and the keys that it must drop from its
-/// cache.
-type LinesToDrop = BTreeMap<NodeId, (u64, Vec<Bytes>)>;
+/// For each node: the epoch of its lease, and the keys that it must drop from its cache.
+type KeysToDrop = BTreeMap<NodeId, (u64, Vec<Bytes>)>;
 
 #[derive(Debug, Clone, Default)]
 pub struct Directory {
     shard: ShardId,
     term: Term,
     next_epoch: u64,
-    /// The number of the last invalidation or permission to cache a key (grant). Both are numbered
-    /// in one sequence, so that a node can recognize a grant that is older than an invalidation.
+    /// The number of the last invalidation or grant. Both are numbered in one sequence, so that a
+    /// node can recognize a grant that is older than an invalidation.
     number: u64,
-    leases: BTreeMap<NodeId, Lease>,
-    lines: BTreeMap<Bytes, Vec<LineCopy>>,
+    leases: BTreeMap<NodeId, GrantedLease>,
+    holders: BTreeMap<Bytes, Vec<Holder>>,
     /// The keys with writes in progress. No node may start to cache them.
     closed: BTreeMap<Bytes, ClosedKey>,
     /// The number of writes in progress that affect all keys of the shard, such as FLUSHALL.
     all_closed: u32,
     /// Records of cached keys that are not valid any more, because a write of all keys has
     /// invalidated them. They are freed in small steps.
-    expired_lines: VecDeque<BTreeMap<Bytes, Vec<LineCopy>>>,
+    expired_keys: VecDeque<BTreeMap<Bytes, Vec<Holder>>>,
     next_write: WriteId,
     /// The writes that wait until nodes have dropped keys from their caches, and the number of
     /// answers that each write still needs.
@@ -136,9 +134,9 @@ impl Directory {
     /// Deletes the cache directory. The records of cached keys go to `deferred`, which drops them
     /// in small steps.
     pub fn discard(self, deferred: &mut DeferredDrop) {
-        for lines in self.expired_lines.into_iter().chain([self.lines]) {
+        for holders in self.expired_keys.into_iter().chain([self.holders]) {
             deferred.push(
-                lines.into_iter().map(|(key, copies)| key.len() + copies.len() * size_of::<LineCopy>()),
+                holders.into_iter().map(|(key, copies)| key.len() + copies.len() * size_of::<Holder>()),
             );
         }
     }
@@ -174,12 +172,12 @@ impl Directory {
         !self.ready.is_empty()
     }
 
-    /// Handles a message of the cache protocol from a node. `home_until` is the time at which this
-    /// leader's own leader lease ends, or 0 if it has none.
-    pub fn receive(&mut self, now: u64, home_until: u64, from: NodeId, word: CacheMessage) {
-        match word {
+    /// Handles a message of the cache protocol from a node. `leader_until` is the end of the leader
+    /// lease.
+    pub fn receive(&mut self, now: u64, leader_until: u64, from: NodeId, message: CacheMessage) {
+        match message {
             CacheMessage::Want(want) if self.is_mine(want.lease) => {
-                self.handle_lease_request(now, home_until, from, want, true);
+                self.handle_lease_request(now, leader_until, from, want, true);
             }
             CacheMessage::Purged(purged) if self.is_mine(purged.lease) => self.handle_purged(from, purged),
             CacheMessage::Returned(lease) if self.is_mine(lease) => self.handle_returned(from, lease.epoch),
@@ -219,10 +217,10 @@ impl Directory {
 
     fn handle_evicted(&mut self, from: NodeId, evicted: Evicted) {
         for (key, number) in evicted.lines {
-            let Some(copies) = self.lines.get_mut(&key) else { continue };
+            let Some(copies) = self.holders.get_mut(&key) else { continue };
             copies.retain(|copy| (copy.node, copy.number) != (from, number));
             if copies.is_empty() {
-                self.lines.remove(&key);
+                self.holders.remove(&key);
             }
         }
     }
@@ -241,11 +239,11 @@ impl Directory {
         let lease = self.leases.get(&node).filter(|lease| lease.epoch == epoch && lease.until > now)?;
         let lease = LeaseName { shard: self.shard, term: self.term, epoch: lease.epoch };
         let open = open && self.all_closed == 0;
-        let full = self.lines.len() >= DIRECTORY_LINES_MAX && !self.lines.contains_key(key);
+        let full = self.holders.len() >= DIRECTORY_LINES_MAX && !self.holders.contains_key(key);
         if !open || self.recalling || full {
             return None;
         }
-        let mut copies = self.lines.remove(key).unwrap_or_default();
+        let mut copies = self.holders.remove(key).unwrap_or_default();
         copies.retain(|copy| self.is_live(copy, now));
         let old_copy = copies.iter().position(|copy| copy.node == node).map(|at| copies.swap_remove(at));
         for copy in &mut copies {
@@ -260,9 +258,9 @@ impl Directory {
         let state = old_copy.map_or(State::Invalid, |copy| copy.state);
         let state = state.after(event).expect("reads and writes are possible in every state");
         self.number += 1;
-        copies.push(LineCopy { node, epoch, number: self.number, state });
+        copies.push(Holder { node, epoch, number: self.number, state });
         copies.sort_unstable_by_key(|copy| copy.node);
-        self.lines.insert(key.clone(), copies);
+        self.holders.insert(key.clone(), copies);
         Some(Grant { lease, number: self.number, version: 0, left: None, exclusive: is_alone })
     }
 
@@ -270,20 +268,27 @@ impl Directory {
     /// to cache them. Returns `None` if the write may be proposed at once. Otherwise nodes must
     /// drop the keys first. When they have, `take_ready` returns the id of the write.
     ///
-    /// Before a node sends a write of a single key, it drops the key from its own cache. `gave_up`
-    /// is the number of the node's permission to cache this key, or 0 if the node had not cached
-    /// it.
-    pub fn close(&mut self, now: u64, keys: &[Bytes], writer: NodeId, gave_up: u64) -> Option<WriteId> {
+    /// Before a node sends a write of a single key, it drops the key from its own cache.
+    /// `released_grant` is the number of the grant under which it had cached the key.
+    pub fn close(
+        &mut self,
+        now: u64,
+        keys: &[Bytes],
+        writer: NodeId,
+        released_grant: Option<NonZeroU64>,
+    ) -> Option<WriteId> {
         self.end_expired_leases(now);
-        let mut to_drop = LinesToDrop::new();
+        let mut to_drop = KeysToDrop::new();
         let mut has_earlier_write = self.all_closed > 0;
         for key in keys {
             let closed = self.closed.entry(key.clone()).or_default();
             has_earlier_write |= closed.writes > 0;
             closed.writes += 1;
-            closed.writer = (keys.len() == 1 && gave_up > 0).then_some(writer);
-            for copy in self.lines.remove(key).unwrap_or_default() {
-                let is_dropped = copy.node == writer && copy.number == gave_up && keys.len() == 1;
+            closed.writer = (keys.len() == 1 && released_grant.is_some()).then_some(writer);
+            for copy in self.holders.remove(key).unwrap_or_default() {
+                let is_dropped = copy.node == writer
+                    && released_grant.is_some_and(|grant| grant.get() == copy.number)
+                    && keys.len() == 1;
                 let is_missed = self.bug.is(Bug::MissedInvalidation) && self.number.is_multiple_of(5);
                 if !is_dropped && !is_missed && self.is_live(&copy, now) {
                     to_drop.entry(copy.node).or_insert((copy.epoch, Vec::new())).1.push(key.clone());
@@ -296,7 +301,7 @@ impl Directory {
             // An earlier write of the same keys is in progress, so a node may not have dropped
             // these keys yet. This write waits for the same answers.
             let concerns = |open: &&mut Unanswered| match &open.message {
-                CacheMessage::Invalid(word) => word.keys.iter().any(|key| keys.contains(key)),
+                CacheMessage::Invalid(message) => message.keys.iter().any(|key| keys.contains(key)),
                 _ => true,
             };
             for open in self.unanswered.values_mut().filter(concerns) {
@@ -310,7 +315,7 @@ impl Directory {
 
     /// Sends an invalidation to each node of `to_drop`, and returns the number of invalidations.
     /// `write` waits until all these nodes have answered.
-    fn invalidate(&mut self, now: u64, to_drop: LinesToDrop, write: WriteId) -> usize {
+    fn invalidate(&mut self, now: u64, to_drop: KeysToDrop, write: WriteId) -> usize {
         let count = to_drop.len();
         for (node, (epoch, keys)) in to_drop {
             self.number += 1;
@@ -343,7 +348,7 @@ impl Directory {
     pub fn close_all(&mut self, now: u64) -> Option<WriteId> {
         self.end_expired_leases(now);
         self.all_closed += 1;
-        self.expired_lines.push_back(core::mem::take(&mut self.lines));
+        self.expired_keys.push_back(core::mem::take(&mut self.holders));
         let write = self.next_write + 1;
         for open in self.unanswered.values_mut() {
             open.writes.push(write);
@@ -367,11 +372,11 @@ impl Directory {
         self.watchers.record_write_of_all(now);
     }
 
-    fn free_expired_lines(&mut self) {
+    fn free_expired_keys(&mut self) {
         for _ in 0..FREED_PER_TICK {
-            let Some(lines) = self.expired_lines.front_mut() else { return };
-            if lines.pop_first().is_none() {
-                self.expired_lines.pop_front();
+            let Some(holders) = self.expired_keys.front_mut() else { return };
+            if holders.pop_first().is_none() {
+                self.expired_keys.pop_front();
             }
         }
     }
@@ -380,16 +385,16 @@ impl Directory {
     /// changed only one key, and a node had dropped this key from its cache to send the write,
     /// returns this node. It gets the key back into its cache.
     pub fn open(&mut self, keys: &[Bytes]) -> Option<NodeId> {
-        let mut line_owner = None;
+        let mut writer = None;
         for key in keys {
             let closed = self.closed.get_mut(key).expect("the key was closed before the write was proposed");
             closed.writes -= 1;
             if closed.writes == 0 {
-                line_owner = closed.writer;
+                writer = closed.writer;
                 self.closed.remove(key);
             }
         }
-        line_owner
+        writer
     }
 
     pub fn tick(&mut self, now: u64) {
@@ -400,7 +405,7 @@ impl Directory {
         }
         let (shard, term) = (self.shard, self.term);
         self.messages.append(&mut self.watchers.tick(now, |epoch| LeaseName { shard, term, epoch }));
-        self.free_expired_lines();
+        self.free_expired_keys();
         if self.recalling {
             self.send_recalls();
         }
@@ -410,7 +415,7 @@ impl Directory {
     /// node id.
     #[must_use]
     pub fn holders(&self, now: u64, key: &Bytes) -> Vec<(NodeId, State)> {
-        let copies = self.lines.get(key).map(Vec::as_slice).unwrap_or_default();
+        let copies = self.holders.get(key).map(Vec::as_slice).unwrap_or_default();
         copies.iter().filter(|copy| self.is_live(copy, now)).map(|copy| (copy.node, copy.state)).collect()
     }
 
@@ -422,8 +427,8 @@ impl Directory {
 
     /// Returns true if any node caches this key.
     #[must_use]
-    pub fn is_held(&self, now: u64, key: &Bytes) -> bool {
-        self.lines.get(key).is_some_and(|copies| copies.iter().any(|copy| self.is_live(copy, now)))
+    pub fn is_cached(&self, now: u64, key: &Bytes) -> bool {
+        self.holders.get(key).is_some_and(|copies| copies.iter().any(|copy| self.is_live(copy, now)))
     }
 
     #[must_use]
@@ -433,10 +438,10 @@ impl Directory {
 
     /// Returns the keys that nodes may have in their caches.
     pub fn keys(&self) -> impl ExactSizeIterator<Item = &Bytes> + Default {
-        self.lines.keys()
+        self.holders.keys()
     }
 }
 
-fn is_invalidation(word: &CacheMessage, under: &LeaseName) -> bool {
-    matches!(word, CacheMessage::Invalid(word) if word.lease == *under)
+fn is_invalidation(message: &CacheMessage, under: &LeaseName) -> bool {
+    matches!(message, CacheMessage::Invalid(message) if message.lease == *under)
 }

@@ -1,9 +1,9 @@
-//! The states of a cached key (a line) on a node, and the transitions between them.
+//! The states of a cached key on a node, and the transitions between them.
 //!
 //! ```text
-//!  I           ── read, other nodes hold the line ───────────────────▶ S
-//!  I           ── read, no other node holds the line ────────────────▶ E
-//!  I, S, E, M  ── write of this node, no other node holds the line ──▶ M
+//!  I           ── read, other nodes cache the key ───────────────────▶ S
+//!  I           ── read, no other node caches the key ────────────────▶ E
+//!  I, S, E, M  ── write of this node, no other node caches the key ──▶ M
 //!  E, M        ── read of another node ──────────────────────────────▶ S
 //!  S, E, M     ── invalidation, eviction, end of the lease ──────────▶ I
 //! ```
@@ -12,13 +12,13 @@
 //! before its reply. M means that the last write came from this node, and that no other node caches
 //! the key. So the next write of this node does not have to wait for an invalidation.
 //!
-//! While a node's own write is in progress, the line is in state I on this node. With the reply to
+//! While a node's own write is in progress, the key is in state I on this node. With the reply to
 //! the write, the node can cache the key again.
 //!
 //! Source: Papamarcos & Patel, "A Low-Overhead Coherence Solution for Multiprocessors with Private
 //! Cache Memories", ISCA 1984.
 
-/// The state of a cached key (a line) on a node.
+/// The state of a cached key on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum State {
     /// The node does not cache the key.

@@ -24,8 +24,7 @@ use quorate_protocol::id::NodeId;
 pub enum Kind {
     /// The exact value matters, for example a term or a remaining time.
     Plain,
-    /// The numbers of one node's invalidations and permissions to cache a key (grants). Only their
-    /// order matters.
+    /// The numbers of one node's invalidations and grants. Only their order matters.
     Number(u8),
     /// The numbers (epochs) of one node's cache leases.
     Epoch(u8),

@@ -1,5 +1,5 @@
-//! Tests the cache protocol between the home (the leader of a shard) and the cache clients of two
-//! other nodes. The tests deliver each message themselves.
+//! Tests the cache protocol between the leader of a shard and the cache clients of two other nodes.
+//! The tests deliver each message themselves.
 
 mod client_tracking;
 mod leases;
@@ -8,6 +8,7 @@ use alloc::string::ToString;
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::num::NonZeroU64;
 use quorate_protocol::cache::{CacheMessage, Grant, Invalidation, LeaseName, LeaseWanted};
 use quorate_protocol::id::{Boot, NodeId, ShardId, Term};
 
@@ -55,7 +56,7 @@ impl Node {
         }
     }
 
-    fn has_line(&mut self, name: &str) -> bool {
+    fn caches(&mut self, name: &str) -> bool {
         self.apply_effects();
         self.cached.contains(&key(name))
     }
@@ -63,8 +64,8 @@ impl Node {
 
 struct Cluster {
     now: u64,
-    home_until: u64,
-    home: Directory,
+    leader_until: u64,
+    leader: Directory,
     two: Node,
     three: Node,
 }
@@ -74,8 +75,8 @@ impl Cluster {
     fn new() -> Self {
         let mut this = Self {
             now: 1_000_000,
-            home_until: 1_000_000 + LEASE_US,
-            home: Directory::new(SHARD, TERM),
+            leader_until: 1_000_000 + LEASE_US,
+            leader: Directory::new(SHARD, TERM),
             two: Node::new(2),
             three: Node::new(3),
         };
@@ -91,19 +92,19 @@ impl Cluster {
     /// Delivers the messages between the leader and the nodes, until no node has a further one.
     fn deliver(&mut self) {
         loop {
-            let home_messages = self.home.take_messages();
+            let leader_messages = self.leader.take_messages();
             let node_messages = [self.two.client.take_messages(), self.three.client.take_messages()];
-            if home_messages.is_empty() && node_messages.iter().all(Vec::is_empty) {
+            if leader_messages.is_empty() && node_messages.iter().all(Vec::is_empty) {
                 return;
             }
-            for (to, message) in home_messages {
+            for (to, message) in leader_messages {
                 let (now, node) = self.node(to);
                 node.client.hear(now, HOME, message);
             }
             for (at, messages) in node_messages.into_iter().enumerate() {
                 let from = NodeId(at as u64 + 2);
                 for (_, message) in messages {
-                    self.home.receive(self.now, self.home_until, from, message);
+                    self.leader.receive(self.now, self.leader_until, from, message);
                 }
             }
         }
@@ -113,12 +114,12 @@ impl Cluster {
         (self.now, if id.0 == 2 { &mut self.two } else { &mut self.three })
     }
 
-    /// The leader allows a node to cache a key that this node reads. The node gets this permission
-    /// only when the test calls `fill`.
+    /// The leader allows a node to cache a key that this node reads. The node gets this grant only
+    /// when the test calls `fill`.
     fn grant_read(&mut self, node: u64, name: &str) -> Option<Grant> {
         let (now, node) = self.node(NodeId(node));
         let (epoch, id) = (node.client.epoch(now, SHARD), node.id);
-        self.home.grant(now, id, epoch, &key(name), false)
+        self.leader.grant(now, id, epoch, &key(name), false)
     }
 
     fn fill(&mut self, node: u64, name: &str, grant: Grant) -> bool {
@@ -136,12 +137,12 @@ impl Cluster {
     /// write at once, because no other node caches the key.
     fn write(&mut self, node: u64, name: &str) -> bool {
         let (_, writer) = self.node(NodeId(node));
-        let gave_up = writer.client.give_up(SHARD, &[key(name)]);
-        self.home.close(self.now, &[key(name)], NodeId(node), gave_up).is_none()
+        let released_grant = NonZeroU64::new(writer.client.give_up(SHARD, &[key(name)]));
+        self.leader.close(self.now, &[key(name)], NodeId(node), released_grant).is_none()
     }
 
     fn states(&self, name: &str) -> Vec<(u64, &'static str)> {
-        self.home
+        self.leader
             .holders(self.now, &key(name))
             .into_iter()
             .map(|(node, state)| (node.0, state.letter()))
@@ -150,25 +151,25 @@ impl Cluster {
 }
 
 #[test]
-fn a_write_waits_only_for_other_nodes_with_the_line() {
+fn a_write_waits_only_for_other_nodes_with_the_key() {
     let mut cluster = Cluster::new();
     cluster.read(2, "k");
     assert_eq!(cluster.states("k"), [(2, "E")]);
     cluster.read(3, "k");
     assert_eq!(cluster.states("k"), [(2, "S"), (3, "S")]);
     assert!(!cluster.write(2, "k"));
-    assert!(!cluster.two.has_line("k"), "the writer's node drops its own line first");
+    assert!(!cluster.two.caches("k"), "the writer's node drops its own copy first");
     assert!(cluster.grant_read(2, "k").is_none(), "the key is closed");
     assert!(cluster.write(2, "other"), "other keys are open");
     cluster.deliver();
-    assert!(!cluster.three.has_line("k"));
-    assert_eq!(cluster.home.take_ready().len(), 1);
+    assert!(!cluster.three.caches("k"));
+    assert_eq!(cluster.leader.take_ready().len(), 1);
     assert_eq!(
-        cluster.home.open(&[key("k")]),
+        cluster.leader.open(&[key("k")]),
         Some(NodeId(2)),
-        "the node that gave up its line gets it back"
+        "the node that gave up its key gets it back"
     );
-    let grant = cluster.home.grant_written(cluster.now, NodeId(2), &key("k")).expect("the key is open");
+    let grant = cluster.leader.grant_written(cluster.now, NodeId(2), &key("k")).expect("the key is open");
     assert!(grant.exclusive);
     assert_eq!(cluster.states("k"), [(2, "M")]);
     cluster.read(3, "k");
@@ -176,11 +177,11 @@ fn a_write_waits_only_for_other_nodes_with_the_line() {
 }
 
 #[test]
-fn the_only_node_with_the_line_writes_without_invalidations() {
+fn the_only_node_with_the_key_writes_without_invalidations() {
     let mut cluster = Cluster::new();
     cluster.read(2, "k");
     assert!(cluster.write(2, "k"));
-    assert!(cluster.home.take_messages().is_empty());
+    assert!(cluster.leader.take_messages().is_empty());
 }
 
 #[test]
@@ -191,30 +192,30 @@ fn a_grant_in_transit_to_the_writer_is_invalidated() {
     assert!(!cluster.write(2, "k"), "node 2 gave up an older grant than the last one");
     cluster.deliver();
     assert!(!cluster.fill(2, "k", late), "an invalidation has overtaken the grant");
-    assert!(!cluster.two.has_line("k"));
-    assert_eq!(cluster.home.take_ready().len(), 1);
+    assert!(!cluster.two.caches("k"));
+    assert_eq!(cluster.leader.take_ready().len(), 1);
 }
 
 #[test]
-fn invalidations_of_one_home_do_not_affect_grants_of_another() {
+fn invalidations_of_one_leader_do_not_affect_grants_of_another() {
     let mut cluster = Cluster::new();
     let (now, two) = (cluster.now, &mut cluster.two.client);
-    // Shard 1 has another leader and a lower term. It numbers its permissions to cache a key
-    // separately. Invalidations in the first shard must not affect these permissions.
+    // Shard 1 has another leader and a lower term. It numbers its grants separately. Invalidations
+    // in the first shard must not affect these grants.
     let (other, term) = (ShardId(1), TERM - 2);
-    let mut home = Directory::new(other, term);
+    let mut leader = Directory::new(other, term);
     two.set_route(other, Some(NodeId(3)), term);
     assert_eq!(two.epoch(now, other), 0);
     two.take_messages()
         .into_iter()
-        .for_each(|(_, message)| home.receive(now, now + LEASE_US, NodeId(2), message));
-    home.take_messages().into_iter().for_each(|(_, message)| two.hear(now, NodeId(3), message));
+        .for_each(|(_, message)| leader.receive(now, now + LEASE_US, NodeId(2), message));
+    leader.take_messages().into_iter().for_each(|(_, message)| two.hear(now, NodeId(3), message));
     let lease = LeaseName { shard: SHARD, term: TERM, epoch: two.epoch(now, SHARD) };
     let keys: Vec<Bytes> = (0..10_000).map(|n| key(&n.to_string())).collect();
     two.hear(now, HOME, CacheMessage::Invalid(Invalidation { lease, number: 1 << 20, keys: keys.clone() }));
     for key in &keys[..100] {
         let epoch = two.epoch(now, other);
-        let grant = home.grant(now, NodeId(2), epoch, key, false).expect("the key is open");
+        let grant = leader.grant(now, NodeId(2), epoch, key, false).expect("the key is open");
         assert!(two.fill(now, Fill { key: key.clone(), value: None, grant, asked: now, written: false }));
     }
 }
@@ -224,29 +225,29 @@ fn an_invalidation_is_repeated_until_the_lease_of_a_silent_node_ends() {
     let mut cluster = Cluster::new();
     cluster.read(3, "k");
     assert!(!cluster.write(2, "k"));
-    cluster.home.take_messages();
+    cluster.leader.take_messages();
     cluster.now += 2 * TICK;
-    cluster.home.tick(cluster.now);
+    cluster.leader.tick(cluster.now);
     assert!(
-        matches!(&cluster.home.take_messages()[..], [(NodeId(3), CacheMessage::Invalid(_))]),
+        matches!(&cluster.leader.take_messages()[..], [(NodeId(3), CacheMessage::Invalid(_))]),
         "the lost invalidation is sent again"
     );
     let lease = LeaseName { shard: SHARD, term: TERM, epoch: cluster.three.client.epoch(cluster.now, SHARD) };
     let want = CacheMessage::Want(LeaseWanted { lease, boot: Boot(3), sent: cluster.now, watch: false });
     cluster.now += 1;
-    cluster.home.receive(cluster.now, cluster.now + LEASE_US, NodeId(3), want);
+    cluster.leader.receive(cluster.now, cluster.now + LEASE_US, NodeId(3), want);
     assert!(
-        cluster.home.take_messages().is_empty(),
+        cluster.leader.take_messages().is_empty(),
         "the lease of a node that owes an answer is not renewed"
     );
-    cluster.now = cluster.home_until - 1;
-    cluster.home.tick(cluster.now);
-    assert!(cluster.home.take_ready().is_empty());
+    cluster.now = cluster.leader_until - 1;
+    cluster.leader.tick(cluster.now);
+    assert!(cluster.leader.take_ready().is_empty());
     cluster.now += 1;
-    cluster.home.tick(cluster.now);
-    assert_eq!(cluster.home.take_ready().len(), 1, "the lease of node 3 has ended");
+    cluster.leader.tick(cluster.now);
+    assert_eq!(cluster.leader.take_ready().len(), 1, "the lease of node 3 has ended");
     cluster.three.client.tick(cluster.now);
-    assert!(!cluster.three.has_line("k"), "the lease ends earlier at the node");
+    assert!(!cluster.three.caches("k"), "the lease ends earlier at the node");
 }
 
 #[test]
@@ -256,15 +257,15 @@ fn a_second_write_waits_for_the_same_invalidations_as_the_first() {
     assert!(!cluster.write(2, "k"));
     assert!(!cluster.write(2, "k"), "the copy may still exist");
     cluster.deliver();
-    assert_eq!(cluster.home.take_ready().len(), 2);
-    assert_eq!(cluster.home.open(&[key("k")]), None);
+    assert_eq!(cluster.leader.take_ready().len(), 2);
+    assert_eq!(cluster.leader.open(&[key("k")]), None);
     assert!(cluster.grant_read(3, "k").is_none(), "one write is still in progress");
-    cluster.home.open(&[key("k")]);
+    cluster.leader.open(&[key("k")]);
     cluster.read(3, "k");
 }
 
 #[test]
-fn a_late_eviction_does_not_remove_a_newer_line() {
+fn a_late_eviction_does_not_remove_a_newer_key() {
     let mut cluster = Cluster::new();
     cluster.read(2, "k");
     cluster.two.client.evicted(vec![(SHARD, key("k"))]);
@@ -272,9 +273,9 @@ fn a_late_eviction_does_not_remove_a_newer_line() {
     let late = cluster.two.client.take_messages();
     cluster.read(2, "k");
     for (_, message) in late {
-        cluster.home.receive(cluster.now, cluster.home_until, NodeId(2), message);
+        cluster.leader.receive(cluster.now, cluster.leader_until, NodeId(2), message);
     }
-    assert_eq!(cluster.states("k"), [(2, "E")], "the directory still has the newer line");
+    assert_eq!(cluster.states("k"), [(2, "E")], "the directory still has the newer key");
     cluster.two.client.evicted(vec![(SHARD, key("k"))]);
     cluster.two.client.tick(cluster.now);
     cluster.deliver();
@@ -282,20 +283,20 @@ fn a_late_eviction_does_not_remove_a_newer_line() {
 }
 
 #[test]
-fn a_lease_starts_at_its_request_and_ends_with_all_its_lines() {
+fn a_lease_starts_at_its_request_and_ends_with_all_its_keys() {
     let mut cluster = Cluster::new();
     cluster.read(2, "k");
     // Node 2 requests the renewal of its lease now, and gets the answer one tick later.
     cluster.now += 5 * TICK;
-    cluster.home_until = cluster.now + LEASE_US;
+    cluster.leader_until = cluster.now + LEASE_US;
     cluster.two.client.tick(cluster.now);
     let asked = cluster.now;
     let wants = cluster.two.client.take_messages();
     assert!(matches!(&wants[..], [(HOME, CacheMessage::Want(_))]), "{wants:?}");
     for (_, message) in wants {
-        cluster.home.receive(cluster.now, cluster.home_until, NodeId(2), message);
+        cluster.leader.receive(cluster.now, cluster.leader_until, NodeId(2), message);
     }
-    let answers = cluster.home.take_messages();
+    let answers = cluster.leader.take_messages();
     cluster.now += TICK;
     for (_, message) in answers {
         cluster.two.client.hear(cluster.now, HOME, message);
@@ -305,12 +306,12 @@ fn a_lease_starts_at_its_request_and_ends_with_all_its_lines() {
     cluster.now += 1;
     assert_eq!(cluster.two.client.epoch(cluster.now, SHARD), 0);
     cluster.two.client.tick(cluster.now);
-    assert!(!cluster.two.has_line("k"));
+    assert!(!cluster.two.caches("k"));
     let grant = cluster
-        .home
+        .leader
         .grant(cluster.now, NodeId(2), 1, &key("k"), false)
-        .expect("the lease ends later at the home");
-    assert!(!cluster.fill(2, "k", grant), "no line is stored without a lease");
+        .expect("the lease ends later at the leader");
+    assert!(!cluster.fill(2, "k", grant), "no key is stored without a lease");
 }
 
 #[test]
@@ -318,26 +319,26 @@ fn a_recall_voids_earlier_grants_and_prevents_new_ones() {
     let mut cluster = Cluster::new();
     cluster.read(2, "k");
     let late = cluster.grant_read(3, "k").expect("the key is open");
-    cluster.home.recall(cluster.now);
-    assert!(!cluster.home.is_recalled(cluster.now));
+    cluster.leader.recall(cluster.now);
+    assert!(!cluster.leader.is_recalled(cluster.now));
     cluster.deliver();
-    assert!(cluster.home.is_recalled(cluster.now));
-    assert!(!cluster.two.has_line("k") && !cluster.fill(3, "k", late));
+    assert!(cluster.leader.is_recalled(cluster.now));
+    assert!(!cluster.two.caches("k") && !cluster.fill(3, "k", late));
     cluster.two.client.epoch(cluster.now + 2 * TICK, SHARD);
     cluster.deliver();
     assert_eq!(cluster.two.client.epoch(cluster.now + 2 * TICK, SHARD), 0);
-    assert_eq!(cluster.home.relied_on_until(), 0);
+    assert_eq!(cluster.leader.relied_on_until(), 0);
 }
 
 #[test]
-fn a_new_term_voids_the_lines_of_the_old_one() {
+fn a_new_term_voids_the_keys_of_the_old_one() {
     let mut cluster = Cluster::new();
     cluster.read(2, "k");
     let late = cluster.grant_read(3, "k").expect("the key is open");
     for node in [&mut cluster.two, &mut cluster.three] {
         node.client.set_route(SHARD, Some(HOME), TERM + 1);
     }
-    assert!(!cluster.two.has_line("k") && !cluster.fill(3, "k", late));
+    assert!(!cluster.two.caches("k") && !cluster.fill(3, "k", late));
 }
 
 #[test]
@@ -353,8 +354,8 @@ fn a_restarted_node_gets_no_lease_before_its_old_one_ends() {
         "the lease of the earlier boot has not ended"
     );
     assert_eq!(cluster.states("k"), [(2, "E")]);
-    cluster.now = cluster.home_until;
-    cluster.home_until += LEASE_US;
+    cluster.now = cluster.leader_until;
+    cluster.leader_until += LEASE_US;
     cluster.two.client.epoch(cluster.now, SHARD);
     cluster.deliver();
     assert!(cluster.two.client.epoch(cluster.now, SHARD) > 0);

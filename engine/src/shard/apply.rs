@@ -101,8 +101,8 @@ impl Applier<'_> {
         let keys = is_proposer.then(|| logged.work.writes().into_owned()).filter(|keys| !keys.is_empty());
         let writes_all = is_proposer && logged.work.writes_all();
         if let (Some(leader), Some(closed)) = (&mut self.leader, logged.work.ended_conn()) {
-            // The leader did this when it accepted the command, but may have processed further
-            // GETV FILL requests of the connection since.
+            // The leader did this when it accepted the command, but may have processed further GETV
+            // FILL requests of the connection since.
             leader.close_fills(self.now, closed, self.outbox);
         }
         self.execute(ctx, logged, out);

@@ -139,9 +139,8 @@ fn next_target(
     };
     let (voters, learners) = (whole(&conf.voters), whole(&conf.learners));
     if 2 * voters.len() <= conf.voters.len() {
-        // At least half of the voters have lost data. The others may lack acknowledged writes,
-        // so they must not continue the shard alone. An operator may still restore the lost
-        // files.
+        // At least half of the voters have lost data. The others may lack acknowledged writes, so
+        // they must not continue the shard alone. An operator may still restore the lost files.
         return None;
     }
     if voters.len() < conf.voters.len() || learners.len() < conf.learners.len() {
@@ -159,16 +158,16 @@ fn next_target(
     promote_and_remove(consensus, now, targets)
 }
 
-/// Called when all target nodes have replicas. When the logs of all new replicas are close to
-/// the leader's log, makes them voters and removes the replicas on other nodes.
+/// Called when all target nodes have replicas. When the logs of all new replicas are close to the
+/// leader's log, makes them voters and removes the replicas on other nodes.
 fn promote_and_remove(consensus: &Consensus, now: u64, targets: &[NodeId]) -> Option<Target> {
     let (conf, me) = (consensus.conf(), consensus.me());
     let all = conf.voters.iter().chain(&conf.learners);
     let mut voters: Vec<Replica> = Vec::new();
     for &replica in all.filter(|replica| targets.contains(&replica.node)) {
         if !conf.voters.contains(&replica) && !consensus.is_caught_up(now, replica) {
-            // This new replica has not caught up with the leader yet. Until it has, no old
-            // replica is removed.
+            // This new replica has not caught up with the leader yet. Until it has, no old replica
+            // is removed.
             return None;
         }
         voters.push(replica);

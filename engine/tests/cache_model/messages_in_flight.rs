@@ -1,20 +1,27 @@
 //! Parts of a state in the model test of the cache, which explores every order of events: requests
 //! and messages in flight, writes that are not applied yet, and the events that led to the state.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use quorate_engine::cache::lease_claim::LeaseClaim;
 use quorate_engine::cache::model_fingerprint::{Fingerprint, Kind};
+use quorate_engine::effect::TICK;
 use quorate_protocol::cache::{CacheMessage, Grant};
-use quorate_protocol::id::Term;
+use quorate_protocol::id::{NodeId, Term};
 
-use crate::simulated_cluster::{LEASE_US, id};
+/// The duration of the leader lease, in microseconds.
+pub(crate) const LEASE_US: u64 = 9 * TICK;
+
+pub(crate) fn id(at: usize) -> NodeId {
+    NodeId(at as u64 + 1)
+}
 
 #[derive(Debug, Clone)]
 pub(crate) enum InFlight {
     Message { from: usize, to: usize, message: CacheMessage },
     Read { node: usize, key: usize, claim: LeaseClaim, term: Term },
-    Write { node: usize, key: usize, gave_up: u64, term: Term },
+    Write { node: usize, key: usize, released_grant: Option<NonZeroU64>, term: Term },
     Response { node: usize, key: usize, value: u64, grant: Grant, written: bool },
 }
 
@@ -52,9 +59,9 @@ impl InFlight {
                     LeaseClaim::Requested { sent_us } => fingerprint.elapsed(sent_us, LEASE_US),
                 }
             }
-            Self::Write { key, gave_up, term, .. } => {
+            Self::Write { key, released_grant, term, .. } => {
                 [2, *key as u64, *term].into_iter().for_each(|number| fingerprint.plain(number));
-                fingerprint.number(Kind::Number(place), *gave_up);
+                fingerprint.number(Kind::Number(place), released_grant.map_or(0, NonZeroU64::get));
             }
             Self::Response { key, value, grant, written, .. } => {
                 [3, *key as u64].into_iter().for_each(|number| fingerprint.plain(number));

@@ -1,18 +1,20 @@
-//! The model of a cluster: three nodes and the messages between them. One of the nodes is the home,
-//! that is, the leader of the shard with all keys. It permits the nodes to cache keys.
+//! The model of a cluster: three nodes and the messages between them. One of the nodes is the
+//! leader of the shard with all keys. It permits the nodes to cache keys.
 //!
-//! Time advances in steps of `STEP_US`. The leader lease of the home lasts `LEASE_US`, and is
-//! renewed until the home is cut off. Another node becomes the home only after this lease has
-//! ended. (`consensus/leader_lease.rs` guarantees this order and has its own tests.) Each node
-//! learns of the new home at a different time.
+//! Time advances in steps of `STEP_US`. The leader lease lasts `LEASE_US`, and is renewed until the
+//! leader is cut off. Another node becomes the leader only after this lease has ended.
+//! (`consensus/leader_lease.rs` guarantees this order and has its own tests.) Each node learns of
+//! the new leader at a different time.
 //!
-//! The home proposes a write to Raft when no other node can read the key from its cache any more.
+//! The leader proposes a write to Raft when no other node can read the key from its cache any more.
 //! Then the write is applied or lost. Requests and responses travel on links, in order. Messages of
 //! the cache protocol can overtake each other and can be duplicated.
 //!
 //! Everything in flight can be lost at any time. At most `in_flight` items are in flight at a time.
 //! If an event adds one more, the next event is the loss of one item, and the search tries the loss
 //! of each of them. Clients send new requests only below this limit.
+
+use std::num::NonZeroU64;
 
 use bytes::Bytes;
 use quorate_engine::cache::CacheEffect;
@@ -25,12 +27,10 @@ use quorate_engine::effect::{Effect, Effects, TICK};
 use quorate_protocol::cache::{CacheMessage, Grant, LeaseName};
 use quorate_protocol::id::{Boot, NodeId, ShardId, Term};
 
-use crate::messages_in_flight::{History, InFlight, Proposal};
+use crate::messages_in_flight::{History, InFlight, LEASE_US, Proposal, id};
 
 const SHARD: ShardId = ShardId(0);
 const STEP_US: u64 = 3 * TICK;
-/// The duration of the leader lease, in microseconds.
-pub(crate) const LEASE_US: u64 = 9 * TICK;
 pub(crate) const UNLIMITED: u8 = u8::MAX;
 
 /// Limits of a search: how often each kind of event may happen, and how many states are explored.
@@ -80,7 +80,7 @@ pub(crate) struct ReadCache {
     pub(crate) until: u64,
     /// For each key: the number of the cache lease under which the value was cached (`generation`),
     /// and the value. Only values of the present lease may be used.
-    pub(crate) lines: Vec<Option<(u64, u64)>>,
+    pub(crate) values: Vec<Option<(u64, u64)>>,
 }
 
 #[derive(Debug, Clone)]
@@ -96,9 +96,9 @@ pub(crate) struct Node {
 pub(crate) struct Model {
     pub(crate) now: u64,
     pub(crate) nodes: Vec<Node>,
-    pub(crate) home: usize,
+    pub(crate) leader: usize,
     pub(crate) term: Term,
-    pub(crate) home_until: u64,
+    pub(crate) leader_until: u64,
     pub(crate) cut_off: bool,
     pub(crate) directory: Directory,
     bug: ActiveBug,
@@ -119,10 +119,6 @@ fn key_name(key: usize) -> Bytes {
     Bytes::from_static([b"k0", b"k1"][key])
 }
 
-pub(crate) fn id(at: usize) -> NodeId {
-    NodeId(at as u64 + 1)
-}
-
 fn place(node: NodeId) -> usize {
     usize::try_from(node.0 - 1).expect("the model has few nodes")
 }
@@ -135,7 +131,7 @@ impl Model {
             client.set_route(SHARD, Some(NodeId(1)), 1);
             Node {
                 client,
-                read_cache: ReadCache { lines: vec![None; bounds.keys], ..ReadCache::default() },
+                read_cache: ReadCache { values: vec![None; bounds.keys], ..ReadCache::default() },
                 term: 1,
             }
         };
@@ -144,9 +140,9 @@ impl Model {
         Self {
             now: 100 * TICK,
             nodes: (1..=3).map(|_| node()).collect(),
-            home: 0,
+            leader: 0,
             term: 1,
-            home_until: 100 * TICK + LEASE_US,
+            leader_until: 100 * TICK + LEASE_US,
             cut_off: false,
             directory,
             bug,
@@ -164,7 +160,7 @@ impl Model {
     /// The value of a key in the read cache of a node, if the node may still use it.
     pub(crate) fn cached_value(&self, at: usize, key: usize) -> Option<u64> {
         let read_cache = &self.nodes[at].read_cache;
-        let (generation, value) = read_cache.lines[key]?;
+        let (generation, value) = read_cache.values[key]?;
         (generation == read_cache.generation && self.now < read_cache.until).then_some(value)
     }
 
@@ -199,14 +195,14 @@ impl Model {
             step("write", &[at, key], &|next| next.write(at, key));
             step("evict", &[at, key], &|next| next.evict(at, key));
         }
-        (0..self.nodes.len()).for_each(|at| step("learn", &[at], &|next| next.learn_home(at)));
+        (0..self.nodes.len()).for_each(|at| step("learn", &[at], &|next| next.learn_leader(at)));
         step("apply", &[], &|next| next.apply());
         step("time passes", &[], &|next| next.advance_time());
-        step("home is cut off", &[], &|next| next.cut_off_home());
-        for home in 0..self.nodes.len() {
+        step("leader is cut off", &[], &|next| next.cut_off_leader());
+        for leader in 0..self.nodes.len() {
             for kept in 0..=self.proposed.len() {
-                step("another node becomes the home and has some proposals", &[home, kept], &|next| {
-                    next.failover(home, kept)
+                step("another node becomes the leader and has some proposals", &[leader, kept], &|next| {
+                    next.failover(leader, kept)
                 });
             }
         }
@@ -271,8 +267,8 @@ impl Model {
             return false;
         }
         let node = &mut self.nodes[at];
-        let (gave_up, term) = (node.client.give_up(SHARD, &[key_name(key)]), node.term);
-        self.in_flight.push(InFlight::Write { node: at, key, gave_up, term });
+        let released_grant = NonZeroU64::new(node.client.give_up(SHARD, &[key_name(key)]));
+        self.in_flight.push(InFlight::Write { node: at, key, released_grant, term: node.term });
         true
     }
 
@@ -280,35 +276,34 @@ impl Model {
         if self.cached_value(at, key).is_none() || !use_up(&mut self.budget.evictions) {
             return false;
         }
-        self.nodes[at].read_cache.lines[key] = None;
+        self.nodes[at].read_cache.values[key] = None;
         self.nodes[at].client.evicted(vec![(SHARD, key_name(key))]);
         true
     }
 
-    /// A node learns which node is the home now, that is, the leader of the shard. Returns false if
-    /// the node knew this already.
-    fn learn_home(&mut self, at: usize) -> bool {
+    /// A node learns which node is the leader now. Returns false if the node knew this already.
+    fn learn_leader(&mut self, at: usize) -> bool {
         let node = &mut self.nodes[at];
         let news = node.term < self.term;
         node.term = self.term;
-        node.client.set_route(SHARD, Some(id(self.home)), self.term);
+        node.client.set_route(SHARD, Some(id(self.leader)), self.term);
         news
     }
 
     fn deliver(&mut self, in_flight: InFlight) {
         match in_flight {
             InFlight::Message { from, to, message } if message.is_for_home() => {
-                if to == self.home {
-                    self.directory.receive(self.now, self.home_until, id(from), message);
+                if to == self.leader {
+                    self.directory.receive(self.now, self.leader_until, id(from), message);
                 }
             }
             InFlight::Message { from, to, message } => {
                 self.nodes[to].client.hear(self.now, id(from), message)
             }
             InFlight::Read { node, key, claim, term } => {
-                if term == self.term && self.now < self.home_until {
+                if term == self.term && self.now < self.leader_until {
                     let (now, reader) = (self.now, (id(node), Boot(1)));
-                    let epoch = self.directory.epoch_for(now, self.home_until, reader, claim);
+                    let epoch = self.directory.epoch_for(now, self.leader_until, reader, claim);
                     let grant = epoch
                         .and_then(|epoch| self.directory.grant(now, id(node), epoch, &key_name(key), false));
                     self.answer(node, key, self.applied[key], grant, false);
@@ -320,10 +315,10 @@ impl Model {
                 let fill = Fill { key: key_name(key), value, grant, asked: self.now, written };
                 self.nodes[node].client.fill(self.now, fill);
             }
-            InFlight::Write { node, key, gave_up, term } => {
+            InFlight::Write { node, key, released_grant, term } => {
                 if term == self.term {
                     let proposal = Proposal { node, key };
-                    match self.directory.close(self.now, &[key_name(key)], id(node), gave_up) {
+                    match self.directory.close(self.now, &[key_name(key)], id(node), released_grant) {
                         Some(write) => self.waiting.push((write, proposal)),
                         None => self.proposed.push(proposal),
                     }
@@ -332,7 +327,7 @@ impl Model {
         }
     }
 
-    /// Sends the response to a read or a write. If the home did not permit the node to cache the
+    /// Sends the response to a read or a write. If the leader did not permit the node to cache the
     /// key, the response changes no cache, so the model leaves it out.
     fn answer(&mut self, node: usize, key: usize, value: u64, grant: Option<Grant>, written: bool) {
         self.in_flight.extend(grant.map(|grant| InFlight::Response { node, key, value, grant, written }));
@@ -347,7 +342,7 @@ impl Model {
         let (node, key, value) = self.commit();
         let owner = self.directory.open(&[key_name(key)]);
         let grant = owner
-            .filter(|owner| self.now < self.home_until && *owner == id(node))
+            .filter(|owner| self.now < self.leader_until && *owner == id(node))
             .and_then(|owner| self.directory.grant_written(self.now, owner, &key_name(key)));
         self.answer(node, key, value, grant, true);
         true
@@ -366,23 +361,23 @@ impl Model {
         }
         self.now += STEP_US;
         if !self.cut_off {
-            self.home_until = self.now + LEASE_US;
+            self.leader_until = self.now + LEASE_US;
         }
         self.directory.tick(self.now);
         self.nodes.iter_mut().for_each(|node| node.client.tick(self.now));
         true
     }
 
-    fn cut_off_home(&mut self) -> bool {
+    fn cut_off_leader(&mut self) -> bool {
         let may = !self.cut_off && use_up(&mut self.budget.failovers);
         self.cut_off |= may;
         may
     }
 
-    /// The leader lease of the home has ended, and another node becomes the home (the leader of the
-    /// shard). Its log contains the first `kept` proposals of the former home.
-    fn failover(&mut self, home: usize, kept: usize) -> bool {
-        if !self.cut_off || self.now < self.home_until || home == self.home {
+    /// The leader lease has ended, and another node becomes the leader. Its log contains the first
+    /// `kept` proposals of the former leader.
+    fn failover(&mut self, leader: usize, kept: usize) -> bool {
+        if !self.cut_off || self.now < self.leader_until || leader == self.leader {
             return false;
         }
         for _ in 0..kept {
@@ -390,11 +385,11 @@ impl Model {
         }
         self.proposed.clear();
         self.waiting.clear();
-        (self.home, self.term, self.cut_off) = (home, self.term + 1, false);
-        self.home_until = self.now + LEASE_US;
+        (self.leader, self.term, self.cut_off) = (leader, self.term + 1, false);
+        self.leader_until = self.now + LEASE_US;
         self.directory = Directory::new(SHARD, self.term);
         self.directory.set_bug(self.bug);
-        self.learn_home(home);
+        self.learn_leader(leader);
         true
     }
 
@@ -416,7 +411,7 @@ impl Model {
             }
             for (to, message) in self.directory.take_messages() {
                 any = true;
-                self.send(self.home, place(to), message);
+                self.send(self.leader, place(to), message);
             }
             for write in self.directory.take_ready() {
                 let at = self
@@ -448,7 +443,7 @@ impl Model {
     fn can_have_effect(&self, in_flight: &InFlight, others: &[InFlight]) -> bool {
         match in_flight {
             InFlight::Message { from, to, message } if message.is_for_home() => {
-                *to == self.home
+                *to == self.leader
                     && term_of(message) == self.term
                     && self.directory.can_use(id(*from), message)
             }
@@ -511,11 +506,11 @@ impl ReadCache {
             }
             Effect::Cache(CacheEffect::Fill { key, generation, value, .. }) => {
                 let value = value.and_then(|value| value[..].try_into().ok()).map(u64::from_le_bytes);
-                self.lines[at(&key)] =
+                self.values[at(&key)] =
                     Some((generation, value.expect("the values of the model are numbers")));
             }
             Effect::Cache(CacheEffect::Purge { keys, .. }) => {
-                keys.iter().for_each(|key| self.lines[at(key)] = None);
+                keys.iter().for_each(|key| self.values[at(key)] = None);
             }
             _ => {}
         }

@@ -20,14 +20,14 @@ use quorate_engine::cache::model_fingerprint::{Fingerprint, Kind};
 use quorate_protocol::id::NodeId;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::messages_in_flight::InFlight;
-use crate::simulated_cluster::{LEASE_US, Model, id};
+use crate::messages_in_flight::{InFlight, LEASE_US, id};
+use crate::simulated_cluster::Model;
 
 type Numbers = Vec<(Kind, u64)>;
 
 pub(crate) fn fingerprint(model: &Model) -> u128 {
-    let others: Vec<usize> = (0..3).filter(|at| *at != model.home).collect();
-    let orders = [[model.home, others[0], others[1]], [model.home, others[1], others[0]]];
+    let others: Vec<usize> = (0..3).filter(|at| *at != model.leader).collect();
+    let orders = [[model.leader, others[0], others[1]], [model.leader, others[1], others[0]]];
     orders.map(|order| fingerprint_in_order(model, order)).into_iter().min().expect("there are two orders")
 }
 
@@ -35,7 +35,7 @@ fn fingerprint_in_order(model: &Model, order: [usize; 3]) -> u128 {
     let ids: [NodeId; 3] = order.map(id);
     let mut fingerprint = Fingerprint { now: model.now, order: &ids, numbers: Vec::with_capacity(128) };
     fingerprint.plain(model.term);
-    fingerprint.remaining(model.home_until);
+    fingerprint.remaining(model.leader_until);
     fingerprint.plain(model.cut_off);
     model.budget.fingerprint(&mut fingerprint);
     model.directory.fingerprint(&mut fingerprint);
@@ -43,7 +43,7 @@ fn fingerprint_in_order(model: &Model, order: [usize; 3]) -> u128 {
         let node = &model.nodes[at];
         node.client.fingerprint(&mut fingerprint, place, LEASE_US);
         fingerprint.plain(node.term);
-        for key in 0..node.read_cache.lines.len() {
+        for key in 0..node.read_cache.values.len() {
             let cached_value = model.cached_value(at, key);
             fingerprint.plain(cached_value.is_some());
             cached_value.inspect(|value| fingerprint.number(Kind::Value, *value));

@@ -1,15 +1,14 @@
-//! Stores cached keys (lines) that arrive before the lease of their shard, until the lease arrives.
+//! Stores fills that arrive before the lease of their shard, until the lease arrives.
 //!
-//! A read from a node without a lease also requests the lease, and the response brings the line.
+//! A read from a node without a lease also requests the lease, and the response brings the fill.
 //! Responses travel on links, and leases travel in cache messages, so either can arrive first.
 //!
 //! Invariants:
-//! - When the next lease of the shard arrives, the stored (early) lines are handled in the order of
-//!   their arrival, before any other line of the shard. Lines that do not belong to this lease are
-//!   dropped. So no line overtakes an earlier one.
-//! - When the lease of a shard ends or the shard has a new leader, the early lines of the shard are
-//!   dropped.
-//! - The number of early lines, their size and their waiting time are limited. If a line is
+//! - When the next lease of the shard arrives, the early fills are handled in the order of their
+//!   arrival, before any other fill of the shard. Those that do not belong to this lease are
+//!   dropped. So no fill overtakes an earlier one.
+//! - When the lease of a shard ends or the shard has a new leader, its early fills are dropped.
+//! - The number of early fills, their size and their waiting time are limited. If a fill is
 //!   dropped, the next read of its key goes to the leader of the shard again.
 
 use alloc::collections::VecDeque;
@@ -17,17 +16,17 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::id::ShardId;
 
-use super::Fill;
+use super::fill::Fill;
 use crate::effect::TICK;
 
-const LINES_MAX: usize = 256;
+const FILLS_MAX: usize = 256;
 const BYTES_MAX: usize = 4 << 20;
 /// A key for the cache waits at most this long for the lease of its shard. A lease that takes
 /// longer has almost ended when it arrives.
 pub(super) const WAIT_MAX_US: u64 = 6 * TICK;
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct EarlyLines {
+pub(super) struct EarlyFills {
     /// The keys that wait for their lease, each with the time of its arrival.
     pub(super) fills: VecDeque<(u64, Fill)>,
     bytes: usize,
@@ -37,10 +36,10 @@ fn cost(fill: &Fill) -> usize {
     fill.key.len() + fill.value.as_ref().map_or(0, Bytes::len)
 }
 
-impl EarlyLines {
+impl EarlyFills {
     /// Adds a key that has arrived before its lease. Drops it if too many keys are waiting.
     pub(super) fn push(&mut self, now: u64, fill: Fill) {
-        if self.fills.len() < LINES_MAX && self.bytes + cost(&fill) <= BYTES_MAX {
+        if self.fills.len() < FILLS_MAX && self.bytes + cost(&fill) <= BYTES_MAX {
             self.bytes += cost(&fill);
             self.fills.push_back((now, fill));
         }

@@ -8,9 +8,12 @@ use quorate_protocol::id::Term;
 
 use super::super::Tracked;
 use super::super::model_fingerprint::{Fingerprint, Kind};
-use super::keys_before_lease::{EarlyLines, WAIT_MAX_US};
-use super::last_invalidations::{Floors, bucket};
-use super::{CacheClient, Fill, Home, IDLE_EMPTY_LEASE_US, IDLE_LEASE_US, Lease, Line, REPEAT_REQUEST_US};
+use super::early_fills::{EarlyFills, WAIT_MAX_US};
+use super::last_invalidations::{LastInvalidations, bucket};
+use super::{
+    CacheClient, CachedKey, Fill, HeldLease, IDLE_EMPTY_LEASE_US, IDLE_LEASE_US, REPEAT_REQUEST_US,
+    ShardCache,
+};
 use crate::deliberate_bugs::Bug;
 
 impl CacheClient {
@@ -19,15 +22,15 @@ impl CacheClient {
     pub fn fingerprint(&self, fingerprint: &mut Fingerprint<'_>, place: u8, max_us: u64) {
         let Self {
             boot,
-            homes,
+            caches,
             // Not in the fingerprint: this counter only produces new numbers. Its value does not
             // influence later events.
             generation: _,
             evicted,
             // Not in the fingerprint: these records are not used any more. They only wait to be
             // freed.
-            expired_lines: _,
-            early_lines,
+            expired_keys: _,
+            early_fills,
             // Not in the fingerprint: this counter is only shown in statistics.
             invalidations: _,
             messages,
@@ -39,17 +42,17 @@ impl CacheClient {
         assert!(*tracked == Tracked::Nothing, "the model has no clients with CLIENT TRACKING");
         assert!(messages.is_empty() && effects.is_empty(), "the model takes messages and effects at once");
         fingerprint.plain(boot.0);
-        for Home {
+        for ShardCache {
             leader,
             term,
             lease,
-            lines,
+            cached_keys,
             last_read_us,
             last_request_us,
             first_request_us,
             is_watching,
-            floors,
-        } in homes
+            last_invalidations,
+        } in caches
         {
             fingerprint.node(*leader);
             fingerprint.plain(*term);
@@ -59,7 +62,7 @@ impl CacheClient {
             fingerprint.plain(*last_read_us > 0 && fingerprint.now <= last_read_us + IDLE_EMPTY_LEASE_US);
             fingerprint.plain(*is_watching);
             fingerprint.plain(lease.is_some());
-            if let Some(Lease { epoch, generation, until }) = lease {
+            if let Some(HeldLease { epoch, generation, until }) = lease {
                 fingerprint.number(Kind::Epoch(place), *epoch);
                 fingerprint.number(Kind::Generation(place), *generation);
                 fingerprint.remaining(*until);
@@ -67,20 +70,20 @@ impl CacheClient {
             fingerprint.elapsed(*last_request_us, REPEAT_REQUEST_US);
             fingerprint.plain(*first_request_us > 0);
             fingerprint.elapsed(*first_request_us, max_us);
-            fingerprint.count(lines.len());
-            for (key, Line { number, state }) in &lines.lines {
+            fingerprint.count(cached_keys.len());
+            for (key, CachedKey { number, state }) in &cached_keys.keys {
                 fingerprint.bytes(key);
                 fingerprint.number(Kind::Number(place), *number);
                 fingerprint.plain(*state as u8);
             }
-            floors.fingerprint(fingerprint, place);
+            last_invalidations.fingerprint(fingerprint, place);
         }
-        early_lines.fingerprint(fingerprint, place);
+        early_fills.fingerprint(fingerprint, place);
         fingerprint.count(evicted.len());
-        for ((leader, lease), lines) in evicted {
+        for ((leader, lease), cached_keys) in evicted {
             fingerprint.node(Some(*leader));
             fingerprint.lease(place, lease);
-            for (key, number) in lines {
+            for (key, number) in cached_keys {
                 fingerprint.bytes(key);
                 fingerprint.number(Kind::Number(place), *number);
             }
@@ -91,14 +94,15 @@ impl CacheClient {
     /// drops messages that cannot have an effect.
     #[must_use]
     pub fn can_use_lease(&self, now: u64, granted: &LeaseGranted) -> bool {
-        let Some(home) = self.homes.get(granted.lease.shard.slot()) else { return false };
+        let Some(cache) = self.caches.get(granted.lease.shard.slot()) else { return false };
         let until = granted.sent + granted.length;
         let is_longer =
-            home.lease.is_none_or(|lease| lease.epoch != granted.lease.epoch || until > lease.until);
+            cache.lease.is_none_or(|lease| lease.epoch != granted.lease.epoch || until > lease.until);
         // The client ignores the answer to a request that is older than its present one. If it has
         // no request in progress, its next request cannot be earlier than now.
-        let is_current = granted.sent >= if home.first_request_us == 0 { now } else { home.first_request_us };
-        home.term <= granted.lease.term && until > now && is_longer && is_current
+        let is_current =
+            granted.sent >= if cache.first_request_us == 0 { now } else { cache.first_request_us };
+        cache.term <= granted.lease.term && until > now && is_longer && is_current
     }
 
     /// Returns true if an invalidation can still change the client, now or later. If not, its only
@@ -106,31 +110,31 @@ impl CacheClient {
     #[must_use]
     pub fn can_use_invalidation(&self, invalidation: &Invalidation) -> bool {
         let lease = &invalidation.lease;
-        let home = &self.homes[lease.shard.slot()];
-        let new = |key: &Bytes| home.floors.is_raised_by(key, lease.term, invalidation.number);
-        home.term <= lease.term && invalidation.keys.iter().any(new)
+        let cache = &self.caches[lease.shard.slot()];
+        let new = |key: &Bytes| cache.last_invalidations.is_raised_by(key, lease.term, invalidation.number);
+        cache.term <= lease.term && invalidation.keys.iter().any(new)
     }
 
-    /// Returns true if the node can still accept this permission to cache a key, now or later. For
-    /// this, the node also needs the lease that the permission names, which is not checked here.
+    /// Returns true if the node can still accept this grant, now or later. For this, the node also
+    /// needs the lease that the grant names, which is not checked here.
     #[must_use]
     pub fn can_use_grant(&self, key: &[u8], grant: &Grant) -> bool {
         let term = grant.lease.term;
-        let home = &self.homes[grant.lease.shard.slot()];
-        let is_overtaken =
-            home.floors.is_above(key, term, grant.number) && !self.bug.is(Bug::OvertakenFillKept);
-        home.term <= term && !is_overtaken
+        let cache = &self.caches[grant.lease.shard.slot()];
+        let is_overtaken = cache.last_invalidations.is_above(key, term, grant.number)
+            && !self.bug.is(Bug::OvertakenFillKept);
+        cache.term <= term && !is_overtaken
     }
 
     /// Returns true if the node has this lease.
     #[must_use]
     pub fn has_lease(&self, under: &LeaseName) -> bool {
-        let home = &self.homes[under.shard.slot()];
-        home.term == under.term && home.lease.is_some_and(|lease| lease.epoch == under.epoch)
+        let cache = &self.caches[under.shard.slot()];
+        cache.term == under.term && cache.lease.is_some_and(|lease| lease.epoch == under.epoch)
     }
 }
 
-impl Floors {
+impl LastInvalidations {
     /// Returns true if the invalidation with this term and number is newer than the last one that
     /// the node remembers for the key.
     fn is_raised_by(&self, key: &[u8], term: Term, number: u64) -> bool {
@@ -149,7 +153,7 @@ impl Floors {
     }
 }
 
-impl EarlyLines {
+impl EarlyFills {
     /// Adds the keys that wait for a lease to a fingerprint. `place` is the position of the node in
     /// `Fingerprint::order`.
     fn fingerprint(&self, fingerprint: &mut Fingerprint<'_>, place: u8) {

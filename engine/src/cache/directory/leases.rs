@@ -1,24 +1,24 @@
-//! The cache leases that a home (the leader of a shard) grants to nodes. While a node has a lease,
-//! it may cache keys of the shard.
+//! The cache leases that the leader of a shard grants to nodes. While a node has a lease, it may
+//! cache keys of the shard.
 //!
-//! Leases end within the leader lease of the home. Before the home transfers its leadership, it
-//! recalls all of them.
+//! Leases end within the leader lease. Before the leader transfers its leadership, it recalls all
+//! of them.
 //!
 //! Invariants:
-//! - No lease ends after the leader lease of the home. A node stops using its lease earlier than
-//!   the home considers it ended.
-//! - A node renews a lease by naming its epoch (the number of the lease). A node without a lease
-//!   names no epoch. It gets the lease that the directory still contains for it, or a new one. The
-//!   home rejects a request that names any other epoch.
+//! - No lease ends after the leader lease. A node stops using its lease earlier than the leader
+//!   considers it ended.
+//! - A node renews a lease by naming its epoch. A node without a lease names no epoch. It gets the
+//!   lease that the directory still contains for it, or a new one. The leader rejects a request
+//!   that names any other epoch.
 //! - An expired lease is never granted again, because each new lease gets a higher epoch.
-//! - If a node has not answered an invalidation or a notification in time, the home does not renew
-//!   its lease. So a write waits at most until this lease ends.
+//! - If a node has not answered an invalidation or a notification in time, the leader does not
+//!   renew its lease. So a write waits at most until this lease ends.
 
 use alloc::vec::Vec;
 use quorate_protocol::cache::{CacheMessage, LeaseGranted, LeaseName, LeaseWanted};
 use quorate_protocol::id::{Boot, NodeId};
 
-use super::{Directory, Lease, LineCopy};
+use super::{Directory, GrantedLease, Holder};
 use crate::cache::lease_claim::LeaseClaim;
 use crate::deliberate_bugs::Bug;
 use crate::effect::TICK;
@@ -40,7 +40,7 @@ impl Directory {
     pub fn epoch_for(
         &mut self,
         now: u64,
-        home_until: u64,
+        leader_until: u64,
         (node, boot): (NodeId, Boot),
         claim: LeaseClaim,
     ) -> Option<u64> {
@@ -49,7 +49,7 @@ impl Directory {
             LeaseClaim::Requested { sent_us } => sent_us,
         };
         let want = LeaseWanted { lease: self.lease_name(0), boot, sent, watch: false };
-        self.handle_lease_request(now, home_until, node, want, false)
+        self.handle_lease_request(now, leader_until, node, want, false)
     }
 
     /// Grants or renews a lease if this is allowed, and returns its epoch. `is_message` is true if
@@ -58,19 +58,19 @@ impl Directory {
     pub(super) fn handle_lease_request(
         &mut self,
         now: u64,
-        home_until: u64,
+        leader_until: u64,
         from: NodeId,
         want: LeaseWanted,
         is_message: bool,
     ) -> Option<u64> {
         self.end_expired_leases(now);
-        let home_until = home_until + if self.bug.is(Bug::LeaseBeyondHome) { 10 * TICK } else { 0 };
+        let leader_until = leader_until + if self.bug.is(Bug::LeaseBeyondHome) { 10 * TICK } else { 0 };
         let owes_answer = self.unanswered.values().any(|open| open.node == from && now > open.sent_us)
             || self.watchers.is_overdue(from, now);
         // A node whose lease was recalled must return it first. Otherwise the node would get the
-        // same lease again. Under this lease, it could then cache an old value, if the permission
-        // for it arrives late.
-        if self.recalling || self.is_recalled_from(from) || owes_answer || home_until < now + LEASE_MIN_US {
+        // same lease again. Under this lease, it could then cache an old value, if the grant for it
+        // arrives late.
+        if self.recalling || self.is_recalled_from(from) || owes_answer || leader_until < now + LEASE_MIN_US {
             return None;
         }
         let known = self.leases.get(&from).filter(|lease| lease.boot == want.boot);
@@ -88,8 +88,8 @@ impl Directory {
                 self.next_epoch
             }
         };
-        self.leases.insert(from, Lease { boot: want.boot, epoch, until: home_until });
-        let length = (home_until - now) / 100 * 99;
+        self.leases.insert(from, GrantedLease { boot: want.boot, epoch, until: leader_until });
+        let length = (leader_until - now) / 100 * 99;
         let LeaseWanted { boot, sent, .. } = want;
         let watch = if is_message {
             self.watchers.set_watching(from, boot, epoch, sent, want.watch)
@@ -164,7 +164,7 @@ impl Directory {
         self.recalling = false;
     }
 
-    pub(super) fn is_live(&self, copy: &LineCopy, now: u64) -> bool {
+    pub(super) fn is_live(&self, copy: &Holder, now: u64) -> bool {
         self.leases.get(&copy.node).is_some_and(|lease| lease.epoch == copy.epoch && lease.until > now)
     }
 }

@@ -10,7 +10,7 @@ use quorate_protocol::cache::CacheMessage;
 use quorate_protocol::id::NodeId;
 
 use super::super::model_fingerprint::{Fingerprint, Kind};
-use super::{ClosedKey, Directory, Lease, LineCopy, RESEND_AFTER_US, Unanswered};
+use super::{ClosedKey, Directory, GrantedLease, Holder, RESEND_AFTER_US, Unanswered};
 use crate::deliberate_bugs::Bug;
 
 impl Directory {
@@ -20,18 +20,17 @@ impl Directory {
             shard: _,
             term,
             // Not in the fingerprint: these counters only produce new numbers for leases, for
-            // permissions to cache a key, and for writes. Their values do not influence later
-            // events.
+            // grants, and for writes. Their values do not influence later events.
             next_epoch: _,
             number: _,
             next_write: _,
             leases,
-            lines,
+            holders,
             closed,
             all_closed,
             // Not in the fingerprint: these records are not used any more. They only wait to be
             // freed.
-            expired_lines: _,
+            expired_keys: _,
             waiting,
             unanswered,
             ready,
@@ -49,13 +48,13 @@ impl Directory {
         fingerprint.plain(*recalling);
         for (place, node) in (0..).zip(fingerprint.order) {
             fingerprint.plain(leases.contains_key(node));
-            if let Some(Lease { boot, epoch, until }) = leases.get(node) {
+            if let Some(GrantedLease { boot, epoch, until }) = leases.get(node) {
                 fingerprint.plain(boot.0);
                 fingerprint.number(Kind::Epoch(place), *epoch);
                 fingerprint.remaining(*until);
             }
         }
-        add_copies(lines, fingerprint);
+        add_copies(holders, fingerprint);
         fingerprint.count(closed.len());
         for (key, ClosedKey { writes, writer }) in closed {
             fingerprint.bytes(key);
@@ -86,8 +85,8 @@ impl Directory {
     #[must_use]
     pub fn can_use(&self, from: NodeId, message: &CacheMessage) -> bool {
         match message {
-            // The leader never grants the same lease number (epoch) twice. So a request that names
-            // a lease is useless, unless the node has this lease now.
+            // The leader never grants the same epoch twice. So a request that names a lease is
+            // useless, unless the node has this lease now.
             CacheMessage::Want(want) => {
                 let epoch = want.lease.epoch;
                 epoch == 0
@@ -96,9 +95,9 @@ impl Directory {
             }
             CacheMessage::Purged(purged) => self.unanswered.contains_key(&purged.number),
             CacheMessage::Evicted(evicted) => {
-                let held = |number: u64| move |copy: &LineCopy| (copy.node, copy.number) == (from, number);
+                let held = |number: u64| move |copy: &Holder| (copy.node, copy.number) == (from, number);
                 let known =
-                    |key, number| self.lines.get(key).is_some_and(|copies| copies.iter().any(held(number)));
+                    |key, number| self.holders.get(key).is_some_and(|copies| copies.iter().any(held(number)));
                 evicted.lines.iter().any(|(key, number)| known(key, *number))
             }
             _ => true,
@@ -111,7 +110,7 @@ impl Directory {
         self.unanswered.contains_key(&number)
     }
 
-    /// Returns true if the node has the lease with this number (epoch).
+    /// Returns true if the node has the lease with this epoch.
     #[must_use]
     pub fn has_lease(&self, node: NodeId, epoch: u64) -> bool {
         self.leases.get(&node).is_some_and(|lease| lease.epoch == epoch)
@@ -119,14 +118,14 @@ impl Directory {
 }
 
 /// Adds to the fingerprint which nodes cache which keys.
-fn add_copies(lines: &BTreeMap<Bytes, Vec<LineCopy>>, fingerprint: &mut Fingerprint<'_>) {
-    fingerprint.count(lines.len());
-    for (key, copies) in lines {
+fn add_copies(holders: &BTreeMap<Bytes, Vec<Holder>>, fingerprint: &mut Fingerprint<'_>) {
+    fingerprint.count(holders.len());
+    for (key, copies) in holders {
         fingerprint.bytes(key);
-        let mut copies: Vec<&LineCopy> = copies.iter().collect();
+        let mut copies: Vec<&Holder> = copies.iter().collect();
         copies.sort_unstable_by_key(|copy| (fingerprint.place(Some(copy.node)), copy.number));
         fingerprint.count(copies.len());
-        for LineCopy { node, epoch, number, state } in copies {
+        for Holder { node, epoch, number, state } in copies {
             let place = fingerprint.place(Some(*node));
             fingerprint.plain(place);
             fingerprint.number(Kind::Epoch(place), *epoch);

@@ -7,7 +7,7 @@ use super::*;
 const FAR: u64 = 1000 * TICK;
 
 /// Returns a cache directory in which nodes 1 and 2 have leases, and node 1 caches the key `k`.
-fn with_a_line() -> Directory {
+fn with_a_cached_key() -> Directory {
     let mut directory = Directory::new(ShardId(1), 3);
     (1..=2).for_each(|node| want(&mut directory, 10, NodeId(node)));
     assert!(directory.grant(10, NodeId(1), 1, &"k".into(), false).is_some());
@@ -28,10 +28,12 @@ fn returned(directory: &mut Directory, node: u64, epoch: u64) {
 
 #[test]
 fn a_write_of_all_keys_waits_until_every_lease_is_returned() {
-    let mut directory = with_a_line();
-    let write = directory.close_all(20).expect("node 1 has a line");
-    let words = directory.take_messages();
-    assert!(words.iter().all(|(_, word)| matches!(word, CacheMessage::Flush(_))) && words.len() == 2);
+    let mut directory = with_a_cached_key();
+    let write = directory.close_all(20).expect("node 1 has a cached key");
+    let messages = directory.take_messages();
+    assert!(
+        messages.iter().all(|(_, message)| matches!(message, CacheMessage::Flush(_))) && messages.len() == 2
+    );
     assert!(directory.grant(20, NodeId(2), 2, &"other".into(), false).is_none(), "all keys are closed");
     want(&mut directory, 20, NodeId(1));
     assert!(
@@ -41,7 +43,7 @@ fn a_write_of_all_keys_waits_until_every_lease_is_returned() {
     directory.tick(20 + RESEND_AFTER_US);
     assert_eq!(directory.take_messages().len(), 2, "both recalls are sent again");
     returned(&mut directory, 1, 1);
-    let second = directory.close(20, &["k".into()], NodeId(2), 0).expect("node 2 may still have the line");
+    let second = directory.close(20, &["k".into()], NodeId(2), None).expect("node 2 may still have the key");
     assert!(!directory.has_ready());
     returned(&mut directory, 2, 2);
     assert_eq!(directory.take_ready(), [write, second]);
@@ -58,8 +60,8 @@ fn a_write_of_all_keys_waits_until_every_lease_is_returned() {
 
 #[test]
 fn a_write_of_all_keys_waits_no_longer_than_the_leases_last() {
-    let mut directory = with_a_line();
-    let write = directory.close_all(20).expect("node 1 has a line");
+    let mut directory = with_a_cached_key();
+    let write = directory.close_all(20).expect("node 1 has a cached key");
     directory.tick(FAR);
     assert_eq!(directory.take_ready(), [write]);
 }

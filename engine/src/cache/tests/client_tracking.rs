@@ -29,7 +29,7 @@ fn watching() -> Cluster {
 
 fn written(cluster: &mut Cluster, node: u64, conn: u64) {
     let conn = ConnId::new(NodeId(node), SessionId(1), Boot(node), conn);
-    cluster.home.written(cluster.now, Some(&conn), &[key("k")]);
+    cluster.leader.written(cluster.now, Some(&conn), &[key("k")]);
     cluster.deliver();
 }
 
@@ -45,7 +45,7 @@ fn a_watching_node_is_notified_of_all_writes_and_of_its_own_connections() {
     assert_eq!(track_effects(&mut cluster), [changed(0), changed(9)]);
     cluster.two.client.track(cluster.now, Tracked::Lines);
     cluster.now += 3 * TICK;
-    cluster.home_until += 3 * TICK;
+    cluster.leader_until += 3 * TICK;
     cluster.two.client.tick(cluster.now);
     cluster.deliver();
     written(&mut cluster, 3, 9);
@@ -55,34 +55,34 @@ fn a_watching_node_is_notified_of_all_writes_and_of_its_own_connections() {
 #[test]
 fn lost_notifications_are_sent_again() {
     let mut cluster = watching();
-    cluster.home.written(cluster.now, None, &[key("k")]);
-    cluster.home.take_messages();
+    cluster.leader.written(cluster.now, None, &[key("k")]);
+    cluster.leader.take_messages();
     cluster.now += 2 * TICK;
-    cluster.home.tick(cluster.now);
+    cluster.leader.tick(cluster.now);
     cluster.deliver();
     assert_eq!(track_effects(&mut cluster), [changed(0)]);
     cluster.now += 2 * TICK;
-    cluster.home.tick(cluster.now);
-    assert!(cluster.home.take_messages().is_empty(), "the notification is confirmed");
+    cluster.leader.tick(cluster.now);
+    assert!(cluster.leader.take_messages().is_empty(), "the notification is confirmed");
 }
 
 #[test]
 fn a_node_that_misses_notifications_loses_its_lease_and_reports_a_gap() {
     let mut cluster = watching();
-    cluster.home.written(cluster.now, None, &[key("k")]);
-    cluster.home.take_messages();
+    cluster.leader.written(cluster.now, None, &[key("k")]);
+    cluster.leader.take_messages();
     cluster.now += 5 * TICK;
-    cluster.home_until += 5 * TICK;
+    cluster.leader_until += 5 * TICK;
     cluster.two.client.tick(cluster.now);
     for (_, message) in cluster.two.client.take_messages() {
-        cluster.home.receive(cluster.now, cluster.home_until, NodeId(2), message);
+        cluster.leader.receive(cluster.now, cluster.leader_until, NodeId(2), message);
     }
-    assert!(cluster.home.take_messages().is_empty(), "the lease is not renewed");
+    assert!(cluster.leader.take_messages().is_empty(), "the lease is not renewed");
     cluster.now += 10 * TICK;
-    cluster.home_until = cluster.now + LEASE_US;
+    cluster.leader_until = cluster.now + LEASE_US;
     cluster.two.client.tick(cluster.now);
     assert_eq!(track_effects(&mut cluster), [TrackEffect::Gap], "the lease has ended");
-    cluster.home.tick(cluster.now);
+    cluster.leader.tick(cluster.now);
     cluster.deliver();
     assert_eq!(
         track_effects(&mut cluster),
@@ -96,8 +96,8 @@ fn a_node_that_misses_notifications_loses_its_lease_and_reports_a_gap() {
 #[test]
 fn notifications_under_an_ended_lease_are_not_confirmed() {
     let mut cluster = watching();
-    cluster.home.written(cluster.now, None, &[key("k")]);
-    let late = cluster.home.take_messages();
+    cluster.leader.written(cluster.now, None, &[key("k")]);
+    let late = cluster.leader.take_messages();
     cluster.two.client.set_route(SHARD, Some(HOME), TERM + 1);
     assert_eq!(track_effects(&mut cluster), [TrackEffect::Gap]);
     for (_, message) in late {
@@ -132,33 +132,33 @@ fn an_unanswered_request_to_watch_is_repeated() {
 fn client_tracking_requests_a_lease_without_reads() {
     let mut cluster = Cluster::new();
     cluster.two = Node { id: NodeId(2), ..Node::new(2) };
-    cluster.now = cluster.home_until;
-    cluster.home_until += LEASE_US;
+    cluster.now = cluster.leader_until;
+    cluster.leader_until += LEASE_US;
     cluster.two.client.track(cluster.now, Tracked::Lines);
     cluster.deliver();
-    assert!(cluster.home.grant(cluster.now, NodeId(2), 3, &key("k"), false).is_some());
+    assert!(cluster.leader.grant(cluster.now, NodeId(2), 3, &key("k"), false).is_some());
     assert_eq!(track_effects(&mut cluster), []);
 }
 
 #[test]
-fn a_write_of_all_keys_is_reported_before_the_lines_are_dropped_and_when_it_is_applied() {
+fn a_write_of_all_keys_is_reported_before_the_keys_are_dropped_and_when_it_is_applied() {
     let mut cluster = watching();
-    assert!(cluster.home.close_all(cluster.now).is_some());
+    assert!(cluster.leader.close_all(cluster.now).is_some());
     cluster.deliver();
     let flushed = TrackEffect::Flushed { shard: SHARD };
     assert_eq!(track_effects(&mut cluster), [flushed, TrackEffect::Gap]);
     cluster.now += 3 * TICK;
-    cluster.home_until += 3 * TICK;
+    cluster.leader_until += 3 * TICK;
     cluster.two.client.tick(cluster.now);
     cluster.deliver();
     assert_eq!(track_effects(&mut cluster), [TrackEffect::Gap], "node 2 watches again");
-    cluster.home.open_all(cluster.now);
+    cluster.leader.open_all(cluster.now);
     cluster.deliver();
     assert_eq!(track_effects(&mut cluster), [TrackEffect::Gap], "values that were read meanwhile are old");
 }
 
 #[test]
-fn own_writes_are_reported_before_their_lines_are_dropped() {
+fn own_writes_are_reported_before_their_keys_are_dropped() {
     let mut cluster = Cluster::new();
     cluster.read(2, "k");
     cluster.two.apply_effects();

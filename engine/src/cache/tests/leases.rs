@@ -6,7 +6,7 @@ use crate::cache::lease_claim::LeaseClaim;
 const SECOND: u64 = 1_000_000;
 
 /// What a node without a lease gets after its first read: messages, one of which grants the lease,
-/// and the permission to cache the key.
+/// and the grant for the key.
 struct FirstRead {
     messages: Vec<(NodeId, CacheMessage)>,
     grant: Grant,
@@ -18,8 +18,8 @@ impl Cluster {
         let mut cluster = Self::new();
         cluster.two = Node::new(2);
         cluster.three = Node::new(3);
-        cluster.now = cluster.home_until;
-        cluster.home_until += LEASE_US;
+        cluster.now = cluster.leader_until;
+        cluster.leader_until += LEASE_US;
         cluster
     }
 
@@ -29,10 +29,13 @@ impl Cluster {
         let claim =
             LeaseClaim::decode(self.two.client.wish(self.now, SHARD)).expect("the node wants to cache");
         let reader = (NodeId(2), Boot(2));
-        let epoch =
-            self.home.epoch_for(self.now, self.home_until, reader, claim).expect("the home has a lease");
-        let grant = self.home.grant(self.now, NodeId(2), epoch, &key(name), false).expect("the key is open");
-        FirstRead { messages: self.home.take_messages(), grant }
+        let epoch = self
+            .leader
+            .epoch_for(self.now, self.leader_until, reader, claim)
+            .expect("the leader has a lease");
+        let grant =
+            self.leader.grant(self.now, NodeId(2), epoch, &key(name), false).expect("the key is open");
+        FirstRead { messages: self.leader.take_messages(), grant }
     }
 
     fn deliver_to_nodes(&mut self, messages: Vec<(NodeId, CacheMessage)>) {
@@ -48,12 +51,12 @@ impl Cluster {
         let mut request_count = 0;
         for _ in 0..duration_us / TICK {
             self.now += TICK;
-            self.home_until = self.now + LEASE_US;
-            self.home.tick(self.now);
+            self.leader_until = self.now + LEASE_US;
+            self.leader.tick(self.now);
             self.two.client.tick(self.now);
             for (_, message) in self.two.client.take_messages() {
                 request_count += usize::from(matches!(message, CacheMessage::Want(_)));
-                self.home.receive(self.now, self.home_until, NodeId(2), message);
+                self.leader.receive(self.now, self.leader_until, NodeId(2), message);
             }
             self.deliver();
         }
@@ -62,8 +65,8 @@ impl Cluster {
 }
 
 #[test]
-fn the_first_read_of_a_shard_brings_the_lease_and_the_line() {
-    for line_first in [false, true] {
+fn the_first_read_of_a_shard_brings_the_lease_and_the_key() {
+    for key_first in [false, true] {
         let mut cluster = Cluster::without_leases();
         let FirstRead { messages, grant } = cluster.first_read("k");
         assert!(matches!(&messages[..], [(NodeId(2), CacheMessage::Lease(_))]), "{messages:?}");
@@ -71,33 +74,33 @@ fn the_first_read_of_a_shard_brings_the_lease_and_the_line() {
             cluster.two.client.take_messages().is_empty(),
             "the read requests the lease, without a separate message"
         );
-        if line_first {
+        if key_first {
             assert!(!cluster.fill(2, "k", grant), "the node has no lease yet");
-            assert!(!cluster.two.has_line("k"));
+            assert!(!cluster.two.caches("k"));
             cluster.deliver_to_nodes(messages);
         } else {
             cluster.deliver_to_nodes(messages);
             assert!(cluster.fill(2, "k", grant));
         }
-        assert!(cluster.two.has_line("k"), "line first: {line_first}");
+        assert!(cluster.two.caches("k"), "key first: {key_first}");
         assert_eq!(cluster.states("k"), [(2, "E")]);
     }
 }
 
 #[test]
-fn an_early_line_can_be_invalidated() {
+fn an_early_key_can_be_invalidated() {
     let mut cluster = Cluster::without_leases();
     let FirstRead { messages, grant } = cluster.first_read("k");
     assert!(!cluster.fill(2, "k", grant));
-    assert!(!cluster.write(3, "k"), "node 2 may have the line");
+    assert!(!cluster.write(3, "k"), "node 2 may have the key");
     cluster.deliver();
-    assert_eq!(cluster.home.take_ready().len(), 1);
+    assert_eq!(cluster.leader.take_ready().len(), 1);
     cluster.deliver_to_nodes(messages);
-    assert!(!cluster.two.has_line("k"), "an invalidation has overtaken the line");
+    assert!(!cluster.two.caches("k"), "an invalidation has overtaken the key");
 }
 
 #[test]
-fn an_early_line_is_dropped_when_the_home_changes() {
+fn an_early_key_is_dropped_when_the_leader_changes() {
     let mut cluster = Cluster::without_leases();
     let FirstRead { messages, grant } = cluster.first_read("k");
     assert!(!cluster.fill(2, "k", grant));
@@ -105,11 +108,11 @@ fn an_early_line_is_dropped_when_the_home_changes() {
     cluster.two.client.set_route(SHARD, Some(HOME), TERM);
     cluster.two.client.wish(cluster.now, SHARD);
     cluster.deliver_to_nodes(messages);
-    assert!(!cluster.two.has_line("k"));
+    assert!(!cluster.two.caches("k"));
 }
 
 #[test]
-fn early_lines_are_limited_in_number_and_time() {
+fn early_keys_are_limited_in_number_and_time() {
     let mut cluster = Cluster::without_leases();
     for n in 0..1000 {
         let grant = cluster.first_read(&alloc::format!("k{n}")).grant;
@@ -125,7 +128,7 @@ fn early_lines_are_limited_in_number_and_time() {
     cluster.now += 6 * TICK;
     cluster.two.client.tick(cluster.now);
     cluster.deliver_to_nodes(messages);
-    assert!(!cluster.two.has_line("k"), "an early line is dropped after a while");
+    assert!(!cluster.two.caches("k"), "an early key is dropped after a while");
 }
 
 #[test]
@@ -136,7 +139,7 @@ fn a_lease_survives_pauses_between_reads_and_ends_without_reads() {
     // cache. This is often enough, so the lease is renewed all the time.
     for _ in 0..5 {
         assert!(cluster.run_for(8 * SECOND) > 0);
-        assert!(cluster.two.has_line("k"));
+        assert!(cluster.two.caches("k"));
         cluster.two.client.shown(cluster.now, &[SHARD]);
     }
     let request_count = cluster.run_for(9 * SECOND);
@@ -144,18 +147,18 @@ fn a_lease_survives_pauses_between_reads_and_ends_without_reads() {
         (80..=120).contains(&request_count),
         "the lease is renewed about ten times a second: {request_count} in 9 s"
     );
-    assert!(cluster.two.has_line("k"));
+    assert!(cluster.two.caches("k"));
     cluster.run_for(2 * SECOND);
-    assert!(!cluster.two.has_line("k"), "the lease has ended");
+    assert!(!cluster.two.caches("k"), "the lease has ended");
     assert_eq!(cluster.run_for(60 * SECOND), 0, "a node without reads requests no leases");
-    assert_eq!(cluster.home.relied_on_until(), 0);
+    assert_eq!(cluster.leader.relied_on_until(), 0);
 }
 
 #[test]
-fn a_lease_without_lines_is_not_renewed() {
+fn a_lease_without_keys_is_not_renewed() {
     let mut cluster = Cluster::new();
     assert_eq!(cluster.run_for(SECOND), 0);
-    assert_eq!(cluster.home.relied_on_until(), 0);
+    assert_eq!(cluster.leader.relied_on_until(), 0);
 }
 
 #[test]
@@ -165,8 +168,10 @@ fn a_lease_request_of_a_read_does_not_stop_notifications() {
     cluster.two.client.track(cluster.now, Tracked::Everything);
     cluster.deliver();
     let claim = LeaseClaim::Requested { sent_us: cluster.now };
-    assert!(cluster.home.epoch_for(cluster.now, cluster.home_until, (NodeId(2), Boot(2)), claim).is_some());
-    cluster.home.written(cluster.now, None, &[key("k")]);
+    assert!(
+        cluster.leader.epoch_for(cluster.now, cluster.leader_until, (NodeId(2), Boot(2)), claim).is_some()
+    );
+    cluster.leader.written(cluster.now, None, &[key("k")]);
     cluster.deliver();
     let mut effects = Effects::new();
     cluster.two.client.take_effects(&mut effects);

@@ -1,8 +1,9 @@
 //! Admission: decides whether a request is rejected, waits, or goes on to `Reads` or `Proposals`.
 //!
 //! ```text
-//!  check ──▶ behind the blocked requests ──▶ read ───────────────────────────────────────▶ Reads
-//!            of its connection               write: Weigh, FindMemory, CloseKeys, Propose ─▶ Proposals
+//!  check ──▶ behind the blocked ──┬─ read ─────────────────────────────────────────▶ Reads
+//!            requests of its      └─ write: Weigh, FindMemory, CloseKeys, Propose ─▶ Proposals
+//!            connection
 //! ```
 //!
 //! Every request of a client passes `Admission::check` once, when it arrives.
@@ -186,6 +187,9 @@ impl Admission {
 
     /// Resumes the writes that waited for room or for invalidations and need not wait any longer.
     pub(super) fn resume_ready(&mut self, cx: &mut Context<'_>, down: &mut Downstream<'_>) {
+        if self.blocked.len() == 0 {
+            return;
+        }
         down.invalidations.take_ready().for_each(|conn| self.blocked.set_ready(conn, Step::Propose));
         while let Some((conn, step)) = self.blocked.next_ready(down.proposals.has_room_for_heavy()) {
             self.resume(cx, down, conn, step);

@@ -9,6 +9,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec;
 use bytes::Bytes;
+use core::num::NonZeroU64;
 use quorate_protocol::cache::Grant;
 use quorate_protocol::id::{ConnId, Term};
 use quorate_protocol::reply::Reply;
@@ -68,9 +69,9 @@ impl Invalidations {
         now: u64,
         conn: ConnKey,
         keys: &[Bytes],
-        released_grant: Option<u64>,
+        released_grant: Option<NonZeroU64>,
     ) -> bool {
-        let write = self.directory.close(now, keys, conn.node, released_grant.unwrap_or(0));
+        let write = self.directory.close(now, keys, conn.node, released_grant);
         self.waiting.extend(write.map(|write| (write, conn)));
         write.is_some()
     }
@@ -98,7 +99,7 @@ impl Invalidations {
     }
 
     pub(super) fn is_cached(&self, now: u64, key: &Bytes) -> bool {
-        self.directory.is_held(now, key)
+        self.directory.is_cached(now, key)
     }
 
     /// Opens the keys of a write that was applied. If the node of the writer had cached the key and

@@ -21,6 +21,7 @@ mod transfer;
 
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::num::NonZeroU64;
 use quorate_protocol::cache::{CacheMessage, Grant};
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{ConnId, Index, NodeId, Replica, Term};
@@ -142,7 +143,7 @@ impl Leader {
             Request::Read(Read { requester, attempt, lease_claim: LeaseClaim::decode(line), work })
         } else {
             let logged = Logged { asker: requester, principal, work };
-            Request::Write(Write { attempt, logged, released_grant: (line > 0).then_some(line) })
+            Request::Write(Write { attempt, logged, released_grant: NonZeroU64::new(line) })
         };
         let (admission, mut down) = self.admission();
         admission.admit(cx, &mut down, ordered_with.into(), request);

@@ -1,5 +1,6 @@
 //! The requests that a leader has accepted.
 
+use core::num::NonZeroU64;
 use quorate_protocol::id::{ConnId, NodeId, SessionId};
 use quorate_protocol::peer::{Principal, Response, Work};
 
@@ -64,7 +65,7 @@ pub(super) struct Write {
     pub logged: Logged,
     /// Before a node forwards a write of a single key, it drops the key from its own cache. This is
     /// the number of the grant under which it had cached the key.
-    pub released_grant: Option<u64>,
+    pub released_grant: Option<NonZeroU64>,
 }
 
 pub(super) enum Request {
