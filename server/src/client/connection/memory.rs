@@ -214,13 +214,15 @@ impl Connection {
         self.read_peak_bytes = 0;
         self.has_undecoded = false;
         self.transaction = Transaction::default();
+        let has_begun = self.end_script().is_some_and(|script| script.has_begun());
         if let WireProtocol::Text { decoder, .. } = &mut self.protocol {
             *decoder = RequestDecoder::default();
-            if in_order && !self.text_requests.is_empty() {
+            if in_order && !has_begun && !self.text_requests.is_empty() {
                 self.send_text(RequestKind::Answered(Reply::error(Code::Busy, why)), 0, None, true);
                 self.send_batch();
             } else {
-                let code = if self.text_requests.is_empty() { Code::Busy } else { Code::InDoubt };
+                let code =
+                    if self.text_requests.is_empty() && !has_begun { Code::Busy } else { Code::InDoubt };
                 self.write_text(None, &Reply::error(code, why));
                 self.text_requests.clear();
                 (self.unanswered_bytes, self.blocking_requests) = (0, 0);

@@ -35,6 +35,10 @@ pub(super) struct PendingScript {
 }
 
 impl PendingScript {
+    pub(super) fn has_begun(&self) -> bool {
+        self.waiting.is_none()
+    }
+
     /// The memory of a script that has not begun, in bytes.
     pub(super) fn held_bytes(&self) -> usize {
         self.waiting.as_ref().map_or(0, ScriptRun::weight)
