@@ -1,6 +1,6 @@
 //! Limits the memory that all client connections of a node use together.
 //!
-//! Each connection adds up the memory that it uses (`client/connection/memory.rs`). It may always
+//! Each connection adds up the memory that it uses (`client/memory.rs`). It may always
 //! use `limits::CLIENT_ALLOWANCE` bytes. For more memory, it needs a charge: a part of the common
 //! limit that is reserved for this connection. Charges change in large steps, so that few requests
 //! touch the shared table.
@@ -107,17 +107,17 @@ struct Charges {
 
 impl Charges {
     /// Changes the charge of a connection to `wanted`. Returns false if there is no room.
-    fn set(&mut self, number: u64, wanted: usize, output_queue: &Arc<OutputQueue>, now: u64) -> bool {
+    fn set(&mut self, conn: u64, wanted: usize, output_queue: &Arc<OutputQueue>, now: u64) -> bool {
         if wanted == 0 {
-            self.remove(number);
+            self.remove(conn);
             return true;
         }
-        let before = self.holders.get(&number).map_or(0, |holder| holder.charged);
+        let before = self.holders.get(&conn).map_or(0, |holder| holder.charged);
         let missing = (self.usage.bytes - before + wanted).saturating_sub(self.usage.max);
-        if missing > 0 && !self.evict(missing, number, wanted, now) {
+        if missing > 0 && !self.evict(missing, conn, wanted, now) {
             return false;
         }
-        let holder = self.holders.entry(number).or_insert_with(|| Holder {
+        let holder = self.holders.entry(conn).or_insert_with(|| Holder {
             output_queue: Arc::clone(output_queue),
             charged: 0,
             charged_since_us: now,
@@ -129,28 +129,27 @@ impl Charges {
         true
     }
 
-    fn remove(&mut self, number: u64) -> Option<Holder> {
-        self.holders.remove(&number).inspect(|holder| self.usage.bytes -= holder.charged)
+    fn remove(&mut self, conn: u64) -> Option<Holder> {
+        self.holders.remove(&conn).inspect(|holder| self.usage.bytes -= holder.charged)
     }
 
     /// Evicts connections that hold `missing` bytes together, for a requester that needs `wanted`
     /// bytes in all. Returns false and evicts none if too few are at fault. A requester that is at
     /// fault itself evicts only those whose turn would come before its own.
     fn evict(&mut self, missing: usize, requester: u64, wanted: usize, now: u64) -> bool {
-        let faults = self.holders.iter().filter_map(|(&number, holder)| {
+        let faults = self.holders.iter().filter_map(|(&conn, holder)| {
             let fault = holder.fault(wanted, now)?;
-            Some((fault, number, holder.charged))
+            Some((fault, conn, holder.charged))
         });
         let mut faults: Vec<_> = faults.collect();
         faults.sort_unstable();
         let mut freed = 0;
-        let last =
-            faults.iter().take_while(|(_, number, _)| *number != requester).position(|(.., charged)| {
-                freed += charged;
-                freed >= missing
-            });
+        let last = faults.iter().take_while(|(_, conn, _)| *conn != requester).position(|(.., charged)| {
+            freed += charged;
+            freed >= missing
+        });
         let Some(last) = last else { return false };
-        for holder in faults[..=last].iter().filter_map(|(_, number, _)| self.remove(*number)) {
+        for holder in faults[..=last].iter().filter_map(|(_, conn, _)| self.remove(*conn)) {
             holder.output_queue.add(Out::ReleaseMemory);
             holder.output_queue.wake();
         }
@@ -182,7 +181,8 @@ impl ClientMemory {
 #[derive(Debug)]
 pub struct Account {
     memory: Arc<ClientMemory>,
-    number: u64,
+    conn: u64,
+    output_queue: Arc<OutputQueue>,
     /// The last charge. If `ClientMemory` no longer has it, the connection was evicted.
     charged: usize,
     /// True if the client has made progress since the last call of `record_wait`.
@@ -192,14 +192,20 @@ pub struct Account {
 impl Account {
     /// Creates the account of a new connection.
     #[must_use]
-    pub fn new(number: u64, memory: Arc<ClientMemory>) -> Self {
-        Self { memory, number, charged: 0, has_progress: false }
+    pub fn new(conn: u64, memory: Arc<ClientMemory>, output_queue: Arc<OutputQueue>) -> Self {
+        Self { memory, conn, output_queue, charged: 0, has_progress: false }
+    }
+
+    /// Returns the number of the connection.
+    #[must_use]
+    pub fn conn(&self) -> u64 {
+        self.conn
     }
 
     /// Reserves memory for the connection, which now uses `held` bytes, or releases what it no
     /// longer needs. Returns false and changes nothing if the limit of all connections does not
     /// allow this, or if the connection was evicted and still needs a charge.
-    pub fn charge(&mut self, held: usize, output_queue: &Arc<OutputQueue>) -> bool {
+    pub fn charge(&mut self, held: usize) -> bool {
         if held <= CLIENT_ALLOWANCE && self.charged == 0 {
             return true;
         }
@@ -209,7 +215,7 @@ impl Account {
             return false;
         }
         let is_charged =
-            wanted == self.charged || charges.set(self.number, wanted, output_queue, clock::mono());
+            wanted == self.charged || charges.set(self.conn, wanted, &self.output_queue, clock::mono());
         if is_charged {
             self.charged = wanted;
         }
@@ -230,7 +236,7 @@ impl Account {
     /// Records what the connection waits for from now on.
     pub fn record_wait(&mut self, waits_for: WaitsFor) {
         let has_progress = std::mem::take(&mut self.has_progress);
-        if let Some(holder) = self.memory.0.lock().holders.get_mut(&self.number)
+        if let Some(holder) = self.memory.0.lock().holders.get_mut(&self.conn)
             && (has_progress || holder.waits_for != waits_for)
         {
             (holder.waits_for, holder.progress_us) = (waits_for, clock::mono());
@@ -244,7 +250,7 @@ impl Account {
     }
 
     fn is_evicted_from(&self, charges: &Charges) -> bool {
-        self.charged > 0 && !charges.holders.contains_key(&self.number)
+        self.charged > 0 && !charges.holders.contains_key(&self.conn)
     }
 
     /// Returns true, once, if the connection must close because it was evicted. It may stay open if
@@ -277,7 +283,7 @@ impl Account {
 impl Drop for Account {
     fn drop(&mut self) {
         if self.has_charge() {
-            self.memory.0.lock().remove(self.number);
+            self.memory.0.lock().remove(self.conn);
         }
     }
 }
@@ -294,13 +300,13 @@ mod tests {
     fn evicted(holders: &[(usize, WaitsFor)], requester: u64, wanted: usize, now: u64) -> Option<Vec<u64>> {
         let max = holders.iter().map(|(charged, _)| charged).sum();
         let mut charges = ClientMemory::new(max).0.into_inner();
-        for (number, &(charged, waits_for)) in (0..).zip(holders) {
-            assert!(charges.set(number, charged, &Arc::default(), 0));
-            charges.holders.get_mut(&number).unwrap().waits_for = waits_for;
+        for (conn, &(charged, waits_for)) in (0..).zip(holders) {
+            assert!(charges.set(conn, charged, &Arc::default(), 0));
+            charges.holders.get_mut(&conn).unwrap().waits_for = waits_for;
         }
         let is_charged = charges.set(requester, wanted, &Arc::default(), now);
-        let numbers = 0..holders.len() as u64;
-        let evicted: Vec<u64> = numbers.filter(|number| !charges.holders.contains_key(number)).collect();
+        let conns = 0..holders.len() as u64;
+        let evicted: Vec<u64> = conns.filter(|conn| !charges.holders.contains_key(conn)).collect();
         assert!(charges.usage.bytes <= max && (is_charged || evicted.is_empty()));
         is_charged.then_some(evicted)
     }
@@ -331,14 +337,15 @@ mod tests {
 
     #[test]
     fn an_evicted_connection_gets_no_charge_and_closes_if_it_still_needs_one() {
-        let (memory, queue) = (Arc::new(ClientMemory::new(4 * CHARGE_STEP_BYTES)), Arc::default());
+        let memory = Arc::new(ClientMemory::new(4 * CHARGE_STEP_BYTES));
         let holding = |steps| CLIENT_ALLOWANCE + steps * CHARGE_STEP_BYTES;
-        let [mut holder, mut requester] = [1, 2].map(|number| Account::new(number, Arc::clone(&memory)));
+        let [mut holder, mut requester] =
+            [1, 2].map(|conn| Account::new(conn, Arc::clone(&memory), Arc::default()));
         for (held, must_close) in [(holding(0), false), (holding(4), true)] {
-            assert!(requester.charge(0, &queue) && holder.charge(holding(4), &queue));
-            assert!(!requester.charge(holding(1), &queue));
+            assert!(requester.charge(0) && holder.charge(holding(4)));
+            assert!(!requester.charge(holding(1)));
             holder.record_wait(WaitsFor::SubscriberRead);
-            assert!(requester.charge(holding(1), &queue) && !holder.charge(holding(1), &queue));
+            assert!(requester.charge(holding(1)) && !holder.charge(holding(1)));
             assert_eq!((holder.end_eviction(held), holder.end_eviction(held)), (must_close, false));
         }
         assert_eq!((memory.usage().bytes, memory.usage().disconnected), (CHARGE_STEP_BYTES, 1));

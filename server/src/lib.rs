@@ -10,6 +10,7 @@ pub mod client;
 pub mod client_memory;
 pub mod clock;
 pub mod command_line;
+mod command_parser;
 pub mod config;
 pub mod connection_limit;
 pub mod engine_queue;

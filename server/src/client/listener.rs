@@ -8,8 +8,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::task::TaskTracker;
 
-use crate::client::connection::Connection;
-use crate::client::local_commands::{ClientRegistry, LocalCommands};
+use super::connection::NewConnection;
+use super::local_commands::{ClientRegistry, LocalCommands};
+use super::node_handle::NodeHandle;
+use super::socket::Socket;
 use crate::io_threads::IoThreads;
 use crate::memory::is_critical;
 use crate::os::open_files::ConnectionLimits;
@@ -66,7 +68,7 @@ pub async fn accept_all(
             accepted = sockets::accept(&listener, "client") => accepted,
             () = shared.draining.cancelled() => return,
         };
-        let number = shared.output_queues.next_conn();
+        let conn = shared.output_queues.next_conn();
         let counted = ConnectionCount(Arc::clone(&count));
         let before = count.fetch_add(1, Ordering::Relaxed);
         critical_max = is_critical().then(|| critical_max.unwrap_or(before + CRITICAL_CONNECTIONS));
@@ -81,10 +83,11 @@ pub async fn accept_all(
             continue;
         }
         sockets::configure(&stream, KEEP_ALIVE);
-        let local_commands = LocalCommands::new(number, address, Arc::clone(&client_registry));
+        let local_commands = LocalCommands::new(conn, address, Arc::clone(&client_registry));
         let shared = Arc::clone(&shared);
         io_threads.spawn(stream, &tasks, |stream, slot| {
-            let connection = Box::new(Connection::new(number, stream, shared, local_commands));
+            let connection =
+                NewConnection::new(NodeHandle::new(conn, shared, local_commands), Socket::new(stream));
             async move {
                 connection.serve().await;
                 drop((counted, slot));

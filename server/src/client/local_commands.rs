@@ -91,50 +91,37 @@ impl ClientRegistry {
     }
 }
 
-/// The reply to a command that the connection answers without the engine, such as PING.
-#[derive(Debug)]
-pub struct LocalReply {
-    /// The reply.
-    pub reply: Reply,
-    /// The dialect (inline, RESP2 or RESP3) of this reply and all later ones, if the command
-    /// changes it.
-    pub dialect: Option<Dialect>,
-}
-
 /// Runs the commands of one connection that need no engine, such as PING.
 #[derive(Debug)]
-pub struct LocalCommands {
-    number: u64,
+pub(super) struct LocalCommands {
+    conn: u64,
     client_registry: Arc<ClientRegistry>,
 }
 
 impl Drop for LocalCommands {
     fn drop(&mut self) {
-        self.client_registry.clients.lock().remove(&self.number);
+        self.client_registry.clients.lock().remove(&self.conn);
     }
 }
 
 impl LocalCommands {
     /// Adds a new connection to the registry of clients.
-    #[must_use]
-    pub fn new(number: u64, address: SocketAddr, client_registry: Arc<ClientRegistry>) -> Self {
+    pub(super) fn new(conn: u64, address: SocketAddr, client_registry: Arc<ClientRegistry>) -> Self {
         let row = ClientRow { address, connected_at_us: clock::now().mono, resp: 2, identity: None };
-        client_registry.clients.lock().insert(number, row);
-        Self { number, client_registry }
+        client_registry.clients.lock().insert(conn, row);
+        Self { conn, client_registry }
     }
 
     fn with_row<R>(&self, change: impl FnOnce(&mut ClientRow) -> R) -> R {
         let mut clients = self.client_registry.clients.lock();
-        change(clients.get_mut(&self.number).expect("a row exists as long as its connection"))
+        change(clients.get_mut(&self.conn).expect("a row exists as long as its connection"))
     }
 
-    /// Runs a command that needs no engine, such as PING. `dialect` is the dialect of the request:
-    /// inline, RESP2 or RESP3.
-    pub fn run(&self, ask: ConnectionCommand, dialect: Dialect) -> LocalReply {
-        let mut new_dialect = None;
-        let reply = match ask {
+    /// Runs a command. HELLO and RESET change `dialect`, beginning with their own reply.
+    pub(super) fn run(&self, command: ConnectionCommand, dialect: &mut Dialect) -> Reply {
+        match command {
             ConnectionCommand::Ping(_) | ConnectionCommand::Echo(_) | ConnectionCommand::Select => {
-                ask.constant_reply().expect("these commands have a constant reply")
+                command.constant_reply().expect("these commands have a constant reply")
             }
             ConnectionCommand::SelectOther => {
                 Reply::error(Code::Err, "DB index is out of range; the only database is 0")
@@ -143,16 +130,15 @@ impl LocalCommands {
                 Reply::error(Code::Err, "AUTH called without any password configured; connect without AUTH")
             }
             ConnectionCommand::Hello { version, name, .. } => {
-                let dialect = match version {
+                *dialect = match version {
                     Some(3) => Dialect::Resp3,
                     Some(_) => Dialect::Resp2,
-                    None if dialect == Dialect::Inline => Dialect::Resp2,
-                    None => dialect,
+                    None if *dialect == Dialect::Inline => Dialect::Resp2,
+                    None => *dialect,
                 };
-                new_dialect = Some(dialect);
-                self.hello(dialect, name)
+                self.hello(*dialect, name)
             }
-            ConnectionCommand::ClientId => Reply::int(self.number),
+            ConnectionCommand::ClientId => Reply::int(self.conn),
             ConnectionCommand::ClientGetName => match self.with_row(|row| row.identity().name.clone()) {
                 name if name.is_empty() => Reply::Nil,
                 name => Reply::Bulk(name),
@@ -164,7 +150,7 @@ impl LocalCommands {
                 let Identity { library, version, .. } = row.identity();
                 set(if attribute.eq_ignore_ascii_case(b"LIB-NAME") { library } else { version }, &value)
             }),
-            ConnectionCommand::ClientInfo => self.with_row(|row| Reply::text(client_line(self.number, row))),
+            ConnectionCommand::ClientInfo => self.with_row(|row| Reply::text(client_line(self.conn, row))),
             ConnectionCommand::ClientList => self.client_list(),
             ConnectionCommand::ClientKill(_) => {
                 Reply::error(Code::Err, "CLIENT KILL needs a text connection")
@@ -181,7 +167,9 @@ impl LocalCommands {
             ConnectionCommand::Time => time(),
             ConnectionCommand::Reset => {
                 self.with_row(|row| row.identity().name.clear());
-                new_dialect = (dialect != Dialect::Inline).then_some(Dialect::Resp2);
+                if *dialect == Dialect::Resp3 {
+                    *dialect = Dialect::Resp2;
+                }
                 Reply::Status("RESET")
             }
             ConnectionCommand::Quit | ConnectionCommand::Unwatch => Reply::OK,
@@ -197,8 +185,7 @@ impl LocalCommands {
             ConnectionCommand::SessionOpen(_) | ConnectionCommand::SessionResume(_) => {
                 Reply::error(Code::Err, "client sessions need the binary protocol; see docs/protocol.md")
             }
-        };
-        LocalReply { reply, dialect: new_dialect }
+        }
     }
 
     fn hello(&self, dialect: Dialect, name: Option<Bytes>) -> Reply {
@@ -213,7 +200,7 @@ impl LocalCommands {
             ("server", Reply::text("redis")),
             ("version", Reply::text(REDIS_VERSION)),
             ("proto", Reply::int(u64::from(proto))),
-            ("id", Reply::int(self.number)),
+            ("id", Reply::int(self.conn)),
             ("mode", Reply::text("standalone")),
             ("role", Reply::text("master")),
             ("modules", Reply::Array(Vec::new())),
@@ -223,19 +210,19 @@ impl LocalCommands {
 
     fn client_list(&self) -> Reply {
         let clients = self.client_registry.clients.lock();
-        let lines: String = clients.iter().map(|(&number, row)| client_line(number, row)).collect();
+        let lines: String = clients.iter().map(|(&conn, row)| client_line(conn, row)).collect();
         Reply::text(lines)
     }
 
     /// Returns the numbers of the connections that a CLIENT KILL must close.
-    pub fn to_kill(&self, kill: &ClientKill) -> Vec<u64> {
+    pub(super) fn to_kill(&self, kill: &ClientKill) -> Vec<u64> {
         let clients = self.client_registry.clients.lock();
-        let matches = |&(&number, row): &(&u64, &ClientRow)| {
-            kill.id.is_none_or(|id| id == number)
+        let matches = |&(&conn, row): &(&u64, &ClientRow)| {
+            kill.id.is_none_or(|id| id == conn)
                 && kill.address.as_ref().is_none_or(|address| *address == row.address.to_string())
-                && (kill.includes_sender || number != self.number)
+                && (kill.includes_sender || conn != self.conn)
         };
-        clients.iter().filter(matches).map(|(&number, _)| number).collect()
+        clients.iter().filter(matches).map(|(&conn, _)| conn).collect()
     }
 
     fn config(&self, patterns: &[Bytes]) -> Reply {
@@ -314,11 +301,11 @@ fn name_text(name: &[u8]) -> &str {
     std::str::from_utf8(name).unwrap_or_default()
 }
 
-fn client_line(number: u64, row: &ClientRow) -> String {
+fn client_line(conn: u64, row: &ClientRow) -> String {
     let age = (clock::now().mono - row.connected_at_us) / 1_000_000;
     let identity = row.identity.as_deref().cloned().unwrap_or_default();
     format!(
-        "id={number} addr={} name={} age={age} db=0 lib-name={} lib-ver={} resp={}\n",
+        "id={conn} addr={} name={} age={age} db=0 lib-name={} lib-ver={} resp={}\n",
         row.address,
         name_text(&identity.name),
         name_text(&identity.library),

@@ -1,7 +1,28 @@
-//! Client connections: their protocols, memory and output.
+//! Client connections.
+//!
+//! `Connection` is the task of one client. It moves requests and replies between these parts:
+//!
+//! | part | job |
+//! |---|---|
+//! | `Socket` | reads and writes bytes |
+//! | `RequestReader` | divides the input into requests |
+//! | `TextSession`, `BinarySession` | interpret requests and encode replies |
+//! | `Pipeline` | holds the unanswered requests, and sends them to the engine |
+//! | `ConnectionMemory` | decides what happens when the memory for clients is full |
 
-pub mod connection;
+mod binary_session;
+mod cached_reads;
+mod connection;
 pub mod listener;
 pub mod local_commands;
-pub mod subscriptions;
-pub mod transaction;
+mod memory;
+mod node_handle;
+mod pipeline;
+mod pipeline_order;
+mod push_messages;
+mod request_reader;
+mod session;
+mod socket;
+mod subscriber_check;
+mod text_session;
+mod transaction;

@@ -17,31 +17,29 @@
 
 use bytes::Bytes;
 use quorate_engine::effect::RequestKind;
-use quorate_protocol::command::{Command, ConnectionCommand, ExecArgs, find, parse};
+use quorate_protocol::command::{Command, ConnectionCommand, ExecArgs, find};
 use quorate_protocol::limits::{MULTI_MAX, REQUEST_MAX, WATCH_MAX};
 use quorate_protocol::live_messages::{LiveCommand, LiveMessage};
 use quorate_protocol::op::{Commands, Multi, Op};
 use quorate_protocol::reply::{Code, Failure, Reply};
 use quorate_protocol::wire::Wire;
 
-use super::connection::error_reply;
+use crate::command_parser::{CommandName, parse_command};
 
 /// The replies to the commands of a transaction that need no shard, such as PING. Each has the
 /// position of its command in the transaction.
 #[derive(Debug, Default, PartialEq)]
-pub struct LocalReplies(Vec<(usize, Reply)>);
+pub(super) struct LocalReplies(Vec<(usize, Reply)>);
 
 impl LocalReplies {
     /// Returns the memory of the replies, in bytes.
-    #[must_use]
-    pub fn weight(&self) -> usize {
+    pub(super) fn weight(&self) -> usize {
         self.0.iter().map(|(_, reply)| 64 + reply.weight()).sum()
     }
 
     /// Adds these replies to the engine's reply to EXEC. Each is inserted at the position of its
     /// command in the transaction.
-    #[must_use]
-    pub fn add_to(self, mut reply: Reply) -> Reply {
+    pub(super) fn add_to(self, mut reply: Reply) -> Reply {
         // The shard replies with an array only if the transaction took effect. Otherwise it replies
         // with Nil (a watched key was changed) or with an error, and nothing is added.
         if let Reply::Array(replies) = &mut reply {
@@ -53,7 +51,7 @@ impl LocalReplies {
 
 /// What the connection must do with a command.
 #[derive(Debug, PartialEq)]
-pub enum TransactionStep {
+pub(super) enum TransactionStep {
     /// Run the command as usual: it does not belong to a transaction.
     PassOn,
     /// Send this reply.
@@ -82,7 +80,7 @@ struct Queue {
 
 /// The transaction of a connection with the text protocol.
 #[derive(Debug, Default)]
-pub struct Transaction {
+pub(super) struct Transaction {
     /// The commands since MULTI; `None` if no transaction is open. Boxed to save memory, because
     /// most connections have no transaction.
     queue: Option<Box<Queue>>,
@@ -94,7 +92,8 @@ pub struct Transaction {
     /// True if a WATCH was refused because it exceeded `WATCH_MAX`. The next EXEC is then refused.
     /// The keys of this WATCH are not stored.
     watch_overflowed: bool,
-    /// True if a WATCH has no reply yet.
+    /// The memory of `watched` and `refused_keys`.
+    key_bytes: usize,
     awaits_watch: bool,
 }
 
@@ -113,8 +112,7 @@ fn request(watched: Vec<(Bytes, u64)>, commands: Vec<Op>, has_messages: bool) ->
 
 /// Returns the request for the engine that runs a transaction and sends its messages. Also returns
 /// the size of the request in bytes.
-#[must_use]
-pub fn engine_request(op: Op, messages: Vec<(usize, LiveMessage)>) -> (RequestKind, usize) {
+pub(super) fn engine_request(op: Op, messages: Vec<(usize, LiveMessage)>) -> (RequestKind, usize) {
     let message_bytes: usize = messages.iter().map(|(_, message)| 64 + message.body.len()).sum();
     let bytes = op.weight() + message_bytes;
     (if messages.is_empty() { RequestKind::Op(op) } else { RequestKind::Exec(op, messages) }, bytes)
@@ -122,11 +120,11 @@ pub fn engine_request(op: Op, messages: Vec<(usize, LiveMessage)>) -> (RequestKi
 
 /// Returns the transaction of a binary EXEC, and the messages of its PUBLISH commands. If the
 /// transaction is empty or refused, returns the reply for the client as `Err`.
-pub fn exec_request(args: &[Bytes]) -> Result<(Op, Vec<(usize, LiveMessage)>), Reply> {
-    let exec = ExecArgs::decode(args).map_err(error_reply)?;
+pub(super) fn exec_request(args: &[Bytes]) -> Result<(Op, Vec<(usize, LiveMessage)>), Reply> {
+    let exec = ExecArgs::decode(args).map_err(|failure| Reply::Error(failure.into()))?;
     let mut queue = Queue::default();
     for (at, words) in exec.commands.into_iter().enumerate() {
-        let added = match parse(words) {
+        let added = match parse_command(CommandName::FirstArgument, words) {
             Ok(Command::Live(LiveCommand::Publish(message))) => queue.add_message(&message),
             command => queue.check(&command).map(|op| queue.commands.push(op)),
         };
@@ -143,33 +141,27 @@ pub fn exec_request(args: &[Bytes]) -> Result<(Op, Vec<(usize, LiveMessage)>), R
 impl Transaction {
     /// Returns true if a WATCH has no reply yet. Then the connection must not decode further
     /// requests.
-    #[must_use]
-    pub fn awaits_watch(&self) -> bool {
+    pub(super) fn awaits_watch(&self) -> bool {
         self.awaits_watch
     }
 
     /// Returns the memory of queued commands and watched keys, in bytes.
-    #[must_use]
-    pub fn held_bytes(&self) -> usize {
+    pub(super) fn held_bytes(&self) -> usize {
         let queued = self.queue.as_ref().filter(|queue| !queue.is_empty());
-        let watched = self.watched.iter().map(|(key, _)| key).chain(&self.refused_keys);
-        queued.map_or(0, |queue| queue.bytes) + watched.map(|key| 64 + key.len()).sum::<usize>()
+        queued.map_or(0, |queue| queue.bytes) + self.key_bytes
     }
 
     /// Returns true if the connection is between MULTI and EXEC.
-    #[must_use]
-    pub fn is_open(&self) -> bool {
+    pub(super) fn is_open(&self) -> bool {
         self.queue.is_some()
     }
 
     /// Decides whether a command runs as usual or belongs to a transaction. The connection calls
     /// this for each command.
-    pub fn handle(&mut self, command: &Result<Command, Failure>) -> TransactionStep {
-        let ask = match command {
-            Ok(Command::Connection(ask)) => Some(ask),
-            _ => None,
-        };
-        match ask {
+    pub(super) fn handle(&mut self, command: &Result<Command, Failure>) -> TransactionStep {
+        let connection_command =
+            if let Ok(Command::Connection(command)) = command { Some(command) } else { None };
+        match connection_command {
             Some(ConnectionCommand::Multi) if self.queue.is_some() => error("MULTI calls can not be nested"),
             Some(ConnectionCommand::Multi) => {
                 self.queue = Some(Box::default());
@@ -213,8 +205,15 @@ impl Transaction {
 
     /// Called when the engine has replied to a WATCH. Stores the versions of the keys for EXEC, and
     /// returns the reply for the client.
-    pub fn watch_replied(&mut self, keys: &[Bytes], reply: Reply) -> Reply {
+    pub(super) fn watch_replied(&mut self, keys: &[Bytes], reply: Reply) -> Reply {
         self.awaits_watch = false;
+        let reply = self.store_versions(keys, reply);
+        let stored = self.watched.iter().map(|(key, _)| key).chain(&self.refused_keys);
+        self.key_bytes = stored.map(|key| 64 + key.len()).sum();
+        reply
+    }
+
+    fn store_versions(&mut self, keys: &[Bytes], reply: Reply) -> Reply {
         let Reply::Array(versions) = reply else {
             self.refused_keys.extend(keys.iter().map(|key| Bytes::copy_from_slice(key)));
             return reply;
@@ -232,9 +231,8 @@ impl Transaction {
 
     fn exec(&mut self) -> TransactionStep {
         let Some(queue) = self.queue.take() else { return error("EXEC without MULTI") };
-        let (watched, refused_keys) =
-            (core::mem::take(&mut self.watched), core::mem::take(&mut self.refused_keys));
-        if core::mem::take(&mut self.watch_overflowed) || !refused_keys.is_empty() {
+        let Self { watched, refused_keys, watch_overflowed, .. } = std::mem::take(self);
+        if watch_overflowed || !refused_keys.is_empty() {
             let text = "Transaction discarded because an earlier WATCH was refused; begin again with WATCH.";
             return TransactionStep::Reply(Reply::error(Code::ExecAbort, text));
         }
@@ -262,24 +260,15 @@ impl Queue {
         let local_reply = match command {
             // As in Redis, it changes nothing: EXEC checks the watched keys before it runs.
             Ok(Command::Connection(ConnectionCommand::Unwatch)) => Some(Reply::OK),
-            Ok(Command::Connection(ask)) => ask.constant_reply(),
+            Ok(Command::Connection(command)) => command.constant_reply(),
             _ => None,
         };
-        if let Some(reply) = local_reply {
-            let at = self.len();
-            return TransactionStep::Reply(match self.count(1, 64 + reply.weight()) {
-                Ok(()) => {
-                    self.local_replies.0.push((at, reply));
-                    Reply::Status("QUEUED")
-                }
-                Err(failure) => {
-                    self.has_error = true;
-                    error_reply(failure)
-                }
-            });
-        }
-        let added = match command {
-            Ok(Command::Live(LiveCommand::Publish(message))) => self.add_message(message),
+        let added = match (local_reply, command) {
+            (Some(reply), _) => {
+                let at = self.len();
+                self.count(1, 64 + reply.weight()).map(|()| self.local_replies.0.push((at, reply)))
+            }
+            (None, Ok(Command::Live(LiveCommand::Publish(message)))) => self.add_message(message),
             _ => self.check(command).map(|op| {
                 // Encoding and decoding the command creates a copy. Without a copy, the command
                 // would keep the whole read buffer in memory.
@@ -291,7 +280,7 @@ impl Queue {
             Ok(()) => Reply::Status("QUEUED"),
             Err(failure) => {
                 self.has_error = true;
-                error_reply(failure)
+                Reply::Error(failure.into())
             }
         })
     }
@@ -348,7 +337,7 @@ mod tests {
 
     fn run(transaction: &mut Transaction, line: &str) -> TransactionStep {
         let words: Vec<Bytes> = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
-        transaction.handle(&parse(&words))
+        transaction.handle(&parse_command(CommandName::FirstArgument, &words))
     }
 
     fn reply(transaction: &mut Transaction, line: &str) -> String {

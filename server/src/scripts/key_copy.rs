@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorate_engine::state::keys::Keys;
 use quorate_engine::state::outcome::Ctx;
-use quorate_protocol::command::{Command, ConnectionCommand, parse};
+use quorate_protocol::command::{Command, ConnectionCommand};
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::LogPos;
 use quorate_protocol::limits::{MANY_MAX, MULTI_MAX, REQUEST_MAX};
@@ -15,6 +15,7 @@ use quorate_protocol::op::{ExpireTime, Expiry, Moment, Op, Set, Ttl, When};
 use quorate_protocol::reply::{Code, Reply};
 
 use crate::clock;
+use crate::command_parser::{CommandName, parse_command};
 
 /// A script can change no further key when all keys of its copy have more than this size.
 const COPY_BYTES_MAX: u64 = 64 << 20;
@@ -108,7 +109,7 @@ impl KeyCopy {
 
     /// Runs a command of the script, and returns its reply.
     pub(super) fn run(&mut self, words: &[Bytes]) -> Reply {
-        match parse(words) {
+        match parse_command(CommandName::FirstArgument, words) {
             Ok(Command::Op(op)) if is_allowed(&op) => self.run_on_keys(op),
             Ok(Command::Connection(ConnectionCommand::Time)) => {
                 let (seconds, micros) = self.time;

@@ -12,16 +12,12 @@ use quorate_protocol::op::shard_of;
 
 const _: () = assert!(SHARDS_MAX < 128, "each shard has a bit");
 
-/// Summarizes the unanswered requests of a connection, to decide whether the cache may answer a
-/// read before them.
-#[derive(Debug, Default)]
+/// A summary of the requests since the pipeline was last empty.
+#[derive(Debug)]
 pub(super) struct PipelineOrder {
-    /// The shards from which unanswered requests read a single key, with one bit for each shard. A
-    /// later read of another shard may overtake these requests.
-    read_shards: u128,
-    /// True if an unanswered request does more than read a single key, for example a write. Then
-    /// the cache must not answer a later read before it.
-    has_other: bool,
+    shards: u16,
+    /// The shards whose keys a read must not take early, with one bit for each shard.
+    barred_shards: u128,
 }
 
 fn shard_bit(key: &[u8], shards: u16) -> u128 {
@@ -29,23 +25,26 @@ fn shard_bit(key: &[u8], shards: u16) -> u128 {
 }
 
 impl PipelineOrder {
-    /// Records that a request was sent to the engine.
-    pub(super) fn add(&mut self, want: &RequestKind, shards: u16) {
-        match want {
-            RequestKind::Op(op) => match op.line() {
-                Some(key) => self.read_shards |= shard_bit(key, shards),
-                None => self.has_other = true,
-            },
-            // The reply to this request is already known, so a later read may overtake it.
-            RequestKind::Answered(_) => {}
-            _ => self.has_other = true,
-        }
+    pub(super) fn new(shards: u16) -> Self {
+        Self { shards, barred_shards: 0 }
     }
 
-    /// Returns true if a read of `key` may be answered before all requests that were recorded with
-    /// `add`.
-    pub(super) fn allows_read(&self, key: &[u8], shards: u16) -> bool {
-        !self.has_other && self.read_shards & shard_bit(key, shards) == 0
+    pub(super) fn clear(&mut self) {
+        self.barred_shards = 0;
+    }
+
+    pub(super) fn add(&mut self, kind: &RequestKind) {
+        self.barred_shards |= match kind {
+            RequestKind::Op(op) => op.line().map_or(u128::MAX, |key| shard_bit(key, self.shards)),
+            // The reply to this request is already known, so a later read may overtake it.
+            RequestKind::Answered(_) => 0,
+            _ => u128::MAX,
+        };
+    }
+
+    /// Returns true if a read of `key` may be answered before all requests that were added.
+    pub(super) fn allows_read(&self, key: &[u8]) -> bool {
+        self.barred_shards & shard_bit(key, self.shards) == 0
     }
 }
 
@@ -60,7 +59,7 @@ mod tests {
     fn add(order: &mut PipelineOrder, line: &str) {
         let words: Vec<Bytes> = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
         let Ok(Command::Op(op)) = parse(&words) else { panic!("{line} is an operation") };
-        order.add(&RequestKind::Op(op), 16);
+        order.add(&RequestKind::Op(op));
     }
 
     #[test]
@@ -68,17 +67,17 @@ mod tests {
         let other =
             (0..).map(|n| n.to_string()).find(|key| shard_bit(key.as_bytes(), 16) != shard_bit(b"k", 16));
         let other = other.expect("each shard has keys");
-        let mut order = PipelineOrder::default();
-        assert!(order.allows_read(b"k", 16));
+        let mut order = PipelineOrder::new(16);
+        assert!(order.allows_read(b"k"));
         add(&mut order, &format!("GET {other}"));
-        order.add(&RequestKind::Answered(Reply::Nil), 16);
-        assert!(order.allows_read(b"k", 16) && !order.allows_read(other.as_bytes(), 16));
+        order.add(&RequestKind::Answered(Reply::Nil));
+        assert!(order.allows_read(b"k") && !order.allows_read(other.as_bytes()));
         add(&mut order, "GET {k}1");
-        assert!(!order.allows_read(b"k", 16));
+        assert!(!order.allows_read(b"k"));
         for write in ["SET k v", "MGET a b", "LOCK l OWNER o", "PUB t m"] {
-            let mut order = PipelineOrder::default();
+            let mut order = PipelineOrder::new(16);
             add(&mut order, write);
-            assert!(!order.allows_read(other.as_bytes(), 16), "{write}");
+            assert!(!order.allows_read(other.as_bytes()), "{write}");
         }
     }
 }

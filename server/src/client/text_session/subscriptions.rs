@@ -21,7 +21,7 @@ use quorate_protocol::resp::Dialect;
 
 /// How the reply to a request changes the subscriptions.
 #[derive(Debug)]
-pub enum SubscriptionChange {
+pub(super) enum SubscriptionChange {
     /// The request is a SUB. If it succeeds, this subscription is added.
     Sub(Subscription),
     /// The request is an UNSUB. If it succeeds, this subscription is removed.
@@ -34,9 +34,8 @@ pub enum SubscriptionChange {
 /// A subscription: the topic, and the consumer group if the client has named one.
 type Subscription = (Bytes, Option<Bytes>);
 
-/// The subscriptions of a connection with the text protocol.
 #[derive(Debug, Default)]
-pub struct Subscriptions {
+pub(super) struct Subscriptions {
     topics: BTreeSet<Subscription>,
     /// The number of SUB commands that have no reply yet.
     pending_subs: usize,
@@ -49,24 +48,17 @@ pub struct Subscriptions {
 }
 
 impl Subscriptions {
-    /// Returns true if the connection may receive messages of topics to which it has subscribed
-    /// (SUB).
-    #[must_use]
-    pub fn may_push(&self) -> bool {
+    /// Returns true if a subscription of SUB may exist.
+    pub(super) fn has_topics(&self) -> bool {
         self.pending_subs > 0 || !self.topics.is_empty()
     }
 
-    /// Returns true if the connection may receive live messages: it has subscribed to a channel
-    /// (SUBSCRIBE).
-    #[must_use]
-    pub fn has_channels(&self) -> bool {
+    /// Returns true if a subscription of SUBSCRIBE or a related command exists.
+    pub(super) fn has_channels(&self) -> bool {
         self.channels != [0, 0]
     }
 
-    /// Returns true if a SUBSCRIBE, an UNSUBSCRIBE or a related command has no reply yet. Then the
-    /// number of channels is not known, and the connection must not decode further requests.
-    #[must_use]
-    pub fn awaits_channels(&self) -> bool {
+    pub(super) fn awaits_channels(&self) -> bool {
         self.awaits_channels
     }
 
@@ -74,8 +66,7 @@ impl Subscriptions {
     /// channels. Returns `None` if the command runs as usual. As in Redis, most commands are
     /// refused on such a connection, and PING has another reply. Otherwise the client could mistake
     /// a message for a reply.
-    #[must_use]
-    pub fn resp2_reply(&self, name: &Bytes, command: &Result<Command, Failure>) -> Option<Reply> {
+    pub(super) fn resp2_reply(&self, name: &Bytes, command: &Result<Command, Failure>) -> Option<Reply> {
         let Ok(command) = command else { return None };
         match command {
             _ if !self.has_channels() => None,
@@ -98,20 +89,20 @@ impl Subscriptions {
 
     /// Records that a request was sent to the engine, and returns how its reply will change the
     /// subscriptions.
-    pub fn request_sent(&mut self, want: &RequestKind) -> Option<Box<SubscriptionChange>> {
+    pub(super) fn request_sent(&mut self, kind: &RequestKind) -> Option<SubscriptionChange> {
         // The names are copied. Without a copy, they would keep the whole read buffer in memory.
         let copy = |name: &Bytes| Bytes::copy_from_slice(name);
-        match want {
+        match kind {
             RequestKind::Op(Op::Sub(sub)) => {
                 self.pending_subs += 1;
-                Some(Box::new(SubscriptionChange::Sub((copy(&sub.topic), sub.group.as_ref().map(copy)))))
+                Some(SubscriptionChange::Sub((copy(&sub.topic), sub.group.as_ref().map(copy))))
             }
             RequestKind::Op(Op::Unsub(op)) => {
-                Some(Box::new(SubscriptionChange::Unsub((copy(&op.topic), op.group.as_ref().map(copy)))))
+                Some(SubscriptionChange::Unsub((copy(&op.topic), op.group.as_ref().map(copy))))
             }
             RequestKind::Live(LiveCommand::Subscribe(channels) | LiveCommand::Unsubscribe(channels)) => {
                 self.awaits_channels = true;
-                Some(Box::new(SubscriptionChange::Channels(channels.kind)))
+                Some(SubscriptionChange::Channels(channels.kind))
             }
             _ => None,
         }
@@ -119,7 +110,7 @@ impl Subscriptions {
 
     /// Updates the subscriptions when the reply to a SUB, SUBSCRIBE or related command arrives.
     /// `change` is the value that `request_sent` has returned for this command.
-    pub fn reply_received(&mut self, change: SubscriptionChange, reply: &Reply) {
+    pub(super) fn reply_received(&mut self, change: SubscriptionChange, reply: &Reply) {
         match (change, reply) {
             (SubscriptionChange::Sub(topic), reply) => {
                 self.pending_subs -= 1;
@@ -150,8 +141,7 @@ impl Subscriptions {
     ///
     /// `dialect` is the dialect of the command. `switches` is true if the connection would change
     /// from inline commands to RESP2 with this command. RESP2 has no push messages.
-    #[must_use]
-    pub fn objection(
+    pub(super) fn refusal(
         &self,
         command: &Result<Command, Failure>,
         dialect: Dialect,
@@ -167,7 +157,7 @@ impl Subscriptions {
             );
             return Some(Reply::error(Code::Err, text));
         }
-        if !self.may_push() {
+        if !self.has_topics() {
             return None;
         }
         let text = match command {
@@ -207,35 +197,35 @@ mod tests {
 
     fn run(subscriptions: &mut Subscriptions, line: &str, reply: &Reply) {
         let change = subscriptions.request_sent(&op(line)).expect("the command changes subscriptions");
-        subscriptions.reply_received(*change, reply);
+        subscriptions.reply_received(change, reply);
     }
 
     #[test]
     fn a_topic_with_unknown_outcome_counts_as_subscribed() {
         let mut all = Subscriptions::default();
         let change = all.request_sent(&op("SUB t")).expect("the command changes subscriptions");
-        assert!(all.may_push(), "the reply to SUB may come at any time");
-        all.reply_received(*change, &Reply::error(Code::ClusterDown, ""));
-        assert!(!all.may_push(), "SUB was refused");
+        assert!(all.has_topics(), "the reply to SUB may come at any time");
+        all.reply_received(change, &Reply::error(Code::ClusterDown, ""));
+        assert!(!all.has_topics(), "SUB was refused");
         run(&mut all, "SUB t", &Reply::error(Code::InDoubt, ""));
-        assert!(all.may_push());
+        assert!(all.has_topics());
         run(&mut all, "SUB t", &Reply::error(Code::ClusterDown, ""));
-        assert!(all.may_push(), "the refusal of the second SUB does not end the first subscription");
+        assert!(all.has_topics(), "the refusal of the second SUB does not end the first subscription");
         run(&mut all, "UNSUB t", &Reply::error(Code::InDoubt, ""));
-        assert!(all.may_push());
+        assert!(all.has_topics());
         run(&mut all, "UNSUB t", &Reply::Int(0));
-        assert!(!all.may_push());
+        assert!(!all.has_topics());
     }
 
     #[test]
     fn the_number_of_subscriptions_is_limited() {
         let mut all = Subscriptions::default();
         (0..SUBSCRIPTIONS_MAX).for_each(|n| run(&mut all, &format!("SUB t{n}"), &Reply::OK));
-        let objection = |line: &str| match op(line) {
-            RequestKind::Op(op) => all.objection(&Ok(Command::Op(op)), Dialect::Resp3, false),
+        let refusal = |line: &str| match op(line) {
+            RequestKind::Op(op) => all.refusal(&Ok(Command::Op(op)), Dialect::Resp3, false),
             _ => None,
         };
-        assert!(objection("SUB another").is_some());
-        assert!(objection("SUB t0").is_none(), "the connection has this subscription already");
+        assert!(refusal("SUB another").is_some());
+        assert!(refusal("SUB t0").is_none(), "the connection has this subscription already");
     }
 }

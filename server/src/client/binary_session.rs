@@ -1,0 +1,175 @@
+//! The binary protocol: requests and replies in frames, with replies in any order.
+//!
+//! Invariants:
+//! - Unanswered requests have different correlation ids. The client chooses the id, and the reply
+//!   repeats it.
+//! - At most `limits::WAITS_MAX` unanswered requests of a connection are blocking, such as LOCK
+//!   WAIT. The limit for all unanswered requests is twice as high. So the client can always send
+//!   other requests, such as UNLOCK.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_engine::effect::RequestKind;
+use quorate_protocol::command::{Command, ConnectionCommand, find, find_number};
+use quorate_protocol::frame::{Frame, RequestFrame};
+use quorate_protocol::limits::WAITS_MAX;
+use quorate_protocol::reply::{Code, Failure, Reply};
+use quorate_protocol::resp::Dialect;
+
+use super::cached_reads::cached_reply;
+use super::node_handle::NodeHandle;
+use super::pipeline::{Pipeline, ReplyOrder, Response};
+use super::push_messages::push_values;
+use super::request_reader::{InvalidRequest, RequestReader, request_bytes};
+use super::session::{Handled, Session, Unanswered};
+use super::transaction::{engine_request, exec_request};
+use crate::command_parser::{CommandName, parse_command};
+use crate::output_queue::Out;
+
+type Correlation = u64;
+
+#[derive(Default)]
+pub(super) struct BinarySession {
+    /// The id that each unanswered request has in the pipeline.
+    request_ids: BTreeMap<Correlation, u64>,
+}
+
+impl Session for BinarySession {
+    type Context = Correlation;
+
+    const REPLY_ORDER: ReplyOrder = ReplyOrder::Any;
+
+    fn handle_next(
+        &mut self,
+        reader: &mut RequestReader,
+        pipeline: &mut Pipeline<Correlation>,
+        node: &NodeHandle,
+    ) -> Result<Handled<Correlation>, InvalidRequest> {
+        let Some(frame) = reader.next_frame(pipeline.blocking_requests() > 0)? else {
+            return Ok(Handled::Incomplete);
+        };
+        let RequestFrame { correlation, opcode, client, after, args } = frame;
+        if self.request_ids.contains_key(&correlation) {
+            let text = "an unanswered request has the same correlation id; use another id";
+            return Err(InvalidRequest(text.to_owned()));
+        }
+        let after = after.and_then(|after| self.request_ids.get(&after).copied());
+        let name = if opcode == 0 { CommandName::FirstArgument } else { CommandName::Opcode(opcode) };
+        let (kind, transaction_bytes) = match exec_args(name, &args).map(exec_request) {
+            Some(Ok((op, messages))) => engine_request(op, messages),
+            Some(Err(reply)) => (RequestKind::Answered(reply), 0),
+            None => (dispatch(parse_command(name, &args), after, pipeline, node), 0),
+        };
+        let reply = match kind {
+            _ if pipeline.blocking_requests() >= WAITS_MAX && pipeline.would_block(&kind, after) => {
+                too_many_blocking()
+            }
+            // Only the engine can hold a reply back until another request is answered.
+            RequestKind::Answered(reply) if after.is_none() => reply,
+            kind => {
+                let bytes = request_bytes(&args).max(transaction_bytes);
+                self.request_ids.insert(correlation, pipeline.push(kind, client, after, bytes, correlation));
+                return Ok(Handled::Pending);
+            }
+        };
+        Ok(Handled::Answered(Response::local(reply, correlation)))
+    }
+
+    fn receive(
+        &mut self,
+        out: Out,
+        pipeline: &mut Pipeline<Correlation>,
+        _: &NodeHandle,
+        output: &mut Vec<u8>,
+    ) -> Option<Response<Correlation>> {
+        match out {
+            Out::Reply(id, reply) => {
+                pipeline.finish(id, reply).inspect(|response| _ = self.request_ids.remove(&response.context))
+            }
+            Out::Push(push) => {
+                Frame::Push { reply: Reply::Array(push_values(push)) }.encode(output);
+                None
+            }
+            _ => None,
+        }
+    }
+
+    fn encode(&mut self, response: Response<Correlation>, _: &NodeHandle, output: &mut Vec<u8>) {
+        Frame::Reply { correlation: response.context, reply: response.reply }.encode(output);
+    }
+
+    /// The error is the last frame, so unanswered requests never get a reply.
+    fn close(
+        &mut self,
+        failure: Failure,
+        _: Unanswered,
+        pipeline: &mut Pipeline<Correlation>,
+        _: &NodeHandle,
+        output: &mut Vec<u8>,
+    ) {
+        Frame::Goodbye { reply: Reply::Error(failure.into()) }.encode(output);
+        pipeline.abandon();
+    }
+}
+
+/// Answers a command if it needs no engine. Otherwise returns the request for the engine.
+fn dispatch(
+    command: Result<Command, Failure>,
+    after: Option<u64>,
+    pipeline: &mut Pipeline<Correlation>,
+    node: &NodeHandle,
+) -> RequestKind {
+    let refuse = |text| RequestKind::Answered(Reply::error(Code::Err, text));
+    match command {
+        Ok(Command::Op(op)) if after.is_some() => RequestKind::Op(op),
+        Ok(Command::Op(op)) => {
+            let cached = cached_reply(&node.shared.read_cache, &op, |key| pipeline.allows_early_read(key));
+            cached.map_or(RequestKind::Op(op), RequestKind::Answered)
+        }
+        Ok(Command::Node(command)) => RequestKind::Node(command),
+        Ok(Command::Live(command)) => RequestKind::Live(command),
+        Ok(Command::Script(_)) => {
+            refuse("scripts need a RESP or inline connection; use a transaction (EXEC) instead")
+        }
+        Ok(Command::Connection(command)) => match command {
+            ConnectionCommand::SessionOpen(shard) => RequestKind::OpenClient(shard),
+            ConnectionCommand::SessionResume(id) => RequestKind::ResumeClient(id),
+            ConnectionCommand::Multi
+            | ConnectionCommand::Exec
+            | ConnectionCommand::Discard
+            | ConnectionCommand::Watch(_)
+            | ConnectionCommand::Unwatch => refuse(
+                "MULTI, DISCARD, WATCH and UNWATCH need a RESP or inline connection; send the whole \
+                 transaction in one EXEC, see \"Transactions\" in docs/protocol.md",
+            ),
+            ConnectionCommand::Reset => {
+                refuse("RESET needs a RESP or inline connection; open a new connection instead")
+            }
+            command => {
+                if command == ConnectionCommand::Quit {
+                    pipeline.close();
+                }
+                RequestKind::Answered(node.local_commands.run(command, &mut Dialect::Resp3))
+            }
+        },
+        Err(failure) => RequestKind::Answered(Reply::Error(failure.into())),
+    }
+}
+
+/// If a request is an EXEC, returns its arguments without the name of the command.
+fn exec_args(name: CommandName, args: &[Bytes]) -> Option<&[Bytes]> {
+    let (spec, args) = match name {
+        CommandName::FirstArgument => (find(args.first()?), &args[1..]),
+        CommandName::Opcode(opcode) => (find_number(opcode), args),
+    };
+    spec.filter(|spec| spec.name == "EXEC").map(|_| args)
+}
+
+fn too_many_blocking() -> Reply {
+    let text = format!(
+        "this connection has {WAITS_MAX} blocking requests, the maximum (LOCK WAIT, FETCH BLOCK, GETV FILL, \
+         and requests AFTER them); wait for a reply, or open another connection"
+    );
+    Reply::error(Code::Busy, text)
+}

@@ -1,0 +1,196 @@
+//! What a connection does when the memory for clients is full.
+//!
+//! A connection charges its `Usage` to the account of all clients (`client_memory.rs`) after each
+//! read and each write, before it waits for anything. If the account is full, and no other
+//! connection must make room, the charge is refused. This is what "there is no memory" means below.
+//!
+//! Invariants:
+//! - If there is no memory for a reply, the client gets an error instead of the reply. Then the
+//!   connection decodes no request until these errors are written.
+//! - If there is no memory for a request, the client gets an error and the connection closes.
+//! - If a client does not read its output, an error message would have to wait behind this output.
+//!   So if there is no memory for push messages, or if other clients need the memory, the
+//!   connection of this client closes without a message.
+
+use quorate_protocol::limits::CLIENT_ALLOWANCE;
+use quorate_protocol::reply::{Code, Reply};
+
+use super::pipeline::{NODE_REPLY_BYTES, RequestClass};
+use crate::client_memory::Account;
+use crate::memory::has_room_for;
+
+/// A few replies up to this size are always allowed, even if there is no memory.
+const SMALL_REPLY_BYTES: usize = 1 << 10;
+
+/// The memory that the parts of a connection hold.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Usage {
+    pub(super) input_bytes: usize,
+    /// Unanswered requests, a transaction and a script.
+    pub(super) request_bytes: usize,
+    pub(super) output_bytes: usize,
+    /// The part of `output_bytes` that was not written to the socket yet.
+    pub(super) unwritten_bytes: usize,
+}
+
+impl Usage {
+    fn has_little_output(self) -> bool {
+        self.unwritten_bytes < CLIENT_ALLOWANCE / 2
+    }
+}
+
+/// What must happen to a connection for which there is no memory.
+#[derive(Debug)]
+pub(super) enum Verdict {
+    Keep,
+    /// Close with this error, if possible after the replies to earlier requests.
+    Refuse(String),
+    /// Close with this error at once.
+    Evict(String),
+    /// Close without a message. The text is for the log.
+    Disconnect(&'static str),
+}
+
+pub(super) struct ConnectionMemory {
+    account: Account,
+    /// The size of the errors in the output that report a lack of memory. They are not charged, so
+    /// that they can be sent although there is no memory.
+    refusal_bytes: usize,
+    is_exhausted: bool,
+}
+
+impl ConnectionMemory {
+    pub(super) fn new(account: Account) -> Self {
+        Self { account, refusal_bytes: 0, is_exhausted: false }
+    }
+
+    fn held_bytes(&self, usage: Usage) -> usize {
+        usage.input_bytes + usage.request_bytes + usage.output_bytes.saturating_sub(self.refusal_bytes)
+    }
+
+    /// Returns false if there is no memory.
+    pub(super) fn charge(&mut self, usage: Usage) -> bool {
+        self.account.charge(self.held_bytes(usage))
+    }
+
+    /// Returns the account, to record the progress of the client.
+    pub(super) fn account(&mut self) -> &mut Account {
+        &mut self.account
+    }
+
+    /// Returns true from a lack of memory for a reply until `output_written`.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.is_exhausted
+    }
+
+    pub(super) fn output_written(&mut self) {
+        (self.refusal_bytes, self.is_exhausted) = (0, false);
+    }
+
+    /// Returns true if there is memory for the small reply to another request.
+    pub(super) fn admit_request(&mut self, usage: Usage) -> bool {
+        self.is_exhausted =
+            !usage.has_little_output() && !self.account.charge(self.held_bytes(usage) + SMALL_REPLY_BYTES);
+        !self.is_exhausted
+    }
+
+    /// Reserves memory to store a reply until the client has read it. If there is none, returns the
+    /// error that the client gets instead.
+    pub(super) fn admit_reply(
+        &mut self,
+        reply: &Reply,
+        class: RequestClass,
+        usage: Usage,
+    ) -> Result<(), Reply> {
+        let weight = reply.weight();
+        let is_little = class == RequestClass::Local || usage.has_little_output();
+        if weight <= SMALL_REPLY_BYTES && is_little {
+            return Ok(());
+        }
+        // To take the reply, the write buffer may have to move to a larger one.
+        let fits_node = has_room_for(usage.output_bytes + weight);
+        let is_urgent = weight <= NODE_REPLY_BYTES && is_little;
+        if (fits_node || is_urgent) && self.account.charge(self.held_bytes(usage) + weight) {
+            return Ok(());
+        }
+        let max = self.account.record_refusal();
+        let text = if fits_node {
+            format!(
+                "no memory for the reply of {weight} bytes: client connections of this node use all {max} \
+                 bytes of client-max-memory; read replies promptly, retry later, or raise client-max-memory"
+            )
+        } else {
+            format!(
+                "no memory for the reply of {weight} bytes: this node has almost no memory left; use another node"
+            )
+        };
+        // In addition to its text, the error needs about 64 bytes of memory.
+        self.refusal_bytes += text.len() + 64;
+        self.is_exhausted = true;
+        let is_harmless = matches!(class, RequestClass::Local | RequestClass::Read);
+        Err(Reply::error(if is_harmless { Code::Busy } else { Code::InDoubt }, text))
+    }
+
+    /// Called when `charge` has failed.
+    pub(super) fn on_refused_charge(&mut self, usage: Usage, is_closing: bool) -> Verdict {
+        if self.account.is_evicted() {
+            return self.on_eviction(usage, is_closing);
+        }
+        let held = self.held_bytes(usage);
+        // The memory for small replies is not reserved in advance, and encoded replies need a
+        // little more than was reserved. So the connection may use slightly more than was reserved.
+        let has_output = usage.unwritten_bytes > CLIENT_ALLOWANCE;
+        let covered = self.account.covered_bytes() + CLIENT_ALLOWANCE;
+        if has_output && held <= covered {
+            return Verdict::Keep;
+        }
+        let max = (!is_closing).then(|| self.account.record_refusal());
+        if has_output && held - usage.input_bytes > covered {
+            log_unread_output(self.account.conn());
+            return Verdict::Disconnect("too much unread output");
+        }
+        let Some(max) = max else { return Verdict::Keep };
+        let advice = if has_output { "read replies while you send requests" } else { "retry later" };
+        Verdict::Refuse(format!(
+            "client connections of this node use all {max} bytes of client-max-memory; {advice}, use \
+             another node, or raise client-max-memory"
+        ))
+    }
+
+    /// Called while the whole node is about to reach its memory limit. Keeps only a connection that
+    /// holds a few complete requests. So an operator can still delete data.
+    pub(super) fn on_critical_memory(&mut self, usage: Usage, has_input: bool, is_closing: bool) -> Verdict {
+        if usage.unwritten_bytes > NODE_REPLY_BYTES {
+            return Verdict::Disconnect("the node has no memory for unread output");
+        }
+        if is_closing || !has_input && self.held_bytes(usage) <= 2 * NODE_REPLY_BYTES {
+            return Verdict::Keep;
+        }
+        self.account.record_refusal();
+        Verdict::Refuse("this node has almost no memory left; retry later, or use another node".to_owned())
+    }
+
+    /// Called when other clients need the memory of this connection. Keeps it only if it uses
+    /// little memory by now.
+    pub(super) fn on_eviction(&mut self, usage: Usage, is_closing: bool) -> Verdict {
+        let held = self.held_bytes(usage);
+        if !self.account.end_eviction(held) {
+            return Verdict::Keep;
+        }
+        tracing::warn!(
+            "closing connection {}: it has held {held} bytes for too long, and other clients need memory",
+            self.account.conn()
+        );
+        if is_closing || usage.unwritten_bytes > CLIENT_ALLOWANCE {
+            return Verdict::Disconnect("other clients need memory");
+        }
+        Verdict::Evict(format!(
+            "this connection has held {held} bytes for too long, and other clients need memory; complete \
+             requests and read replies promptly, or raise client-max-memory"
+        ))
+    }
+}
+
+pub(super) fn log_unread_output(conn: u64) {
+    tracing::warn!("closing connection {conn}: its client does not read its replies or messages");
+}

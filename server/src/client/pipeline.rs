@@ -1,0 +1,341 @@
+//! The unanswered requests of a connection, from `push` to `finish`.
+//!
+//! Invariants:
+//! - The pipeline is full while `PIPELINE_MAX` requests are unanswered, or while they have
+//!   `PIPELINE_BYTES_MAX` bytes together.
+//! - Requests that may have large replies are sent to the engine a few at a time. How many depends
+//!   on the size of the previous replies. So a long pipeline usually needs little memory.
+//! - The engine learns of the connection just before it gets the first request.
+
+use std::collections::VecDeque;
+
+use quorate_engine::effect::{Input, Request, RequestKind};
+use quorate_protocol::command::NodeCommand;
+use quorate_protocol::id::ClientSeq;
+use quorate_protocol::limits::{PIPELINE_BYTES_MAX, PIPELINE_MAX, SNAPSHOT_READ, VALUE_MAX};
+use quorate_protocol::live_messages::LiveCommand;
+use quorate_protocol::op::Op;
+use quorate_protocol::reply::Reply;
+
+use super::pipeline_order::PipelineOrder;
+use crate::aliases::AliasFields;
+use crate::engine_queue::EngineQueue;
+
+/// The pipeline is full while the replies to its requests together may exceed this size.
+const EXPECTED_BYTES_MAX: usize = 2 * VALUE_MAX;
+/// The expected size of a reply that this node creates alone (STATUS, MEMBERS, …).
+pub(super) const NODE_REPLY_BYTES: usize = 16 << 10;
+/// An empty pipeline keeps memory for at most this number of requests.
+const IDLE_CAPACITY: usize = 16;
+
+/// The order in which the engine returns the replies of a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReplyOrder {
+    AsRequested,
+    Any,
+}
+
+/// What a request may have done. This decides which error the client gets if there is no memory for
+/// the reply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RequestClass {
+    /// The connection has created the reply itself.
+    Local,
+    Read,
+    Write,
+    /// The request may have leased messages of a queue.
+    Fetch,
+}
+
+impl RequestClass {
+    fn of(kind: &RequestKind) -> Self {
+        match kind {
+            RequestKind::Answered(_) => Self::Local,
+            RequestKind::Op(Op::Fetch(_)) => Self::Fetch,
+            // GETV FILL is a read that may wait. It does not count as `Read`, because it may give
+            // the client the task to store the missing value.
+            RequestKind::Op(op) if op.is_read() && op.wait_ms() == 0 => Self::Read,
+            RequestKind::Node(command) if !matches!(command, NodeCommand::Snapshot) => Self::Read,
+            _ => Self::Write,
+        }
+    }
+}
+
+/// A reply on its way to the client. `C` is what the session needs to encode it.
+pub(super) struct Response<C> {
+    pub(super) reply: Reply,
+    pub(super) class: RequestClass,
+    pub(super) context: C,
+}
+
+impl<C> Response<C> {
+    pub(super) fn local(reply: Reply, context: C) -> Self {
+        Self { reply, class: RequestClass::Local, context }
+    }
+}
+
+struct PendingRequest<C> {
+    id: u64,
+    bytes: usize,
+    /// 0 if the reply is small or may come late.
+    expected_reply_bytes: usize,
+    is_blocking: bool,
+    class: RequestClass,
+    alias_fields: Option<AliasFields>,
+    context: C,
+}
+
+/// Sums over the unanswered requests.
+#[derive(Default)]
+struct Totals {
+    bytes: usize,
+    expected_reply_bytes: usize,
+    blocking_requests: usize,
+}
+
+pub(super) struct Pipeline<C> {
+    reply_order: ReplyOrder,
+    /// In the order of their ids.
+    pending: VecDeque<PendingRequest<C>>,
+    totals: Totals,
+    order: PipelineOrder,
+    last_id: u64,
+    /// The requests that were not sent to the engine yet.
+    batch: Vec<Request>,
+    batch_bytes: usize,
+    /// The expected size of the next reply that may be large.
+    reply_estimate_bytes: usize,
+    is_known_to_engine: bool,
+    is_closed: bool,
+}
+
+impl<C> Pipeline<C> {
+    pub(super) fn new(reply_order: ReplyOrder, shards: u16) -> Self {
+        Self {
+            reply_order,
+            pending: VecDeque::new(),
+            totals: Totals::default(),
+            order: PipelineOrder::new(shards),
+            last_id: 0,
+            batch: Vec::new(),
+            batch_bytes: 0,
+            reply_estimate_bytes: VALUE_MAX,
+            is_known_to_engine: false,
+            is_closed: false,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.pending.len() >= PIPELINE_MAX
+            || self.totals.bytes >= PIPELINE_BYTES_MAX
+            || self.totals.expected_reply_bytes >= EXPECTED_BYTES_MAX
+    }
+
+    pub(super) fn was_used(&self) -> bool {
+        self.last_id > 0
+    }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        self.totals.bytes
+    }
+
+    pub(super) fn blocking_requests(&self) -> usize {
+        self.totals.blocking_requests
+    }
+
+    /// Returns true if a request may wait, for example for a lock or a message, or if it must run
+    /// `after` such a request.
+    pub(super) fn would_block(&self, kind: &RequestKind, after: Option<u64>) -> bool {
+        matches!(kind, RequestKind::Op(op) if op.wait_ms() > 0)
+            || after.and_then(|id| self.position(id)).is_some_and(|at| self.pending[at].is_blocking)
+    }
+
+    /// Returns true if a reply will come without waiting for a blocking request.
+    pub(super) fn expects_reply(&self) -> bool {
+        match self.reply_order {
+            ReplyOrder::AsRequested => self.pending.front().is_some_and(|first| !first.is_blocking),
+            ReplyOrder::Any => self.pending.len() > self.totals.blocking_requests,
+        }
+    }
+
+    /// Returns true if a read of `key` may take effect before all unanswered requests.
+    pub(super) fn allows_early_read(&self, key: &[u8]) -> bool {
+        self.is_empty() || self.order.allows_read(key)
+    }
+
+    /// Adds a request of `bytes` bytes to the next batch, and returns its id. `finish` returns
+    /// `context` with the reply.
+    pub(super) fn push(
+        &mut self,
+        kind: RequestKind,
+        client: Option<ClientSeq>,
+        after: Option<u64>,
+        bytes: usize,
+        context: C,
+    ) -> u64 {
+        if self.is_empty() {
+            self.order.clear();
+        }
+        self.order.add(&kind);
+        self.last_id += 1;
+        let id = self.last_id;
+        let is_blocking = self.would_block(&kind, after);
+        let is_held_back = self.totals.blocking_requests > 0 && self.reply_order == ReplyOrder::AsRequested;
+        let expected_reply_bytes = match &kind {
+            // Replies that may come late are not counted. Otherwise they could keep other requests,
+            // such as UNLOCK, out of the pipeline for a long time.
+            _ if is_blocking || after.is_some() || is_held_back => 0,
+            RequestKind::Op(op) | RequestKind::Exec(op, _) if op.may_have_large_reply() => {
+                self.reply_estimate_bytes
+            }
+            _ => 0,
+        };
+        let bytes = bytes + local_reply_bytes(&kind);
+        self.totals.bytes += bytes;
+        self.totals.expected_reply_bytes += expected_reply_bytes;
+        self.totals.blocking_requests += usize::from(is_blocking);
+        let (class, alias_fields) = (RequestClass::of(&kind), AliasFields::of(&kind));
+        let request =
+            PendingRequest { id, bytes, expected_reply_bytes, is_blocking, class, alias_fields, context };
+        self.pending.push_back(request);
+        self.batch.push(Request { id, want: kind, client, after });
+        self.batch_bytes += bytes;
+        id
+    }
+
+    pub(super) fn batch_subscribes(&self) -> bool {
+        self.batch.iter().any(|request| {
+            matches!(request.want, RequestKind::Op(Op::Sub(_)) | RequestKind::Live(LiveCommand::Subscribe(_)))
+        })
+    }
+
+    pub(super) fn send_batch(&mut self, conn: u64, engine_queue: &EngineQueue) {
+        if self.batch.is_empty() {
+            return;
+        }
+        if !std::mem::replace(&mut self.is_known_to_engine, true) {
+            let ordered = self.reply_order == ReplyOrder::AsRequested;
+            engine_queue.post(Input::Connected { conn, ordered }, 64);
+        }
+        let requests = std::mem::take(&mut self.batch);
+        engine_queue.post(Input::Requests { conn, requests }, std::mem::take(&mut self.batch_bytes));
+    }
+
+    /// Removes a request that the engine has answered. Returns `None` if it was abandoned.
+    pub(super) fn finish(&mut self, id: u64, mut reply: Reply) -> Option<Response<C>> {
+        let at = self.position(id)?;
+        assert!(
+            at == 0 || self.reply_order == ReplyOrder::Any,
+            "the engine sends replies in the order of the requests"
+        );
+        let request = if at == 0 { self.pending.pop_front() } else { self.pending.remove(at) }?;
+        if self.is_empty() {
+            self.pending.shrink_to(IDLE_CAPACITY);
+        }
+        if let Some(alias_fields) = request.alias_fields {
+            alias_fields.add_to(&mut reply);
+        }
+        self.totals.bytes -= request.bytes;
+        self.totals.expected_reply_bytes -= request.expected_reply_bytes;
+        self.totals.blocking_requests -= usize::from(request.is_blocking);
+        if request.expected_reply_bytes > 0 {
+            self.reply_estimate_bytes = reply.weight().max(self.reply_estimate_bytes / 2).max(1);
+        }
+        Some(Response { reply, class: request.class, context: request.context })
+    }
+
+    fn position(&self, id: u64) -> Option<usize> {
+        if self.pending.front()?.id == id {
+            return Some(0);
+        }
+        self.pending.binary_search_by_key(&id, |request| request.id).ok()
+    }
+
+    /// Accepts no further requests of the client. The connection ends after the last reply.
+    pub(super) fn close(&mut self) {
+        self.is_closed = true;
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_closed
+    }
+
+    /// Stops waiting for the unanswered requests. They may still take effect.
+    pub(super) fn abandon(&mut self) {
+        self.pending.clear();
+        self.totals = Totals::default();
+    }
+
+    /// Tells the engine that the connection has ended.
+    pub(super) fn disconnect(&self, conn: u64, engine_queue: &EngineQueue) {
+        if self.is_known_to_engine {
+            engine_queue.post(Input::Disconnected { conn }, 64);
+        }
+    }
+}
+
+/// Returns the expected size of a reply that this node can create alone and at once, or 0. Such a
+/// reply uses memory while it waits for the replies to earlier requests.
+fn local_reply_bytes(kind: &RequestKind) -> usize {
+    match kind {
+        RequestKind::Answered(reply) => reply.weight(),
+        RequestKind::Node(NodeCommand::SnapshotRead(_)) => SNAPSHOT_READ,
+        RequestKind::Node(_) => NODE_REPLY_BYTES,
+        _ => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use quorate_protocol::command::{Command, parse};
+
+    use super::*;
+
+    fn push(pipeline: &mut Pipeline<&'static str>, line: &'static str, after: Option<u64>) -> u64 {
+        let words: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
+        let Ok(Command::Op(op)) = parse(&words) else { panic!("{line} is an operation") };
+        pipeline.push(RequestKind::Op(op), None, after, line.len(), line)
+    }
+
+    #[test]
+    fn a_blocking_request_delays_only_the_replies_that_must_follow_it() {
+        let mut ordered = Pipeline::new(ReplyOrder::AsRequested, 1);
+        push(&mut ordered, "LOCK l WAIT 5", None);
+        push(&mut ordered, "INCR a", None);
+        assert!(!ordered.expects_reply());
+
+        let mut unordered = Pipeline::new(ReplyOrder::Any, 1);
+        let lock = push(&mut unordered, "LOCK l WAIT 5", None);
+        let free = push(&mut unordered, "INCR a", None);
+        push(&mut unordered, "INCR b", Some(lock));
+        assert!(unordered.expects_reply() && unordered.blocking_requests() == 2);
+        assert_eq!(unordered.finish(free, Reply::Int(1)).unwrap().context, "INCR a");
+        assert!(!unordered.expects_reply());
+    }
+
+    #[test]
+    fn small_replies_let_more_reads_in() {
+        let mut pipeline = Pipeline::new(ReplyOrder::AsRequested, 1);
+        let ids = [(); 2].map(|()| push(&mut pipeline, "GET k", None));
+        assert!(pipeline.is_full());
+        assert!(ids.iter().all(|&id| pipeline.finish(id, Reply::Nil).is_some()));
+        (0..7).for_each(|_| _ = push(&mut pipeline, "GET k", None));
+        assert!(!pipeline.is_full());
+    }
+
+    #[test]
+    fn the_reply_to_an_abandoned_request_is_ignored() {
+        let mut pipeline = Pipeline::new(ReplyOrder::AsRequested, 1);
+        let abandoned = push(&mut pipeline, "LOCK l WAIT 5", None);
+        pipeline.abandon();
+        let later = push(&mut pipeline, "INCR a", None);
+        assert!(pipeline.finish(abandoned, Reply::Nil).is_none());
+        assert!(pipeline.finish(later, Reply::Int(1)).is_some());
+        assert_eq!((pipeline.held_bytes(), pipeline.blocking_requests()), (0, 0));
+    }
+}

@@ -1,0 +1,170 @@
+//! Stores the input of a connection, and divides it into requests.
+//!
+//! Invariants:
+//! - An idle connection has no read buffer.
+//! - The arguments of a request refer to the read buffer and keep the whole buffer in memory. They
+//!   are copied if the buffer is large and has at least twice the size of the arguments.
+
+use std::cell::Cell;
+use std::io;
+
+use bytes::{Buf, Bytes, BytesMut};
+use quorate_protocol::frame::{self, Frame, RequestFrame};
+use quorate_protocol::limits::CLIENT_ALLOWANCE;
+use quorate_protocol::resp::{RequestDecoder, TextRequest};
+
+use super::socket::{READ_BYTES, ReadResult, Socket};
+
+/// If a partly decoded request has more arguments than this, they are copied, so that the buffer
+/// can be freed.
+const SHARED_ARGS_MAX: usize = 8;
+/// If the buffer has less free space than this, and its used part cannot be freed, a new buffer is
+/// allocated before the next read.
+const READ_SPACE_MIN_BYTES: usize = READ_BYTES / 4;
+
+thread_local! {
+    /// An empty buffer for the next connection that reads. The connections of a thread share it,
+    /// because only one of them reads at a time.
+    static SPARE_BUFFER: Cell<BytesMut> = Cell::default();
+}
+
+/// Why the input is no request. The connection sends this text and closes.
+pub(super) struct InvalidRequest(pub(super) String);
+
+#[derive(Default)]
+pub(super) struct RequestReader {
+    buffer: BytesMut,
+    /// The largest length of `buffer` since it was allocated. The buffer keeps this memory after
+    /// its requests were decoded.
+    peak_bytes: usize,
+    text_decoder: RequestDecoder,
+}
+
+impl RequestReader {
+    /// Reads once. The caller must call `shrink` before it waits for anything.
+    pub(super) fn read_from(&mut self, socket: &Socket) -> io::Result<ReadResult> {
+        if self.buffer.capacity() == 0 {
+            self.buffer = SPARE_BUFFER.take();
+        }
+        reserve_read_space(&mut self.buffer);
+        let result = socket.read(&mut self.buffer);
+        self.peak_bytes = self.peak_bytes.max(self.buffer.len());
+        result
+    }
+
+    /// Returns the input that was not decoded yet.
+    pub(super) fn undecoded(&self) -> &[u8] {
+        &self.buffer
+    }
+
+    /// Returns true if `undecoded` begins with a new request.
+    pub(super) fn is_between_requests(&self) -> bool {
+        self.text_decoder.is_between()
+    }
+
+    /// Removes whole requests from the front of `undecoded`.
+    pub(super) fn skip(&mut self, bytes: usize) {
+        self.buffer.advance(bytes);
+    }
+
+    /// Removes the next request, if it is complete. `may_wait` says that the request may stay
+    /// unanswered for a long time, so that it must not refer to the buffer.
+    pub(super) fn next_text(&mut self, may_wait: bool) -> Result<Option<TextRequest>, InvalidRequest> {
+        let decoded = self.text_decoder.decode(&mut self.buffer);
+        let mut request = decoded.map_err(|error| InvalidRequest(error.to_string()))?;
+        if let Some(request) = &mut request {
+            self.detach(&mut request.args, may_wait);
+        }
+        Ok(request)
+    }
+
+    /// Like `next_text`, for the binary protocol.
+    pub(super) fn next_frame(&mut self, may_wait: bool) -> Result<Option<RequestFrame>, InvalidRequest> {
+        match frame::decode(&mut self.buffer) {
+            Ok(None) => Ok(None),
+            Ok(Some(Frame::Request(mut request))) => {
+                self.detach(&mut request.args, may_wait);
+                Ok(Some(request))
+            }
+            Ok(Some(_)) => Err(InvalidRequest("only request frames are accepted".to_owned())),
+            Err(error) => Err(InvalidRequest(error.to_string())),
+        }
+    }
+
+    fn detach(&self, args: &mut [Bytes], may_wait: bool) {
+        let is_small_part = self.peak_bytes > CLIENT_ALLOWANCE
+            && self.peak_bytes >= 2 * args.iter().map(Bytes::len).sum::<usize>();
+        if may_wait || is_small_part {
+            args.iter_mut().for_each(|arg| *arg = Bytes::copy_from_slice(arg));
+        }
+    }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        self.peak_bytes + self.text_decoder.held()
+    }
+
+    /// Drops all input.
+    pub(super) fn clear(&mut self) {
+        self.buffer.clear();
+        self.text_decoder = RequestDecoder::default();
+        self.shrink();
+    }
+
+    /// Gives up the buffer if it is empty, and replaces it if most of its memory is unused.
+    pub(super) fn shrink(&mut self) {
+        self.text_decoder.detach(SHARED_ARGS_MAX);
+        let needed = self.buffer.len() + self.text_decoder.held();
+        if self.peak_bytes > CLIENT_ALLOWANCE && self.peak_bytes >= 2 * needed {
+            self.buffer = BytesMut::from(&self.buffer[..]);
+            self.text_decoder.detach(0);
+            self.peak_bytes = self.buffer.len();
+        }
+        if self.buffer.is_empty() {
+            let buffer = std::mem::take(&mut self.buffer);
+            if self.peak_bytes <= CLIENT_ALLOWANCE {
+                SPARE_BUFFER.set(buffer);
+            }
+            self.peak_bytes = 0;
+        }
+    }
+}
+
+/// Returns the memory of a request with these arguments.
+pub(super) fn request_bytes(args: &[Bytes]) -> usize {
+    args.iter().map(|arg| 32 + arg.len()).sum()
+}
+
+/// Makes space in the buffer for the next read from the socket.
+///
+/// Decoded values may still refer to the buffer. Then a new buffer is allocated only when this one
+/// is almost full. Otherwise each read, however short, would keep a whole buffer in memory.
+fn reserve_read_space(buffer: &mut BytesMut) {
+    let space = buffer.capacity() - buffer.len();
+    if space < READ_BYTES && !buffer.try_reclaim(READ_BYTES) && space < READ_SPACE_MIN_BYTES {
+        buffer.reserve(READ_BYTES);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_data_of_short_reads_shares_buffers() {
+        let (mut buffer, mut stored, mut buffers) = (BytesMut::new(), Vec::new(), 0);
+        for _ in 0..10_000 {
+            let before = buffer.as_ptr() as usize;
+            reserve_read_space(&mut buffer);
+            buffers += usize::from(buffer.as_ptr() as usize != before);
+            buffer.extend_from_slice(b"$1\r\na\r\n");
+            stored.push(buffer.split().freeze());
+        }
+        assert!(
+            buffers <= 10_000 * 7 / (READ_BYTES - READ_SPACE_MIN_BYTES) + 2,
+            "{buffers} buffers for 70 KB"
+        );
+        stored.clear();
+        reserve_read_space(&mut buffer);
+        assert!(buffer.capacity() >= READ_BYTES, "without stored data, the buffer has its full space");
+    }
+}

@@ -1,0 +1,518 @@
+//! The text protocol: RESP and inline commands, with replies in the order of the requests.
+//!
+//! Invariants:
+//! - If an earlier request is unanswered, even the reply to PING passes through the engine, which
+//!   keeps the order.
+//! - When a request changes the dialect (inline, RESP2 or RESP3), the change begins with the reply
+//!   to this request. The dialect never changes to RESP2 while a subscription may exist, because
+//!   RESP2 has no push messages.
+//! - A script and RESET begin when all earlier requests are answered. No later request is handled
+//!   until they are complete.
+
+mod script;
+mod subscriptions;
+mod tracking;
+
+use bytes::Bytes;
+use quorate_engine::effect::RequestKind;
+use quorate_protocol::command::{ClientKill, Command, ConnectionCommand, ScriptCommand};
+use quorate_protocol::op::{Lock, Op};
+use quorate_protocol::peer::Push;
+use quorate_protocol::reply::{Code, Failure, Reply};
+use quorate_protocol::resp::{self, Dialect, TextRequest};
+
+use super::cached_reads::cached_reply;
+use super::node_handle::NodeHandle;
+use super::pipeline::{self, ReplyOrder, RequestClass};
+use super::push_messages::push_values;
+use super::request_reader::{InvalidRequest, RequestReader, request_bytes};
+use super::session::{Handled, Session, Unanswered};
+use super::transaction::{LocalReplies, Transaction, TransactionStep, engine_request};
+use crate::cache::client_tracking::TrackedReply;
+use crate::command_parser::{CommandName, parse_command};
+use crate::output_queue::Out;
+use crate::scripts::{ScriptRun, ScriptStep};
+use script::PendingScript;
+use subscriptions::{SubscriptionChange, Subscriptions};
+use tracking::ClientTracking;
+
+type Pipeline = pipeline::Pipeline<ReplyContext>;
+type Response = pipeline::Response<ReplyContext>;
+
+pub(super) struct ReplyContext {
+    dialect: Dialect,
+    format: ReplyFormat,
+    handler: Option<Box<ReplyHandler>>,
+    tracked_reply: Option<Box<TrackedReply>>,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum ReplyFormat {
+    Plain,
+    /// Nil stands for a missing array, which has a form of its own in RESP2.
+    Exec,
+    /// A byte string is a reply that a script has encoded already.
+    Encoded,
+}
+
+/// What the session does with a reply of the engine before the client gets it.
+enum ReplyHandler {
+    /// Store the versions of these keys for EXEC.
+    Watch(Vec<Bytes>),
+    /// Add the replies to commands such as PING.
+    Exec(LocalReplies),
+    /// Continue the script.
+    Script(ScriptRun),
+    Subscription(SubscriptionChange),
+    /// Continue RESET.
+    Release,
+}
+
+/// How a request is answered.
+enum Action {
+    Reply(Reply),
+    /// Like `Reply`, with a value that the client may cache.
+    ReplyFromCache(Reply, Option<Box<TrackedReply>>),
+    Send(RequestKind),
+    /// Like `Send`, for a request that holds further bytes besides its arguments.
+    SendWith(RequestKind, usize, Box<ReplyHandler>),
+    /// The request is a script or RESET, which `begin_deferred` continues.
+    Defer,
+}
+
+#[derive(Default)]
+pub(super) struct TextSession {
+    /// The dialect after the last request that was handled.
+    request_dialect: Dialect,
+    /// The dialect of the last reply that was written, and so of push messages.
+    output_dialect: Dialect,
+    transaction: Transaction,
+    subscriptions: Subscriptions,
+    tracking: ClientTracking,
+    script: Option<Box<PendingScript>>,
+    is_resetting: bool,
+    /// True from RESET until the client uses locks again. Messages about lost locks (LOCK … NOTIFY)
+    /// then concern a former user of the connection.
+    drops_lost_locks: bool,
+}
+
+impl Session for TextSession {
+    type Context = ReplyContext;
+
+    const REPLY_ORDER: ReplyOrder = ReplyOrder::AsRequested;
+
+    fn handle_next(
+        &mut self,
+        reader: &mut RequestReader,
+        pipeline: &mut Pipeline,
+        node: &NodeHandle,
+    ) -> Result<Handled<ReplyContext>, InvalidRequest> {
+        let Some(request) = reader.next_text(pipeline.blocking_requests() > 0)? else {
+            return Ok(Handled::Incomplete);
+        };
+        let command = parse_command(CommandName::FirstArgument, &request.args);
+        let keeps_caching = tracking::keeps_caching(&command);
+        let action = match self.check_dialect(&request, &command) {
+            Some(reply) => Action::Reply(reply),
+            None => self.dispatch(command, pipeline, node),
+        };
+        let response = self.perform(action, request_bytes(&request.args), pipeline, node);
+        if !keeps_caching && !self.transaction.is_open() {
+            self.tracking.reset_caching();
+        }
+        Ok(response.map_or(Handled::Pending, Handled::Answered))
+    }
+
+    fn receive(
+        &mut self,
+        out: Out,
+        pipeline: &mut Pipeline,
+        node: &NodeHandle,
+        output: &mut Vec<u8>,
+    ) -> Option<Response> {
+        match out {
+            Out::Reply(id, reply) => {
+                let response = self.complete(pipeline.finish(id, reply)?, pipeline, node, output);
+                self.begin_deferred(pipeline, node);
+                return response;
+            }
+            Out::ScriptStep(next) => return self.continue_script(next.0, next.1, pipeline, node),
+            Out::ScriptTurn => self.script.as_mut()?.begin(node),
+            Out::Push(Push::Lost(_)) if self.drops_lost_locks => {}
+            // RESP2 can carry only live messages. The client loses nothing with the others: a queue
+            // message that arrives after UNSUB is delivered again when its lease expires, and the
+            // reply to RENEW tells the client that a lock is lost.
+            Out::Push(push) if !self.output_dialect.has_pushes() && !matches!(push, Push::Live(_)) => {}
+            Out::Push(push) => resp::encode_push(self.output_dialect, &push_values(push), output),
+            Out::Stale(stale) => self.tracking.invalidate(stale, self.output_dialect, output),
+            Out::Close(_) | Out::Kill | Out::ReleaseMemory => {}
+        }
+        None
+    }
+
+    fn encode(&mut self, response: Response, node: &NodeHandle, output: &mut Vec<u8>) {
+        let ReplyContext { dialect, format, tracked_reply, .. } = response.context;
+        self.output_dialect = dialect;
+        match (format, &response.reply) {
+            (ReplyFormat::Exec, Reply::Nil) if dialect == Dialect::Resp2 => {
+                output.extend_from_slice(b"*-1\r\n")
+            }
+            (ReplyFormat::Encoded, Reply::Bulk(bytes)) => output.extend_from_slice(bytes),
+            (_, reply) => resp::encode(dialect, reply, output),
+        }
+        if let Some(tracked_reply) = tracked_reply {
+            self.tracking.track_reply(*tracked_reply, &response.reply, dialect, node, output);
+        }
+    }
+
+    /// If requests are abandoned, the code of the error says that their outcome is unknown.
+    fn close(
+        &mut self,
+        mut failure: Failure,
+        unanswered: Unanswered,
+        pipeline: &mut Pipeline,
+        node: &NodeHandle,
+        output: &mut Vec<u8>,
+    ) {
+        let has_unanswered = !pipeline.is_empty() || self.script.is_some();
+        let script_has_begun = self.script.as_ref().is_some_and(|script| script.has_begun());
+        self.end_script(node);
+        self.transaction = Transaction::default();
+        if unanswered == Unanswered::Abandon || script_has_begun {
+            failure.code = if has_unanswered { Code::InDoubt } else { failure.code };
+            pipeline.abandon();
+        }
+        let reply = Reply::Error(failure.into());
+        if pipeline.is_empty() {
+            resp::encode(self.output_dialect, &reply, output);
+        } else {
+            self.send(RequestKind::Answered(reply), 0, None, pipeline);
+        }
+    }
+
+    fn end(&mut self, node: &NodeHandle) {
+        self.tracking.stop(node);
+        self.end_script(node);
+    }
+
+    fn is_paused(&self) -> bool {
+        self.transaction.awaits_watch()
+            || self.subscriptions.awaits_channels()
+            || self.is_resetting
+            || self.script.is_some()
+    }
+
+    fn owes_reply(&self) -> bool {
+        self.script.is_some()
+    }
+
+    fn is_subscriber(&self) -> bool {
+        self.subscriptions.has_topics() || self.subscriptions.has_channels() || self.tracking.is_on()
+    }
+
+    fn held_bytes(&self) -> usize {
+        self.transaction.held_bytes() + self.script.as_ref().map_or(0, |script| script.held_bytes())
+    }
+
+    fn plain_get_dialect(&self) -> Option<Dialect> {
+        let is_plain =
+            self.request_dialect != Dialect::Inline && !self.is_subscriber() && !self.transaction.is_open();
+        is_plain.then_some(self.request_dialect)
+    }
+}
+
+impl TextSession {
+    /// Changes from inline commands to RESP2 if the client does. Returns the reply if the
+    /// subscriptions of the connection do not let the command run.
+    fn check_dialect(&mut self, request: &TextRequest, command: &Result<Command, Failure>) -> Option<Reply> {
+        let switches = self.request_dialect == Dialect::Inline && !request.inline;
+        let dialect = if switches { Dialect::Resp2 } else { self.request_dialect };
+        if dialect == Dialect::Resp2
+            && let Some(reply) = self.subscriptions.resp2_reply(request.args.first()?, command)
+        {
+            self.request_dialect = dialect;
+            return Some(reply);
+        }
+        let refusal = self.subscriptions.refusal(command, dialect, switches);
+        if refusal.is_none() {
+            self.request_dialect = dialect;
+        }
+        refusal
+    }
+
+    fn dispatch(
+        &mut self,
+        mut command: Result<Command, Failure>,
+        pipeline: &mut Pipeline,
+        node: &NodeHandle,
+    ) -> Action {
+        // This check comes before the transaction stores the command. So it also aborts EXEC.
+        if let Ok(Command::Op(Op::Sub(_) | Op::Lock(Lock { notify: true, .. }))) = command
+            && !self.request_dialect.has_pushes()
+        {
+            let text = "RESP2 cannot carry pushed messages; send HELLO 3 first, or use FETCH BLOCK or LOCK without NOTIFY";
+            command = Err(Failure { code: Code::Err, text: text.to_owned() });
+        }
+        match self.transaction.handle(&command) {
+            TransactionStep::PassOn => {}
+            TransactionStep::Reply(reply) => return Action::Reply(reply),
+            TransactionStep::Request(op, messages, local_replies) => {
+                let (kind, bytes) = engine_request(op, messages);
+                let bytes = bytes + local_replies.weight();
+                return Action::SendWith(kind, bytes, ReplyHandler::Exec(local_replies).into());
+            }
+            TransactionStep::Watch(keys) => {
+                let kind = RequestKind::Op(Op::Versions(keys.clone()));
+                return Action::SendWith(kind, 0, ReplyHandler::Watch(keys).into());
+            }
+        }
+        match command {
+            Ok(Command::Op(op)) => {
+                // With CLIENT TRACKING, the reply must be written at once, because an invalidation
+                // may have to follow it directly.
+                let may_read = |key: &[u8]| {
+                    if self.tracking.is_on() { pipeline.is_empty() } else { pipeline.allows_early_read(key) }
+                };
+                match cached_reply(&node.shared.read_cache, &op, may_read) {
+                    Some(reply) => Action::ReplyFromCache(reply, self.tracking.tracked_reply(&op)),
+                    None => Action::Send(RequestKind::Op(op)),
+                }
+            }
+            Ok(Command::Live(command)) => Action::Send(RequestKind::Live(command)),
+            Ok(Command::Node(command)) => Action::Send(RequestKind::Node(command)),
+            Ok(Command::Script(command)) => self.script_command(command, node),
+            // A connection that has sent nothing to the engine holds nothing there.
+            Ok(Command::Connection(ConnectionCommand::Reset)) if pipeline.was_used() => {
+                (self.is_resetting, self.drops_lost_locks) = (true, true);
+                Action::Defer
+            }
+            Ok(Command::Connection(command)) => {
+                Action::Reply(self.connection_command(command, pipeline, node))
+            }
+            Err(failure) => Action::Reply(Reply::Error(failure.into())),
+        }
+    }
+
+    fn connection_command(
+        &mut self,
+        command: ConnectionCommand,
+        pipeline: &mut Pipeline,
+        node: &NodeHandle,
+    ) -> Reply {
+        match command {
+            ConnectionCommand::Track(command) => self.tracking.run(command, self.request_dialect, node),
+            ConnectionCommand::ClientKill(kill) => kill_clients(&kill, pipeline, node),
+            command => {
+                // After a refused SELECT, the client would go on in database 0.
+                if matches!(command, ConnectionCommand::Quit | ConnectionCommand::SelectOther) {
+                    pipeline.close();
+                }
+                let reply = node.local_commands.run(command, &mut self.request_dialect);
+                if self.request_dialect != Dialect::Resp3 {
+                    self.tracking.stop(node);
+                }
+                reply
+            }
+        }
+    }
+
+    fn script_command(&mut self, command: ScriptCommand, node: &NodeHandle) -> Action {
+        self.script = Some(Box::new(match command {
+            ScriptCommand::Run(eval) => PendingScript::eval(eval, self.request_dialect, node),
+            ScriptCommand::Load(text) => PendingScript::new(ScriptRun::Load(text), None),
+            ScriptCommand::Exists(shas) => PendingScript::new(ScriptRun::Exists(shas), None),
+            ScriptCommand::Flush => {
+                node.shared.scripts.library().clear();
+                return Action::Send(RequestKind::Op(Op::DeleteScripts));
+            }
+        }));
+        Action::Defer
+    }
+
+    /// Returns the reply to a request of `bytes` bytes if it can be written at once.
+    fn perform(
+        &mut self,
+        action: Action,
+        bytes: usize,
+        pipeline: &mut Pipeline,
+        node: &NodeHandle,
+    ) -> Option<Response> {
+        match action {
+            Action::Reply(reply) if pipeline.is_empty() => {
+                return Some(Response::local(reply, self.context(None)));
+            }
+            Action::ReplyFromCache(reply, tracked_reply) if pipeline.is_empty() => {
+                return Some(Response::local(reply, self.context(tracked_reply)));
+            }
+            Action::Reply(reply) | Action::ReplyFromCache(reply, _) => {
+                self.send(RequestKind::Answered(reply), bytes, None, pipeline);
+            }
+            Action::Send(kind) => self.send(kind, bytes, None, pipeline),
+            Action::SendWith(kind, more_bytes, handler) => {
+                self.send(kind, bytes + more_bytes, Some(handler), pipeline)
+            }
+            Action::Defer => self.begin_deferred(pipeline, node),
+        }
+        None
+    }
+
+    fn context(&self, tracked_reply: Option<Box<TrackedReply>>) -> ReplyContext {
+        ReplyContext {
+            dialect: self.request_dialect,
+            format: ReplyFormat::Plain,
+            handler: None,
+            tracked_reply,
+        }
+    }
+
+    fn send(
+        &mut self,
+        kind: RequestKind,
+        bytes: usize,
+        handler: Option<Box<ReplyHandler>>,
+        pipeline: &mut Pipeline,
+    ) {
+        if let RequestKind::Op(op) | RequestKind::Exec(op, _) = &kind {
+            self.drops_lost_locks = self.drops_lost_locks && !may_concern_lost_locks(op);
+        }
+        let change = self.subscriptions.request_sent(&kind);
+        let handler = handler.or_else(|| Some(ReplyHandler::Subscription(change?).into()));
+        let tracked_reply =
+            if let RequestKind::Op(op) = &kind { self.tracking.tracked_reply(op) } else { None };
+        pipeline.push(kind, None, None, bytes, ReplyContext { handler, ..self.context(tracked_reply) });
+    }
+
+    /// Continues a script or RESET if all earlier requests are answered.
+    fn begin_deferred(&mut self, pipeline: &mut Pipeline, node: &NodeHandle) {
+        if !pipeline.is_empty() {
+            return;
+        }
+        if let Some(script) = &mut self.script {
+            script.request_turn(node);
+        } else if self.is_resetting {
+            self.send(RequestKind::Release, 0, Some(ReplyHandler::Release.into()), pipeline);
+        }
+    }
+
+    /// Turns a reply of the engine into the reply for the client, if there is one now.
+    fn complete(
+        &mut self,
+        response: Response,
+        pipeline: &mut Pipeline,
+        node: &NodeHandle,
+        output: &mut Vec<u8>,
+    ) -> Option<Response> {
+        let Response { reply, class, mut context } = response;
+        let Some(handler) = context.handler.take() else { return Some(Response { reply, class, context }) };
+        let reply = match *handler {
+            ReplyHandler::Watch(keys) => self.transaction.watch_replied(&keys, reply),
+            ReplyHandler::Exec(local_replies) => {
+                context.format = ReplyFormat::Exec;
+                local_replies.add_to(reply)
+            }
+            ReplyHandler::Script(run) => {
+                self.script.as_mut()?.resume(run, reply, context.tracked_reply, node);
+                return None;
+            }
+            ReplyHandler::Subscription(change) => {
+                self.subscriptions.reply_received(change, &reply);
+                let Reply::Array(notices) = reply else { return Some(Response { reply, class, context }) };
+                // As in Redis, the reply to SUBSCRIBE is one push message for each channel.
+                self.output_dialect = context.dialect;
+                for notice in notices {
+                    if let Reply::Array(values) = notice {
+                        resp::encode_push(context.dialect, &values, output);
+                    }
+                }
+                return None;
+            }
+            ReplyHandler::Release => return self.finish_reset(reply, pipeline, node),
+        };
+        Some(Response { reply, class, context })
+    }
+
+    /// `released` is the reply of the shards, which were told to release the locks, messages and
+    /// subscriptions of this connection.
+    fn finish_reset(
+        &mut self,
+        released: Reply,
+        pipeline: &mut Pipeline,
+        node: &NodeHandle,
+    ) -> Option<Response> {
+        let reply = match released.failure().map(|failure| failure.code) {
+            // One log entry could not release everything. `begin_deferred` repeats the request.
+            Some(Code::Err) => return None,
+            // The shards release everything when the connection has ended.
+            Some(_) => {
+                pipeline.close();
+                released
+            }
+            None => {
+                self.subscriptions = Subscriptions::default();
+                self.connection_command(ConnectionCommand::Reset, pipeline, node)
+            }
+        };
+        self.is_resetting = false;
+        Some(Response::local(reply, self.context(None)))
+    }
+
+    /// Sends the next request of the script, or returns its reply.
+    fn continue_script(
+        &mut self,
+        run: ScriptRun,
+        step: ScriptStep,
+        pipeline: &mut Pipeline,
+        node: &NodeHandle,
+    ) -> Option<Response> {
+        // The connection may have closed while the script ran.
+        self.script.as_ref()?;
+        let (reply, format) = match step {
+            ScriptStep::Request(kind) => {
+                let op_bytes =
+                    if let RequestKind::Op(op) | RequestKind::Exec(op, _) = &kind { op.weight() } else { 0 };
+                self.send(kind, run.weight() + op_bytes, Some(ReplyHandler::Script(run).into()), pipeline);
+                return None;
+            }
+            ScriptStep::Reply(reply) => (reply, ReplyFormat::Plain),
+            ScriptStep::Encoded(bytes) => (Reply::Bulk(bytes), ReplyFormat::Encoded),
+        };
+        // This reply proves nothing about the keys of the script's last transaction. So a client
+        // with its own cache must drop them.
+        let tracked_reply = self.end_script(node);
+        Some(Response {
+            reply,
+            class: RequestClass::Write,
+            context: ReplyContext { format, ..self.context(tracked_reply) },
+        })
+    }
+
+    fn end_script(&mut self, node: &NodeHandle) -> Option<Box<TrackedReply>> {
+        self.script.take()?.end(node)
+    }
+}
+
+/// Runs CLIENT KILL. If it selects this connection, the connection first sends the reply.
+fn kill_clients(kill: &ClientKill, pipeline: &mut Pipeline, node: &NodeHandle) -> Reply {
+    let killed = node.local_commands.to_kill(kill);
+    for &conn in &killed {
+        if conn == node.conn {
+            pipeline.close();
+        } else {
+            node.shared.output_queues.send(conn, Out::Kill);
+        }
+    }
+    match killed.len() {
+        0 if kill.is_old_form => Reply::error(Code::Err, "No such client"),
+        _ if kill.is_old_form => Reply::OK,
+        count => Reply::int(count as u64),
+    }
+}
+
+/// LOCK, RENEW and DOWNGRADE ask for the message about a lost lock, or move it to their connection.
+fn may_concern_lost_locks(op: &Op) -> bool {
+    match op {
+        Op::Lock(_) | Op::Renew(_) | Op::Downgrade(_) => true,
+        Op::Multi(multi) => multi.commands.0.iter().any(may_concern_lost_locks),
+        _ => false,
+    }
+}
