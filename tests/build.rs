@@ -79,12 +79,12 @@ fn copies(path: &Path, tests: &str, bugs: &[Bug]) -> String {
     println!("cargo:rerun-if-changed={}", path.display());
     let text = fs::read_to_string(path).expect("the server's source is readable");
     let text = text.split(tests).next().unwrap_or_default();
-    // `include!` does not accept `//!` comments, so the copies omit them. They also omit the
-    // submodule `tracked_reply`, because no deliberate bug is in it.
-    let omitted = ["//!", "#[path =", "mod tracked_reply;", "pub use tracked_reply::"];
+    // `include!` does not accept `//!` comments, so the copies omit them. They share the
+    // submodule `tracked_reply` with the original, because no deliberate bug is in it.
+    let omitted = ["//!", "#[path =", "mod tracked_reply;"];
     let code: Vec<&str> =
         text.lines().filter(|line| !omitted.iter().any(|start| line.starts_with(start))).collect();
-    let code = code.join("\n");
+    let code = code.join("\n").replace("pub use tracked_reply::", "use super::client_tracking::");
     let mut modules = String::new();
     for (name, replacements) in bugs {
         let available = replacements.iter().all(|(original, _)| code.matches(original).count() == 1);

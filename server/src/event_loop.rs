@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_engine::effect::{Effect, Effects, Input, Level, Side, TICK};
+use quorate_engine::effect::{Effect, Effects, Input, Level, TICK};
 use quorate_engine::engine::Engine;
 use quorate_engine::journal::{Entry, File, Persist};
 use quorate_protocol::id::{Index, ShardId};
@@ -182,7 +182,7 @@ fn perform(
             Effect::Snapshot { to, frame } => shared.peers.send_snapshot(to, frame),
             Effect::SendPiece { to, at, parts } => shared.peers.send_piece(to, at, parts),
             Effect::ReadPiece { conn, request, parts } => {
-                if !shared.peers.read_piece((conn, request), parts) {
+                if !shared.peers.read_piece(conn, request, parts) {
                     let bytes = Err("too many snapshot reads are in progress".to_owned());
                     shared.engine_queue.post_urgent(Input::PieceRead { conn, request, bytes }, 0);
                 }
@@ -191,8 +191,7 @@ fn perform(
                 sends = true;
                 shared.peers.send_raft(to, frame);
             }
-            Effect::Link { peer, side: Side::Opener, frame } => shared.peers.send_forward(peer, frame),
-            Effect::Link { peer, side: Side::Reached, frame } => shared.peers.send_back(peer, frame),
+            Effect::Link { peer, side, frame } => shared.peers.send_link(peer, side, frame),
             Effect::Reply { conn, request, reply } => {
                 shared.output_queues.add(conn, Out::Reply(request, reply), &mut touched);
             }

@@ -50,6 +50,7 @@ use quorate_protocol::command::Tracks;
 use quorate_protocol::id::ShardId;
 use quorate_protocol::limits::{SHARDS, TRACKED_MAX};
 use quorate_protocol::op::shard_of;
+use quorate_protocol::reply::Reply;
 
 pub use tracked_reply::TrackedReply;
 
@@ -233,6 +234,31 @@ impl Tracking {
 
     fn stripe_of(&self, shard: ShardId) -> Option<&Mutex<Stripe>> {
         self.stripes.get(shard.slot())
+    }
+
+    /// Records which keys of a reply the client now caches. The connection must have written the
+    /// reply to its output before.
+    ///
+    /// Returns the keys that the client must not cache. The connection must send an invalidation
+    /// for them directly after the reply. Invalidations for other connections are added to
+    /// `pushes`.
+    #[must_use]
+    pub fn track_reply(
+        &self,
+        read_cache: &ReadCache,
+        (conn, tracks): (u64, &Tracks),
+        tracked: TrackedReply,
+        reply: &Reply,
+        now: u64,
+        pushes: &mut Pushes,
+    ) -> Vec<Bytes> {
+        if tracks.broadcast {
+            let mut stale =
+                tracked.stale_keys(reply, |key, value| read_cache.valid_until(key, value, now).is_some());
+            stale.retain(|key| tracks.covers(key));
+            return stale;
+        }
+        tracked.stale_keys(reply, |key, value| self.keep(read_cache, conn, key, value, now, pushes))
     }
 
     /// Adds a connection to the readers of a key, if the key still has the value that the client

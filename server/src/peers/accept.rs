@@ -12,13 +12,13 @@ use quorate_protocol::wire::Wire;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use super::Peers;
 use super::channels::{receive_raft, receive_snapshots, run_link};
 use super::dial::REDIAL_DELAYS;
 use super::framing::{ReadError, configure_socket, read_frame, write_frame};
-use super::handshake::{HELLO_BYTES_MAX, LocalNode, RemoteNode};
+use super::handshake::{HANDSHAKE_TIMEOUT, HELLO_BYTES_MAX, LocalNode, RemoteNode};
+use super::join;
 use super::log_throttle::WarningKind;
-use super::{HANDSHAKE_TIMEOUT, join};
+use super::state::Peers;
 use crate::connection_limit::ConnectionLimit;
 
 /// Accepts up to `max` connections of other nodes at a time, as long as the process runs.

@@ -19,10 +19,10 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
 use tokio::time::timeout;
 
-use super::Peers;
 use super::framing::{read_frames, write_all, write_frames, write_raft_frames};
 use super::log_throttle::WarningKind;
-use super::{BoundedQueue, LinkQueue, RaftQueue, SnapshotQueue};
+use super::send_queue::BoundedQueue;
+use super::state::{LinkQueue, Peers, RaftQueue, SnapshotQueue};
 use crate::engine_queue::Room;
 
 /// The connection for snapshot transfers is closed if no frame is sent on it for this time.

@@ -13,10 +13,10 @@ use quorate_protocol::limits::SNAPSHOT_OUTPUT_MAX;
 use quorate_protocol::peer::Channel;
 use tokio_util::sync::CancellationToken;
 
-use super::Peers;
 use super::channels::{run_link, send_raft, send_snapshots};
 use super::handshake::{LocalNode, RemoteNode, open_channel};
-use super::{BoundedQueue, SnapshotQueue};
+use super::send_queue::BoundedQueue;
+use super::state::{Peers, SnapshotQueue};
 
 /// The delay before this node connects to a peer again: its first value, and its maximum after
 /// repeated failures.

@@ -19,8 +19,10 @@ use tokio::time::timeout;
 use super::address_book::other_directory;
 use super::framing::{ReadError, configure_socket, read_frame, write_frame};
 use super::resolver::Resolver;
-use super::{HANDSHAKE_TIMEOUT, Peers};
+use super::state::Peers;
 
+/// Time limit for the handshake on an open connection.
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum size of the first frame in each direction. A longer frame is rejected, because it cannot
 /// come from a node.
 pub(super) const HELLO_BYTES_MAX: usize = 4096;

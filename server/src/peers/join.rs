@@ -18,9 +18,9 @@ use quorate_protocol::peer::{Join, Joined, Opening, Welcome};
 use quorate_protocol::reply::{Code, Reply};
 use tokio::time::timeout;
 
-use super::Peers;
 use super::handshake::{GreetingFailure, LocalNode, greet};
 use super::resolver::Resolver;
+use super::state::Peers;
 use crate::clock;
 use crate::output_queue::{Out, OutputQueue};
 

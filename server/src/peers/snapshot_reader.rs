@@ -16,60 +16,19 @@ use bytes::Bytes;
 use quorate_engine::effect::Input;
 use quorate_engine::journal::FilePart;
 use quorate_protocol::id::NodeId;
-use quorate_protocol::peer::{SnapshotAt, SnapshotFrame, SnapshotPiece};
+use quorate_protocol::peer::{SnapshotFrame, SnapshotPiece};
 use tokio::sync::Semaphore;
 
-use super::Peers;
 use super::log_throttle::WarningKind;
-use super::send_queue::BoundedQueue;
+use super::state::{Peers, PieceRequest, Requester};
 use crate::storage::if_exists;
 
 /// The maximum number of reads that run at the same time.
 const CONCURRENT_READS_MAX: usize = 2;
-/// If this number of reads is pending, further requests are dropped.
-const PENDING_READS_MAX: usize = 256;
-/// The node or client that has requested a piece (a byte range of a snapshot file).
-#[derive(Debug, Clone, Copy)]
-enum Requester {
-    /// Another node, and the position of the byte range in the snapshot.
-    Node(NodeId, SnapshotAt),
-    /// The number of a client's connection, and the number of the request on this connection.
-    Client(u64, u64),
-}
-
-#[derive(Debug)]
-struct PieceRequest {
-    to: Requester,
-    parts: Vec<FilePart>,
-}
-
-/// The requests for pieces (byte ranges of snapshot files) that were not read yet.
-#[derive(Debug)]
-pub(super) struct PieceQueue(BoundedQueue<PieceRequest>);
-
-impl Default for PieceQueue {
-    fn default() -> Self {
-        Self(BoundedQueue::new(PENDING_READS_MAX))
-    }
-}
-
-impl PieceQueue {
-    /// Requests a piece (a byte range of a snapshot file) for another node. If the queue is full,
-    /// the request is dropped, because the other node repeats it.
-    pub(super) fn send(&self, to: NodeId, at: SnapshotAt, parts: Vec<FilePart>) {
-        self.0.push(PieceRequest { to: Requester::Node(to, at), parts }, 1);
-    }
-
-    /// Requests a piece (a byte range of a snapshot file) for a client. Returns false if the queue
-    /// is full.
-    pub(super) fn read(&self, (conn, request): (u64, u64), parts: Vec<FilePart>) -> bool {
-        self.0.push(PieceRequest { to: Requester::Client(conn, request), parts }, 1)
-    }
-}
 
 fn deliver(peers: &Peers, to: Requester, read: io::Result<Option<Bytes>>) {
     match (to, read) {
-        (Requester::Client(conn, request), read) => {
+        (Requester::Client { conn, request }, read) => {
             let weight = read.as_ref().map_or(0, |bytes| bytes.as_ref().map_or(0, Bytes::len));
             let bytes = read.map_err(|error| error.to_string());
             peers.engine_queue.post_urgent(Input::PieceRead { conn, request, bytes }, weight);
@@ -85,11 +44,11 @@ fn deliver(peers: &Peers, to: Requester, read: io::Result<Option<Bytes>>) {
     }
 }
 
-/// Reads the requested pieces (byte ranges of the snapshot files in `dir`) and delivers them to
+/// Reads the requested pieces of the snapshot files in `dir`, and delivers them to
 /// nodes and clients. Runs as long as the process.
 pub async fn read_pieces(dir: PathBuf, peers: Arc<Peers>) {
     let readers = Arc::new(Semaphore::new(CONCURRENT_READS_MAX));
-    while let Some(requests) = peers.pieces.0.take().await {
+    while let Some(requests) = peers.pieces.take().await {
         for PieceRequest { to, parts } in requests {
             let Ok(permit) = Arc::clone(&readers).acquire_owned().await else { return };
             let (dir, peers) = (dir.clone(), Arc::clone(&peers));

@@ -1,17 +1,24 @@
 //! Tests of the connections between nodes, on loopback. The nodes have no engine: the tests check
 //! when they connect, refuse each other and disconnect.
 
-use quorate_engine::effect::{Input, MemberList};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_engine::effect::{Input, MemberList, Side};
 use quorate_engine::journal::{File, FilePart, Meta};
 use quorate_protocol::feature_level::NodeLevels;
-use quorate_protocol::id::{Boot, ClusterId, Identity, ShardId};
+use quorate_protocol::id::{Boot, ClusterId, Identity, NodeId, ShardId};
 use quorate_protocol::members::{Member, MemberStanding};
-use quorate_protocol::peer::{Channel, Greeting, Hello, Join, Opening, PEER_VERSION, SnapshotPiece, Welcome};
+use quorate_protocol::peer::{
+    Channel, Greeting, Hello, Join, Opening, PEER_VERSION, SnapshotAt, SnapshotFrame, SnapshotPiece, Welcome,
+};
 use quorate_protocol::wire::Wire;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::framing::{put_frame, read_frame};
+use super::log_throttle::WarningKind;
 use super::*;
 use crate::engine_queue::TurnInputs;
 

@@ -10,7 +10,8 @@ use std::thread;
 use parking_lot::Mutex;
 use quorate_protocol::reply::{Code, Reply};
 
-use super::{ScriptLibrary, ScriptRun, ScriptStep, failed};
+use super::library::ScriptLibrary;
+use super::run::{ScriptRun, ScriptStep, failed};
 
 /// The stack of the thread. The interpreter limits the depth of its recursions: 1,000 levels in the
 /// compiler, and 200 calls through its libraries. Only the used part takes memory.

@@ -15,8 +15,6 @@ use quorate_protocol::command::Tracks;
 use quorate_protocol::op::{Done, Op};
 use quorate_protocol::reply::Reply;
 
-use super::{Pushes, ReadCache, Tracking};
-
 /// The keys of a request of a client with CLIENT TRACKING. The reply decides which of them the
 /// client may cache.
 #[derive(Debug, Default)]
@@ -57,6 +55,32 @@ impl TrackedReply {
         let is_empty =
             tracked.values.is_empty() && tracked.other_reads.is_empty() && tracked.writes.is_empty();
         (!is_empty).then(|| Box::new(tracked))
+    }
+
+    /// Returns the keys that the client must not cache after `reply`. `may_cache` decides for each
+    /// key whose value is in the reply.
+    pub(crate) fn stale_keys(
+        self,
+        reply: &Reply,
+        mut may_cache: impl FnMut(&Bytes, Option<&Bytes>) -> bool,
+    ) -> Vec<Bytes> {
+        let mut stale = self.other_reads;
+        stale.extend(unproven_keys(self.writes, self.is_transaction, reply));
+        let values = if let Reply::Array(values) = reply { &values[..] } else { std::slice::from_ref(reply) };
+        for (key, value) in self.values.into_iter().zip(values) {
+            let value = match value {
+                Reply::Bulk(value) => Some(value),
+                Reply::Nil => None,
+                // An error contains no value that the client could cache.
+                _ => continue,
+            };
+            if !may_cache(&key, value) {
+                stale.push(key);
+            }
+        }
+        stale.sort_unstable();
+        stale.dedup();
+        stale
     }
 
     fn add_writes(&mut self, op: &Op) {
@@ -106,50 +130,4 @@ fn unproven_keys(
         let is_proven = replies.get(at).is_some_and(|reply| done.is_said_by(reply));
         if is_proven { Vec::new() } else { keys }
     })
-}
-
-impl Tracking {
-    /// Records which keys of a reply the client now caches. The connection must have written the
-    /// reply to its output before.
-    ///
-    /// Returns the keys that the client must not cache. The connection must send an invalidation
-    /// for them directly after the reply. Invalidations for other connections are added to
-    /// `pushes`.
-    #[must_use]
-    pub fn track_reply(
-        &self,
-        read_cache: &ReadCache,
-        (conn, tracks): (u64, &Tracks),
-        tracked: TrackedReply,
-        reply: &Reply,
-        now: u64,
-        pushes: &mut Pushes,
-    ) -> Vec<Bytes> {
-        let mut stale = tracked.other_reads;
-        stale.extend(unproven_keys(tracked.writes, tracked.is_transaction, reply));
-        let single = std::slice::from_ref(reply);
-        let values = if let Reply::Array(values) = reply { &values[..] } else { single };
-        for (key, value) in tracked.values.into_iter().zip(values) {
-            let value = match value {
-                Reply::Bulk(value) => Some(value),
-                Reply::Nil => None,
-                // An error contains no value that the client could cache.
-                _ => continue,
-            };
-            let may_cache = if tracks.broadcast {
-                read_cache.valid_until(&key, value, now).is_some()
-            } else {
-                self.keep(read_cache, conn, &key, value, now, pushes)
-            };
-            if !may_cache {
-                stale.push(key);
-            }
-        }
-        if tracks.broadcast {
-            stale.retain(|key| tracks.covers(key));
-        }
-        stale.sort_unstable();
-        stale.dedup();
-        stale
-    }
 }
