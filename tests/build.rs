@@ -34,8 +34,8 @@ const READ_CACHE_BUGS: [Bug; 3] = [
                 "let generation = lease.generation.load(Ordering::Acquire);",
             ),
             (
-                "let valid = lease.generation.load(Ordering::Acquire) == line.generation;",
-                "let until = lease.until.load(Ordering::Acquire); let valid = generation == line.generation;",
+                "let valid = lease.generation.load(Ordering::Acquire) == cached.generation;",
+                "let until = lease.until.load(Ordering::Acquire); let valid = generation == cached.generation;",
             ),
         ],
     ),

@@ -64,11 +64,11 @@ fn fill(read_cache: &ReadCache, key: Bytes) {
     read_cache.apply(fill, &mut Vec::new());
 }
 
-/// Creates a read cache with space for the given number of lines (cached keys).
-fn read_cache(lines: usize) -> ReadCache {
+/// Creates a read cache with space for the given number of keys.
+fn read_cache(capacity: usize) -> ReadCache {
     let probe = ReadCache::new(1, 1 << 20);
     fill(&probe, key(0));
-    let read_cache = ReadCache::new(1, lines * probe.counts().bytes);
+    let read_cache = ReadCache::new(1, capacity * probe.counts().bytes);
     read_cache.apply(CacheEffect::Lease { shard: SHARD, generation: 1, until: u64::MAX }, &mut Vec::new());
     read_cache
 }
@@ -76,13 +76,13 @@ fn read_cache(lines: usize) -> ReadCache {
 /// Returns the number of hits per 1000 requests. If `scan_every` is not 0, a scan runs after every
 /// `scan_every` requests. A scan fills the whole cache with keys that are never requested again.
 /// This shows how much scans lower the hit ratio.
-fn ratio(sums: &[f64], lines: usize, scan_every: usize) -> u64 {
-    let (read_cache, mut rng) = (read_cache(lines), Rng(7));
+fn ratio(sums: &[f64], capacity: usize, scan_every: usize) -> u64 {
+    let (read_cache, mut rng) = (read_cache(capacity), Rng(7));
     let (mut hits, mut counted) = (0, 0);
     let mut next_scanned = KEYS;
     for n in 0..REQUESTS {
         if scan_every > 0 && n % scan_every == scan_every - 1 {
-            for _ in 0..lines {
+            for _ in 0..capacity {
                 fill(&read_cache, key(next_scanned));
                 next_scanned += 1;
             }
@@ -108,13 +108,13 @@ fn main() {
     println!("| trace | cached keys | hits | hits if the most popular keys are always cached |");
     println!("|---|---|---|---|");
     for (s, sums) in [(0.99, zipf(0.99)), (0.7, zipf(0.7))] {
-        for lines in [KEYS / 10, KEYS / 100] {
-            let best = sums[lines - 1] * 1000.0;
+        for capacity in [KEYS / 10, KEYS / 100] {
+            let best = sums[capacity - 1] * 1000.0;
             for (scan, scan_every) in
                 [("", 0), (", a scan every 10 × cached keys", 10), (", a scan every 3 × cached keys", 3)]
             {
-                let hits = ratio(&sums, lines, scan_every * lines);
-                println!("| zipfian {s}{scan} | {lines} | {hits} | {best:.0} |");
+                let hits = ratio(&sums, capacity, scan_every * capacity);
+                println!("| zipfian {s}{scan} | {capacity} | {hits} | {best:.0} |");
             }
         }
     }

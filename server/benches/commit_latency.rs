@@ -35,12 +35,12 @@ fn commits(c: &mut Criterion) {
     let (dir, _, journal) = DataDir::open(&path, &founding).expect("the directory can be created");
     let (sender, durable) = channel();
     let thread = StorageThreads::start(dir, journal, Durable(sender));
-    let row = ReplicaRecord {
+    let record = ReplicaRecord {
         hard: HardState { term: 1, ..HardState::default() },
         standing: Standing::Whole,
         ..ReplicaRecord::default()
     };
-    let mut batch = Persist { seq: 1, rows: vec![(ShardId(1), row)], ..Persist::default() };
+    let mut batch = Persist { seq: 1, rows: vec![(ShardId(1), record)], ..Persist::default() };
     let mut index = 0;
     for size in [128, 4096, 65_536] {
         c.bench_function(&format!("commit of {size} B"), |b| {

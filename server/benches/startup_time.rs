@@ -53,8 +53,8 @@ fn fill(path: &Path, size: usize) {
     let thread = StorageThreads::start(dir, journal, durable.clone());
     let shards = (0..=16).map(ShardId);
     let hard = HardState { term: 1, ..HardState::default() };
-    let row = ReplicaRecord { hard, standing: Standing::Whole, ..ReplicaRecord::default() };
-    let rows = shards.map(|shard| (shard, row.clone())).collect();
+    let record = ReplicaRecord { hard, standing: Standing::Whole, ..ReplicaRecord::default() };
+    let rows = shards.map(|shard| (shard, record.clone())).collect();
     thread.submit(Persist { seq: 1, rows, ..Persist::default() });
     let each = (1 << 20) / size;
     for (seq, first) in (2..).zip((0..JOURNAL_BYTES / size).step_by(each)) {

@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use quorate_protocol::limits::{CLIENT_ALLOWANCE, CLIENT_PATIENCE, CLIENT_STALL};
 
 use crate::clock;
-use crate::output_queue::{Out, OutputQueue};
+use crate::output_queue::{Output, OutputQueue};
 
 /// A charge is a multiple of this number of bytes.
 const CHARGE_STEP_BYTES: usize = CLIENT_ALLOWANCE;
@@ -150,7 +150,7 @@ impl Charges {
         });
         let Some(last) = last else { return false };
         for holder in faults[..=last].iter().filter_map(|(_, conn, _)| self.remove(*conn)) {
-            holder.output_queue.add(Out::ReleaseMemory);
+            holder.output_queue.add(Output::ReleaseMemory);
             holder.output_queue.wake();
         }
         true

@@ -21,14 +21,11 @@ use quorate_engine::effect::Input;
 use quorate_protocol::limits::{ENGINE_QUEUE_BYTES_MAX, ENGINE_QUEUE_REQUESTS_MAX};
 use tokio::sync::Notify;
 
-/// In one turn (one round of the event loop), the engine takes at most this number of inputs from
-/// the channel for requests.
+/// A turn takes at most this number of inputs from the work channel.
 const TURN_INPUTS_MAX: usize = 256;
-/// When the engine has taken this number of client requests in one turn (one round of the event
-/// loop), it takes no more in this turn. The engine needs about 1 ms for this number of requests.
+/// A turn takes no further work after this number of client requests. They need about 1 ms.
 const TURN_REQUESTS_MAX: usize = 256;
-/// When the engine has taken requests of this total size in one turn (one round of the event loop),
-/// it takes no more in this turn.
+/// A turn takes no further work after requests of this total size.
 const TURN_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug, Default)]
@@ -52,15 +49,14 @@ impl Channels {
         self.requests >= ENGINE_QUEUE_REQUESTS_MAX || self.bytes + self.urgent_bytes >= self.bytes_max()
     }
 
-    fn has_room(&self, channel: Room) -> bool {
+    fn has_room(&self, channel: Priority) -> bool {
         match channel {
-            Room::Work => !self.are_full(),
-            Room::Urgent => self.urgent_bytes < self.bytes_max(),
+            Priority::Work => !self.are_full(),
+            Priority::Urgent => self.urgent_bytes < self.bytes_max(),
         }
     }
 
-    /// Moves the oldest inputs of the work channel (the one for requests) to `inputs`, as many as
-    /// one turn of the engine may take.
+    /// Moves the oldest inputs of the work channel to `inputs`, as many as one turn may take.
     fn take_work(&mut self, inputs: &mut Vec<Input>) {
         let (mut requests, mut bytes) = (0, 0);
         let enough = self.work.iter().take(TURN_INPUTS_MAX).position(|(input, weight)| {
@@ -82,13 +78,12 @@ fn requests_in(input: &Input) -> usize {
     if let Input::Requests { requests, .. } = input { requests.len() } else { 0 }
 }
 
-/// Names one of the two channels of the queue. `EngineQueue::room` waits until this channel has
-/// space.
+/// One of the two channels of the queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Room {
-    /// The channel for requests of clients and other nodes.
+pub enum Priority {
+    /// Requests of clients and other nodes.
     Work,
-    /// The channel for urgent inputs, such as Raft frames.
+    /// Raft frames, and events of the disk.
     Urgent,
 }
 
@@ -96,14 +91,14 @@ pub enum Room {
 #[derive(Debug, Default)]
 pub struct EngineQueue {
     channels: Mutex<Channels>,
-    news: Notify,
-    room: Notify,
-    /// True if the channel for requests is full. Tasks check this flag before each read from a
+    input_notify: Notify,
+    room_notify: Notify,
+    /// True if the work channel is full. Tasks check this flag before each read from a
     /// socket, because the check locks no mutex.
     full: AtomicBool,
 }
 
-/// The inputs that the engine gets in one turn (one round of the event loop).
+/// The inputs that the engine gets in one turn.
 #[derive(Debug, Default)]
 pub struct TurnInputs {
     /// The inputs in the order in which the engine must process them.
@@ -124,11 +119,11 @@ impl EngineQueue {
         channels.urgent.push(input);
         channels.urgent_bytes += weight;
         drop(channels);
-        self.news.notify_one();
+        self.input_notify.notify_one();
     }
 
-    /// Adds an input of `weight` bytes to the channel for requests, even if the channel is full.
-    /// Tasks that read requests from sockets wait for space before they read (`room`).
+    /// Adds an input of `weight` bytes to the work channel, even if the channel is full.
+    /// Tasks that read requests from sockets wait for space before they read (`wait_for_room`).
     pub fn post(&self, input: Input, weight: usize) {
         let mut channels = self.channels.lock();
         channels.requests += requests_in(&input);
@@ -136,16 +131,16 @@ impl EngineQueue {
         channels.work.push_back((input, weight));
         self.full.store(channels.are_full(), Ordering::Relaxed);
         drop(channels);
-        self.news.notify_one();
+        self.input_notify.notify_one();
     }
 
     /// Waits until the given channel has space.
-    pub async fn room(&self, channel: Room) {
-        if channel == Room::Work && !self.is_full() {
+    pub async fn wait_for_room(&self, channel: Priority) {
+        if channel == Priority::Work && !self.is_full() {
             return;
         }
         loop {
-            let notified = self.room.notified();
+            let notified = self.room_notify.notified();
             if self.channels.lock().has_room(channel) {
                 return;
             }
@@ -153,7 +148,7 @@ impl EngineQueue {
         }
     }
 
-    /// Returns true if the channel for requests is full. Then the caller must not read requests
+    /// Returns true if the work channel is full. Then the caller must not read requests
     /// from a socket.
     #[must_use]
     pub fn is_full(&self) -> bool {
@@ -163,20 +158,20 @@ impl EngineQueue {
     /// Tells the event loop to stop.
     pub fn stop(&self) {
         self.channels.lock().stopped = true;
-        self.news.notify_one();
+        self.input_notify.notify_one();
     }
 
     /// Returns true if the queue contains an input or a request to stop.
     #[must_use]
-    pub fn has_news(&self) -> bool {
+    pub fn has_input(&self) -> bool {
         let channels = self.channels.lock();
         !channels.urgent.is_empty() || !channels.work.is_empty() || channels.stopped
     }
 
     /// Waits until the queue contains an input or a request to stop.
-    pub async fn news(&self) {
-        while !self.has_news() {
-            self.news.notified().await;
+    pub async fn wait_for_input(&self) {
+        while !self.has_input() {
+            self.input_notify.notified().await;
         }
     }
 
@@ -187,14 +182,14 @@ impl EngineQueue {
         let mut channels = self.channels.lock();
         turn.stopped |= std::mem::take(&mut channels.stopped);
         turn.inputs.append(&mut channels.urgent);
-        let (was_full, urgent_was_full) = (channels.are_full(), !channels.has_room(Room::Urgent));
+        let (was_full, urgent_was_full) = (channels.are_full(), !channels.has_room(Priority::Urgent));
         channels.urgent_bytes = 0;
         channels.take_work(&mut turn.inputs);
         let is_full = channels.are_full();
         self.full.store(is_full, Ordering::Relaxed);
         drop(channels);
         if urgent_was_full || was_full && !is_full {
-            self.room.notify_waiters();
+            self.room_notify.notify_waiters();
         }
     }
 }
@@ -250,11 +245,11 @@ mod tests {
     async fn a_full_work_channel_leaves_space_for_heartbeats() {
         let queue = EngineQueue::default();
         queue.post(Input::Disconnected { conn: 1 }, ENGINE_QUEUE_BYTES_MAX);
-        queue.room(Room::Urgent).await;
-        let room = tokio::time::timeout(Duration::from_millis(1), queue.room(Room::Work));
+        queue.wait_for_room(Priority::Urgent).await;
+        let room = tokio::time::timeout(Duration::from_millis(1), queue.wait_for_room(Priority::Work));
         assert!(room.await.is_err(), "the work channel is full");
         queue.post_urgent(Input::Tick, ENGINE_QUEUE_BYTES_MAX);
-        let room = tokio::time::timeout(Duration::from_millis(1), queue.room(Room::Urgent));
+        let room = tokio::time::timeout(Duration::from_millis(1), queue.wait_for_room(Priority::Urgent));
         assert!(room.await.is_err(), "the urgent channel is full");
     }
 

@@ -29,7 +29,7 @@ use crate::cache::client_tracking::Pushes;
 use crate::clock;
 use crate::engine_queue::TurnInputs;
 use crate::memory::allocator::release_if_requested;
-use crate::output_queue::Out;
+use crate::output_queue::Output;
 use crate::shared_state::Shared;
 use crate::storage::{Listener, StorageThreads};
 
@@ -93,14 +93,14 @@ pub async fn run(mut engine: Engine, shared: Arc<Shared>, disk: StorageThreads) 
     let mut stopped_at = None;
     let mut resigning = false;
     loop {
-        if engine.has_more() || shared.engine_queue.has_news() {
+        if engine.has_more() || shared.engine_queue.has_input() {
             // The tasks that read and write sockets share this thread, so they must run between two
             // turns of the engine.
             yield_now().await;
         } else {
             tokio::select! {
                 biased;
-                () = shared.engine_queue.news() => {}
+                () = shared.engine_queue.wait_for_input() => {}
                 () = &mut timer => {}
             }
         }
@@ -153,8 +153,7 @@ pub async fn run(mut engine: Engine, shared: Arc<Shared>, disk: StorageThreads) 
     }
 }
 
-/// Performs the effects (instructions) that the engine has returned in one turn. Returns true if
-/// one of them sends a Raft frame.
+/// Performs the effects of one turn. Returns true if one of them sends a Raft frame.
 ///
 /// Journal writes are only added to `batches`: the caller starts them after the Raft frames were
 /// sent. `pushes` tells clients which keys they must remove from their own caches (CLIENT
@@ -169,7 +168,7 @@ fn perform(
 ) -> bool {
     let mut sends = false;
     let mut touched = Vec::new();
-    shared.output_queues.add_stale(&mut pushes, &mut touched);
+    shared.output_queues.add_invalidations(&mut pushes, &mut touched);
     for effect in fx.drain(..) {
         match effect {
             Effect::Persist(batch) => batches.push(batch),
@@ -193,21 +192,21 @@ fn perform(
             }
             Effect::Link { peer, side, frame } => shared.peers.send_link(peer, side, frame),
             Effect::Reply { conn, request, reply } => {
-                shared.output_queues.add(conn, Out::Reply(request, reply), &mut touched);
+                shared.output_queues.add(conn, Output::Reply(request, reply), &mut touched);
             }
-            Effect::Push { conn, push } => shared.output_queues.add(conn, Out::Push(push), &mut touched),
+            Effect::Push { conn, push } => shared.output_queues.add(conn, Output::Push(push), &mut touched),
             Effect::Close { conn, reason } => {
-                shared.output_queues.add(conn, Out::Close(reason), &mut touched)
+                shared.output_queues.add(conn, Output::Close(reason), &mut touched)
             }
             Effect::Members(members) => shared.peers.address_book.set_members(members),
             Effect::FeatureLevel(level) => shared.peers.address_book.set_cluster_level(level),
             Effect::Cache(effect) => {
                 shared.tracking.apply(&shared.read_cache, effect, evicted, &mut pushes);
-                shared.output_queues.add_stale(&mut pushes, &mut touched);
+                shared.output_queues.add_invalidations(&mut pushes, &mut touched);
             }
             Effect::Track(effect) => {
                 shared.tracking.apply_track_effect(effect, &mut pushes);
-                shared.output_queues.add_stale(&mut pushes, &mut touched);
+                shared.output_queues.add_invalidations(&mut pushes, &mut touched);
             }
             Effect::Log(Level::Debug, line) => tracing::debug!("{line}"),
             Effect::Log(Level::Info, line) => tracing::info!("{line}"),

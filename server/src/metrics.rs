@@ -153,7 +153,7 @@ fn all_metrics(shared: &Shared, client_registry: &ClientRegistry) -> Vec<Metric>
         ("cache_hits", "GET requests answered from the cache of this node", Counter(cache.hits)),
         ("cache_misses", "GET requests that the cache of this node could not answer", Counter(cache.misses)),
         ("cache_evictions", "Lines evicted from the cache of this node", Counter(cache.evictions)),
-        ("cache_entries", "Lines in the cache of this node, valid or not", Gauge(size(cache.lines))),
+        ("cache_entries", "Lines in the cache of this node, valid or not", Gauge(size(cache.keys))),
         ("cache_bytes", "Memory of these lines, in bytes", Gauge(size(cache.bytes))),
         ("cache_max_bytes", "Limit of cache_bytes (cache-max-memory)", Gauge(size(shared.read_cache.max()))),
         ("cache_lines", "Lines under valid leases, by state", Gauges("state", states)),

@@ -1,8 +1,8 @@
 //! The queue that carries output from the engine to the task of a client connection.
 //!
 //! Invariants:
-//! - A queue holds at most `limits::PUSHES_MAX` bytes of push messages (messages that are not
-//!   replies). If the queue exceeds this limit, it drops everything and the connection closes.
+//! - A queue holds at most `limits::PUSHES_MAX` bytes of push messages. If the queue exceeds this
+//!   limit, it drops everything and the connection closes.
 //! - A queue holds at most one reply for each unanswered request, and `limits::PIPELINE_MAX` limits
 //!   the number of unanswered requests.
 
@@ -22,43 +22,42 @@ use crate::scripts::{ScriptRun, ScriptStep};
 
 /// Output for a client connection.
 #[derive(Debug)]
-pub enum Out {
+pub enum Output {
     /// The reply to the request with this number.
     Reply(u64, Reply),
     /// A message of a subscription, or the notice that a subscription has ended or a lock was lost.
     Push(Push),
     /// Keys that the client must remove from its own cache.
-    Stale(Stale),
+    Invalidate(Stale),
     /// The engine has closed the connection for this reason. This is the last output of a
     /// connection.
     Close(String),
     /// Another client has closed the connection with CLIENT KILL.
     Kill,
-    /// The turn of this connection's script has come.
-    ScriptTurn,
+    /// The earlier scripts with the same key are complete.
+    ScriptMayBegin,
     /// The next step of this connection's script.
     ScriptStep(Box<(ScriptRun, ScriptStep)>),
     /// Other clients need the memory of this connection: it must release the memory or close.
     ReleaseMemory,
 }
 
-impl Out {
-    /// Returns the size in bytes if this output is a push message (a message that is not a reply).
-    /// Returns 0 for all other output.
+impl Output {
+    /// Returns the size of a push message, and 0 for all other output.
     pub fn pushed_bytes(&self) -> usize {
         match self {
             Self::Push(push) => 64 + push.weight(),
-            Self::Stale(Stale::Keys(keys)) => 64 + keys.iter().map(|key| 32 + key.len()).sum::<usize>(),
-            Self::Stale(Stale::All) => 64,
+            Self::Invalidate(Stale::Keys(keys)) => 64 + keys.iter().map(|key| 32 + key.len()).sum::<usize>(),
+            Self::Invalidate(Stale::All) => 64,
             Self::Reply(..) | Self::Close(_) | Self::Kill | Self::ReleaseMemory => 0,
-            Self::ScriptTurn | Self::ScriptStep(_) => 0,
+            Self::ScriptMayBegin | Self::ScriptStep(_) => 0,
         }
     }
 }
 
 #[derive(Debug, Default)]
 struct PendingOutput {
-    outs: Vec<Out>,
+    outs: Vec<Output>,
     pushed_bytes: usize,
     overflowed: bool,
 }
@@ -67,15 +66,15 @@ struct PendingOutput {
 #[derive(Debug, Default)]
 pub struct OutputQueue {
     pending: Mutex<PendingOutput>,
-    news: Notify,
+    notify: Notify,
 }
 
 impl OutputQueue {
     /// Adds output. The caller must call `wake` afterwards, so that the task of the connection
     /// sends it.
-    pub fn add(&self, out: Out) {
+    pub fn add(&self, out: Output) {
         let mut pending = self.pending.lock();
-        let drops_all = |out: &Out| matches!(out, Out::Stale(Stale::All));
+        let drops_all = |out: &Output| matches!(out, Output::Invalidate(Stale::All));
         if drops_all(&out) && pending.outs.last().is_some_and(drops_all) {
             return;
         }
@@ -91,18 +90,18 @@ impl OutputQueue {
 
     /// Wakes the task of the connection, so that it sends the queued output.
     pub fn wake(&self) {
-        self.news.notify_one();
+        self.notify.notify_one();
     }
 
     /// Returns a future that completes when `wake` reports new output.
-    pub fn news(&self) -> Notified<'_> {
-        self.news.notified()
+    pub fn woken(&self) -> Notified<'_> {
+        self.notify.notified()
     }
 
     /// Takes all output. Returns `None` if the push messages have exceeded `PUSHES_MAX`. Then the
     /// connection must close.
     #[must_use]
-    pub fn take(&self) -> Option<Vec<Out>> {
+    pub fn take(&self) -> Option<Vec<Output>> {
         let mut pending = self.pending.lock();
         pending.pushed_bytes = 0;
         (!pending.overflowed).then(|| std::mem::take(&mut pending.outs))
@@ -136,7 +135,7 @@ impl OutputQueues {
     /// Adds output for a connection, and adds its queue to `touched`. When all output has been
     /// added, the caller must call `wake` for each queue in `touched`, so that the connections send
     /// the output.
-    pub fn add(&self, conn: u64, out: Out, touched: &mut Vec<Arc<OutputQueue>>) {
+    pub fn add(&self, conn: u64, out: Output, touched: &mut Vec<Arc<OutputQueue>>) {
         let output_queues = self.by_conn.lock();
         let Some(output_queue) = output_queues.get(&conn) else { return };
         output_queue.add(out);
@@ -146,18 +145,17 @@ impl OutputQueues {
     }
 
     /// Adds output for a connection, and wakes its task.
-    pub fn send(&self, conn: u64, out: Out) {
+    pub fn send(&self, conn: u64, out: Output) {
         if let Some(output_queue) = self.by_conn.lock().get(&conn) {
             output_queue.add(out);
             output_queue.wake();
         }
     }
 
-    /// Adds invalidations (keys that clients must remove from their own caches) to the queues of
-    /// the connections that must send them.
-    pub fn add_stale(&self, pushes: &mut Pushes, touched: &mut Vec<Arc<OutputQueue>>) {
+    /// Like `add`, for each of the invalidations.
+    pub fn add_invalidations(&self, pushes: &mut Pushes, touched: &mut Vec<Arc<OutputQueue>>) {
         for (conn, stale) in pushes.drain(..) {
-            self.add(conn, Out::Stale(stale), touched);
+            self.add(conn, Output::Invalidate(stale), touched);
         }
     }
 }
@@ -169,8 +167,8 @@ mod tests {
     #[test]
     fn too_many_pushed_bytes_close_the_connection_and_replies_do_not() {
         let output_queue = OutputQueue::default();
-        let push = || Out::Stale(Stale::Keys(vec![vec![0; PUSHES_MAX / 2].into()]));
-        let reply = || Out::Reply(1, Reply::Bulk(vec![0; PUSHES_MAX].into()));
+        let push = || Output::Invalidate(Stale::Keys(vec![vec![0; PUSHES_MAX / 2].into()]));
+        let reply = || Output::Reply(1, Reply::Bulk(vec![0; PUSHES_MAX].into()));
         [push(), reply(), reply()].into_iter().for_each(|out| output_queue.add(out));
         assert_eq!(output_queue.take().map(|outs| outs.len()), Some(3));
         [push(), push()].into_iter().for_each(|out| output_queue.add(out));

@@ -15,7 +15,7 @@ use crate::client_memory::ClientMemory;
 use crate::engine_queue::EngineQueue;
 use crate::output_queue::OutputQueues;
 use crate::peers::Peers;
-use crate::scripts::{ScriptThread, ScriptTurns};
+use crate::scripts::{ScriptOrder, ScriptThread};
 
 /// The state that all tasks of the node share.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ pub struct Shared {
     /// Runs the Lua scripts of clients.
     pub scripts: ScriptThread,
     /// The order of scripts that name the same key.
-    pub script_turns: ScriptTurns,
+    pub script_order: ScriptOrder,
     /// Cancelled when the node begins to stop. From then on, the node accepts no new clients.
     pub draining: CancellationToken,
     /// Notified when a stopping node has transferred the leadership of its shards to other nodes.
@@ -63,7 +63,7 @@ impl Shared {
             read_cache,
             client_memory: Arc::new(ClientMemory::new(client_memory)),
             scripts: ScriptThread::default(),
-            script_turns: ScriptTurns::default(),
+            script_order: ScriptOrder::default(),
             draining: CancellationToken::new(),
             resigned: Notify::new(),
             stopping: CancellationToken::new(),

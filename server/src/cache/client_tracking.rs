@@ -2,37 +2,36 @@
 //! these clients.
 //!
 //! A table maps each key to its readers: the connections whose clients have read the key.
-//! Connections add entries, each in its own task. The engine removes entries through its effects
-//! (instructions to the server), on its own thread. Connections that track by prefix (BCAST) are
-//! stored separately: they get an invalidation for each write of a key with one of their prefixes.
+//! Connections add entries, each in its own task. The engine removes entries through its effects,
+//! on its own thread. Connections that track by prefix (BCAST) are stored separately: they get an
+//! invalidation for each write of a key with one of their prefixes.
 //! The functions only return the invalidations for clients, and the callers send them. So the
 //! simulator (`tests/sim`) can run the same code.
 //!
 //! Invariants:
-//! - The table has an entry for a key only while the read cache of the node has a line (a cached
-//!   value) for the key. When the line is removed, the readers get an invalidation. This is
-//!   sufficient, because the line is removed before any node proposes a write of the key. A line is
-//!   also removed when it is evicted, and when the cache lease or the key expires.
+//! - The table has an entry for a key only while the read cache of the node has the key. When the
+//!   key leaves the read cache, the readers get an invalidation. This is sufficient, because it
+//!   leaves before any node proposes a write of the key. It also leaves when it is evicted, and
+//!   when the cache lease or the key expires.
 //! - A connection first writes the reply with a value to its output. Then it calls `keep`, which
-//!   adds the connection to the readers of the key, but only if the line still has the same value.
-//!   `keep` holds one mutex while it compares the values and adds the connection. So if the line is
-//!   removed in between, the connection still gets an invalidation.
-//! - So an invalidation never overtakes the reply with the old value. If the line was removed
-//!   before `keep`, then `keep` fails, and the connection sends an invalidation directly after the
-//!   reply. If the line is removed later, the invalidation comes through the output queue, which is
-//!   also after the reply. This holds for replies from the read cache, from this node and from
-//!   other nodes.
+//!   adds the connection to the readers of the key, but only if the read cache still has the same
+//!   value. `keep` holds one mutex while it compares the values and adds the connection. So if the
+//!   key leaves in between, the connection still gets an invalidation.
+//! - So an invalidation never overtakes the reply with the old value. If the key has left before
+//!   `keep`, then `keep` fails, and the connection sends an invalidation directly after the reply.
+//!   If it leaves later, the invalidation comes through the output queue, which is also after the
+//!   reply. This holds for replies from the read cache, from this node and from other nodes.
 //! - `apply` changes the read cache first and the table second. So a call of `keep` between these
-//!   two steps finds no line and fails.
+//!   two steps finds no value and fails.
 //! - The number of pairs of a key and a reader is limited by `TRACKED_MAX`. Above the limit, the
 //!   least recently read key of the shard is removed, and its readers get an invalidation.
 //!
 //! Subtleties:
-//! - A reply may arrive so late that the line already contains the value of a later write. So
-//!   `keep` compares the values; the existence of a line is not enough.
-//! - The line of a key is removed shortly before the key is written. Between these two events, a
-//!   client may receive the invalidation and read the old value again. Then the client gets another
-//!   invalidation directly after the reply, because there is no line.
+//! - A reply may arrive so late that the read cache already has the value of a later write. So
+//!   `keep` compares the values; it is not enough that the key is cached.
+//! - A key leaves the read cache shortly before it is written. Between these two events, a client
+//!   may receive the invalidation and read the old value again. Then the client gets another
+//!   invalidation directly after the reply, because the key is not cached.
 //! - When a connection closes, its entries stay until their keys are written or evicted.
 //!   Invalidations for a closed connection are dropped.
 
@@ -59,10 +58,8 @@ pub use tracked_reply::TrackedReply;
 use super::read_cache::{KeyHasher, ReadCache};
 use super::sync_primitives::{AtomicBool, Mutex, Ordering};
 
-/// When the node's cache lease (the right to cache keys) for a shard ends, clients must remove all
-/// keys of this shard from their own caches. Up to this number of keys, the invalidations name each
-/// key. Above it, they tell the clients to remove everything that they have cached, which is
-/// shorter.
+/// When a cache lease ends, clients must drop all keys of its shard. Up to this number of keys, the
+/// invalidations name each key. Above it, they tell the clients to drop everything.
 const NAMED_KEYS_MAX: usize = 128;
 /// If many tracked keys are removed together, their memory is not freed at once, because this would
 /// delay the engine. Instead, each call of `tick` frees the memory of at most this number of keys.
@@ -85,7 +82,7 @@ pub type Pushes = Vec<(u64, Stale)>;
 struct Entry {
     /// The numbers of the connections whose clients have read the key, in ascending order.
     readers: Vec<u64>,
-    /// The time at which the key expires (its deadline); `u64::MAX` if it never expires.
+    /// The time at which the key expires; `u64::MAX` if it never expires.
     until: u64,
 }
 
@@ -289,7 +286,7 @@ impl Tracking {
         true
     }
 
-    /// Applies an effect (instruction) of the engine to the read cache of the node. If clients have
+    /// Applies an effect of the engine to the read cache of the node. If clients have
     /// cached the affected keys themselves, adds invalidations for these clients to `pushes`.
     pub fn apply(
         &self,
@@ -337,7 +334,7 @@ impl Tracking {
         }
     }
 
-    /// Applies an effect (instruction) of the engine that concerns only CLIENT TRACKING, and adds
+    /// Applies an effect of the engine that concerns only CLIENT TRACKING, and adds
     /// the resulting invalidations to `pushes`.
     pub fn apply_track_effect(&self, effect: TrackEffect, pushes: &mut Pushes) {
         match effect {

@@ -1,26 +1,24 @@
 //! The cached keys of a node. Client connections read them without the engine.
 //!
-//! The engine decides which lines (cached keys) exist. Its decisions are effects, which `apply`
-//! performs on the engine's thread. Connections look up keys, each in its own task. The simulator
-//! (`tests/sim`) runs the same code.
+//! The engine decides which keys are cached. Its decisions are effects, which `apply` performs on
+//! the engine's thread. Connections look up keys, each in its own task. The simulator (`tests/sim`)
+//! runs the same code.
 //!
-//! A node needs a cache lease from a shard to read the lines of that shard. Each new lease has a
-//! new number, the generation. Each line stores the generation of the lease under which it was
-//! created.
+//! A node needs a cache lease from a shard to read the cached keys of that shard. Each new lease
+//! has a new number, the generation. Each cached key stores the generation of its lease.
 //!
 //! Invariants:
-//! - A line is readable only if its generation is that of the current lease, and neither the lease
-//!   nor the key has expired. The reader must read the clock after it has received the request.
-//!   Otherwise it could use a lease that ended before the request was sent.
-//! - After `apply` has removed a line (`Purge`), no lookup finds this line.
-//! - The memory of all lines stays below the limit, because the least recently used lines are
-//!   evicted. A line that is too large for its part of the cache (its stripe) is not stored and
-//!   evicts no others. `apply` adds the keys of evicted lines and of too large lines to a list for
-//!   the engine.
+//! - A cached key is readable only if its generation is that of the current lease, and neither the
+//!   lease nor the key has expired. The reader must read the clock after it has received the
+//!   request. Otherwise it could use a lease that ended before the request was sent.
+//! - After `apply` has removed a key (`Purge`), no lookup finds it.
+//! - The memory of all keys stays below the limit, because the least recently used ones are
+//!   evicted. A key that is too large for its stripe is not stored and evicts no others. `apply`
+//!   adds evicted and too large keys to a list for the engine.
 //!
 //! Subtlety: a lookup reads the end of the lease before the generation. A new lease is written in
 //! the opposite order: first an end of 0, then the new generation, then the new end. So a lookup
-//! that reads the new end also reads the new generation, and rejects lines of the old one.
+//! that reads the new end also reads the new generation, and rejects keys of the old one.
 
 use std::hash::{BuildHasherDefault, Hasher};
 
@@ -40,18 +38,18 @@ use super::sync_primitives::{AtomicU64, Mutex, Ordering};
 const STRIPES: usize = 64;
 /// The memory that a cached key needs in addition to the key and its value: two allocations, and
 /// its entries in the hash table and the LRU list.
-const LINE_COST: usize = 160;
+const KEY_OVERHEAD_BYTES: usize = 160;
 /// One call of `drop_old_generations` frees at most this many keys of each stripe.
 const DROPPED_PER_STRIPE: usize = 32;
 
 #[derive(Debug, Default)]
-struct Lease {
+struct CacheLease {
     generation: AtomicU64,
     until: AtomicU64,
 }
 
 #[derive(Debug)]
-struct Line {
+struct CachedKey {
     shard: ShardId,
     generation: u64,
     until: u64,
@@ -81,14 +79,14 @@ impl Hasher for KeyHasher {
 
 #[derive(Debug)]
 struct Stripe {
-    lines: LruCache<Bytes, Line, BuildHasherDefault<KeyHasher>>,
+    keys: LruCache<Bytes, CachedKey, BuildHasherDefault<KeyHasher>>,
     bytes: usize,
     hits: u64,
     misses: u64,
     evictions: u64,
     /// For each shard: true if a connection has read one of its cached keys since the last call of
     /// `take_shown`. Then the engine renews the cache lease of the shard.
-    shown: Vec<bool>,
+    was_read: Vec<bool>,
 }
 
 /// The counters of the read cache.
@@ -101,7 +99,7 @@ pub struct Counts {
     /// Keys that were removed from the cache because it was full.
     pub evictions: u64,
     /// Keys in the cache, including those whose values are no longer valid.
-    pub lines: usize,
+    pub keys: usize,
     /// The memory of all keys in the cache and their values, in bytes.
     pub bytes: usize,
 }
@@ -109,7 +107,7 @@ pub struct Counts {
 /// The cached keys of a node.
 #[derive(Debug)]
 pub struct ReadCache {
-    leases: Vec<Lease>,
+    leases: Vec<CacheLease>,
     stripes: Vec<Mutex<Stripe>>,
     stripe_max: usize,
 }
@@ -124,20 +122,20 @@ impl ReadCache {
     /// Creates an empty cache for a cluster with `shards` shards. `max` limits the memory in bytes.
     #[must_use]
     pub fn new(shards: u16, max: usize) -> Self {
-        let lines = || LruCache::unbounded_with_hasher(BuildHasherDefault::default());
+        let keys = || LruCache::unbounded_with_hasher(BuildHasherDefault::default());
         let shards = usize::from(shards);
-        let shown = || vec![false; shards];
-        let stripe = || Stripe { lines: lines(), bytes: 0, hits: 0, misses: 0, evictions: 0, shown: shown() };
+        let was_read = || vec![false; shards];
+        let stripe =
+            || Stripe { keys: keys(), bytes: 0, hits: 0, misses: 0, evictions: 0, was_read: was_read() };
         Self {
-            leases: (0..shards).map(|_| Lease::default()).collect(),
+            leases: (0..shards).map(|_| CacheLease::default()).collect(),
             stripes: (0..STRIPES).map(|_| Mutex::new(stripe())).collect(),
             stripe_max: max / STRIPES,
         }
     }
 
     fn stripe(&self, key: &[u8]) -> &Mutex<Stripe> {
-        // The highest bits of the hash select the stripe (a part of the cache with its own mutex),
-        // because the hash table in the stripe uses the lower bits.
+        // The highest bits of the hash select the stripe, because its table uses the lower bits.
         let at = usize::try_from(xxh3_64(key) >> 58).expect("the number has six bits");
         &self.stripes[at]
     }
@@ -152,15 +150,15 @@ impl ReadCache {
         value
     }
 
-    /// If the cache has a valid value for the key, calls `show` with it and returns true. Otherwise
-    /// returns false.
+    /// If the cache has a valid value for the key, calls `visit` with it and returns true.
+    /// Otherwise returns false.
     ///
-    /// `show` borrows the value, so the value is not copied. This function counts no misses: if it
+    /// `visit` borrows the value, so the value is not copied. This function counts no misses: if it
     /// returns false, the caller calls `get`, which counts the miss.
-    pub fn show(&self, key: &[u8], now: u64, show: impl FnOnce(Option<&Bytes>)) -> bool {
+    pub fn show(&self, key: &[u8], now: u64, visit: impl FnOnce(Option<&Bytes>)) -> bool {
         let mut stripe = self.stripe(key).lock();
         let Some(value) = self.lookup(&mut stripe, key, now) else { return false };
-        show(value.as_ref());
+        visit(value.as_ref());
         stripe.hits += 1;
         true
     }
@@ -177,19 +175,18 @@ impl ReadCache {
     #[must_use]
     pub fn valid_until(&self, key: &[u8], value: Option<&Bytes>, now: u64) -> Option<u64> {
         let stripe = self.stripe(key).lock();
-        let line = stripe.lines.peek(key).filter(|line| self.is_valid(line, now))?;
-        (line.value.as_ref() == value).then_some(line.until)
+        let cached = stripe.keys.peek(key).filter(|cached| self.is_valid(cached, now))?;
+        (cached.value.as_ref() == value).then_some(cached.until)
     }
 
     /// Returns true if the cache contains the key with another value than `value`, even if that
     /// other value has expired.
     #[must_use]
     pub fn holds_other(&self, key: &[u8], value: Option<&Bytes>) -> bool {
-        self.stripe(key).lock().lines.peek(key).is_some_and(|line| line.value.as_ref() != value)
+        self.stripe(key).lock().keys.peek(key).is_some_and(|cached| cached.value.as_ref() != value)
     }
 
-    /// Returns the generation of the present cache lease (the node's right to cache keys) for a
-    /// shard. The generation is a number that is different for each lease.
+    /// Returns the generation of the present cache lease for a shard.
     #[must_use]
     pub fn generation(&self, shard: ShardId) -> u64 {
         self.leases[shard.slot()].generation.load(Ordering::Acquire)
@@ -201,40 +198,39 @@ impl ReadCache {
         u16::try_from(self.leases.len()).expect("`SHARDS_MAX` fits into 16 bits")
     }
 
-    fn is_valid(&self, line: &Line, now: u64) -> bool {
-        let Some(lease) = self.leases.get(line.shard.slot()) else { return false };
+    fn is_valid(&self, cached: &CachedKey, now: u64) -> bool {
+        let Some(lease) = self.leases.get(cached.shard.slot()) else { return false };
         // The end of the lease must be read before its generation, because `set_lease` writes them
         // in the opposite order. So a lookup that sees the end of a new lease also sees its
-        // generation, and rejects the lines (cached keys) of the old lease.
+        // generation, and rejects the keys of the old lease.
         let until = lease.until.load(Ordering::Acquire);
-        let valid = lease.generation.load(Ordering::Acquire) == line.generation;
-        valid && now < until && now < line.until
+        let valid = lease.generation.load(Ordering::Acquire) == cached.generation;
+        valid && now < until && now < cached.until
     }
 
     fn lookup<'a>(&self, stripe: &'a mut Stripe, key: &[u8], now: u64) -> Option<&'a Option<Bytes>> {
-        let line = stripe.lines.get(key)?;
-        if !self.is_valid(line, now) {
+        let cached = stripe.keys.get(key)?;
+        if !self.is_valid(cached, now) {
             return None;
         }
-        stripe.shown[line.shard.slot()] = true;
-        Some(&line.value)
+        stripe.was_read[cached.shard.slot()] = true;
+        Some(&cached.value)
     }
 
-    /// Performs an effect (instruction) of the engine, for example adds a key to the cache. If this
-    /// evicts other keys to make space, adds their names to `evicted`.
+    /// Performs an effect of the engine. Adds the keys that it evicts to `evicted`.
     pub fn apply(&self, effect: CacheEffect, evicted: &mut Vec<(ShardId, Bytes)>) {
         match effect {
             CacheEffect::Lease { shard, generation, until } => self.set_lease(shard, generation, until),
             CacheEffect::Purge { keys, .. } => {
                 for key in keys {
                     let mut stripe = self.stripe(&key).lock();
-                    if let Some(line) = stripe.lines.pop(&key) {
-                        stripe.bytes -= cost(&key, &line);
+                    if let Some(cached) = stripe.keys.pop(&key) {
+                        stripe.bytes -= cost(&key, &cached);
                     }
                 }
             }
             CacheEffect::Fill { shard, generation, key, value, until } => {
-                self.fill(key, Line { shard, generation, until, value }, evicted);
+                self.fill(key, CachedKey { shard, generation, until, value }, evicted);
             }
         }
     }
@@ -248,18 +244,18 @@ impl ReadCache {
         lease.until.store(until, Ordering::Release);
     }
 
-    fn fill(&self, key: Bytes, line: Line, evicted: &mut Vec<(ShardId, Bytes)>) {
+    fn fill(&self, key: Bytes, cached: CachedKey, evicted: &mut Vec<(ShardId, Bytes)>) {
         let mut stripe = self.stripe(&key).lock();
-        if let Some(old) = stripe.lines.pop(&key) {
+        if let Some(old) = stripe.keys.pop(&key) {
             stripe.bytes -= cost(&key, &old);
         }
-        if cost(&key, &line) > self.stripe_max {
-            return evicted.push((line.shard, key));
+        if cost(&key, &cached) > self.stripe_max {
+            return evicted.push((cached.shard, key));
         }
-        stripe.bytes += cost(&key, &line);
-        stripe.lines.push(key, line);
+        stripe.bytes += cost(&key, &cached);
+        stripe.keys.push(key, cached);
         while stripe.bytes > self.stripe_max
-            && let Some((key, old)) = stripe.lines.pop_lru()
+            && let Some((key, old)) = stripe.keys.pop_lru()
         {
             stripe.bytes -= cost(&key, &old);
             stripe.evictions += 1;
@@ -272,11 +268,11 @@ impl ReadCache {
     pub fn take_shown(&self) -> Vec<ShardId> {
         let mut all = vec![false; self.leases.len()];
         for stripe in &self.stripes {
-            for (all, shown) in all.iter_mut().zip(&mut stripe.lock().shown) {
-                *all |= std::mem::take(shown);
+            for (all, was_read) in all.iter_mut().zip(&mut stripe.lock().was_read) {
+                *all |= std::mem::take(was_read);
             }
         }
-        (0..).zip(all).filter_map(|(slot, shown)| shown.then_some(ShardId(slot))).collect()
+        (0..).zip(all).filter_map(|(slot, was_read)| was_read.then_some(ShardId(slot))).collect()
     }
 
     /// Frees some of the least recently used keys if their lease has ended, for example because of
@@ -285,11 +281,12 @@ impl ReadCache {
         for stripe in &self.stripes {
             let mut stripe = stripe.lock();
             for _ in 0..DROPPED_PER_STRIPE {
-                let is_old = |(_, line): (&Bytes, &Line)| line.generation != self.generation(line.shard);
-                if !stripe.lines.peek_lru().is_some_and(is_old) {
+                let is_old =
+                    |(_, cached): (&Bytes, &CachedKey)| cached.generation != self.generation(cached.shard);
+                if !stripe.keys.peek_lru().is_some_and(is_old) {
                     break;
                 }
-                let freed = stripe.lines.pop_lru().map_or(0, |(key, line)| cost(&key, &line));
+                let freed = stripe.keys.pop_lru().map_or(0, |(key, cached)| cost(&key, &cached));
                 stripe.bytes -= freed;
             }
         }
@@ -298,7 +295,7 @@ impl ReadCache {
     /// Removes from `evicted` the keys that have been cached again since their eviction. So the
     /// engine learns only of keys that are no longer in the cache.
     pub fn retain_absent(&self, evicted: &mut Vec<(ShardId, Bytes)>) {
-        evicted.retain(|(_, key)| !self.stripe(key).lock().lines.contains(key));
+        evicted.retain(|(_, key)| !self.stripe(key).lock().keys.contains(key));
     }
 
     /// Returns the memory limit in bytes.
@@ -316,15 +313,15 @@ impl ReadCache {
             counts.hits += stripe.hits;
             counts.misses += stripe.misses;
             counts.evictions += stripe.evictions;
-            counts.lines += stripe.lines.len();
+            counts.keys += stripe.keys.len();
             counts.bytes += stripe.bytes;
         }
         counts
     }
 }
 
-fn cost(key: &[u8], line: &Line) -> usize {
-    LINE_COST + key.len() + line.value.as_ref().map_or(0, Bytes::len)
+fn cost(key: &[u8], cached: &CachedKey) -> usize {
+    KEY_OVERHEAD_BYTES + key.len() + cached.value.as_ref().map_or(0, Bytes::len)
 }
 
 #[cfg(test)]
@@ -346,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_valid_only_under_its_own_lease() {
+    fn a_key_is_valid_only_under_its_own_lease() {
         let read_cache = ReadCache::new(1, 1 << 20);
         fill(&read_cache, "k", "v", 1);
         assert_eq!(read_cache.get(b"k", 5), None, "there is no lease");
@@ -356,7 +353,7 @@ mod tests {
         lease(&read_cache, 1, 20);
         assert_eq!(read_cache.get(b"k", 10), Some(Some("v".into())), "the lease was renewed");
         lease(&read_cache, 2, 30);
-        assert_eq!(read_cache.get(b"k", 10), None, "the line belongs to the former lease");
+        assert_eq!(read_cache.get(b"k", 10), None, "the key belongs to the former lease");
         fill(&read_cache, "k", "w", 2);
         assert_eq!(read_cache.get(b"k", 10), Some(Some("w".into())));
         read_cache.apply(CacheEffect::Purge { shard: SHARD, keys: vec!["k".into()] }, &mut Vec::new());
@@ -368,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_too_large_evicts_no_others_and_is_reported() {
+    fn a_key_that_is_too_large_evicts_no_others_and_is_reported() {
         let read_cache = ReadCache::new(1, STRIPES * 1000);
         lease(&read_cache, 1, 10);
         let keys: Vec<String> = (0..STRIPES * 2).map(|n| n.to_string()).collect();
@@ -381,12 +378,12 @@ mod tests {
             assert_eq!(read_cache.get(key.as_bytes(), 1), None, "the older value was removed");
         }
         assert_eq!((before.evictions, read_cache.counts().evictions), (0, 0));
-        assert_eq!((read_cache.counts().lines, read_cache.counts().bytes), (0, 0));
+        assert_eq!((read_cache.counts().keys, read_cache.counts().bytes), (0, 0));
     }
 
     #[test]
-    fn the_least_recently_used_line_is_evicted_and_reported() {
-        let read_cache = ReadCache::new(1, STRIPES * 3 * (LINE_COST + 2));
+    fn the_least_recently_used_key_is_evicted_and_reported() {
+        let read_cache = ReadCache::new(1, STRIPES * 3 * (KEY_OVERHEAD_BYTES + 2));
         lease(&read_cache, 1, 10);
         let same_stripe: Vec<String> = (0..)
             .map(|n| char::from_u32(0x100 + n).expect("the code point is valid").to_string())
@@ -402,7 +399,7 @@ mod tests {
         assert_eq!(evicted, [(SHARD, second.clone())]);
         let mut absent = vec![(SHARD, second), (SHARD, Bytes::copy_from_slice(same_stripe[0].as_bytes()))];
         read_cache.retain_absent(&mut absent);
-        assert_eq!(absent, evicted, "the first key has a line");
+        assert_eq!(absent, evicted, "the first key is cached");
         assert_eq!(read_cache.counts().evictions, 1);
     }
 }

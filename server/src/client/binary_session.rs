@@ -25,7 +25,7 @@ use super::request_reader::{InvalidRequest, RequestReader, request_bytes};
 use super::session::{Handled, Session, Unanswered};
 use super::transaction::{engine_request, exec_request};
 use crate::command_parser::{CommandName, parse_command};
-use crate::output_queue::Out;
+use crate::output_queue::Output;
 
 type Correlation = u64;
 
@@ -78,16 +78,16 @@ impl Session for BinarySession {
 
     fn receive(
         &mut self,
-        out: Out,
+        out: Output,
         pipeline: &mut Pipeline<Correlation>,
         _: &NodeHandle,
         output: &mut Vec<u8>,
     ) -> Option<Response<Correlation>> {
         match out {
-            Out::Reply(id, reply) => {
+            Output::Reply(id, reply) => {
                 pipeline.finish(id, reply).inspect(|response| _ = self.request_ids.remove(&response.context))
             }
-            Out::Push(push) => {
+            Output::Push(push) => {
                 Frame::Push { reply: Reply::Array(push_values(push)) }.encode(output);
                 None
             }

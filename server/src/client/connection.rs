@@ -44,9 +44,9 @@ use super::socket::{ReadResult, Socket};
 use super::subscriber_check::{SubscriberCheck, client_failure};
 use super::text_session::TextSession;
 use crate::client_memory::{Account, WaitsFor};
-use crate::engine_queue::Room;
+use crate::engine_queue::Priority;
 use crate::memory::is_critical;
-use crate::output_queue::Out;
+use crate::output_queue::Output;
 
 /// If the client has no unread output, the connection stores at most about this number of bytes of
 /// requests that it may not decode yet.
@@ -92,7 +92,7 @@ impl NewConnection {
             tokio::select! {
                 biased;
                 // No other output can come before the first request.
-                () = self.node.output_queue.news() => return Err(killed()),
+                () = self.node.output_queue.woken() => return Err(killed()),
                 ready = readable(&self.socket, &self.node) => ready?,
                 () = self.node.shared.stopping.cancelled() => return Ok(None),
             }
@@ -178,7 +178,7 @@ impl<S: Session> Connection<S> {
         let shared = Arc::clone(&self.node.shared);
         let mut stopping = pin!(shared.stopping.cancelled());
         let output_queue = Arc::clone(&self.node.output_queue);
-        let mut news = pin!(output_queue.news());
+        let mut woken = pin!(output_queue.woken());
         loop {
             self.flush()?;
             self.enforce_memory_limits()?;
@@ -200,8 +200,8 @@ impl<S: Session> Connection<S> {
             tokio::select! {
                 biased;
                 () = passed(&mut self.close_deadline) => return self.end_at_deadline(),
-                () = &mut news => {
-                    news.set(output_queue.news());
+                () = &mut woken => {
+                    woken.set(output_queue.woken());
                     self.handle_output()?;
                 }
                 ready = self.socket.writable(), if has_output => ready?,
@@ -319,9 +319,9 @@ impl<S: Session> Connection<S> {
         for out in self.node.output_queue.take().ok_or(PUSH_OVERFLOW)? {
             self.pushed_bytes += out.pushed_bytes();
             match out {
-                Out::Close(why) => self.close_with_error(Code::Err, why, Unanswered::Abandon),
-                Out::Kill => return Err(killed()),
-                Out::ReleaseMemory => {
+                Output::Close(why) => self.close_with_error(Code::Err, why, Unanswered::Abandon),
+                Output::Kill => return Err(killed()),
+                Output::ReleaseMemory => {
                     let verdict = self.memory.on_eviction(self.usage(), self.pipeline.is_closed());
                     self.enforce(verdict)?;
                 }
@@ -460,7 +460,7 @@ impl<S: Session> Connection<S> {
             let waiting = async {
                 tokio::select! {
                     ready = self.socket.writable() => ready.is_ok(),
-                    () = self.node.output_queue.news() => true,
+                    () = self.node.output_queue.woken() => true,
                     () = stopping.cancelled() => false,
                 }
             };
@@ -478,7 +478,7 @@ fn killed() -> io::Error {
 /// Waits until the engine queue has space, and then until the socket has input.
 async fn readable(socket: &Socket, node: &NodeHandle) -> io::Result<()> {
     if node.shared.engine_queue.is_full() {
-        Box::pin(node.shared.engine_queue.room(Room::Work)).await;
+        Box::pin(node.shared.engine_queue.wait_for_room(Priority::Work)).await;
     }
     socket.readable().await
 }

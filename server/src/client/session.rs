@@ -6,7 +6,7 @@ use quorate_protocol::resp::Dialect;
 use super::node_handle::NodeHandle;
 use super::pipeline::{Pipeline, ReplyOrder, Response};
 use super::request_reader::{InvalidRequest, RequestReader};
-use crate::output_queue::Out;
+use crate::output_queue::Output;
 
 /// What has become of the next request.
 pub(super) enum Handled<C> {
@@ -47,7 +47,7 @@ pub(super) trait Session: Default {
     /// Handles a reply of the engine, a push message or a step of a script.
     fn receive(
         &mut self,
-        out: Out,
+        out: Output,
         pipeline: &mut Pipeline<Self::Context>,
         node: &NodeHandle,
         output: &mut Vec<u8>,

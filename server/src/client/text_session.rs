@@ -30,7 +30,7 @@ use super::session::{Handled, Session, Unanswered};
 use super::transaction::{LocalReplies, Transaction, TransactionStep, engine_request};
 use crate::cache::client_tracking::TrackedReply;
 use crate::command_parser::{CommandName, parse_command};
-use crate::output_queue::Out;
+use crate::output_queue::Output;
 use crate::scripts::{ScriptRun, ScriptStep};
 use script::PendingScript;
 use subscriptions::{SubscriptionChange, Subscriptions};
@@ -125,27 +125,27 @@ impl Session for TextSession {
 
     fn receive(
         &mut self,
-        out: Out,
+        out: Output,
         pipeline: &mut Pipeline,
         node: &NodeHandle,
         output: &mut Vec<u8>,
     ) -> Option<Response> {
         match out {
-            Out::Reply(id, reply) => {
+            Output::Reply(id, reply) => {
                 let response = self.complete(pipeline.finish(id, reply)?, pipeline, node, output);
                 self.begin_deferred(pipeline, node);
                 return response;
             }
-            Out::ScriptStep(next) => return self.continue_script(next.0, next.1, pipeline, node),
-            Out::ScriptTurn => self.script.as_mut()?.begin(node),
-            Out::Push(Push::Lost(_)) if self.drops_lost_locks => {}
+            Output::ScriptStep(next) => return self.continue_script(next.0, next.1, pipeline, node),
+            Output::ScriptMayBegin => self.script.as_mut()?.begin(node),
+            Output::Push(Push::Lost(_)) if self.drops_lost_locks => {}
             // RESP2 can carry only live messages. The client loses nothing with the others: a queue
             // message that arrives after UNSUB is delivered again when its lease expires, and the
             // reply to RENEW tells the client that a lock is lost.
-            Out::Push(push) if !self.output_dialect.has_pushes() && !matches!(push, Push::Live(_)) => {}
-            Out::Push(push) => resp::encode_push(self.output_dialect, &push_values(push), output),
-            Out::Stale(stale) => self.tracking.invalidate(stale, self.output_dialect, output),
-            Out::Close(_) | Out::Kill | Out::ReleaseMemory => {}
+            Output::Push(push) if !self.output_dialect.has_pushes() && !matches!(push, Push::Live(_)) => {}
+            Output::Push(push) => resp::encode_push(self.output_dialect, &push_values(push), output),
+            Output::Invalidate(stale) => self.tracking.invalidate(stale, self.output_dialect, output),
+            Output::Close(_) | Output::Kill | Output::ReleaseMemory => {}
         }
         None
     }
@@ -388,7 +388,7 @@ impl TextSession {
             return;
         }
         if let Some(script) = &mut self.script {
-            script.request_turn(node);
+            script.enqueue(node);
         } else if self.is_resetting {
             self.send(RequestKind::Release, 0, Some(ReplyHandler::Release.into()), pipeline);
         }
@@ -498,7 +498,7 @@ fn kill_clients(kill: &ClientKill, pipeline: &mut Pipeline, node: &NodeHandle) -
         if conn == node.conn {
             pipeline.close();
         } else {
-            node.shared.output_queues.send(conn, Out::Kill);
+            node.shared.output_queues.send(conn, Output::Kill);
         }
     }
     match killed.len() {

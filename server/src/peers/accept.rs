@@ -75,7 +75,6 @@ struct IncomingConnection {
 
 impl IncomingConnection {
     async fn serve(self, mut stream: TcpStream) {
-        let unknown = NodeId(0);
         match timeout(HANDSHAKE_TIMEOUT, read_opening(&mut stream)).await {
             Ok(Ok(Opening::Hello(hello))) => self.run_channel(stream, hello, None).await,
             Ok(Ok(Opening::HelloWithLevels((hello, levels)))) => {
@@ -84,11 +83,11 @@ impl IncomingConnection {
             Ok(Ok(Opening::Join(join))) => self.join(stream, join, NodeLevels::FIRST).await,
             Ok(Ok(Opening::JoinWithLevels((join, levels)))) => self.join(stream, join, levels).await,
             Ok(Err(GreetingError::Malformed(why))) => {
-                self.log_refused(WarningKind::Malformed, unknown, &why);
+                self.log_refused(WarningKind::Malformed, None, &why);
             }
             Ok(Err(GreetingError::OtherVersion(version))) => {
                 let why = self.local.version_refusal(version).unwrap_or_default();
-                self.log_refused(WarningKind::Version, unknown, &why);
+                self.log_refused(WarningKind::Version, None, &why);
                 self.respond(&mut stream, &Welcome::No(why)).await;
             }
             Ok(Err(GreetingError::Closed)) | Err(_) => {
@@ -97,7 +96,7 @@ impl IncomingConnection {
         }
     }
 
-    fn log_refused(&self, kind: WarningKind, node: NodeId, why: &str) {
+    fn log_refused(&self, kind: WarningKind, node: Option<NodeId>, why: &str) {
         let line = format!("refused a connection from {} to the peer port: {why}", self.from);
         self.peers.warn(kind, node, line);
     }
@@ -114,8 +113,8 @@ impl IncomingConnection {
         if let Some(why) = self.local.refusal(&remote, peers) {
             // Repeated warnings are suppressed separately for each node id. But a peer from another
             // cluster may send any id, and could fill the log file with new ones. So all such peers
-            // count as node 0.
-            let known = if hello.cluster == self.local.meta.cluster { node } else { NodeId(0) };
+            // count as one unknown node.
+            let known = (hello.cluster == self.local.meta.cluster).then_some(node);
             self.log_refused(WarningKind::Refused, known, &why);
             let is_own = (hello.cluster, hello.to) == (self.local.meta.cluster, self.local.meta.node);
             let is_removed = is_own && peers.address_book.is_retired(node, hello.identity, hello.boot.life());
@@ -148,7 +147,7 @@ impl IncomingConnection {
         match &welcome {
             Welcome::No(why) | Welcome::Later(why) | Welcome::Removed(why) => {
                 let line = format!("refused the request of node {node} at {address} to join: {why}");
-                self.peers.warn(WarningKind::Join, join.node, line);
+                self.peers.warn(WarningKind::Join, Some(join.node), line);
             }
             Welcome::Yes(_) | Welcome::YesWithLevels(_) | Welcome::Joined(_) => {
                 tracing::info!("node {node} at {address} joins the cluster")

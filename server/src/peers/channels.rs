@@ -23,7 +23,7 @@ use super::framing::{read_frames, write_all, write_frames, write_raft_frames};
 use super::log_throttle::WarningKind;
 use super::send_queue::BoundedQueue;
 use super::state::{LinkQueue, Peers, RaftQueue, SnapshotQueue};
-use crate::engine_queue::Room;
+use crate::engine_queue::Priority;
 
 /// The connection for snapshot transfers is closed if no frame is sent on it for this time.
 const SNAPSHOT_IDLE_TIMEOUT: Duration =
@@ -31,7 +31,7 @@ const SNAPSHOT_IDLE_TIMEOUT: Duration =
 
 fn log_closed(node: NodeId, why: &str, peers: &Peers) {
     let line = format!("closed a connection with node {}: {why}", node.0);
-    peers.warn(WarningKind::Disconnected, node, line);
+    peers.warn(WarningKind::Disconnected, Some(node), line);
 }
 
 /// Decodes frames and passes them to `handle`, until `handle` returns false, a frame is malformed,
@@ -40,12 +40,12 @@ async fn receive_frames<T: Wire>(
     reader: &mut OwnedReadHalf,
     node: NodeId,
     peers: &Peers,
-    room: Room,
+    room: Priority,
     mut handle: impl FnMut(T, usize) -> bool,
 ) {
     let log_malformed = |why: &dyn std::fmt::Display| {
         let line = format!("node {} sent a frame that cannot be read: {why}", node.0);
-        peers.warn(WarningKind::Frame, node, line);
+        peers.warn(WarningKind::Frame, Some(node), line);
     };
     let end = read_frames(reader, (&peers.engine_queue, room), |frame| {
         let weight = frame.len();
@@ -99,7 +99,7 @@ pub(super) async fn receive_raft(
     until: impl Future<Output = String>,
 ) {
     let (mut reader, _writer) = stream.into_split();
-    let receive = receive_frames(&mut reader, node, peers, Room::Urgent, |frame: RaftFrame, weight| {
+    let receive = receive_frames(&mut reader, node, peers, Priority::Urgent, |frame: RaftFrame, weight| {
         peers.engine_queue.post_urgent(Input::Raft { from: node, frame }, weight);
         true
     });
@@ -145,7 +145,7 @@ pub(super) async fn receive_snapshots(
     until: impl Future<Output = String>,
 ) {
     let (mut reader, _writer) = stream.into_split();
-    let receive = receive_frames(&mut reader, node, peers, Room::Work, |frame: SnapshotFrame, weight| {
+    let receive = receive_frames(&mut reader, node, peers, Priority::Work, |frame: SnapshotFrame, weight| {
         peers.engine_queue.post(Input::Snapshot { from: node, frame }, weight);
         true
     });
@@ -177,7 +177,7 @@ pub(super) async fn run_link(
         peers.engine_queue.post(Input::LinkUp { peer, side }, 64);
     }
     let (mut reader, mut writer) = stream.into_split();
-    let receive = receive_frames(&mut reader, peer, peers, Room::Work, |frame: LinkFrame, weight| {
+    let receive = receive_frames(&mut reader, peer, peers, Priority::Work, |frame: LinkFrame, weight| {
         let links = peers.links.lock();
         let is_current = links.get(&(peer, side)).is_some_and(|current| Arc::ptr_eq(current, &queue));
         if is_current {

@@ -22,7 +22,7 @@ use super::handshake::{GreetingFailure, LocalNode, greet};
 use super::resolver::Resolver;
 use super::state::Peers;
 use crate::clock;
-use crate::output_queue::{Out, OutputQueue};
+use crate::output_queue::{Output, OutputQueue};
 
 /// Time limit for the cluster to decide whether it admits the new node.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -190,12 +190,12 @@ async fn first_reply(output_queue: &OutputQueue) -> Result<Reply, String> {
     loop {
         for out in output_queue.take().unwrap_or_default() {
             match out {
-                Out::Reply(_, reply) => return Ok(reply),
-                Out::Close(why) => return Err(why),
-                Out::Push(_) | Out::Stale(_) | Out::ReleaseMemory | Out::Kill => {}
-                Out::ScriptTurn | Out::ScriptStep(_) => {}
+                Output::Reply(_, reply) => return Ok(reply),
+                Output::Close(why) => return Err(why),
+                Output::Push(_) | Output::Invalidate(_) | Output::ReleaseMemory | Output::Kill => {}
+                Output::ScriptMayBegin | Output::ScriptStep(_) => {}
             }
         }
-        output_queue.news().await;
+        output_queue.woken().await;
     }
 }

@@ -43,15 +43,21 @@ struct Row {
 
 /// The warnings of the last minute, for each kind and node.
 #[derive(Debug, Default)]
-pub struct LogThrottle(BTreeMap<(WarningKind, NodeId), Row>);
+pub struct LogThrottle(BTreeMap<(WarningKind, Option<NodeId>), Row>);
 
 impl LogThrottle {
     /// Records a warning and returns the line to log now. Returns `None` if a warning of the same
-    /// kind and node was logged less than a minute ago. `now` is in microseconds. Node 0 stands for
-    /// an unknown node.
-    pub fn record(&mut self, now: u64, kind: WarningKind, node: NodeId, line: String) -> Option<String> {
+    /// kind and node was logged less than a minute ago. `now` is in microseconds. `node` is `None`
+    /// for an unknown node.
+    pub fn record(
+        &mut self,
+        now: u64,
+        kind: WarningKind,
+        node: Option<NodeId>,
+        line: String,
+    ) -> Option<String> {
         let is_full = self.0.len() >= ROWS_MAX && !self.0.contains_key(&(kind, node));
-        let node = if is_full { NodeId(0) } else { node };
+        let node = if is_full { None } else { node };
         let Some(row) = self.0.get_mut(&(kind, node)) else {
             self.0.insert((kind, node), Row { logged_at: now, suppressed: 0, last_line: String::new() });
             return Some(line);
@@ -64,7 +70,7 @@ impl LogThrottle {
     /// Returns the number of warnings of this kind and node since the last one that was logged,
     /// including that one.
     #[cfg(test)]
-    pub(super) fn count(&self, kind: WarningKind, node: NodeId) -> u64 {
+    pub(super) fn count(&self, kind: WarningKind, node: Option<NodeId>) -> u64 {
         self.0.get(&(kind, node)).map_or(0, |row| row.suppressed + 1)
     }
 
@@ -96,8 +102,9 @@ mod tests {
     #[test]
     fn a_repeated_warning_is_logged_once_a_minute_with_a_count() {
         let mut log_throttle = LogThrottle::default();
-        let mut record =
-            |now, kind, node, n| log_throttle.record(now, kind, NodeId(node), format!("line {n}"));
+        let mut record = |now, kind, node, n| {
+            log_throttle.record(now, kind, (node > 0).then_some(NodeId(node)), format!("line {n}"))
+        };
         assert_eq!(
             record(5, WarningKind::Malformed, 0, 1).as_deref(),
             Some("line 1"),
@@ -131,7 +138,7 @@ mod tests {
             "the line was just logged"
         );
         let later = 2 * REPEAT_INTERVAL_US + 5;
-        let again = log_throttle.record(later, WarningKind::Malformed, NodeId(0), "line 102".into());
+        let again = log_throttle.record(later, WarningKind::Malformed, None, "line 102".into());
         assert_eq!(again.as_deref(), Some("line 102"), "a single warning has no count");
         assert!(
             log_throttle.take_due(3 * REPEAT_INTERVAL_US + 5).is_empty() && log_throttle.0.is_empty(),
@@ -142,8 +149,8 @@ mod tests {
     #[test]
     fn invented_node_ids_do_not_grow_the_table_or_the_log() {
         let mut log_throttle = LogThrottle::default();
-        let logged =
-            (0..100_000).filter_map(|n| log_throttle.record(n, WarningKind::Refused, NodeId(n), "no".into()));
+        let logged = (0..100_000)
+            .filter_map(|n| log_throttle.record(n, WarningKind::Refused, Some(NodeId(n)), "no".into()));
         assert!(logged.count() <= ROWS_MAX + 1);
         assert!(log_throttle.0.len() <= ROWS_MAX + 1);
         assert_eq!(

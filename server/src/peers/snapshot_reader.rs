@@ -15,7 +15,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_engine::effect::Input;
 use quorate_engine::journal::FilePart;
-use quorate_protocol::id::NodeId;
 use quorate_protocol::peer::{SnapshotFrame, SnapshotPiece};
 use tokio::sync::Semaphore;
 
@@ -39,7 +38,7 @@ fn deliver(peers: &Peers, to: Requester, read: io::Result<Option<Bytes>>) {
         }
         (Requester::Node(_, at), Err(error)) => {
             let line = format!("cannot read the snapshot of shard {}: {error}", at.shard.0);
-            peers.warn(WarningKind::Snapshot, NodeId(0), line);
+            peers.warn(WarningKind::Snapshot, None, line);
         }
     }
 }

@@ -284,7 +284,7 @@ async fn another_release_gets_an_error_text_and_malformed_greetings_are_counted(
     }
     let count = |kind, node| {
         let log_throttle = one.peers.log_throttle.lock();
-        log_throttle.count(kind, NodeId(node))
+        log_throttle.count(kind, (node > 0).then_some(NodeId(node)))
     };
     assert_eq!(count(WarningKind::Version, 0), 1);
     for _ in 0..3 {

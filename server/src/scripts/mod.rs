@@ -23,15 +23,15 @@ mod interpreter;
 mod json;
 mod key_copy;
 mod library;
+mod order;
 mod random;
 mod reply;
 mod run;
 mod source;
 mod thread;
-mod turns;
 mod values;
 mod work_limit;
 
+pub use order::ScriptOrder;
 pub use run::{Evaluation, ScriptRun, ScriptStep};
 pub use thread::{Job, ScriptThread};
-pub use turns::ScriptTurns;

@@ -104,14 +104,14 @@ fn node_with_two_clients() -> Node {
 }
 
 #[test]
-fn a_client_may_only_cache_the_value_of_the_line() {
+fn a_client_may_only_cache_the_value_in_the_read_cache() {
     let node = node_with_two_clients();
-    assert!(!node.keep(1, "other", "v"), "the key has no line");
-    assert!(!node.keep(1, "k", "older"), "the line belongs to a later write than the reply");
+    assert!(!node.keep(1, "other", "v"), "the key is not cached");
+    assert!(!node.keep(1, "k", "older"), "the cached value belongs to a later write than the reply");
     let mut pushes = Pushes::new();
     assert!(
         !node.tracking.keep(&node.read_cache, 1, &key("k"), None, 1, &mut pushes),
-        "the line has a value"
+        "the cached key has a value"
     );
     assert!(
         !node.tracking.keep(&node.read_cache, 1, &key("k"), Some(&key("v")), 100, &mut pushes),
@@ -120,13 +120,13 @@ fn a_client_may_only_cache_the_value_of_the_line() {
     assert!(node.is_empty());
     assert!(node.keep(1, "k", "v") && node.keep(2, "k", "v") && node.keep(1, "k", "v"));
     assert_eq!(node.purge(&["other", "k"]), [(1, keys(&["k"])), (2, keys(&["k"]))]);
-    assert!(!node.keep(1, "k", "v"), "the line was removed before the reply was tracked");
+    assert!(!node.keep(1, "k", "v"), "the key was purged before the reply was tracked");
     assert_eq!(node.purge(&["k"]), [], "each client gets one invalidation");
     assert!(node.is_empty());
 }
 
 #[test]
-fn every_end_of_a_line_causes_an_invalidation() {
+fn every_end_of_a_cached_key_causes_an_invalidation() {
     let node = node_with_two_clients();
     assert!(node.keep(1, "k", "v"));
     assert_eq!(node.lease(1, 200), [], "the lease was renewed");
@@ -155,11 +155,11 @@ fn a_removed_deadline_causes_no_invalidation() {
 }
 
 #[test]
-fn the_eviction_of_a_line_causes_an_invalidation() {
+fn the_eviction_of_a_key_causes_an_invalidation() {
     let node = Node { read_cache: ReadCache::new(1, 0), ..node_with_two_clients() };
     node.lease(1, 100);
     node.fill("k", "v", FOREVER);
-    assert!(!node.keep(1, "k", "v"), "a cache without memory stores no lines");
+    assert!(!node.keep(1, "k", "v"), "a cache without memory stores no keys");
     let node = Node { read_cache: ReadCache::new(1, 64 * 200), ..node_with_two_clients() };
     node.lease(1, 100);
     node.fill("k", "v", FOREVER);
@@ -220,7 +220,7 @@ fn a_write_of_all_keys_invalidates_everything_for_all_readers() {
     let node = node_with_two_clients();
     assert!(node.keep(1, "k", "v"));
     assert_eq!(node.track_effect(TrackEffect::Flushed { shard: SHARD }), [(1, Stale::All)]);
-    assert!(node.keep(2, "k", "v"), "the line still exists");
+    assert!(node.keep(2, "k", "v"), "the key is still cached");
     assert_eq!(node.lease(0, 0), [(2, keys(&["k"]))]);
     assert_eq!(
         node.track_effect(TrackEffect::Flushed { shard: ShardId::FIRST }),
@@ -244,7 +244,7 @@ fn broadcast_clients_get_invalidations_for_writes_and_gaps() {
     let pushes = node.track_effect(TrackEffect::Changed { keys: changed });
     assert_eq!(pushes, [(3, keys(&["k1", "l1", "k2"])), (4, keys(&["k1"]))]);
     assert_eq!(node.track_effect(TrackEffect::Gap), [(3, Stale::All), (4, Stale::All)]);
-    assert_eq!(node.purge(&["k"]), [], "the end of a line concerns no broadcast client");
+    assert_eq!(node.purge(&["k"]), [], "a purge concerns no broadcast client");
 }
 
 #[test]

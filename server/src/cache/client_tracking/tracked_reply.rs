@@ -5,10 +5,9 @@
 //!   values in the read cache of the node. For the keys of all other reads (EXISTS, STRLEN, TTL, …
 //!   and all reads in EXEC), the client gets an invalidation directly after the reply.
 //! - A connection with NOLOOP gets no invalidations for its own writes. So before such a write, the
-//!   node removes the connection from the readers of the key (the connections that get an
-//!   invalidation when it changes). If the write then fails, the client still has the old value,
-//!   and would not learn of later writes. So the client gets an invalidation after the reply,
-//!   unless the reply proves that the key was written (`Done`).
+//!   node removes the connection from the readers of the key. If the write then fails, the client
+//!   still has the old value, and would not learn of later writes. So the client gets an
+//!   invalidation after the reply, unless the reply proves that the key was written (`Done`).
 
 use bytes::Bytes;
 use quorate_protocol::command::Tracks;

@@ -1,7 +1,7 @@
 //! The script of a connection, from its command to its reply. `crate::scripts` runs it.
 //!
-//! A script requests its turn only when all earlier requests of its connection are answered. So no
-//! other script has to wait for a slow request such as LOCK WAIT.
+//! A script queues behind others with the same key only when all earlier requests of its connection
+//! are answered. So no other script has to wait for a slow request such as LOCK WAIT.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use quorate_protocol::resp::Dialect;
 
 use crate::cache::client_tracking::TrackedReply;
 use crate::client::node_handle::NodeHandle;
-use crate::output_queue::Out;
+use crate::output_queue::Output;
 use crate::scripts::{Evaluation, Job, ScriptRun};
 
 pub(super) struct PendingScript {
@@ -20,7 +20,7 @@ pub(super) struct PendingScript {
     waiting: Option<(ScriptRun, usize)>,
     /// Scripts with the same first key run one after another.
     first_key: Option<Bytes>,
-    has_requested_turn: bool,
+    is_queued: bool,
     /// The keys of the last request of the script.
     tracked_reply: Option<Box<TrackedReply>>,
 }
@@ -28,7 +28,7 @@ pub(super) struct PendingScript {
 impl PendingScript {
     pub(super) fn new(run: ScriptRun, first_key: Option<Bytes>) -> Self {
         let bytes = run.weight();
-        Self { waiting: Some((run, bytes)), first_key, has_requested_turn: false, tracked_reply: None }
+        Self { waiting: Some((run, bytes)), first_key, is_queued: false, tracked_reply: None }
     }
 
     pub(super) fn eval(eval: Eval, dialect: Dialect, node: &NodeHandle) -> Self {
@@ -45,10 +45,10 @@ impl PendingScript {
         self.waiting.as_ref().map_or(0, |(_, bytes)| *bytes)
     }
 
-    /// Begins the script unless it must wait for `Out::ScriptTurn`. Further calls do nothing.
-    pub(super) fn request_turn(&mut self, node: &NodeHandle) {
-        if !std::mem::replace(&mut self.has_requested_turn, true)
-            && self.first_key.as_ref().is_none_or(|key| node.shared.script_turns.enter(key, node.conn))
+    /// Begins the script, or waits for `Output::ScriptMayBegin`. Further calls do nothing.
+    pub(super) fn enqueue(&mut self, node: &NodeHandle) {
+        if !std::mem::replace(&mut self.is_queued, true)
+            && self.first_key.as_ref().is_none_or(|key| node.shared.script_order.enter(key, node.conn))
         {
             self.begin(node);
         }
@@ -74,20 +74,20 @@ impl PendingScript {
 
     /// Lets the next script with the same first key begin. Returns the keys of the last request.
     pub(super) fn end(self, node: &NodeHandle) -> Option<Box<TrackedReply>> {
-        if let Some(key) = self.first_key.filter(|_| self.has_requested_turn)
-            && let Some(next) = node.shared.script_turns.leave(&key, node.conn)
+        if let Some(key) = self.first_key.filter(|_| self.is_queued)
+            && let Some(next) = node.shared.script_order.leave(&key, node.conn)
         {
-            node.shared.output_queues.send(next, Out::ScriptTurn);
+            node.shared.output_queues.send(next, Output::ScriptMayBegin);
         }
         self.tracked_reply
     }
 }
 
-/// Passes a script to the thread of scripts, which returns the next step as `Out::ScriptStep`.
+/// Passes a script to the thread of scripts, which returns the next step as `Output::ScriptStep`.
 fn submit(run: ScriptRun, reply: Option<Reply>, node: &NodeHandle) {
     let output_queue = Arc::clone(&node.output_queue);
     let done = Box::new(move |run, step| {
-        output_queue.add(Out::ScriptStep(Box::new((run, step))));
+        output_queue.add(Output::ScriptStep(Box::new((run, step))));
         output_queue.wake();
     });
     node.shared.scripts.submit(Job { run, reply, done });

@@ -90,7 +90,7 @@ impl ClientTracking {
             self.invalidate(Stale::Keys(stale), dialect, output);
         }
         let mut touched = Vec::new();
-        shared.output_queues.add_stale(&mut pushes, &mut touched);
+        shared.output_queues.add_invalidations(&mut pushes, &mut touched);
         touched.iter().for_each(|output_queue| output_queue.wake());
     }
 
