@@ -31,7 +31,7 @@ use quorate_protocol::live_messages::{LiveCommand, LiveMessage};
 pub use quorate_protocol::members::MemberList;
 use quorate_protocol::op::Op;
 use quorate_protocol::peer::{LinkFrame, Push, RaftFrame, SnapshotAt, SnapshotFrame};
-use quorate_protocol::reply::Reply;
+use quorate_protocol::reply::{Code, Reply};
 pub use quorate_protocol::resources::NodeMemory;
 
 use crate::journal::{Entry, File, FilePart, Io, Persist};
@@ -63,9 +63,8 @@ pub enum RequestKind {
     /// order, after the replies to earlier requests of the connection.
     Answered(Reply),
     /// Release everything that the connection holds (RESET): locks, messages and subscriptions. The
-    /// server sends this request only when all earlier requests of the connection are answered. The
-    /// reply is OK when everything is released. `Code::Err` means that the connection holds too
-    /// much for one log entry; the server then sends the request again.
+    /// server sends this request only when all earlier requests of the connection are answered.
+    /// `ReleaseOutcome` says what the reply means.
     Release,
     /// Open a client session in a shard. The reply contains the ID of the session, and the number
     /// of shards in the cluster.
@@ -73,6 +72,28 @@ pub enum RequestKind {
     /// Resume a client session. The reply contains the ID of the session, or an error if the
     /// session has ended.
     ResumeClient(ClientId),
+}
+
+/// What the reply to `RequestKind::Release`, or to the report of a closed connection, means.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReleaseOutcome {
+    Complete,
+    /// The connection holds too much for one log entry, and later entries release the rest. A
+    /// caller that must wait for the end sends the request again.
+    Partial,
+    /// The shard may not have got the request.
+    Failed,
+}
+
+impl ReleaseOutcome {
+    #[must_use]
+    pub fn of(reply: &Reply) -> Self {
+        match reply.failure().map(|failure| failure.code) {
+            None => Self::Complete,
+            Some(Code::Err) => Self::Partial,
+            Some(_) => Self::Failed,
+        }
+    }
 }
 
 /// A request of a client connection.

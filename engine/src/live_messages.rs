@@ -76,17 +76,26 @@ pub(crate) struct LiveMessages {
 }
 
 impl LiveMessages {
-    /// Executes the command of a client. `id` contains the number of the connection and the number
-    /// of the request.
-    pub(crate) fn execute(&mut self, now: u64, id: (u64, u64), task: LiveTask, router: &mut Router) {
+    /// Executes the commands that the router has released. Returns true if there were any, because
+    /// later requests of their connections may then be sent.
+    pub(crate) fn run(&mut self, now: u64, router: &mut Router) -> bool {
+        let tasks = router.take_live_tasks();
+        let has_tasks = !tasks.is_empty();
+        for (conn, id, task) in tasks {
+            self.execute(now, conn, id, task, router);
+        }
+        has_tasks
+    }
+
+    fn execute(&mut self, now: u64, conn: u64, id: u64, task: LiveTask, router: &mut Router) {
         let (request, form) = match task {
             LiveTask::Command(LiveCommand::Subscribe(channels)) => {
-                let reply = self.subscribe(id.0, channels);
-                return router.complete(id.0, id.1, reply);
+                let reply = self.subscribe(conn, channels);
+                return router.complete(conn, id, reply);
             }
             LiveTask::Command(LiveCommand::Unsubscribe(channels)) => {
-                let reply = self.unsubscribe(id.0, channels);
-                return router.complete(id.0, id.1, reply);
+                let reply = self.unsubscribe(conn, channels);
+                return router.complete(conn, id, reply);
             }
             LiveTask::Command(LiveCommand::Publish(message)) => {
                 (LiveRequest::Publish([message].into()), ReplyForm::Number)
@@ -110,7 +119,7 @@ impl LiveMessages {
         }
         let awaited = router.linked_nodes().filter(|node| !self.silent.contains(node)).collect();
         let replies = self.answer(request, router);
-        let unanswered = Unanswered { conn: id.0, request: id.1, since: now, form, replies, awaited };
+        let unanswered = Unanswered { conn, request: id, since: now, form, replies, awaited };
         if unanswered.awaited.is_empty() {
             return complete(unanswered, router);
         }
@@ -198,7 +207,7 @@ impl LiveMessages {
     fn unsubscribe(&mut self, conn: u64, channels: ChannelNames) -> Reply {
         let ChannelNames { kind, mut names } = channels;
         let mut own = self.by_connection.remove(&conn).unwrap_or_default();
-        let words = ["unsubscribe", "punsubscribe", "sunsubscribe"];
+        let commands = ["unsubscribe", "punsubscribe", "sunsubscribe"];
         let mut count = count(&own, kind);
         if names.is_empty() {
             names = own.iter().filter(|(other, _)| *other == kind).map(|(_, name)| name.clone()).collect();
@@ -210,10 +219,10 @@ impl LiveMessages {
                 self.remove_subscriber(conn, &subscription);
                 count -= 1;
             }
-            replies.push(notice(words, kind, Reply::Bulk(subscription.1), count));
+            replies.push(notice(commands, kind, Reply::Bulk(subscription.1), count));
         }
         if replies.is_empty() {
-            replies.push(notice(words, kind, Reply::Nil, count));
+            replies.push(notice(commands, kind, Reply::Nil, count));
         }
         if !own.is_empty() {
             self.by_connection.insert(conn, own);
@@ -304,13 +313,13 @@ fn count(own: &BTreeSet<Subscription>, kind: ChannelKind) -> u64 {
     own.iter().filter(|(other, _)| is_sharded(*other) == is_sharded(kind)).count() as u64
 }
 
-fn notice(words: [&str; 3], kind: ChannelKind, name: Reply, count: u64) -> Reply {
-    let word = match kind {
-        ChannelKind::Channel => words[0],
-        ChannelKind::Pattern => words[1],
-        ChannelKind::Sharded => words[2],
+fn notice(commands: [&str; 3], kind: ChannelKind, name: Reply, count: u64) -> Reply {
+    let command = match kind {
+        ChannelKind::Channel => commands[0],
+        ChannelKind::Pattern => commands[1],
+        ChannelKind::Sharded => commands[2],
     };
-    Reply::Array([Reply::text(word), name, Reply::int(count)].into())
+    Reply::Array([Reply::text(command), name, Reply::int(count)].into())
 }
 
 fn complete(unanswered: Unanswered, router: &mut Router) {

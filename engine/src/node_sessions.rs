@@ -20,12 +20,13 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
-use quorate_protocol::id::{Boot, ConnId, Identity, NodeId, SessionId, ShardId};
+use quorate_protocol::id::{ConnId, SessionId, ShardId};
 use quorate_protocol::limits::SESSION_LEASE;
 use quorate_protocol::peer::{OpenSession, Renewal, Work};
-use quorate_protocol::reply::{Code, Reply};
+use quorate_protocol::reply::Reply;
 
-use crate::effect::{Effect, Effects, Level};
+use crate::effect::{Effect, Effects, Level, ReleaseOutcome};
+use crate::journal::Meta;
 use crate::router::{InternalRequest, Router};
 use crate::state::outcome::EndedBy;
 
@@ -40,20 +41,6 @@ const COUNTED_LEASE_US: u64 = SESSION_LEASE * 1000 / 100 * 99;
 /// after this time.
 const RETRY_US: u64 = 200_000;
 
-/// The identity of this node.
-#[derive(Debug, Clone)]
-pub(crate) struct Me {
-    pub node: NodeId,
-    /// The identity of the node's data directory.
-    pub identity: Identity,
-    /// Identifies the node's present start: a number that increases with every start.
-    pub boot: Boot,
-    /// The address to which clients connect.
-    pub client_address: String,
-    /// The feature level that the node reports.
-    pub level: FeatureLevel,
-}
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Session {
     None { open_at: u64 },
@@ -61,20 +48,37 @@ enum Session {
     Live { id: SessionId, until: u64, renew_at: u64, renewing: bool },
 }
 
-/// The sessions of this node in the shards.
+/// What the reply to `Work::Renew` means.
+enum RenewOutcome {
+    Renewed,
+    Ended,
+    Unknown,
+}
+
+impl RenewOutcome {
+    fn of(reply: &Reply) -> Self {
+        number_in(reply).map_or(Self::Unknown, |number| if number == 0 { Self::Ended } else { Self::Renewed })
+    }
+}
+
+/// The progress of `NodeSessions::renounce`.
+#[derive(Clone, Copy)]
+enum Renunciation {
+    None,
+    Requested,
+    Granted { life: u32 },
+}
+
 pub(crate) struct NodeSessions {
-    me: Me,
+    open_request: OpenSession,
     /// The highest feature level that the cluster is known to have.
     cluster_level: FeatureLevel,
     sessions: BTreeMap<ShardId, Session>,
     /// Closed connections that could not be reported to a shard. The node reports them again at the
-    /// time `untold_at`.
+    /// time `report_at_us`.
     unreported: Vec<(ShardId, ConnId, EndedBy)>,
-    untold_at: u64,
-    renouncing: bool,
-    /// If shard 0 has agreed to replace all replicas of this node (see `renounce`): the number that
-    /// distinguishes the new replicas from the former ones. The next call of `renounce` returns it.
-    renounced: Option<u32>,
+    report_at_us: u64,
+    renunciation: Renunciation,
     /// The last logged reason why a session could not be opened. The same reason is not logged
     /// again.
     logged: String,
@@ -84,15 +88,15 @@ impl NodeSessions {
     /// Creates the sessions of a node that has just started. The node must first open one in shard
     /// 0.
     #[must_use]
-    pub(crate) fn new(me: Me) -> Self {
+    pub(crate) fn new(meta: &Meta, client_address: String, level: FeatureLevel) -> Self {
+        let Meta { node, identity, boot, .. } = *meta;
         Self {
-            me,
+            open_request: OpenSession { node, identity, boot, level, client_address },
             cluster_level: FeatureLevel::FIRST,
-            sessions: [(ShardId(0), Session::None { open_at: 0 })].into(),
+            sessions: [(ShardId::FIRST, Session::None { open_at: 0 })].into(),
             unreported: Vec::new(),
-            untold_at: 0,
-            renouncing: false,
-            renounced: None,
+            report_at_us: 0,
+            renunciation: Renunciation::None,
             logged: String::new(),
         }
     }
@@ -106,17 +110,22 @@ impl NodeSessions {
     /// Sets the feature level that the node reports when it opens a session, and that of the
     /// cluster.
     pub(crate) fn set_levels(&mut self, reported: FeatureLevel, cluster: FeatureLevel) {
-        (self.me.level, self.cluster_level) = (reported, cluster);
+        (self.open_request.level, self.cluster_level) = (reported, cluster);
     }
 
     /// Returns the feature level of the node if shard 0 has stored it: its session there is open.
     #[must_use]
     pub(crate) fn reported_level(&self) -> Option<FeatureLevel> {
-        matches!(self.sessions.get(&ShardId::FIRST), Some(Session::Live { .. })).then_some(self.me.level)
+        matches!(self.sessions.get(&ShardId::FIRST), Some(Session::Live { .. }))
+            .then_some(self.open_request.level)
     }
 
-    /// Opens a node session in each shard where requests of clients wait for one.
-    pub(crate) fn open_wanted(&mut self, now: u64, router: &mut Router) {
+    /// Processes the replies to the node's own requests. Then opens a session in each shard where
+    /// requests of clients wait for one.
+    pub(crate) fn run(&mut self, now: u64, router: &mut Router, fx: &mut Effects) {
+        for (request, sent_us, reply) in router.take_internal_replies() {
+            self.receive(now, request, sent_us, &reply, router, fx);
+        }
         for shard in router.take_wanted_sessions().iter() {
             if let Entry::Vacant(session) = self.sessions.entry(shard) {
                 session.insert(Session::None { open_at: now });
@@ -127,7 +136,7 @@ impl NodeSessions {
 
     /// Opens missing sessions, renews open ones, and handles sessions that have expired.
     pub(crate) fn tick(&mut self, now: u64, router: &mut Router, fx: &mut Effects) {
-        if now >= self.untold_at {
+        if now >= self.report_at_us {
             for report in core::mem::take(&mut self.unreported) {
                 self.report(now, report, router);
             }
@@ -148,7 +157,7 @@ impl NodeSessions {
                 Session::Live { id, until, renew_at, renewing: false } if now >= renew_at => {
                     self.sessions.insert(shard, Session::Live { id, until, renew_at, renewing: true });
                     let clients = router.clients(shard).into_iter().collect();
-                    let renewal = Renewal { node: self.me.node, session: id, clients };
+                    let renewal = Renewal { node: self.open_request.node, session: id, clients };
                     let request = InternalRequest::RenewSession(shard, id);
                     router.request_internally(now, shard, Work::Renew(renewal), request);
                 }
@@ -159,10 +168,8 @@ impl NodeSessions {
 
     fn open(&mut self, now: u64, shard: ShardId, router: &mut Router) {
         self.sessions.insert(shard, Session::Opening);
-        let Me { node, identity, boot, client_address, level } = self.me.clone();
-        let open = OpenSession { node, identity, boot, level, client_address };
         let request = InternalRequest::OpenSession(shard);
-        router.request_internally(now, shard, Work::OpenSession(open), request);
+        router.request_internally(now, shard, Work::OpenSession(self.open_request.clone()), request);
     }
 
     fn lose(&mut self, now: u64, shard: ShardId, router: &mut Router) {
@@ -170,18 +177,19 @@ impl NodeSessions {
         // The shard itself releases the locks and messages of these connections when the session
         // ends. So the node need not report that they were closed.
         self.unreported.retain(|(other, ..)| *other != shard);
-        let elsewhere = router.set_session(shard, SessionId(0));
-        self.abort(now, elsewhere, router);
+        let elsewhere = router.set_session(shard, None);
+        self.report_closed(now, elsewhere, EndedBy::Node, router);
     }
 
     /// Reports closed connections to the shards that may still hold locks or messages for them.
-    pub(crate) fn close(&self, now: u64, closed: Vec<(ShardId, ConnId)>, router: &mut Router) {
-        closed.into_iter().for_each(|(shard, conn)| self.report(now, (shard, conn, EndedBy::Client), router));
-    }
-
-    /// Like `close`, for connections that this node has ended, without a fault of their clients.
-    pub(crate) fn abort(&self, now: u64, closed: Vec<(ShardId, ConnId)>, router: &mut Router) {
-        closed.into_iter().for_each(|(shard, conn)| self.report(now, (shard, conn, EndedBy::Node), router));
+    pub(crate) fn report_closed(
+        &self,
+        now: u64,
+        closed: Vec<(ShardId, ConnId)>,
+        by: EndedBy,
+        router: &mut Router,
+    ) {
+        closed.into_iter().for_each(|(shard, conn)| self.report(now, (shard, conn, by), router));
     }
 
     fn report(&self, now: u64, (shard, conn, by): (ShardId, ConnId, EndedBy), router: &mut Router) {
@@ -196,34 +204,37 @@ impl NodeSessions {
         self.unreported.is_empty()
     }
 
-    /// Asks shard 0 to treat all former replicas of this node as lost, and to replace them by new
-    /// ones. This is necessary if the node does not know any more what these replicas have
-    /// acknowledged. Returns `None` until shard 0 has replied. Then returns a new number (`life`)
-    /// that distinguishes the new replicas from the former ones.
+    /// Asks shard 0 to treat all former replicas of this node as lost. Returns the node's new life,
+    /// or `None` until shard 0 has replied.
     pub(crate) fn renounce(&mut self, now: u64, router: &mut Router) -> Option<u32> {
-        if self.renounced.is_none() && !core::mem::replace(&mut self.renouncing, true) {
-            let work = Work::Renounce(self.me.node);
-            router.request_internally(now, ShardId(0), work, InternalRequest::Renounce);
+        match self.renunciation {
+            Renunciation::None => {
+                self.renunciation = Renunciation::Requested;
+                let work = Work::Renounce(self.open_request.node);
+                router.request_internally(now, ShardId::FIRST, work, InternalRequest::Renounce);
+                None
+            }
+            Renunciation::Requested => None,
+            Renunciation::Granted { life } => {
+                self.renunciation = Renunciation::None;
+                Some(life)
+            }
         }
-        self.renounced.take()
     }
 
-    /// Handles the reply to a request that the node sent for itself.
-    pub(crate) fn finished(
+    fn receive(
         &mut self,
         now: u64,
-        (request, sent): (InternalRequest, u64),
+        request: InternalRequest,
+        sent_us: u64,
         reply: &Reply,
         router: &mut Router,
         fx: &mut Effects,
     ) {
-        let number = if let Reply::Int(n) = reply { u64::try_from(*n).ok() } else { None };
         match request {
-            InternalRequest::OpenSession(shard) => {
-                self.opened(now, (shard, sent + COUNTED_LEASE_US), number, reply, router, fx);
-            }
+            InternalRequest::OpenSession(shard) => self.opened(now, shard, sent_us, reply, router, fx),
             InternalRequest::RenewSession(shard, session) => {
-                self.renewed(now, (shard, session), sent, number, router);
+                self.renewed(now, (shard, session), sent_us, RenewOutcome::of(reply), router);
             }
             // Even after an error, the node need not repeat this request: the leader of shard 0
             // regularly checks if the record of a removed member can be deleted.
@@ -231,35 +242,34 @@ impl NodeSessions {
             // The node repeats this request until the member list shows the result.
             InternalRequest::Move => {}
             InternalRequest::Renounce => {
-                self.renouncing = false;
-                self.renounced = number.and_then(|life| u32::try_from(life).ok());
+                let life = number_in(reply).and_then(|life| u32::try_from(life).ok());
+                self.renunciation = life.map_or(Renunciation::None, |life| Renunciation::Granted { life });
             }
-            InternalRequest::CloseConnection(shard, conn, by) => {
-                // `Code::Err` means that the shard has accepted the report, and that later log
-                // entries release the rest of what the connection held. After any other error, the
-                // node must report the closed connection again.
-                if reply.failure().is_some_and(|failure| failure.code != Code::Err) {
+            InternalRequest::CloseConnection(shard, conn, by) => match ReleaseOutcome::of(reply) {
+                ReleaseOutcome::Complete | ReleaseOutcome::Partial => {}
+                ReleaseOutcome::Failed => {
                     self.unreported.push((shard, conn, by));
-                    self.untold_at = now + RETRY_US;
+                    self.report_at_us = now + RETRY_US;
                 }
-            }
+            },
         }
     }
 
     fn opened(
         &mut self,
         now: u64,
-        (shard, until): (ShardId, u64),
-        number: Option<u64>,
+        shard: ShardId,
+        sent_us: u64,
         reply: &Reply,
         router: &mut Router,
         fx: &mut Effects,
     ) {
-        if let Some(id) = number.map(SessionId).filter(|_| now < until) {
+        let until = sent_us + COUNTED_LEASE_US;
+        if let Some(id) = number_in(reply).map(SessionId).filter(|_| now < until) {
             let renew_at = now + RENEW_EVERY_US;
             self.sessions.insert(shard, Session::Live { id, until, renew_at, renewing: false });
-            let elsewhere = router.set_session(shard, id);
-            self.abort(now, elsewhere, router);
+            let elsewhere = router.set_session(shard, Some(id));
+            self.report_closed(now, elsewhere, EndedBy::Node, router);
             fx.push(Effect::Log(Level::Info, format!("session {} in shard {} is open", id.0, shard.0)));
             self.logged.clear();
             return;
@@ -277,19 +287,23 @@ impl NodeSessions {
         &mut self,
         now: u64,
         (shard, session): (ShardId, SessionId),
-        sent: u64,
-        number: Option<u64>,
+        sent_us: u64,
+        outcome: RenewOutcome,
         router: &mut Router,
     ) {
         let Some(&Session::Live { id, until, .. }) = self.sessions.get(&shard) else { return };
         if id != session {
             return;
         }
-        let (until, renew_at) = match number {
-            Some(0) => return self.lose(now, shard, router),
-            Some(_) => (until.max(sent + COUNTED_LEASE_US), sent + RENEW_EVERY_US),
-            None => (until, now + RETRY_US),
+        let (until, renew_at) = match outcome {
+            RenewOutcome::Ended => return self.lose(now, shard, router),
+            RenewOutcome::Renewed => (until.max(sent_us + COUNTED_LEASE_US), sent_us + RENEW_EVERY_US),
+            RenewOutcome::Unknown => (until, now + RETRY_US),
         };
         self.sessions.insert(shard, Session::Live { id, until, renew_at, renewing: false });
     }
+}
+
+fn number_in(reply: &Reply) -> Option<u64> {
+    if let Reply::Int(number) = reply { u64::try_from(*number).ok() } else { None }
 }

@@ -17,6 +17,9 @@ pub const CONFIGURATION: u8 = 1;
 /// the shard are invalid, and the log continues after the index and term of this record.
 pub const RESET: u8 = 2;
 
+/// The incarnation of a lost replica whose record is unreadable. It stands for every incarnation.
+pub(crate) const UNKNOWN_INCARNATION: u32 = u32::MAX;
+
 wire_struct! {
     /// One entry of a shard's Raft log.
     #[derive(Debug, Clone, PartialEq, Eq)]

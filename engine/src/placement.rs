@@ -65,6 +65,13 @@ impl Ring {
     }
 }
 
+/// Returns the rank of a node in the elections of a shard: its index in the list of voters that the
+/// hash ring assigns to the shard. The preferred leader has rank 0.
+#[must_use]
+pub(crate) fn rank(voters: &[NodeId], node: NodeId) -> usize {
+    voters.iter().position(|voter| *voter == node).unwrap_or(voters.len())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

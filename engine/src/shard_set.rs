@@ -1,7 +1,4 @@
 //! A set of shards, with one bit for each shard.
-//!
-//! With such sets, the engine handles only the shards that have work in a turn, and skips the
-//! others. A turn is one round of inputs and effects.
 
 use quorate_protocol::id::ShardId;
 use quorate_protocol::limits::SHARDS_MAX;
@@ -38,6 +35,12 @@ impl ShardSet {
             rest &= rest - 1;
             Some(ShardId(first))
         })
+    }
+}
+
+impl From<ShardId> for ShardSet {
+    fn from(shard: ShardId) -> Self {
+        Self(1 << shard.0)
     }
 }
 

@@ -2,6 +2,7 @@
 //! orders of events that a perfect network never produces.
 
 use bytes::Bytes;
+use quorate_engine::deliberate_bugs::ActiveBug;
 use quorate_engine::effect::{Effect, Request, RequestKind};
 use quorate_engine::router::Router;
 use quorate_protocol::command::{Command, parse};
@@ -27,7 +28,7 @@ fn request(id: u64, op: Op) -> Request {
 
 /// Creates the router of node 1, with one client connection. Node 2 leads all shards in term 5.
 fn router(ordered: bool) -> Router {
-    let mut router = Router::new(NODES[0], Boot(1), 16);
+    let mut router = Router::new(NODES[0], Boot(1), 16, ActiveBug::default());
     router.link_up(1, NODES[1]);
     router.link_up(1, NODES[2]);
     for shard in 0..16 {
@@ -196,7 +197,7 @@ fn sent(router: &mut Router) -> Vec<u64> {
 
 fn with_sessions(ordered: bool) -> Router {
     let mut router = router(ordered);
-    (0..16).for_each(|shard| _ = router.set_session(ShardId(shard), SessionId(7)));
+    (0..16).for_each(|shard| _ = router.set_session(ShardId(shard), Some(SessionId(7))));
     router
 }
 
@@ -249,16 +250,16 @@ fn a_node_session_is_opened_on_demand_and_its_loss_closes_connections_with_locks
     let mut router = router(true);
     ask(&mut router, 1, &["SET a 1", "LOCK a"]);
     assert_eq!(sent(&mut router), [1]);
-    assert!(router.set_session(a, SessionId(7)).is_empty());
+    assert!(router.set_session(a, Some(SessionId(7))).is_empty());
     router.end_turn(3);
     assert_eq!(sent(&mut router), [2]);
     router.answered(4, answer(1, a, Response::Reply(Reply::OK)));
     router.answered(4, answer(2, a, Response::Reply(Reply::Int(1))));
-    router.set_session(b, SessionId(8));
+    router.set_session(b, Some(SessionId(8)));
     ask(&mut router, 3, &["LOCK b"]);
     assert_eq!(sent(&mut router), [3]);
     router.connected(2, true);
-    let reported = router.set_session(a, SessionId(0));
+    let reported = router.set_session(a, None);
     assert_eq!(
         reported,
         [(b, ConnId::new(NODES[0], SessionId(8), Boot(1), 1))],

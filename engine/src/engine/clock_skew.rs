@@ -25,6 +25,14 @@ const VALID_US: u64 = 10_000_000;
 /// A difference is logged when it has lasted this long. A shorter one may come from late messages.
 const WARNING_DELAY_US: u64 = 1_000_000;
 
+/// The warning that this node's clock is outvoted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Warning {
+    Unneeded,
+    DueAt(u64),
+    Logged,
+}
+
 /// The wall clocks of this node and of the others. An *offset* is a wall clock minus this node's
 /// monotonic clock, in milliseconds.
 #[derive(Debug)]
@@ -37,8 +45,7 @@ pub(super) struct WallClocks {
     compared: Option<(i64, i64)>,
     /// This node's offset at the last tick.
     last_offset: Option<i64>,
-    /// If this node's clock is outvoted: the time at which to log this.
-    warn_at: Option<u64>,
+    warning: Warning,
     bug: ActiveBug,
 }
 
@@ -50,10 +57,9 @@ fn offset_of(now: Now) -> i64 {
 impl WallClocks {
     pub(super) fn new(bug: ActiveBug) -> Self {
         let (own, others) = (Now::default(), BTreeMap::new());
-        Self { own, others, compared: None, last_offset: None, warn_at: None, bug }
+        Self { own, others, compared: None, last_offset: None, warning: Warning::Unneeded, bug }
     }
 
-    /// Records the clocks of this node.
     pub(super) fn set_own(&mut self, now: Now) {
         self.own = now;
     }
@@ -64,7 +70,7 @@ impl WallClocks {
     }
 
     /// Records the wall clock of another node, in milliseconds since 1970.
-    pub(super) fn heard(&mut self, now: u64, node: NodeId, unix_ms: u64) {
+    pub(super) fn receive(&mut self, now: u64, node: NodeId, unix_ms: u64) {
         self.others.insert(node, (now, offset_of(Now { mono: now, wall: unix_ms })));
     }
 
@@ -87,7 +93,7 @@ impl WallClocks {
     }
 
     fn compare(&mut self) {
-        let valid = self.others.values().filter(|(heard, _)| self.own.mono < heard + VALID_US);
+        let valid = self.others.values().filter(|(at_us, _)| self.own.mono < at_us + VALID_US);
         let mut offsets: Vec<i64> = valid.map(|(_, offset)| *offset).collect();
         self.compared = (!offsets.is_empty()).then(|| {
             let own = offset_of(self.own);
@@ -106,9 +112,11 @@ impl WallClocks {
         let before = self.last_offset.replace(own).unwrap_or(own);
         let median = self.compared.map_or(own, |(_, median)| median);
         if median.abs_diff(own) <= TOLERANCE_MS {
-            self.warn_at = None;
-        } else if now >= *self.warn_at.get_or_insert(now + WARNING_DELAY_US) {
-            self.warn_at = Some(u64::MAX);
+            self.warning = Warning::Unneeded;
+        } else if self.warning == Warning::Unneeded {
+            self.warning = Warning::DueAt(now + WARNING_DELAY_US);
+        } else if matches!(self.warning, Warning::DueAt(at_us) if now >= at_us) {
+            self.warning = Warning::Logged;
             return Some(format!(
                 "the wall clock of this node differs by {:+} s from that of the other nodes, so it uses theirs; check \
                  the time synchronization of all nodes",
@@ -136,8 +144,8 @@ mod tests {
     #[test]
     fn one_wrong_clock_is_outvoted() {
         let mut clocks = clocks_at(1_000_000, 901_100);
-        clocks.heard(1_000_000, NodeId(2), 901_000);
-        clocks.heard(1_000_000, NodeId(3), 901_500);
+        clocks.receive(1_000_000, NodeId(2), 901_000);
+        clocks.receive(1_000_000, NodeId(3), 901_500);
         assert_eq!(clocks.tick(1_000_000), None);
         assert_eq!(clocks.offset(true), Some(900_100));
         clocks.set_own(Now { mono: 1_005_000, wall: 901_105 + HOUR_MS });
@@ -152,7 +160,7 @@ mod tests {
     fn only_a_sole_voter_uses_an_unchecked_clock() {
         let mut clocks = clocks_at(1_000_000, 5_001_000);
         assert_eq!((clocks.offset(false), clocks.offset(true)), (Some(5_000_000), None));
-        clocks.heard(1_000_000, NodeId(2), 901_000);
+        clocks.receive(1_000_000, NodeId(2), 901_000);
         assert_eq!(clocks.offset(true), Some(900_000), "of two clocks, the earlier one counts");
         clocks.set_own(Now { mono: 1_000_000 + VALID_US, wall: 5_011_000 });
         clocks.tick(1_000_000 + VALID_US);

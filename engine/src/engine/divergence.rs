@@ -11,11 +11,10 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
 
-use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::{Index, NodeId, ShardId};
 use quorate_protocol::peer::{LinkFrame, ReplicaDigest};
 
-use super::Engine;
+use super::local_shards::{LocalShards, nodes_of};
 use crate::effect::{Effect, Effects, Level, Side};
 
 /// A node sends its digests once in this number of ticks.
@@ -32,7 +31,6 @@ struct Comparison {
 #[derive(Debug, Default)]
 pub(super) struct Divergence {
     latest: BTreeMap<(ShardId, NodeId), Comparison>,
-    /// How often a replica began to differ from a local one.
     count: u64,
 }
 
@@ -40,6 +38,42 @@ impl Divergence {
     /// The replicas on other nodes that differ from the local ones.
     pub(super) fn replicas(&self) -> impl Iterator<Item = (ShardId, NodeId)> {
         self.latest.iter().filter(|(_, comparison)| comparison.differs).map(|(replica, _)| *replica)
+    }
+
+    /// How often a replica on another node began to differ from a local one.
+    pub(super) fn count(&self) -> u64 {
+        self.count
+    }
+
+    /// Sends the recent digests of the local replicas to the other replicas of their shards.
+    pub(super) fn send_digests(&mut self, me: NodeId, shards: &LocalShards, fx: &mut Effects) {
+        let mut digests: BTreeMap<NodeId, Vec<ReplicaDigest>> = BTreeMap::new();
+        for shard in shards.values() {
+            for peer in nodes_of(shard).filter(|node| *node != me) {
+                digests.entry(peer).or_default().extend(shard.recent_digests());
+            }
+        }
+        self.latest.retain(|&(id, peer), _| peer != me && shares_shard(shards, id, peer));
+        for (peer, digests) in digests {
+            fx.push(Effect::Link { peer, side: Side::Opener, frame: LinkFrame::Digests(digests) });
+        }
+    }
+
+    /// Compares the digests of another node with those of the local replicas.
+    pub(super) fn receive(
+        &mut self,
+        peer: NodeId,
+        digests: Vec<ReplicaDigest>,
+        shards: &LocalShards,
+        fx: &mut Effects,
+    ) {
+        for theirs in digests {
+            // A replica that was removed from the shard may not know this yet.
+            let own = shards.get(theirs.shard).and_then(|shard| shard.digest_at(theirs.index));
+            if let Some(own) = own.filter(|_| shares_shard(shards, theirs.shard, peer)) {
+                self.compare(peer, theirs, own, fx);
+            }
+        }
     }
 
     fn compare(&mut self, peer: NodeId, theirs: ReplicaDigest, own: u64, fx: &mut Effects) {
@@ -68,40 +102,6 @@ impl Divergence {
     }
 }
 
-impl Engine {
-    /// How often a replica on another node began to differ from a local one.
-    #[must_use]
-    pub fn divergences(&self) -> u64 {
-        self.divergence.count
-    }
-
-    /// Sends the recent digests of the local replicas to the other replicas of their shards.
-    pub(super) fn send_digests(&mut self, fx: &mut Effects) {
-        if !self.levels.known().has(LevelChange::DigestsCompared) {
-            return;
-        }
-        let mut digests: BTreeMap<NodeId, Vec<ReplicaDigest>> = BTreeMap::new();
-        let mut latest = BTreeMap::new();
-        for (&id, shard) in &self.shards {
-            for peer in self.replicas_of(id).into_iter().filter(|node| *node != self.me) {
-                digests.entry(peer).or_default().extend(shard.recent_digests());
-                latest.extend(self.divergence.latest.get(&(id, peer)).map(|known| ((id, peer), *known)));
-            }
-        }
-        self.divergence.latest = latest;
-        for (peer, digests) in digests {
-            fx.push(Effect::Link { peer, side: Side::Opener, frame: LinkFrame::Digests(digests) });
-        }
-    }
-
-    /// Compares the digests of another node with those of the local replicas.
-    pub(super) fn compare_digests(&mut self, peer: NodeId, digests: Vec<ReplicaDigest>, fx: &mut Effects) {
-        for theirs in digests {
-            // A replica that was removed from the shard may not know this yet.
-            let own = self.shards.get(&theirs.shard).and_then(|shard| shard.digest_at(theirs.index));
-            if let Some(own) = own.filter(|_| self.replicas_of(theirs.shard).contains(&peer)) {
-                self.divergence.compare(peer, theirs, own, fx);
-            }
-        }
-    }
+fn shares_shard(shards: &LocalShards, id: ShardId, peer: NodeId) -> bool {
+    shards.get(id).is_some_and(|shard| nodes_of(shard).any(|node| node == peer))
 }

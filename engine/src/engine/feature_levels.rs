@@ -22,8 +22,7 @@ use quorate_protocol::id::{NodeId, ShardId};
 use quorate_protocol::members::MemberList;
 use quorate_protocol::reply::{Code, Reply};
 
-use super::Engine;
-use crate::effect::{Effect, Effects, Level, RequestKind};
+use crate::effect::{Effect, Effects, Level};
 use crate::shard::Shard;
 
 /// What this node knows about feature levels.
@@ -97,36 +96,21 @@ impl FeatureLevels {
         }
         true
     }
-}
 
-impl Engine {
-    /// The highest feature level that this node knows the cluster to have.
-    #[must_use]
-    pub fn feature_level(&self) -> FeatureLevel {
-        self.levels.known
-    }
-
-    /// The level that shard 0 has stored as this node's report since the node started. `None` until
-    /// its session is open.
-    #[must_use]
-    pub fn reported_level(&self) -> Option<FeatureLevel> {
-        self.sessions.reported_level()
-    }
-
-    /// The level that a member has reported, as far as the local replica of shard 0 knows.
-    pub(super) fn level_of(&self, node: NodeId) -> Option<FeatureLevel> {
-        self.shards.get(&ShardId::FIRST)?.reported_level(node)
-    }
-
-    /// Returns the error for a request that needs a higher level than the cluster has.
-    pub(super) fn level_refusal(&self, request: &RequestKind) -> Option<Reply> {
-        let (RequestKind::Op(op) | RequestKind::Exec(op, _)) = request else { return None };
+    /// Returns the error for a request that needs a higher level than the cluster has. `first` is
+    /// the local replica of shard 0, which knows the levels that the members have reported.
+    pub(super) fn refusal(
+        &self,
+        needed: FeatureLevel,
+        me: NodeId,
+        members: &MemberList,
+        first: Option<&Shard>,
+    ) -> Option<Reply> {
         let level = |node| {
-            let greeted =
-                if node == self.me { Some(&self.levels.allowed) } else { self.levels.peers.get(&node) };
-            (node, self.level_of(node).or(greeted.copied()).unwrap_or_default())
+            let greeted = if node == me { Some(self.allowed) } else { self.peers.get(&node).copied() };
+            (node, first.and_then(|shard| shard.reported_level(node)).or(greeted).unwrap_or_default())
         };
-        refusal(op.level(), self.levels.known, self.members.members.iter().map(|member| level(member.node)))
+        refusal(needed, self.known, members.members.iter().map(|member| level(member.node)))
     }
 }
 

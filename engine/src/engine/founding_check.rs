@@ -15,8 +15,6 @@ use alloc::vec::Vec;
 
 use quorate_protocol::id::NodeId;
 
-use super::Engine;
-use crate::effect::{Effect, Effects, Level};
 use crate::journal::Recovered;
 
 /// After the first founder has answered, the others get this time.
@@ -32,14 +30,22 @@ pub enum InitialQuorum {
     All,
 }
 
+/// When the founders that have not answered count as absent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Deadline {
+    /// No founder has answered yet.
+    Unset,
+    At(u64),
+    Passed,
+}
+
 /// What the other founders have said about this node's data directory.
 #[derive(Debug)]
 pub(super) struct FoundingCheck {
     quorum: InitialQuorum,
     /// The founders whose answers this node waits for.
     awaited: BTreeSet<NodeId>,
-    /// When the founders in `awaited` count as absent. `None` before the first answer.
-    deadline: Option<u64>,
+    deadline: Deadline,
     /// The founders that run in another cluster, for example one that was restored from a backup.
     /// They are not absent, and may have the data that this node has lost.
     foreign: BTreeSet<NodeId>,
@@ -51,17 +57,21 @@ impl FoundingCheck {
         let meta = &recovered.meta;
         let mut awaited: BTreeSet<NodeId> = meta.founders.iter().map(|(node, _)| *node).collect();
         let is_founder = awaited.remove(&meta.node) && meta.boot.life() == 0;
-        if !is_founder || recovered.rows.values().any(|row| row.hard.term > 0) || recovered.members.is_some()
+        if !is_founder
+            || recovered.rows.values().any(|record| record.hard.term > 0)
+            || recovered.members.is_some()
         {
             awaited.clear();
         }
-        Self { quorum, awaited, deadline: None, foreign: BTreeSet::new(), is_refused: false }
+        Self { quorum, awaited, deadline: Deadline::Unset, foreign: BTreeSet::new(), is_refused: false }
     }
 
     /// Records that another node has accepted this node's data directory.
     pub(super) fn accepted_by(&mut self, now: u64, node: NodeId) {
         self.awaited.remove(&node);
-        self.deadline.get_or_insert(now + ANSWER_TIMEOUT_US);
+        if self.deadline == Deadline::Unset {
+            self.deadline = Deadline::At(now + ANSWER_TIMEOUT_US);
+        }
     }
 
     /// Records that a node belongs to another cluster. Returns a warning for the log if this node
@@ -81,17 +91,22 @@ impl FoundingCheck {
         !self.awaited.is_empty()
     }
 
-    /// Returns true if a member knows this node with another data directory.
+    /// Records that a member knows this node with another data directory.
+    pub(super) fn refuse(&mut self) {
+        self.is_refused = true;
+    }
+
     pub(super) fn is_refused(&self) -> bool {
         self.is_refused
     }
 
     /// Processes a tick, and returns a warning for the log if founders are absent.
     pub(super) fn tick(&mut self, now: u64) -> Option<String> {
-        if self.is_refused || !self.is_waiting() || self.deadline.is_none_or(|deadline| now < deadline) {
+        let is_due = matches!(self.deadline, Deadline::At(at_us) if now >= at_us);
+        if self.is_refused || !self.is_waiting() || !is_due {
             return None;
         }
-        self.deadline = Some(u64::MAX);
+        self.deadline = Deadline::Passed;
         let absent = self.awaited.iter().map(|node| node.0.to_string()).collect::<Vec<_>>().join(", ");
         if !self.awaited.is_disjoint(&self.foreign) {
             self.awaited.retain(|node| self.quorum == InitialQuorum::All || self.foreign.contains(node));
@@ -106,32 +121,5 @@ impl FoundingCheck {
         Some(format!(
             "the founders {absent} do not answer; this node has a new data directory and begins without them"
         ))
-    }
-}
-
-impl Engine {
-    /// Ends all replicas without a change of their files, and refuses clients from now on.
-    pub(super) fn withdraw(&mut self, fx: &mut Effects) {
-        if core::mem::replace(&mut self.founding_check.is_refused, true) {
-            return;
-        }
-        let unneeded = self.replicas.unneeded.len();
-        for id in self.shards.keys().copied().collect::<Vec<_>>() {
-            self.drop_replica(id);
-        }
-        self.replicas.unneeded.truncate(unneeded);
-        let id = self.me.0;
-        let reason = format!("node {id} is known with another data directory");
-        fx.push(Effect::Log(
-            Level::Warn,
-            format!("{reason}, so it serves no clients; see the file REFUSED in its directory"),
-        ));
-        self.router.refuse_all(format!("{reason}; use another node, and read the log of this one"));
-    }
-
-    /// Returns true if this node has an open session in every shard where it needs one, and may use
-    /// them.
-    pub(super) fn has_sessions(&self) -> bool {
-        self.sessions.are_open() && !self.founding_check.is_refused
     }
 }

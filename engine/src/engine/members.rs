@@ -10,52 +10,117 @@
 //! - The list may be out of date. So it only helps to find nodes, to route requests and to place
 //!   replicas. All other decisions about members are commands in the log of shard 0.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::BTreeSet;
 use alloc::string::String;
 
-use quorate_protocol::feature_level::LevelChange;
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::{Index, NodeId, ShardId};
 use quorate_protocol::members::{Member, MemberList, MemberStanding};
 use quorate_protocol::op::MemberAdd;
 use quorate_protocol::peer::{RaftFrame, Work};
 
-use super::Engine;
+use super::config::Config;
 use crate::effect::{Effect, Effects};
 use crate::journal::Meta;
 use crate::placement::Ring;
-use crate::router::InternalRequest;
+use crate::router::{InternalRequest, Router};
 
-/// A node that has sent no report for this time is not in contact.
-const CONTACT_VALID_US: u64 = 1_000_000;
+pub(super) struct Members {
+    me: NodeId,
+    list: MemberList,
+    is_unwritten: bool,
+    ring: Ring,
+    /// All other members, and the nodes that have sent a frame since the list last changed.
+    peers: BTreeSet<NodeId>,
+    /// The addresses of this node, until the list has them.
+    client_address: String,
+    new_peer_address: Option<String>,
+}
 
-/// The nodes that reach this node at its address in the member list.
-///
-/// A new node first uses the address to which it sent its request to join, and changes to the
-/// listed one when it gets the list. Its first report of the new list may still use the old
-/// connection. So only the second one proves that the listed address works.
-#[derive(Debug, Default)]
-pub(super) struct Contacts(BTreeMap<NodeId, (u64, bool)>);
-
-impl Contacts {
-    /// Records the regular report of a node, and whether that node has the present member list.
-    pub(super) fn record_report(&mut self, now: u64, node: NodeId, has_list: bool) {
-        if has_list {
-            let is_second = self.0.contains_key(&node);
-            self.0.insert(node, (now, is_second));
-        } else {
-            self.0.remove(&node);
+impl Members {
+    /// Without a stored list, the founders count as the members.
+    pub(super) fn new(stored: Option<MemberList>, meta: &Meta, config: &Config) -> Self {
+        let list = stored.unwrap_or_else(|| founders(meta));
+        Self {
+            me: meta.node,
+            is_unwritten: false,
+            ring: ring(&list),
+            peers: others(&list, meta.node),
+            list,
+            client_address: config.client_address.clone(),
+            new_peer_address: config.new_peer_address.clone(),
         }
     }
 
-    pub(super) fn is_confirmed(&self, now: u64, node: NodeId) -> bool {
-        self.0.get(&node).is_some_and(|&(heard, is_second)| is_second && now < heard + CONTACT_VALID_US)
+    pub(super) fn list(&self) -> &MemberList {
+        &self.list
+    }
+
+    /// Returns the hash ring of the active members, which says who should hold each shard.
+    pub(super) fn ring(&self) -> &Ring {
+        &self.ring
+    }
+
+    /// Returns the nodes that get the regular reports of this node.
+    pub(super) fn peers(&self) -> impl Iterator<Item = NodeId> {
+        self.peers.iter().copied()
+    }
+
+    pub(super) fn add_peer(&mut self, node: NodeId) {
+        self.peers.insert(node);
+    }
+
+    /// Returns the present life of a member. Its replicas of earlier lives are lost.
+    pub(super) fn life_of(&self, node: NodeId) -> u32 {
+        self.list.get(node).map_or(0, |member| member.life)
+    }
+
+    pub(super) fn client_address_of(&self, node: NodeId) -> &str {
+        let listed = self.list.get(node).map(|member| member.client_address.as_str()).unwrap_or_default();
+        if listed.is_empty() && node == self.me { &self.client_address } else { listed }
+    }
+
+    /// Replaces the list, unless `list` is older.
+    pub(super) fn update(&mut self, list: MemberList, fx: &mut Effects) {
+        if list.version <= self.list.version {
+            return;
+        }
+        let before = core::mem::replace(&mut self.list, list);
+        if (MemberList { version: self.list.version, ..before }) == self.list {
+            return;
+        }
+        self.is_unwritten = true;
+        self.ring = ring(&self.list);
+        self.peers = others(&self.list, self.me);
+        fx.push(Effect::Members(self.list.clone()));
+    }
+
+    /// Returns the list if it has changed since the last call.
+    pub(super) fn take_unwritten(&mut self) -> Option<MemberList> {
+        core::mem::take(&mut self.is_unwritten).then(|| self.list.clone())
+    }
+
+    /// Sends the list to a node that has reported `version`, if that is older.
+    pub(super) fn send_if_newer(&self, to: NodeId, version: Index, fx: &mut Effects) {
+        if version < self.list.version {
+            let members = Some(self.list.clone());
+            fx.push(Effect::Raft { to, frame: RaftFrame { members, ..RaftFrame::default() } });
+        }
+    }
+
+    /// If this node has moved, asks shard 0 to store the new address.
+    pub(super) fn announce_move(&mut self, now: u64, level: FeatureLevel, router: &mut Router) {
+        let Some(address) = &self.new_peer_address else { return };
+        if self.list.get(self.me).is_some_and(|member| member.peer_address == *address) {
+            self.new_peer_address = None;
+        } else if level.has(LevelChange::SoleMemberMoves) && router.has_no_internal_request() {
+            let work = Work::Move(MemberAdd { node: self.me, peer_address: address.clone() });
+            router.request_internally(now, ShardId::FIRST, work, InternalRequest::Move);
+        }
     }
 }
 
-/// Returns the member list for a node that does not know the present members yet: the nodes that
-/// founded the cluster.
-#[must_use]
-pub(super) fn founders(meta: &Meta) -> MemberList {
+fn founders(meta: &Meta) -> MemberList {
     let founder = |(node, peer_address): &(NodeId, String)| Member {
         node: *node,
         identity: None,
@@ -67,59 +132,11 @@ pub(super) fn founders(meta: &Meta) -> MemberList {
     MemberList { members: meta.founders.iter().map(founder).collect(), ..MemberList::default() }
 }
 
-/// Returns the hash ring of the active members, which assigns shards to nodes.
-#[must_use]
-pub(super) fn ring(list: &MemberList) -> Ring {
+fn ring(list: &MemberList) -> Ring {
     let active = list.members.iter().filter(|member| member.standing == MemberStanding::Active);
     Ring::new(active.map(|member| member.node))
 }
 
-impl Engine {
-    /// Replaces the member list, unless `list` is older.
-    pub(super) fn update_members(&mut self, list: MemberList, fx: &mut Effects) {
-        if list.version <= self.members.version {
-            return;
-        }
-        let before = core::mem::replace(&mut self.members, list);
-        if (MemberList { version: self.members.version, ..before }) == self.members {
-            return;
-        }
-        self.members_changed = true;
-        self.levels.observe(self.members.level);
-        self.ring = ring(&self.members);
-        self.replicas.set_peers(&self.members, self.me);
-        fx.push(Effect::Members(self.members.clone()));
-    }
-
-    /// If this node has moved, asks shard 0 to store the new address.
-    pub(super) fn announce_move(&mut self, mono: u64) {
-        let Some(address) = &self.new_peer_address else { return };
-        if self.members.members.iter().any(|member| member.node == self.me && member.peer_address == *address)
-        {
-            self.new_peer_address = None;
-        } else if self.levels.known().has(LevelChange::SoleMemberMoves)
-            && self.router.has_no_internal_request()
-        {
-            let work = Work::Move(MemberAdd { node: self.me, peer_address: address.clone() });
-            self.router.request_internally(mono, ShardId::FIRST, work, InternalRequest::Move);
-        }
-    }
-
-    /// Updates the member list from the local replica of shard 0, if it has changed there.
-    pub(super) fn take_own_members(&mut self, fx: &mut Effects) {
-        let first = self.shards.get_mut(&ShardId::FIRST);
-        if let Some(list) = first.and_then(|shard| shard.take_members()) {
-            self.update_members(list, fx);
-        }
-    }
-
-    /// Sends the member list to the node `to`, if `to` has reported an older `version` of the list.
-    /// Only nodes with a replica of shard 0 do this: they are the first to know the members, and
-    /// they are few.
-    pub(super) fn send_members(&self, to: NodeId, version: Index, fx: &mut Effects) {
-        if version < self.members.version && self.shards.contains_key(&ShardId::FIRST) {
-            let members = Some(self.members.clone());
-            fx.push(Effect::Raft { to, frame: RaftFrame { members, ..RaftFrame::default() } });
-        }
-    }
+fn others(list: &MemberList, me: NodeId) -> BTreeSet<NodeId> {
+    list.members.iter().map(|member| member.node).filter(|node| *node != me).collect()
 }

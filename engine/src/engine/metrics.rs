@@ -5,8 +5,8 @@
 
 use quorate_protocol::feature_level::FeatureLevel;
 
-use super::{Engine, Shortage, StopRisk};
-use crate::cache::mesi_states::State;
+use super::stop_risk::StopRisk;
+use crate::shard::{Shard, Shortage};
 
 /// The counters and other measured values of one node. Counters start at 0 when the node starts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -78,47 +78,26 @@ pub struct Counts {
     pub directory: usize,
 }
 
-impl Engine {
-    /// Collects the current values of all counters.
-    #[must_use]
-    pub fn counts(&self) -> Counts {
-        let cache = &self.router.cache;
-        let mut counts = Counts {
-            session: self.has_sessions(),
-            stop_risk: self.stop_risk,
-            shortage: self.shortage(),
-            is_disk_full: self.resources.disk.is_full(),
-            free_memory: self.resources.memory.free_bytes,
-            feature_level: self.feature_level(),
-            diverged_replicas: self.divergence.replicas().count(),
-            divergences: self.divergences(),
-            replicas: self.shards.len(),
-            asked: self.asked,
-            store_max: self.replica_config.memory_limit.max * u64::from(self.meta.shards),
-            invalidations_heard: cache.invalidations(),
-            lines: [State::Modified, State::Exclusive, State::Shared].map(|state| cache.lines_in(state)),
-            ..Counts::default()
-        };
-        for shard in self.shards.values() {
-            let counted = shard.counters();
-            counts.leads += usize::from(shard.leading().is_some());
-            counts.led += counted.led;
-            counts.applied += shard.applied();
-            counts.log_bytes += shard.consensus().log_bytes();
-            counts.message_bytes += shard.message_bytes();
-            counts.refused_busy += counted.refused_busy;
-            counts.refused_for_room += counted.refused_for_room;
-            counts.continued += counted.continued;
-            counts.examined += counted.examined;
-            counts.invalidations_sent += counted.invalidations;
-            let [keys, waiters] = shard.fills();
-            counts.fills = [counts.fills[0] + keys, counts.fills[1] + waiters];
-            counts.directory += shard.directory().len();
-            let store = shard.store();
-            counts.store_bytes += store.bytes();
-            counts.store_keys += store.len() as u64;
-            counts.evicted += store.evicted();
-        }
-        counts
+impl Counts {
+    pub(super) fn add_replica(&mut self, shard: &Shard) {
+        self.replicas += 1;
+        let counters = shard.counters();
+        self.leads += usize::from(shard.leading().is_some());
+        self.led += counters.led;
+        self.applied += shard.applied();
+        self.log_bytes += shard.consensus().log_bytes();
+        self.message_bytes += shard.message_bytes();
+        self.refused_busy += counters.refused_busy;
+        self.refused_for_room += counters.refused_for_room;
+        self.continued += counters.continued;
+        self.examined += counters.examined;
+        self.invalidations_sent += counters.invalidations;
+        let [keys, waiters] = shard.fills();
+        self.fills = [self.fills[0] + keys, self.fills[1] + waiters];
+        self.directory += shard.directory().len();
+        let store = shard.store();
+        self.store_bytes += store.bytes();
+        self.store_keys += store.len() as u64;
+        self.evicted += store.evicted();
     }
 }

@@ -13,7 +13,7 @@
 //!   A SNAPSHOT request fails if a snapshot does not fit on the disk, if this node no longer holds
 //!   the shard, or if its replica lacks committed entries for too long.
 //! - A client that copies a snapshot delays the next snapshot of that shard, but only for a limited
-//!   time (`COPY_GRACE_US`, and `DELAYED_LOG_MIN` in `snapshot_scheduler.rs`).
+//!   time (`COPY_GRACE_US`, and `DELAYED_LOG_MIN_BYTES` in `snapshot_scheduler.rs`).
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -25,11 +25,13 @@ use quorate_protocol::limits::{SNAPSHOT_READ, SNAPSHOT_READS_MAX, SNAPSHOT_WAITE
 use quorate_protocol::peer::SnapshotAt;
 use quorate_protocol::reply::{Code, Reply};
 
-use super::Engine;
-use crate::deliberate_bugs::Bug;
+use super::disk_space::DiskSpace;
+use super::local_shards::LocalShards;
+use super::pending_writes::PendingWrites;
+use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::effect::{Effect, Effects, TICK};
-use crate::journal::Persist;
-use crate::router::Task;
+use crate::journal::FilePart;
+use crate::router::{Router, SnapshotTask};
 
 /// SNAPSHOT fails if the local replica still lacks committed entries after this time. The replica
 /// is then too far behind its leader.
@@ -38,11 +40,10 @@ const CATCH_UP_TIMEOUT_US: u64 = 500 * TICK;
 /// replaces this snapshot. After this time, SNAPSHOT replaces it even if the copy is not complete.
 const COPY_GRACE_US: u64 = 1500 * TICK;
 
-/// A waiting SNAPSHOT request.
-struct Demand {
+struct WaitingSnapshot {
     conn: u64,
     request: u64,
-    since: u64,
+    since_us: u64,
     /// For each shard, the log index that its snapshot must reach.
     wanted: BTreeMap<ShardId, Index>,
     /// The number of the `Persist` that writes the names of all these snapshots to the manifest.
@@ -50,142 +51,157 @@ struct Demand {
     named_by: Option<u64>,
 }
 
-/// The snapshot requests of clients.
 #[derive(Default)]
-pub(super) struct Demands {
-    waiting: Vec<Demand>,
-    /// The number of SNAPSHOT READ requests for which the server is reading a file now.
-    reading: usize,
-    /// The disk writes of every `Persist` up to this number are on stable storage.
-    durable: u64,
+pub(super) struct SnapshotCommands {
+    waiting: Vec<WaitingSnapshot>,
+    reads_in_flight: usize,
 }
 
-impl Demands {
-    pub(super) fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
+impl SnapshotCommands {
+    pub(super) fn is_waiting(&self) -> bool {
+        !self.waiting.is_empty()
     }
 
-    pub(super) fn persisted(&mut self, seq: u64) {
-        self.durable = self.durable.max(seq);
-    }
-}
-
-impl Engine {
-    /// Accepts new SNAPSHOT and SNAPSHOT READ requests, and replies to those SNAPSHOT requests
-    /// whose snapshots are durable. `persist` contains the records that this turn will write.
-    pub(super) fn serve_snapshot_requests(&mut self, mono: u64, persist: &Persist, fx: &mut Effects) {
-        for (conn, request, task) in self.router.take_tasks() {
+    /// Accepts the SNAPSHOT and SNAPSHOT READ requests that the router has prepared.
+    pub(super) fn accept(
+        &mut self,
+        now: u64,
+        shards: &mut LocalShards,
+        router: &mut Router,
+        fx: &mut Effects,
+    ) {
+        for (conn, request, task) in router.take_snapshot_tasks() {
             match task {
-                Task::Snapshot(_) if self.demands.waiting.len() >= SNAPSHOT_WAITERS_MAX => {
+                SnapshotTask::Write(_) if self.waiting.len() >= SNAPSHOT_WAITERS_MAX => {
                     let text = format!(
                         "{SNAPSHOT_WAITERS_MAX} SNAPSHOT requests are already waiting on this node; retry later"
                     );
-                    self.router.complete(conn, request, Reply::error(Code::Busy, text));
+                    router.complete(conn, request, Reply::error(Code::Busy, text));
                 }
-                Task::Snapshot(wanted) => {
-                    let demand = Demand { conn, request, since: mono, wanted, named_by: None };
-                    self.demands.waiting.push(demand);
+                SnapshotTask::Write(wanted) => {
+                    self.waiting.push(WaitingSnapshot {
+                        conn,
+                        request,
+                        since_us: now,
+                        wanted,
+                        named_by: None,
+                    });
                 }
-                Task::Read(at) => self.read_piece(mono, (conn, request), at, fx),
-            }
-        }
-        let writes = !(persist.rows.is_empty() && persist.entries.is_empty());
-        let newest_persist = if writes { self.next_seq } else { self.next_seq - 1 };
-        for mut demand in core::mem::take(&mut self.demands.waiting) {
-            if demand.named_by.is_none() && demand.wanted.iter().all(|(id, index)| self.is_named(*id, *index))
-            {
-                demand.named_by = Some(newest_persist);
-            }
-            let done = demand.named_by.is_some_and(|seq| seq <= self.demands.durable);
-            let done =
-                done || (demand.named_by.is_some() && self.replica_config.bug.is(Bug::SnapshotAnsweredEarly));
-            let answer = if done { Some(Reply::OK) } else { self.refusal(mono, &demand) };
-            match answer {
-                Some(reply) => self.router.complete(demand.conn, demand.request, reply),
-                None => self.demands.waiting.push(demand),
+                SnapshotTask::Read(at) => match self.begin_read(now, at, shards) {
+                    Ok(parts) => fx.push(Effect::ReadPiece { conn, request, parts }),
+                    Err(reply) => router.complete(conn, request, reply),
+                },
             }
         }
     }
 
-    /// Returns true if the server has got a replica record that names a snapshot of this shard with
-    /// all entries up to `index`.
-    fn is_named(&self, id: ShardId, index: Index) -> bool {
-        self.shards.get(&id).is_some_and(|shard| shard.named_snapshot() >= index)
+    /// Replies to the SNAPSHOT requests whose snapshots are durable, or cannot be written.
+    pub(super) fn answer(
+        &mut self,
+        now: u64,
+        shards: &LocalShards,
+        disk: &DiskSpace,
+        writes: &PendingWrites,
+        router: &mut Router,
+        bug: ActiveBug,
+    ) {
+        let is_named = |(id, index): (&ShardId, &Index)| {
+            shards.get(*id).is_some_and(|shard| shard.named_snapshot() >= *index)
+        };
+        self.waiting.retain_mut(|waiting| {
+            if waiting.named_by.is_none() && waiting.wanted.iter().all(is_named) {
+                waiting.named_by = Some(writes.newest_seq());
+            }
+            let reply = match waiting.named_by {
+                Some(seq) => {
+                    (writes.is_durable(seq) || bug.is(Bug::SnapshotAnsweredEarly)).then_some(Reply::OK)
+                }
+                None => waiting.refusal(now, shards, disk),
+            };
+            let Some(reply) = reply else { return true };
+            router.complete(waiting.conn, waiting.request, reply);
+            false
+        });
     }
 
-    /// Returns the error reply for a SNAPSHOT request that cannot succeed now. `None` if the
-    /// request may continue to wait.
-    fn refusal(&self, mono: u64, demand: &Demand) -> Option<Reply> {
-        if demand.named_by.is_some() {
-            return None;
+    /// Returns a shard that needs a new snapshot for a waiting request, and can write it now.
+    pub(super) fn requested_shard(
+        &self,
+        now: u64,
+        shards: &LocalShards,
+        disk: &DiskSpace,
+    ) -> Option<ShardId> {
+        let is_ready = |since_us: u64, id: ShardId, index: Index| {
+            shards.get(id).is_some_and(|shard| {
+                let reached = shard.snapshot_report().map_or(0, |report| report.at.0);
+                let is_free = !shard.is_snapshot_needed(now) || now > since_us + COPY_GRACE_US;
+                reached < index && shard.applied() >= index && disk.admits_snapshot(now, shard) && is_free
+            })
+        };
+        self.waiting.iter().find_map(|waiting| {
+            waiting
+                .wanted
+                .iter()
+                .find(|(id, index)| is_ready(waiting.since_us, **id, **index))
+                .map(|(id, _)| *id)
+        })
+    }
+
+    /// Returns the parts of files that the server must read, or else the reply.
+    fn begin_read(
+        &mut self,
+        now: u64,
+        at: SnapshotAt,
+        shards: &mut LocalShards,
+    ) -> Result<Vec<FilePart>, Reply> {
+        let shard = shards.get_mut(at.shard).ok_or(Reply::Nil)?;
+        if shard.snapshot_report().is_none_or(|report| report.at.0 != at.index) {
+            return Err(Reply::Nil);
         }
+        if self.reads_in_flight >= SNAPSHOT_READS_MAX {
+            let text = format!(
+                "{SNAPSHOT_READS_MAX} SNAPSHOT READ requests are already in progress on this node; retry later"
+            );
+            return Err(Reply::error(Code::Busy, text));
+        }
+        shard.note_copied(now, at.offset);
+        self.reads_in_flight += 1;
+        Ok(shard.parts_for_client(&at, SNAPSHOT_READ as u64))
+    }
+
+    /// Returns the reply to SNAPSHOT READ, after the server has read the piece or has failed to.
+    pub(super) fn finish_read(&mut self, bytes: Result<Option<Bytes>, String>) -> Reply {
+        self.reads_in_flight = self.reads_in_flight.saturating_sub(1);
+        match bytes {
+            Ok(bytes) => bytes.map_or(Reply::Nil, Reply::Bulk),
+            Err(why) => Reply::error(Code::Err, format!("cannot read the snapshot: {why}; use another node")),
+        }
+    }
+}
+
+impl WaitingSnapshot {
+    /// Returns the error if the request cannot succeed now. `None` if it may continue to wait.
+    fn refusal(&self, now: u64, shards: &LocalShards, disk: &DiskSpace) -> Option<Reply> {
         let try_again = |text| Some(Reply::error(Code::TryAgain, text));
-        for (id, index) in &demand.wanted {
-            let Some(shard) = self.shards.get(id) else {
+        for (id, index) in &self.wanted {
+            let Some(shard) = shards.get(*id) else {
                 return try_again(format!("this node no longer holds shard {}; send SNAPSHOT again", id.0));
             };
-            let disk = &self.resources.disk;
             let lacks_space = if shard.applied() < *index {
                 disk.is_full() && !shard.resources().needs_full_replicas
             } else {
-                shard.is_writing_postponed(mono) || !disk.has_space_for_snapshot(shard)
+                shard.is_writing_postponed(now) || !disk.has_space_for_snapshot(shard)
             };
             let is_written = shard.snapshot_report().is_some_and(|report| report.at.0 >= *index);
             if lacks_space && !is_written && !shard.is_writing() {
                 let text = "the disk of this node is full; free some space there and send SNAPSHOT again";
                 return Some(Reply::error(Code::Busy, text));
             }
-            if shard.applied() < *index && mono > demand.since + CATCH_UP_TIMEOUT_US {
+            if shard.applied() < *index && now > self.since_us + CATCH_UP_TIMEOUT_US {
                 let text = "lacks committed entries; retry later, or use another node";
                 return try_again(format!("this node's replica of shard {} {text}", id.0));
             }
         }
         None
-    }
-
-    /// Returns a shard that needs a new snapshot for a waiting SNAPSHOT request and can write it
-    /// now.
-    pub(super) fn requested_snapshot(&self, mono: u64) -> Option<ShardId> {
-        let ready = |since: u64, id: ShardId, index: Index| {
-            self.shards.get(&id).is_some_and(|shard| {
-                let reached = shard.snapshot_report().map_or(0, |report| report.at.0);
-                let free = !shard.is_snapshot_needed(mono) || mono > since + COPY_GRACE_US;
-                reached < index && shard.applied() >= index && self.can_write_snapshot(mono, shard) && free
-            })
-        };
-        let demands = self.demands.waiting.iter();
-        let mut all = demands.flat_map(|demand| demand.wanted.iter().map(|wanted| (demand.since, wanted)));
-        all.find(|(since, (id, index))| ready(*since, **id, **index)).map(|(_, (id, _))| *id)
-    }
-
-    fn read_piece(&mut self, mono: u64, (conn, request): (u64, u64), at: SnapshotAt, fx: &mut Effects) {
-        let shard = self.shards.get_mut(&at.shard);
-        let here = |index: Index| index == at.index;
-        let Some(shard) =
-            shard.filter(|shard| shard.snapshot_report().is_some_and(|report| here(report.at.0)))
-        else {
-            return self.router.complete(conn, request, Reply::Nil);
-        };
-        if self.demands.reading >= SNAPSHOT_READS_MAX {
-            let text = format!(
-                "{SNAPSHOT_READS_MAX} SNAPSHOT READ requests are already in progress on this node; retry later"
-            );
-            return self.router.complete(conn, request, Reply::error(Code::Busy, text));
-        }
-        shard.note_copied(mono, at.offset);
-        self.demands.reading += 1;
-        let parts = shard.parts_for_client(&at, SNAPSHOT_READ as u64);
-        fx.push(Effect::ReadPiece { conn, request, parts });
-    }
-
-    /// Called when the server has read a piece of a snapshot file for SNAPSHOT READ, or has failed
-    /// to. Sends the reply to the client.
-    pub(super) fn piece_read(&mut self, conn: u64, request: u64, bytes: Result<Option<Bytes>, String>) {
-        self.demands.reading = self.demands.reading.saturating_sub(1);
-        let reply = match bytes {
-            Ok(bytes) => bytes.map_or(Reply::Nil, Reply::Bulk),
-            Err(why) => Reply::error(Code::Err, format!("cannot read the snapshot: {why}; use another node")),
-        };
-        self.router.complete(conn, request, reply);
     }
 }

@@ -6,19 +6,45 @@
 use alloc::format;
 use alloc::vec::Vec;
 use quorate_protocol::feature_level::FeatureLevel;
-use quorate_protocol::id::{NodeId, ShardId};
-use quorate_protocol::members::{Member, MemberStanding};
+use quorate_protocol::id::{Index, NodeId, ShardId, Term};
+use quorate_protocol::members::Member;
 use quorate_protocol::reply::Reply;
 
-use super::{Engine, ShardReport};
-use crate::effect::NodeCommand;
+use super::divergence::Divergence;
+use super::local_shards::LocalShards;
+use super::members::Members;
+use super::peer_reports::PeerReports;
+use super::stop_risk::StopRisk;
+use crate::consensus::Role;
+use crate::journal::Meta;
+use crate::router::Router;
 use crate::shard::{Shard, SnapshotReport};
 
-impl Engine {
-    /// The status of every shard of which this node holds a replica.
-    #[must_use]
-    pub fn report(&self) -> Vec<ShardReport> {
-        let report = |(&id, shard): (&ShardId, &Shard)| ShardReport {
+/// The status of one replica of a shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ShardReport {
+    pub shard: ShardId,
+    pub role: Role,
+    pub term: Term,
+    /// The leader, if the replica knows it.
+    pub leader: Option<NodeId>,
+    pub commit: Index,
+    pub applied: Index,
+    /// The time at which the leader lease of this node and all cache leases that it has granted
+    /// have ended, by the clock of this node. 0 if there are none.
+    pub lease: u64,
+    /// The digest (a hash) of the state at the applied index. All replicas have the same digest at
+    /// the same index.
+    pub digest: u64,
+    /// The index of the newest snapshot; 0 without a snapshot.
+    pub snapshot: Index,
+    /// The feature level of the last applied entry.
+    pub level: FeatureLevel,
+}
+
+impl ShardReport {
+    pub(super) fn new(id: ShardId, shard: &Shard) -> Self {
+        Self {
             shard: id,
             role: shard.role(),
             term: shard.consensus().term(),
@@ -29,136 +55,129 @@ impl Engine {
             digest: shard.digest(),
             snapshot: shard.snapshot_report().map_or(0, |report| report.at.0),
             level: shard.level(),
-        };
-        self.shards.iter().map(report).collect()
+        }
     }
+}
 
-    /// Returns true if this node leads shard 0.
-    #[must_use]
-    pub fn leads_first_shard(&self) -> bool {
-        self.shards.get(&ShardId(0)).is_some_and(|shard| shard.leading().is_some())
-    }
+/// What STATUS says about the node itself.
+pub(super) struct NodeStatus {
+    pub(super) level: FeatureLevel,
+    /// The level that shard 0 has stored for this node. `None` until its session is open.
+    pub(super) reported_level: Option<FeatureLevel>,
+    pub(super) has_sessions: bool,
+    pub(super) stop_risk: Option<StopRisk>,
+    pub(super) lost: Vec<ShardId>,
+    pub(super) is_disk_full: bool,
+    pub(super) is_memory_full: bool,
+}
 
-    /// Returns the standing of a member, as far as this node knows: for example, that it is leaving
-    /// the cluster.
-    #[must_use]
-    pub fn standing_of(&self, node: NodeId) -> Option<MemberStanding> {
-        self.members.standing(node)
-    }
-
-    /// Returns the size of the log entries that the local replica of a shard holds in memory, in
-    /// bytes.
-    #[must_use]
-    pub fn log_bytes(&self, shard: ShardId) -> usize {
-        self.shards.get(&shard).map_or(0, |shard| shard.consensus().log_bytes())
-    }
-
-    /// Returns the reply to a command that this node can answer from its own data. `None` for
-    /// SNAPSHOT and SNAPSHOT READ, which need the leaders of the shards or the disk.
-    pub(super) fn view(&self, ask: &NodeCommand) -> Option<Reply> {
-        Some(match ask {
-            NodeCommand::Status => self.status(),
-            NodeCommand::Members => self.members(),
-            NodeCommand::Leader => self.router.leader(ShardId(0)).map_or(Reply::Nil, |leader| {
-                Reply::Array([Reply::int(leader.0), self.address_of(leader)].into())
-            }),
-            NodeCommand::Shards => self.shards(),
-            NodeCommand::Snapshots => self.snapshots(),
-            NodeCommand::Snapshot | NodeCommand::SnapshotRead(_) => return None,
-        })
-    }
-
-    fn snapshots(&self) -> Reply {
-        let row = |(id, shard): (&ShardId, &Shard)| {
-            let SnapshotReport { at, time, bytes } = shard.snapshot_report()?;
-            Some(Reply::Array([u64::from(id.0), at.0, at.1, time, bytes].map(Reply::int).into()))
-        };
-        Reply::Array(self.shards.iter().filter_map(row).collect())
-    }
-
-    fn address_of(&self, node: NodeId) -> Reply {
-        let known = self.members.get(node).map(|member| member.client_address.as_str()).unwrap_or_default();
-        Reply::text(if known.is_empty() && node == self.me { &self.client_address } else { known })
-    }
-
-    fn status(&self) -> Reply {
-        let shard = |r: ShardReport| {
-            let differing = self.divergence.replicas().filter(|(shard, _)| *shard == r.shard);
-            let shortage = self.shards.get(&r.shard).and_then(|shard| shard.resources().shortage());
-            let fields = [
-                ("shard", Reply::int(u64::from(r.shard.0))),
-                ("role", Reply::text(r.role.word())),
-                ("term", Reply::int(r.term)),
-                ("leader", r.leader.map_or(Reply::Nil, |node| Reply::int(node.0))),
-                ("commit", Reply::int(r.commit)),
-                ("applied", Reply::int(r.applied)),
-                ("digest", Reply::text(format!("{:016x}", r.digest))),
-                ("snapshot", Reply::int(r.snapshot)),
-                ("level", level(Some(r.level))),
-                ("differs_from", Reply::Array(differing.map(|(_, node)| Reply::int(node.0)).collect())),
-                ("writes", Reply::text(shortage.map_or_else(|| "ok".into(), |why| format!("no: {why}")))),
-            ];
-            map(fields)
-        };
-        let system = self.shards.get(&ShardId(0));
+pub(super) fn status(meta: &Meta, node: &NodeStatus, shards: &LocalShards, divergence: &Divergence) -> Reply {
+    let shard_status = |(id, shard)| {
+        let report = ShardReport::new(id, shard);
+        let differing = divergence.replicas().filter(|(other, _)| *other == id);
         map([
-            ("node", Reply::int(self.me.0)),
-            ("cluster", Reply::text(format!("{:016x}", self.meta.cluster.0))),
-            ("boot", Reply::int(self.meta.boot.0)),
-            ("role", Reply::text(system.map_or("none", |shard| shard.role().word()))),
-            ("level", level(Some(self.feature_level()))),
-            ("session", Reply::text(if self.has_sessions() { "open" } else { "none" })),
-            ("stop", Reply::text(self.stop_risk.map_or_else(|| "ok".into(), |risk| format!("no: {risk}")))),
-            (
-                "lost",
-                Reply::Array(self.replicas.lost_here().map(|shard| Reply::int(shard.0.into())).collect()),
-            ),
-            ("shards", Reply::Array(self.report().into_iter().map(shard).collect())),
-            ("reported_level", level(self.reported_level())),
-            ("disk", fullness(self.resources.disk.is_full())),
-            ("memory", fullness(self.resources.memory.free_bytes == 0)),
+            ("shard", Reply::int(id.0.into())),
+            ("role", Reply::text(report.role.word())),
+            ("term", Reply::int(report.term)),
+            ("leader", node_or_nil(report.leader)),
+            ("commit", Reply::int(report.commit)),
+            ("applied", Reply::int(report.applied)),
+            ("digest", Reply::text(format!("{:016x}", report.digest))),
+            ("snapshot", Reply::int(report.snapshot)),
+            ("level", level(Some(report.level))),
+            ("differs_from", nodes(differing.map(|(_, node)| node))),
+            ("writes", ok_unless(shard.resources().shortage())),
         ])
-    }
+    };
+    map([
+        ("node", Reply::int(meta.node.0)),
+        ("cluster", Reply::text(format!("{:016x}", meta.cluster.0))),
+        ("boot", Reply::int(meta.boot.0)),
+        ("role", Reply::text(shards.get(ShardId::FIRST).map_or("none", |shard| shard.role().word()))),
+        ("level", level(Some(node.level))),
+        ("session", Reply::text(if node.has_sessions { "open" } else { "none" })),
+        ("stop", ok_unless(node.stop_risk)),
+        ("lost", Reply::Array(node.lost.iter().map(|id| Reply::int(id.0.into())).collect())),
+        ("shards", Reply::Array(shards.iter().map(shard_status).collect())),
+        ("reported_level", level(node.reported_level)),
+        ("disk", fullness(node.is_disk_full)),
+        ("memory", fullness(node.is_memory_full)),
+    ])
+}
 
-    fn members(&self) -> Reply {
-        let row = |member: &Member| {
-            // Version 0 is the list of the nodes that founded the cluster. It means that this node
-            // does not know the present members yet.
-            let standing = if self.members.version == 0 { "unknown" } else { member.standing.word() };
-            map([
-                ("node", Reply::int(member.node.0)),
-                ("client", self.address_of(member.node)),
-                ("peer", Reply::text(member.peer_address.as_str())),
-                ("standing", Reply::text(standing)),
-                ("leads", Reply::int(self.led_by(member.node))),
-                ("holds", Reply::int(self.held_by(member.node))),
-                ("reported_level", level(self.level_of(member.node))),
-            ])
-        };
-        Reply::Array(self.members.members.iter().map(row).collect())
-    }
+pub(super) fn members(
+    meta: &Meta,
+    members: &Members,
+    shards: &LocalShards,
+    reports: &PeerReports,
+    router: &Router,
+) -> Reply {
+    let count = |is_counted: &dyn Fn(&ShardId) -> bool| {
+        Reply::int((0..meta.shards).map(ShardId).filter(is_counted).count() as u64)
+    };
+    let describe = |member: &Member| {
+        let node = member.node;
+        // Version 0 is the list of the nodes that founded the cluster. It means that this node does
+        // not know the present members yet.
+        let standing = if members.list().version == 0 { "unknown" } else { member.standing.word() };
+        map([
+            ("node", Reply::int(node.0)),
+            ("client", Reply::text(members.client_address_of(node))),
+            ("peer", Reply::text(member.peer_address.as_str())),
+            ("standing", Reply::text(standing)),
+            ("leads", count(&|id| router.leader(*id) == Some(node))),
+            ("holds", count(&|id| reports.holders(*id, shards).contains(&node))),
+            (
+                "reported_level",
+                level(shards.get(ShardId::FIRST).and_then(|first| first.reported_level(node))),
+            ),
+        ])
+    };
+    Reply::Array(members.list().members.iter().map(describe).collect())
+}
 
-    /// The number of shards of which a node holds a replica, as far as this node knows.
-    fn held_by(&self, node: NodeId) -> u64 {
-        (0..self.meta.shards).filter(|&shard| self.replicas_of(ShardId(shard)).contains(&node)).count() as u64
-    }
+pub(super) fn leader(members: &Members, router: &Router) -> Reply {
+    router.leader(ShardId::FIRST).map_or(Reply::Nil, |leader| {
+        Reply::Array([Reply::int(leader.0), Reply::text(members.client_address_of(leader))].into())
+    })
+}
 
-    fn led_by(&self, node: NodeId) -> u64 {
-        (0..self.meta.shards).filter(|&shard| self.router.leader(ShardId(shard)) == Some(node)).count() as u64
-    }
+pub(super) fn shards(
+    meta: &Meta,
+    members: &Members,
+    shards: &LocalShards,
+    reports: &PeerReports,
+    router: &Router,
+) -> Reply {
+    let describe = |id: ShardId| {
+        map([
+            ("shard", Reply::int(id.0.into())),
+            ("leader", node_or_nil(router.leader(id))),
+            ("replicas", nodes(reports.holders(id, shards))),
+            ("target", nodes(members.ring().voters(id))),
+        ])
+    };
+    Reply::Array((0..meta.shards).map(ShardId).map(describe).collect())
+}
 
-    fn shards(&self) -> Reply {
-        let shard = |shard: u16| {
-            let ids = |nodes: Vec<NodeId>| nodes.into_iter().map(|node| Reply::int(node.0)).collect();
-            map([
-                ("shard", Reply::int(u64::from(shard))),
-                ("leader", self.router.leader(ShardId(shard)).map_or(Reply::Nil, |node| Reply::int(node.0))),
-                ("replicas", Reply::Array(ids(self.replicas_of(ShardId(shard))))),
-                ("target", Reply::Array(ids(self.ring.voters(ShardId(shard))))),
-            ])
-        };
-        Reply::Array((0..self.meta.shards).map(shard).collect())
-    }
+pub(super) fn snapshots(shards: &LocalShards) -> Reply {
+    let describe = |(id, shard): (ShardId, &Shard)| {
+        let SnapshotReport { at, time, bytes } = shard.snapshot_report()?;
+        Some(Reply::Array([u64::from(id.0), at.0, at.1, time, bytes].map(Reply::int).into()))
+    };
+    Reply::Array(shards.iter().filter_map(describe).collect())
+}
+
+fn node_or_nil(node: Option<NodeId>) -> Reply {
+    node.map_or(Reply::Nil, |node| Reply::int(node.0))
+}
+
+fn nodes(nodes: impl IntoIterator<Item = NodeId>) -> Reply {
+    Reply::Array(nodes.into_iter().map(|node| Reply::int(node.0)).collect())
+}
+
+fn ok_unless(reason: Option<impl core::fmt::Display>) -> Reply {
+    Reply::text(reason.map_or_else(|| "ok".into(), |reason| format!("no: {reason}")))
 }
 
 fn fullness(is_full: bool) -> Reply {

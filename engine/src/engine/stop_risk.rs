@@ -10,12 +10,11 @@ use core::fmt;
 
 use quorate_protocol::id::{NodeId, ShardId};
 
-use super::{Engine, LEADING_TICKS};
+use super::peer_reports::REPORT_TICKS;
+use crate::journal::Meta;
 use crate::shard_time::TICK;
 
-/// Each leader regularly reports which nodes must not stop now. Such a report is valid for this
-/// time, in microseconds.
-const REPORT_VALID_US: u64 = 8 * LEADING_TICKS * TICK;
+const REPORT_VALID_US: u64 = 8 * REPORT_TICKS * TICK;
 
 /// Why service would be interrupted if a node stopped now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,45 +42,39 @@ impl fmt::Display for StopRisk {
     }
 }
 
-/// For each shard, the newest report of its leader: the time when it arrived, and the nodes that
-/// must not stop now.
-#[derive(Debug, Default)]
-pub(super) struct RequiredNodes(BTreeMap<ShardId, (u64, Vec<NodeId>)>);
-
-impl RequiredNodes {
-    /// Stores the report of a leader: the nodes that must not stop now.
-    pub(super) fn store(&mut self, mono: u64, shard: ShardId, nodes: Vec<NodeId>) {
-        self.0.insert(shard, (mono, nodes));
-    }
-
-    /// Returns the nodes that must not stop now, according to the newest report of the shard's
-    /// leader.
-    pub(super) fn of(&self, shard: ShardId) -> &[NodeId] {
-        self.0.get(&shard).map_or(&[], |(_, nodes)| nodes)
-    }
-
-    fn risk(&self, mono: u64, shard: ShardId, node: NodeId) -> Option<StopRisk> {
-        match self.0.get(&shard) {
-            Some((at, required)) if mono < at + REPORT_VALID_US => {
-                required.contains(&node).then_some(StopRisk::NoMajority(shard))
-            }
-            _ => Some(StopRisk::NoLeader(shard)),
-        }
-    }
+pub(super) struct StopCheck {
+    /// For each shard: when its leader last reported, and the nodes that must not stop.
+    required: BTreeMap<ShardId, (u64, Vec<NodeId>)>,
+    risk: Option<StopRisk>,
 }
 
-impl Engine {
-    /// Updates `stop_risk`, the reason why this node should not stop now. Called at regular
-    /// intervals.
-    pub(super) fn update_stop_risk(&mut self, mono: u64) {
-        for &shard in self.leading.keys() {
-            if let Some(replica) = self.shards.get(&shard) {
-                self.required_nodes.store(mono, shard, replica.required_nodes(mono));
+impl StopCheck {
+    pub(super) fn new() -> Self {
+        Self { required: BTreeMap::new(), risk: Some(StopRisk::NoLeader(ShardId::FIRST)) }
+    }
+
+    pub(super) fn set_required(&mut self, now: u64, shard: ShardId, nodes: Vec<NodeId>) {
+        self.required.insert(shard, (now, nodes));
+    }
+
+    pub(super) fn required(&self, shard: ShardId) -> &[NodeId] {
+        self.required.get(&shard).map_or(&[], |(_, nodes)| nodes)
+    }
+
+    /// Returns the result of the last `update`. `None` if this node can stop.
+    pub(super) fn risk(&self) -> Option<StopRisk> {
+        self.risk
+    }
+
+    /// `diverged` is a replica on another node that differs from the local one.
+    pub(super) fn update(&mut self, now: u64, meta: &Meta, diverged: Option<(ShardId, NodeId)>) {
+        let risk_of = |shard| match self.required.get(&shard) {
+            Some((at_us, required)) if now < at_us + REPORT_VALID_US => {
+                required.contains(&meta.node).then_some(StopRisk::NoMajority(shard))
             }
-        }
-        let diverged = self.divergence.replicas().next().map(|(shard, node)| StopRisk::Diverged(shard, node));
-        let mut shards = (0..self.meta.shards).map(ShardId);
-        self.stop_risk =
-            diverged.or_else(|| shards.find_map(|shard| self.required_nodes.risk(mono, shard, self.me)));
+            _ => Some(StopRisk::NoLeader(shard)),
+        };
+        let diverged = diverged.map(|(shard, node)| StopRisk::Diverged(shard, node));
+        self.risk = diverged.or_else(|| (0..meta.shards).map(ShardId).find_map(risk_of));
     }
 }

@@ -60,7 +60,7 @@ use crate::deque_map::{DequeMap, DequeSet};
 use crate::effect::{Effect, Effects, Request, RequestKind};
 use crate::shard_set::ShardSet;
 use connection_shards::{Lane, Lanes};
-pub use pending_request::{InternalRequest, LiveTask, Task};
+pub use pending_request::{InternalRequest, LiveTask, SnapshotTask};
 use pending_request::{Kind, Part, PartState, PendingRequest, combine, in_doubt, session_over};
 
 /// The connection number for requests that the node itself sends, for example to renew its session.
@@ -144,7 +144,7 @@ pub struct Router {
     /// Shards in which this node has no session, although requests of its clients need one.
     wanted_sessions: ShardSet,
     finished: Vec<(InternalRequest, u64, Reply)>,
-    tasks: Vec<(u64, u64, Task)>,
+    tasks: Vec<(u64, u64, SnapshotTask)>,
     live_tasks: Vec<(u64, u64, LiveTask)>,
     /// The latest lost locks that clients were told about, as (token, connection, name).
     lost_locks: BTreeSet<(u64, u64, Bytes)>,
@@ -158,7 +158,7 @@ pub struct Router {
 impl Router {
     /// Creates the router of a node. `shards` is the number of shards of the cluster.
     #[must_use]
-    pub fn new(me: NodeId, boot: Boot, shards: u16) -> Self {
+    pub fn new(me: NodeId, boot: Boot, shards: u16, bug: ActiveBug) -> Self {
         let mut this = Self {
             me,
             boot,
@@ -181,16 +181,11 @@ impl Router {
             forwards: Vec::new(),
             effects: Effects::new(),
             cache: CacheClient::new(boot, shards),
-            bug: ActiveBug::default(),
+            bug,
         };
+        this.cache.set_bug(bug);
         this.connected(INTERNAL_CONNECTION, false);
         this
-    }
-
-    /// Sets the deliberate bug that a test has enabled.
-    pub fn set_bug(&mut self, bug: ActiveBug) {
-        self.bug = bug;
-        self.cache.set_bug(bug);
     }
 
     /// Records that this node holds a replica of a shard.
@@ -200,6 +195,7 @@ impl Router {
 
     /// Records that this node no longer holds a replica of a shard.
     pub fn drop_replica(&mut self, shard: ShardId) {
+        self.skipped(shard);
         self.replicas.remove(&shard);
     }
 
@@ -233,13 +229,13 @@ impl Router {
 
     /// Returns the answered requests that the node sent for itself, for example to renew its
     /// session. Each comes with the time when it was first sent, and with the reply.
-    pub fn take_finished(&mut self) -> Vec<(InternalRequest, u64, Reply)> {
+    pub fn take_internal_replies(&mut self) -> Vec<(InternalRequest, u64, Reply)> {
         core::mem::take(&mut self.finished)
     }
 
     /// Returns the SNAPSHOT and SNAPSHOT READ requests that the engine must complete now. Each
     /// comes with the numbers of its connection and request.
-    pub fn take_tasks(&mut self) -> Vec<(u64, u64, Task)> {
+    pub fn take_snapshot_tasks(&mut self) -> Vec<(u64, u64, SnapshotTask)> {
         core::mem::take(&mut self.tasks)
     }
 
@@ -287,11 +283,12 @@ impl Router {
         self.refusal = Some(text);
     }
 
-    /// Sets the node session in a shard; 0 means none. When the former session ended, the shard
+    /// Sets the node session in a shard. When the former session ended, the shard
     /// released the locks, messages and subscriptions of this node's connections. These connections
     /// are closed, so that their clients notice the loss. Returns the other shards that must be
     /// notified of the closed connections, as `(shard, connection)`.
-    pub fn set_session(&mut self, shard: ShardId, session: SessionId) -> Vec<(ShardId, ConnId)> {
+    pub fn set_session(&mut self, shard: ShardId, session: Option<SessionId>) -> Vec<(ShardId, ConnId)> {
+        let session = session.unwrap_or_default();
         self.sessions[shard.slot()] = session;
         self.wake = true;
         self.forget_closed(shard);

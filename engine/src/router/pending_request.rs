@@ -102,9 +102,9 @@ impl Part {
 
 /// Work that the engine must still do for a request after the shards have replied.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Task {
+pub enum SnapshotTask {
     /// Wait until each of these shards has a snapshot that reaches this log index, then reply OK.
-    Snapshot(BTreeMap<ShardId, Index>),
+    Write(BTreeMap<ShardId, Index>),
     /// Read a piece of a snapshot file for the client.
     Read(SnapshotAt),
 }
@@ -294,7 +294,7 @@ impl PendingRequest {
 
     /// Returns the task that the engine must complete before the client gets its reply. `None` if
     /// there is none.
-    pub(super) fn task(&self) -> Option<Task> {
+    pub(super) fn task(&self) -> Option<SnapshotTask> {
         match self.kind {
             _ if self.ready.is_some() => None,
             Kind::Snapshot => {
@@ -302,9 +302,9 @@ impl PendingRequest {
                     PartState::Done(Reply::Int(index)) => Some((part.shard, Index::try_from(index).ok()?)),
                     _ => None,
                 };
-                Some(Task::Snapshot(self.parts.iter().map(index).collect::<Option<_>>()?))
+                Some(SnapshotTask::Write(self.parts.iter().map(index).collect::<Option<_>>()?))
             }
-            Kind::ReadSnapshot(at) => Some(Task::Read(at)),
+            Kind::ReadSnapshot(at) => Some(SnapshotTask::Read(at)),
             _ => None,
         }
     }

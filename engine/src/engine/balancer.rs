@@ -1,0 +1,138 @@
+//! Moves replicas and leaders to the nodes that should have them.
+//!
+//! The member list determines which nodes should hold a shard. The leader of the shard adds and
+//! removes replicas until this is so (`Shard::balance`), one change at a time.
+
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use quorate_protocol::id::{NodeId, Replica, ShardId};
+use quorate_protocol::peer::Work;
+
+use super::local_shards::LocalShards;
+use super::members::Members;
+use super::peer_reports::{PeerReports, REPORT_TICKS};
+use crate::journal::Meta;
+use crate::persistent_types::UNKNOWN_INCARNATION;
+use crate::placement::rank;
+use crate::router::{InternalRequest, Router};
+use crate::shard::Shard;
+
+/// A node starts at most one transfer of leadership to a shard's preferred leader in this number of
+/// ticks.
+pub(super) const TRANSFER_TICKS: u64 = 24;
+const _: () =
+    assert!(TRANSFER_TICKS.is_multiple_of(REPORT_TICKS), "transfers are checked every `REPORT_TICKS`");
+
+/// How well this node can lead.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fitness {
+    Fit,
+    /// On a slow disk, an election costs more than a preferred leader is worth.
+    SlowDisk,
+    /// The node avoids leadership: it is about to stop, or its disk is full or has stalled.
+    Unfit,
+}
+
+/// For the shards that this node leads: adds replicas on the nodes that should have one, removes
+/// replicas from all other nodes, and transfers leadership.
+pub(super) fn balance(
+    now: u64,
+    me: NodeId,
+    fitness: Fitness,
+    mut may_transfer: bool,
+    shards: &mut LocalShards,
+    members: &Members,
+    reports: &PeerReports,
+) {
+    if reports.current_replicas(now, ShardId::FIRST, shards).is_none() {
+        // Without a recent report of the leader of shard 0, the member list may be out of date.
+        return;
+    }
+    let life = |node| members.life_of(node);
+    let avoids_leadership = |node| reports.avoids_leadership(node);
+    for (id, shard) in shards.iter_mut() {
+        let wanted = members.ring().voters(id);
+        shard.set_election_priority(rank(&wanted, me), fitness == Fitness::Unfit);
+        shard.compact();
+        let is_lost = |replica: Replica| replica.life() < life(replica.node) || reports.is_lost(id, replica);
+        let stays =
+            fitness == Fitness::SlowDisk && wanted.contains(&me) && !shard.consensus().has_given_lease_up();
+        let has_changed = shard.balance(now, &wanted, is_lost, life, |node| reports.is_in_contact(now, node));
+        if fitness == Fitness::Unfit {
+            shard.transfer_leadership(now, avoids_leadership);
+        } else if !has_changed && may_transfer && !stays {
+            may_transfer = !shard.transfer_to_preferred(now, &wanted, avoids_leadership);
+        }
+    }
+}
+
+/// Removes those members from the cluster that are leaving and hold no replica any more. Only the
+/// leader of shard 0 calls this.
+pub(super) fn forget_drained_members(
+    now: u64,
+    meta: &Meta,
+    shards: &LocalShards,
+    members: &Members,
+    reports: &PeerReports,
+    router: &mut Router,
+) {
+    let is_drained = |node: &NodeId| {
+        let mut all = (0..meta.shards).map(|id| reports.current_replicas(now, ShardId(id), shards));
+        all.all(|replicas| {
+            replicas.is_some_and(|replicas| replicas.iter().all(|replica| replica.node != *node))
+        })
+    };
+    let leaving = members.list().members.iter().filter(|member| member.standing.is_leaving());
+    for node in leaving.map(|member| member.node).filter(is_drained) {
+        router.request_internally(
+            now,
+            ShardId::FIRST,
+            Work::Forget(node),
+            InternalRequest::ForgetMember(node),
+        );
+    }
+}
+
+/// The shards that cannot elect a leader, because at least half of their voters have lost
+/// acknowledged data. They stay unavailable until an operator restores the data, because the
+/// remaining replicas may lack acknowledged writes.
+#[derive(Default)]
+pub(super) struct LostMajorities(BTreeSet<ShardId>);
+
+impl LostMajorities {
+    /// Returns a warning for the log if there are such shards, and they have changed.
+    pub(super) fn update(
+        &mut self,
+        shards: &LocalShards,
+        members: &Members,
+        reports: &PeerReports,
+    ) -> Option<String> {
+        let is_lost = |id: ShardId, replica: Replica| {
+            replica.life() < members.life_of(replica.node)
+                || reports.is_lost(id, replica)
+                || reports.is_lost(id, Replica { incarnation: UNKNOWN_INCARNATION, ..replica })
+        };
+        let is_short = |id: ShardId, voters: &[Replica]| {
+            let left = voters.iter().filter(|replica| !is_lost(id, **replica)).count();
+            !voters.is_empty() && 2 * left <= voters.len()
+        };
+        let lacks_majority = |&(id, shard): &(ShardId, &Shard)| {
+            let conf = shard.consensus().conf();
+            shard.consensus().leader().is_none()
+                && (is_short(id, &conf.voters) || is_short(id, &conf.outgoing))
+        };
+        let before =
+            core::mem::replace(&mut self.0, shards.iter().filter(lacks_majority).map(|(id, _)| id).collect());
+        (self.0 != before && !self.0.is_empty()).then(|| {
+            let ids: Vec<_> = self.0.iter().map(|id| id.0.to_string()).collect();
+            format!(
+                "most replicas of shards {} have lost acknowledged data: these shards are unavailable; \
+                 restore the original data directories of the lost replicas",
+                ids.join(", ")
+            )
+        })
+    }
+}

@@ -1,0 +1,96 @@
+//! The settings of an engine, and their defaults.
+
+use alloc::string::String;
+
+use quorate_protocol::feature_level::FeatureLevel;
+use quorate_protocol::id::ShardId;
+use quorate_protocol::limits::{IN_FLIGHT_MAX, STORE_MAX};
+
+use super::founding_check::InitialQuorum;
+use crate::deliberate_bugs::ActiveBug;
+use crate::journal::SEGMENT_SIZE;
+use crate::shard::{MemoryLimit, ReplicaConfig};
+
+pub(super) const LOG_FLOOR_BYTES: u64 = 16 << 20;
+/// Much more than a segment of the journal. So a leader hardly ever reads from the segment that is
+/// being written, which would delay its commits.
+const LOG_MEMORY_BYTES: usize = 64 << 20;
+const _: () = assert!(LOG_MEMORY_BYTES as u64 >= 4 * SEGMENT_SIZE, "followers rarely need the open segment");
+const MESSAGE_MEMORY_BYTES: usize = 32 << 20;
+const DISK_RESERVE_BYTES: u64 = 80 << 20;
+
+/// The configuration of a node, which is fixed when it starts.
+#[derive(Debug, Clone, Default)]
+pub struct Config {
+    /// Seed of the pseudo-random election timeouts. The same seed gives the same timeouts.
+    pub seed: u64,
+    /// The address to which clients connect. This node reports it to the others.
+    pub client_address: String,
+    /// A shard writes a new snapshot when the journal has grown by this many bytes, plus half the
+    /// size of all snapshots, since the shard's oldest log entry was written.
+    pub log_floor: u64,
+    /// Each shard keeps about this many bytes of applied log entries in memory for followers that
+    /// lack them. Older entries are read from the journal.
+    pub log_memory: usize,
+    /// If the queue messages of a shard need more than this many bytes of memory, the node moves
+    /// them to a file.
+    pub message_memory: usize,
+    /// The node keeps this many bytes of its disk free for commands that delete data or end work.
+    pub disk_reserve: u64,
+    /// The memory limit for the keys of all shards, in bytes. Each shard gets an equal share.
+    pub store_memory: u64,
+    /// If `true`, the least recently used keys are evicted when the memory limit is reached. If
+    /// `false`, writes that need more memory are refused then.
+    pub store_evicts: bool,
+    /// The maximum number of commands in progress in a shard. Further commands get `-BUSY`.
+    pub in_flight_max: usize,
+    /// If true, a majority confirms each read, so that no read depends on a clock.
+    pub quorum_reads: bool,
+    /// The founders that a new data directory asks before it votes.
+    pub initial_quorum: InitialQuorum,
+    /// If this node is the only member and has moved: its new address for other nodes.
+    pub new_peer_address: Option<String>,
+    /// The highest feature level to which this node lets the cluster rise.
+    pub max_level: FeatureLevel,
+    /// A deliberate bug, which tests enable.
+    pub bug: ActiveBug,
+}
+
+impl Config {
+    /// The default configuration, without deliberate bugs.
+    #[must_use]
+    pub fn new(seed: u64, client_address: String) -> Self {
+        Self {
+            seed,
+            client_address,
+            log_floor: LOG_FLOOR_BYTES,
+            log_memory: LOG_MEMORY_BYTES,
+            message_memory: MESSAGE_MEMORY_BYTES,
+            disk_reserve: DISK_RESERVE_BYTES,
+            store_memory: u64::MAX,
+            store_evicts: false,
+            in_flight_max: IN_FLIGHT_MAX,
+            quorum_reads: false,
+            initial_quorum: InitialQuorum::Majority,
+            new_peer_address: None,
+            max_level: FeatureLevel::NEWEST,
+            bug: ActiveBug::default(),
+        }
+    }
+
+    /// The settings that all replicas of this node share, in a cluster with this number of shards.
+    pub(super) fn for_replicas(&self, shards: u16) -> ReplicaConfig {
+        let max = (self.store_memory / u64::from(shards.max(1))).min(STORE_MAX);
+        ReplicaConfig {
+            seed: self.seed,
+            shard: ShardId::FIRST,
+            rank: usize::MAX,
+            message_memory: self.message_memory,
+            memory_limit: MemoryLimit { max, evicts: self.store_evicts },
+            log_memory: self.log_memory,
+            in_flight_max: self.in_flight_max,
+            quorum_reads: self.quorum_reads,
+            bug: self.bug,
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! The running replicas of this node, and which of them have work.
+//!
+//! A turn visits only the shards that have work, so idle shards cost no time.
+//!
+//! Invariant: a shard with work is in `ready`, `deferred` or `in_background`. So a caller that gives
+//! a shard work gets it with `wake`, not with `get_mut`.
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use quorate_protocol::id::{NodeId, ShardId};
+
+use crate::deferred_drop::DeferredDrop;
+use crate::journal::{File, ReplicaRecord};
+use crate::shard::{Shard, ShardOutput};
+use crate::shard_set::ShardSet;
+
+/// What a replica leaves on the disk when it stops.
+pub(super) struct StoppedReplica {
+    pub(super) record: ReplicaRecord,
+    pub(super) message_files: Vec<File>,
+}
+
+pub(super) struct LocalShards {
+    running: BTreeMap<ShardId, Shard>,
+    /// Shards that still have work in this turn.
+    ready: ShardSet,
+    /// Shards whose remaining work does not fit into this turn. The next turn starts at once.
+    deferred: ShardSet,
+    /// Shards that had work in this turn.
+    touched: ShardSet,
+    /// Shards that write, load or verify a snapshot, or write queue messages to a file. They
+    /// continue in every turn, even without new inputs.
+    in_background: ShardSet,
+    /// The last outputs of stopped replicas, such as rejections of the requests that waited there.
+    final_outputs: Vec<ShardOutput>,
+    garbage: DeferredDrop,
+}
+
+impl LocalShards {
+    pub(super) fn new(running: BTreeMap<ShardId, Shard>, shard_count: u16) -> Self {
+        let all = (0..shard_count).map(ShardId).collect();
+        Self {
+            running,
+            ready: all,
+            deferred: ShardSet::default(),
+            touched: ShardSet::default(),
+            in_background: all,
+            final_outputs: Vec::new(),
+            garbage: DeferredDrop::default(),
+        }
+    }
+
+    pub(super) fn get(&self, id: ShardId) -> Option<&Shard> {
+        self.running.get(&id)
+    }
+
+    pub(super) fn get_mut(&mut self, id: ShardId) -> Option<&mut Shard> {
+        self.running.get_mut(&id)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (ShardId, &Shard)> {
+        self.running.iter().map(|(&id, shard)| (id, shard))
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (ShardId, &mut Shard)> {
+        self.running.iter_mut().map(|(&id, shard)| (id, shard))
+    }
+
+    pub(super) fn values(&self) -> impl Iterator<Item = &Shard> {
+        self.running.values()
+    }
+
+    pub(super) fn ids(&self) -> ShardSet {
+        self.running.keys().copied().collect()
+    }
+
+    pub(super) fn insert(&mut self, id: ShardId, shard: Shard) {
+        self.running.insert(id, shard);
+    }
+
+    pub(super) fn remove(&mut self, id: ShardId) -> Option<StoppedReplica> {
+        let mut shard = self.running.remove(&id)?;
+        self.final_outputs.append(&mut shard.give_up_all());
+        let message_files = shard.all_message_files();
+        Some(StoppedReplica { record: shard.into_row(&mut self.garbage), message_files })
+    }
+
+    /// Returns a shard for an input that gives it work.
+    pub(super) fn wake(&mut self, id: ShardId) -> Option<&mut Shard> {
+        self.running.get_mut(&id).inspect(|_| self.ready.insert(id))
+    }
+
+    /// Like `wake`, for the result of a disk operation. The replica that began the operation may
+    /// have been replaced since.
+    pub(super) fn wake_replica(&mut self, id: ShardId, incarnation: u32) -> Option<&mut Shard> {
+        let shard = self.running.get_mut(&id);
+        shard.filter(|shard| incarnation_of(shard) == incarnation).inspect(|_| self.ready.insert(id))
+    }
+
+    pub(super) fn wake_all(&mut self, ids: ShardSet) {
+        self.ready.extend(ids);
+    }
+
+    pub(super) fn defer(&mut self, id: ShardId) {
+        self.deferred.insert(id);
+    }
+
+    pub(super) fn run_in_background(&mut self, ids: ShardSet) {
+        self.in_background.extend(ids);
+    }
+
+    pub(super) fn begin_turn(&mut self) {
+        self.ready.extend(core::mem::take(&mut self.deferred));
+    }
+
+    pub(super) fn take_ready(&mut self) -> ShardSet {
+        self.touched.extend(self.ready);
+        core::mem::take(&mut self.ready)
+    }
+
+    /// Returns the shards that had work in this turn, or work in the background.
+    pub(super) fn active(&self) -> ShardSet {
+        let mut active = self.touched;
+        active.extend(self.in_background);
+        active
+    }
+
+    /// Takes the outputs of stopped replicas, and then those of the shards `ids`.
+    pub(super) fn take_outputs(&mut self, ids: ShardSet) -> impl Iterator<Item = ShardOutput> {
+        let of_running = ids.iter().filter_map(|id| self.running.get_mut(&id).map(Shard::take_outputs));
+        self.final_outputs.drain(..).chain(of_running.flatten())
+    }
+
+    /// Decides which shards continue in the next turn. Returns a text for the operator if the disk
+    /// has returned wrong data to a shard.
+    pub(super) fn end_turn(&mut self) -> Option<String> {
+        let mut damage = None;
+        for id in self.active().iter() {
+            let Some(shard) = self.running.get_mut(&id) else {
+                self.in_background.set(id, false);
+                continue;
+            };
+            if shard.has_rest() {
+                self.deferred.insert(id);
+            }
+            shard.take_deferred_drops(&mut self.garbage);
+            self.in_background.set(id, shard.is_writing() || shard.fetches() || shard.has_files_to_write());
+            damage = damage.or_else(|| shard.take_damage());
+        }
+        self.touched = ShardSet::default();
+        self.garbage.drop_some();
+        damage
+    }
+
+    /// Returns true if the last turn has left work that needs no further input.
+    pub(super) fn has_deferred_work(&self) -> bool {
+        let continues = |shard: &Shard| shard.has_rows_to_load() || shard.checks_messages();
+        !self.deferred.is_empty()
+            || !self.garbage.is_empty()
+            || self.in_background.iter().filter_map(|id| self.get(id)).any(continues)
+    }
+}
+
+pub(super) fn incarnation_of(shard: &Shard) -> u32 {
+    shard.consensus().me().incarnation
+}
+
+/// Returns the nodes that hold a replica of a shard, according to the local one.
+pub(super) fn nodes_of(shard: &Shard) -> impl Iterator<Item = NodeId> + use<> {
+    shard.consensus().conf().replicas().into_iter().map(|replica| replica.node)
+}
