@@ -2,8 +2,8 @@
 //!
 //! A turn visits only the shards that have work, so idle shards cost no time.
 //!
-//! Invariant: a shard with work is in `ready`, `deferred` or `in_background`. So a caller that gives
-//! a shard work gets it with `wake`, not with `get_mut`.
+//! Invariant: a shard with work is in `ready`, `deferred` or `in_background`. So a caller that
+//! gives a shard work gets it with `wake`, not with `get_mut`.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;

@@ -1,13 +1,12 @@
-//! What the router records about each pair of a connection and a shard (a *lane*): which requests
-//! are unanswered, and whether the shard may hold locks or messages for the connection.
+//! What the router records about each pair of a connection and a shard: which requests are
+//! unanswered, and whether the shard may hold locks or messages for the connection.
 
 use alloc::vec::Vec;
 
 use quorate_protocol::id::{SessionId, ShardId, Term};
 
-/// What the router records about the requests of one connection to one shard.
 #[derive(Debug, Default, Clone)]
-pub(super) struct Lane {
+pub(super) struct ShardUsage {
     /// How many reads and how many writes are unanswered. On an ordered connection, one of the two
     /// numbers is 0. A read that is written to the log counts as a write. A command that may wait
     /// in the shard for long, such as LOCK WAIT, is not counted.
@@ -15,14 +14,14 @@ pub(super) struct Lane {
     pub(super) writes: u32,
     /// On an ordered connection: when the shard last replied to a request. Replies that pass a
     /// waiting command do not count.
-    pub(super) replied_at: u64,
+    pub(super) replied_at_us: u64,
     /// The term of the leader to which the last request was sent. An ordered connection sends
     /// nothing to a leader of another term until all requests to this one are answered.
     pub(super) term: Term,
     /// The number of refusals that the connection has got from the shard. Every request is sent
     /// with this number. After a refusal, the leader also refuses the requests with the old number,
     /// which were already on their way.
-    pub(super) run: u64,
+    pub(super) rejection_epoch: u64,
     /// After a refusal, the requests to this shard that the client had already sent are refused
     /// too, because the commands of a connection must take effect in order. This is the number of
     /// the last such request.
@@ -32,49 +31,51 @@ pub(super) struct Lane {
     /// connection.
     pub(super) session: SessionId,
     /// True if the shard may hold locks, messages or subscriptions for the connection.
-    pub(super) owns: bool,
+    pub(super) may_hold: bool,
     /// True if the connection has sent GETV FILL to the shard. Then the shard may wait for a value
     /// from this client, or this client may wait for a value from another client.
-    pub(super) fills: bool,
+    pub(super) may_fill: bool,
 }
 
-impl Lane {
+impl ShardUsage {
     pub(super) fn is_idle(&self) -> bool {
         self.reads + self.writes == 0
     }
+
+    pub(super) fn unanswered_mut(&mut self, is_logged: bool) -> &mut u32 {
+        if is_logged { &mut self.writes } else { &mut self.reads }
+    }
 }
 
-/// The lanes of a connection: one for each shard to which it has sent requests, sorted by shard. To
-/// save memory, the list has no spare capacity: there can be many idle connections, and most of
-/// them use only one or two shards.
+/// The shards to which a connection has sent requests, sorted by shard. To save memory, the list
+/// has no spare capacity: there can be many idle connections, and most of them use only one or two
+/// shards.
 #[derive(Debug, Default)]
-pub(super) struct Lanes(Vec<(ShardId, Lane)>);
+pub(super) struct ConnectionShards(Vec<(ShardId, ShardUsage)>);
 
-impl Lanes {
+impl ConnectionShards {
     fn position(&self, shard: ShardId) -> Result<usize, usize> {
         self.0.binary_search_by_key(&shard, |(shard, _)| *shard)
     }
 
-    pub(super) fn get(&self, shard: ShardId) -> Option<&Lane> {
+    pub(super) fn get(&self, shard: ShardId) -> Option<&ShardUsage> {
         self.position(shard).ok().map(|at| &self.0[at].1)
     }
 
-    pub(super) fn get_mut(&mut self, shard: ShardId) -> Option<&mut Lane> {
+    pub(super) fn get_mut(&mut self, shard: ShardId) -> Option<&mut ShardUsage> {
         self.position(shard).ok().map(|at| &mut self.0[at].1)
     }
 
-    /// Returns the state of the connection in a shard (its lane), which is created at the first
-    /// use.
-    pub(super) fn get_or_insert(&mut self, shard: ShardId) -> &mut Lane {
+    pub(super) fn get_or_insert(&mut self, shard: ShardId) -> &mut ShardUsage {
         let at = self.position(shard).unwrap_or_else(|at| {
             self.0.reserve_exact(1);
-            self.0.insert(at, (shard, Lane::default()));
+            self.0.insert(at, (shard, ShardUsage::default()));
             at
         });
         &mut self.0[at].1
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &(ShardId, Lane)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &(ShardId, ShardUsage)> {
         self.0.iter()
     }
 }

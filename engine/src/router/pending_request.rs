@@ -1,7 +1,7 @@
 //! An unanswered client request. A command with keys of several shards is split into one part for
 //! each shard, and the replies of the shards are combined into one reply.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
 
@@ -13,7 +13,8 @@ use quorate_protocol::op::{Cursor, Home, MSet, Op, shard_of, shard_of_topic};
 use quorate_protocol::peer::{SnapshotAt, Work};
 use quorate_protocol::reply::{Code, Reply};
 
-use crate::effect::{NodeCommand, Request, RequestKind};
+use super::routes::Routes;
+use crate::effect::{NodeCommand, RequestKind};
 use crate::state::outcome::EndedBy;
 
 /// A request that the node sends for itself.
@@ -34,15 +35,19 @@ pub enum InternalRequest {
     Move,
 }
 
+/// The leader to which a part was sent, and when.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Sent {
+    pub(super) to: NodeId,
+    pub(super) term: Term,
+    pub(super) at_us: u64,
+}
+
 #[derive(Debug)]
 pub(super) enum PartState {
     /// This part of the request must still be sent, or sent again.
     Pending,
-    Sent {
-        to: NodeId,
-        term: Term,
-        at: u64,
-    },
+    Sent(Sent),
     Done(Reply),
 }
 
@@ -51,9 +56,9 @@ pub(super) enum PartState {
 pub(super) struct Part {
     pub(super) shard: ShardId,
     pub(super) work: Work,
-    /// How often this part of the request was sent. A refusal by the leader repeats this number. So
-    /// a late refusal of an earlier attempt is recognized and ignored.
-    pub(super) sending: u32,
+    /// A refusal by the leader repeats this number. So a late refusal of an earlier attempt is
+    /// recognized and ignored.
+    pub(super) attempt: u32,
     /// True if the part was sent before and got no response, so that it may have taken effect
     /// already. If it is refused now, the client must not be promised that it had no effect.
     pub(super) maybe_applied: bool,
@@ -72,7 +77,7 @@ impl Part {
         Self {
             shard,
             work,
-            sending: 0,
+            attempt: 0,
             maybe_applied: false,
             waits: false,
             may_miss_outcome: true,
@@ -85,7 +90,7 @@ impl Part {
     }
 
     pub(super) fn is_sent(&self) -> bool {
-        matches!(self.state, PartState::Sent { .. })
+        matches!(self.state, PartState::Sent(_))
     }
 
     /// Returns true if the command can give the connection a lock, a message or a subscription. The
@@ -120,8 +125,9 @@ pub enum LiveTask {
     Committed(Vec<Reply>, Vec<(usize, LiveMessage)>),
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub(super) enum Kind {
+    #[default]
     Plain,
     Live(LiveCommand),
     /// EXEC with PUBLISH commands. Their messages are sent when the transaction is committed.
@@ -136,9 +142,10 @@ pub(super) enum Kind {
 }
 
 /// Determines how the replies of several shards are combined into one reply to the client.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub(super) enum Gather {
     /// Each shard replies with a number. The client gets their sum.
+    #[default]
     Sum,
     /// If every shard replies OK, the client gets OK.
     AllOk,
@@ -152,8 +159,28 @@ pub(super) enum Gather {
     Page(u16),
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Access {
+    Read,
+    /// A read that follows unanswered writes of its connection. It is written to the log like a
+    /// write.
+    LoggedRead,
+    #[default]
+    Write,
+}
+
+impl Access {
+    fn new(is_read: bool) -> Self {
+        if is_read { Self::Read } else { Self::Write }
+    }
+
+    pub(super) fn is_logged(self) -> bool {
+        self != Self::Read
+    }
+}
+
 /// A request that has no reply yet.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct PendingRequest {
     pub(super) kind: Kind,
     /// The parts of the request: one for each shard that must execute it. Empty if it needs no
@@ -165,11 +192,7 @@ pub(super) struct PendingRequest {
     /// On an unordered connection: this request is sent only after the reply to the request with
     /// this number.
     pub(super) after: Option<u64>,
-    /// True if the request only reads, and is not written to the log.
-    pub(super) read: bool,
-    /// True if this read follows unanswered writes of its connection. Then it is written to the log
-    /// like a write.
-    pub(super) is_logged_read: bool,
+    pub(super) access: Access,
     /// True for a lock command or a transaction. On an ordered connection, such a request is sent
     /// only when every request that the connection sent earlier to another shard is answered.
     pub(super) is_lock_command: bool,
@@ -183,63 +206,33 @@ pub(super) struct PendingRequest {
     pub(super) needs_session: bool,
     /// The time in microseconds that the request may wait in the shard; 0 if it does not wait.
     pub(super) wait_us: u64,
-    /// The time since which the request cannot be sent, for example because the shard has no
-    /// leader. 0 if the router has not tried to send it yet, or has sent it.
-    pub(super) pending_since: u64,
-    /// The time at which the request was first sent. 0 if it was not sent yet.
-    pub(super) first_sent: u64,
-}
-
-impl Default for PendingRequest {
-    fn default() -> Self {
-        Self {
-            kind: Kind::Plain,
-            parts: Vec::new(),
-            ready: None,
-            gather: Gather::Sum,
-            client: None,
-            after: None,
-            read: false,
-            is_logged_read: false,
-            is_lock_command: false,
-            passes_waiting: false,
-            may_have_large_reply: false,
-            needs_session: false,
-            wait_us: 0,
-            pending_since: 0,
-            first_sent: 0,
-        }
-    }
+    /// Since when the request cannot be sent, for example because the shard has no leader.
+    pub(super) unreachable_since_us: Option<u64>,
+    pub(super) first_sent_us: Option<u64>,
 }
 
 impl PendingRequest {
-    /// Returns true for LOCK.
     pub(super) fn is_lock(&self) -> bool {
         self.parts.iter().any(|part| matches!(part.work, Work::Op(Op::Lock(_))))
     }
 
-    /// Creates the request of a client. `shards` is the number of shards of the cluster. `replicas`
-    /// are the shards of which this node holds a replica.
-    pub(super) fn new(request: Request, shards: u16, replicas: &BTreeSet<ShardId>) -> Self {
-        let Request { want, client, after, id } = request;
-        let base = Self { after, ..Self::default() };
-        match want {
+    pub(super) fn new(kind: RequestKind, client: Option<ClientSeq>, shards: u16, routes: &Routes) -> Self {
+        let base = Self::default();
+        match kind {
             RequestKind::Exec(op, messages) => {
-                let request = Request { want: RequestKind::Op(op), client, after, id };
-                Self { kind: Kind::Exec(messages), ..Self::new(request, shards, replicas) }
+                Self { kind: Kind::Exec(messages), ..Self::new(RequestKind::Op(op), client, shards, routes) }
             }
             RequestKind::Live(command) => Self { kind: Kind::Live(command), ..base },
             RequestKind::Answered(reply) => Self { ready: Some(reply), ..base },
             RequestKind::Node(NodeCommand::Snapshot) => {
-                let parts = replicas.iter().map(|&shard| Part::new(shard, Work::SeeIndex)).collect();
-                Self { kind: Kind::Snapshot, parts, read: true, ..base }
+                let parts = routes.local_shards().map(|shard| Part::new(shard, Work::SeeIndex)).collect();
+                Self { kind: Kind::Snapshot, parts, access: Access::Read, ..base }
             }
             RequestKind::Node(NodeCommand::SnapshotRead(at)) => {
-                Self { kind: Kind::ReadSnapshot(at), read: true, ..base }
+                Self { kind: Kind::ReadSnapshot(at), access: Access::Read, ..base }
             }
             RequestKind::Node(_) => Self { ready: Some(Reply::Nil), ..base },
-            // For RESET, `Router::requests` adds a part for each shard that may hold something for
-            // the connection.
+            // For RESET, the connection adds a part for each shard that may hold something for it.
             RequestKind::Release => Self { gather: Gather::AllOk, ..base },
             RequestKind::OpenClient(shard) if shard.0 >= shards => {
                 let text = format!("no such shard: this cluster has {shards} shards, and the first one is 0");
@@ -250,16 +243,22 @@ impl PendingRequest {
                 Self { kind: Kind::OpenClientSession, parts, needs_session: true, ..base }
             }
             RequestKind::ResumeClient(id) if id.shard().0 >= shards => {
-                Self { ready: Some(session_over()), ..base }
+                Self { ready: Some(session_ended()), ..base }
             }
             RequestKind::ResumeClient(id) => {
                 let parts = [Part::new(id.shard(), Work::SeeClient(id))].into();
-                Self { kind: Kind::ResumeClientSession, parts, read: true, needs_session: true, ..base }
+                Self {
+                    kind: Kind::ResumeClientSession,
+                    parts,
+                    access: Access::Read,
+                    needs_session: true,
+                    ..base
+                }
             }
             RequestKind::Op(op) => {
                 let base = Self {
                     client,
-                    read: op.is_read(),
+                    access: Access::new(op.is_read()),
                     is_lock_command: op.is_lock_command(),
                     passes_waiting: op.passes_waiting(),
                     may_have_large_reply: op.may_have_large_reply(),
@@ -276,16 +275,10 @@ impl PendingRequest {
         }
     }
 
-    /// Returns true if the leader writes this request to the log.
-    pub(super) fn is_logged(&self) -> bool {
-        !self.read || self.is_logged_read
-    }
-
     /// Creates a request that the node sends for itself.
     pub(super) fn internal(shard: ShardId, work: Work, request: InternalRequest) -> Self {
-        let read = work.is_read();
         Self {
-            read,
+            access: Access::new(work.is_read()),
             kind: Kind::Internal(request),
             parts: [Part::new(shard, work)].into(),
             ..Self::default()
@@ -294,7 +287,7 @@ impl PendingRequest {
 
     /// Returns the task that the engine must complete before the client gets its reply. `None` if
     /// there is none.
-    pub(super) fn task(&self) -> Option<SnapshotTask> {
+    pub(super) fn snapshot_task(&self) -> Option<SnapshotTask> {
         match self.kind {
             _ if self.ready.is_some() => None,
             Kind::Snapshot => {
@@ -324,7 +317,7 @@ pub(super) fn unanswered_read() -> Reply {
 }
 
 /// Returns the error for a client session that has ended.
-pub(super) fn session_over() -> Reply {
+pub(super) fn session_ended() -> Reply {
     Reply::error(Code::Err, "this client session has ended; open a new one with SESSION OPEN")
 }
 
@@ -349,11 +342,11 @@ fn reply_delay_ms(op: &Op) -> u64 {
 /// Splits a command into parts: one for each shard that must execute it.
 fn split(op: Op, shards: u16) -> Result<Vec<Part>, Reply> {
     let one = match op.home() {
-        Home::First => ShardId(0),
+        Home::First => ShardId::FIRST,
         Home::Name(name) => shard_of(name, shards),
         Home::Topic(name) => shard_of_topic(name, shards),
         Home::Each => return Ok(split_by_shard(op, shards)),
-        Home::Together if shards == 1 => ShardId(0),
+        Home::Together if shards == 1 => ShardId::FIRST,
         Home::Together => common_shard(&op, shards)?,
         Home::All => {
             let all = (0..shards).map(ShardId);
@@ -372,7 +365,7 @@ fn split(op: Op, shards: u16) -> Result<Vec<Part>, Reply> {
 fn common_shard(op: &Op, shards: u16) -> Result<ShardId, Reply> {
     let mut homes = op.shards(shards).into_iter();
     match (homes.next(), homes.next()) {
-        (first, None) => Ok(first.unwrap_or(ShardId(0))),
+        (first, None) => Ok(first.unwrap_or(ShardId::FIRST)),
         _ => {
             let text = "Keys in request don't hash to the same slot: its locks, topics and keys lie in different \
                         shards; give their names a common {tag}, as in {cart}:1 and {cart}:2";
@@ -405,7 +398,7 @@ fn split_by_shard(op: Op, shards: u16) -> Vec<Part> {
                 .map(|(shard, pairs)| Part::new(shard, Work::Op(Op::MSet(MSet { pairs, absent }))))
                 .collect()
         }
-        op => [Part::new(ShardId(0), Work::Op(op))].into(),
+        op => [Part::new(ShardId::FIRST, Work::Op(op))].into(),
     }
 }
 
@@ -413,7 +406,7 @@ fn split_by_shard(op: Op, shards: u16) -> Vec<Part> {
 /// error. Refusals (the shard did not execute its part) are special: if only some shards refused a
 /// write, the client gets INDOUBT, because the others have executed their parts. A read changes
 /// nothing, so the client gets the refusal.
-pub(super) fn combine(parts: &mut [Part], read: bool, gather: &Gather) -> Reply {
+pub(super) fn combine(parts: &mut [Part], access: Access, gather: &Gather) -> Reply {
     let mut replies =
         parts.iter_mut().map(|part| match core::mem::replace(&mut part.state, PartState::Pending) {
             PartState::Done(reply) => reply,
@@ -430,7 +423,9 @@ pub(super) fn combine(parts: &mut [Part], read: bool, gather: &Gather) -> Reply 
     }
     let refused = || replies.iter().filter(|reply| reply.rejected_before_log());
     match refused().next() {
-        Some(refusal) if read || refused().count() == replies.len() => return refusal.clone(),
+        Some(refusal) if access != Access::Write || refused().count() == replies.len() => {
+            return refusal.clone();
+        }
         Some(_) => {
             return Reply::error(
                 Code::InDoubt,

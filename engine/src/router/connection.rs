@@ -1,0 +1,351 @@
+//! The unanswered requests of one connection, and the replies to them.
+//!
+//! Invariants for ordered connections (RESP and inline text):
+//! - The commands of a connection to one shard take effect in order. For this, the router sends a
+//!   write only when all earlier reads of the connection are answered. A read of keys that follows
+//!   unanswered writes is written to the log like a write (`ForwardedRequest::is_logged`). Other
+//!   reads wait for the replies to these writes. And the router sends nothing to a new leader while
+//!   the former one has not answered all requests.
+//! - If a command is refused, all later commands for the same shard that the client sent before it
+//!   got the refusal are refused too. The router refuses those that it has not sent to the leader
+//!   yet (`ShardUsage::refused_upto`). The leader refuses those that are on their way
+//!   (`ShardUsage::rejection_epoch`).
+//! - While a command waits in its shard (LOCK WAIT, FETCH BLOCK), the later commands of the
+//!   connection are not sent. Exceptions are the commands with `Op::passes_waiting`, such as UNLOCK
+//!   with a token: they take effect at once, but the client gets their replies after that of the
+//!   waiting command. If a command such as SET stands before them, they are sent only when the
+//!   shard has reported that the command really waits (`Response::Waits`).
+//! - Lock commands and EXEC are sent only when every command that the connection sent earlier to
+//!   another shard is answered.
+//!
+//! Invariants for all connections:
+//! - A write is sent again only if it cannot take effect twice. Either it belongs to a client
+//!   session, which prevents a second effect. Or the first attempt certainly has no effect, because
+//!   the local replica has applied an entry of a newer term and has not found the write in the log
+//!   before.
+//! - A request such as LOCK WAIT is in the log while it waits. If the leader fails meanwhile, a
+//!   node with a replica of the shard need not send the request again: its own replica reports the
+//!   outcome when it applies the log.
+//!
+//! Subtlety: if a node is no longer leader, it answers requests that it has not proposed with
+//! `Moved`. Such a request becomes pending again and is sent to the next leader. Pending requests
+//! are sent in order, so no later request overtakes it.
+
+mod dispatch;
+mod timeouts;
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::format;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use quorate_protocol::cache::Grant;
+use quorate_protocol::id::{ClientId, ConnId, SessionId, ShardId};
+use quorate_protocol::op::{FencedSet, Op};
+use quorate_protocol::peer::{Answer, Response, Work};
+use quorate_protocol::reply::Reply;
+
+use super::connection_shards::{ConnectionShards, ShardUsage};
+use super::context::Context;
+use super::pending_request::{
+    Access, InternalRequest, Kind, LiveTask, Part, PartState, PendingRequest, combine, in_doubt,
+    session_ended,
+};
+use crate::cache::client::{CacheClient, Fill};
+use crate::compact_bytes::compact_bytes;
+use crate::deque_map::{DequeMap, DequeSet};
+use crate::effect::{Effect, Request, RequestKind};
+
+/// The number of the connection on which the node sends requests for itself.
+pub(super) const NODE_CONNECTION: u64 = 0;
+
+/// An unanswered command that may wait in its shard, such as LOCK WAIT.
+#[derive(Debug, Clone, Copy)]
+struct Blocking {
+    request: u64,
+    /// True if the shard has reported that the command really waits.
+    is_confirmed: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Connection {
+    number: u64,
+    is_ordered: bool,
+    requests: DequeMap<u64, PendingRequest>,
+    /// The numbers of the requests that must still be sent, or sent again.
+    pending: DequeSet<u64>,
+    /// For each request, the later ones that name it in `Request::after`.
+    dependents: BTreeMap<u64, Vec<u64>>,
+    /// Only on an ordered connection. Most later commands must wait for the reply to this one.
+    blocking: Option<Blocking>,
+    /// The newest request that had to wait for the reply to such a command. Of these requests, few
+    /// that can have large replies are sent at a time (`HELD_BACK_READS_MAX`).
+    held_back_upto: u64,
+    last_request: u64,
+    shards: ConnectionShards,
+    /// The client sessions that this connection has opened or resumed: at most one for each shard.
+    clients: Vec<ClientId>,
+}
+
+impl Connection {
+    pub(super) fn new(number: u64, is_ordered: bool) -> Self {
+        Self { number, is_ordered, ..Self::default() }
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.requests.is_empty()
+    }
+
+    pub(super) fn is_unanswered(&self, request: u64) -> bool {
+        self.requests.contains_key(&request)
+    }
+
+    pub(super) fn clients(&self) -> &[ClientId] {
+        &self.clients
+    }
+
+    /// Returns the node session under which a shard may hold locks or messages for the connection.
+    pub(super) fn holding_session(&self, shard: ShardId) -> Option<SessionId> {
+        self.shards.get(shard).filter(|usage| usage.may_hold).map(|usage| usage.session)
+    }
+
+    /// Returns the shards that must be told of the end of the connection, with its name there.
+    pub(super) fn close(&self, ctx: &Context) -> Vec<(ShardId, ConnId)> {
+        let knows_connection =
+            |usage: &ShardUsage| usage.may_hold || usage.may_fill || usage.rejection_epoch > 0;
+        let shards = self.shards.iter().filter(|(_, usage)| knows_connection(usage));
+        shards.map(|(shard, usage)| (*shard, ctx.conn_id(self.number, usage.session))).collect()
+    }
+
+    /// Adds requests of the client, and sends those that can be sent.
+    pub(super) fn submit(&mut self, now: u64, requests: Vec<Request>, ctx: &mut Context) {
+        let mut new_ids = VecDeque::new();
+        for Request { id, want: kind, client, after } in requests {
+            assert!(id > self.last_request, "request numbers increase");
+            if let Some(after) = after.filter(|after| self.requests.contains_key(after)) {
+                self.dependents.entry(after).or_default().push(id);
+            }
+            let is_release = kind == RequestKind::Release;
+            let mut request = PendingRequest::new(kind, client, ctx.shard_count, &ctx.routes);
+            request.after = after;
+            if is_release {
+                request.parts = self.release_parts(ctx);
+                request.ready = request.parts.is_empty().then_some(Reply::OK);
+            }
+            self.insert(id, request);
+            if !self.is_ordered {
+                new_ids.push_back(id);
+            }
+        }
+        self.dispatch_some(now, new_ids, ctx);
+    }
+
+    fn release_parts(&self, ctx: &Context) -> Vec<Part> {
+        let holding = self.shards.iter().filter(|(_, usage)| usage.may_hold || usage.may_fill);
+        let close = |usage: &ShardUsage| Work::CloseConn(ctx.conn_id(self.number, usage.session));
+        holding.map(|(shard, usage)| Part::new(*shard, close(usage))).collect()
+    }
+
+    /// Adds a request of the node itself, and sends it if possible.
+    pub(super) fn submit_internal(&mut self, now: u64, request: PendingRequest, ctx: &mut Context) {
+        let id = self.last_request + 1;
+        self.insert(id, request);
+        self.dispatch_some(now, [id].into(), ctx);
+    }
+
+    fn insert(&mut self, id: u64, request: PendingRequest) {
+        self.last_request = id;
+        self.pending.insert(id);
+        self.requests.insert(id, request);
+    }
+
+    /// Removes the unsent requests of the node itself that `is_obsolete` selects.
+    pub(super) fn cancel_internal(&mut self, is_obsolete: impl Fn(&InternalRequest) -> bool) {
+        let selects =
+            |id: &u64| matches!(&self.requests[id].kind, Kind::Internal(request) if is_obsolete(request));
+        let obsolete: Vec<u64> = self.pending.range(..).copied().filter(selects).collect();
+        for id in &obsolete {
+            self.requests.remove(id);
+            self.pending.remove(id);
+        }
+    }
+
+    /// Records that the local replica may never report the outcomes of the requests to a shard.
+    pub(super) fn skipped(&mut self, shard: ShardId) {
+        let parts = self.requests.iter_mut().flat_map(|(_, request)| &mut request.parts);
+        parts
+            .filter(|part| part.shard == shard)
+            .for_each(|part| (part.waits, part.may_miss_outcome) = (false, true));
+    }
+
+    fn is_blocking(&self, id: u64) -> bool {
+        self.blocking.is_some_and(|blocking| blocking.request == id)
+    }
+
+    /// Processes the response of a shard.
+    pub(super) fn receive(&mut self, now: u64, answer: Answer, ctx: &mut Context) {
+        let (id, is_blocking) = (answer.request, self.is_blocking(answer.request));
+        let Some(request) = self.requests.get_mut(&id) else { return };
+        let Some(part) = request.parts.iter_mut().find(|part| part.shard == answer.shard) else { return };
+        let PartState::Sent(sent) = part.state else { return };
+        let usage = self.shards.get_mut(answer.shard).expect("a request was sent to the shard");
+        let is_present_attempt = answer.sending == part.attempt;
+        match answer.response {
+            Response::Waits => {
+                // A waiting GETV FILL is not in the log.
+                part.waits = !part.work.is_read();
+                if is_blocking {
+                    self.blocking = Some(Blocking { request: id, is_confirmed: true });
+                    self.dispatch(now, ctx);
+                }
+                return;
+            }
+            Response::Moved if is_present_attempt => {
+                ctx.routes.end_term(now, answer.shard, sent.term);
+                part.state = PartState::Pending;
+            }
+            Response::Moved => return,
+            Response::Reply(reply) => {
+                let is_refusal = reply.never_proposed() || reply.rejected_before_log();
+                if is_refusal && !is_present_attempt {
+                    return;
+                }
+                if let Some(grant) = answer.grant {
+                    fill_cache(&mut ctx.cache, now, &part.work, sent.at_us, grant, &reply);
+                }
+                if reply.never_proposed() {
+                    // The leader refuses all further requests of the connection until the epoch is
+                    // higher. It does so on unordered connections too.
+                    usage.rejection_epoch += 1;
+                    if self.is_ordered {
+                        usage.refused_upto = self.last_request;
+                    }
+                }
+                let is_in_doubt = is_refusal && part.maybe_applied && request.access == Access::Write;
+                part.state = PartState::Done(if is_in_doubt { in_doubt() } else { reply });
+            }
+        }
+        if self.is_ordered && self.blocking.is_none() {
+            usage.replied_at_us = now;
+        }
+        if !is_blocking {
+            *usage.unanswered_mut(request.access.is_logged()) -= 1;
+        }
+        let dependents = self.settle(id, ctx);
+        if !self.pending.is_empty() {
+            self.dispatch_some(now, [id].into_iter().chain(dependents).collect(), ctx);
+        }
+    }
+
+    /// Sets the reply to a request that the engine has completed. Returns false if there is no such
+    /// request.
+    pub(super) fn complete(&mut self, id: u64, reply: Reply, ctx: &mut Context) -> bool {
+        let Some(request) = self.requests.get_mut(&id) else { return false };
+        request.ready = Some(reply);
+        self.finish(id, ctx);
+        true
+    }
+
+    /// Called when a part of a request was answered or must be sent again. If the request is
+    /// complete, finishes it and returns the requests that waited for its reply. Sends no request.
+    fn settle(&mut self, id: u64, ctx: &mut Context) -> Vec<u64> {
+        let parts = &self.requests[&id].parts;
+        let (is_sent, is_pending) = (parts.iter().any(Part::is_sent), parts.iter().any(Part::is_pending));
+        if is_pending {
+            // One part must be sent again. The whole request becomes pending now, although other
+            // parts are still unanswered. So no later request is sent before it.
+            self.pending.insert(id);
+        }
+        if !is_sent && self.is_blocking(id) {
+            (self.blocking, self.held_back_upto) = (None, self.last_request);
+        }
+        if is_sent || is_pending {
+            return Vec::new();
+        }
+        self.finish(id, ctx);
+        self.dependents.remove(&id).unwrap_or_default()
+    }
+
+    /// Creates the reply to a request whose parts are all answered. On an ordered connection, the
+    /// client gets it only after the replies to all earlier requests.
+    fn finish(&mut self, id: u64, ctx: &mut Context) {
+        let (conn, output) = (self.number, &mut ctx.output);
+        let request = self.requests.get_mut(&id).expect("the request exists until it is finished");
+        if let Some(task) = request.snapshot_task() {
+            return output.snapshot_tasks.push((conn, id, task));
+        }
+        let (kind, reply) = match (core::mem::take(&mut request.kind), request.ready.take()) {
+            (kind, Some(reply)) => (kind, reply),
+            (Kind::Live(command), None) => {
+                return output.live_tasks.push((conn, id, LiveTask::Command(command)));
+            }
+            (kind, None) => (kind, combine(&mut request.parts, request.access, &request.gather)),
+        };
+        let reply = match (kind, reply) {
+            (Kind::Exec(messages), Reply::Array(replies)) => {
+                return output.live_tasks.push((conn, id, LiveTask::Committed(replies, messages)));
+            }
+            (Kind::Internal(internal), reply) => {
+                let sent_us = self.requests.remove(&id).and_then(|request| request.first_sent_us);
+                return output.internal_replies.push((internal, sent_us.unwrap_or(0), reply));
+            }
+            (Kind::ResumeClientSession, reply) => adopt_client(&mut self.clients, reply),
+            (Kind::OpenClientSession, reply) => match adopt_client(&mut self.clients, reply) {
+                id @ Reply::Int(_) => Reply::Array([id, Reply::int(ctx.shard_count.into())].into()),
+                refusal => refusal,
+            },
+            (Kind::Plain | Kind::Exec(_) | Kind::Live(_) | Kind::Snapshot | Kind::ReadSnapshot(_), reply) => {
+                reply
+            }
+        };
+        if !self.is_ordered {
+            self.requests.remove(&id);
+            return output.effects.push(Effect::Reply { conn, request: id, reply });
+        }
+        request.ready = Some(reply);
+        while let Some((&request, first)) = self.requests.first_key_value()
+            && first.ready.is_some()
+            && self.pending.first() != Some(&request)
+        {
+            let reply =
+                self.requests.remove(&request).and_then(|first| first.ready).expect("the reply exists");
+            output.effects.push(Effect::Reply { conn, request, reply });
+        }
+    }
+}
+
+/// Processes the reply to a request that opens or resumes a client session, and returns the reply
+/// for the client. If it contains the ID of a session, attaches this session to the connection, in
+/// place of the connection's former client session in the same shard.
+fn adopt_client(clients: &mut Vec<ClientId>, reply: Reply) -> Reply {
+    match reply {
+        Reply::Nil => session_ended(),
+        Reply::Int(id) => {
+            if let Ok(id) = u64::try_from(id).map(ClientId) {
+                clients.retain(|other| other.shard() != id.shard());
+                clients.push(id);
+            }
+            reply
+        }
+        _ => reply,
+    }
+}
+
+/// Stores the value of a key in the cache of this node. The leader has allowed this with the reply
+/// (`grant`).
+fn fill_cache(cache: &mut CacheClient, now: u64, work: &Work, sent_us: u64, grant: Grant, reply: &Reply) {
+    let Work::Op(op) = work else { return };
+    let (key, value, written) = match (op, reply) {
+        (Op::Get(key), Reply::Bulk(value)) => (key, Some(value.clone()), false),
+        (Op::Get(key), Reply::Nil) => (key, None, false),
+        (Op::Set(set) | Op::FencedSet(FencedSet { set, .. }), Reply::Status(_)) => {
+            // The version is 0 if the write set an expiry time in the past. The key then does not
+            // exist.
+            (&set.key, (grant.version > 0).then(|| set.value.clone()), true)
+        }
+        (Op::Incr(incr), Reply::Int(n)) => (&incr.key, Some(Bytes::from(format!("{n}"))), true),
+        _ => return,
+    };
+    let (key, value) = (compact_bytes(key.clone()), value.map(compact_bytes));
+    cache.fill(now, Fill { key, value, grant, asked: sent_us, written });
+}

@@ -1,0 +1,158 @@
+//! What happens to requests that get no response: because the leader is unknown or silent, or
+//! because the link to its node has failed.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use quorate_protocol::id::NodeId;
+use quorate_protocol::reply::{Code, Reply};
+
+use super::{Connection, NODE_CONNECTION};
+use crate::deque_map::{DequeMap, DequeSet};
+use crate::router::context::Context;
+use crate::router::pending_request::{
+    Access, Kind, Part, PartState, PendingRequest, Sent, in_doubt, unanswered_read,
+};
+use crate::router::routes::{Route, Routes};
+
+/// If a request cannot be sent because its shard has no known leader, it is refused after this
+/// time.
+const NO_LEADER_US: u64 = 600_000;
+/// If the leader has not replied to a request after this time, the router stops waiting for the
+/// reply. Commands that may wait in the shard, such as LOCK WAIT, get their waiting time in
+/// addition. On an ordered connection, the time begins again with each reply, because the leader
+/// processes a long pipeline in order.
+const NO_REPLY_US: u64 = 5_000_000;
+/// When a shard has a new leader, the router still waits this long for responses of the former one.
+/// After that, it sends the requests to the new leader. If a request could then take effect twice,
+/// the client gets the error INDOUBT instead.
+const FORMER_LEADER_US: u64 = 400_000;
+
+/// Why the router may stop waiting for responses.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    LinkDown(NodeId),
+    Timeout,
+    /// The local replica has applied an entry of a newer term. The log gets no more entries of the
+    /// older term, and the replica has reported the outcomes of all that exist. So an unanswered
+    /// request to the former leader has no effect, and never will.
+    NewerTerm,
+}
+
+impl Cause {
+    /// `reply_due_us` is the time by which a leader that still leads must have replied.
+    fn concerns(self, now: u64, part: &Part, sent: Sent, route: &Route, reply_due_us: u64) -> bool {
+        // A waiting request is in the log, so a local replica replies even if the leader fails.
+        let needs_leader = !(part.waits && route.has_local_replica);
+        match self {
+            Self::LinkDown(peer) => needs_leader && sent.to == peer,
+            Self::Timeout => {
+                let is_former_leader = route.leader.is_none() || route.term > sent.term;
+                let is_late = now > route.since_us.max(sent.at_us) + FORMER_LEADER_US;
+                (needs_leader && is_former_leader && is_late) || now > reply_due_us
+            }
+            Self::NewerTerm => !part.may_miss_outcome && !part.waits && sent.term < route.applied_term,
+        }
+    }
+}
+
+impl Connection {
+    pub(in crate::router) fn link_down(&mut self, now: u64, peer: NodeId, ctx: &mut Context) {
+        self.stop_awaiting(now, Cause::LinkDown(peer), ctx);
+    }
+
+    pub(in crate::router) fn time_out_sent(&mut self, now: u64, ctx: &mut Context) {
+        self.stop_awaiting(now, Cause::Timeout, ctx);
+    }
+
+    /// Sends requests again that were sent to a former leader and did not get into the log.
+    pub(in crate::router) fn retry_overtaken(&mut self, now: u64, ctx: &mut Context) {
+        self.stop_awaiting(now, Cause::NewerTerm, ctx);
+    }
+
+    /// Stops waiting for responses to the parts that `cause` concerns. If a part cannot take effect
+    /// twice, it is sent again. Otherwise the client gets the error INDOUBT.
+    fn stop_awaiting(&mut self, now: u64, cause: Cause, ctx: &mut Context) {
+        let mut changed = Vec::new();
+        for (&id, request) in self.requests.iter_mut() {
+            let may_resend = cause == Cause::NewerTerm
+                || request.client.is_some()
+                || !request.access.is_logged()
+                || matches!(request.kind, Kind::Internal(_));
+            for part in &mut request.parts {
+                let PartState::Sent(sent) = part.state else { continue };
+                let usage = self.shards.get_mut(part.shard).expect("a request was sent to the shard");
+                let reply_due_us = sent
+                    .at_us
+                    .max(usage.replied_at_us)
+                    .saturating_add(request.wait_us)
+                    .saturating_add(NO_REPLY_US);
+                if !cause.concerns(now, part, sent, ctx.routes.get(part.shard), reply_due_us) {
+                    continue;
+                }
+                part.maybe_applied |= cause != Cause::NewerTerm;
+                part.state = match request.access {
+                    _ if may_resend => PartState::Pending,
+                    Access::Write => PartState::Done(in_doubt()),
+                    Access::Read | Access::LoggedRead => PartState::Done(unanswered_read()),
+                };
+                if self.blocking.is_none_or(|blocking| blocking.request != id) {
+                    *usage.unanswered_mut(request.access.is_logged()) -= 1;
+                }
+                changed.push(id);
+            }
+        }
+        changed.dedup();
+        // First, all changed requests become pending. Only then requests are sent. Otherwise a
+        // later request could be sent before an earlier one that is not yet pending again.
+        for &id in &changed {
+            self.settle(id, ctx);
+        }
+        if !changed.is_empty() {
+            self.dispatch(now, ctx);
+        }
+    }
+
+    /// Replies with an error to requests that could not be sent for too long, usually because their
+    /// shard has no leader.
+    pub(in crate::router) fn time_out_pending(&mut self, now: u64, ctx: &mut Context) {
+        if self.number == NODE_CONNECTION {
+            return;
+        }
+        let is_late =
+            |id: &u64| self.requests[id].unreachable_since_us.is_some_and(|since| now > since + NO_LEADER_US);
+        let late: Vec<u64> = self.pending.range(..).copied().filter(is_late).collect();
+        for id in &late {
+            let request = self.requests.get_mut(id).expect("the request is pending");
+            let refusal = Reply::error(Code::ClusterDown, unreachable_text(request, &ctx.routes));
+            for part in request.parts.iter_mut().filter(|part| part.is_pending()) {
+                let is_in_doubt = part.maybe_applied && request.access == Access::Write;
+                part.state = PartState::Done(if is_in_doubt { in_doubt() } else { refusal.clone() });
+                if self.is_ordered {
+                    self.shards.get_or_insert(part.shard).refused_upto = self.last_request;
+                }
+            }
+        }
+        if !late.is_empty() {
+            self.dispatch(now, ctx);
+        }
+    }
+
+    /// If the connection is idle, frees the memory of its empty collections and returns true.
+    pub(in crate::router) fn shrink_if_idle(&mut self) -> bool {
+        if self.is_idle() {
+            (self.requests, self.pending) = (DequeMap::default(), DequeSet::default());
+        }
+        self.is_idle()
+    }
+}
+
+fn unreachable_text(request: &PendingRequest, routes: &Routes) -> String {
+    let advice = "retry later, or check the nodes with STATUS";
+    match (routes.refusal(), request.parts.iter().find(|part| part.is_pending())) {
+        (Some(refusal), _) => refusal.into(),
+        (None, Some(part)) => format!("shard {} has no leader with a majority; {advice}", part.shard.0),
+        (None, None) => format!("no leader with a majority; {advice}"),
+    }
+}

@@ -1,0 +1,61 @@
+//! What all connections of the router share: the routes, the cache, and the output.
+
+use alloc::vec::Vec;
+
+use quorate_protocol::id::{Boot, ConnId, NodeId, SessionId, ShardId, Term};
+use quorate_protocol::peer::{Forward, ForwardedRequest};
+use quorate_protocol::reply::Reply;
+
+use super::pending_request::{InternalRequest, LiveTask, SnapshotTask};
+use super::routes::Routes;
+use crate::cache::client::CacheClient;
+use crate::deliberate_bugs::ActiveBug;
+use crate::effect::Effects;
+
+pub(super) struct Context {
+    pub(super) me: NodeId,
+    pub(super) boot: Boot,
+    pub(super) shard_count: u16,
+    pub(super) bug: ActiveBug,
+    pub(super) routes: Routes,
+    pub(super) cache: CacheClient,
+    pub(super) output: Output,
+}
+
+impl Context {
+    /// Returns the name under which a shard knows a connection of this node.
+    pub(super) fn conn_id(&self, conn_number: u64, session: SessionId) -> ConnId {
+        ConnId::new(self.me, session, self.boot, conn_number)
+    }
+}
+
+/// What the engine has not collected yet.
+#[derive(Default)]
+pub(super) struct Output {
+    pub(super) forwards: Vec<(NodeId, Forward)>,
+    pub(super) effects: Effects,
+    pub(super) internal_replies: Vec<(InternalRequest, u64, Reply)>,
+    pub(super) snapshot_tasks: Vec<(u64, u64, SnapshotTask)>,
+    pub(super) live_tasks: Vec<(u64, u64, LiveTask)>,
+}
+
+impl Output {
+    /// Adds a request for a leader. Successive requests with the same header share a `Forward`.
+    pub(super) fn forward(
+        &mut self,
+        to: NodeId,
+        shard: ShardId,
+        term: Term,
+        conn: ConnId,
+        rejection_epoch: u64,
+        request: ForwardedRequest,
+    ) {
+        if let Some((last_to, last)) = self.forwards.last_mut()
+            && (*last_to, last.shard, last.term, last.conn, last.run)
+                == (to, shard, term, conn, rejection_epoch)
+        {
+            return last.asks.push(request);
+        }
+        self.forwards.push((to, Forward { shard, term, conn, run: rejection_epoch, asks: [request].into() }));
+    }
+}
