@@ -20,7 +20,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::members::MemberList;
 
-use super::{File, Io};
+use super::files::{File, Io};
 
 /// A double-buffered file has two copies of its contents. Each copy has this much space, in bytes.
 pub const COPY: u64 = 64 << 10;

@@ -8,9 +8,11 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::id::{Index, ShardId, Term};
 
+use super::files::Damage;
 use super::reader::Source;
-use super::recover::{Contents, Options, Refusal, recover};
-use super::{Damage, Entry, Recovered, SEGMENT_SIZE, unsound_at};
+use super::recover::{Contents, Options, Recovered, Refusal, recover};
+use super::segment::SEGMENT_SIZE;
+use crate::persistent_types::Entry;
 
 /// A report about one segment, which is a file of the journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,7 +63,7 @@ pub fn inspect(contents: &Contents, unreadable: &BTreeMap<ShardId, Damage>) -> R
             dead: 0,
         };
         if source.is_begun(number, bytes) {
-            let segment_end = source.walk(number, bytes, &mut |_, record| {
+            let segment_end = source.scan(number, bytes, &mut |_, record| {
                 let range = report.shards.entry(record.shard).or_insert((record.index, record.index));
                 range.1 = record.index;
                 let size = record.size() as u64;
@@ -76,15 +78,6 @@ pub fn inspect(contents: &Contents, unreadable: &BTreeMap<ShardId, Damage>) -> R
         segments.push(report);
     }
     Ok(Inspection { recovered, segments })
-}
-
-impl Contents {
-    /// Returns the offset of the first damaged chunk of a snapshot. 0 if the snapshot is undamaged
-    /// or missing.
-    pub(super) fn unsound_at(&self, shard: ShardId, index: Index) -> u64 {
-        let bytes = self.snapshots.get(&(shard, index));
-        bytes.and_then(|bytes| unsound_at(bytes, shard, index)).unwrap_or(0)
-    }
 }
 
 /// Returns true if a starting node would load exactly this record, and not another one with the
@@ -109,7 +102,7 @@ pub fn entries_at(contents: &Contents, inspection: &Inspection, index: Index) ->
     for (&number, bytes) in
         contents.segments.iter().filter(|(number, bytes)| source.is_begun(**number, bytes))
     {
-        source.walk(number, bytes, &mut |_, record| {
+        source.scan(number, bytes, &mut |_, record| {
             if record.index == index {
                 let alive = is_alive(&inspection.recovered, record.shard, (index, record.term), &record.body);
                 let (shard, term, kind, data) = (record.shard, record.term, record.subkind, record.body);

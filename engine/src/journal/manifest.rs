@@ -18,7 +18,10 @@ use quorate_protocol::id::{Index, ShardId};
 use quorate_protocol::wire::{Malformed, Wire};
 use quorate_protocol::wire_struct;
 
-use super::{Entry, File, Io, Meta, Persist, RESET, ReplicaRecord, Standing, double_buffered_file};
+use super::double_buffered_file;
+use super::files::{File, Io};
+use super::persist::Persist;
+use crate::persistent_types::{Entry, Meta, RESET, ReplicaRecord, Standing, UNKNOWN_INCARNATION};
 
 wire_struct! {
     /// The contents of the manifest (the file `hardstate`).
@@ -82,10 +85,9 @@ impl ReplicaRecord {
         self.snapshot = (0, 0);
     }
 
-    /// Returns the record of a replica after the manifest was lost. The incarnation (the number) of
-    /// the replica is unknown, so the record contains the highest possible number.
+    /// Returns the record of a replica after the manifest was lost.
     pub(super) fn lost() -> Self {
-        Self { incarnation: u32::MAX, standing: Standing::Lost, ..Self::default() }
+        Self { incarnation: UNKNOWN_INCARNATION, standing: Standing::Lost, ..Self::default() }
     }
 }
 
@@ -138,9 +140,9 @@ impl Pins {
 
     /// Returns the first segment with an entry that no snapshot covers. If there is none, returns
     /// `open`, the segment to which the journal is being written.
-    pub(super) fn first_needed(&self, rows: &BTreeMap<ShardId, ReplicaRecord>, open: u64) -> u64 {
+    pub(super) fn first_needed(&self, records: &BTreeMap<ShardId, ReplicaRecord>, open: u64) -> u64 {
         let needs = |(shard, &high): (&ShardId, &Index)| {
-            rows.get(shard).is_none_or(|row| row.is_held() && high > row.snapshot.0)
+            records.get(shard).is_none_or(|record| record.is_held() && high > record.snapshot.0)
         };
         let mut needed = self.segments.range(..open).filter(|(_, shards)| shards.iter().any(needs));
         needed.next().map_or(open, |(&number, _)| number)
@@ -167,7 +169,7 @@ impl Pins {
 pub(super) struct Manifest {
     pub(super) meta: Meta,
     pub(super) first: u64,
-    pub(super) rows: BTreeMap<ShardId, ReplicaRecord>,
+    pub(super) records: BTreeMap<ShardId, ReplicaRecord>,
     pub(super) since: BTreeMap<ShardId, (u64, u64)>,
     pub(super) pins: Pins,
     pub(super) level: FeatureLevel,
@@ -209,21 +211,21 @@ impl Manifest {
         for batch in batches {
             changed |= batch.level > self.level;
             self.level = self.level.max(batch.level);
-            for (shard, row) in &batch.rows {
-                let before = self.rows.insert(*shard, row.clone());
-                if before.as_ref() == Some(row) {
+            for (shard, record) in &batch.rows {
+                let before = self.records.insert(*shard, record.clone());
+                if before.as_ref() == Some(record) {
                     continue;
                 }
                 changed = true;
                 let is_same_replica = |before: &ReplicaRecord| {
-                    (before.incarnation, before.standing) == (row.incarnation, row.standing)
+                    (before.incarnation, before.standing) == (record.incarnation, record.standing)
                 };
                 if !before.as_ref().is_some_and(is_same_replica) {
                     self.reset_log(*shard, here);
                     skipped.0.insert(*shard, at);
                 }
                 let old_snapshot = before.map_or(0, |before| before.snapshot.0);
-                if old_snapshot > 0 && (old_snapshot != row.snapshot.0 || !row.is_held()) {
+                if old_snapshot > 0 && (old_snapshot != record.snapshot.0 || !record.is_held()) {
                     removed.push(File::Snapshot(*shard, old_snapshot));
                 }
             }
@@ -236,15 +238,15 @@ impl Manifest {
                 at += 1;
             }
         }
-        for (shard, row) in &self.rows {
+        for (shard, record) in &self.records {
             // A removed or lost replica has no log, so its entries are not written. A starting node
             // would treat them as damage.
-            if !row.is_held() && *row != ReplicaRecord::default() {
+            if !record.is_held() && *record != ReplicaRecord::default() {
                 skipped.0.insert(*shard, usize::MAX);
             }
         }
         if changed {
-            self.first = self.pins.first_needed(&self.rows, here.0);
+            self.first = self.pins.first_needed(&self.records, here.0);
             removed.extend(self.pins.release(self.first).into_iter().map(File::Segment));
             self.write(here.0, synced, out);
         }
@@ -270,7 +272,7 @@ impl Manifest {
             meta: self.meta.clone(),
             segments: (self.first, last),
             synced,
-            rows: self.rows.iter().map(|(&shard, row)| (shard, row.clone())).collect(),
+            rows: self.records.iter().map(|(&shard, record)| (shard, record.clone())).collect(),
             since: self.since.iter().map(|(&shard, &since)| (shard, since)).collect(),
             level: DirectoryLevel(self.level),
         };

@@ -23,10 +23,11 @@ use bytes::Bytes;
 use quorate_protocol::id::{Identity, Index, ShardId, Term};
 use quorate_protocol::wire::Wire;
 
+use super::files::{Damage, File};
 use super::manifest::{HardFile, Pins};
 use super::record::{Kind, Place, Record, is_newer};
-use super::recover::Damage;
-use super::{BLOCK, Entry, File, MARKER, Marker, RESET, ReplicaRecord, SECTOR};
+use super::segment::{BLOCK, MARKER, Marker, SECTOR};
+use crate::persistent_types::{Entry, RESET, ReplicaRecord};
 
 fn damage<T>(file: File, offset: u64, what: impl ToString) -> Result<T, Damage> {
     Err(Damage { file, offset, what: what.to_string() })
@@ -161,12 +162,12 @@ impl Source {
 
     /// Reads the records of a segment in order, and calls `visit` with each log entry and its
     /// offset.
-    pub(super) fn walk(self, number: u64, bytes: &Bytes, visit: &mut dyn FnMut(u64, Record)) -> SegmentEnd {
-        self.walk_from(number, bytes, MARKER, visit)
+    pub(super) fn scan(self, number: u64, bytes: &Bytes, visit: &mut dyn FnMut(u64, Record)) -> SegmentEnd {
+        self.scan_from(number, bytes, MARKER, visit)
     }
 
-    /// Like `walk`, but begins after the marker that ends at the offset `end`.
-    pub(super) fn walk_from(
+    /// Like `scan`, but begins after the marker that ends at the offset `end`.
+    pub(super) fn scan_from(
         self,
         number: u64,
         bytes: &Bytes,
@@ -220,7 +221,7 @@ impl EntryPlace {
     pub fn read(&self, segment: &Bytes) -> Vec<Entry> {
         let mut entries: Vec<Entry> = Vec::new();
         let source = Source { identity: self.identity, check_place: true };
-        source.walk(self.segment, segment, &mut |_, record| {
+        source.scan(self.segment, segment, &mut |_, record| {
             let Record { shard, subkind: kind, term, index, body: data, .. } = record;
             if shard != self.shard || index < self.index {
                 return;
@@ -246,7 +247,7 @@ pub(super) struct Reader<'a> {
     synced: (u64, u64),
     /// The size of the smallest possible segment in bytes.
     segment_size_min: u64,
-    rows: BTreeMap<ShardId, &'a ReplicaRecord>,
+    records: BTreeMap<ShardId, &'a ReplicaRecord>,
     since: BTreeMap<ShardId, (u64, u64)>,
     pub(super) logs: BTreeMap<ShardId, Log>,
     /// The first error in the log of each damaged shard.
@@ -270,7 +271,7 @@ impl<'a> Reader<'a> {
             known_segments: hard.segments,
             synced: hard.synced,
             segment_size_min,
-            rows: hard.rows.iter().map(|(shard, row)| (*shard, row)).collect(),
+            records: hard.rows.iter().map(|(shard, record)| (*shard, record)).collect(),
             since: hard.since.iter().copied().collect(),
             logs: BTreeMap::new(),
             damaged_logs: BTreeMap::new(),
@@ -316,7 +317,7 @@ impl<'a> Reader<'a> {
             }
             self.pins.open(number);
             let SegmentEnd { end, sealed } =
-                source.walk(number, bytes, &mut |at, record| self.replay(number, at, record));
+                source.scan(number, bytes, &mut |at, record| self.replay(number, at, record));
             if !sealed {
                 self.record_newer(number, bytes, end);
             }
@@ -379,22 +380,22 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    fn replay(&mut self, number: u64, offset: u64, record: Record) {
-        let Record { shard, subkind: kind, term, index, body: data, .. } = record;
+    fn replay(&mut self, number: u64, offset: u64, entry: Record) {
+        let Record { shard, subkind: kind, term, index, body: data, .. } = entry;
         if self.since.get(&shard).is_some_and(|&since| (number, offset) < since) {
             return;
         }
-        let row = self.rows.get(&shard);
-        let result = if row.is_none_or(|row| row.hard.term < term) && self.source.check_place {
+        let record = self.records.get(&shard);
+        let result = if record.is_none_or(|record| record.hard.term < term) && self.source.check_place {
             Err((File::Manifest, 0, format!("the file is older than the log of shard {}", shard.0)))
-        } else if row.is_some_and(|row| !row.is_held()) {
+        } else if record.is_some_and(|record| !record.is_held()) {
             Err((
                 File::Manifest,
                 0,
                 format!("the file names no replica of shard {}, but the journal has its log", shard.0),
             ))
         } else {
-            let snapshot = row.map_or(0, |row| row.snapshot.0);
+            let snapshot = record.map_or(0, |record| record.snapshot.0);
             let log = self.logs.entry(shard).or_default();
             log.push(Entry { shard, term, index, kind, data }, snapshot)
                 .map(|()| self.pins.record(number, shard, index, kind))
@@ -411,7 +412,7 @@ impl<'a> Reader<'a> {
     pub(super) fn finish(&mut self) -> (BTreeMap<ShardId, Vec<Entry>>, Vec<ShardId>) {
         let (mut logs, mut void) = (BTreeMap::new(), Vec::new());
         for (shard, log) in core::mem::take(&mut self.logs) {
-            let (snapshot, term) = self.rows.get(&shard).map_or((0, 0), |row| row.snapshot);
+            let (snapshot, term) = self.records.get(&shard).map_or((0, 0), |record| record.snapshot);
             if snapshot > 0 && log.snapshot_term.is_some_and(|log_term| log_term != term) {
                 void.push(shard);
                 continue;

@@ -28,12 +28,13 @@ use quorate_protocol::limits::SHARDS_MAX;
 use quorate_protocol::members::MemberList;
 use quorate_protocol::wire::Wire;
 
+use super::double_buffered_file;
+use super::files::{Damage, File, Io};
 use super::manifest::{HardFile, Manifest, Pins};
 use super::reader::{LastSegment, Reader};
-use super::{
-    Entry, File, Io, Journal, Meta, Recovered, ReplicaRecord, SEAL_BYTES, double_buffered_file, is_sound,
-};
+use super::writer::Journal;
 use crate::deliberate_bugs::{ActiveBug, Bug};
+use crate::persistent_types::{Entry, HardState, Meta, ReplicaRecord, Standing};
 use crate::snapshot;
 
 /// The bytes of all files in a data directory.
@@ -53,19 +54,35 @@ pub struct Contents {
     pub messages: BTreeMap<(ShardId, u64), Bytes>,
 }
 
-/// Damaged or missing data.
+/// The durable state that a node finds when it starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Damage {
-    pub file: File,
-    pub offset: u64,
-    /// A description of the damage.
-    pub what: String,
+pub struct Recovered {
+    /// The identity of the data directory. `boot` is already the number of this start.
+    pub meta: Meta,
+    /// The replica record of each shard. If a shard has no record, this node never had a replica of
+    /// it.
+    pub rows: BTreeMap<ShardId, ReplicaRecord>,
+    /// The verified bytes of each shard's snapshot file, if its replica record contains the index
+    /// of one.
+    pub snapshots: BTreeMap<ShardId, Bytes>,
+    /// The files with queue messages, by number, of each shard that has a snapshot.
+    pub messages: BTreeMap<ShardId, BTreeMap<u64, Bytes>>,
+    /// The log entries of each shard that follow its snapshot, or all entries if it has no
+    /// snapshot. No index is missing between them.
+    pub entries: BTreeMap<ShardId, Vec<Entry>>,
+    /// Descriptions of unreadable data, which the node writes to its log output. The replicas that
+    /// may have lost acknowledged data have the standing `Lost` in `rows`.
+    pub damage: Vec<Damage>,
+    /// The newest member list that the node has written. `None` if there is none or it is damaged;
+    /// the node then gets it from other nodes.
+    pub members: Option<MemberList>,
 }
 
-impl core::fmt::Display for Damage {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        let Self { file, offset, what } = self;
-        write!(f, "{} is damaged at offset {offset}: {what}", file.path())
+impl Recovered {
+    /// Returns the shards whose replica on this node may have lost acknowledged data, before this
+    /// start or before an earlier one.
+    pub fn lost(&self) -> impl Iterator<Item = ShardId> {
+        self.rows.iter().filter(|(_, record)| record.standing == Standing::Lost).map(|(&shard, _)| shard)
     }
 }
 
@@ -214,39 +231,22 @@ pub fn recover(contents: &Contents, options: &Options) -> Result<(Recovered, Jou
     // not use them again, so it skips many numbers.
     let highest = if recovery.manifest_is_lost { highest.max(meta.boot.0 << 24) } else { highest };
     let since = hard.since.iter().copied().collect();
-    let (rows, level) = (recovery.rows.clone(), hard.level.0);
-    let manifest = Manifest { meta: meta.clone(), first: 0, rows, since, pins, level, number };
+    let (records, level) = (recovery.records.clone(), hard.level.0);
+    let manifest = Manifest { meta: meta.clone(), first: 0, records, since, pins, level, number };
     let (members_number, members) = read_members(contents, &mut out);
-    let mut journal = Journal {
-        manifest,
-        members_number,
-        segment_size: options.segment_size,
-        segment: last.number,
-        size: last.size,
-        end: last.end,
-        synced: (last.number, last.end),
-        planned: (last.number, last.end),
-        needs_frontier: false,
-        bug: options.bug,
-    };
-    journal.continue_after(&last, highest + 1, &mut out);
-    for shard in &recovery.void_logs {
-        journal.manifest.reset_log(*shard, (journal.segment, 0));
-    }
-    journal.manifest.first = journal.manifest.pins.first_needed(&recovery.rows, journal.segment);
-    journal.manifest.pins.release(journal.manifest.first);
-    journal.write_manifest(&mut out);
+    let mut journal = Journal::new(manifest, members_number, &last, options.segment_size, options.bug);
+    journal.continue_after(&last, highest + 1, &recovery.void_logs, &mut out);
     double_buffered_file::replace(File::Meta, meta_number + 1, &meta.to_wire(), &mut out);
     recovery.remove_unneeded(contents, &journal, &mut out);
     journal.done();
-    let Recovery { rows, snapshots, entries, damage, .. } = recovery;
+    let Recovery { records, snapshots, entries, damage, .. } = recovery;
     let mut messages: BTreeMap<ShardId, BTreeMap<u64, Bytes>> = BTreeMap::new();
     for (&(shard, number), bytes) in &contents.messages {
         if snapshots.contains_key(&shard) {
             messages.entry(shard).or_default().insert(number, bytes.clone());
         }
     }
-    Ok((Recovered { meta, rows, snapshots, messages, entries, damage, members }, journal, out))
+    Ok((Recovered { meta, rows: records, snapshots, messages, entries, damage, members }, journal, out))
 }
 
 /// Reads the member list. Also returns the number of the newest copy in the file, because the next
@@ -268,30 +268,31 @@ fn repair_meta(contents: &Contents, out: &mut Vec<Io>) {
     }
 }
 
-impl Journal {
-    /// Continues in a new segment after the recovered end. Nothing is appended to the old segment.
-    fn continue_after(&mut self, last: &LastSegment, number: u64, out: &mut Vec<Io>) {
-        if last.size > 0 {
-            // The seal below, or the header of the next segment, will say that the bytes of this
-            // segment are synced. So they must be synced first. Earlier segments are synced
-            // already, because a segment's header is written after the synced seal of the previous
-            // segment.
-            out.push(Io::Sync { file: File::Segment(last.number) });
-        }
-        if !last.sealed {
-            // After the last valid record, the segment may contain the rest of an interrupted
-            // write. The seal marks the end, so that later starts do not read these bytes.
-            self.size = self.size.max(self.next_offset() + SEAL_BYTES);
-            self.seal(out);
-        }
-        self.open(number, 0, out);
+/// Returns true if the bytes of a snapshot file are undamaged. Checks the checksums, but does not
+/// decode the data of the shard.
+#[must_use]
+pub fn is_sound(file: &Bytes, shard: ShardId, index: Index) -> bool {
+    unsound_at(file, shard, index).is_none()
+}
+
+/// Returns the offset of the first damaged chunk in a snapshot file. `None` if the file is
+/// undamaged.
+#[must_use]
+pub fn unsound_at(file: &Bytes, shard: ShardId, index: Index) -> Option<u64> {
+    let mut offset = 0;
+    match snapshot::check_until_damage(file, shard, index, &mut offset) {
+        Ok(header) if (header.shard, header.index) == (shard, index) => None,
+        // The file is undamaged, but belongs to another shard or index. So all of it counts as
+        // damaged.
+        Ok(_) => Some(0),
+        Err(_) => Some(offset as u64),
     }
 }
 
 /// What `recover` has found in the data directory so far.
 #[derive(Default)]
 struct Recovery {
-    rows: BTreeMap<ShardId, ReplicaRecord>,
+    records: BTreeMap<ShardId, ReplicaRecord>,
     snapshots: BTreeMap<ShardId, Bytes>,
     entries: BTreeMap<ShardId, Vec<Entry>>,
     damage: Vec<Damage>,
@@ -320,9 +321,9 @@ impl Recovery {
                 // copies are made equal first.
                 double_buffered_file::repair(File::Manifest, &copies, copy, out);
                 if options.bug.is(Bug::VoteForgotten) {
-                    hard.rows.iter_mut().for_each(|(_, row)| row.hard = super::HardState::default());
+                    hard.rows.iter_mut().for_each(|(_, record)| record.hard = HardState::default());
                 }
-                self.rows = hard.rows.iter().cloned().collect();
+                self.records = hard.rows.iter().cloned().collect();
                 return (copy.number, hard);
             }
             what = "the file belongs to another data directory";
@@ -333,8 +334,8 @@ impl Recovery {
         if meta.boot > Boot(0) {
             self.damage.push(Damage { file: File::Manifest, offset: 0, what: what.into() });
             self.manifest_is_lost = true;
-            self.rows = (0..meta.shards).map(|shard| (ShardId(shard), ReplicaRecord::lost())).collect();
-            hard.rows = self.rows.iter().map(|(&shard, row)| (shard, row.clone())).collect();
+            self.records = (0..meta.shards).map(|shard| (ShardId(shard), ReplicaRecord::lost())).collect();
+            hard.rows = self.records.iter().map(|(&shard, record)| (shard, record.clone())).collect();
         }
         (copies.first().map_or(0, |copy| copy.number), hard)
     }
@@ -359,7 +360,7 @@ impl Recovery {
             Ok(last) => last,
             Err(damage) => {
                 self.damage.push(damage);
-                self.rows.values_mut().filter(|row| row.is_held()).for_each(ReplicaRecord::lose);
+                self.records.values_mut().filter(|record| record.is_held()).for_each(ReplicaRecord::lose);
                 return Ok((LastSegment::none(), Pins::default()));
             }
         };
@@ -372,8 +373,8 @@ impl Recovery {
 
     /// Checks the snapshot file of each shard, if its replica record contains the index of one.
     fn read_snapshots(&mut self, contents: &Contents, options: &Options) -> Result<(), Refusal> {
-        let named = self.rows.iter().filter(|(_, row)| row.is_held() && row.snapshot.0 > 0);
-        let named: Vec<_> = named.map(|(&shard, row)| (shard, row.snapshot.0)).collect();
+        let named = self.records.iter().filter(|(_, record)| record.is_held() && record.snapshot.0 > 0);
+        let named: Vec<_> = named.map(|(&shard, record)| (shard, record.snapshot.0)).collect();
         for (shard, index) in named {
             let file = File::Snapshot(shard, index);
             let bytes = contents.snapshots.get(&(shard, index));
@@ -394,7 +395,8 @@ impl Recovery {
                 Some(_) => "a chunk is damaged",
                 None => "the file is missing",
             };
-            self.lose(shard, Damage { file, offset: contents.unsound_at(shard, index), what: what.into() });
+            let offset = bytes.and_then(|bytes| unsound_at(bytes, shard, index)).unwrap_or(0);
+            self.lose(shard, Damage { file, offset, what: what.into() });
         }
         Ok(())
     }
@@ -402,7 +404,7 @@ impl Recovery {
     /// Marks a replica as lost, and drops its log.
     fn lose(&mut self, shard: ShardId, damage: Damage) {
         self.damage.push(damage);
-        self.rows.entry(shard).or_insert_with(ReplicaRecord::lost).lose();
+        self.records.entry(shard).or_insert_with(ReplicaRecord::lost).lose();
         self.entries.remove(&shard);
         self.void_logs.push(shard);
     }
@@ -410,12 +412,11 @@ impl Recovery {
     /// Removes unneeded files: old segments, unused segments, and snapshots that no replica record
     /// names.
     fn remove_unneeded(&self, contents: &Contents, journal: &Journal, out: &mut Vec<Io>) {
-        let kept = |number: u64| journal.manifest.pins.has(number);
-        let segments = contents.segments.keys().filter(|&&number| !kept(number));
+        let segments = contents.segments.keys().filter(|&&number| !journal.needs_segment(number));
         out.extend(segments.map(|&number| Io::Remove { file: File::Segment(number) }));
         let named = |&(shard, index): &(ShardId, Index)| {
             self.snapshots.contains_key(&shard)
-                && self.rows.get(&shard).is_some_and(|row| row.snapshot.0 == index)
+                && self.records.get(&shard).is_some_and(|record| record.snapshot.0 == index)
         };
         let snapshots = contents.snapshots.keys().filter(|key| !named(key));
         out.extend(snapshots.map(|&(shard, index)| Io::Remove { file: File::Snapshot(shard, index) }));

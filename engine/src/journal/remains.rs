@@ -11,13 +11,12 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use quorate_protocol::id::{Index, ShardId, Term};
 
+use super::files::{Damage, File};
 use super::reader::Source;
 use super::record::Kind;
-use super::recover::stored_manifest;
-use super::{
-    Contents, Damage, Entry, File, MARKER, Meta, Options, RESET, Refusal, ReplicaRecord, SECTOR,
-    SEGMENT_SIZE, recover,
-};
+use super::recover::{Contents, Options, Refusal, recover, stored_manifest};
+use super::segment::{MARKER, SECTOR, SEGMENT_SIZE};
+use crate::persistent_types::{Entry, Meta, RESET, ReplicaRecord};
 
 /// The readable part of a data directory.
 pub(crate) struct Remains {
@@ -64,7 +63,7 @@ impl Remains {
                 if kind == Kind::Seal {
                     break;
                 }
-                let part = source.walk_from(number, bytes, offset + MARKER, &mut |at, record| {
+                let part = source.scan_from(number, bytes, offset + MARKER, &mut |at, record| {
                     let (shard, term, index) = (record.shard, record.term, record.index);
                     if since.get(&shard).is_none_or(|&since| (number, at) >= since) {
                         let entry = Entry { shard, term, index, kind: record.subkind, data: record.body };

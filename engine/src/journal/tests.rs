@@ -4,12 +4,21 @@
 mod damage;
 mod replica_records;
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
 use alloc::string::ToString;
 use alloc::vec;
-use quorate_protocol::id::{ClusterId, Identity, NodeId};
+use alloc::vec::Vec;
+use bytes::Bytes;
+use quorate_protocol::id::{Boot, ClusterId, Identity, Index, NodeId, Replica, ShardId};
+use quorate_protocol::members::MemberList;
+use quorate_protocol::wire::Wire;
 
+use super::record::{ALIGN, Kind, Place, Record};
+use super::segment::{BLOCK_BYTES, MARKER};
+use super::writer::record_of;
 use super::*;
+use crate::snapshot;
 
 /// Segments are small, so that the journal often opens a new one.
 const SEGMENT_BYTES: u64 = 32 << 10;
