@@ -88,7 +88,7 @@ impl Node {
         }
     }
 
-    fn ask(&mut self, ops: Vec<Op>) {
+    fn submit(&mut self, ops: Vec<Op>) {
         let count = ops.len() as u64;
         let request = |(id, op)| Request { id, want: RequestKind::Op(op), client: None, after: None };
         let requests = (self.next..).zip(ops).map(request).collect();
@@ -107,8 +107,8 @@ impl Node {
 
 /// Publishes 64 messages to one topic, fetches them together, and acknowledges them.
 fn process_messages(node: &mut Node, publish: &[Op], fetch: &Op) {
-    node.ask(publish.to_vec());
-    node.ask(vec![fetch.clone()]);
+    node.submit(publish.to_vec());
+    node.submit(vec![fetch.clone()]);
     let Reply::Array(messages) = std::mem::replace(&mut node.last_reply, Reply::Nil) else {
         panic!("FETCH returns messages");
     };
@@ -121,7 +121,7 @@ fn process_messages(node: &mut Node, publish: &[Op], fetch: &Op) {
     });
     let ids: Vec<String> = ids.collect();
     assert_eq!(ids.len(), publish.len());
-    node.ask(vec![op(&format!("ACK q {}", ids.join(" ")))]);
+    node.submit(vec![op(&format!("ACK q {}", ids.join(" ")))]);
 }
 
 fn meta() -> Meta {
@@ -167,7 +167,7 @@ fn turns(c: &mut Criterion) {
         group.bench_function(name, |b| {
             let run = |mut node: Node| {
                 for _ in 0..TURNS {
-                    node.ask(black_box(ops.clone()));
+                    node.submit(black_box(ops.clone()));
                 }
                 node
             };

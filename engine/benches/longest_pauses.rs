@@ -87,8 +87,8 @@ impl Bench {
         self.cluster.watch.as_mut().expect("the cluster has a watch").phase = phase;
     }
 
-    fn ask(&mut self, ops: Vec<Op>) {
-        self.cluster.ask_next(1, ops);
+    fn submit(&mut self, ops: Vec<Op>) {
+        self.cluster.submit_next(1, ops);
         self.cluster.run(1);
         let refused = self.cluster.replies.iter().find(|reply| reply.3.failure().is_some());
         assert!(refused.is_none(), "{refused:?}");
@@ -102,7 +102,7 @@ impl Bench {
         let mut next = range.start;
         while next < range.end {
             let end = (next + COMMANDS_PER_TURN).min(range.end);
-            self.ask((next..end).map(&op).collect());
+            self.submit((next..end).map(&op).collect());
             next = end;
         }
     }
@@ -228,7 +228,7 @@ fn disconnect() -> Turns {
         Op::Fetch(Fetch { lease: Some(100_000_000), ..Fetch::new(topic, 1024) })
     };
     for n in 0..many / 1024 {
-        bench.ask(vec![fetch(n)]);
+        bench.submit(vec![fetch(n)]);
     }
     bench.phase("2 the connection closes");
     bench.cluster.post(1, quorate_engine::effect::Input::Disconnected { conn: 1 });
@@ -248,7 +248,7 @@ fn eviction() -> Turns {
     bench.phase("3 new values of 8 MiB");
     let large = Load { size: 8 << 20, ..load };
     for n in 0..4 {
-        let id = bench.cluster.ask_next(1, vec![large.op(2 * count + n, Expiry::Never)]);
+        let id = bench.cluster.submit_next(1, vec![large.op(2 * count + n, Expiry::Never)]);
         bench.cluster.run_until("the value is stored", |cluster| cluster.answer(1, id).is_some());
         assert_eq!(bench.cluster.answer(1, id), Some(quorate_protocol::reply::Reply::OK));
     }
@@ -278,7 +278,7 @@ fn waiting() -> Turns {
         let mut ops = vec![large.op(2 * count + next, Expiry::Never)];
         ops.extend((next..next + many).map(|n| load.op(n, Expiry::Never)));
         next += many;
-        let last = bench.cluster.ask_next(1, ops) + many as u64;
+        let last = bench.cluster.submit_next(1, ops) + many as u64;
         bench.cluster.run_until("all keys are stored", |cluster| cluster.answer(1, last).is_some());
         bench.cluster.replies.clear();
     }

@@ -17,12 +17,12 @@ fn every_node_serves_every_command_and_replicas_agree() {
         let mut cluster = SimulatedCluster::new(n);
         cluster.run(20);
         let names: Vec<_> = (0..40).map(|i| format!("key{i}")).collect();
-        cluster.ask(1, 1, names.iter().map(|name| set(name, name)).collect());
+        cluster.submit(1, 1, names.iter().map(|name| set(name, name)).collect());
         cluster.run(3);
         let answers = cluster.replies_of(1);
         assert_eq!(answers.len(), 40, "{answers:?}");
         assert!(answers.iter().enumerate().all(|(i, r)| *r == (i as u64 + 1, Reply::OK)), "{answers:?}");
-        cluster.ask(n, 100, names.iter().map(|name| get(name)).collect());
+        cluster.submit(n, 100, names.iter().map(|name| get(name)).collect());
         cluster.run(3);
         let read = cluster.replies_of(n);
         let read = &read[read.len() - 40..];
@@ -46,7 +46,7 @@ fn a_pipeline_of_reads_and_writes_of_one_key_takes_effect_in_order() {
     cluster.run(20);
     for node in 1..=3 {
         let ops = (0..10).flat_map(|i| [set("k", &format!("{node}.{i}")), get("k")]).collect();
-        cluster.ask(node, 1, ops);
+        cluster.submit(node, 1, ops);
         cluster.run(30);
         let replies = cluster.replies_of(node);
         let expected = (0..10).flat_map(|i| [Reply::OK, Reply::Bulk(Bytes::from(format!("{node}.{i}")))]);
@@ -59,7 +59,7 @@ fn replicas_agree_which_request_exceeds_the_stored_replies_of_a_client_session()
     let mut cluster = SimulatedCluster::new(3);
     cluster.run(20);
     let shard = shard_of(b"k", 16);
-    cluster.ask(1, 1, vec![set("k", &"x".repeat(VALUE_MAX))]);
+    cluster.submit(1, 1, vec![set("k", &"x".repeat(VALUE_MAX))]);
     let request = |id, want, client| Request { id, want, client, after: None };
     let post = |cluster: &mut SimulatedCluster, requests| {
         cluster.post(1, Input::Requests { conn: 1, requests });
@@ -87,7 +87,7 @@ fn a_pipeline_of_reads_and_writes_needs_one_log_entry() {
     let log_length =
         |cluster: &SimulatedCluster| cluster.disks[&NodeId(1)].entries[&shard_of(b"k", 16)].len();
     let before = log_length(&cluster);
-    cluster.ask_next(1, (0..10).flat_map(|n| [set("k", &format!("{n}")), get("k")]).collect());
+    cluster.submit_next(1, (0..10).flat_map(|n| [set("k", &format!("{n}")), get("k")]).collect());
     cluster.run(1);
     assert_eq!(cluster.replies_of(1).len(), 20);
     assert_eq!(log_length(&cluster), before + 1);
@@ -103,10 +103,10 @@ fn a_lock_that_must_wait_shares_the_log_entry_of_the_next_command() {
     };
     let log_length =
         |cluster: &SimulatedCluster| cluster.disks[&NodeId(1)].entries[&shard_of(b"l", 16)].len();
-    cluster.ask_next(1, vec![lock("first")]);
+    cluster.submit_next(1, vec![lock("first")]);
     cluster.run_until("the lock is held", |cluster| cluster.replies_of(1).len() == 1);
     let before = log_length(&cluster);
-    cluster.ask_next(1, vec![lock("second")]);
+    cluster.submit_next(1, vec![lock("second")]);
     cluster.run_some(10);
     assert_eq!(log_length(&cluster), before, "the request is not written alone");
 
@@ -118,7 +118,7 @@ fn a_lock_that_must_wait_shares_the_log_entry_of_the_next_command() {
     assert_eq!(log_length(&cluster), before + 1);
     assert_eq!(cluster.replies_of(1).len(), 3);
 
-    cluster.ask_next(1, vec![lock("third")]);
+    cluster.submit_next(1, vec![lock("third")]);
     cluster.run(2);
     assert_eq!(log_length(&cluster), before + 2, "after a tick, the request is written alone");
 }
@@ -132,7 +132,7 @@ fn commands_that_arrive_during_a_disk_write_share_the_next_log_entry() {
     let before = log_length(&cluster);
     cluster.suspended_commits.insert(NodeId(1));
     for _ in 0..5 {
-        cluster.ask_next(1, (0..8).map(|_| set("k", "v")).collect());
+        cluster.submit_next(1, (0..8).map(|_| set("k", "v")).collect());
         cluster.run_some(1);
     }
     assert_eq!(log_length(&cluster), before + 1);
@@ -156,10 +156,10 @@ fn a_connection_that_ends_frees_its_lock_for_the_next_waiter() {
             notify: false,
         })
     };
-    cluster.ask(1, 1, [lock(0)].into());
+    cluster.submit(1, 1, [lock(0)].into());
     cluster.run(3);
     let Reply::Int(first) = cluster.replies_of(1)[0].1 else { panic!("{:?}", cluster.replies) };
-    cluster.ask(2, 1, [lock(60_000)].into());
+    cluster.submit(2, 1, [lock(60_000)].into());
     cluster.run(50);
     assert!(cluster.replies_of(2).is_empty(), "another client holds the lock");
     cluster.post(1, Input::Disconnected { conn: 1 });
@@ -177,7 +177,7 @@ fn a_long_log_is_applied_in_parts() {
     cluster.run(20);
     let value = "v".repeat(VALUE);
     for n in 0..200 {
-        cluster.ask(1, 1 + n, vec![set("k", &value)]);
+        cluster.submit(1, 1 + n, vec![set("k", &value)]);
         cluster.run(1);
     }
     cluster.run(2);
@@ -237,10 +237,10 @@ fn a_node_serves_a_cached_key_almost_until_its_deadline_and_not_longer() {
     let home = report.leader.expect("the shard has a leader").0;
     let Op::Set(brief) = set("brief", "v") else { unreachable!() };
     let written = cluster.now.mono;
-    cluster.ask_next(home, vec![Op::Set(Set { expiry: Expiry::After(100), ..brief })]);
+    cluster.submit_next(home, vec![Op::Set(Set { expiry: Expiry::After(100), ..brief })]);
     cluster.run(80_000 / TICK);
     let reader = home % 3 + 1;
-    let asked = cluster.ask_next(reader, vec![get("brief")]);
+    let asked = cluster.submit_next(reader, vec![get("brief")]);
     cluster.run(1);
     assert_eq!(cluster.answer(reader, asked), Some(Reply::Bulk("v".into())));
     let shown = cluster.cached_until[&(NodeId(reader), key)] - written;
@@ -259,20 +259,20 @@ fn expired_leases_end_without_waiting_for_ticks() {
     let mut fetch = Fetch::new(Bytes::from_static(b"jobs"), 1000);
     fetch.lease = Some(400);
     for _ in 0..4 {
-        cluster.ask_next(1, (0..1000).map(|_| Op::Pub(Pub::new("jobs", "x").into())).collect());
-        cluster.ask_next(1, vec![Op::Fetch(fetch.clone())]);
+        cluster.submit_next(1, (0..1000).map(|_| Op::Pub(Pub::new("jobs", "x").into())).collect());
+        cluster.submit_next(1, vec![Op::Fetch(fetch.clone())]);
         cluster.run(1);
     }
     cluster.run(10);
     fetch.count = 4000;
-    let nothing = cluster.ask_next(1, vec![Op::Fetch(Fetch { count: 1, ..fetch.clone() })]);
+    let nothing = cluster.submit_next(1, vec![Op::Fetch(Fetch { count: 1, ..fetch.clone() })]);
     cluster.run(1);
     assert_eq!(cluster.answer(1, nothing), Some(Reply::Nil), "all messages are leased");
     // All leases end during the next 10 ticks. If each tick caused only one log entry, it would
     // take 32 ticks to end all of them.
     cluster.run(10);
     let all =
-        cluster.ask_next(1, (0..4).map(|_| Op::Fetch(Fetch { count: 1000, ..fetch.clone() })).collect());
+        cluster.submit_next(1, (0..4).map(|_| Op::Fetch(Fetch { count: 1000, ..fetch.clone() })).collect());
     cluster.run(1);
     for id in all..all + 4 {
         let Some(Reply::Array(messages)) = cluster.answer(1, id) else { panic!("no messages") };

@@ -19,7 +19,7 @@ fn start() -> (SimulatedCluster, u64) {
 
 /// Sends writes together, and returns the number of the last one. No time passes.
 fn write(cluster: &mut SimulatedCluster, leader: u64, count: u64) -> u64 {
-    let first = cluster.ask_next(leader, (0..count).map(|_| set("k", "v")).collect());
+    let first = cluster.submit_next(leader, (0..count).map(|_| set("k", "v")).collect());
     cluster.run_some(usize::MAX);
     first + count - 1
 }

@@ -24,8 +24,8 @@ fn cluster_with_share(share: usize, evicts: bool) -> SimulatedCluster {
     cluster
 }
 
-fn ask(cluster: &mut SimulatedCluster, node: u64, op: Op) -> Reply {
-    let id = cluster.ask_next(node, vec![op]);
+fn call(cluster: &mut SimulatedCluster, node: u64, op: Op) -> Reply {
+    let id = cluster.submit_next(node, vec![op]);
     cluster.run_until("a reply", |cluster| cluster.answer(node, id).is_some());
     cluster.answer(node, id).expect("the reply has arrived")
 }
@@ -41,7 +41,7 @@ fn key(n: usize) -> String {
 
 fn fill(cluster: &mut SimulatedCluster) -> usize {
     let full = |cluster: &mut SimulatedCluster, n: &usize| {
-        code(&ask(cluster, 1 + (n % 3) as u64, set(&key(*n), &"v".repeat(100))))
+        code(&call(cluster, 1 + (n % 3) as u64, set(&key(*n), &"v".repeat(100))))
     };
     let refused = (0..1000).find(|n| full(cluster, n).is_some_and(|code| code == Code::Oom));
     refused.expect("1000 keys exceed the limit")
@@ -60,7 +60,7 @@ fn a_write_that_does_not_fit_is_rejected_and_other_commands_continue() {
     };
     let (before, first) = (
         applied(&cluster),
-        cluster.ask_next(1, vec![set(&key(refused), &"v".repeat(200)), set(&key(0), "short")]),
+        cluster.submit_next(1, vec![set(&key(refused), &"v".repeat(200)), set(&key(0), "short")]),
     );
     cluster.run_until("both replies", |cluster| cluster.answer(1, first + 1).is_some());
     let Some(Reply::Error(failure)) = cluster.answer(1, first) else { panic!("the write must be rejected") };
@@ -75,14 +75,14 @@ fn a_write_that_does_not_fit_is_rejected_and_other_commands_continue() {
     );
     cluster.run(10);
     assert_eq!(applied(&cluster), before + 1, "the rejected write must not be in the log");
-    assert_eq!(ask(&mut cluster, 2, get(&key(1))), Reply::text("v".repeat(100)));
+    assert_eq!(call(&mut cluster, 2, get(&key(1))), Reply::text("v".repeat(100)));
     let range = Op::GetRange(GetRange { key: key(0).into(), start: 0, end: 1 });
-    assert_eq!(ask(&mut cluster, 3, range), Reply::text("sh"));
-    assert_eq!(ask(&mut cluster, 3, Op::Del(vec![key(1).into(), key(2).into()])), Reply::Int(2));
-    assert_eq!(ask(&mut cluster, 2, Op::Incr(Incr { key: key(9000).into(), by: 1 })), Reply::Int(1));
-    assert_eq!(ask(&mut cluster, 1, set(&key(refused), "v")), Reply::OK);
-    assert_eq!(code(&ask(&mut cluster, 1, set(&key(9001), &"v".repeat(400)))), Some(Code::Oom));
-    assert_eq!(ask(&mut cluster, 1, set("another shard", &"v".repeat(400))), Reply::OK);
+    assert_eq!(call(&mut cluster, 3, range), Reply::text("sh"));
+    assert_eq!(call(&mut cluster, 3, Op::Del(vec![key(1).into(), key(2).into()])), Reply::Int(2));
+    assert_eq!(call(&mut cluster, 2, Op::Incr(Incr { key: key(9000).into(), by: 1 })), Reply::Int(1));
+    assert_eq!(call(&mut cluster, 1, set(&key(refused), "v")), Reply::OK);
+    assert_eq!(code(&call(&mut cluster, 1, set(&key(9001), &"v".repeat(400)))), Some(Code::Oom));
+    assert_eq!(call(&mut cluster, 1, set("another shard", &"v".repeat(400))), Reply::OK);
     let counts = cluster.engine(1).counts();
     assert!(counts.store_bytes <= 2 * SHARD_MEMORY_BYTES as u64 && counts.evicted == 0, "{counts:?}");
     let refusals: u64 = (1..=3).map(|node| cluster.engine(node).counts().refused_for_room).sum();
@@ -94,10 +94,10 @@ fn all_replicas_evict_the_same_least_recently_used_keys() {
     let mut cluster = cluster(true);
     let hot = [key(1), key(2), key(3)];
     for n in 0..400 {
-        assert_eq!(ask(&mut cluster, 1 + (n % 3) as u64, set(&key(n), &"v".repeat(100))), Reply::OK);
+        assert_eq!(call(&mut cluster, 1 + (n % 3) as u64, set(&key(n), &"v".repeat(100))), Reply::OK);
         for key in hot.iter().filter(|_| n >= 3) {
             assert_ne!(
-                ask(&mut cluster, 1, get(key)),
+                call(&mut cluster, 1, get(key)),
                 Reply::Nil,
                 "a frequently read key was evicted at {n}"
             );
@@ -115,27 +115,27 @@ fn all_replicas_evict_the_same_least_recently_used_keys() {
 fn a_large_write_waits_until_enough_keys_are_evicted() {
     let mut cluster = cluster(true);
     let small: Vec<Op> = (0..30).map(|n| set(&key(n), "v")).collect();
-    let first = cluster.ask_next(2, small);
+    let first = cluster.submit_next(2, small);
     cluster.run_until("all small keys are written", |cluster| cluster.answer(2, first + 29).is_some());
     let large = SHARD_MEMORY_BYTES - 104 - 7;
-    assert_eq!(ask(&mut cluster, 3, set(&key(100), &"v".repeat(large))), Reply::OK);
+    assert_eq!(call(&mut cluster, 3, set(&key(100), &"v".repeat(large))), Reply::OK);
     // Node 1 may be a follower. With the next heartbeat it learns that the write of the large value
     // is committed, and applies it.
     cluster.run(3);
     assert_eq!(cluster.engine(1).counts().store_keys, 1, "all other keys must be evicted");
-    assert_eq!(code(&ask(&mut cluster, 3, set(&key(101), &"v".repeat(large + 1)))), Some(Code::Oom));
-    assert_eq!(ask(&mut cluster, 3, get(&key(100))), Reply::Bulk(Bytes::from("v".repeat(large))));
+    assert_eq!(code(&call(&mut cluster, 3, set(&key(101), &"v".repeat(large + 1)))), Some(Code::Oom));
+    assert_eq!(call(&mut cluster, 3, get(&key(100))), Reply::Bulk(Bytes::from("v".repeat(large))));
     let extend = Op::Append(Append { key: key(100).into(), value: "w".into() });
     assert_eq!(
-        code(&ask(&mut cluster, 3, extend)),
+        code(&call(&mut cluster, 3, extend)),
         Some(Code::Oom),
         "a key must not be evicted for its own growth"
     );
-    assert_eq!(ask(&mut cluster, 3, get(&key(100))), Reply::Bulk(Bytes::from("v".repeat(large))));
+    assert_eq!(call(&mut cluster, 3, get(&key(100))), Reply::Bulk(Bytes::from("v".repeat(large))));
     // The first SET waits for evictions. The later commands of the same connection must not
     // overtake it.
     let ops = vec![set(&key(200), &"w".repeat(large)), get(&key(200)), set(&key(200), "x"), get(&key(200))];
-    let first = cluster.ask_next(1, ops);
+    let first = cluster.submit_next(1, ops);
     cluster.run_until("all replies", |cluster| cluster.answer(1, first + 3).is_some());
     let answers: Vec<_> = (first..first + 4).filter_map(|id| cluster.answer(1, id)).collect();
     let expected = [Reply::OK, Reply::text("w".repeat(large)), Reply::OK, Reply::text("x")];
@@ -146,7 +146,7 @@ fn a_large_write_waits_until_enough_keys_are_evicted() {
 fn hold(cluster: &mut SimulatedCluster, reader: u64, key: &str) {
     let holds = |cluster: &SimulatedCluster| cluster.engine(reader).counts().lines.iter().sum::<usize>() > 0;
     for _ in 0..50 {
-        assert_ne!(ask(cluster, reader, get(key)), Reply::Nil);
+        assert_ne!(call(cluster, reader, get(key)), Reply::Nil);
         if holds(cluster) {
             return;
         }
@@ -169,7 +169,7 @@ fn a_cached_key_is_valid_for_five_seconds_if_keys_can_be_evicted() {
     for (evicts, life) in [(true, Some(5_000_000)), (false, None)] {
         let mut cluster = cluster(evicts);
         let (reader, _, home) = others_and_home(&cluster);
-        assert_eq!(ask(&mut cluster, home, set(&key(1), "v")), Reply::OK);
+        assert_eq!(call(&mut cluster, home, set(&key(1), "v")), Reply::OK);
         hold(&mut cluster, reader, &key(1));
         let until = cluster.cached_until[&(NodeId(reader), Bytes::from(key(1)))];
         let read = cluster.now.mono;
@@ -182,18 +182,18 @@ fn a_cached_key_is_valid_for_five_seconds_if_keys_can_be_evicted() {
 fn a_key_that_a_node_caches_is_evicted_and_no_more_keys_than_necessary() {
     let mut cluster = cluster(true);
     let (reader, other, home) = others_and_home(&cluster);
-    assert_eq!(ask(&mut cluster, home, set(&key(1), &"v".repeat(500))), Reply::OK);
+    assert_eq!(call(&mut cluster, home, set(&key(1), &"v".repeat(500))), Reply::OK);
     hold(&mut cluster, reader, &key(1));
     // No client reads key 1 for 8 seconds. So it is the first key that the shard evicts.
     cluster.run(8_000_000 / TICK);
     let small = (SHARD_MEMORY_BYTES - 700) / 211;
     for n in 2..2 + small {
-        assert_eq!(ask(&mut cluster, home, set(&key(n), &"v".repeat(100))), Reply::OK);
+        assert_eq!(call(&mut cluster, home, set(&key(n), &"v".repeat(100))), Reply::OK);
     }
     let before = cluster.engine(home).counts();
     assert_eq!((before.evicted, before.store_keys), (0, 1 + small as u64));
     cluster.cut_off.insert(NodeId(reader));
-    let write = cluster.ask_next(other, vec![set(&key(1000), &"w".repeat(300))]);
+    let write = cluster.submit_next(other, vec![set(&key(1000), &"w".repeat(300))]);
     cluster.run(1);
     assert_eq!(cluster.answer(other, write), None, "the write must wait for the node that caches the key");
     cluster.run(20);
@@ -207,7 +207,7 @@ fn a_key_that_a_node_caches_is_evicted_and_no_more_keys_than_necessary() {
 fn full_cluster() -> SimulatedCluster {
     let mut cluster = cluster_with_share(300 * 211 + 100, true);
     let all = (0..300).map(|n| set(&key(n), &"v".repeat(100))).collect();
-    let first = cluster.ask_next(1, all);
+    let first = cluster.submit_next(1, all);
     cluster.run_until("the shard is full", |cluster| cluster.answer(1, first + 299).is_some());
     cluster.turn_work = Some((|counts| [counts.continued, counts.examined], [0, 0]));
     cluster
@@ -221,7 +221,7 @@ fn retries(cluster: &SimulatedCluster) -> u64 {
 fn a_waiting_request_is_retried_only_when_it_can_continue() {
     let mut cluster = full_cluster();
     let all = (1000..2000).map(|n| set(&key(n), &"v".repeat(100))).collect();
-    let first = cluster.ask_next(1, all);
+    let first = cluster.submit_next(1, all);
     cluster.run_until("all replies", |cluster| cluster.answer(1, first + 999).is_some());
     assert!((first..first + 1000).all(|id| cluster.answer(1, id) == Some(Reply::OK)));
     // The shard retries each write at most twice: after the previous write, and after an eviction.
@@ -237,7 +237,7 @@ fn a_turn_retries_a_limited_number_of_waiting_requests() {
     let count = 5 * CONTINUED_PER_TURN_MAX as u64 / 2;
     let mut ops = vec![set(&key(1000), &"v".repeat(100 * 211))];
     ops.extend((0..count).map(|_| get(&key(1000))));
-    let first = cluster.ask_next(1, ops);
+    let first = cluster.submit_next(1, ops);
     cluster.run_until("all replies", |cluster| cluster.answer(1, first + count).is_some());
     assert_eq!(cluster.answer(1, first), Some(Reply::OK));
     let large = Reply::Bulk(Bytes::from("v".repeat(100 * 211)));
@@ -288,16 +288,16 @@ fn a_transaction_needs_memory_only_for_its_net_effect() {
     let exec = |commands| Op::Multi(Multi { watched: Vec::new(), commands: Commands(commands) }.into());
     let del = |n| Op::Del(vec![key(n).into()]);
     let add = |n| set(&key(n), &value);
-    assert_eq!(code(&ask(&mut cluster, 1, exec(vec![add(900), del(0)]))), None);
+    assert_eq!(code(&call(&mut cluster, 1, exec(vec![add(900), del(0)]))), None);
     let shorter = vec![set(&key(1), ""), set(&key(2), ""), set(&key(3), ""), add(901)];
-    assert_eq!(code(&ask(&mut cluster, 1, exec(shorter))), None);
+    assert_eq!(code(&call(&mut cluster, 1, exec(shorter))), None);
     for too_much in
         [vec![del(4), add(902), add(903), add(904)], vec![del(4), del(4), add(4), add(902), add(903)]]
     {
-        assert_eq!(code(&ask(&mut cluster, 1, exec(too_much))), Some(Code::Oom));
+        assert_eq!(code(&call(&mut cluster, 1, exec(too_much))), Some(Code::Oom));
     }
     // Only the first of these transactions frees memory.
-    let first = cluster.ask_next(1, (910..915).map(|n| exec(vec![del(5), add(n)])).collect());
+    let first = cluster.submit_next(1, (910..915).map(|n| exec(vec![del(5), add(n)])).collect());
     cluster.run_until("all replies", |cluster| cluster.answer(1, first + 4).is_some());
     assert_eq!(cluster.answer(1, first).and_then(|reply| code(&reply)), None);
     cluster.run(10);
@@ -312,7 +312,7 @@ fn memory_that_a_command_frees_is_used_only_once() {
     let commands = Commands(vec![Op::Del(vec![key(0).into()]), add(900)]);
     let exec = Op::Multi(Multi { watched: Vec::new(), commands }.into());
     let rename = Op::Rename(Rename { from: key(1).into(), to: key(901).into(), absent: false });
-    let first = cluster.ask_next(1, vec![exec, set("{a}", ""), add(0), add(1), rename, add(1)]);
+    let first = cluster.submit_next(1, vec![exec, set("{a}", ""), add(0), add(1), rename, add(1)]);
     cluster.run_until("all replies", |cluster| cluster.answer(1, first + 5).is_some());
     let codes = (first..first + 6).map(|id| cluster.answer(1, id).and_then(|reply| code(&reply)));
     assert_eq!(Vec::from_iter(codes), [None, None, Some(Code::Oom), None, None, Some(Code::Oom)]);

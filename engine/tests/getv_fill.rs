@@ -28,7 +28,7 @@ fn told_to_fill() -> Option<Reply> {
 /// A cluster of three nodes, and the leader of the key's shard (its home).
 fn cluster() -> (SimulatedCluster, u64) {
     let mut cluster = SimulatedCluster::new(3);
-    assert_eq!(ask(&mut cluster, 1, set(BESIDE, "v")), Reply::OK);
+    assert_eq!(call(&mut cluster, 1, set(BESIDE, "v")), Reply::OK);
     let home = home(&cluster);
     (cluster, home)
 }
@@ -43,8 +43,8 @@ fn home_seen_by(cluster: &SimulatedCluster, node: u64) -> Option<u64> {
     report.and_then(|report| report.leader).map(|leader| leader.0)
 }
 
-fn ask(cluster: &mut SimulatedCluster, node: u64, op: Op) -> Reply {
-    let id = cluster.ask_next(node, vec![op]);
+fn call(cluster: &mut SimulatedCluster, node: u64, op: Op) -> Reply {
+    let id = cluster.submit_next(node, vec![op]);
     cluster.run_until("a reply", |cluster| cluster.answer(node, id).is_some());
     cluster.answer(node, id).expect("the reply has arrived")
 }
@@ -53,19 +53,19 @@ fn ask(cluster: &mut SimulatedCluster, node: u64, op: Op) -> Reply {
 fn the_next_client_fills_a_key_at_once_when_the_node_of_the_first_is_cut_off() {
     let (mut cluster, home) = cluster();
     let (first, second) = (home % 3 + 1, 6 - home - (home % 3 + 1));
-    let id = cluster.ask_next(first, vec![fill()]);
+    let id = cluster.submit_next(first, vec![fill()]);
     cluster.run(REPLY_TICKS);
     assert_eq!(cluster.answer(first, id), told_to_fill());
-    let waits = cluster.ask_next(second, vec![fill()]);
+    let waits = cluster.submit_next(second, vec![fill()]);
     cluster.run(REPLY_TICKS);
     assert_eq!(cluster.answer(second, waits), None, "one client already fills the key");
     cluster.post(home, Input::LinkDown { peer: NodeId(first), side: Side::Reached });
     cluster.run(REPLY_TICKS);
     assert_eq!(cluster.answer(second, waits), told_to_fill());
-    let late = cluster.ask_next(first, vec![fill()]);
+    let late = cluster.submit_next(first, vec![fill()]);
     cluster.run(REPLY_TICKS);
     assert_eq!(cluster.answer(first, late), None, "the node is back, but another client fills the key");
-    assert_eq!(ask(&mut cluster, second, set(KEY, "filled")), Reply::OK);
+    assert_eq!(call(&mut cluster, second, set(KEY, "filled")), Reply::OK);
     cluster.run(REPLY_TICKS);
     assert!(matches!(cluster.answer(first, late), Some(Reply::Array(fields)) if fields[2] == Reply::Int(0)));
 }
@@ -74,10 +74,10 @@ fn the_next_client_fills_a_key_at_once_when_the_node_of_the_first_is_cut_off() {
 fn a_home_that_is_cut_off_does_not_tell_clients_to_fill_keys() {
     let (mut cluster, home) = cluster();
     let (first, second) = (home % 3 + 1, 6 - home - (home % 3 + 1));
-    let leads = cluster.ask_next(first, vec![fill()]);
+    let leads = cluster.submit_next(first, vec![fill()]);
     cluster.run(REPLY_TICKS);
     assert_eq!(cluster.answer(first, leads), told_to_fill());
-    let waits = cluster.ask_next(home, vec![fill()]);
+    let waits = cluster.submit_next(home, vec![fill()]);
     cluster.run(REPLY_TICKS);
     // The leader of the shard learns that the link to the node of the filling client is down. It
     // still considers itself the leader, but its leader lease has ended. So it must not tell
@@ -90,7 +90,7 @@ fn a_home_that_is_cut_off_does_not_tell_clients_to_fill_keys() {
     cluster.run_until("another node leads", |cluster| {
         home_seen_by(cluster, second).is_some_and(|leader| leader != home)
     });
-    assert_eq!(ask(&mut cluster, second, set(KEY, "filled")), Reply::OK);
+    assert_eq!(call(&mut cluster, second, set(KEY, "filled")), Reply::OK);
     assert_eq!(cluster.answer(home, waits), None);
     cluster.cut_off.clear();
     cluster.run_until("a reply", |cluster| cluster.answer(home, waits).is_some());
@@ -106,7 +106,7 @@ fn a_client_that_disconnects_before_the_reply_does_not_fill_the_key() {
     // still leads before it reads a key. The client disconnects in the meantime.
     cluster.cut_off.extend(others.map(NodeId));
     cluster.run(12);
-    let gone = cluster.ask_next(home, vec![fill()]);
+    let gone = cluster.submit_next(home, vec![fill()]);
     cluster.post(home, Input::Disconnected { conn: 1 });
     cluster.run(1);
     assert_eq!(cluster.answer(home, gone), None);
@@ -114,7 +114,7 @@ fn a_client_that_disconnects_before_the_reply_does_not_fill_the_key() {
     cluster.run(REPLY_TICKS);
     assert_eq!(self::home(&cluster), home, "the same node must lead");
     assert_eq!(cluster.engine(home).counts().fills, [0, 0], "no client may be registered for the key");
-    let waits = cluster.ask_next(others[0], vec![fill()]);
+    let waits = cluster.submit_next(others[0], vec![fill()]);
     cluster.run(REPLY_TICKS);
     assert_eq!(cluster.answer(others[0], waits), told_to_fill());
 }

@@ -25,12 +25,12 @@ fn read_expired_key(bug: ActiveBug) -> Option<Reply> {
     let leader = (1..=3).find(leads).expect("the shard has a leader");
     let expiry = Expiry::After(50);
     let set = Set { key: "k".into(), value: "v".into(), when: When::Always, expiry, get: false };
-    let set = cluster.ask_next(leader, vec![Op::Set(set)]);
+    let set = cluster.submit_next(leader, vec![Op::Set(set)]);
     cluster.run(1);
     assert_eq!(cluster.answer(leader, set), Some(Reply::OK));
     cluster.cut_off.insert(quorate_protocol::id::NodeId(leader));
     cluster.run(4);
-    let read = cluster.ask_next(leader, vec![get("k")]);
+    let read = cluster.submit_next(leader, vec![get("k")]);
     cluster.run(1);
     cluster.answer(leader, read)
 }

@@ -122,7 +122,7 @@ impl Leader {
         let shard = shard_of(KEY, 16);
         let conn = ConnId::new(PEER, SessionId(session), Boot(1), 7);
         let work = Work::Op(op);
-        let ask = ForwardedRequest {
+        let forwarded = ForwardedRequest {
             request,
             sending: 1,
             client: None,
@@ -131,7 +131,7 @@ impl Leader {
             line: 0,
             work,
         };
-        let forward = Forward { shard, term: self.term(shard), conn, run, asks: vec![ask] };
+        let forward = Forward { shard, term: self.term(shard), conn, run, asks: vec![forwarded] };
         self.turn(Input::Link { peer: PEER, side: Side::Reached, frame: LinkFrame::Forward(forward) });
     }
 

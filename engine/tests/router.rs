@@ -43,9 +43,9 @@ fn answer(request: u64, shard: ShardId, response: Response) -> Answer {
     Answer { conn, request, shard, sending: 1, response, grant: None }
 }
 
-fn asked(forwards: &[(NodeId, Forward)], shard: ShardId) -> Vec<u64> {
+fn forwarded_to(forwards: &[(NodeId, Forward)], shard: ShardId) -> Vec<u64> {
     let of_shard = forwards.iter().filter(|(_, forward)| forward.shard == shard);
-    of_shard.flat_map(|(_, forward)| &forward.asks).map(|ask| ask.request).collect()
+    of_shard.flat_map(|(_, forward)| &forward.asks).map(|forwarded| forwarded.request).collect()
 }
 
 fn replies(router: &mut Router) -> Vec<(u64, Reply)> {
@@ -64,12 +64,12 @@ fn a_part_that_is_sent_again_keeps_its_position_while_another_part_is_pending() 
     assert_ne!(a, b);
     let mut router = router(true);
     router.requests(2, 1, vec![request(1, del(["a", "b"])), request(2, set("b"))]);
-    assert_eq!(asked(&router.take_forwards(), b), [1, 2]);
+    assert_eq!(forwarded_to(&router.take_forwards(), b), [1, 2]);
     router.answered(3, answer(1, b, Response::Moved));
     router.answered(3, answer(2, b, Response::Moved));
     router.set_route(4, b, Some(NODES[2]), 6);
     router.end_turn(4);
-    assert_eq!(asked(&router.take_forwards(), b), [1, 2], "the requests must keep their order");
+    assert_eq!(forwarded_to(&router.take_forwards(), b), [1, 2], "the requests must keep their order");
     let ok = |n| Response::Reply(Reply::Int(n));
     router.answered(5, answer(1, a, ok(1)));
     router.answered(5, answer(1, b, ok(1)));
@@ -99,12 +99,12 @@ fn a_request_that_waits_for_a_reply_is_sent_when_the_reply_arrives() {
     let mut router = router(false);
     let behind = |id, after| Request { after: Some(after), ..request(id, set("a")) };
     router.requests(2, 1, vec![request(1, set("a")), behind(2, 1), behind(3, 2), behind(4, 1)]);
-    assert_eq!(asked(&router.take_forwards(), a), [1]);
+    assert_eq!(forwarded_to(&router.take_forwards(), a), [1]);
     router.answered(3, answer(1, a, Response::Reply(Reply::OK)));
-    assert_eq!(asked(&router.take_forwards(), a), [2, 4]);
+    assert_eq!(forwarded_to(&router.take_forwards(), a), [2, 4]);
     router.answered(4, answer(4, a, Response::Reply(Reply::OK)));
     router.answered(4, answer(2, a, Response::Reply(Reply::OK)));
-    assert_eq!(asked(&router.take_forwards(), a), [3]);
+    assert_eq!(forwarded_to(&router.take_forwards(), a), [3]);
 }
 
 #[test]
@@ -134,14 +134,14 @@ fn a_request_that_a_former_leader_cannot_commit_is_sent_to_the_next_leader() {
     router.hold_replica(a);
     router.set_applied(a, 5, true);
     router.requests(2, 1, vec![request(1, set("a")), request(2, set("a"))]);
-    assert_eq!(asked(&router.take_forwards(), a), [1, 2]);
+    assert_eq!(forwarded_to(&router.take_forwards(), a), [1, 2]);
     router.answered(3, answer(1, a, Response::Reply(Reply::OK)));
     router.set_route(4, a, Some(NODES[2]), 6);
     router.end_turn(4);
     assert!(router.take_forwards().is_empty(), "the old leader may have committed the request");
     router.set_applied(a, 6, true);
     router.end_turn(5);
-    assert_eq!(asked(&router.take_forwards(), a), [2]);
+    assert_eq!(forwarded_to(&router.take_forwards(), a), [2]);
     // The router must ignore a response of the old leader to the first attempt.
     router.answered(6, answer(2, a, Response::Moved));
     assert!(router.take_forwards().is_empty());
@@ -184,7 +184,7 @@ fn command(line: &str) -> Op {
     op
 }
 
-fn ask(router: &mut Router, first: u64, lines: &[&str]) {
+fn submit(router: &mut Router, first: u64, lines: &[&str]) {
     let requests = (first..).zip(lines).map(|(id, line)| request(id, command(line))).collect();
     router.requests(2, 1, requests);
 }
@@ -192,7 +192,7 @@ fn ask(router: &mut Router, first: u64, lines: &[&str]) {
 /// The numbers of the requests that the router has sent since the last call, in their order.
 fn sent(router: &mut Router) -> Vec<u64> {
     let forwards = router.take_forwards().into_iter();
-    forwards.flat_map(|(_, forward)| forward.asks).map(|ask| ask.request).collect()
+    forwards.flat_map(|(_, forward)| forward.asks).map(|forwarded| forwarded.request).collect()
 }
 
 fn with_sessions(ordered: bool) -> Router {
@@ -205,11 +205,15 @@ fn with_sessions(ordered: bool) -> Router {
 fn a_waiting_command_delays_all_except_commands_with_a_token_or_an_attempt() {
     let lock = shard_of(b"{a}lock", 16);
     let mut router = with_sessions(true);
-    ask(&mut router, 1, &["SET {a}k 1", "LOCK {a}lock WAIT 9000", "SET {a}k 2", "UNLOCK {a}other TOKEN 5"]);
+    submit(
+        &mut router,
+        1,
+        &["SET {a}k 1", "LOCK {a}lock WAIT 9000", "SET {a}k 2", "UNLOCK {a}other TOKEN 5"],
+    );
     assert_eq!(sent(&mut router), [1, 2], "perhaps the lock is free, and then UNLOCK must follow the SET");
     router.answered(2, answer(2, lock, Response::Waits));
     assert_eq!(sent(&mut router), [4]);
-    ask(
+    submit(
         &mut router,
         5,
         &["ACK {a}jobs 7@1", "ACK {a}jobs 8", "RENEW {a}other TOKEN 5", "GET {a}k", "NACK {a}jobs 9@1"],
@@ -234,13 +238,13 @@ fn lock_commands_wait_for_earlier_commands_to_other_shards() {
     assert_ne!(a, b);
     for line in ["UNLOCK b", "UNLOCK b TOKEN 5", "LOCK b", "LOCKINFO b"] {
         let mut router = with_sessions(true);
-        ask(&mut router, 1, &["SET a 1", line, "SET a 2"]);
+        submit(&mut router, 1, &["SET a 1", line, "SET a 2"]);
         assert_eq!(sent(&mut router), [1], "{line}");
         router.answered(3, answer(1, a, Response::Reply(Reply::OK)));
         assert_eq!(sent(&mut router), [2, 3], "{line} must not delay later commands");
     }
     let mut router = with_sessions(true);
-    ask(&mut router, 1, &["LOCK a", "SET a 1", "UNLOCK a", "LOCK a SHARED"]);
+    submit(&mut router, 1, &["LOCK a", "SET a 1", "UNLOCK a", "LOCK a SHARED"]);
     assert_eq!(sent(&mut router), [1, 2, 3, 4], "commands to one shard must not wait");
 }
 
@@ -248,7 +252,7 @@ fn lock_commands_wait_for_earlier_commands_to_other_shards() {
 fn a_node_session_is_opened_on_demand_and_its_loss_closes_connections_with_locks() {
     let (a, b) = (shard_of(b"a", 16), shard_of(b"b", 16));
     let mut router = router(true);
-    ask(&mut router, 1, &["SET a 1", "LOCK a"]);
+    submit(&mut router, 1, &["SET a 1", "LOCK a"]);
     assert_eq!(sent(&mut router), [1]);
     assert!(router.set_session(a, Some(SessionId(7))).is_empty());
     router.end_turn(3);
@@ -256,7 +260,7 @@ fn a_node_session_is_opened_on_demand_and_its_loss_closes_connections_with_locks
     router.answered(4, answer(1, a, Response::Reply(Reply::OK)));
     router.answered(4, answer(2, a, Response::Reply(Reply::Int(1))));
     router.set_session(b, Some(SessionId(8)));
-    ask(&mut router, 3, &["LOCK b"]);
+    submit(&mut router, 3, &["LOCK b"]);
     assert_eq!(sent(&mut router), [3]);
     router.connected(2, true);
     let reported = router.set_session(a, None);
@@ -287,9 +291,9 @@ fn a_client_session_belongs_to_one_shard() {
     assert_eq!(replies(&mut router), [(1, Reply::Array(vec![Reply::int(client.0), Reply::Int(16)]))]);
     let seq = |seq| Some(ClientSeq { client, seq, lowest: 1 });
     router.requests(4, 1, vec![Request { client: seq(1), ..request(2, set("a")) }]);
-    assert_eq!(asked(&router.take_forwards(), a), [2]);
+    assert_eq!(forwarded_to(&router.take_forwards(), a), [2]);
     router.requests(4, 1, vec![Request { client: seq(2), ..request(3, set("b")) }]);
-    assert!(asked(&router.take_forwards(), b).is_empty());
+    assert!(forwarded_to(&router.take_forwards(), b).is_empty());
     let answered = replies(&mut router);
     let [(3, Reply::Error(failure))] = &answered[..] else { panic!("{answered:?}") };
     assert_eq!(failure.code, Code::CrossSlot);

@@ -42,7 +42,7 @@ fn reply(cluster: &mut SimulatedCluster, node: u64, id: u64) -> Reply {
 }
 
 fn code(cluster: &mut SimulatedCluster, node: u64, op: Op) -> Option<Code> {
-    let id = cluster.ask_next(node, vec![op]);
+    let id = cluster.submit_next(node, vec![op]);
     reply(cluster, node, id).failure().map(|failure| failure.code)
 }
 
@@ -116,7 +116,7 @@ fn followers_with_full_disks_store_what_frees_space() {
     let busy = Some(Code::Busy);
     assert_eq!(ops.map(|op| code(&mut cluster, leader, op)), [busy, busy, None, None, None]);
     cluster.run_until("equal replicas", |cluster| cluster.agree(&[1, 2, 3]));
-    let id = cluster.ask_node(followers[0], NodeCommand::Snapshot);
+    let id = cluster.submit_to_node(followers[0], NodeCommand::Snapshot);
     assert_eq!(reply(&mut cluster, followers[0], id), Reply::OK);
 }
 
@@ -144,7 +144,7 @@ fn a_follower_without_memory_for_two_states_drops_the_old_one() {
     for n in 0..4 {
         assert_eq!(code(&mut cluster, leader, set(&format!("{{a}}large{n}"), &"v".repeat(4 << 20))), None);
     }
-    let id = cluster.ask_node(leader, NodeCommand::Snapshot);
+    let id = cluster.submit_to_node(leader, NodeCommand::Snapshot);
     assert_eq!(reply(&mut cluster, leader, id), Reply::OK);
     set_memory(&mut cluster, small, 0, false);
     cluster.suspended_writers.insert(NodeId(small));

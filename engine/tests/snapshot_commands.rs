@@ -15,21 +15,21 @@ fn cluster_with_data() -> SimulatedCluster {
     // The snapshot of the shard with these keys is so large that clients must read it in several
     // pieces.
     let ops = (0..300).map(|n| set(&format!("{{t}}{n}"), &"v".repeat(2000))).collect();
-    cluster.ask_next(2, ops);
+    cluster.submit_next(2, ops);
     cluster.run(20);
     cluster
 }
 
 /// Sends a request to a node, and waits for the reply.
-fn ask(cluster: &mut SimulatedCluster, node: u64, what: NodeCommand) -> Reply {
-    let id = cluster.ask_node(node, what);
+fn call(cluster: &mut SimulatedCluster, node: u64, what: NodeCommand) -> Reply {
+    let id = cluster.submit_to_node(node, what);
     cluster.run_until("a reply", |cluster| cluster.answer(node, id).is_some());
     cluster.answer(node, id).expect("the reply has arrived")
 }
 
 /// `[shard, index, term, shard time, bytes]` of each snapshot of a node.
 fn list(cluster: &mut SimulatedCluster, node: u64) -> Vec<[u64; 5]> {
-    let Reply::Array(rows) = ask(cluster, node, NodeCommand::Snapshots) else {
+    let Reply::Array(rows) = call(cluster, node, NodeCommand::Snapshots) else {
         panic!("the reply is not a list")
     };
     let numbers = |row: &Reply| {
@@ -45,7 +45,7 @@ fn list(cluster: &mut SimulatedCluster, node: u64) -> Vec<[u64; 5]> {
 
 fn read(cluster: &mut SimulatedCluster, node: u64, [shard, index, ..]: [u64; 5], offset: u64) -> Reply {
     let shard = ShardId(u16::try_from(shard).expect("a shard ID fits in u16"));
-    ask(cluster, node, NodeCommand::SnapshotRead(SnapshotAt { shard, index, of_messages: false, offset }))
+    call(cluster, node, NodeCommand::SnapshotRead(SnapshotAt { shard, index, of_messages: false, offset }))
 }
 
 fn code_of(reply: Option<&Reply>) -> Option<Code> {
@@ -57,7 +57,7 @@ fn after_ok_the_snapshots_of_a_node_contain_all_acknowledged_writes() {
     let mut cluster = cluster_with_data();
     for node in 1..=3 {
         let before = cluster.engine(node).report();
-        assert_eq!(ask(&mut cluster, node, NodeCommand::Snapshot), Reply::OK);
+        assert_eq!(call(&mut cluster, node, NodeCommand::Snapshot), Reply::OK);
         let rows = cluster.disks[&NodeId(node)].rows.clone();
         for report in before {
             let named = rows[&report.shard].snapshot.0;
@@ -67,7 +67,7 @@ fn after_ok_the_snapshots_of_a_node_contain_all_acknowledged_writes() {
     // A second SNAPSHOT does not replace the snapshot of a shard that has not changed.
     let before = list(&mut cluster, 1);
     assert_eq!(before.len(), 16);
-    assert_eq!(ask(&mut cluster, 1, NodeCommand::Snapshot), Reply::OK);
+    assert_eq!(call(&mut cluster, 1, NodeCommand::Snapshot), Reply::OK);
     let same = list(&mut cluster, 1).iter().filter(|row| before.contains(row)).count();
     assert!(same >= 15, "only {same} shards have the same snapshot");
 }
@@ -75,7 +75,7 @@ fn after_ok_the_snapshots_of_a_node_contain_all_acknowledged_writes() {
 #[test]
 fn a_snapshot_can_be_read_piece_by_piece_and_other_snapshots_cannot() {
     let mut cluster = cluster_with_data();
-    assert_eq!(ask(&mut cluster, 3, NodeCommand::Snapshot), Reply::OK);
+    assert_eq!(call(&mut cluster, 3, NodeCommand::Snapshot), Reply::OK);
     let rows = list(&mut cluster, 3);
     let largest = *rows.iter().max_by_key(|row| row[4]).expect("the node has snapshots");
     assert!(largest[4] > 600_000, "{largest:?}");
@@ -103,12 +103,12 @@ fn a_snapshot_can_be_read_piece_by_piece_and_other_snapshots_cannot() {
 #[test]
 fn a_client_that_copies_a_snapshot_delays_the_next_one_for_a_while() {
     let mut cluster = cluster_with_data();
-    assert_eq!(ask(&mut cluster, 1, NodeCommand::Snapshot), Reply::OK);
+    assert_eq!(call(&mut cluster, 1, NodeCommand::Snapshot), Reply::OK);
     let row = *list(&mut cluster, 1).iter().max_by_key(|row| row[4]).expect("the node has snapshots");
-    cluster.ask_next(1, vec![set("{t}0", "new")]);
+    cluster.submit_next(1, vec![set("{t}0", "new")]);
     cluster.run(5);
     assert!(matches!(read(&mut cluster, 1, row, 0), Reply::Bulk(_)));
-    let id = cluster.ask_node(1, NodeCommand::Snapshot);
+    let id = cluster.submit_to_node(1, NodeCommand::Snapshot);
     cluster.run(50);
     assert_eq!(cluster.answer(1, id), None, "a client copies the current snapshot");
     assert!(matches!(read(&mut cluster, 2, row, 0), Reply::Nil), "node 2 does not have this snapshot");
@@ -116,10 +116,10 @@ fn a_client_that_copies_a_snapshot_delays_the_next_one_for_a_while() {
     assert_eq!(cluster.answer(1, id), Some(Reply::OK), "the client has read nothing for 5 seconds");
     // A client that has read a snapshot to its end does not delay the next SNAPSHOT.
     let row = *list(&mut cluster, 1).iter().max_by_key(|row| row[4]).expect("the node has snapshots");
-    cluster.ask_next(1, vec![set("{t}0", "newer")]);
+    cluster.submit_next(1, vec![set("{t}0", "newer")]);
     cluster.run(5);
     assert!(matches!(read(&mut cluster, 1, row, row[4]), Reply::Bulk(end) if end.is_empty()));
-    let id = cluster.ask_node(1, NodeCommand::Snapshot);
+    let id = cluster.submit_to_node(1, NodeCommand::Snapshot);
     cluster.run(50);
     assert_eq!(cluster.answer(1, id), Some(Reply::OK));
 }
@@ -128,13 +128,13 @@ fn a_client_that_copies_a_snapshot_delays_the_next_one_for_a_while() {
 fn a_rejected_snapshot_request_gets_the_reason() {
     let mut cluster = cluster_with_data();
     cluster.post(1, Input::DiskSpace(0));
-    let reply = ask(&mut cluster, 1, NodeCommand::Snapshot);
+    let reply = call(&mut cluster, 1, NodeCommand::Snapshot);
     assert!(code_of(Some(&reply)) == Some(Code::Busy) && format!("{reply:?}").contains("free some space"));
     cluster.post(1, Input::DiskSpace(u64::MAX));
     cluster.run(2);
 
     let all: Vec<u64> =
-        (0..SNAPSHOT_WAITERS_MAX + 3).map(|_| cluster.ask_node(1, NodeCommand::Snapshot)).collect();
+        (0..SNAPSHOT_WAITERS_MAX + 3).map(|_| cluster.submit_to_node(1, NodeCommand::Snapshot)).collect();
     cluster.run_until("replies to all requests", |cluster| {
         all.iter().all(|id| cluster.answer(1, *id).is_some())
     });
@@ -145,6 +145,6 @@ fn a_rejected_snapshot_request_gets_the_reason() {
 
     cluster.cut_off.extend([NodeId(2), NodeId(3)]);
     cluster.run(200);
-    let reply = ask(&mut cluster, 1, NodeCommand::Snapshot);
+    let reply = call(&mut cluster, 1, NodeCommand::Snapshot);
     assert_eq!(code_of(Some(&reply)), Some(Code::ClusterDown), "{reply:?}");
 }

@@ -18,7 +18,7 @@ fn write_and_publish(cluster: &mut SimulatedCluster, node: u64, from: u64, round
         let value = format!("{n}{}", "v".repeat(2000));
         let message = Pub::new(format!("topic{}", n % 20), value.clone());
         let ops = vec![set(&format!("key{}", n % 50), &value), Op::Pub(message.into())];
-        cluster.ask_next(node, ops);
+        cluster.submit_next(node, ops);
         cluster.run(1);
     }
     cluster.run(5);
@@ -36,7 +36,7 @@ fn a_log_that_grows_is_replaced_by_snapshots_and_a_restart_finds_the_same_state(
     cluster.run_until("equal replicas", |cluster| cluster.agree(&[1, 2, 3]));
     for node in 1..=3 {
         let disk = &cluster.disks[&NodeId(node)];
-        let snapshots = disk.rows.values().filter(|row| row.snapshot.0 > 0).count();
+        let snapshots = disk.rows.values().filter(|record| record.snapshot.0 > 0).count();
         assert!(snapshots > 10, "only {snapshots} shards of node {node} have snapshots");
         assert!(
             log_bytes(&cluster, node) < 900_000,
@@ -50,7 +50,7 @@ fn a_log_that_grows_is_replaced_by_snapshots_and_a_restart_finds_the_same_state(
         assert!(after.applied > 0 || before.applied < 20, "{after:?} must start from a snapshot");
     }
     cluster.run_until("node 2 catches up", |cluster| cluster.agree(&[1, 2, 3]));
-    cluster.ask_next(2, vec![get("key1")]);
+    cluster.submit_next(2, vec![get("key1")]);
     cluster.run(5);
     let (_, last) = cluster.replies_of(2).pop().expect("a reply");
     assert!(matches!(&last, Reply::Bulk(value) if value.starts_with(b"251v")), "{last:?}");
@@ -70,8 +70,8 @@ fn a_node_that_was_cut_off_for_long_fetches_snapshots() {
     cluster.cut_off.clear();
     cluster.run_until("node 3 catches up", |cluster| cluster.agree(&[1, 2, 3]));
     let skipped = behind.iter().filter(|old| {
-        let row = &cluster.disks[&NodeId(3)].rows[&old.shard];
-        row.snapshot.0 > old.applied && old.shard != ShardId::FIRST
+        let record = &cluster.disks[&NodeId(3)].rows[&old.shard];
+        record.snapshot.0 > old.applied && old.shard != ShardId::FIRST
     });
     assert!(skipped.count() > 5, "most shards must need a snapshot");
     cluster.start(3);
@@ -84,12 +84,15 @@ fn many_messages_are_written_to_a_file_of_their_own_and_not_to_the_snapshot() {
     cluster.run(30);
     let body = "m".repeat(40_000);
     for _ in 0..250 {
-        cluster.ask_next(1, vec![Op::Pub(Pub::new("jobs", body.clone()).into())]);
+        cluster.submit_next(1, vec![Op::Pub(Pub::new("jobs", body.clone()).into())]);
         cluster.run(1);
     }
     let snapshots = |cluster: &SimulatedCluster| {
         let rows = &cluster.disks[&NodeId(1)].rows;
-        rows.iter().filter(|(_, row)| row.snapshot.0 > 0).map(|(&id, row)| (id, row.snapshot.0)).collect()
+        rows.iter()
+            .filter(|(_, record)| record.snapshot.0 > 0)
+            .map(|(&id, record)| (id, record.snapshot.0))
+            .collect()
     };
     cluster.run_until("a snapshot is written", |cluster| !Vec::is_empty(&snapshots(cluster)));
     let files = &cluster.disks[&NodeId(1)].files;
@@ -107,7 +110,7 @@ fn a_node_with_a_slow_disk_requests_no_more_than_it_can_write() {
     cluster.run(60);
     let value = "v".repeat(40_000);
     for n in 0..400 {
-        cluster.ask_next(1, vec![set(&format!("{{one}}{n}"), &value)]);
+        cluster.submit_next(1, vec![set(&format!("{{one}}{n}"), &value)]);
         cluster.run(1);
     }
     // For 10 s, the other nodes keep the log entries that node 3 lacks. Then they remove them, so
@@ -131,9 +134,9 @@ fn a_replica_that_has_lost_acknowledged_entries_is_replaced() {
     let disk = cluster.disks.get_mut(&NodeId(2)).expect("every node has a disk");
     disk.entries.clear();
     disk.files.retain(|file, _| !matches!(file, File::Snapshot(..)));
-    for row in disk.rows.values_mut() {
-        row.standing = Standing::Lost;
-        row.snapshot = (0, 0);
+    for record in disk.rows.values_mut() {
+        record.standing = Standing::Lost;
+        record.snapshot = (0, 0);
     }
     cluster.start(2);
     assert!(cluster.engine(2).report().is_empty(), "node 2 must not act for any shard");
@@ -141,15 +144,15 @@ fn a_replica_that_has_lost_acknowledged_entries_is_replaced() {
         cluster.engine(2).report().len() == 16 && cluster.agree(&[1, 2, 3])
     });
     cluster.run_until("the replicas of node 2 vote again", |cluster| {
-        cluster.disks[&NodeId(2)].rows.values().all(|row| {
-            row.standing == Standing::Whole
-                && row.incarnation > 0
-                && row.conf.outgoing.is_empty()
-                && row
+        cluster.disks[&NodeId(2)].rows.values().all(|record| {
+            record.standing == Standing::Whole
+                && record.incarnation > 0
+                && record.conf.outgoing.is_empty()
+                && record
                     .conf
                     .voters
                     .iter()
-                    .any(|voter| voter.node == NodeId(2) && voter.incarnation == row.incarnation)
+                    .any(|voter| voter.node == NodeId(2) && voter.incarnation == record.incarnation)
         })
     });
     // Node 2 can now form a majority with node 1, so the cluster must work without node 3.
@@ -171,8 +174,8 @@ fn lose_data(cluster: &mut SimulatedCluster, shard: ShardId, nodes: [u64; 2]) {
     for node in nodes {
         let disk = cluster.disks.get_mut(&NodeId(node)).expect("every node has a disk");
         disk.entries.remove(&shard);
-        let row = disk.rows.get_mut(&shard).expect("every node holds the shard");
-        (row.standing, row.snapshot) = (Standing::Lost, (0, 0));
+        let record = disk.rows.get_mut(&shard).expect("every node holds the shard");
+        (record.standing, record.snapshot) = (Standing::Lost, (0, 0));
         cluster.start(node);
     }
 }
@@ -186,13 +189,13 @@ fn a_replica_whose_data_is_put_back_votes_again() {
     let ring = Ring::new((1..=3).map(NodeId));
     let shard = (0..16).map(ShardId).find(|shard| ring.voters(*shard).first() == Some(&NodeId(1)));
     let shard = shard.expect("node 1 is the preferred leader of a shard");
-    let (row, log) =
+    let (record, log) =
         (cluster.disks[&NodeId(2)].rows[&shard].clone(), cluster.disks[&NodeId(2)].entries[&shard].clone());
     lose_data(&mut cluster, shard, [2, 3]);
     cluster.run(200);
     assert!(cluster.engine(1).report().iter().any(|one| one.shard == shard && one.leader.is_none()));
     let disk = cluster.disks.get_mut(&NodeId(2)).expect("every node has a disk");
-    disk.rows.insert(shard, row);
+    disk.rows.insert(shard, record);
     disk.entries.insert(shard, log);
     cluster.start(2);
     for _ in 0..600 {
@@ -321,7 +324,7 @@ fn a_replica_that_did_not_accept_leadership_does_not_delay_later_leases() {
 }
 
 fn change(cluster: &mut SimulatedCluster, op: MemberOp) {
-    let id = cluster.ask_next(1, vec![Op::Member(op)]);
+    let id = cluster.submit_next(1, vec![Op::Member(op)]);
     cluster.run(10);
     let (_, reply) = cluster.replies_of(1).into_iter().find(|(other, _)| *other == id).expect("a reply");
     assert_eq!(reply, Reply::OK);
@@ -331,10 +334,10 @@ fn change(cluster: &mut SimulatedCluster, op: MemberOp) {
 fn places(cluster: &SimulatedCluster) -> BTreeMap<ShardId, BTreeSet<NodeId>> {
     let rows = cluster.disks.values().flat_map(|disk| &disk.rows);
     let mut newest: BTreeMap<ShardId, &Configuration> = BTreeMap::new();
-    for (&shard, row) in rows.filter(|(_, row)| row.standing == Standing::Whole) {
-        let known = newest.entry(shard).or_insert(&row.conf);
-        if row.conf.index > known.index {
-            *known = &row.conf;
+    for (&shard, record) in rows.filter(|(_, record)| record.standing == Standing::Whole) {
+        let known = newest.entry(shard).or_insert(&record.conf);
+        if record.conf.index > known.index {
+            *known = &record.conf;
         }
     }
     let nodes = |conf: &Configuration| conf.replicas().into_iter().map(|replica| replica.node).collect();
@@ -353,15 +356,15 @@ fn a_growing_and_shrinking_cluster_serves_clients_and_moves_few_shards() {
         cluster.start(node);
     }
     let ring = Ring::new((1..=5).map(NodeId));
-    let want: BTreeMap<ShardId, BTreeSet<NodeId>> =
+    let expected: BTreeMap<ShardId, BTreeSet<NodeId>> =
         (0..16).map(ShardId).map(|shard| (shard, ring.voters(shard).into_iter().collect())).collect();
     let mut round = 0;
-    while places(&cluster) != want {
+    while places(&cluster) != expected {
         round += 1;
         write_and_publish(&mut cluster, 1, 1000 + round * 10, 3);
         assert!(round < 300, "the shards have not moved: {:?}", places(&cluster));
     }
-    let moved = want.iter().filter(|(shard, nodes)| three[shard] != **nodes).count();
+    let moved = expected.iter().filter(|(shard, nodes)| three[shard] != **nodes).count();
     assert!((8..=16).contains(&moved), "{moved} of 16 shards have moved");
     cluster.run_until("equal replicas", |cluster| cluster.agree(&[1, 2, 3, 4, 5]));
     let held = |cluster: &SimulatedCluster, node: u64| cluster.engine(node).report().len();
@@ -451,7 +454,7 @@ fn a_node_with_a_full_disk_stops_writing_and_recovers_when_there_is_space() {
     let grown = reports.iter().zip(&before).filter(|(now, before)| now.applied > before.applied + 1);
     assert_eq!(grown.count(), 0, "node 1 must not write commands");
     let (_, read) = {
-        cluster.ask_next(1, vec![get("key1")]);
+        cluster.submit_next(1, vec![get("key1")]);
         cluster.run(5);
         cluster.replies_of(1).pop().expect("a reply")
     };
@@ -474,7 +477,7 @@ fn if_all_disks_are_full_writes_are_rejected_and_reads_are_served() {
     write_and_publish(&mut cluster, 1, 1, 5);
     (1..=3).for_each(|node| cluster.post(node, Input::DiskSpace(16 << 20)));
     cluster.run(20);
-    let first = cluster.ask_next(2, vec![set("key1", "v"), get("key1")]);
+    let first = cluster.submit_next(2, vec![set("key1", "v"), get("key1")]);
     cluster.run(10);
     let replies = cluster.replies_of(2);
     let of = |id: u64| &replies.iter().find(|(other, _)| *other == id).expect("a reply").1;
@@ -484,12 +487,12 @@ fn if_all_disks_are_full_writes_are_rejected_and_reads_are_served() {
         matches!(of(first + 1), Reply::Error(failure) if failure.code == Code::TryAgain),
         "commands after a rejected one must be rejected"
     );
-    let second = cluster.ask_next(3, vec![get("key1")]);
+    let second = cluster.submit_next(3, vec![get("key1")]);
     cluster.run(5);
     assert!(matches!(cluster.replies_of(3).iter().find(|(id, _)| *id == second), Some((_, Reply::Bulk(_)))));
     (1..=3).for_each(|node| cluster.post(node, Input::DiskSpace(u64::MAX)));
     cluster.run(5);
-    cluster.ask_next(1, vec![set("key1", "again")]);
+    cluster.submit_next(1, vec![set("key1", "again")]);
     cluster.run(20);
     assert_eq!(cluster.replies_of(1).pop().map(|(_, reply)| reply), Some(Reply::OK));
 }
@@ -503,7 +506,7 @@ fn a_shard_without_a_leader_does_not_cause_repeated_snapshots_of_others() {
     // the other nodes.
     cluster.cut_off.insert(NodeId(1));
     let before = cluster.disks[&NodeId(1)].entries.clone();
-    cluster.ask_next(1, (0..40).map(|n| set(&format!("tail{n}"), "v")).collect());
+    cluster.submit_next(1, (0..40).map(|n| set(&format!("tail{n}"), "v")).collect());
     cluster.run(3);
     let grown = |(shard, log): &(&ShardId, &Vec<_>)| {
         **shard != ShardId::FIRST && before.get(*shard).is_none_or(|before| log.len() > before.len())
@@ -513,8 +516,8 @@ fn a_shard_without_a_leader_does_not_cause_repeated_snapshots_of_others() {
     for node in 2..=3 {
         let disk = cluster.disks.get_mut(&NodeId(node)).expect("every node has a disk");
         disk.entries.remove(&stuck);
-        let row = disk.rows.get_mut(&stuck).expect("every node holds the shard");
-        (row.standing, row.snapshot) = (Standing::Lost, (0, 0));
+        let record = disk.rows.get_mut(&stuck).expect("every node holds the shard");
+        (record.standing, record.snapshot) = (Standing::Lost, (0, 0));
         cluster.start(node);
     }
     cluster.cut_off.clear();
@@ -522,11 +525,11 @@ fn a_shard_without_a_leader_does_not_cause_repeated_snapshots_of_others() {
     let mut taken = BTreeMap::from([(1, 0), (2, 0)]);
     for n in 0..400 {
         let before = cluster.disks.clone();
-        cluster.ask_next(2, vec![set(&format!("key{}", n % 50), &"v".repeat(4000))]);
+        cluster.submit_next(2, vec![set(&format!("key{}", n % 50), &"v".repeat(4000))]);
         cluster.run(1);
         for (&node, taken) in &mut taken {
             let (before, rows) = (&before[&NodeId(node)].rows, &cluster.disks[&NodeId(node)].rows);
-            *taken += rows.iter().filter(|(shard, row)| before[shard].snapshot != row.snapshot).count();
+            *taken += rows.iter().filter(|(shard, record)| before[shard].snapshot != record.snapshot).count();
         }
     }
     let report = cluster.engine(1).report();
@@ -567,10 +570,10 @@ fn a_node_with_a_full_disk_removes_as_much_log_as_possible() {
     let mut cluster = SimulatedCluster::with_floor(1, 1 << 20);
     cluster.run(30);
     let taken = |cluster: &SimulatedCluster| {
-        cluster.disks[&NodeId(1)].rows.values().filter(|row| row.snapshot.0 > 0).count()
+        cluster.disks[&NodeId(1)].rows.values().filter(|record| record.snapshot.0 > 0).count()
     };
     for n in 0..40 {
-        cluster.ask_next(1, vec![set("key", &format!("{n}{}", "v".repeat(4000)))]);
+        cluster.submit_next(1, vec![set("key", &format!("{n}{}", "v".repeat(4000)))]);
         cluster.run(1);
     }
     assert_eq!(taken(&cluster), 0, "the log is still short");
@@ -589,7 +592,7 @@ fn memory_holds_the_log_only_as_long_as_a_follower_lacks_it() {
     cluster.run(30);
     let write = |cluster: &mut SimulatedCluster, from: u64| {
         for n in from..from + 100 {
-            cluster.ask_next(1, vec![set(&format!("{{one}}{n}"), &"v".repeat(40_000))]);
+            cluster.submit_next(1, vec![set(&format!("{{one}}{n}"), &"v".repeat(40_000))]);
             cluster.run(1);
         }
         cluster.run(5);

@@ -44,7 +44,7 @@ impl Disk {
     /// Removes the log entries that snapshots replace, as the journal of a server does.
     pub(crate) fn compact(&mut self) {
         for (shard, log) in &mut self.entries {
-            let covered = self.rows.get(shard).map_or(0, |row| row.snapshot.0);
+            let covered = self.rows.get(shard).map_or(0, |record| record.snapshot.0);
             log.drain(..log.partition_point(|entry| entry.index <= covered));
         }
     }
@@ -82,12 +82,12 @@ impl Disk {
     pub(crate) fn recover(&self, meta: Meta) -> Recovered {
         let mut entries = self.entries.clone();
         let mut snapshots = BTreeMap::new();
-        for (&shard, row) in &self.rows {
+        for (&shard, record) in &self.rows {
             if let Some(log) = entries.get_mut(&shard) {
-                log.retain(|entry| entry.index > row.snapshot.0);
+                log.retain(|entry| entry.index > record.snapshot.0);
             }
-            if row.snapshot.0 > 0 {
-                let file = &self.files[&File::Snapshot(shard, row.snapshot.0)];
+            if record.snapshot.0 > 0 {
+                let file = &self.files[&File::Snapshot(shard, record.snapshot.0)];
                 snapshots.insert(shard, Bytes::from(file.clone()));
             }
         }
@@ -189,7 +189,7 @@ pub(crate) struct SimulatedCluster {
     founders: Vec<(NodeId, String)>,
     boots: u64,
     /// For each node: the next free request number on its client connection.
-    asked: BTreeMap<u64, u64>,
+    next_requests: BTreeMap<u64, u64>,
     /// Nodes whose writes of snapshot files are delayed until the test calls `resume_writes`.
     pub(crate) suspended_writers: BTreeSet<NodeId>,
     suspended_plans: Vec<(NodeId, u64, Vec<Io>)>,
@@ -252,7 +252,7 @@ impl SimulatedCluster {
             replies: Vec::new(),
             founders: (1..=n).map(|id| (NodeId(id), format!("peer{id}"))).collect(),
             boots: 0,
-            asked: BTreeMap::new(),
+            next_requests: BTreeMap::new(),
             suspended_writers: BTreeSet::new(),
             suspended_plans: Vec::new(),
             suspended_commits: BTreeSet::new(),
@@ -380,7 +380,7 @@ impl SimulatedCluster {
                 self.inbox.push_back((node, Input::Mapped { file, bytes }));
             }
             Effect::ReadLog { shard, from } => {
-                let is_needed = disk.rows.get(&shard).is_some_and(|row| from > row.snapshot.0);
+                let is_needed = disk.rows.get(&shard).is_some_and(|record| from > record.snapshot.0);
                 let entries = disk.entries.get(&shard).filter(|_| is_needed);
                 let entries =
                     entries.map(|log| log[log.partition_point(|entry| entry.index < from)..].to_vec());
@@ -448,23 +448,23 @@ impl SimulatedCluster {
         self.inbox.push_back((NodeId(node), input));
     }
 
-    pub(crate) fn ask(&mut self, node: u64, first: u64, ops: Vec<Op>) {
-        self.want(node, first, ops.into_iter().map(RequestKind::Op).collect());
+    pub(crate) fn submit(&mut self, node: u64, first: u64, ops: Vec<Op>) {
+        self.submit_kinds(node, first, ops.into_iter().map(RequestKind::Op).collect());
     }
 
-    fn want(&mut self, node: u64, first: u64, wants: Vec<RequestKind>) {
+    fn submit_kinds(&mut self, node: u64, first: u64, kinds: Vec<RequestKind>) {
         let request = |(id, want)| Request { id, want, client: None, after: None };
-        let requests = (first..).zip(wants).map(request).collect();
+        let requests = (first..).zip(kinds).map(request).collect();
         self.inbox.push_back((NodeId(node), Input::Requests { conn: 1, requests }));
     }
 
     /// Sends a command to the node itself, not to a shard, for example SNAPSHOT. Returns the
     /// request number.
-    pub(crate) fn ask_node(&mut self, node: u64, ask: NodeCommand) -> u64 {
-        let next = self.asked.entry(node).or_insert(1);
+    pub(crate) fn submit_to_node(&mut self, node: u64, command: NodeCommand) -> u64 {
+        let next = self.next_requests.entry(node).or_insert(1);
         let id = *next;
         *next += 1;
-        self.want(node, id, [RequestKind::Node(ask)].into());
+        self.submit_kinds(node, id, [RequestKind::Node(command)].into());
         id
     }
 
@@ -475,11 +475,11 @@ impl SimulatedCluster {
     }
 
     /// Sends commands to a node, with the next free request numbers. Returns the first number.
-    pub(crate) fn ask_next(&mut self, node: u64, ops: Vec<Op>) -> u64 {
-        let next = self.asked.entry(node).or_insert(1);
+    pub(crate) fn submit_next(&mut self, node: u64, ops: Vec<Op>) -> u64 {
+        let next = self.next_requests.entry(node).or_insert(1);
         let first = *next;
         *next += ops.len() as u64;
-        self.ask(node, first, ops);
+        self.submit(node, first, ops);
         first
     }
 
