@@ -55,16 +55,16 @@ impl Old {
         let ctx =
             Ctx { at: LogPos { index: self.index, offset: 0 }, time: self.time, level: FeatureLevel::NEWEST };
         let conn = ConnId { node: NodeId(1), session: self.session, counter: 1 << 36 | 7 };
-        let asker = Requester { conn, request: self.index, client };
+        let requester = Requester { conn, request: self.index, client };
         let mut out = Vec::new();
-        if self.state.dedup.admit(&asker) == Lookup::Execute {
-            self.state.apply(&ctx, &asker, work, &mut out);
+        if self.state.dedup.admit(&requester) == Lookup::Execute {
+            self.state.apply(&ctx, &requester, work, &mut out);
         }
         let mut own = Reply::Nil;
         for outcome in out {
             if let Outcome::Reply { to, reply } = outcome {
                 self.state.dedup.settle(to, &reply);
-                own = if to == asker { reply } else { own };
+                own = if to == requester { reply } else { own };
             }
         }
         own
@@ -89,13 +89,13 @@ impl Old {
 
 /// Returns the rows of each table, in the encoding of a snapshot.
 fn table_rows(state: &mut State) -> BTreeMap<u64, Vec<u8>> {
-    let show = |table: &mut dyn Rows| {
+    let encode = |table: &mut dyn Rows| {
         let mut out = Vec::new();
-        table.begin_walk();
-        assert!(!table.show(usize::MAX, &mut out).1, "one call returns all rows");
-        (table.id(), out)
+        table.begin_snapshot_scan();
+        assert!(!table.write_rows(usize::MAX, &mut out).1, "one call returns all rows");
+        (table.id().number(), out)
     };
-    state.tables(FeatureLevel::NEWEST).into_iter().map(show).collect()
+    state.tables(FeatureLevel::NEWEST).into_iter().map(encode).collect()
 }
 
 fn number(reply: &Reply) -> u64 {

@@ -3,11 +3,17 @@
 use super::*;
 use alloc::format;
 use alloc::vec::Vec;
+use bytes::Bytes;
 use quorate_protocol::feature_level::FeatureLevel;
+use quorate_protocol::id::ShardId;
 use quorate_protocol::id::{Boot, ClusterId, ConnId, Identity, LogPos, NodeId};
 use quorate_protocol::op::{Expiry, Fetch, Op, Peek, Pub, Set, Start, When};
 use quorate_protocol::peer::Work;
+use quorate_protocol::wire::Malformed;
 
+use crate::deferred_drop::DeferredDrop;
+use crate::persistent_types::{Configuration, Meta};
+use crate::state::State;
 use crate::state::outcome::{Ctx, Outcomes, Requester};
 use crate::state::work_budget::WorkBudget;
 
@@ -25,9 +31,9 @@ fn meta() -> Meta {
 }
 
 fn apply(state: &mut State, index: u64, op: Op) {
-    let asker = Requester { conn: ConnId::default(), request: index, client: None };
+    let requester = Requester { conn: ConnId::default(), request: index, client: None };
     let ctx = Ctx { at: LogPos { index, offset: 1 }, time: index, level: FeatureLevel::NEWEST };
-    state.apply(&ctx, &asker, Work::Op(op), &mut Outcomes::new());
+    state.apply(&ctx, &requester, Work::Op(op), &mut Outcomes::new());
 }
 
 fn set(n: u64, size: usize) -> Op {

@@ -22,7 +22,6 @@ wire_struct! {
         pub asker: Requester,
         /// The user on whose behalf the command runs.
         pub principal: Principal,
-        /// The command.
         pub work: Work,
     }
 }
@@ -137,8 +136,8 @@ impl BatchReader {
     }
 
     fn check_end(&self) -> Result<(), Malformed> {
-        let has_rest = self.remaining == 0 && !self.input.is_empty();
-        if has_rest { Err(Malformed("unexpected bytes after a log entry")) } else { Ok(()) }
+        let has_excess = self.remaining == 0 && !self.input.is_empty();
+        if has_excess { Err(Malformed("unexpected bytes after a log entry")) } else { Ok(()) }
     }
 }
 

@@ -27,8 +27,10 @@ use quorate_protocol::wire::{Malformed, Wire};
 use quorate_protocol::wire_struct;
 
 use crate::deferred_drop::DeferredDrop;
-use crate::state::ordered_table::{Rows, Table, take_row};
+use crate::state::ordered_table::{Table, discard, take_row};
 use crate::state::outcome::Requester;
+use crate::state::table_id::TableId;
+use crate::state::tables::{Part, Tables, tables};
 
 /// Replies up to this length are stored even if `STORED_REPLIES_MAX` is reached.
 const SHORT_REPLY_BYTES: usize = 128;
@@ -40,7 +42,7 @@ wire_struct! {
     pub struct Executed {
         /// The connection on which the client has sent the request last, and the number of the
         /// request on this connection. The reply goes there.
-        pub asker: Requester,
+        pub requester: Requester,
         /// The reply; `None` while the request still waits, for example for a lock.
         pub reply: Option<Reply>,
     }
@@ -58,73 +60,36 @@ pub enum Lookup {
     Waits,
 }
 
-/// The requests and replies of all client sessions. They are stored so that a retried request is
-/// not executed again.
-pub struct Dedup {
-    /// For each open client session: the lowest request number whose reply the client has not
-    /// confirmed. The replies with lower numbers are deleted.
-    clients: Table<ClientId, u64>,
-    executed: Table<(ClientId, u64), Executed>,
-    /// The size of the stored replies of each session, in bytes. If a session exceeds `REPLY_MAX`,
-    /// then its new requests are refused.
-    bytes: BTreeMap<ClientId, usize>,
-    /// The size of all stored replies, in bytes.
-    total_bytes: usize,
+tables! {
+    /// The requests and replies of all client sessions.
+    pub struct Dedup {
+        replicated {
+            /// For each open client session: the lowest request number whose reply the client has
+            /// not confirmed. The replies with lower numbers are deleted.
+            clients: Table<ClientId, u64> = Table::new(TableId::ConfirmedReplies),
+            executed: Table<(ClientId, u64), Executed> = Table::new(TableId::ExecutedRequests),
+        }
+        local {
+            /// The size of the stored replies of each session. If a session exceeds `REPLY_MAX`,
+            /// then its new requests are refused.
+            bytes: BTreeMap<ClientId, usize>,
+            total_bytes: usize,
+        }
+    }
 }
 
 impl Dedup {
-    /// Creates a table without sessions.
-    #[must_use]
-    pub fn new() -> Self {
-        Self { clients: Table::new(101), executed: Table::new(102), bytes: BTreeMap::new(), total_bytes: 0 }
-    }
-
-    /// A hash of all client sessions and stored replies. It shows whether two replicas have the
-    /// same ones.
-    #[must_use]
-    pub fn digest(&self) -> u64 {
-        self.clients.digest().wrapping_add(self.executed.digest())
-    }
-
-    /// The tables with replicated data, in the order in which a snapshot contains them.
-    pub fn tables(&mut self) -> Vec<&mut dyn Rows> {
-        alloc::vec![&mut self.clients, &mut self.executed]
-    }
-
-    /// Loads a row of the table with the ID `table` from a snapshot.
-    ///
-    /// # Errors
-    /// If the row is malformed or the table is unknown.
-    pub fn load(&mut self, table: u64, input: &mut Bytes) -> Result<(), Malformed> {
-        match table {
-            n if n == self.clients.id() => {
-                let (client, lowest) = take_row(input)?;
-                self.bytes.insert(client, 0);
-                self.clients.insert(client, lowest);
-            }
-            n if n == self.executed.id() => {
-                let (key, row) = take_row::<(ClientId, u64), Executed>(input)?;
-                let size = row.reply.as_ref().map_or(0, size_of_reply);
-                *self.bytes.get_mut(&key.0).ok_or(Malformed("a reply without a session"))? += size;
-                self.total_bytes += size;
-                self.executed.insert(key, row);
-            }
-            _ => return Err(Malformed("unknown table")),
-        }
-        Ok(())
-    }
-
     /// Moves all data to `deferred`, which frees the memory in small steps. Freeing it at once
     /// would block the engine.
-    pub fn discard(self, deferred: &mut DeferredDrop) {
-        self.clients.discard(deferred, |_| 0);
+    pub fn discard(mut self, deferred: &mut DeferredDrop) {
         self.executed.discard(deferred, |row| {
             row.reply.as_ref().map_or(0, |reply| match reply {
                 Reply::Bulk(bytes) => bytes.len(),
                 _ => 0,
             })
         });
-        deferred.push(self.bytes.into_iter().map(|_| 0));
+        self.discard_tables(deferred);
+        discard(self.bytes, deferred);
     }
 
     /// Returns true if the client session is open.
@@ -168,8 +133,8 @@ impl Dedup {
 
     /// Decides what to do with a request. A new request is recorded, so that a retry of it will be
     /// detected.
-    pub fn admit(&mut self, asker: &Requester) -> Lookup {
-        let Some(ClientSeq { client, seq, lowest }) = asker.client else { return Lookup::Execute };
+    pub fn admit(&mut self, requester: &Requester) -> Lookup {
+        let Some(ClientSeq { client, seq, lowest }) = requester.client else { return Lookup::Execute };
         let Some(&known) = self.clients.get(&client) else {
             return in_doubt("this client session is not known here, or has ended; open a new one");
         };
@@ -183,17 +148,17 @@ impl Dedup {
             self.clients.insert(client, lowest);
         }
         let executed = self.executed.change(&(client, seq), |row| {
-            row.asker = *asker;
+            row.requester = *requester;
             row.reply.clone()
         });
         match executed {
             Some(Some(reply)) => Lookup::Answer(reply),
             Some(None) => Lookup::Waits,
-            None => self.start(client, seq, asker),
+            None => self.start(client, seq, requester),
         }
     }
 
-    fn start(&mut self, client: ClientId, seq: u64, asker: &Requester) -> Lookup {
+    fn start(&mut self, client: ClientId, seq: u64, requester: &Requester) -> Lookup {
         let lowest = *self.clients.get(&client).expect("the row was just seen");
         if seq - lowest >= CLIENT_WINDOW || self.bytes.get(&client).is_some_and(|&bytes| bytes > REPLY_MAX) {
             return Lookup::Answer(Reply::error(
@@ -201,15 +166,15 @@ impl Dedup {
                 "too many replies of this client session are stored; confirm received replies in `lowest`",
             ));
         }
-        self.executed.insert((client, seq), Executed { asker: *asker, reply: None });
+        self.executed.insert((client, seq), Executed { requester: *requester, reply: None });
         Lookup::Execute
     }
 
     /// Stores the reply to a request, so that a retry gets the same reply. If the replies of all
     /// sessions need too much memory, stores an error instead of a long reply. Returns the sender
     /// of the latest retry, to which the reply must go now.
-    pub fn settle(&mut self, asker: Requester, reply: &Reply) -> Requester {
-        let Some(ClientSeq { client, seq, .. }) = asker.client else { return asker };
+    pub fn settle(&mut self, requester: Requester, reply: &Reply) -> Requester {
+        let Some(ClientSeq { client, seq, .. }) = requester.client else { return requester };
         let mut size = size_of_reply(reply);
         let mut stored = reply.clone();
         if size > SHORT_REPLY_BYTES && self.total_bytes + size > STORED_REPLIES_MAX {
@@ -220,9 +185,9 @@ impl Dedup {
         }
         let changed = self.executed.change(&(client, seq), |row| {
             let replaced = row.reply.replace(stored);
-            (row.asker, replaced.as_ref().map_or(0, size_of_reply))
+            (row.requester, replaced.as_ref().map_or(0, size_of_reply))
         });
-        let Some((newest, replaced_size)) = changed else { return asker };
+        let Some((newest, replaced_size)) = changed else { return requester };
         let bytes = self.bytes.entry(client).or_default();
         *bytes = *bytes + size - replaced_size;
         self.total_bytes = self.total_bytes + size - replaced_size;
@@ -230,9 +195,24 @@ impl Dedup {
     }
 }
 
-impl Default for Dedup {
-    fn default() -> Self {
-        Self::new()
+impl Part for Dedup {
+    fn load_row(&mut self, table: TableId, input: &mut Bytes) -> Result<(), Malformed> {
+        match table {
+            TableId::ConfirmedReplies => {
+                let (client, lowest) = take_row(input)?;
+                self.bytes.insert(client, 0);
+                self.clients.insert(client, lowest);
+            }
+            TableId::ExecutedRequests => {
+                let (key, row) = take_row::<(ClientId, u64), Executed>(input)?;
+                let size = row.reply.as_ref().map_or(0, size_of_reply);
+                *self.bytes.get_mut(&key.0).ok_or(Malformed("a reply without a session"))? += size;
+                self.total_bytes += size;
+                self.executed.insert(key, row);
+            }
+            _ => self.load_unindexed(table, input)?,
+        }
+        Ok(())
     }
 }
 
@@ -260,7 +240,7 @@ mod tests {
 
     #[test]
     fn a_request_takes_effect_once() {
-        let mut dedup = Dedup::new();
+        let mut dedup = Dedup::default();
         assert!(matches!(dedup.admit(&request(1, 1, 1)), Lookup::Answer(r) if r.failure().is_some()));
         dedup.add_session(ClientId(5));
         assert_eq!(dedup.admit(&request(1, 1, 1)), Lookup::Execute);
@@ -277,12 +257,12 @@ mod tests {
             "a confirmed request is not executed again"
         );
         dedup.remove_session(ClientId(5));
-        assert_eq!(dedup.digest(), Dedup::new().digest(), "all rows of an ended session are removed");
+        assert_eq!(dedup.digest(), Dedup::default().digest(), "all rows of an ended session are removed");
     }
 
     #[test]
     fn the_replies_of_all_sessions_together_are_limited() {
-        let mut dedup = Dedup::new();
+        let mut dedup = Dedup::default();
         dedup.add_session(ClientId(5));
         let long = Reply::Bulk(Bytes::from(alloc::vec![0; REPLY_MAX]));
         dedup.total_bytes = STORED_REPLIES_MAX - REPLY_MAX;

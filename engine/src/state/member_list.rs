@@ -37,6 +37,8 @@ use quorate_protocol::op::{MemberAdd, MemberOp};
 use quorate_protocol::wire_struct;
 
 use crate::state::ordered_table::Table;
+use crate::state::table_id::TableId;
+use crate::state::tables::tables;
 
 wire_struct! {
     /// A present or former member.
@@ -64,33 +66,34 @@ wire_struct! {
     }
 }
 
-/// The present and former members of the cluster.
-pub struct Members {
-    /// All nodes that the cluster has ever had, including removed ones.
-    pub(crate) rows: Table<NodeId, MemberRow>,
-    /// The data directories of removed members, in the order of removal. The key is the log
-    /// position at which the member was removed (`LogPos::serial`).
-    pub(crate) retired: Table<u64, Retired>,
+tables! {
+    /// The present and former members of the cluster.
+    pub struct Members {
+        replicated {
+            /// All nodes that the cluster has ever had, including removed ones.
+            rows: Table<NodeId, MemberRow> = Table::new(TableId::Members),
+            /// The data directories of removed members, in the order of removal. The key is the log
+            /// position at which the member was removed (`LogPos::serial`).
+            retired: Table<u64, Retired> = Table::new(TableId::RetiredDirectories),
+        }
+    }
 }
 
 impl Members {
     /// The members of a new cluster: its founders.
     #[must_use]
     pub fn new(founders: &[(NodeId, String)]) -> Self {
-        let mut rows = Table::new(206);
-        for (node, address) in founders {
-            rows.insert(
-                *node,
-                MemberRow { peer_address: address.clone(), standing: MemberStanding::Active, life: 0 },
-            );
+        let mut members = Self::default();
+        for (node, peer_address) in founders.iter().cloned() {
+            members.rows.insert(node, MemberRow { peer_address, standing: MemberStanding::Active, life: 0 });
         }
-        Self { rows, retired: Table::new(208) }
+        members
     }
 
-    /// A hash of all members. It shows whether two replicas have the same members.
-    #[must_use]
-    pub fn digest(&self) -> u64 {
-        self.rows.digest().wrapping_add(self.retired.digest())
+    /// Changes the address at which other nodes reach a member. Returns false if the node is
+    /// unknown.
+    pub(super) fn set_address(&mut self, member: &MemberAdd) -> bool {
+        self.rows.change(&member.node, |row| row.peer_address.clone_from(&member.peer_address)).is_some()
     }
 
     /// All present and former members, in ID order.
@@ -263,6 +266,7 @@ impl Members {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::tables::Tables;
     use MemberStanding::{Active, Draining, Gone, Leaving};
 
     fn address(node: u64) -> String {

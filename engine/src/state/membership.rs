@@ -21,7 +21,9 @@ use quorate_protocol::wire_struct;
 use crate::persistent_types::{Entry, Meta};
 use crate::state::command_batch::Batch;
 use crate::state::member_list::{MemberRow, MemberStanding, Members};
-use crate::state::ordered_table::{Rows, Table, load_row};
+use crate::state::ordered_table::Table;
+use crate::state::table_id::TableId;
+use crate::state::tables::{Part, Tables, tables};
 
 wire_struct! {
     /// What a member reported when it last opened a session with shard 0.
@@ -36,15 +38,19 @@ wire_struct! {
     }
 }
 
-/// The membership of the cluster.
-pub struct Membership {
-    /// The present and former members.
-    pub members: Members,
-    nodes: Table<NodeId, NodeRow>,
-    /// The feature level of the cluster, which stands for the features that the releases of all
-    /// members support. The table has one row.
-    level: Table<u8, FeatureLevel>,
-    changed: bool,
+tables! {
+    /// The membership of the cluster.
+    pub struct Membership {
+        replicated {
+            pub members: Members,
+            nodes: Table<NodeId, NodeRow> = Table::new(TableId::Nodes),
+            /// The feature level that the releases of all members support.
+            level: Table<u8, FeatureLevel> = Table::with_rows(TableId::ClusterLevel, [(0, FeatureLevel::FIRST)]),
+        }
+        local {
+            changed: bool,
+        }
+    }
 }
 
 /// Reads from the log of shard 0 which data directory each node uses. Returns the identity of the
@@ -75,43 +81,13 @@ impl Membership {
     /// The membership of a new cluster.
     #[must_use]
     pub fn new(meta: &Meta) -> Self {
-        let mut level = Table::new(207);
-        level.insert(0, FeatureLevel::FIRST);
-        Self { members: Members::new(&meta.founders), nodes: Table::new(201), level, changed: false }
+        Self { members: Members::new(&meta.founders), ..Self::default() }
     }
 
     /// The membership of a restored cluster: new members, and the feature level of the old cluster.
     #[must_use]
     pub fn restored(self, meta: &Meta) -> Self {
         Self { level: self.level, ..Self::new(meta) }
-    }
-
-    /// A hash of the membership. It shows whether two replicas have the same members and the same
-    /// feature level.
-    #[must_use]
-    pub fn digest(&self) -> u64 {
-        self.members.digest().wrapping_add(self.nodes.digest()).wrapping_add(self.level.digest())
-    }
-
-    /// All tables, in the order in which a snapshot contains them.
-    pub fn tables(&mut self) -> Vec<&mut dyn Rows> {
-        alloc::vec![&mut self.members.rows, &mut self.members.retired, &mut self.nodes, &mut self.level]
-    }
-
-    /// Loads a row of the table with the ID `table` from a snapshot.
-    ///
-    /// # Errors
-    /// If the row is malformed or the table is unknown.
-    pub fn load(&mut self, table: u64, input: &mut Bytes) -> Result<(), Malformed> {
-        match table {
-            n if n == self.members.rows.id() => load_row(&mut self.members.rows, input)?,
-            n if n == self.members.retired.id() => load_row(&mut self.members.retired, input)?,
-            n if n == self.nodes.id() => load_row(&mut self.nodes, input)?,
-            n if n == self.level.id() => load_row(&mut self.level, input)?,
-            _ => return Err(Malformed("unknown table")),
-        }
-        self.changed = true;
-        Ok(())
     }
 
     /// Applies a MEMBER command of an operator, or the request of a new node to join the cluster.
@@ -173,10 +149,7 @@ impl Membership {
 
     /// Changes the address at which other nodes reach a member.
     pub fn set_address(&mut self, member: &MemberAdd) {
-        if self.members.rows.contains(&member.node) {
-            self.members.rows.change(&member.node, |row| row.peer_address.clone_from(&member.peer_address));
-            self.changed = true;
-        }
+        self.changed |= self.members.set_address(member);
     }
 
     /// Prevents further renewals of a leaving member's session. The member can be removed when the
@@ -196,11 +169,6 @@ impl Membership {
             self.raise_level();
         }
         was_leaving
-    }
-
-    /// See `State::has_counters`.
-    pub(crate) fn has_counters(&self) -> bool {
-        self.level.get(&0).is_some()
     }
 
     /// The cluster's feature level. All members support the features of this level.
@@ -261,5 +229,16 @@ impl Membership {
     #[must_use]
     pub fn standing(&self, node: NodeId) -> Option<MemberStanding> {
         self.members.standing(node)
+    }
+}
+
+impl Part for Membership {
+    fn load_row(&mut self, table: TableId, input: &mut Bytes) -> Result<(), Malformed> {
+        self.changed = true;
+        self.load_unindexed(table, input)
+    }
+
+    fn has_counters(&self) -> bool {
+        self.level.contains(&0)
     }
 }

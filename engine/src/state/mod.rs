@@ -1,9 +1,8 @@
 //! The replicated state of a shard: locks, queues, keys, sessions and, in shard 0, the membership.
 //!
-//! `State` applies log entries, answers reads, and writes and loads snapshots. All replicated data
-//! is in tables (`ordered_table.rs`), and a snapshot contains the rows of these tables. `State`
-//! passes a command to the module whose data the command changes. A transaction may change locks,
-//! queues and keys; `transaction.rs` applies it.
+//! `State` applies log entries and answers reads. It passes a command to the part whose data the
+//! command changes. A transaction may change locks, queues and keys; `transaction.rs` applies it.
+//! All replicated data is in tables (`table_id.rs`), and a snapshot contains their rows.
 //!
 //! Invariants:
 //! - The result of an entry depends on the shard's log alone, never on another shard.
@@ -23,6 +22,8 @@ pub(crate) mod pattern;
 pub mod queues;
 pub mod scripts;
 pub mod sessions;
+pub mod table_id;
+pub(crate) mod tables;
 #[cfg(test)]
 mod test_commands;
 mod transaction;
@@ -33,11 +34,11 @@ use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
-use quorate_protocol::id::{ClientId, ConnId, NodeId, ShardId};
+use quorate_protocol::id::{ClientId, ConnId, NodeId, SessionId, ShardId};
 use quorate_protocol::op::Op;
 use quorate_protocol::peer::{OpenSession, Renewal, Work};
 use quorate_protocol::reply::{Code, Reply};
-use quorate_protocol::wire::{Malformed, Wire};
+use quorate_protocol::wire::Malformed;
 
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
@@ -52,51 +53,15 @@ use crate::state::outcome::{Ctx, EndedBy, Outcome, Outcomes, Requester, push_rep
 use crate::state::queues::Queues;
 use crate::state::scripts::Scripts;
 use crate::state::sessions::{ExpiredSessions, Sessions};
+use crate::state::table_id::TableId;
+use crate::state::tables::{Part, Tables, UNKNOWN_TABLE};
 use crate::state::work_budget::WorkBudget;
-
-/// The cost of loading a table row from a snapshot, in addition to the size of the row in bytes.
-/// `State::load` subtracts both from its budget, which limits the work of one call.
-pub const ROW_COST: usize = 512;
-
-/// The part of a snapshot chunk that is not loaded yet. A snapshot consists of chunks, and a chunk
-/// consists of sections. Each section contains rows of one table.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Sections {
-    bytes: Bytes,
-    /// The section of the chunk that is being loaded: the ID of its table (`Rows::id`), and how
-    /// many of its rows are not loaded yet.
-    table: u64,
-    rows: u64,
-}
-
-impl Sections {
-    /// Creates the sections of a snapshot chunk with this payload. `State::load` then loads their
-    /// rows.
-    #[must_use]
-    pub fn new(bytes: Bytes) -> Self {
-        Self { bytes, table: 0, rows: 0 }
-    }
-
-    /// The number of bytes of the snapshot chunk that are not loaded yet.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.bytes.len()
-    }
-
-    /// Returns true if all rows of the snapshot chunk are loaded. If the chunk is too short, then
-    /// no bytes are left but rows are missing, and the result is false.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.bytes.is_empty() && self.rows == 0
-    }
-}
 
 /// The replicated state of one shard.
 pub struct State {
     /// The feature level of the last applied entry. Snapshots have the form of this level.
     level: FeatureLevel,
     pub keys: Keys,
-    /// The queues, by topic.
     pub queues: Queues,
     pub locks: Locks,
     /// The stored replies of client sessions. A retried request gets its stored reply and is not
@@ -118,10 +83,10 @@ impl State {
             level: FeatureLevel::FIRST,
             keys: Keys::new(),
             queues: Queues::new(meta.shards),
-            locks: Locks::new(),
-            dedup: Dedup::new(),
+            locks: Locks::default(),
+            dedup: Dedup::default(),
             sessions: Sessions::new(shard),
-            scripts: Scripts::new(),
+            scripts: Scripts::default(),
             membership: (shard == ShardId::FIRST).then(|| Box::new(Membership::new(meta))),
             bug: ActiveBug::default(),
         }
@@ -220,7 +185,7 @@ impl State {
             self.dedup.digest(),
             self.sessions.digest(),
             self.scripts.digest(),
-            self.membership().map_or(0, Membership::digest),
+            self.membership().map_or(0, Tables::digest),
         ];
         parts.into_iter().fold(0, u64::wrapping_add)
     }
@@ -230,14 +195,18 @@ impl State {
     pub fn expire(&mut self, ctx: &Ctx, budget: &mut WorkBudget, out: &mut Outcomes) {
         let ExpiredSessions { nodes, clients } = self.sessions.expire(ctx, budget);
         for (node, session) in nodes {
-            self.locks.end_session(ctx, node, session, out);
-            self.queues.end_session(ctx, node, session, out);
+            self.end_session(ctx, node, session, out);
             out.push(session_end_notice(node, session.0));
         }
         clients.into_iter().for_each(|client| self.end_client(ctx, client, out));
         self.locks.expire(ctx, budget, out);
         self.queues.expire(ctx, self.keys.clock(), budget, out);
         self.keys.expire(ctx, budget, out);
+    }
+
+    fn end_session(&mut self, ctx: &Ctx, node: NodeId, session: SessionId, out: &mut Outcomes) {
+        self.locks.end_session(ctx, node, session, out);
+        self.queues.end_session(ctx, node, session, out);
     }
 
     fn end_client(&mut self, ctx: &Ctx, client: ClientId, out: &mut Outcomes) {
@@ -267,10 +236,10 @@ impl State {
         self.keys.has_absolute_deadlines() || self.queues.has_scheduled()
     }
 
-    /// Applies one command of a log entry. `asker` is its sender, to which the reply goes.
-    pub fn apply(&mut self, ctx: &Ctx, asker: &Requester, work: Work, out: &mut Outcomes) {
+    /// Applies one command of a log entry.
+    pub fn apply(&mut self, ctx: &Ctx, requester: &Requester, work: Work, out: &mut Outcomes) {
         let reply = match work {
-            Work::Op(op) => return self.apply_op(ctx, asker, op, out),
+            Work::Op(op) => return self.apply_op(ctx, requester, op, out),
             Work::OpenSession(open) => self.open_session(ctx, open, out),
             Work::Renew(renewal) => Reply::Int(i64::from(self.renew(ctx, &renewal))),
             Work::CloseConn(conn) => self.end_conn(ctx, conn, EndedBy::Client, out),
@@ -283,8 +252,8 @@ impl State {
                 }
                 Err(full) => full,
             },
-            Work::Evict(lines) => {
-                self.keys.evict(&lines);
+            Work::Evict(keys) => {
+                self.keys.evict(&keys);
                 Reply::OK
             }
             Work::SetClock(unix_ms) => {
@@ -302,7 +271,7 @@ impl State {
             }
             Work::SeeClient(_) | Work::SeeIndex => Reply::error(Code::Err, "a read cannot be logged"),
         };
-        push_reply(out, *asker, reply);
+        push_reply(out, *requester, reply);
     }
 
     fn end_conn(&mut self, ctx: &Ctx, conn: ConnId, by: EndedBy, out: &mut Outcomes) -> Reply {
@@ -318,28 +287,28 @@ impl State {
     /// Handles a retry of a command that took effect earlier or still waits, for example for a
     /// lock. The command is not executed again. But if it is a LOCK or RENEW, then later messages
     /// about this lock go to the connection of the retry.
-    pub fn apply_repeated(&mut self, asker: &Requester, work: &Work) {
+    pub fn apply_repeated(&mut self, requester: &Requester, work: &Work) {
         match work {
             Work::Op(Op::Multi(multi)) => {
-                multi.commands.0.iter().for_each(|op| self.locks.move_notification(asker, op));
+                multi.commands.0.iter().for_each(|op| self.locks.move_notification(requester, op));
             }
-            Work::Op(op) => self.locks.move_notification(asker, op),
+            Work::Op(op) => self.locks.move_notification(requester, op),
             _ => {}
         }
     }
 
-    fn apply_op(&mut self, ctx: &Ctx, asker: &Requester, op: Op, out: &mut Outcomes) {
-        if op.needs_session() && !self.sessions.is_live(&asker.conn) {
+    fn apply_op(&mut self, ctx: &Ctx, requester: &Requester, op: Op, out: &mut Outcomes) {
+        if op.needs_session() && !self.sessions.is_live(&requester.conn) {
             let text = "the session of this connection's node has ended; reconnect and retry";
-            return push_reply(out, *asker, Reply::error(Code::Err, text));
+            return push_reply(out, *requester, Reply::error(Code::Err, text));
         }
         self.locks.catch_up(ctx, &op, out);
         if let Op::Multi(multi) = op {
-            return self.exec(ctx, asker, *multi, out);
+            return self.exec(ctx, requester, *multi, out);
         }
         match self.check_fences(ctx, &op) {
-            Err(refusal) => push_reply(out, *asker, refusal),
-            Ok(()) => self.apply_command(ctx, asker, op, out),
+            Err(refusal) => push_reply(out, *requester, refusal),
+            Ok(()) => self.apply_command(ctx, requester, op, out),
         }
     }
 
@@ -399,8 +368,7 @@ impl State {
             Err(refusal) => return refusal,
         };
         if let Some(before) = before {
-            self.locks.end_session(ctx, open.node, before, out);
-            self.queues.end_session(ctx, open.node, before, out);
+            self.end_session(ctx, open.node, before, out);
             out.push(session_end_notice(open.node, before.0));
         }
         if let Some(membership) = &mut self.membership {
@@ -429,8 +397,7 @@ impl State {
         let was_leaving = membership.forget(ctx.at.serial(), node);
         if was_leaving {
             if let Some(session) = self.sessions.end(node) {
-                self.locks.end_session(ctx, node, session, out);
-                self.queues.end_session(ctx, node, session, out);
+                self.end_session(ctx, node, session, out);
             }
             self.sessions.remove_node(node);
             out.push(Outcome::Notice(format!("node {} was removed from the cluster", node.0)));
@@ -471,8 +438,7 @@ impl State {
     }
 
     /// The version of a key, and its deadline in shard time. The result is `(0, None)` if the key
-    /// does not exist. A key that a node caches is called a line; the cache needs these two values
-    /// for it.
+    /// does not exist.
     #[must_use]
     pub fn line(&self, key: &Bytes, time: u64) -> (u64, Option<u64>) {
         self.keys.line(key, time)
@@ -494,109 +460,36 @@ impl State {
         self.queues.take_deferred_drops(deferred);
     }
 
+    fn parts(&mut self) -> impl Iterator<Item = &mut dyn Part> {
+        let Self { keys, queues, locks, dedup, sessions, scripts, membership, level: _, bug: _ } = self;
+        let parts: [&mut dyn Part; 6] = [keys, queues, locks, dedup, sessions, scripts];
+        parts.into_iter().chain(membership.as_deref_mut().map(|membership| membership as &mut dyn Part))
+    }
+
     /// All tables of a level, in the order in which a snapshot contains them.
     pub(crate) fn tables(&mut self, level: FeatureLevel) -> Vec<&mut dyn Rows> {
-        let mut tables = self.membership.as_mut().map_or_else(Vec::new, |membership| membership.tables());
-        tables.extend(self.sessions.tables());
-        tables.extend(self.dedup.tables());
-        tables.extend(self.locks.tables());
-        tables.extend(self.keys.tables());
-        tables.extend(self.queues.tables(level));
-        tables.extend(self.scripts.tables());
+        let mut tables = Vec::new();
+        self.parts().for_each(|part| part.for_each_table(&mut |table| tables.push(table)));
+        tables.retain(|table| table.id().exists_at(level));
+        tables.sort_by_key(|table| table.id());
         tables
     }
 
+    /// Finds a table by its number in a snapshot, and the part that has it.
+    pub(crate) fn find_table(&mut self, number: u64) -> Result<(TableId, &mut dyn Part), Malformed> {
+        let table = TableId::from_number(number).ok_or(UNKNOWN_TABLE)?;
+        let part = self.parts().find_map(|part| part.table(table).is_some().then_some(part));
+        Ok((table, part.ok_or(Malformed("membership rows outside shard 0"))?))
+    }
+
     /// Returns true if the rows exist that every state has from its beginning.
-    pub(crate) fn has_counters(&self) -> bool {
-        self.locks.has_counters()
-            && self.queues.has_counters()
-            && self.sessions.has_counters()
-            && self.membership().is_none_or(Membership::has_counters)
+    pub(crate) fn has_counters(&mut self) -> bool {
+        self.parts().all(|part| part.has_counters())
     }
 
-    fn load_row(&mut self, table: u64, input: &mut Bytes) -> Result<(), Malformed> {
-        match table / 100 {
-            1 => self.dedup.load(table, input),
-            2 => match &mut self.membership {
-                Some(membership) => membership.load(table, input),
-                None => Err(Malformed("membership rows outside shard 0")),
-            },
-            3 => self.sessions.load(table, input),
-            4 => self.keys.load(table, input),
-            5 => self.locks.load(table, input),
-            6 => self.queues.load(table, input),
-            7 => self.scripts.load(table, input),
-            _ => Err(Malformed("unknown table")),
-        }
-    }
-
-    /// Begins to copy the present state into a snapshot. `show` then returns the copy in parts.
-    /// Later changes of the state do not affect the copy.
-    pub fn begin_walk(&mut self) {
-        self.tables(self.level).into_iter().for_each(Rows::begin_walk);
-    }
-
-    /// Ends the copy that `begin_walk` has begun, even if it is not complete.
+    /// Cancels the scan of a snapshot that is not complete.
     pub fn end_walk(&mut self) {
-        self.tables(self.level).into_iter().for_each(Rows::end_walk);
-    }
-
-    /// Appends the next rows of the snapshot to `out`, until `out` holds `target` bytes. The rows
-    /// of one table form a section: the ID of the table (u64), the number of rows (u64), and the
-    /// rows. `level` is the level that the state had at `begin_walk`. `from` is the index of the
-    /// current table in `tables`; this function increases it when a table is complete. Returns the
-    /// number of appended rows, and whether more rows follow.
-    pub fn show(
-        &mut self,
-        level: FeatureLevel,
-        from: &mut usize,
-        target: usize,
-        out: &mut Vec<u8>,
-    ) -> (u64, bool) {
-        let mut count = 0;
-        let mut tables = self.tables(level);
-        while let Some(table) = tables.get_mut(*from) {
-            if out.len() >= target {
-                return (count, true);
-            }
-            table.id().put(out);
-            let count_at = out.len();
-            0u64.put(out);
-            let (rows, has_more) = table.show(target, out);
-            out[count_at..count_at + 8].copy_from_slice(&rows.to_le_bytes());
-            count += rows;
-            if has_more {
-                return (count, true);
-            }
-            *from += 1;
-        }
-        (count, false)
-    }
-
-    /// Loads rows that `show` has written. When `budget` is used up, this function returns, so that
-    /// a large snapshot does not block the engine. The next call continues. A row costs its size in
-    /// bytes plus `ROW_COST`. Returns the number of loaded rows.
-    ///
-    /// # Errors
-    /// If the bytes are malformed.
-    pub fn load(&mut self, sections: &mut Sections, budget: &mut usize) -> Result<u64, Malformed> {
-        let Sections { bytes, table, rows } = sections;
-        let mut loaded = 0;
-        while *budget > 0 && !(bytes.is_empty() && *rows == 0) {
-            if *rows == 0 {
-                (*table, *rows) = (u64::take(bytes)?, u64::take(bytes)?);
-                // The header of a section reduces the budget by its 16 bytes. Otherwise a chunk
-                // with very many sections without rows could block the engine.
-                *budget = budget.saturating_sub(16);
-                continue;
-            }
-            let before = bytes.len();
-            self.load_row(*table, bytes)?;
-            *budget = budget.saturating_sub(ROW_COST + before - bytes.len());
-            *rows -= 1;
-            loaded += 1;
-        }
-        Ok(loaded)
+        self.tables(self.level).into_iter().for_each(Rows::cancel_snapshot_scan);
     }
 }
 

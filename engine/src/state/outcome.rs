@@ -74,10 +74,12 @@ pub enum Audience {
 impl Audience {
     /// Returns true if the replica sends the reply to this request.
     #[must_use]
-    pub fn includes(&self, asker: &Requester) -> bool {
+    pub fn includes(&self, requester: &Requester) -> bool {
         match self {
             Self::All => true,
-            Self::Local { node, answered } => asker.conn.node == *node && answered.as_ref() != Some(asker),
+            Self::Local { node, answered } => {
+                requester.conn.node == *node && answered.as_ref() != Some(requester)
+            }
             Self::Empty => false,
         }
     }

@@ -14,8 +14,10 @@ use quorate_protocol::wire::Malformed;
 use quorate_protocol::wire_struct;
 
 use crate::compact_bytes::compact_bytes;
-use crate::state::ordered_table::{Rows, Table, take_row};
+use crate::state::ordered_table::{Table, take_row};
 use crate::state::outcome::Ctx;
+use crate::state::table_id::TableId;
+use crate::state::tables::{Part, tables};
 
 wire_struct! {
     /// A stored script.
@@ -28,29 +30,22 @@ wire_struct! {
     }
 }
 
-/// The stored scripts, by the SHA-1 of their texts.
-pub struct Scripts {
-    rows: Table<Bytes, Script>,
-    /// The scripts in the order in which they were last loaded. This index is computed from the
-    /// rows, and is not part of snapshots.
-    by_age: BTreeMap<u64, Bytes>,
-    /// The total length of the texts, in bytes. It is computed from the rows, too.
-    bytes: usize,
+tables! {
+    /// The stored scripts, by the SHA-1 of their texts.
+    pub struct Scripts {
+        replicated {
+            rows: Table<Bytes, Script> = Table::new(TableId::Scripts),
+        }
+        local {
+            /// The scripts in the order in which they were last loaded.
+            by_age: BTreeMap<u64, Bytes>,
+            /// The total length of the texts.
+            bytes: usize,
+        }
+    }
 }
 
 impl Scripts {
-    /// Creates a table without scripts.
-    #[must_use]
-    pub fn new() -> Self {
-        Self { rows: Table::new(701), by_age: BTreeMap::new(), bytes: 0 }
-    }
-
-    /// A hash of all scripts. It shows whether two replicas have the same ones.
-    #[must_use]
-    pub fn digest(&self) -> u64 {
-        self.rows.digest()
-    }
-
     /// Applies SCRIPT LOAD. Returns the SHA-1 of the script.
     pub fn save(&mut self, ctx: &Ctx, op: SaveScript) -> Reply {
         let sha = compact_bytes(op.sha);
@@ -98,29 +93,13 @@ impl Scripts {
             self.by_age.remove(&script.loaded);
         }
     }
+}
 
-    /// All tables, in the order in which a snapshot contains them.
-    pub fn tables(&mut self) -> Vec<&mut dyn Rows> {
-        alloc::vec![&mut self.rows]
-    }
-
-    /// Loads a row of the table with the ID `table` from a snapshot.
-    ///
-    /// # Errors
-    /// If the row is malformed or the table is unknown.
-    pub fn load(&mut self, table: u64, input: &mut Bytes) -> Result<(), Malformed> {
-        if table != self.rows.id() {
-            return Err(Malformed("unknown table"));
-        }
+impl Part for Scripts {
+    fn load_row(&mut self, _: TableId, input: &mut Bytes) -> Result<(), Malformed> {
         let (sha, Script { text, loaded }) = take_row::<Bytes, Script>(input)?;
         self.add(compact_bytes(sha), Script { text: compact_bytes(text), loaded });
         Ok(())
-    }
-}
-
-impl Default for Scripts {
-    fn default() -> Self {
-        Self::new()
     }
 }
 
@@ -130,6 +109,7 @@ mod tests {
     use quorate_protocol::id::{Index, LogPos};
 
     use super::*;
+    use crate::state::tables::Tables;
 
     fn save(scripts: &mut Scripts, index: Index, name: &'static str, length: usize) {
         let at = LogPos { index, offset: 0 };
@@ -142,7 +122,7 @@ mod tests {
 
     #[test]
     fn the_scripts_that_were_loaded_least_recently_are_removed_first() {
-        let mut scripts = Scripts::new();
+        let mut scripts = Scripts::default();
         let third = SCRIPTS_BYTES_MAX / 3;
         ["a", "b", "c", "a", "d"]
             .into_iter()

@@ -21,8 +21,10 @@ use quorate_protocol::wire::Malformed;
 use quorate_protocol::wire_struct;
 
 use crate::shard_time::{is_over, over_at};
-use crate::state::ordered_table::{Rows, Table, load_row, take_row};
+use crate::state::ordered_table::{Table, take_row};
 use crate::state::outcome::Ctx;
+use crate::state::table_id::TableId;
+use crate::state::tables::{Part, Tables, tables};
 use crate::state::work_budget::WorkBudget;
 
 wire_struct! {
@@ -39,8 +41,14 @@ wire_struct! {
     }
 }
 
-/// The cost of ending a client session, in units of `WorkBudget`, which limits the work of one log
-/// entry. The cost is high, because all stored replies of the session are removed.
+impl NodeSession {
+    fn live(&self) -> Option<SessionId> {
+        (self.session != SessionId(0)).then_some(self.session)
+    }
+}
+
+/// The cost of ending a client session, in units of `WorkBudget`. It is high, because all stored
+/// replies of the session are removed.
 const CLIENT_SESSION_COST: usize = 128;
 /// If the limit of client sessions is reached, a session can end early when its client has not been
 /// connected for this time, in milliseconds. The nodes renew the sessions of connected clients
@@ -59,26 +67,29 @@ pub struct ExpiredSessions {
     pub clients: Vec<ClientId>,
 }
 
-/// The sessions of one shard.
-pub struct Sessions {
-    shard: ShardId,
-    nodes: Table<NodeId, NodeSession>,
-    clients: Table<ClientId, u64>,
-    /// The number of client sessions that were ever opened, in a table with one row. The ID of the
-    /// next session is computed from it.
-    opened: Table<u8, u64>,
-    /// No session ends before this shard time, so `expire` has nothing to do until then. Renewals
-    /// do not update this field, so it may be earlier than the first deadline.
-    next_expiry: u64,
+tables! {
+    /// The sessions of one shard.
+    pub struct Sessions {
+        replicated {
+            nodes: Table<NodeId, NodeSession> = Table::new(TableId::NodeSessions),
+            /// The deadline of each client session.
+            clients: Table<ClientId, u64> = Table::new(TableId::ClientSessions),
+            /// The number of client sessions that were ever opened. It determines the next ID.
+            opened: Table<u8, u64> = Table::with_rows(TableId::OpenedClientSessions, [(0, 0)]),
+        }
+        local {
+            shard: ShardId,
+            /// No session ends before this shard time. Renewals do not update this field, so it may
+            /// be earlier than the first deadline.
+            next_expiry: u64 = u64::MAX,
+        }
+    }
 }
 
 impl Sessions {
-    /// Creates the tables of a shard without sessions.
     #[must_use]
     pub fn new(shard: ShardId) -> Self {
-        let mut opened = Table::new(303);
-        opened.insert(0, 0);
-        Self { shard, nodes: Table::new(301), clients: Table::new(302), opened, next_expiry: u64::MAX }
+        Self { shard, ..Self::default() }
     }
 
     /// The session data of a restored cluster. It contains no sessions, only the number from which
@@ -101,48 +112,8 @@ impl Sessions {
         ClientId::new(self.shard, self.opened()).map_or(u64::MAX, |client| client.0)
     }
 
-    /// See `State::has_counters`.
-    pub(crate) fn has_counters(&self) -> bool {
-        self.opened.get(&0).is_some()
-    }
-
     fn opened(&self) -> u64 {
         *self.opened.get(&0).expect("the row always exists")
-    }
-
-    /// A hash of all sessions. It shows whether two replicas have the same sessions.
-    #[must_use]
-    pub fn digest(&self) -> u64 {
-        self.nodes.digest().wrapping_add(self.clients.digest()).wrapping_add(self.opened.digest())
-    }
-
-    /// All tables, in the order in which a snapshot contains them.
-    pub fn tables(&mut self) -> Vec<&mut dyn Rows> {
-        alloc::vec![&mut self.nodes, &mut self.clients, &mut self.opened]
-    }
-
-    /// Loads a row of the table with the ID `table` from a snapshot.
-    ///
-    /// # Errors
-    /// If the row is malformed or the table is unknown.
-    pub fn load(&mut self, table: u64, input: &mut Bytes) -> Result<(), Malformed> {
-        match table {
-            n if n == self.nodes.id() => {
-                let (node, row): (NodeId, NodeSession) = take_row(input)?;
-                if row.session.0 != 0 {
-                    self.next_expiry = self.next_expiry.min(over_at(row.deadline));
-                }
-                self.nodes.insert(node, row);
-            }
-            n if n == self.clients.id() => {
-                let (client, deadline): (ClientId, u64) = take_row(input)?;
-                self.next_expiry = self.next_expiry.min(over_at(deadline));
-                self.clients.insert(client, deadline);
-            }
-            n if n == self.opened.id() => load_row(&mut self.opened, input)?,
-            _ => return Err(Malformed("unknown table")),
-        }
-        Ok(())
     }
 
     /// The earliest shard time at which a session may end.
@@ -154,7 +125,7 @@ impl Sessions {
     /// The ID of a node's session; `None` if the node has no session, or its session has ended.
     #[must_use]
     pub fn live_session(&self, node: NodeId) -> Option<SessionId> {
-        self.nodes.get(&node).map(|row| row.session).filter(|session| session.0 != 0)
+        self.nodes.get(&node)?.live()
     }
 
     /// Returns true if the node of this connection still has the session that the connection's ID
@@ -184,8 +155,9 @@ impl Sessions {
 
     /// Ends a node's session. Returns the ID of the session if it was live.
     pub fn end(&mut self, node: NodeId) -> Option<SessionId> {
-        let session = self.nodes.change(&node, |row| core::mem::take(&mut row.session))?;
-        (session.0 != 0).then_some(session)
+        let session = self.live_session(node)?;
+        self.nodes.change(&node, |row| row.session = SessionId(0));
+        Some(session)
     }
 
     /// Removes the session data of a node that is no longer a member.
@@ -249,7 +221,7 @@ impl Sessions {
         if ctx.time < self.next_expiry {
             return ended;
         }
-        let over = |row: &NodeSession| row.session != SessionId(0) && is_over(row.deadline, ctx.time);
+        let over = |row: &NodeSession| row.live().is_some() && is_over(row.deadline, ctx.time);
         let nodes: Vec<NodeId> = self.nodes.iter().filter(|(_, row)| over(row)).map(|(id, _)| *id).collect();
         for node in nodes {
             ended.nodes.extend(self.end(node).map(|session| (node, session)));
@@ -263,11 +235,35 @@ impl Sessions {
             self.clients.remove(&client);
             ended.clients.push(client);
         }
-        let live =
-            self.nodes.iter().filter(|(_, row)| row.session != SessionId(0)).map(|(_, row)| row.deadline);
+        let live = self.nodes.iter().filter(|(_, row)| row.live().is_some()).map(|(_, row)| row.deadline);
         self.next_expiry =
             live.chain(self.clients.iter().map(|(_, &deadline)| deadline)).min().map_or(u64::MAX, over_at);
         ended
+    }
+}
+
+impl Part for Sessions {
+    fn load_row(&mut self, table: TableId, input: &mut Bytes) -> Result<(), Malformed> {
+        match table {
+            TableId::NodeSessions => {
+                let (node, row): (NodeId, NodeSession) = take_row(input)?;
+                if row.live().is_some() {
+                    self.next_expiry = self.next_expiry.min(over_at(row.deadline));
+                }
+                self.nodes.insert(node, row);
+            }
+            TableId::ClientSessions => {
+                let (client, deadline) = take_row(input)?;
+                self.next_expiry = self.next_expiry.min(over_at(deadline));
+                self.clients.insert(client, deadline);
+            }
+            _ => self.load_unindexed(table, input)?,
+        }
+        Ok(())
+    }
+
+    fn has_counters(&self) -> bool {
+        self.opened.contains(&0)
     }
 }
 

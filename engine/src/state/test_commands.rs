@@ -16,13 +16,14 @@ use quorate_protocol::resp::{Dialect, encode};
 
 use crate::shard_time::over_at;
 use crate::state::outcome::{Ctx, Outcome, Outcomes, Push, Requester};
+use crate::state::tables::Part;
 
 /// A part of the state that a `Script` can test: the locks or the queues.
 pub(crate) trait StateMachine {
     fn expire(&mut self, ctx: &Ctx, out: &mut Outcomes);
-    fn apply(&mut self, ctx: &Ctx, asker: &Requester, op: Op, out: &mut Outcomes);
+    fn apply(&mut self, ctx: &Ctx, requester: &Requester, op: Op, out: &mut Outcomes);
     /// Asserts the invariants that hold after each command.
-    fn check(&self);
+    fn check(&mut self);
 }
 
 /// Applies commands to a part of the state. Their log positions are 1, 2, 3 and so on. The ID of a
@@ -49,19 +50,30 @@ impl<S: StateMachine> Script<S> {
     /// Sends a command on the connection with the number `counter`. Returns the reply as text. The
     /// text is empty if the command must wait, for example for a lock.
     pub(crate) fn send(&mut self, counter: u64, line: &str) -> String {
+        let reply = self.apply(counter, line);
+        self.state.check();
+        reply
+    }
+
+    /// Sends a command without `StateMachine::check`, which is slow if there are many rows.
+    pub(crate) fn send_unchecked(&mut self, counter: u64, line: &str) {
+        self.apply(counter, line);
+    }
+
+    fn apply(&mut self, counter: u64, line: &str) -> String {
         let words: Vec<Bytes> = line.split(' ').map(|word| Bytes::from(word.to_string())).collect();
         let Ok(Command::Op(op)) = parse(&words) else { panic!("{line} is not a command for the shard") };
         self.requests += 1;
-        let asker = Requester { conn: conn(counter), request: self.requests, client: None };
-        let outcomes = self.run(|state, ctx, out| state.apply(ctx, &asker, op, out));
+        let requester = Requester { conn: conn(counter), request: self.requests, client: None };
+        let outcomes = self.run(|state, ctx, out| state.apply(ctx, &requester, op, out));
         let mut reply_text = String::new();
         for outcome in outcomes {
             match outcome {
-                Outcome::Reply { to, reply } if to == asker => {
+                Outcome::Reply { to, reply } if to == requester => {
                     assert!(reply_text.is_empty(), "a request gets one reply");
                     reply_text = text(&reply);
                 }
-                Outcome::Waits { to } if to == asker => {}
+                Outcome::Waits { to } if to == requester => {}
                 other => self.output.push(describe(&other)),
             }
         }
@@ -82,6 +94,7 @@ impl<S: StateMachine> Script<S> {
     /// Applies an event that is not a client's command, such as the end of a connection.
     pub(crate) fn event(&mut self, event: impl FnOnce(&mut S, &Ctx, &mut Outcomes)) {
         let outcomes = self.run(event);
+        self.state.check();
         self.output.extend(outcomes.iter().map(describe));
     }
 
@@ -96,7 +109,6 @@ impl<S: StateMachine> Script<S> {
         // and see its effect.
         self.state.expire(&Ctx { time: over_at(self.ctx.time), ..self.ctx }, &mut out);
         event(&mut self.state, &self.ctx, &mut out);
-        self.state.check();
         out
     }
 
@@ -104,6 +116,21 @@ impl<S: StateMachine> Script<S> {
     /// returned.
     pub(crate) fn take_output(&mut self) -> Vec<String> {
         core::mem::take(&mut self.output)
+    }
+}
+
+/// Loads the rows that a snapshot of `from` would contain.
+pub(crate) fn copy_rows(from: &mut impl Part, to: &mut impl Part) {
+    let mut tables = Vec::new();
+    from.for_each_table(&mut |table| tables.push(table));
+    tables.sort_by_key(|table| table.id());
+    for table in tables {
+        let mut rows = Vec::new();
+        table.begin_snapshot_scan();
+        let (count, has_more) = table.write_rows(usize::MAX, &mut rows);
+        assert!(!has_more);
+        let mut rows = Bytes::from(rows);
+        (0..count).for_each(|_| to.load_row(table.id(), &mut rows).expect("the row is intact"));
     }
 }
 

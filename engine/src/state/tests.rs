@@ -13,14 +13,14 @@ use quorate_protocol::op::{MemberAdd, MemberOp};
 use super::*;
 
 fn apply(state: &mut State, at: u64, work: Work) -> Reply {
-    let asker = Requester { conn: ConnId::default(), request: at, client: None };
+    let requester = Requester { conn: ConnId::default(), request: at, client: None };
     let mut out = Outcomes::new();
     let ctx = Ctx {
         at: LogPos { index: 0, offset: u32::try_from(at).unwrap() },
         time: at,
         level: FeatureLevel::NEWEST,
     };
-    state.apply(&ctx, &asker, work, &mut out);
+    state.apply(&ctx, &requester, work, &mut out);
     let reply = out.into_iter().find_map(|outcome| match outcome {
         Outcome::Reply { reply, .. } => Some(reply),
         _ => None,

@@ -5,20 +5,23 @@
 //! refer to each other, so such a part is used only if all of it is sound.
 
 use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::snapshot_chunks::{FOOTER, FRAME, ROWS};
 
-use super::{Loaded, state_without_data};
+use super::empty_state::state_without_data;
 use crate::journal::Meta;
-use crate::snapshot::{Header, chunk_at};
+use crate::snapshot::{Header, Sections, chunk_at};
+use crate::state::State;
 use crate::state::queues::Queues;
-use crate::state::{Sections, State};
+use crate::state::table_id::TableId;
 
-/// The ID of the table of keys (`Rows::id`).
-const KEYS_TABLE: u64 = 401;
 /// The length of the last chunk, which contains no rows.
 const FOOTER_BYTES: usize = FRAME + 16;
+
+/// The state of a snapshot, and descriptions of what it lacks.
+pub(super) type Loaded = (State, Vec<String>);
 
 /// Returns what is left of the state, and descriptions of what is lost. `None` if no chunk with
 /// rows is sound. The header of the file must be sound.
@@ -37,7 +40,7 @@ pub(super) fn load(header: &Header, file: &Bytes, meta: &Meta) -> Result<Option<
                 offset += FRAME + payload.len();
                 sound_bytes += FRAME + payload.len();
                 if kind == ROWS {
-                    state.load(&mut Sections::new(payload), &mut usize::MAX.clone()).map_err(|why| why.0)?;
+                    Sections::new(payload).load(&mut state, &mut usize::MAX.clone()).map_err(|why| why.0)?;
                     has_rows = true;
                 }
             }
@@ -45,7 +48,8 @@ pub(super) fn load(header: &Header, file: &Bytes, meta: &Meta) -> Result<Option<
             None => {
                 has_sessions &= !state.keys.is_empty() || !state.queues.is_empty();
                 let begins_with_keys = |at: &usize| {
-                    file[at + FRAME..].starts_with(&KEYS_TABLE.to_le_bytes()) && chunk(*at).is_some()
+                    file[at + FRAME..].starts_with(&TableId::Keys.number().to_le_bytes())
+                        && chunk(*at).is_some()
                 };
                 let next = (offset..file.len().saturating_sub(FRAME)).find(begins_with_keys);
                 has_keys &= !state.queues.is_empty();

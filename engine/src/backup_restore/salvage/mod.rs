@@ -10,6 +10,7 @@
 //!   continues the sound state.
 
 mod damaged_snapshot;
+mod empty_state;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -19,13 +20,14 @@ use bytes::Bytes;
 use core::cmp::Reverse;
 use quorate_protocol::id::{Index, LogPos, Replica, ShardId, Term};
 
-use super::SKIPPED_INDEXES;
 use crate::engine::founding;
 use crate::journal::{Configuration, Contents, Continuation, Damage, File, Meta, Refusal, Remains};
 use crate::replay::Replay;
 use crate::snapshot::{self, Header, Loader};
 use crate::state::State;
 use crate::state::outcome::Ctx;
+use damaged_snapshot::Loaded;
+pub use empty_state::empty_shard;
 
 /// A data directory from which shards are salvaged.
 pub struct Directory<'a> {
@@ -80,9 +82,6 @@ impl Candidate<'_> {
         self.log.unreachable = self.log.unreachable.max(newer.log.unreachable).max(newer.end().1);
     }
 }
-
-/// The state of a snapshot, and what it lacks.
-type Loaded = (State, Vec<String>);
 
 impl<'a> Directory<'a> {
     /// Reads the journal of a directory. `is_outdated` is true if the node has run since these
@@ -250,25 +249,4 @@ fn choose<'a>(
         }
     }
     Ok(sound)
-}
-
-/// Returns a state without data, for a shard of which nothing is left. `other` is the header of the
-/// salvaged shard with the highest index.
-///
-/// Every restore advances all shards equally. So this index shows how far the numbers of the lost
-/// shard had skipped, and the new state skips as far.
-///
-/// # Errors
-/// If the index is too high for a restore.
-pub fn empty_shard(shard: ShardId, other: &Header, meta: &Meta) -> Result<(Header, State), &'static str> {
-    let header = Header::new(shard, (other.index, other.term), 0, founding(shard, meta));
-    let state = state_without_data(&header, meta)?;
-    Ok((header, state))
-}
-
-/// Returns a state whose tokens and IDs have skipped as far as the log index in `header`.
-fn state_without_data(header: &Header, meta: &Meta) -> Result<State, &'static str> {
-    let generation =
-        u16::try_from(header.index / SKIPPED_INDEXES).map_err(|_| "the log index is too high")?;
-    State::new(header.shard, meta).restored(header.shard, meta, generation)
 }

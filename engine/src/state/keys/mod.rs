@@ -39,8 +39,10 @@ use crate::compact_bytes::{compact_bytes, compact_value};
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::shard_time::{is_over, over_at};
-use crate::state::ordered_table::{Rows, Table, load_row, take_row};
+use crate::state::ordered_table::{Table, take_row};
 use crate::state::outcome::{Ctx, Outcome, Outcomes};
+use crate::state::table_id::TableId;
+use crate::state::tables::{Part, Tables, tables};
 use crate::state::work_budget::WorkBudget;
 
 /// The shard time at which a command last used a key on this replica. Replicas may differ in this
@@ -105,55 +107,42 @@ impl Wire for Name {
     }
 }
 
-/// All keys of a shard.
-pub struct Keys {
-    rows: Table<Name, Row>,
-    /// The wall-clock time that corresponds to shard time 0, in milliseconds since 1970, in a table
-    /// with one row. Absolute deadlines (EXPIREAT) are converted to shard time with it.
-    clock: Table<u8, i64>,
-    /// The keys with a deadline, sorted by their deadlines. This index is computed from the rows,
-    /// and is not part of snapshots.
-    deadlines: BTreeSet<(Moment, Bytes)>,
-    /// Entries of `deadlines` that FLUSHALL has removed, but whose memory is not freed yet.
-    dropped: Vec<BTreeSet<(Moment, Bytes)>>,
-    /// The memory that all keys use, in bytes. It is computed from the rows, and is not part of
-    /// snapshots.
-    bytes: u64,
-    /// The number of keys that were evicted since the node started.
-    evicted: u64,
-    /// The feature level of the latest log entry that this process has applied.
-    level: FeatureLevel,
-    bug: ActiveBug,
+tables! {
+    /// All keys of a shard.
+    pub struct Keys {
+        replicated {
+            rows: Table<Name, Row> = Table::new(TableId::Keys),
+            /// The wall-clock time that corresponds to shard time 0, in milliseconds since 1970.
+            /// Absolute deadlines (EXPIREAT) are converted to shard time with it.
+            clock: Table<u8, i64> = Table::with_rows(TableId::WallClock, [(0, 0)]),
+        }
+        local {
+            /// The keys with a deadline, sorted by their deadlines.
+            deadlines: BTreeSet<(Moment, Bytes)>,
+            /// Entries of `deadlines` that FLUSHALL has removed, but whose memory is not freed yet.
+            dropped: Vec<BTreeSet<(Moment, Bytes)>>,
+            /// The memory that all keys use.
+            bytes: u64,
+            /// The number of keys that were evicted since the node started.
+            evicted: u64,
+            /// The feature level of the latest log entry that this process has applied.
+            level: FeatureLevel = FeatureLevel::FIRST,
+            bug: ActiveBug,
+        }
+    }
 }
 
 impl Keys {
     /// Creates a table without keys.
     #[must_use]
     pub fn new() -> Self {
-        let mut clock = Table::new(402);
-        clock.insert(0, 0);
-        Self {
-            rows: Table::new(401),
-            clock,
-            deadlines: BTreeSet::new(),
-            dropped: Vec::new(),
-            bytes: 0,
-            evicted: 0,
-            level: FeatureLevel::FIRST,
-            bug: ActiveBug::default(),
-        }
+        Self::default()
     }
 
     /// Enables a deliberate bug. The tests must then report an error, which proves that they would
     /// find a real bug of this kind.
     pub fn set_bug(&mut self, bug: ActiveBug) {
         self.bug = bug;
-    }
-
-    /// A hash of all keys. It shows whether two replicas have the same keys.
-    #[must_use]
-    pub fn digest(&self) -> u64 {
-        self.rows.digest().wrapping_add(self.clock.digest())
     }
 
     /// The number of keys.
@@ -411,27 +400,6 @@ impl Keys {
         }
     }
 
-    /// All tables, in the order in which a snapshot contains them.
-    pub fn tables(&mut self) -> Vec<&mut dyn Rows> {
-        alloc::vec![&mut self.rows, &mut self.clock]
-    }
-
-    /// Loads a row of the table with the ID `table` from a snapshot.
-    ///
-    /// # Errors
-    /// If the row is malformed or the table is unknown.
-    pub fn load(&mut self, table: u64, input: &mut Bytes) -> Result<(), Malformed> {
-        if table == self.clock.id() {
-            return load_row(&mut self.clock, input);
-        }
-        if table != self.rows.id() {
-            return Err(Malformed("unknown table"));
-        }
-        let (key, row) = take_row::<Bytes, Row>(input)?;
-        self.add(compact_bytes(key), Row { value: compact_value(row.value), ..row });
-        Ok(())
-    }
-
     /// Moves all data to `deferred`, which frees the memory in small steps. Freeing it at once
     /// would block the engine.
     pub fn discard(mut self, deferred: &mut DeferredDrop) {
@@ -441,9 +409,14 @@ impl Keys {
     }
 }
 
-impl Default for Keys {
-    fn default() -> Self {
-        Self::new()
+impl Part for Keys {
+    fn load_row(&mut self, table: TableId, input: &mut Bytes) -> Result<(), Malformed> {
+        if table != TableId::Keys {
+            return self.load_unindexed(table, input);
+        }
+        let (key, row) = take_row::<Bytes, Row>(input)?;
+        self.add(compact_bytes(key), Row { value: compact_value(row.value), ..row });
+        Ok(())
     }
 }
 

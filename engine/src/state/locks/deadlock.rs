@@ -22,7 +22,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use quorate_protocol::op::LockMode;
 
-use super::{Key, Locks, Name, Owner, Wait, admits};
+use super::name::Name;
+use super::rows::{Key, Owner, Wait};
+use super::{Locks, admits};
 use crate::deliberate_bugs::Bug;
 
 /// A search for the owners that block a given owner directly or indirectly, or for the owners that
@@ -123,10 +125,10 @@ impl Locks {
 
     /// The owners that `owner` blocks directly: in each queue, only the next one.
     fn blocked_by<'a>(&'a self, owner: &'a Owner) -> impl Iterator<Item = Option<&'a Owner>> {
-        let waits = self.index.waits_by_owner.of(owner).map(|(name, place)| (name, place + 1));
+        let waits = self.index.waits_by_owner.of(owner).map(|(name, position)| (name, position + 1));
         let holds = self.index.holds_by_owner.of(owner).map(|(name, _)| (name, 0));
-        waits.chain(holds).map(move |(name, place)| {
-            let mut behind = self.waits.range((name.clone(), place)..=(name.clone(), u64::MAX));
+        waits.chain(holds).map(move |(name, position)| {
+            let mut behind = self.waits.range((name.clone(), position)..=(name.clone(), u64::MAX));
             behind.next().map(|(_, wait)| &wait.owner).filter(|other| *other != owner)
         })
     }
@@ -201,18 +203,18 @@ impl Locks {
     /// part of one.
     fn describe_cycle(&self, owner: &Owner, deadlocked: &BTreeMap<&Owner, &Key>) -> String {
         let mut path: Vec<&Owner> = Vec::new();
-        let mut places: BTreeMap<&Owner, usize> = BTreeMap::new();
+        let mut positions: BTreeMap<&Owner, usize> = BTreeMap::new();
         let (&first, _) = deadlocked.get_key_value(owner).expect("the owner is deadlocked");
         let mut at = first;
-        while !places.contains_key(at) {
-            places.insert(at, path.len());
+        while !positions.contains_key(at) {
+            positions.insert(at, path.len());
             path.push(at);
             at = self
                 .blocker(deadlocked[at], first, deadlocked)
                 .expect("a deadlocked owner blocks every deadlocked request");
         }
         let mut text = String::new();
-        for owner in &path[places[at]..] {
+        for owner in &path[positions[at]..] {
             text.push_str(&format!("{owner}:{} -> ", deadlocked[*owner].0.escape_ascii()));
         }
         text.push_str(&format!("{at}"));

@@ -17,14 +17,14 @@ use quorate_protocol::limits::LOCK_HOLDERS_MAX;
 use quorate_protocol::op::Op;
 use quorate_protocol::reply::Reply;
 
-use super::secondary_indexes::Key;
-use super::{Hold, Locks, Name, Owner, Wait};
+use super::Locks;
+use super::name::Name;
+use super::rows::{Hold, Key, Owner, Wait};
 use crate::shard_time::is_over;
 use crate::state::outcome::{Ctx, Outcomes, push_reply};
 use crate::state::work_budget::WorkBudget;
 
-/// The cost of releasing a lock or withdrawing a waiting request, in units of `WorkBudget`, which
-/// limits the work of one log entry.
+/// The cost of releasing a lock or withdrawing a waiting request, in units of `WorkBudget`.
 const RELEASE_COST: usize = 2;
 /// One call of `grant` gives a lock to at most this many waiting requests, and one call of
 /// `close_conn` withdraws at most this many requests. Later log entries continue with the others.
@@ -63,7 +63,7 @@ impl Locks {
         let requests: Vec<Key> = self.index.waits_by_client.of(&client).cloned().collect();
         for key in requests {
             let wait = self.remove_wait(&key);
-            push_reply(out, wait.asker, Reply::Nil);
+            push_reply(out, wait.requester, Reply::Nil);
             names.insert(key.0);
         }
         for name in names {
@@ -107,7 +107,7 @@ impl Locks {
     fn is_behind(&self, ctx: &Ctx) -> bool {
         let is_overdue =
             self.index.first_deadline().is_some_and(|(deadline, ..)| is_over(deadline, ctx.time));
-        (is_overdue || self.has_deferred()) && ctx.level.has(LevelChange::LeftoversIgnored)
+        (is_overdue || self.has_deferred_work()) && ctx.level.has(LevelChange::LeftoversIgnored)
     }
 
     fn catch_up_on(&mut self, ctx: &Ctx, name: &Name, out: &mut Outcomes) {
@@ -138,7 +138,7 @@ impl Locks {
 
     /// Returns true if earlier log entries have left locks that later entries must release or
     /// grant.
-    pub(super) fn has_deferred(&self) -> bool {
+    pub(super) fn has_deferred_work(&self) -> bool {
         !self.disconnecting.is_empty() || !self.granting.is_empty()
     }
 
@@ -159,8 +159,8 @@ impl Locks {
             let owner = self.index.holds_by_owner.first_owner(Owner::of_conn(first)..=Owner::of_conn(last));
             let owner =
                 owner.and_then(|owner| if let Owner::Conn(conn) = owner { Some(**conn) } else { None });
-            let asker = self.index.waits_by_conn.first_owner(first..=last).copied();
-            let conn = owner.into_iter().chain(asker).min()?;
+            let waiter = self.index.waits_by_conn.first_owner(first..=last).copied();
+            let conn = owner.into_iter().chain(waiter).min()?;
             if !self.close_conn(ctx, conn, budget, out) {
                 return Some(conn.counter);
             }
@@ -190,7 +190,7 @@ impl Locks {
         // because the client may retry it on another connection.
         let is_withdrawn = |key: &&Key| {
             let wait = self.waits.get(key).expect("every index entry has a row");
-            wait.owner == owner || wait.asker.client.is_none()
+            wait.owner == owner || wait.requester.client.is_none()
         };
         let count = if done { GRANTS_AT_ONCE } else { 0 };
         let requests = self.index.waits_by_conn.of(&conn).filter(is_withdrawn).take(count);
@@ -202,7 +202,7 @@ impl Locks {
                 break;
             }
             let wait = self.remove_wait(&key);
-            push_reply(out, wait.asker, Reply::Nil);
+            push_reply(out, wait.requester, Reply::Nil);
             names.insert(key.0);
         }
         for name in names {
@@ -224,11 +224,11 @@ impl Locks {
                 return;
             }
             let key = key.clone();
-            let Wait { owner, asker, mode, ttl, notify, .. } = self.remove_wait(&key);
+            let Wait { owner, requester, mode, ttl, notify, .. } = self.remove_wait(&key);
             let deadline = owner.lease_end(ctx.time, ttl);
-            let hold = Hold::new(owner, deadline, mode, notify.then_some(asker.conn));
+            let hold = Hold::new(owner, deadline, mode, notify.then_some(requester.conn));
             let token = self.hold(name, hold);
-            push_reply(out, asker, Reply::int(token));
+            push_reply(out, requester, Reply::int(token));
         }
         self.granting.insert(name.clone(), 0);
     }

@@ -7,12 +7,13 @@ use quorate_protocol::limits::{LOCKINFO_MAX, MATCH_WORK, VALUES_MAX};
 use quorate_protocol::op::{ListLocks, LockMode};
 use quorate_protocol::reply::{Code, Reply};
 
-use super::secondary_indexes::Key;
-use super::{Hold, Locks, NO_DEADLINE, Name, Owner, Wait};
+use super::Locks;
+use super::name::Name;
+use super::rows::{Hold, Key, NO_DEADLINE, Owner, Wait};
 use crate::state::pattern::{literal_prefix, matches_pattern};
 
 /// For each waiting request, LOCKWAITS names at most this many holders of the lock.
-const HOLDERS_SHOWN: usize = 10;
+const LISTED_HOLDERS_MAX: usize = 10;
 
 impl Locks {
     /// Answers LOCKINFO. `time` is the present shard time.
@@ -65,7 +66,7 @@ impl Locks {
     #[must_use]
     pub fn list_waits(&self) -> Reply {
         let waiting = |((name, _), wait): (&Key, &Wait)| {
-            let holders = self.holds_of(name).take(HOLDERS_SHOWN).map(|(_, hold)| owner(&hold.owner));
+            let holders = self.holds_of(name).take(LISTED_HOLDERS_MAX).map(|(_, hold)| owner(&hold.owner));
             fields([
                 ("waiter", owner(&wait.owner)),
                 ("name", Reply::Bulk(name.to_bytes())),

@@ -30,34 +30,34 @@ mod deadlock;
 mod disconnect;
 mod list;
 mod name;
+mod plan;
+mod rows;
 mod secondary_indexes;
 mod transaction;
 
-use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::id::ConnId;
-use quorate_protocol::limits::{
-    DURATION_MAX, KEEPALIVE_LOCKS_MAX, LOCK_HOLDERS_MAX, LOCK_TTL, LOCK_WAITERS_MAX, LOCKS_MAX,
-};
+use quorate_protocol::limits::{KEEPALIVE_LOCKS_MAX, LOCK_HOLDERS_MAX, LOCK_WAITERS_MAX, LOCKS_MAX};
 use quorate_protocol::op::{Downgrade, Fence, KeepAlive, Lock, LockMode, Op, Renew, Unlock};
 use quorate_protocol::reply::{Code, Reply};
-use quorate_protocol::wire::{Malformed, Wire};
-use quorate_protocol::{wire_enum, wire_struct};
-
-use crate::deliberate_bugs::{ActiveBug, Bug};
-use crate::state::outcome::{Ctx, LostLock, Outcome, Outcomes, Push, Requester, push_reply};
-pub use name::Name;
-use secondary_indexes::{Index, Key, LockCounts};
-pub use transaction::LockPlan;
+use quorate_protocol::wire::Malformed;
 
 use crate::deferred_drop::DeferredDrop;
+use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::shard_time::{is_over, over_at};
-use crate::state::ordered_table::{Rows, Table, load_row, take_row};
+use crate::state::ordered_table::{Table, take_row};
+use crate::state::outcome::{Ctx, LostLock, Outcome, Outcomes, Push, Requester, push_reply};
+use crate::state::table_id::TableId;
+use crate::state::tables::{Part, Tables, tables};
 use crate::state::work_budget::WorkBudget;
+use name::Name;
+pub(crate) use plan::LockPlan;
+use rows::{Hold, Key, Owner, Terms, Wait, owner_of};
+use secondary_indexes::{Due, Index, LockCounts};
 
 /// The maximum number of entries in `Locks::refused`, which contains owners whose LOCK was refused.
 /// At this limit the map is cleared. Then only some warnings in the log file are missing.
@@ -67,168 +67,38 @@ const REFUSAL_HINTS_MAX: usize = 4096;
 const RESTORE_TOKEN_GAP: u64 = 1 << 40;
 /// The lowest queue position of an ordinary LOCK request. A request to upgrade a shared lock to an
 /// exclusive one gets a lower position, so it precedes all ordinary requests.
-const FIRST_ORDINARY_PLACE: u64 = 1 << 63;
+const FIRST_ORDINARY_POSITION: u64 = 1 << 63;
 
-wire_enum! {
-    /// An owner of locks.
-    #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-    pub enum Owner {
-        /// The name that the client has given in the option OWNER.
-        Named(name: Name) = 1,
-        /// The connection that sent the request, if the request names no owner.
-        Conn(conn: Box<ConnId>) = 2,
-    }
-}
-
-/// The deadline of a lease that never expires.
-const NO_DEADLINE: u64 = u64::MAX;
-
-impl Owner {
-    fn of_conn(conn: ConnId) -> Self {
-        Self::Conn(Box::new(conn))
-    }
-
-    /// The duration of the lease after a RENEW without TTL. If a connection owns the lock, then the
-    /// lease needs no deadline (`DURATION_MAX`), because the lock is released when the connection
-    /// closes.
-    fn default_ttl(&self) -> u64 {
-        if matches!(self, Self::Conn(_)) { DURATION_MAX } else { LOCK_TTL }
-    }
-
-    /// Computes the shard time at which a lease ends if it begins at `time`. If the owner is a
-    /// connection and the request has no TTL (`ttl` is `DURATION_MAX`), then the lease has no
-    /// deadline: it ends with the connection.
-    fn lease_end(&self, time: u64, ttl: u64) -> u64 {
-        let endless = matches!(self, Self::Conn(_)) && ttl == DURATION_MAX;
-        if endless { NO_DEADLINE } else { time.saturating_add(ttl) }
-    }
-}
-
-impl core::fmt::Display for Owner {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        match self {
-            Self::Named(name) => write!(f, "{}", name.escape_ascii()),
-            Self::Conn(conn) => write!(f, "conn:{}.{}.{}", conn.node.0, conn.boot().0, conn.number()),
+tables! {
+    /// All locks of a shard.
+    pub struct Locks {
+        replicated {
+            token: Table<u8, u64> = Table::with_rows(TableId::LastToken, [(0, 0)]),
+            holds: Table<Key, Hold> = Table::new(TableId::LockHolds),
+            waits: Table<Key, Wait> = Table::new(TableId::LockWaits),
+            /// Closed connections whose locks are not all released yet. A row stands for one
+            /// connection, or for all connections of a node whose session has ended. The key is the
+            /// last of them; the value is the `counter` of the one with which the release
+            /// continues.
+            disconnecting: Table<ConnId, u64> = Table::new(TableId::LockDisconnects),
+            /// The set of locks that may still be granted to more waiting requests, because one
+            /// call of `grant` serves only `GRANTS_AT_ONCE` of them. The values are 0.
+            granting: Table<Name, u8> = Table::new(TableId::UnfinishedGrants),
+        }
+        local {
+            index: Index,
+            /// The locks that the current transaction has released. Waiting requests get them when
+            /// the transaction ends. `None` outside a transaction.
+            deferred_grants: Option<BTreeSet<Name>>,
+            /// For held locks: an owner whose LOCK was refused since the lock was last granted. If
+            /// the lease of the holder expires, then a warning in the log file names this owner.
+            refused: BTreeMap<Name, Owner>,
+            bug: ActiveBug,
         }
     }
-}
-
-/// A lock that an owner holds: a row of `Locks::holds`. The key of the row is (lock name, fencing
-/// token).
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Hold {
-    /// The holder.
-    pub owner: Owner,
-    /// The shard time at which the lease ends.
-    pub deadline: u64,
-    /// The mode, and the connection to notify. Holders with equal terms share one copy, which saves
-    /// memory.
-    pub terms: Arc<Terms>,
-}
-
-const _: () = assert!(size_of::<Hold>() == 32, "a held lock takes little memory");
-
-/// The mode in which an owner holds a lock, and the connection that is notified if the lock is
-/// lost.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Terms {
-    /// Exclusive, shared, or a semaphore with a number of slots.
-    pub mode: LockMode,
-    /// The connection that gets a message if the holder loses the lock; `None` without the option
-    /// NOTIFY.
-    pub notify: Option<ConnId>,
-}
-
-impl Hold {
-    fn new(owner: Owner, deadline: u64, mode: LockMode, notify: Option<ConnId>) -> Self {
-        Self { owner, deadline, terms: Arc::new(Terms { mode, notify }) }
-    }
-}
-
-impl Wire for Hold {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.owner.put(out);
-        self.terms.mode.put(out);
-        self.deadline.put(out);
-        self.terms.notify.put(out);
-    }
-
-    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
-        let (owner, mode, deadline) = (Owner::take(input)?, LockMode::take(input)?, u64::take(input)?);
-        Ok(Self::new(owner, deadline, mode, Wire::take(input)?))
-    }
-}
-
-wire_struct! {
-    /// A LOCK request that waits for the lock: a row of `Locks::waits`. The key of the row is (lock
-    /// name, queue position).
-    #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct Wait {
-        /// The owner that requests the lock.
-        pub owner: Owner,
-        /// The sender of the request, to which the reply goes.
-        pub asker: Requester,
-        /// Exclusive, shared, or a semaphore with a number of slots.
-        pub mode: LockMode,
-        /// The duration of the lease after the grant, in milliseconds.
-        pub ttl: u64,
-        /// The shard time at which the request stops waiting and gets the reply nil.
-        pub deadline: u64,
-        /// True if the owner wants a message when it loses the lock (NOTIFY).
-        pub notify: bool,
-    }
-}
-
-/// All locks of a shard.
-pub struct Locks {
-    holds: Table<Key, Hold>,
-    waits: Table<Key, Wait>,
-    /// The last fencing token that was granted, in a table with one row.
-    token: Table<u8, u64>,
-    /// Closed connections whose locks are not all released yet, because one log entry releases only
-    /// a limited number. A row stands for one connection, or for all connections of a node whose
-    /// session has ended. The key is the last of these connections; the value is the `counter` of
-    /// the connection with which the release continues.
-    disconnecting: Table<ConnId, u64>,
-    /// Locks that may still be granted to more waiting requests, because one call of `grant` serves
-    /// only `GRANTS_AT_ONCE` of them. Later log entries continue. The table is used as a set, so
-    /// the value is always 0.
-    granting: Table<Name, u8>,
-    index: Index,
-    /// The locks that the current transaction has released. Waiting requests get them when the
-    /// transaction ends. `None` outside a transaction.
-    deferred_grants: Option<BTreeSet<Name>>,
-    /// For held locks: an owner whose LOCK was refused since the lock was last granted. If the
-    /// lease of the holder expires, then a warning in the log file names this owner. The map is not
-    /// replicated.
-    refused: BTreeMap<Name, Owner>,
-    bug: ActiveBug,
 }
 
 impl Locks {
-    /// Creates a table without locks.
-    #[must_use]
-    pub fn new() -> Self {
-        let mut token = Table::new(503);
-        token.insert(0, 0);
-        Self {
-            holds: Table::new(501),
-            waits: Table::new(502),
-            token,
-            disconnecting: Table::new(504),
-            granting: Table::new(505),
-            index: Index::default(),
-            deferred_grants: None,
-            refused: BTreeMap::new(),
-            bug: ActiveBug::default(),
-        }
-    }
-
-    /// See `State::has_counters`.
-    pub(crate) fn has_counters(&self) -> bool {
-        self.token.get(&0).is_some()
-    }
-
     /// The newest fencing token. The next grant gets a higher one.
     #[must_use]
     pub fn last_token(&self) -> u64 {
@@ -244,25 +114,15 @@ impl Locks {
     pub fn restored(self, generation: u16) -> Result<Self, &'static str> {
         let gap = u64::from(generation) * RESTORE_TOKEN_GAP;
         let skipped = self.last_token().checked_add(gap).filter(|&token| i64::try_from(token).is_ok());
-        let mut fresh = Self::new();
+        let mut fresh = Self::default();
         fresh
             .token
             .insert(0, skipped.ok_or("no fencing tokens are left: the cluster was restored too often")?);
         Ok(fresh)
     }
 
-    /// Enables a deliberate bug. The tests must then report an error, which proves that they would
-    /// find a real bug of this kind.
     pub fn set_bug(&mut self, bug: ActiveBug) {
         self.bug = bug;
-    }
-
-    /// A hash of all locks. It shows whether two replicas have the same locks.
-    #[must_use]
-    pub fn digest(&self) -> u64 {
-        let rest = self.disconnecting.digest().wrapping_add(self.granting.digest());
-        let locks = self.holds.digest().wrapping_add(self.waits.digest());
-        locks.wrapping_add(self.token.digest()).wrapping_add(rest)
     }
 
     /// Returns true if no lock is held and no request waits.
@@ -276,15 +136,15 @@ impl Locks {
     /// entry at once.
     #[must_use]
     pub fn next_deadline(&self) -> Option<u64> {
-        if self.has_deferred() {
+        if self.has_deferred_work() {
             return Some(0);
         }
         self.index.first_deadline().map(|(deadline, ..)| over_at(deadline))
     }
 
     /// Applies LOCK: grants the lock, queues the request, or refuses it.
-    pub fn lock(&mut self, ctx: &Ctx, asker: &Requester, mut op: Lock, out: &mut Outcomes) {
-        let (owner, name) = (owner_of(op.owner.as_ref(), asker), Name::from(&op.name));
+    pub fn lock(&mut self, ctx: &Ctx, requester: &Requester, mut op: Lock, out: &mut Outcomes) {
+        let (owner, name) = (owner_of(op.owner.as_ref(), requester), Name::from(&op.name));
         let held = self.find_hold(&owner, &name);
         let held = held.filter(|(key, hold)| !self.remove_if_expired(ctx, key, hold, out));
         // If the owner used NOTIFY before, it stays in force. A message about the loss of the lock
@@ -296,20 +156,20 @@ impl Locks {
             // The owner holds the lock already, and keeps its fencing token. The lease may become
             // longer, but not shorter.
             let deadline = hold.deadline.max(owner.lease_end(ctx.time, op.ttl));
-            self.extend(key, deadline, op.notify.then_some(asker.conn));
-            return push_reply(out, *asker, Reply::int(key.1));
+            self.extend(key, deadline, op.notify.then_some(requester.conn));
+            return push_reply(out, *requester, Reply::int(key.1));
         }
         if let Some(key) = self.find_wait(&owner, &name) {
-            return self.replace_wait(ctx, asker, &op, &key, out);
+            return self.replace_wait(ctx, requester, &op, &key, out);
         }
         if self.is_free_for(&owner, held.is_some(), &name, op.mode) {
             if held.is_none() && self.index.locks >= LOCKS_MAX {
-                return push_reply(out, *asker, too_many_locks());
+                return push_reply(out, *requester, too_many_locks());
             }
             let deadline = owner.lease_end(ctx.time, op.ttl);
-            let notify = op.notify.then_some(asker.conn);
+            let notify = op.notify.then_some(requester.conn);
             let token = self.hold(&name, Hold::new(owner, deadline, op.mode, notify));
-            push_reply(out, *asker, Reply::int(token));
+            push_reply(out, *requester, Reply::int(token));
             if held.is_some() {
                 // The owner now holds the lock in another mode. Waiting requests that are
                 // compatible with this mode can get the lock.
@@ -319,18 +179,19 @@ impl Locks {
         }
         if op.wait == 0 {
             self.record_refusal(&name, owner);
-            return push_reply(out, *asker, Reply::Nil);
+            return push_reply(out, *requester, Reply::Nil);
         }
-        let place = if held.is_some() { ctx.at.serial() } else { FIRST_ORDINARY_PLACE | ctx.at.serial() };
-        self.wait(ctx, asker, owner, &op, (name, place), out);
+        let position =
+            if held.is_some() { ctx.at.serial() } else { FIRST_ORDINARY_POSITION | ctx.at.serial() };
+        self.wait(ctx, requester, owner, &op, (name, position), out);
     }
 
     /// Returns true if this LOCK would now have to wait for another owner. If the lock
     /// `may_change`, because commands are not applied yet, then only a LOCK behind other waiting
     /// ones does.
     #[must_use]
-    pub fn must_wait(&self, asker: &Requester, op: &Lock, may_change: bool) -> bool {
-        let (owner, name) = (owner_of(op.owner.as_ref(), asker), Name::from(&op.name));
+    pub fn must_wait(&self, requester: &Requester, op: &Lock, may_change: bool) -> bool {
+        let (owner, name) = (owner_of(op.owner.as_ref(), requester), Name::from(&op.name));
         !self.is_free_for(&owner, false, &name, op.mode)
             && (!may_change || self.counts(&name).waits > 0)
             && self.find_hold(&owner, &name).is_none()
@@ -359,98 +220,106 @@ impl Locks {
 
     /// Queues a request, unless this would cause a deadlock. `key` contains the name of the lock
     /// and the queue position.
-    fn wait(&mut self, ctx: &Ctx, asker: &Requester, owner: Owner, op: &Lock, key: Key, out: &mut Outcomes) {
+    fn wait(
+        &mut self,
+        ctx: &Ctx,
+        requester: &Requester,
+        owner: Owner,
+        op: &Lock,
+        key: Key,
+        out: &mut Outcomes,
+    ) {
         if self.counts(&key.0).waits >= LOCK_WAITERS_MAX {
             // The error code is not BUSY, because BUSY tells the client that its command was not
             // written to the log. This command was.
             let text = format!("{LOCK_WAITERS_MAX} requests wait for this lock already; retry later");
-            return push_reply(out, *asker, Reply::error(Code::Err, text));
+            return push_reply(out, *requester, Reply::error(Code::Err, text));
         }
         let deadline = ctx.time.saturating_add(op.wait);
         let Lock { mode, ttl, notify, .. } = *op;
-        let wait = Wait { owner: owner.clone(), asker: *asker, mode, ttl, deadline, notify };
+        let wait = Wait { owner: owner.clone(), requester: *requester, mode, ttl, deadline, notify };
         self.insert_wait(key.clone(), wait);
         if let Some(cycle) = self.find_cycle(&owner) {
             self.remove_wait(&key);
             out.push(Outcome::Notice(format!("DEADLOCK DETECTED: {cycle}")));
-            return push_reply(out, *asker, Reply::error(Code::Deadlock, cycle));
+            return push_reply(out, *requester, Reply::error(Code::Deadlock, cycle));
         }
-        out.push(Outcome::Waits { to: *asker });
+        out.push(Outcome::Waits { to: *requester });
     }
 
     /// Handles a LOCK of an owner whose earlier LOCK still waits. With the option WAIT, the new
     /// request replaces the earlier one and gets its queue position. Without it, the reply is nil,
     /// and the earlier request continues to wait.
-    fn replace_wait(&mut self, ctx: &Ctx, asker: &Requester, op: &Lock, key: &Key, out: &mut Outcomes) {
+    fn replace_wait(&mut self, ctx: &Ctx, requester: &Requester, op: &Lock, key: &Key, out: &mut Outcomes) {
         if op.wait == 0 {
-            return push_reply(out, *asker, Reply::Nil);
+            return push_reply(out, *requester, Reply::Nil);
         }
         let old = self.remove_wait(key);
         let text = "a newer LOCK of the same owner has replaced this one; use the reply to the newer one";
-        push_reply(out, old.asker, Reply::error(Code::InDoubt, text));
-        self.wait(ctx, asker, old.owner, op, key.clone(), out);
+        push_reply(out, old.requester, Reply::error(Code::InDoubt, text));
+        self.wait(ctx, requester, old.owner, op, key.clone(), out);
         self.grant(ctx, &key.0, out);
     }
 
     /// Applies UNLOCK: releases a lock, and grants it to waiting requests.
-    pub fn unlock(&mut self, ctx: &Ctx, asker: &Requester, op: Unlock, out: &mut Outcomes) {
+    pub fn unlock(&mut self, ctx: &Ctx, requester: &Requester, op: Unlock, out: &mut Outcomes) {
         let name = Name::from(&op.name);
-        match self.requested_hold(asker, op.owner.as_ref(), &name, op.token) {
+        match self.requested_hold(requester, op.owner.as_ref(), &name, op.token) {
             Some((key, hold)) if !is_over(hold.deadline, ctx.time) => {
                 self.remove_hold(&key);
-                push_reply(out, *asker, Reply::Int(1));
+                push_reply(out, *requester, Reply::Int(1));
                 self.grant(ctx, &name, out);
             }
             None if self.has_holder(&name, op.token) => {
                 let text = "another owner holds this lock; LOCKINFO shows the holders";
-                push_reply(out, *asker, Reply::error(Code::NotOwner, text));
+                push_reply(out, *requester, Reply::error(Code::NotOwner, text));
             }
-            _ => push_reply(out, *asker, Reply::Int(0)),
+            _ => push_reply(out, *requester, Reply::Int(0)),
         }
     }
 
     /// Applies RENEW: gives a held lock a new lease.
-    pub fn renew(&mut self, ctx: &Ctx, asker: &Requester, op: Renew, out: &mut Outcomes) {
-        match self.requested_hold(asker, op.owner.as_ref(), &Name::from(&op.name), op.token) {
+    pub fn renew(&mut self, ctx: &Ctx, requester: &Requester, op: Renew, out: &mut Outcomes) {
+        match self.requested_hold(requester, op.owner.as_ref(), &Name::from(&op.name), op.token) {
             Some((key, hold)) if !is_over(hold.deadline, ctx.time) => {
                 let ttl = if op.ttl == 0 { hold.owner.default_ttl() } else { op.ttl };
                 let deadline = hold.owner.lease_end(ctx.time, ttl);
-                self.extend(&key, deadline, hold.terms.notify.map(|_| asker.conn));
-                push_reply(out, *asker, Reply::int(ttl));
+                self.extend(&key, deadline, hold.terms.notify.map(|_| requester.conn));
+                push_reply(out, *requester, Reply::int(ttl));
             }
-            _ => push_reply(out, *asker, Reply::Nil),
+            _ => push_reply(out, *requester, Reply::Nil),
         }
     }
 
     /// Handles a LOCK or RENEW that the client has sent again on another connection. The first one
     /// took effect or still waits. From now on, the new connection gets the message if the lock is
     /// lost, and also the reply if the request still waits.
-    pub fn move_notification(&mut self, asker: &Requester, op: &Op) {
+    pub fn move_notification(&mut self, requester: &Requester, op: &Op) {
         let (name, owner, token) = match op {
             Op::Lock(Lock { name, owner, .. }) => (name, owner.as_ref(), None),
             Op::Renew(Renew { name, owner, token, .. }) => (name, owner.as_ref(), *token),
             _ => return,
         };
         let name = &Name::from(name);
-        if let Some((key, hold)) = self.requested_hold(asker, owner, name, token)
+        if let Some((key, hold)) = self.requested_hold(requester, owner, name, token)
             && hold.terms.notify.is_some()
         {
-            self.extend(&key, hold.deadline, Some(asker.conn));
+            self.extend(&key, hold.deadline, Some(requester.conn));
         }
-        let request = |asker: &Requester| asker.client.map(|client| (client.client, client.seq));
-        if let Some(key) = self.find_wait(&owner_of(owner, asker), name) {
+        let request = |requester: &Requester| requester.client.map(|client| (client.client, client.seq));
+        if let Some(key) = self.find_wait(&owner_of(owner, requester), name) {
             let mut wait = self.remove_wait(&key);
             // The owner may have sent a newer LOCK, which has replaced the retried one and waits in
             // its place. Then the reply must still go to the sender of the newer one.
-            if request(&wait.asker) == request(asker) {
-                wait.asker = *asker;
+            if request(&wait.requester) == request(requester) {
+                wait.requester = *requester;
             }
             self.insert_wait(key, wait);
         }
     }
 
     /// Applies LOCK DOWNGRADE: an exclusive holder becomes a shared one, with a new token.
-    pub fn downgrade(&mut self, ctx: &Ctx, asker: &Requester, op: Downgrade, out: &mut Outcomes) {
+    pub fn downgrade(&mut self, ctx: &Ctx, requester: &Requester, op: Downgrade, out: &mut Outcomes) {
         let key = (Name::from(&op.name), op.token);
         let hold = self.holds.get(&key).filter(|hold| !is_over(hold.deadline, ctx.time)).cloned();
         let reply = match hold.as_ref().map(|hold| hold.terms.mode) {
@@ -461,11 +330,11 @@ impl Locks {
             }
             Some(LockMode::Exclusive) => {
                 let Hold { owner, deadline, terms } = hold.expect("it has a mode");
-                let notify = terms.notify.map(|_| asker.conn);
+                let notify = terms.notify.map(|_| requester.conn);
                 Reply::int(self.hold(&key.0, Hold::new(owner, deadline, LockMode::Shared, notify)))
             }
         };
-        push_reply(out, *asker, reply);
+        push_reply(out, *requester, reply);
         self.grant(ctx, &key.0, out);
     }
 
@@ -506,7 +375,7 @@ impl Locks {
     }
 
     /// Applies LOCKFORCE: takes the lock away from all its holders.
-    pub fn force_unlock(&mut self, ctx: &Ctx, asker: &Requester, name: &Bytes, out: &mut Outcomes) {
+    pub fn force_unlock(&mut self, ctx: &Ctx, requester: &Requester, name: &Bytes, out: &mut Outcomes) {
         let name = &Name::from(name);
         let held: Vec<Key> = self.holds_of(name).map(|(key, _)| key.clone()).collect();
         for key in &held {
@@ -516,7 +385,7 @@ impl Locks {
             let (name, count) = (name.escape_ascii(), held.len());
             out.push(Outcome::Notice(format!("LOCKFORCE took lock {name} away from its holders ({count})")));
         }
-        push_reply(out, *asker, Reply::int(held.len() as u64));
+        push_reply(out, *requester, Reply::int(held.len() as u64));
         self.grant(ctx, name, out);
     }
 
@@ -535,12 +404,12 @@ impl Locks {
     /// hold the lock.
     fn requested_hold(
         &self,
-        asker: &Requester,
+        requester: &Requester,
         owner: Option<&Bytes>,
         name: &Name,
         token: Option<u64>,
     ) -> Option<(Key, Hold)> {
-        let Some(token) = token else { return self.find_hold(&owner_of(owner, asker), name) };
+        let Some(token) = token else { return self.find_hold(&owner_of(owner, requester), name) };
         let key = (name.clone(), token);
         let hold = self.holds.get(&key)?;
         let is_holder = owner.is_none_or(|owner| hold.owner == Owner::Named(owner.into()));
@@ -587,18 +456,21 @@ impl Locks {
     /// one log entry. Later entries end the rest.
     pub fn expire(&mut self, ctx: &Ctx, budget: &mut WorkBudget, out: &mut Outcomes) {
         self.continue_deferred(ctx, budget, out);
-        while let Some((deadline, is_wait, key)) = self.index.first_deadline() {
+        while let Some((deadline, due, key)) = self.index.first_deadline() {
             if !is_over(deadline, ctx.time) || !budget.take(2) {
                 break;
             }
             let key = key.clone();
-            if is_wait {
-                let wait = self.remove_wait(&key);
-                self.record_refusal(&key.0, wait.owner);
-                push_reply(out, wait.asker, Reply::Nil);
-            } else {
-                let hold = self.lose_hold(&key, out);
-                self.report_expiry(&key.0, &hold.owner, out);
+            match due {
+                Due::Lease => {
+                    let hold = self.lose_hold(&key, out);
+                    self.report_expiry(&key.0, &hold.owner, out);
+                }
+                Due::Wait => {
+                    let wait = self.remove_wait(&key);
+                    self.record_refusal(&key.0, wait.owner);
+                    push_reply(out, wait.requester, Reply::Nil);
+                }
             }
             self.grant(ctx, &key.0, out);
         }
@@ -757,44 +629,10 @@ impl Locks {
         wait
     }
 
-    /// All tables, in the order in which a snapshot contains them.
-    pub fn tables(&mut self) -> Vec<&mut dyn Rows> {
-        alloc::vec![
-            &mut self.token,
-            &mut self.holds,
-            &mut self.waits,
-            &mut self.disconnecting,
-            &mut self.granting
-        ]
-    }
-
-    /// Loads a row of the table with the ID `table` from a snapshot.
-    ///
-    /// # Errors
-    /// If the row is malformed or the table is unknown.
-    pub fn load(&mut self, table: u64, input: &mut Bytes) -> Result<(), Malformed> {
-        match table {
-            n if n == self.token.id() => load_row(&mut self.token, input)?,
-            n if n == self.holds.id() => {
-                let (key, hold) = take_row(input)?;
-                self.insert_hold(key, hold);
-            }
-            n if n == self.waits.id() => {
-                let (key, wait) = take_row(input)?;
-                self.insert_wait(key, wait);
-            }
-            n if n == self.disconnecting.id() => load_row(&mut self.disconnecting, input)?,
-            n if n == self.granting.id() => load_row(&mut self.granting, input)?,
-            _ => return Err(Malformed("unknown table")),
-        }
-        Ok(())
-    }
-
     /// Moves all data to `deferred`, which frees the memory in small steps. Freeing it at once
     /// would block the engine.
-    pub fn discard(self, deferred: &mut DeferredDrop) {
-        self.holds.discard(deferred, |_| 0);
-        self.waits.discard(deferred, |_| 0);
+    pub fn discard(mut self, deferred: &mut DeferredDrop) {
+        self.discard_tables(deferred);
         self.index.discard(deferred);
     }
 
@@ -816,14 +654,18 @@ impl Locks {
     }
 }
 
-impl Default for Locks {
-    fn default() -> Self {
-        Self::new()
+impl Part for Locks {
+    fn load_row(&mut self, table: TableId, input: &mut Bytes) -> Result<(), Malformed> {
+        match table {
+            TableId::LockHolds => take_row(input).map(|(key, hold)| self.insert_hold(key, hold)),
+            TableId::LockWaits => take_row(input).map(|(key, wait)| self.insert_wait(key, wait)),
+            _ => self.load_unindexed(table, input),
+        }
     }
-}
 
-fn owner_of(named: Option<&Bytes>, asker: &Requester) -> Owner {
-    named.map_or_else(|| Owner::of_conn(asker.conn), |name| Owner::Named(name.into()))
+    fn has_counters(&self) -> bool {
+        self.token.contains(&0)
+    }
 }
 
 /// Returns true if an owner that holds a lock in mode `held` already has all rights of mode

@@ -14,7 +14,7 @@ const SHORT_MAX: usize = 14;
 
 /// The name of a lock or an owner.
 #[derive(Clone)]
-pub struct Name(Repr);
+pub(super) struct Name(Repr);
 
 const _: () = assert!(size_of::<Name>() == 16, "a name takes little memory");
 

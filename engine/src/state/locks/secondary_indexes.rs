@@ -7,12 +7,18 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use quorate_protocol::id::{ClientId, ConnId};
 
-use super::{Hold, NO_DEADLINE, Name, Owner, Terms, Wait};
+use super::name::Name;
+use super::rows::{Hold, Key, NO_DEADLINE, Owner, Terms, Wait};
 use crate::deferred_drop::DeferredDrop;
+use crate::state::ordered_table::discard;
 
-/// The key of a row in `Locks::holds` or `Locks::waits`: (lock name, fencing token) for a held
-/// lock, and (lock name, queue position) for a waiting request.
-pub(super) type Key = (Name, u64);
+/// What ends at a deadline. At equal times, a lease ends first, so that a waiting request can still
+/// get the lock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Due {
+    Lease,
+    Wait,
+}
 
 /// The keys of held locks or waiting requests, sorted by their owner, connection or client session.
 /// One set for all owners needs much less memory than a set for each owner, because most owners
@@ -84,12 +90,9 @@ pub(super) struct Index {
 }
 
 impl Index {
-    /// The lease or waiting request that ends first. Returns its deadline, true if it is a waiting
-    /// request, and its key. At equal times, the lease ends first, so that the waiting request can
-    /// still get the lock.
-    pub(super) fn first_deadline(&self) -> Option<(u64, bool, &Key)> {
-        let lease = self.lease_deadlines.first().map(|(deadline, key)| (*deadline, false, key));
-        let wait = self.wait_deadlines.first().map(|(deadline, key)| (*deadline, true, key));
+    pub(super) fn first_deadline(&self) -> Option<(u64, Due, &Key)> {
+        let lease = self.lease_deadlines.first().map(|(deadline, key)| (*deadline, Due::Lease, key));
+        let wait = self.wait_deadlines.first().map(|(deadline, key)| (*deadline, Due::Wait, key));
         lease.into_iter().chain(wait).min()
     }
 
@@ -147,8 +150,8 @@ impl Index {
     pub(super) fn add_wait(&mut self, key: &Key, wait: &Wait) {
         self.wait_deadlines.insert((wait.deadline, key.clone()));
         self.waits_by_owner.insert(&wait.owner, key);
-        self.waits_by_conn.insert(&wait.asker.conn, key);
-        if let Some(seq) = wait.asker.client {
+        self.waits_by_conn.insert(&wait.requester.conn, key);
+        if let Some(seq) = wait.requester.client {
             self.waits_by_client.insert(&seq.client, key);
         }
     }
@@ -156,8 +159,8 @@ impl Index {
     pub(super) fn remove_wait(&mut self, key: &Key, wait: &Wait) {
         self.wait_deadlines.remove(&(wait.deadline, key.clone()));
         self.waits_by_owner.remove(&wait.owner, key);
-        self.waits_by_conn.remove(&wait.asker.conn, key);
-        if let Some(seq) = wait.asker.client {
+        self.waits_by_conn.remove(&wait.requester.conn, key);
+        if let Some(seq) = wait.requester.client {
             self.waits_by_client.remove(&seq.client, key);
         }
     }
@@ -165,14 +168,14 @@ impl Index {
     /// Moves all entries to `deferred`, which frees the memory in small steps. Freeing it at once
     /// would block the engine.
     pub(super) fn discard(self, deferred: &mut DeferredDrop) {
-        deferred.push(self.lease_deadlines.into_iter().map(|_| 0));
-        deferred.push(self.wait_deadlines.into_iter().map(|_| 0));
-        deferred.push(self.counts.into_iter().map(|_| 0));
-        deferred.push(self.terms.into_iter().map(|_| 0));
-        deferred.push(self.holds_by_owner.0.into_iter().map(|_| 0));
-        deferred.push(self.waits_by_owner.0.into_iter().map(|_| 0));
-        deferred.push(self.waits_by_conn.0.into_iter().map(|_| 0));
-        deferred.push(self.waits_by_client.0.into_iter().map(|_| 0));
+        discard(self.lease_deadlines, deferred);
+        discard(self.wait_deadlines, deferred);
+        discard(self.counts, deferred);
+        discard(self.terms, deferred);
+        discard(self.holds_by_owner.0, deferred);
+        discard(self.waits_by_owner.0, deferred);
+        discard(self.waits_by_conn.0, deferred);
+        discard(self.waits_by_client.0, deferred);
     }
 
     /// Records that the numbers of holders and waiting requests of a lock have changed.

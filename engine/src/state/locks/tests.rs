@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{ClientId, ClientSeq, NodeId, SessionId};
-use quorate_protocol::limits::LOCKINFO_MAX;
+use quorate_protocol::limits::{DURATION_MAX, LOCKINFO_MAX};
 use quorate_protocol::op::{Lock, LockMode, Op};
 
 use super::*;
@@ -18,22 +18,22 @@ impl StateMachine for Locks {
         Locks::expire(self, ctx, &mut crate::state::work_budget::WorkBudget::endless(), out);
     }
 
-    fn apply(&mut self, ctx: &Ctx, asker: &Requester, op: Op, out: &mut Outcomes) {
+    fn apply(&mut self, ctx: &Ctx, requester: &Requester, op: Op, out: &mut Outcomes) {
         match op {
-            Op::Lock(op) => self.lock(ctx, asker, op, out),
-            Op::Unlock(op) => self.unlock(ctx, asker, op, out),
-            Op::Renew(op) => self.renew(ctx, asker, op, out),
-            Op::Downgrade(op) => self.downgrade(ctx, asker, op, out),
-            Op::KeepAlive(op) => push_reply(out, *asker, self.keep_alive(ctx, &op)),
-            Op::ForceUnlock(name) => self.force_unlock(ctx, asker, &name, out),
-            Op::ListLocks(op) => push_reply(out, *asker, self.list(ctx.time, &op)),
-            Op::LockWaits => push_reply(out, *asker, self.list_waits()),
-            Op::LockInfo(name) => push_reply(out, *asker, self.info(ctx.time, &name)),
+            Op::Lock(op) => self.lock(ctx, requester, op, out),
+            Op::Unlock(op) => self.unlock(ctx, requester, op, out),
+            Op::Renew(op) => self.renew(ctx, requester, op, out),
+            Op::Downgrade(op) => self.downgrade(ctx, requester, op, out),
+            Op::KeepAlive(op) => push_reply(out, *requester, self.keep_alive(ctx, &op)),
+            Op::ForceUnlock(name) => self.force_unlock(ctx, requester, &name, out),
+            Op::ListLocks(op) => push_reply(out, *requester, self.list(ctx.time, &op)),
+            Op::LockWaits => push_reply(out, *requester, self.list_waits()),
+            Op::LockInfo(name) => push_reply(out, *requester, self.info(ctx.time, &name)),
             other => panic!("{other:?} is not a lock command"),
         }
     }
 
-    fn check(&self) {
+    fn check(&mut self) {
         assert_eq!(self.index, self.rebuilt(), "the index matches the rows");
         for (name, _) in self.holds.iter().map(|(key, _)| key).chain(self.waits.iter().map(|(key, _)| key)) {
             for (_, hold) in self.holds_of(name) {
@@ -87,13 +87,13 @@ impl Locks {
     fn assert_deadlocks(&mut self, owner: &str, name: &str, mode: LockMode) {
         let owner = named(owner);
         let name = Name::from(name.as_bytes());
-        let place =
-            if self.find_hold(&owner, &name).is_some() { FIRST_ORDINARY_PLACE - 1 } else { u64::MAX - 1 };
-        let asker = Requester { conn: conn(99), request: 1, client: None };
-        let wait = Wait { owner: owner.clone(), asker, mode, ttl: 1, deadline: u64::MAX, notify: false };
-        self.insert_wait((name.clone(), place), wait);
+        let position =
+            if self.find_hold(&owner, &name).is_some() { FIRST_ORDINARY_POSITION - 1 } else { u64::MAX - 1 };
+        let requester = Requester { conn: conn(99), request: 1, client: None };
+        let wait = Wait { owner: owner.clone(), requester, mode, ttl: 1, deadline: u64::MAX, notify: false };
+        self.insert_wait((name.clone(), position), wait);
         assert!(self.deadlocked().contains(&owner), "{owner} would be deadlocked");
-        self.remove_wait(&(name, place));
+        self.remove_wait(&(name, position));
     }
 }
 
@@ -102,7 +102,7 @@ fn named(owner: &str) -> Owner {
 }
 
 fn locks() -> Script<Locks> {
-    Script::new(Locks::new())
+    Script::new(Locks::default())
 }
 
 #[test]
@@ -258,7 +258,7 @@ impl ManyOwners {
             time: 0,
             level: FeatureLevel::NEWEST,
         };
-        let asker = Requester { conn: conn(1), request: self.requests, client: None };
+        let requester = Requester { conn: conn(1), request: self.requests, client: None };
         let op = Lock {
             name: Bytes::from(name.to_string()),
             mode: LockMode::Exclusive,
@@ -268,7 +268,7 @@ impl ManyOwners {
             notify: false,
         };
         let mut out = Outcomes::new();
-        self.locks.lock(&ctx, &asker, op, &mut out);
+        self.locks.lock(&ctx, &requester, op, &mut out);
         out
     }
 }
@@ -354,7 +354,7 @@ fn a_request_of_a_client_session_outlives_its_connection_but_not_the_session() {
     let mut l = locks();
     assert_eq!(l.send(1, "LOCK a OWNER x"), "1");
     let client = Some(ClientSeq { client: ClientId(7), seq: 1, lowest: 1 });
-    let asker = Requester { conn: conn(2), request: 1, client };
+    let requester = Requester { conn: conn(2), request: 1, client };
     l.event(|locks, ctx, out| {
         let op = Lock {
             name: "a".into(),
@@ -364,7 +364,7 @@ fn a_request_of_a_client_session_outlives_its_connection_but_not_the_session() {
             wait: 90_000,
             notify: false,
         };
-        locks.lock(ctx, &asker, op, out);
+        locks.lock(ctx, &requester, op, out);
     });
     assert_eq!(l.take_output(), ["2: waits"]);
     assert_eq!(l.send(3, "LOCK a OWNER z WAIT 90000"), "");
@@ -460,15 +460,15 @@ fn a_wait_for_a_slot_is_a_deadlock_only_if_every_holder_waits() {
 
 #[test]
 fn a_full_shared_lock_can_be_part_of_a_deadlock() {
-    let mut locks = Locks::new();
+    let mut locks = Locks::default();
     let mut out = Outcomes::new();
     let mut lock = |n: usize, name: &'static str, mode, wait| {
         let at = quorate_protocol::id::LogPos { index: n as u64, offset: 0 };
-        let asker = Requester { conn: conn(1), request: 1, client: None };
+        let requester = Requester { conn: conn(1), request: 1, client: None };
         let owner = Some(Bytes::from(alloc::format!("o{n}")));
         let op = Lock { name: name.into(), mode, owner, ttl: 100_000, wait, notify: false };
         out.clear();
-        locks.lock(&Ctx { at, time: 0, level: FeatureLevel::NEWEST }, &asker, op, &mut out);
+        locks.lock(&Ctx { at, time: 0, level: FeatureLevel::NEWEST }, &requester, op, &mut out);
         out.iter().find_map(|outcome| match outcome {
             Outcome::Reply { reply, .. } => reply.failure().map(|failure| failure.code),
             _ => None,
@@ -539,7 +539,7 @@ fn locks_are_listed_by_pattern() {
 
 #[test]
 fn lockinfo_lists_a_thousand_holders_and_counts_all() {
-    let mut locks = Locks::new();
+    let mut locks = Locks::default();
     let mut out = Outcomes::new();
     for n in 1..=1500u32 {
         let ctx = Ctx {
@@ -547,11 +547,11 @@ fn lockinfo_lists_a_thousand_holders_and_counts_all() {
             time: 0,
             level: FeatureLevel::NEWEST,
         };
-        let asker = Requester { conn: conn(1), request: u64::from(n), client: None };
+        let requester = Requester { conn: conn(1), request: u64::from(n), client: None };
         let owner = Some(Bytes::from(alloc::format!("o{n}")));
         let op =
             Lock { name: "read".into(), mode: LockMode::Shared, owner, ttl: 1000, wait: 0, notify: false };
-        locks.lock(&ctx, &asker, op, &mut out);
+        locks.lock(&ctx, &requester, op, &mut out);
     }
     let Reply::Map(fields) = locks.info(0, &"read".into()) else { panic!("a map") };
     let of =
@@ -563,7 +563,7 @@ fn lockinfo_lists_a_thousand_holders_and_counts_all() {
 #[test]
 fn a_restore_skips_tokens_until_none_are_left() {
     let with = |token| {
-        let mut locks = Locks::new();
+        let mut locks = Locks::default();
         locks.token.insert(0, token);
         locks.restored(1).map(|locks| locks.last_token())
     };

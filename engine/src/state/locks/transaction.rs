@@ -10,21 +10,12 @@ use bytes::Bytes;
 use quorate_protocol::limits::LOCKS_MAX;
 use quorate_protocol::op::{Lock, Op, Renew, Unlock};
 
-use super::{Locks, Name, owner_of, satisfies};
+use super::name::Name;
+use super::plan::LockPlan;
+use super::rows::owner_of;
+use super::{Locks, satisfies};
 use crate::shard_time::is_over;
 use crate::state::outcome::{Ctx, Outcomes, Requester};
-
-/// The changes to locks by those commands of a transaction that are already checked. EXEC checks
-/// all commands before it applies the first one.
-#[derive(Debug, Default)]
-pub struct LockPlan {
-    /// The locks that a command acquires, renews or releases. A transaction may contain only one
-    /// such command for each lock: a second one could only be checked after the first one was
-    /// applied.
-    changed: BTreeSet<Bytes>,
-    /// The number of free locks that the transaction would acquire. They count towards `LOCKS_MAX`.
-    new: usize,
-}
 
 impl Locks {
     /// Checks that a lock command of a transaction can be applied. `plan` contains the changes by
@@ -33,10 +24,10 @@ impl Locks {
     /// # Errors
     /// If the command cannot be applied. The error text says why, and the whole transaction is
     /// aborted.
-    pub fn check_exec(
+    pub(crate) fn check_exec(
         &self,
         ctx: &Ctx,
-        asker: &Requester,
+        requester: &Requester,
         op: &Op,
         plan: &mut LockPlan,
     ) -> Result<(), String> {
@@ -52,15 +43,21 @@ impl Locks {
             );
         }
         match op {
-            Op::Lock(lock) => self.check_lock(ctx, asker, lock, plan),
-            Op::Unlock(op) => self.check_hold(ctx, asker, op.owner.as_ref(), name, op.token),
-            Op::Renew(op) => self.check_hold(ctx, asker, op.owner.as_ref(), name, op.token),
+            Op::Lock(lock) => self.check_lock(ctx, requester, lock, plan),
+            Op::Unlock(op) => self.check_hold(ctx, requester, op.owner.as_ref(), name, op.token),
+            Op::Renew(op) => self.check_hold(ctx, requester, op.owner.as_ref(), name, op.token),
             _ => Ok(()),
         }
     }
 
-    fn check_lock(&self, ctx: &Ctx, asker: &Requester, op: &Lock, plan: &mut LockPlan) -> Result<(), String> {
-        let (owner, name) = (owner_of(op.owner.as_ref(), asker), Name::from(&op.name));
+    fn check_lock(
+        &self,
+        ctx: &Ctx,
+        requester: &Requester,
+        op: &Lock,
+        plan: &mut LockPlan,
+    ) -> Result<(), String> {
+        let (owner, name) = (owner_of(op.owner.as_ref(), requester), Name::from(&op.name));
         let held = self.find_hold(&owner, &name).filter(|(_, hold)| !is_over(hold.deadline, ctx.time));
         if held.as_ref().is_some_and(|(_, hold)| satisfies(hold.terms.mode, op.mode)) {
             return Ok(());
@@ -81,12 +78,12 @@ impl Locks {
     fn check_hold(
         &self,
         ctx: &Ctx,
-        asker: &Requester,
+        requester: &Requester,
         owner: Option<&Bytes>,
         name: &Bytes,
         token: Option<u64>,
     ) -> Result<(), String> {
-        let held = self.requested_hold(asker, owner, &name.into(), token);
+        let held = self.requested_hold(requester, owner, &name.into(), token);
         if held.is_some_and(|(_, hold)| !is_over(hold.deadline, ctx.time)) {
             return Ok(());
         }

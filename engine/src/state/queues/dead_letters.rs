@@ -13,13 +13,12 @@ use alloc::boxed::Box;
 use quorate_protocol::limits::MAX_DELIVER;
 
 use super::Queues;
-use super::publish::Recipients;
-use super::tables::{DeliveryKey, GroupNumber, Message, MessageOptions, Origin, State, TopicNumber};
+use super::messages::Recipients;
+use super::rows::{DeliveryKey, GroupNumber, Message, MessageOptions, MessageState, Origin, TopicNumber};
 use crate::state::outcome::Ctx;
 use crate::state::work_budget::WorkBudget;
 
-/// The cost of moving a message to another topic, in units of `WorkBudget`, which limits the work
-/// of one log entry.
+/// The cost of moving a message to another topic, in units of `WorkBudget`.
 pub(super) const MOVE_COST: usize = 4;
 
 impl Queues {
@@ -29,23 +28,25 @@ impl Queues {
     pub(super) fn dead_letter(&mut self, ctx: &Ctx, key: DeliveryKey, failures: u32) {
         let (group, id) = key;
         let message = self.messages.get(id).expect("the caller has seen it");
-        assert!(self.deliveries.contains(&key), "a failed message has a row");
+        assert!(self.deliveries.contains(key), "a failed message has a row");
         self.remove_delivery(key);
-        let row = self.groups.get(&group).expect("every indexed group has a row");
+        let row = self.groups.get(group);
         let (topic, group_name) = (row.topic, row.name.clone());
-        let name = self.index.topics[&topic].name.clone();
-        let target = self.dead_letter_topic(topic);
+        let name = self.topics.name(topic).clone();
+        let target = self.topics.dead_letter_topic(topic);
         let order = message.order();
         let origin =
             Origin { topic: name, group: group_name, failures, priority: order.priority, key: order.key };
         let options = MessageOptions { origin: Some(origin), ..MessageOptions::default() };
         let target = self.open_topic(&target);
-        self.ensure_group(ctx, target);
-        let new_id = self.next_moved_id(ctx);
+        if self.groups.of_topic(target).is_empty() {
+            self.add_default_group(ctx, target);
+        }
+        let new_id = self.counters.next_moved_id(ctx);
         let moved = Message { topic: target, options: Some(Box::new(options)), body: message.body };
-        self.add_message(ctx, new_id, moved, (&State::Ready, Recipients::All));
+        self.add_message(ctx, new_id, moved, (&MessageState::Ready, Recipients::All));
         self.delete_if_settled(ctx, topic, id);
-        self.pending.push(group);
+        self.dispatch.wake(group);
     }
 
     /// Makes dead letters of the waiting messages of a group that have failed too often, because
@@ -53,7 +54,7 @@ impl Queues {
     pub(super) fn move_failed_messages(&mut self, ctx: &Ctx, group: GroupNumber, budget: &mut WorkBudget) {
         while let Some((failures, id)) = self.next_failed_message(group) {
             if !budget.take(MOVE_COST) {
-                return self.interrupt(group);
+                return self.groups.interrupt(group);
             }
             self.dead_letter(ctx, (group, id), failures);
         }
@@ -61,12 +62,12 @@ impl Queues {
 
     /// Returns true if `move_failed_messages` has work in a group of the topic.
     pub(super) fn has_failed_messages(&self, topic: TopicNumber) -> bool {
-        self.index.topics[&topic].groups.iter().any(|group| self.next_failed_message(*group).is_some())
+        self.groups.of_topic(topic).iter().any(|group| self.next_failed_message(*group).is_some())
     }
 
     /// The failures and the ID of a waiting message that has reached MAXDELIVER.
     fn next_failed_message(&self, group: GroupNumber) -> Option<(u32, u64)> {
         let max = self.settings(group).max_deliver.unwrap_or(MAX_DELIVER);
-        self.index.groups[&group].retried.range((max, 0)..).next().copied()
+        self.deliveries.of(group).first_failed(max)
     }
 }

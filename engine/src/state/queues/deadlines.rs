@@ -1,12 +1,26 @@
 //! The work that begins each log entry: deadlines that have passed, and work that earlier entries
 //! have left.
 
+use bytes::Bytes;
+
 use super::Queues;
-use super::secondary_indexes::Index;
-use super::tables::Due;
-use crate::state::outcome::{Ctx, Outcomes, push_reply};
+use super::rows::{DeliveryKey, TopicNumber};
+use crate::shard_time::{is_over, over_at};
+use crate::state::outcome::{Ctx, Outcomes};
 use crate::state::work_budget::WorkBudget;
-use quorate_protocol::reply::Reply;
+
+/// An item with a deadline. Items with equal deadlines are processed in the order of these
+/// variants. So a waiting FETCH can still get a message that becomes ready at the moment when the
+/// wait ends.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Due<'a> {
+    LeaseOrDelay(DeliveryKey),
+    Ttl(u64),
+    Waiter(u64),
+    /// See `Topic::stays_until`.
+    Topic(TopicNumber),
+    PublisherId(&'a (TopicNumber, Bytes)),
+}
 
 impl Queues {
     /// The earliest shard time at which a lease, a delay, the wait of a FETCH or a publisher ID
@@ -15,21 +29,34 @@ impl Queues {
     /// time was 0, in milliseconds since 1970.
     #[must_use]
     pub fn next_deadline(&self, clock: i64) -> Option<u64> {
-        let Index { deleted, interrupted, .. } = &self.index;
-        let is_idle =
-            self.disconnecting.is_empty() && self.answered_redrives.is_empty() && self.sweeps.is_empty();
-        if !is_idle || !self.topic_commands.is_empty() || !deleted.is_empty() || !interrupted.is_empty() {
+        let has_deferred_work = self.disconnects.first().is_some()
+            || self.groups.has_deferred_work()
+            || !(self.topic_commands.is_empty()
+                && self.answered_redrives.is_empty()
+                && self.sweeps.is_empty());
+        if has_deferred_work {
             return Some(0);
         }
-        let due = self.index.due.first().map(|(time, _)| *time);
-        let scheduled = self.index.scheduled.first().map(|(time, _)| shard_time(*time, clock));
-        due.into_iter().chain(scheduled).min().map(crate::shard_time::over_at)
+        let due = self.first_due().map(|(time, _)| time);
+        let scheduled = self.deliveries.first_scheduled().map(|(time, _)| shard_time(time, clock));
+        due.into_iter().chain(scheduled).min().map(over_at)
+    }
+
+    fn first_due(&self) -> Option<(u64, Due<'_>)> {
+        let firsts = [
+            self.deliveries.first_deadline().map(|(time, key)| (time, Due::LeaseOrDelay(key))),
+            self.ttls.first_deadline().map(|(time, id)| (time, Due::Ttl(id))),
+            self.waiters.first_deadline().map(|(time, position)| (time, Due::Waiter(position))),
+            self.topics.first_deadline().map(|(time, topic)| (time, Due::Topic(topic))),
+            self.publisher_ids.first_deadline().map(|(time, key)| (*time, Due::PublisherId(key))),
+        ];
+        firsts.into_iter().flatten().min()
     }
 
     /// Returns true if messages wait for a wall-clock time (PUB AT).
     #[must_use]
     pub fn has_scheduled(&self) -> bool {
-        !self.index.scheduled.is_empty()
+        self.deliveries.first_scheduled().is_some()
     }
 
     /// Ends leases, delays, waiting FETCHes and publisher IDs whose deadline has passed, and
@@ -46,32 +73,30 @@ impl Queues {
         self.continue_answered_redrives(ctx, &mut rest);
         self.deliver(ctx, out);
         budget.join(rest);
-        while let Some(&(time, key)) = self.index.scheduled.first() {
-            if !crate::shard_time::is_over(shard_time(time, clock), ctx.time) || !budget.take(2) {
+        while let Some((time, key)) = self.deliveries.first_scheduled() {
+            if !is_over(shard_time(time, clock), ctx.time) || !budget.take(2) {
                 break;
             }
             self.end_delay(ctx, key);
         }
-        while let Some((time, due)) = self.index.due.first() {
-            if !crate::shard_time::is_over(*time, ctx.time) || !budget.take(2) {
+        while let Some((time, due)) = self.first_due() {
+            if !is_over(time, ctx.time) || !budget.take(2) {
                 break;
             }
-            match due.clone() {
-                Due::Delivery(key) => self.end_lease_or_delay(ctx, key, out),
-                Due::Message(id) => self.expire_message(ctx, id),
-                Due::Waiter(place) => {
-                    let waiter = self.remove_waiter(place);
-                    push_reply(out, waiter.asker, Reply::Nil);
-                    self.pending.push(waiter.group);
-                }
-                Due::Topic(number) => {
-                    self.keep_topic_until(number, 0);
-                    self.remove_topic_if_idle(number);
+            match due {
+                Due::LeaseOrDelay(key) => self.end_lease_or_delay(ctx, key, out),
+                Due::Ttl(id) => self.expire_message(ctx, id),
+                Due::Waiter(position) => self.end_wait(position, out),
+                Due::Topic(topic) => {
+                    self.topics.change(topic, |topic| topic.stays_until = 0);
+                    self.remove_topic_if_idle(topic);
                 }
                 Due::PublisherId(key) => {
-                    let row = self.publisher_ids.remove(&key).expect("every index entry has a row");
-                    self.index.remove_publisher_id(&key, &row);
-                    self.remove_topic_if_idle(key.0);
+                    let (topic, id) = key.clone();
+                    self.publisher_ids
+                        .remove(self.topics.get(topic), id)
+                        .expect("every index entry has a row");
+                    self.remove_topic_if_idle(topic);
                 }
             }
             // A message may become ready at the same time as the wait of a FETCH ends. Then the

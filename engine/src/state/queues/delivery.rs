@@ -1,31 +1,24 @@
-//! Delivers messages: FETCH and SUB, and the choice of the consumer.
+//! Delivers ready messages, and chooses their consumers.
 //!
 //! The consumer with the fewest unacknowledged messages is served first; among equals, the one that
 //! has waited longest. A waiting FETCH is treated as a consumer without unacknowledged messages,
 //! which has waited since its log entry.
 
-use alloc::format;
-use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 use quorate_protocol::id::ConnId;
-use quorate_protocol::limits::{CONSUMERS_MAX, FETCH_BYTES_MAX, MESSAGE_LEASE, PRIORITY};
-use quorate_protocol::op::{Fetch, Group, Op, Sub};
+use quorate_protocol::limits::{FETCH_BYTES_MAX, MESSAGE_LEASE};
 use quorate_protocol::peer::{Delivery as Pushed, Push};
-use quorate_protocol::reply::{Code, Reply};
+use quorate_protocol::reply::Reply;
 
 use super::Queues;
-use super::tables::{
-    Delivery, DeliveryKey, GroupNumber, Lease, Order, Receiver, State, Subscription, Turn, Waiter,
+use super::rows::{
+    Delivery, DeliveryKey, GroupNumber, MessageLease, MessageState, Order, Receiver, ServedAt, Waiter,
 };
 use crate::deliberate_bugs::Bug;
-use crate::state::outcome::{Audience, Ctx, Outcome, Outcomes, Requester, push_reply};
+use crate::state::outcome::{Audience, Ctx, Outcome, Outcomes, push_reply};
 use crate::state::work_budget::WorkBudget;
-
-/// A log entry skips at most this many messages that cannot be delivered, because they have failed
-/// too often or their TTL is over.
-const SKIPPED_MAX: usize = 1000;
 
 /// A command delivers about this many messages to waiting consumers. The next log entry continues.
 /// After a change of the leader, a hundred subscriptions can resume at once, and each may get
@@ -36,137 +29,54 @@ const SERVED_MAX: u32 = 1024;
 /// command adds a message.
 const SERVED_WHILE_INTERRUPTED_MAX: u32 = 2;
 
-/// The consumer that gets the next message: a waiting FETCH, by its log position, or a
-/// subscription, by its connection.
 enum Consumer {
-    Fetch(u64),
+    /// A waiting FETCH, by its log position.
+    Waiter(u64),
     Subscription(ConnId),
 }
 
-/// A message that is about to be delivered.
-struct Next {
-    id: u64,
-    body_bytes: u32,
-    /// True if the group has never received the message, and the message is in the main lane, that
-    /// is, it has neither a key nor a priority (`turns.rs`).
-    is_new: bool,
-}
-
-/// The parameters of a delivery to a consumer, which has sent FETCH or SUB.
-struct Request {
+/// To whom a message is leased, and for how many milliseconds.
+#[derive(Clone, Copy)]
+struct LeaseTerms {
     conn: ConnId,
-    lease: u64,
+    length: u64,
     receiver: Receiver,
 }
 
 impl Queues {
-    /// Applies FETCH: returns ready messages, or waits for them.
-    pub fn fetch(&mut self, ctx: &Ctx, asker: &Requester, op: Fetch, out: &mut Outcomes) {
-        let group = match self.find_group(&op.topic, op.group.as_ref()) {
-            Ok(group) => group,
-            Err(unknown) => return push_reply(out, *asker, unknown),
-        };
-        let receiver = if op.detached { Receiver::Detached } else { Receiver::Fetch };
-        if let Some(group) = group
-            && let Some(messages) =
-                self.fetch_ready(ctx, group, asker, (op.count, op.lease, receiver), FETCH_BYTES_MAX)
-        {
-            push_reply(out, *asker, messages);
-            return self.deliver(ctx, out);
-        }
-        if op.block == 0 {
-            push_reply(out, *asker, Reply::Nil);
-            return self.deliver(ctx, out);
-        }
-        let group = match self.open_for_consumer(ctx, &op.topic, group) {
-            Ok(group) => group,
-            Err(full) => return push_reply(out, *asker, Reply::error(Code::Err, full)),
-        };
-        let deadline = ctx.time.saturating_add(op.block);
-        let waiter = Waiter { group, asker: *asker, count: op.count, lease: op.lease, receiver, deadline };
-        let place = ctx.at.serial();
-        self.index.add_waiter(place, &waiter);
-        self.waiters.insert(place, waiter);
-        out.push(Outcome::Waits { to: *asker });
-        self.deliver(ctx, out);
-    }
-
-    /// Returns the group for a new consumer. Creates the topic if it does not exist.
-    ///
-    /// If a limit is reached, returns an error text. The caller sends it with the error code ERR,
-    /// not BUSY, because BUSY tells the client that its command was not written to the log. This
-    /// command was.
-    fn open_for_consumer(
-        &mut self,
-        ctx: &Ctx,
-        topic: &Bytes,
-        group: Option<GroupNumber>,
-    ) -> Result<GroupNumber, String> {
-        self.check_topic_limit(ctx, topic)?;
-        if group.is_some_and(|group| self.index.groups[&group].consumers() >= CONSUMERS_MAX) {
-            return Err(format!(
-                "the group has {CONSUMERS_MAX} consumers, which is the limit; end some of them"
-            ));
-        }
-        Ok(group.unwrap_or_else(|| {
-            let topic = self.open_topic(topic);
-            self.index.topics[&topic].groups[0]
-        }))
-    }
-
-    /// The number of messages that a FETCH may deliver now, or the number of further groups that
-    /// get the message of a PUB. With it, the leader limits the total work of the commands in
-    /// flight.
-    #[must_use]
-    pub fn changed_by(&self, op: &Op) -> usize {
-        let index = |topic| self.topic_number(topic).map(|number| &self.index.topics[&number]);
-        match op {
-            Op::Fetch(op) => index(&op.topic).map_or(0, |topic| topic.messages.min(op.count as usize)),
-            Op::Pub(op) => index(&op.topic).map_or(0, |topic| topic.groups.len().saturating_sub(1)),
-            _ => 0,
-        }
-    }
-
     /// Leases ready messages to a connection. Returns the reply `[[id, attempt, body], …]`, or
     /// `None` if there are no messages. The array is empty if this replica does not use the reply.
     ///
     /// `max_bytes` limits the total length of the bodies. If it is at least `FETCH_BYTES_MAX`, then
     /// the first message may be longer. Otherwise a very long message could never be delivered.
-    pub(super) fn fetch_ready(
-        &mut self,
-        ctx: &Ctx,
-        group: GroupNumber,
-        asker: &Requester,
-        (count, lease, receiver): (u32, Option<u64>, Receiver),
-        max_bytes: usize,
-    ) -> Option<Reply> {
-        let lease = lease.unwrap_or_else(|| self.default_lease(group));
-        let request = Request { conn: asker.conn, lease, receiver };
+    pub(super) fn fetch_ready(&mut self, ctx: &Ctx, fetch: &Waiter, max_bytes: usize) -> Option<Reply> {
+        let &Waiter { group, ref requester, count, lease, receiver, .. } = fetch;
+        let terms = LeaseTerms { conn: requester.conn, length: self.lease_length(group, lease), receiver };
         // Each replica stores the replies of client sessions, and limits the reply to a
         // transaction.
-        let is_stored = asker.client.is_some();
-        let needs_reply = is_stored || self.in_transaction || self.audience.includes(asker);
+        let is_stored = requester.client.is_some();
+        let needs_reply = is_stored || self.in_transaction || self.audience.includes(requester);
         let mut messages = Vec::new();
         let (mut leased, mut bytes) = (0, 0);
         while leased < count {
-            let Some(next) = self.next_message(ctx, group) else { break };
-            bytes += next.body_bytes as usize;
+            let Some((id, size)) = self.next_message(ctx, group) else { break };
+            bytes += size as usize;
             let may_exceed = leased == 0 && max_bytes >= FETCH_BYTES_MAX;
             if bytes > max_bytes && !may_exceed {
                 break;
             }
-            let attempt = self.lease_message(ctx, group, &next, &request);
+            let attempt = self.lease_message(ctx, (group, id), size, terms);
             leased += 1;
             if needs_reply {
-                let body = self.body(next.id);
+                let body = self.body(id);
                 // A stored reply gets a copy of the body. Without the copy, it would keep the
                 // memory of a whole log entry in use.
                 let body = if is_stored { Bytes::copy_from_slice(&body) } else { body };
-                let values = [Reply::int(next.id), Reply::int(u64::from(attempt)), Reply::Bulk(body)];
+                let values = [Reply::int(id), Reply::int(u64::from(attempt)), Reply::Bulk(body)];
                 messages.push(Reply::Array(values.into()));
             }
         }
-        self.save_cursor(group);
+        self.groups.save_cursor(group);
         (leased > 0).then_some(Reply::Array(messages))
     }
 
@@ -174,276 +84,144 @@ impl Queues {
         self.messages.get(id).expect("a leased message is stored").body
     }
 
-    /// Returns the next message that a consumer of the group gets. Messages that have failed too
-    /// often become dead letters here, if `move_failed_messages` has not come to them yet.
-    ///
-    /// To limit the work, a log entry skips at most `SKIPPED_MAX` messages. Then this function
-    /// returns `None`, and the next log entry continues.
-    fn next_message(&mut self, ctx: &Ctx, group: GroupNumber) -> Option<Next> {
+    fn lease_length(&self, group: GroupNumber, requested: Option<u64>) -> u64 {
+        requested.or_else(|| self.settings(group).lease).unwrap_or(MESSAGE_LEASE)
+    }
+
+    /// Returns the ID and the size of the next message that a consumer of the group gets. Messages
+    /// that have failed too often become dead letters here, if `move_failed_messages` has not come
+    /// to them yet. If the log entry has skipped too many, then the next entry continues.
+    fn next_message(&mut self, ctx: &Ctx, group: GroupNumber) -> Option<(u64, u32)> {
         loop {
-            let new = self.index.next_new(group);
-            let id = self.index.groups[&group].turns.next(new)?;
-            let is_new = new == Some(id);
-            let delivery = if is_new { None } else { self.deliveries.get(&(group, id)) };
+            let new = self.groups.next_new(group, &self.backlogs);
+            let id = self.deliveries.of(group).next(new)?;
+            let delivery = if new == Some(id) { None } else { self.deliveries.get((group, id)) };
             let failures = delivery.map_or(0, |delivery| delivery.failures);
             let has_failed = failures > 0 && self.has_failed((group, id), failures);
-            let is_expired = self.is_expired(ctx, id);
-            if !has_failed && !is_expired {
-                let body_bytes = self.messages.body_bytes(id).expect("a ready message is stored");
-                return Some(Next { id, body_bytes, is_new });
+            if !has_failed && !self.ttls.is_over(id, ctx.time) {
+                return Some((id, self.messages.body_bytes(id).expect("a ready message is stored")));
             }
-            let progress = self.entry_progress(ctx);
-            if progress.skipped == SKIPPED_MAX {
-                self.interrupt(group);
+            if !self.dispatch.try_skip(ctx) {
+                self.groups.interrupt(group);
                 return None;
             }
-            progress.skipped += 1;
             if has_failed {
                 self.dead_letter(ctx, (group, id), failures);
                 continue;
             }
             // The message still exists because a consumer of another group has it, or because
             // `expire` has not come to it yet.
-            self.drop_expired(ctx, (group, id), is_new);
+            if new == Some(id) {
+                self.groups.advance((group, id));
+            }
+            self.drop_expired(ctx, (group, id));
         }
-    }
-
-    /// Lets the next log entry deliver the ready messages of a group.
-    pub(super) fn interrupt(&mut self, group: GroupNumber) {
-        self.groups.change(&group, |row| row.is_interrupted = true);
-        self.index.interrupted.insert(group);
     }
 
     /// Continues deliveries that the previous log entry has interrupted, because it had delivered
     /// or skipped too many messages. Skips them even if no consumer waits: otherwise each FETCH
     /// would return nil after 1,000 skipped messages.
     pub(super) fn resume_deliveries(&mut self, ctx: &Ctx, budget: &mut WorkBudget, out: &mut Outcomes) {
-        for group in core::mem::take(&mut self.index.interrupted) {
-            self.groups.change(&group, |row| row.is_interrupted = false);
-            if self.index.groups[&group].is_deleted {
+        for group in self.groups.take_interrupted() {
+            if self.groups.get(group).is_deleted {
                 // The messages were purged, or their group was deleted. They must not become dead
                 // letters.
                 continue;
             }
             self.move_failed_messages(ctx, group, budget);
             self.next_message(ctx, group);
-            self.save_cursor(group);
-            self.pending.push(group);
+            self.groups.save_cursor(group);
+            self.dispatch.wake(group);
         }
         self.deliver(ctx, out);
     }
 
-    /// Leases a message to a consumer. Returns the number of this delivery.
-    fn lease_message(&mut self, ctx: &Ctx, group: GroupNumber, next: &Next, request: &Request) -> u32 {
-        let Next { id, body_bytes: size, is_new } = *next;
-        let progress = self.entry_progress(ctx);
-        progress.delivered += 1;
-        let number = progress.delivered;
+    /// Leases the message that `next_message` has returned. Returns the number of this delivery.
+    fn lease_message(&mut self, ctx: &Ctx, key: DeliveryKey, size: u32, terms: LeaseTerms) -> u32 {
+        let LeaseTerms { conn, length, receiver } = terms;
+        let mut row = self.deliveries.get(key).cloned().unwrap_or_else(|| {
+            self.groups.advance(key);
+            Delivery::new(size, Order::MAIN, MessageState::Ready)
+        });
+        let (attempt, seq) = (self.groups.next_attempt(key, row.attempt), self.dispatch.next_seq(ctx));
+        let lease = MessageLease { until: ctx.time.saturating_add(length), length, conn, seq, receiver };
+        (row.attempt, row.state) = (attempt, MessageState::Leased(lease));
         let at = if self.bug.is(Bug::TurnsIgnored) { 0 } else { ctx.at.serial() };
-        let turn = Turn { at, number };
-        let (last_attempt, failures, is_retried, order) = if is_new {
-            self.index.advance(group, id);
-            (0, 0, false, Order { priority: PRIORITY, key: None })
-        } else {
-            let row = self.deliveries.get(&(group, id)).expect("a message without a row is new");
-            (row.attempt, row.failures, row.is_retried, row.order.clone())
-        };
-        let attempt = self.next_attempt((group, id), last_attempt);
-        let lease = Lease {
-            until: ctx.time.saturating_add(request.lease),
-            length: request.lease,
-            conn: request.conn,
-            entry: ctx.at.index,
-            number,
-            receiver: request.receiver,
-        };
-        let row = Delivery {
-            attempt,
-            failures,
-            is_retried,
-            size,
-            order: order.clone(),
-            state: State::Leased(lease),
-        };
-        self.insert_delivery((group, id), row);
-        let change = self.index.group(group).turns.deliver(id, &order, is_new, turn);
-        self.store_turn(group, &order, change);
+        self.count_lease(key, &row);
+        self.deliveries.lease(key, row, ServedAt { at, number: seq.number });
         attempt
     }
 
-    /// Returns a number for a delivery that no earlier delivery of the message has had in a group
-    /// of this name. `last` is the number of its last delivery in this group, or 0.
-    fn next_attempt(&mut self, (group, id): DeliveryKey, last: u32) -> u32 {
-        let row = self.groups.get(&group).expect("every indexed group has a row");
-        let used = if id <= row.used_attempts.last_message { row.used_attempts.highest } else { 0 };
-        let attempt = last.max(used).saturating_add(1);
-        if attempt > row.highest_attempt {
-            self.groups.change(&group, |row| row.highest_attempt = attempt);
-        }
-        attempt
-    }
-
-    /// Copies the cursor of a group from the index to the group's row, because only the row is
-    /// replicated. The cursor is the last message that the group received, of those without a key
-    /// or priority.
-    fn save_cursor(&mut self, group: GroupNumber) {
-        let cursor = self.index.groups[&group].cursor;
-        if self.groups.get(&group).is_some_and(|row| row.cursor != cursor) {
-            self.groups.change(&group, |row| row.cursor = cursor);
-        }
-    }
-
-    fn default_lease(&self, group: GroupNumber) -> u64 {
-        self.settings(group).lease.unwrap_or(MESSAGE_LEASE)
-    }
-
-    /// Delivers ready messages of the groups in `pending` to their consumers. During a transaction,
-    /// this function does nothing: the messages are delivered when the transaction ends.
+    /// Delivers the ready messages of the groups that were woken. During a transaction, this
+    /// function does nothing: the messages are delivered when the transaction ends.
     pub(super) fn deliver(&mut self, ctx: &Ctx, out: &mut Outcomes) {
         if self.in_transaction {
             return;
         }
         let mut served = 0;
-        while let Some(group) = self.index.next_resumed().or_else(|| self.pending.pop()) {
-            let Some(topic) = self.index.groups.get(&group).map(|group| group.topic) else { continue };
-            let is_interrupted = self.index.interrupted.contains(&group);
+        while let Some(group) = self.next_woken_group() {
+            let Some(row) = self.groups.find(group) else { continue };
+            let (topic, is_interrupted) = (row.topic, row.is_interrupted);
             let max = if is_interrupted { SERVED_WHILE_INTERRUPTED_MAX } else { SERVED_MAX };
             while let Some(consumer) = self.next_consumer(group) {
                 if served >= max {
-                    self.interrupt(group);
+                    self.groups.interrupt(group);
                     break;
                 }
-                let before = self.entry_progress(ctx).delivered;
+                let before = self.dispatch.delivered(ctx);
                 let is_served = match consumer {
-                    Consumer::Fetch(place) => self.serve_waiter(ctx, group, place, out),
+                    Consumer::Waiter(position) => self.serve_waiter(ctx, position, out),
                     Consumer::Subscription(conn) => self.push(ctx, group, conn, out),
                 };
-                served += self.entry_progress(ctx).delivered - before;
+                served += self.dispatch.delivered(ctx) - before;
                 if !is_served {
                     break;
                 }
             }
-            self.save_cursor(group);
+            self.groups.save_cursor(group);
             self.remove_topic_if_idle(topic);
         }
     }
 
-    fn next_consumer(&self, number: GroupNumber) -> Option<Consumer> {
-        let group = &self.index.groups[&number];
-        if group.ready() == 0 {
-            return None;
-        }
-        match (group.waiters.first(), self.index.next_subscription(number)) {
-            (Some(&place), Some((unacknowledged, last_served, _)))
-                if (0, place) < (unacknowledged, last_served) =>
-            {
-                Some(Consumer::Fetch(place))
-            }
-            (_, Some((.., conn))) => Some(Consumer::Subscription(conn)),
-            (Some(&place), None) => Some(Consumer::Fetch(place)),
-            (None, None) => None,
-        }
+    fn next_woken_group(&mut self) -> Option<GroupNumber> {
+        let has_ready = |group| self.deliveries.ready(group, &self.groups) > 0;
+        self.subscriptions.next_resumed(has_ready).or_else(|| self.dispatch.next_group())
     }
 
-    fn serve_waiter(&mut self, ctx: &Ctx, group: GroupNumber, place: u64, out: &mut Outcomes) -> bool {
-        let Waiter { asker, count, lease, receiver, .. } =
-            self.waiters.get(&place).expect("every index entry has a row").clone();
-        let messages = self.fetch_ready(ctx, group, &asker, (count, lease, receiver), FETCH_BYTES_MAX);
-        let Some(messages) = messages else { return false };
-        self.remove_waiter(place);
-        push_reply(out, asker, messages);
+    fn next_consumer(&self, group: GroupNumber) -> Option<Consumer> {
+        let consumer = match (self.waiters.oldest(group), self.subscriptions.next(group)) {
+            (Some(position), Some(rank)) if (0, position) < (rank.unsettled, rank.last_served) => {
+                Consumer::Waiter(position)
+            }
+            (_, Some(rank)) => Consumer::Subscription(rank.conn),
+            (position, None) => Consumer::Waiter(position?),
+        };
+        (self.deliveries.ready(group, &self.groups) > 0).then_some(consumer)
+    }
+
+    fn serve_waiter(&mut self, ctx: &Ctx, position: u64, out: &mut Outcomes) -> bool {
+        let waiter = self.waiters.get(position).clone();
+        let Some(messages) = self.fetch_ready(ctx, &waiter, FETCH_BYTES_MAX) else { return false };
+        self.waiters.remove(position);
+        push_reply(out, waiter.requester, messages);
         true
     }
 
     fn push(&mut self, ctx: &Ctx, group: GroupNumber, conn: ConnId, out: &mut Outcomes) -> bool {
-        let Some(next) = self.next_message(ctx, group) else { return false };
-        let served_at = ctx.at.serial();
-        let key = (group, conn);
-        let lease = self.subscriptions.change(&key, |row| {
-            row.last_served = served_at;
-            row.lease
-        });
-        let lease = lease.expect("every index entry has a row").unwrap_or_else(|| self.default_lease(group));
-        let row = self.subscriptions.get(&key).expect("the row was just changed");
-        self.index.change_subscription(group, conn, row);
-        let request = Request { conn, lease, receiver: Receiver::Subscription };
-        let attempt = self.lease_message(ctx, group, &next, &request);
+        let Some((id, size)) = self.next_message(ctx, group) else { return false };
+        let row = self.subscriptions.change((group, conn), |row| row.last_served = ctx.at.serial());
+        let terms = LeaseTerms {
+            conn,
+            length: self.lease_length(group, row.lease),
+            receiver: Receiver::Subscription,
+        };
+        let attempt = self.lease_message(ctx, (group, id), size, terms);
         if self.audience == Audience::All {
-            let topic = self.index.topics[&self.index.groups[&group].topic].name.clone();
-            let (id, body) = (next.id, self.body(next.id));
-            let delivery = Pushed { topic, group: self.shown_name(group), id, attempt, body };
+            let topic = self.topics.name(self.groups.get(group).topic).clone();
+            let group = self.groups.name_unless_default(group).cloned();
+            let delivery = Pushed { topic, group, id, attempt, body: self.body(id) };
             out.push(Outcome::Push { to: conn, push: Push::Message(delivery) });
         }
         true
-    }
-
-    /// Applies SUB: the connection receives the messages of a group without further requests.
-    pub fn sub(&mut self, ctx: &Ctx, asker: &Requester, op: Sub, out: &mut Outcomes) {
-        let group = match self.find_group(&op.topic, op.group.as_ref()) {
-            Ok(group) => group,
-            Err(unknown) => return push_reply(out, *asker, unknown),
-        };
-        let key = group.map(|group| (group, asker.conn)).filter(|key| self.subscriptions.contains(key));
-        let group = if let Some(key) = key {
-            self.subscriptions.change(&key, |row| (row.prefetch, row.lease) = (op.prefetch, op.lease));
-            let row = self.subscriptions.get(&key).expect("the row was just changed");
-            self.index.change_subscription(key.0, key.1, row);
-            key.0
-        } else {
-            let group = match self.open_for_consumer(ctx, &op.topic, group) {
-                Ok(group) => group,
-                Err(full) => return push_reply(out, *asker, Reply::error(Code::Err, full)),
-            };
-            let row = Subscription { prefetch: op.prefetch, lease: op.lease, last_served: 0 };
-            self.index.add_subscription(group, asker.conn, &row);
-            self.subscriptions.insert((group, asker.conn), row);
-            group
-        };
-        push_reply(out, *asker, Reply::OK);
-        self.pending.push(group);
-        self.deliver(ctx, out);
-    }
-
-    /// Applies UNSUB: ends a subscription.
-    pub fn unsub(&mut self, ctx: &Ctx, asker: &Requester, op: &Group, out: &mut Outcomes) {
-        let group = match self.find_group(&op.topic, op.group.as_ref()) {
-            Ok(group) => group,
-            Err(unknown) => return push_reply(out, *asker, unknown),
-        };
-        let existed = group.is_some_and(|group| {
-            while self.forget_unanswered(group, asker.conn) {}
-            self.remove_subscription(group, asker.conn).is_some()
-        });
-        self.pending.extend(group);
-        self.deliver(ctx, out);
-        push_reply(out, *asker, Reply::Int(i64::from(existed)));
-    }
-
-    /// Applies a FETCH without BLOCK in a transaction. `reply_budget` limits the total size of the
-    /// messages, and is reduced by this size.
-    pub fn fetch_within(
-        &mut self,
-        ctx: &Ctx,
-        asker: &Requester,
-        op: &Fetch,
-        reply_budget: &mut usize,
-        out: &mut Outcomes,
-    ) {
-        let receiver = if op.detached { Receiver::Detached } else { Receiver::Fetch };
-        // If the limit is `FETCH_BYTES_MAX`, then `fetch_ready` returns the first message even if
-        // this message is larger. A lower limit holds for the first message too, so the reply to
-        // the transaction cannot become too large.
-        let max_bytes = (*reply_budget).min(FETCH_BYTES_MAX - 1);
-        let reply = match self.find_group(&op.topic, op.group.as_ref()) {
-            Err(unknown) => unknown,
-            Ok(group) => {
-                let messages = group.and_then(|group| {
-                    self.fetch_ready(ctx, group, asker, (op.count, op.lease, receiver), max_bytes)
-                });
-                messages.unwrap_or(Reply::Nil)
-            }
-        };
-        *reply_budget = reply_budget.saturating_sub(reply.weight());
-        push_reply(out, *asker, reply);
     }
 }

@@ -9,9 +9,8 @@ use quorate_protocol::op::Pub;
 use quorate_protocol::reply::{Code, Reply};
 
 use super::Queues;
-use super::publish::{NEVER, Recipients};
-use super::tables::{Delivery, PublisherId, State, TopicNumber, Unique};
-use crate::compact_bytes::compact_bytes;
+use super::plan::QueuePlan;
+use super::rows::{Delivery, MessageState, NEVER, PublisherId, TopicNumber, Unique};
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcomes};
 
@@ -37,12 +36,14 @@ impl Queues {
         if !ctx.level.has(LevelChange::LeftoversIgnored) || self.bug.is(Bug::PurgedUniqueAwaited) {
             return;
         }
-        while let (Some(text), Some(topic)) = (&op.unique, self.topic_number(&op.topic))
-            && let Some(&Unique { first, .. }) = self.uniques.get(&(topic, text.clone()))
+        while let (Some(text), Some(topic)) = (&op.unique, self.topics.number(&op.topic))
+            && let Some(&Unique { first, .. }) = self.uniques.get(topic, text)
         {
-            if first <= self.topic(topic).purged {
+            if first <= self.topics.get(topic).purged {
                 self.delete_message(ctx, topic, first);
-            } else if self.is_expired(ctx, first) && self.index.special[&first].is_free {
+            } else if self.ttls.is_over(first, ctx.time)
+                && self.backlogs.options(first).is_some_and(|options| !options.is_leased())
+            {
                 self.expire_message(ctx, first);
             } else {
                 return;
@@ -55,22 +56,15 @@ impl Queues {
     /// both PUBs have the same value of the option ID, or if both messages have the same UNIQUE
     /// text and the earlier one was not delivered yet.
     fn find_duplicate(&mut self, ctx: &Ctx, op: &Pub) -> Option<u64> {
-        let topic = self.topic_number(&op.topic)?;
+        let topic = self.topics.number(&op.topic)?;
         if let Some(id) = &op.id
             && !self.bug.is(Bug::DedupeIgnored)
+            && let Some(row) = self.publisher_ids.remove(self.topics.get(topic), id.clone())
+            && row.message > self.topics.get(topic).forgotten
         {
-            let key = (topic, id.clone());
-            let until = ctx.time.saturating_add(self.topic(topic).settings.dedup.unwrap_or(DEDUPE_WINDOW));
-            if let Some(mut row) = self.publisher_ids.get(&key).cloned() {
-                self.index.remove_publisher_id(&key, &row);
-                if row.message > self.topic(topic).forgotten {
-                    row.until = until;
-                    self.index.add_publisher_id(&key, &row);
-                    self.publisher_ids.change(&key, |known| known.until = until);
-                    return Some(row.message);
-                }
-                self.publisher_ids.remove(&key);
-            }
+            // Each repetition renews the window.
+            self.store_publisher_id(ctx, topic, id.clone(), row.message);
+            return Some(row.message);
         }
         self.waiting_duplicate(ctx, topic, op.unique.as_ref()?)
     }
@@ -78,9 +72,9 @@ impl Queues {
     /// Returns true if an earlier PUB had the same value of the option ID.
     #[must_use]
     pub fn has_known_id(&self, op: &Pub) -> bool {
-        let Some(topic) = self.topic_number(&op.topic) else { return false };
-        let known = op.id.as_ref().and_then(|id| self.publisher_ids.get(&(topic, id.clone())));
-        known.is_some_and(|row| row.message > self.topic(topic).forgotten)
+        let Some(topic) = self.topics.number(&op.topic) else { return false };
+        let known = op.id.as_ref().and_then(|id| self.publisher_ids.get(topic, id));
+        known.is_some_and(|row| row.message > self.topics.get(topic).forgotten)
     }
 
     /// Stores the option ID of a PUB, so that a repeated PUB is detected.
@@ -91,10 +85,9 @@ impl Queues {
         publisher_id: Bytes,
         message: u64,
     ) {
-        let until = ctx.time.saturating_add(self.topic(topic).settings.dedup.unwrap_or(DEDUPE_WINDOW));
-        let (key, row) = ((topic, compact_bytes(publisher_id)), PublisherId { message, until });
-        self.index.add_publisher_id(&key, &row);
-        self.publisher_ids.insert(key, row);
+        let topic = self.topics.get(topic);
+        let until = ctx.time.saturating_add(topic.settings.dedup.unwrap_or(DEDUPE_WINDOW));
+        self.publisher_ids.insert(topic, publisher_id, PublisherId { message, until });
     }
 
     /// Stores the option ID of a PUB whose UNIQUE text belongs to the waiting message `first`. If
@@ -103,12 +96,12 @@ impl Queues {
     /// # Errors
     /// If no further publisher ID can be stored.
     fn store_id_of_duplicate(&mut self, ctx: &Ctx, op: &Pub, first: u64) -> Result<(), String> {
-        let topic = self.topic_number(&op.topic).expect("the topic has a message with this text");
-        if op.id.as_ref().is_none_or(|id| self.publisher_ids.contains(&(topic, id.clone()))) {
+        let topic = self.topics.number(&op.topic).expect("the topic has a message with this text");
+        if op.id.as_ref().is_none_or(|id| self.publisher_ids.get(topic, id).is_some()) {
             return Ok(());
         }
         if !self.in_transaction {
-            self.check_publisher_id(ctx, op, &super::QueuePlan::default())?;
+            self.check_publisher_id(ctx, op, &QueuePlan::default())?;
         }
         op.id.iter().for_each(|id| self.store_publisher_id(ctx, topic, id.clone(), first));
         Ok(())
@@ -117,101 +110,45 @@ impl Queues {
     /// Returns true if a message with the same UNIQUE text waits, so that this PUB stores no other
     /// one.
     pub(super) fn has_waiting_duplicate(&self, ctx: &Ctx, op: &Pub) -> bool {
-        let Some(topic) = self.topic_number(&op.topic) else { return false };
+        let Some(topic) = self.topics.number(&op.topic) else { return false };
         op.unique.as_ref().is_some_and(|text| self.waiting_duplicate(ctx, topic, text).is_some())
     }
 
     /// The ID of a message that waits in this topic and has the UNIQUE text `unique`.
     fn waiting_duplicate(&self, ctx: &Ctx, topic: TopicNumber, unique: &Bytes) -> Option<u64> {
-        let row = self.uniques.get(&(topic, unique.clone()))?;
-        let purged = self.topic(topic).purged;
+        let row = self.uniques.get(topic, unique)?;
+        let purged = self.topics.get(topic).purged;
         row.next
             .filter(|next| *next > purged)
             .or_else(|| self.waits_everywhere(topic, row.first).then_some(row.first))
-            .filter(|id| !self.is_expired(ctx, *id))
+            .filter(|id| !self.ttls.is_over(*id, ctx.time))
     }
 
     /// Returns true if a message waits for its first delivery in all consumer groups. After a
     /// delivery, it is too late: even if the message was returned, the consumer may still finish
     /// its work and send ACK. Then no consumer would see the change that the next PUB announces.
     fn waits_everywhere(&self, topic: TopicNumber, id: u64) -> bool {
-        let is_main = self.index.topics[&topic].main.contains(&id);
-        self.index.topics[&topic].groups.iter().all(|group| match self.deliveries.get(&(*group, id)) {
+        self.groups.of_topic(topic).iter().all(|group| match self.deliveries.get((*group, id)) {
             Some(delivery) => delivery.attempt == 0,
-            None => is_main && id > self.index.groups[group].cursor,
+            None => self.groups.is_new((*group, id), &self.backlogs),
         })
-    }
-
-    /// Records a message with a UNIQUE text. If an earlier message with this text is not settled,
-    /// then the new one must wait for it.
-    pub(super) fn add_unique(
-        &mut self,
-        topic: TopicNumber,
-        (text, id): (&Bytes, u64),
-        state: &State,
-    ) -> Recipients {
-        let key = (topic, compact_bytes(text.clone()));
-        let wait = |row: &mut Unique| (row.next, row.next_state) = (Some(id), state.clone());
-        if self.uniques.change(&key, wait).is_some() {
-            return Recipients::Later;
-        }
-        self.uniques.insert(key, Unique { first: id, next: None, next_state: State::Ready });
-        Recipients::All
     }
 
     /// Called when a PUB stores nothing, because the message `id` with the same UNIQUE text waits
     /// until an earlier one is settled. The consumer groups that were added since then must get
     /// this message too, because they exist at the present PUB.
     fn add_new_groups(&mut self, op: &Pub, id: u64) {
-        let (Some(topic), Some(text)) = (self.topic_number(&op.topic), &op.unique) else { return };
-        let next = self.uniques.get(&(topic, text.clone())).and_then(|row| row.next);
-        if next != Some(id) || id <= self.topic(topic).purged {
+        let (Some(topic), Some(text)) = (self.topics.number(&op.topic), &op.unique) else { return };
+        let next = self.uniques.get(topic, text).and_then(|row| row.next);
+        if next != Some(id) || id <= self.topics.get(topic).purged {
             return;
         }
         let message = self.messages.get(id).expect("a waiting message is stored");
-        let size = message.body_bytes();
-        for group in self.index.topics[&topic].groups.clone() {
-            if !self.deliveries.contains(&(group, id)) {
-                let (order, state) = (message.order(), State::Delayed(NEVER));
-                self.insert_delivery(
-                    (group, id),
-                    Delivery { attempt: 0, failures: 0, is_retried: false, size, order, state },
-                );
+        let row = Delivery::new(message.body_bytes(), message.order(), MessageState::Delayed(NEVER));
+        for &group in self.groups.of_topic(topic) {
+            if !self.deliveries.contains((group, id)) {
+                self.deliveries.insert((group, id), row.clone());
             }
         }
-    }
-
-    /// Records that a message with a UNIQUE text was deleted. If another message with this text
-    /// waits for it, then the other one becomes ready.
-    pub(super) fn forget_unique(&mut self, ctx: &Ctx, topic: TopicNumber, unique: Option<&Bytes>, id: u64) {
-        let Some(text) = unique else { return };
-        let key = (topic, text.clone());
-        let Some(row) = self.uniques.get(&key).cloned() else { return };
-        if row.first != id {
-            // The deleted message is not the first one with this text. It may be the one that
-            // waited for the first.
-            if row.next == Some(id) {
-                self.uniques.change(&key, |row| row.next = None);
-            }
-            return;
-        }
-        let Some(next) = row.next else {
-            self.uniques.remove(&key);
-            return;
-        };
-        self.uniques.insert(key, Unique { first: next, next: None, next_state: State::Ready });
-        let is_purged = next <= self.topic(topic).purged;
-        for at in 0..self.index.topics[&topic].groups.len() {
-            let group = self.index.topics[&topic].groups[at];
-            // A group that was added after the message was published does not get it.
-            if !is_purged && self.deliveries.contains(&(group, next)) {
-                self.change_delivery((group, next), |delivery| delivery.state = row.next_state.clone());
-                self.pending.push(group);
-            }
-        }
-        if row.next_state == State::Ready && !is_purged {
-            self.start_ttl(ctx, next);
-        }
-        self.delete_if_settled(ctx, topic, next);
     }
 }

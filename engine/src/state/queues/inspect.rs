@@ -11,7 +11,7 @@ use quorate_protocol::op::{DEAD_LETTERS, ListTopics, Peek, holds_dead_letters};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::Queues;
-use super::tables::{GroupNumber, Message, Order, Topic};
+use super::rows::{GroupNumber, Message, Order, Topic};
 use crate::state::pattern::{literal_prefix, matches_pattern};
 
 fn map<const N: usize>(fields: [(&str, Reply); N]) -> Reply {
@@ -30,22 +30,22 @@ impl Queues {
     /// Answers QINFO: describes a topic. The reply is nil if the topic does not exist.
     #[must_use]
     pub fn info(&self, name: &Bytes) -> Reply {
-        let topic = self.topics.get(name).filter(|topic| !self.is_leftover(topic.number));
-        let Some(Topic { number, settings, expired, .. }) = topic else { return Reply::Nil };
-        let index = &self.index.topics[number];
+        let topic = self.topics.find(name).filter(|topic| !self.is_leftover(topic.number));
+        let Some(&Topic { number, ref settings, expired, .. }) = topic else { return Reply::Nil };
         // A topic of dead letters has no dead-letter topic of its own: its messages stay until they
         // are acknowledged.
         let dlq = settings
             .dlq
             .clone()
             .or_else(|| (!holds_dead_letters(name)).then(|| [name, DEAD_LETTERS].concat().into()));
+        let groups = self.groups.of_topic(number).iter().map(|group| self.group_info(*group));
         let backoff = settings.backoff.iter().map(|delay| Reply::int(*delay));
         map([
             ("topic", Reply::Bulk(name.clone())),
-            ("messages", count(index.messages - index.purged)),
-            ("expired", Reply::int(*expired)),
-            ("ids", count(index.publisher_ids - index.forgotten_ids)),
-            ("groups", Reply::Array(index.groups.iter().map(|group| self.group_info(*group)).collect())),
+            ("messages", count(self.backlogs.of(number).len())),
+            ("expired", Reply::int(expired)),
+            ("ids", count(self.publisher_ids.known(number))),
+            ("groups", Reply::Array(groups.collect())),
             ("lease", Reply::int(settings.lease.unwrap_or(MESSAGE_LEASE))),
             ("maxdeliver", Reply::int(u64::from(settings.max_deliver.unwrap_or(MAX_DELIVER)))),
             ("backoff", Reply::Array(backoff.collect())),
@@ -56,16 +56,14 @@ impl Queues {
         ])
     }
 
-    fn group_info(&self, number: GroupNumber) -> Reply {
-        let group = &self.index.groups[&number];
-        let name = self.groups.get(&number).map(|row| row.name.clone());
+    fn group_info(&self, group: GroupNumber) -> Reply {
         map([
-            ("group", optional(name)),
-            ("ready", count(group.ready())),
-            ("delayed", count(group.delayed)),
-            ("unacknowledged", count(group.leased)),
-            ("subscriptions", count(group.subscriptions)),
-            ("waiting", count(group.waiters.len())),
+            ("group", Reply::Bulk(self.groups.get(group).name.clone())),
+            ("ready", count(self.deliveries.ready(group, &self.groups))),
+            ("delayed", count(self.deliveries.of(group).delayed())),
+            ("unacknowledged", count(self.deliveries.of(group).leased())),
+            ("subscriptions", count(self.subscriptions.count(group))),
+            ("waiting", count(self.waiters.count(group))),
         ])
     }
 
@@ -75,16 +73,15 @@ impl Queues {
         let prefix = op.pattern.as_ref().map(literal_prefix).unwrap_or_default();
         let mut work = MATCH_WORK;
         let mut topics = Vec::new();
-        for (name, topic) in self.topics.range(prefix.clone()..) {
+        for (name, topic) in self.topics.starting_at(prefix.clone()) {
             if topics.len() == op.count as usize || !name.starts_with(&prefix) {
                 break;
             }
             let matches = op.pattern.as_ref().is_none_or(|pattern| matches_pattern(pattern, name, &mut work));
             if matches && !self.is_leftover(topic.number) {
-                let index = &self.index.topics[&topic.number];
                 topics.push(map([
                     ("topic", Reply::Bulk(name.clone())),
-                    ("messages", count(index.messages - index.purged)),
+                    ("messages", count(self.backlogs.of(topic.number).len())),
                 ]));
             }
             if work == 0 {
@@ -99,13 +96,12 @@ impl Queues {
     /// Answers PEEK: returns the oldest messages that no consumer has, without delivering them.
     #[must_use]
     pub fn peek(&self, op: &Peek) -> Reply {
-        let Some(number) = self.topic_number(&op.topic) else { return Reply::Array(Vec::new()) };
-        let index = &self.index.topics[&number];
+        let Some(number) = self.topics.number(&op.topic) else { return Reply::Array(Vec::new()) };
+        let main = self.backlogs.of(number).main();
         let mut ids = BTreeSet::new();
-        for number in &index.groups {
-            let group = &self.index.groups[number];
-            ids.extend(index.main.range(group.cursor + 1..).take(op.count as usize));
-            ids.extend(group.free.iter().take(op.count as usize));
+        for &group in self.groups.of_topic(number) {
+            ids.extend(main.range(self.groups.cursor(group) + 1..).take(op.count as usize));
+            ids.extend(self.deliveries.of(group).unleased().take(op.count as usize));
         }
         let mut bytes = 0;
         let mut messages = Vec::new();
@@ -115,13 +111,13 @@ impl Queues {
             if bytes > VALUES_MAX && !messages.is_empty() {
                 break;
             }
-            messages.push(shown(id, message));
+            messages.push(describe(id, message));
         }
         Reply::Array(messages)
     }
 }
 
-fn shown(id: u64, message: Message) -> Reply {
+fn describe(id: u64, message: Message) -> Reply {
     let origin = message.origin().cloned();
     // A dead letter is stored without its key and priority, but REDRIVE will restore them. So PEEK
     // shows the original ones.

@@ -4,7 +4,6 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use quorate_protocol::id::ShardId;
-use quorate_protocol::wire::Malformed;
 
 use super::{FileNumber, MappedChunk, Queues};
 
@@ -37,8 +36,7 @@ impl Queues {
     }
 
     /// Moves some messages from a message file back to memory, so that the file can be removed
-    /// later. Does this only if the deleted messages in all files use over `garbage_max` bytes more
-    /// than the messages that are not deleted. Returns false otherwise.
+    /// later. Does this only if `has_garbage`, and returns false otherwise.
     pub fn reclaim(&mut self, garbage_max: u64) -> bool {
         let has_garbage = self.messages.has_garbage(garbage_max);
         if has_garbage {
@@ -59,17 +57,6 @@ impl Queues {
     #[must_use]
     pub fn lacks_chunks(&self) -> bool {
         self.messages.lacks_chunks()
-    }
-
-    /// Loads a chunk (a part of a message file) if the loaded snapshot refers to it.
-    ///
-    /// # Errors
-    /// If the chunk is damaged.
-    pub fn load_chunk(&mut self, chunk: MappedChunk) -> Result<(), Malformed> {
-        for (id, message) in self.messages.load_chunk(chunk)? {
-            self.index_message(id, &message)?;
-        }
-        Ok(())
     }
 
     /// The message files that contain messages of this shard which are not deleted.
@@ -93,7 +80,7 @@ impl Queues {
     /// The highest number of a file from which a message was read; 0 if there is none.
     #[must_use]
     pub fn newest_read_file(&self) -> FileNumber {
-        self.messages.newest_read_file.get()
+        self.messages.newest_read_file()
     }
 
     /// Returns the parts of message files that consumers will probably read next.

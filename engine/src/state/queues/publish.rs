@@ -1,8 +1,6 @@
-//! Stores published messages, and deletes those that are settled in all groups, that is,
-//! acknowledged or moved to the dead letters.
+//! PUB: checks the limits, and stores a message.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 
@@ -12,45 +10,34 @@ use quorate_protocol::op::{Pub, Start};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::Queues;
-use super::tables::{Delivery, DeliveryKey, GroupNumber, Message, MessageOptions, State, TopicNumber};
+use super::messages::Recipients;
+use super::plan::QueuePlan;
+use super::rows::{Message, MessageOptions, MessageState, TopicNumber};
 use crate::compact_bytes::compact_bytes;
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
 
-/// The end of a delay that does not end by itself, in shard time. 300 million years are enough.
-pub(super) const NEVER: u64 = u64::MAX / 2;
-
-/// The consumer groups that get a new message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Recipients {
-    All,
-    /// All groups, but only when the earlier message with the same UNIQUE text is settled. Until
-    /// then, the message delays later messages with the same key.
-    Later,
-    One(GroupNumber),
-}
-
 impl Queues {
     /// Applies PUB: stores a message, and delivers it if a consumer is ready. `clock` is the
     /// wall-clock time at which shard time was 0.
-    pub fn publish(&mut self, ctx: &Ctx, asker: &Requester, mut op: Pub, clock: i64, out: &mut Outcomes) {
+    pub fn publish(&mut self, ctx: &Ctx, requester: &Requester, mut op: Pub, clock: i64, out: &mut Outcomes) {
         if op.id.is_some() || op.unique.is_some() {
             self.remove_leftover_unique(ctx, &op, out);
             if let Some(reply) = self.publish_duplicate(ctx, &op, clock) {
-                return push_reply(out, *asker, reply);
+                return push_reply(out, *requester, reply);
             }
         }
         // The PUBs of a transaction were checked before its first command. To refuse one of them
         // now would leave the transaction half done. So it may exceed a limit, for example if
         // another command of the transaction has moved a dead letter to the same topic.
         if !self.in_transaction
-            && let Err(full) = self.check_publish(ctx, &op, &super::QueuePlan::default())
+            && let Err(full) = self.check_publish(ctx, &op, &QueuePlan::default())
         {
-            return push_reply(out, *asker, Reply::error(Code::QFull, full));
+            return push_reply(out, *requester, Reply::error(Code::QFull, full));
         }
         let topic = self.open_topic(&op.topic);
-        let id = self.next_published_id(ctx);
-        push_reply(out, *asker, Reply::int(id));
+        let id = self.counters.next_published_id(ctx);
+        push_reply(out, *requester, Reply::int(id));
         if let Some(publisher_id) = op.id.take() {
             self.store_publisher_id(ctx, topic, publisher_id, id);
         }
@@ -58,16 +45,16 @@ impl Queues {
             return self.remove_topic_if_idle(topic);
         }
         let state = match op.start {
-            Start::Now => State::Ready,
-            Start::After(ms) => State::Delayed(ctx.time.saturating_add(ms)),
-            Start::At(unix_ms) => State::Scheduled(unix_ms),
+            Start::Now => MessageState::Ready,
+            Start::After(ms) => MessageState::Delayed(ctx.time.saturating_add(ms)),
+            Start::At(unix_ms) => MessageState::Scheduled(unix_ms),
         };
         self.apply_deliberate_bugs(topic, &mut op);
-        let mut recipients =
-            op.unique.as_ref().map_or(Recipients::All, |text| self.add_unique(topic, (text, id), &state));
+        let waits = op.unique.as_ref().is_some_and(|text| self.uniques.add(topic, text, id, &state));
+        let mut recipients = if waits { Recipients::Later } else { Recipients::All };
         if self.bug.is(Bug::GroupOverlooked)
             && recipients == Recipients::All
-            && let Some(first) = self.index.topics[&topic].groups.first()
+            && let Some(first) = self.groups.of_topic(topic).first()
         {
             recipients = Recipients::One(*first);
         }
@@ -75,7 +62,7 @@ impl Queues {
             priority: op.priority,
             key: op.key.map(compact_bytes),
             unique: op.unique.map(compact_bytes),
-            is_separate: state != State::Ready || recipients != Recipients::All,
+            is_separate: state != MessageState::Ready || recipients != Recipients::All,
             ttl: op.ttl,
             origin: None,
             is_redriven: false,
@@ -95,7 +82,7 @@ impl Queues {
         }
         if let Some(text) = &op.unique
             && self.bug.is(Bug::UniqueOverlaps)
-            && self.uniques.contains(&(topic, text.clone()))
+            && self.uniques.get(topic, text).is_some()
         {
             op.unique = None;
         }
@@ -106,14 +93,13 @@ impl Queues {
     ///
     /// # Errors
     /// If the PUB would exceed a limit. The text says which one, and what the client can do.
-    pub(super) fn check_publish(&self, ctx: &Ctx, op: &Pub, plan: &super::QueuePlan) -> Result<(), String> {
-        let topic = self.topics.get(&op.topic);
+    pub(super) fn check_publish(&self, ctx: &Ctx, op: &Pub, plan: &QueuePlan) -> Result<(), String> {
+        let topic = self.topics.find(&op.topic);
         self.check_new_topics(ctx, usize::from(topic.is_none()))?;
         let (messages, _, freed) = plan.of_topic(&op.topic);
         let (stored, max) = topic.map_or((0, TOPIC_MESSAGES_MAX), |topic| {
-            let index = &self.index.topics[&topic.number];
             let max = topic.settings.max_len.and_then(|max| usize::try_from(max).ok());
-            (index.messages - index.purged, max.unwrap_or(TOPIC_MESSAGES_MAX))
+            (self.backlogs.of(topic.number).len(), max.unwrap_or(TOPIC_MESSAGES_MAX))
         });
         if stored + messages >= max + freed {
             return Err(format!("the topic holds {max} messages; FETCH and ACK some first"));
@@ -127,18 +113,12 @@ impl Queues {
     ///
     /// # Errors
     /// If a limit would be exceeded. The text says which one, and what the client can do.
-    pub(super) fn check_publisher_id(
-        &self,
-        ctx: &Ctx,
-        op: &Pub,
-        plan: &super::QueuePlan,
-    ) -> Result<(), String> {
+    pub(super) fn check_publisher_id(&self, ctx: &Ctx, op: &Pub, plan: &QueuePlan) -> Result<(), String> {
         let (_, ids, _) = plan.of_topic(&op.topic);
         let known_ids = || {
-            let Some(topic) = self.topic_number(&op.topic) else { return 0 };
-            let index = &self.index.topics[&topic];
+            let Some(topic) = self.topics.number(&op.topic) else { return 0 };
             let ignores_forgotten = ctx.level.has(LevelChange::LeftoversIgnored);
-            index.publisher_ids - if ignores_forgotten { index.forgotten_ids } else { 0 }
+            if ignores_forgotten { self.publisher_ids.known(topic) } else { self.publisher_ids.stored(topic) }
         };
         if op.id.is_some() && known_ids() + ids >= DEDUPE_MAX {
             return Err(format!(
@@ -148,95 +128,12 @@ impl Queues {
         let max = self.max_items;
         let (items, room) = (self.items() + plan.added_items, max + plan.removed_items);
         let purged =
-            || self.swept_topics(ctx).map(|topic| self.index.topics[&topic].purged as u64).sum::<u64>();
+            || self.swept_topics(ctx).map(|topic| self.backlogs.of(topic).purged() as u64).sum::<u64>();
         if items >= room && items >= room + purged() {
             return Err(format!(
                 "this shard holds {max} messages and publisher IDs; FETCH and ACK some messages, or retry later"
             ));
         }
         Ok(())
-    }
-
-    /// Stores a message and adds it to the groups that `recipients` names. `state` is the state
-    /// that the message gets in these groups.
-    pub(super) fn add_message(
-        &mut self,
-        ctx: &Ctx,
-        id: u64,
-        message: Message,
-        (state, recipients): (&State, Recipients),
-    ) {
-        let topic = message.topic;
-        if self.index.topics[&topic].groups.is_empty() {
-            // The topic has no group, so nobody will ever receive the message. It is not stored.
-            return self.forget_unique(ctx, topic, message.unique(), id);
-        }
-        let purged = self.topic(topic).purged;
-        self.index.add_message(id, &message, purged);
-        let (is_main, order) = (message.is_main(), message.order());
-        let size = message.body_bytes();
-        let state = if recipients == Recipients::Later { &State::Delayed(NEVER) } else { state };
-        self.messages.insert(id, message);
-        for at in 0..self.index.topics[&topic].groups.len() {
-            let group = self.index.topics[&topic].groups[at];
-            let gets_it = match recipients {
-                Recipients::All | Recipients::Later => true,
-                Recipients::One(only) => group == only,
-            };
-            if gets_it {
-                if !is_main {
-                    let row = Delivery {
-                        attempt: 0,
-                        failures: 0,
-                        is_retried: false,
-                        size,
-                        order: order.clone(),
-                        state: state.clone(),
-                    };
-                    self.insert_delivery((group, id), row);
-                }
-                if self.index.groups[&group].consumers() > 0 {
-                    self.pending.push(group);
-                }
-            }
-        }
-        if *state == State::Ready {
-            self.start_ttl(ctx, id);
-        }
-    }
-
-    /// Deletes a message if it is settled in all groups, that is, acknowledged or moved to the dead
-    /// letters. Deleted groups do not count.
-    pub(super) fn delete_if_settled(&mut self, ctx: &Ctx, topic: TopicNumber, id: u64) {
-        if !self.index.topics[&topic].groups.iter().any(|group| self.needs(*group, id)) {
-            self.delete_message(ctx, topic, id);
-        }
-    }
-
-    /// Returns true if a message is not settled in this group.
-    pub(super) fn needs(&self, group: GroupNumber, id: u64) -> bool {
-        let index = &self.index.groups[&group];
-        let is_new = id > index.cursor && self.index.topics[&index.topic].main.contains(&id);
-        is_new || self.deliveries.contains(&(group, id))
-    }
-
-    /// Returns true if another group than that of the delivery needs the message. The deliveries in
-    /// `removed` do not count, because the same transaction removes them.
-    pub(super) fn is_needed_by_others(
-        &self,
-        (group, id): DeliveryKey,
-        removed: &BTreeSet<DeliveryKey>,
-    ) -> bool {
-        let topic = self.index.groups[&group].topic;
-        let mut others = self.index.topics[&topic].groups.iter().filter(|other| **other != group);
-        others.any(|other| self.needs(*other, id) && !removed.contains(&(*other, id)))
-    }
-
-    pub(super) fn delete_message(&mut self, ctx: &Ctx, topic: TopicNumber, id: u64) {
-        let purged = self.topic(topic).purged;
-        let unique = self.index.remove_message(id, topic, purged);
-        self.remove_ttl(id);
-        self.messages.delete(id);
-        self.forget_unique(ctx, topic, unique.as_ref(), id);
     }
 }

@@ -14,9 +14,9 @@ use quorate_protocol::reply::Reply;
 
 use super::Queues;
 use super::dead_letters::MOVE_COST;
-use super::publish::Recipients;
-use super::tables::{
-    AnsweredRedrive, GroupNumber, Message, MessageOptions, Redrive, Stage, State, TopicNumber,
+use super::messages::Recipients;
+use super::rows::{
+    AnsweredRedrive, GroupNumber, Message, MessageOptions, MessageState, Redrive, Stage, TopicNumber,
 };
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
@@ -30,21 +30,21 @@ impl Queues {
     pub(super) fn redrive(
         &mut self,
         ctx: &Ctx,
-        asker: &Requester,
+        requester: &Requester,
         topic: &Bytes,
         out: &mut Outcomes,
     ) -> Option<Stage> {
-        let Some(topic) = self.topic_number(topic) else {
-            push_reply(out, *asker, Reply::Int(0));
+        let Some(topic) = self.topics.number(topic) else {
+            push_reply(out, *requester, Reply::Int(0));
             return None;
         };
         let replies_last =
             ctx.level.has(LevelChange::TopicCommandsReplyLast) || self.bug.is(Bug::LevelIgnored);
         if !replies_last || self.bug.is(Bug::RedriveRepliesFirst) {
-            self.begin_answered_redrive(ctx, asker, topic, out);
+            self.begin_answered_redrive(ctx, requester, topic, out);
             return None;
         }
-        let last = self.index.topics[&topic].main.last().copied().unwrap_or(0);
+        let last = self.backlogs.of(topic).main().last().copied().unwrap_or(0);
         Some(Stage::Redriving(Redrive { topic, next: 0, last, moved: 0 }))
     }
 
@@ -69,26 +69,26 @@ impl Queues {
 
     fn next_dead_letter(&self, redrive: &Redrive) -> Option<u64> {
         // Consumers may have settled the messages, and so removed the topic.
-        let messages = &self.index.topics.get(&redrive.topic)?.main;
-        let first = redrive.next.max(self.topic(redrive.topic).purged + 1);
-        messages.range(first..).next().copied().filter(|id| *id <= redrive.last)
+        let backlog = self.topics.contains(redrive.topic).then(|| self.backlogs.of(redrive.topic))?;
+        let first = redrive.next.max(backlog.last_purged() + 1);
+        backlog.main().range(first..).next().copied().filter(|id| *id <= redrive.last)
     }
 
     /// Applies REDRIVE as before `LevelChange::TopicCommandsReplyLast`.
     fn begin_answered_redrive(
         &mut self,
         ctx: &Ctx,
-        asker: &Requester,
+        requester: &Requester,
         topic: TopicNumber,
         out: &mut Outcomes,
     ) {
-        let index = &self.index.topics[&topic];
+        let backlog = self.backlogs.of(topic);
         let returned =
-            index.letters.iter().filter(|(origin, _)| self.find_origin(&origin.0, &origin.1).is_ok());
+            backlog.dead_letters().filter(|(origin, _)| self.find_origin(&origin.0, &origin.1).is_ok());
         let count: usize = returned.map(|(_, count)| count).sum();
-        push_reply(out, *asker, Reply::int(count as u64));
-        if let Some(&last) = index.main.last() {
-            let next = self.topic(topic).purged + 1;
+        push_reply(out, *requester, Reply::int(count as u64));
+        if let Some(&last) = backlog.main().last() {
+            let next = backlog.last_purged() + 1;
             self.answered_redrives.insert(topic, AnsweredRedrive { next, last });
             self.continue_answered_redrives(ctx, &mut WorkBudget::of_command());
             self.deliver(ctx, out);
@@ -97,7 +97,7 @@ impl Queues {
 
     pub(super) fn continue_answered_redrives(&mut self, ctx: &Ctx, budget: &mut WorkBudget) {
         while let Some((&topic, &AnsweredRedrive { next, last })) = self.answered_redrives.first() {
-            let id = self.index.topics[&topic].main.range(next..=last.max(next)).next().copied();
+            let id = self.backlogs.of(topic).main().range(next..=last.max(next)).next().copied();
             let Some(id) = id.filter(|id| *id <= last) else {
                 self.answered_redrives.remove(&topic);
                 self.remove_topic_if_idle(topic);
@@ -120,14 +120,14 @@ impl Queues {
     /// Moves a dead letter back to the group in which it failed. Returns false and does nothing if
     /// a consumer has the dead letter now, or if the group does not exist any more.
     fn return_dead_letter(&mut self, ctx: &Ctx, topic: TopicNumber, id: u64) -> bool {
-        if self.index.special.get(&id).is_none_or(|special| !special.is_free) {
+        if self.backlogs.options(id).is_none_or(|options| options.is_leased()) {
             return false;
         }
         let message = self.messages.get(id).expect("an indexed message is stored");
         let Some(origin) = message.origin().cloned() else { return false };
         let Ok(group) = self.find_origin(&origin.topic, &origin.group) else { return false };
         let target = self.open_topic(&origin.topic);
-        let group = group.unwrap_or_else(|| self.index.topics[&target].groups[0]);
+        let group = group.unwrap_or_else(|| self.groups.of_topic(target)[0]);
         let options = MessageOptions {
             priority: origin.priority,
             key: origin.key,
@@ -136,9 +136,9 @@ impl Queues {
             ..MessageOptions::default()
         };
         let returned = Message { topic: target, options: Some(Box::new(options)), body: message.body };
-        let new_id = self.next_moved_id(ctx);
-        self.add_message(ctx, new_id, returned, (&State::Ready, Recipients::One(group)));
-        for group in self.index.topics[&topic].groups.clone() {
+        let new_id = self.counters.next_moved_id(ctx);
+        self.add_message(ctx, new_id, returned, (&MessageState::Ready, Recipients::One(group)));
+        for group in self.groups.of_topic(topic).to_vec() {
             self.remove_delivery((group, id));
         }
         self.delete_message(ctx, topic, id);

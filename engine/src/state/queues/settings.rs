@@ -10,7 +10,7 @@ use quorate_protocol::reply::{Code, Reply};
 use bytes::Bytes;
 
 use super::Queues;
-use super::tables::{Settings, Stage, TopicNumber};
+use super::rows::{Settings, Stage, TopicNumber};
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
 use crate::state::work_budget::WorkBudget;
@@ -47,29 +47,28 @@ impl Queues {
     pub(super) fn qset(
         &mut self,
         ctx: &Ctx,
-        asker: &Requester,
+        requester: &Requester,
         op: QSet,
         out: &mut Outcomes,
     ) -> Option<Stage> {
         if let Err(full) = self.check_topic_limit(ctx, &op.topic) {
-            push_reply(out, *asker, Reply::error(Code::QFull, full));
+            push_reply(out, *requester, Reply::error(Code::QFull, full));
             return None;
         }
         let replies_last = op.max_deliver.is_some() && ctx.level.has(LevelChange::TopicCommandsReplyLast);
         let topic = self.open_topic(&op.topic);
-        let name = op.topic.clone();
-        self.topics.change(&name, |topic| topic.settings.apply(op));
+        self.topics.change(topic, |topic| topic.settings.apply(op));
         self.apply_key_limit(topic);
         let rest = (replies_last && self.has_failed_messages(topic)).then_some(Stage::MovingFailed);
         if rest.is_none() {
-            push_reply(out, *asker, Reply::OK);
+            push_reply(out, *requester, Reply::OK);
         }
         let mut budget = WorkBudget::of_command();
-        for group in self.index.topics[&topic].groups.clone() {
+        for group in self.groups.of_topic(topic).to_vec() {
             self.move_failed_messages(ctx, group, &mut budget);
         }
         // With a higher KEYLIMIT, messages that had to wait can be delivered.
-        self.pending.extend(&self.index.topics[&topic].groups);
+        self.groups.of_topic(topic).iter().for_each(|group| self.dispatch.wake(*group));
         self.deliver(ctx, out);
         self.remove_topic_if_idle(topic);
         rest
@@ -78,15 +77,15 @@ impl Queues {
     /// The KEYLIMIT of a topic: the number of messages with the same key that consumers may process
     /// at a time.
     pub(super) fn key_limit(&self, topic: TopicNumber) -> u32 {
-        let limit = self.topic(topic).settings.key_limit.unwrap_or(KEY_LIMIT);
+        let limit = self.topics.get(topic).settings.key_limit.unwrap_or(KEY_LIMIT);
         if limit > 1 && self.bug.is(Bug::KeyLimitExceeded) { limit + 1 } else { limit }
     }
 
     /// Applies the KEYLIMIT of a topic to its groups, after it has changed.
     pub(super) fn apply_key_limit(&mut self, topic: TopicNumber) {
         let limit = self.key_limit(topic);
-        for group in self.all_groups(topic).collect::<Vec<_>>() {
-            self.index.group(group).turns.set_limit(limit);
+        for group in self.groups.live_and_deleted(topic) {
+            self.deliveries.set_key_limit(group, limit);
         }
     }
 }

@@ -15,17 +15,11 @@ use quorate_protocol::limits::MAX_DELIVER;
 use quorate_protocol::op::{Ack, Extend, Nack, Receipt, holds_dead_letters};
 use quorate_protocol::reply::{Code, Reply};
 
-use super::tables::{
-    Answers, Delivery, DeliveryKey, Extension, GroupNumber, Lease, Receiver, Restart, State,
-};
-use super::{PUSHES_LOST, Queues};
+use super::Queues;
+use super::rows::{Delivery, DeliveryKey, DeliverySeq, GroupNumber, MessageLease, MessageState, Receiver};
 use crate::deliberate_bugs::Bug;
 use crate::shard_time::is_over;
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
-
-/// The maximum number of answers that are stored for a connection. It needs several if it processes
-/// several messages at a time.
-const ANSWERS_MAX: usize = 64;
 
 /// See `Cause::ClusterFault`.
 const UNCOUNTED_MAX: u32 = 16;
@@ -52,172 +46,116 @@ pub(super) enum Cause {
 
 impl Queues {
     /// Applies ACK: settles messages that were processed.
-    pub fn ack(&mut self, ctx: &Ctx, asker: &Requester, op: Ack, out: &mut Outcomes) {
+    pub fn ack(&mut self, ctx: &Ctx, requester: &Requester, op: Ack, out: &mut Outcomes) {
         let group = match self.find_group(&op.topic, op.group.as_ref()) {
-            Err(unknown) => return push_reply(out, *asker, unknown),
-            Ok(None) => return push_reply(out, *asker, Reply::Int(0)),
+            Err(unknown) => return push_reply(out, *requester, unknown),
+            Ok(None) => return push_reply(out, *requester, Reply::Int(0)),
             Ok(Some(group)) => group,
         };
         let mut settled = 0;
-        // For each consumer: the order of each delivery that this command settles.
-        let mut orders: BTreeMap<ConnId, Vec<(u64, u32)>> = BTreeMap::new();
+        let mut answered: BTreeMap<ConnId, Vec<DeliverySeq>> = BTreeMap::new();
         for receipt in &op.receipts {
-            let Some((conn, order)) = self.acknowledge(ctx, asker.conn, group, receipt) else { continue };
+            let Some((conn, seq)) = self.acknowledge(ctx, requester.conn, group, receipt) else { continue };
             settled += 1;
-            orders.entry(conn).or_default().push(order);
+            answered.entry(conn).or_default().push(seq);
         }
-        for (conn, orders) in orders {
-            self.restart_leases(ctx, conn, &orders, None);
+        for (conn, seqs) in answered {
+            self.restart_leases(ctx, conn, &seqs, None);
         }
-        push_reply(out, *asker, Reply::Int(settled));
-        self.pending.push(group);
+        push_reply(out, *requester, Reply::Int(settled));
+        self.dispatch.wake(group);
         self.deliver(ctx, out);
     }
 
     /// Settles a message if the ACK names its newest delivery, and returns the consumer and the
-    /// order of this delivery. An ACK of an older delivery has no effect, because another consumer
-    /// may be processing the message now.
+    /// delivery. An ACK of an older one has no effect, because another consumer may be processing
+    /// the message now.
     fn acknowledge(
         &mut self,
         ctx: &Ctx,
         conn: ConnId,
         group: GroupNumber,
         receipt: &Receipt,
-    ) -> Option<(ConnId, (u64, u32))> {
+    ) -> Option<(ConnId, DeliverySeq)> {
         self.record_answer(conn, group, receipt);
         let key = (group, receipt.id);
-        let delivery = self.deliveries.get(&key)?;
-        let is_newest =
-            delivery.attempt > 0 && receipt.attempt.is_none_or(|attempt| attempt == delivery.attempt);
-        let is_newest = is_newest || self.bug.is(Bug::StaleAckAccepted);
-        if !is_newest {
+        let delivery = self.deliveries.get(key)?;
+        if !delivery.matches(receipt) && !self.bug.is(Bug::StaleAckAccepted) {
             return None;
         }
-        let answered = match &delivery.state {
-            State::Leased(lease) => (lease.conn, lease.order()),
-            // The lease has ended, so the order of this delivery is not known any more. The order
-            // (0, 0) is before all deliveries, so all leases of the connection restart.
-            _ => (conn, (0, 0)),
-        };
+        // If the lease has ended, its position is not known any more. Then all leases of the
+        // connection restart.
+        let answered =
+            delivery.lease().map_or((conn, DeliverySeq::default()), |lease| (lease.conn, lease.seq));
         if !self.bug.is(Bug::LostAck) {
-            self.remove_delivery(key);
-            let topic = self.index.groups[&group].topic;
-            self.delete_if_settled(ctx, topic, receipt.id);
+            self.settle(ctx, key);
         }
         Some(answered)
     }
 
-    /// Called when a consumer has answered the deliveries with these orders. Restarts the leases of
-    /// the deliveries that the connection got after the first of them, from all topics. After an
-    /// EXTEND, they last at least until `extended_until`.
-    ///
-    /// There can be thousands of these leases, so they are not changed here. The answer is stored,
-    /// and `restarted_until` applies it when a lease ends.
+    /// Lets a suspended subscription get messages again if this was its last missing answer.
+    pub(super) fn record_answer(&mut self, conn: ConnId, group: GroupNumber, receipt: &Receipt) {
+        for _ in 0..self.subscriptions.record_answer((group, conn), receipt) {
+            self.dispatch.wake(group);
+        }
+    }
+
     fn restart_leases(
         &mut self,
         ctx: &Ctx,
         conn: ConnId,
-        answered: &[(u64, u32)],
+        answered: &[DeliverySeq],
         extended_until: Option<u64>,
     ) {
-        if self.bug.is(Bug::LeasesNotRestarted) {
-            return;
-        }
-        let order = *answered.iter().min().expect("a delivery was answered");
-        let has_later = self.index.leases_between(conn, order, None).next().is_some();
-        if !has_later && !self.answers.contains(&conn) {
-            return;
-        }
-        let (entry, number) = order;
-        let Answers { mut restarts, mut extensions } = self.answers.remove(&conn).unwrap_or_default();
-        // The new answer replaces those to later deliveries, and an earlier one that no delivery
-        // needs any more.
-        while let Some(last) = restarts.last()
-            && (last.order() >= order
-                || self.index.leases_between(conn, last.order(), Some(order)).next().is_none())
-        {
-            restarts.pop();
-        }
-        // An earlier EXTEND of these deliveries has no effect any more: they are settled, or have a
-        // new lease.
-        extensions.retain(|extension| {
-            !answered.contains(&extension.order()) && !is_over(extension.until, ctx.time)
-        });
-        if has_later {
-            restarts.push(Restart { entry, number, time: ctx.time });
-            if let Some(until) = extended_until {
-                extensions.push(Extension { entry, number, at: ctx.at.index, until });
-            }
-        }
-        if restarts.len() > ANSWERS_MAX {
-            // Of the two answers that are closest in time, the later one is removed. The leases
-            // behind it then end a little earlier.
-            let gap = |at: &usize| restarts[*at].time - restarts[*at - 1].time;
-            let at = (1..restarts.len()).min_by_key(gap).expect("there are several answers");
-            restarts.remove(at);
-        }
-        if extensions.len() > ANSWERS_MAX {
-            let first_to_end = (0..extensions.len()).min_by_key(|at| extensions[*at].until);
-            extensions.remove(first_to_end.expect("there are several extensions"));
-        }
-        if !restarts.is_empty() || !extensions.is_empty() {
-            self.answers.insert(conn, Answers { restarts, extensions });
-        }
-    }
-
-    /// The shard time at which a lease ends, after the answers of its consumer to earlier
-    /// deliveries.
-    fn restarted_until(&self, lease: &Lease) -> u64 {
-        match self.answers.get(&lease.conn) {
-            Some(answers) if lease.receiver != Receiver::Detached => answers.lease_end(lease),
-            _ => lease.until,
+        if !self.bug.is(Bug::LeasesNotRestarted) {
+            self.answers.record(ctx, conn, answered, extended_until, &self.deliveries);
         }
     }
 
     /// Applies NACK: a consumer returns a message that it could not process.
-    pub fn nack(&mut self, ctx: &Ctx, asker: &Requester, op: Nack, out: &mut Outcomes) {
-        let (key, lease) = match self.find_lease(asker, &op.topic, op.group.as_ref(), &op.receipt) {
+    pub fn nack(&mut self, ctx: &Ctx, requester: &Requester, op: Nack, out: &mut Outcomes) {
+        let (key, lease) = match self.find_lease(requester, &op.topic, op.group.as_ref(), &op.receipt) {
             Ok(found) => found,
-            Err(reply) => return self.refuse(ctx, asker, reply, out),
+            Err(reply) => return self.refuse(ctx, requester, reply, out),
         };
         if op.dead && self.is_dead_letter(key) {
             let text = "the message is a dead letter already; ACK it, or NACK it without DEAD";
-            return self.refuse(ctx, asker, Reply::error(Code::Err, text), out);
+            return self.refuse(ctx, requester, Reply::error(Code::Err, text), out);
         }
-        push_reply(out, *asker, Reply::Int(1));
+        push_reply(out, *requester, Reply::Int(1));
         if op.dead {
-            let failures = self.deliveries.get(&key).expect("it was just found").failures + 1;
+            let failures = self.deliveries.get(key).expect("it was just found").failures + 1;
             self.dead_letter(ctx, key, failures);
         } else {
             let cause = if op.keep { Cause::Kept(op.delay.unwrap_or(0)) } else { Cause::Rejected(op.delay) };
             self.return_message(ctx, key, cause);
         }
-        self.restart_leases(ctx, lease.conn, &[lease.order()], None);
+        self.restart_leases(ctx, lease.conn, &[lease.seq], None);
         self.deliver(ctx, out);
     }
 
     /// Applies EXTEND: gives a delivery a new lease, which begins now. The consumer cannot begin
     /// with its later deliveries before, so their leases last at least as long.
-    pub fn extend(&mut self, ctx: &Ctx, asker: &Requester, op: &Extend, out: &mut Outcomes) {
-        let (key, lease) = match self.find_lease(asker, &op.topic, op.group.as_ref(), &op.receipt) {
+    pub fn extend(&mut self, ctx: &Ctx, requester: &Requester, op: &Extend, out: &mut Outcomes) {
+        let (key, lease) = match self.find_lease(requester, &op.topic, op.group.as_ref(), &op.receipt) {
             Ok(found) => found,
-            Err(reply) => return self.refuse(ctx, asker, reply, out),
+            Err(reply) => return self.refuse(ctx, requester, reply, out),
         };
         let until = ctx.time.saturating_add(op.lease);
         self.change_delivery(key, |delivery| {
-            if let State::Leased(lease) = &mut delivery.state {
+            if let MessageState::Leased(lease) = &mut delivery.state {
                 (lease.until, lease.length) = (until, op.lease);
             }
         });
-        self.restart_leases(ctx, lease.conn, &[lease.order()], Some(until));
+        self.restart_leases(ctx, lease.conn, &[lease.seq], Some(until));
         // The lease is longer than requested if an earlier delivery was extended further.
-        let until = self.restarted_until(&Lease { until, ..lease });
-        push_reply(out, *asker, Reply::int(until.saturating_sub(ctx.time)));
+        let until = self.answers.lease_end(&MessageLease { until, ..lease });
+        push_reply(out, *requester, Reply::int(until.saturating_sub(ctx.time)));
         self.deliver(ctx, out);
     }
 
-    fn refuse(&mut self, ctx: &Ctx, asker: &Requester, reply: Reply, out: &mut Outcomes) {
-        push_reply(out, *asker, reply);
+    fn refuse(&mut self, ctx: &Ctx, requester: &Requester, reply: Reply, out: &mut Outcomes) {
+        push_reply(out, *requester, reply);
         // An ACK, NACK or EXTEND that comes after the end of the lease is refused. But it shows
         // that the subscriber is alive, so the subscriber gets messages again.
         self.deliver(ctx, out);
@@ -227,20 +165,21 @@ impl Queues {
     /// exists, returns the reply with which the command is refused.
     fn find_lease(
         &mut self,
-        asker: &Requester,
+        requester: &Requester,
         topic: &Bytes,
         group: Option<&Bytes>,
         receipt: &Receipt,
-    ) -> Result<(DeliveryKey, Lease), Reply> {
+    ) -> Result<(DeliveryKey, MessageLease), Reply> {
         let group = self.find_group(topic, group)?.ok_or(Reply::Int(0))?;
-        self.record_answer(asker.conn, group, receipt);
+        self.record_answer(requester.conn, group, receipt);
         let key = (group, receipt.id);
-        let Some(Delivery { attempt, state: State::Leased(lease), .. }) = self.deliveries.get(&key) else {
+        let Some(Delivery { attempt, state: MessageState::Leased(lease), .. }) = self.deliveries.get(key)
+        else {
             return Err(Reply::Int(0));
         };
         match receipt.attempt {
             Some(named) if named != *attempt => Err(Reply::Int(0)),
-            None if lease.conn != asker.conn => {
+            None if lease.conn != requester.conn => {
                 let text = "another connection received this message; name the delivery as id@attempt";
                 Err(Reply::error(Code::Err, text))
             }
@@ -251,32 +190,34 @@ impl Queues {
     /// Handles the end of a delay or a lease. After a delay, the message is ready. The end of a
     /// lease counts as a failure of the message.
     pub(super) fn end_lease_or_delay(&mut self, ctx: &Ctx, key: DeliveryKey, out: &mut Outcomes) {
-        let delivery = self.deliveries.get(&key).expect("every index entry has a row");
+        let delivery = self.deliveries.get(key).expect("every index entry has a row");
         let attempt = delivery.attempt;
-        let State::Leased(lease) = delivery.state.clone() else {
+        let MessageState::Leased(lease) = delivery.state.clone() else {
             return self.end_delay(ctx, key);
         };
-        let until = self.restarted_until(&lease);
+        let until = self.answers.lease_end(&lease);
         if !is_over(until, ctx.time) {
             // The lease may be longer because an earlier delivery was extended. But if that one is
             // answered soon, this lease need not last so long. So it is examined again.
             let until = until.min(ctx.time.saturating_add(lease.length.max(1)));
             return self.change_delivery(key, |delivery| {
-                delivery.state = State::Leased(Lease { until, ..lease });
+                delivery.state = MessageState::Leased(MessageLease { until, ..lease });
             });
         }
         if self.bug.is(Bug::NoRedelivery) {
-            self.remove_delivery(key);
-            let topic = self.index.groups[&key.0].topic;
-            return self.delete_if_settled(ctx, topic, key.1);
+            return self.settle(ctx, key);
         }
-        // If the leader has changed or a link has failed since the delivery, the message may have
-        // been lost on its way. A client that never got it cannot answer it.
-        let is_certain = Some(&lease.entry) >= self.counters.get(&PUSHES_LOST);
-        if lease.receiver == Receiver::Subscription && is_certain {
-            self.suspend_subscription(key, lease.conn, attempt);
+        // A client that never got the message cannot answer it.
+        let is_pushed = lease.receiver == Receiver::Subscription;
+        let may_be_lost = is_pushed && self.counters.may_have_lost_pushes(lease.seq.entry);
+        let subscription = (key.0, lease.conn);
+        if is_pushed
+            && !may_be_lost
+            && self.subscriptions.contains(subscription)
+            && !self.bug.is(Bug::SilentClientServed)
+        {
+            self.subscriptions.add_unanswered((subscription, (key.1, attempt)));
         }
-        let may_be_lost = lease.receiver == Receiver::Subscription && !is_certain;
         let cause = match self.cause_of_node(ctx, lease.conn) {
             Some(cause) if lease.receiver != Receiver::Detached => cause,
             _ if may_be_lost && ctx.level.has(LevelChange::ClusterFaultsNotCounted) => Cause::ClusterFault,
@@ -288,15 +229,15 @@ impl Queues {
 
     /// Makes a delayed message ready.
     pub(super) fn end_delay(&mut self, ctx: &Ctx, key: DeliveryKey) {
-        self.change_delivery(key, |delivery| delivery.state = State::Ready);
+        self.change_delivery(key, |delivery| delivery.state = MessageState::Ready);
         self.start_ttl(ctx, key.1);
-        self.pending.push(key.0);
+        self.dispatch.wake(key.0);
     }
 
     /// Ends a delivery that was not successful. The message becomes ready, delayed, or a dead
     /// letter. If its TTL is over, it is dropped.
     pub(super) fn return_message(&mut self, ctx: &Ctx, key: DeliveryKey, cause: Cause) {
-        let &Delivery { attempt, failures, .. } = self.deliveries.get(&key).expect("the caller has seen it");
+        let &Delivery { attempt, failures, .. } = self.deliveries.get(key).expect("the caller has seen it");
         let is_failure = match cause {
             Cause::ClusterFault => attempt.saturating_sub(failures) > UNCOUNTED_MAX,
             Cause::Rejected(_) => true,
@@ -309,8 +250,8 @@ impl Queues {
         if self.has_failed(key, failures) {
             return self.dead_letter(ctx, key, failures);
         }
-        if self.is_expired(ctx, key.1) {
-            return self.drop_expired(ctx, key, false);
+        if self.ttls.is_over(key.1, ctx.time) {
+            return self.drop_expired(ctx, key);
         }
         let delay = match cause {
             Cause::Rejected(Some(delay)) | Cause::Kept(delay) => delay,
@@ -320,18 +261,22 @@ impl Queues {
                 backoff.get((failures as usize).saturating_sub(1)).or(backoff.last()).copied().unwrap_or(0)
             }
         };
-        let state = if delay == 0 { State::Ready } else { State::Delayed(ctx.time.saturating_add(delay)) };
+        let state = if delay == 0 {
+            MessageState::Ready
+        } else {
+            MessageState::Delayed(ctx.time.saturating_add(delay))
+        };
         let is_retried = failures > 0 && !self.is_dead_letter(key);
         self.change_delivery(key, |delivery| {
             (delivery.failures, delivery.is_retried, delivery.state) = (failures, is_retried, state);
         });
-        self.pending.push(key.0);
+        self.dispatch.wake(key.0);
     }
 
     /// Returns true if a message with this number of failures becomes a dead letter. A dead letter
     /// stays where it is, and messages of a deleted group are about to be removed.
     pub(super) fn has_failed(&self, key: DeliveryKey, failures: u32) -> bool {
-        !self.index.groups[&key.0].is_deleted
+        !self.groups.get(key.0).is_deleted
             && failures >= self.settings(key.0).max_deliver.unwrap_or(MAX_DELIVER)
             && !self.is_dead_letter(key)
     }
@@ -339,8 +284,8 @@ impl Queues {
     /// Returns true if a message has failed in another topic, or is in a topic whose name shows
     /// that it holds dead letters.
     pub(super) fn is_dead_letter(&self, (group, id): DeliveryKey) -> bool {
-        let topic = self.index.groups[&group].topic;
-        holds_dead_letters(&self.index.topics[&topic].name)
-            || self.index.special.get(&id).is_some_and(|special| special.origin.is_some())
+        let topic = self.groups.get(group).topic;
+        holds_dead_letters(self.topics.name(topic))
+            || self.backlogs.options(id).is_some_and(|options| options.has_origin())
     }
 }

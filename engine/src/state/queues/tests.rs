@@ -15,6 +15,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use bytes::Bytes;
 use quorate_protocol::command::{Command, parse};
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{LogPos, NodeId, SessionId, ShardId};
@@ -22,10 +23,10 @@ use quorate_protocol::limits::{DEDUPE_WINDOW, FETCH_BYTES_MAX, MESSAGE_LEASE};
 use quorate_protocol::op::Op;
 use quorate_protocol::reply::Reply;
 
-use super::tables::State;
+use super::rows::{DeliveryKey, MessageState};
 use super::*;
-use crate::state::outcome::{EndedBy, Outcomes, Requester, push_reply};
-use crate::state::test_commands::{Random, Script, StateMachine, conn};
+use crate::state::outcome::{Ctx, EndedBy, Outcomes, Requester, push_reply};
+use crate::state::test_commands::{Random, Script, StateMachine, conn, copy_rows};
 use crate::state::work_budget::WorkBudget;
 
 /// Shard time 0 corresponds to this wall-clock time, in milliseconds since 1970.
@@ -36,42 +37,37 @@ impl StateMachine for Queues {
         Queues::expire(self, ctx, CLOCK, &mut WorkBudget::endless(), out);
     }
 
-    fn apply(&mut self, ctx: &Ctx, asker: &Requester, op: Op, out: &mut Outcomes) {
+    fn apply(&mut self, ctx: &Ctx, requester: &Requester, op: Op, out: &mut Outcomes) {
         match op {
-            Op::Pub(op) => self.publish(ctx, asker, *op, CLOCK, out),
-            Op::Fetch(op) => self.fetch(ctx, asker, op, out),
-            Op::Ack(op) => self.ack(ctx, asker, op, out),
-            Op::Nack(op) => self.nack(ctx, asker, op, out),
-            Op::Extend(op) => self.extend(ctx, asker, &op, out),
-            Op::Sub(op) => self.sub(ctx, asker, op, out),
-            Op::Unsub(op) => self.unsub(ctx, asker, &op, out),
-            Op::QInfo(topic) => push_reply(out, *asker, self.info(&topic)),
-            Op::ListTopics(op) => push_reply(out, *asker, self.list(&op)),
-            Op::Peek(op) => push_reply(out, *asker, self.peek(&op)),
-            op => self.apply_to_topic(ctx, asker, op, out),
+            Op::Pub(op) => self.publish(ctx, requester, *op, CLOCK, out),
+            Op::Fetch(op) => self.fetch(ctx, requester, op, out),
+            Op::Ack(op) => self.ack(ctx, requester, op, out),
+            Op::Nack(op) => self.nack(ctx, requester, op, out),
+            Op::Extend(op) => self.extend(ctx, requester, &op, out),
+            Op::Sub(op) => self.sub(ctx, requester, op, out),
+            Op::Unsub(op) => self.unsub(ctx, requester, &op, out),
+            Op::QInfo(topic) => push_reply(out, *requester, self.info(&topic)),
+            Op::ListTopics(op) => push_reply(out, *requester, self.list(&op)),
+            Op::Peek(op) => push_reply(out, *requester, self.peek(&op)),
+            op => self.apply_to_topic(ctx, requester, op, out),
         }
     }
 
-    fn check(&self) {
-        assert_eq!(self.index, self.rebuilt(), "the index matches the rows");
-        assert!(self.pending.is_empty());
-        for (number, group) in &self.index.groups {
-            let has_consumer = !group.waiters.is_empty() || self.index.next_subscription(*number).is_some();
-            let next = group.turns.next(self.index.next_new(*number));
-            let is_interrupted = self.index.interrupted.contains(number);
+    fn check(&mut self) {
+        self.check_indexes();
+        assert_eq!(self.dispatch.next_group(), None);
+        for group in self.backlogs.iter().flat_map(|(topic, _)| self.groups.live_and_deleted(topic)) {
+            let has_consumer = self.waiters.count(group) > 0 || self.subscriptions.next(group).is_some();
+            let next = self.deliveries.of(group).next(self.groups.next_new(group, &self.backlogs));
             assert!(
-                next.is_none() || !has_consumer || is_interrupted,
+                next.is_none() || !has_consumer || self.groups.get(group).is_interrupted,
                 "no message is ready while a consumer waits"
             );
-            assert_eq!(self.groups.get(number).map(|row| row.cursor), Some(group.cursor));
         }
-        for (number, topic) in &self.index.topics {
-            assert_eq!(self.topics.get(&topic.name).map(|row| row.number), Some(*number));
-        }
-        if self.index.deleted.is_empty() && self.sweeps.is_empty() {
+        if self.groups.deleted(0..=TopicNumber::MAX).next().is_none() && self.sweeps.is_empty() {
             let is_needed = |id: &u64| {
-                let groups = self.messages.get(*id).map(|message| &self.index.topics[&message.topic].groups);
-                groups.is_some_and(|groups| groups.iter().any(|group| self.needs(*group, *id)))
+                let groups = self.groups.of_topic(self.messages.get(*id).unwrap().topic);
+                groups.iter().any(|group| self.is_unsettled((*group, *id)))
             };
             assert!(self.messages.ids().iter().all(is_needed), "every stored message is needed");
         }
@@ -79,42 +75,39 @@ impl StateMachine for Queues {
 }
 
 impl Queues {
-    /// Computes the indexes again from the tables, in the order in which a snapshot is loaded.
-    /// `check` compares the result with the real indexes.
-    fn rebuilt(&self) -> Index {
-        let mut index = Index::default();
-        self.topics.iter().for_each(|(name, topic)| index.add_topic(name.clone(), topic));
-        for (&number, group) in self.groups.iter() {
-            index.add_group(number, group, self.key_limit(group.topic));
+    fn check_indexes(&mut self) {
+        self.take_deferred_drops(&mut DeferredDrop::default());
+        let copy = self.reloaded();
+        assert_eq!(copy.digest(), self.digest());
+        let indexes_match = [
+            copy.topics == self.topics,
+            copy.groups == self.groups,
+            copy.backlogs == self.backlogs,
+            copy.deliveries == self.deliveries,
+            copy.waiters == self.waiters,
+            copy.subscriptions == self.subscriptions,
+            copy.publisher_ids == self.publisher_ids,
+            copy.ttls == self.ttls,
+        ];
+        assert_eq!(indexes_match, [true; 8], "the indexes match the rows");
+    }
+
+    /// Loads the state from the rows that a snapshot would contain.
+    fn reloaded(&mut self) -> Self {
+        let mut copy = Self::new(1);
+        copy_rows(self, &mut copy);
+        for chunk in self.messages.chunks() {
+            copy.load_chunk(chunk.clone()).expect("the chunk is intact");
         }
-        for ((group, lane), turn) in self.turns.iter() {
-            index.group(*group).turns.load_turn(lane, *turn);
-        }
-        let mut leased = BTreeSet::new();
-        for id in self.messages.ids() {
-            let message = self.messages.get(id).unwrap();
-            index.add_message(id, &message, self.topic(message.topic).purged);
-        }
-        for (key, delivery) in self.deliveries.iter() {
-            if matches!(delivery.state, State::Leased(_)) {
-                leased.insert(key.1);
-            }
-            index.add_delivery(*key, delivery);
-        }
-        for &id in &leased {
-            // A deleted group may still have the lease of a message that was deleted.
-            let Some(message) = self.messages.get(id) else { continue };
-            index.set_free(id, false, self.topic(message.topic).purged);
-        }
-        let expiring = self.ttls.iter().filter(|(id, _)| !leased.contains(id));
-        expiring.for_each(|(&id, ttl)| _ = index.due.insert((ttl.ends, Due::Message(id))));
-        self.waiters.iter().for_each(|(&place, waiter)| index.add_waiter(place, waiter));
-        self.subscriptions
-            .iter()
-            .for_each(|(&(number, conn), row)| index.add_subscription(number, conn, row));
-        self.unanswered.iter().for_each(|(key, _)| index.add_unanswered(*key));
-        self.publisher_ids.iter().for_each(|(key, row)| index.add_publisher_id(key, row));
-        index
+        copy
+    }
+
+    fn rows(&mut self, table: TableId) -> usize {
+        self.table(table).unwrap().count()
+    }
+
+    fn stored(&self, topic: &'static str) -> usize {
+        self.topics.number(&topic.into()).map_or(0, |topic| self.backlogs.of(topic).stored())
     }
 }
 
@@ -153,7 +146,7 @@ fn messages_are_delivered_in_order_until_they_are_acknowledged() {
     assert_eq!(q.send(1, "QINFO jobs"), "(nil)", "an empty topic is removed");
     assert_eq!(q.state.digest(), {
         let mut fresh = Queues::new(1);
-        fresh.counters.insert(LAST_NUMBER, 2);
+        (0..2).for_each(|_| _ = fresh.counters.next_number());
         fresh.digest()
     });
 }
@@ -406,7 +399,7 @@ fn an_answer_on_another_connection_counts_for_the_subscription() {
 #[test]
 fn delays_end_in_time_while_a_long_topic_is_purged() {
     let mut q = queues();
-    (0..2000).for_each(|_| _ = q.send(9, "PUB long m"));
+    (0..2000).for_each(|_| q.send_unchecked(9, "PUB long m"));
     let id = q.send(9, "PUB other m DELAY 100");
     assert_eq!(q.send(1, "SUB other"), "+OK");
     q.event(|queues, ctx, out| {
@@ -721,8 +714,7 @@ fn random_commands_never_lose_a_message() {
             }
         }
         let of_topic: BTreeSet<String> = q.state.messages.ids().iter().map(ToString::to_string).collect();
-        let letters =
-            q.state.topic_number(&"t.dlq".into()).map_or(0, |dlq| q.state.index.topics[&dlq].messages);
+        let letters = q.state.stored("t.dlq");
         let left: BTreeSet<String> = of_topic.intersection(&published).cloned().collect();
         assert!(left.is_disjoint(&settled));
         let all = left.len() + settled.len() + letters;

@@ -20,7 +20,7 @@ use quorate_protocol::op::Op;
 use quorate_protocol::reply::{Code, Reply};
 
 use super::Queues;
-use super::tables::{Stage, TopicCommand};
+use super::rows::{Stage, TopicCommand};
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcome, Outcomes, Requester, push_reply};
 use crate::state::work_budget::WorkBudget;
@@ -32,19 +32,19 @@ const SWEPT_PER_UNIT: usize = 16;
 
 impl Queues {
     /// Applies REDRIVE, PURGE, QDEL, GROUPADD, GROUPDEL or QSET.
-    pub fn apply_to_topic(&mut self, ctx: &Ctx, asker: &Requester, op: Op, out: &mut Outcomes) {
+    pub fn apply_to_topic(&mut self, ctx: &Ctx, requester: &Requester, op: Op, out: &mut Outcomes) {
         let Some(topic) = op.whole_topic().cloned() else {
-            let rest = self.begin(ctx, asker, op, out);
+            let rest = self.begin(ctx, requester, op, out);
             return assert!(rest.is_none(), "only a command on a whole topic needs several entries");
         };
         if self.topic_commands.len() >= REDRIVES_MAX {
             let text = format!(
                 "{REDRIVES_MAX} commands such as REDRIVE or PURGE are in progress, which is the limit; retry later"
             );
-            return push_reply(out, *asker, Reply::error(Code::Err, text));
+            return push_reply(out, *requester, Reply::error(Code::Err, text));
         }
         let must_wait = self.must_wait(ctx, &topic);
-        let command = TopicCommand { requester: *asker, topic, stage: Stage::Waiting(op) };
+        let command = TopicCommand { requester: *requester, topic, stage: Stage::Waiting(op) };
         let rest = if must_wait {
             Some(command)
         } else {
@@ -53,7 +53,7 @@ impl Queues {
         };
         if let Some(rest) = rest {
             self.topic_commands.insert(ctx.at.serial(), rest);
-            out.push(Outcome::Waits { to: *asker });
+            out.push(Outcome::Waits { to: *requester });
         }
     }
 
@@ -75,8 +75,8 @@ impl Queues {
 
     /// Returns true if messages may move between two topics, as dead letters or by REDRIVE.
     fn may_move(&self, from: &Bytes, to: &Bytes) -> bool {
-        self.topic_number(from).is_some_and(|from| {
-            self.index.topics[&from].has_letters_from(to) || self.dead_letter_topic(from) == to
+        self.topics.number(from).is_some_and(|from| {
+            self.backlogs.of(from).has_dead_letters_from(to) || self.topics.dead_letter_topic(from) == to
         })
     }
 
@@ -108,7 +108,7 @@ impl Queues {
         out: &mut Outcomes,
     ) -> Option<TopicCommand> {
         // Consumers may have settled all messages, and so removed the topic.
-        let topic = self.topic_number(&command.topic);
+        let topic = self.topics.number(&command.topic);
         let reply = match command.stage {
             Stage::Waiting(op) => {
                 command.stage = self.begin(ctx, &command.requester, op, out)?;
@@ -117,7 +117,7 @@ impl Queues {
             Stage::Redriving(ref mut redrive) => self.advance_redrive(ctx, redrive, budget),
             Stage::MovingFailed => {
                 let is_done = topic.is_none_or(|topic| {
-                    for group in self.index.topics[&topic].groups.clone() {
+                    for group in self.groups.of_topic(topic).to_vec() {
                         self.move_failed_messages(ctx, group, budget);
                     }
                     !self.has_failed_messages(topic)
@@ -146,15 +146,15 @@ impl Queues {
 
     /// Does the first step of a command. Either replies, or returns the work that comes before the
     /// reply.
-    fn begin(&mut self, ctx: &Ctx, asker: &Requester, op: Op, out: &mut Outcomes) -> Option<Stage> {
+    fn begin(&mut self, ctx: &Ctx, requester: &Requester, op: Op, out: &mut Outcomes) -> Option<Stage> {
         match op {
-            Op::Redrive(topic) => return self.redrive(ctx, asker, &topic, out),
-            Op::GroupDel(op) => return self.delete_consumer_group(ctx, asker, &op, out),
-            Op::QSet(op) => return self.qset(ctx, asker, *op, out),
-            Op::GroupAdd(op) => self.add_consumer_group(ctx, asker, op, out),
-            Op::Purge(topic) => self.purge(ctx, asker, &topic, out),
-            Op::QDel(topic) => self.delete_topic(ctx, asker, &topic, out),
-            _ => push_reply(out, *asker, Reply::error(Code::Err, "this is not a command on a topic")),
+            Op::Redrive(topic) => return self.redrive(ctx, requester, &topic, out),
+            Op::GroupDel(op) => return self.delete_consumer_group(ctx, requester, &op, out),
+            Op::QSet(op) => return self.qset(ctx, requester, *op, out),
+            Op::GroupAdd(op) => self.add_consumer_group(ctx, requester, op, out),
+            Op::Purge(topic) => self.purge(ctx, requester, &topic, out),
+            Op::QDel(topic) => self.delete_topic(ctx, requester, &topic, out),
+            _ => push_reply(out, *requester, Reply::error(Code::Err, "this is not a command on a topic")),
         }
         None
     }

@@ -9,25 +9,21 @@ use alloc::string::String;
 use bytes::Bytes;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::limits::TOPICS_MAX;
-use quorate_protocol::op::{DEAD_LETTERS, DEFAULT_GROUP};
+use quorate_protocol::op::DEFAULT_GROUP;
 use quorate_protocol::reply::{Code, Reply};
 
-use super::tables::{Due, Group, GroupNumber, Settings, Topic, TopicNumber, UsedAttempts};
-use super::{LAST_NUMBER, Queues, turns};
+use super::Queues;
+use super::rows::{Group, GroupNumber, Settings, Topic, TopicNumber};
 use crate::state::outcome::Ctx;
 
 impl Queues {
-    pub(super) fn topic_number(&self, topic: &Bytes) -> Option<TopicNumber> {
-        self.topics.get(topic).map(|topic| topic.number)
-    }
-
-    pub(super) fn topic(&self, number: TopicNumber) -> &Topic {
-        self.topics.get(&self.index.topics[&number].name).expect("every indexed topic has a row")
-    }
-
     /// The settings of a group's topic.
     pub(super) fn settings(&self, group: GroupNumber) -> &Settings {
-        &self.topic(self.index.groups[&group].topic).settings
+        &self.topics.get(self.groups.get(group).topic).settings
+    }
+
+    pub(super) fn consumers(&self, group: GroupNumber) -> usize {
+        self.waiters.count(group) + self.subscriptions.count(group)
     }
 
     /// Finds a consumer group by its name; without a name, finds the default group. Returns `None`
@@ -39,10 +35,8 @@ impl Queues {
         name: Option<&Bytes>,
     ) -> Result<Option<GroupNumber>, Reply> {
         let wanted = name.map_or(DEFAULT_GROUP, |name| name);
-        let groups = self.topic_number(topic).map(|number| &self.index.topics[&number].groups);
-        let is_wanted = |group: &&GroupNumber| {
-            self.groups.get(group).expect("every indexed group has a row").name == wanted
-        };
+        let groups = self.topics.number(topic).map(|number| self.groups.of_topic(number));
+        let is_wanted = |group: &&GroupNumber| self.groups.get(**group).name == wanted;
         match groups.map(|groups| groups.iter().find(is_wanted)) {
             Some(Some(group)) => Ok(Some(*group)),
             None if name.is_none() => Ok(None),
@@ -55,28 +49,9 @@ impl Queues {
         }
     }
 
-    /// The name of a group as clients see it in messages; `None` for the default group.
-    pub(super) fn shown_name(&self, group: GroupNumber) -> Option<Bytes> {
-        let name = &self.groups.get(&group).expect("every indexed group has a row").name;
-        Some(name).filter(|name| *name != DEFAULT_GROUP).cloned()
-    }
-
-    /// The groups of a topic, including the deleted ones that still have rows in `deliveries`.
-    pub(super) fn all_groups(&self, topic: TopicNumber) -> impl Iterator<Item = GroupNumber> {
-        self.index.topics[&topic].groups.iter().copied().chain(self.index.deleted_groups(topic))
-    }
-
-    fn next_number(&mut self) -> u64 {
-        let number = self.counters.change(&LAST_NUMBER, |number| {
-            *number += 1;
-            *number
-        });
-        number.expect("the row always exists")
-    }
-
     /// Checks that a command may use this topic: it exists, or the limit permits a new topic.
     pub(super) fn check_topic_limit(&self, ctx: &Ctx, topic: &Bytes) -> Result<(), String> {
-        self.check_new_topics(ctx, usize::from(self.topic_number(topic).is_none()))
+        self.check_new_topics(ctx, usize::from(self.topics.number(topic).is_none()))
     }
 
     pub(super) fn check_new_topics(&self, ctx: &Ctx, new: usize) -> Result<(), String> {
@@ -93,43 +68,35 @@ impl Queues {
     /// Returns the number of a topic. Creates the topic with its default group if it does not
     /// exist.
     pub(super) fn open_topic(&mut self, name: &Bytes) -> TopicNumber {
-        if let Some(number) = self.topic_number(name) {
+        if let Some(number) = self.topics.number(name) {
             return number;
         }
-        let number = self.next_number();
-        let name = Bytes::copy_from_slice(name);
-        let settings = Settings::default();
-        let topic = Topic {
-            number,
-            settings,
-            purged: 0,
-            expired: 0,
-            stays_until: 0,
-            forgotten: 0,
-            used_attempts: UsedAttempts::default(),
-        };
-        self.index.add_topic(name.clone(), &topic);
-        self.topics.insert(name, topic);
+        let number = self.counters.next_number();
+        self.insert_topic(Bytes::copy_from_slice(name), Topic { number, ..Topic::default() });
         self.add_group(number, Bytes::from_static(DEFAULT_GROUP), 0);
         number
     }
 
+    pub(super) fn insert_topic(&mut self, name: Bytes, topic: Topic) {
+        self.backlogs.add_topic(&topic);
+        self.topics.insert(name, topic);
+    }
+
     pub(super) fn add_group(&mut self, topic: TopicNumber, name: Bytes, cursor: u64) -> GroupNumber {
-        let number = self.next_number();
-        let used_attempts = self.topic(topic).used_attempts;
-        let group = Group {
-            topic,
-            name,
-            cursor,
-            is_deleted: false,
-            is_interrupted: false,
-            used_attempts,
-            highest_attempt: 0,
-        };
-        let key_limit = self.key_limit(topic);
-        self.index.add_group(number, &group, key_limit);
-        self.groups.insert(number, group);
+        let (number, used_attempts) = (self.counters.next_number(), self.topics.get(topic).used_attempts);
+        self.insert_group(number, Group { topic, name, cursor, used_attempts, ..Group::default() });
         number
+    }
+
+    /// Adds the default group. It gets only later messages.
+    pub(super) fn add_default_group(&mut self, ctx: &Ctx, topic: TopicNumber) {
+        self.add_group(topic, Bytes::from_static(DEFAULT_GROUP), self.counters.last_id(ctx));
+    }
+
+    pub(super) fn insert_group(&mut self, number: GroupNumber, group: Group) {
+        self.deliveries.add_group(number, self.key_limit(group.topic));
+        let backlog = self.backlogs.of(group.topic);
+        self.groups.insert(number, group, backlog);
     }
 
     /// The topics whose deleted messages may still be stored, but do not count towards a limit.
@@ -140,64 +107,43 @@ impl Queues {
 
     /// Returns true if the topic has a row only because deleted messages or publisher IDs are still
     /// stored. For clients, it does not exist.
-    pub(super) fn is_leftover(&self, number: TopicNumber) -> bool {
-        let index = &self.index.topics[&number];
-        let [group] = index.groups[..] else { return false };
-        let Topic { settings, stays_until, .. } = self.topic(number);
-        (index.messages, index.publisher_ids) == (index.purged, index.forgotten_ids)
-            && self.index.groups[&group].consumers() == 0
-            && self.shown_name(group).is_none()
-            && *stays_until == 0
-            && *settings == Settings::default()
+    pub(super) fn is_leftover(&self, topic: TopicNumber) -> bool {
+        self.backlogs.of(topic).len() + self.publisher_ids.known(topic) == 0
+            && self.unused_default_group(topic).is_some()
+            && self.topics.get(topic).stays_until == 0
     }
 
-    /// The topic to which the dead letters of a topic move.
-    pub(super) fn dead_letter_topic(&self, number: TopicNumber) -> Bytes {
-        let default = || Bytes::from([&self.index.topics[&number].name, DEAD_LETTERS].concat());
-        self.topic(number).settings.dlq.clone().unwrap_or_else(default)
+    /// If a topic has no consumers, settings or added groups: its only group.
+    fn unused_default_group(&self, topic: TopicNumber) -> Option<GroupNumber> {
+        let &[group] = self.groups.of_topic(topic) else { return None };
+        let is_unused = self.consumers(group) == 0
+            && self.groups.get(group).name == DEFAULT_GROUP
+            && self.topics.get(topic).settings == Settings::default();
+        is_unused.then_some(group)
     }
 
-    pub(super) fn remove_topic_if_idle(&mut self, number: TopicNumber) {
-        let Some(index) = self.index.topics.get(&number) else { return };
-        let [group] = index.groups[..] else { return };
-        let has_consumers = self.index.groups[&group].consumers() > 0;
-        if index.messages + index.publisher_ids > 0 || has_consumers {
+    pub(super) fn remove_topic_if_idle(&mut self, topic: TopicNumber) {
+        if !self.topics.contains(topic)
+            || self.backlogs.of(topic).stored() + self.publisher_ids.stored(topic) > 0
+        {
             return;
         }
-        // Later log entries still need the topic.
-        let is_in_use = self.answered_redrives.contains(&number)
-            || self.sweeps.contains(&number)
-            || self.index.deleted_groups(number).next().is_some();
-        let name = index.name.clone();
-        let is_default = self.groups.get(&group).is_some_and(|group| group.name == DEFAULT_GROUP);
-        let Topic { settings, stays_until, .. } = self.topic(number);
+        let Some(group) = self.unused_default_group(topic) else { return };
+        let has_deferred_work = self.answered_redrives.contains(&topic)
+            || self.sweeps.contains(&topic)
+            || self.groups.deleted(topic..=topic).next().is_some();
         // Empty topics must not take the room of new ones.
-        let stays = *stays_until > 0 && self.topics.len() <= TOPICS_MAX / 2;
-        if !is_default || stays || *settings != Settings::default() || is_in_use {
-            return;
+        let stays = self.topics.get(topic).stays_until > 0 && self.topics.len() <= TOPICS_MAX / 2;
+        if !has_deferred_work && !stays {
+            self.remove_group(group);
+            self.backlogs.remove_topic(topic);
+            self.topics.remove(topic);
         }
-        self.keep_topic_until(number, 0);
-        self.remove_group(group);
-        self.index.topics.remove(&number);
-        self.topics.remove(&name);
     }
 
     /// Removes a consumer group. It must have no messages and no consumers.
     pub(super) fn remove_group(&mut self, group: GroupNumber) {
-        self.index.remove_group(group);
-        self.groups.remove(&group);
-        if !self.turns.is_empty() {
-            self.turns.remove(&(group, turns::MAIN));
-        }
-    }
-
-    /// Changes the time until which a topic stays even if it is empty.
-    pub(super) fn keep_topic_until(&mut self, topic: TopicNumber, until: u64) {
-        let name = self.index.topics[&topic].name.clone();
-        let before = self.topics.change(&name, |topic| core::mem::replace(&mut topic.stays_until, until));
-        self.index.due.remove(&(before.expect("every indexed topic has a row"), Due::Topic(topic)));
-        if until > 0 {
-            self.index.due.insert((until, Due::Topic(topic)));
-        }
+        self.groups.remove(group);
+        self.deliveries.remove_group(group);
     }
 }

@@ -1,8 +1,6 @@
 //! Tests that expired state is removed in bounded steps, and completely in the end.
 
 use alloc::format;
-use alloc::vec::Vec;
-use bytes::Bytes;
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{ConnId, LogPos, NodeId, SessionId};
 use quorate_protocol::op::{Expiry, Fetch, Lock, LockMode, Op, Pub, Set, Unlock, When};
@@ -11,9 +9,10 @@ use quorate_protocol::reply::Reply;
 use super::*;
 use crate::state::keys::Keys;
 use crate::state::locks::Locks;
-use crate::state::ordered_table::Rows;
 use crate::state::outcome::{Ctx, Outcome, Outcomes, Requester};
 use crate::state::queues::Queues;
+use crate::state::tables::Tables;
+use crate::state::test_commands::copy_rows;
 
 fn ctx(index: u64, time: u64) -> Ctx {
     Ctx { at: LogPos { index, offset: 0 }, time, level: FeatureLevel::NEWEST }
@@ -23,24 +22,12 @@ fn conn(counter: u64) -> ConnId {
     ConnId { node: NodeId(1), session: SessionId(1), counter }
 }
 
-fn asker(counter: u64) -> Requester {
+fn requester(counter: u64) -> Requester {
     Requester { conn: conn(counter), request: 1, client: None }
 }
 
 fn empty_entry() -> WorkBudget {
     WorkBudget::of_entry(13, 0)
-}
-
-/// Copies all table rows, as a snapshot does for another replica.
-fn copy_rows(from: Vec<&mut dyn Rows>, mut load: impl FnMut(u64, &mut Bytes)) {
-    for table in from {
-        table.begin_walk();
-        let mut rows = Vec::new();
-        let (count, more) = table.show(usize::MAX, &mut rows);
-        assert!(!more, "one call writes all rows");
-        let mut rows = Bytes::from(rows);
-        (0..count).for_each(|_| load(table.id(), &mut rows));
-    }
 }
 
 #[test]
@@ -77,13 +64,13 @@ fn keys_that_expire_together_are_removed_in_steps_and_are_invisible_at_once() {
 
 #[test]
 fn the_locks_of_a_closed_connection_are_released_in_equal_steps_on_all_replicas() {
-    let (mut locks, mut out) = (Locks::new(), Outcomes::new());
+    let (mut locks, mut out) = (Locks::default(), Outcomes::new());
     let lock = |n: u64, wait| {
         let name = format!("lock{n}").into();
         Lock { name, mode: LockMode::Exclusive, owner: None, ttl: 1_000_000, wait, notify: false }
     };
-    (0..1000).for_each(|n| locks.lock(&ctx(n, 0), &asker(1 + n % 2), lock(n, 0), &mut out));
-    locks.lock(&ctx(1001, 0), &asker(3), lock(999, 1000), &mut out);
+    (0..1000).for_each(|n| locks.lock(&ctx(n, 0), &requester(1 + n % 2), lock(n, 0), &mut out));
+    locks.lock(&ctx(1001, 0), &requester(3), lock(999, 1000), &mut out);
     locks.end_session(&ctx(1002, 0), NodeId(1), SessionId(2), &mut out);
     assert_eq!(locks.next_deadline(), Some(1001), "an unknown session leaves no work");
     let of_session = ConnId { counter: 3, ..conn(3) };
@@ -91,12 +78,8 @@ fn the_locks_of_a_closed_connection_are_released_in_equal_steps_on_all_replicas(
     locks.close(&ctx(1003, 0), conn(1), &mut out);
     locks.close(&ctx(1004, 0), conn(2), &mut out);
     assert_eq!(locks.next_deadline(), Some(0), "work remains");
-    let mut other = Locks::new();
-    copy_rows(locks.tables(), |table, rows| {
-        // `Locks::new` has already created the row with the token counter. `load` replaces this
-        // row.
-        other.load(table, rows).expect("the row was just written");
-    });
+    let mut other = Locks::default();
+    copy_rows(&mut locks, &mut other);
     assert_eq!(other.digest(), locks.digest());
     let mut entries = 0;
     while locks.next_deadline() == Some(0) {
@@ -118,14 +101,14 @@ fn the_locks_of_a_closed_connection_are_released_in_equal_steps_on_all_replicas(
 
 #[test]
 fn a_lock_is_granted_to_many_waiters_in_steps() {
-    let (mut locks, mut out) = (Locks::new(), Outcomes::new());
+    let (mut locks, mut out) = (Locks::default(), Outcomes::new());
     let lock =
         |mode| Lock { name: "a".into(), mode, owner: None, ttl: 1_000_000, wait: 1_000_000, notify: false };
-    locks.lock(&ctx(1, 0), &asker(1), lock(LockMode::Exclusive), &mut out);
-    (2..502).for_each(|n| locks.lock(&ctx(n, 0), &asker(n), lock(LockMode::Shared), &mut out));
+    locks.lock(&ctx(1, 0), &requester(1), lock(LockMode::Exclusive), &mut out);
+    (2..502).for_each(|n| locks.lock(&ctx(n, 0), &requester(n), lock(LockMode::Shared), &mut out));
     out.clear();
     let unlock = Unlock { name: "a".into(), owner: None, token: None };
-    locks.unlock(&ctx(600, 0), &asker(1), unlock, &mut out);
+    locks.unlock(&ctx(600, 0), &requester(1), unlock, &mut out);
     assert!(out.len() < 50, "{} replies at once", out.len());
     let mut entries = 0;
     while locks.next_deadline() == Some(0) {
@@ -143,10 +126,10 @@ fn a_lock_is_granted_to_many_waiters_in_steps() {
 fn messages_of_an_ended_session_return_in_steps() {
     let (mut queues, mut out) = (Queues::new(1), Outcomes::new());
     let publish = || Pub::new("jobs", "b");
-    (0..2000).for_each(|n| queues.publish(&ctx(n, 0), &asker(9), publish(), 0, &mut out));
+    (0..2000).for_each(|n| queues.publish(&ctx(n, 0), &requester(9), publish(), 0, &mut out));
     let fetch = |count, block| Fetch { block, lease: Some(1_000_000), ..Fetch::new("jobs", count) };
-    (0..20).for_each(|n| queues.fetch(&ctx(3000 + n, 0), &asker(n), fetch(100, 0), &mut out));
-    (0..20).for_each(|n| queues.fetch(&ctx(3100 + n, 0), &asker(n), fetch(1, 1000), &mut out));
+    (0..20).for_each(|n| queues.fetch(&ctx(3000 + n, 0), &requester(n), fetch(100, 0), &mut out));
+    (0..20).for_each(|n| queues.fetch(&ctx(3100 + n, 0), &requester(n), fetch(1, 1000), &mut out));
     out.clear();
     queues.end_session(&ctx(4000, 0), NodeId(1), SessionId(1), &mut out);
     let mut entries = 0;
@@ -159,7 +142,7 @@ fn messages_of_an_ended_session_return_in_steps() {
     assert!(out.len() == 20 && out.iter().all(nothing), "no consumer of the session gets a message: {out:?}");
     assert_eq!(queues.next_deadline(0), None, "no message is leased");
     out.clear();
-    queues.fetch(&ctx(5000, 1), &asker(100), fetch(1024, 0), &mut out);
+    queues.fetch(&ctx(5000, 1), &requester(100), fetch(1024, 0), &mut out);
     assert!(matches!(&out[..], [Outcome::Reply { reply: Reply::Array(all), .. }] if all.len() == 1024));
 }
 
@@ -167,11 +150,11 @@ fn messages_of_an_ended_session_return_in_steps() {
 fn an_expired_unique_message_that_is_still_stored_is_no_duplicate() {
     let (mut queues, mut out) = (Queues::new(1), Outcomes::new());
     let publish = |body| Pub { unique: Some("u".into()), ttl: Some(10), ..Pub::new("jobs", body) };
-    queues.publish(&ctx(1, 0), &asker(1), publish("old"), 0, &mut out);
-    queues.publish(&ctx(2, 50), &asker(1), publish("new"), 0, &mut out);
+    queues.publish(&ctx(1, 0), &requester(1), publish("old"), 0, &mut out);
+    queues.publish(&ctx(2, 50), &requester(1), publish("new"), 0, &mut out);
     queues.expire(&ctx(3, 50), 0, &mut empty_entry(), &mut out);
     out.clear();
-    queues.fetch(&ctx(3, 50), &asker(1), Fetch::new("jobs", 9), &mut out);
+    queues.fetch(&ctx(3, 50), &requester(1), Fetch::new("jobs", 9), &mut out);
     let [Outcome::Reply { reply: Reply::Array(all), .. }] = &out[..] else { panic!("{out:?}") };
     assert!(all.len() == 1 && format!("{all:?}").contains("new"), "{all:?}");
 }
@@ -201,13 +184,13 @@ fn no_lock_is_refused_because_of_work_that_is_left_to_later_entries() {
     let is_granted = |locks: &mut Locks, time, mode| {
         let (op, mut out) = (lock(999, mode, 0), Outcomes::new());
         locks.catch_up(&ctx(5000, time), &Op::Lock(op.clone()), &mut out);
-        locks.lock(&ctx(5000, time), &asker(5000), op, &mut out);
+        locks.lock(&ctx(5000, time), &requester(5000), op, &mut out);
         matches!(out.last(), Some(Outcome::Reply { reply: Reply::Int(_), .. }))
     };
     let held = || {
-        let mut locks = Locks::new();
+        let mut locks = Locks::default();
         (0..1000).for_each(|n| {
-            locks.lock(&ctx(n, 0), &asker(1), lock(n, LockMode::Exclusive, 0), &mut Vec::new())
+            locks.lock(&ctx(n, 0), &requester(1), lock(n, LockMode::Exclusive, 0), &mut Outcomes::new())
         });
         locks
     };
@@ -221,7 +204,13 @@ fn no_lock_is_refused_because_of_work_that_is_left_to_later_entries() {
     locks.end_session(&ctx(2000, 0), NodeId(1), SessionId(1), out);
     assert!(is_granted(&mut locks, 0, LockMode::Exclusive), "the session has ended");
     let mut locks = held();
-    (2..500).for_each(|n| locks.lock(&ctx(2000 + n, 0), &asker(n), lock(999, LockMode::Shared, 1000), out));
-    locks.unlock(&ctx(3000, 0), &asker(1), Unlock { name: "lock0999".into(), owner: None, token: None }, out);
+    (2..500)
+        .for_each(|n| locks.lock(&ctx(2000 + n, 0), &requester(n), lock(999, LockMode::Shared, 1000), out));
+    locks.unlock(
+        &ctx(3000, 0),
+        &requester(1),
+        Unlock { name: "lock0999".into(), owner: None, token: None },
+        out,
+    );
     assert!(is_granted(&mut locks, 0, LockMode::Shared), "all earlier requests can share the lock");
 }

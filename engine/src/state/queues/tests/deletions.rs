@@ -14,11 +14,11 @@ fn send(q: &mut Script<Queues>, steps: usize, line: &str) -> Reply {
     q.ctx.level = FeatureLevel::FIRST;
     let words: Vec<Bytes> = line.split(' ').map(|word| Bytes::from(word.to_string())).collect();
     let Ok(Command::Op(op)) = parse(&words) else { panic!("{line} is not a command for the shard") };
-    let asker = Requester { conn: conn(1), request: 1, client: None };
+    let requester = Requester { conn: conn(1), request: 1, client: None };
     let mut out = Outcomes::new();
     let mut budget = WorkBudget::of_units(steps);
     q.state.continue_deletions(&q.ctx, &mut budget);
-    q.state.apply(&q.ctx, &asker, op, &mut out);
+    q.state.apply(&q.ctx, &requester, op, &mut out);
     let replies = out.into_iter().filter_map(|outcome| match outcome {
         Outcome::Reply { reply, .. } => Some(reply),
         _ => None,
@@ -46,23 +46,6 @@ fn settle(q: &mut Script<Queues>, steps: usize, group: &str, count: usize) -> us
     ids.len()
 }
 
-/// Loads the state from the rows that a snapshot would contain.
-pub(super) fn reloaded(queues: &mut Queues) -> Queues {
-    let mut copy = Queues::new(1);
-    for table in queues.tables(FeatureLevel::NEWEST) {
-        let (id, mut rows) = (table.id(), Vec::new());
-        table.begin_walk();
-        let (count, has_more) = table.show(usize::MAX, &mut rows);
-        assert!(!has_more);
-        let mut rows = Bytes::from(rows);
-        (0..count).for_each(|_| copy.load(id, &mut rows).expect("the row is intact"));
-    }
-    for chunk in queues.chunks() {
-        copy.load_chunk(chunk).expect("the chunk is intact");
-    }
-    copy
-}
-
 #[test]
 fn repeated_purges_leave_no_deleted_groups() {
     let mut q = queues();
@@ -74,7 +57,7 @@ fn repeated_purges_leave_no_deleted_groups() {
     }
     q.state.check();
     assert!(q.state.messages.len() > 500, "most purged messages are still stored");
-    assert_eq!(q.state.groups.len(), 1);
+    assert_eq!(q.state.rows(TableId::Groups), 1);
 }
 
 #[test]
@@ -163,9 +146,9 @@ fn random_deletions_leave_only_messages_that_a_group_needs() {
                 14 => {
                     file += 1;
                     files::move_to_files(&mut q.state, file);
-                    let copy = reloaded(&mut q.state);
-                    copy.check();
-                    assert_eq!((copy.digest(), &copy.index), (q.state.digest(), &q.state.index));
+                    // `send` removes messages without delivering, so groups may still be woken.
+                    q.state.check_indexes();
+                    q.state.reloaded().check();
                     continue;
                 }
                 _ => {

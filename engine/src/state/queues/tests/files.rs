@@ -67,8 +67,8 @@ fn a_follower_reaches_the_same_state_without_reading_the_messages_of_other_nodes
         for line in ["FETCH jobs COUNT 2", "SUB jobs PREFETCH 2", "GROUPADD jobs g FROM START"] {
             let words: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
             let Ok(Command::Op(op)) = parse(&words) else { panic!("{line} is valid") };
-            let asker = Requester { conn: conn(2), request: 1, client: None };
-            q.state.apply(&q.ctx, &asker, op, &mut Vec::new());
+            let requester = Requester { conn: conn(2), request: 1, client: None };
+            q.state.apply(&q.ctx, &requester, op, &mut Outcomes::new());
         }
         (q.state.digest(), q.state.newest_read_file(), q.state.take_read_ahead().len())
     };

@@ -134,7 +134,7 @@ fn a_group_from_the_start_gets_messages_with_keys_too() {
 fn a_new_group_gets_neither_deleted_nor_redriven_messages() {
     let mut q = queues();
     for n in 0..3000 {
-        q.send(1, &format!("PUB jobs m{n} PRIORITY {}", 4 + n % 2));
+        q.send_unchecked(1, &format!("PUB jobs m{n} PRIORITY {}", 4 + n % 2));
     }
     assert_eq!(q.send(1, "GROUPDEL jobs default"), "1");
     assert_eq!(q.send(1, "GROUPADD jobs new FROM START"), "+OK");

@@ -46,7 +46,7 @@ impl Shard {
     /// Restarts from a snapshot, and applies log entries without commands until no work is left.
     /// Returns their replies.
     fn finish(&mut self) -> Vec<String> {
-        self.queues = super::deletions::reloaded(&mut self.queues);
+        self.queues = self.queues.reloaded();
         let mut out = Outcomes::new();
         while self.queues.next_deadline(CLOCK).is_some_and(|deadline| deadline <= self.ctx.time) {
             self.ctx.at.index += 1;
@@ -168,5 +168,5 @@ fn no_delivery_of_an_aborted_connection_fails_in_a_later_log_entry() {
     shard.ctx.time += 10;
     shard.finish();
     assert_eq!(shard.send("PURGE t"), "1000");
-    assert!(shard.queues.aborted.is_empty());
+    assert!(!shard.queues.disconnects.is_aborted(conn(1)));
 }

@@ -20,7 +20,7 @@ fn check_lifetime(options: &[&str], expected_ms: Option<u64>) {
     // A delay ends a millisecond late.
     q.advance(101);
     assert_eq!(field(&mut q, "t", "messages"), if expected_ms.is_some() { "0" } else { "1" }, "{options:?}");
-    assert!(q.state.longer_ttls.is_empty());
+    assert_eq!(q.state.rows(TableId::LongerTtls), 0);
 }
 
 #[test]

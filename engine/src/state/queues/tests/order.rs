@@ -79,7 +79,7 @@ fn a_unique_message_is_stored_once_while_it_waits() {
     assert_eq!(q.send(1, &format!("ACK jobs {a}")), "1");
     assert_eq!(q.take_output(), [format!("push 2: {c} 1 c")]);
     assert_eq!(q.send(2, &format!("ACK jobs {c}")), "1");
-    assert_eq!(q.state.uniques.len(), 1, "only the row of the other topic is left");
+    assert_eq!(q.state.rows(TableId::Uniques), 1, "only the row of the other topic is left");
 }
 
 #[test]

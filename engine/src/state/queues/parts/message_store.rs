@@ -33,17 +33,15 @@ use quorate_protocol::wire::{Malformed, Wire};
 use quorate_protocol::wire_struct;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::tables::Message;
 use crate::compact_bytes::compact_bytes;
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::deque_map::DequeMap;
 use crate::state::ordered_table::{Rows, take_row};
+use crate::state::queues::rows::Message;
+use crate::state::table_id::TableId;
+use crate::state::tables::tables;
 
-/// The ID of the table of messages in memory (`Rows::id`).
-pub(super) const MEMORY_TABLE: u64 = 602;
-/// The ID of the table of chunks (`Rows::id`). A chunk is a part of a message file.
-pub(super) const CHUNK_TABLE: u64 = 609;
 /// A chunk of a message file is complete when its messages have at least this many bytes.
 const CHUNK_BYTES: usize = 256 << 10;
 /// When consumers have read half of a chunk, this many of the next chunks are loaded in advance.
@@ -99,9 +97,8 @@ impl MappedChunk {
 }
 
 wire_struct! {
-    /// Refers to a chunk (a part of a message file). A snapshot contains one such row for each
-    /// chunk, instead of the messages in it. The key of the row is the ID of the chunk's first
-    /// message.
+    /// Refers to a chunk. A snapshot contains one such row for each chunk, instead of the messages
+    /// in it. The key of the row is the ID of the chunk's first message.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct ChunkRecord {
         /// The checksum and the length of the chunk's payload. With them, the chunk is found in the
@@ -118,7 +115,7 @@ wire_struct! {
 }
 
 fn hash_of(row: &[u8]) -> u64 {
-    xxh3_64_with_seed(row, MEMORY_TABLE)
+    xxh3_64_with_seed(row, TableId::Messages.number())
 }
 
 /// The messages in memory.
@@ -128,7 +125,7 @@ struct Memory {
     bytes: usize,
     /// The sum of the hashes of all messages.
     digest: u64,
-    walk: Option<Walk>,
+    scan: Option<SnapshotScan>,
     scratch: Vec<u8>,
     /// The unused rest of the newest shared buffer.
     buffer: BytesMut,
@@ -143,7 +140,7 @@ struct MemoryRow {
 
 /// The progress of a snapshot that copies the messages in memory in several steps. It ends with the
 /// message `last`. Messages that are added later have higher IDs and are not part of it.
-struct Walk {
+struct SnapshotScan {
     cursor: Option<u64>,
     last: u64,
     /// Messages that were deleted before the snapshot has read them. The snapshot must still
@@ -187,6 +184,7 @@ impl Memory {
     }
 
     fn insert(&mut self, id: u64, message: Message) {
+        let message = Message { body: self.copy_body(id, message.body), ..message };
         self.scratch.clear();
         id.put(&mut self.scratch);
         message.put(&mut self.scratch);
@@ -204,11 +202,11 @@ impl Memory {
         let row = self.rows.remove(&id)?;
         self.bytes -= row.message.body.len() + MEMORY_OVERHEAD_BYTES;
         self.digest = self.digest.wrapping_sub(row.hash);
-        if let Some(walk) = &mut self.walk
-            && id <= walk.last
-            && walk.cursor.is_none_or(|cursor| id > cursor)
+        if let Some(scan) = &mut self.scan
+            && id <= scan.last
+            && scan.cursor.is_none_or(|cursor| id > cursor)
         {
-            walk.deleted.insert(id, row.message.clone());
+            scan.deleted.insert(id, row.message.clone());
         }
         self.release_buffers();
         Some(row)
@@ -233,11 +231,11 @@ struct Chunks {
     /// The number of messages in all loaded chunks, without the deleted ones.
     live: usize,
     /// The records of the chunks that are not written to the present snapshot yet. They are in
-    /// reverse order, because `show` takes the next one from the end.
-    walk: Vec<(u64, ChunkRecord)>,
+    /// reverse order, because `write_rows` takes the next one from the end.
+    scan: Vec<(u64, ChunkRecord)>,
 }
 
-/// A loaded chunk (a part of a message file). It has at least one message that is not deleted.
+/// A loaded chunk. It has at least one message that is not deleted.
 struct Chunk {
     mapped: MappedChunk,
     rows: Box<[FileRow]>,
@@ -394,50 +392,46 @@ impl Chunks {
     }
 }
 
-/// The messages of a shard. A message is found by its ID, whether it is in memory or in a file.
-#[derive(Default)]
-pub(super) struct MessageStore {
-    memory: Memory,
-    chunks: Chunks,
-    /// A file in which a message was damaged (its hash was wrong), until `take_damage` reports it.
-    damaged: Cell<Option<FileNumber>>,
-    /// The chunks that consumers will probably read next, until `take_read_ahead` is called.
-    read_ahead: RefCell<Vec<Bytes>>,
-    pub(super) newest_read_file: Cell<FileNumber>,
-    pub(super) bug: ActiveBug,
+tables! {
+    /// The messages of a shard. A message is found by its ID, whether it is in memory or in a file.
+    pub(crate) struct MessageStore {
+        replicated {
+            memory: Memory,
+            chunks: Chunks,
+        }
+        local {
+            /// A file in which a message had a wrong hash, until `take_damage` reports it.
+            damaged: Cell<Option<FileNumber>>,
+            /// The chunks that consumers will probably read next.
+            read_ahead: RefCell<Vec<Bytes>>,
+            newest_read_file: Cell<FileNumber>,
+            pub(crate) bug: ActiveBug,
+        }
+    }
 }
 
 impl MessageStore {
-    /// The sum of the hashes of all messages.
-    pub(super) fn digest(&self) -> u64 {
-        self.memory.digest.wrapping_add(self.chunks.digest)
-    }
-
-    /// The number of messages.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.memory.rows.len() + self.chunks.live
     }
 
     /// Stores a message in memory. The ID of the message must not be between the IDs of two
     /// messages of a chunk.
-    pub(super) fn insert(&mut self, id: u64, message: Message) {
-        let body = self.memory.copy_body(id, message.body);
-        self.memory.insert(id, Message { body, ..message });
+    pub(crate) fn insert(&mut self, id: u64, message: Message) {
+        self.memory.insert(id, message);
     }
 
-    /// Deletes a message.
-    pub(super) fn delete(&mut self, id: u64) {
+    pub(crate) fn delete(&mut self, id: u64) {
         let existed = self.memory.remove(id).is_some() || self.chunks.delete(id);
         assert!(existed, "the caller has seen the message");
     }
 
-    /// Returns true if a message is stored.
-    pub(super) fn contains(&self, id: u64) -> bool {
+    pub(crate) fn contains(&self, id: u64) -> bool {
         self.memory.rows.contains_key(&id) || self.chunks.find(id).is_some()
     }
 
     /// Returns the length of a message's body, without reading a file.
-    pub(super) fn body_bytes(&self, id: u64) -> Option<u32> {
+    pub(crate) fn body_bytes(&self, id: u64) -> Option<u32> {
         let in_memory = self.memory.rows.get(&id).map(|row| row.message.body_bytes());
         in_memory.or_else(|| self.chunks.find(id).map(|(chunk, at)| chunk.rows[at].body_bytes))
     }
@@ -446,7 +440,7 @@ impl MessageStore {
     ///
     /// If the file is damaged, the copy is wrong. No client receives it, because the engine stops
     /// without sending the results of the present step.
-    pub(super) fn get(&self, id: u64) -> Option<Message> {
+    pub(crate) fn get(&self, id: u64) -> Option<Message> {
         if let Some(row) = self.memory.rows.get(&id) {
             return Some(row.message.clone());
         }
@@ -470,31 +464,36 @@ impl MessageStore {
         )
     }
 
+    /// The highest number of a file from which a message was read; 0 if there is none.
+    pub(crate) fn newest_read_file(&self) -> FileNumber {
+        self.newest_read_file.get()
+    }
+
     /// Returns the chunks that consumers will probably read next.
-    pub(super) fn take_read_ahead(&mut self) -> Vec<Bytes> {
+    pub(crate) fn take_read_ahead(&mut self) -> Vec<Bytes> {
         self.read_ahead.take()
     }
 
     /// Returns a file in which a read has found a damaged message, if there is one. Each damage is
     /// reported only once.
-    pub(super) fn take_damage(&mut self) -> Option<FileNumber> {
+    pub(crate) fn take_damage(&mut self) -> Option<FileNumber> {
         self.damaged.take()
     }
 
     /// The approximate memory of the messages that are not in files, in bytes.
-    pub(super) fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.memory.bytes
     }
 
     /// Returns true while a snapshot still has to read the messages in memory. Until it has done
     /// so, messages must not move between memory and files.
-    pub(super) fn is_walking(&self) -> bool {
-        self.memory.walk.is_some()
+    pub(crate) fn is_walking(&self) -> bool {
+        self.memory.scan.is_some()
     }
 
     /// Moves the oldest messages in memory to a new chunk. Returns the bytes that the caller must
     /// write to `file` at `offset`, or `None` if no messages are in memory.
-    pub(super) fn move_to_chunk(&mut self, shard: ShardId, file: FileNumber, offset: u64) -> Option<Bytes> {
+    pub(crate) fn move_to_chunk(&mut self, shard: ShardId, file: FileNumber, offset: u64) -> Option<Bytes> {
         let (&first, _) = self.memory.rows.range(..).next()?;
         let mut bytes = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 8);
         bytes.extend_from_slice(&[0; FRAME]);
@@ -524,7 +523,7 @@ impl MessageStore {
     }
 
     /// Lets the chunks of a new file refer to its mapping, which frees their buffers.
-    pub(super) fn use_mapping(&mut self, file: FileNumber, bytes: &Bytes) {
+    pub(crate) fn use_mapping(&mut self, file: FileNumber, bytes: &Bytes) {
         self.chunks.rows.iter_mut().for_each(|(_, chunk)| chunk.mapped.use_mapping(file, bytes));
     }
 
@@ -544,14 +543,13 @@ impl MessageStore {
         }
     }
 
-    /// Returns true if the loaded snapshot refers to chunks (parts of message files) that are not
-    /// loaded yet.
-    pub(super) fn lacks_chunks(&self) -> bool {
+    /// Returns true if the loaded snapshot refers to chunks that are not loaded yet.
+    pub(crate) fn lacks_chunks(&self) -> bool {
         !self.chunks.missing.is_empty()
     }
 
     /// Gives up the chunks that are not loaded. Their messages are lost.
-    pub(super) fn drop_missing_chunks(&mut self) {
+    pub(crate) fn drop_missing_chunks(&mut self) {
         for record in core::mem::take(&mut self.chunks.missing).into_values() {
             self.chunks.digest = self.chunks.digest.wrapping_sub(record.digest);
         }
@@ -563,7 +561,7 @@ impl MessageStore {
     ///
     /// # Errors
     /// If the chunk is damaged.
-    pub(super) fn load_chunk(&mut self, mapped: MappedChunk) -> Result<Vec<(u64, Message)>, Malformed> {
+    pub(crate) fn load_chunk(&mut self, mapped: MappedChunk) -> Result<Vec<(u64, Message)>, Malformed> {
         let first = u64::take(&mut mapped.payload.clone())?;
         let Some(record) = self.chunks.missing.get(&first) else { return Ok(Vec::new()) };
         if record.length as usize != mapped.payload.len() || record.checksum != mapped.checksum {
@@ -589,7 +587,7 @@ impl MessageStore {
 
     /// Returns true if the deleted messages in the message files use over `max` bytes more than the
     /// messages that are not deleted.
-    pub(super) fn has_garbage(&self, max: u64) -> bool {
+    pub(crate) fn has_garbage(&self, max: u64) -> bool {
         let Chunks { total_bytes, live_bytes, .. } = self.chunks;
         total_bytes - live_bytes > max + live_bytes
     }
@@ -597,7 +595,7 @@ impl MessageStore {
     /// Moves the messages of one chunk back to memory. The chunk is in the file with the largest
     /// part of deleted messages. Further calls move the other chunks of this file, and then the
     /// file can be removed.
-    pub(super) fn reclaim(&mut self) {
+    pub(crate) fn reclaim(&mut self) {
         let files = &self.chunks.files;
         let emptiest = files.iter().min_by_key(|(_, file)| file.live * 1024 / file.total.max(1));
         let Some((&file, _)) = emptiest else { return };
@@ -619,89 +617,68 @@ impl MessageStore {
     }
 
     /// The message files that contain messages which are not deleted.
-    pub(super) fn files(&self) -> impl Iterator<Item = FileNumber> {
+    pub(crate) fn files(&self) -> impl Iterator<Item = FileNumber> {
         self.chunks.files.keys().copied()
     }
 
-    /// All chunks (parts of message files), in the order of their messages.
-    pub(super) fn chunks(&self) -> impl Iterator<Item = &MappedChunk> {
+    /// All chunks, in the order of their messages.
+    pub(crate) fn chunks(&self) -> impl Iterator<Item = &MappedChunk> {
         self.chunks.rows.range(..).map(|(_, chunk)| &chunk.mapped)
     }
 
-    /// The length of all chunks (parts of message files) to which the loaded snapshot refers and
-    /// that are not loaded yet, in bytes.
-    pub(super) fn missing_bytes(&self) -> u64 {
+    /// The length of all chunks to which the loaded snapshot refers and that are not loaded yet.
+    pub(crate) fn missing_bytes(&self) -> u64 {
         self.chunks.missing.values().map(|record| FRAME as u64 + u64::from(record.length)).sum()
-    }
-
-    /// The two tables that a snapshot contains: the references to chunks in files, and the messages
-    /// in memory.
-    pub(super) fn tables(&mut self) -> [&mut dyn Rows; 2] {
-        [&mut self.chunks, &mut self.memory]
-    }
-
-    /// Loads a table row from a snapshot: a message, or a reference to a chunk of a message file.
-    /// Returns the message, which the caller must add to the indexes.
-    ///
-    /// # Errors
-    /// If the row is malformed.
-    pub(super) fn load(
-        &mut self,
-        table: u64,
-        input: &mut Bytes,
-    ) -> Result<Option<(u64, Message)>, Malformed> {
-        if table == MEMORY_TABLE {
-            let (id, message) = take_row::<u64, Message>(input)?;
-            self.insert(id, message.clone());
-            return Ok(Some((id, message)));
-        }
-        let (first, record) = take_row::<u64, ChunkRecord>(input)?;
-        self.chunks.digest = self.chunks.digest.wrapping_add(record.digest);
-        self.chunks.missing.insert(first, record);
-        Ok(None)
     }
 
     /// The IDs of all messages, in order.
     #[cfg(test)]
-    pub(super) fn ids(&self) -> Vec<u64> {
+    pub(crate) fn ids(&self) -> Vec<u64> {
         let in_files = self.chunks.rows.range(..).flat_map(|(_, chunk)| chunk.rows.iter());
         let in_files = in_files.filter(|row| row.is_live()).map(|row| row.id);
         let mut ids: Vec<u64> = self.memory.rows.range(..).map(|(id, _)| *id).chain(in_files).collect();
         ids.sort_unstable();
         ids
     }
-
-    pub(super) fn discard(self, deferred: &mut DeferredDrop) {
-        deferred.push(self.memory.rows.into_iter().map(|(_, row)| row.message.body.len()));
-        deferred.push(self.chunks.rows.into_iter().map(|(_, chunk)| size_of_val(&*chunk.rows)));
-    }
 }
 
 impl Rows for Memory {
-    fn id(&self) -> u64 {
-        MEMORY_TABLE
+    fn id(&self) -> TableId {
+        TableId::Messages
+    }
+
+    fn digest(&self) -> u64 {
+        self.digest
+    }
+
+    fn discard_rows(&mut self, deferred: &mut DeferredDrop) {
+        deferred.push(core::mem::take(self).rows.into_iter().map(|(_, row)| row.message.body.len()));
+    }
+
+    fn load_row(&mut self, input: &mut Bytes) -> Result<(), Malformed> {
+        take_row(input).map(|(id, message)| self.insert(id, message))
     }
 
     fn clear(&mut self) {
         *self = Self::default();
     }
 
-    fn begin_walk(&mut self) {
+    fn begin_snapshot_scan(&mut self) {
         let last = self.rows.last_key_value().map(|(&last, _)| last);
-        self.walk = last.map(|last| Walk { cursor: None, last, deleted: BTreeMap::new() });
+        self.scan = last.map(|last| SnapshotScan { cursor: None, last, deleted: BTreeMap::new() });
     }
 
-    fn end_walk(&mut self) {
-        self.walk = None;
+    fn cancel_snapshot_scan(&mut self) {
+        self.scan = None;
     }
 
-    fn show(&mut self, target: usize, out: &mut Vec<u8>) -> (u64, bool) {
-        let Some(walk) = &mut self.walk else { return (0, false) };
+    fn write_rows(&mut self, target: usize, out: &mut Vec<u8>) -> (u64, bool) {
+        let Some(scan) = &mut self.scan else { return (0, false) };
         let mut count = 0;
         let mut rows =
-            self.rows.range((walk.cursor.map_or(Unbounded, Excluded), Included(walk.last))).peekable();
+            self.rows.range((scan.cursor.map_or(Unbounded, Excluded), Included(scan.last))).peekable();
         while out.len() < target {
-            let deleted = walk.deleted.first_key_value().map(|(&id, _)| id);
+            let deleted = scan.deleted.first_key_value().map(|(&id, _)| id);
             let id = match rows.peek() {
                 Some(&(&id, row)) if deleted.is_none_or(|deleted| id < deleted) => {
                     id.put(out);
@@ -710,8 +687,8 @@ impl Rows for Memory {
                     id
                 }
                 _ => {
-                    let Some((id, message)) = walk.deleted.pop_first() else {
-                        self.walk = None;
+                    let Some((id, message)) = scan.deleted.pop_first() else {
+                        self.scan = None;
                         return (count, false);
                     };
                     id.put(out);
@@ -719,7 +696,7 @@ impl Rows for Memory {
                     id
                 }
             };
-            walk.cursor = Some(id);
+            scan.cursor = Some(id);
             count += 1;
         }
         (count, true)
@@ -727,31 +704,46 @@ impl Rows for Memory {
 }
 
 impl Rows for Chunks {
-    fn id(&self) -> u64 {
-        CHUNK_TABLE
+    fn id(&self) -> TableId {
+        TableId::MessageChunks
+    }
+
+    fn digest(&self) -> u64 {
+        self.digest
+    }
+
+    fn discard_rows(&mut self, deferred: &mut DeferredDrop) {
+        deferred.push(core::mem::take(self).rows.into_iter().map(|(_, chunk)| size_of_val(&*chunk.rows)));
+    }
+
+    fn load_row(&mut self, input: &mut Bytes) -> Result<(), Malformed> {
+        let (first, record) = take_row::<u64, ChunkRecord>(input)?;
+        self.digest = self.digest.wrapping_add(record.digest);
+        self.missing.insert(first, record);
+        Ok(())
     }
 
     fn clear(&mut self) {
         *self = Self::default();
     }
 
-    fn begin_walk(&mut self) {
-        self.walk = self.rows.range(..).rev().map(|(&first, chunk)| (first, chunk.record())).collect();
+    fn begin_snapshot_scan(&mut self) {
+        self.scan = self.rows.range(..).rev().map(|(&first, chunk)| (first, chunk.record())).collect();
     }
 
-    fn end_walk(&mut self) {
-        self.walk = Vec::new();
+    fn cancel_snapshot_scan(&mut self) {
+        self.scan = Vec::new();
     }
 
-    fn show(&mut self, target: usize, out: &mut Vec<u8>) -> (u64, bool) {
+    fn write_rows(&mut self, target: usize, out: &mut Vec<u8>) -> (u64, bool) {
         let mut count = 0;
         while out.len() < target {
-            let Some((first, record)) = self.walk.pop() else { return (count, false) };
+            let Some((first, record)) = self.scan.pop() else { return (count, false) };
             first.put(out);
             record.put(out);
             count += 1;
         }
-        (count, !self.walk.is_empty())
+        (count, !self.scan.is_empty())
     }
 }
 

@@ -1,4 +1,4 @@
-//! The replicated tables of queues.
+//! The rows of the tables of queues. Their encodings are part of snapshots and digests.
 //!
 //! A topic has consumer groups, and each group receives every message. So a message has one state
 //! in each group:
@@ -15,29 +15,34 @@
 //!
 //! A message is deleted when it is settled in all groups.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::id::ConnId;
 use quorate_protocol::limits::PRIORITY;
-use quorate_protocol::op::Op;
+use quorate_protocol::op::{Op, Receipt};
 use quorate_protocol::{wire_enum, wire_struct};
 
 use crate::compact_bytes::compact_bytes;
 use crate::state::outcome::Requester;
 
 /// The number of a topic within its shard. Numbers rise with every new topic and are never reused.
-pub(super) type TopicNumber = u64;
+pub(crate) type TopicNumber = u64;
 /// The number of a consumer group within its shard, from the same series as the numbers of topics.
-pub(super) type GroupNumber = u64;
+pub(crate) type GroupNumber = u64;
 /// Identifies the state of a message in a group: the group's number and the message's ID.
-pub(super) type DeliveryKey = (GroupNumber, u64);
-/// A delivery to a subscription whose lease has ended without an answer: the subscription (group
-/// and connection), and the delivery (message ID and attempt).
-pub(super) type UnansweredKey = ((GroupNumber, ConnId), (u64, u32));
+pub(crate) type DeliveryKey = (GroupNumber, u64);
+pub(crate) type SubscriptionKey = (GroupNumber, ConnId);
+/// A delivery whose lease has ended without an answer: the subscription, the message ID, and the
+/// attempt.
+pub(crate) type UnansweredKey = (SubscriptionKey, (u64, u32));
+
+/// The end of a delay that does not end by itself, in shard time. 300 million years are enough.
+pub(crate) const NEVER: u64 = u64::MAX / 2;
 
 wire_struct! {
     /// A topic. The key of this row is the topic's name.
-    #[derive(Debug, Clone, PartialEq, Eq)]
+    #[derive(Debug, Clone, PartialEq, Eq, Default)]
     pub struct Topic {
         /// The number by which other rows refer to the topic.
         pub number: u64,
@@ -97,13 +102,11 @@ wire_struct! {
 
 wire_struct! {
     /// A consumer group. The key of this row is the group's number.
-    #[derive(Debug, Clone, PartialEq, Eq)]
+    #[derive(Debug, Clone, PartialEq, Eq, Default)]
     pub struct Group {
         pub topic: u64,
         pub name: Bytes,
-        /// The group's position in the main lane (the messages without a key, a priority or a
-        /// delay), which it receives in the order of their IDs. The next one has a higher ID than
-        /// this.
+        /// The group has received the messages of the main subqueue up to this ID.
         pub cursor: u64,
         /// True if the group was deleted. The row remains until the group's rows in the other
         /// tables are removed, which may take several log entries.
@@ -125,7 +128,7 @@ wire_struct! {
     pub struct Message {
         pub topic: u64,
         /// `None` if all options have their default values, as for most messages.
-        pub options: Option<alloc::boxed::Box<MessageOptions>>,
+        pub options: Option<Box<MessageOptions>>,
         pub body: Bytes,
     }
 }
@@ -141,8 +144,7 @@ wire_struct! {
         /// second one is stored.
         pub unique: Option<Bytes>,
         /// True if the message was not ready in all groups immediately, for example because it was
-        /// published with a delay. Then it is not in the main lane (`turns.rs`), to which most
-        /// messages belong.
+        /// published with a delay. Then it is not in the main subqueue.
         pub is_separate: bool,
         /// The option TTL, in milliseconds. This time starts when the message can first be
         /// delivered.
@@ -184,10 +186,9 @@ wire_struct! {
 wire_struct! {
     /// The state of a message in a group.
     ///
-    /// A message without a key, a priority or a delay gets this row with its first delivery. Before
-    /// that, it is ready if its ID is higher than `Group::cursor`. All other messages have a row
-    /// from the beginning. So a message without a row that is not ready is settled in the group,
-    /// that is, acknowledged or moved to the dead letters.
+    /// A message of the main subqueue gets this row with its first delivery. Before that, it is
+    /// ready if its ID is higher than `Group::cursor`. All other messages have a row from the
+    /// beginning. So a message without a row that is not ready is settled in the group.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct Delivery {
         /// The number of the latest delivery of the message in this group; 0 if there was none.
@@ -202,7 +203,7 @@ wire_struct! {
         /// before its client answers.
         pub size: u32,
         pub order: Order,
-        pub state: State,
+        pub state: MessageState,
     }
 }
 
@@ -217,10 +218,9 @@ wire_struct! {
 }
 
 wire_enum! {
-    /// A lane: messages of a group that are delivered in the order of their IDs. The lanes of a
-    /// group take turns.
+    /// Messages of a group that are delivered in the order of their IDs (`parts/fair_queue.rs`).
     #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-    pub enum Lane {
+    pub enum Subqueue {
         /// All messages without a key that have this priority.
         Plain(priority: u8) = 0,
         /// All messages with this key.
@@ -228,45 +228,63 @@ wire_enum! {
     }
 }
 
+impl Subqueue {
+    pub(crate) const MAIN: Self = Self::Plain(PRIORITY);
+}
+
+impl Delivery {
+    /// The row of a message that the group has not received yet.
+    pub(crate) fn new(size: u32, order: Order, state: MessageState) -> Self {
+        Self { attempt: 0, failures: 0, is_retried: false, size, order, state }
+    }
+
+    pub(crate) fn lease(&self) -> Option<&MessageLease> {
+        if let MessageState::Leased(lease) = &self.state { Some(lease) } else { None }
+    }
+
+    /// Returns true if a receipt names the newest delivery of the message.
+    pub(crate) fn matches(&self, receipt: &Receipt) -> bool {
+        self.attempt > 0 && receipt.attempt.is_none_or(|attempt| attempt == self.attempt)
+    }
+}
+
 impl Order {
-    pub(super) fn lane(&self) -> Lane {
-        self.key.clone().map_or(Lane::Plain(self.priority), Lane::Keyed)
+    pub(crate) const MAIN: Self = Self { priority: PRIORITY, key: None };
+
+    pub(crate) fn subqueue(&self) -> Subqueue {
+        self.key.clone().map_or(Subqueue::Plain(self.priority), Subqueue::Keyed)
     }
 }
 
 impl Message {
     /// The priority and the key of the message. The key is copied. Otherwise it would keep the
     /// memory of the whole message in use.
-    pub(super) fn order(&self) -> Order {
+    pub(crate) fn order(&self) -> Order {
         match self.options.as_deref() {
-            None => Order { priority: PRIORITY, key: None },
+            None => Order::MAIN,
             Some(options) => {
                 Order { priority: options.priority, key: options.key.clone().map(compact_bytes) }
             }
         }
     }
 
-    /// Returns true if the message is in the main lane: it has no key, priority or delay, and
+    /// Returns true if the message is in the main subqueue: it has no key, priority or delay, and
     /// belongs to all groups.
-    pub(super) fn is_main(&self) -> bool {
+    pub(crate) fn is_main(&self) -> bool {
         self.options.as_deref().is_none_or(|options| {
             options.priority == PRIORITY && options.key.is_none() && !options.is_separate
         })
     }
 
-    pub(super) fn body_bytes(&self) -> u32 {
+    pub(crate) fn body_bytes(&self) -> u32 {
         u32::try_from(self.body.len()).expect("VALUE_MAX limits the body")
     }
 
-    pub(super) fn ttl(&self) -> Option<u64> {
-        self.options.as_ref()?.ttl
-    }
-
-    pub(super) fn unique(&self) -> Option<&Bytes> {
+    pub(crate) fn unique(&self) -> Option<&Bytes> {
         self.options.as_ref()?.unique.as_ref()
     }
 
-    pub(super) fn origin(&self) -> Option<&Origin> {
+    pub(crate) fn origin(&self) -> Option<&Origin> {
         self.options.as_ref()?.origin.as_ref()
     }
 }
@@ -274,13 +292,13 @@ impl Message {
 wire_enum! {
     /// The state of a message in a group. The diagram at the top of this file shows how it changes.
     #[derive(Debug, Clone, PartialEq, Eq)]
-    pub enum State {
+    pub enum MessageState {
         /// The next consumer gets the message.
         Ready = 0,
         /// The message becomes ready after this shard time.
         Delayed(until: u64) = 1,
         /// A consumer has the message.
-        Leased(lease: Lease) = 2,
+        Leased(lease: MessageLease) = 2,
         /// The message becomes ready at this time, in milliseconds since 1970 (PUB AT).
         Scheduled(unix_ms: u64) = 3,
     }
@@ -304,25 +322,26 @@ wire_struct! {
     /// A delivery that is not settled: the consumer has sent neither ACK nor NACK, and the lease
     /// has not ended.
     #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct Lease {
+    pub struct MessageLease {
         /// The shard time at which the lease ends. Then the message can be delivered again.
         pub until: u64,
         /// The length of the lease, in milliseconds.
         pub length: u64,
         /// The connection that received the message.
         pub conn: ConnId,
-        /// The index of the log entry in which the message was delivered.
-        pub entry: u64,
-        /// The order of this delivery among all deliveries of the log entry.
-        pub number: u32,
+        pub seq: DeliverySeq,
         pub receiver: Receiver,
     }
 }
 
-impl Lease {
-    /// The position of this delivery in the order of all deliveries.
-    pub(super) fn order(&self) -> (u64, u32) {
-        (self.entry, self.number)
+wire_struct! {
+    /// The position of a delivery among all deliveries of the shard. The default precedes them all.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+    pub struct DeliverySeq {
+        /// The index of the log entry.
+        pub entry: u64,
+        /// The number within the entry, from 1.
+        pub number: u32,
     }
 }
 
@@ -330,7 +349,7 @@ wire_struct! {
     /// The answers of a consumer that restart the leases of its other deliveries. The key of this
     /// row is the connection.
     #[derive(Debug, Clone, Default, PartialEq, Eq)]
-    pub struct Answers {
+    pub struct ConnAnswers {
         /// Each ACK, NACK and EXTEND that still affects a lease, in the order of the answered
         /// deliveries.
         pub restarts: Vec<Restart>,
@@ -344,9 +363,8 @@ wire_struct! {
     /// got after the answered one begin again, because it could not begin with them before.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub struct Restart {
-        /// The order of the answered delivery (`Lease::order`).
-        pub entry: u64,
-        pub number: u32,
+        /// The answered delivery.
+        pub seq: DeliverySeq,
         /// The shard time of the answer.
         pub time: u64,
     }
@@ -357,39 +375,12 @@ wire_struct! {
     /// EXTEND, stay leased at least as long.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub struct Extension {
-        /// The order of the extended delivery (`Lease::order`).
-        pub entry: u64,
-        pub number: u32,
+        /// The extended delivery.
+        pub seq: DeliverySeq,
         /// The index of the log entry with the EXTEND.
         pub at: u64,
         /// The shard time at which the new lease ends.
         pub until: u64,
-    }
-}
-
-impl Answers {
-    /// The shard time at which a lease ends.
-    pub(super) fn lease_end(&self, lease: &Lease) -> u64 {
-        let restart = self.restarts.iter().rev().find(|restart| restart.order() < lease.order());
-        let restarted = restart.map_or(0, |restart| restart.time.saturating_add(lease.length));
-        let extended = self.extensions.iter().filter(|extension| extension.concerns(lease));
-        extended.map(|extension| extension.until).fold(lease.until.max(restarted), u64::max)
-    }
-}
-
-impl Restart {
-    pub(super) fn order(&self) -> (u64, u32) {
-        (self.entry, self.number)
-    }
-}
-
-impl Extension {
-    pub(super) fn order(&self) -> (u64, u32) {
-        (self.entry, self.number)
-    }
-
-    fn concerns(&self, lease: &Lease) -> bool {
-        self.order() < lease.order() && lease.entry <= self.at
     }
 }
 
@@ -398,10 +389,8 @@ wire_struct! {
     /// number.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct Waiter {
-        /// The consumer group for which the FETCH requests messages.
         pub group: u64,
-        /// The sender of the request, to which the reply goes.
-        pub asker: Requester,
+        pub requester: Requester,
         /// The maximum number of messages in the reply.
         pub count: u32,
         /// The lease of each message in milliseconds; `None` stands for the lease in the topic's
@@ -415,7 +404,7 @@ wire_struct! {
 
 wire_struct! {
     /// A subscription. The key of this row is (group, connection).
-    #[derive(Debug, Clone, PartialEq, Eq)]
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub struct Subscription {
         /// PREFETCH: the maximum number of messages that the client has received but not
         /// acknowledged.
@@ -452,7 +441,13 @@ wire_struct! {
         /// ready when all groups have settled `first`.
         pub next: Option<u64>,
         /// The state that the message `next` gets when `first` is settled. It may still be delayed.
-        pub next_state: State,
+        pub next_state: MessageState,
+    }
+}
+
+impl Unique {
+    pub(crate) fn new(first: u64) -> Self {
+        Self { first, next: None, next_state: MessageState::Ready }
     }
 }
 
@@ -538,8 +533,8 @@ wire_struct! {
 
 wire_struct! {
     /// The progress of a sweep, which deletes the messages that no group needs any more after PURGE
-    /// or GROUPDEL. It examines the messages without a key, a priority or a delay. The others are
-    /// found by their rows in the deleted group. The key of this row is the number of the topic.
+    /// or GROUPDEL. It examines the main subqueue. The other messages are found by their rows in
+    /// the deleted group. The key of this row is the number of the topic.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub struct Sweep {
         /// The ID from which the sweep continues.
@@ -553,41 +548,33 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// When a lane (all messages with one key, or with one priority) last had its turn: the log
-    /// position at which one of its messages was delivered, and the order of this delivery among
-    /// all deliveries of the log entry. The key of this row is (group, lane).
+    /// When a subqueue last delivered a message. The key of this row is (group, subqueue).
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-    pub struct Turn {
+    pub struct ServedAt {
+        /// The log position, as a number.
         pub at: u64,
+        /// See `DeliverySeq::number`.
         pub number: u32,
     }
 }
 
-/// An item with a deadline. Items with equal deadlines are processed in the order of these
-/// variants. So a waiting FETCH can still get a message that becomes ready at the moment when the
-/// wait ends.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Due {
-    /// A message whose lease or delay ends.
-    Delivery(DeliveryKey),
-    /// A message whose TTL ends.
-    Message(u64),
-    /// A FETCH whose wait ends.
-    Waiter(u64),
-    /// A topic that stayed because messages had expired (`Topic::stays_until`).
-    Topic(TopicNumber),
-    /// A publisher ID whose time is over, so that repeated PUBs with it are not detected any more.
-    PublisherId((TopicNumber, Bytes)),
-}
-
-/// An item that belongs to a connection, and must be released when the connection closes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Held {
-    /// A subscription to this group.
-    Subscription(GroupNumber),
-    /// A waiting FETCH, by its log position.
-    Waiter(u64),
-    /// An unsettled delivery: its log entry, its order in the entry, its group, and the message's
-    /// ID. So the deliveries of a connection are in the order in which it received them.
-    Lease(u64, u32, GroupNumber, u64),
+wire_struct! {
+    /// The progress in releasing what a range of closed connections held: unacknowledged messages,
+    /// subscriptions and waiting FETCHes. One log entry does only a part of this work. The
+    /// connections are visited in the order of `ConnId::counter`.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct Disconnecting {
+        /// True if all subscriptions and waiting FETCHes of the connections are removed. Then the
+        /// connections are visited a second time, to make their messages ready again.
+        pub consumers_removed: bool,
+        /// The `counter` of the first connection of the range. The connections are visited twice,
+        /// each time from this one on.
+        pub first: u64,
+        /// The `counter` of the connection with which the next log entry continues.
+        pub next: u64,
+        /// The groups in which a message of the connection `next` has counted as failed. Only the
+        /// first message of each group counts, because the client has probably not begun with the
+        /// others.
+        pub failed_groups: Vec<GroupNumber>,
+    }
 }

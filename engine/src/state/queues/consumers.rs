@@ -1,0 +1,157 @@
+//! FETCH, SUB and UNSUB.
+
+use alloc::format;
+
+use bytes::Bytes;
+use quorate_protocol::limits::{CONSUMERS_MAX, FETCH_BYTES_MAX};
+use quorate_protocol::op::{Fetch, Group, Op, Sub};
+use quorate_protocol::reply::{Code, Reply};
+
+use super::Queues;
+use super::rows::{GroupNumber, Receiver, Subscription, Waiter};
+use crate::deliberate_bugs::Bug;
+use crate::state::outcome::{Ctx, Outcome, Outcomes, Requester, push_reply};
+
+impl Queues {
+    /// Applies FETCH: returns ready messages, or waits for them.
+    pub fn fetch(&mut self, ctx: &Ctx, requester: &Requester, op: Fetch, out: &mut Outcomes) {
+        let group = match self.find_group(&op.topic, op.group.as_ref()) {
+            Ok(group) => group,
+            Err(unknown) => return push_reply(out, *requester, unknown),
+        };
+        let waiter = |group| waiter(ctx, requester, &op, group);
+        let messages = group.and_then(|group| self.fetch_ready(ctx, &waiter(group), FETCH_BYTES_MAX));
+        if messages.is_some() || op.block == 0 {
+            push_reply(out, *requester, messages.unwrap_or(Reply::Nil));
+        } else {
+            match self.open_for_consumer(ctx, &op.topic, group) {
+                Ok(group) => self.waiters.insert(ctx.at.serial(), waiter(group)),
+                Err(full) => return push_reply(out, *requester, full),
+            }
+            out.push(Outcome::Waits { to: *requester });
+        }
+        self.deliver(ctx, out);
+    }
+
+    /// Applies a FETCH without BLOCK in a transaction. `reply_budget` limits the total size of the
+    /// messages, and is reduced by this size.
+    pub fn fetch_within(
+        &mut self,
+        ctx: &Ctx,
+        requester: &Requester,
+        op: &Fetch,
+        reply_budget: &mut usize,
+        out: &mut Outcomes,
+    ) {
+        // Below `FETCH_BYTES_MAX`, the limit holds for the first message too. So the reply to the
+        // transaction cannot become too large.
+        let max_bytes = (*reply_budget).min(FETCH_BYTES_MAX - 1);
+        let reply = match self.find_group(&op.topic, op.group.as_ref()) {
+            Err(unknown) => unknown,
+            Ok(None) => Reply::Nil,
+            Ok(Some(group)) => {
+                self.fetch_ready(ctx, &waiter(ctx, requester, op, group), max_bytes).unwrap_or(Reply::Nil)
+            }
+        };
+        *reply_budget = reply_budget.saturating_sub(reply.weight());
+        push_reply(out, *requester, reply);
+    }
+
+    /// Replies nil to a waiting FETCH.
+    pub(super) fn end_wait(&mut self, position: u64, out: &mut Outcomes) {
+        let waiter = self.waiters.remove(position);
+        push_reply(out, waiter.requester, Reply::Nil);
+        self.dispatch.wake(waiter.group);
+    }
+
+    /// Applies SUB: the connection receives the messages of a group without further requests.
+    pub fn sub(&mut self, ctx: &Ctx, requester: &Requester, op: Sub, out: &mut Outcomes) {
+        let (prefetch, lease, conn) = (op.prefetch, op.lease, requester.conn);
+        let subscribed = self.find_group(&op.topic, op.group.as_ref()).and_then(|group| match group {
+            Some(group) if self.subscriptions.contains((group, conn)) => {
+                self.subscriptions.change((group, conn), |row| (row.prefetch, row.lease) = (prefetch, lease));
+                Ok(group)
+            }
+            _ => {
+                let group = self.open_for_consumer(ctx, &op.topic, group)?;
+                self.subscriptions.insert((group, conn), Subscription { prefetch, lease, last_served: 0 });
+                Ok(group)
+            }
+        });
+        match subscribed {
+            Ok(group) => self.dispatch.wake(group),
+            Err(refusal) => return push_reply(out, *requester, refusal),
+        }
+        push_reply(out, *requester, Reply::OK);
+        self.deliver(ctx, out);
+    }
+
+    /// Applies UNSUB: ends a subscription.
+    pub fn unsub(&mut self, ctx: &Ctx, requester: &Requester, op: &Group, out: &mut Outcomes) {
+        let group = match self.find_group(&op.topic, op.group.as_ref()) {
+            Ok(group) => group,
+            Err(unknown) => return push_reply(out, *requester, unknown),
+        };
+        let existed = group.is_some_and(|group| {
+            while self.subscriptions.forget_unanswered((group, requester.conn)) {}
+            self.dispatch.wake(group);
+            self.subscriptions.remove((group, requester.conn)).is_some()
+        });
+        self.deliver(ctx, out);
+        push_reply(out, *requester, Reply::Int(i64::from(existed)));
+    }
+
+    /// Returns the group for a new consumer. Creates the topic if it does not exist.
+    ///
+    /// At a limit, the error code is ERR, because BUSY tells the client that its command was not
+    /// written to the log. This command was.
+    fn open_for_consumer(
+        &mut self,
+        ctx: &Ctx,
+        topic: &Bytes,
+        group: Option<GroupNumber>,
+    ) -> Result<GroupNumber, Reply> {
+        self.check_topic_limit(ctx, topic).map_err(|full| Reply::error(Code::Err, full))?;
+        if group.is_some_and(|group| self.consumers(group) >= CONSUMERS_MAX) {
+            let text =
+                format!("the group has {CONSUMERS_MAX} consumers, which is the limit; end some of them");
+            return Err(Reply::error(Code::Err, text));
+        }
+        Ok(group.unwrap_or_else(|| {
+            let topic = self.open_topic(topic);
+            self.groups.of_topic(topic)[0]
+        }))
+    }
+
+    /// Records that messages to subscribers may have been lost on their way, if log entries before
+    /// `index` have delivered them. This happens when the leader changes or a link fails.
+    pub fn note_lost_pushes(&mut self, index: u64) {
+        if self.bug.is(Bug::LostPushesCounted) {
+            return;
+        }
+        self.counters.note_lost_pushes(index);
+        // Some leases may have ended before the failure was noticed. Their subscriptions must not
+        // wait for an answer any more.
+        self.subscriptions.forget_all_unanswered().into_iter().for_each(|group| self.groups.interrupt(group));
+    }
+
+    /// The number of messages that a FETCH may deliver now, or the number of further groups that
+    /// get the message of a PUB. With it, the leader limits the total work of the commands in
+    /// flight.
+    #[must_use]
+    pub fn changed_by(&self, op: &Op) -> usize {
+        let stored = |topic| self.topics.number(topic).map_or(0, |topic| self.backlogs.of(topic).stored());
+        let groups = |topic| self.topics.number(topic).map_or(0, |topic| self.groups.of_topic(topic).len());
+        match op {
+            Op::Fetch(op) => stored(&op.topic).min(op.count as usize),
+            Op::Pub(op) => groups(&op.topic).saturating_sub(1),
+            _ => 0,
+        }
+    }
+}
+
+fn waiter(ctx: &Ctx, requester: &Requester, op: &Fetch, group: GroupNumber) -> Waiter {
+    let receiver = if op.detached { Receiver::Detached } else { Receiver::Fetch };
+    let deadline = ctx.time.saturating_add(op.block);
+    Waiter { group, requester: *requester, count: op.count, lease: op.lease, receiver, deadline }
+}

@@ -1,0 +1,286 @@
+//! GROUPDEL, PURGE and QDEL: delete a consumer group, or all messages of a topic.
+//!
+//! A group has rows of its own only for some messages: those with a key, a priority or a delay, and
+//! those that were delivered. If it has such rows, then PURGE replaces it by a new group with the
+//! same name. Otherwise PURGE only moves the group behind the last message.
+//!
+//! Later log entries do the rest in small steps: they remove the rows of deleted groups, and the
+//! messages that no group needs any more (`Sweep`).
+//!
+//! Invariant: a deleted group needs no message. So a message is deleted as soon as the other groups
+//! have settled it, and commands do not take longer while there are many deleted groups.
+
+use core::ops::RangeInclusive;
+
+use bytes::Bytes;
+use quorate_protocol::feature_level::LevelChange;
+use quorate_protocol::op::{DEFAULT_GROUP, Group as GroupName};
+use quorate_protocol::reply::{Code, Reply};
+
+use super::Queues;
+use super::rows::{GroupNumber, Settings, Stage, Sweep, TopicNumber, UsedAttempts, Waiter};
+use crate::deliberate_bugs::Bug;
+use crate::state::outcome::{Ctx, EndedSubscription, Outcome, Outcomes, Push, Requester, push_reply};
+use crate::state::work_budget::WorkBudget;
+
+impl Queues {
+    /// Begins a GROUPDEL: deletes a consumer group. Either replies, or returns the work that comes
+    /// before the reply.
+    pub(super) fn delete_consumer_group(
+        &mut self,
+        ctx: &Ctx,
+        requester: &Requester,
+        op: &GroupName,
+        out: &mut Outcomes,
+    ) -> Option<Stage> {
+        let is_leftover = |group: &GroupNumber| {
+            ctx.level.has(LevelChange::LeftoversIgnored) && self.is_leftover(self.groups.get(*group).topic)
+        };
+        let group = self.find_group(&op.topic, op.group.as_ref()).ok().flatten();
+        let Some(group) = group.filter(|group| !is_leftover(group)) else {
+            push_reply(out, *requester, Reply::Int(0));
+            self.deliver(ctx, out);
+            return None;
+        };
+        let (topic, cursor) = (self.groups.get(group).topic, self.groups.cursor(group));
+        let has_messages = |other: &GroupNumber| {
+            *other != group
+                && (self.groups.new_messages(*other) > 0 || self.deliveries.first_id(*other).is_some())
+        };
+        // If other groups have messages, then only a sweep finds out which messages stay.
+        let needs_sweep = self.groups.of_topic(topic).iter().any(has_messages);
+        let replies_last =
+            ctx.level.has(LevelChange::TopicCommandsReplyLast) && !self.bug.is(Bug::GroupDelRepliesFirst);
+        let rest = (needs_sweep && replies_last).then_some(Stage::Sweeping);
+        if rest.is_none() {
+            push_reply(out, *requester, Reply::Int(1));
+        }
+        self.end_consumers(group, out);
+        self.record_used_attempts(ctx, group);
+        self.delete_group(group);
+        if needs_sweep {
+            self.start_sweep(topic, cursor);
+        } else {
+            self.discard_messages(ctx, topic);
+        }
+        self.continue_deletions(ctx, &mut WorkBudget::of_command());
+        self.remove_topic_if_idle(topic);
+        self.deliver(ctx, out);
+        rest
+    }
+
+    /// Stores the numbers of a group's deliveries in its topic, because the group is deleted.
+    fn record_used_attempts(&mut self, ctx: &Ctx, group: GroupNumber) {
+        let row = self.groups.get(group);
+        let (highest, last_message) = (row.highest_attempt, self.counters.last_id(ctx));
+        if highest > 0 {
+            self.topics.change(row.topic, |topic| {
+                let highest = highest.max(topic.used_attempts.highest);
+                topic.used_attempts = UsedAttempts { last_message, highest };
+            });
+        }
+    }
+
+    /// Deletes a group without consumers. If it has deliveries, then `continue_deletions` must
+    /// remove them.
+    fn delete_group(&mut self, group: GroupNumber) {
+        if self.deliveries.first_id(group).is_none() && self.subscriptions.first_suspended(group).is_none() {
+            return self.remove_group(group);
+        }
+        self.groups.mark_deleted(group);
+    }
+
+    /// Ends the waiting FETCHes and the subscriptions of a deleted group, and notifies their
+    /// clients.
+    fn end_consumers(&mut self, group: GroupNumber, out: &mut Outcomes) {
+        while let Some(position) = self.waiters.oldest(group) {
+            let requester = self.waiters.remove(position).requester;
+            push_reply(out, requester, Reply::error(Code::NoGroup, "the consumer group was deleted"));
+        }
+        let (topic, name) =
+            (self.topics.name(self.groups.get(group).topic), self.groups.name_unless_default(group));
+        while let Some(conn) = self.subscriptions.first_of_group(group) {
+            self.subscriptions.remove((group, conn));
+            let ended = EndedSubscription { topic: topic.clone(), group: name.cloned() };
+            out.push(Outcome::Push { to: conn, push: Push::Ended(ended) });
+        }
+    }
+
+    /// Applies PURGE: deletes all messages of a topic.
+    pub(super) fn purge(&mut self, ctx: &Ctx, requester: &Requester, topic: &Bytes, out: &mut Outcomes) {
+        let count = self.topics.number(topic).map_or(0, |topic| self.delete_messages(ctx, topic));
+        push_reply(out, *requester, Reply::int(count));
+        self.continue_deletions(ctx, &mut WorkBudget::of_command());
+        self.deliver(ctx, out);
+    }
+
+    /// Applies QDEL: deletes all messages, settings and groups of a topic. Consumers of the default
+    /// group continue to wait for messages.
+    pub(super) fn delete_topic(
+        &mut self,
+        ctx: &Ctx,
+        requester: &Requester,
+        topic: &Bytes,
+        out: &mut Outcomes,
+    ) {
+        let Some(number) = self.topics.number(topic) else {
+            return push_reply(out, *requester, Reply::Int(0));
+        };
+        let count = self.delete_messages(ctx, number);
+        push_reply(out, *requester, Reply::int(count));
+        for group in self.groups.of_topic(number).to_vec() {
+            if self.groups.get(group).name != DEFAULT_GROUP {
+                self.end_consumers(group, out);
+                self.delete_group(group);
+            }
+        }
+        if !matches!(self.find_group(topic, None), Ok(Some(_))) {
+            self.add_default_group(ctx, number);
+        }
+        let last = self.counters.last_id(ctx);
+        self.topics.change(number, |topic| {
+            (topic.settings, topic.forgotten) = (Settings::default(), last);
+            (topic.expired, topic.stays_until) = (0, 0);
+        });
+        self.publisher_ids.forget_all(number);
+        self.apply_key_limit(number);
+        self.continue_deletions(ctx, &mut WorkBudget::of_command());
+        self.deliver(ctx, out);
+        self.remove_topic_if_idle(number);
+    }
+
+    /// Marks all messages of a topic as deleted, so that no later group gets them. Returns their
+    /// number and the ID of the last one.
+    fn discard_messages(&mut self, ctx: &Ctx, topic: TopicNumber) -> (usize, u64) {
+        let (count, last) = (self.backlogs.of(topic).len(), self.counters.last_id(ctx));
+        self.backlogs.purge(topic, last);
+        self.topics.change(topic, |topic| topic.purged = last);
+        self.answered_redrives.remove(&topic);
+        self.sweeps.insert(topic, Sweep { next: 0, last, repeat_after: None });
+        (count, last)
+    }
+
+    /// Deletes all messages of a topic, and returns their number. The caller must then call
+    /// `continue_deletions`, which frees the memory in small steps. `continue_deletions` also
+    /// removes the topic if nothing needs it any more.
+    fn delete_messages(&mut self, ctx: &Ctx, topic: TopicNumber) -> u64 {
+        let (count, last) = self.discard_messages(ctx, topic);
+        for old in self.groups.of_topic(topic).to_vec() {
+            if self.deliveries.first_id(old).is_none() {
+                self.groups.skip_all(old, last);
+                continue;
+            }
+            let name = self.groups.get(old).name.clone();
+            let new = self.add_group(topic, name, last);
+            self.move_consumers(old, new);
+            self.delete_group(old);
+        }
+        count as u64
+    }
+
+    fn move_consumers(&mut self, old: GroupNumber, new: GroupNumber) {
+        while let Some(position) = self.waiters.oldest(old) {
+            let waiter = self.waiters.remove(position);
+            self.waiters.insert(position, Waiter { group: new, ..waiter });
+        }
+        while let Some(conn) = self.subscriptions.first_of_group(old) {
+            let row = self.subscriptions.remove((old, conn)).expect("the row was just seen");
+            self.subscriptions.insert((new, conn), row);
+            // If the client has not answered deliveries in time, then it must still answer the last
+            // of them before it gets a message. The others are deleted with the old group, because
+            // there may be thousands.
+            let last = self.subscriptions.unanswered_of((old, conn)).next_back();
+            if let Some((_, delivery)) = last {
+                self.subscriptions.add_unanswered(((new, conn), delivery));
+            }
+        }
+    }
+
+    /// Starts a sweep, which deletes the messages that only a deleted group needed. `cursor` is the
+    /// last message that this group had received.
+    fn start_sweep(&mut self, topic: TopicNumber, cursor: u64) {
+        // Another group needs all messages after its own cursor. So only those before the lowest
+        // cursor are examined.
+        let cursors = self.groups.of_topic(topic).iter().map(|group| self.groups.cursor(*group));
+        let last = cursors.min().unwrap_or(u64::MAX);
+        if self.backlogs.of(topic).main().range(cursor + 1..).next().is_none_or(|id| *id > last) {
+            return;
+        }
+        // If a sweep is in progress, then a single further one suffices for all groups that are
+        // deleted meanwhile.
+        let repeat = |sweep: &mut Sweep| {
+            let after = sweep.repeat_after.map_or(cursor, |after| after.min(cursor));
+            sweep.repeat_after = Some(after);
+        };
+        if self.sweeps.change(&topic, repeat).is_none() {
+            self.sweeps.insert(topic, Sweep { next: cursor + 1, last, repeat_after: None });
+        }
+    }
+
+    /// Removes the rows of deleted groups, and the messages that no group needs any more, but only
+    /// as many as `budget` permits for one log entry.
+    pub(super) fn continue_deletions(&mut self, ctx: &Ctx, budget: &mut WorkBudget) {
+        if self.groups.has_deferred_work() || !self.sweeps.is_empty() {
+            self.continue_deletions_in(ctx, 0..=TopicNumber::MAX, budget);
+        }
+    }
+
+    /// Like `continue_deletions`, for some topics. Returns true if nothing is left to do in them.
+    pub(super) fn continue_deletions_in(
+        &mut self,
+        ctx: &Ctx,
+        topics: RangeInclusive<TopicNumber>,
+        budget: &mut WorkBudget,
+    ) -> bool {
+        self.remove_deleted_groups(ctx, topics.clone(), budget) && self.sweep(ctx, topics, budget)
+    }
+
+    fn remove_deleted_groups(
+        &mut self,
+        ctx: &Ctx,
+        topics: RangeInclusive<TopicNumber>,
+        budget: &mut WorkBudget,
+    ) -> bool {
+        loop {
+            let Some(group) = self.groups.deleted(topics.clone()).next() else { return true };
+            let topic = self.groups.get(group).topic;
+            if let Some(id) = self.deliveries.first_id(group) {
+                if !budget.take(1) {
+                    return false;
+                }
+                self.remove_delivery((group, id));
+                if self.messages.contains(id) {
+                    self.delete_if_settled(ctx, topic, id);
+                }
+            } else if let Some(conn) = self.subscriptions.first_suspended(group) {
+                if !budget.take(1) {
+                    return false;
+                }
+                self.subscriptions.forget_unanswered((group, conn));
+            } else {
+                self.remove_group(group);
+                self.remove_topic_if_idle(topic);
+            }
+        }
+    }
+
+    fn sweep(&mut self, ctx: &Ctx, topics: RangeInclusive<TopicNumber>, budget: &mut WorkBudget) -> bool {
+        loop {
+            let Some((&topic, &sweep)) = self.sweeps.range(topics.clone()).next() else { return true };
+            let next = self.backlogs.of(topic).main().range(sweep.next..).next().copied();
+            let Some(id) = next.filter(|id| *id <= sweep.last) else {
+                self.sweeps.remove(&topic);
+                if let Some(cursor) = sweep.repeat_after {
+                    self.start_sweep(topic, cursor);
+                }
+                self.remove_topic_if_idle(topic);
+                continue;
+            };
+            if !budget.take(1) {
+                return false;
+            }
+            self.sweeps.change(&topic, |sweep| sweep.next = id + 1);
+            self.delete_if_settled(ctx, topic, id);
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Adds, changes and removes messages and their states, in all parts that know them.
+
+use bytes::Bytes;
+
+use super::Queues;
+use super::rows::{Delivery, DeliveryKey, GroupNumber, Message, MessageState, NEVER, Receiver, TopicNumber};
+use crate::state::outcome::Ctx;
+
+/// The consumer groups that get a new message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Recipients {
+    All,
+    /// All groups, but only when the earlier message with the same UNIQUE text is settled. Until
+    /// then, the message delays later messages with the same key.
+    Later,
+    One(GroupNumber),
+}
+
+impl Queues {
+    /// Stores a message, which gets `state` in the groups that `recipients` names.
+    pub(super) fn add_message(
+        &mut self,
+        ctx: &Ctx,
+        id: u64,
+        message: Message,
+        (state, recipients): (&MessageState, Recipients),
+    ) {
+        let topic = message.topic;
+        if self.groups.of_topic(topic).is_empty() {
+            // Nobody will ever receive the message, so it is not stored.
+            return self.remove_unique(ctx, topic, message.unique().cloned(), id);
+        }
+        let state = if recipients == Recipients::Later { &MessageState::Delayed(NEVER) } else { state };
+        self.index_message(id, &message);
+        let row =
+            (!message.is_main()).then(|| Delivery::new(message.body_bytes(), message.order(), state.clone()));
+        for &group in self.groups.of_topic(topic) {
+            if matches!(recipients, Recipients::One(only) if only != group) {
+                continue;
+            }
+            if let Some(row) = &row {
+                self.deliveries.insert((group, id), row.clone());
+            }
+            if self.consumers(group) > 0 {
+                self.dispatch.wake(group);
+            }
+        }
+        self.messages.insert(id, message);
+        if *state == MessageState::Ready {
+            self.start_ttl(ctx, id);
+        }
+    }
+
+    pub(super) fn index_message(&mut self, id: u64, message: &Message) {
+        self.backlogs.add(id, message);
+        if message.is_main() {
+            self.groups.count_new(message.topic, id, |new| new + 1);
+        }
+    }
+
+    /// Returns true if a message is not settled in a group.
+    pub(super) fn is_unsettled(&self, key: DeliveryKey) -> bool {
+        self.groups.is_new(key, &self.backlogs) || self.deliveries.contains(key)
+    }
+
+    /// Settles a message that is not new in a group.
+    pub(super) fn settle(&mut self, ctx: &Ctx, key: DeliveryKey) {
+        self.remove_delivery(key);
+        self.delete_if_settled(ctx, self.groups.get(key.0).topic, key.1);
+    }
+
+    pub(super) fn delete_if_settled(&mut self, ctx: &Ctx, topic: TopicNumber, id: u64) {
+        if !self.groups.of_topic(topic).iter().any(|group| self.is_unsettled((*group, id))) {
+            self.delete_message(ctx, topic, id);
+        }
+    }
+
+    pub(super) fn delete_message(&mut self, ctx: &Ctx, topic: TopicNumber, id: u64) {
+        let (was_main, unique) = self.backlogs.remove(topic, id);
+        if was_main {
+            self.groups.count_new(topic, id, |new| new - 1);
+        }
+        self.ttls.remove(id);
+        self.messages.delete(id);
+        self.remove_unique(ctx, topic, unique, id);
+    }
+
+    /// Called when a message is deleted. If another one with its UNIQUE text waits for it, then the
+    /// other one stops waiting.
+    pub(super) fn remove_unique(&mut self, ctx: &Ctx, topic: TopicNumber, text: Option<Bytes>, id: u64) {
+        let Some((next, state)) = text.and_then(|text| self.uniques.remove(topic, text, id)) else { return };
+        if next > self.topics.get(topic).purged {
+            for group in self.groups.of_topic(topic).to_vec() {
+                // A group that was added after the message was published does not get it.
+                if self.deliveries.contains((group, next)) {
+                    self.change_delivery((group, next), |delivery| delivery.state = state.clone());
+                    self.dispatch.wake(group);
+                }
+            }
+            if state == MessageState::Ready {
+                self.start_ttl(ctx, next);
+            }
+        }
+        self.delete_if_settled(ctx, topic, next);
+    }
+
+    pub(super) fn change_delivery(&mut self, key: DeliveryKey, change: impl FnOnce(&mut Delivery)) {
+        let mut delivery = self.deliveries.get(key).expect("the caller has seen it").clone();
+        self.uncount_lease(key, &delivery);
+        change(&mut delivery);
+        self.count_lease(key, &delivery);
+        self.deliveries.replace(key, delivery, self.bug);
+    }
+
+    pub(super) fn remove_delivery(&mut self, key: DeliveryKey) {
+        if let Some(delivery) = self.deliveries.remove(key) {
+            self.uncount_lease(key, &delivery);
+        }
+    }
+
+    /// Must be called for each row that is stored with a lease. The lease uses the credit of its
+    /// subscription, and keeps the message from expiry and from REDRIVE.
+    pub(super) fn count_lease(&mut self, (group, id): DeliveryKey, delivery: &Delivery) {
+        let Some(lease) = delivery.lease() else { return };
+        if lease.receiver == Receiver::Subscription {
+            self.subscriptions.begin_push((group, lease.conn), delivery.size);
+        }
+        self.change_lease_count(id, |leases| leases + 1);
+    }
+
+    fn uncount_lease(&mut self, (group, id): DeliveryKey, delivery: &Delivery) {
+        let Some(lease) = delivery.lease() else { return };
+        if lease.receiver == Receiver::Subscription {
+            self.subscriptions.end_push((group, lease.conn), delivery.size);
+        }
+        self.change_lease_count(id, |leases| leases - 1);
+    }
+
+    pub(super) fn change_lease_count(&mut self, id: u64, change: impl FnOnce(usize) -> usize) {
+        if let Some(options) = self.backlogs.count_leases(id, change) {
+            self.ttls.update_deadline(id, options);
+        }
+    }
+}

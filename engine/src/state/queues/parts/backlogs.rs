@@ -1,0 +1,187 @@
+//! Which messages each topic has. This index is computed from the stored messages, so commands need
+//! not read a message file to count messages or to learn their options.
+
+use alloc::collections::BTreeMap;
+use alloc::sync::Arc;
+use bytes::Bytes;
+
+use crate::compact_bytes::compact_bytes;
+use crate::deferred_drop::DeferredDrop;
+use crate::deque_map::DequeSet;
+use crate::state::ordered_table::discard;
+use crate::state::queues::rows::{Message, Topic, TopicNumber};
+
+/// The names of the topic and the group in which a dead letter has failed.
+type OriginGroup = Arc<(Bytes, Bytes)>;
+
+/// The stored messages of a topic.
+#[derive(Default, PartialEq)]
+pub(crate) struct Backlog {
+    main: DequeSet<u64>,
+    stored: usize,
+    /// The number of stored messages up to `last_purged`. Later log entries remove them.
+    purged: usize,
+    /// The value of `Topic::purged`.
+    last_purged: u64,
+    /// The number of dead letters that REDRIVE can return: they are neither leased nor purged.
+    dead_letters: BTreeMap<OriginGroup, usize>,
+}
+
+impl Backlog {
+    /// The number of messages as clients see it.
+    pub(crate) fn len(&self) -> usize {
+        self.stored - self.purged
+    }
+
+    pub(crate) fn purged(&self) -> usize {
+        self.purged
+    }
+
+    pub(crate) fn last_purged(&self) -> u64 {
+        self.last_purged
+    }
+
+    /// The number of messages, including the purged ones.
+    pub(crate) fn stored(&self) -> usize {
+        self.stored
+    }
+
+    /// The IDs of the stored messages for which `Message::is_main` is true.
+    pub(crate) fn main(&self) -> &DequeSet<u64> {
+        &self.main
+    }
+
+    /// For each origin (topic and group), the number of dead letters that REDRIVE can return.
+    pub(crate) fn dead_letters(&self) -> impl Iterator<Item = (&(Bytes, Bytes), usize)> {
+        self.dead_letters.iter().map(|(origin, count)| (&**origin, *count))
+    }
+
+    pub(crate) fn has_dead_letters_from(&self, topic: &Bytes) -> bool {
+        let mut origins = self.dead_letters.range::<(Bytes, Bytes), _>((topic.clone(), Bytes::new())..);
+        origins.next().is_some_and(|(first, _)| first.0 == topic)
+    }
+
+    /// Applies `change` to the number of dead letters, if it includes this message.
+    fn count_dead_letter(&mut self, id: u64, options: &IndexedOptions, change: fn(usize) -> usize) {
+        let is_counted = !options.is_leased() && id > self.last_purged;
+        let Some(origin) = options.origin.as_ref().filter(|_| is_counted) else { return };
+        let count = self.dead_letters.entry(origin.clone()).or_default();
+        *count = change(*count);
+        if *count == 0 {
+            self.dead_letters.remove(origin);
+        }
+    }
+}
+
+/// The options of a dead letter, of a redriven message, or of one with UNIQUE or TTL. Other
+/// messages have no entry.
+#[derive(PartialEq)]
+pub(crate) struct IndexedOptions {
+    pub(crate) topic: TopicNumber,
+    pub(crate) unique: Option<Bytes>,
+    pub(crate) ttl: Option<u64>,
+    pub(crate) is_redriven: bool,
+    origin: Option<OriginGroup>,
+    /// The number of groups in which a consumer has the message. A deleted group counts until its
+    /// row is removed.
+    leases: usize,
+}
+
+impl IndexedOptions {
+    pub(crate) fn has_origin(&self) -> bool {
+        self.origin.is_some()
+    }
+
+    pub(crate) fn is_leased(&self) -> bool {
+        self.leases > 0
+    }
+}
+
+#[derive(Default, PartialEq)]
+pub(crate) struct Backlogs {
+    by_topic: BTreeMap<TopicNumber, Backlog>,
+    options: BTreeMap<u64, IndexedOptions>,
+}
+
+impl Backlogs {
+    pub(crate) fn of(&self, topic: TopicNumber) -> &Backlog {
+        &self.by_topic[&topic]
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (TopicNumber, &Backlog)> {
+        self.by_topic.iter().map(|(topic, backlog)| (*topic, backlog))
+    }
+
+    pub(crate) fn options(&self, id: u64) -> Option<&IndexedOptions> {
+        self.options.get(&id)
+    }
+
+    pub(crate) fn add_topic(&mut self, topic: &Topic) {
+        self.by_topic.insert(topic.number, Backlog { last_purged: topic.purged, ..Backlog::default() });
+    }
+
+    pub(crate) fn remove_topic(&mut self, topic: TopicNumber) {
+        self.by_topic.remove(&topic);
+    }
+
+    pub(crate) fn add(&mut self, id: u64, message: &Message) {
+        let backlog = self.by_topic.get_mut(&message.topic).expect("every topic has a backlog");
+        backlog.stored += 1;
+        backlog.purged += usize::from(id <= backlog.last_purged);
+        if message.is_main() {
+            backlog.main.insert(id);
+        }
+        let Some(options) = &message.options else { return };
+        let origin = options.origin.as_ref().map(|origin| {
+            let origin = Arc::new((compact_bytes(origin.topic.clone()), compact_bytes(origin.group.clone())));
+            // All dead letters with the same origin share its memory.
+            backlog.dead_letters.get_key_value(&origin).map_or(origin, |(shared, _)| shared.clone())
+        });
+        let (unique, ttl, is_redriven) = (options.unique.clone(), options.ttl, options.is_redriven);
+        if unique.is_some() || ttl.is_some() || origin.is_some() || is_redriven {
+            let options =
+                IndexedOptions { topic: message.topic, unique, ttl, is_redriven, origin, leases: 0 };
+            backlog.count_dead_letter(id, &options, |count| count + 1);
+            self.options.insert(id, options);
+        }
+    }
+
+    /// Removes a message. Returns true if it was in the main subqueue, and its UNIQUE text.
+    pub(crate) fn remove(&mut self, topic: TopicNumber, id: u64) -> (bool, Option<Bytes>) {
+        let backlog = self.by_topic.get_mut(&topic).expect("every topic has a backlog");
+        backlog.stored -= 1;
+        backlog.purged -= usize::from(id <= backlog.last_purged);
+        let unique = self.options.remove(&id).and_then(|options| {
+            backlog.count_dead_letter(id, &options, |count| count - 1);
+            options.unique
+        });
+        (backlog.main.remove(&id), unique)
+    }
+
+    /// Changes the number of groups in which a consumer has a message. Returns `None` if the
+    /// message has no options for which this matters.
+    pub(crate) fn count_leases(
+        &mut self,
+        id: u64,
+        change: impl FnOnce(usize) -> usize,
+    ) -> Option<&IndexedOptions> {
+        let options = self.options.get_mut(&id)?;
+        let backlog = self.by_topic.get_mut(&options.topic).expect("every topic has a backlog");
+        backlog.count_dead_letter(id, options, |count| count - 1);
+        options.leases = change(options.leases);
+        backlog.count_dead_letter(id, options, |count| count + 1);
+        Some(options)
+    }
+
+    /// Marks all messages of a topic as purged. None of them has a higher ID than `last`.
+    pub(crate) fn purge(&mut self, topic: TopicNumber, last: u64) {
+        let backlog = self.by_topic.get_mut(&topic).expect("every topic has a backlog");
+        (backlog.purged, backlog.last_purged) = (backlog.stored, last);
+        backlog.dead_letters.clear();
+    }
+
+    pub(crate) fn discard(self, deferred: &mut DeferredDrop) {
+        discard(self.by_topic.into_values().flat_map(|backlog| backlog.main.into_keys()), deferred);
+        discard(self.options, deferred);
+    }
+}

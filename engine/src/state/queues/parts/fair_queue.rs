@@ -1,0 +1,239 @@
+//! The order in which a consumer group receives the messages that are ready.
+//!
+//! The messages of a group are in subqueues: one for each key, and one for each priority of
+//! messages without a key. Within a subqueue, the lowest ID comes first, so a message that was
+//! returned keeps its position. The subqueue that has waited longest is served next. So a key with
+//! a million messages does not delay a key with three. But a subqueue whose next message has a
+//! higher priority always comes first.
+//!
+//! Most messages have neither a key nor a priority. They are in the *main subqueue*. The topic
+//! knows their IDs (`Backlog::main`), and each group only remembers up to which ID it has received
+//! them (`Group::cursor`). So this file stores only those that were returned or delayed.
+//!
+//! Invariants:
+//! - Consumers process at most KEYLIMIT messages of a key at a time. A message that waits for its
+//!   next attempt counts too, so that later messages of the key do not overtake it.
+//! - All data here is computed from replicated rows. So every replica chooses the same message.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use quorate_protocol::limits::{PRIORITY, PRIORITY_MAX};
+
+use crate::state::queues::rows::{Order, ServedAt, Subqueue};
+
+/// The subqueue with the lowest rank is served next.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// `PRIORITY_MAX` minus the priority of the next message.
+    priority: u8,
+    /// When the subqueue was last served, or when its next message was published if that was later.
+    /// So the time in which a subqueue was empty does not count.
+    waits_since: ServedAt,
+    subqueue: Subqueue,
+}
+
+impl Rank {
+    fn new(subqueue: &Subqueue, (id, priority): (u64, u8), last_served: ServedAt) -> Self {
+        let waits_since = last_served.max(ServedAt { at: id, number: 0 });
+        Self { priority: PRIORITY_MAX - priority, waits_since, subqueue: subqueue.clone() }
+    }
+}
+
+/// The messages of a subqueue.
+#[derive(Default, PartialEq)]
+struct Messages {
+    ready: BTreeSet<u64>,
+    delayed: BTreeSet<u64>,
+    /// The priorities of the messages with a key, unless they are the default.
+    priorities: BTreeMap<u64, u8>,
+    /// A subqueue with leased messages stays and keeps `last_served`, because they may return.
+    leased: u32,
+    last_served: ServedAt,
+    rank: Option<Rank>,
+}
+
+impl Messages {
+    /// The ID and the priority of the next message. `None` if no message is ready, or if the key
+    /// has reached its limit.
+    fn next(&self, subqueue: &Subqueue, key_limit: u32) -> Option<(u64, u8)> {
+        let id = *self.ready.first()?;
+        match subqueue {
+            Subqueue::Plain(priority) => Some((id, *priority)),
+            Subqueue::Keyed(_) => {
+                let limit = key_limit as usize;
+                let before = self.delayed.range(..id).take(limit).count();
+                let is_free = self.leased as usize + before < limit;
+                is_free.then(|| (id, self.priorities.get(&id).copied().unwrap_or(PRIORITY)))
+            }
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.ready.is_empty() && self.delayed.is_empty() && self.leased == 0
+    }
+}
+
+/// How the caller must change the row that says when a subqueue was last served.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum RowChange {
+    None,
+    Store(ServedAt),
+    /// The subqueue has no messages any more.
+    Remove,
+}
+
+/// The subqueues of a group.
+#[derive(Default, PartialEq)]
+pub(super) struct FairQueue {
+    main: BTreeSet<u64>,
+    main_last_served: ServedAt,
+    others: BTreeMap<Subqueue, Messages>,
+    ranks: BTreeSet<Rank>,
+    ready: usize,
+    key_limit: u32,
+}
+
+impl FairQueue {
+    pub(super) fn new(key_limit: u32) -> Self {
+        Self { key_limit, ..Self::default() }
+    }
+
+    /// The ID of the next message, or `None` if no message can be delivered now. `new` is the next
+    /// message of the main subqueue that the group has never received.
+    pub(super) fn next(&self, new: Option<u64>) -> Option<u64> {
+        let main = self.main.first().copied().into_iter().chain(new).min();
+        let Some(best) = self.ranks.first() else { return main };
+        match main {
+            Some(id) if Rank::new(&Subqueue::MAIN, (id, PRIORITY), self.main_last_served) < *best => Some(id),
+            _ => self.others[&best.subqueue].ready.first().copied(),
+        }
+    }
+
+    pub(super) fn ready(&self) -> usize {
+        self.ready
+    }
+
+    pub(super) fn add_ready(&mut self, id: u64, order: &Order) {
+        self.ready += 1;
+        if order.subqueue() == Subqueue::MAIN {
+            self.main.insert(id);
+        } else {
+            self.add_to_other(id, order, |messages| &mut messages.ready);
+        }
+    }
+
+    /// In the main subqueue, a delayed message affects no other one, so it is not stored.
+    pub(super) fn add_delayed(&mut self, id: u64, order: &Order) {
+        if order.subqueue() != Subqueue::MAIN {
+            self.add_to_other(id, order, |messages| &mut messages.delayed);
+        }
+    }
+
+    fn add_to_other(&mut self, id: u64, order: &Order, set: fn(&mut Messages) -> &mut BTreeSet<u64>) {
+        let subqueue = order.subqueue();
+        let messages = self.others.entry(subqueue.clone()).or_default();
+        set(messages).insert(id);
+        if order.key.is_some() && order.priority != PRIORITY {
+            messages.priorities.insert(id, order.priority);
+        }
+        self.update_rank(&subqueue);
+    }
+
+    /// Removes a ready or delayed message.
+    pub(super) fn remove(&mut self, id: u64, order: &Order) -> RowChange {
+        let subqueue = order.subqueue();
+        self.take_out(id, &subqueue);
+        self.update_rank(&subqueue)
+    }
+
+    fn take_out(&mut self, id: u64, subqueue: &Subqueue) {
+        let was_ready = if *subqueue == Subqueue::MAIN {
+            self.main.remove(&id)
+        } else {
+            let messages = self.others.get_mut(subqueue).expect("the message is in its subqueue");
+            messages.priorities.remove(&id);
+            let (was_ready, was_delayed) = (messages.ready.remove(&id), messages.delayed.remove(&id));
+            assert!(was_ready || was_delayed, "the message is in its subqueue");
+            was_ready
+        };
+        self.ready -= usize::from(was_ready);
+    }
+
+    /// Removes the message that `next` has returned, after `begin_lease`.
+    pub(super) fn serve(&mut self, id: u64, order: &Order, served_at: ServedAt) -> RowChange {
+        let subqueue = order.subqueue();
+        self.take_out(id, &subqueue);
+        if subqueue == Subqueue::MAIN && self.others.is_empty() {
+            return RowChange::None;
+        }
+        self.set_last_served(&subqueue, served_at);
+        RowChange::Store(served_at)
+    }
+
+    pub(super) fn begin_lease(&mut self, order: &Order) {
+        let subqueue = order.subqueue();
+        if subqueue != Subqueue::MAIN {
+            self.others.entry(subqueue.clone()).or_default().leased += 1;
+            self.update_rank(&subqueue);
+        }
+    }
+
+    pub(super) fn end_lease(&mut self, order: &Order) -> RowChange {
+        let subqueue = order.subqueue();
+        let Some(messages) = self.others.get_mut(&subqueue) else { return RowChange::None };
+        messages.leased -= 1;
+        self.update_rank(&subqueue)
+    }
+
+    /// Sets when a subqueue with messages was last served.
+    pub(super) fn set_last_served(&mut self, subqueue: &Subqueue, served_at: ServedAt) {
+        self.load_last_served(subqueue, served_at);
+        self.update_rank(subqueue);
+    }
+
+    /// Like `set_last_served`, before the messages of the subqueue are loaded.
+    pub(super) fn load_last_served(&mut self, subqueue: &Subqueue, served_at: ServedAt) {
+        if *subqueue == Subqueue::MAIN {
+            self.main_last_served = served_at;
+        } else {
+            self.others.entry(subqueue.clone()).or_default().last_served = served_at;
+        }
+    }
+
+    pub(super) fn set_key_limit(&mut self, limit: u32) {
+        if core::mem::replace(&mut self.key_limit, limit) != limit {
+            // The limit affects only keys that have a ready message, and a leased or delayed one.
+            let is_busy = |messages: &Messages| {
+                !messages.ready.is_empty() && (messages.leased > 0 || !messages.delayed.is_empty())
+            };
+            let busy = self.others.iter().filter(|(_, messages)| is_busy(messages));
+            let busy: Vec<Subqueue> = busy.map(|(subqueue, _)| subqueue.clone()).collect();
+            busy.iter().for_each(|subqueue| _ = self.update_rank(subqueue));
+        }
+    }
+
+    /// Also removes the subqueue if it is empty.
+    fn update_rank(&mut self, subqueue: &Subqueue) -> RowChange {
+        let Some(messages) = self.others.get_mut(subqueue) else { return RowChange::None };
+        let next = messages.next(subqueue, self.key_limit);
+        let rank = next.map(|next| Rank::new(subqueue, next, messages.last_served));
+        if messages.rank != rank {
+            if let Some(old) = &messages.rank {
+                self.ranks.remove(old);
+            }
+            self.ranks.extend(rank.clone());
+            messages.rank = rank;
+        }
+        if messages.is_empty() {
+            self.others.remove(subqueue);
+            return RowChange::Remove;
+        }
+        RowChange::None
+    }
+
+    /// Moves all data out, so that its memory can be freed in small steps.
+    pub(super) fn into_ids(self) -> impl Iterator<Item = u64> + Send + 'static {
+        let ids = |messages: Messages| messages.ready.into_iter().chain(messages.delayed);
+        self.main.into_iter().chain(self.others.into_values().flat_map(ids))
+    }
+}

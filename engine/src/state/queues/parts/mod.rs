@@ -1,0 +1,21 @@
+//! The parts of `Queues`. Each one owns its tables and the indexes over them, and knows nothing of
+//! commands or of `Queues`.
+//!
+//! Invariant: a part updates its indexes with every change of a row. So they equal the indexes of a
+//! replica that loads the rows from a snapshot, which the tests check after each command.
+
+pub(super) mod answers;
+pub(super) mod backlogs;
+pub(super) mod counters;
+pub(super) mod deliveries;
+pub(super) mod disconnects;
+pub(super) mod dispatch;
+mod fair_queue;
+pub(super) mod groups;
+pub(super) mod message_store;
+pub(super) mod publisher_ids;
+pub(super) mod subscriptions;
+pub(super) mod topics;
+pub(super) mod ttls;
+pub(super) mod uniques;
+pub(super) mod waiters;

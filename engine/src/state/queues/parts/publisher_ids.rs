@@ -1,0 +1,88 @@
+//! The values of the option ID of PUB, with which a repeated PUB is detected.
+//!
+//! QDEL *forgets* the IDs of a topic (`Topic::forgotten`). Their rows stay until their deadlines.
+
+use alloc::collections::BTreeMap;
+use bytes::Bytes;
+
+use crate::compact_bytes::compact_bytes;
+use crate::deferred_drop::DeferredDrop;
+use crate::deque_map::DequeSet;
+use crate::state::ordered_table::{Table, discard};
+use crate::state::queues::rows::{PublisherId, Topic, TopicNumber};
+use crate::state::table_id::TableId;
+use crate::state::tables::tables;
+
+#[derive(Clone, Copy, Default, PartialEq)]
+struct Counts {
+    stored: usize,
+    known: usize,
+}
+
+tables! {
+    #[cfg_attr(test, derive(PartialEq))]
+    pub(crate) struct PublisherIds {
+        replicated {
+            rows: Table<(TopicNumber, Bytes), PublisherId> = Table::new(TableId::PublisherIds),
+        }
+        local {
+            counts: BTreeMap<TopicNumber, Counts>,
+            deadlines: DequeSet<(u64, (TopicNumber, Bytes))>,
+        }
+    }
+}
+
+impl PublisherIds {
+    pub(crate) fn len(&self) -> usize {
+        self.rows.len()
+    }
+
+    /// The number of a topic's IDs, including the forgotten ones.
+    pub(crate) fn stored(&self, topic: TopicNumber) -> usize {
+        self.counts.get(&topic).map_or(0, |counts| counts.stored)
+    }
+
+    pub(crate) fn known(&self, topic: TopicNumber) -> usize {
+        self.counts.get(&topic).map_or(0, |counts| counts.known)
+    }
+
+    pub(crate) fn get(&self, topic: TopicNumber, id: &Bytes) -> Option<&PublisherId> {
+        self.rows.get(&(topic, id.clone()))
+    }
+
+    pub(crate) fn first_deadline(&self) -> Option<&(u64, (TopicNumber, Bytes))> {
+        self.deadlines.first()
+    }
+
+    pub(crate) fn insert(&mut self, topic: &Topic, id: Bytes, row: PublisherId) {
+        let counts = self.counts.entry(topic.number).or_default();
+        counts.stored += 1;
+        counts.known += usize::from(row.message > topic.forgotten);
+        let key = (topic.number, compact_bytes(id));
+        self.deadlines.insert((row.until, key.clone()));
+        self.rows.insert(key, row);
+    }
+
+    pub(crate) fn remove(&mut self, topic: &Topic, id: Bytes) -> Option<PublisherId> {
+        let key = (topic.number, id);
+        let row = self.rows.remove(&key)?;
+        let counts = self.counts.get_mut(&topic.number).expect("every row is counted");
+        counts.stored -= 1;
+        counts.known -= usize::from(row.message > topic.forgotten);
+        if counts.stored == 0 {
+            self.counts.remove(&topic.number);
+        }
+        self.deadlines.remove(&(row.until, key));
+        Some(row)
+    }
+
+    /// Called when `Topic::forgotten` has risen above all messages.
+    pub(crate) fn forget_all(&mut self, topic: TopicNumber) {
+        self.counts.entry(topic).and_modify(|counts| counts.known = 0);
+    }
+
+    pub(crate) fn discard_index(self, deferred: &mut DeferredDrop) {
+        discard(self.counts, deferred);
+        discard(self.deadlines.into_keys(), deferred);
+    }
+}

@@ -1,0 +1,72 @@
+//! The FETCHes that wait for a message, by their log positions.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use core::ops::RangeInclusive;
+use quorate_protocol::id::ConnId;
+
+use crate::deferred_drop::DeferredDrop;
+use crate::deque_map::DequeSet;
+use crate::state::ordered_table::{Table, discard};
+use crate::state::queues::rows::{GroupNumber, Waiter};
+use crate::state::table_id::TableId;
+use crate::state::tables::tables;
+
+tables! {
+    #[cfg_attr(test, derive(PartialEq))]
+    pub(crate) struct Waiters {
+        replicated {
+            rows: Table<u64, Waiter> = Table::new(TableId::Waiters),
+        }
+        local {
+            by_group: BTreeMap<GroupNumber, BTreeSet<u64>>,
+            by_conn: BTreeSet<(ConnId, u64)>,
+            deadlines: DequeSet<(u64, u64)>,
+        }
+    }
+}
+
+impl Waiters {
+    pub(crate) fn get(&self, position: u64) -> &Waiter {
+        self.rows.get(&position).expect("every index entry has a row")
+    }
+
+    pub(crate) fn count(&self, group: GroupNumber) -> usize {
+        self.by_group.get(&group).map_or(0, BTreeSet::len)
+    }
+
+    pub(crate) fn oldest(&self, group: GroupNumber) -> Option<u64> {
+        self.by_group.get(&group)?.first().copied()
+    }
+
+    pub(crate) fn first_of_conns(&self, conns: RangeInclusive<ConnId>) -> Option<(ConnId, u64)> {
+        self.by_conn.range((*conns.start(), 0)..=(*conns.end(), u64::MAX)).next().copied()
+    }
+
+    pub(crate) fn first_deadline(&self) -> Option<(u64, u64)> {
+        self.deadlines.first().copied()
+    }
+
+    pub(crate) fn insert(&mut self, position: u64, waiter: Waiter) {
+        self.by_group.entry(waiter.group).or_default().insert(position);
+        self.by_conn.insert((waiter.requester.conn, position));
+        self.deadlines.insert((waiter.deadline, position));
+        self.rows.insert(position, waiter);
+    }
+
+    pub(crate) fn remove(&mut self, position: u64) -> Waiter {
+        let waiter = self.rows.remove(&position).expect("every index entry has a row");
+        let of_group = self.by_group.get_mut(&waiter.group).expect("every row is indexed");
+        if of_group.remove(&position) && of_group.is_empty() {
+            self.by_group.remove(&waiter.group);
+        }
+        self.by_conn.remove(&(waiter.requester.conn, position));
+        self.deadlines.remove(&(waiter.deadline, position));
+        waiter
+    }
+
+    pub(crate) fn discard_index(self, deferred: &mut DeferredDrop) {
+        discard(self.by_group.into_values().flatten(), deferred);
+        discard(self.by_conn, deferred);
+        discard(self.deadlines.into_keys(), deferred);
+    }
+}

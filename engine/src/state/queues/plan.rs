@@ -1,0 +1,100 @@
+//! The effects on queues of the commands that EXEC has checked so far.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use quorate_protocol::op::Pub;
+
+use super::rows::DeliveryKey;
+
+#[derive(Debug, Default)]
+pub(crate) struct QueuePlan {
+    /// The deliveries that an ACK, NACK or EXTEND names. A transaction may contain only one such
+    /// command for each delivery: a second one could only be checked after the first one was
+    /// applied.
+    pub(super) settled: BTreeSet<DeliveryKey>,
+    /// The deliveries that ACK removes, and those that NACK removes because the message becomes a
+    /// dead letter.
+    pub(super) removed: BTreeSet<DeliveryKey>,
+    /// The number of messages that ACK and NACK remove from the shard.
+    pub(super) removed_items: u64,
+    /// The number of messages and publisher IDs that PUBs add to the shard, and of the dead letters
+    /// that NACKs add.
+    pub(super) added_items: u64,
+    /// For each topic: the number of messages that ACK and NACK remove.
+    freed: BTreeMap<Bytes, usize>,
+    added: BTreeMap<Bytes, Added>,
+    new_topics: usize,
+    /// The topics from which the transaction fetches messages. A fetched message does not wait any
+    /// more, so a later PUB with the same UNIQUE text may store another one.
+    fetched: BTreeSet<Bytes>,
+}
+
+/// What the PUBs of a transaction add to a topic.
+#[derive(Debug, Default)]
+struct Added {
+    messages: usize,
+    /// The publisher IDs. A later PUB with one of them adds nothing.
+    ids: BTreeSet<Bytes>,
+    /// The UNIQUE texts of the added messages that wait for their first delivery. A later PUB with
+    /// one of them adds no message.
+    uniques: BTreeSet<Bytes>,
+}
+
+impl QueuePlan {
+    /// The numbers of messages and publisher IDs that the transaction adds to a topic, and the
+    /// number of messages that it removes.
+    pub(super) fn of_topic(&self, topic: &Bytes) -> (usize, usize, usize) {
+        let (messages, ids) = self.added.get(topic).map_or((0, 0), |added| (added.messages, added.ids.len()));
+        (messages, ids, self.freed.get(topic).copied().unwrap_or(0))
+    }
+
+    pub(super) fn has_id_of(&self, op: &Pub) -> bool {
+        self.added.get(&op.topic).zip(op.id.as_ref()).is_some_and(|(added, id)| added.ids.contains(id))
+    }
+
+    pub(super) fn has_unique_of(&self, op: &Pub) -> bool {
+        self.added
+            .get(&op.topic)
+            .zip(op.unique.as_ref())
+            .is_some_and(|(added, text)| added.uniques.contains(text))
+    }
+
+    pub(super) fn fetches(&self, topic: &Bytes) -> bool {
+        self.fetched.contains(topic)
+    }
+
+    /// The number of topics that the transaction creates, if it also publishes to this one.
+    pub(super) fn new_topics_with(&self, topic: &Bytes, exists: bool) -> usize {
+        self.new_topics + usize::from(!exists && !self.added.contains_key(topic))
+    }
+
+    /// Records a FETCH. It may deliver the messages that earlier commands have published.
+    pub(crate) fn add_fetch(&mut self, topic: &Bytes) {
+        self.fetched.insert(topic.clone());
+        if let Some(added) = self.added.get_mut(topic) {
+            added.uniques.clear();
+        }
+    }
+
+    /// Records a PUB that stores its publisher ID, if it has one.
+    pub(super) fn add_id(&mut self, op: &Pub) {
+        let added = self.added.entry(op.topic.clone()).or_default();
+        added.ids.extend(op.id.clone());
+        self.added_items += u64::from(op.id.is_some());
+    }
+
+    pub(super) fn add_message(&mut self, op: &Pub, topic_exists: bool) {
+        self.new_topics = self.new_topics_with(&op.topic, topic_exists);
+        self.add_id(op);
+        let added = self.added.entry(op.topic.clone()).or_default();
+        added.messages += 1;
+        added.uniques.extend(op.unique.clone());
+        self.added_items += 1;
+    }
+
+    pub(super) fn remove_message(&mut self, topic: &Bytes) {
+        *self.freed.entry(topic.clone()).or_default() += 1;
+        self.removed_items += 1;
+    }
+}

@@ -1,0 +1,90 @@
+//! The tables of the replicated state: their numbers, their order, and their feature levels.
+//!
+//! Invariants:
+//! - Snapshots contain the tables in the order of this list, and digests depend on the numbers. So
+//!   the entries of a released level never change.
+//! - Within a part of the state, each table precedes those that refer to it.
+
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
+
+macro_rules! table_ids {
+    ($($name:ident = $number:literal $(since $change:ident)?,)*) => {
+        /// Identifies a table. IDs compare by their order in a snapshot.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum TableId {
+            $($name,)*
+        }
+
+        impl TableId {
+            /// The number that precedes the rows in a snapshot, and is the seed of their hashes.
+            #[must_use]
+            pub const fn number(self) -> u64 {
+                match self {
+                    $(Self::$name => $number,)*
+                }
+            }
+
+            #[must_use]
+            pub fn from_number(number: u64) -> Option<Self> {
+                match number {
+                    $($number => Some(Self::$name),)*
+                    _ => None,
+                }
+            }
+
+            /// Returns true if the snapshots of this level contain the table.
+            #[must_use]
+            pub fn exists_at(self, level: FeatureLevel) -> bool {
+                match self {
+                    $(Self::$name => true $(&& level.has(LevelChange::$change))?,)*
+                }
+            }
+        }
+    };
+}
+
+table_ids! {
+    Members = 206,
+    RetiredDirectories = 208,
+    Nodes = 201,
+    ClusterLevel = 207,
+
+    NodeSessions = 301,
+    ClientSessions = 302,
+    OpenedClientSessions = 303,
+
+    ConfirmedReplies = 101,
+    ExecutedRequests = 102,
+
+    LastToken = 503,
+    LockHolds = 501,
+    LockWaits = 502,
+    LockDisconnects = 504,
+    UnfinishedGrants = 505,
+
+    Keys = 401,
+    WallClock = 402,
+
+    QueueCounters = 607,
+    Topics = 601,
+    Groups = 603,
+    LastServed = 612,
+    MessageChunks = 609,
+    Messages = 602,
+    Deliveries = 610,
+    Waiters = 604,
+    Subscriptions = 605,
+    Unanswered = 616,
+    Answers = 615,
+    PublisherIds = 606,
+    Uniques = 611,
+    Ttls = 614,
+    QueueDisconnects = 608,
+    AnsweredRedrives = 613,
+    Sweeps = 617,
+    TopicCommands = 618 since TopicCommandsReplyLast,
+    LongerTtls = 619 since DuplicateExtendsTtl,
+    AbortedConnections = 620 since ClusterFaultsNotCounted,
+
+    Scripts = 701,
+}
