@@ -27,6 +27,8 @@ pub(crate) mod tables;
 #[cfg(test)]
 mod test_commands;
 mod transaction;
+#[cfg(test)]
+mod transcript;
 pub mod work_budget;
 
 use alloc::boxed::Box;

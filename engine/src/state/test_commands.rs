@@ -22,6 +22,8 @@ use crate::state::tables::Part;
 pub(crate) trait StateMachine {
     fn expire(&mut self, ctx: &Ctx, out: &mut Outcomes);
     fn apply(&mut self, ctx: &Ctx, requester: &Requester, op: Op, out: &mut Outcomes);
+    fn close(&mut self, ctx: &Ctx, conn: ConnId, out: &mut Outcomes);
+    fn end_session(&mut self, ctx: &Ctx, node: NodeId, session: SessionId, out: &mut Outcomes);
     /// Asserts the invariants that hold after each command.
     fn check(&mut self);
 }

@@ -33,6 +33,14 @@ impl StateMachine for Locks {
         }
     }
 
+    fn close(&mut self, ctx: &Ctx, conn: ConnId, out: &mut Outcomes) {
+        Locks::close(self, ctx, conn, out);
+    }
+
+    fn end_session(&mut self, ctx: &Ctx, node: NodeId, session: SessionId, out: &mut Outcomes) {
+        Locks::end_session(self, ctx, node, session, out);
+    }
+
     fn check(&mut self) {
         assert_eq!(self.index, self.rebuilt(), "the index matches the rows");
         for (name, _) in self.holds.iter().map(|(key, _)| key).chain(self.waits.iter().map(|(key, _)| key)) {
@@ -106,18 +114,8 @@ fn locks() -> Script<Locks> {
 }
 
 #[test]
-fn a_named_owner_must_hold_the_named_token() {
-    let mut l = locks();
-    assert_eq!(l.send(1, "LOCK db OWNER a"), "1");
-    assert_eq!(l.send(1, "RENEW db OWNER b TOKEN 1 TTL 9"), "(nil)");
-    assert!(l.send(1, "UNLOCK db OWNER b TOKEN 1").starts_with("-NOTOWNER"));
-    assert_eq!(l.send(1, "UNLOCK db OWNER a TOKEN 2"), "0");
-    assert_eq!(l.send(2, "RENEW db OWNER a TOKEN 1 TTL 9"), "9");
-    assert_eq!(l.send(2, "UNLOCK db OWNER a TOKEN 1"), "1");
-    // The owner of this lock is the connection, so no name matches.
-    assert_eq!(l.send(1, "LOCK db"), "2");
-    assert!(l.send(1, "UNLOCK db OWNER a TOKEN 2").starts_with("-NOTOWNER"));
-    assert_eq!(l.send(2, "UNLOCK db TOKEN 2"), "1");
+fn transcripts() {
+    crate::state::transcript::check::<Locks>(include_str!("transcripts.txt"));
 }
 
 #[test]
@@ -139,80 +137,6 @@ fn one_holder_at_a_time_first_come_first_served() {
 }
 
 #[test]
-fn the_same_owner_gets_the_same_token_and_keeps_its_place() {
-    let mut l = locks();
-    assert_eq!(l.send(1, "LOCK db OWNER a TTL 100"), "1");
-    assert_eq!(l.send(2, "LOCK db OWNER a TTL 500"), "1", "the lease is renewed on any connection");
-    l.advance(400);
-    assert!(l.send(1, "LOCKINFO db").contains("ttl: 100"));
-    assert_eq!(l.send(3, "LOCK db OWNER b WAIT 10000"), "");
-    assert_eq!(l.send(4, "LOCK db OWNER c WAIT 10000"), "");
-    assert_eq!(l.send(5, "LOCK db OWNER b WAIT 20000"), "");
-    assert_eq!(
-        l.take_output(),
-        ["3: -INDOUBT a newer LOCK of the same owner has replaced this one; use the reply to the newer one"]
-    );
-    assert_eq!(l.send(1, "UNLOCK db OWNER a"), "1");
-    assert_eq!(l.take_output(), ["5: 2"], "b is still before c");
-}
-
-#[test]
-fn leases_end_by_shard_time_and_the_log_names_a_waiting_owner() {
-    let mut l = locks();
-    assert_eq!(l.send(1, "LOCK db OWNER a TTL 100"), "1");
-    assert_eq!(l.send(2, "LOCK db OWNER b"), "(nil)");
-    l.advance(99);
-    assert_eq!(l.send(1, "RENEW db OWNER a TOKEN 1 TTL 50"), "50");
-    l.advance(49);
-    assert!(l.take_output().is_empty());
-    l.advance(1);
-    let line = "DEADLOCK DETECTED: lease of a on db expired with b waiting or refused; released";
-    assert_eq!(l.take_output(), [alloc::format!("notice: {line}")]);
-    assert_eq!(l.send(1, "RENEW db OWNER a TOKEN 1"), "(nil)");
-    assert_eq!(l.send(2, "LOCK db OWNER b TTL 10"), "2");
-    l.advance(10);
-    assert!(l.take_output().is_empty(), "no warning: no other owner has requested the lock");
-}
-
-#[test]
-fn shared_holders_do_not_starve_an_exclusive_waiter() {
-    let mut l = locks();
-    assert_eq!(l.send(1, "LOCK db SHARED"), "1");
-    assert_eq!(l.send(2, "LOCK db SHARED"), "2");
-    assert_eq!(l.send(3, "LOCK db WAIT 9000"), "");
-    assert_eq!(l.send(4, "LOCK db SHARED"), "(nil)");
-    assert_eq!(l.send(4, "LOCK db SHARED WAIT 9000"), "");
-    assert_eq!(l.send(5, "LOCK db SHARED WAIT 9000"), "");
-    l.send(1, "UNLOCK db");
-    assert!(l.take_output().is_empty());
-    l.send(2, "UNLOCK db");
-    assert_eq!(l.take_output(), ["3: 3"]);
-    l.send(3, "UNLOCK db");
-    assert_eq!(l.take_output(), ["4: 4", "5: 5"], "all shared requests at the front are granted at once");
-}
-
-#[test]
-fn an_upgrade_precedes_all_requests_and_a_second_upgrade_is_a_deadlock() {
-    let mut l = locks();
-    assert_eq!(l.send(1, "LOCK db SHARED OWNER a"), "1");
-    assert_eq!(l.send(2, "LOCK db SHARED OWNER b"), "2");
-    assert_eq!(l.send(3, "LOCK db OWNER c WAIT 9000"), "");
-    assert_eq!(l.send(1, "LOCK db OWNER a WAIT 9000"), "");
-    let refusal = l.send(2, "LOCK db OWNER b WAIT 9000");
-    assert!(refusal.starts_with("-DEADLOCK ") && refusal.contains("b:db -> a:db -> b"), "{refusal}");
-    assert_eq!(l.take_output().len(), 1, "the deadlock is logged");
-    l.send(2, "UNLOCK db OWNER b");
-    assert_eq!(l.take_output(), ["1: 3"], "the upgrade gets a new token");
-    assert_eq!(
-        l.send(1, "LOCK db SHARED OWNER a"),
-        "3",
-        "a shared request of the exclusive holder changes nothing"
-    );
-    l.send(1, "UNLOCK db OWNER a");
-    assert_eq!(l.take_output(), ["3: 4"]);
-}
-
-#[test]
 fn a_cycle_of_any_length_is_refused_and_named() {
     for n in 2..6u64 {
         let mut l = locks();
@@ -229,18 +153,6 @@ fn a_cycle_of_any_length_is_refused_and_named() {
         l.send(n - 1, &alloc::format!("UNLOCK l{} OWNER o{}", n - 1, n - 1));
         assert_eq!(l.take_output().last(), Some(&alloc::format!("{}: {}", n - 2, n + 1)));
     }
-}
-
-#[test]
-fn the_cycle_names_only_owners_that_block() {
-    let mut l = locks();
-    assert_eq!(l.send(1, "LOCK a OWNER x SHARED"), "1");
-    assert_eq!(l.send(2, "LOCK b OWNER y"), "2");
-    assert_eq!(l.send(3, "LOCK a OWNER z WAIT 9000"), "");
-    assert_eq!(l.send(1, "LOCK b OWNER x WAIT 9000"), "");
-    // x holds lock a only as shared, so x does not block y. But z waits for lock a exclusively, and
-    // y must queue behind z.
-    assert_eq!(l.send(2, "LOCK a OWNER y SHARED WAIT 9000"), "-DEADLOCK y:a -> z:a -> x:b -> y");
 }
 
 /// Sends LOCK requests without the checks of `Script`, which are slow with many owners.
@@ -334,22 +246,6 @@ fn a_connection_holds_a_lock_as_long_as_it_lives() {
 }
 
 #[test]
-fn a_closed_connection_releases_its_locks_and_withdraws_its_requests() {
-    let mut l = locks();
-    assert_eq!(l.send(1, "LOCK a"), "1");
-    assert_eq!(l.send(1, "LOCK named OWNER me"), "2");
-    assert_eq!(l.send(2, "LOCK a WAIT 9000"), "");
-    assert_eq!(l.send(3, "LOCK a WAIT 9000"), "");
-    l.event(|locks, ctx, out| locks.close(ctx, conn(2), out));
-    assert_eq!(l.take_output(), ["2: (nil)"]);
-    l.event(|locks, ctx, out| locks.close(ctx, conn(1), out));
-    assert_eq!(l.take_output(), ["3: 3"]);
-    assert_eq!(l.send(4, "LOCK named"), "(nil)", "a named owner outlives its connection");
-    l.event(|locks, ctx, out| locks.end_session(ctx, NodeId(1), SessionId(1), out));
-    assert_eq!(l.send(4, "LOCK a"), "4");
-}
-
-#[test]
 fn a_request_of_a_client_session_outlives_its_connection_but_not_the_session() {
     let mut l = locks();
     assert_eq!(l.send(1, "LOCK a OWNER x"), "1");
@@ -429,36 +325,6 @@ fn random_commands_keep_every_invariant() {
 }
 
 #[test]
-fn a_semaphore_has_a_fixed_number_of_slots() {
-    let mut l = locks();
-    assert_eq!(l.send(1, "LOCK s SLOTS 2 OWNER a"), "1");
-    assert_eq!(l.send(1, "LOCK s SLOTS 2 OWNER a"), "1", "an owner never takes two slots");
-    assert_eq!(l.send(2, "LOCK s SLOTS 2 OWNER b"), "2");
-    assert_eq!(l.send(3, "LOCK s SLOTS 2 OWNER c"), "(nil)");
-    assert_eq!(
-        l.send(3, "LOCK s SLOTS 3 OWNER c"),
-        "(nil)",
-        "the number of slots changes only when all are free"
-    );
-    assert_eq!(l.send(3, "LOCK s SLOTS 2 OWNER c WAIT 500"), "");
-    assert_eq!(l.send(1, "UNLOCK s OWNER a"), "1");
-    assert_eq!(l.take_output(), ["3: 3"]);
-    assert_eq!(l.send(4, "LOCK s SHARED OWNER d"), "(nil)");
-    assert!(l.send(4, "LOCKINFO s").contains("mode: slots 2"));
-}
-
-#[test]
-fn a_wait_for_a_slot_is_a_deadlock_only_if_every_holder_waits() {
-    let mut l = locks();
-    assert_eq!(l.send(1, "LOCK s SLOTS 2 OWNER a"), "1");
-    assert_eq!(l.send(2, "LOCK s SLOTS 2 OWNER b"), "2");
-    assert_eq!(l.send(3, "LOCK x OWNER c"), "3");
-    assert_eq!(l.send(1, "LOCK x OWNER a WAIT 9000"), "");
-    assert_eq!(l.send(3, "LOCK s SLOTS 2 OWNER c WAIT 9000"), "", "b can still release its slot");
-    assert_eq!(l.send(2, "LOCK x OWNER b WAIT 9000"), "-DEADLOCK b:x -> c:s -> b");
-}
-
-#[test]
 fn a_full_shared_lock_can_be_part_of_a_deadlock() {
     let mut locks = Locks::default();
     let mut out = Outcomes::new();
@@ -483,17 +349,6 @@ fn a_full_shared_lock_can_be_part_of_a_deadlock() {
 }
 
 #[test]
-fn a_downgraded_lock_is_shared_and_has_a_new_token() {
-    let mut l = locks();
-    assert_eq!(l.send(1, "LOCK db OWNER a"), "1");
-    assert_eq!(l.send(2, "LOCK db SHARED OWNER b WAIT 500"), "");
-    assert_eq!(l.send(3, "LOCK db DOWNGRADE TOKEN 1"), "2");
-    assert_eq!(l.take_output(), ["2: 3"]);
-    assert_eq!(l.send(1, "LOCK db DOWNGRADE TOKEN 1"), "(nil)", "the old token is stale");
-    assert_eq!(l.send(1, "LOCK db DOWNGRADE TOKEN 2"), "2");
-}
-
-#[test]
 fn keepalive_extends_all_locks_of_an_owner_and_shortens_none() {
     let mut l = locks();
     for (lock, ttl) in [("a", 100), ("b", 100), ("c", 5000)] {
@@ -505,23 +360,6 @@ fn keepalive_extends_all_locks_of_an_owner_and_shortens_none() {
     l.advance(200);
     assert_eq!(l.send(2, "KEEPALIVE 1000 me"), "1", "the leases of a and b have expired");
     assert!(l.send(2, "LOCKINFO c").contains("ttl: 3900"));
-}
-
-#[test]
-fn a_lock_can_be_taken_away_and_the_holder_is_told() {
-    let mut l = locks();
-    assert_eq!(l.send(1, "LOCK db OWNER a NOTIFY"), "1");
-    assert_eq!(l.send(2, "RENEW db TOKEN 1"), "30000");
-    assert_eq!(l.send(3, "LOCK db OWNER b NOTIFY TTL 100 WAIT 500"), "");
-    assert!(l.send(4, "LOCKWAITS").contains("waiter: b"));
-    assert_eq!(l.send(4, "LOCKFORCE db"), "1");
-    let told = "2: lost db 1";
-    assert_eq!(l.take_output(), [told, "notice: LOCKFORCE took lock db away from its holders (1)", "3: 2"]);
-    l.advance(100);
-    assert_eq!(l.take_output(), ["3: lost db 2"]);
-    assert_eq!(l.send(5, "LOCK db NOTIFY"), "3");
-    assert_eq!(l.send(5, "UNLOCK db"), "1");
-    assert_eq!(l.take_output(), [""; 0], "no message follows an UNLOCK");
 }
 
 #[test]

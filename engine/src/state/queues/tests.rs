@@ -18,8 +18,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::command::{Command, parse};
 use quorate_protocol::feature_level::FeatureLevel;
-use quorate_protocol::id::{LogPos, NodeId, SessionId, ShardId};
-use quorate_protocol::limits::{DEDUPE_WINDOW, FETCH_BYTES_MAX, MESSAGE_LEASE};
+use quorate_protocol::id::{ConnId, LogPos, NodeId, SessionId, ShardId};
+use quorate_protocol::limits::{DEDUPE_WINDOW, FETCH_BYTES_MAX};
 use quorate_protocol::op::Op;
 use quorate_protocol::reply::Reply;
 
@@ -51,6 +51,14 @@ impl StateMachine for Queues {
             Op::Peek(op) => push_reply(out, *requester, self.peek(&op)),
             op => self.apply_to_topic(ctx, requester, op, out),
         }
+    }
+
+    fn close(&mut self, ctx: &Ctx, conn: ConnId, out: &mut Outcomes) {
+        Queues::close(self, ctx, conn, EndedBy::Client, out);
+    }
+
+    fn end_session(&mut self, ctx: &Ctx, node: NodeId, session: SessionId, out: &mut Outcomes) {
+        Queues::end_session(self, ctx, node, session, out);
     }
 
     fn check(&mut self) {
@@ -129,6 +137,11 @@ fn field(q: &mut Script<Queues>, topic: &str, name: &str) -> String {
 }
 
 #[test]
+fn transcripts() {
+    crate::state::transcript::check::<Queues>(include_str!("transcripts.txt"));
+}
+
+#[test]
 fn messages_are_delivered_in_order_until_they_are_acknowledged() {
     let mut q = queues();
     assert_eq!(q.send(1, "FETCH jobs"), "(nil)");
@@ -149,43 +162,6 @@ fn messages_are_delivered_in_order_until_they_are_acknowledged() {
         (0..2).for_each(|_| _ = fresh.counters.next_number());
         fresh.digest()
     });
-}
-
-#[test]
-fn a_message_keeps_its_position_when_its_lease_ends() {
-    let mut q = queues();
-    let a = q.send(1, "PUB jobs a");
-    let b = q.send(1, "PUB jobs b");
-    assert_eq!(fetched(&mut q, 2, "jobs"), format!("{a} 1 a"));
-    q.advance(MESSAGE_LEASE - 1);
-    assert_eq!(field(&mut q, "jobs", "unacknowledged"), "1");
-    q.advance(1);
-    assert_eq!(q.send(3, "FETCH jobs COUNT 2 LEASE 50"), format!("1) {a} 2 a\n2) {b} 1 b"));
-    assert_eq!(q.send(2, &format!("ACK jobs {a}@1")), "0", "a stale attempt settles nothing");
-    q.advance(50);
-    assert_eq!(
-        q.send(2, &format!("ACK jobs {a}@2 {b}")),
-        "2",
-        "the newest delivery can be acknowledged after its lease"
-    );
-}
-
-#[test]
-fn a_waiting_fetch_gets_a_message_in_turn_or_nil() {
-    let mut q = queues();
-    assert_eq!(q.send(1, "FETCH jobs BLOCK 100"), "");
-    assert_eq!(q.send(2, "FETCH jobs BLOCK 500 COUNT 3"), "");
-    let a = q.send(3, "PUB jobs a");
-    assert_eq!(q.take_output(), [format!("1: 1) {a} 1 a")]);
-    q.advance(500);
-    assert_eq!(q.take_output(), ["2: (nil)"]);
-    assert_eq!(q.send(1, "FETCH jobs BLOCK 30000"), "");
-    q.advance(MESSAGE_LEASE - 500);
-    assert_eq!(
-        q.take_output(),
-        [format!("1: 1) {a} 2 a")],
-        "at equal times, a message returns before the wait ends"
-    );
 }
 
 #[test]
@@ -283,24 +259,6 @@ fn a_lower_maxdeliver_takes_effect_at_once() {
 }
 
 #[test]
-fn a_lower_maxdeliver_ends_pauses_but_no_leases() {
-    let mut q = queues();
-    let paused = q.send(1, "PUB jobs paused KEY k");
-    let leased = q.send(1, "PUB jobs leased");
-    let next = q.send(1, "PUB jobs next KEY k");
-    q.send(1, "FETCH jobs COUNT 2");
-    assert_eq!(q.send(1, &format!("NACK jobs {paused} DELAY 60000")), "1");
-    assert_eq!(q.send(1, &format!("NACK jobs {leased}")), "1");
-    assert_eq!(fetched(&mut q, 1, "jobs"), format!("{leased} 2 leased"));
-    assert_eq!(q.send(2, "FETCH jobs BLOCK 1000"), "");
-    assert_eq!(q.send(1, "QSET jobs MAXDELIVER 1"), "+OK");
-    assert_eq!(q.take_output(), [format!("2: 1) {next} 1 next")]);
-    assert_eq!(field(&mut q, "jobs.dlq", "messages"), "1");
-    assert_eq!(q.send(1, &format!("NACK jobs {leased} KEEP DELAY 60000")), "1");
-    assert_eq!(field(&mut q, "jobs.dlq", "messages"), "2");
-}
-
-#[test]
 fn backoff_delays_the_next_attempts() {
     let mut q = queues();
     assert_eq!(q.send(1, "QSET jobs BACKOFF 10 20 LEASE 5"), "+OK");
@@ -315,54 +273,6 @@ fn backoff_delays_the_next_attempts() {
     assert_eq!(fetched(&mut q, 1, "jobs"), format!("{a} 4 a"));
     assert_eq!(q.send(1, &format!("NACK jobs {a} DELAY 0")), "1");
     assert_eq!(fetched(&mut q, 1, "jobs"), format!("{a} 5 a"), "NACK DELAY replaces BACKOFF");
-}
-
-#[test]
-fn only_the_oldest_delivery_fails_when_a_connection_ends() {
-    let mut q = queues();
-    assert_eq!(q.send(1, "QSET jobs MAXDELIVER 1"), "+OK");
-    assert_eq!(q.send(1, "SUB jobs PREFETCH 9"), "+OK");
-    let ids: Vec<String> =
-        ["a", "b", "c"].iter().map(|body| q.send(9, &format!("PUB jobs {body}"))).collect();
-    q.event(|queues, ctx, out| queues.close(ctx, conn(1), EndedBy::Client, out));
-    assert_eq!(q.send(2, "FETCH jobs COUNT 9"), format!("1) {} 2 b\n2) {} 2 c", ids[1], ids[2]));
-    assert!(q.send(2, "PEEK jobs.dlq").contains("body: a"));
-}
-
-#[test]
-fn detached_messages_survive_their_connection() {
-    let mut q = queues();
-    let a = q.send(1, "PUB jobs a");
-    let b = q.send(1, "PUB jobs b");
-    assert_eq!(q.send(1, "FETCH jobs LEASE 100 DETACHED"), format!("1) {a} 1 a"));
-    assert_eq!(q.send(1, "FETCH jobs LEASE 100"), format!("1) {b} 1 b"));
-    q.event(|queues, ctx, out| queues.close(ctx, conn(1), EndedBy::Client, out));
-    assert_eq!(q.send(2, "FETCH jobs COUNT 2"), format!("1) {b} 2 b"));
-    assert_eq!(q.send(2, &format!("EXTEND jobs {a}@1 LEASE 500")), "500");
-    q.advance(499);
-    assert_eq!(q.send(2, "FETCH jobs"), "(nil)");
-    assert_eq!(q.send(3, &format!("ACK jobs {a}@1")), "1");
-    assert_eq!(q.send(3, &format!("EXTEND jobs {a}@1 LEASE 500")), "0");
-}
-
-#[test]
-fn subscriptions_share_messages_up_to_their_prefetch() {
-    let mut q = queues();
-    assert_eq!(q.send(1, "SUB jobs PREFETCH 2"), "+OK");
-    assert_eq!(q.send(2, "SUB jobs PREFETCH 2"), "+OK");
-    let ids: Vec<String> = (0..5).map(|n| q.send(9, &format!("PUB jobs m{n}"))).collect();
-    let served = |to: u64, n: usize| format!("push {to}: {} 1 m{n}", ids[n]);
-    assert_eq!(q.take_output(), [served(1, 0), served(2, 1), served(1, 2), served(2, 3)]);
-    assert_eq!(field(&mut q, "jobs", "ready"), "1");
-    assert_eq!(q.send(2, &format!("ACK jobs {}", ids[3])), "1");
-    assert_eq!(q.take_output(), [served(2, 4)], "an acknowledgement gives credit for one message");
-    assert_eq!(q.send(1, "UNSUB jobs"), "1");
-    assert_eq!(q.send(1, "UNSUB jobs"), "0");
-    q.event(|queues, ctx, out| queues.close(ctx, conn(1), EndedBy::Client, out));
-    assert_eq!(field(&mut q, "jobs", "ready"), "2", "messages of the closed connection are ready again");
-    assert_eq!(q.send(3, "SUB jobs"), "+OK");
-    let again = |n: usize| format!("push 3: {} 2 m{n}", ids[n]);
-    assert_eq!(q.take_output(), [again(0), again(2)]);
 }
 
 #[test]
@@ -383,17 +293,6 @@ fn a_silent_subscriber_gets_nothing_until_it_answers() {
     assert_eq!(q.send(1, &format!("ACK jobs {}@1", ids[1])), "0");
     let served = |n: usize| format!("push 1: {} 1 m{n}", ids[n]);
     assert_eq!(q.take_output(), [served(2), served(3)], "a stale ACK is an answer");
-}
-
-#[test]
-fn an_answer_on_another_connection_counts_for_the_subscription() {
-    let mut q = queues();
-    assert_eq!(q.send(1, "SUB jobs PREFETCH 1 LEASE 100"), "+OK");
-    let ids: Vec<String> = (0..2).map(|n| q.send(9, &format!("PUB jobs m{n}"))).collect();
-    q.advance(100);
-    q.take_output();
-    assert_eq!(q.send(2, &format!("ACK jobs {}@1", ids[0])), "1");
-    assert_eq!(q.take_output(), [format!("push 1: {} 1 m1", ids[1])]);
 }
 
 #[test]
@@ -511,28 +410,6 @@ fn a_deleted_topic_forgets_publisher_ids_and_a_new_group_keeps_delays() {
 }
 
 #[test]
-fn a_unique_message_keeps_its_delay_while_it_waits_for_the_first() {
-    let mut q = queues();
-    let first = q.send(1, "PUB jobs a UNIQUE u");
-    assert_eq!(q.send(1, "FETCH jobs"), format!("1) {first} 1 a"));
-    let second = q.send(1, "PUB jobs b UNIQUE u DELAY 100");
-    assert_eq!(q.send(1, &format!("ACK jobs {first}")), "1");
-    assert_eq!(q.send(1, "FETCH jobs"), "(nil)");
-    q.advance(100);
-    assert_eq!(q.send(1, "FETCH jobs"), format!("1) {second} 1 b"));
-}
-
-#[test]
-fn consumers_learn_that_their_group_was_deleted() {
-    let mut q = queues();
-    assert_eq!(q.send(9, "GROUPADD jobs audit"), "+OK");
-    assert_eq!(q.send(1, "SUB jobs GROUP audit"), "+OK");
-    assert_eq!(q.send(2, "FETCH jobs GROUP audit BLOCK 1000"), "");
-    assert_eq!(q.send(9, "GROUPDEL jobs audit"), "1");
-    assert_eq!(q.take_output(), ["2: -NOGROUP the consumer group was deleted", "1: ended jobs"]);
-}
-
-#[test]
 fn an_answer_restarts_the_leases_of_later_deliveries() {
     let mut q = queues();
     assert_eq!(q.send(1, "SUB jobs PREFETCH 4 LEASE 100"), "+OK");
@@ -546,42 +423,6 @@ fn an_answer_restarts_the_leases_of_later_deliveries() {
     assert_eq!(q.send(1, &format!("NACK jobs {} DELAY 1000", ids[2])), "1");
     q.advance(99);
     assert_eq!(q.send(1, &format!("EXTEND jobs {} LEASE 100", ids[3])), "100");
-}
-
-#[test]
-fn extend_replies_with_the_lease_that_applies() {
-    let mut q = queues();
-    let ids = [q.send(1, "PUB jobs a"), q.send(1, "PUB jobs b")];
-    q.send(2, "FETCH jobs COUNT 2 LEASE 100");
-    assert_eq!(q.send(2, &format!("EXTEND jobs {}@1 LEASE 500", ids[0])), "500");
-    assert_eq!(q.send(2, &format!("EXTEND jobs {}@1 LEASE 50", ids[1])), "500", "b waits for a");
-}
-
-#[test]
-fn an_expired_message_does_not_delay_its_key_after_a_nack() {
-    let mut q = queues();
-    q.send(9, "GROUPADD jobs audit");
-    let a = q.send(1, "PUB jobs a KEY k TTL 100");
-    let b = q.send(1, "PUB jobs b KEY k");
-    assert_eq!(fetched(&mut q, 2, "jobs LEASE 1000"), format!("{a} 1 a"));
-    assert_eq!(fetched(&mut q, 3, "jobs GROUP audit LEASE 1000"), format!("{a} 1 a"));
-    q.advance(200);
-    assert_eq!(q.send(3, &format!("NACK jobs {a}@1 GROUP audit DELAY 5000")), "1");
-    assert_eq!(fetched(&mut q, 3, "jobs GROUP audit"), format!("{b} 1 b"));
-}
-
-#[test]
-fn the_order_of_deliveries_counts_even_within_a_log_entry() {
-    let mut q = queues();
-    assert_eq!(q.send(1, "SUB jobs PREFETCH 4 LEASE 100"), "+OK");
-    let late = q.send(9, "PUB jobs late DELAY 60");
-    let early = q.send(9, "PUB jobs early DELAY 50");
-    q.advance(60);
-    assert_eq!(q.take_output(), [format!("push 1: {early} 1 early"), format!("push 1: {late} 1 late")]);
-    q.advance(90);
-    assert_eq!(q.send(1, &format!("ACK jobs {early}")), "1");
-    q.advance(90);
-    assert_eq!(field(&mut q, "jobs", "unacknowledged"), "1", "the later lease has begun again");
 }
 
 #[test]
