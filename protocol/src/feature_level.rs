@@ -11,8 +11,6 @@
 //! - Code asks for a change by its name (`FeatureLevel::has`), never for a number.
 //! - A released level never changes.
 
-use crate::op::Op;
-use crate::peer::Work;
 use crate::{wire_newtype, wire_struct};
 
 wire_newtype! {
@@ -121,95 +119,4 @@ impl NodeLevels {
     pub const FIRST: Self = Self { supported: FeatureLevel::FIRST, allowed: FeatureLevel::FIRST };
     /// The levels of this release without `--max-feature-level`.
     pub const NEWEST: Self = Self { supported: FeatureLevel::NEWEST, allowed: FeatureLevel::NEWEST };
-}
-
-impl Op {
-    /// The first level whose replicas can execute the command with these options. A node refuses
-    /// the command until the cluster has this level.
-    #[must_use]
-    pub fn level(&self) -> FeatureLevel {
-        match self {
-            Self::Multi(multi) => multi.commands.0.iter().map(Self::level).max().unwrap_or_default(),
-            Self::Lock(_)
-            | Self::Unlock(_)
-            | Self::Renew(_)
-            | Self::LockInfo(_)
-            | Self::Downgrade(_)
-            | Self::KeepAlive(_)
-            | Self::CheckFence(_)
-            | Self::ListLocks(_)
-            | Self::LockWaits
-            | Self::ForceUnlock(_)
-            | Self::Pub(_)
-            | Self::Fetch(_)
-            | Self::Ack(_)
-            | Self::Nack(_)
-            | Self::Sub(_)
-            | Self::Unsub(_)
-            | Self::QSet(_)
-            | Self::QInfo(_)
-            | Self::Extend(_)
-            | Self::GroupAdd(_)
-            | Self::GroupDel(_)
-            | Self::ListTopics(_)
-            | Self::Peek(_)
-            | Self::Redrive(_)
-            | Self::Purge(_)
-            | Self::QDel(_)
-            | Self::Get(_)
-            | Self::Set(_)
-            | Self::Del(_)
-            | Self::Exists(_)
-            | Self::Incr(_)
-            | Self::Expire(_)
-            | Self::Ttl(_)
-            | Self::CacheInfo(_)
-            | Self::MGet(_)
-            | Self::MSet(_)
-            | Self::Append(_)
-            | Self::SetRange(_)
-            | Self::GetDel(_)
-            | Self::GetEx(_)
-            | Self::Strlen(_)
-            | Self::GetRange(_)
-            | Self::Persist(_)
-            | Self::Type(_)
-            | Self::ExpireAt(_)
-            | Self::ExpireTime(_)
-            | Self::DbSize
-            | Self::Keys(_)
-            | Self::Scan(_)
-            | Self::FlushAll
-            | Self::Versions(_)
-            | Self::GetV(_)
-            | Self::FillV(_)
-            | Self::Rename(_)
-            | Self::Copy(_)
-            | Self::IncrByFloat(_)
-            | Self::SetBit(_)
-            | Self::GetBit(_)
-            | Self::BitCount(_)
-            | Self::Encoding(_)
-            | Self::MemoryUsage(_)
-            | Self::Member(_)
-            | Self::FencedSet(_)
-            | Self::SaveScript(_)
-            | Self::ReadScript(_)
-            | Self::FindScripts(_)
-            | Self::DeleteScripts => FeatureLevel::FIRST,
-        }
-    }
-}
-
-impl Work {
-    /// The first level whose replicas can decode and execute the request.
-    #[must_use]
-    pub fn level(&self) -> FeatureLevel {
-        match self {
-            Self::Op(op) => op.level(),
-            Self::Move(_) => LevelChange::SoleMemberMoves.level(),
-            Self::AbortConn(_) => LevelChange::ClusterFaultsNotCounted.level(),
-            _ => FeatureLevel::FIRST,
-        }
-    }
 }

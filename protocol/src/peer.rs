@@ -30,7 +30,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use crate::cache::{CacheMessage, Grant};
-use crate::feature_level::{FeatureLevel, NodeLevels};
+use crate::feature_level::{FeatureLevel, LevelChange, NodeLevels};
 use crate::id::{
     Boot, ClientId, ClientSeq, ClusterId, ConnId, Identity, Index, NodeId, Replica, SessionId, ShardId, Term,
 };
@@ -38,7 +38,7 @@ use crate::live_messages::{LiveDelivery, LiveRequest};
 use crate::members::MemberList;
 use crate::op::{MemberAdd, Op};
 use crate::reply::Reply;
-use crate::resources::ResourceReport;
+use crate::resources::{Demand, ResourceReport};
 pub use crate::snapshot_messages::{SnapshotAt, SnapshotFrame, SnapshotPiece};
 use crate::wire::Wire;
 use crate::{wire_enum, wire_struct};
@@ -581,6 +581,23 @@ impl Work {
     #[must_use]
     pub fn ended_conn(&self) -> Option<ConnId> {
         if let Self::CloseConn(conn) | Self::AbortConn(conn) = self { Some(*conn) } else { None }
+    }
+
+    /// The first level whose replicas can decode and execute the request.
+    #[must_use]
+    pub fn level(&self) -> FeatureLevel {
+        match self {
+            Self::Op(op) => op.level(),
+            Self::Move(_) => LevelChange::SoleMemberMoves.level(),
+            Self::AbortConn(_) => LevelChange::ClusterFaultsNotCounted.level(),
+            _ => FeatureLevel::FIRST,
+        }
+    }
+
+    /// How the request changes the need for disk space and memory.
+    #[must_use]
+    pub fn demand(&self) -> Demand {
+        if let Self::Op(op) = self { op.demand() } else { Demand::Frees }
     }
 
     /// The keys that the command may change.

@@ -4,8 +4,6 @@
 //! and the leader admits only what all of them can store (`LevelChange::ResourcesReported`).
 
 use crate::id::ShardId;
-use crate::op::Op;
-use crate::peer::Work;
 use crate::wire_struct;
 
 wire_struct! {
@@ -51,53 +49,4 @@ pub enum Demand {
     Keys,
     /// The command adds locks, messages, topics or groups.
     Adds,
-}
-
-impl Work {
-    /// How the request changes the need for disk space and memory.
-    #[must_use]
-    pub fn demand(&self) -> Demand {
-        if let Self::Op(op) = self { op.demand() } else { Demand::Frees }
-    }
-}
-
-impl Op {
-    fn demand(&self) -> Demand {
-        match self {
-            Self::Multi(multi) => {
-                // The shard may store the replies to the reads of a transaction.
-                let demand =
-                    |op: &Self| if op.may_have_large_reply() { Demand::Little } else { Demand::Frees };
-                multi.commands.0.iter().map(|op| op.demand().max(demand(op))).max().unwrap_or(Demand::Frees)
-            }
-            Self::Unlock(_)
-            | Self::ForceUnlock(_)
-            | Self::Downgrade(_)
-            | Self::Renew(_)
-            | Self::KeepAlive(_)
-            | Self::Ack(_)
-            | Self::Nack(_)
-            | Self::Extend(_)
-            | Self::Unsub(_)
-            | Self::GroupDel(_)
-            | Self::Purge(_)
-            | Self::QDel(_)
-            | Self::Del(_)
-            | Self::GetDel(_)
-            | Self::FlushAll
-            | Self::DeleteScripts
-            | Self::Member(_) => Demand::Frees,
-            // Libraries load a script to release a lock, and all scripts together are small.
-            Self::SaveScript(_)
-            | Self::Fetch(_)
-            | Self::Sub(_)
-            | Self::Expire(_)
-            | Self::ExpireAt(_)
-            | Self::GetEx(_)
-            | Self::Persist(_) => Demand::Little,
-            op if op.is_read() => Demand::Frees,
-            op if op.needs().1 > 0 => Demand::Keys,
-            _ => Demand::Adds,
-        }
-    }
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quorate_protocol::id::{ClientSeq, ConnId, Index, NodeId, SessionId, ShardId, Term};
 use quorate_protocol::limits::{REDRIVE_TIMEOUT, VALUES_MAX};
 use quorate_protocol::live_messages::{LiveCommand, LiveMessage};
-use quorate_protocol::op::{Cursor, Home, MSet, Op, shard_of, shard_of_topic};
+use quorate_protocol::op::{Cursor, Home, Merge, Op, shard_of, shard_of_topic};
 use quorate_protocol::peer::{SnapshotAt, Work};
 use quorate_protocol::reply::{Code, Reply};
 
@@ -96,12 +96,7 @@ impl Part {
     /// Returns true if the command can give the connection a lock, a message or a subscription. The
     /// shard must then be notified when the connection closes.
     pub(super) fn keeps_something(&self) -> bool {
-        let keeps = |op: &Op| matches!(op, Op::Lock(_) | Op::Fetch(_) | Op::Sub(_));
-        match &self.work {
-            Work::Op(Op::Multi(multi)) => multi.commands.0.iter().any(keeps),
-            Work::Op(op) => keeps(op),
-            _ => false,
-        }
+        matches!(&self.work, Work::Op(op) if op.acquires())
     }
 }
 
@@ -322,14 +317,15 @@ pub(super) fn session_ended() -> Reply {
 }
 
 fn gather(op: &Op, shards: u16) -> Gather {
-    match op {
-        Op::MGet(keys) | Op::Versions(keys) => {
-            Gather::Values(keys.iter().map(|key| shard_of(key, shards)).collect())
-        }
-        Op::MSet(_) | Op::FlushAll => Gather::AllOk,
-        Op::Keys(_) | Op::ListLocks(_) | Op::LockWaits | Op::ListTopics(_) => Gather::Joined,
-        Op::Scan(_) => Gather::Page(shards),
-        _ => Gather::Sum,
+    match op.home() {
+        Home::Each(merge) | Home::All(merge) => match merge {
+            Merge::Sum => Gather::Sum,
+            Merge::AllOk => Gather::AllOk,
+            Merge::Concatenate => Gather::Joined,
+            Merge::ByKey => Gather::Values(op.keys().into_iter().map(|key| shard_of(key, shards)).collect()),
+        },
+        Home::Cursor(_) => Gather::Page(shards),
+        Home::First | Home::Name(_) | Home::Topic(_) | Home::Together => Gather::Sum,
     }
 }
 
@@ -345,10 +341,13 @@ fn split(op: Op, shards: u16) -> Result<Vec<Part>, Reply> {
         Home::First => ShardId::FIRST,
         Home::Name(name) => shard_of(name, shards),
         Home::Topic(name) => shard_of_topic(name, shards),
-        Home::Each => return Ok(split_by_shard(op, shards)),
+        Home::Each(_) => {
+            let part = |(shard, op)| Part::new(shard, Work::Op(op));
+            return Ok(op.split(shards).into_iter().map(part).collect());
+        }
         Home::Together if shards == 1 => ShardId::FIRST,
         Home::Together => common_shard(&op, shards)?,
-        Home::All => {
+        Home::All(_) => {
             let all = (0..shards).map(ShardId);
             return Ok(all.map(|shard| Part::new(shard, Work::Op(op.clone()))).collect());
         }
@@ -371,34 +370,6 @@ fn common_shard(op: &Op, shards: u16) -> Result<ShardId, Reply> {
                         shards; give their names a common {tag}, as in {cart}:1 and {cart}:2";
             Err(Reply::error(Code::CrossSlot, text))
         }
-    }
-}
-
-/// Splits a command with several keys: each shard gets a command with its own keys.
-fn split_by_shard(op: Op, shards: u16) -> Vec<Part> {
-    fn sorted<T>(all: Vec<T>, shard: impl Fn(&T) -> ShardId) -> BTreeMap<ShardId, Vec<T>> {
-        let mut shares: BTreeMap<ShardId, Vec<T>> = BTreeMap::new();
-        for one in all {
-            shares.entry(shard(&one)).or_default().push(one);
-        }
-        shares
-    }
-    let of_names = |names: Vec<Bytes>, share: fn(Vec<Bytes>) -> Op| {
-        let shares = sorted(names, |name| shard_of(name, shards)).into_iter();
-        shares.map(|(shard, names)| Part::new(shard, Work::Op(share(names)))).collect()
-    };
-    match op {
-        Op::Del(names) => of_names(names, Op::Del),
-        Op::Exists(names) => of_names(names, Op::Exists),
-        Op::MGet(names) => of_names(names, Op::MGet),
-        Op::Versions(names) => of_names(names, Op::Versions),
-        Op::MSet(MSet { pairs, absent }) => {
-            let shares = sorted(pairs, |(key, _)| shard_of(key, shards)).into_iter();
-            shares
-                .map(|(shard, pairs)| Part::new(shard, Work::Op(Op::MSet(MSet { pairs, absent }))))
-                .collect()
-        }
-        op => [Part::new(ShardId::FIRST, Work::Op(op))].into(),
     }
 }
 

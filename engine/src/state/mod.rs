@@ -41,6 +41,7 @@ use quorate_protocol::op::Op;
 use quorate_protocol::peer::{OpenSession, Renewal, Work};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::Malformed;
+use quorate_protocol::{key_read, key_write, other_read, other_write};
 
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
@@ -356,7 +357,10 @@ impl State {
             }
             Op::SaveScript(op) => push_reply(out, *asker, self.scripts.save(ctx, op)),
             Op::DeleteScripts => push_reply(out, *asker, self.scripts.delete_all()),
-            op => push_reply(out, *asker, self.keys.apply(ctx, op)),
+            key_write!() | key_read!() => push_reply(out, *asker, self.keys.apply(ctx, op)),
+            Op::Multi(_) | other_read!() => {
+                push_reply(out, *asker, Reply::error(Code::Err, "this is not a command on keys"))
+            }
         }
     }
 
@@ -412,20 +416,28 @@ impl State {
     #[must_use]
     pub fn read(&self, time: u64, work: &Work) -> Reply {
         match work {
-            Work::Op(Op::LockInfo(name)) => self.locks.info(time, name),
-            Work::Op(Op::ListLocks(list)) => self.locks.list(time, list),
-            Work::Op(Op::LockWaits) => self.locks.list_waits(),
-            Work::Op(Op::CheckFence(fence)) => Reply::Int(i64::from(self.locks.is_held(time, fence))),
-            Work::Op(Op::QInfo(topic)) => self.queues.info(topic),
-            Work::Op(Op::ListTopics(list)) => self.queues.list(list),
-            Work::Op(Op::Peek(peek)) => self.queues.peek(peek),
-            Work::Op(Op::ReadScript(sha)) => self.scripts.read(sha),
-            Work::Op(Op::FindScripts(shas)) => self.scripts.find(shas),
-            Work::Op(Op::Scan(scan)) => self.keys.scan(scan, time, self.level),
-            Work::Op(op) => self.keys.read(op, time),
+            Work::Op(op) => self.read_op(time, op),
             Work::SeeClient(client) if self.sessions.has_client(*client) => Reply::int(client.0),
             Work::SeeClient(_) => Reply::Nil,
             _ => Reply::error(Code::Err, "this is not a read"),
+        }
+    }
+
+    fn read_op(&self, time: u64, op: &Op) -> Reply {
+        match op {
+            Op::LockInfo(name) => self.locks.info(time, name),
+            Op::ListLocks(list) => self.locks.list(time, list),
+            Op::LockWaits => self.locks.list_waits(),
+            Op::CheckFence(fence) => Reply::Int(i64::from(self.locks.is_held(time, fence))),
+            Op::QInfo(topic) => self.queues.info(topic),
+            Op::ListTopics(list) => self.queues.list(list),
+            Op::Peek(peek) => self.queues.peek(peek),
+            Op::ReadScript(sha) => self.scripts.read(sha),
+            Op::FindScripts(shas) => self.scripts.find(shas),
+            Op::Scan(scan) => self.keys.scan(scan, time, self.level),
+            key_read!() | Op::Multi(_) => self.keys.read(op, time),
+            // The leader answers CACHEINFO itself.
+            Op::CacheInfo(_) | key_write!() | other_write!() => Reply::error(Code::Err, "this is not a read"),
         }
     }
 

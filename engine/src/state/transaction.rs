@@ -32,7 +32,7 @@ use crate::state::queues::QueuePlan;
 
 /// The error text of an aborted transaction. It names the command that failed a check.
 fn abort_reason(at: usize, op: &Op, reason: impl core::fmt::Display) -> String {
-    format!("nothing was done: command {} ({}): {reason}", at + 1, op.verb())
+    format!("nothing was done: command {} ({}): {reason}", at + 1, op.name())
 }
 
 impl State {

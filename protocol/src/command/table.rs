@@ -7,6 +7,7 @@
 use super::argument_reader::Words;
 use super::parse;
 use super::{Command, Failure};
+use crate::op::Op;
 
 /// The group to which a command belongs. Each group has its own section in the documentation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -191,6 +192,19 @@ macro_rules! row {
 const NONE: (i64, i64, i64) = (0, 0, 0);
 const ONE: (i64, i64, i64) = (1, 1, 1);
 const ALL: (i64, i64, i64) = (1, -1, 1);
+
+// Each replicated command has a row.
+const _: () = {
+    let mut at = 0;
+    while at < Op::ROWS.len() {
+        let mut row = 0;
+        while row < TABLE.len() && !TABLE[row].name.as_bytes().eq_ignore_ascii_case(Op::ROWS[at].as_bytes()) {
+            row += 1;
+        }
+        assert!(row < TABLE.len(), "{}", Op::ROWS[at]);
+        at += 1;
+    }
+};
 
 /// All commands, sorted by name.
 pub static TABLE: &[Spec] = &[

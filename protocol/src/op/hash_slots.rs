@@ -1,9 +1,6 @@
 //! Computes from the name of a lock, key or topic which shard holds it, with the hash function of
 //! Redis Cluster.
 
-use std::collections::BTreeSet;
-
-use super::{Home, Op};
 use crate::id::ShardId;
 
 /// The number of hash slots in Redis Cluster. A name belongs to one of these slots, and each shard
@@ -37,39 +34,6 @@ pub const DEAD_LETTERS: &[u8] = b".dlq";
 #[must_use]
 pub fn shard_of_topic(name: &[u8], shards: u16) -> ShardId {
     shard_of(name.strip_suffix(DEAD_LETTERS).unwrap_or(name), shards)
-}
-
-impl Op {
-    /// The shards of all locks, topics and keys that the command names.
-    #[must_use]
-    pub fn shards(&self, shards: u16) -> BTreeSet<ShardId> {
-        match self {
-            Self::Multi(multi) => {
-                let watched = multi.watched.iter().map(|(key, _)| shard_of(key, shards));
-                watched.chain(multi.commands.0.iter().flat_map(|op| op.shards(shards))).collect()
-            }
-            Self::FencedSet(op) => [&op.fence.lock, &op.set.key].map(|name| shard_of(name, shards)).into(),
-            Self::Pub(op) => {
-                let topic = shard_of_topic(&op.topic, shards);
-                [topic]
-                    .into_iter()
-                    .chain(op.fence.iter().map(|fence| shard_of(&fence.lock, shards)))
-                    .collect()
-            }
-            Self::QSet(op) => {
-                [&op.topic].into_iter().chain(&op.dlq).map(|name| shard_of_topic(name, shards)).collect()
-            }
-            op => match op.home() {
-                Home::Name(name) => [shard_of(name, shards)].into(),
-                Home::Topic(name) => [shard_of_topic(name, shards)].into(),
-                Home::First => [ShardId(0)].into(),
-                Home::All | Home::Cursor(_) => (0..shards).map(ShardId).collect(),
-                Home::Each | Home::Together => {
-                    op.keys().into_iter().map(|key| shard_of(key, shards)).collect()
-                }
-            },
-        }
-    }
 }
 
 /// The hash slot of a name, computed as in Redis Cluster, from 0 to 16,383.

@@ -1,4 +1,4 @@
-//! The arguments of commands on keys, and transactions.
+//! The arguments of commands on keys.
 //!
 //! Invariant: no replica reads its own wall clock to apply a command, because all replicas must get
 //! the same result. Absolute times, as in EXPIREAT, are logged as the client sent them. Replicas
@@ -6,10 +6,8 @@
 
 use bytes::Bytes;
 
-use super::Op;
 use crate::feature_level::{FeatureLevel, LevelChange};
 use crate::limits::SHARDS_MAX;
-use crate::wire::{Malformed, Wire};
 use crate::{wire_enum, wire_struct};
 
 wire_enum! {
@@ -382,166 +380,5 @@ wire_struct! {
         pub end: i64,
         /// True if the positions are those of bits, false if they are those of bytes.
         pub in_bits: bool,
-    }
-}
-
-wire_struct! {
-    /// `MULTI` … `EXEC`: commands that take effect together, in one log entry of one shard.
-    #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct Multi {
-        /// The watched keys with their versions at the time of WATCH; 0 for a missing key. If a
-        /// version has changed, the transaction is not executed.
-        pub watched: Vec<(Bytes, u64)>,
-        /// The commands between MULTI and EXEC.
-        pub commands: Commands,
-    }
-}
-
-/// The commands of a transaction. `Op::may_be_queued` returns true for each of them: a command that
-/// may wait, for example, is not allowed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Commands(pub Vec<Op>);
-
-impl Wire for Commands {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.0.put(out);
-    }
-
-    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
-        let count = u32::take(input)?;
-        let mut commands = Vec::new();
-        for _ in 0..count {
-            // This check comes before the command is decoded. Otherwise a malicious message with
-            // deeply nested transactions could overflow the stack.
-            if input.first() == Some(&Op::MULTI_TAG) {
-                return Err(Malformed("nested transaction"));
-            }
-            let op = Op::take(input)?;
-            if !op.may_be_queued() {
-                return Err(Malformed("invalid command in a transaction"));
-            }
-            commands.push(op);
-        }
-        Ok(Self(commands))
-    }
-}
-
-impl Op {
-    /// The tag of `Op::Multi`: the first byte of its binary encoding.
-    const MULTI_TAG: u8 = 57;
-
-    /// Returns true if the command may be part of a transaction. It must name locks, topics or
-    /// keys, and it must not wait.
-    #[must_use]
-    pub fn may_be_queued(&self) -> bool {
-        if self.wait_ms() > 0 {
-            return false;
-        }
-        matches!(
-            self,
-            Self::Lock(_)
-                | Self::Unlock(_)
-                | Self::Renew(_)
-                | Self::CheckFence(_)
-                | Self::Pub(_)
-                | Self::Fetch(_)
-                | Self::Ack(_)
-                | Self::Nack(_)
-                | Self::Extend(_)
-                | Self::Get(_)
-                | Self::GetV(_)
-                | Self::GetDel(_)
-                | Self::GetEx(_)
-                | Self::GetRange(_)
-                | Self::MGet(_)
-                | Self::Set(_)
-                | Self::FencedSet(_)
-                | Self::SetRange(_)
-                | Self::MSet(_)
-                | Self::Append(_)
-                | Self::Incr(_)
-                | Self::Del(_)
-                | Self::Exists(_)
-                | Self::Strlen(_)
-                | Self::Type(_)
-                | Self::Expire(_)
-                | Self::ExpireAt(_)
-                | Self::ExpireTime(_)
-                | Self::Persist(_)
-                | Self::Ttl(_)
-                | Self::Rename(_)
-                | Self::Copy(_)
-                | Self::IncrByFloat(_)
-                | Self::SetBit(_)
-                | Self::GetBit(_)
-                | Self::BitCount(_)
-                | Self::Encoding(_)
-                | Self::MemoryUsage(_)
-        )
-    }
-
-    /// The fencing tokens that are checked before the command is executed. They come from the
-    /// option FENCE of SET and PUB, and from the command FENCE; a transaction has those of all its
-    /// commands. If one of the locks is not held with its token, the command has no effect.
-    pub fn fences(&self) -> impl Iterator<Item = &Fence> {
-        let queued =
-            if let Self::Multi(multi) = self { &multi.commands.0[..] } else { core::slice::from_ref(self) };
-        queued.iter().filter_map(|op| match op {
-            Self::FencedSet(op) => Some(&op.fence),
-            Self::Pub(op) => op.fence.as_ref(),
-            Self::CheckFence(fence) => Some(fence),
-            _ => None,
-        })
-    }
-
-    /// All keys that the command names. A key that is named twice appears twice.
-    #[must_use]
-    pub fn keys(&self) -> Vec<&Bytes> {
-        match self {
-            Self::Multi(multi) => {
-                let queued = multi.commands.0.iter().flat_map(Self::keys);
-                multi.watched.iter().map(|(key, _)| key).chain(queued).collect()
-            }
-            Self::MSet(MSet { pairs, .. }) => pairs.iter().map(|(key, _)| key).collect(),
-            Self::Del(keys) | Self::Exists(keys) | Self::MGet(keys) | Self::Versions(keys) => {
-                keys.iter().collect()
-            }
-            Self::Rename(Rename { from, to, .. }) | Self::Copy(Copy { from, to, .. }) => vec![from, to],
-            op => op.key().into_iter().collect(),
-        }
-    }
-
-    /// The key of a command that always names exactly one key, such as GET. `None` for all other
-    /// commands.
-    #[must_use]
-    pub fn key(&self) -> Option<&Bytes> {
-        match self {
-            Self::Get(key)
-            | Self::CacheInfo(key)
-            | Self::GetDel(key)
-            | Self::Strlen(key)
-            | Self::Persist(key)
-            | Self::Type(key)
-            | Self::GetV(key)
-            | Self::Encoding(key)
-            | Self::MemoryUsage(key)
-            | Self::IncrByFloat(IncrByFloat { key, .. })
-            | Self::SetBit(SetBit { key, .. })
-            | Self::GetBit(GetBit { key, .. })
-            | Self::BitCount(BitCount { key, .. })
-            | Self::FillV(FillV { key, .. })
-            | Self::Set(Set { key, .. })
-            | Self::FencedSet(FencedSet { set: Set { key, .. }, .. })
-            | Self::Incr(Incr { key, .. })
-            | Self::Append(Append { key, .. })
-            | Self::SetRange(SetRange { key, .. })
-            | Self::GetRange(GetRange { key, .. })
-            | Self::GetEx(GetEx { key, .. })
-            | Self::Expire(Expire { key, .. })
-            | Self::ExpireAt(ExpireAt { key, .. })
-            | Self::ExpireTime(ExpireTime { key, .. })
-            | Self::Ttl(Ttl { key, .. }) => Some(key),
-            _ => None,
-        }
     }
 }

@@ -9,7 +9,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::limits::{STORE_ROW, VALUE_MAX};
-use quorate_protocol::op::{Copy, FencedSet, MSet, Op, Rename, SetBit, SetRange, When};
+use quorate_protocol::op::{Change, FencedSet, MSet, Op, When};
 use quorate_protocol::peer::Work;
 
 use super::write::{bit_place, parse_integer};
@@ -42,47 +42,39 @@ impl Keys {
     /// applied now. Returns 0 if the memory would decrease.
     #[must_use]
     pub fn growth_by(&self, op: &Op, time: u64) -> u64 {
-        let growth_to = |key: &Bytes, length: usize| {
-            let old = self.peek(key, time).map_or(0, |value| cost(key, value));
-            (cost(key, b"") + length as u64).saturating_sub(old)
-        };
+        // If two commands of a transaction write the same key, then the sum may be higher than the
+        // real growth. `memory_changes` also counts the memory that the commands free.
+        let mut growth = 0;
+        op.for_each_change(&mut |key, change| growth += self.growth_of(key, change, time));
+        growth
+    }
+
+    fn growth_of(&self, key: &Bytes, change: Change<'_>, time: u64) -> u64 {
+        let memory = |key: &Bytes| self.peek(key, time).map_or(0, |value| cost(key, value));
         let length = |key: &Bytes| self.peek(key, time).map_or(0, Bytes::len);
-        match op {
-            Op::Set(op) | Op::FencedSet(FencedSet { set: op, .. }) => growth_to(&op.key, op.value.len()),
-            Op::MSet(MSet { pairs, .. }) => {
-                pairs.iter().map(|(key, value)| growth_to(key, value.len())).sum()
+        let growth_to = |length: usize| (cost(key, b"") + length as u64).saturating_sub(memory(key));
+        match change {
+            Change::Set(value) => growth_to(value.len()),
+            Change::Append(value) => growth_to(length(key) + value.len()),
+            Change::Overwrite(_, value) if value.is_empty() => 0,
+            Change::Overwrite(offset, value) => {
+                let end = usize::try_from(offset).unwrap_or(VALUE_MAX).saturating_add(value.len());
+                growth_to(end.min(VALUE_MAX).max(length(key)))
             }
-            Op::Incr(op) => {
-                let old = self.peek(&op.key, time).map_or(Some(0), |value| parse_integer(value));
-                let sum = old.and_then(|old| old.checked_add(op.by));
-                // If the value is not an integer or the sum is too large, then INCR fails and needs
-                // no memory.
-                sum.map_or(0, |sum| growth_to(&op.key, format!("{sum}").len()))
+            Change::Bit(offset) => growth_to(length(key).max(bit_place(offset).0 + 1)),
+            Change::Add(by) => {
+                let old = self.peek(key, time).map_or(Some(0), |value| parse_integer(value));
+                // An INCR that fails needs no memory.
+                old.and_then(|old| old.checked_add(by)).map_or(0, |sum| growth_to(format!("{sum}").len()))
             }
-            Op::Append(op) => growth_to(&op.key, length(&op.key) + op.value.len()),
-            Op::SetRange(SetRange { value, .. }) if value.is_empty() => 0,
-            Op::SetRange(SetRange { key, offset, value }) => {
-                let end = usize::try_from(*offset).unwrap_or(VALUE_MAX).saturating_add(value.len());
-                growth_to(key, end.min(VALUE_MAX).max(length(key)))
-            }
-            Op::IncrByFloat(op) if decimal::may_be_long(&op.by, self.level) => {
-                growth_to(&op.key, long_float::TEXT_BYTES_MAX)
+            Change::AddFloat(by) if decimal::may_be_long(by, self.level) => {
+                growth_to(long_float::TEXT_BYTES_MAX)
             }
             // The sum has about as many digits as the longer of both numbers.
-            Op::IncrByFloat(op) => growth_to(&op.key, length(&op.key).max(op.by.len()) + 1),
-            Op::SetBit(SetBit { key, offset, .. }) => {
-                growth_to(key, length(key).max(bit_place(*offset).0 + 1))
-            }
-            Op::Rename(Rename { from, to, .. }) => {
-                let freed = self.peek(from, time).map_or(0, |value| cost(from, value));
-                growth_to(to, length(from)).saturating_sub(freed)
-            }
-            Op::Copy(Copy { from, to, .. }) => growth_to(to, length(from)),
-            // If two commands of the transaction write the same key, then this sum may be higher
-            // than the real growth, because each command is computed as if it were the only one.
-            // `memory_changes` also counts the memory that the commands free.
-            Op::Multi(multi) => multi.commands.0.iter().map(|op| self.growth_by(op, time)).sum(),
-            _ => 0,
+            Change::AddFloat(by) => growth_to(length(key).max(by.len()) + 1),
+            Change::CopyFrom(from) => growth_to(length(from)),
+            Change::MoveFrom(from) => growth_to(length(from)).saturating_sub(memory(from)),
+            Change::Deadline | Change::Remove => 0,
         }
     }
 

@@ -32,7 +32,7 @@ use quorate_protocol::limits::{STORE_MAX, STORE_ROW, VALUES_MAX};
 use quorate_protocol::op::{FencedSet, Moment, Op};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::{Malformed, Wire};
-use quorate_protocol::wire_struct;
+use quorate_protocol::{key_read, other_read, other_write, wire_struct};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::compact_bytes::{compact_bytes, compact_value};
@@ -266,8 +266,8 @@ impl Keys {
             Op::IncrByFloat(op) => self.incr_by_float(ctx, &op),
             Op::SetBit(op) => self.set_bit(ctx, &op),
             Op::FlushAll => self.flush(),
-            op if op.is_read() => self.read(&op, ctx.time),
-            _ => Reply::error(Code::Err, "this is not a command on keys"),
+            key_read!() => self.read(&op, ctx.time),
+            other_read!() | other_write!() => Reply::error(Code::Err, "this is not a command on keys"),
         }
     }
 

@@ -5,10 +5,10 @@ use alloc::format;
 use bytes::Bytes;
 use quorate_protocol::limits::{VALUE_MAX, VALUES_MAX};
 use quorate_protocol::op::{
-    Append, BitCount, Copy, Expire, ExpireAt, ExpireTime, FencedSet, FillV, GetBit, GetEx, GetRange, Moment,
-    Multi, Op, Rename, Set, Ttl,
+    BitCount, Change, ExpireTime, FillV, GetBit, GetRange, Home, Moment, Multi, Op, Ttl,
 };
 use quorate_protocol::reply::{Code, Reply};
+use quorate_protocol::{key_write, other_read, other_write};
 
 use super::write::{bit_place, parse_integer};
 use super::{Keys, Replies, cost};
@@ -72,8 +72,11 @@ impl Keys {
             }
             Op::DbSize => Reply::int((self.len() - self.expired_rows(time)) as u64),
             Op::Keys(pattern) => self.keys(pattern, time),
+            Op::Scan(scan) => self.scan(scan, time, self.level),
             Op::Multi(multi) => self.exec_reads(multi, time),
-            _ => Reply::error(Code::Err, "this command does not read keys"),
+            key_write!() | other_read!() | other_write!() => {
+                Reply::error(Code::Err, "this command does not read keys")
+            }
         }
     }
 
@@ -94,17 +97,10 @@ impl Keys {
     /// count as 0.
     #[must_use]
     pub fn reply_bytes(&self, op: &Op, time: u64) -> usize {
-        match op {
-            Op::FillV(FillV { key, .. })
-            | Op::Get(key)
-            | Op::GetDel(key)
-            | Op::GetV(key)
-            | Op::FencedSet(FencedSet { set: Set { key, get: true, .. }, .. })
-            | Op::Set(Set { key, get: true, .. }) => self.length(key, time),
-            Op::GetEx(op) => self.length(&op.key, time),
-            Op::GetRange(op) => self.length(&op.key, time),
-            Op::MGet(keys) => keys.iter().map(|key| 32 + self.length(key, time)).sum(),
-            _ => 0,
+        match op.home() {
+            _ if !op.may_have_large_reply() => 0,
+            Home::Each(_) => op.keys().into_iter().map(|key| 32 + self.length(key, time)).sum(),
+            _ => op.key().map_or(0, |key| self.length(key, time)),
         }
     }
 
@@ -112,31 +108,26 @@ impl Keys {
     /// writes the whole value again, so a short command can take long.
     #[must_use]
     pub fn rewritten_bytes(&self, op: &Op, time: u64) -> usize {
-        let (key, end) = match op {
-            Op::Append(Append { key, .. })
-            | Op::Copy(Copy { from: key, .. })
-            | Op::Rename(Rename { from: key, .. })
-            | Op::Expire(Expire { key, .. })
-            | Op::ExpireAt(ExpireAt { key, .. })
-            | Op::GetEx(GetEx { key, .. })
-            | Op::Persist(key) => (key, 0),
-            // Even if the value is short now, a command before this one may make it long.
-            Op::SetRange(op) => (&op.key, op.offset),
-            Op::SetBit(op) => (&op.key, op.offset / 8),
-            _ => return 0,
-        };
-        self.length(key, time).max(usize::try_from(end).unwrap_or(VALUE_MAX).min(VALUE_MAX))
+        let mut bytes = 0;
+        op.for_each_change(&mut |key, change| {
+            let (key, end) = match change {
+                Change::Append(_) | Change::Deadline => (key, 0),
+                Change::CopyFrom(from) | Change::MoveFrom(from) => (from, 0),
+                // Even if the value is short now, a command before this one may make it long.
+                Change::Overwrite(offset, _) => (key, offset),
+                Change::Bit(offset) => (key, offset / 8),
+                Change::Set(_) | Change::Add(_) | Change::AddFloat(_) | Change::Remove => return,
+            };
+            bytes += self.length(key, time).max(usize::try_from(end).unwrap_or(VALUE_MAX).min(VALUE_MAX));
+        });
+        bytes
     }
 
     /// Returns the number of bytes that a command reads although its reply is short.
     #[must_use]
     pub fn examined_bytes(&self, op: &Op, time: u64) -> usize {
-        match op {
-            Op::BitCount(op) => self.length(&op.key, time),
-            Op::Keys(_) => self.len() * KEY_BYTES,
-            Op::Multi(multi) => multi.commands.0.iter().map(|op| self.examined_bytes(op, time)).sum(),
-            _ => 0,
-        }
+        let bytes = |op: &Op| op.key().map_or(self.len() * KEY_BYTES, |key| self.length(key, time));
+        op.commands().iter().filter(|op| op.examines_all()).map(bytes).sum()
     }
 
     fn length(&self, key: &Bytes, time: u64) -> usize {

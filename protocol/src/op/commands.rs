@@ -1,0 +1,368 @@
+//! Declares each replicated command, together with its description.
+//!
+//! A new command needs three things, and the build fails without any of them: its entry here, its
+//! row with a parser in `command/table.rs`, and its effect in `engine/src/state`.
+
+use bytes::Bytes;
+
+use super::description::{Change, Description, Merge, Names, change, read, write};
+use super::keys::{
+    Append, BitCount, Copy, Expire, ExpireAt, ExpireTime, Expiry, Fence, FencedSet, FillV, GetBit, GetEx,
+    GetRange, Incr, IncrByFloat, MSet, Rename, Scan, Set, SetBit, SetRange, Ttl,
+};
+use super::locks::{Downgrade, KeepAlive, ListLocks, Lock, Renew, Unlock};
+use super::members::MemberOp;
+use super::queues::{Ack, Extend, Fetch, Group, GroupAdd, ListTopics, Nack, Peek, Pub, QSet, Receipt, Sub};
+use super::scripts::SaveScript;
+use super::write_proof::Done;
+use crate::feature_level::FeatureLevel;
+use crate::resources::Demand::{self, Adds, Frees, Little};
+use crate::wire::{Malformed, Wire};
+use crate::{wire_enum, wire_struct};
+use Names::{AllKeys, AllLocks, AllTopics, Cluster, Key, Keys, Topic, TwoKeys};
+
+const FIRST: FeatureLevel = FeatureLevel::FIRST;
+/// The tag of `Op::Multi`: the first byte of its encoding.
+const MULTI_TAG: u8 = 57;
+
+/// Declares `Op`. An entry is `Variant(arguments) = tag, "ROW", level => description;`, where ROW
+/// is the name of a row in the command table.
+///
+/// The name of each group becomes a pattern that matches its variants. With these, a `match` that
+/// executes one group can pass over the others without a wildcard, and so cannot miss a command.
+macro_rules! commands {
+    ($($(#[$group_doc:meta])* $group:ident {$(
+        $(#[$doc:meta])*
+        $variant:ident $(($arguments:ident: $type:ty))? = $tag:literal, $row:literal, $level:expr => $description:expr;
+    )*})*) => {
+        wire_enum! {
+            /// A command. Its tag is part of the log format, and is never used again.
+            #[derive(Debug, Clone, PartialEq, Eq)]
+            pub enum Op { $($($(#[$doc])* $variant $(($arguments: $type))? = $tag,)*)* }
+        }
+
+        $(
+            $(#[$group_doc])*
+            #[macro_export]
+            macro_rules! $group { () => { $($crate::op::Op::$variant { .. })|* } }
+        )*
+
+        #[allow(unused_variables, reason = "not every entry needs its arguments")]
+        impl Op {
+            /// The rows of the command table that the entries name.
+            pub(crate) const ROWS: &[&str] = &[$($($row,)*)*];
+
+            /// The name of the command. If several commands have this form, it is the main one.
+            #[must_use]
+            pub fn name(&self) -> &'static str {
+                match self { $($(Self::$variant { .. } => $row,)*)* }
+            }
+
+            /// The first level whose replicas can execute the command with these options. A node
+            /// refuses the command until the cluster has this level.
+            #[must_use]
+            pub fn level(&self) -> FeatureLevel {
+                match self { $($(Self::$variant $(($arguments))? => $level,)*)* }
+            }
+
+            // Inlined, so that each caller computes only the fields that it reads.
+            #[inline(always)]
+            pub(super) fn describe(&self) -> Description<'_, Self> {
+                match self { $($(Self::$variant $(($arguments))? => $description,)*)* }
+            }
+        }
+    };
+}
+
+commands! {
+    /// A pattern for the commands that read keys.
+    key_read {
+        /// Reads a key.
+        Get(key: Bytes) = 32, "GET", FIRST => read(Key(key)).in_multi().large_reply(true);
+        /// Returns the value and the version of a key.
+        GetV(key: Bytes) = 58, "GETV", FIRST => read(Key(key)).in_multi().large_reply(true);
+        /// GETV with FILL: if the key is missing, one client must write it, and the others wait.
+        FillV(op: FillV) = 61, "GETV", FIRST =>
+            read(Key(&op.key)).needs_leader().wait_ms(op.ms).large_reply(true);
+        /// Reads keys.
+        MGet(keys: Vec<Bytes>) = 40, "MGET", FIRST =>
+            read(Keys(keys, Op::MGet, Merge::ByKey)).in_multi().large_reply(true);
+        /// Returns a part of a value.
+        GetRange(op: GetRange) = 47, "GETRANGE", FIRST => read(Key(&op.key)).in_multi().large_reply(true);
+        /// Reads a bit of a value.
+        GetBit(op: GetBit) = 74, "GETBIT", FIRST => read(Key(&op.key)).in_multi();
+        /// Counts the bits of a value that are 1.
+        BitCount(op: BitCount) = 75, "BITCOUNT", FIRST => read(Key(&op.key)).in_multi().examines_all();
+        /// Returns the length of a value.
+        Strlen(key: Bytes) = 46, "STRLEN", FIRST => read(Key(key)).in_multi();
+        /// Returns the type of a key.
+        Type(key: Bytes) = 49, "TYPE", FIRST => read(Key(key)).in_multi();
+        /// Says how Redis would store a value.
+        Encoding(key: Bytes) = 76, "OBJECT", FIRST => read(Key(key)).in_multi();
+        /// Returns the memory of a key.
+        MemoryUsage(key: Bytes) = 77, "MEMORY", FIRST => read(Key(key)).in_multi();
+        /// Returns the remaining time of a key.
+        Ttl(op: Ttl) = 38, "TTL", FIRST => read(Key(&op.key)).in_multi();
+        /// Returns the deadline of a key as a date.
+        ExpireTime(op: ExpireTime) = 51, "EXPIRETIME", FIRST => read(Key(&op.key)).in_multi();
+        /// Counts the keys that exist.
+        Exists(keys: Vec<Bytes>) = 35, "EXISTS", FIRST => read(Keys(keys, Op::Exists, Merge::Sum)).in_multi();
+        /// Returns the versions of keys, with which EXEC later detects changes.
+        Versions(keys: Vec<Bytes>) = 56, "WATCH", FIRST => read(Keys(keys, Op::Versions, Merge::ByKey));
+        /// Counts all keys.
+        DbSize = 52, "DBSIZE", FIRST => read(AllKeys(Merge::Sum));
+        /// Lists the keys that match a pattern.
+        Keys(pattern: Bytes) = 53, "KEYS", FIRST => list(AllKeys(Merge::Concatenate)).examines_all();
+        /// Lists keys page by page.
+        Scan(op: Scan) = 54, "SCAN", FIRST => list(Names::KeysFrom(op.cursor));
+    }
+
+    /// A pattern for the commands that write keys.
+    key_write {
+        /// Writes a key.
+        Set(op: Set) = 33, "SET", FIRST => set(op);
+        /// Writes a key only while a lock is held with a certain fencing token.
+        FencedSet(op: FencedSet) = 65, "SET", FIRST =>
+            set(&op.set).fence(Some(&op.fence)).holds(op.fence.lock.len());
+        /// Writes keys.
+        MSet(op: MSet) = 41, "MSET", FIRST => write(Names::Pairs(op), Demand::Keys)
+            .in_multi()
+            .done(if op.absent { Done::Int(1) } else { Done::Ok });
+        /// Appends to the value of a key.
+        Append(op: Append) = 42, "APPEND", FIRST =>
+            change(Key(&op.key), Change::Append(&op.value)).in_multi().done(Done::Always);
+        /// Overwrites a part of a value. With an empty part it changes nothing, as in Redis.
+        SetRange(op: SetRange) = 43, "SETRANGE", FIRST =>
+            change(Key(&op.key), Change::Overwrite(op.offset, &op.value))
+                .in_multi()
+                .done(if op.value.is_empty() { Done::Never } else { Done::Always });
+        /// Writes a bit of a value.
+        SetBit(op: SetBit) = 73, "SETBIT", FIRST =>
+            change(Key(&op.key), Change::Bit(op.offset)).in_multi().done(Done::Always);
+        /// Adds to the integer at a key.
+        Incr(op: Incr) = 36, "INCRBY", FIRST =>
+            change(Key(&op.key), Change::Add(op.by)).in_multi().done(Done::Always);
+        /// Adds to the decimal number at a key.
+        IncrByFloat(op: IncrByFloat) = 72, "INCRBYFLOAT", FIRST =>
+            change(Key(&op.key), Change::AddFloat(&op.by)).in_multi().done(Done::Always);
+        /// Renames a key.
+        Rename(op: Rename) = 70, "RENAME", FIRST => change(TwoKeys(&op.from, &op.to), Change::MoveFrom(&op.from))
+            .in_multi()
+            .done(if op.absent { Done::Int(1) } else { Done::Ok });
+        /// Copies a key.
+        Copy(op: Copy) = 71, "COPY", FIRST =>
+            change(TwoKeys(&op.from, &op.to), Change::CopyFrom(&op.from)).in_multi().done(Done::Int(1));
+        /// Reads a key and changes its deadline. With PERSIST, the reply does not show whether the
+        /// key had one.
+        GetEx(op: GetEx) = 45, "GETEX", FIRST => change(Key(&op.key), Change::Deadline)
+            .in_multi()
+            .large_reply(true)
+            .done(if op.expiry == Expiry::Never { Done::Never } else { Done::Value });
+        /// Sets the remaining time of a key.
+        Expire(op: Expire) = 37, "EXPIRE", FIRST =>
+            change(Key(&op.key), Change::Deadline).in_multi().done(Done::Int(1));
+        /// Sets the deadline of a key as a date.
+        ExpireAt(op: ExpireAt) = 50, "EXPIREAT", FIRST =>
+            change(Key(&op.key), Change::Deadline).in_multi().done(Done::Int(1));
+        /// Removes the deadline of a key.
+        Persist(key: Bytes) = 48, "PERSIST", FIRST =>
+            change(Key(key), Change::Deadline).in_multi().done(Done::Int(1));
+        /// Deletes keys.
+        Del(keys: Vec<Bytes>) = 34, "DEL", FIRST =>
+            change(Keys(keys, Op::Del, Merge::Sum), Change::Remove).in_multi();
+        /// Reads a key and deletes it.
+        GetDel(key: Bytes) = 44, "GETDEL", FIRST =>
+            change(Key(key), Change::Remove).in_multi().large_reply(true).done(Done::Value);
+        /// Deletes all keys.
+        FlushAll = 55, "FLUSHALL", FIRST => change(AllKeys(Merge::AllOk), Change::Remove);
+    }
+
+    /// A pattern for the commands that read anything but the keys themselves.
+    other_read {
+        /// Shows the holders and waiters of a lock.
+        LockInfo(name: Bytes) = 4, "LOCKINFO", FIRST => read(Names::Lock(name)).large_reply(true);
+        /// Checks whether a lock is held with a certain fencing token.
+        CheckFence(fence: Fence) = 7, "FENCE", FIRST =>
+            read(Names::Lock(&fence.lock)).in_multi().fence(Some(fence));
+        /// Lists the locks that are held.
+        ListLocks(op: ListLocks) = 8, "LOCKS", FIRST => list(AllLocks(Merge::Concatenate));
+        /// Lists the owners that wait for locks.
+        LockWaits = 9, "LOCKWAITS", FIRST => read(AllLocks(Merge::Concatenate)).large_reply(true);
+        /// Describes a topic.
+        QInfo(topic: Bytes) = 23, "QINFO", FIRST => read(Topic(topic));
+        /// Lists topics.
+        ListTopics(op: ListTopics) = 27, "QLIST", FIRST => list(AllTopics(Merge::Concatenate));
+        /// Shows messages of a topic without delivering them.
+        Peek(op: Peek) = 28, "PEEK", FIRST => read(Topic(&op.topic)).large_reply(true);
+        /// Shows which nodes cache a key.
+        CacheInfo(key: Bytes) = 39, "CACHEINFO", FIRST => read(Key(key)).needs_leader();
+        /// Reads the text of a script that the client's node does not know, by its SHA-1.
+        ReadScript(sha: Bytes) = 67, "EVALSHA", FIRST => read(Cluster).large_reply(true).holds(256);
+        /// Says for each SHA-1 whether its script is stored.
+        FindScripts(shas: Vec<Bytes>) = 68, "SCRIPT", FIRST => read(Cluster).holds(list_bytes(shas));
+    }
+
+    /// A pattern for transactions, and for the commands that write anything but keys.
+    other_write {
+        /// Acquires a lock.
+        Lock(op: Lock) = 1, "LOCK", FIRST => write(Names::Lock(&op.name), Adds)
+            .in_multi()
+            .acquires()
+            .wait_ms(op.wait)
+            .holds(op.name.len() + length(op.owner.as_ref()));
+        /// Releases a lock.
+        Unlock(op: Unlock) = 2, "UNLOCK", FIRST => held_lock(&op.name, op.owner.as_ref(), op.token);
+        /// Extends the lease of a lock.
+        Renew(op: Renew) = 3, "RENEW", FIRST => held_lock(&op.name, op.owner.as_ref(), op.token);
+        /// Makes an exclusive holder of a lock a shared one.
+        Downgrade(op: Downgrade) = 5, "LOCK", FIRST => write(Names::Lock(&op.name), Frees);
+        /// Extends the leases of all locks of certain owners.
+        KeepAlive(op: KeepAlive) = 6, "KEEPALIVE", FIRST =>
+            write(AllLocks(Merge::Sum), Frees).passes_waiting(true).holds(list_bytes(&op.owners));
+        /// Takes a lock away from all its holders.
+        ForceUnlock(name: Bytes) = 10, "LOCKFORCE", FIRST => write(Names::Lock(name), Frees);
+
+        /// Publishes a message.
+        Pub(op: Box<Pub>) = 16, "PUB", FIRST => write(Topic(&op.topic), Adds)
+            .in_multi()
+            .fence(op.fence.as_ref())
+            .holds(op.stored_bytes() + length(op.id.as_ref()));
+        /// Receives messages.
+        Fetch(op: Fetch) = 17, "FETCH", FIRST =>
+            write(Topic(&op.topic), Little).in_multi().acquires().wait_ms(op.block).large_reply(true);
+        /// Acknowledges messages.
+        Ack(op: Ack) = 18, "ACK", FIRST => write(Topic(&op.topic), Frees)
+            .in_multi()
+            .passes_waiting(op.receipts.iter().all(|receipt| receipt.attempt.is_some()))
+            .holds(16 * op.receipts.len());
+        /// Returns a message to its topic, so that it is delivered again.
+        Nack(op: Nack) = 19, "NACK", FIRST => delivery(&op.topic, &op.receipt);
+        /// Changes the time that a consumer has to acknowledge a message.
+        Extend(op: Extend) = 24, "EXTEND", FIRST => delivery(&op.topic, &op.receipt);
+        /// Subscribes to a topic.
+        Sub(op: Sub) = 20, "SUB", FIRST => write(Topic(&op.topic), Little).acquires();
+        /// Ends a subscription.
+        Unsub(op: Group) = 21, "UNSUB", FIRST => write(Topic(&op.topic), Frees).needs_session(true);
+        /// Changes the settings of a topic.
+        QSet(op: Box<QSet>) = 22, "QSET", FIRST =>
+            write(op.dlq.as_ref().map_or(Topic(&op.topic), |dlq| Names::TwoTopics(&op.topic, dlq)), Adds)
+                .whole_topic(op.max_deliver.is_some() || op.dlq.is_some())
+                .holds(256);
+        /// Adds a consumer group to a topic.
+        GroupAdd(op: GroupAdd) = 25, "GROUPADD", FIRST => write(Topic(&op.topic), Adds).whole_topic(op.from_start);
+        /// Removes a consumer group.
+        GroupDel(op: Group) = 26, "GROUPDEL", FIRST => write(Topic(&op.topic), Frees).whole_topic(true);
+        /// Returns dead letters to the topics from which they came.
+        Redrive(topic: Bytes) = 29, "REDRIVE", FIRST => write(Topic(topic), Adds).whole_topic(true);
+        /// Deletes all messages of a topic.
+        Purge(topic: Bytes) = 30, "PURGE", FIRST => write(Topic(topic), Frees).whole_topic(true);
+        /// Deletes a topic.
+        QDel(topic: Bytes) = 31, "QDEL", FIRST => write(Topic(topic), Frees).whole_topic(true);
+
+        /// Executes a transaction. Its properties follow from those of its commands.
+        Multi(op: Box<Multi>) = 57, "EXEC", op.commands.0.iter().map(Op::level).max().unwrap_or(FIRST) =>
+            write(Names::Transaction, Frees);
+        /// Adds, drains or removes a node.
+        Member(op: MemberOp) = 64, "MEMBER", FIRST => write(Cluster, Frees).holds(256);
+        /// Stores the text of a script. Libraries load a script to release a lock, and all scripts
+        /// together are small, so a node that is short of memory still accepts this.
+        SaveScript(op: SaveScript) = 66, "SCRIPT", FIRST => write(Cluster, Little).holds(op.sha.len() + op.text.len());
+        /// Removes all scripts.
+        DeleteScripts = 69, "SCRIPT", FIRST => write(Cluster, Frees).holds(256);
+    }
+}
+
+#[inline]
+fn set(op: &Set) -> Description<'_, Op> {
+    change(Key(&op.key), Change::Set(&op.value)).in_multi().large_reply(op.get).done(op.done())
+}
+
+/// A command that lists the names that match a pattern.
+#[inline]
+fn list(names: Names<'_, Op>) -> Description<'_, Op> {
+    read(names).large_reply(true).holds(1024)
+}
+
+/// A command on a lock that is held. Without an owner or a token, the connection must hold it.
+#[inline]
+fn held_lock<'a>(name: &'a Bytes, owner: Option<&Bytes>, token: Option<u64>) -> Description<'a, Op> {
+    let description = write(Names::Lock(name), Frees).in_multi();
+    description.needs_session(token.is_none() && owner.is_none()).passes_waiting(token.is_some())
+}
+
+/// A command on a delivered message. Without an attempt, the connection must have received it.
+#[inline]
+fn delivery<'a>(topic: &'a Bytes, receipt: &Receipt) -> Description<'a, Op> {
+    let has_attempt = receipt.attempt.is_some();
+    write(Topic(topic), Frees).in_multi().needs_session(!has_attempt).passes_waiting(has_attempt)
+}
+
+fn length(bytes: Option<&Bytes>) -> usize {
+    bytes.map_or(0, Bytes::len)
+}
+
+/// The approximate memory of a list of names.
+pub(super) fn list_bytes(names: &[Bytes]) -> usize {
+    names.iter().map(|name| 32 + name.len()).sum()
+}
+
+wire_struct! {
+    /// `MULTI` … `EXEC`: commands that take effect together, in one log entry of one shard.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct Multi {
+        /// The watched keys with their versions at the time of WATCH; 0 for a missing key. If a
+        /// version has changed, the transaction is not executed.
+        pub watched: Vec<(Bytes, u64)>,
+        /// The commands between MULTI and EXEC.
+        pub commands: Commands,
+    }
+}
+
+/// The commands of a transaction. `Op::may_be_queued` is true for each of them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Commands(pub Vec<Op>);
+
+impl Wire for Commands {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.put(out);
+    }
+
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        let count = u32::take(input)?;
+        let mut commands = Vec::new();
+        for _ in 0..count {
+            // This check comes before the command is decoded. Otherwise a malicious message with
+            // deeply nested transactions could overflow the stack.
+            if input.first() == Some(&MULTI_TAG) {
+                return Err(Malformed("nested transaction"));
+            }
+            let op = Op::take(input)?;
+            if !op.may_be_queued() {
+                return Err(Malformed("invalid command in a transaction"));
+            }
+            commands.push(op);
+        }
+        Ok(Self(commands))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::op::When;
+
+    #[test]
+    fn an_op_is_decoded_as_it_was_encoded() {
+        let op = Op::Set(Set {
+            key: "k".into(),
+            value: "v".into(),
+            when: When::Version(7),
+            expiry: Expiry::After(1500),
+            get: true,
+        });
+        assert_eq!(Op::from_wire(op.to_wire()), Ok(op.clone()));
+        let mut cut = op.to_wire();
+        cut.truncate(cut.len() - 1);
+        assert!(Op::from_wire(cut).is_err());
+    }
+}

@@ -1,0 +1,195 @@
+//! The terms in which `commands.rs` describes a command.
+//!
+//! A description must say what the command names and whether it reads or writes. Each further
+//! property is off unless the description sets it.
+
+use bytes::Bytes;
+
+use super::keys::{Fence, MSet};
+use super::write_proof::Done;
+use crate::resources::Demand;
+
+/// The locks, topics or keys on which a command works.
+pub(super) enum Names<'a, Op> {
+    Lock(&'a Bytes),
+    Topic(&'a Bytes),
+    /// A topic, and the topic for its dead letters.
+    TwoTopics(&'a Bytes, &'a Bytes),
+    Key(&'a Bytes),
+    /// A source and a destination.
+    TwoKeys(&'a Bytes, &'a Bytes),
+    /// Keys of any shards. The function creates the command for the keys of one shard.
+    Keys(&'a [Bytes], fn(Vec<Bytes>) -> Op, Merge),
+    /// Keys with their new values.
+    Pairs(&'a MSet),
+    AllLocks(Merge),
+    AllTopics(Merge),
+    AllKeys(Merge),
+    /// The keys from a cursor of SCAN on.
+    KeysFrom(u64),
+    /// What belongs to the whole cluster: members and scripts.
+    Cluster,
+    /// The names of the commands of a transaction, and its watched keys.
+    Transaction,
+}
+
+/// How the replies of several shards become one reply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Merge {
+    /// The numbers are added.
+    Sum,
+    /// OK, if all replies are OK.
+    AllOk,
+    /// The arrays are concatenated.
+    Concatenate,
+    /// The arrays have an element for each key, and become one in the order of the keys.
+    ByKey,
+}
+
+/// What a command may do to a key. The memory and the time that the command needs follow from it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Change<'a> {
+    /// Replaces the value.
+    Set(&'a Bytes),
+    /// Appends to the value.
+    Append(&'a Bytes),
+    /// Overwrites the value from an offset in bytes on.
+    Overwrite(u64, &'a Bytes),
+    /// Overwrites the bit at this offset.
+    Bit(u64),
+    /// Adds an integer.
+    Add(i64),
+    /// Adds a decimal number.
+    AddFloat(&'a Bytes),
+    /// Takes the value of this other key.
+    CopyFrom(&'a Bytes),
+    /// Takes the value of this other key, which is removed.
+    MoveFrom(&'a Bytes),
+    /// Changes only the deadline.
+    Deadline,
+    /// Removes the key.
+    Remove,
+}
+
+/// Everything that nodes need to know about a command, except its effect. The methods of `Op` in
+/// `properties.rs` explain the fields.
+pub(super) struct Description<'a, Op> {
+    pub names: Names<'a, Op>,
+    pub is_read: bool,
+    pub demand: Demand,
+    pub change: Option<Change<'a>>,
+    pub done: Done,
+    pub fence: Option<&'a Fence>,
+    pub wait_ms: u64,
+    pub extra_bytes: usize,
+    pub in_multi: bool,
+    pub large_reply: bool,
+    pub examines_all: bool,
+    pub needs_leader: bool,
+    pub needs_session: bool,
+    pub acquires: bool,
+    pub passes_waiting: bool,
+    pub whole_topic: bool,
+}
+
+/// A command that only reads.
+#[inline]
+pub(super) fn read<Op>(names: Names<'_, Op>) -> Description<'_, Op> {
+    Description { is_read: true, ..write(names, Demand::Frees) }
+}
+
+/// A command that changes each key in `names` in the same way; of two keys, the destination.
+#[inline]
+pub(super) fn change<'a, Op>(names: Names<'a, Op>, change: Change<'a>) -> Description<'a, Op> {
+    let demand = match change {
+        Change::Remove => Demand::Frees,
+        Change::Deadline => Demand::Little,
+        _ => Demand::Keys,
+    };
+    Description { change: Some(change), ..write(names, demand) }
+}
+
+/// Any other command that writes.
+#[inline]
+pub(super) fn write<Op>(names: Names<'_, Op>, demand: Demand) -> Description<'_, Op> {
+    Description {
+        names,
+        is_read: false,
+        demand,
+        change: None,
+        done: Done::Never,
+        fence: None,
+        wait_ms: 0,
+        extra_bytes: 0,
+        in_multi: false,
+        large_reply: false,
+        examines_all: false,
+        needs_leader: false,
+        needs_session: false,
+        acquires: false,
+        passes_waiting: false,
+        whole_topic: false,
+    }
+}
+
+impl<'a, Op> Description<'a, Op> {
+    /// The command may be part of a transaction, unless it waits.
+    pub(super) fn in_multi(self) -> Self {
+        Self { in_multi: true, ..self }
+    }
+
+    /// This reply proves that the command has written all its keys.
+    pub(super) fn done(self, done: Done) -> Self {
+        Self { done, ..self }
+    }
+
+    /// The command takes effect only while a lock is held with a fencing token.
+    pub(super) fn fence(self, fence: Option<&'a Fence>) -> Self {
+        Self { fence, ..self }
+    }
+
+    /// The command may wait in its shard.
+    pub(super) fn wait_ms(self, wait_ms: u64) -> Self {
+        Self { wait_ms, ..self }
+    }
+
+    /// The command holds this much memory in addition to its topics, its keys and their new values.
+    pub(super) fn holds(self, bytes: usize) -> Self {
+        Self { extra_bytes: self.extra_bytes + bytes, ..self }
+    }
+
+    /// The reply may contain values, messages or lists.
+    pub(super) fn large_reply(self, large_reply: bool) -> Self {
+        Self { large_reply, ..self }
+    }
+
+    /// The command reads all that it names, even if its reply is short.
+    pub(super) fn examines_all(self) -> Self {
+        Self { examines_all: true, ..self }
+    }
+
+    /// The reply depends on what only the leader knows.
+    pub(super) fn needs_leader(self) -> Self {
+        Self { needs_leader: true, ..self }
+    }
+
+    /// The command works on something that the client's connection owns.
+    pub(super) fn needs_session(self, needs_session: bool) -> Self {
+        Self { needs_session, ..self }
+    }
+
+    /// The client's connection may own a lock, a message or a subscription after the command.
+    pub(super) fn acquires(self) -> Self {
+        Self { acquires: true, needs_session: true, ..self }
+    }
+
+    /// The command's effect cannot depend on the result of an earlier command that still waits.
+    pub(super) fn passes_waiting(self, passes_waiting: bool) -> Self {
+        Self { passes_waiting, ..self }
+    }
+
+    /// The command may move or delete any number of messages, or depends on all of them.
+    pub(super) fn whole_topic(self, whole_topic: bool) -> Self {
+        Self { whole_topic, ..self }
+    }
+}

@@ -1,0 +1,263 @@
+//! The properties of a command that follow from its description.
+
+use core::slice;
+use std::borrow::Cow;
+
+use bytes::Bytes;
+
+use super::commands::{Op, list_bytes};
+use super::description::{Change, Names};
+use super::keys::Fence;
+use super::write_proof::Done;
+use crate::limits::{REDRIVE_TIMEOUT, VALUE_MAX};
+use crate::resources::Demand;
+
+/// The length of the longest number that INCR can write, including the minus sign.
+const NUMBER_BYTES_MAX: usize = 20;
+
+impl Op {
+    /// The commands of a transaction, or else the command itself.
+    #[must_use]
+    pub fn commands(&self) -> &[Self] {
+        if let Self::Multi(multi) = self { &multi.commands.0 } else { slice::from_ref(self) }
+    }
+
+    /// Returns true if the command only reads. The leader then answers it from the state of the
+    /// shard, without a log entry. There is one exception: a read that follows unanswered writes of
+    /// the same client connection may be logged, so that it sees these writes.
+    #[must_use]
+    pub fn is_read(&self) -> bool {
+        // The fencing tokens of a transaction are checked when its log entry is applied.
+        let needs_entry = matches!(self, Self::Multi(_)) && self.fences().next().is_some();
+        !needs_entry && self.commands().iter().all(|op| op.describe().is_read)
+    }
+
+    /// Returns true if the command only reads keys, and names all of them. Such a command takes
+    /// little time, and every replica can execute it. So it may be logged after the unanswered
+    /// writes of its connection.
+    #[must_use]
+    pub fn reads_named_keys(&self) -> bool {
+        let this = self.describe();
+        this.is_read && !this.needs_leader && matches!(this.names, Names::Key(_) | Names::Keys(..))
+    }
+
+    /// Returns true if the command reads the whole of its keys, even if its reply is short.
+    #[must_use]
+    pub fn examines_all(&self) -> bool {
+        self.describe().examines_all
+    }
+
+    /// The key of a command that always names exactly one key, such as GET.
+    #[must_use]
+    pub fn key(&self) -> Option<&Bytes> {
+        if let Names::Key(key) = self.describe().names { Some(key) } else { None }
+    }
+
+    /// All keys that the command names. A key that is named twice appears twice.
+    #[must_use]
+    pub fn keys(&self) -> Vec<&Bytes> {
+        if let Self::Multi(multi) = self {
+            let watched = multi.watched.iter().map(|(key, _)| key);
+            return watched.chain(multi.commands.0.iter().flat_map(Self::keys)).collect();
+        }
+        match self.describe().names {
+            Names::Key(key) => vec![key],
+            Names::TwoKeys(from, to) => vec![from, to],
+            Names::Keys(keys, ..) => keys.iter().collect(),
+            Names::Pairs(op) => op.pairs.iter().map(|(key, _)| key).collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// The keys that the command may change. See also `writes_all`.
+    #[must_use]
+    pub fn writes(&self) -> Cow<'_, [Bytes]> {
+        let this = self.describe();
+        match this.names {
+            _ if this.is_read => Cow::Borrowed(&[]),
+            Names::TwoKeys(from, to) if !matches!(this.change, Some(Change::CopyFrom(_))) => {
+                Cow::Owned(vec![from.clone(), to.clone()])
+            }
+            Names::Key(key) | Names::TwoKeys(_, key) => Cow::Borrowed(slice::from_ref(key)),
+            Names::Keys(keys, ..) => Cow::Borrowed(keys),
+            Names::Pairs(op) => op.pairs.iter().map(|(key, _)| key.clone()).collect(),
+            Names::Transaction => self.commands().iter().flat_map(|op| op.writes().into_owned()).collect(),
+            _ => Cow::Borrowed(&[]),
+        }
+    }
+
+    /// Returns true if the command may change every key of a shard, as FLUSHALL does.
+    #[must_use]
+    pub fn writes_all(&self) -> bool {
+        let this = self.describe();
+        !this.is_read && matches!(this.names, Names::AllKeys(_) | Names::KeysFrom(_))
+    }
+
+    /// Calls `visit` with each named key that the command may change, and with the change.
+    pub fn for_each_change(&self, visit: &mut dyn FnMut(&Bytes, Change<'_>)) {
+        for op in self.commands() {
+            let this = op.describe();
+            match (this.names, this.change) {
+                (Names::Key(key) | Names::TwoKeys(_, key), Some(change)) => visit(key, change),
+                (Names::Keys(keys, ..), Some(change)) => keys.iter().for_each(|key| visit(key, change)),
+                (Names::Pairs(op), _) => {
+                    op.pairs.iter().for_each(|(key, value)| visit(key, Change::Set(value)))
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// The memory that the command may need at most, whatever the keys contain: the bytes of the
+    /// names and values that it may add, and the number of keys that it may create.
+    #[must_use]
+    pub fn needs(&self) -> (usize, usize) {
+        let (mut bytes, mut keys) = (0, 0);
+        self.for_each_change(&mut |key, change| {
+            bytes += key.len()
+                + match change {
+                    Change::Set(value) | Change::Append(value) => value.len(),
+                    Change::Overwrite(offset, value) => {
+                        usize::try_from(offset).unwrap_or(VALUE_MAX).min(VALUE_MAX) + value.len()
+                    }
+                    Change::Add(_) => NUMBER_BYTES_MAX,
+                    Change::AddFloat(_) => 2 * NUMBER_BYTES_MAX,
+                    Change::Bit(_) | Change::CopyFrom(_) => VALUE_MAX,
+                    Change::MoveFrom(_) => 0,
+                    Change::Deadline | Change::Remove => return,
+                };
+            keys += 1;
+        });
+        (bytes, keys)
+    }
+
+    /// How the command changes the need for disk space and memory.
+    #[must_use]
+    pub fn demand(&self) -> Demand {
+        let Self::Multi(multi) = self else { return self.describe().demand };
+        // The shard may store the replies to the reads of a transaction.
+        let least = if self.may_have_large_reply() { Demand::Little } else { Demand::Frees };
+        multi.commands.0.iter().map(Self::demand).fold(least, Demand::max)
+    }
+
+    /// The reply that proves that the command has written all its keys. For a transaction, call
+    /// this function for each of its commands.
+    #[must_use]
+    pub fn done(&self) -> Done {
+        let Self::Del(keys) = self else { return self.describe().done };
+        // A lower number of deleted keys does not say which keys did not exist.
+        let mut names: Vec<_> = keys.iter().collect();
+        names.sort_unstable();
+        names.dedup();
+        Done::Int(i64::try_from(names.len()).unwrap_or(i64::MAX))
+    }
+
+    /// The key whose value the node may cache when it gets the reply.
+    #[must_use]
+    pub fn line(&self) -> Option<&Bytes> {
+        if let Self::Get(key) = self { Some(key) } else { None }
+    }
+
+    /// Returns true if the command may be part of a transaction.
+    #[must_use]
+    pub fn may_be_queued(&self) -> bool {
+        let this = self.describe();
+        this.in_multi && this.wait_ms == 0
+    }
+
+    /// The fencing tokens that are checked before the command is executed. If one of the locks is
+    /// not held with its token, the command has no effect.
+    pub fn fences(&self) -> impl Iterator<Item = &Fence> {
+        self.commands().iter().filter_map(Self::fence)
+    }
+
+    fn fence(&self) -> Option<&Fence> {
+        self.describe().fence
+    }
+
+    /// Returns true if the command is a lock command or a transaction. The node forwards such a
+    /// command only when it has the replies to all commands that the same client connection has
+    /// sent before and that went to other shards. So a lock is not released before the writes
+    /// that it protects have taken effect, unless the client lets an UNLOCK pass a waiting command
+    /// (`passes_waiting`).
+    #[must_use]
+    pub fn is_lock_command(&self) -> bool {
+        matches!(self.describe().names, Names::Lock(_) | Names::AllLocks(_) | Names::Transaction)
+    }
+
+    /// Returns true if the command may be executed while an earlier command of the same connection
+    /// still waits, for example for a lock. This is safe if the command itself names a fencing
+    /// token, a certain delivery of a message, or owners.
+    #[must_use]
+    pub fn passes_waiting(&self) -> bool {
+        self.describe().passes_waiting
+    }
+
+    /// Returns true if the shard accepts the command only if the node that forwards it has an open
+    /// session there. When the session ends, the shard releases everything that the node's
+    /// connections own.
+    #[must_use]
+    pub fn needs_session(&self) -> bool {
+        self.commands().iter().any(|op| op.describe().needs_session)
+    }
+
+    /// Returns true if the command can give the connection a lock, a message or a subscription. The
+    /// shard must then be notified when the connection closes.
+    #[must_use]
+    pub fn acquires(&self) -> bool {
+        self.commands().iter().any(|op| op.describe().acquires)
+    }
+
+    /// The longest time that the command may wait in its shard, for example for a lock.
+    #[must_use]
+    pub fn wait_ms(&self) -> u64 {
+        self.describe().wait_ms
+    }
+
+    /// The time that a client adds to its timeout for this command. Unlike `wait_ms`, this includes
+    /// the moves of a REDRIVE.
+    #[must_use]
+    pub fn reply_delay_ms(&self) -> u64 {
+        if let Self::Redrive(_) = self { REDRIVE_TIMEOUT } else { self.wait_ms() }
+    }
+
+    /// The topic, if the command may move or delete any number of its messages, or depends on all
+    /// of them. Such commands take effect one after another, and each may need many log entries.
+    #[must_use]
+    pub fn whole_topic(&self) -> Option<&Bytes> {
+        let this = self.describe();
+        let (Names::Topic(topic) | Names::TwoTopics(topic, _)) = this.names else { return None };
+        this.whole_topic.then_some(topic)
+    }
+
+    /// Returns true if the reply may contain values, messages or lists. The node estimates the size
+    /// of such replies in advance, and limits their total size for each client connection.
+    #[must_use]
+    pub fn may_have_large_reply(&self) -> bool {
+        self.commands().iter().any(|op| op.describe().large_reply)
+    }
+
+    /// The approximate memory that the command holds, in bytes.
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        if let Self::Multi(multi) = self {
+            let watched: usize = multi.watched.iter().map(|(key, _)| 40 + key.len()).sum();
+            return 64 + watched + multi.commands.0.iter().map(|op| 64 + op.weight()).sum::<usize>();
+        }
+        let this = self.describe();
+        let named_bytes = match (this.names, this.change) {
+            (
+                Names::Key(key),
+                Some(Change::Set(value) | Change::Append(value) | Change::Overwrite(_, value)),
+            ) => key.len() + value.len(),
+            (Names::Key(key), _) => 32 + key.len(),
+            (Names::TwoKeys(from, to), _) => 64 + from.len() + to.len(),
+            (Names::Keys(keys, ..), _) => list_bytes(keys),
+            (Names::Pairs(op), _) => op.pairs.iter().map(|(key, value)| 64 + key.len() + value.len()).sum(),
+            (Names::Topic(topic), _) => topic.len(),
+            (Names::TwoTopics(topic, dlq), _) => topic.len() + dlq.len(),
+            _ => 0,
+        };
+        64 + named_bytes + this.extra_bytes
+    }
+}

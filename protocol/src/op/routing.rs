@@ -1,0 +1,103 @@
+//! Finds the shards that execute a command, from the names in its description.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::commands::Op;
+use super::description::{Merge, Names};
+use super::hash_slots::{shard_of, shard_of_topic};
+use super::keys::MSet;
+use crate::id::ShardId;
+
+/// The shards that execute a command.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Home<'a> {
+    /// Shard 0, which holds the members of the cluster and the scripts.
+    First,
+    /// The shard of this lock or key.
+    Name(&'a Bytes),
+    /// The shard of this topic.
+    Topic(&'a Bytes),
+    /// The shards of all keys of the command. Each executes the part with its own keys.
+    Each(Merge),
+    /// The one shard that holds all names in the command. If the names belong to different shards,
+    /// the command is rejected.
+    Together,
+    /// Every shard.
+    All(Merge),
+    /// The shard that this cursor of SCAN names.
+    Cursor(u64),
+}
+
+impl Op {
+    /// The shards that execute the command.
+    #[must_use]
+    pub fn home(&self) -> Home<'_> {
+        let this = self.describe();
+        match this.names {
+            Names::Lock(name) => Home::Name(name),
+            _ if this.fence.is_some() => Home::Together,
+            Names::Key(name) => Home::Name(name),
+            Names::Topic(name) => Home::Topic(name),
+            Names::Keys(_, _, merge) => Home::Each(merge),
+            Names::Pairs(op) if !op.absent => Home::Each(Merge::AllOk),
+            Names::Pairs(_) | Names::TwoKeys(..) | Names::TwoTopics(..) | Names::Transaction => {
+                Home::Together
+            }
+            Names::AllLocks(merge) | Names::AllTopics(merge) | Names::AllKeys(merge) => Home::All(merge),
+            Names::KeysFrom(cursor) => Home::Cursor(cursor),
+            Names::Cluster => Home::First,
+        }
+    }
+
+    /// The shards of all locks, topics and keys that the command names.
+    #[must_use]
+    pub fn shards(&self, shards: u16) -> BTreeSet<ShardId> {
+        let locks = self.fences().map(|fence| &fence.lock);
+        let mut all: BTreeSet<_> =
+            self.keys().into_iter().chain(locks).map(|name| shard_of(name, shards)).collect();
+        for op in self.commands() {
+            match op.describe().names {
+                Names::Lock(name) => all.extend([shard_of(name, shards)]),
+                Names::Topic(topic) => all.extend([shard_of_topic(topic, shards)]),
+                Names::TwoTopics(topic, dlq) => {
+                    all.extend([topic, dlq].map(|name| shard_of_topic(name, shards)))
+                }
+                Names::AllLocks(_) | Names::AllTopics(_) | Names::AllKeys(_) | Names::KeysFrom(_) => {
+                    all.extend((0..shards).map(ShardId));
+                }
+                Names::Cluster => all.extend([ShardId::FIRST]),
+                Names::Key(_)
+                | Names::TwoKeys(..)
+                | Names::Keys(..)
+                | Names::Pairs(_)
+                | Names::Transaction => {}
+            }
+        }
+        all
+    }
+
+    /// Splits a command whose home is `Home::Each` into one command for each shard.
+    #[must_use]
+    pub fn split(&self, shards: u16) -> Vec<(ShardId, Self)> {
+        fn by_shard<T: Clone>(
+            all: &[T],
+            shard: impl Fn(&T) -> ShardId,
+            part: impl Fn(Vec<T>) -> Op,
+        ) -> Vec<(ShardId, Op)> {
+            let mut parts: BTreeMap<ShardId, Vec<T>> = BTreeMap::new();
+            for one in all {
+                parts.entry(shard(one)).or_default().push(one.clone());
+            }
+            parts.into_iter().map(|(shard, own)| (shard, part(own))).collect()
+        }
+        match self.describe().names {
+            Names::Keys(keys, part, _) => by_shard(keys, |key| shard_of(key, shards), part),
+            Names::Pairs(&MSet { ref pairs, absent }) => {
+                by_shard(pairs, |(key, _)| shard_of(key, shards), |pairs| Self::MSet(MSet { pairs, absent }))
+            }
+            _ => Vec::new(),
+        }
+    }
+}
