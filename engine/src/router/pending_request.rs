@@ -5,7 +5,6 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
 
-use bytes::Bytes;
 use quorate_protocol::id::{ClientSeq, ConnId, Index, NodeId, SessionId, ShardId, Term};
 use quorate_protocol::limits::{REDRIVE_TIMEOUT, VALUES_MAX};
 use quorate_protocol::live_messages::{LiveCommand, LiveMessage};

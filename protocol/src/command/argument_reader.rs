@@ -1,28 +1,24 @@
 //! Reads the arguments of a command: names, values, numbers, durations and options.
 //!
 //! An option is a word such as `TTL`, in most cases followed by a value. Options may come in any
-//! order, each at most once. A repeated, unknown or unsupported option causes an error that says
+//! order, each at most once. A repeated or unknown option causes an error that says
 //! what to send.
 
 use bytes::Bytes;
 
-use super::failure;
-use super::table::Spec;
 use crate::limits::{ADDRESS_MAX, DURATION_MAX, KEYS_PER_COMMAND_MAX, MANY_MAX, NAME_MAX, VALUE_MAX};
 use crate::op::DEAD_LETTERS;
 use crate::reply::{Code, Failure};
 
 /// The arguments of one command, read from left to right.
 pub struct Words<'a> {
-    pub(super) spec: &'static Spec,
+    /// The name and the syntax of the command, for errors.
+    pub(super) name: &'static str,
+    pub(super) syntax: &'static str,
     pub(super) rest: &'a [Bytes],
 }
 
-impl<'a> Words<'a> {
-    pub(super) fn new(spec: &'static Spec, rest: &'a [Bytes]) -> Self {
-        Self { spec, rest }
-    }
-
+impl Words<'_> {
     /// Returns an error if there are more arguments than the command accepts.
     pub(super) fn end(&self) -> Result<(), Failure> {
         match self.rest.first() {
@@ -32,7 +28,7 @@ impl<'a> Words<'a> {
     }
 
     pub(super) fn syntax(&self, what: &str) -> Failure {
-        failure(Code::Err, format!("syntax error: {what}; usage: {}", self.spec.syntax))
+        failure(Code::Err, format!("syntax error: {what}; usage: {}", self.syntax))
     }
 
     pub(super) fn next(&mut self) -> Result<Bytes, Failure> {
@@ -161,14 +157,6 @@ impl<'a> Words<'a> {
     ) -> Result<Option<&'static str>, Failure> {
         let Some(word) = self.rest.first() else { return Ok(None) };
         let Some(at) = known.iter().position(|name| word.eq_ignore_ascii_case(name.as_bytes())) else {
-            let name = shown(word).to_ascii_uppercase();
-            if self.spec.later.contains(&name.as_str()) {
-                let verb = self.spec.name;
-                return Err(failure(
-                    Code::Err,
-                    format!("option {name} of {verb} is not implemented yet; send {verb} without it"),
-                ));
-            }
             return Err(self.syntax(&format!("unknown option '{}'", shown(word))));
         };
         self.rest = &self.rest[1..];
@@ -199,4 +187,19 @@ pub(super) fn shown(word: &Bytes) -> String {
 /// Parses an integer. As in Redis, it must not start with `+`.
 pub(super) fn integer(word: &[u8]) -> Option<i64> {
     core::str::from_utf8(word).ok()?.parse().ok().filter(|_| !word.starts_with(b"+"))
+}
+
+pub(super) fn failure(code: Code, text: impl Into<String>) -> Failure {
+    Failure { code, text: text.into() }
+}
+
+/// Reads a subcommand and returns it in upper case.
+pub(super) fn subcommand(words: &mut Words<'_>) -> Result<String, Failure> {
+    Ok(shown(&words.next()?).to_ascii_uppercase())
+}
+
+pub(super) fn unknown_subcommand<T>(words: &mut Words<'_>, name: &str) -> Result<T, Failure> {
+    words.take_rest();
+    let verb = words.name;
+    Err(failure(Code::Err, format!("unknown subcommand '{name}'. Try HELP {verb}.")))
 }

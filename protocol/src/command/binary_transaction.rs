@@ -10,9 +10,10 @@
 
 use bytes::Bytes;
 
-use super::argument_reader::{integer, shown};
-use super::{failure, find, parse_as};
-use crate::command::{Command, ConnectionCommand};
+use super::argument_reader::{failure, integer, shown};
+use super::parsed::{Command, ConnectionCommand};
+use super::request::parse_as;
+use super::table::find;
 use crate::reply::{Code, Failure};
 
 /// A transaction, decoded from the arguments of an EXEC request.

@@ -6,8 +6,7 @@
 
 use bytes::Bytes;
 
-use super::argument_reader::{Words, shown};
-use super::failure;
+use super::argument_reader::{Words, failure, shown};
 use crate::limits::{NAME_MAX, PREFIXES_MAX};
 use crate::reply::{Code, Failure};
 
@@ -159,8 +158,7 @@ pub(super) fn track(name: &str, words: &mut Words<'_>) -> Result<Track, Failure>
 fn argument(name: &str, words: &mut Words<'_>) -> Result<Bytes, Failure> {
     if words.rest.is_empty() {
         let name = name.to_ascii_lowercase();
-        let text =
-            format!("wrong number of arguments for 'client|{name}' command; usage: {}", words.spec.syntax);
+        let text = format!("wrong number of arguments for 'client|{name}' command; usage: {}", words.syntax);
         return Err(failure(Code::Err, text));
     }
     words.next()

@@ -3,9 +3,8 @@
 
 use bytes::Bytes;
 
-use super::argument_reader::{Words, shown};
-use super::parse::{Parsed, connection, op, subcommand, unknown_subcommand};
-use super::{ConnectionCommand, failure};
+use super::argument_reader::{Words, failure, shown, subcommand, unknown_subcommand};
+use super::parsed::{ConnectionCommand, Parsed, connection, op};
 use crate::aliases::WRITEBACK;
 use crate::limits::{KEYS_PER_COMMAND_MAX, NAME_MAX, SCAN_MAX, VALUE_MAX};
 use crate::op::{
@@ -100,7 +99,7 @@ fn time(words: &mut Words<'_>, unit: i64, max_ms: i64) -> Result<i64, Failure> {
 }
 
 fn invalid_time(words: &Words<'_>) -> Failure {
-    let name = words.spec.name.to_ascii_lowercase();
+    let name = words.name.to_ascii_lowercase();
     failure(Code::Err, format!("invalid expire time in '{name}' command"))
 }
 
@@ -174,8 +173,8 @@ pub(super) fn m_get(words: &mut Words<'_>) -> Parsed {
 
 fn pairs(words: &mut Words<'_>) -> Result<Vec<(Bytes, Bytes)>, Failure> {
     if !words.rest.len().is_multiple_of(2) {
-        let name = words.spec.name.to_ascii_lowercase();
-        let text = format!("wrong number of arguments for '{name}' command; usage: {}", words.spec.syntax);
+        let name = words.name.to_ascii_lowercase();
+        let text = format!("wrong number of arguments for '{name}' command; usage: {}", words.syntax);
         return Err(failure(Code::Err, text));
     }
     if words.rest.len() > 2 * KEYS_PER_COMMAND_MAX {
@@ -348,7 +347,7 @@ fn only(words: &mut Words<'_>) -> Result<Only, Failure> {
 /// Parses the time of an EXPIRE and the conditions after it, such as NX. If both are invalid, the
 /// error is about the conditions, as in Redis.
 fn time_and_only(words: &mut Words<'_>, unit: i64, max_ms: i64) -> Result<(i64, Only), Failure> {
-    let mut number = Words::new(words.spec, &words.rest[..1]);
+    let mut number = Words { rest: &words.rest[..1], ..*words };
     words.next()?;
     let only = only(words)?;
     Ok((time(&mut number, unit, max_ms)?, only))

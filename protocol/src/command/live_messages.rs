@@ -2,9 +2,8 @@
 
 use bytes::Bytes;
 
-use super::Command;
 use super::argument_reader::Words;
-use super::parse::Parsed;
+use super::parsed::{Command, Parsed};
 use crate::live_messages::{ChannelFilter, ChannelKind, ChannelNames, LiveCommand, LiveMessage};
 
 fn live(command: LiveCommand) -> Parsed {

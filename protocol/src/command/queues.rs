@@ -2,9 +2,8 @@
 
 use bytes::Bytes;
 
-use super::argument_reader::{Words, integer, shown};
-use super::failure;
-use super::parse::{Parsed, op};
+use super::argument_reader::{Words, failure, integer, shown};
+use super::parsed::{Parsed, op};
 use crate::aliases;
 use crate::limits::{
     BACKOFF_MAX, FETCH_MAX, MANY_MAX, MAX_DELIVER, PREFETCH, PREFETCH_MAX, PRIORITY_MAX, TOPIC_MESSAGES_MAX,

@@ -2,49 +2,13 @@
 
 use bytes::Bytes;
 
-use super::argument_reader::{Words, check_name};
-use super::parse::{Parsed, subcommand, unknown_subcommand};
-use super::{Command, failure};
+use super::argument_reader::{Words, check_name, failure, subcommand, unknown_subcommand};
+use super::parsed::{Command, Eval, Parsed, ScriptCommand, ScriptSource};
 use crate::limits::{MANY_MAX, SCRIPT_BYTES_MAX};
 use crate::reply::{Code, Failure};
 
 /// The length of a SHA-1 as text.
 const SHA_DIGITS: usize = 40;
-
-/// The script that a command names.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ScriptSource {
-    /// The text of the script.
-    Text(Bytes),
-    /// The SHA-1 of the text as 40 lower-case hexadecimal digits.
-    Sha(Bytes),
-}
-
-/// `EVAL script number-of-keys [key ...] [argument ...]` and its variants: runs a script.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Eval {
-    /// The script.
-    pub script: ScriptSource,
-    /// The keys, which the script sees as the table KEYS.
-    pub keys: Vec<Bytes>,
-    /// The other arguments, which the script sees as the table ARGV.
-    pub args: Vec<Bytes>,
-    /// True for EVAL_RO and EVALSHA_RO: the script may not change anything.
-    pub read_only: bool,
-}
-
-/// A command about scripts.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ScriptCommand {
-    /// EVAL, EVALSHA, EVAL_RO and EVALSHA_RO: run a script.
-    Run(Eval),
-    /// SCRIPT LOAD: stores a script.
-    Load(Bytes),
-    /// SCRIPT EXISTS: says for each SHA-1 whether its script is known.
-    Exists(Vec<Bytes>),
-    /// SCRIPT FLUSH: removes all stored scripts.
-    Flush,
-}
 
 fn run(words: &mut Words<'_>, script: ScriptSource, read_only: bool) -> Parsed {
     let count = words.integer()?;

@@ -1,11 +1,14 @@
 //! Tests of the command table, the parser and its errors, and the command reference.
 
+use bytes::Bytes;
+
 use super::*;
 use crate::id::{NodeId, ShardId};
 use crate::op::{
-    Expiry, Fence, FencedSet, Fetch, Lock, LockMode, MemberAdd, MemberOp, Pub, QSet, Receipt, Set, Start,
+    Expiry, Fence, FencedSet, Fetch, Lock, LockMode, MemberAdd, MemberOp, Op, Pub, QSet, Receipt, Set, Start,
     When,
 };
+use crate::reply::{Code, Reply};
 
 fn words(line: &str) -> Vec<Bytes> {
     line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()

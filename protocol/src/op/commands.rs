@@ -44,7 +44,7 @@ macro_rules! commands {
         $(
             $(#[$group_doc])*
             #[macro_export]
-            macro_rules! $group { () => { $($crate::op::Op::$variant { .. })|* } }
+            macro_rules! $group { () => { $(Op::$variant { .. })|* } }
         )*
 
         #[allow(unused_variables, reason = "not every entry needs its arguments")]

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 
-use super::{DEAD_LETTERS, Fence};
+use super::hash_slots::DEAD_LETTERS;
+use super::keys::Fence;
 use crate::limits::PRIORITY;
 use crate::{wire_enum, wire_struct};
 

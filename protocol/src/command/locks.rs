@@ -1,0 +1,105 @@
+//! Parses the arguments of the commands on locks.
+
+use bytes::Bytes;
+
+use super::argument_reader::Words;
+use super::parsed::{Parsed, op};
+use super::queues::match_and_count;
+use crate::limits::{DURATION_MAX, LOCK_SLOTS_MAX, LOCK_TTL, LOCKS_COUNT, LOCKS_COUNT_MAX};
+use crate::op::{Downgrade, Fence, KeepAlive, ListLocks, Lock, LockMode, Op, Renew, Unlock};
+
+/// The default lease of a lock.
+///
+/// A lock with a named owner is still held when the connection ends, so the owner must renew it. A
+/// lock without a named owner is released when its connection ends, so it needs no lease. It gets
+/// `DURATION_MAX`, which means that the lease never ends.
+fn default_ttl(owner: Option<&Bytes>) -> u64 {
+    if owner.is_some() { LOCK_TTL } else { DURATION_MAX }
+}
+
+pub(super) fn lock(words: &mut Words<'_>) -> Parsed {
+    const OPTIONS: &[&str] = &["SHARED", "SLOTS", "OWNER", "TTL", "WAIT", "NOTIFY"];
+    let name = words.name("lock name")?;
+    if words.rest.first().is_some_and(|word| word.eq_ignore_ascii_case(b"DOWNGRADE")) {
+        return downgrade(words, name);
+    }
+    let mut lock = Lock { name, mode: LockMode::Exclusive, owner: None, ttl: 0, wait: 0, notify: false };
+    let mut seen = 0;
+    while let Some(option) = words.option(OPTIONS, &mut seen)? {
+        match option {
+            "SHARED" | "SLOTS" if lock.mode != LockMode::Exclusive => {
+                return Err(words.syntax("SHARED and SLOTS exclude each other"));
+            }
+            "SHARED" => lock.mode = LockMode::Shared,
+            "SLOTS" => lock.mode = LockMode::Slots(words.count("SLOTS", LOCK_SLOTS_MAX)?),
+            "OWNER" => lock.owner = Some(words.name("owner")?),
+            "TTL" => lock.ttl = words.millis("TTL", 1)?,
+            "NOTIFY" => lock.notify = true,
+            _ => lock.wait = words.millis("WAIT", 0)?,
+        }
+    }
+    if lock.ttl == 0 {
+        lock.ttl = default_ttl(lock.owner.as_ref());
+    }
+    op(Op::Lock(lock))
+}
+
+fn downgrade(words: &mut Words<'_>, name: Bytes) -> Parsed {
+    words.next()?;
+    let mut seen = 0;
+    if words.option(&["TOKEN"], &mut seen)?.is_none() {
+        return Err(words.syntax("DOWNGRADE needs TOKEN n"));
+    }
+    op(Op::Downgrade(Downgrade { name, token: words.token()? }))
+}
+
+pub(super) fn unlock(words: &mut Words<'_>) -> Parsed {
+    let mut unlock = Unlock { name: words.name("lock name")?, owner: None, token: None };
+    let mut seen = 0;
+    while let Some(option) = words.option(&["OWNER", "TOKEN"], &mut seen)? {
+        match option {
+            "OWNER" => unlock.owner = Some(words.name("owner")?),
+            _ => unlock.token = Some(words.token()?),
+        }
+    }
+    op(Op::Unlock(unlock))
+}
+
+pub(super) fn renew(words: &mut Words<'_>) -> Parsed {
+    let mut renew = Renew { name: words.name("lock name")?, owner: None, token: None, ttl: 0 };
+    let mut seen = 0;
+    while let Some(option) = words.option(&["OWNER", "TOKEN", "TTL"], &mut seen)? {
+        match option {
+            "OWNER" => renew.owner = Some(words.name("owner")?),
+            "TOKEN" => renew.token = Some(words.token()?),
+            _ => renew.ttl = words.millis("TTL", 1)?,
+        }
+    }
+    op(Op::Renew(renew))
+}
+
+pub(super) fn keep_alive(words: &mut Words<'_>) -> Parsed {
+    let ttl = words.millis("the lease", 1)?;
+    op(Op::KeepAlive(KeepAlive { ttl, owners: words.names("owner")? }))
+}
+
+pub(super) fn fence(words: &mut Words<'_>) -> Parsed {
+    op(Op::CheckFence(Fence { lock: words.name("lock name")?, token: words.token()? }))
+}
+
+pub(super) fn locks(words: &mut Words<'_>) -> Parsed {
+    let (pattern, count) = match_and_count(words, LOCKS_COUNT, LOCKS_COUNT_MAX)?;
+    op(Op::ListLocks(ListLocks { pattern, count }))
+}
+
+pub(super) fn lock_waits(_: &mut Words<'_>) -> Parsed {
+    op(Op::LockWaits)
+}
+
+pub(super) fn lock_force(words: &mut Words<'_>) -> Parsed {
+    op(Op::ForceUnlock(words.name("lock name")?))
+}
+
+pub(super) fn lock_info(words: &mut Words<'_>) -> Parsed {
+    op(Op::LockInfo(words.name("lock name")?))
+}

@@ -1,0 +1,68 @@
+//! Finds the command that a request names, and parses its arguments.
+
+use bytes::Bytes;
+
+use super::argument_reader::{Words, failure};
+use super::parsed::Command;
+use super::table::{self, Spec, find};
+use crate::aliases;
+use crate::limits::REQUEST_MAX;
+use crate::reply::{Code, Failure};
+
+/// Parses a request: the name of a command and its arguments.
+///
+/// # Errors
+/// When the request is invalid. The error says what is wrong and what to send instead.
+pub fn parse(args: &[Bytes]) -> Result<Command, Failure> {
+    let Some((verb, rest)) = args.split_first() else {
+        return Err(failure(Code::Err, "empty request; send HELP for a list of commands"));
+    };
+    let Some(spec) = find(verb).or_else(|| find(aliases::command_name(verb))) else {
+        return Err(unknown(verb, rest));
+    };
+    parse_as(spec, rest)
+}
+
+/// Parses the arguments of a known command.
+///
+/// # Errors
+/// When the arguments are invalid. The error says what is wrong and what to send instead.
+pub fn parse_as(spec: &'static Spec, rest: &[Bytes]) -> Result<Command, Failure> {
+    let words = rest.len() + 1;
+    let fits =
+        usize::try_from(spec.arity).map_or_else(|_| words >= spec.arity.unsigned_abs(), |n| words == n);
+    if !fits {
+        let name = spec.name.to_ascii_lowercase();
+        let text = format!("wrong number of arguments for '{name}' command; usage: {}", spec.syntax);
+        return Err(failure(Code::Err, text));
+    }
+    debug_assert!(
+        rest.iter().map(Bytes::len).sum::<usize>() <= 4 * REQUEST_MAX,
+        "the decoders limit the length of a request"
+    );
+    let mut words = Words { name: spec.name, syntax: spec.syntax, rest };
+    let command = (spec.parse)(&mut words)?;
+    words.end()?;
+    Ok(command)
+}
+
+/// The error for an unknown command shows at most this many bytes of each word of the request, as
+/// in Redis.
+const SHOWN_BYTES_MAX: usize = 128;
+
+fn unknown(verb: &Bytes, rest: &[Bytes]) -> Failure {
+    let shown = |bytes: &Bytes| bytes[..bytes.len().min(SHOWN_BYTES_MAX)].escape_ascii().to_string();
+    let name = shown(verb);
+    if let Some(alternative) = table::alternative(verb) {
+        let text = format!("{} is not implemented yet; {alternative}", name.to_ascii_uppercase());
+        return failure(Code::Err, text);
+    }
+    let mut text = format!("unknown command '{name}', with args beginning with: ");
+    for arg in rest {
+        if text.len() > 2 * SHOWN_BYTES_MAX {
+            break;
+        }
+        text.push_str(&format!("'{}' ", shown(arg)));
+    }
+    failure(Code::Err, text)
+}
