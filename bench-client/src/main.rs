@@ -1,4 +1,4 @@
-//! `bench-client`: a load generator for Quorate. `docs/bench-client.md` shows how to use it.
+//! `bench-client`: a load generator for Quorate. See docs/operating/bench-client.md.
 
 mod arguments;
 mod client;

@@ -14,7 +14,7 @@ use crate::error::Error;
 use crate::transport::{Request, RetryPolicy, take_opcode};
 
 impl Client {
-    /// Sends any command of docs/commands.md and returns the reply. The first word is the name of
+    /// Sends any command of the manual and returns the reply. The first word is the name of
     /// the command, the others are its arguments. The client sends a command again after errors
     /// under the same rules as typed methods such as [`Client::set`].
     ///

@@ -63,7 +63,7 @@ impl Transaction {
         self
     }
 
-    /// Adds any command of docs/commands.md. The first word is the name of the command, the others
+    /// Adds any command of the manual. The first word is the name of the command, the others
     /// are its arguments. If a command may wait, the cluster rejects the transaction.
     pub fn command<W: Into<Bytes>>(mut self, words: impl IntoIterator<Item = W>) -> Self {
         self.commands.push(words.into_iter().map(Into::into).collect());

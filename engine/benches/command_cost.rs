@@ -37,7 +37,7 @@ impl Node {
         let now = Now { mono: 1_000_000, wall: 0 };
         let recovered = Recovered {
             meta: meta(),
-            rows: BTreeMap::new(),
+            records: BTreeMap::new(),
             snapshots: BTreeMap::new(),
             messages: BTreeMap::new(),
             entries: BTreeMap::new(),
@@ -83,14 +83,14 @@ impl Node {
 
     fn end_turn(&mut self) {
         self.step(Input::EndOfTurn);
-        while self.engine.has_more() {
+        while self.engine.has_deferred_work() {
             self.step(Input::EndOfTurn);
         }
     }
 
     fn submit(&mut self, ops: Vec<Op>) {
         let count = ops.len() as u64;
-        let request = |(id, op)| Request { id, want: RequestKind::Op(op), client: None, after: None };
+        let request = |(id, op)| Request { id, kind: RequestKind::Op(op), client: None, after: None };
         let requests = (self.next..).zip(ops).map(request).collect();
         self.next += count;
         let before = self.replies;

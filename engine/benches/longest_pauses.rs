@@ -252,7 +252,7 @@ fn eviction() -> Turns {
         bench.cluster.run_until("the value is stored", |cluster| cluster.answer(1, id).is_some());
         assert_eq!(bench.cluster.answer(1, id), Some(quorate_protocol::reply::Reply::OK));
     }
-    let counts = bench.cluster.engine(1).counts();
+    let counts = bench.cluster.engine(1).metrics();
     println!(
         "eviction | {} keys evicted, {} of {} bytes used",
         counts.evicted,

@@ -71,7 +71,7 @@ pub fn exceeds_doubles(header: &Header, state: &State) -> bool {
 /// Returns the replica record (term, configuration, snapshot) with which a node of the new cluster
 /// starts from this snapshot.
 #[must_use]
-pub fn row(header: &Header) -> ReplicaRecord {
+pub fn record(header: &Header) -> ReplicaRecord {
     ReplicaRecord {
         hard: HardState { term: header.term, ..HardState::default() },
         incarnation: 0,

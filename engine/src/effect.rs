@@ -102,7 +102,7 @@ pub struct Request {
     /// The number of the request on its connection. Numbers increase. The reply names the same
     /// number.
     pub id: u64,
-    pub want: RequestKind,
+    pub kind: RequestKind,
     /// A client session makes retried requests take effect only once. If the request belongs to
     /// such a session, this is the session and the number of the request in it.
     pub client: Option<ClientSeq>,
@@ -306,8 +306,8 @@ pub enum Tracked {
     Nothing,
     /// The node needs a cache lease of every shard at all times. Then each value that a client
     /// reads is cached on this node, and the node learns when another client changes it.
-    Lines,
-    /// The node needs the same cache leases as with `Lines`, and in addition a notification of
+    CachedKeys,
+    /// The node needs the same cache leases as with `CachedKeys`, and in addition a notification of
     /// every write, for clients that track keys by prefix (BCAST).
     Everything,
 }

@@ -60,7 +60,7 @@ fn replicas_agree_which_request_exceeds_the_stored_replies_of_a_client_session()
     cluster.run(20);
     let shard = shard_of(b"k", 16);
     cluster.submit(1, 1, vec![set("k", &"x".repeat(VALUE_MAX))]);
-    let request = |id, want, client| Request { id, want, client, after: None };
+    let request = |id, want, client| Request { id, kind: want, client, after: None };
     let post = |cluster: &mut SimulatedCluster, requests| {
         cluster.post(1, Input::Requests { conn: 1, requests });
         cluster.run(30);
@@ -111,7 +111,7 @@ fn a_lock_that_must_wait_shares_the_log_entry_of_the_next_command() {
     assert_eq!(log_length(&cluster), before, "the request is not written alone");
 
     let unlock = Op::Unlock(Unlock { name: "l".into(), owner: Some("first".into()), token: None });
-    let request = Request { id: 1, want: RequestKind::Op(unlock), client: None, after: None };
+    let request = Request { id: 1, kind: RequestKind::Op(unlock), client: None, after: None };
     cluster.post(1, Input::Connected { conn: 2, ordered: true });
     cluster.post(1, Input::Requests { conn: 2, requests: vec![request] });
     cluster.run_some(10);
@@ -191,7 +191,7 @@ fn a_long_log_is_applied_in_parts() {
     let mut fx = Vec::new();
     let (mut now, mut parts, mut inputs) = (cluster.now, 0, Vec::new());
     for _ in 0..40 {
-        while !inputs.is_empty() || engine.has_more() {
+        while !inputs.is_empty() || engine.has_deferred_work() {
             let from = engine.report();
             inputs.push(Input::EndOfTurn);
             inputs.drain(..).for_each(|input| engine.step(now, input, &mut fx));
@@ -201,7 +201,7 @@ fn a_long_log_is_applied_in_parts() {
                 let bytes: usize = new.map(|entry| entry.data.len()).sum();
                 assert!(bytes < 256 << 10, "{bytes} bytes of {:?} in one turn", to.shard);
             }
-            parts += usize::from(engine.has_more());
+            parts += usize::from(engine.has_deferred_work());
             inputs.extend(fx.drain(..).filter_map(|effect| match effect {
                 Effect::Persist(persist) => Some(Input::Persisted(persist.seq)),
                 _ => None,

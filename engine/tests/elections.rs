@@ -46,7 +46,7 @@ impl Cluster {
             snapshot_conf: Configuration::default(),
             entries: Vec::new(),
             log_memory: usize::MAX,
-            newborn: true,
+            is_new: true,
         };
         let replicas = (1..=3).map(|node| Consensus::new(1, setup(node))).collect();
         let mut this = Self { now: 1, ticks: 0, replicas, dead: Vec::new(), sent: Vec::new() };

@@ -19,7 +19,7 @@ fn cluster(evicts: bool) -> SimulatedCluster {
 fn cluster_with_share(share: usize, evicts: bool) -> SimulatedCluster {
     let mut cluster = SimulatedCluster::with_bounds(3, 64 << 20, (16 * share as u64, evicts));
     cluster.run_until("all nodes have sessions", |cluster| {
-        (1..=3).all(|node| cluster.engine(node).counts().session)
+        (1..=3).all(|node| cluster.engine(node).metrics().session)
     });
     cluster
 }
@@ -83,9 +83,9 @@ fn a_write_that_does_not_fit_is_rejected_and_other_commands_continue() {
     assert_eq!(call(&mut cluster, 1, set(&key(refused), "v")), Reply::OK);
     assert_eq!(code(&call(&mut cluster, 1, set(&key(9001), &"v".repeat(400)))), Some(Code::Oom));
     assert_eq!(call(&mut cluster, 1, set("another shard", &"v".repeat(400))), Reply::OK);
-    let counts = cluster.engine(1).counts();
+    let counts = cluster.engine(1).metrics();
     assert!(counts.store_bytes <= 2 * SHARD_MEMORY_BYTES as u64 && counts.evicted == 0, "{counts:?}");
-    let refusals: u64 = (1..=3).map(|node| cluster.engine(node).counts().refused_for_room).sum();
+    let refusals: u64 = (1..=3).map(|node| cluster.engine(node).metrics().refused_for_room).sum();
     assert_eq!(refusals, 3);
 }
 
@@ -102,12 +102,12 @@ fn all_replicas_evict_the_same_least_recently_used_keys() {
                 "a frequently read key was evicted at {n}"
             );
         }
-        let counts = cluster.engine(1).counts();
+        let counts = cluster.engine(1).metrics();
         assert!(counts.store_bytes <= SHARD_MEMORY_BYTES as u64, "{counts:?}");
     }
     cluster.run(50);
     assert!(cluster.agree(&[1, 2, 3]));
-    let counts = cluster.engine(2).counts();
+    let counts = cluster.engine(2).metrics();
     assert!(counts.store_keys >= 15 && counts.evicted == 400 - counts.store_keys, "{counts:?}");
 }
 
@@ -122,7 +122,7 @@ fn a_large_write_waits_until_enough_keys_are_evicted() {
     // Node 1 may be a follower. With the next heartbeat it learns that the write of the large value
     // is committed, and applies it.
     cluster.run(3);
-    assert_eq!(cluster.engine(1).counts().store_keys, 1, "all other keys must be evicted");
+    assert_eq!(cluster.engine(1).metrics().store_keys, 1, "all other keys must be evicted");
     assert_eq!(code(&call(&mut cluster, 3, set(&key(101), &"v".repeat(large + 1)))), Some(Code::Oom));
     assert_eq!(call(&mut cluster, 3, get(&key(100))), Reply::Bulk(Bytes::from("v".repeat(large))));
     let extend = Op::Append(Append { key: key(100).into(), value: "w".into() });
@@ -144,7 +144,7 @@ fn a_large_write_waits_until_enough_keys_are_evicted() {
 
 /// Reads a key through a node until the node caches it.
 fn hold(cluster: &mut SimulatedCluster, reader: u64, key: &str) {
-    let holds = |cluster: &SimulatedCluster| cluster.engine(reader).counts().lines.iter().sum::<usize>() > 0;
+    let holds = |cluster: &SimulatedCluster| cluster.engine(reader).metrics().cached_keys.iter().sum::<usize>() > 0;
     for _ in 0..50 {
         assert_ne!(call(cluster, reader, get(key)), Reply::Nil);
         if holds(cluster) {
@@ -190,7 +190,7 @@ fn a_key_that_a_node_caches_is_evicted_and_no_more_keys_than_necessary() {
     for n in 2..2 + small {
         assert_eq!(call(&mut cluster, home, set(&key(n), &"v".repeat(100))), Reply::OK);
     }
-    let before = cluster.engine(home).counts();
+    let before = cluster.engine(home).metrics();
     assert_eq!((before.evicted, before.store_keys), (0, 1 + small as u64));
     cluster.cut_off.insert(NodeId(reader));
     let write = cluster.submit_next(other, vec![set(&key(1000), &"w".repeat(300))]);
@@ -198,7 +198,7 @@ fn a_key_that_a_node_caches_is_evicted_and_no_more_keys_than_necessary() {
     assert_eq!(cluster.answer(other, write), None, "the write must wait for the node that caches the key");
     cluster.run(20);
     assert_eq!(cluster.answer(other, write), Some(Reply::OK));
-    assert_eq!(cluster.engine(home).counts().evicted, 1, "the eviction of one key is enough");
+    assert_eq!(cluster.engine(home).metrics().evicted, 1, "the eviction of one key is enough");
 }
 
 /// Creates a cluster in which 300 keys use all memory of one shard. From then on, the cluster
@@ -214,7 +214,7 @@ fn full_cluster() -> SimulatedCluster {
 }
 
 fn retries(cluster: &SimulatedCluster) -> u64 {
-    (1..=3).map(|node| cluster.engine(node).counts().continued).sum()
+    (1..=3).map(|node| cluster.engine(node).metrics().continued).sum()
 }
 
 #[test]
@@ -263,7 +263,10 @@ fn a_turn_examines_a_limited_number_of_keys_if_none_can_be_evicted() {
         cluster.post(1, Input::Connected { conn, ordered: true });
         cluster.post(
             1,
-            Input::Requests { conn, requests: vec![Request { id: 1, want, client: None, after: None }] },
+            Input::Requests {
+                conn,
+                requests: vec![Request { id: 1, kind: want, client: None, after: None }],
+            },
         );
     }
     // From now on, a node handles all waiting inputs in one turn. So it gets all these writes
@@ -275,7 +278,7 @@ fn a_turn_examines_a_limited_number_of_keys_if_none_can_be_evicted() {
     let refused = cluster.replies.iter().filter(|reply| code(&reply.3) == Some(Code::Oom)).count();
     assert_eq!(refused, conns.count());
     let [_, most] = cluster.turn_work.expect("the counting is enabled").1;
-    let examined: u64 = (1..=3).map(|node| cluster.engine(node).counts().examined).sum();
+    let examined: u64 = (1..=3).map(|node| cluster.engine(node).metrics().examined).sum();
     assert!(examined > 2 * EXAMINED_PER_TURN_MAX as u64, "{examined} keys were examined");
     assert!(most < EXAMINED_PER_TURN_MAX as u64 + 256, "{most} keys were examined in one turn");
 }
@@ -301,7 +304,7 @@ fn a_transaction_needs_memory_only_for_its_net_effect() {
     cluster.run_until("all replies", |cluster| cluster.answer(1, first + 4).is_some());
     assert_eq!(cluster.answer(1, first).and_then(|reply| code(&reply)), None);
     cluster.run(10);
-    assert!(cluster.engine(1).counts().store_bytes <= SHARD_MEMORY_BYTES as u64);
+    assert!(cluster.engine(1).metrics().store_bytes <= SHARD_MEMORY_BYTES as u64);
 }
 
 #[test]

@@ -113,7 +113,7 @@ fn a_client_that_disconnects_before_the_reply_does_not_fill_the_key() {
     cluster.cut_off.clear();
     cluster.run(REPLY_TICKS);
     assert_eq!(self::home(&cluster), home, "the same node must lead");
-    assert_eq!(cluster.engine(home).counts().fills, [0, 0], "no client may be registered for the key");
+    assert_eq!(cluster.engine(home).metrics().fills, [0, 0], "no client may be registered for the key");
     let waits = cluster.submit_next(others[0], vec![fill()]);
     cluster.run(REPLY_TICKS);
     assert_eq!(cluster.answer(others[0], waits), told_to_fill());

@@ -107,7 +107,7 @@ impl Cluster {
             snapshot_conf: Configuration::default(),
             entries: disk.entries,
             log_memory: usize::MAX,
-            newborn,
+            is_new: newborn,
         };
         let mut replica = Consensus::new(self.clock(node), setup);
         replica.set_bug(self.bug);

@@ -47,7 +47,7 @@ impl Leader {
         let meta = Meta { cluster, node, identity, boot, shards: 16, founders };
         let recovered = Recovered {
             meta,
-            rows: BTreeMap::new(),
+            records: BTreeMap::new(),
             snapshots: BTreeMap::new(),
             messages: BTreeMap::new(),
             entries: BTreeMap::new(),
@@ -86,7 +86,7 @@ impl Leader {
             match self.unwritten.take() {
                 Some(seq) => self.turn(Input::Persisted(seq)),
                 // Large log entries are applied in parts, and each part needs another turn.
-                None if self.engine.has_more() => self.turn(Input::Tick),
+                None if self.engine.has_deferred_work() => self.turn(Input::Tick),
                 None => return,
             }
         }
@@ -124,14 +124,15 @@ impl Leader {
         let work = Work::Op(op);
         let forwarded = ForwardedRequest {
             request,
-            sending: 1,
+            attempt: 1,
             client: None,
             principal: Principal::Anonymous,
             is_logged: false,
-            line: 0,
+            cache: quorate_protocol::cache::CacheClaim::None,
             work,
         };
-        let forward = Forward { shard, term: self.term(shard), conn, run, asks: vec![forwarded] };
+        let forward =
+            Forward { shard, term: self.term(shard), conn, rejection_epoch: run, requests: vec![forwarded] };
         self.turn(Input::Link { peer: PEER, side: Side::Reached, frame: LinkFrame::Forward(forward) });
     }
 
@@ -153,7 +154,7 @@ fn a_run_stays_rejected_when_the_session_of_the_connection_changes() {
     // So the leader rejects the next request with `-BUSY`.
     for id in 1..=8 {
         let want = RequestKind::Op(set(vec![7; 8 << 20].into()));
-        let requests = vec![Request { id, want, client: None, after: None }];
+        let requests = vec![Request { id, kind: want, client: None, after: None }];
         leader.turn(Input::Requests { conn: 1, requests });
     }
     let written = leader.unwritten.take();
@@ -173,7 +174,7 @@ fn the_leader_limits_the_locks_that_pending_keepalives_extend() {
     let lock = |id: u64| {
         let (name, owner) = (format!("{{k}}:{id}").into(), Some("worker".into()));
         let lock = Lock { name, mode: LockMode::Exclusive, owner, ttl: 60_000, wait: 0, notify: false };
-        Request { id, want: RequestKind::Op(Op::Lock(lock)), client: None, after: None }
+        Request { id, kind: RequestKind::Op(Op::Lock(lock)), client: None, after: None }
     };
     for ids in (1..=KEEPALIVE_LOCKS_MAX as u64).collect::<Vec<_>>().chunks(512) {
         leader.turn(Input::Requests { conn: 1, requests: ids.iter().map(|&id| lock(id)).collect() });
@@ -202,7 +203,7 @@ fn heavy_writes_of_one_connection_hardly_delay_the_writes_of_others() {
     let before = leader.own_replies;
     leader.turn(Input::Requests {
         conn: 1,
-        requests: vec![Request { id: 1, want, client: None, after: None }],
+        requests: vec![Request { id: 1, kind: want, client: None, after: None }],
     });
     while leader.own_replies == before {
         let next = leader.unwritten.take().map_or(Input::Tick, Input::Persisted);

@@ -23,7 +23,7 @@ fn del(keys: [&'static str; 2]) -> Op {
 }
 
 fn request(id: u64, op: Op) -> Request {
-    Request { id, want: RequestKind::Op(op), client: None, after: None }
+    Request { id, kind: RequestKind::Op(op), client: None, after: None }
 }
 
 /// Creates the router of node 1, with one client connection. Node 2 leads all shards in term 5.
@@ -40,12 +40,12 @@ fn router(ordered: bool) -> Router {
 
 fn answer(request: u64, shard: ShardId, response: Response) -> Answer {
     let conn = ConnId::new(NODES[0], SessionId(0), Boot(1), 1);
-    Answer { conn, request, shard, sending: 1, response, grant: None }
+    Answer { conn, request, shard, attempt: 1, response, grant: None }
 }
 
 fn forwarded_to(forwards: &[(NodeId, Forward)], shard: ShardId) -> Vec<u64> {
     let of_shard = forwards.iter().filter(|(_, forward)| forward.shard == shard);
-    of_shard.flat_map(|(_, forward)| &forward.asks).map(|forwarded| forwarded.request).collect()
+    of_shard.flat_map(|(_, forward)| &forward.requests).map(|forwarded| forwarded.request).collect()
 }
 
 fn replies(router: &mut Router) -> Vec<(u64, Reply)> {
@@ -145,7 +145,7 @@ fn a_request_that_a_former_leader_cannot_commit_is_sent_to_the_next_leader() {
     // The router must ignore a response of the old leader to the first attempt.
     router.answered(6, answer(2, a, Response::Moved));
     assert!(router.take_forwards().is_empty());
-    router.answered(7, Answer { sending: 2, ..answer(2, a, Response::Reply(Reply::OK)) });
+    router.answered(7, Answer { attempt: 2, ..answer(2, a, Response::Reply(Reply::OK)) });
     assert_eq!(replies(&mut router), [(1, Reply::OK), (2, Reply::OK)]);
 }
 
@@ -192,7 +192,7 @@ fn submit(router: &mut Router, first: u64, lines: &[&str]) {
 /// The numbers of the requests that the router has sent since the last call, in their order.
 fn sent(router: &mut Router) -> Vec<u64> {
     let forwards = router.take_forwards().into_iter();
-    forwards.flat_map(|(_, forward)| forward.asks).map(|forwarded| forwarded.request).collect()
+    forwards.flat_map(|(_, forward)| forward.requests).map(|forwarded| forwarded.request).collect()
 }
 
 fn with_sessions(ordered: bool) -> Router {
@@ -284,7 +284,7 @@ fn a_client_session_belongs_to_one_shard() {
     router.requests(
         2,
         1,
-        vec![Request { id: 1, want: RequestKind::OpenClient(a), client: None, after: None }],
+        vec![Request { id: 1, kind: RequestKind::OpenClient(a), client: None, after: None }],
     );
     router.take_forwards();
     router.answered(3, answer(1, a, Response::Reply(Reply::int(client.0))));

@@ -98,9 +98,9 @@ fn with_eviction_a_full_node_makes_room_for_keys() {
     let (mut cluster, leader, [small, _]) = cluster(true);
     assert_eq!(write(&mut cluster, leader, 20), 20);
     set_memory(&mut cluster, small, 0, false);
-    let before = cluster.engine(leader).counts().store_bytes;
+    let before = cluster.engine(leader).metrics().store_bytes;
     assert_eq!(code(&mut cluster, leader, set("{a}new", &"v".repeat(100_000))), None);
-    let after = cluster.engine(leader).counts().store_bytes;
+    let after = cluster.engine(leader).metrics().store_bytes;
     assert!(after <= before - 100_000 && after > before / 2, "{before} bytes have become {after}");
 }
 
@@ -151,10 +151,10 @@ fn a_follower_without_memory_for_two_states_drops_the_old_one() {
     cluster.cut_off.clear();
     let is_dropped = |_: u32| {
         cluster.run(1);
-        cluster.engine(small).counts().store_keys == 0
+        cluster.engine(small).metrics().store_keys == 0
     };
     assert!((0..500).any(is_dropped), "{:?}", cluster.engine(small).report()[shard().slot()]);
     cluster.resume_writes();
     cluster.run_until("equal replicas", |cluster| cluster.agree(&[1, 2, 3]));
-    assert_eq!(cluster.engine(small).counts().store_keys, 45);
+    assert_eq!(cluster.engine(small).metrics().store_keys, 45);
 }

@@ -1,12 +1,13 @@
 //! Messages of the cache protocol between the leader of a shard and the nodes that cache its keys.
 //!
 //! The protocol works even if messages are lost, duplicated or reordered. `engine/src/cache/mod.rs`
-//! describes it. There, the leader is called the home of its keys, and a cached key is called a
-//! line.
+//! describes it.
 //!
 //! A node may cache keys of a shard only while it has a lease from the leader. Invariant: every
 //! message names the lease that it belongs to. So the receiver recognizes and ignores a message
 //! that belongs to an old lease.
+
+use core::num::NonZeroU64;
 
 use bytes::Bytes;
 
@@ -27,18 +28,62 @@ wire_struct! {
     }
 }
 
-/// The highest bit of `ForwardedRequest::line`. In a read it means that the node has no cache lease
-/// and requests one.
-///
-/// The other bits then hold the time of the request by the node's clock, in microseconds. The lease
-/// begins at that time, not when the response arrives, so it never ends later on the node than at
-/// the leader.
-pub const LEASE_REQUEST: u64 = 1 << 63;
+/// What a read says about the cache lease of its node, if the node wants to cache the value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LeaseClaim {
+    /// The node has the lease with this epoch, which is never 0.
+    Held {
+        /// See `LeaseName::epoch`.
+        epoch: u64,
+    },
+    /// The node has no lease, and requests one.
+    Requested {
+        /// The time by the clock of the node. The lease begins then, not when the response arrives,
+        /// so it never ends later on the node than at the leader.
+        sent_us: u64,
+    },
+}
+
+/// What a forwarded request says about the cache of its node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CacheClaim {
+    /// Nothing.
+    None,
+    /// A read of one key: the node wants to cache the value.
+    Lease(LeaseClaim),
+    /// A write of one key: the node has dropped the key, which it had cached under the grant with
+    /// this number.
+    ReleasedGrant(NonZeroU64),
+}
+
+impl CacheClaim {
+    /// The bit of an encoded `Lease` that marks a request for a lease.
+    const REQUESTED: u64 = 1 << 63;
+
+    pub(crate) fn encode(self) -> u64 {
+        match self {
+            Self::None => 0,
+            Self::Lease(LeaseClaim::Held { epoch }) => epoch,
+            Self::Lease(LeaseClaim::Requested { sent_us }) => Self::REQUESTED | sent_us,
+            Self::ReleasedGrant(number) => number.get(),
+        }
+    }
+
+    /// The encoding has no tag: reads claim leases, and logged requests release grants.
+    pub(crate) fn decode(encoded: u64, is_logged: bool) -> Self {
+        match NonZeroU64::new(encoded) {
+            None => Self::None,
+            Some(number) if is_logged => Self::ReleasedGrant(number),
+            Some(_) if encoded & Self::REQUESTED == 0 => Self::Lease(LeaseClaim::Held { epoch: encoded }),
+            Some(_) => Self::Lease(LeaseClaim::Requested { sent_us: encoded & !Self::REQUESTED }),
+        }
+    }
+}
 
 wire_struct! {
     /// A node requests a new cache lease, or the renewal of its present one.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub struct LeaseWanted {
+    pub struct LeaseRequest {
         /// The lease to renew. If its `epoch` is 0, the node requests a new lease.
         pub lease: LeaseName,
         /// The number of the node's start. A lease that the node got before a restart is no longer
@@ -111,13 +156,13 @@ wire_struct! {
         pub lease: LeaseName,
         /// The removed keys, each with the number of the permission (`Grant::number`) under which
         /// it was cached.
-        pub lines: Vec<(Bytes, u64)>,
+        pub keys: Vec<(Bytes, u64)>,
     }
 }
 
 wire_struct! {
     /// The leader reports keys that were written. It sends this to each node that has requested
-    /// such reports with `LeaseWanted::watch`.
+    /// such reports with `LeaseRequest::watch`.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct Changed {
         /// The cache lease of the node that gets the report.
@@ -151,7 +196,7 @@ wire_enum! {
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub enum CacheMessage {
         /// Node to leader: requests a new cache lease, or the renewal of its present one.
-        Want(want: LeaseWanted) = 1,
+        LeaseRequest(request: LeaseRequest) = 1,
         /// Leader to node: grants or renews the cache lease.
         Lease(granted: LeaseGranted) = 2,
         /// Leader to node: remove these keys from the cache, because they are about to be written.
@@ -204,7 +249,7 @@ impl CacheMessage {
     #[must_use]
     pub fn shard(&self) -> ShardId {
         match self {
-            Self::Want(want) => want.lease.shard,
+            Self::LeaseRequest(want) => want.lease.shard,
             Self::Lease(granted) => granted.lease.shard,
             Self::Invalid(invalidation) => invalidation.lease.shard,
             Self::Purged(purged) => purged.lease.shard,
@@ -218,9 +263,13 @@ impl CacheMessage {
     /// Returns true if the message goes from a caching node to the leader, the home of the keys.
     /// All other messages go from the leader to a caching node.
     #[must_use]
-    pub fn is_for_home(&self) -> bool {
+    pub fn is_for_leader(&self) -> bool {
         match self {
-            Self::Want(_) | Self::Purged(_) | Self::Returned(_) | Self::Evicted(_) | Self::Noted(_) => true,
+            Self::LeaseRequest(_)
+            | Self::Purged(_)
+            | Self::Returned(_)
+            | Self::Evicted(_)
+            | Self::Noted(_) => true,
             Self::Lease(_) | Self::Invalid(_) | Self::Recall(_) | Self::Flush(_) | Self::Changed(_) => false,
         }
     }
@@ -230,7 +279,7 @@ impl CacheMessage {
     pub fn weight(&self) -> usize {
         64 + match self {
             Self::Invalid(invalidation) => invalidation.keys.iter().map(|key| 32 + key.len()).sum(),
-            Self::Evicted(evicted) => evicted.lines.iter().map(|(key, _)| 48 + key.len()).sum(),
+            Self::Evicted(evicted) => evicted.keys.iter().map(|(key, _)| 48 + key.len()).sum(),
             Self::Changed(changed) => changed.keys.iter().map(|(key, _)| 40 + key.len()).sum(),
             _ => 0,
         }

@@ -2,8 +2,8 @@
 //!
 //! Replicas of different releases must compute the same state from the same log. So each log entry
 //! has a level, and is applied by the rules of this level. A cluster uses a level only when all its
-//! members support it. docs/upgrades.md describes this for operators, and docs/releases.md for
-//! developers.
+//! members support it. docs/operating/upgrades.md describes this for operators, and
+//! docs/internals/releases.md for developers.
 //!
 //! Invariants:
 //! - Every change of a replicated result, a stored row, a default, a limit, a work budget or a

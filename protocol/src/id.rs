@@ -177,7 +177,7 @@ wire_struct! {
         /// start, and the lower `COUNTER_BITS` bits hold the number of the connection since that
         /// start. So after a restart of the node, a late reply to an old connection cannot reach a
         /// new connection.
-        pub counter: u64,
+        pub conn_number: u64,
     }
 }
 
@@ -200,20 +200,20 @@ impl ConnId {
     pub fn new(node: NodeId, session: SessionId, boot: Boot, number: u64) -> Self {
         let fits = number < 1 << COUNTER_BITS && boot.0 < 1 << (63 - COUNTER_BITS);
         assert!(fits, "the boot and the connection number fit 63 bits");
-        Self { node, session, counter: boot.0 << COUNTER_BITS | number }
+        Self { node, session, conn_number: boot.0 << COUNTER_BITS | number }
     }
 
     /// The number of the node's start after which the node accepted the connection.
     #[must_use]
     pub fn boot(&self) -> Boot {
-        Boot(self.counter >> COUNTER_BITS)
+        Boot(self.conn_number >> COUNTER_BITS)
     }
 
     /// The number of the connection. After each start, the node numbers its connections from the
     /// beginning.
     #[must_use]
     pub fn number(&self) -> u64 {
-        self.counter & ((1 << COUNTER_BITS) - 1)
+        self.conn_number & ((1 << COUNTER_BITS) - 1)
     }
 }
 

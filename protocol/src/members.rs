@@ -35,7 +35,7 @@ impl MemberStanding {
 
     /// The state as a word, as MEMBERS shows it.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Active => "active",
             Self::Draining => "draining",

@@ -29,18 +29,19 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use crate::cache::{CacheMessage, Grant};
+use crate::cache::{CacheClaim, CacheMessage, Grant};
 use crate::feature_level::{FeatureLevel, LevelChange, NodeLevels};
 use crate::id::{
     Boot, ClientId, ClientSeq, ClusterId, ConnId, Identity, Index, NodeId, Replica, SessionId, ShardId, Term,
 };
+use crate::limits::MESSAGE_OVERHEAD_BYTES;
 use crate::live_messages::{LiveDelivery, LiveRequest};
 use crate::members::MemberList;
 use crate::op::{MemberAdd, Op};
 use crate::reply::Reply;
 use crate::resources::{Demand, ResourceReport};
 pub use crate::snapshot_messages::{SnapshotAt, SnapshotFrame, SnapshotPiece};
-use crate::wire::Wire;
+use crate::wire::{Malformed, Wire};
 use crate::{wire_enum, wire_struct};
 
 /// The version of the protocol between nodes. Nodes with different versions do not connect.
@@ -378,7 +379,7 @@ wire_enum! {
         /// Removes keys to free memory. Each key comes with the version that it had when it was
         /// chosen. If its version has changed since, because the key was written, it is not
         /// removed. Returns OK.
-        Evict(lines: Vec<(Bytes, u64)>) = 13,
+        Evict(keys: Vec<(Bytes, u64)>) = 13,
         /// Relates the shard's clock to the wall clock. The number is the wall clock time at which
         /// the shard's clock was 0, in milliseconds since 1970. With it, all replicas decide in the
         /// same way when a deadline has passed that a client gave as a wall clock time.
@@ -391,33 +392,48 @@ wire_enum! {
     }
 }
 
-wire_struct! {
-    /// A request that a node forwards to the leader of a shard.
-    #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct ForwardedRequest {
-        /// The number of the request on the client's connection. The response repeats it.
-        pub request: u64,
-        /// Counts how often the node has sent this request. A rejection contains the number of the
-        /// attempt that it rejects. So a late rejection of the first attempt is not taken for a
-        /// rejection of the second.
-        pub sending: u32,
-        /// If the request belongs to a client session: the session, and the number of the request
-        /// in the session.
-        pub client: Option<ClientSeq>,
-        /// The identity under which the command is executed.
-        pub principal: Principal,
-        /// True for a read that follows unanswered writes of the same connection. The leader then
-        /// writes the read to the log, too. So the read sees exactly the earlier writes, and later
-        /// writes of the connection need not wait for its reply.
-        pub is_logged: bool,
-        /// A number for the cache protocol. In a read of one key: the number of the node's cache
-        /// lease, or a request for a lease (`cache::LEASE_REQUEST`). In a write of one key: the
-        /// number of the node's permission to cache this key (`Grant::number`), which the node
-        /// gives up before the write. Otherwise 0.
-        pub line: u64,
-        /// What the shard must do: a command of a client, or a task of a node, such as renewing its
-        /// session.
-        pub work: Work,
+/// A request that a node forwards to the leader of a shard.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ForwardedRequest {
+    /// The number of the request on the client's connection. The response repeats it.
+    pub request: u64,
+    /// Counts how often the node has sent this request. A rejection contains the number of the
+    /// attempt that it rejects. So a late rejection of the first attempt is not taken for a
+    /// rejection of the second.
+    pub attempt: u32,
+    /// If the request belongs to a client session: the session, and the number of the request
+    /// in the session.
+    pub client: Option<ClientSeq>,
+    /// The identity under which the command is executed.
+    pub principal: Principal,
+    /// True for a read that follows unanswered writes of the same connection. The leader then
+    /// writes the read to the log, too. So the read sees exactly the earlier writes, and later
+    /// writes of the connection need not wait for its reply.
+    pub is_logged: bool,
+    /// What the request says about the cache of its node.
+    pub cache: CacheClaim,
+    /// What the shard must do: a command of a client, or a task of a node, such as renewing its
+    /// session.
+    pub work: Work,
+}
+
+impl Wire for ForwardedRequest {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.request.put(out);
+        self.attempt.put(out);
+        self.client.put(out);
+        self.principal.put(out);
+        self.is_logged.put(out);
+        self.cache.encode().put(out);
+        self.work.put(out);
+    }
+
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        let (request, attempt, client) = (Wire::take(input)?, Wire::take(input)?, Wire::take(input)?);
+        let (principal, is_logged) = (Wire::take(input)?, bool::take(input)?);
+        let (cache, work) = (u64::take(input)?, Work::take(input)?);
+        let cache = CacheClaim::decode(cache, is_logged || !work.is_read());
+        Ok(Self { request, attempt, client, principal, is_logged, cache, work })
     }
 }
 
@@ -436,9 +452,9 @@ wire_struct! {
         /// the leader also rejects the later requests of the connection until they arrive with a
         /// higher number. So a later request cannot take effect before the rejected one is sent
         /// again.
-        pub run: u64,
+        pub rejection_epoch: u64,
         /// The requests, in the order in which the client sent them.
-        pub asks: Vec<ForwardedRequest>,
+        pub requests: Vec<ForwardedRequest>,
     }
 }
 
@@ -470,8 +486,8 @@ wire_struct! {
         /// The shard that responds. A request such as MGET may be split among several shards, and
         /// each of them responds.
         pub shard: ShardId,
-        /// In a rejection: which attempt is rejected, copied from `ForwardedRequest::sending`.
-        pub sending: u32,
+        /// In a rejection: which attempt is rejected, copied from `ForwardedRequest::attempt`.
+        pub attempt: u32,
         /// The response.
         pub response: Response,
         /// If present, the node may cache the key that was read or written.
@@ -572,10 +588,6 @@ wire_enum! {
     }
 }
 
-/// The approximate memory that a message between nodes takes in addition to its byte strings, in
-/// bytes.
-pub(crate) const BASE: usize = 128;
-
 impl Work {
     /// The connection whose end this request reports.
     #[must_use]
@@ -605,7 +617,7 @@ impl Work {
     pub fn writes(&self) -> Cow<'_, [Bytes]> {
         match self {
             Self::Op(op) => op.writes(),
-            Self::Evict(lines) => lines.iter().map(|(key, _)| key.clone()).collect(),
+            Self::Evict(keys) => keys.iter().map(|(key, _)| key.clone()).collect(),
             _ => Cow::Borrowed(&[]),
         }
     }
@@ -623,11 +635,10 @@ impl Work {
         matches!(self, Self::Op(op) if op.writes_all())
     }
 
-    /// The key whose value the node may cache when it gets the reply. Only GET has such a key. In
-    /// the cache, a cached key is called a line.
+    /// The key whose value the node may cache when it gets the reply.
     #[must_use]
-    pub fn line(&self) -> Option<&Bytes> {
-        if let Self::Op(op) = self { op.line() } else { None }
+    pub fn cacheable_key(&self) -> Option<&Bytes> {
+        if let Self::Op(op) = self { op.cacheable_key() } else { None }
     }
 }
 
@@ -635,7 +646,7 @@ impl RaftMessage {
     /// The approximate memory that the message holds, in bytes.
     #[must_use]
     pub fn weight(&self) -> usize {
-        BASE + self.entries.iter().map(|entry| 64 + entry.data.len()).sum::<usize>()
+        MESSAGE_OVERHEAD_BYTES + self.entries.iter().map(|entry| 64 + entry.data.len()).sum::<usize>()
     }
 }
 
@@ -668,9 +679,11 @@ impl Work {
     pub fn weight(&self) -> usize {
         match self {
             Self::Op(op) => op.weight(),
-            Self::Renew(renewal) => BASE + 8 * renewal.clients.len(),
-            Self::Evict(lines) => BASE + lines.iter().map(|(key, _)| 48 + key.len()).sum::<usize>(),
-            _ => 2 * BASE,
+            Self::Renew(renewal) => MESSAGE_OVERHEAD_BYTES + 8 * renewal.clients.len(),
+            Self::Evict(keys) => {
+                MESSAGE_OVERHEAD_BYTES + keys.iter().map(|(key, _)| 48 + key.len()).sum::<usize>()
+            }
+            _ => 2 * MESSAGE_OVERHEAD_BYTES,
         }
     }
 }
@@ -679,7 +692,7 @@ impl Answer {
     /// The approximate memory that the response holds, in bytes.
     #[must_use]
     pub fn weight(&self) -> usize {
-        BASE + if let Response::Reply(reply) = &self.response { reply.weight() } else { 0 }
+        MESSAGE_OVERHEAD_BYTES + if let Response::Reply(reply) = &self.response { reply.weight() } else { 0 }
     }
 }
 
@@ -687,12 +700,13 @@ impl Push {
     /// The approximate memory that the message holds, in bytes.
     #[must_use]
     pub fn weight(&self) -> usize {
-        BASE + match self {
-            Self::Message(delivery) => delivery.topic.len() + delivery.body.len(),
-            Self::Lost(lock) => lock.name.len(),
-            Self::Live(delivery) => delivery.message.channel.len() + delivery.message.body.len(),
-            Self::Ended(ended) => ended.topic.len() + ended.group.as_ref().map_or(0, Bytes::len),
-        }
+        MESSAGE_OVERHEAD_BYTES
+            + match self {
+                Self::Message(delivery) => delivery.topic.len() + delivery.body.len(),
+                Self::Lost(lock) => lock.name.len(),
+                Self::Live(delivery) => delivery.message.channel.len() + delivery.message.body.len(),
+                Self::Ended(ended) => ended.topic.len() + ended.group.as_ref().map_or(0, Bytes::len),
+            }
     }
 }
 
@@ -701,15 +715,19 @@ impl LinkFrame {
     #[must_use]
     pub fn weight(&self) -> usize {
         match self {
-            Self::Forward(forward) => forward.asks.iter().map(|ask| BASE + ask.work.weight()).sum(),
+            Self::Forward(forward) => {
+                forward.requests.iter().map(|request| MESSAGE_OVERHEAD_BYTES + request.work.weight()).sum()
+            }
             Self::Answers(answers) => answers.iter().map(Answer::weight).sum(),
             Self::Pushes(pushes) => pushes.iter().map(|(_, push)| push.weight()).sum(),
             Self::LiveRequests(requests) => requests.iter().map(|(_, request)| request.weight()).sum(),
-            Self::Digests(digests) => BASE + size_of::<ReplicaDigest>() * digests.len(),
-            Self::Resources(report) => BASE + 16 * report.replica_bytes.len(),
-            Self::LiveReplies(replies) => {
-                replies.iter().flat_map(|(_, replies)| replies).map(|reply| BASE + reply.weight()).sum()
-            }
+            Self::Digests(digests) => MESSAGE_OVERHEAD_BYTES + size_of::<ReplicaDigest>() * digests.len(),
+            Self::Resources(report) => MESSAGE_OVERHEAD_BYTES + 16 * report.replica_bytes.len(),
+            Self::LiveReplies(replies) => replies
+                .iter()
+                .flat_map(|(_, replies)| replies)
+                .map(|reply| MESSAGE_OVERHEAD_BYTES + reply.weight())
+                .sum(),
         }
     }
 }

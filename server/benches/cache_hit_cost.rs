@@ -79,7 +79,7 @@ fn look(read_cache: &ReadCache, now: u64, read: &[u8], out: &mut Vec<u8>) {
     while let Some((key, end)) = peek_get(&read[taken..]) {
         let key = &read[taken..][key];
         assert!(
-            read_cache.show(key, now, |value| encode_value(Dialect::Resp2, value, out)),
+            read_cache.with_value(key, now, |value| encode_value(Dialect::Resp2, value, out)),
             "every key is cached"
         );
         taken += end;
@@ -104,7 +104,7 @@ fn parse_and_answer(read_cache: &ReadCache, buffer: &mut BytesMut, read: &[u8], 
         let reply = match parse(&request.args) {
             Ok(Command::Connection(ConnectionCommand::Ping(None))) => Reply::Status("PONG"),
             Ok(Command::Op(op)) => {
-                let value = op.line().and_then(|key| read_cache.get(key, 1));
+                let value = op.cacheable_key().and_then(|key| read_cache.get(key, 1));
                 Reply::Bulk(value.flatten().expect("every key is cached"))
             }
             other => panic!("unexpected request: {other:?}"),

@@ -40,7 +40,7 @@ fn commits(c: &mut Criterion) {
         standing: Standing::Whole,
         ..ReplicaRecord::default()
     };
-    let mut batch = Persist { seq: 1, rows: vec![(ShardId(1), record)], ..Persist::default() };
+    let mut batch = Persist { seq: 1, records: vec![(ShardId(1), record)], ..Persist::default() };
     let mut index = 0;
     for size in [128, 4096, 65_536] {
         c.bench_function(&format!("commit of {size} B"), |b| {

@@ -55,7 +55,7 @@ fn fill(path: &Path, size: usize) {
     let hard = HardState { term: 1, ..HardState::default() };
     let record = ReplicaRecord { hard, standing: Standing::Whole, ..ReplicaRecord::default() };
     let rows = shards.map(|shard| (shard, record.clone())).collect();
-    thread.submit(Persist { seq: 1, rows, ..Persist::default() });
+    thread.submit(Persist { seq: 1, records: rows, ..Persist::default() });
     let each = (1 << 20) / size;
     for (seq, first) in (2..).zip((0..JOURNAL_BYTES / size).step_by(each)) {
         let entry = |at: usize| Entry {

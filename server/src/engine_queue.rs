@@ -224,7 +224,7 @@ mod tests {
     fn a_turn_takes_a_limited_amount_of_work() {
         let queue = EngineQueue::default();
         let request =
-            |id| Request { id, want: RequestKind::OpenClient(ShardId(0)), client: None, after: None };
+            |id| Request { id, kind: RequestKind::OpenClient(ShardId(0)), client: None, after: None };
         for conn in 0..5 {
             let requests = (1..=TURN_REQUESTS_MAX as u64 / 2).map(request).collect();
             queue.post(Input::Requests { conn, requests }, 1);

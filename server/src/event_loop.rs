@@ -25,7 +25,7 @@ use quorate_protocol::id::{Index, ShardId};
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
-use crate::cache::client_tracking::Pushes;
+use crate::cache::client_tracking::Invalidations;
 use crate::clock;
 use crate::engine_queue::TurnInputs;
 use crate::memory::allocator::release_if_requested;
@@ -93,7 +93,7 @@ pub async fn run(mut engine: Engine, shared: Arc<Shared>, disk: StorageThreads) 
     let mut stopped_at = None;
     let mut resigning = false;
     loop {
-        if engine.has_more() || shared.engine_queue.has_input() {
+        if engine.has_deferred_work() || shared.engine_queue.has_input() {
             // The tasks that read and write sockets share this thread, so they must run between two
             // turns of the engine.
             yield_now().await;
@@ -113,16 +113,16 @@ pub async fn run(mut engine: Engine, shared: Arc<Shared>, disk: StorageThreads) 
             resigning |= matches!(input, Input::Resign);
             engine.step(now, input, &mut fx);
         }
-        let mut pushes = Pushes::new();
+        let mut pushes = Invalidations::new();
         if now.mono >= next_tick {
             shared.tracking.tick(now.mono, &mut pushes);
             shared.read_cache.drop_old_generations();
             release_if_requested();
-            let counts = engine.counts();
+            let counts = engine.metrics();
             disk.set_message_bytes(counts.message_bytes);
             *shared.counts.lock() = counts;
             next_tick = (next_tick + TICK).max(now.mono);
-            engine.step(now, Input::CacheReads(shared.read_cache.take_shown()), &mut fx);
+            engine.step(now, Input::CacheReads(shared.read_cache.take_read_shards()), &mut fx);
             engine.step(now, Input::Tick, &mut fx);
         }
         engine.step(now, Input::EndOfTurn, &mut fx);
@@ -164,7 +164,7 @@ fn perform(
     disk: &StorageThreads,
     evicted: &mut Vec<(ShardId, Bytes)>,
     batches: &mut Vec<Persist>,
-    mut pushes: Pushes,
+    mut pushes: Invalidations,
 ) -> bool {
     let mut sends = false;
     let mut touched = Vec::new();

@@ -1,6 +1,6 @@
 //! The metrics of a node in the text format of Prometheus (`/metrics`).
 //!
-//! This file lists the names, help texts and kinds of all metrics. docs/operations.md explains
+//! Here are the names, help texts and kinds of all metrics. docs/operating/monitoring.md explains
 //! them. The node always updates the counters, and a request for metrics only reads them.
 //!
 //! Invariant: a request for metrics keeps each mutex locked only for a few additions. So it does
@@ -118,11 +118,11 @@ fn all_metrics(shared: &Shared, client_registry: &ClientRegistry) -> Vec<Metric>
     use Value::{Counter, Gauge, Gauges};
     let (counts, cache) = (*shared.counts.lock(), shared.read_cache.counts());
     let size = |n: usize| n as u64;
-    let [modified, exclusive, in_shared] = counts.lines.map(size);
+    let [modified, exclusive, in_shared] = counts.cached_keys.map(size);
     let states = vec![("M", modified), ("E", exclusive), ("S", in_shared)];
     let commits = shared.commits.load(Ordering::Relaxed);
     let engine = vec![
-        ("requests", "Client requests that reached the engine, without cache hits", Counter(counts.asked)),
+        ("requests", "Client requests that reached the engine, without cache hits", Counter(counts.requests)),
         (
             "refused_busy",
             "Requests refused with -BUSY because a shard led by this node was at a limit",
@@ -170,7 +170,7 @@ fn all_metrics(shared: &Shared, client_registry: &ClientRegistry) -> Vec<Metric>
         (
             "cache_invalidations_received",
             "Invalidations that this node received for its lines",
-            Counter(counts.invalidations_heard),
+            Counter(counts.invalidations_received),
         ),
     ];
     let clients = client_metrics(shared, client_registry);

@@ -17,7 +17,7 @@ use quorate_protocol::reply::Reply;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-use crate::cache::client_tracking::{Pushes, Stale};
+use crate::cache::client_tracking::{Invalidation, Invalidations};
 use crate::scripts::{ScriptRun, ScriptStep};
 
 /// Output for a client connection.
@@ -28,7 +28,7 @@ pub enum Output {
     /// A message of a subscription, or the notice that a subscription has ended or a lock was lost.
     Push(Push),
     /// Keys that the client must remove from its own cache.
-    Invalidate(Stale),
+    Invalidate(Invalidation),
     /// The engine has closed the connection for this reason. This is the last output of a
     /// connection.
     Close(String),
@@ -47,8 +47,10 @@ impl Output {
     pub fn pushed_bytes(&self) -> usize {
         match self {
             Self::Push(push) => 64 + push.weight(),
-            Self::Invalidate(Stale::Keys(keys)) => 64 + keys.iter().map(|key| 32 + key.len()).sum::<usize>(),
-            Self::Invalidate(Stale::All) => 64,
+            Self::Invalidate(Invalidation::Keys(keys)) => {
+                64 + keys.iter().map(|key| 32 + key.len()).sum::<usize>()
+            }
+            Self::Invalidate(Invalidation::All) => 64,
             Self::Reply(..) | Self::Close(_) | Self::Kill | Self::ReleaseMemory => 0,
             Self::ScriptMayBegin | Self::ScriptStep(_) => 0,
         }
@@ -74,7 +76,7 @@ impl OutputQueue {
     /// sends it.
     pub fn add(&self, out: Output) {
         let mut pending = self.pending.lock();
-        let drops_all = |out: &Output| matches!(out, Output::Invalidate(Stale::All));
+        let drops_all = |out: &Output| matches!(out, Output::Invalidate(Invalidation::All));
         if drops_all(&out) && pending.outs.last().is_some_and(drops_all) {
             return;
         }
@@ -153,7 +155,7 @@ impl OutputQueues {
     }
 
     /// Like `add`, for each of the invalidations.
-    pub fn add_invalidations(&self, pushes: &mut Pushes, touched: &mut Vec<Arc<OutputQueue>>) {
+    pub fn add_invalidations(&self, pushes: &mut Invalidations, touched: &mut Vec<Arc<OutputQueue>>) {
         for (conn, stale) in pushes.drain(..) {
             self.add(conn, Output::Invalidate(stale), touched);
         }
@@ -167,7 +169,7 @@ mod tests {
     #[test]
     fn too_many_pushed_bytes_close_the_connection_and_replies_do_not() {
         let output_queue = OutputQueue::default();
-        let push = || Output::Invalidate(Stale::Keys(vec![vec![0; PUSHES_MAX / 2].into()]));
+        let push = || Output::Invalidate(Invalidation::Keys(vec![vec![0; PUSHES_MAX / 2].into()]));
         let reply = || Output::Reply(1, Reply::Bulk(vec![0; PUSHES_MAX].into()));
         [push(), reply(), reply()].into_iter().for_each(|out| output_queue.add(out));
         assert_eq!(output_queue.take().map(|outs| outs.len()), Some(3));

@@ -261,15 +261,18 @@ impl History {
             return lines.iter().for_each(|line| self.evicted(line, place));
         }
         if let Work::CloseConn(conn) = &logged.work {
-            self.closed.insert((conn.node, conn.counter));
+            self.closed.insert((conn.node, conn.conn_number));
         }
         let Work::Op(op) = &logged.work else { return };
-        let asker = &logged.asker;
+        let requester = &logged.requester;
         if let Op::Fetch(op) = op {
-            self.consumers.entry(op.topic.clone()).or_default().insert((asker.conn.node, asker.conn.counter));
+            self.consumers
+                .entry(op.topic.clone())
+                .or_default()
+                .insert((requester.conn.node, requester.conn.conn_number));
         }
-        let key = (asker.conn.node.0, asker.conn.number(), asker.request);
-        let from_session = asker.client.and_then(|seq| self.by_session.get(&(seq.client, seq.seq)));
+        let key = (requester.conn.node.0, requester.conn.number(), requester.request);
+        let from_session = requester.client.and_then(|seq| self.by_session.get(&(seq.client, seq.seq)));
         let from_connection = || {
             let ids = self.by_request.get(&key)?;
             ids.iter().rev().find(|&&id| is_part_of(&self.records[record_index(id)].op, op))

@@ -1,7 +1,7 @@
 //! The command line of the simulator: runs seeds, and stops at the first violation of a safety
 //! property.
 //!
-//! docs/simulation.md describes the simulator.
+//! docs/internals/simulation.md describes the simulator.
 #![allow(clippy::print_stdout, reason = "this program's output is its purpose")]
 
 use std::ops::Range;

@@ -2,7 +2,7 @@
 //!
 //! The simulator runs the same engine and journal code as the server, but with a simulated network,
 //! disks, clocks and clients. A seed decides all random events. `run` runs one seed and reports the
-//! first violation of a safety property. docs/simulation.md describes what is simulated and what is
+//! first violation of a safety property. docs/internals/simulation.md says what is simulated and
 //! checked.
 //!
 //! Invariant: two runs with the same seed and the same settings have exactly the same events.

@@ -1,4 +1,4 @@
-//! Tests the Postgres relay in docs/exactly-once.md: exactly its SQL and its Python program, with a
+//! Tests docs/coding/postgres-relay.md: exactly its SQL and its Python program, with a
 //! real PostgreSQL.
 //!
 //! The worst moments for a failure are just before Quorate stores messages, and just before the
@@ -48,7 +48,7 @@ fn each_committed_row_becomes_one_message() {
     {
         return;
     }
-    let page = include_str!("../../docs/exactly-once.md");
+    let page = include_str!("../../docs/coding/postgres-relay.md");
     let [sql, relay] =
         ["sql", "python"].map(|language| code_block(page, "## From a Postgres table", language));
     let (_, transaction) = sql.split_once("BEGIN;").expect("the example has a transaction");

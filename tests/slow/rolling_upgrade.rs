@@ -1,5 +1,5 @@
 //! Tests upgrades with real processes of this release and of the release with level 1, as
-//! docs/upgrades.md describes them.
+//! docs/operating/upgrades.md describes them.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

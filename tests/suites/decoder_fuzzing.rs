@@ -16,7 +16,8 @@ use allocation_counter::measure;
 use bytes::{Bytes, BytesMut};
 use quorate_protocol::backup;
 use quorate_protocol::cache::{
-    CacheMessage, Changed, Evicted, Grant, Invalidation, LeaseGranted, LeaseName, LeaseWanted, Noted, Purged,
+    CacheClaim, CacheMessage, Changed, Evicted, Grant, Invalidation, LeaseClaim, LeaseGranted, LeaseName,
+    LeaseRequest, Noted, Purged,
 };
 use quorate_protocol::feature_level::{FeatureLevel, NodeLevels};
 use quorate_protocol::frame::{self, Frame, RequestFrame};
@@ -37,6 +38,7 @@ use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::snapshot_chunks;
 use quorate_protocol::wire::Wire;
 use quorate_tests::support::resp;
+use std::num::NonZeroU64;
 
 use targets::text_requests;
 
@@ -152,7 +154,7 @@ fn values() -> Vec<Reply> {
 }
 
 fn conn() -> ConnId {
-    ConnId { node: NodeId(1), session: SessionId(2), counter: 3 }
+    ConnId { node: NodeId(1), session: SessionId(2), conn_number: 3 }
 }
 
 fn transaction() -> Op {
@@ -214,13 +216,17 @@ fn link_frames() -> Vec<LinkFrame> {
         Work::OpenClient,
         Work::SeeIndex,
     ];
-    let ask = |(request, work)| ForwardedRequest {
+    let ask = |(request, work): (u64, Work)| ForwardedRequest {
         request,
-        sending: 1,
+        attempt: 1,
         client: Some(ClientSeq { client: ClientId(5), seq: 2, lowest: 1 }),
         principal: Principal::User("me".into()),
         is_logged: false,
-        line: 3,
+        cache: if work.is_read() {
+            CacheClaim::Lease(LeaseClaim::Held { epoch: 3 })
+        } else {
+            CacheClaim::ReleasedGrant(NonZeroU64::MIN)
+        },
         work,
     };
     let asks = (1..).zip(works).map(ask).collect();
@@ -230,7 +236,7 @@ fn link_frames() -> Vec<LinkFrame> {
         conn: conn(),
         request: 1,
         shard: ShardId(2),
-        sending: 1,
+        attempt: 1,
         response,
         grant: Some(grant),
     };
@@ -239,7 +245,13 @@ fn link_frames() -> Vec<LinkFrame> {
     let ended = Push::Ended(EndedSubscription { topic: "t".into(), group: Some("g".into()) });
     let delivery = Delivery { topic: "t".into(), group: None, id: 1, attempt: 2, body: "body".into() };
     vec![
-        LinkFrame::Forward(Forward { shard: ShardId(1), term: 2, conn: conn(), run: 0, asks }),
+        LinkFrame::Forward(Forward {
+            shard: ShardId(1),
+            term: 2,
+            conn: conn(),
+            rejection_epoch: 0,
+            requests: asks,
+        }),
         LinkFrame::Answers(answers),
         LinkFrame::Pushes(vec![(conn(), Push::Message(delivery)), (conn(), lost), (conn(), ended)]),
     ]
@@ -289,13 +301,13 @@ fn raft_frame() -> RaftFrame {
     let lost = vec![(ShardId(2), 1)];
     let lease = LeaseName { shard: ShardId(2), term: 3, epoch: 4 };
     let cache = vec![
-        CacheMessage::Want(LeaseWanted { lease, boot: Boot(1), sent: 2, watch: true }),
+        CacheMessage::LeaseRequest(LeaseRequest { lease, boot: Boot(1), sent: 2, watch: true }),
         CacheMessage::Lease(LeaseGranted { lease, boot: Boot(1), sent: 2, length: 3, watch: false }),
         CacheMessage::Invalid(Invalidation { lease, number: 5, keys: vec!["k".into(), "l".into()] }),
         CacheMessage::Purged(Purged { lease, number: 5 }),
         CacheMessage::Recall(lease),
         CacheMessage::Returned(lease),
-        CacheMessage::Evicted(Evicted { lease, lines: vec![("k".into(), 5)] }),
+        CacheMessage::Evicted(Evicted { lease, keys: vec![("k".into(), 5)] }),
         CacheMessage::Flush(lease),
         CacheMessage::Changed(Changed { lease, number: 6, keys: vec![("k".into(), 0), ("l".into(), 7)] }),
         CacheMessage::Noted(Noted { lease, number: 6 }),

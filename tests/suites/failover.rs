@@ -1,6 +1,6 @@
 //! Checks that clients of other nodes hardly notice when a leader is killed, frozen or stopped.
 //!
-//! `bench-client failover` measures how long clients wait (docs/bench-client.md). The limits in
+//! `bench-client failover` measures the pause (docs/operating/bench-client.md). The limits in
 //! this file are much higher, so that the tests also pass on busy machines.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

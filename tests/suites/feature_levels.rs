@@ -157,7 +157,7 @@ fn perform(directory: &Path, ios: Vec<Io>) {
 /// Commits an entry with this data, or a higher level, to the directory of a stopped node.
 fn append(directory: &Path, level: FeatureLevel, data: Option<Vec<u8>>) {
     let (recovered, mut journal, mut ios) = read(directory);
-    let row = &recovered.rows[&ShardId::FIRST];
+    let row = &recovered.records[&ShardId::FIRST];
     let last = recovered.entries.get(&ShardId::FIRST).and_then(|log| log.last());
     let index = last.map_or(row.snapshot.0, |entry| entry.index) + 1;
     let entry = |data: Vec<u8>| Entry {
@@ -175,7 +175,7 @@ fn append(directory: &Path, level: FeatureLevel, data: Option<Vec<u8>>) {
 /// Changes the first chunk of this kind in the snapshot of shard 0, and corrects the checksums.
 fn edit_snapshot(directory: &Path, edited_kind: u8, edit: impl FnOnce(&mut Vec<u8>)) {
     let recovered = read(directory).0;
-    let index = recovered.rows[&ShardId::FIRST].snapshot.0;
+    let index = recovered.records[&ShardId::FIRST].snapshot.0;
     let (mut chunks, mut out, mut edit) = (Chunks::new(ShardId::FIRST, index), Vec::new(), Some(edit));
     chunks.feed(Bytes::copy_from_slice(&recovered.snapshots[&ShardId::FIRST]));
     while let Some((kind, payload)) = chunks.next().expect("the snapshot is sound") {
@@ -248,7 +248,7 @@ fn data_with_correct_checksums_that_cannot_be_decoded_is_refused_and_not_changed
 
 /// Changes a key in the snapshot of a stopped node, as a bug in one replica would.
 fn append_to_key(directory: &Path) {
-    let Recovered { meta, rows, snapshots, .. } = read(directory).0;
+    let Recovered { meta, records: rows, snapshots, .. } = read(directory).0;
     let index = rows[&ShardId::FIRST].snapshot.0;
     let mut loader = Loader::new(ShardId::FIRST, index, &meta);
     assert_eq!(loader.feed(&snapshots[&ShardId::FIRST]), Ok(true));

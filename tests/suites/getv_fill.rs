@@ -93,9 +93,9 @@ async fn the_next_waiter_fills_the_key_when_the_filler_disconnects() {
 #[test]
 fn the_next_waiter_fills_the_key_when_the_fillers_node_dies() {
     let mut cluster = Cluster::start_sharded(3);
-    let mut asker = cluster.client(1);
+    let mut requester = cluster.client(1);
     let home = poll("the key's home", || {
-        let info = asker.ask_all("CACHEINFO key");
+        let info = requester.ask_all("CACHEINFO key");
         info.lines().find_map(|line| line.trim().strip_prefix("home: ")?.parse::<usize>().ok())
     });
     let (victim, survivor) = (home % 3 + 1, (home + 1) % 3 + 1);

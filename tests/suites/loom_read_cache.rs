@@ -15,7 +15,7 @@ use loom::thread;
 use quorate_engine::cache::CacheEffect;
 use quorate_protocol::command::Tracks;
 use quorate_protocol::id::ShardId;
-use quorate_tests::support::loom_cache::client_tracking::{Pushes, Tracking};
+use quorate_tests::support::loom_cache::client_tracking::{Invalidations, Tracking};
 use quorate_tests::support::loom_cache::{ReadCacheModel, TrackingModel, lookup_before_lock, table_first};
 use quorate_tests::support::loom_cache::{end_first, generation_first, read_cache::ReadCache, unordered_end};
 use xxhash_rust::xxh3::xxh3_64;
@@ -304,10 +304,10 @@ fn enable_tracking(end: fn() -> CacheEffect) {
         thread::spawn(move || {
             let (key, value) = (Bytes::from_static(KEY), Bytes::from_static(b"old"));
             tracking.begin(CONN, Tracks::default(), drop);
-            tracking.keep(&read_cache, CONN, &key, Some(&value), 5, &mut Pushes::new())
+            tracking.add_reader(&read_cache, CONN, &key, Some(&value), 5, &mut Invalidations::new())
         })
     };
-    let mut pushes = Pushes::new();
+    let mut pushes = Invalidations::new();
     tracking.apply(&read_cache, end(), &mut Vec::new(), &mut pushes);
     let kept = client.join().expect("the client thread succeeds");
     assert_eq!(kept, !pushes.is_empty(), "the client is told to drop the value if and only if it keeps it");

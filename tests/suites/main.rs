@@ -13,6 +13,7 @@ mod commands_to_any_node;
 mod crash;
 mod decoder_fuzzing;
 mod dev_subcommand;
+mod doc_links;
 mod failover;
 mod feature_levels;
 mod fencing_tokens;

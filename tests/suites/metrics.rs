@@ -1,4 +1,4 @@
-//! Tests the metrics of real nodes, and that docs/operations.md explains all of them.
+//! Tests the metrics of real nodes, and that docs/operating/monitoring.md explains all of them.
 
 use quorate_tests::support::metrics::{metric, metric_sum, metrics};
 use quorate_tests::support::{Client, Cluster, poll};
@@ -45,14 +45,14 @@ fn metrics_follow_the_work_of_the_cluster() {
         "{text}"
     );
     assert!(text.contains("# TYPE quorate_cache_hits counter") && text.ends_with("# EOF\n"), "{text}");
-    // docs/operations.md must explain every metric, except for the aliases.
-    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operations.md");
-    let manual = std::fs::read_to_string(manual).expect("docs/operations.md");
+    // docs/operating/monitoring.md must explain every metric, except for the aliases.
+    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operating/monitoring.md");
+    let manual = std::fs::read_to_string(manual).expect("docs/operating/monitoring.md");
     for name in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
         let is_alias = text.contains(&format!("# HELP {name} Deprecated"));
         assert!(
             is_alias || manual.contains(&format!("`{name}")),
-            "docs/operations.md does not explain {name}"
+            "docs/operating/monitoring.md does not explain {name}"
         );
     }
 }

@@ -127,7 +127,8 @@ fn a_recorded_log_contains_every_command_of_its_level() {
 fn a_snapshot_of_a_released_level_is_written_as_that_release_wrote_it() {
     for (release, level) in RELEASES {
         let files = unpack(release, "directory");
-        let Recovered { meta, rows, snapshots, mut messages, .. } = read(&files.path().join("directory"));
+        let Recovered { meta, records: rows, snapshots, mut messages, .. } =
+            read(&files.path().join("directory"));
         assert!(snapshots.len() == 4 && !messages.is_empty());
         for (shard, file) in snapshots {
             let mut loader = Loader::new(shard, rows[&shard].snapshot.0, &meta);

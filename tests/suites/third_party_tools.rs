@@ -144,14 +144,14 @@ fn redis_py_connects_without_a_warning() {
     assert_eq!(stdout(output), "all checks passed\n");
 }
 
-/// Runs the Python program in docs/exactly-once.md, and then checks that each job was completed
+/// Runs the Python program in docs/coding/exactly-once.md, and checks that each job was completed
 /// once.
 #[test]
 fn the_exactly_once_recipe_works_with_redis_py() {
     if !is_installed("redis-py (pip install redis)", Command::new("python3").args(["-c", "import redis"])) {
         return;
     }
-    let recipe = code_block(include_str!("../../docs/exactly-once.md"), "## With redis-py", "python");
+    let recipe = code_block(include_str!("../../docs/coding/exactly-once.md"), "## With redis-py", "python");
     let checks = r#"
 job = r.execute_command("PUB", "jobs", "resize 42.png")
 work()
@@ -184,7 +184,7 @@ fn the_session_in_the_readme_is_correct() {
     let readme = include_str!("../../README.md");
     let block = |start: &str| -> Vec<&str> {
         let lines = readme.lines().skip_while(|line| !line.contains(start)).skip(1);
-        lines.map_while(|line| line.strip_prefix("    ")).collect()
+        lines.take_while(|line| *line != "```").collect()
     };
     let cluster = Cluster::start(3);
     let socket = TcpStream::connect(("127.0.0.1", cluster.port(1))).expect("the node listens");

@@ -72,7 +72,7 @@ macro_rules! read_cache_model {
 
             fn show(&self, key: &[u8], now: u64) -> Option<Option<Bytes>> {
                 let mut shown = None;
-                let found = self.show(key, now, |value| shown = Some(value.cloned()));
+                let found = self.with_value(key, now, |value| shown = Some(value.cloned()));
                 assert!(found == shown.is_some(), "`show` returns true if and only if it shows a value");
                 shown
             }
@@ -122,14 +122,14 @@ macro_rules! tracking_model {
                 key: &Bytes,
                 value: &Bytes,
             ) -> bool {
-                let mut pushes = $module::Pushes::new();
-                let kept = self.keep(read_cache, conn, key, Some(value), 5, &mut pushes);
+                let mut pushes = $module::Invalidations::new();
+                let kept = self.add_reader(read_cache, conn, key, Some(value), 5, &mut pushes);
                 assert!(pushes.is_empty(), "the table has room for the key");
                 kept
             }
 
             fn apply(&self, read_cache: &read_cache::ReadCache, effect: CacheEffect) -> usize {
-                let mut pushes = $module::Pushes::new();
+                let mut pushes = $module::Invalidations::new();
                 self.apply(read_cache, effect, &mut Vec::new(), &mut pushes);
                 pushes.len()
             }

@@ -21,7 +21,7 @@ use crate::journal::Configuration;
 use crate::snapshot::{Loader, Writer};
 use crate::state::dedup::Lookup;
 use crate::state::ordered_table::Rows;
-use crate::state::outcome::{Ctx, Outcome, Requester};
+use crate::state::outcome::{Ctx, Outcome, Outcomes, Requester};
 use crate::state::work_budget::WorkBudget;
 
 const HERE: ShardId = ShardId(0);
@@ -54,9 +54,9 @@ impl Old {
         self.index += 1;
         let ctx =
             Ctx { at: LogPos { index: self.index, offset: 0 }, time: self.time, level: FeatureLevel::NEWEST };
-        let conn = ConnId { node: NodeId(1), session: self.session, counter: 1 << 36 | 7 };
+        let conn = ConnId { node: NodeId(1), session: self.session, conn_number: 1 << 36 | 7 };
         let requester = Requester { conn, request: self.index, client };
-        let mut out = Vec::new();
+        let mut out = Outcomes::new();
         if self.state.dedup.admit(&requester) == Lookup::Execute {
             self.state.apply(&ctx, &requester, work, &mut out);
         }
@@ -114,7 +114,7 @@ fn full() -> (Old, Vec<u64>) {
     assert_eq!(old.run("MEMBER REMOVE 3"), Reply::OK);
     old.time += SESSION_LEASE + 1;
     let ctx = Ctx { at: LogPos { index: 10, offset: 0 }, time: old.time, level: FeatureLevel::NEWEST };
-    old.state.expire(&ctx, &mut WorkBudget::endless(), &mut Vec::new());
+    old.state.expire(&ctx, &mut WorkBudget::endless(), &mut Outcomes::new());
     assert_eq!(old.apply(None, Work::Forget(NodeId(3))), Reply::Int(1));
 
     old.session = old.open(1);
@@ -218,7 +218,7 @@ fn every_node_creates_the_same_valid_snapshot() {
     let (loaded, state) = loader.into_state();
     assert_eq!((&loaded, state.digest()), (&header, digest));
     assert!(file(7).1 == bytes);
-    let row = row(&header);
+    let row = record(&header);
     assert_eq!((row.snapshot, row.hard.term, row.standing), ((header.index, 6), 6, Standing::Whole));
     assert!(holds(HERE, &meta(2, &[7, 8, 9])));
 }

@@ -30,13 +30,13 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::num::NonZeroU64;
 use quorate_protocol::cache::{
-    CacheMessage, Changed, Evicted, Invalidation, LeaseGranted, LeaseName, LeaseWanted, Noted, Purged,
+    CacheMessage, Changed, Evicted, Invalidation, LeaseGranted, LeaseName, LeaseRequest, Noted, Purged,
 };
 use quorate_protocol::id::{Boot, NodeId, ShardId, Term};
 
 use super::cached_keys::{CachedKey, CachedKeys};
-use super::lease_claim::LeaseClaim;
 use super::mesi_states::{Event, State};
 use super::{CacheEffect, TrackEffect, Tracked};
 use crate::deliberate_bugs::{ActiveBug, Bug};
@@ -44,6 +44,7 @@ use crate::effect::{Effect, Effects, Level, TICK};
 use early_fills::EarlyFills;
 pub use fill::Fill;
 use last_invalidations::LastInvalidations;
+use quorate_protocol::cache::LeaseClaim;
 
 /// The node requests the renewal of a cache lease when less than this time is left.
 const RENEW_BELOW_US: u64 = 6 * TICK;
@@ -211,24 +212,24 @@ impl CacheClient {
         0
     }
 
-    /// Returns the encoded `LeaseClaim` for a read of one key that the node is about to send.
-    pub fn wish(&mut self, now: u64, shard: ShardId) -> u64 {
+    /// Returns the claim for a read of one key that the node is about to send.
+    pub fn lease_claim(&mut self, now: u64, shard: ShardId) -> LeaseClaim {
         let cache = &mut self.caches[shard.slot()];
         cache.last_read_us = now;
         if let Some(lease) = cache.lease.filter(|lease| now < lease.until) {
-            return LeaseClaim::Held { epoch: lease.epoch }.encode();
+            return LeaseClaim::Held { epoch: lease.epoch };
         }
         // The read also requests the lease, so no separate message is necessary. If the leader
         // grants the lease, its time counts from now, and not from the arrival of the reply.
         if cache.first_request_us == 0 {
             cache.first_request_us = now;
         }
-        LeaseClaim::Requested { sent_us: now }.encode()
+        LeaseClaim::Requested { sent_us: now }
     }
 
     /// Records that clients have read keys of these shards from the read cache, so that the node
     /// continues to renew its leases for the shards.
-    pub fn shown(&mut self, now: u64, shards: &[ShardId]) {
+    pub fn note_reads(&mut self, now: u64, shards: &[ShardId]) {
         for shard in shards {
             self.caches[shard.slot()].last_read_us = now;
         }
@@ -246,12 +247,14 @@ impl CacheClient {
         let epoch = cache.lease.map_or(0, |lease| lease.epoch);
         let lease = LeaseName { shard, term: cache.term, epoch };
         let watch = self.tracked == Tracked::Everything;
-        self.messages
-            .push((leader, CacheMessage::Want(LeaseWanted { lease, boot: self.boot, sent: now, watch })));
+        self.messages.push((
+            leader,
+            CacheMessage::LeaseRequest(LeaseRequest { lease, boot: self.boot, sent: now, watch }),
+        ));
     }
 
     /// Handles a message from the leader of a shard.
-    pub fn hear(&mut self, now: u64, from: NodeId, message: CacheMessage) {
+    pub fn receive(&mut self, now: u64, from: NodeId, message: CacheMessage) {
         match message {
             CacheMessage::Lease(granted) => self.handle_lease(now, &granted),
             CacheMessage::Invalid(invalidation) => self.handle_invalidation(from, invalidation),
@@ -294,7 +297,7 @@ impl CacheClient {
             let cache = &self.caches[slot];
             let lacks = match self.tracked {
                 Tracked::Nothing => false,
-                Tracked::Lines => cache.lease.is_none(),
+                Tracked::CachedKeys => cache.lease.is_none(),
                 Tracked::Everything => cache.lease.is_none() || !cache.is_watching,
             };
             if lacks {
@@ -411,10 +414,10 @@ impl CacheClient {
     /// Drops these keys from the cache, because the node is about to send a write of them. For a
     /// single key, returns the number of the grant for it, which the node gives up. The leader then
     /// need not send an invalidation to this node.
-    pub fn give_up(&mut self, shard: ShardId, keys: &[Bytes]) -> u64 {
+    pub fn give_up(&mut self, shard: ShardId, keys: &[Bytes]) -> Option<NonZeroU64> {
         if self.bug.is(Bug::WriterLineKept) {
             let cached_keys = &self.caches[shard.slot()].cached_keys;
-            return keys.first().and_then(|key| cached_keys.get(key)).map_or(0, |cached| cached.number);
+            return NonZeroU64::new(cached_keys.get(keys.first()?)?.number);
         }
         let cache = &mut self.caches[shard.slot()];
         let mut dropped = Vec::new();
@@ -426,10 +429,10 @@ impl CacheClient {
             }
         }
         if dropped.is_empty() {
-            return 0;
+            return None;
         }
         self.effect(CacheEffect::Purge { shard, keys: dropped });
-        if keys.len() == 1 { number } else { 0 }
+        NonZeroU64::new(number).filter(|_| keys.len() == 1)
     }
 
     /// Caches a key that came with a reply, if this is still allowed. Returns true if the key is
@@ -439,7 +442,7 @@ impl CacheClient {
             self.early_fills.push(now, fill);
             return false;
         }
-        let Fill { key, value, grant, asked, written } = fill;
+        let Fill { key, value, grant, sent_us, written } = fill;
         let LeaseName { shard, term, epoch } = grant.lease;
         let Some(cache) = self.caches.get_mut(shard.slot()) else { return false };
         let lease =
@@ -447,7 +450,7 @@ impl CacheClient {
         let is_overtaken = cache.last_invalidations.is_above(&key, term, grant.number)
             && !self.bug.is(Bug::OvertakenFillKept);
         let is_older = cache.cached_keys.get(&key).is_some_and(|cached| cached.number > grant.number);
-        let until = grant.left.map_or(u64::MAX, |left| asked.saturating_add(left));
+        let until = grant.left.map_or(u64::MAX, |left| sent_us.saturating_add(left));
         let Some(lease) = lease.filter(|_| !is_overtaken && !is_older && now < until) else { return false };
         let old_state = cache.cached_keys.get(&key).map_or(State::Invalid, |cached| cached.state);
         let event = match (grant.exclusive, written) {
@@ -491,7 +494,7 @@ impl CacheClient {
 
     pub fn tick(&mut self, now: u64) {
         for ((leader, lease), cached_keys) in core::mem::take(&mut self.evicted) {
-            self.messages.push((leader, CacheMessage::Evicted(Evicted { lease, lines: cached_keys })));
+            self.messages.push((leader, CacheMessage::Evicted(Evicted { lease, keys: cached_keys })));
         }
         let tracked = self.tracked > Tracked::Nothing;
         for slot in 0..self.caches.len() {
@@ -524,12 +527,12 @@ impl CacheClient {
     }
 
     #[must_use]
-    pub fn lines(&self) -> usize {
+    pub fn cached_keys(&self) -> usize {
         self.caches.iter().map(|cache| cache.cached_keys.len()).sum()
     }
 
     #[must_use]
-    pub fn lines_in(&self, state: State) -> usize {
+    pub fn keys_in(&self, state: State) -> usize {
         self.caches.iter().map(|cache| cache.cached_keys.in_state(state)).sum()
     }
 

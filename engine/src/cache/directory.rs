@@ -176,7 +176,7 @@ impl Directory {
     /// lease.
     pub fn receive(&mut self, now: u64, leader_until: u64, from: NodeId, message: CacheMessage) {
         match message {
-            CacheMessage::Want(want) if self.is_mine(want.lease) => {
+            CacheMessage::LeaseRequest(want) if self.is_mine(want.lease) => {
                 self.handle_lease_request(now, leader_until, from, want, true);
             }
             CacheMessage::Purged(purged) if self.is_mine(purged.lease) => self.handle_purged(from, purged),
@@ -216,7 +216,7 @@ impl Directory {
     }
 
     fn handle_evicted(&mut self, from: NodeId, evicted: Evicted) {
-        for (key, number) in evicted.lines {
+        for (key, number) in evicted.keys {
             let Some(copies) = self.holders.get_mut(&key) else { continue };
             copies.retain(|copy| (copy.node, copy.number) != (from, number));
             if copies.is_empty() {

@@ -42,7 +42,6 @@ pub mod broadcast_tracking;
 mod cached_keys;
 pub mod client;
 pub mod directory;
-pub mod lease_claim;
 pub mod mesi_states;
 pub mod model_fingerprint;
 #[cfg(test)]

@@ -96,7 +96,7 @@ impl Fingerprint<'_> {
     /// node in `order`. A request that is older than `max_us` counts as `max_us` old.
     pub fn message(&mut self, place: u8, message: &CacheMessage, max_us: u64) {
         match message {
-            CacheMessage::Want(want) => {
+            CacheMessage::LeaseRequest(want) => {
                 self.plain(1_u8);
                 self.lease(place, &want.lease);
                 self.elapsed(want.sent, max_us);
@@ -122,8 +122,8 @@ impl Fingerprint<'_> {
             CacheMessage::Evicted(evicted) => {
                 self.plain(5_u8);
                 self.lease(place, &evicted.lease);
-                self.count(evicted.lines.len());
-                for (key, number) in &evicted.lines {
+                self.count(evicted.keys.len());
+                for (key, number) in &evicted.keys {
                     self.bytes(key);
                     self.number(Kind::Number(place), *number);
                 }

@@ -8,8 +8,7 @@ use alloc::string::ToString;
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use core::num::NonZeroU64;
-use quorate_protocol::cache::{CacheMessage, Grant, Invalidation, LeaseName, LeaseWanted};
+use quorate_protocol::cache::{CacheMessage, Grant, Invalidation, LeaseName, LeaseRequest};
 use quorate_protocol::id::{Boot, NodeId, ShardId, Term};
 
 use super::CacheEffect;
@@ -99,7 +98,7 @@ impl Cluster {
             }
             for (to, message) in leader_messages {
                 let (now, node) = self.node(to);
-                node.client.hear(now, HOME, message);
+                node.client.receive(now, HOME, message);
             }
             for (at, messages) in node_messages.into_iter().enumerate() {
                 let from = NodeId(at as u64 + 2);
@@ -124,7 +123,7 @@ impl Cluster {
 
     fn fill(&mut self, node: u64, name: &str, grant: Grant) -> bool {
         let (now, node) = self.node(NodeId(node));
-        let fill = Fill { key: key(name), value: None, grant, asked: now, written: false };
+        let fill = Fill { key: key(name), value: None, grant, sent_us: now, written: false };
         node.client.fill(now, fill)
     }
 
@@ -137,7 +136,7 @@ impl Cluster {
     /// write at once, because no other node caches the key.
     fn write(&mut self, node: u64, name: &str) -> bool {
         let (_, writer) = self.node(NodeId(node));
-        let released_grant = NonZeroU64::new(writer.client.give_up(SHARD, &[key(name)]));
+        let released_grant = writer.client.give_up(SHARD, &[key(name)]);
         self.leader.close(self.now, &[key(name)], NodeId(node), released_grant).is_none()
     }
 
@@ -209,14 +208,18 @@ fn invalidations_of_one_leader_do_not_affect_grants_of_another() {
     two.take_messages()
         .into_iter()
         .for_each(|(_, message)| leader.receive(now, now + LEASE_US, NodeId(2), message));
-    leader.take_messages().into_iter().for_each(|(_, message)| two.hear(now, NodeId(3), message));
+    leader.take_messages().into_iter().for_each(|(_, message)| two.receive(now, NodeId(3), message));
     let lease = LeaseName { shard: SHARD, term: TERM, epoch: two.epoch(now, SHARD) };
     let keys: Vec<Bytes> = (0..10_000).map(|n| key(&n.to_string())).collect();
-    two.hear(now, HOME, CacheMessage::Invalid(Invalidation { lease, number: 1 << 20, keys: keys.clone() }));
+    two.receive(
+        now,
+        HOME,
+        CacheMessage::Invalid(Invalidation { lease, number: 1 << 20, keys: keys.clone() }),
+    );
     for key in &keys[..100] {
         let epoch = two.epoch(now, other);
         let grant = leader.grant(now, NodeId(2), epoch, key, false).expect("the key is open");
-        assert!(two.fill(now, Fill { key: key.clone(), value: None, grant, asked: now, written: false }));
+        assert!(two.fill(now, Fill { key: key.clone(), value: None, grant, sent_us: now, written: false }));
     }
 }
 
@@ -233,7 +236,8 @@ fn an_invalidation_is_repeated_until_the_lease_of_a_silent_node_ends() {
         "the lost invalidation is sent again"
     );
     let lease = LeaseName { shard: SHARD, term: TERM, epoch: cluster.three.client.epoch(cluster.now, SHARD) };
-    let want = CacheMessage::Want(LeaseWanted { lease, boot: Boot(3), sent: cluster.now, watch: false });
+    let want =
+        CacheMessage::LeaseRequest(LeaseRequest { lease, boot: Boot(3), sent: cluster.now, watch: false });
     cluster.now += 1;
     cluster.leader.receive(cluster.now, cluster.now + LEASE_US, NodeId(3), want);
     assert!(
@@ -292,14 +296,14 @@ fn a_lease_starts_at_its_request_and_ends_with_all_its_keys() {
     cluster.two.client.tick(cluster.now);
     let asked = cluster.now;
     let wants = cluster.two.client.take_messages();
-    assert!(matches!(&wants[..], [(HOME, CacheMessage::Want(_))]), "{wants:?}");
+    assert!(matches!(&wants[..], [(HOME, CacheMessage::LeaseRequest(_))]), "{wants:?}");
     for (_, message) in wants {
         cluster.leader.receive(cluster.now, cluster.leader_until, NodeId(2), message);
     }
     let answers = cluster.leader.take_messages();
     cluster.now += TICK;
     for (_, message) in answers {
-        cluster.two.client.hear(cluster.now, HOME, message);
+        cluster.two.client.receive(cluster.now, HOME, message);
     }
     cluster.now = asked + LEASE_US / 100 * 99 - 1;
     assert!(cluster.two.client.epoch(cluster.now, SHARD) > 0);

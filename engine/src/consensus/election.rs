@@ -65,7 +65,7 @@ impl ElectionTimer {
             rank: setup.rank,
             is_passive: false,
             overdue_ticks: 0,
-            vote_lockout_until: if setup.newborn { 0 } else { now + ELECTION_TIMEOUT },
+            vote_lockout_until: if setup.is_new { 0 } else { now + ELECTION_TIMEOUT },
             backoff: ElectionBackoff::new(setup.hard.term),
             bug: ActiveBug::default(),
         }

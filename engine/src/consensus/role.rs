@@ -31,7 +31,7 @@ impl Role {
 
     /// Returns the name of the role for the reply to STATUS.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Follower => "follower",
             Self::PreCandidate => "precandidate",

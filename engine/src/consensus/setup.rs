@@ -30,5 +30,5 @@ pub struct Setup {
     pub log_memory: usize,
     /// True if the replica is new. It has never voted or acknowledged anything, so it needs no vote
     /// lockout after its start.
-    pub newborn: bool,
+    pub is_new: bool,
 }

@@ -11,7 +11,7 @@ use super::disk_space::DiskSpace;
 use super::local_shards::{LocalShards, incarnation_of};
 use super::resources::postponement_warning;
 use crate::effect::{Effect, Effects};
-use crate::shard::{PIECE, Shard, gone};
+use crate::shard::{PIECE, Shard, snapshot_gone};
 
 /// In one turn, all shards together load about this much of the snapshots that they fetch.
 const LOAD_BUDGET_BYTES: usize = 512 << 10;
@@ -91,11 +91,11 @@ pub(super) fn receive_snapshot_frame(
     match frame {
         SnapshotFrame::Request(at) => {
             let parts = shards.get_mut(at.shard).and_then(|shard| {
-                shard.is_asked(now, from, &at).then(|| shard.parts_of_snapshot(&at, PIECE))
+                shard.note_piece_request(now, from, &at).then(|| shard.parts_of_snapshot(&at, PIECE))
             });
             fx.push(match parts {
                 Some(parts) => Effect::SendPiece { to: from, at, parts },
-                None => Effect::Snapshot { to: from, frame: gone(at) },
+                None => Effect::Snapshot { to: from, frame: snapshot_gone(at) },
             });
         }
         SnapshotFrame::Damaged(at) => {

@@ -58,7 +58,7 @@ impl FoundingCheck {
         let mut awaited: BTreeSet<NodeId> = meta.founders.iter().map(|(node, _)| *node).collect();
         let is_founder = awaited.remove(&meta.node) && meta.boot.life() == 0;
         if !is_founder
-            || recovered.rows.values().any(|record| record.hard.term > 0)
+            || recovered.records.values().any(|record| record.hard.term > 0)
             || recovered.members.is_some()
         {
             awaited.clear();

@@ -84,7 +84,7 @@ impl LocalShards {
         let mut shard = self.running.remove(&id)?;
         self.final_outputs.append(&mut shard.give_up_all());
         let message_files = shard.all_message_files();
-        Some(StoppedReplica { record: shard.into_row(&mut self.garbage), message_files })
+        Some(StoppedReplica { record: shard.into_record(&mut self.garbage), message_files })
     }
 
     /// Returns a shard for an input that gives it work.
@@ -142,10 +142,10 @@ impl LocalShards {
                 self.in_background.set(id, false);
                 continue;
             };
-            if shard.has_rest() {
+            if shard.has_deferred_work() {
                 self.deferred.insert(id);
             }
-            shard.take_deferred_drops(&mut self.garbage);
+            shard.end_turn(&mut self.garbage);
             self.in_background.set(id, shard.is_writing() || shard.fetches() || shard.has_files_to_write());
             damage = damage.or_else(|| shard.take_damage());
         }

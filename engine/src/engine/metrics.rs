@@ -42,7 +42,7 @@ pub struct Counts {
     /// in files do not count.
     pub message_bytes: usize,
     /// The number of client requests that reached the engine.
-    pub asked: u64,
+    pub requests: u64,
     /// The number of requests that this node, as leader, refused with -BUSY: too many others were
     /// in progress, or the disk was full.
     pub refused_busy: u64,
@@ -68,9 +68,9 @@ pub struct Counts {
     /// changed that other nodes had cached.
     pub invalidations_sent: u64,
     /// The number of invalidations that this node received for keys in its own cache.
-    pub invalidations_heard: u64,
+    pub invalidations_received: u64,
     /// The numbers of cached keys on this node in the states Modified, Exclusive and Shared.
-    pub lines: [usize; 3],
+    pub cached_keys: [usize; 3],
     /// For GETV FILL: the number of missing keys whose value a client is computing now, and the
     /// number of requests that wait for these values.
     pub fills: [usize; 2],
@@ -94,7 +94,7 @@ impl Counts {
         self.invalidations_sent += counters.invalidations;
         let [keys, waiters] = shard.fills();
         self.fills = [self.fills[0] + keys, self.fills[1] + waiters];
-        self.directory += shard.directory().len();
+        self.directory += shard.cached_keys();
         let store = shard.store();
         self.store_bytes += store.bytes();
         self.store_keys += store.len() as u64;

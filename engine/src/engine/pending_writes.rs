@@ -45,7 +45,7 @@ impl PendingWrites {
         if progress.number > 0 {
             self.awaiting_open.replicas.push((id, incarnation, progress.number));
         }
-        self.open.rows.extend(progress.row.map(|record| (id, record)));
+        self.open.records.extend(progress.record.map(|record| (id, record)));
         self.open.unneeded.extend(progress.unneeded);
         self.open.entries.extend(progress.entries);
     }
@@ -53,13 +53,13 @@ impl PendingWrites {
     /// Adds the records and files of stopped replicas. These records come first, because the node
     /// may have got a new replica of the same shard in this turn.
     pub(super) fn add_stopped(&mut self, records: Vec<(ShardId, ReplicaRecord)>, unneeded: Vec<File>) {
-        self.open.rows.splice(0..0, records);
+        self.open.records.splice(0..0, records);
         self.open.unneeded.extend(unneeded);
     }
 
     /// Returns the number of the `Persist` after which all records and entries so far are durable.
     pub(super) fn newest_seq(&self) -> u64 {
-        self.submitted_seq + u64::from(!self.open.rows.is_empty() || !self.open.entries.is_empty())
+        self.submitted_seq + u64::from(!self.open.records.is_empty() || !self.open.entries.is_empty())
     }
 
     /// Passes the writes of this turn to the server. A shard may wait for a sync although nothing

@@ -92,7 +92,7 @@ impl ReplicaManager {
         for id in (0..self.meta.shards).map(ShardId) {
             let config =
                 ReplicaConfig { shard: id, rank: rank(&ring.voters(id), self.meta.node), ..self.config };
-            let started = match stored.rows.remove(&id).and_then(|record| self.with_bugs(id, record)) {
+            let started = match stored.records.remove(&id).and_then(|record| self.with_bugs(id, record)) {
                 None => self.bootstrap(now, config),
                 Some(record) if record.standing != Standing::Whole => {
                     self.inactive.insert(id, record);
@@ -100,7 +100,7 @@ impl ReplicaManager {
                 }
                 Some(record) => {
                     let loaded = LoadedReplica {
-                        row: record,
+                        record,
                         snapshot: stored.snapshots.remove(&id).unwrap_or_default(),
                         messages: stored.messages.remove(&id).unwrap_or_default(),
                         entries: stored.entries.remove(&id).unwrap_or_default(),
@@ -123,7 +123,7 @@ impl ReplicaManager {
     fn bootstrap(&self, now: u64, config: ReplicaConfig) -> Option<Shard> {
         let conf = founding(config.shard, &self.meta);
         let is_founder = conf.replicas().iter().any(|replica| replica.node == self.meta.node);
-        is_founder.then(|| Shard::newborn(now, config, 0, HardState::default(), conf, &self.meta))
+        is_founder.then(|| Shard::bootstrap(now, config, 0, HardState::default(), conf, &self.meta))
     }
 
     fn restart(
@@ -133,7 +133,7 @@ impl ReplicaManager {
         loaded: LoadedReplica,
         log: &mut Effects,
     ) -> Option<Shard> {
-        let (id, record) = (config.shard, loaded.row.clone());
+        let (id, record) = (config.shard, loaded.record.clone());
         match Shard::recovered(now, config, loaded, &self.meta) {
             Ok(shard) => return Some(shard),
             Err(LoadError::Undecodable(what)) => {
@@ -178,7 +178,7 @@ impl ReplicaManager {
         log.push(Effect::Log(Level::Info, text));
         let config = ReplicaConfig { shard: id, ..self.config };
         let hard = HardState { term: message.term, vote: message.from };
-        Shard::newborn(now, config, incarnation, hard, founding(id, &self.meta), &self.meta)
+        Shard::bootstrap(now, config, incarnation, hard, founding(id, &self.meta), &self.meta)
     }
 
     /// Records that a replica has lost acknowledged entries. The leader then replaces it.

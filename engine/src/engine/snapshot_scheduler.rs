@@ -138,7 +138,7 @@ impl SnapshotScheduler {
             let all_have_space = has_space && !shard.resources().has_full_replica;
             let may_delay = all_have_space && kept <= DELAYED_LOG_MIN_BYTES.max(2 * fetched);
             // A snapshot during the replay of the log would keep all values that the log replaces.
-            let replays = !shard.tells() && shard.applied() < shard.consensus().commit();
+            let replays = !shard.reports_outcomes() && shard.applied() < shard.consensus().commit();
             let is_due = !replays && (kept > bound || shard.wants_to_remove_files());
             is_due && disk.admits_snapshot(now, shard) && !(may_delay && shard.is_snapshot_needed(now))
         };

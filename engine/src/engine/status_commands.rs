@@ -77,7 +77,7 @@ pub(super) fn status(meta: &Meta, node: &NodeStatus, shards: &LocalShards, diver
         let differing = divergence.replicas().filter(|(other, _)| *other == id);
         map([
             ("shard", Reply::int(id.0.into())),
-            ("role", Reply::text(report.role.word())),
+            ("role", Reply::text(report.role.name())),
             ("term", Reply::int(report.term)),
             ("leader", node_or_nil(report.leader)),
             ("commit", Reply::int(report.commit)),
@@ -93,7 +93,7 @@ pub(super) fn status(meta: &Meta, node: &NodeStatus, shards: &LocalShards, diver
         ("node", Reply::int(meta.node.0)),
         ("cluster", Reply::text(format!("{:016x}", meta.cluster.0))),
         ("boot", Reply::int(meta.boot.0)),
-        ("role", Reply::text(shards.get(ShardId::FIRST).map_or("none", |shard| shard.role().word()))),
+        ("role", Reply::text(shards.get(ShardId::FIRST).map_or("none", |shard| shard.role().name()))),
         ("level", level(Some(node.level))),
         ("session", Reply::text(if node.has_sessions { "open" } else { "none" })),
         ("stop", ok_unless(node.stop_risk)),
@@ -119,7 +119,7 @@ pub(super) fn members(
         let node = member.node;
         // Version 0 is the list of the nodes that founded the cluster. It means that this node does
         // not know the present members yet.
-        let standing = if members.list().version == 0 { "unknown" } else { member.standing.word() };
+        let standing = if members.list().version == 0 { "unknown" } else { member.standing.name() };
         map([
             ("node", Reply::int(node.0)),
             ("client", Reply::text(members.client_address_of(node))),

@@ -35,7 +35,7 @@ wire_struct! {
         /// The segment and offset up to which the journal was synced when the manifest was written.
         pub synced: (u64, u64),
         /// The replica record of every shard of which this node has or had a replica.
-        pub rows: Vec<(ShardId, ReplicaRecord)>,
+        pub records: Vec<(ShardId, ReplicaRecord)>,
         /// The segment and offset from which on the entries of a shard are valid. A starting node
         /// ignores earlier entries of the shard. If a shard is not in this list, all its entries
         /// are valid.
@@ -65,9 +65,9 @@ impl Wire for DirectoryLevel {
 
 impl HardFile {
     /// The manifest of a directory without a journal.
-    pub(super) fn new(meta: Meta, rows: Vec<(ShardId, ReplicaRecord)>) -> Self {
+    pub(super) fn new(meta: Meta, records: Vec<(ShardId, ReplicaRecord)>) -> Self {
         let level = DirectoryLevel::default();
-        Self { meta, segments: (0, 0), synced: (0, 0), rows, since: Vec::new(), level }
+        Self { meta, segments: (0, 0), synced: (0, 0), records, since: Vec::new(), level }
     }
 }
 
@@ -211,7 +211,7 @@ impl Manifest {
         for batch in batches {
             changed |= batch.level > self.level;
             self.level = self.level.max(batch.level);
-            for (shard, record) in &batch.rows {
+            for (shard, record) in &batch.records {
                 let before = self.records.insert(*shard, record.clone());
                 if before.as_ref() == Some(record) {
                     continue;
@@ -272,7 +272,7 @@ impl Manifest {
             meta: self.meta.clone(),
             segments: (self.first, last),
             synced,
-            rows: self.records.iter().map(|(&shard, record)| (shard, record.clone())).collect(),
+            records: self.records.iter().map(|(&shard, record)| (shard, record.clone())).collect(),
             since: self.since.iter().map(|(&shard, &since)| (shard, since)).collect(),
             level: DirectoryLevel(self.level),
         };

@@ -2,8 +2,8 @@
 //!
 //! The journal consists of numbered segment files. One commit (a write, then a sync) makes all
 //! waiting changes durable. `Journal::plan` returns a list of I/O operations, and the caller
-//! performs them in order. `recover` reads the files of a directory. docs/storage.md shows the
-//! format.
+//! performs them in order. `recover` reads the files of a directory. docs/internals/storage.md
+//! shows the format.
 //!
 //! Invariants:
 //! - A disk block with synced records is never written again, because a power failure can destroy

@@ -16,7 +16,7 @@ pub struct Persist {
     pub seq: u64,
     /// The changed replica records. If a record names a snapshot, the snapshot file is already on
     /// stable storage. So the journal may delete the log entries that the snapshot replaces.
-    pub rows: Vec<(ShardId, ReplicaRecord)>,
+    pub records: Vec<(ShardId, ReplicaRecord)>,
     /// The new log entries. The entries of each shard are in the order of its log.
     pub entries: Vec<Entry>,
     /// The highest feature level that the node knows. The manifest gets it before any entry is

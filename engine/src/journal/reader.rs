@@ -271,7 +271,7 @@ impl<'a> Reader<'a> {
             known_segments: hard.segments,
             synced: hard.synced,
             segment_size_min,
-            records: hard.rows.iter().map(|(shard, record)| (*shard, record)).collect(),
+            records: hard.records.iter().map(|(shard, record)| (*shard, record)).collect(),
             since: hard.since.iter().copied().collect(),
             logs: BTreeMap::new(),
             damaged_logs: BTreeMap::new(),

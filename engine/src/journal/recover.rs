@@ -61,7 +61,7 @@ pub struct Recovered {
     pub meta: Meta,
     /// The replica record of each shard. If a shard has no record, this node never had a replica of
     /// it.
-    pub rows: BTreeMap<ShardId, ReplicaRecord>,
+    pub records: BTreeMap<ShardId, ReplicaRecord>,
     /// The verified bytes of each shard's snapshot file, if its replica record contains the index
     /// of one.
     pub snapshots: BTreeMap<ShardId, Bytes>,
@@ -82,7 +82,7 @@ impl Recovered {
     /// Returns the shards whose replica on this node may have lost acknowledged data, before this
     /// start or before an earlier one.
     pub fn lost(&self) -> impl Iterator<Item = ShardId> {
-        self.rows.iter().filter(|(_, record)| record.standing == Standing::Lost).map(|(&shard, _)| shard)
+        self.records.iter().filter(|(_, record)| record.standing == Standing::Lost).map(|(&shard, _)| shard)
     }
 }
 
@@ -246,7 +246,7 @@ pub fn recover(contents: &Contents, options: &Options) -> Result<(Recovered, Jou
             messages.entry(shard).or_default().insert(number, bytes.clone());
         }
     }
-    Ok((Recovered { meta, rows: records, snapshots, messages, entries, damage, members }, journal, out))
+    Ok((Recovered { meta, records, snapshots, messages, entries, damage, members }, journal, out))
 }
 
 /// Reads the member list. Also returns the number of the newest copy in the file, because the next
@@ -321,9 +321,9 @@ impl Recovery {
                 // copies are made equal first.
                 double_buffered_file::repair(File::Manifest, &copies, copy, out);
                 if options.bug.is(Bug::VoteForgotten) {
-                    hard.rows.iter_mut().for_each(|(_, record)| record.hard = HardState::default());
+                    hard.records.iter_mut().for_each(|(_, record)| record.hard = HardState::default());
                 }
-                self.records = hard.rows.iter().cloned().collect();
+                self.records = hard.records.iter().cloned().collect();
                 return (copy.number, hard);
             }
             what = "the file belongs to another data directory";
@@ -335,7 +335,7 @@ impl Recovery {
             self.damage.push(Damage { file: File::Manifest, offset: 0, what: what.into() });
             self.manifest_is_lost = true;
             self.records = (0..meta.shards).map(|shard| (ShardId(shard), ReplicaRecord::lost())).collect();
-            hard.rows = self.records.iter().map(|(&shard, record)| (shard, record.clone())).collect();
+            hard.records = self.records.iter().map(|(&shard, record)| (shard, record.clone())).collect();
         }
         (copies.first().map_or(0, |copy| copy.number), hard)
     }

@@ -22,7 +22,7 @@ use crate::persistent_types::{Entry, Meta, RESET, ReplicaRecord};
 pub(crate) struct Remains {
     pub meta: Meta,
     /// The replica records as they are stored. Empty if the manifest is lost.
-    pub rows: BTreeMap<ShardId, ReplicaRecord>,
+    pub records: BTreeMap<ShardId, ReplicaRecord>,
     /// The damage that a starting node would report.
     pub damage: Vec<Damage>,
     /// The entries of each shard in the order of the journal, each with the number of damaged
@@ -45,8 +45,8 @@ impl Remains {
     pub(crate) fn read(contents: &Contents) -> Result<Self, Refusal> {
         let (recovered, ..) = recover(contents, &Options::new(SEGMENT_SIZE))?;
         let (meta, damage) = (recovered.meta, recovered.damage);
-        let (first, rows, since) = stored_manifest(contents, &meta)
-            .map(|hard| (hard.segments.0, BTreeMap::from_iter(hard.rows), BTreeMap::from_iter(hard.since)))
+        let (first, records, since) = stored_manifest(contents, &meta)
+            .map(|hard| (hard.segments.0, BTreeMap::from_iter(hard.records), BTreeMap::from_iter(hard.since)))
             .unwrap_or_default();
         let source = Source { identity: meta.identity, check_place: true };
         let mut entries: BTreeMap<ShardId, Vec<(u64, Entry)>> = BTreeMap::new();
@@ -77,7 +77,7 @@ impl Remains {
                 offset = part.end.next_multiple_of(SECTOR);
             }
         }
-        Ok(Self { meta, rows, damage, entries })
+        Ok(Self { meta, records, damage, entries })
     }
 
     /// Returns true if the manifest and all synced records of the journal are readable.

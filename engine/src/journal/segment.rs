@@ -14,7 +14,7 @@ pub(super) const BLOCK_BYTES: usize = 4096;
 /// The last block of a segment is kept free for its seal.
 pub(super) const SEAL_BYTES: u64 = BLOCK;
 /// The size of a segment on a server, in bytes. A segment is large enough for the largest entry,
-/// and small enough that the disk space of old entries is soon free again. See docs/decisions/0008.
+/// and small enough that old entries soon free their space (docs/decisions/0008-snapshot-files.md).
 pub const SEGMENT_SIZE: u64 = 16 << 20;
 
 wire_struct! {

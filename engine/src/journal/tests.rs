@@ -212,7 +212,7 @@ impl Writer {
                 hard.vote.node = NodeId(1 + disk.random(3));
                 let cut = log.len().saturating_sub(usize::try_from(disk.random(3)).unwrap());
                 log.truncate(cut.max(usize::try_from(row.snapshot.0).unwrap()));
-                persist.rows.push((shard, row.clone()));
+                persist.records.push((shard, row.clone()));
             }
             let size = [10, 600, 3000, 20_000][usize::try_from(disk.random(40) / 13).unwrap()];
             let data = vec![u8::try_from(self.seq % 251).unwrap(); size];
@@ -232,19 +232,19 @@ impl Writer {
         }
         row.snapshot = (index, log[usize::try_from(index - 1).unwrap()].term);
         disk.snapshot(shard, index);
-        persist.rows.push((shard, row.clone()));
+        persist.records.push((shard, row.clone()));
     }
 
     /// Called after a restart. Replaces the logs by those that the node has recovered, so that the
     /// next batches continue them.
     fn adopt(&mut self, recovered: Recovered) {
         for (shard, log) in &mut self.logs {
-            let snapshot = recovered.rows.get(shard).map_or(0, |row| row.snapshot.0);
+            let snapshot = recovered.records.get(shard).map_or(0, |row| row.snapshot.0);
             log.truncate(usize::try_from(snapshot).unwrap());
             log.extend(recovered.entries.get(shard).into_iter().flatten().cloned());
         }
         self.logs.retain(|_, log| !log.is_empty());
-        self.rows = recovered.rows;
+        self.rows = recovered.records;
     }
 }
 
@@ -254,7 +254,7 @@ fn check(recovered: &Recovered, durable: &Writer, after: &Writer, last: Option<&
     let whole = last.is_none();
     assert_eq!(recovered.damage, [], "{context}");
     for shard in [0, 1, 2].map(ShardId) {
-        let row = recovered.rows.get(&shard);
+        let row = recovered.records.get(&shard);
         let written = |writer: &Writer| writer.rows.get(&shard) == row;
         assert!(written(after) || !whole && written(durable), "{context}: {shard:?} has {row:?}");
         let snapshot = usize::try_from(row.map_or(0, |row| row.snapshot.0)).unwrap();
@@ -290,7 +290,7 @@ fn synced_data_is_recovered_after_any_crash() {
             let remains = Remains::read(&disk.contents()).unwrap();
             let (recovered, mut journal) =
                 disk.start().unwrap_or_else(|d| panic!("seed {seed} boot {boot}: {d}"));
-            for (shard, row) in &recovered.rows {
+            for (shard, row) in &recovered.records {
                 let log = recovered.entries.get(shard).cloned().unwrap_or_default();
                 assert!(
                     remains.log_after(*shard, row.snapshot).entries == log,
@@ -358,7 +358,7 @@ fn row(term: u64, vote: u64) -> ReplicaRecord {
 
 fn vote(term: u64, vote: u64) -> Persist {
     let rows = vec![(ShardId(0), row(term, vote))];
-    Persist { seq: 1, rows, ..Persist::default() }
+    Persist { seq: 1, records: rows, ..Persist::default() }
 }
 
 fn plan(journal: &mut Journal, batch: Persist) -> Vec<Io> {
@@ -387,7 +387,7 @@ fn a_vote_that_a_start_relied_on_survives_the_next_torn_write() {
     for before in [vec![vote(4, 2)], vec![]] {
         let mut disk = cut_vote(&before, vote(5, 3), 2);
         let (recovered, mut journal) = disk.start().unwrap();
-        let relied_on = recovered.rows[&ShardId(0)].clone();
+        let relied_on = recovered.records[&ShardId(0)].clone();
         assert_eq!(relied_on, row(5, 3));
         // The node has recovered the vote, so it can send the same vote again without a write. Then
         // its next write is interrupted. After that, the node must still know the vote.
@@ -395,7 +395,7 @@ fn a_vote_that_a_start_relied_on_survives_the_next_torn_write() {
         let Io::Write { file, offset, bytes } = &ios[0] else { panic!("a vote is written first") };
         disk.perform(&[Io::Write { file: *file, offset: *offset, bytes: bytes.slice(..24) }]);
         let (recovered, _) = disk.start().unwrap();
-        assert_eq!(recovered.rows.get(&ShardId(0)), Some(&relied_on), "after {before:?}");
+        assert_eq!(recovered.records.get(&ShardId(0)), Some(&relied_on), "after {before:?}");
     }
 }
 
@@ -413,7 +413,7 @@ fn a_crash_during_a_repair_leaves_one_valid_copy() {
         disk.crash();
         let (recovered, _) =
             disk.start().unwrap_or_else(|damage| panic!("seed {seed}, {steps} steps: {damage}"));
-        assert!(recovered.rows[&ShardId(0)].hard.term >= 4);
+        assert!(recovered.records[&ShardId(0)].hard.term >= 4);
     }
 }
 
@@ -436,7 +436,7 @@ fn a_start_never_overwrites_the_only_valid_copy() {
             }
             let (recovered, _) =
                 torn.start().unwrap_or_else(|damage| panic!("{file:?} at {offset}, {steps} steps: {damage}"));
-            assert_eq!(recovered.rows, expected.rows);
+            assert_eq!(recovered.records, expected.records);
             assert!(recovered.meta.boot >= expected.meta.boot);
         }
     }
@@ -587,6 +587,6 @@ fn a_start_finds_the_newest_durable_member_list_and_does_without_a_damaged_one()
 }
 
 fn lost(recovered: &Recovered) -> Vec<ShardId> {
-    let lost = recovered.rows.iter().filter(|(_, row)| row.standing == Standing::Lost);
+    let lost = recovered.records.iter().filter(|(_, row)| row.standing == Standing::Lost);
     lost.map(|(&shard, _)| shard).collect()
 }

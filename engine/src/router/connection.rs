@@ -120,7 +120,7 @@ impl Connection {
     /// Adds requests of the client, and sends those that can be sent.
     pub(super) fn submit(&mut self, now: u64, requests: Vec<Request>, ctx: &mut Context) {
         let mut new_ids = VecDeque::new();
-        for Request { id, want: kind, client, after } in requests {
+        for Request { id, kind, client, after } in requests {
             assert!(id > self.last_request, "request numbers increase");
             if let Some(after) = after.filter(|after| self.requests.contains_key(after)) {
                 self.dependents.entry(after).or_default().push(id);
@@ -189,7 +189,7 @@ impl Connection {
         let Some(part) = request.parts.iter_mut().find(|part| part.shard == answer.shard) else { return };
         let PartState::Sent(sent) = part.state else { return };
         let usage = self.shards.get_mut(answer.shard).expect("a request was sent to the shard");
-        let is_present_attempt = answer.sending == part.attempt;
+        let is_present_attempt = answer.attempt == part.attempt;
         match answer.response {
             Response::Waits => {
                 // A waiting GETV FILL is not in the log.
@@ -347,5 +347,5 @@ fn fill_cache(cache: &mut CacheClient, now: u64, work: &Work, sent_us: u64, gran
         _ => return,
     };
     let (key, value) = (compact_bytes(key.clone()), value.map(compact_bytes));
-    cache.fill(now, Fill { key, value, grant, asked: sent_us, written });
+    cache.fill(now, Fill { key, value, grant, sent_us, written });
 }

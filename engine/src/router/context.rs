@@ -51,11 +51,11 @@ impl Output {
         request: ForwardedRequest,
     ) {
         if let Some((last_to, last)) = self.forwards.last_mut()
-            && (*last_to, last.shard, last.term, last.conn, last.run)
+            && (*last_to, last.shard, last.term, last.conn, last.rejection_epoch)
                 == (to, shard, term, conn, rejection_epoch)
         {
-            return last.asks.push(request);
+            return last.requests.push(request);
         }
-        self.forwards.push((to, Forward { shard, term, conn, run: rejection_epoch, asks: [request].into() }));
+        self.forwards.push((to, Forward { shard, term, conn, rejection_epoch, requests: [request].into() }));
     }
 }

@@ -62,7 +62,7 @@ impl Applier<'_> {
         let ctx = |offset| Ctx { at: LogPos { index, offset }, time, level };
         let mut out = Outcomes::new();
         let mut budget = WorkBudget::of_entry(bytes, batch.remaining);
-        self.applied.state.queues.audience = self.audience(|| None);
+        out.audience = self.audience(|| None);
         self.applied.state.expire(&ctx(0), &mut budget, &mut out);
         self.send_outcomes(&mut out);
         // See `Batch::placed` for the offsets.
@@ -71,8 +71,8 @@ impl Applier<'_> {
             let logged = batch.next_command().unwrap_or_else(|why| stop(why));
             let offset = next_offset;
             next_offset += offsets_of(&logged.work);
-            let answered = || (!is_unanswered(&logged.asker)).then_some(logged.asker);
-            self.applied.state.queues.audience = self.audience(answered);
+            let answered = || (!is_unanswered(&logged.requester)).then_some(logged.requester);
+            out.audience = self.audience(answered);
             self.apply_command(&ctx(offset), logged, &mut out);
             // This also stores the reply of a client session. All replicas must do so before the
             // next command, because their decision about that command may depend on it.
@@ -97,7 +97,7 @@ impl Applier<'_> {
 
     /// Executes a command, and lets the leader release what it has held for it.
     fn apply_command(&mut self, ctx: &Ctx, logged: Logged, out: &mut Outcomes) {
-        let (requester, is_proposer) = (logged.asker, self.is_proposer());
+        let (requester, is_proposer) = (logged.requester, self.is_proposer());
         let keys = is_proposer.then(|| logged.work.writes().into_owned()).filter(|keys| !keys.is_empty());
         let writes_all = is_proposer && logged.work.writes_all();
         if let (Some(leader), Some(closed)) = (&mut self.leader, logged.work.ended_conn()) {
@@ -117,7 +117,7 @@ impl Applier<'_> {
 
     /// Lets a command take effect, unless it is the retry of one that has.
     fn execute(&mut self, ctx: &Ctx, logged: Logged, out: &mut Outcomes) {
-        let Logged { asker: requester, work, .. } = logged;
+        let Logged { requester, work, .. } = logged;
         let state = &mut self.applied.state;
         match state.dedup.admit(&requester) {
             _ if self.bug.is(Bug::RetryAppliedTwice) => state.apply(ctx, &requester, work, out),
@@ -126,24 +126,24 @@ impl Applier<'_> {
                 if stored.failure().is_none() {
                     state.apply_repeated(&requester, &work);
                 }
-                self.respond(&requester, Response::Reply(stored));
+                self.respond(out.audience, &requester, Response::Reply(stored));
             }
             Lookup::Waits => {
                 state.apply_repeated(&requester, &work);
-                self.respond(&requester, Response::Waits);
+                self.respond(out.audience, &requester, Response::Waits);
             }
         }
     }
 
     fn send_outcomes(&mut self, out: &mut Outcomes) {
-        let is_proposer = self.is_proposer();
+        let (is_proposer, audience) = (self.is_proposer(), out.audience);
         for outcome in out.drain(..) {
             match outcome {
                 Outcome::Reply { to, reply } => {
                     let to = self.applied.state.dedup.settle(to, &reply);
-                    self.respond(&to, Response::Reply(reply));
+                    self.respond(audience, &to, Response::Reply(reply));
                 }
-                Outcome::Waits { to } => self.respond(&to, Response::Waits),
+                Outcome::Waits { to } => self.respond(audience, &to, Response::Waits),
                 Outcome::Push { to, push } => {
                     // A message of a subscription must not be sent twice. But a client must learn
                     // that it has lost a lock even if the leader fails. So the replica on the node
@@ -168,9 +168,9 @@ impl Applier<'_> {
         }
     }
 
-    fn respond(&mut self, to: &Requester, response: Response) {
+    fn respond(&mut self, audience: Audience, to: &Requester, response: Response) {
         let grant = self.leader.as_mut().and_then(|leader| leader.take_grant(to));
-        if self.applied.state.queues.audience.includes(to) {
+        if audience.includes(to) {
             self.outbox.answer(to, response, grant);
         }
     }

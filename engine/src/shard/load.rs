@@ -23,7 +23,7 @@ use crate::state::queues::FileNumber;
 #[derive(Debug)]
 pub(crate) struct LoadedReplica {
     /// The record of the replica in the manifest (term, vote, configuration, snapshot).
-    pub row: ReplicaRecord,
+    pub record: ReplicaRecord,
     /// The bytes of the replica's snapshot file, mapped into memory if possible. Empty without a
     /// snapshot.
     pub snapshot: Bytes,

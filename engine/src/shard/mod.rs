@@ -63,7 +63,7 @@ use record::Record;
 pub(crate) use shortage::ShardResources;
 pub use shortage::Shortage;
 use snapshot_fetcher::{FetchedSnapshot, SnapshotFetcher, Storage};
-pub(crate) use snapshot_fetcher::{PIECE, gone};
+pub(crate) use snapshot_fetcher::{PIECE, snapshot_gone};
 use snapshot_writer::SnapshotWriter;
 
 /// What the replica has to store and to send after it has applied entries.
@@ -74,7 +74,7 @@ pub(crate) struct Progress {
     /// Raft messages that may be sent only when `row` and `entries` are durable.
     pub after_persist: Vec<RaftMessage>,
     /// The record of the replica (term, vote, configuration and snapshot), if it has changed.
-    pub row: Option<ReplicaRecord>,
+    pub record: Option<ReplicaRecord>,
     /// Files that are not needed any more when `row` is on stable storage.
     pub unneeded: Vec<File>,
     /// Entries to write to the journal.
@@ -141,7 +141,7 @@ impl Shard {
         found: LoadedReplica,
         meta: &Meta,
     ) -> Result<Self, LoadError> {
-        let LoadedReplica { row: record, snapshot, messages, entries } = found;
+        let LoadedReplica { record, snapshot, messages, entries } = found;
         entries.iter().try_for_each(check_entry)?;
         let index = record.snapshot.0;
         let loaded = (index > 0)
@@ -149,7 +149,7 @@ impl Shard {
             .transpose()?;
         let snapshot_conf = loaded.as_ref().map(|(header, _)| header.conf.clone()).unwrap_or_default();
         let last_entry = entries.last().map(|entry| entry.index);
-        let setup = Setup { snapshot_conf, entries, newborn: false, ..setup_of(&config, &record, meta) };
+        let setup = Setup { snapshot_conf, entries, is_new: false, ..setup_of(&config, &record, meta) };
         let mut this = Self::new(now, config, setup, Record::stored(record), meta);
         if let Some((header, state)) = loaded {
             this.applied = AppliedState::of_snapshot(&header, state, config.bug);
@@ -164,7 +164,7 @@ impl Shard {
     /// Creates a replica without data, either in a new cluster or because the leader adds this node
     /// to the shard.
     #[must_use]
-    pub(crate) fn newborn(
+    pub(crate) fn bootstrap(
         now: u64,
         config: ReplicaConfig,
         incarnation: u32,
@@ -222,7 +222,7 @@ impl Shard {
     /// Otherwise answers `Moved`, and the node that forwarded them sends them to the present
     /// leader.
     pub(crate) fn accept(&mut self, now: u64, forward: Forward) {
-        let Forward { term, conn, run: rejection_epoch, asks: requests, .. } = forward;
+        let Forward { term, conn, rejection_epoch, requests, .. } = forward;
         if let Some((leader, mut cx)) = self.leader(now).filter(|(leader, _)| leader.term() == term) {
             return requests
                 .into_iter()
@@ -230,7 +230,7 @@ impl Shard {
         }
         for request in requests {
             let requester = Requester { conn, request: request.request, client: request.client };
-            self.outbox.reject(&requester, request.sending, Response::Moved);
+            self.outbox.reject(&requester, request.attempt, Response::Moved);
         }
     }
 
@@ -251,7 +251,7 @@ impl Shard {
     }
 
     /// Processes a cache message of a node, for example the answer to an invalidation.
-    pub(crate) fn hear_cache(&mut self, now: u64, from: NodeId, message: CacheMessage) {
+    pub(crate) fn receive_cache_message(&mut self, now: u64, from: NodeId, message: CacheMessage) {
         if let Some(leader) = &mut self.leader {
             leader.renew_lease(now, &mut self.consensus, &self.applied);
             leader.receive_cache_message(now, from, message);
@@ -383,7 +383,7 @@ impl Shard {
             return None;
         }
         if let Some(record) = self.record.take_changed(&self.consensus) {
-            progress.row = Some(record);
+            progress.record = Some(record);
             progress.unneeded = self.message_files.take_unneeded();
         }
         if let Some((index, term)) = self.record.take_log_reset() {
@@ -462,12 +462,12 @@ impl Shard {
 
     /// Returns true if this turn stopped at a limit. The next turn must then start at once.
     #[must_use]
-    pub(crate) fn has_rest(&self) -> bool {
+    pub(crate) fn has_deferred_work(&self) -> bool {
         self.leader.as_ref().is_some_and(Leader::is_over_budget)
     }
 
     /// Ends a turn, and moves the large objects that are no longer needed to `deferred`.
-    pub(crate) fn take_deferred_drops(&mut self, deferred: &mut DeferredDrop) {
+    pub(crate) fn end_turn(&mut self, deferred: &mut DeferredDrop) {
         if let Some(leader) = &mut self.leader {
             leader.end_turn();
         }
@@ -485,7 +485,7 @@ impl Shard {
 
     /// Ends the replica and returns its record. Large data moves to `deferred`.
     #[must_use]
-    pub(crate) fn into_row(mut self, deferred: &mut DeferredDrop) -> ReplicaRecord {
+    pub(crate) fn into_record(mut self, deferred: &mut DeferredDrop) -> ReplicaRecord {
         let record = self.record.current(&self.consensus);
         self.fetcher.discard(deferred);
         self.applied.state.discard(deferred);
@@ -508,6 +508,6 @@ fn setup_of(config: &ReplicaConfig, record: &ReplicaRecord, meta: &Meta) -> Setu
         snapshot_conf: Configuration::default(),
         entries: Vec::new(),
         log_memory: config.log_memory,
-        newborn: true,
+        is_new: true,
     }
 }

@@ -30,7 +30,7 @@ impl Outbox {
 
     pub(super) fn answer(&mut self, to: &Requester, response: Response, grant: Option<Grant>) {
         let Requester { conn, request, .. } = *to;
-        let answer = Answer { conn, request, shard: self.shard, sending: 0, response, grant };
+        let answer = Answer { conn, request, shard: self.shard, attempt: 0, response, grant };
         self.outputs.push(ShardOutput::Answer(answer));
     }
 
@@ -38,7 +38,7 @@ impl Outbox {
     /// of the client ignores a late rejection of an earlier one.
     pub(super) fn reject(&mut self, to: &Requester, attempt: u32, response: Response) {
         let Requester { conn, request, .. } = *to;
-        let answer = Answer { conn, request, shard: self.shard, sending: attempt, response, grant: None };
+        let answer = Answer { conn, request, shard: self.shard, attempt, response, grant: None };
         self.outputs.push(ShardOutput::Answer(answer));
     }
 

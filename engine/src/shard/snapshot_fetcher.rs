@@ -38,7 +38,7 @@ const SENDER_TIMEOUT_US: u64 = 500 * TICK;
 
 /// Returns the response to a node that requests a snapshot which this node no longer has.
 #[must_use]
-pub(crate) fn gone(at: SnapshotAt) -> SnapshotFrame {
+pub(crate) fn snapshot_gone(at: SnapshotAt) -> SnapshotFrame {
     SnapshotFrame::Piece(SnapshotPiece { at, bytes: Bytes::new() })
 }
 
@@ -114,7 +114,7 @@ impl Fetch {
             return Ok(false);
         }
         self.file_bytes = self.received;
-        let length = self.loader.state().queues.missing_bytes();
+        let length = self.loader.state().queues.messages.missing_bytes();
         if length > 0 {
             self.part = Part::Messages { file: message_files.begin_fetch(), length };
             (self.received, self.requested) = (0, 0);
@@ -375,7 +375,7 @@ fn load_chunks(
 ) -> Result<bool, Malformed> {
     while *budget > 0 {
         let Some(chunk) = chunks.next() else {
-            let lacks_chunks = state.queues.lacks_chunks();
+            let lacks_chunks = state.queues.messages.lacks_chunks();
             return if lacks_chunks { Err(Malformed("messages are missing")) } else { Ok(true) };
         };
         *budget = budget.saturating_sub(chunk.payload.len());

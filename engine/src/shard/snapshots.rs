@@ -67,7 +67,7 @@ impl Shard {
     }
 
     /// Records that another node requests a piece. Returns true if this replica still has it.
-    pub(crate) fn is_asked(&mut self, now: u64, from: NodeId, at: &SnapshotAt) -> bool {
+    pub(crate) fn note_piece_request(&mut self, now: u64, from: NodeId, at: &SnapshotAt) -> bool {
         self.newest.note_fetched(now, from);
         self.is_newest(at)
     }
@@ -183,7 +183,7 @@ impl Shard {
 
     fn cancel_writing(&mut self) {
         if self.writer.cancel(&mut self.file_queue) {
-            self.applied.state.end_walk();
+            self.applied.state.cancel_snapshot_scan();
             self.message_files.cancel_snapshot();
             self.footprint.raise_peak(self.snapshot_report().map_or(0, |report| report.bytes));
         }
@@ -311,7 +311,7 @@ impl Shard {
 
     /// Returns the parts of message files that the server should load in advance.
     pub(crate) fn take_read_ahead(&mut self) -> Option<Vec<Bytes>> {
-        Some(self.applied.state.queues.take_read_ahead()).filter(|parts| !parts.is_empty())
+        Some(self.applied.state.queues.messages.take_read_ahead()).filter(|parts| !parts.is_empty())
     }
 }
 

@@ -1,6 +1,5 @@
 //! What the engine can ask about a replica, for routes, status reports and metrics.
 
-use bytes::Bytes;
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{Index, NodeId, Term};
 use quorate_protocol::peer::{RaftMessage, ReplicaDigest};
@@ -47,7 +46,7 @@ impl Shard {
     }
 
     /// Returns true if this replica sends replies when it applies the next entries.
-    pub(crate) fn tells(&self) -> bool {
+    pub(crate) fn reports_outcomes(&self) -> bool {
         self.applied.index >= self.replayed
     }
 
@@ -119,8 +118,8 @@ impl Shard {
         self.leader.as_ref().map_or([0, 0], |leader| leader.fills().counts())
     }
 
-    /// Returns the keys of this shard that nodes may have in their caches.
-    pub(crate) fn directory(&self) -> impl ExactSizeIterator<Item = &Bytes> {
-        self.leader.as_ref().map(|leader| leader.directory().keys()).unwrap_or_default()
+    /// Returns the number of keys of this shard that nodes may have in their caches.
+    pub(crate) fn cached_keys(&self) -> usize {
+        self.leader.as_ref().map_or(0, |leader| leader.directory().keys().len())
     }
 }

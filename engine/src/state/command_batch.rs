@@ -19,7 +19,7 @@ wire_struct! {
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct Logged {
         /// The sender of the command, to which the reply goes.
-        pub asker: Requester,
+        pub requester: Requester,
         /// The user on whose behalf the command runs.
         pub principal: Principal,
         pub work: Work,
@@ -160,9 +160,9 @@ mod tests {
 
     #[test]
     fn an_entry_is_decoded_as_it_was_encoded() {
-        let asker =
+        let requester =
             Requester { conn: ConnId { node: NodeId(1), ..ConnId::default() }, request: 9, client: None };
-        let logged = Logged { asker, principal: Principal::Anonymous, work: Work::OpenClient };
+        let logged = Logged { requester, principal: Principal::Anonymous, work: Work::OpenClient };
         let mut entry = Batch::begin(FeatureLevel::FIRST, 77, 0);
         logged.put(&mut entry);
         logged.put(&mut entry);

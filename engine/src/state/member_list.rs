@@ -193,7 +193,7 @@ impl Members {
                 MemberStanding::Active => Ok(()),
                 standing => Err(format!(
                     "node {id} is a member already and {}; send MEMBER CANCEL {id} to keep it",
-                    standing.word()
+                    standing.name()
                 )),
             };
         }

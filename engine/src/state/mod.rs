@@ -34,7 +34,6 @@ pub mod work_budget;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
-use bytes::Bytes;
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::{ClientId, ConnId, NodeId, SessionId, ShardId};
 use quorate_protocol::op::Op;
@@ -150,6 +149,7 @@ impl State {
     /// Sets the level of a state into which a snapshot of this level is loaded.
     pub(crate) fn set_snapshot_level(&mut self, level: FeatureLevel) {
         self.level = level;
+        self.keys.set_level(level);
     }
 
     /// Begins a log entry. The first entry of a higher level migrates the state.
@@ -159,6 +159,7 @@ impl State {
             return;
         }
         self.level = level;
+        self.keys.set_level(level);
         if let Some(membership) = &mut self.membership
             && level.has(LevelChange::EntryRaisesCluster)
         {
@@ -328,38 +329,38 @@ impl State {
     }
 
     /// Applies a command. The caller has already checked the node's session and the fencing tokens.
-    pub(crate) fn apply_command(&mut self, ctx: &Ctx, asker: &Requester, op: Op, out: &mut Outcomes) {
+    pub(crate) fn apply_command(&mut self, ctx: &Ctx, requester: &Requester, op: Op, out: &mut Outcomes) {
         match op {
-            Op::Lock(op) => self.locks.lock(ctx, asker, op, out),
-            Op::Unlock(op) => self.locks.unlock(ctx, asker, op, out),
-            Op::Renew(op) => self.locks.renew(ctx, asker, op, out),
-            Op::Downgrade(op) => self.locks.downgrade(ctx, asker, op, out),
-            Op::KeepAlive(op) => push_reply(out, *asker, self.locks.keep_alive(ctx, &op)),
-            Op::ForceUnlock(name) => self.locks.force_unlock(ctx, asker, &name, out),
+            Op::Lock(op) => self.locks.lock(ctx, requester, op, out),
+            Op::Unlock(op) => self.locks.unlock(ctx, requester, op, out),
+            Op::Renew(op) => self.locks.renew(ctx, requester, op, out),
+            Op::Downgrade(op) => self.locks.downgrade(ctx, requester, op, out),
+            Op::KeepAlive(op) => push_reply(out, *requester, self.locks.keep_alive(ctx, &op)),
+            Op::ForceUnlock(name) => self.locks.force_unlock(ctx, requester, &name, out),
             // The caller has checked the fencing token, so the reply is always 1.
-            Op::CheckFence(_) => push_reply(out, *asker, Reply::Int(1)),
-            Op::Pub(op) => self.queues.publish(ctx, asker, *op, self.keys.clock(), out),
-            Op::Fetch(op) => self.queues.fetch(ctx, asker, op, out),
-            Op::Ack(op) => self.queues.ack(ctx, asker, op, out),
-            Op::Nack(op) => self.queues.nack(ctx, asker, op, out),
-            Op::Sub(op) => self.queues.sub(ctx, asker, op, out),
-            Op::Unsub(op) => self.queues.unsub(ctx, asker, &op, out),
-            Op::Extend(op) => self.queues.extend(ctx, asker, &op, out),
+            Op::CheckFence(_) => push_reply(out, *requester, Reply::Int(1)),
+            Op::Pub(op) => self.queues.publish(ctx, requester, *op, self.keys.clock(), out),
+            Op::Fetch(op) => self.queues.fetch(ctx, requester, op, out),
+            Op::Ack(op) => self.queues.ack(ctx, requester, op, out),
+            Op::Nack(op) => self.queues.nack(ctx, requester, op, out),
+            Op::Sub(op) => self.queues.sub(ctx, requester, op, out),
+            Op::Unsub(op) => self.queues.unsub(ctx, requester, &op, out),
+            Op::Extend(op) => self.queues.extend(ctx, requester, &op, out),
             Op::GroupAdd(_) | Op::GroupDel(_) | Op::Redrive(_) | Op::Purge(_) | Op::QDel(_) | Op::QSet(_) => {
-                self.queues.apply_to_topic(ctx, asker, op, out);
+                self.queues.apply_to_topic(ctx, requester, op, out);
             }
             Op::Member(op) => {
                 let reply = match &mut self.membership {
                     Some(membership) => membership.change(op),
                     None => Reply::error(Code::Err, "only shard 0 can change the membership"),
                 };
-                push_reply(out, *asker, reply);
+                push_reply(out, *requester, reply);
             }
-            Op::SaveScript(op) => push_reply(out, *asker, self.scripts.save(ctx, op)),
-            Op::DeleteScripts => push_reply(out, *asker, self.scripts.delete_all()),
-            key_write!() | key_read!() => push_reply(out, *asker, self.keys.apply(ctx, op)),
+            Op::SaveScript(op) => push_reply(out, *requester, self.scripts.save(ctx, op)),
+            Op::DeleteScripts => push_reply(out, *requester, self.scripts.delete_all()),
+            key_write!() | key_read!() => push_reply(out, *requester, self.keys.apply(ctx, op)),
             Op::Multi(_) | other_read!() => {
-                push_reply(out, *asker, Reply::error(Code::Err, "this is not a command on keys"))
+                push_reply(out, *requester, Reply::error(Code::Err, "this is not a command on keys"))
             }
         }
     }
@@ -434,7 +435,6 @@ impl State {
             Op::Peek(peek) => self.queues.peek(peek),
             Op::ReadScript(sha) => self.scripts.read(sha),
             Op::FindScripts(shas) => self.scripts.find(shas),
-            Op::Scan(scan) => self.keys.scan(scan, time, self.level),
             key_read!() | Op::Multi(_) => self.keys.read(op, time),
             // The leader answers CACHEINFO itself.
             Op::CacheInfo(_) | key_write!() | other_write!() => Reply::error(Code::Err, "this is not a read"),
@@ -449,13 +449,6 @@ impl State {
             Op::CheckFence(fence) => self.locks.is_held(time, fence) && !self.locks.is_held(later, fence),
             op => self.keys.expires_between(op, time, later),
         }
-    }
-
-    /// The version of a key, and its deadline in shard time. The result is `(0, None)` if the key
-    /// does not exist.
-    #[must_use]
-    pub fn line(&self, key: &Bytes, time: u64) -> (u64, Option<u64>) {
-        self.keys.line(key, time)
     }
 
     /// Moves all data to `deferred`, which frees the memory in small steps. Freeing it at once
@@ -502,7 +495,7 @@ impl State {
     }
 
     /// Cancels the scan of a snapshot that is not complete.
-    pub fn end_walk(&mut self) {
+    pub fn cancel_snapshot_scan(&mut self) {
         self.tables(self.level).into_iter().for_each(Rows::cancel_snapshot_scan);
     }
 }

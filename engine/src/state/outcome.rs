@@ -57,9 +57,10 @@ pub enum EndedBy {
 
 /// The clients to which a replica sends the outcomes of a command. A replica does not read queue
 /// messages for other clients, because it may have to read them from the disk.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Audience {
     /// The leader replies to the clients of all nodes, and may send messages to subscribers.
+    #[default]
     All,
     /// A follower replies only to the clients of its own node.
     Local {
@@ -116,7 +117,42 @@ pub enum Outcome {
 }
 
 /// Outcomes in the order in which they occurred.
-pub type Outcomes = Vec<Outcome>;
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Outcomes {
+    list: Vec<Outcome>,
+    /// Differs between replicas, so it must not affect the tables.
+    pub audience: Audience,
+}
+
+impl Outcomes {
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+}
+
+impl core::ops::Deref for Outcomes {
+    type Target = Vec<Outcome>;
+
+    fn deref(&self) -> &Vec<Outcome> {
+        &self.list
+    }
+}
+
+impl core::ops::DerefMut for Outcomes {
+    fn deref_mut(&mut self) -> &mut Vec<Outcome> {
+        &mut self.list
+    }
+}
+
+impl IntoIterator for Outcomes {
+    type Item = Outcome;
+    type IntoIter = alloc::vec::IntoIter<Outcome>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.list.into_iter()
+    }
+}
 
 /// Adds the reply to a command to the outcomes.
 pub fn push_reply(out: &mut Outcomes, to: Requester, reply: Reply) {

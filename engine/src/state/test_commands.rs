@@ -1,9 +1,9 @@
 //! Lets tests send commands to a part of the state (the locks or the queues) as lines of text, for
 //! example `LOCK db`. Each command has its own log position.
 
+use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use alloc::{format, vec};
 
 use bytes::Bytes;
 use quorate_protocol::command::{Command, parse};
@@ -40,7 +40,7 @@ pub(crate) struct Script<S> {
 }
 
 pub(crate) fn conn(counter: u64) -> ConnId {
-    ConnId { node: NodeId(1), session: SessionId(1), counter }
+    ConnId { node: NodeId(1), session: SessionId(1), conn_number: counter }
 }
 
 impl<S: StateMachine> Script<S> {
@@ -105,7 +105,7 @@ impl<S: StateMachine> Script<S> {
         if u64::from(self.ctx.at.offset) == ENTRY_OFFSETS {
             self.next_entry();
         }
-        let mut out = vec![];
+        let mut out = Outcomes::new();
         // A deadline takes effect one millisecond later (`shard_time.rs`). Here `expire` gets a
         // time that is one millisecond ahead, so a test can advance the time exactly to a deadline
         // and see its effect.
@@ -145,19 +145,19 @@ pub(crate) fn text(reply: &Reply) -> String {
 
 fn describe(outcome: &Outcome) -> String {
     match outcome {
-        Outcome::Reply { to, reply } => format!("{}: {}", to.conn.counter, text(reply)),
+        Outcome::Reply { to, reply } => format!("{}: {}", to.conn.conn_number, text(reply)),
         Outcome::Push { to, push: Push::Message(delivery) } => {
             let body = delivery.body.escape_ascii();
-            format!("push {}: {} {} {body}", to.counter, delivery.id, delivery.attempt)
+            format!("push {}: {} {} {body}", to.conn_number, delivery.id, delivery.attempt)
         }
         Outcome::Push { to, push: Push::Lost(lock) } => {
-            format!("{}: lost {} {}", to.counter, lock.name.escape_ascii(), lock.token)
+            format!("{}: lost {} {}", to.conn_number, lock.name.escape_ascii(), lock.token)
         }
         Outcome::Push { to, push: Push::Ended(ended) } => {
-            format!("{}: ended {}", to.counter, ended.topic.escape_ascii())
+            format!("{}: ended {}", to.conn_number, ended.topic.escape_ascii())
         }
         Outcome::Push { push: Push::Live(_), .. } => unreachable!("shards do not send live messages"),
-        Outcome::Waits { to } => format!("{}: waits", to.conn.counter),
+        Outcome::Waits { to } => format!("{}: waits", to.conn.conn_number),
         Outcome::Expired(key) => format!("expired: {}", key.escape_ascii()),
         Outcome::Notice(line) => format!("notice: {line}"),
     }

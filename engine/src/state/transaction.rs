@@ -37,16 +37,16 @@ fn abort_reason(at: usize, op: &Op, reason: impl core::fmt::Display) -> String {
 
 impl State {
     /// Applies EXEC: checks the transaction, and then executes all commands or none.
-    pub(crate) fn exec(&mut self, ctx: &Ctx, asker: &Requester, multi: Multi, out: &mut Outcomes) {
+    pub(crate) fn exec(&mut self, ctx: &Ctx, requester: &Requester, multi: Multi, out: &mut Outcomes) {
         let Multi { watched, commands } = multi;
         if !self.keys.is_unchanged(&watched, ctx.time) {
-            return push_reply(out, *asker, Reply::Nil);
+            return push_reply(out, *requester, Reply::Nil);
         }
-        let mut reply_budget = match self.check_exec(ctx, asker, &commands.0) {
+        let mut reply_budget = match self.check_exec(ctx, requester, &commands.0) {
             Ok(reply_budget) => reply_budget,
             Err(reason) => {
-                push_reply(out, *asker, Reply::error(Code::ExecAbort, reason));
-                return self.queues.record_answers(ctx, asker, &commands.0, out);
+                push_reply(out, *requester, Reply::error(Code::ExecAbort, reason));
+                return self.queues.record_answers(ctx, requester, &commands.0, out);
             }
         };
         self.locks.defer_grants();
@@ -64,18 +64,18 @@ impl State {
             let mut outcomes = Outcomes::new();
             match op {
                 Op::Fetch(fetch) => {
-                    self.queues.fetch_within(&ctx, asker, &fetch, &mut reply_budget, &mut outcomes)
+                    self.queues.fetch_within(&ctx, requester, &fetch, &mut reply_budget, &mut outcomes)
                 }
-                op => self.apply_command(&ctx, asker, op, &mut outcomes),
+                op => self.apply_command(&ctx, requester, op, &mut outcomes),
             }
             for outcome in outcomes {
                 match outcome {
-                    Outcome::Reply { to, reply } if to == *asker => replies[at] = reply,
+                    Outcome::Reply { to, reply } if to == *requester => replies[at] = reply,
                     other => out.push(other),
                 }
             }
         }
-        push_reply(out, *asker, Reply::Array(replies));
+        push_reply(out, *requester, Reply::Array(replies));
         self.locks.grant_deferred(ctx, out);
         self.queues.deliver_deferred(ctx, out);
     }
@@ -83,7 +83,7 @@ impl State {
     /// Checks that all commands of a transaction can be applied. Returns the maximum total size of
     /// the messages that its FETCH commands may return. With larger messages, the reply to EXEC
     /// would exceed `VALUES_MAX`.
-    fn check_exec(&self, ctx: &Ctx, asker: &Requester, commands: &[Op]) -> Result<usize, String> {
+    fn check_exec(&self, ctx: &Ctx, requester: &Requester, commands: &[Op]) -> Result<usize, String> {
         if self.bug.is(Bug::ExecUnchecked) {
             return Ok(VALUES_MAX);
         }
@@ -92,12 +92,12 @@ impl State {
         // and so may its locks. The client must learn that the job is done, so deliveries are
         // checked first.
         for (at, op) in commands.iter().enumerate() {
-            let checked = self.queues.check_settlement(asker, op, &mut queues);
+            let checked = self.queues.check_settlement(requester, op, &mut queues);
             checked.map_err(|reason| abort_reason(at, op, reason))?;
         }
         for (at, op) in commands.iter().enumerate() {
             self.locks
-                .check_exec(ctx, asker, op, &mut locks)
+                .check_exec(ctx, requester, op, &mut locks)
                 .map_err(|reason| abort_reason(at, op, reason))?;
             if let Some(failure) = self.check_fences(ctx, op).err().as_ref().and_then(Reply::failure) {
                 return Err(abort_reason(at, op, &failure.text));

@@ -9,7 +9,7 @@
 //! same log position.
 //!
 //! Subtlety: an item may therefore be removed some entries later than its deadline says, but never
-//! earlier. docs/consistency.md says what commands see in the meantime.
+//! earlier. docs/concepts/long-work.md says what commands see in the meantime.
 
 /// The units of work that a log entry without commands may spend on the removal of expired state.
 /// The removal of a key costs one unit.

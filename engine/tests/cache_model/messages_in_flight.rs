@@ -4,9 +4,9 @@
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use quorate_engine::cache::lease_claim::LeaseClaim;
 use quorate_engine::cache::model_fingerprint::{Fingerprint, Kind};
 use quorate_engine::effect::TICK;
+use quorate_protocol::cache::LeaseClaim;
 use quorate_protocol::cache::{CacheMessage, Grant};
 use quorate_protocol::id::{NodeId, Term};
 
@@ -43,7 +43,7 @@ impl InFlight {
     /// sorted together.
     pub(crate) fn fingerprint(&self, fingerprint: &mut Fingerprint<'_>) {
         let (way, node) = match self {
-            Self::Message { from, to, message } => (3_u8, if message.is_for_home() { *from } else { *to }),
+            Self::Message { from, to, message } => (3_u8, if message.is_for_leader() { *from } else { *to }),
             Self::Read { node, .. } | Self::Write { node, .. } => (1, *node),
             Self::Response { node, .. } => (2, *node),
         };

@@ -14,16 +14,15 @@
 //! If an event adds one more, the next event is the loss of one item, and the search tries the loss
 //! of each of them. Clients send new requests only below this limit.
 
-use std::num::NonZeroU64;
 
 use bytes::Bytes;
 use quorate_engine::cache::CacheEffect;
 use quorate_engine::cache::client::{CacheClient, Fill};
 use quorate_engine::cache::directory::{Directory, WriteId};
-use quorate_engine::cache::lease_claim::LeaseClaim;
 use quorate_engine::cache::model_fingerprint::Fingerprint;
 use quorate_engine::deliberate_bugs::ActiveBug;
 use quorate_engine::effect::{Effect, Effects, TICK};
+use quorate_protocol::cache::LeaseClaim;
 use quorate_protocol::cache::{CacheMessage, Grant, LeaseName};
 use quorate_protocol::id::{Boot, NodeId, ShardId, Term};
 
@@ -257,7 +256,7 @@ impl Model {
             return false;
         }
         let node = &mut self.nodes[at];
-        let claim = LeaseClaim::decode(node.client.wish(self.now, SHARD)).expect("the node wants to cache");
+        let claim = node.client.lease_claim(self.now, SHARD);
         self.in_flight.push(InFlight::Read { node: at, key, claim, term: node.term });
         true
     }
@@ -267,7 +266,7 @@ impl Model {
             return false;
         }
         let node = &mut self.nodes[at];
-        let released_grant = NonZeroU64::new(node.client.give_up(SHARD, &[key_name(key)]));
+        let released_grant = node.client.give_up(SHARD, &[key_name(key)]);
         self.in_flight.push(InFlight::Write { node: at, key, released_grant, term: node.term });
         true
     }
@@ -292,13 +291,13 @@ impl Model {
 
     fn deliver(&mut self, in_flight: InFlight) {
         match in_flight {
-            InFlight::Message { from, to, message } if message.is_for_home() => {
+            InFlight::Message { from, to, message } if message.is_for_leader() => {
                 if to == self.leader {
                     self.directory.receive(self.now, self.leader_until, id(from), message);
                 }
             }
             InFlight::Message { from, to, message } => {
-                self.nodes[to].client.hear(self.now, id(from), message)
+                self.nodes[to].client.receive(self.now, id(from), message)
             }
             InFlight::Read { node, key, claim, term } => {
                 if term == self.term && self.now < self.leader_until {
@@ -312,7 +311,7 @@ impl Model {
             InFlight::Response { node, key, value, grant, written } => {
                 let value = Some(Bytes::copy_from_slice(&value.to_le_bytes()));
                 // The keys of the model never expire, so the time of the request does not matter.
-                let fill = Fill { key: key_name(key), value, grant, asked: self.now, written };
+                let fill = Fill { key: key_name(key), value, grant, sent_us: self.now, written };
                 self.nodes[node].client.fill(self.now, fill);
             }
             InFlight::Write { node, key, released_grant, term } => {
@@ -442,7 +441,7 @@ impl Model {
     /// Returns true if an item in flight can still change the state of a node, now or later.
     fn can_have_effect(&self, in_flight: &InFlight, others: &[InFlight]) -> bool {
         match in_flight {
-            InFlight::Message { from, to, message } if message.is_for_home() => {
+            InFlight::Message { from, to, message } if message.is_for_leader() => {
                 *to == self.leader
                     && term_of(message) == self.term
                     && self.directory.can_use(id(*from), message)
@@ -484,7 +483,7 @@ impl Model {
 
 fn term_of(message: &CacheMessage) -> Term {
     match message {
-        CacheMessage::Want(want) => want.lease.term,
+        CacheMessage::LeaseRequest(want) => want.lease.term,
         CacheMessage::Lease(granted) => granted.lease.term,
         CacheMessage::Invalid(invalidation) => invalidation.lease.term,
         CacheMessage::Purged(purged) => purged.lease.term,

@@ -99,7 +99,7 @@ impl Disk {
         }
         Recovered {
             meta,
-            rows: self.rows.clone(),
+            records: self.rows.clone(),
             snapshots,
             messages,
             entries,
@@ -163,10 +163,10 @@ fn kinds(inputs: &[Input]) -> String {
 type TurnWork = Option<(fn(&Counts) -> [u64; 2], [u64; 2])>;
 
 fn end_turn(engine: &mut Engine, now: Now, turn_work: &mut TurnWork, fx: &mut Vec<Effect>) {
-    let before = turn_work.as_ref().map(|(count, _)| count(&engine.counts()));
+    let before = turn_work.as_ref().map(|(count, _)| count(&engine.metrics()));
     engine.step(now, Input::EndOfTurn, fx);
     if let (Some((count, most)), Some(before)) = (turn_work, before) {
-        let after = count(&engine.counts());
+        let after = count(&engine.metrics());
         (0..2).for_each(|n| most[n] = most[n].max(after[n] - before[n]));
     }
 }
@@ -316,7 +316,7 @@ impl SimulatedCluster {
             engine.step(self.now, input, &mut fx);
         }
         end_turn(engine, self.now, &mut self.turn_work, &mut fx);
-        while engine.has_more() {
+        while engine.has_deferred_work() {
             if let (Some(watch), Some(what)) = (&mut self.watch, &what) {
                 watch.note(node, what.clone(), began);
                 began = (watch.clock)();
@@ -349,7 +349,7 @@ impl SimulatedCluster {
         let disk = self.disks.get_mut(&node).expect("every node has a disk");
         match effect {
             Effect::Persist(persist) => {
-                disk.write(persist.rows, persist.entries);
+                disk.write(persist.records, persist.entries);
                 disk.members = persist.members.or(disk.members.take());
                 persist.unneeded.iter().for_each(|file| drop(disk.files.remove(file)));
                 if self.suspended_commits.contains(&node) {
@@ -453,7 +453,7 @@ impl SimulatedCluster {
     }
 
     fn submit_kinds(&mut self, node: u64, first: u64, kinds: Vec<RequestKind>) {
-        let request = |(id, want)| Request { id, want, client: None, after: None };
+        let request = |(id, kind)| Request { id, kind, client: None, after: None };
         let requests = (first..).zip(kinds).map(request).collect();
         self.inbox.push_back((NodeId(node), Input::Requests { conn: 1, requests }));
     }

@@ -1,7 +1,7 @@
 //! Parses requests into commands, and describes the commands.
 //!
 //! `table.rs` is the table of all commands. The parser, the replies to HELP and COMMAND, and
-//! docs/commands.md (`docs.rs`) use this table. Binary frames may name a command by its number in
+//! the manual (`docs.rs`) use this table. Binary frames may name a command by its number in
 //! the table.
 //!
 //! Invariant: an unknown or unsupported command or option causes an error. It is never ignored.

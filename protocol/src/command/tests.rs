@@ -8,7 +8,7 @@ use crate::op::{
     Expiry, Fence, FencedSet, Fetch, Lock, LockMode, MemberAdd, MemberOp, Op, Pub, QSet, Receipt, Set, Start,
     When,
 };
-use crate::reply::{Code, Reply};
+use crate::peer::SnapshotAt;
 
 fn words(line: &str) -> Vec<Bytes> {
     line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()

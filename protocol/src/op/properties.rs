@@ -154,7 +154,7 @@ impl Op {
 
     /// The key whose value the node may cache when it gets the reply.
     #[must_use]
-    pub fn line(&self) -> Option<&Bytes> {
+    pub fn cacheable_key(&self) -> Option<&Bytes> {
         if let Self::Get(key) = self { Some(key) } else { None }
     }
 

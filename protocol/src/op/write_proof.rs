@@ -32,7 +32,7 @@ pub enum Done {
 impl Done {
     /// Returns true if this reply proves that the command has written all its keys.
     #[must_use]
-    pub fn is_said_by(self, reply: &Reply) -> bool {
+    pub fn matches(self, reply: &Reply) -> bool {
         match self {
             Self::Never => false,
             Self::Always => reply.failure().is_none(),

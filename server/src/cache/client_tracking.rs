@@ -67,7 +67,7 @@ const FREED_PER_TICK: usize = 4096;
 
 /// The keys that a client must remove from its cache.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Stale {
+pub enum Invalidation {
     /// Only these keys.
     Keys(Vec<Bytes>),
     /// All keys that the client has cached.
@@ -75,7 +75,7 @@ pub enum Stale {
 }
 
 /// Invalidations, each with the number of the connection that must send it.
-pub type Pushes = Vec<(u64, Stale)>;
+pub type Invalidations = Vec<(u64, Invalidation)>;
 
 /// The readers of a key: the connections that get an invalidation when the key changes.
 #[derive(Debug)]
@@ -247,7 +247,7 @@ impl Tracking {
         tracked: TrackedReply,
         reply: &Reply,
         now: u64,
-        pushes: &mut Pushes,
+        pushes: &mut Invalidations,
     ) -> Vec<Bytes> {
         if tracks.broadcast {
             let mut stale =
@@ -255,7 +255,7 @@ impl Tracking {
             stale.retain(|key| tracks.covers(key));
             return stale;
         }
-        tracked.stale_keys(reply, |key, value| self.keep(read_cache, conn, key, value, now, pushes))
+        tracked.stale_keys(reply, |key, value| self.add_reader(read_cache, conn, key, value, now, pushes))
     }
 
     /// Adds a connection to the readers of a key, if the key still has the value that the client
@@ -265,14 +265,14 @@ impl Tracking {
     /// client an invalidation. If the table has too many entries, this function removes other keys,
     /// and adds the invalidations for their readers to `pushes`.
     #[must_use]
-    pub fn keep(
+    pub fn add_reader(
         &self,
         read_cache: &ReadCache,
         conn: u64,
         key: &Bytes,
         value: Option<&Bytes>,
         now: u64,
-        pushes: &mut Pushes,
+        pushes: &mut Invalidations,
     ) -> bool {
         let mut stripe = self.stripe(key).lock();
         let Some(until) = read_cache.valid_until(key, value, now) else { return false };
@@ -281,7 +281,8 @@ impl Tracking {
             && let Some((key, entry)) = stripe.keys.pop_lru()
         {
             stripe.remove_references(&key, &entry);
-            pushes.extend(entry.readers.into_iter().map(|conn| (conn, Stale::Keys(vec![key.clone()]))));
+            pushes
+                .extend(entry.readers.into_iter().map(|conn| (conn, Invalidation::Keys(vec![key.clone()]))));
         }
         true
     }
@@ -293,7 +294,7 @@ impl Tracking {
         read_cache: &ReadCache,
         effect: CacheEffect,
         evicted: &mut Vec<(ShardId, Bytes)>,
-        pushes: &mut Pushes,
+        pushes: &mut Invalidations,
     ) {
         // `used` is true if a connection of this node has ever turned on CLIENT TRACKING. It must
         // be read after the read cache was changed. Otherwise a client that turns on tracking at
@@ -336,27 +337,27 @@ impl Tracking {
 
     /// Applies an effect of the engine that concerns only CLIENT TRACKING, and adds
     /// the resulting invalidations to `pushes`.
-    pub fn apply_track_effect(&self, effect: TrackEffect, pushes: &mut Pushes) {
+    pub fn apply_track_effect(&self, effect: TrackEffect, pushes: &mut Invalidations) {
         match effect {
             TrackEffect::Writes { conn, keys } => self.own_write(conn, &keys),
             TrackEffect::Flushed { shard } => {
                 let Some(stripe) = self.stripe_of(shard) else { return };
                 let old = std::mem::take(&mut *stripe.lock());
-                pushes.extend(old.readers.keys().map(|conn| (*conn, Stale::All)));
+                pushes.extend(old.readers.keys().map(|conn| (*conn, Invalidation::All)));
                 self.discarded.lock().push(old);
             }
             TrackEffect::Changed { keys } => self.broadcast(&keys, pushes),
             TrackEffect::Gap => {
                 let clients = self.clients.lock();
                 let all = clients.by_conn.iter().filter(|(_, tracks)| tracks.broadcast);
-                pushes.extend(all.map(|(conn, _)| (*conn, Stale::All)));
+                pushes.extend(all.map(|(conn, _)| (*conn, Invalidation::All)));
             }
         }
     }
 
     /// Removes expired keys from the table, and adds the invalidations for their readers to
     /// `pushes`. Also frees a part of the memory of old tables (`discarded`).
-    pub fn tick(&self, now: u64, pushes: &mut Pushes) {
+    pub fn tick(&self, now: u64, pushes: &mut Invalidations) {
         if !self.used.load(Ordering::Acquire) {
             return;
         }
@@ -367,7 +368,7 @@ impl Tracking {
                 && let Some((_, key)) = stripe.deadlines.pop_first()
             {
                 let readers = stripe.remove(&key);
-                pushes.extend(readers.into_iter().map(|conn| (conn, Stale::Keys(vec![key.clone()]))));
+                pushes.extend(readers.into_iter().map(|conn| (conn, Invalidation::Keys(vec![key.clone()]))));
             }
         }
         let mut discarded = self.discarded.lock();
@@ -380,21 +381,21 @@ impl Tracking {
         }
     }
 
-    fn remove_keys(&self, keys: impl IntoIterator<Item = Bytes>, pushes: &mut Pushes) {
+    fn remove_keys(&self, keys: impl IntoIterator<Item = Bytes>, pushes: &mut Invalidations) {
         let mut stale: BTreeMap<u64, Vec<Bytes>> = BTreeMap::new();
         for key in keys {
             for conn in self.stripe(&key).lock().remove(&key) {
                 stale.entry(conn).or_default().push(key.clone());
             }
         }
-        pushes.extend(stale.into_iter().map(|(conn, keys)| (conn, Stale::Keys(keys))));
+        pushes.extend(stale.into_iter().map(|(conn, keys)| (conn, Invalidation::Keys(keys))));
     }
 
-    fn remove_shard(&self, shard: ShardId, pushes: &mut Pushes) {
+    fn remove_shard(&self, shard: ShardId, pushes: &mut Invalidations) {
         let Some(stripe) = self.stripe_of(shard) else { return };
         let old = std::mem::take(&mut *stripe.lock());
         if old.keys.len() > NAMED_KEYS_MAX {
-            pushes.extend(old.readers.keys().map(|conn| (*conn, Stale::All)));
+            pushes.extend(old.readers.keys().map(|conn| (*conn, Invalidation::All)));
         } else {
             let mut stale: BTreeMap<u64, Vec<Bytes>> = BTreeMap::new();
             for (key, entry) in &old.keys {
@@ -402,7 +403,7 @@ impl Tracking {
                     stale.entry(*conn).or_default().push(key.clone());
                 }
             }
-            pushes.extend(stale.into_iter().map(|(conn, keys)| (conn, Stale::Keys(keys))));
+            pushes.extend(stale.into_iter().map(|(conn, keys)| (conn, Invalidation::Keys(keys))));
         }
         if !old.keys.is_empty() {
             self.discarded.lock().push(old);
@@ -430,14 +431,14 @@ impl Tracking {
     }
 
     /// Adds invalidations for the connections with BCAST whose prefixes match the written keys.
-    fn broadcast(&self, keys: &[(Bytes, u64)], pushes: &mut Pushes) {
+    fn broadcast(&self, keys: &[(Bytes, u64)], pushes: &mut Invalidations) {
         let clients = self.clients.lock();
         for (conn, tracks) in clients.by_conn.iter().filter(|(_, tracks)| tracks.broadcast) {
             let concerns = |key: &Bytes, by: u64| tracks.covers(key) && !(tracks.no_loop && by == *conn);
             let keys = keys.iter().filter(|(key, by)| concerns(key, *by)).map(|(key, _)| key.clone());
             let keys: Vec<Bytes> = keys.collect();
             if !keys.is_empty() {
-                pushes.push((*conn, Stale::Keys(keys)));
+                pushes.push((*conn, Invalidation::Keys(keys)));
             }
         }
     }
@@ -445,7 +446,8 @@ impl Tracking {
 
 impl Clients {
     fn update_tracked(&mut self, post: impl FnOnce(Tracked)) {
-        let needed = |tracks: &Tracks| if tracks.broadcast { Tracked::Everything } else { Tracked::Lines };
+        let needed =
+            |tracks: &Tracks| if tracks.broadcast { Tracked::Everything } else { Tracked::CachedKeys };
         let tracked = self.by_conn.values().map(needed).max().unwrap_or_default();
         if self.tracked != tracked {
             self.tracked = tracked;

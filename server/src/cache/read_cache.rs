@@ -85,7 +85,7 @@ struct Stripe {
     misses: u64,
     evictions: u64,
     /// For each shard: true if a connection has read one of its cached keys since the last call of
-    /// `take_shown`. Then the engine renews the cache lease of the shard.
+    /// `take_read_shards`. Then the engine renews the cache lease of the shard.
     was_read: Vec<bool>,
 }
 
@@ -155,7 +155,7 @@ impl ReadCache {
     ///
     /// `visit` borrows the value, so the value is not copied. This function counts no misses: if it
     /// returns false, the caller calls `get`, which counts the miss.
-    pub fn show(&self, key: &[u8], now: u64, visit: impl FnOnce(Option<&Bytes>)) -> bool {
+    pub fn with_value(&self, key: &[u8], now: u64, visit: impl FnOnce(Option<&Bytes>)) -> bool {
         let mut stripe = self.stripe(key).lock();
         let Some(value) = self.lookup(&mut stripe, key, now) else { return false };
         visit(value.as_ref());
@@ -265,7 +265,7 @@ impl ReadCache {
 
     /// Returns the shards whose cached keys were read since the last call. The engine renews the
     /// cache leases of these shards only.
-    pub fn take_shown(&self) -> Vec<ShardId> {
+    pub fn take_read_shards(&self) -> Vec<ShardId> {
         let mut all = vec![false; self.leases.len()];
         for stripe in &self.stripes {
             for (all, was_read) in all.iter_mut().zip(&mut stripe.lock().was_read) {

@@ -20,7 +20,6 @@ use quorate_protocol::resp::Dialect;
 use super::cached_reads::cached_reply;
 use super::node_handle::NodeHandle;
 use super::pipeline::{Pipeline, ReplyOrder, Response};
-use super::push_messages::push_values;
 use super::request_reader::{InvalidRequest, RequestReader, request_bytes};
 use super::session::{Handled, Session, Unanswered};
 use super::transaction::{engine_request, exec_request};
@@ -88,7 +87,7 @@ impl Session for BinarySession {
                 pipeline.finish(id, reply).inspect(|response| _ = self.request_ids.remove(&response.context))
             }
             Output::Push(push) => {
-                Frame::Push { reply: Reply::Array(push_values(push)) }.encode(output);
+                Frame::Push { reply: Reply::Array(push.encode()) }.encode(output);
                 None
             }
             _ => None,

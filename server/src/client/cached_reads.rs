@@ -39,7 +39,7 @@ pub(super) fn answer_gets(
                 resp::encode_value(dialect, value, socket.output());
             }
         };
-        if !read_cache.show(&input[answered_bytes..][key], now, write_value) || !fits {
+        if !read_cache.with_value(&input[answered_bytes..][key], now, write_value) || !fits {
             break;
         }
         answered_bytes += end;
@@ -55,7 +55,7 @@ pub(super) fn cached_reply(
     op: &Op,
     may_read: impl FnOnce(&[u8]) -> bool,
 ) -> Option<Reply> {
-    let key = op.line()?;
+    let key = op.cacheable_key()?;
     if !may_read(key) {
         read_cache.count_miss(key);
         return None;

@@ -19,7 +19,6 @@ mod memory;
 mod node_handle;
 mod pipeline;
 mod pipeline_order;
-mod push_messages;
 mod request_reader;
 mod session;
 mod socket;

@@ -202,14 +202,14 @@ impl<C> Pipeline<C> {
         let request =
             PendingRequest { id, bytes, expected_reply_bytes, is_blocking, class, alias_fields, context };
         self.pending.push_back(request);
-        self.batch.push(Request { id, want: kind, client, after });
+        self.batch.push(Request { id, kind, client, after });
         self.batch_bytes += bytes;
         id
     }
 
     pub(super) fn batch_subscribes(&self) -> bool {
         self.batch.iter().any(|request| {
-            matches!(request.want, RequestKind::Op(Op::Sub(_)) | RequestKind::Live(LiveCommand::Subscribe(_)))
+            matches!(request.kind, RequestKind::Op(Op::Sub(_)) | RequestKind::Live(LiveCommand::Subscribe(_)))
         })
     }
 

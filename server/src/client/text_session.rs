@@ -14,6 +14,7 @@ mod subscriptions;
 mod tracking;
 
 use bytes::Bytes;
+use quorate_engine::effect::ReleaseOutcome;
 use quorate_engine::effect::RequestKind;
 use quorate_protocol::command::{ClientKill, Command, ConnectionCommand, ScriptCommand};
 use quorate_protocol::op::{Lock, Op};
@@ -24,7 +25,6 @@ use quorate_protocol::resp::{self, Dialect, TextRequest};
 use super::cached_reads::cached_reply;
 use super::node_handle::NodeHandle;
 use super::pipeline::{self, ReplyOrder, RequestClass};
-use super::push_messages::push_values;
 use super::request_reader::{InvalidRequest, RequestReader, request_bytes};
 use super::session::{Handled, Session, Unanswered};
 use super::transaction::{LocalReplies, Transaction, TransactionStep, engine_request};
@@ -143,7 +143,7 @@ impl Session for TextSession {
             // message that arrives after UNSUB is delivered again when its lease expires, and the
             // reply to RENEW tells the client that a lock is lost.
             Output::Push(push) if !self.output_dialect.has_pushes() && !matches!(push, Push::Live(_)) => {}
-            Output::Push(push) => resp::encode_push(self.output_dialect, &push_values(push), output),
+            Output::Push(push) => resp::encode_push(self.output_dialect, &push.encode(), output),
             Output::Invalidate(stale) => self.tracking.invalidate(stale, self.output_dialect, output),
             Output::Close(_) | Output::Kill | Output::ReleaseMemory => {}
         }
@@ -439,15 +439,15 @@ impl TextSession {
         pipeline: &mut Pipeline,
         node: &NodeHandle,
     ) -> Option<Response> {
-        let reply = match released.failure().map(|failure| failure.code) {
-            // One log entry could not release everything. `begin_deferred` repeats the request.
-            Some(Code::Err) => return None,
+        let reply = match ReleaseOutcome::of(&released) {
+            // `begin_deferred` repeats the request.
+            ReleaseOutcome::Partial => return None,
             // The shards release everything when the connection has ended.
-            Some(_) => {
+            ReleaseOutcome::Failed => {
                 pipeline.close();
                 released
             }
-            None => {
+            ReleaseOutcome::Complete => {
                 self.subscriptions = Subscriptions::default();
                 self.connection_command(ConnectionCommand::Reset, pipeline, node)
             }

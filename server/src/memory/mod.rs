@@ -2,7 +2,7 @@
 //! measures its use.
 //!
 //! Nothing counts what the single parts of a node need. The thread measures the whole process, so
-//! it sees whatever fills the memory. The engine then refuses new data (docs/memory.md).
+//! it sees whatever fills the memory. The engine then refuses new data (docs/operating/memory.md).
 
 pub mod allocator;
 mod gauge;

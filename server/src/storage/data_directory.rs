@@ -22,8 +22,7 @@ use quorate_engine::journal::{
 use quorate_protocol::id::{Boot, ClusterId, Identity, NodeId, ShardId};
 use rustix::fs::{FlockOperation, flock};
 
-pub(super) use super::file_operations::if_exists;
-use super::file_operations::{Disk, OnDiskFull, prepared_path};
+use super::file_operations::{Disk, OnDiskFull, if_exists, prepared_path};
 use super::mmap::{self, Mappings};
 use super::quarantine;
 use crate::founding_record::founding_meta;
@@ -197,7 +196,7 @@ impl DataDir {
         copy_entries(&files, &mut recovered);
         let summary = Recovered {
             meta: recovered.meta.clone(),
-            rows: recovered.rows.clone(),
+            records: recovered.records.clone(),
             damage: recovered.damage.clone(),
             snapshots: BTreeMap::new(),
             messages: BTreeMap::new(),

@@ -40,7 +40,7 @@ const MANUAL_SUFFIX: &str = ".keep";
 pub fn is_irreplaceable(recovered: &Recovered) -> bool {
     let is_lost = |record: &&ReplicaRecord| record.standing == Standing::Lost;
     !recovered.damage.is_empty()
-        && recovered.rows.values().filter(is_lost).any(|record| is_only_voter(record, &recovered.meta))
+        && recovered.records.values().filter(is_lost).any(|record| is_only_voter(record, &recovered.meta))
 }
 
 /// Returns true if this node is the only voter of a shard, so that no other node has its data. If
@@ -59,7 +59,7 @@ fn is_only_voter(record: &ReplicaRecord, meta: &Meta) -> bool {
 pub(super) fn unused_dir(dir: &Path, recovered: &Recovered) -> PathBuf {
     let boot = recovered.meta.boot.0;
     let is_manifest_lost = recovered
-        .rows
+        .records
         .values()
         .any(|record| record.standing == Standing::Lost && record.incarnation == u32::MAX);
     let suffix = if is_manifest_lost { MANUAL_SUFFIX } else { "" };
@@ -105,7 +105,7 @@ fn sync(path: &Path) -> io::Result<()> {
 /// any more. If the quarantine has a directory that only an operator may remove, nothing is
 /// removed.
 pub(super) fn remove_if_whole(dir: &Path, recovered: &Recovered) -> io::Result<()> {
-    if recovered.rows.values().any(|record| record.standing == Standing::Lost) {
+    if recovered.records.values().any(|record| record.standing == Standing::Lost) {
         return Ok(());
     }
     let Some(mut entries) = if_exists(fs::read_dir(dir.join(QUARANTINE)))? else { return Ok(()) };

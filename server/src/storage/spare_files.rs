@@ -17,8 +17,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::data_directory::if_exists;
-use super::file_operations::{remove_if_exists, spare_paths};
+use super::file_operations::{if_exists, remove_if_exists, spare_paths};
 
 /// The maximum size of all spare files together.
 const SPARE_BYTES_MAX: u64 = 128 << 20;

@@ -94,7 +94,7 @@ fn commit(dir: &mut DataDir, journal: &mut Journal, seq: u64) {
     let rows =
         vec![(ShardId(3), ReplicaRecord { hard, standing: Standing::Whole, ..ReplicaRecord::default() })];
     let mut ios = Vec::new();
-    journal.plan(&[Persist { seq, rows, entries: vec![entry], ..Persist::default() }], &mut ios);
+    journal.plan(&[Persist { seq, records: rows, entries: vec![entry], ..Persist::default() }], &mut ios);
     dir.perform(&ios, &mut |_| false).unwrap();
     journal.done();
 }
@@ -194,7 +194,7 @@ fn damaged_files_are_kept_until_every_shard_is_whole() {
     for start in 0..2 {
         let (_, recovered, _) = DataDir::open(&scratch.0, &founding(2)).unwrap();
         assert_eq!(recovered.damage.is_empty(), start == 1, "the damage is reported once");
-        assert_eq!(recovered.rows[&ShardId(3)].standing, Standing::Lost);
+        assert_eq!(recovered.records[&ShardId(3)].standing, Standing::Lost);
         assert!(fs::read(kept.join(Name::Segment(1).path())).unwrap() == damaged);
         assert!(kept.join("hardstate").exists() && kept.join("meta").exists());
         assert!(!scratch.0.join(Name::Segment(1).path()).exists());
@@ -299,7 +299,7 @@ fn a_damaged_directory_starts_without_its_lost_shards() {
     fs::write(&segment, bytes).unwrap();
     for start in 1..=2 {
         let (_, recovered, _) = DataDir::open(&scratch.0, &founding(2)).unwrap();
-        assert_eq!(recovered.rows[&ShardId(3)].standing, Standing::Lost);
+        assert_eq!(recovered.records[&ShardId(3)].standing, Standing::Lost);
         assert_eq!(recovered.damage.len(), 2 - start, "the damage is reported once: {:?}", recovered.damage);
     }
     assert!(!segment.exists());
@@ -312,7 +312,7 @@ fn batch(seq: u64, snapshot: (u64, u64), size: usize) -> Persist {
         ReplicaRecord { hard, snapshot, standing: Standing::Whole, ..ReplicaRecord::default() },
     )];
     let entry = Entry { shard: ShardId(3), term: 1, index: seq, kind: 0, data: vec![7; size].into() };
-    Persist { seq, rows, entries: vec![entry], ..Persist::default() }
+    Persist { seq, records: rows, entries: vec![entry], ..Persist::default() }
 }
 
 #[test]

@@ -54,7 +54,7 @@ impl BackupWriter {
             out.write_all(&slice)?;
         }
         let mut bytes = snapshot.len();
-        for chunk in state.queues.chunks() {
+        for chunk in state.queues.messages.chunks() {
             // The frame keeps the stored checksum. A new one would hide bytes that the disk returns
             // wrongly now.
             let length = u32::try_from(chunk.payload.len()).expect("a chunk is short");

@@ -116,13 +116,13 @@ fn overview(dir: &ReadOnlyDir, inspection: &Inspection, out: &mut Vec<u8>) -> io
     let boot = meta.boot.0 - 1;
     writeln!(out, "cluster {cluster:016x}, node {node}, identity {identity:032x}, boot {boot}")?;
     writeln!(out, "shards {}", meta.shards)?;
-    for (shard, record) in &inspection.recovered.rows {
+    for (shard, record) in &inspection.recovered.records {
         let log = inspection.recovered.entries.get(shard);
         let last = log.and_then(|log| log.last()).map(|entry| entry.index);
         writeln!(out, "shard {}: {}", shard.0, describe_replica(record, last))?;
     }
     for (&(shard, index), bytes) in &dir.contents.snapshots {
-        let record = inspection.recovered.rows.get(&shard).filter(|record| record.snapshot.0 == index);
+        let record = inspection.recovered.records.get(&shard).filter(|record| record.snapshot.0 == index);
         let term = record.map_or("not in use".to_owned(), |record| format!("term {}", record.snapshot.1));
         let condition = match (unsound_at(bytes, shard, index), &record) {
             (Some(offset), _) => format!("not sound at offset {offset}"),
@@ -154,7 +154,7 @@ fn overview(dir: &ReadOnlyDir, inspection: &Inspection, out: &mut Vec<u8>) -> io
     }
     let lost: Vec<_> = inspection.recovered.lost().map(|shard| shard.0.to_string()).collect();
     if !lost.is_empty() {
-        let (n, all, list) = (lost.len(), inspection.recovered.rows.len(), lost.join(", "));
+        let (n, all, list) = (lost.len(), inspection.recovered.records.len(), lost.join(", "));
         let advice = if is_irreplaceable(&inspection.recovered) {
             "no other node has this data, so the node refuses to start: restore the damaged files, or restore the newest \
              backup into a new directory; `quorate-server salvage` writes a backup of what is readable"
@@ -254,7 +254,7 @@ fn describe_entry(entry: &Entry) -> Vec<String> {
                 )];
                 let numbered = (1..).zip(&batch.commands);
                 lines.extend(numbered.map(|(n, logged)| {
-                    format!("{n}. {:?} by {:?}, {:?}", logged.work, logged.asker, logged.principal)
+                    format!("{n}. {:?} by {:?}, {:?}", logged.work, logged.requester, logged.principal)
                 }));
                 lines
             }

@@ -15,7 +15,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::path::Path;
 
 use bytes::Bytes;
-use quorate_engine::backup_restore::{exceeds_doubles, holds, restore_shard, row};
+use quorate_engine::backup_restore::{exceeds_doubles, holds, record, restore_shard};
 use quorate_engine::journal::{File as Name, Meta};
 use quorate_engine::snapshot::Writer;
 use quorate_protocol::id::{Boot, ClusterId, Identity, NodeId};
@@ -85,7 +85,7 @@ fn restore(flags: &RestoreFlags, out: &mut Vec<u8>) -> Result<(), String> {
                  fencing tokens continue after {token}"
             ),
         );
-        records.push((part.shard, row(&header)));
+        records.push((part.shard, record(&header)));
         bytes += length;
     }
     let shards = records.len();

@@ -1,7 +1,7 @@
 //! Check of deadlock detection: a `-DEADLOCK` reply names a real cycle of owners that wait for each
 //! other, and no such cycle of two owners in one shard stays undetected.
 //!
-//! docs/commands.md, Locks, describes the guarantees.
+//! docs/reference/commands/locks.md, describes the guarantees.
 
 use std::collections::BTreeMap;
 

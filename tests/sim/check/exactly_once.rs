@@ -1,4 +1,4 @@
-//! Check of the exactly-once pattern: each job is completed exactly once (docs/exactly-once.md).
+//! Checks that each job is completed exactly once (docs/coding/exactly-once.md).
 //!
 //! A worker acknowledges a job, increments a counter and publishes the result in one transaction.
 //! If the reply is lost, the worker sends the same transaction again. At the end of the run, every

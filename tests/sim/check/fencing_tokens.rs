@@ -2,7 +2,7 @@
 //!
 //! A token becomes stale when its lock is released or granted again. Clients do not see the exact
 //! time of this. So the check covers only writes that began after a client had received the reply
-//! to the UNLOCK or to the new LOCK (docs/commands.md, Keys).
+//! to the UNLOCK or to the new LOCK (docs/reference/commands/keys.md).
 //!
 //! Several owners can hold a lock at the same time if the lock is shared or has slots. Each of them
 //! has its own token, and all these tokens are valid. So a new shared grant, or the grant of a

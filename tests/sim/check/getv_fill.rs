@@ -4,7 +4,7 @@
 //! A GETV FILL request names the time that its client has to fill the key (the fill time). Until
 //! the fill time is over, the shard may ask a second client only if the key was written, the first
 //! client lost its connection, or the first client's node lost its connection to another node
-//! (docs/commands.md, Keys).
+//! (docs/reference/commands/keys.md).
 //!
 //! Subtlety: the shard chose each client at an unknown time between the client's request and the
 //! reply. So the check compares two clients only if both requests and both replies lie within the

@@ -3,7 +3,7 @@
 //!
 //! The node must read everything that the journal had reported as durable. If the node stopped
 //! while it was writing more, it may also read the beginning of these later writes, but nothing
-//! else (docs/storage.md).
+//! else (docs/internals/recovery.md).
 //!
 //! The check compares hashes, not entries. Each hash covers an entry and all entries before it. If
 //! a snapshot has replaced the first entries of a log, their hashes come from earlier writes of
@@ -66,7 +66,7 @@ impl ExpectedJournal {
     pub fn durable(&mut self, seq: u64) {
         while self.submitted.front().is_some_and(|batch| batch.seq <= seq) {
             let batch = self.submitted.pop_front().expect("the queue is not empty");
-            for (shard, row) in batch.rows {
+            for (shard, row) in batch.records {
                 if self.rows.get(&shard).is_some_and(|before| is_another(before, &row)) {
                     self.former.extend(self.logs.remove_entry(&shard));
                 }
@@ -112,20 +112,20 @@ impl ExpectedJournal {
 
     /// Checks that a starting node has read from its journal what it wrote before.
     pub fn recovered(&mut self, recovered: &Recovered) -> CheckResult {
-        for (&shard, _) in recovered.rows.iter().filter(|(_, row)| row.standing == Standing::Lost) {
+        for (&shard, _) in recovered.records.iter().filter(|(_, row)| row.standing == Standing::Lost) {
             // The node has reported that its data of this shard is damaged. The caller checks that
             // the simulator caused the damage, so there is nothing to compare here.
             self.former.extend(self.logs.remove_entry(&shard));
             self.rows.remove(&shard);
             for batch in &mut self.submitted {
-                batch.rows.retain(|(other, _)| *other != shard);
+                batch.records.retain(|(other, _)| *other != shard);
                 batch.entries.retain(|entry| entry.shard != shard);
             }
         }
         self.check_rows(recovered)?;
         let mut expected = self.logs.clone();
         let mut cuts = BTreeMap::new();
-        for (&shard, row) in &recovered.rows {
+        for (&shard, row) in &recovered.records {
             if let Some(cut) = self.restart_of(shard, row) {
                 expected.remove(&shard);
                 cuts.insert(shard, cut);
@@ -140,7 +140,7 @@ impl ExpectedJournal {
             shards.copied().find(|shard| ends(actual.get(shard)) != ends(expected.get(shard)))
         };
         let counts = |at: (usize, usize), entry: &Entry| {
-            let snapshot = recovered.rows.get(&entry.shard).map_or(0, |row| row.snapshot.0);
+            let snapshot = recovered.records.get(&entry.shard).map_or(0, |row| row.snapshot.0);
             entry.index > snapshot && cuts.get(&entry.shard).is_none_or(|cut| at >= *cut)
         };
         let mut late = places(&self.submitted).filter(|(at, entry)| counts(*at, entry));
@@ -154,7 +154,7 @@ impl ExpectedJournal {
             };
             write_entry(expected.entry(entry.shard).or_default(), entry, &self.bases);
         }
-        self.read = Some((expected, recovered.rows.clone()));
+        self.read = Some((expected, recovered.records.clone()));
         Ok(())
     }
 
@@ -166,7 +166,7 @@ impl ExpectedJournal {
         expected: &BTreeMap<ShardId, Chains>,
     ) -> BTreeMap<ShardId, Chains> {
         let mut actual = BTreeMap::new();
-        for (&shard, row) in &recovered.rows {
+        for (&shard, row) in &recovered.records {
             let known = expected.get(&shard).cloned().unwrap_or_default();
             let snapshot = usize::try_from(row.snapshot.0).expect("a log fits in memory");
             let mut log: Chains = known.into_iter().take(snapshot).collect();
@@ -187,7 +187,7 @@ impl ExpectedJournal {
         let mut before = self.rows.get(&shard);
         let mut restart = None;
         for (number, batch) in self.submitted.iter().enumerate() {
-            let Some((_, next)) = batch.rows.iter().rfind(|(other, _)| *other == shard) else { continue };
+            let Some((_, next)) = batch.records.iter().rfind(|(other, _)| *other == shard) else { continue };
             if before.is_some_and(|before| is_another(before, next)) {
                 restart = Some((number, 0));
             }
@@ -224,8 +224,8 @@ impl ExpectedJournal {
     fn check_rows(&self, recovered: &Recovered) -> CheckResult {
         for (shard, row) in &self.rows {
             let mut later =
-                self.submitted.iter().flat_map(|batch| &batch.rows).filter(|(other, _)| other == shard);
-            let actual = recovered.rows.get(shard).cloned().unwrap_or_default();
+                self.submitted.iter().flat_map(|batch| &batch.records).filter(|(other, _)| other == shard);
+            let actual = recovered.records.get(shard).cloned().unwrap_or_default();
             if actual != *row && !later.any(|(_, row)| *row == actual) {
                 return Err(format!(
                     "shard {}: the node relied on {row:?}, but recovered {actual:?}",

@@ -1,7 +1,7 @@
 //! Check of expiry: a key does not expire before its deadline, does not reappear after it has
 //! expired, and is deleted by the end of the run.
 //!
-//! The guarantee is in docs/commands.md, Keys.
+//! The guarantee is in docs/reference/commands/keys.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 

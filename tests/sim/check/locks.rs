@@ -1,4 +1,4 @@
-//! Checks of locks, as clients see them (docs/commands.md, Locks):
+//! Checks of locks, as clients see them (docs/reference/commands/locks.md):
 //! - several owners hold a lock at the same time only if all of them hold it shared, or if each of
 //!   them holds a slot and there are enough slots;
 //! - the tokens of a shard are unique, and rise from grant to grant;

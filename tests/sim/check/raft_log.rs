@@ -67,7 +67,7 @@ impl Logs {
     /// Checks the log entries that a node is about to write: if another node has an entry with the
     /// same index and term, both logs must be equal up to this entry.
     pub fn written(&mut self, node: usize, batch: &Persist) -> CheckResult {
-        for (shard, row) in &batch.rows {
+        for (shard, row) in &batch.records {
             let places = |replicas: &[Replica]| -> Vec<usize> {
                 replicas
                     .iter()
@@ -158,7 +158,7 @@ impl Logs {
     /// read from its disk.
     pub fn restarted(&mut self, node: usize, recovered: &Recovered) -> CheckResult {
         self.logs[node].clear();
-        for (&shard, row) in recovered.rows.iter().filter(|(_, row)| row.standing == Standing::Whole) {
+        for (&shard, row) in recovered.records.iter().filter(|(_, row)| row.standing == Standing::Whole) {
             self.restart_log(node, shard, row.snapshot)?;
             let log = self.logs[node].entry(shard).or_default();
             for entry in recovered.entries.get(&shard).into_iter().flatten() {

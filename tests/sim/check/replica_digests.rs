@@ -1,7 +1,7 @@
 //! Check of replicas: if two replicas of a shard have applied the same log entries, they have the
 //! same state. The check compares digests (hashes) of the states.
 //!
-//! The guarantee is in docs/architecture.md.
+//! The guarantee is in docs/internals/architecture.md.
 
 use std::collections::BTreeMap;
 

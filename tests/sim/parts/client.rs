@@ -6,7 +6,7 @@ use quorate_engine::effect::Request;
 use quorate_protocol::id::ClientId;
 use quorate_protocol::peer::Push;
 use quorate_protocol::reply::Reply;
-use quorate_server::cache::client_tracking::{Stale, TrackedReply};
+use quorate_server::cache::client_tracking::{Invalidation, TrackedReply};
 
 use super::client_cache::ClientCache;
 use crate::sim::workload::knowledge::Knowledge;
@@ -32,7 +32,7 @@ pub enum ClientMessage {
     /// has lost a lock.
     Push(Push),
     /// An invalidation (CLIENT TRACKING): the client must remove these values from its cache.
-    Stale(Stale),
+    Stale(Invalidation),
     /// The connection is closed.
     Closed,
 }

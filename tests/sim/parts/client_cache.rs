@@ -7,7 +7,7 @@ use quorate_engine::effect::{Request, RequestKind};
 use quorate_protocol::command::Tracks;
 use quorate_protocol::op::Op;
 use quorate_protocol::reply::Reply;
-use quorate_server::cache::client_tracking::{Stale, TrackedReply};
+use quorate_server::cache::client_tracking::{Invalidation, TrackedReply};
 
 use crate::sim::check::linearizable_keys::certainly_written;
 
@@ -38,7 +38,7 @@ impl ClientCache {
     /// if there are no such keys.
     #[must_use]
     pub fn tracked_reply(&self, request: &Request) -> Option<(u64, Box<TrackedReply>)> {
-        let RequestKind::Op(op) = &request.want else { return None };
+        let RequestKind::Op(op) = &request.kind else { return None };
         Some((request.id, TrackedReply::of(op, &self.tracks, false)?))
     }
 
@@ -55,10 +55,10 @@ impl ClientCache {
     }
 
     /// Removes the values that an invalidation names.
-    pub fn invalidate(&mut self, stale: &Stale) {
+    pub fn invalidate(&mut self, stale: &Invalidation) {
         match stale {
-            Stale::All => self.cached.clear(),
-            Stale::Keys(keys) => keys.iter().for_each(|key| drop(self.cached.remove(key))),
+            Invalidation::All => self.cached.clear(),
+            Invalidation::Keys(keys) => keys.iter().for_each(|key| drop(self.cached.remove(key))),
         }
     }
 

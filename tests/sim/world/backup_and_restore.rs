@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_engine::backup_restore::salvage::{Directory, salvage};
-use quorate_engine::backup_restore::{holds, restore_shard, row};
+use quorate_engine::backup_restore::{holds, record, restore_shard};
 use quorate_engine::journal::{File, Io, found_with};
 use quorate_engine::snapshot::{Loader, Writer};
 use quorate_protocol::id::{Boot, Index, ShardId};
@@ -174,7 +174,7 @@ impl World {
                     let file = File::Messages(shard, number);
                     ios.extend([Io::Write { file, offset: 0, bytes: bytes.clone() }, Io::Sync { file }]);
                 }
-                rows.push((shard, row(&header)));
+                rows.push((shard, record(&header)));
             }
             found_with(&meta, rows, &mut ios);
             ios.iter().for_each(|io| other.nodes[at].disk.perform(io));

@@ -131,7 +131,7 @@ impl World {
         let conn = client.conn.expect("the client has just connected");
         self.send_to_server(
             conn,
-            ServerMessage::Requests(vec![(Request { id, want, client: None, after: None }, None)]),
+            ServerMessage::Requests(vec![(Request { id, kind: want, client: None, after: None }, None)]),
         );
     }
 
@@ -224,7 +224,7 @@ impl World {
             let behind = !client.ordered && self.client_rng.chance(200) && request > 1;
             let after = behind.then(|| request - 1);
             let want = RequestKind::Op(record.op.clone());
-            requests.push((Request { id: request, want, client: seq, after }, Some(id)));
+            requests.push((Request { id: request, kind: want, client: seq, after }, Some(id)));
         }
         if !requests.is_empty() {
             self.trace.note(self.time, &[10, at as u64, ids[0]], || {
@@ -247,7 +247,7 @@ impl World {
             format!("client {at} sends on connection {conn}: {command:?}")
         });
         self.checks.live_messages.sent((conn, id), self.time, &command);
-        let request = Request { id, want: RequestKind::Live(command), client: None, after: None };
+        let request = Request { id, kind: RequestKind::Live(command), client: None, after: None };
         self.send_to_server(conn, ServerMessage::Requests(vec![(request, None)]));
     }
 
@@ -310,7 +310,7 @@ impl World {
         let mut left = Vec::new();
         for request in requests {
             let first = self.conns[&id].unanswered.first().copied();
-            let line = if let RequestKind::Op(op) = &request.want { op.line() } else { None };
+            let line = if let RequestKind::Op(op) = &request.kind { op.cacheable_key() } else { None };
             let line = line.filter(|_| first == Some(request.id) && request.after.is_none());
             let now = self.nodes[at].clock.read(self.time).mono;
             match line.and_then(|key| self.nodes[at].read_cache.get(key, now)) {

@@ -12,7 +12,7 @@ use quorate_engine::deliberate_bugs::Bug;
 use quorate_engine::effect::{CacheEffect, Input, TrackEffect};
 use quorate_protocol::op::Op;
 use quorate_protocol::reply::Reply;
-use quorate_server::cache::client_tracking::{Pushes, Stale, TrackedReply};
+use quorate_server::cache::client_tracking::{Invalidation, Invalidations, TrackedReply};
 
 use super::World;
 use crate::sim::parts::client::ClientMessage;
@@ -46,7 +46,7 @@ impl World {
     /// Applies a change to a node's read cache. If clients of the node have cached the changed key
     /// too, they get an invalidation.
     pub fn cache_effect(&mut self, at: usize, effect: CacheEffect) {
-        let mut pushes = Pushes::new();
+        let mut pushes = Invalidations::new();
         let node = &mut self.nodes[at];
         node.tracking.apply(&node.read_cache, effect, &mut node.evicted, &mut pushes);
         if self.plan.bug != Some(Bug::InvalidationPushMissed) {
@@ -57,14 +57,14 @@ impl World {
     /// Handles a notification of the engine about written keys: sends invalidations to the clients
     /// of this node that cache these keys.
     pub fn track_effect(&mut self, at: usize, effect: TrackEffect) {
-        let mut pushes = Pushes::new();
+        let mut pushes = Invalidations::new();
         self.nodes[at].tracking.apply_track_effect(effect, &mut pushes);
         self.send_invalidations(at, pushes);
     }
 
     /// Sends invalidations, which tell clients of node `at` which of their cached keys have
     /// changed.
-    pub fn send_invalidations(&mut self, at: usize, pushes: Pushes) {
+    pub fn send_invalidations(&mut self, at: usize, pushes: Invalidations) {
         for (counter, stale) in pushes {
             if let Some(&conn) = self.nodes[at].conns.get(&counter) {
                 self.note(at, &[15, counter], || format!("sends invalidation to {counter}: {stale:?}"));
@@ -90,7 +90,7 @@ impl World {
         }
         let counter = self.conns[&conn].counter.expect("a connection with a reply has a counter");
         let node = &self.nodes[at];
-        let (mut pushes, now) = (Pushes::new(), node.clock.read(self.time).mono);
+        let (mut pushes, now) = (Invalidations::new(), node.clock.read(self.time).mono);
         let connection = (counter, cache.tracks());
         let mut stale =
             node.tracking.track_reply(&node.read_cache, connection, *tracked_reply, reply, now, &mut pushes);
@@ -99,7 +99,7 @@ impl World {
             stale.retain(|key| !written.contains(key));
         }
         if !stale.is_empty() {
-            pushes.insert(0, (counter, Stale::Keys(stale)));
+            pushes.insert(0, (counter, Invalidation::Keys(stale)));
         }
         self.send_invalidations(at, pushes);
     }

@@ -281,7 +281,7 @@ impl World {
         self.note(at, &[1, batch.seq, batch.entries.len() as u64], || {
             let of = |entry: &Entry| format!("{}:{}@{}", entry.shard.0, entry.index, entry.term);
             let entries: Vec<String> = batch.entries.iter().map(of).collect();
-            format!("writes batch {} {:?} {}", batch.seq, batch.rows, entries.join(" "))
+            format!("writes batch {} {:?} {}", batch.seq, batch.records, entries.join(" "))
         });
         self.check_written_levels(at, &batch);
         if self.plan.wrong_clock.is_some() {

@@ -17,7 +17,7 @@ use quorate_engine::engine::Engine;
 use quorate_engine::journal::{File, Io, Persist, Recovered, found, read_meta, recover};
 use quorate_protocol::id::{Index, ShardId};
 use quorate_protocol::limits::TRACKED_MAX;
-use quorate_server::cache::client_tracking::{Pushes, Tracking};
+use quorate_server::cache::client_tracking::{Invalidations, Tracking};
 use quorate_server::cache::read_cache::ReadCache;
 
 use super::World;
@@ -81,11 +81,11 @@ impl World {
         }
         inputs.append(&mut node.urgent);
         inputs.append(&mut node.work);
-        let mut pushes = Pushes::new();
+        let mut pushes = Invalidations::new();
         if now.mono >= node.next_tick {
             node.tracking.tick(now.mono, &mut pushes);
             node.next_tick = (node.next_tick + TICK).max(now.mono);
-            inputs.push(Input::CacheReads(node.read_cache.take_shown()));
+            inputs.push(Input::CacheReads(node.read_cache.take_read_shards()));
             inputs.push(Input::Tick);
         }
         inputs.push(Input::EndOfTurn);
@@ -96,7 +96,7 @@ impl World {
         }
         let node = &self.nodes[at];
         if node.life == life && node.is_up() {
-            let has_more = node.engine.as_ref().is_some_and(Engine::has_more);
+            let has_more = node.engine.as_ref().is_some_and(Engine::has_deferred_work);
             let deadline = node.engine.as_ref().and_then(Engine::deadline).unwrap_or(u64::MAX);
             let wake = node.clock.when(deadline.min(node.next_tick));
             self.schedule_turn(at, if has_more { time + 1 } else { wake.max(time + 1) });

@@ -60,7 +60,7 @@ impl World {
         let conn = self.backup_client.next;
         self.backup_client.next += 1;
         self.backup_client.pending.insert((at, self.nodes[at].life, conn), pending);
-        let request = Request { id: 1, want: RequestKind::Node(ask), client: None, after: None };
+        let request = Request { id: 1, kind: RequestKind::Node(ask), client: None, after: None };
         self.post(at, Input::Connected { conn, ordered: true });
         self.post(at, Input::Requests { conn, requests: vec![request] });
     }
@@ -165,5 +165,5 @@ impl World {
 /// the content of the node's manifest, the file that contains these records.
 fn rows(hard: &Bytes) -> Option<BTreeMap<ShardId, ReplicaRecord>> {
     let copy = double_buffered_file::copies(hard).into_iter().next()?;
-    Some(HardFile::from_wire(copy.contents).ok()?.rows.into_iter().collect())
+    Some(HardFile::from_wire(copy.contents).ok()?.records.into_iter().collect())
 }

@@ -73,7 +73,8 @@ fn journal() -> Vec<u8> {
         let rows =
             vec![(shard, ReplicaRecord { hard, standing: Standing::Whole, ..ReplicaRecord::default() })];
         let entries = indexes.map(|index| Entry { shard, term, index, kind: COMMANDS, data: "data".into() });
-        journal.plan(&[Persist { rows, entries: entries.collect(), ..Persist::default() }], &mut ios);
+        journal
+            .plan(&[Persist { records: rows, entries: entries.collect(), ..Persist::default() }], &mut ios);
         journal.done();
         journal.idle(&mut ios);
     }

@@ -1,7 +1,7 @@
 //! The fuzz targets: each function passes any bytes to a parser, and panics if it finds an error.
 //!
 //! This file is also the library of the crate in `fuzz/`, so it uses only that crate's
-//! dependencies. docs/fuzzing.md says how to run the fuzzers.
+//! dependencies. docs/internals/fuzzing.md says how to run the fuzzers.
 //!
 //! A fuzzer cannot guess checksums. So the input of a stored format is a list of pieces, joined by
 //! `SEPARATOR`, from which the target builds files with correct lengths and checksums.
@@ -16,7 +16,7 @@ use quorate_engine::journal::record::{ALIGN, Kind, Place, Record};
 use quorate_engine::journal::{self, Contents, File, Io, Meta, double_buffered_file};
 use quorate_engine::snapshot::{self, Header, Loader, Writer};
 use quorate_engine::state::State;
-use quorate_engine::state::outcome::{Ctx, Requester};
+use quorate_engine::state::outcome::{Ctx, Outcomes, Requester};
 use quorate_engine::state::work_budget::WorkBudget;
 use quorate_protocol::backup::{self, Part, Piece};
 use quorate_protocol::command::{Command, ExecArgs, find_number, parse, parse_as};
@@ -98,10 +98,11 @@ pub fn inline(input: &[u8]) -> bool {
 pub fn state_after(text: &[u8], level: FeatureLevel) -> State {
     let mut state = State::new(ShardId::FIRST, &meta());
     state.begin_entry(level);
-    let conn = ConnId { node: NodeId(1), session: SessionId(1), counter: 1 };
+    let conn = ConnId { node: NodeId(1), session: SessionId(1), conn_number: 1 };
     let requests = text_requests(text, text.len()).0;
     for (index, op) in (1..).zip(requests.iter().filter_map(|request| logged(parse(&request.args).ok()))) {
-        let (ctx, mut out) = (Ctx { at: LogPos { index, offset: 0 }, time: 10 * index, level }, Vec::new());
+        let (ctx, mut out) =
+            (Ctx { at: LogPos { index, offset: 0 }, time: 10 * index, level }, Outcomes::new());
         state.expire(&ctx, &mut WorkBudget::of_command(), &mut out);
         if op.is_read() {
             drop(state.read(ctx.time, &Work::Op(op)));

@@ -6,7 +6,7 @@
 //! and exit codes.
 //!
 //! Invariant: standard output contains only results. Errors and notes go to standard error. An
-//! error says what to do, and the exit code shows its kind (docs/operations.md).
+//! error says what to do, and the exit code shows its kind (docs/reference/command-line.md).
 
 mod aliases;
 mod arguments;

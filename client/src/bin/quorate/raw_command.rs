@@ -1,4 +1,4 @@
-//! Sends any command of docs/commands.md and prints the reply.
+//! Sends any command of docs/reference/commands/ and prints the reply.
 
 use std::pin::pin;
 use std::process::ExitCode;

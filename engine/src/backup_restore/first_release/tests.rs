@@ -278,7 +278,9 @@ fn data_of_many_chunks_arrives_whole() {
     let mut bodies = vec![Reply::text(long); 10];
     bodies.push(Reply::text(longest));
     assert!(loaded.peek("t", "body") == bodies);
-    assert!(loaded.state.queues.chunks().len() > 3 && loaded.state.queues.memory_bytes() == 0);
+    assert!(
+        loaded.state.queues.messages.chunks().len() > 3 && loaded.state.queues.messages.memory_bytes() == 0
+    );
 }
 
 #[test]

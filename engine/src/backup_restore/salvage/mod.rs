@@ -119,13 +119,13 @@ impl<'a> Directory<'a> {
 
     /// Returns the index of the snapshot that the manifest names; 0 if there is none.
     fn named_snapshot(&self, shard: ShardId) -> Index {
-        self.remains.rows.get(&shard).map_or(0, |row| row.snapshot.0)
+        self.remains.records.get(&shard).map_or(0, |row| row.snapshot.0)
     }
 
     /// Returns the replica in this directory, if it can prove that it has acknowledged nothing
     /// beyond `end`.
     fn witness(&self, shard: ShardId, end: (Term, Index)) -> Option<Replica> {
-        let row = self.remains.rows.get(&shard).filter(|row| row.is_held())?;
+        let row = self.remains.records.get(&shard).filter(|row| row.is_held())?;
         let log = self.remains.log_after(shard, row.snapshot);
         let (index, term) = log.entries.last().map_or(row.snapshot, |entry| (entry.index, entry.term));
         let is_witness = !self.is_outdated && self.remains.is_journal_whole() && (term, index) <= end;
@@ -163,8 +163,8 @@ impl<'a> Directory<'a> {
         };
         snapshot::load_chunks(&mut state, shard, &self.message_files(shard))
             .map_err(|why| undecodable(why.0))?;
-        if state.queues.lacks_chunks() {
-            let bytes = state.queues.missing_bytes();
+        if state.queues.messages.lacks_chunks() {
+            let bytes = state.queues.messages.missing_bytes();
             losses.push(format!(
                 "the messages in {bytes} bytes of message files, which are damaged or missing"
             ));
@@ -190,7 +190,7 @@ pub fn salvage(directories: &[Directory<'_>], shard: ShardId) -> Result<Option<S
     if known > end.1 {
         losses.push(format!("entries {} to {known}, because a part of them is unreadable", end.1 + 1));
     }
-    let stored = directory.remains.rows.get(&shard).map(|row| &row.conf);
+    let stored = directory.remains.records.get(&shard).map(|row| &row.conf);
     let conf = stored.filter(|conf| !conf.voters.is_empty()).cloned();
     let conf = conf.unwrap_or_else(|| founding(shard, directory.meta()));
     let witnesses: BTreeSet<Replica> = directories.iter().filter_map(|any| any.witness(shard, end)).collect();

@@ -10,7 +10,7 @@ pub struct Fill {
     pub value: Option<Bytes>,
     pub grant: Grant,
     /// When the node sent the request that brought the key, in microseconds.
-    pub asked: u64,
+    pub sent_us: u64,
     /// True if this request was a write, false if it was a read.
     pub written: bool,
 }

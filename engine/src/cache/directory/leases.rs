@@ -15,13 +15,13 @@
 //!   renew its lease. So a write waits at most until this lease ends.
 
 use alloc::vec::Vec;
-use quorate_protocol::cache::{CacheMessage, LeaseGranted, LeaseName, LeaseWanted};
+use quorate_protocol::cache::{CacheMessage, LeaseGranted, LeaseName, LeaseRequest};
 use quorate_protocol::id::{Boot, NodeId};
 
 use super::{Directory, GrantedLease, Holder};
-use crate::cache::lease_claim::LeaseClaim;
 use crate::deliberate_bugs::Bug;
 use crate::effect::TICK;
+use quorate_protocol::cache::LeaseClaim;
 
 /// The leader does not grant a cache lease that would be shorter than this, because the node could
 /// hardly use it.
@@ -48,7 +48,7 @@ impl Directory {
             LeaseClaim::Held { epoch } => return Some(epoch),
             LeaseClaim::Requested { sent_us } => sent_us,
         };
-        let want = LeaseWanted { lease: self.lease_name(0), boot, sent, watch: false };
+        let want = LeaseRequest { lease: self.lease_name(0), boot, sent, watch: false };
         self.handle_lease_request(now, leader_until, node, want, false)
     }
 
@@ -60,7 +60,7 @@ impl Directory {
         now: u64,
         leader_until: u64,
         from: NodeId,
-        want: LeaseWanted,
+        want: LeaseRequest,
         is_message: bool,
     ) -> Option<u64> {
         self.end_expired_leases(now);
@@ -90,7 +90,7 @@ impl Directory {
         };
         self.leases.insert(from, GrantedLease { boot: want.boot, epoch, until: leader_until });
         let length = (leader_until - now) / 100 * 99;
-        let LeaseWanted { boot, sent, .. } = want;
+        let LeaseRequest { boot, sent, .. } = want;
         let watch = if is_message {
             self.watchers.set_watching(from, boot, epoch, sent, want.watch)
         } else {

@@ -87,7 +87,7 @@ impl Directory {
         match message {
             // The leader never grants the same epoch twice. So a request that names a lease is
             // useless, unless the node has this lease now.
-            CacheMessage::Want(want) => {
+            CacheMessage::LeaseRequest(want) => {
                 let epoch = want.lease.epoch;
                 epoch == 0
                     || self.bug.is(Bug::ExpiredLeaseRenewed)
@@ -98,7 +98,7 @@ impl Directory {
                 let held = |number: u64| move |copy: &Holder| (copy.node, copy.number) == (from, number);
                 let known =
                     |key, number| self.holders.get(key).is_some_and(|copies| copies.iter().any(held(number)));
-                evicted.lines.iter().any(|(key, number)| known(key, *number))
+                evicted.keys.iter().any(|(key, number)| known(key, *number))
             }
             _ => true,
         }

@@ -1,6 +1,6 @@
 //! Tests of writes that affect all keys of a shard, such as FLUSHALL.
 
-use quorate_protocol::cache::LeaseWanted;
+use quorate_protocol::cache::LeaseRequest;
 
 use super::*;
 
@@ -17,7 +17,7 @@ fn with_a_cached_key() -> Directory {
 
 fn want(directory: &mut Directory, now: u64, from: NodeId) {
     let lease = LeaseName { shard: ShardId(1), term: 3, epoch: 0 };
-    let want = CacheMessage::Want(LeaseWanted { lease, boot: Boot(1), sent: now, watch: false });
+    let want = CacheMessage::LeaseRequest(LeaseRequest { lease, boot: Boot(1), sent: now, watch: false });
     directory.receive(now, FAR, from, want);
 }
 

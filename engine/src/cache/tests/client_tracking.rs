@@ -43,7 +43,7 @@ fn a_watching_node_is_notified_of_all_writes_and_of_its_own_connections() {
     written(&mut cluster, 3, 9);
     written(&mut cluster, 2, 9);
     assert_eq!(track_effects(&mut cluster), [changed(0), changed(9)]);
-    cluster.two.client.track(cluster.now, Tracked::Lines);
+    cluster.two.client.track(cluster.now, Tracked::CachedKeys);
     cluster.now += 3 * TICK;
     cluster.leader_until += 3 * TICK;
     cluster.two.client.tick(cluster.now);
@@ -101,7 +101,7 @@ fn notifications_under_an_ended_lease_are_not_confirmed() {
     cluster.two.client.set_route(SHARD, Some(HOME), TERM + 1);
     assert_eq!(track_effects(&mut cluster), [TrackEffect::Gap]);
     for (_, message) in late {
-        cluster.two.client.hear(cluster.now, HOME, message);
+        cluster.two.client.receive(cluster.now, HOME, message);
     }
     assert!(
         cluster
@@ -134,7 +134,7 @@ fn client_tracking_requests_a_lease_without_reads() {
     cluster.two = Node { id: NodeId(2), ..Node::new(2) };
     cluster.now = cluster.leader_until;
     cluster.leader_until += LEASE_US;
-    cluster.two.client.track(cluster.now, Tracked::Lines);
+    cluster.two.client.track(cluster.now, Tracked::CachedKeys);
     cluster.deliver();
     assert!(cluster.leader.grant(cluster.now, NodeId(2), 3, &key("k"), false).is_some());
     assert_eq!(track_effects(&mut cluster), []);
@@ -164,7 +164,7 @@ fn own_writes_are_reported_before_their_keys_are_dropped() {
     cluster.two.apply_effects();
     cluster.two.client.writing(5, &[key("k")]);
     assert_eq!(track_effects(&mut cluster), [], "no client tracks keys");
-    cluster.two.client.track(cluster.now, Tracked::Lines);
+    cluster.two.client.track(cluster.now, Tracked::CachedKeys);
     cluster.two.client.writing(5, &[key("k")]);
     cluster.two.client.give_up(SHARD, &[key("k")]);
     let mut effects = Effects::new();

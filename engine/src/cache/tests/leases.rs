@@ -1,7 +1,7 @@
 //! Tests how a read requests a lease, and how long the lease is renewed.
 
 use super::*;
-use crate::cache::lease_claim::LeaseClaim;
+use quorate_protocol::cache::LeaseClaim;
 
 const SECOND: u64 = 1_000_000;
 
@@ -26,8 +26,7 @@ impl Cluster {
     /// Node 2 reads a key and requests a lease with this read. Returns the answer of the shard's
     /// leader.
     fn first_read(&mut self, name: &str) -> FirstRead {
-        let claim =
-            LeaseClaim::decode(self.two.client.wish(self.now, SHARD)).expect("the node wants to cache");
+        let claim = self.two.client.lease_claim(self.now, SHARD);
         let reader = (NodeId(2), Boot(2));
         let epoch = self
             .leader
@@ -41,7 +40,7 @@ impl Cluster {
     fn deliver_to_nodes(&mut self, messages: Vec<(NodeId, CacheMessage)>) {
         for (to, message) in messages {
             let (now, node) = self.node(to);
-            node.client.hear(now, HOME, message);
+            node.client.receive(now, HOME, message);
         }
     }
 
@@ -55,7 +54,7 @@ impl Cluster {
             self.leader.tick(self.now);
             self.two.client.tick(self.now);
             for (_, message) in self.two.client.take_messages() {
-                request_count += usize::from(matches!(message, CacheMessage::Want(_)));
+                request_count += usize::from(matches!(message, CacheMessage::LeaseRequest(_)));
                 self.leader.receive(self.now, self.leader_until, NodeId(2), message);
             }
             self.deliver();
@@ -106,7 +105,7 @@ fn an_early_key_is_dropped_when_the_leader_changes() {
     assert!(!cluster.fill(2, "k", grant));
     cluster.two.client.set_route(SHARD, Some(HOME), TERM + 1);
     cluster.two.client.set_route(SHARD, Some(HOME), TERM);
-    cluster.two.client.wish(cluster.now, SHARD);
+    cluster.two.client.lease_claim(cluster.now, SHARD);
     cluster.deliver_to_nodes(messages);
     assert!(!cluster.two.caches("k"));
 }
@@ -140,7 +139,7 @@ fn a_lease_survives_pauses_between_reads_and_ends_without_reads() {
     for _ in 0..5 {
         assert!(cluster.run_for(8 * SECOND) > 0);
         assert!(cluster.two.caches("k"));
-        cluster.two.client.shown(cluster.now, &[SHARD]);
+        cluster.two.client.note_reads(cluster.now, &[SHARD]);
     }
     let request_count = cluster.run_for(9 * SECOND);
     assert!(

@@ -37,8 +37,8 @@ fn start_on_damage(mut disk: Disk, expected: &Recovered, context: &str) -> Vec<S
     assert_eq!(recovered.meta, expected.meta, "{context}");
     let lost = lost(&recovered);
     assert_eq!(lost.is_empty(), recovered.damage.is_empty(), "{context}: {:?}", recovered.damage);
-    for shard in expected.rows.keys().filter(|shard| !lost.contains(shard)) {
-        assert_eq!(recovered.rows[shard], expected.rows[shard], "{context}");
+    for shard in expected.records.keys().filter(|shard| !lost.contains(shard)) {
+        assert_eq!(recovered.records[shard], expected.records[shard], "{context}");
         assert!(recovered.entries.get(shard) == expected.entries.get(shard), "{context}: {shard:?}");
         assert_eq!(recovered.snapshots.get(shard), expected.snapshots.get(shard), "{context}");
     }
@@ -46,7 +46,7 @@ fn start_on_damage(mut disk: Disk, expected: &Recovered, context: &str) -> Vec<S
         assert!(!recovered.entries.contains_key(shard) && !recovered.snapshots.contains_key(shard));
     }
     let (again, _) = disk.start().unwrap_or_else(|damage| panic!("{context}, again: {damage}"));
-    assert_eq!((again.rows, again.entries), (recovered.rows, recovered.entries), "{context}");
+    assert_eq!((again.records, again.entries), (recovered.records, recovered.entries), "{context}");
     assert_eq!(again.damage, [], "{context}: the damage is reported only once");
     lost
 }
@@ -71,7 +71,7 @@ fn a_flipped_bit_is_harmless_or_loses_a_replica_and_never_changes_recovered_data
                 File::Snapshot(shard, _) | File::Messages(shard, _) => {
                     assert!(lost.iter().all(|other| other == shard))
                 }
-                File::Segment(_) => assert!(lost.is_empty() || lost.len() == expected.rows.len()),
+                File::Segment(_) => assert!(lost.is_empty() || lost.len() == expected.records.len()),
             }
             if lost.is_empty() { harmless += 1 } else { harmful += 1 }
         }
@@ -149,7 +149,7 @@ fn a_truncated_zeroed_or_missing_open_segment_is_damage() {
 fn a_missing_or_foreign_file_loses_only_the_replicas_that_need_it() {
     let (disk, expected) = undamaged_directory();
     let all: Vec<ShardId> = (0..expected.meta.shards).map(ShardId).collect();
-    let held: Vec<ShardId> = expected.rows.keys().copied().collect();
+    let held: Vec<ShardId> = expected.records.keys().copied().collect();
     let snapshot = *expected.snapshots.keys().next().unwrap();
     let foreign = |disk: &mut Disk| {
         let meta = Meta { identity: Identity(78), ..meta() };
@@ -162,7 +162,7 @@ fn a_missing_or_foreign_file_loses_only_the_replicas_that_need_it() {
     let last = *disk.live.keys().rfind(|file| matches!(file, File::Segment(_))).unwrap();
     let first = *disk.live.keys().find(|file| matches!(file, File::Segment(_))).unwrap();
     assert_ne!(first, last);
-    let index = expected.rows[&snapshot].snapshot.0;
+    let index = expected.records[&snapshot].snapshot.0;
     let cases: [(&[ShardId], Change<'_>); 9] = [
         (&[], &|disk| drop(disk.live.remove(&File::Meta))),
         (&[], &|disk| disk.live.get_mut(&File::Meta).unwrap().fill(9)),
@@ -184,7 +184,7 @@ fn a_missing_or_foreign_file_loses_only_the_replicas_that_need_it() {
     let mut without_manifest = disk.clone();
     without_manifest.live.remove(&File::Manifest);
     let (recovered, journal) = without_manifest.start().unwrap();
-    assert!(recovered.rows.values().all(|row| row.incarnation == u32::MAX));
+    assert!(recovered.records.values().all(|row| row.incarnation == u32::MAX));
     let File::Segment(number) = journal.next_segment().0 else { panic!("the next file is a segment") };
     assert!(number > 1 << 24, "segment numbers are not reused: {number}");
     // Without the manifest and the file `meta`, the identity of the directory is lost. The node
@@ -246,7 +246,7 @@ fn a_restored_directory_without_its_manifest_is_not_treated_as_new() {
 fn files_of_another_release_are_refused_and_are_not_damage() {
     let (disk, expected) = undamaged_directory();
     let (&shard, _) = expected.snapshots.first_key_value().unwrap();
-    let snapshot = File::Snapshot(shard, expected.rows[&shard].snapshot.0);
+    let snapshot = File::Snapshot(shard, expected.records[&shard].snapshot.0);
     let last = *disk.live.keys().rfind(|file| matches!(file, File::Segment(_))).unwrap();
     let File::Segment(number) = last else { panic!("the last file is a segment") };
     let newer_copy = |disk: &mut Disk, file| {

@@ -24,7 +24,7 @@ fn cut_short(
 }
 
 fn at(row: ReplicaRecord, rows: Vec<Entry>) -> Persist {
-    Persist { seq: 1, rows: vec![(ShardId(0), row)], entries: rows, ..Persist::default() }
+    Persist { seq: 1, records: vec![(ShardId(0), row)], entries: rows, ..Persist::default() }
 }
 
 fn numbered(term: u64, index: u64, kind: u8) -> Entry {
@@ -54,7 +54,7 @@ fn a_log_after_an_installed_snapshot_never_contains_old_entries() {
         assert_eq!(recovered.damage, []);
         let log = recovered.entries.get(&ShardId(0)).cloned().unwrap_or_default();
         let (olds, news) = both.get();
-        if recovered.rows[&ShardId(0)] == installed {
+        if recovered.records[&ShardId(0)] == installed {
             assert!(new[1..].starts_with(&log), "the log has only new entries: {log:?}");
             assert!(recovered.snapshots.contains_key(&ShardId(0)));
             both.set((olds, news + 1));
@@ -106,7 +106,7 @@ fn a_new_incarnation_has_no_entries_of_the_old_one() {
         assert_eq!(recovered.damage, []);
         let log = recovered.entries.get(&ShardId(0)).cloned().unwrap_or_default();
         let (olds, news) = both.get();
-        if recovered.rows[&ShardId(0)] == second {
+        if recovered.records[&ShardId(0)] == second {
             assert!(log.is_empty() || log == [numbered(1, 1, COMMANDS)], "{log:?}");
             both.set((olds, news + 1));
         } else {

@@ -5,6 +5,7 @@ use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::vec::Vec;
 
+use quorate_protocol::cache::CacheClaim;
 use quorate_protocol::id::ShardId;
 use quorate_protocol::limits::CLIENT_WINDOW;
 use quorate_protocol::live_messages::LiveCommand;
@@ -256,18 +257,19 @@ impl Connection {
             part.waits = false;
             part.may_miss_outcome = !(route.has_local_replica && route.reports_outcomes);
             part.state = PartState::Sent(Sent { to, term: route.term, at_us: now });
-            let line = match part.work.line().filter(|_| !access.is_logged()) {
-                Some(_) => ctx.cache.wish(now, part.shard),
-                None if part.work.writes().is_empty() => 0,
+            let cache = match part.work.cacheable_key().filter(|_| !access.is_logged()) {
+                Some(_) => CacheClaim::Lease(ctx.cache.lease_claim(now, part.shard)),
+                None if part.work.writes().is_empty() => CacheClaim::None,
                 None => {
                     ctx.cache.writing(self.number, &part.work.writes());
-                    ctx.cache.give_up(part.shard, &part.work.writes())
+                    let grant = ctx.cache.give_up(part.shard, &part.work.writes());
+                    grant.map_or(CacheClaim::None, CacheClaim::ReleasedGrant)
                 }
             };
             let forwarded = ForwardedRequest {
-                line,
+                cache,
                 request: id,
-                sending: part.attempt,
+                attempt: part.attempt,
                 client: request.client.filter(|_| access == Access::Write),
                 principal: principal.clone(),
                 is_logged: access == Access::LoggedRead,

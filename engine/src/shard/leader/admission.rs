@@ -51,7 +51,7 @@ enum Flow {
 }
 
 pub(super) struct Admission {
-    /// For each connection with a rejected request: the rejection epoch (`Forward::run`) of this
+    /// For each connection with a rejected request: the rejection epoch of this
     /// request. The client raises the epoch when it learns of the rejection.
     rejected: BTreeMap<ConnKey, u64>,
     blocked: BlockedRequests,
@@ -174,7 +174,7 @@ impl Admission {
 
     fn queue_proposal(&mut self, cx: &mut Context<'_>, down: &mut Downstream<'_>, write: Write) {
         if let Work::Evict(_) = write.logged.work {
-            self.eviction.note_admitted(cx.me(), write.logged.asker.conn);
+            self.eviction.note_admitted(cx.me(), write.logged.requester.conn);
         }
         if cx.config.bug.is(Bug::FalseOom) && cx.consensus.last_index().is_multiple_of(7) {
             reject_for_memory(cx, &write, self.memory.limit_error(cx));
@@ -250,7 +250,7 @@ impl Admission {
                 self.resume_behind(cx, down, conn);
             }
             for eviction in evictions {
-                self.admit(cx, down, eviction.logged.asker.conn.into(), Request::Write(eviction));
+                self.admit(cx, down, eviction.logged.requester.conn.into(), Request::Write(eviction));
             }
         }
     }
@@ -316,5 +316,5 @@ fn must_await_invalidation(
 
 fn reject_for_memory(cx: &mut Context<'_>, write: &Write, error: Reply) {
     cx.counters.refused_for_room += 1;
-    cx.outbox.reject(&write.logged.asker, write.attempt, Response::Reply(error));
+    cx.outbox.reject(&write.logged.requester, write.attempt, Response::Reply(error));
 }

@@ -269,7 +269,7 @@ impl Fills {
 }
 
 fn exists(key: &Bytes, applied: &AppliedState) -> bool {
-    applied.state.line(key, applied.time_ms).0 > 0
+    applied.state.keys.version_and_deadline(key, applied.time_ms).0 > 0
 }
 
 fn send_filler_role(caller: &Caller, outbox: &mut Outbox) {
@@ -284,7 +284,7 @@ mod tests {
     use super::*;
 
     fn caller(conn: u64, request: u64) -> Caller {
-        let conn = ConnId { node: NodeId(1 + conn % 2), counter: conn, ..ConnId::default() };
+        let conn = ConnId { node: NodeId(1 + conn % 2), conn_number: conn, ..ConnId::default() };
         Caller { requester: Requester { conn, request, client: None }, attempt: 1, time_us: 100 }
     }
 

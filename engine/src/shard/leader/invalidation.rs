@@ -122,7 +122,7 @@ impl Invalidations {
     /// Returns a grant if the node that forwarded this read may cache the value in the reply.
     pub(super) fn grant_for_read(&mut self, cx: &Context<'_>, time: GrantTime, read: &Read) -> Option<Grant> {
         let claim = read.lease_claim.filter(|_| cx.resources.has_memory_for_caching())?;
-        let key = read.work.line()?;
+        let key = read.work.cacheable_key()?;
         let (version, left) = self.version_and_lifetime(time, cx.applied, key)?;
         let conn = read.requester.conn;
         let epoch =
@@ -142,7 +142,7 @@ impl Invalidations {
         if time.now >= time.leader_lease_until {
             return None;
         }
-        let (version, deadline) = applied.state.line(key, applied.time_ms);
+        let (version, deadline) = applied.state.keys.version_and_deadline(key, applied.time_ms);
         let Some(deadline) = deadline else { return Some((version, self.cached_max_us)) };
         // The time is shortened by up to 1 ms, because times are rounded, and by 1 %, because the
         // clock of the caching node may be slower.
@@ -153,7 +153,7 @@ impl Invalidations {
 
     /// Returns the reply to CACHEINFO: which nodes cache a key.
     pub(super) fn cache_info(&self, cx: &Context<'_>, key: &Bytes) -> Reply {
-        let version = cx.applied.state.line(key, cx.applied.time_ms).0;
+        let version = cx.applied.state.keys.version_and_deadline(key, cx.applied.time_ms).0;
         let holders = self.directory.holders(cx.now, key).into_iter().map(|(node, state)| {
             Reply::Map(vec![
                 (Reply::text("node"), Reply::int(node.0)),

@@ -66,7 +66,7 @@ impl MemoryBudget {
         let is_tight = free_bytes(cx.resources, pending) <= most + self.margin_bytes(cx.resources);
         // A retry only gets its stored reply.
         let is_retry =
-            || logged.asker.client.as_ref().is_some_and(|seq| cx.applied.state.dedup.is_retry(seq));
+            || logged.requester.client.as_ref().is_some_and(|seq| cx.applied.state.dedup.is_retry(seq));
         if (most == 0 && !is_tight) || is_retry() {
             return Fits::Yes;
         }
@@ -140,7 +140,7 @@ impl MemoryBudget {
     ) -> u64 {
         let Work::Op(op) = &logged.work else { return 0 };
         let (keys, time) = (&cx.applied.state.keys, cx.applied.time_ms);
-        let request = (logged.asker.conn, logged.asker.request);
+        let request = (logged.requester.conn, logged.requester.request);
         // If an eviction of a key is in progress, or another request has spent its memory, the old
         // value will be removed before the new one is stored. So its size must not be subtracted.
         let may_be_removed = |key: &Bytes| {
@@ -166,7 +166,7 @@ impl MemoryBudget {
         growth: u64,
     ) {
         let Work::Op(op) = &logged.work else { return };
-        let request = (logged.asker.conn, logged.asker.request);
+        let request = (logged.requester.conn, logged.requester.request);
         let commands = if let Op::Multi(multi) = op { &multi.commands.0 } else { core::slice::from_ref(op) };
         for op in commands {
             if let Op::Rename(rename) = op {

@@ -21,7 +21,6 @@ mod transfer;
 
 use alloc::vec::Vec;
 use bytes::Bytes;
-use core::num::NonZeroU64;
 use quorate_protocol::cache::{CacheMessage, Grant};
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{ConnId, Index, NodeId, Replica, Term};
@@ -35,7 +34,6 @@ use super::metrics::ShardCounters;
 use super::outbox::Outbox;
 use super::shortage::ShardResources;
 use crate::cache::directory::Directory;
-use crate::cache::lease_claim::LeaseClaim;
 use crate::consensus::Consensus;
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::Bug;
@@ -47,6 +45,7 @@ pub(super) use context::Context;
 use getv_fill::Fills;
 use invalidation::{GrantTime, Invalidations};
 use proposals::{Admitted, Proposals};
+use quorate_protocol::cache::CacheClaim;
 use reads::Reads;
 use request::{LeaderConn, Read, Request, Write};
 use transfer::LeadershipTransfer;
@@ -127,9 +126,9 @@ impl Leader {
         let requester = Requester { conn, request: request.request, client: request.client };
         let (admission, down) = self.admission();
         if let Err(reply) = admission.check(cx, &down, (conn.into(), rejection_epoch), &request) {
-            return cx.outbox.reject(&requester, request.sending, Response::Reply(reply));
+            return cx.outbox.reject(&requester, request.attempt, Response::Reply(reply));
         }
-        let ForwardedRequest { sending: attempt, principal, is_logged, line, work, .. } = request;
+        let ForwardedRequest { attempt, principal, is_logged, cache, work, .. } = request;
         let mut ordered_with = conn;
         if let Some(closed) = work.ended_conn() {
             self.admission.forget_conn(closed.into());
@@ -140,10 +139,13 @@ impl Leader {
             }
         }
         let request = if work.is_read() && !is_logged {
-            Request::Read(Read { requester, attempt, lease_claim: LeaseClaim::decode(line), work })
+            let lease_claim = if let CacheClaim::Lease(claim) = cache { Some(claim) } else { None };
+            Request::Read(Read { requester, attempt, lease_claim, work })
         } else {
-            let logged = Logged { asker: requester, principal, work };
-            Request::Write(Write { attempt, logged, released_grant: NonZeroU64::new(line) })
+            let logged = Logged { requester, principal, work };
+            let released_grant =
+                if let CacheClaim::ReleasedGrant(grant) = cache { Some(grant) } else { None };
+            Request::Write(Write { attempt, logged, released_grant })
         };
         let (admission, mut down) = self.admission();
         admission.admit(cx, &mut down, ordered_with.into(), request);

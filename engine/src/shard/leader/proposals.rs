@@ -237,7 +237,7 @@ impl Proposals {
     /// queue of their lock now.
     fn must_all_wait(&self, locks: &Locks) -> bool {
         let must_wait = |command: &Admitted| {
-            let Logged { asker: requester, work, .. } = &command.logged;
+            let Logged { requester, work, .. } = &command.logged;
             matches!(work, Work::Op(Op::Lock(op))
                 if op.wait >= DELAYED_WAIT_MIN_MS && locks.must_wait(requester, op, self.commands > 0))
         };
@@ -265,7 +265,7 @@ impl Proposals {
         if cx.config.bug.is(Bug::FalseTryAgain) && cx.consensus.last_index().is_multiple_of(7) {
             for command in &commands {
                 let reply = Reply::error(Code::TryAgain, "a deliberate bug");
-                cx.outbox.reject(&command.logged.asker, command.attempt, Response::Reply(reply));
+                cx.outbox.reject(&command.logged.requester, command.attempt, Response::Reply(reply));
             }
         }
         let mut rest = commands.as_slice();
@@ -351,7 +351,7 @@ impl Proposals {
     /// Only the commands that were not proposed can safely be sent to the next leader.
     pub(super) fn redirect_all(self, outbox: &mut Outbox) {
         for command in self.urgent.into_iter().chain(self.waiting) {
-            outbox.reject(&command.logged.asker, command.attempt, Response::Moved);
+            outbox.reject(&command.logged.requester, command.attempt, Response::Moved);
         }
     }
 }
@@ -371,7 +371,7 @@ mod tests {
         let conn = ConnId::new(NodeId(1), SessionId(1), Boot(1), 1);
         let requester = Requester { conn, request, client: None };
         let weight = work.weight();
-        let logged = Logged { asker: requester, principal: Principal::Anonymous, work };
+        let logged = Logged { requester, principal: Principal::Anonymous, work };
         Admitted { attempt: 1, logged, growth: 0, weight }
     }
 
@@ -394,7 +394,7 @@ mod tests {
     }
 
     fn next(proposals: &mut Proposals) -> Vec<u64> {
-        proposals.take_next().iter().map(|command| command.logged.asker.request).collect()
+        proposals.take_next().iter().map(|command| command.logged.requester.request).collect()
     }
 
     #[test]

@@ -4,10 +4,10 @@ use core::num::NonZeroU64;
 use quorate_protocol::id::{ConnId, NodeId, SessionId};
 use quorate_protocol::peer::{Principal, Response, Work};
 
-use crate::cache::lease_claim::LeaseClaim;
 use crate::shard::outbox::Outbox;
 use crate::state::command_batch::Logged;
 use crate::state::outcome::Requester;
+use quorate_protocol::cache::LeaseClaim;
 
 /// A connection of a client, without the node session, which can change while it is open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,7 +18,7 @@ pub(super) struct ConnKey {
 
 impl From<ConnId> for ConnKey {
     fn from(conn: ConnId) -> Self {
-        Self { node: conn.node, number: conn.counter }
+        Self { node: conn.node, number: conn.conn_number }
     }
 }
 
@@ -35,17 +35,17 @@ pub(super) enum LeaderConn {
 
 impl LeaderConn {
     pub(super) fn id(self, me: NodeId) -> ConnId {
-        let counter = match self {
+        let conn_number = match self {
             Self::Eviction => u64::MAX,
             Self::CachedEviction => u64::MAX - 1,
             Self::WallClock => u64::MAX - 2,
         };
-        ConnId { node: me, session: SessionId(0), counter }
+        ConnId { node: me, session: SessionId(0), conn_number }
     }
 
     pub(super) fn write(self, me: NodeId, work: Work) -> Write {
         let requester = Requester { conn: self.id(me), request: 0, client: None };
-        let logged = Logged { asker: requester, principal: Principal::Node(me), work };
+        let logged = Logged { requester, principal: Principal::Node(me), work };
         Write { attempt: 0, logged, released_grant: None }
     }
 }
@@ -86,7 +86,7 @@ impl Request {
     pub(super) fn redirect(self, outbox: &mut Outbox) {
         match self {
             Self::Read(read) => outbox.reject(&read.requester, read.attempt, Response::Moved),
-            Self::Write(write) => outbox.reject(&write.logged.asker, write.attempt, Response::Moved),
+            Self::Write(write) => outbox.reject(&write.logged.requester, write.attempt, Response::Moved),
         }
     }
 }

@@ -40,7 +40,7 @@ fn follower() -> Shard {
         bug: ActiveBug::default(),
     };
     let hard = HardState { term: 1, vote: LEADER };
-    Shard::newborn(
+    Shard::bootstrap(
         0,
         replica_config,
         ME.incarnation,

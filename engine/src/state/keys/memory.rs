@@ -140,11 +140,11 @@ impl Keys {
         })
     }
 
-    /// Evicts keys to free memory. `lines` contains the names of the keys, and the versions that
+    /// Evicts keys to free memory. `keys` contains their names, and the versions that
     /// they had when the leader selected them. If a key was written since then, it has a newer
     /// version and is not removed.
-    pub fn evict(&mut self, lines: &[(Bytes, u64)]) {
-        for (key, version) in lines {
+    pub fn evict(&mut self, keys: &[(Bytes, u64)]) {
+        for (key, version) in keys {
             let same = self.rows.get(&Name::of(key)).is_some_and(|row| row.version == *version);
             if same && self.remove(key) {
                 self.evicted += 1;

@@ -125,7 +125,7 @@ tables! {
             bytes: u64,
             /// The number of keys that were evicted since the node started.
             evicted: u64,
-            /// The feature level of the latest log entry that this process has applied.
+            /// The feature level of the latest log entry.
             level: FeatureLevel = FeatureLevel::FIRST,
             bug: ActiveBug,
         }
@@ -143,6 +143,11 @@ impl Keys {
     /// find a real bug of this kind.
     pub fn set_bug(&mut self, bug: ActiveBug) {
         self.bug = bug;
+    }
+
+    /// Sets the feature level, on which some replies and estimates depend.
+    pub(super) fn set_level(&mut self, level: FeatureLevel) {
+        self.level = level;
     }
 
     /// The number of keys.
@@ -236,7 +241,6 @@ impl Keys {
     /// Removes expired keys, but only as many as `budget` permits for one log entry. Later entries
     /// remove the rest.
     pub fn expire(&mut self, ctx: &Ctx, budget: &mut WorkBudget, out: &mut Outcomes) {
-        self.level = ctx.level;
         loop {
             let expired = self.earliest().find(|(deadline, _)| is_over(*deadline, ctx.time));
             let Some(key) = expired.map(|(_, key)| key.clone()).filter(|_| budget.take(1)) else { break };
@@ -275,15 +279,14 @@ impl Keys {
     /// versions in `watched`. Otherwise EXEC executes nothing.
     #[must_use]
     pub fn is_unchanged(&self, watched: &[(Bytes, u64)], time: u64) -> bool {
-        watched.iter().all(|(key, version)| self.line(key, time).0 == *version)
+        watched.iter().all(|(key, version)| self.version_and_deadline(key, time).0 == *version)
             || self.bug.is(Bug::WatchIgnored)
     }
 
     /// The version of a key, and its deadline in shard time. The result is `(0, None)` if the key
-    /// does not exist. A key that a node caches is called a line; the cache needs these two values
-    /// for it.
+    /// does not exist.
     #[must_use]
-    pub fn line(&self, key: &Bytes, time: u64) -> (u64, Option<u64>) {
+    pub fn version_and_deadline(&self, key: &Bytes, time: u64) -> (u64, Option<u64>) {
         self.live_row(key, time)
             .map_or((0, None), |row| (row.version, row.deadline.map(|deadline| self.shard_time(deadline))))
     }

@@ -23,7 +23,7 @@ impl Keys {
     /// Answers a command that reads keys.
     #[must_use]
     pub fn read(&self, op: &Op, time: u64) -> Reply {
-        let version = |key| Reply::int(self.line(key, time).0);
+        let version = |key| Reply::int(self.version_and_deadline(key, time).0);
         match op {
             Op::Get(key) => self.value(key, time),
             Op::GetV(key) | Op::FillV(FillV { key, .. }) => {

@@ -74,7 +74,7 @@ fn a_failed_condition_changes_nothing() {
     assert_eq!(s.set("k", "1", When::Version(0), Expiry::Never, false), Reply::OK);
     assert_eq!(s.set("k", "2", When::Absent, Expiry::Never, true), Reply::Bulk(bytes("1")));
     assert_eq!(s.get("k").as_deref(), Some("1"));
-    let version = s.store.line(&bytes("k"), s.ctx.time).0;
+    let version = s.store.version_and_deadline(&bytes("k"), s.ctx.time).0;
     assert_eq!(s.set("k", "3", When::Version(version + 1), Expiry::Never, false), Reply::Nil);
     assert_eq!(s.set("k", "3", When::Version(version), Expiry::Never, true), Reply::Bulk(bytes("1")));
     assert_eq!(
@@ -235,10 +235,10 @@ fn expire_follows_its_conditions() {
     assert_eq!(expire(&mut s, 200, Only::Later), Reply::Int(1));
     assert_eq!(expire(&mut s, 150, Only::PresentEarlier), Reply::Int(1));
     assert_eq!(s.ttl("k", true), Reply::Int(150));
-    let version = s.store.line(&bytes("k"), s.ctx.time).0;
+    let version = s.store.version_and_deadline(&bytes("k"), s.ctx.time).0;
     assert_eq!(expire(&mut s, 300, Only::Absent), Reply::Int(0));
     assert_eq!(
-        s.store.line(&bytes("k"), s.ctx.time).0,
+        s.store.version_and_deadline(&bytes("k"), s.ctx.time).0,
         version,
         "a refused EXPIRE does not change the version"
     );
@@ -386,7 +386,7 @@ fn a_reply_reports_a_change_only_if_it_happened() {
     for _ in 0..40_000 {
         let [key, other] = [(); 2].map(|()| bytes(names[usize::try_from(below(3)).unwrap()]));
         s.ctx.time += below(3);
-        let version = s.store.line(&key, s.ctx.time).0;
+        let version = s.store.version_and_deadline(&key, s.ctx.time).0;
         let value = bytes(["", "7"][usize::try_from(below(2)).unwrap()]);
         let expiry = match below(5) {
             0 => Expiry::Keep,
@@ -420,8 +420,9 @@ fn a_reply_reports_a_change_only_if_it_happened() {
             _ if below(2) == 0 => Op::Persist(key),
             _ => Op::Expire(Expire { key, ms: 3, only }),
         };
-        let lines =
-            |s: &Script| op.writes().iter().map(|key| s.store.line(key, s.ctx.time)).collect::<Vec<_>>();
+        let lines = |s: &Script| {
+            op.writes().iter().map(|key| s.store.version_and_deadline(key, s.ctx.time)).collect::<Vec<_>>()
+        };
         let before = lines(&s);
         let reply = s.apply(op.clone());
         let changed = before.iter().zip(lines(&s)).all(|(before, after)| *before != after);
@@ -429,7 +430,7 @@ fn a_reply_reports_a_change_only_if_it_happened() {
         // If the key did not exist before either, then the command seems to have changed nothing.
         // The reply is correct nevertheless, so the test accepts this case.
         let vanishes = matches!(&op, Op::Set(Set { expiry: Expiry::At(_), .. }));
-        let done = op.done().is_said_by(&reply);
+        let done = op.done().matches(&reply);
         assert!(!done || changed || vanishes, "{op:?} got {reply:?}");
         let kind = alloc::format!("{:?}", core::mem::discriminant(&op));
         let counts: &mut [u32; 2] = counts_by_command.entry(kind).or_default();

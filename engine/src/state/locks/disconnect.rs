@@ -34,7 +34,7 @@ impl Locks {
     /// Releases the locks of a closed connection and withdraws its waiting requests. One command
     /// does only a limited part of this work; later log entries do the rest.
     pub fn close(&mut self, ctx: &Ctx, conn: ConnId, out: &mut Outcomes) {
-        self.close_range(ctx, conn, conn.counter, out);
+        self.close_range(ctx, conn, conn.conn_number, out);
     }
 
     /// Returns true if later log entries must still release locks of this closed connection.
@@ -46,7 +46,7 @@ impl Locks {
     /// Releases the locks of all connections of a node session that has ended, and withdraws their
     /// waiting requests.
     pub fn end_session(&mut self, ctx: &Ctx, node: NodeId, session: SessionId, out: &mut Outcomes) {
-        self.close_range(ctx, ConnId { node, session, counter: u64::MAX }, 0, out);
+        self.close_range(ctx, ConnId { node, session, conn_number: u64::MAX }, 0, out);
     }
 
     fn close_range(&mut self, ctx: &Ctx, last: ConnId, from: u64, out: &mut Outcomes) {
@@ -133,7 +133,7 @@ impl Locks {
     fn is_closed(&self, owner: &Owner) -> bool {
         let Owner::Conn(conn) = owner else { return false };
         self.disconnecting.contains(conn)
-            || self.disconnecting.contains(&ConnId { counter: u64::MAX, ..**conn })
+            || self.disconnecting.contains(&ConnId { conn_number: u64::MAX, ..**conn })
     }
 
     /// Returns true if earlier log entries have left locks that later entries must release or
@@ -155,16 +155,16 @@ impl Locks {
         out: &mut Outcomes,
     ) -> Option<u64> {
         loop {
-            let first = ConnId { counter: from, ..last };
+            let first = ConnId { conn_number: from, ..last };
             let owner = self.index.holds_by_owner.first_owner(Owner::of_conn(first)..=Owner::of_conn(last));
             let owner =
                 owner.and_then(|owner| if let Owner::Conn(conn) = owner { Some(**conn) } else { None });
             let waiter = self.index.waits_by_conn.first_owner(first..=last).copied();
             let conn = owner.into_iter().chain(waiter).min()?;
             if !self.close_conn(ctx, conn, budget, out) {
-                return Some(conn.counter);
+                return Some(conn.conn_number);
             }
-            from = conn.counter.checked_add(1).filter(|next| *next <= last.counter)?;
+            from = conn.conn_number.checked_add(1).filter(|next| *next <= last.conn_number)?;
         }
     }
 

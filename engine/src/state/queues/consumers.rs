@@ -20,7 +20,8 @@ impl Queues {
             Err(unknown) => return push_reply(out, *requester, unknown),
         };
         let waiter = |group| waiter(ctx, requester, &op, group);
-        let messages = group.and_then(|group| self.fetch_ready(ctx, &waiter(group), FETCH_BYTES_MAX));
+        let messages =
+            group.and_then(|group| self.fetch_ready(ctx, &waiter(group), FETCH_BYTES_MAX, out.audience));
         if messages.is_some() || op.block == 0 {
             push_reply(out, *requester, messages.unwrap_or(Reply::Nil));
         } else {
@@ -49,9 +50,9 @@ impl Queues {
         let reply = match self.find_group(&op.topic, op.group.as_ref()) {
             Err(unknown) => unknown,
             Ok(None) => Reply::Nil,
-            Ok(Some(group)) => {
-                self.fetch_ready(ctx, &waiter(ctx, requester, op, group), max_bytes).unwrap_or(Reply::Nil)
-            }
+            Ok(Some(group)) => self
+                .fetch_ready(ctx, &waiter(ctx, requester, op, group), max_bytes, out.audience)
+                .unwrap_or(Reply::Nil),
         };
         *reply_budget = reply_budget.saturating_sub(reply.weight());
         push_reply(out, *requester, reply);

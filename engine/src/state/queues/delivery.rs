@@ -49,13 +49,19 @@ impl Queues {
     ///
     /// `max_bytes` limits the total length of the bodies. If it is at least `FETCH_BYTES_MAX`, then
     /// the first message may be longer. Otherwise a very long message could never be delivered.
-    pub(super) fn fetch_ready(&mut self, ctx: &Ctx, fetch: &Waiter, max_bytes: usize) -> Option<Reply> {
+    pub(super) fn fetch_ready(
+        &mut self,
+        ctx: &Ctx,
+        fetch: &Waiter,
+        max_bytes: usize,
+        audience: Audience,
+    ) -> Option<Reply> {
         let &Waiter { group, ref requester, count, lease, receiver, .. } = fetch;
         let terms = LeaseTerms { conn: requester.conn, length: self.lease_length(group, lease), receiver };
         // Each replica stores the replies of client sessions, and limits the reply to a
         // transaction.
         let is_stored = requester.client.is_some();
-        let needs_reply = is_stored || self.in_transaction || self.audience.includes(requester);
+        let needs_reply = is_stored || self.in_transaction || audience.includes(requester);
         let mut messages = Vec::new();
         let (mut leased, mut bytes) = (0, 0);
         while leased < count {
@@ -201,7 +207,9 @@ impl Queues {
 
     fn serve_waiter(&mut self, ctx: &Ctx, position: u64, out: &mut Outcomes) -> bool {
         let waiter = self.waiters.get(position).clone();
-        let Some(messages) = self.fetch_ready(ctx, &waiter, FETCH_BYTES_MAX) else { return false };
+        let Some(messages) = self.fetch_ready(ctx, &waiter, FETCH_BYTES_MAX, out.audience) else {
+            return false;
+        };
         self.waiters.remove(position);
         push_reply(out, waiter.requester, messages);
         true
@@ -216,7 +224,7 @@ impl Queues {
             receiver: Receiver::Subscription,
         };
         let attempt = self.lease_message(ctx, (group, id), size, terms);
-        if self.audience == Audience::All {
+        if out.audience == Audience::All {
             let topic = self.topics.name(self.groups.get(group).topic).clone();
             let group = self.groups.name_unless_default(group).cloned();
             let delivery = Pushed { topic, group, id, attempt, body: self.body(id) };

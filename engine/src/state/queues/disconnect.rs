@@ -30,7 +30,7 @@ impl Queues {
         if by == EndedBy::Node && ctx.level.has(LevelChange::ClusterFaultsNotCounted) {
             self.disconnects.mark_aborted(conn);
         }
-        self.close_range(ctx, conn, conn.counter, out);
+        self.close_range(ctx, conn, conn.conn_number, out);
     }
 
     /// Returns true if later log entries must still release something that this closed connection
@@ -53,7 +53,7 @@ impl Queues {
 
     /// Begins to release what the connections of an ended node session held.
     pub fn end_session(&mut self, ctx: &Ctx, node: NodeId, session: SessionId, out: &mut Outcomes) {
-        self.close_range(ctx, ConnId { node, session, counter: u64::MAX }, 0, out);
+        self.close_range(ctx, ConnId { node, session, conn_number: u64::MAX }, 0, out);
     }
 
     /// `first` is the `counter` of the first connection.
@@ -73,7 +73,7 @@ impl Queues {
     fn continue_disconnect(&mut self, ctx: &Ctx, last: ConnId, budget: &mut WorkBudget, out: &mut Outcomes) {
         let mut progress = self.disconnects.progress(last);
         let mut failed_groups: BTreeSet<GroupNumber> = progress.failed_groups.drain(..).collect();
-        let mut failed_conn = ConnId { counter: progress.next, ..last };
+        let mut failed_conn = ConnId { conn_number: progress.next, ..last };
         let mut leases = Vec::new();
         let is_done = self.visit_conns(last, &mut progress, budget, &mut leases, out);
         for (conn, key) in leases {
@@ -87,9 +87,9 @@ impl Queues {
         self.deliver(ctx, out);
         if is_done {
             self.disconnects.finish(last);
-            return self.answers.remove(ConnId { counter: progress.first, ..last }..=last);
+            return self.answers.remove(ConnId { conn_number: progress.first, ..last }..=last);
         }
-        if progress.next == failed_conn.counter {
+        if progress.next == failed_conn.conn_number {
             progress.failed_groups.extend(failed_groups);
         }
         self.disconnects.save(last, progress);
@@ -106,8 +106,8 @@ impl Queues {
         out: &mut Outcomes,
     ) -> bool {
         loop {
-            if let Some(conn) = self.first_holder(ConnId { counter: progress.next, ..last }..=last) {
-                progress.next = conn.counter;
+            if let Some(conn) = self.first_holder(ConnId { conn_number: progress.next, ..last }..=last) {
+                progress.next = conn.conn_number;
                 if !budget.take(1) || !self.remove_consumers(conn, budget, out) {
                     return false;
                 }

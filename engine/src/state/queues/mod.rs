@@ -41,7 +41,6 @@ mod disconnect;
 mod duplicates;
 mod groups;
 mod inspect;
-mod message_files;
 mod messages;
 mod parts;
 mod plan;
@@ -62,7 +61,6 @@ use quorate_protocol::limits::MESSAGES_MAX;
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::ActiveBug;
 use crate::state::ordered_table::Table;
-use crate::state::outcome::Audience;
 use crate::state::table_id::TableId;
 use crate::state::tables::{Tables, tables};
 use parts::answers::Answers;
@@ -72,8 +70,7 @@ use parts::deliveries::Deliveries;
 use parts::disconnects::Disconnects;
 use parts::dispatch::Dispatch;
 use parts::groups::Groups;
-use parts::message_store::MessageStore;
-pub use parts::message_store::{ChunkPlace, FileNumber, MappedChunk};
+pub use parts::message_store::{ChunkPlace, FileNumber, MappedChunk, MessageStore};
 use parts::publisher_ids::PublisherIds;
 use parts::subscriptions::Subscriptions;
 use parts::topics::Topics;
@@ -94,7 +91,7 @@ tables! {
             counters: Counters,
             topics: Topics,
             groups: Groups,
-            messages: MessageStore,
+            pub messages: MessageStore,
             deliveries: Deliveries,
             waiters: Waiters,
             subscriptions: Subscriptions,
@@ -114,9 +111,6 @@ tables! {
             max_items: u64 = MESSAGES_MAX,
             /// True while a transaction is applied. Messages are delivered only when it ends.
             in_transaction: bool,
-            /// The clients that get the results of the present command from this replica. This is
-            /// not replicated, so it must not affect the tables.
-            pub audience: Audience = Audience::All,
             bug: ActiveBug,
         }
     }

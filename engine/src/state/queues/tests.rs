@@ -105,7 +105,7 @@ impl Queues {
         let mut copy = Self::new(1);
         copy_rows(self, &mut copy);
         for chunk in self.messages.chunks() {
-            copy.load_chunk(chunk.clone()).expect("the chunk is intact");
+            copy.load_chunk(chunk).expect("the chunk is intact");
         }
         copy
     }

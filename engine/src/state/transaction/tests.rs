@@ -50,21 +50,21 @@ impl Shard {
 
     fn apply(&mut self, counter: u64, work: Work) -> String {
         self.index += 1;
-        let conn = ConnId { node: NodeId(1), session: self.session, counter };
-        let asker = Requester { conn, request: self.index, client: None };
+        let conn = ConnId { node: NodeId(1), session: self.session, conn_number: counter };
+        let requester = Requester { conn, request: self.index, client: None };
         let ctx =
             Ctx { at: LogPos { index: self.index, offset: 1 }, time: self.time, level: FeatureLevel::NEWEST };
         let mut out = Outcomes::new();
         self.state.expire(&ctx, &mut WorkBudget::endless(), &mut out);
-        self.state.apply(&ctx, &asker, work, &mut out);
+        self.state.apply(&ctx, &requester, work, &mut out);
         let mut reply_text = String::new();
         for outcome in out {
             match outcome {
-                Outcome::Reply { to, reply } if to == asker => reply_text = text(&reply),
+                Outcome::Reply { to, reply } if to == requester => reply_text = text(&reply),
                 Outcome::Reply { to, reply } => {
-                    self.output.push(format!("{}: {}", to.conn.counter, text(&reply)))
+                    self.output.push(format!("{}: {}", to.conn.conn_number, text(&reply)))
                 }
-                Outcome::Push { to, .. } => self.output.push(format!("push {}", to.counter)),
+                Outcome::Push { to, .. } => self.output.push(format!("push {}", to.conn_number)),
                 _ => {}
             }
         }
@@ -234,7 +234,7 @@ fn locks_and_deliveries_of_a_transaction_belong_to_its_connection() {
     shard.send(1, "PUB jobs a");
     assert!(shard.exec(2, &["LOCK db", "FETCH jobs"]).contains(" 1 a"));
     assert_eq!(shard.send(3, "LOCK db"), "(nil)");
-    let gone = ConnId { node: NodeId(1), session: shard.session, counter: 2 };
+    let gone = ConnId { node: NodeId(1), session: shard.session, conn_number: 2 };
     shard.apply(1, Work::CloseConn(gone));
     assert_ne!(shard.send(3, "LOCK db"), "(nil)");
     assert!(shard.send(3, "FETCH jobs").contains(" 2 a"));
@@ -244,14 +244,14 @@ fn locks_and_deliveries_of_a_transaction_belong_to_its_connection() {
 fn a_changed_watched_key_aborts_with_nil() {
     let mut shard = Shard::new();
     shard.send(1, "SET k 1");
-    let version = shard.state.line(&"k".into(), shard.time).0;
+    let version = shard.state.keys.version_and_deadline(&"k".into(), shard.time).0;
     let mut exec = |version| {
         let (watched, commands) = (vec![("k".into(), version)], Commands(vec![op("INCR k")]));
         shard.apply(1, Work::Op(Op::Multi(Multi { watched, commands }.into())))
     };
     assert_eq!((exec(version), exec(version)), ("1) 2".into(), "(nil)".into()));
     shard.send(1, "SET brief v PX 10");
-    let before = shard.state.line(&"brief".into(), shard.time).0;
+    let before = shard.state.keys.version_and_deadline(&"brief".into(), shard.time).0;
     shard.time += 11;
     let multi = Multi { watched: vec![("brief".into(), before)], commands: Commands(vec![op("INCR n")]) };
     assert_eq!(shard.apply(1, Work::Op(Op::Multi(multi.into()))), "(nil)", "expiry changes a key");

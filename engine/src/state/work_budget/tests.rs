@@ -19,7 +19,7 @@ fn ctx(index: u64, time: u64) -> Ctx {
 }
 
 fn conn(counter: u64) -> ConnId {
-    ConnId { node: NodeId(1), session: SessionId(1), counter }
+    ConnId { node: NodeId(1), session: SessionId(1), conn_number: counter }
 }
 
 fn requester(counter: u64) -> Requester {
@@ -73,7 +73,7 @@ fn the_locks_of_a_closed_connection_are_released_in_equal_steps_on_all_replicas(
     locks.lock(&ctx(1001, 0), &requester(3), lock(999, 1000), &mut out);
     locks.end_session(&ctx(1002, 0), NodeId(1), SessionId(2), &mut out);
     assert_eq!(locks.next_deadline(), Some(1001), "an unknown session leaves no work");
-    let of_session = ConnId { counter: 3, ..conn(3) };
+    let of_session = ConnId { conn_number: 3, ..conn(3) };
     out.clear();
     locks.close(&ctx(1003, 0), conn(1), &mut out);
     locks.close(&ctx(1004, 0), conn(2), &mut out);

@@ -12,8 +12,8 @@ fn key(name: &str) -> Bytes {
     Bytes::copy_from_slice(name.as_bytes())
 }
 
-fn keys(names: &[&str]) -> Stale {
-    Stale::Keys(names.iter().map(|name| key(name)).collect())
+fn keys(names: &[&str]) -> Invalidation {
+    Invalidation::Keys(names.iter().map(|name| key(name)).collect())
 }
 
 struct Node {
@@ -43,22 +43,22 @@ impl Node {
         self.tracking.end(conn, |mode| self.mode.lock().push(mode));
     }
 
-    fn apply(&self, effect: CacheEffect) -> Pushes {
-        let mut pushes = Pushes::new();
+    fn apply(&self, effect: CacheEffect) -> Invalidations {
+        let mut pushes = Invalidations::new();
         self.tracking.apply(&self.read_cache, effect, &mut Vec::new(), &mut pushes);
         pushes
     }
 
-    fn lease(&self, generation: u64, until: u64) -> Pushes {
+    fn lease(&self, generation: u64, until: u64) -> Invalidations {
         self.apply(CacheEffect::Lease { shard: SHARD, generation, until })
     }
 
-    fn fill(&self, name: &str, value: &str, until: u64) -> Pushes {
+    fn fill(&self, name: &str, value: &str, until: u64) -> Invalidations {
         let value = Some(key(value));
         self.apply(CacheEffect::Fill { shard: SHARD, generation: 1, key: key(name), value, until })
     }
 
-    fn purge(&self, names: &[&str]) -> Pushes {
+    fn purge(&self, names: &[&str]) -> Invalidations {
         let keys = names.iter().map(|name| key(name)).collect();
         self.apply(CacheEffect::Purge { shard: SHARD, keys })
     }
@@ -66,20 +66,21 @@ impl Node {
     /// Tells the node that a connection has sent `value` to its client. Returns true if the client
     /// may cache the value.
     fn keep(&self, conn: u64, name: &str, value: &str) -> bool {
-        let mut pushes = Pushes::new();
-        let kept = self.tracking.keep(&self.read_cache, conn, &key(name), Some(&key(value)), 1, &mut pushes);
+        let mut pushes = Invalidations::new();
+        let kept =
+            self.tracking.add_reader(&self.read_cache, conn, &key(name), Some(&key(value)), 1, &mut pushes);
         assert_eq!(pushes, []);
         kept
     }
 
-    fn track_effect(&self, effect: TrackEffect) -> Pushes {
-        let mut pushes = Pushes::new();
+    fn track_effect(&self, effect: TrackEffect) -> Invalidations {
+        let mut pushes = Invalidations::new();
         self.tracking.apply_track_effect(effect, &mut pushes);
         pushes
     }
 
-    fn tick(&self, now: u64) -> Pushes {
-        let mut pushes = Pushes::new();
+    fn tick(&self, now: u64) -> Invalidations {
+        let mut pushes = Invalidations::new();
         self.tracking.tick(now, &mut pushes);
         pushes
     }
@@ -108,13 +109,13 @@ fn a_client_may_only_cache_the_value_in_the_read_cache() {
     let node = node_with_two_clients();
     assert!(!node.keep(1, "other", "v"), "the key is not cached");
     assert!(!node.keep(1, "k", "older"), "the cached value belongs to a later write than the reply");
-    let mut pushes = Pushes::new();
+    let mut pushes = Invalidations::new();
     assert!(
-        !node.tracking.keep(&node.read_cache, 1, &key("k"), None, 1, &mut pushes),
+        !node.tracking.add_reader(&node.read_cache, 1, &key("k"), None, 1, &mut pushes),
         "the cached key has a value"
     );
     assert!(
-        !node.tracking.keep(&node.read_cache, 1, &key("k"), Some(&key("v")), 100, &mut pushes),
+        !node.tracking.add_reader(&node.read_cache, 1, &key("k"), Some(&key("v")), 100, &mut pushes),
         "the lease has ended"
     );
     assert!(node.is_empty());
@@ -177,7 +178,7 @@ fn invalidations_of_many_keys_do_not_name_them() {
         assert!(node.keep(2, name, "v"));
     }
     assert!(node.keep(1, "k", "v"));
-    assert_eq!(node.lease(0, 0), [(1, Stale::All), (2, Stale::All)]);
+    assert_eq!(node.lease(0, 0), [(1, Invalidation::All), (2, Invalidation::All)]);
     assert!(node.is_empty());
     assert_eq!(node.tracking.discarded.lock().len(), 1);
     node.tick(1);
@@ -190,8 +191,8 @@ fn above_the_limit_the_least_recently_read_key_is_invalidated() {
     ["a", "b", "c"].iter().for_each(|name| assert_eq!(node.fill(name, "v", 90), []));
     node.begin(1, Tracks::default());
     assert!(node.keep(1, "a", "v") && node.keep(2, "a", "v") && node.keep(1, "b", "v"));
-    let mut pushes = Pushes::new();
-    assert!(node.tracking.keep(&node.read_cache, 1, &key("c"), Some(&key("v")), 1, &mut pushes));
+    let mut pushes = Invalidations::new();
+    assert!(node.tracking.add_reader(&node.read_cache, 1, &key("c"), Some(&key("v")), 1, &mut pushes));
     assert_eq!(pushes, [(1, keys(&["a"])), (2, keys(&["a"]))]);
     assert_eq!(node.purge(&["a", "b", "c"]), [(1, keys(&["b", "c"]))]);
     assert!(node.is_empty());
@@ -219,7 +220,7 @@ fn own_writes_cause_no_invalidation_with_noloop() {
 fn a_write_of_all_keys_invalidates_everything_for_all_readers() {
     let node = node_with_two_clients();
     assert!(node.keep(1, "k", "v"));
-    assert_eq!(node.track_effect(TrackEffect::Flushed { shard: SHARD }), [(1, Stale::All)]);
+    assert_eq!(node.track_effect(TrackEffect::Flushed { shard: SHARD }), [(1, Invalidation::All)]);
     assert!(node.keep(2, "k", "v"), "the key is still cached");
     assert_eq!(node.lease(0, 0), [(2, keys(&["k"]))]);
     assert_eq!(
@@ -243,7 +244,7 @@ fn broadcast_clients_get_invalidations_for_writes_and_gaps() {
     let changed = vec![(key("k1"), 0), (key("l1"), 4), (key("k2"), 4)];
     let pushes = node.track_effect(TrackEffect::Changed { keys: changed });
     assert_eq!(pushes, [(3, keys(&["k1", "l1", "k2"])), (4, keys(&["k1"]))]);
-    assert_eq!(node.track_effect(TrackEffect::Gap), [(3, Stale::All), (4, Stale::All)]);
+    assert_eq!(node.track_effect(TrackEffect::Gap), [(3, Invalidation::All), (4, Invalidation::All)]);
     assert_eq!(node.purge(&["k"]), [], "a purge concerns no broadcast client");
 }
 
@@ -257,7 +258,7 @@ fn the_tracked_mode_follows_the_needs_of_the_clients() {
     node.end(2);
     node.end(3);
     node.end(1);
-    let modes = [Tracked::Lines, Tracked::Everything, Tracked::Lines, Tracked::Nothing];
+    let modes = [Tracked::CachedKeys, Tracked::Everything, Tracked::CachedKeys, Tracked::Nothing];
     assert_eq!(node.mode.lock()[..], modes);
 }
 
@@ -278,7 +279,7 @@ fn stale_keys(op: &Op, reply: &Reply) -> Vec<Bytes> {
     let node = node_with_two_clients();
     let tracks = Tracks { no_loop: true, ..Tracks::default() };
     let Some(tracked) = TrackedReply::of(op, &tracks, false) else { return Vec::new() };
-    node.tracking.track_reply(&node.read_cache, (1, &tracks), *tracked, reply, 1, &mut Pushes::new())
+    node.tracking.track_reply(&node.read_cache, (1, &tracks), *tracked, reply, 1, &mut Invalidations::new())
 }
 
 #[test]

@@ -126,7 +126,7 @@ fn unproven_keys(
         reply => std::slice::from_ref(reply),
     };
     writes.into_iter().enumerate().flat_map(|(at, TrackedWrite { keys, done })| {
-        let is_proven = replies.get(at).is_some_and(|reply| done.is_said_by(reply));
+        let is_proven = replies.get(at).is_some_and(|reply| done.matches(reply));
         if is_proven { Vec::new() } else { keys }
     })
 }

@@ -10,7 +10,7 @@ use quorate_protocol::op::Op;
 use quorate_protocol::reply::{Code, Failure, Reply};
 use quorate_protocol::resp::{self, Dialect};
 
-use crate::cache::client_tracking::{Pushes, Stale, TrackedReply};
+use crate::cache::client_tracking::{Invalidation, Invalidations, TrackedReply};
 use crate::client::node_handle::NodeHandle;
 use crate::clock;
 
@@ -83,11 +83,11 @@ impl ClientTracking {
     ) {
         let Some(tracks) = self.tracks.as_deref() else { return };
         let (shared, client, now) = (&node.shared, (node.conn, tracks), clock::mono());
-        let mut pushes = Pushes::new();
+        let mut pushes = Invalidations::new();
         let stale =
             shared.tracking.track_reply(&shared.read_cache, client, tracked_reply, reply, now, &mut pushes);
         if !stale.is_empty() {
-            self.invalidate(Stale::Keys(stale), dialect, output);
+            self.invalidate(Invalidation::Keys(stale), dialect, output);
         }
         let mut touched = Vec::new();
         shared.output_queues.add_invalidations(&mut pushes, &mut touched);
@@ -95,17 +95,19 @@ impl ClientTracking {
     }
 
     /// Tells the client to remove keys from its own cache. Only a client with RESP3 has one.
-    pub(super) fn invalidate(&self, stale: Stale, dialect: Dialect, output: &mut Vec<u8>) {
+    pub(super) fn invalidate(&self, stale: Invalidation, dialect: Dialect, output: &mut Vec<u8>) {
         let (Some(tracks), Dialect::Resp3) = (&self.tracks, dialect) else { return };
         let mut push = |keys| resp::encode_push(dialect, &[Reply::text("invalidate"), keys], output);
         match stale {
-            Stale::All => push(Reply::Nil),
-            Stale::Keys(keys) if tracks.broadcast => {
+            Invalidation::All => push(Reply::Nil),
+            Invalidation::Keys(keys) if tracks.broadcast => {
                 push(Reply::Array(keys.into_iter().map(Reply::Bulk).collect()));
             }
             // One message for each key, as in Redis: redis-py cannot process a message with two
             // keys of one MGET.
-            Stale::Keys(keys) => keys.into_iter().for_each(|key| push(Reply::Array(vec![Reply::Bulk(key)]))),
+            Invalidation::Keys(keys) => {
+                keys.into_iter().for_each(|key| push(Reply::Array(vec![Reply::Bulk(key)])))
+            }
         }
     }
 

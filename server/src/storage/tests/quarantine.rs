@@ -41,7 +41,7 @@ fn a_start_after_damage_can_be_killed_at_any_time_without_loss() {
         if start.recovered.damage.is_empty() {
             break;
         }
-        assert_eq!(start.recovered.rows[&ShardId(3)].standing, Standing::Lost);
+        assert_eq!(start.recovered.records[&ShardId(3)].standing, Standing::Lost);
         starts_with_damage += 1;
         dir.disk.crash_after = steps;
         done |= dir.apply_recovery(&start.recovered, &start.ios).is_ok();
@@ -53,7 +53,7 @@ fn a_start_after_damage_can_be_killed_at_any_time_without_loss() {
     );
     for _ in 0..2 {
         let (mut dir, recovered, mut journal) = DataDir::open(&scratch.0, &founding(2)).unwrap();
-        assert_eq!(recovered.rows[&ShardId(3)].standing, Standing::Lost);
+        assert_eq!(recovered.records[&ShardId(3)].standing, Standing::Lost);
         assert!(!scratch.0.join(Name::Segment(2).path()).exists());
         // Writes many log entries. They must not overwrite the preserved files, which are checked
         // below.
@@ -72,7 +72,7 @@ fn a_start_after_damage_can_be_killed_at_any_time_without_loss() {
         journal.plan(
             &[Persist {
                 seq: 1,
-                rows,
+                records: rows,
                 entries: (first + 1..first + 40).map(entry).collect(),
                 ..Persist::default()
             }],
@@ -183,11 +183,11 @@ fn after_the_loss_of_the_manifest_only_an_operator_removes_the_quarantine() {
     // Does what the engine does after a start without the manifest (`hardstate`). The engine gives
     // up all replicas that the directory may have contained, because they may have forgotten votes,
     // and records them as absent.
-    let rows = recovered.rows.iter().map(|(&shard, row)| {
+    let rows = recovered.records.iter().map(|(&shard, row)| {
         (shard, ReplicaRecord { standing: Standing::Absent, incarnation: 9, ..row.clone() })
     });
     let mut ios = Vec::new();
-    journal.plan(&[Persist { seq: 1, rows: rows.collect(), ..Persist::default() }], &mut ios);
+    journal.plan(&[Persist { seq: 1, records: rows.collect(), ..Persist::default() }], &mut ios);
     dir.perform(&ios, &mut |_| false).unwrap();
     drop((dir, journal));
     for _ in 0..2 {

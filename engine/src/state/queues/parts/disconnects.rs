@@ -31,7 +31,7 @@ impl Disconnects {
     }
 
     pub(crate) fn has_lost_session(&self, conn: ConnId) -> bool {
-        self.contains(ConnId { counter: u64::MAX, ..conn })
+        self.contains(ConnId { conn_number: u64::MAX, ..conn })
     }
 
     pub(crate) fn is_aborted(&self, conn: ConnId) -> bool {

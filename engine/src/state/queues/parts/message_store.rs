@@ -394,7 +394,7 @@ impl Chunks {
 
 tables! {
     /// The messages of a shard. A message is found by its ID, whether it is in memory or in a file.
-    pub(crate) struct MessageStore {
+    pub struct MessageStore {
         replicated {
             memory: Memory,
             chunks: Chunks,
@@ -405,7 +405,7 @@ tables! {
             /// The chunks that consumers will probably read next.
             read_ahead: RefCell<Vec<Bytes>>,
             newest_read_file: Cell<FileNumber>,
-            pub(crate) bug: ActiveBug,
+            pub(in crate::state::queues) bug: ActiveBug,
         }
     }
 }
@@ -417,11 +417,11 @@ impl MessageStore {
 
     /// Stores a message in memory. The ID of the message must not be between the IDs of two
     /// messages of a chunk.
-    pub(crate) fn insert(&mut self, id: u64, message: Message) {
+    pub(in crate::state::queues) fn insert(&mut self, id: u64, message: Message) {
         self.memory.insert(id, message);
     }
 
-    pub(crate) fn delete(&mut self, id: u64) {
+    pub(in crate::state::queues) fn delete(&mut self, id: u64) {
         let existed = self.memory.remove(id).is_some() || self.chunks.delete(id);
         assert!(existed, "the caller has seen the message");
     }
@@ -487,7 +487,7 @@ impl MessageStore {
 
     /// Returns true while a snapshot still has to read the messages in memory. Until it has done
     /// so, messages must not move between memory and files.
-    pub(crate) fn is_walking(&self) -> bool {
+    pub(crate) fn is_being_scanned(&self) -> bool {
         self.memory.scan.is_some()
     }
 
@@ -549,7 +549,7 @@ impl MessageStore {
     }
 
     /// Gives up the chunks that are not loaded. Their messages are lost.
-    pub(crate) fn drop_missing_chunks(&mut self) {
+    pub(in crate::state::queues) fn drop_missing_chunks(&mut self) {
         for record in core::mem::take(&mut self.chunks.missing).into_values() {
             self.chunks.digest = self.chunks.digest.wrapping_sub(record.digest);
         }
@@ -561,7 +561,10 @@ impl MessageStore {
     ///
     /// # Errors
     /// If the chunk is damaged.
-    pub(crate) fn load_chunk(&mut self, mapped: MappedChunk) -> Result<Vec<(u64, Message)>, Malformed> {
+    pub(in crate::state::queues) fn load_chunk(
+        &mut self,
+        mapped: MappedChunk,
+    ) -> Result<Vec<(u64, Message)>, Malformed> {
         let first = u64::take(&mut mapped.payload.clone())?;
         let Some(record) = self.chunks.missing.get(&first) else { return Ok(Vec::new()) };
         if record.length as usize != mapped.payload.len() || record.checksum != mapped.checksum {
@@ -594,11 +597,14 @@ impl MessageStore {
 
     /// Moves the messages of one chunk back to memory. The chunk is in the file with the largest
     /// part of deleted messages. Further calls move the other chunks of this file, and then the
-    /// file can be removed.
-    pub(crate) fn reclaim(&mut self) {
+    /// file can be removed. Does nothing and returns false unless `has_garbage`.
+    pub(crate) fn reclaim(&mut self, garbage_max: u64) -> bool {
+        if !self.has_garbage(garbage_max) {
+            return false;
+        }
         let files = &self.chunks.files;
         let emptiest = files.iter().min_by_key(|(_, file)| file.live * 1024 / file.total.max(1));
-        let Some((&file, _)) = emptiest else { return };
+        let Some((&file, _)) = emptiest else { return true };
         let first = self
             .chunks
             .rows
@@ -614,6 +620,7 @@ impl MessageStore {
                 _ => self.damaged.set(Some(file)),
             }
         }
+        true
     }
 
     /// The message files that contain messages which are not deleted.
@@ -622,8 +629,9 @@ impl MessageStore {
     }
 
     /// All chunks, in the order of their messages.
-    pub(crate) fn chunks(&self) -> impl Iterator<Item = &MappedChunk> {
-        self.chunks.rows.range(..).map(|(_, chunk)| &chunk.mapped)
+    #[must_use]
+    pub fn chunks(&self) -> Vec<MappedChunk> {
+        self.chunks.rows.range(..).map(|(_, chunk)| chunk.mapped.clone()).collect()
     }
 
     /// The length of all chunks to which the loaded snapshot refers and that are not loaded yet.

@@ -50,7 +50,7 @@ fn purge_leaves_unanswered_deliveries_to_later_log_entries() {
     assert_eq!(apply(&mut queues, &mut ctx, 99, "PUB jobs m").len(), 1, "no client gets the message");
     let (client, group) = queues.subscriptions.first_of_conns(conn(1)..=conn(1)).unwrap();
     let (_, (id, attempt)) = queues.subscriptions.unanswered_of((group, client)).next().unwrap();
-    let out = apply(&mut queues, &mut ctx, client.counter, &format!("ACK jobs {id}@{attempt}"));
+    let out = apply(&mut queues, &mut ctx, client.conn_number, &format!("ACK jobs {id}@{attempt}"));
     assert_eq!(out.len(), 2, "the client gets the message after its answer");
     apply(&mut queues, &mut ctx, 99, "QDEL jobs");
     finish(&mut queues, &mut ctx);
