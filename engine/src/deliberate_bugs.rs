@@ -138,6 +138,8 @@ bugs! {
     LostFlush,
     /// SET writes the key even if its condition (NX, XX or IFVER) is false.
     ConditionsIgnored,
+    /// IFEQ and IFNE take every value as equal.
+    ValuesNotCompared,
     /// DEL returns a count but deletes nothing.
     LostDelete,
     /// A key expires a millisecond early.

@@ -144,7 +144,8 @@ fn a_large_write_waits_until_enough_keys_are_evicted() {
 
 /// Reads a key through a node until the node caches it.
 fn hold(cluster: &mut SimulatedCluster, reader: u64, key: &str) {
-    let holds = |cluster: &SimulatedCluster| cluster.engine(reader).metrics().cached_keys.iter().sum::<usize>() > 0;
+    let holds =
+        |cluster: &SimulatedCluster| cluster.engine(reader).metrics().cached_keys.iter().sum::<usize>() > 0;
     for _ in 0..50 {
         assert_ne!(call(cluster, reader, get(key)), Reply::Nil);
         if holds(cluster) {

@@ -37,6 +37,8 @@ pub enum LevelChange {
     ShortScanCursors,
     /// INCRBYFLOAT accepts all numbers that Redis accepts.
     LongFloats,
+    /// DELEX and SET can compare the value of a key (IFEQ, IFNE).
+    ValueConditions,
     /// The first entry of a level in shard 0 raises the cluster's level, so a new cluster need not
     /// wait for absent founders.
     EntryRaisesCluster,
@@ -63,6 +65,7 @@ impl LevelChange {
             | Self::ClusterFaultsNotCounted
             | Self::ShortScanCursors
             | Self::LongFloats
+            | Self::ValueConditions
             | Self::EntryRaisesCluster
             | Self::SoleMemberMoves
             | Self::ResourcesReported

@@ -25,8 +25,9 @@ pub use commands::{Commands, Multi, Op};
 pub use description::{Change, Merge};
 pub use hash_slots::{DEAD_LETTERS, shard_of, shard_of_topic, slot_of};
 pub use keys::{
-    Append, BitCount, Copy, Cursor, Expire, ExpireAt, ExpireTime, Expiry, Fence, FencedSet, FillV, GetBit,
-    GetEx, GetRange, Incr, IncrByFloat, MSet, Moment, Only, Rename, Scan, Set, SetBit, SetRange, Ttl, When,
+    Append, BitCount, Copy, Cursor, DelEx, Expire, ExpireAt, ExpireTime, Expiry, Fence, FencedSet, FillV,
+    GetBit, GetEx, GetRange, Incr, IncrByFloat, MSet, Moment, Only, Rename, Scan, Set, SetBit, SetRange, Ttl,
+    When,
 };
 pub use locks::{Downgrade, KeepAlive, ListLocks, Lock, LockMode, Renew, Unlock};
 pub use members::{MemberAdd, MemberOp};

@@ -10,6 +10,7 @@ mod cli;
 mod client_protocols;
 mod client_tracking;
 mod commands_to_any_node;
+mod conditional_writes;
 mod crash;
 mod decoder_fuzzing;
 mod dev_subcommand;

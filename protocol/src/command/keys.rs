@@ -8,9 +8,9 @@ use super::parsed::{ConnectionCommand, Parsed, connection, op};
 use crate::aliases::WRITEBACK;
 use crate::limits::{KEYS_PER_COMMAND_MAX, NAME_MAX, SCAN_MAX, VALUE_MAX};
 use crate::op::{
-    Append, BitCount, Copy, Cursor, Expire, ExpireAt, ExpireTime, Expiry, Fence, FencedSet, FillV, GetBit,
-    GetEx, GetRange, Incr, IncrByFloat, MSet, Moment, Only, Op, Rename, Scan, Set, SetBit, SetRange, Ttl,
-    When,
+    Append, BitCount, Copy, Cursor, DelEx, Expire, ExpireAt, ExpireTime, Expiry, Fence, FencedSet, FillV,
+    GetBit, GetEx, GetRange, Incr, IncrByFloat, MSet, Moment, Only, Op, Rename, Scan, Set, SetBit, SetRange,
+    Ttl, When,
 };
 use crate::reply::{Code, Failure};
 
@@ -46,19 +46,23 @@ fn plain_set(key: Bytes, value: Bytes) -> Set {
 }
 
 pub(super) fn set(words: &mut Words<'_>) -> Parsed {
-    const OPTIONS: &[&str] =
-        &["NX", "XX", "IFVER", "EX", "PX", "EXAT", "PXAT", "KEEPTTL", "GET", "FENCE", WRITEBACK];
+    const OPTIONS: &[&str] = &[
+        "NX", "XX", "IFVER", "IFEQ", "IFNE", "EX", "PX", "EXAT", "PXAT", "KEEPTTL", "GET", "FENCE", WRITEBACK,
+    ];
     let key = words.name("key")?;
     let mut set = plain_set(key, words.value("value")?);
     let (mut fence, mut seen) = (None, 0);
     while let Some(option) = words.option(OPTIONS, &mut seen)? {
         match option {
-            "NX" | "XX" | "IFVER" if set.when != When::Always => {
-                return Err(words.syntax("NX, XX and IFVER exclude each other"));
+            "NX" | "XX" | "IFVER" | "IFEQ" | "IFNE" if set.when != When::Always => {
+                let compares = matches!(option, "IFEQ" | "IFNE") || set.when.value().is_some();
+                let options = if compares { "NX, XX, IFVER, IFEQ and IFNE" } else { "NX, XX and IFVER" };
+                return Err(words.syntax(&format!("{options} exclude each other")));
             }
             "NX" => set.when = When::Absent,
             "XX" => set.when = When::Present,
             "IFVER" => set.when = When::Version(words.number("IFVER", 0, i64::MAX as u64)?),
+            "IFEQ" | "IFNE" => set.when = comparison(words, option)?,
             "GET" => set.get = true,
             WRITEBACK => {}
             "FENCE" => {
@@ -76,6 +80,12 @@ pub(super) fn set(words: &mut Words<'_>) -> Parsed {
         Some(fence) => Op::FencedSet(FencedSet { fence, set }),
         None => Op::Set(set),
     })
+}
+
+/// Parses the value of the option IFEQ or IFNE.
+fn comparison(words: &mut Words<'_>, option: &str) -> Result<When, Failure> {
+    let value = Box::new(words.value(option)?);
+    Ok(if option == "IFEQ" { When::Equal(value) } else { When::NotEqual(value) })
 }
 
 /// Parses the value of the option EX, PX, EXAT or PXAT, which sets the deadline of a key.
@@ -205,6 +215,14 @@ pub(super) fn set_nx(words: &mut Words<'_>) -> Parsed {
 
 pub(super) fn del(words: &mut Words<'_>) -> Parsed {
     op(Op::Del(words.keys()?))
+}
+
+pub(super) fn del_ex(words: &mut Words<'_>) -> Parsed {
+    let key = words.name("key")?;
+    op(match words.option(&["IFEQ", "IFNE"], &mut 0)? {
+        Some(option) => Op::DelEx(DelEx { key, when: comparison(words, option)? }),
+        None => Op::Del(vec![key]),
+    })
 }
 
 pub(super) fn exists(words: &mut Words<'_>) -> Parsed {

@@ -236,6 +236,9 @@ pub static TABLE: &[Spec] = &[
         "the new number", "O(log n)"),
     row!(34 "DEL" -2 WRITE, ALL, Keys, SoleWriter, keys::del, "DEL key [key ...]", "Deletes keys, atomically within each shard.",
         "the number of deleted keys", "O(log n) per key"),
+    row!(128 "DELEX" -2 WRITE, ONE, Keys, SoleWriter, keys::del_ex, "DELEX key [IFEQ value | IFNE value]",
+        "Deletes a key if it has this value (IFEQ), or another one (IFNE). The conditions need feature level 2.",
+        "1, or 0 if the key does not exist or the condition does not hold", "O(length)"),
     row!(84 "DISCARD" 1 FAST, NONE, Connection, No, keys::discard, "DISCARD",
         "Cancels the transaction and stops watching keys.", "OK", "O(1)"),
     row!(74 "ECHO" 2 FAST, NONE, Connection, Read, connection::echo, "ECHO message", "Returns the message.", "the message", "O(1)"),
@@ -446,9 +449,10 @@ pub static TABLE: &[Spec] = &[
         "Opens or resumes a client session (binary protocol). A request in a session takes effect once, even if it is sent again.",
         "OPEN: `[id, number of shards]`; RESUME: the id", "O(log n)"),
     row!(33 "SET" -3 WRITE, ONE, Keys, IfVersion, keys::set,
-        "SET key value [NX | XX | IFVER n] [EX s | PX ms | EXAT unix-seconds | PXAT unix-ms | KEEPTTL] [GET] [FENCE lock token]",
+        "SET key value [NX | XX | IFVER n | IFEQ value | IFNE value] [EX s | PX ms | EXAT unix-seconds | PXAT unix-ms | KEEPTTL] \
+        [GET] [FENCE lock token]",
         "Writes a key. The reply comes after a majority has written the value to stable storage. FENCE rejects the write unless the \
-        lock is held with this token.",
+        lock is held with this token. IFEQ and IFNE compare the present value, and need feature level 2. On a missing key, IFEQ fails and IFNE writes.",
         "OK, or nil if the condition does not hold; with GET the old value or nil; -FENCED if the token is stale", "O(log n)"),
     row!(127 "SETBIT" 4 WRITE, ONE, Keys, SoleWriter, keys::set_bit, "SETBIT key offset 0|1",
         "Writes a bit of a value. A gap before it is filled with zeros.", "the old bit", "O(length)"),

@@ -7,15 +7,15 @@ use bytes::Bytes;
 
 use super::description::{Change, Description, Merge, Names, change, read, write};
 use super::keys::{
-    Append, BitCount, Copy, Expire, ExpireAt, ExpireTime, Expiry, Fence, FencedSet, FillV, GetBit, GetEx,
-    GetRange, Incr, IncrByFloat, MSet, Rename, Scan, Set, SetBit, SetRange, Ttl,
+    Append, BitCount, Copy, DelEx, Expire, ExpireAt, ExpireTime, Expiry, Fence, FencedSet, FillV, GetBit,
+    GetEx, GetRange, Incr, IncrByFloat, MSet, Rename, Scan, Set, SetBit, SetRange, Ttl,
 };
 use super::locks::{Downgrade, KeepAlive, ListLocks, Lock, Renew, Unlock};
 use super::members::MemberOp;
 use super::queues::{Ack, Extend, Fetch, Group, GroupAdd, ListTopics, Nack, Peek, Pub, QSet, Receipt, Sub};
 use super::scripts::SaveScript;
 use super::write_proof::Done;
-use crate::feature_level::FeatureLevel;
+use crate::feature_level::{FeatureLevel, LevelChange};
 use crate::resources::Demand::{self, Adds, Frees, Little};
 use crate::wire::{Malformed, Wire};
 use crate::{wire_enum, wire_struct};
@@ -120,9 +120,9 @@ commands! {
     /// A pattern for the commands that write keys.
     key_write {
         /// Writes a key.
-        Set(op: Set) = 33, "SET", FIRST => set(op);
+        Set(op: Set) = 33, "SET", op.when.level() => set(op);
         /// Writes a key only while a lock is held with a certain fencing token.
-        FencedSet(op: FencedSet) = 65, "SET", FIRST =>
+        FencedSet(op: FencedSet) = 65, "SET", op.set.when.level() =>
             set(&op.set).fence(Some(&op.fence)).holds(op.fence.lock.len());
         /// Writes keys.
         MSet(op: MSet) = 41, "MSET", FIRST => write(Names::Pairs(op), Demand::Keys)
@@ -170,6 +170,9 @@ commands! {
         /// Deletes keys.
         Del(keys: Vec<Bytes>) = 34, "DEL", FIRST =>
             change(Keys(keys, Op::Del, Merge::Sum), Change::Remove).in_multi();
+        /// Deletes a key if its value meets a condition.
+        DelEx(op: DelEx) = 78, "DELEX", LevelChange::ValueConditions.level() =>
+            change(Key(&op.key), Change::Remove).in_multi().done(Done::Int(1)).holds(length(op.when.value()));
         /// Reads a key and deletes it.
         GetDel(key: Bytes) = 44, "GETDEL", FIRST =>
             change(Key(key), Change::Remove).in_multi().large_reply(true).done(Done::Value);
@@ -274,7 +277,11 @@ commands! {
 
 #[inline]
 fn set(op: &Set) -> Description<'_, Op> {
-    change(Key(&op.key), Change::Set(&op.value)).in_multi().large_reply(op.get).done(op.done())
+    change(Key(&op.key), Change::Set(&op.value))
+        .in_multi()
+        .large_reply(op.get)
+        .done(op.done())
+        .holds(length(op.when.value()))
 }
 
 /// A command that lists the names that match a pattern.

@@ -11,8 +11,8 @@ use crate::limits::SHARDS_MAX;
 use crate::{wire_enum, wire_struct};
 
 wire_enum! {
-    /// The condition of a SET.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    /// The condition of a SET or DELEX.
+    #[derive(Debug, Clone, PartialEq, Eq)]
     pub enum When {
         /// No condition: the key is written in any case.
         Always = 0,
@@ -23,6 +23,33 @@ wire_enum! {
         /// `IFVER n`: the key is written only if its version is n. A key that does not exist has
         /// version 0.
         Version(version: u64) = 3,
+        /// `IFEQ value`: the key is written only if it has this value.
+        Equal(value: Box<Bytes>) = 4,
+        /// `IFNE value`: the key is written only if it has another value, or does not exist.
+        NotEqual(value: Box<Bytes>) = 5,
+    }
+}
+
+impl When {
+    /// The value with which the key is compared.
+    #[must_use]
+    pub fn value(&self) -> Option<&Bytes> {
+        if let Self::Equal(value) | Self::NotEqual(value) = self { Some(value) } else { None }
+    }
+
+    pub(super) fn level(&self) -> FeatureLevel {
+        self.value().map_or(FeatureLevel::FIRST, |_| LevelChange::ValueConditions.level())
+    }
+}
+
+wire_struct! {
+    /// `DELEX key IFEQ value | IFNE value`: deletes a key if a condition holds.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct DelEx {
+        /// The key.
+        pub key: Bytes,
+        /// The condition.
+        pub when: When,
     }
 }
 
@@ -77,7 +104,7 @@ wire_enum! {
 }
 
 wire_struct! {
-    /// `SET key value [NX|XX|IFVER n] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL] [GET]`: writes a key.
+    /// `SET key value [condition] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL] [GET]`: writes a key.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct Set {
         /// The key.

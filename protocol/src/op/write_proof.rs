@@ -51,9 +51,8 @@ impl Set {
             When::Always => Done::Always,
             When::Absent | When::Version(0) => Done::Nil,
             When::Present => Done::Value,
-            // SET IFVER GET returns the old value even if the version does not match and the key is
-            // not written. So the reply proves nothing.
-            When::Version(_) => Done::Never,
+            // The reply is the old value, whether the condition holds or not.
+            When::Version(_) | When::Equal(_) | When::NotEqual(_) => Done::Never,
         }
     }
 }

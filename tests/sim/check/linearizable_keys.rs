@@ -17,7 +17,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_protocol::op::{Expiry, FencedSet, GetEx, Multi, Op, Set, SetRange, When};
+use quorate_protocol::op::{DelEx, Expiry, FencedSet, GetEx, Multi, Op, Set, SetRange, When};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::violation::CheckResult;
@@ -93,7 +93,7 @@ fn keys_of(op: &Op) -> Vec<&Bytes> {
         Op::Expire(expire) => vec![&expire.key],
         Op::GetEx(get) => vec![&get.key],
         Op::SetRange(set) => vec![&set.key],
-        Op::Del(_) | Op::Exists(_) | Op::Append(_) | Op::MSet(_) | Op::Multi(_) => op.keys(),
+        Op::Del(_) | Op::DelEx(_) | Op::Exists(_) | Op::Append(_) | Op::MSet(_) | Op::Multi(_) => op.keys(),
         _ => Vec::new(),
     };
     let mut keys: Vec<&Bytes> =
@@ -285,6 +285,9 @@ pub fn certainly_written(op: &Op, key: &Bytes, reply: &Reply) -> bool {
 fn states_before(op: &Op, reply: &Reply) -> Vec<Option<Cell>> {
     let value = match (op, reply) {
         (_, Reply::Bulk(value)) => value.clone(),
+        (Op::Set(Set { when, .. }) | Op::DelEx(DelEx { when, .. }), _) => {
+            when.value().cloned().unwrap_or(Bytes::from_static(b"x"))
+        }
         (Op::Incr(incr), Reply::Int(sum)) => (sum - incr.by).to_string().into(),
         (Op::Append(append), Reply::Int(length)) => {
             let length = usize::try_from(*length).expect("a length is not negative");
@@ -303,7 +306,10 @@ fn states_before(op: &Op, reply: &Reply) -> Vec<Option<Cell>> {
     let cell =
         |(version, has_deadline)| Some(Cell { value: value.clone(), has_deadline, versions: vec![version] });
     let cells = [named, u64::MAX].into_iter().flat_map(|version| [(version, false), (version, true)]);
-    cells.map(cell).chain([None]).collect()
+    let other_value = Cell { value: Bytes::from_static(b"y"), has_deadline: false, versions: vec![named] };
+    let compares =
+        matches!(op, Op::Set(Set { when, .. }) | Op::DelEx(DelEx { when, .. }) if when.value().is_some());
+    cells.map(cell).chain([None, compares.then_some(other_value)]).collect()
 }
 
 /// Returns what the key may contain after the operation. The result is empty if the operation
@@ -354,6 +360,8 @@ fn effect_of(
         Op::FillV(_) => actual.is_none_or(|actual| is_possible_fill_reply(actual, cell)).then(current),
         Op::Exists(_) => fits(Reply::Int(i64::from(cell.is_some()))).then(current),
         Op::Del(_) => fits(Reply::Int(i64::from(cell.is_some()))).then_some(None),
+        Op::DelEx(del) if cell.is_some() && holds(&del.when, cell) => fits(Reply::Int(1)).then_some(None),
+        Op::DelEx(_) => fits(Reply::Int(0)).then(current),
         Op::Expire(_) => fits(Reply::Int(i64::from(cell.is_some()))).then_some(None),
         Op::Incr(incr) => {
             let number =
@@ -363,13 +371,7 @@ fn effect_of(
         }
         Op::Set(set) | Op::FencedSet(FencedSet { set, .. }) => {
             debug_assert_eq!(set.key, *key, "steps are sorted by key");
-            let holds = match set.when {
-                When::Always => true,
-                When::Absent => cell.is_none(),
-                When::Present => cell.is_some(),
-                When::Version(0) => cell.is_none(),
-                When::Version(version) => cell.is_some_and(|cell| cell.versions.contains(&version)),
-            };
+            let holds = holds(&set.when, cell);
             let otherwise = if holds { Reply::OK } else { Reply::Nil };
             let expected = if set.get { value() } else { otherwise };
             let has_deadline = set.expiry == Expiry::Keep && has_deadline;
@@ -402,6 +404,17 @@ fn effect_of(
         }
         Op::Multi(multi) => effect_of_transaction(multi, actual, key, step, cell),
         _ => None,
+    }
+}
+
+fn holds(when: &When, cell: Option<&Cell>) -> bool {
+    match when {
+        When::Always => true,
+        When::Absent | When::Version(0) => cell.is_none(),
+        When::Present => cell.is_some(),
+        When::Version(version) => cell.is_some_and(|cell| cell.versions.contains(version)),
+        When::Equal(value) => cell.is_some_and(|cell| cell.value == **value),
+        When::NotEqual(value) => cell.is_none_or(|cell| cell.value != **value),
     }
 }
 

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use quorate_protocol::op::{
-    Append, Commands, Expire, Expiry, FillV, GetEx, Incr, MSet, Multi, Only, Op, Set, SetRange, Ttl, When,
+    Append, Commands, DelEx, Expire, Expiry, FillV, GetEx, Incr, MSet, Multi, Only, Op, Set, SetRange, Ttl,
+    When,
 };
 
 use super::names::{COUNTERS, FILLED, PAIR, REGISTERS, name};
@@ -28,7 +29,8 @@ pub(super) fn next_op(rng: &mut Rng, history: &History) -> Op {
         return Op::FlushAll;
     }
     let key = name("r", rng.below(REGISTERS));
-    match rng.below(37) {
+    match rng.below(39) {
+        37 | 38 => next_comparison(rng, history, key),
         30..=32 => next_fill(rng),
         34..=36 => next_ambiguous_write(rng, history, &key),
         33 => {
@@ -75,21 +77,14 @@ pub(super) fn next_op(rng: &mut Rng, history: &History) -> Op {
 /// Chooses a write whose reply may be the same whether the write has changed the key or not.
 fn next_ambiguous_write(rng: &mut Rng, history: &History, key: &Bytes) -> Op {
     let id = history.next_id();
-    // Each operation contains its own number, so that the checks can find it in the log. Some
-    // commands have no argument for the number. They are sent in a transaction, with a second
-    // command whose key contains the number.
-    let with_extra_key = |op: Op| {
-        let extra_key = Op::GetDel(format!("{{{}}}{id}", String::from_utf8_lossy(key)).into());
-        Op::Multi(Multi { watched: Vec::new(), commands: Commands(vec![op, extra_key]) }.into())
-    };
     let get_ex = |expiry| Op::GetEx(GetEx { key: key.clone(), expiry });
     let set_range = |offset, value| Op::SetRange(SetRange { key: key.clone(), offset, value });
     match rng.below(6) {
         0 => set_range(id, Bytes::new()),
         1 => set_range(rng.below(20), format!("={id}=").into()),
         2 => get_ex(Expiry::After(LONG_TTL_MS + id)),
-        3 => with_extra_key(get_ex(Expiry::Never)),
-        4 => with_extra_key(Op::Persist(key.clone())),
+        3 => with_number(key, id, get_ex(Expiry::Never)),
+        4 => with_number(key, id, Op::Persist(key.clone())),
         _ => {
             let (value, when) = (name("v", id), When::Absent);
             Op::Set(Set { key: key.clone(), value, when, expiry: Expiry::Never, get: true })
@@ -171,4 +166,26 @@ pub(super) fn next_ambiguous_op(rng: &mut Rng, history: &History) -> Op {
         2 | 3 => next_ambiguous_write(rng, history, &key),
         _ => next_set(rng, history, key),
     }
+}
+
+/// Chooses a write that compares the value of the key with that of a recent SET.
+fn next_comparison(rng: &mut Rng, history: &History, key: Bytes) -> Op {
+    let id = history.next_id();
+    let values = history.records().iter().rev().take(500).filter_map(|record| match &record.op {
+        Op::Set(set) if set.key == key && record.succeeded() => Some(set.value.clone()),
+        _ => None,
+    });
+    let value = Box::new(values.take(1 + usize::from(rng.chance(250))).last().unwrap_or_default());
+    let when = if rng.chance(600) { When::Equal(value) } else { When::NotEqual(value) };
+    if rng.chance(500) {
+        return Op::Set(Set { key, value: name("v", id), when, expiry: Expiry::Never, get: rng.chance(250) });
+    }
+    with_number(&key, id, Op::DelEx(DelEx { key: key.clone(), when }))
+}
+
+/// Each operation contains its own number, so that the checks can find it in the log. A command
+/// without an argument for it gets a transaction, with a second command whose key has the number.
+fn with_number(key: &Bytes, id: u64, op: Op) -> Op {
+    let extra_key = Op::GetDel(format!("{{{}}}{id}", String::from_utf8_lossy(key)).into());
+    Op::Multi(Multi { watched: Vec::new(), commands: Commands(vec![op, extra_key]) }.into())
 }

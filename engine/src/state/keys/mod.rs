@@ -257,6 +257,7 @@ impl Keys {
             Op::Set(op) | Op::FencedSet(FencedSet { set: op, .. }) => self.set(ctx, op),
             Op::MSet(op) => self.mset(ctx, op),
             Op::Del(keys) => self.del(ctx, &keys),
+            Op::DelEx(op) => self.del_ex(ctx, &op),
             Op::Incr(op) => self.incr(ctx, op),
             Op::Append(op) => self.append(ctx, &op),
             Op::SetRange(op) => self.set_range(ctx, &op),

@@ -9,8 +9,8 @@ use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::LogPos;
 use quorate_protocol::limits::VALUE_MAX;
 use quorate_protocol::op::{
-    Append, Copy, Cursor, Expire, ExpireAt, ExpireTime, Expiry, GetEx, GetRange, Incr, IncrByFloat, MSet,
-    Moment, Only, Rename, Scan, Set, SetBit, SetRange, Ttl, When,
+    Append, Copy, Cursor, DelEx, Expire, ExpireAt, ExpireTime, Expiry, GetEx, GetRange, Incr, IncrByFloat,
+    MSet, Moment, Only, Rename, Scan, Set, SetBit, SetRange, Ttl, When,
 };
 
 use super::*;
@@ -394,11 +394,13 @@ fn a_reply_reports_a_change_only_if_it_happened() {
             2 => Expiry::At(Moment::Shard(s.ctx.time + below(5))),
             _ => Expiry::Never,
         };
-        let when = match below(5) {
+        let when = match below(7) {
             0 => When::Absent,
             1 => When::Present,
             2 => When::Version(0),
             3 => When::Version(version + below(2)),
+            4 => When::Equal(bytes("7").into()),
+            5 => When::NotEqual(bytes("7").into()),
             _ => When::Always,
         };
         let only = [Only::Always, Only::Absent, Only::Present][usize::try_from(below(3)).unwrap()];
@@ -407,7 +409,8 @@ fn a_reply_reports_a_change_only_if_it_happened() {
             3 => {
                 Op::MSet(MSet { pairs: [(key, value.clone()), (other, value)].into(), absent: below(2) == 0 })
             }
-            4 | 5 => Op::Del([key, other].into()),
+            4 => Op::Del([key, other].into()),
+            5 => Op::DelEx(DelEx { key, when }),
             6 => Op::Incr(Incr { key, by: 1 }),
             7 => Op::Append(Append { key, value }),
             8 => Op::SetRange(SetRange { key, offset: 0, value }),

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::limits::VALUE_MAX;
 use quorate_protocol::op::{
-    Append, Copy, Expire, ExpireAt, Expiry, GetEx, Incr, IncrByFloat, MSet, Moment, Only, Rename, Set,
+    Append, Copy, DelEx, Expire, ExpireAt, Expiry, GetEx, Incr, IncrByFloat, MSet, Moment, Only, Rename, Set,
     SetBit, SetRange, When,
 };
 use quorate_protocol::reply::{Code, Reply};
@@ -20,18 +20,12 @@ use crate::deliberate_bugs::Bug;
 use crate::state::outcome::Ctx;
 
 impl Keys {
-    /// Applies SET with its condition (NX, XX or IFVER) and its deadline.
+    /// Applies SET with its condition and its deadline.
     pub(super) fn set(&mut self, ctx: &Ctx, op: Set) -> Reply {
         self.remove_expired(ctx, &op.key);
         let old = self.live_row(&op.key, ctx.time);
-        let condition = match op.when {
-            When::Always => true,
-            When::Absent => old.is_none(),
-            When::Present => old.is_some(),
-            When::Version(version) => old.map_or(0, |row| row.version) == version,
-        } || self.bug.is(Bug::ConditionsIgnored);
         let old_value = op.get.then(|| old.map_or(Reply::Nil, |row| Reply::Bulk(row.value.clone())));
-        if !condition {
+        if !self.holds(&op.when, old) {
             return old_value.unwrap_or(Reply::Nil);
         }
         let growth = growth(old, &op.key, op.value.len());
@@ -46,6 +40,27 @@ impl Keys {
         }
         self.put_until(ctx, &op.key, op.value, deadline, old);
         old_value.unwrap_or(Reply::OK)
+    }
+
+    /// Returns true if a key with this row meets the condition.
+    fn holds(&self, when: &When, row: Option<&Row>) -> bool {
+        let is_equal =
+            |value: &Bytes| row.is_some_and(|row| row.value == value) || self.bug.is(Bug::ValuesNotCompared);
+        self.bug.is(Bug::ConditionsIgnored)
+            || match when {
+                When::Always => true,
+                When::Absent => row.is_none(),
+                When::Present => row.is_some(),
+                When::Version(version) => row.map_or(0, |row| row.version) == *version,
+                When::Equal(value) => is_equal(value),
+                When::NotEqual(value) => !is_equal(value),
+            }
+    }
+
+    /// Applies DELEX. Returns 1 if it has deleted the key.
+    pub(super) fn del_ex(&mut self, ctx: &Ctx, op: &DelEx) -> Reply {
+        let row = self.live_row(&op.key, ctx.time);
+        Reply::Int(i64::from(row.is_some() && self.holds(&op.when, row) && self.remove(&op.key)))
     }
 
     /// Applies MSET, MSETNX and SETNX. The last two write nothing if one of the keys exists.
