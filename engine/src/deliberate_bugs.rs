@@ -114,6 +114,8 @@ bugs! {
     LevelIgnored,
     /// A leader writes entries of its own release's level, although a member lacks this level.
     LevelRisesEarly,
+    /// A leader logs a command of a higher level than it knows.
+    ForwardedLevelIgnored,
 
     /// Successive grants of a lock get the same fencing token.
     TokenReused,

@@ -35,6 +35,8 @@ struct Leader {
     engine: Engine,
     now: Now,
     unwritten: Option<u64>,
+    /// The data of all entries that the leader has written.
+    entries: Vec<Bytes>,
     answers: Vec<Answer>,
     /// The number of replies to connections of the leader's own node.
     own_replies: usize,
@@ -42,6 +44,10 @@ struct Leader {
 
 impl Leader {
     fn new() -> Self {
+        Self::with(Config::new(1, String::new()))
+    }
+
+    fn with(config: Config) -> Self {
         let founders = vec![(NodeId(1), String::new())];
         let (cluster, node, identity, boot) = (ClusterId(1), NodeId(1), Identity(1), Boot(1));
         let meta = Meta { cluster, node, identity, boot, shards: 16, founders };
@@ -55,8 +61,9 @@ impl Leader {
             members: None,
         };
         let now = Now { mono: 1_000_000, wall: 0 };
-        let engine = Engine::new(now, Config::new(1, String::new()), recovered);
-        let mut this = Self { engine, now, unwritten: None, answers: Vec::new(), own_replies: 0 };
+        let engine = Engine::new(now, config, recovered);
+        let mut this =
+            Self { engine, now, unwritten: None, entries: Vec::new(), answers: Vec::new(), own_replies: 0 };
         for _ in 0..20 {
             this.now.mono += TICK;
             this.turn(Input::Tick);
@@ -73,7 +80,10 @@ impl Leader {
         self.engine.step(self.now, Input::EndOfTurn, &mut effects);
         for effect in effects {
             match effect {
-                Effect::Persist(persist) => self.unwritten = Some(persist.seq),
+                Effect::Persist(persist) => {
+                    self.unwritten = Some(persist.seq);
+                    self.entries.extend(persist.entries.into_iter().map(|entry| entry.data));
+                }
                 Effect::Link { frame: LinkFrame::Answers(answers), .. } => self.answers.extend(answers),
                 Effect::Reply { .. } => self.own_replies += 1,
                 _ => {}
@@ -213,4 +223,30 @@ fn heavy_writes_of_one_connection_hardly_delay_the_writes_of_others() {
     assert!(earlier < 5, "the write had to wait for {earlier} heavy ones");
     leader.write();
     assert_eq!(earlier + leader.take_replies().len(), 20);
+}
+
+/// The other node knows that the cluster's level has risen, and this leader does not know it yet.
+#[cfg(feature = "bugs")]
+#[test]
+fn a_forwarded_command_of_a_higher_level_gets_an_entry_of_that_level() {
+    use quorate_engine::command_batch::Batch;
+    use quorate_engine::deliberate_bugs::{ActiveBug, Bug};
+    use quorate_protocol::feature_level::FeatureLevel;
+    use quorate_protocol::op::DelEx;
+
+    let level_of_entry = |bug| {
+        let config = Config::new(1, String::new());
+        let mut leader =
+            Leader::with(Config { max_level: FeatureLevel::FIRST, bug: ActiveBug(bug), ..config });
+        assert_eq!(leader.engine.feature_level(), FeatureLevel::FIRST);
+        let op = Op::DelEx(DelEx { key: Bytes::from_static(KEY), when: When::Equal(Bytes::new().into()) });
+        leader.send(1, 1, 0, op.clone());
+        leader.write();
+        let mut batches = leader.entries.into_iter().filter_map(|data| Batch::read(data).ok());
+        let batch =
+            batches.find(|batch| batch.commands.iter().any(|logged| logged.work == Work::Op(op.clone())));
+        batch.expect("the command is in the log").level
+    };
+    assert_eq!(level_of_entry(None), FeatureLevel(2));
+    assert_eq!(level_of_entry(Some(Bug::ForwardedLevelIgnored)), FeatureLevel::FIRST);
 }

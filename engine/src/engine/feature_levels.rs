@@ -1,7 +1,8 @@
 //! Decides at which feature level this node works (`protocol/src/feature_level.rs`).
 //!
 //! Shard 0 raises the cluster's level when all members have reported a higher one. A node learns
-//! this from the member list, or from a log entry or a snapshot of any shard.
+//! this from the member list, from a log entry or a snapshot of any shard, or from a forwarded
+//! command of that level.
 //!
 //! Invariants:
 //! - The level that a node knows never falls, and is at least that of every entry in its logs.

@@ -14,7 +14,6 @@
 //! If an event adds one more, the next event is the loss of one item, and the search tries the loss
 //! of each of them. Clients send new requests only below this limit.
 
-
 use bytes::Bytes;
 use quorate_engine::cache::CacheEffect;
 use quorate_engine::cache::client::{CacheClient, Fill};

@@ -7,6 +7,7 @@
 //!
 //! Checks:
 //! - An old node never learns of a higher level, by a message or from its data directory.
+//! - No entry contains a command of a higher level than its own.
 //! - The level does not rise while a member runs the old release.
 //! - A node writes no entry of a level that its manifest does not get first.
 //! - When all members allow it, every replica reaches the newest level.
@@ -116,6 +117,12 @@ impl World {
     /// Checks the levels of the entries that a node is about to write.
     pub fn check_written_levels(&mut self, at: usize, batch: &Persist) {
         let commands = batch.entries.iter().filter(|entry| entry.kind == COMMANDS);
+        let old = commands.clone().filter(|entry| Batch::level_of(&entry.data) == Some(FeatureLevel::FIRST));
+        let mut logged =
+            old.filter_map(|entry| Batch::read(entry.data.clone()).ok()).flat_map(|batch| batch.commands);
+        if let Some(new) = logged.find(|logged| logged.work.level() > FeatureLevel::FIRST) {
+            self.fail(PROPERTY, format!("an entry of level 1 contains {:?}", new.work));
+        }
         if let Some(level) = commands.filter_map(|entry| Batch::level_of(&entry.data)).max()
             && level > batch.level.min(self.upgrades.levels[at])
         {
