@@ -8,6 +8,7 @@ use quorate_protocol::limits::STORE_ROW;
 
 use super::applied_state::AppliedState;
 use super::message_files::MessageFiles;
+use crate::state::ordered_table::ORDINARY_ROW_BYTES;
 
 /// The memory of a key beyond what `store-max-memory` counts.
 const KEY_MEMORY_BYTES: u64 = 48;
@@ -16,9 +17,7 @@ const KEY_SNAPSHOT_BYTES: u64 = 32;
 /// The memory of a message whose body is in a file.
 const MESSAGE_MEMORY_BYTES: u64 = 48;
 /// The memory of any other row with its indexes, for example of a lock.
-const ROW_MEMORY_BYTES: u64 = 256;
-/// The size of any other row in a snapshot.
-const ROW_SNAPSHOT_BYTES: u64 = 128;
+pub(super) const ROW_MEMORY_BYTES: u64 = 256;
 
 /// The estimated size of a replica's state.
 #[derive(Debug, Clone, Copy, Default)]
@@ -54,15 +53,19 @@ impl Footprint {
         let message_bytes = message_files.memory_bytes(state);
         let measured_at = (applied.index, message_bytes);
         if measured_at != self.measured_at {
-            let rows: usize = state.tables(state.level()).iter().map(|table| table.count()).sum();
+            let tables = state.tables(state.level());
+            let rows: usize = tables.iter().map(|table| table.count()).sum();
+            let excess_bytes: u64 = tables.iter().map(|table| table.excess_bytes()).sum();
             let (keys, key_bytes) = (state.keys.len() as u64, state.keys.bytes());
             let other_rows = rows as u64 - keys;
             let memory_bytes = key_bytes
                 + keys * KEY_MEMORY_BYTES
                 + other_rows * ROW_MEMORY_BYTES
+                + excess_bytes
                 + state.queues.items() * MESSAGE_MEMORY_BYTES;
             let snapshot_bytes = key_bytes - keys * (STORE_ROW - KEY_SNAPSHOT_BYTES)
-                + other_rows * ROW_SNAPSHOT_BYTES
+                + other_rows * ORDINARY_ROW_BYTES
+                + excess_bytes
                 + message_bytes as u64;
             let stored_bytes = snapshot_bytes + message_files.used_bytes(state);
             *self = Self { measured_at, memory_bytes, snapshot_bytes, stored_bytes, ..*self };

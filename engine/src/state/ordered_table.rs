@@ -22,6 +22,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::deferred_drop::DeferredDrop;
 use crate::state::table_id::TableId;
 
+/// Estimates of size assume that an encoded row has this length. Tables count what exceeds it.
+pub const ORDINARY_ROW_BYTES: u64 = 128;
+
 struct Row<V> {
     hash: u64,
     value: V,
@@ -45,6 +48,8 @@ pub struct Table<K, V> {
     id: TableId,
     rows: BTreeMap<K, Row<V>>,
     digest: u64,
+    /// See `Rows::excess_bytes`.
+    excess_bytes: u64,
     scan: Option<SnapshotScan<K, V>>,
     /// Rows that `remove_all` has removed, but whose memory is not freed yet.
     dropped: Vec<BTreeMap<K, Row<V>>>,
@@ -54,7 +59,15 @@ pub struct Table<K, V> {
 impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
     #[must_use]
     pub fn new(id: TableId) -> Self {
-        Self { id, rows: BTreeMap::new(), digest: 0, scan: None, dropped: Vec::new(), scratch: Vec::new() }
+        Self {
+            id,
+            rows: BTreeMap::new(),
+            digest: 0,
+            excess_bytes: 0,
+            scan: None,
+            dropped: Vec::new(),
+            scratch: Vec::new(),
+        }
     }
 
     #[must_use]
@@ -101,9 +114,11 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let hash = hash_row(self.id, &mut self.scratch, &key, &value);
         self.digest = self.digest.wrapping_add(hash);
+        self.excess_bytes += excess(self.id, &self.scratch);
         let old = self.rows.insert(key.clone(), Row { hash, value });
         if let Some(row) = &old {
             self.digest = self.digest.wrapping_sub(row.hash);
+            subtract_excess(&mut self.excess_bytes, self.id, &mut self.scratch, &key, &row.value);
         }
         let old = old.map(|row| row.value);
         self.save_old_row(&key, || old.clone());
@@ -114,6 +129,7 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
     pub fn remove(&mut self, key: &K) -> Option<V> {
         let row = self.rows.remove(key)?;
         self.digest = self.digest.wrapping_sub(row.hash);
+        subtract_excess(&mut self.excess_bytes, self.id, &mut self.scratch, key, &row.value);
         self.save_old_row(key, || Some(row.value.clone()));
         Some(row.value)
     }
@@ -126,8 +142,10 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
             self.save_old_row(key, || Some(old));
         }
         let row = self.rows.get_mut(key)?;
+        subtract_excess(&mut self.excess_bytes, self.id, &mut self.scratch, key, &row.value);
         let result = change(&mut row.value);
         let hash = hash_row(self.id, &mut self.scratch, key, &row.value);
+        self.excess_bytes += excess(self.id, &self.scratch);
         self.digest = self.digest.wrapping_sub(row.hash).wrapping_add(hash);
         row.hash = hash;
         Some(result)
@@ -151,7 +169,7 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
     /// it later.
     pub fn remove_all(&mut self) {
         let rows = core::mem::take(&mut self.rows);
-        self.digest = 0;
+        (self.digest, self.excess_bytes) = (0, 0);
         match &mut self.scan {
             Some(scan) if scan.frozen.is_none() => scan.frozen = Some(rows),
             _ => self.dropped.push(rows),
@@ -242,6 +260,12 @@ pub trait Rows {
         0
     }
 
+    /// The bytes by which rows are longer than `ORDINARY_ROW_BYTES`, for example for long names. 0
+    /// if the table counts its size itself.
+    fn excess_bytes(&self) -> u64 {
+        0
+    }
+
     fn clear(&mut self);
 
     /// Moves all rows to `deferred`, which frees their memory in small steps.
@@ -275,6 +299,10 @@ impl<K: Ord + Clone + Wire + Send + 'static, V: Clone + Wire + Send + 'static> R
 
     fn count(&self) -> usize {
         self.len()
+    }
+
+    fn excess_bytes(&self) -> u64 {
+        self.excess_bytes
     }
 
     fn clear(&mut self) {
@@ -325,6 +353,28 @@ pub fn take_row<K: Wire, V: Wire>(input: &mut Bytes) -> Result<(K, V), Malformed
     Ok((K::take(input)?, V::take(input)?))
 }
 
+fn excess(table: TableId, row: &[u8]) -> u64 {
+    if table == TableId::Keys { 0 } else { (row.len() as u64).saturating_sub(ORDINARY_ROW_BYTES) }
+}
+
+/// To store the length of each row would cost memory. So a row that goes is encoded again, but only
+/// if the table has a long row.
+fn subtract_excess<K: Wire, V: Wire>(
+    sum: &mut u64,
+    table: TableId,
+    scratch: &mut Vec<u8>,
+    key: &K,
+    value: &V,
+) {
+    if *sum > 0 {
+        scratch.clear();
+        key.put(scratch);
+        value.put(scratch);
+        *sum = sum.saturating_sub(excess(table, scratch));
+    }
+}
+
+/// Leaves the encoded row in `scratch`.
 fn hash_row<K: Wire, V: Wire>(table: TableId, scratch: &mut Vec<u8>, key: &K, value: &V) -> u64 {
     scratch.clear();
     key.put(scratch);
@@ -406,5 +456,21 @@ mod tests {
         let mut deferred = DeferredDrop::default();
         table.take_deferred_drops(&mut deferred, |_| 0);
         assert_eq!(!deferred.is_empty(), removes_all, "removed rows are dropped later");
+    }
+
+    #[test]
+    fn the_bytes_of_long_rows_are_counted() {
+        // A row has 12 bytes beside its text.
+        let text = |excess: usize| Bytes::from(alloc::vec![0; 116 + excess]);
+        let mut table = Table::with_rows(TableId::Scripts, [(1u64, text(0)), (2, text(1000)), (3, text(50))]);
+        assert_eq!(table.excess_bytes(), 1050);
+        table.insert(2, text(7));
+        table.change(&1, |value| *value = text(200));
+        table.change(&3, |value| *value = Bytes::new());
+        assert_eq!(table.excess_bytes(), 207);
+        table.remove(&1);
+        assert_eq!(table.excess_bytes(), 7);
+        table.remove_all();
+        assert_eq!(table.excess_bytes(), 0);
     }
 }
