@@ -85,7 +85,11 @@ pub(super) fn weight_of(work: &Work, applied: &AppliedState) -> usize {
     fn extra(op: &Op, state: &State, time: u64) -> usize {
         match op {
             Op::KeepAlive(op) => state.locks.kept_alive_by(op) * KEPT_LOCK_WEIGHT,
-            Op::Fetch(_) | Op::Pub(_) => state.queues.changed_by(op) * MESSAGE_WEIGHT,
+            Op::Pub(_) => state.queues.changed_by(op) * MESSAGE_WEIGHT,
+            // The reply is a copy of the bodies, so many large FETCHes at once would fill the memory.
+            Op::Fetch(fetch) => {
+                (state.queues.changed_by(op) * MESSAGE_WEIGHT).max(state.queues.fetched_bytes(fetch))
+            }
             Op::Multi(multi) => multi.commands.0.iter().map(|op| extra(op, state, time)).sum(),
             _ => state.keys.rewritten_bytes(op, time) + state.keys.examined_bytes(op, time),
         }

@@ -149,6 +149,18 @@ impl Queues {
             _ => 0,
         }
     }
+
+    /// Estimates the size of the bodies that a FETCH may deliver now, from the oldest message of
+    /// its topic and from the average of the shard.
+    #[must_use]
+    pub fn fetched_bytes(&self, op: &Fetch) -> usize {
+        let Some(backlog) = self.topics.number(&op.topic).map(|topic| self.backlogs.of(topic)) else {
+            return 0;
+        };
+        let oldest = backlog.main().first().and_then(|id| self.messages.body_bytes(*id)).unwrap_or(0);
+        let each = self.messages.average_bytes().max(oldest as usize);
+        each.saturating_mul(backlog.stored().min(op.count as usize)).min(FETCH_BYTES_MAX)
+    }
 }
 
 fn waiter(ctx: &Ctx, requester: &Requester, op: &Fetch, group: GroupNumber) -> Waiter {
