@@ -78,3 +78,19 @@ fn eviction_makes_room_for_writes_and_keeps_recently_read_keys() {
     assert!(too_large.starts_with("-OOM"), "{too_large}");
     assert_eq!(connections[2].ask("STRLEN {a}large"), "60000");
 }
+
+#[test]
+fn a_burst_of_small_messages_for_many_groups_fits_into_a_small_node() {
+    let mut cluster = Cluster::plan(1);
+    cluster.flags = vec!["--max-memory", "256m"];
+    cluster.spawn_all();
+    (0..63).for_each(|n| assert!(!cluster.client(1).ask(&format!("GROUPADD t g{n}")).starts_with('-')));
+    let mut clients: Vec<_> = (0..6).map(|_| cluster.resp_client(1)).collect();
+    for client in &mut clients {
+        (0..1000).for_each(|_| client.send(["PUB", "t", "x"]));
+    }
+    for client in &mut clients {
+        let refusal = (0..1000).map(|_| client.read().text()).find(|reply| reply.starts_with('-'));
+        assert_eq!(refusal, None);
+    }
+}

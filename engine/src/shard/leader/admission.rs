@@ -180,8 +180,8 @@ impl Admission {
             reject_for_memory(cx, &write, self.memory.limit_error(cx));
         }
         let Write { attempt, logged, .. } = write;
-        let growth = self.memory.growth_of(cx, down.proposals.growth(), down.invalidations, &logged);
         let weight = weight_of(&logged.work, cx.applied);
+        let growth = self.memory.growth_of(cx, down.proposals.growth(), down.invalidations, &logged);
         down.proposals.push(Admitted { attempt, logged, growth, weight });
     }
 

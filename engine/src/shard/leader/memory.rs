@@ -11,7 +11,8 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use bytes::Bytes;
 use quorate_protocol::id::ConnId;
-use quorate_protocol::op::Op;
+use quorate_protocol::limits::PRIORITY;
+use quorate_protocol::op::{Op, Start};
 use quorate_protocol::peer::Work;
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::resources::Demand;
@@ -20,12 +21,29 @@ use super::context::Context;
 use super::invalidation::Invalidations;
 use super::request::ConnKey;
 use crate::shard::config::MemoryLimit;
+use crate::shard::footprint::ROW_MEMORY_BYTES;
 use crate::shard::shortage::{ShardResources, Shortage};
 use crate::state::command_batch::Logged;
 use crate::state::keys::memory::most;
 
-/// Bytes by which commands increase the memory of the keys. Negative if they release memory.
-pub(super) type Growth = i64;
+/// The bytes by which commands increase the memory of a replica.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Growth {
+    /// Negative if the commands release memory.
+    keys: i64,
+    /// An estimate for locks, messages, topics and groups.
+    others: u64,
+}
+
+impl Growth {
+    pub(super) fn plus(self, other: Self) -> Self {
+        Self { keys: self.keys + other.keys, others: self.others + other.others }
+    }
+
+    pub(super) fn minus(self, other: Self) -> Self {
+        Self { keys: self.keys - other.keys, others: self.others - other.others }
+    }
+}
 
 /// Eviction keeps one part in this many of each node's memory free, for locks and messages.
 const MARGIN_PARTS: u64 = 16;
@@ -153,7 +171,7 @@ impl MemoryBudget {
         let Op::Multi(multi) = op else { return keys.growth_by(op, time) };
         let may_count = |key: &Bytes| invalidations.is_open(key) || self.spent.get(key) == Some(&request);
         let changes = keys.memory_changes(&multi.commands.0, time, may_count);
-        u64::try_from(changes.iter().sum::<Growth>()).unwrap_or(0)
+        u64::try_from(changes.iter().sum::<i64>()).unwrap_or(0)
     }
 
     /// Records the keys of a write that is accepted near the limit, if it uses memory that it
@@ -167,8 +185,7 @@ impl MemoryBudget {
     ) {
         let Work::Op(op) = &logged.work else { return };
         let request = (logged.requester.conn, logged.requester.request);
-        let commands = if let Op::Multi(multi) = op { &multi.commands.0 } else { core::slice::from_ref(op) };
-        for op in commands {
+        for op in op.commands() {
             if let Op::Rename(rename) = op {
                 self.spent.insert(rename.from.clone(), request);
             }
@@ -180,8 +197,7 @@ impl MemoryBudget {
         }
     }
 
-    /// Returns the growth by an accepted command. It is exact only near the limit, and otherwise an
-    /// upper bound, which is faster to compute.
+    /// Returns the growth by an accepted command.
     pub(super) fn growth_of(
         &self,
         cx: &Context<'_>,
@@ -189,6 +205,21 @@ impl MemoryBudget {
         invalidations: &Invalidations,
         logged: &Logged,
     ) -> Growth {
+        let commands = if let Work::Op(op) = &logged.work { op.commands() } else { &[] };
+        let adding = commands.iter().filter(|op| op.demand() == Demand::Adds);
+        let others = adding.map(|op| op.weight() as u64 + added_rows(cx, op) * ROW_MEMORY_BYTES).sum();
+        Growth { keys: self.key_growth(cx, pending, invalidations, logged), others }
+    }
+
+    /// The result is exact only near the limit, and otherwise an upper bound, which is faster to
+    /// compute.
+    fn key_growth(
+        &self,
+        cx: &Context<'_>,
+        pending: Growth,
+        invalidations: &Invalidations,
+        logged: &Logged,
+    ) -> i64 {
         if let Work::Evict(evicted) = &logged.work {
             let keys = &cx.applied.state.keys;
             return -signed(evicted.iter().map(|(key, version)| keys.cost_of(key, *version)).sum());
@@ -237,14 +268,25 @@ impl MemoryBudget {
     }
 }
 
+/// Estimates the rows that a command adds. A message with a key, a priority or a delay has rows for
+/// its delivery and its subqueue in each group.
+fn added_rows(cx: &Context<'_>, op: &Op) -> u64 {
+    match op {
+        Op::Pub(op) if op.key.is_some() || op.priority != PRIORITY || op.start != Start::Now => {
+            2 * cx.applied.state.queues.group_count(&op.topic) as u64
+        }
+        _ => 1,
+    }
+}
+
 /// Returns the approximate memory that the keys use when all accepted commands are applied.
 fn claimed_bytes(cx: &Context<'_>, pending: Growth) -> u64 {
-    u64::try_from(signed(cx.applied.state.keys.bytes()) + pending).unwrap_or(0)
+    u64::try_from(signed(cx.applied.state.keys.bytes()) + pending.keys).unwrap_or(0)
 }
 
 /// Returns the memory that every replica has left when all accepted commands are applied.
 fn free_bytes(resources: &ShardResources, pending: Growth) -> u64 {
-    resources.tightest.1.free_bytes.saturating_sub(u64::try_from(pending).unwrap_or(0))
+    resources.tightest.1.free_bytes.saturating_sub(u64::try_from(pending.keys).unwrap_or(0) + pending.others)
 }
 
 fn full_node_error(cx: &Context<'_>) -> Reply {
@@ -257,6 +299,6 @@ fn full_node_error(cx: &Context<'_>) -> Reply {
     Reply::error(Code::Oom, text)
 }
 
-fn signed(bytes: u64) -> Growth {
-    Growth::try_from(bytes).unwrap_or(Growth::MAX)
+fn signed(bytes: u64) -> i64 {
+    i64::try_from(bytes).unwrap_or(i64::MAX)
 }

@@ -44,6 +44,7 @@ use admission::{Admission, Downstream};
 pub(super) use context::Context;
 use getv_fill::Fills;
 use invalidation::{GrantTime, Invalidations};
+use memory::Growth;
 use proposals::{Admitted, Proposals};
 use quorate_protocol::cache::CacheClaim;
 use reads::Reads;
@@ -206,7 +207,7 @@ impl Leader {
         {
             let Write { attempt, logged, .. } =
                 LeaderConn::WallClock.write(cx.me(), Work::SetClock(origin_ms));
-            self.proposals.push(Admitted { attempt, logged, growth: 0, weight: 0 });
+            self.proposals.push(Admitted { attempt, logged, growth: Growth::default(), weight: 0 });
             self.logged_origin_ms = Some(origin_ms);
         }
     }

@@ -164,7 +164,7 @@ impl Default for Proposals {
             commands: 0,
             weight: 0,
             bytes: 0,
-            growth: 0,
+            growth: Growth::default(),
             window: 4 * WINDOW_BYTES_MIN,
             window_max: IN_FLIGHT_BYTES_MAX,
             is_delay_over: true,
@@ -200,8 +200,7 @@ impl Proposals {
         self.heavy_weight < self.window
     }
 
-    /// Returns by how many bytes the memory of the keys grows when all accepted commands are
-    /// applied.
+    /// Returns the growth by all commands that are accepted and not applied.
     pub(super) fn growth(&self) -> Growth {
         self.growth
     }
@@ -253,7 +252,7 @@ impl Proposals {
 
     /// Adds an accepted command to those that wait to be proposed.
     pub(super) fn push(&mut self, command: Admitted) {
-        self.growth += command.growth;
+        self.growth = self.growth.plus(command.growth);
         if matches!(command.logged.work, Work::Renew(_) | Work::OpenSession(_) | Work::SetClock(_)) {
             return self.urgent.push(command);
         }
@@ -307,7 +306,7 @@ impl Proposals {
             bytes,
             weight: weight.max(bytes),
             heavy_weight: commands.iter().map(Admitted::heavy_weight).sum(),
-            growth: commands.iter().map(|command| command.growth).sum(),
+            growth: commands.iter().fold(Growth::default(), |sum, command| sum.plus(command.growth)),
         });
     }
 
@@ -342,7 +341,7 @@ impl Proposals {
             self.weight -= proposal.weight;
             self.heavy_weight -= proposal.heavy_weight;
             self.bytes -= proposal.bytes;
-            self.growth -= proposal.growth;
+            self.growth = self.growth.minus(proposal.growth);
             let latency = now.saturating_sub(proposal.proposed_at);
             if latency > TARGET_LATENCY_US {
                 self.window = self.window.saturating_sub(proposal.weight / 2).max(WINDOW_BYTES_MIN);
@@ -376,7 +375,7 @@ mod tests {
         let requester = Requester { conn, request, client: None };
         let weight = work.weight();
         let logged = Logged { requester, principal: Principal::Anonymous, work };
-        Admitted { attempt: 1, logged, growth: 0, weight }
+        Admitted { attempt: 1, logged, growth: Growth::default(), weight }
     }
 
     fn value(request: u64, bytes: usize) -> Admitted {
@@ -385,7 +384,15 @@ mod tests {
     }
 
     fn proposal(proposed_at: u64, index: Index, commands: usize, bytes: usize) -> Proposal {
-        Proposal { index, proposed_at, commands, bytes, weight: bytes, heavy_weight: 0, growth: 0 }
+        Proposal {
+            index,
+            proposed_at,
+            commands,
+            bytes,
+            weight: bytes,
+            heavy_weight: 0,
+            growth: Growth::default(),
+        }
     }
 
     #[test]
