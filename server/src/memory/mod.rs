@@ -46,7 +46,14 @@ pub fn is_critical() -> bool {
 /// Returns true if the node can allocate this many bytes without becoming critical.
 #[must_use]
 pub fn has_room_for(bytes: usize) -> bool {
-    allocator::live_bytes().saturating_add(bytes as u64) < CRITICAL_BYTES.load(Ordering::Relaxed)
+    bytes < room_bytes()
+}
+
+/// The number of bytes with which the node would become critical.
+#[must_use]
+pub fn room_bytes() -> usize {
+    let room = CRITICAL_BYTES.load(Ordering::Relaxed).saturating_sub(allocator::live_bytes());
+    usize::try_from(room).unwrap_or(usize::MAX)
 }
 
 /// The smallest memory limit of the process, from which the defaults of its budgets follow.

@@ -27,12 +27,17 @@ use super::reply::ScriptReply;
 use super::source::Source;
 use super::values::{self, LUA_DIGITS};
 use super::work_limit::{self, Work};
+use crate::memory;
 
 /// The steps for catching the error of one of the node's functions. Each such error has some KiB
 /// that the memory limit of Lua does not count, so this limits their sum.
 const CAUGHT_ERROR_STEPS: u64 = 2500;
 /// The memory of an interpreter, in bytes.
 const MEMORY_MAX: usize = 64 << 20;
+/// A script gets this much even on a full node, so that it can still release a lock.
+const MEMORY_MIN: usize = 1 << 20;
+/// The error of a script that exceeds its memory.
+const OUT_OF_MEMORY: &str = "the script needs too much memory; divide its work";
 /// An interpreter that still uses more than this number of bytes after a script is replaced.
 const IDLE_MEMORY_MAX: usize = 4 << 20;
 /// With smaller steps, the garbage collector falls behind a script that creates long strings.
@@ -82,9 +87,20 @@ pub(super) fn run(
         let compiled = interpreter.compile(text)?;
         let copy = if eval.read_only || compiled.read_only { copy.read_only() } else { copy };
         interpreter.lua.set_app_data(Running { copy, random, is_resp3: false });
+        // The reply and the changed keys are copies of what Lua holds, so it gets half of the room.
+        let room = (memory::room_bytes() / 2).max(MEMORY_MIN);
+        let limit = MEMORY_MAX.min(interpreter.lua.used_memory().saturating_add(room));
+        interpreter.lua.set_memory_limit(limit)?;
         let (reply, work) = work_limit::limited(|| interpreter.run(&compiled.bytecode, eval));
         let running: Running = interpreter.lua.remove_app_data().expect("it was set above");
-        Ok((reply.unwrap_or_else(|error| ScriptReply::Plain(error_reply(&error))), running.copy, work))
+        let failure = |error| {
+            if limit < MEMORY_MAX && error_text(&error).contains(OUT_OF_MEMORY) {
+                let text = "this node has too little memory for the script; delete data, or use another node";
+                return Reply::error(Code::Oom, text);
+            }
+            error_reply(&error)
+        };
+        Ok((reply.unwrap_or_else(|error| ScriptReply::Plain(failure(error))), running.copy, work))
     })
 }
 
@@ -249,9 +265,7 @@ fn error_text(error: &Error) -> String {
         }
         Error::CallbackError { cause, .. } => error_text(cause),
         Error::RuntimeError(text) if text != "not enough memory" => text.clone(),
-        Error::RuntimeError(_) | Error::MemoryError(_) => {
-            "the script needs too much memory; divide its work".to_owned()
-        }
+        Error::RuntimeError(_) | Error::MemoryError(_) => OUT_OF_MEMORY.to_owned(),
         other => other.to_string(),
     }
 }
