@@ -176,6 +176,21 @@ fn the_memory_of_all_clients_is_bounded_and_rejected_clients_get_an_error() {
 }
 
 #[test]
+fn a_script_behind_a_waiting_command_gets_a_true_error_when_the_memory_is_full() {
+    let node = Node::start();
+    let mut holder = node.0.client(1);
+    assert_eq!(holder.ask("LOCK l"), "1");
+    let _clients = reach_limit(&node);
+    let script = ["EVAL", "return redis.call('incr', KEYS[1])", "1", "n"].into_iter().chain(["x"; 5000]);
+    let mut late = node.connect();
+    late.try_send(&[&b"LOCK l WAIT 300\r\n"[..], &resp::encode(script)].concat());
+    let rest = late.rest();
+    let has_run = holder.ask("EXISTS n") != "0";
+    assert!(rest.contains("-INDOUBT") || (rest.contains("-BUSY") && !has_run), "{rest}");
+    assert_eq!(holder.ask("UNLOCK l"), "1", "the node is still there");
+}
+
+#[test]
 fn clients_that_do_not_complete_their_requests_are_disconnected_for_others() {
     let node = Node::start();
     let (clients, _) = reach_limit(&node);

@@ -34,13 +34,15 @@ pub(crate) struct Flags {
 /// Fills a node, and returns what it has accepted.
 type Way = fn(&Limit) -> String;
 
-const WAYS: [(&str, Way); 14] = [
+const WAYS: [(&str, Way); 16] = [
     ("small-keys", |limit| keys(limit, 100, 1)),
     ("keys", |limit| keys(limit, 100_000, 8)),
     ("large-keys", |limit| keys(limit, 8 << 20, 3)),
     ("short-commands", short_commands),
     ("locks", locks),
     ("messages", messages),
+    ("groups", groups),
+    ("consumers", consumers),
     ("topics", topics),
     ("scripts", scripts),
     ("stored-replies", stored_replies),
@@ -176,6 +178,47 @@ fn messages(limit: &Limit) -> String {
     assert!(!cluster.client(1).ask("FETCH jobs").starts_with(['-', '(']));
     free(&cluster, ["PURGE jobs".to_owned()].into_iter());
     format!("{count} messages")
+}
+
+/// Each message needs memory in each group, and many pipelines arrive at once.
+fn groups(limit: &Limit) -> String {
+    let cluster = &start(limit, &[]);
+    assert_eq!(send_all(&mut cluster.resp_client(1), (0..63).map(|n| format!("GROUPADD jobs g{n}"))), 63);
+    let count: usize = std::thread::scope(|scope| {
+        let publisher =
+            |c| scope.spawn(move || fill(cluster.address(1), 1000, |n| format!("PUB jobs m KEY {c}-{n}")));
+        let publishers: Vec<_> = (0..12).map(publisher).collect();
+        publishers.into_iter().map(|publisher| publisher.join().expect("the publisher succeeds")).sum()
+    });
+    assert!(!cluster.client(1).ask("FETCH jobs").starts_with(['-', '(']));
+    free(cluster, ["QDEL jobs".to_owned()].into_iter());
+    format!("{count} messages in 64 groups")
+}
+
+/// Many consumers fetch large messages at once, while keys have filled the node.
+fn consumers(limit: &Limit) -> String {
+    let cluster = &start(limit, &[]);
+    let (mut client, body) = (cluster.resp_client(1), "m".repeat(500_000));
+    (0..1200).for_each(|_| {
+        poll("a message", || {
+            (send_all(&mut client, [format!("PUB jobs {body}")].into_iter()) == 1).then_some(())
+        })
+    });
+    fill_with_keys(cluster, "k", 100_000);
+    // The node may refuse a consumer, or disconnect it.
+    let fetch = || {
+        cluster
+            .resp_client(1)
+            .try_ask(["FETCH", "jobs", "COUNT", "100"])
+            .map_or(0, |reply| reply.elements().len())
+    };
+    let count: usize = std::thread::scope(|scope| {
+        let consumers: Vec<_> = (0..32).map(|_| scope.spawn(fetch)).collect();
+        consumers.into_iter().map(|consumer| consumer.join().expect("the consumer succeeds")).sum()
+    });
+    assert!(count > 0, "no consumer gets a message");
+    flush(cluster);
+    format!("{count} messages of 500 KB")
 }
 
 fn topics(limit: &Limit) -> String {

@@ -111,3 +111,41 @@ fn deleted_data_frees_disk_space_and_memory_without_further_writes() {
     poll("freed disk space", || (disk_use(&cluster.data_dir(1)) < 65 << 20).then_some(()));
     poll("freed memory", || (resident_mib() < 50).then_some(()));
 }
+
+#[test]
+fn a_disk_that_locks_with_long_names_have_filled_has_space_for_a_snapshot() {
+    let mut cluster = Cluster::start(1);
+    let Some(_disk) = move_to_small_disk(&mut cluster, 1) else { return };
+    let mut client = cluster.resp_client(1);
+    let mut send = |command: &str, from: usize| {
+        let lines: Vec<String> =
+            (from..from + 200).map(|n| format!("{command} {n:01000} OWNER {n:01000}")).collect();
+        let ttl = ["TTL", "3600000"].into_iter().filter(|_| command == "LOCK");
+        let replies = client.pipeline(lines.iter().map(|line| line.split(' ').chain(ttl.clone())));
+        replies.iter().all(|reply| !reply.text().starts_with('-'))
+    };
+    let (mut count, mut accepted_at) = (0, millis());
+    poll("refused locks", || {
+        while send("LOCK", count) {
+            (count, accepted_at) = (count + 200, millis());
+        }
+        (millis() > accepted_at + 1000).then_some(())
+    });
+    assert!(count > 20_000, "only {count} locks are accepted");
+    poll("a snapshot", || (cluster.client(1).ask("SNAPSHOT") == "+OK").then_some(()));
+    (0..count).step_by(200).for_each(|from| assert!(send("UNLOCK", from), "UNLOCK {from} is refused"));
+    wait_for_writes(&cluster);
+}
+
+#[test]
+fn a_disk_that_is_little_larger_than_the_reserve_accepts_writes_after_flushall() {
+    let mut cluster = Cluster::start(1);
+    let Ok(_disk) = SmallDisk::move_node(&mut cluster, 1, 140) else { return };
+    let (mut writer, mut count) = (cluster.resp_client(1), 0);
+    while write(&mut writer, &format!("SET k{count}")) == "+OK" {
+        count += 1;
+    }
+    assert!(count > 5, "only {count} MiB are accepted");
+    assert_eq!(cluster.client(1).ask("FLUSHALL"), "+OK");
+    wait_for_writes(&cluster);
+}
