@@ -20,8 +20,8 @@ pub(crate) struct Etcd {
 }
 
 impl Etcd {
-    pub(crate) fn new(servers: Vec<String>) -> Self {
-        Self { servers, shared: SharedClients::default() }
+    pub(crate) fn new(servers: Vec<String>, connections: usize) -> Self {
+        Self { servers, shared: SharedClients::new(connections) }
     }
 }
 
@@ -29,7 +29,7 @@ impl Target for Etcd {
     type Session = EtcdSession;
 
     fn for_runtime(&self) -> Self {
-        Self::new(self.servers.clone())
+        Self::new(self.servers.clone(), self.shared.connections())
     }
 
     async fn connect(&self, client: usize) -> Result<EtcdSession, Disconnected> {
@@ -115,7 +115,7 @@ impl Session for EtcdSession {
 
 impl Cluster for Etcd {
     fn new(servers: Vec<String>) -> Self {
-        Self::new(servers)
+        Self::new(servers, 1)
     }
 
     async fn leader(&self) -> Result<Option<usize>, Disconnected> {

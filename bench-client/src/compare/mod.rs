@@ -25,7 +25,6 @@ use self::etcd::Etcd;
 use self::memcached::Memcached;
 use self::nats::Nats;
 use self::redis::Redis;
-use self::shared_clients::CONNECTIONS;
 use crate::arguments::{RunOptions, StartOptions, rate};
 use crate::failover::{self, Cluster};
 use crate::interrupt::is_interrupted;
@@ -62,6 +61,10 @@ pub(crate) struct CompareOptions {
     /// system gets as many as it can process
     #[arg(long, value_parser = rate)]
     rate: Option<f64>,
+    /// Connections that the clients of a cluster share, as the tasks of so many programs do. With
+    /// 64, each client has its own
+    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..))]
+    connections: u16,
     #[command(flatten)]
     start: StartOptions,
     #[command(flatten)]
@@ -151,7 +154,7 @@ impl System {
         let leader = async {
             match self {
                 Self::Quorate => Quorate::new(servers, Protocol::Binary, None).leader().await,
-                Self::Etcd => Etcd::new(servers).leader().await,
+                Self::Etcd => Etcd::new(servers, 1).leader().await,
                 _ => Ok(Some(0)),
             }
         };
@@ -168,7 +171,7 @@ impl System {
         self,
         running: &Running,
         servers: Vec<String>,
-        protocol: Protocol,
+        options: &CompareOptions,
         plan: &Plan,
         load: &Load,
     ) -> Result<Run, String> {
@@ -176,11 +179,12 @@ impl System {
         let load = Load { pids: running.pids.clone(), ..load.clone() };
         let (name, workload) = (self.name(), &plan.workload);
         let has_clusters = plan.systems.iter().any(|system| matches!(system, Self::Etcd | Self::Nats));
-        let connections = (has_clusters && plan.clients > CONNECTIONS).then_some(CONNECTIONS);
+        let (protocol, shared) = (options.protocol, usize::from(options.connections));
+        let connections = (has_clusters && plan.clients > shared).then_some(shared);
         match self {
             Self::Quorate => measure(name, &Quorate::new(servers, protocol, connections), workload, &load),
-            Self::Etcd => measure(name, &Etcd::new(servers), workload, &load),
-            Self::Nats => measure(name, &Nats::new(servers), workload, &load),
+            Self::Etcd => measure(name, &Etcd::new(servers, shared), workload, &load),
+            Self::Nats => measure(name, &Nats::new(servers, shared), workload, &load),
             Self::Redis | Self::RedisCache => {
                 measure(name, &Redis::new(server, connections), workload, &load)
             }
@@ -289,7 +293,7 @@ fn compare(
             } else {
                 running.servers.clone()
             };
-            runs.push(system.measure(running, servers, options.protocol, &plan, &load)?);
+            runs.push(system.measure(running, servers, options, &plan, &load)?);
         }
     }
     drop(started);
@@ -333,7 +337,7 @@ fn wait_until_ready(
     let load = Load { warmup: Duration::ZERO, duration, ..options.runs.load(plan.clients)? };
     let mut reason = String::new();
     for _ in 0..ATTEMPTS {
-        match system.measure(running, running.servers.clone(), options.protocol, plan, &load) {
+        match system.measure(running, running.servers.clone(), options, plan, &load) {
             Ok(run) if run.counts.errors.is_empty() => return Ok(()),
             Ok(run) => reason = report::errors(&[run]),
             Err(error) => reason = error,

@@ -29,8 +29,8 @@ pub(crate) struct Nats {
 }
 
 impl Nats {
-    pub(crate) fn new(servers: Vec<String>) -> Self {
-        Self { servers, shared: SharedClients::default() }
+    pub(crate) fn new(servers: Vec<String>, connections: usize) -> Self {
+        Self { servers, shared: SharedClients::new(connections) }
     }
 }
 
@@ -38,7 +38,7 @@ impl Target for Nats {
     type Session = NatsSession;
 
     fn for_runtime(&self) -> Self {
-        Self::new(self.servers.clone())
+        Self::new(self.servers.clone(), self.shared.connections())
     }
 
     async fn connect(&self, client: usize) -> Result<NatsSession, Disconnected> {
