@@ -1,7 +1,7 @@
 //! Moves queue messages from memory to message files, and removes files that are not needed.
 //!
 //! When the messages in memory need more than `Config::message_memory`, the replica packs them into
-//! chunks (`state/queues/message_store.rs`) and writes these to a new file. When the file is
+//! chunks (`queues/parts/message_store.rs`) and writes these to a new file. When the file is
 //! synced, the server maps it into memory (`Effect::Map`), and the mapping replaces the buffers of
 //! the chunks. So after the journal, each message is written to the disk only once more: a snapshot
 //! does not contain the messages in chunks, but only names them. For the same reason, the messages

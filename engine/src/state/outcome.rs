@@ -3,7 +3,7 @@
 //!
 //! Locks, queues and keys know nothing of Raft, connections or sockets. Their functions receive a
 //! `Ctx` (log position and time) and a `Requester`, and return `Outcome`s. Every replica computes
-//! the same outcomes, but omits queue messages for clients outside its `Audience`. `Shard::apply`
+//! the same outcomes, but omits queue messages for clients outside its `Audience`. `Applier`
 //! then decides which outcomes this node sends to clients.
 //!
 //! Invariant: every command in the log gets exactly one `Outcome::Reply`. If a command must wait,
