@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::Index;
 use quorate_protocol::limits::{ENTRY_OFFSETS, ENTRY_TARGET, IN_FLIGHT_BYTES_MAX, MULTI_MAX};
-use quorate_protocol::op::Op;
+use quorate_protocol::op::{Fetch, Op, Sub};
 use quorate_protocol::peer::{Response, Work};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::Wire;
@@ -36,7 +36,7 @@ const TARGET_LATENCY_US: u64 = 100_000;
 /// The weight of each lock that a KEEPALIVE extends, in bytes. To extend a lock takes about as long
 /// as to store a value of this size.
 const KEPT_LOCK_WEIGHT: usize = 256;
-/// The weight of each message that a FETCH delivers, and of a PUB for each further group.
+/// The weight of each message that a FETCH or SUB delivers, and of a PUB for each further group.
 const MESSAGE_WEIGHT: usize = 1024;
 /// A command with at least this weight is heavy. The leader accepts the heavy commands of different
 /// connections in turn (`Step::Weigh`), because many of them would delay all others.
@@ -85,10 +85,11 @@ pub(super) fn weight_of(work: &Work, applied: &AppliedState) -> usize {
     fn extra(op: &Op, state: &State, time: u64) -> usize {
         match op {
             Op::KeepAlive(op) => state.locks.kept_alive_by(op) * KEPT_LOCK_WEIGHT,
-            Op::Pub(_) => state.queues.changed_by(op) * MESSAGE_WEIGHT,
-            // The reply is a copy of the bodies, so many large FETCHes at once would fill the memory.
-            Op::Fetch(fetch) => {
-                (state.queues.changed_by(op) * MESSAGE_WEIGHT).max(state.queues.fetched_bytes(fetch))
+            Op::Pub(op) => state.queues.group_count(&op.topic).saturating_sub(1) * MESSAGE_WEIGHT,
+            // Consumers get copies of the bodies, so many of them at once could fill the memory.
+            Op::Fetch(Fetch { topic, count, .. }) | Op::Sub(Sub { topic, prefetch: count, .. }) => {
+                let (messages, bytes) = state.queues.deliverable(topic, *count);
+                bytes.max(messages * MESSAGE_WEIGHT)
             }
             Op::Multi(multi) => multi.commands.0.iter().map(|op| extra(op, state, time)).sum(),
             _ => state.keys.rewritten_bytes(op, time) + state.keys.examined_bytes(op, time),

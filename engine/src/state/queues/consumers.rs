@@ -4,7 +4,7 @@ use alloc::format;
 
 use bytes::Bytes;
 use quorate_protocol::limits::{CONSUMERS_MAX, FETCH_BYTES_MAX};
-use quorate_protocol::op::{Fetch, Group, Op, Sub};
+use quorate_protocol::op::{Fetch, Group, Sub};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::Queues;
@@ -136,30 +136,20 @@ impl Queues {
         self.subscriptions.forget_all_unanswered().into_iter().for_each(|group| self.groups.interrupt(group));
     }
 
-    /// The number of messages that a FETCH may deliver now, or the number of further groups that
-    /// get the message of a PUB. With it, the leader limits the total work of the commands in
-    /// flight.
+    /// Upper bounds for a consumer that asks for `count` messages of a topic now: their number, and
+    /// the size of their bodies unless these are small.
     #[must_use]
-    pub fn changed_by(&self, op: &Op) -> usize {
-        let stored = |topic| self.topics.number(topic).map_or(0, |topic| self.backlogs.of(topic).stored());
-        let groups = |topic| self.topics.number(topic).map_or(0, |topic| self.groups.of_topic(topic).len());
-        match op {
-            Op::Fetch(op) => stored(&op.topic).min(op.count as usize),
-            Op::Pub(op) => groups(&op.topic).saturating_sub(1),
-            _ => 0,
-        }
+    pub fn deliverable(&self, topic: &Bytes, count: u32) -> (usize, usize) {
+        let Some(backlog) = self.topics.number(topic).map(|topic| self.backlogs.of(topic)) else {
+            return (0, 0);
+        };
+        (backlog.stored().min(count as usize), backlog.largest_bytes(count).min(FETCH_BYTES_MAX))
     }
 
-    /// Estimates the size of the bodies that a FETCH may deliver now, from the oldest message of
-    /// its topic and from the average of the shard.
+    /// The number of groups that get a message of this topic.
     #[must_use]
-    pub fn fetched_bytes(&self, op: &Fetch) -> usize {
-        let Some(backlog) = self.topics.number(&op.topic).map(|topic| self.backlogs.of(topic)) else {
-            return 0;
-        };
-        let oldest = backlog.main().first().and_then(|id| self.messages.body_bytes(*id)).unwrap_or(0);
-        let each = self.messages.average_bytes().max(oldest as usize);
-        each.saturating_mul(backlog.stored().min(op.count as usize)).min(FETCH_BYTES_MAX)
+    pub fn group_count(&self, topic: &Bytes) -> usize {
+        self.topics.number(topic).map_or(1, |topic| self.groups.of_topic(topic).len())
     }
 }
 

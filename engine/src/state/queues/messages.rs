@@ -76,7 +76,8 @@ impl Queues {
     }
 
     pub(super) fn delete_message(&mut self, ctx: &Ctx, topic: TopicNumber, id: u64) {
-        let (was_main, unique) = self.backlogs.remove(topic, id);
+        let (was_main, unique) =
+            self.backlogs.remove(topic, id, || self.messages.body_bytes(id).unwrap_or(0));
         if was_main {
             self.groups.count_new(topic, id, |new| new - 1);
         }

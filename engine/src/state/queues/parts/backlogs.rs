@@ -4,6 +4,7 @@
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use bytes::Bytes;
+use quorate_protocol::limits::VALUE_MAX;
 
 use crate::compact_bytes::compact_bytes;
 use crate::deferred_drop::DeferredDrop;
@@ -13,6 +14,11 @@ use crate::state::queues::rows::{Message, Topic, TopicNumber};
 
 /// The names of the topic and the group in which a dead letter has failed.
 type OriginGroup = Arc<(Bytes, Bytes)>;
+
+/// Bodies up to this size are not counted by their size.
+const SMALL_BODY_BYTES: u32 = 1 << 10;
+/// The number of further powers of two up to the largest body.
+const SIZE_CLASSES: usize = (VALUE_MAX.ilog2() - SMALL_BODY_BYTES.ilog2()) as usize;
 
 /// The stored messages of a topic.
 #[derive(Default, PartialEq)]
@@ -25,9 +31,26 @@ pub(crate) struct Backlog {
     last_purged: u64,
     /// The number of dead letters that REDRIVE can return: they are neither leased nor purged.
     dead_letters: BTreeMap<OriginGroup, usize>,
+    /// The number of stored bodies of up to 2 KiB, up to 4 KiB, and so on, without the small ones.
+    by_size: [u32; SIZE_CLASSES],
 }
 
 impl Backlog {
+    /// An upper bound for the size of any `count` bodies, if small ones are left out.
+    pub(crate) fn largest_bytes(&self, mut count: u32) -> usize {
+        let classes = self.by_size.iter().enumerate().rev();
+        classes.fold(0, |bytes: usize, (class, stored)| {
+            let taken = count.min(*stored);
+            count -= taken;
+            bytes.saturating_add((taken as usize).saturating_mul((2 * SMALL_BODY_BYTES as usize) << class))
+        })
+    }
+
+    fn size_class(&mut self, body_bytes: u32) -> Option<&mut u32> {
+        let class = (body_bytes.saturating_sub(1) / SMALL_BODY_BYTES).checked_ilog2()?;
+        self.by_size.get_mut((class as usize).min(SIZE_CLASSES - 1))
+    }
+
     /// The number of messages as clients see it.
     pub(crate) fn len(&self) -> usize {
         self.stored - self.purged
@@ -127,6 +150,7 @@ impl Backlogs {
     pub(crate) fn add(&mut self, id: u64, message: &Message) {
         let backlog = self.by_topic.get_mut(&message.topic).expect("every topic has a backlog");
         backlog.stored += 1;
+        backlog.size_class(message.body_bytes()).into_iter().for_each(|count| *count += 1);
         backlog.purged += usize::from(id <= backlog.last_purged);
         if message.is_main() {
             backlog.main.insert(id);
@@ -147,9 +171,17 @@ impl Backlogs {
     }
 
     /// Removes a message. Returns true if it was in the main subqueue, and its UNIQUE text.
-    pub(crate) fn remove(&mut self, topic: TopicNumber, id: u64) -> (bool, Option<Bytes>) {
+    pub(crate) fn remove(
+        &mut self,
+        topic: TopicNumber,
+        id: u64,
+        body_bytes: impl FnOnce() -> u32,
+    ) -> (bool, Option<Bytes>) {
         let backlog = self.by_topic.get_mut(&topic).expect("every topic has a backlog");
         backlog.stored -= 1;
+        if backlog.by_size != [0; SIZE_CLASSES] {
+            backlog.size_class(body_bytes()).into_iter().for_each(|count| *count = count.saturating_sub(1));
+        }
         backlog.purged -= usize::from(id <= backlog.last_purged);
         let unique = self.options.remove(&id).and_then(|options| {
             backlog.count_dead_letter(id, &options, |count| count - 1);

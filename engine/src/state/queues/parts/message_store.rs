@@ -415,12 +415,6 @@ impl MessageStore {
         self.memory.rows.len() + self.chunks.live
     }
 
-    /// The average size of a message.
-    pub(crate) fn average_bytes(&self) -> usize {
-        let in_files = usize::try_from(self.chunks.live_bytes).unwrap_or(usize::MAX);
-        self.memory.bytes.saturating_add(in_files) / self.len().max(1)
-    }
-
     /// Stores a message in memory. The ID of the message must not be between the IDs of two
     /// messages of a chunk.
     pub(in crate::state::queues) fn insert(&mut self, id: u64, message: Message) {
