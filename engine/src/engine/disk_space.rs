@@ -75,10 +75,11 @@ impl DiskSpace {
     pub(super) fn update(&mut self, shards: &LocalShards, fx: &mut Effects) {
         let snapshot = shards.values().map(Shard::unwritten_snapshot_bytes).max().unwrap_or(0);
         let accepted: u64 = shards.values().map(Shard::accepted_bytes).sum();
-        // The margin keeps a full disk from changing its state with every write. It must not be more
-        // than the node can free by deleting data.
+        // The margin keeps a full disk from changing its state with every write. A small disk may
+        // never have more than the node can free by deleting data.
         let stored: u64 = shards.values().map(|shard| shard.footprint().stored_bytes).sum();
-        let margin = if self.is_full { stored.min(self.reserve_bytes / 5 * 2) } else { 0 };
+        let margin =
+            if self.is_full { stored.clamp(self.floor_bytes(), self.reserve_bytes / 5 * 2) } else { 0 };
         let needed = self.reserve_bytes + margin + snapshot + accepted;
         let is_full = self.free_bytes < needed;
         match (core::mem::replace(&mut self.is_full, is_full), is_full) {
