@@ -249,7 +249,7 @@ impl CacheMessage {
     #[must_use]
     pub fn shard(&self) -> ShardId {
         match self {
-            Self::LeaseRequest(want) => want.lease.shard,
+            Self::LeaseRequest(request) => request.lease.shard,
             Self::Lease(granted) => granted.lease.shard,
             Self::Invalid(invalidation) => invalidation.lease.shard,
             Self::Purged(purged) => purged.lease.shard,

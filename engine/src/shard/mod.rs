@@ -71,16 +71,16 @@ use snapshot_writer::SnapshotWriter;
 pub(crate) struct Progress {
     /// Raft messages that can be sent at once.
     pub messages: Vec<RaftMessage>,
-    /// Raft messages that may be sent only when `row` and `entries` are durable.
+    /// Raft messages that may be sent only when `record` and `entries` are durable.
     pub after_persist: Vec<RaftMessage>,
     /// The record of the replica (term, vote, configuration and snapshot), if it has changed.
     pub record: Option<ReplicaRecord>,
-    /// Files that are not needed any more when `row` is on stable storage.
+    /// Files that are not needed any more when `record` is on stable storage.
     pub unneeded: Vec<File>,
     /// Entries to write to the journal.
     pub entries: Vec<Entry>,
-    /// When `row` and `entries` are durable, the engine calls `Shard::persisted` with this number.
-    /// 0 if no call is needed.
+    /// When `record` and `entries` are durable, the engine calls `Shard::persisted` with this
+    /// number. 0 if no call is needed.
     pub number: u64,
     /// A turn stops applying entries when the total of these bytes reaches `APPLY_BYTES`.
     pub applied_bytes: usize,

@@ -25,8 +25,9 @@ use crate::engine_queue::EngineQueue;
 const EXPECTED_BYTES_MAX: usize = 2 * VALUE_MAX;
 /// The expected size of a reply that this node creates alone (STATUS, MEMBERS, …).
 pub(super) const NODE_REPLY_BYTES: usize = 16 << 10;
-/// An empty pipeline keeps memory for at most this number of requests.
-const IDLE_CAPACITY: usize = 16;
+/// An empty pipeline frees its memory if it has room for more than this number of requests. A
+/// client with shorter pipelines would pay for each of them again.
+const IDLE_CAPACITY_MAX: usize = 256;
 
 /// The order in which the engine returns the replies of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -233,8 +234,8 @@ impl<C> Pipeline<C> {
             "the engine sends replies in the order of the requests"
         );
         let request = if at == 0 { self.pending.pop_front() } else { self.pending.remove(at) }?;
-        if self.is_empty() {
-            self.pending.shrink_to(IDLE_CAPACITY);
+        if self.is_empty() && self.pending.capacity() > IDLE_CAPACITY_MAX {
+            self.pending.shrink_to_fit();
         }
         if let Some(alias_fields) = request.alias_fields {
             alias_fields.add_to(&mut reply);

@@ -476,8 +476,8 @@ impl TextSession {
             ScriptStep::Reply(reply) => (reply, ReplyFormat::Plain),
             ScriptStep::Encoded(bytes) => (Reply::Bulk(bytes), ReplyFormat::Encoded),
         };
-        // This reply proves nothing about the keys of the script's last transaction. So a client
-        // with its own cache must drop them.
+        // This reply is never an array, so it proves nothing about the keys of the script's last
+        // transaction. A client with its own cache must drop them.
         let tracked_reply = self.end_script(node);
         Some(Response {
             reply,
