@@ -16,7 +16,7 @@ use quorate_protocol::peer::{Push, Response};
 
 use super::applied_state::AppliedState;
 use super::leader::Leader;
-use super::outbox::Outbox;
+use super::output::PendingOutput;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::journal::{CONFIGURATION, Entry};
 use crate::state::command_batch::{BatchReader, Logged, offsets_of};
@@ -33,7 +33,7 @@ pub(super) struct Applier<'a> {
     pub replayed: Index,
     pub applied: &'a mut AppliedState,
     pub leader: Option<&'a mut Leader>,
-    pub outbox: &'a mut Outbox,
+    pub output: &'a mut PendingOutput,
 }
 
 impl Applier<'_> {
@@ -103,7 +103,7 @@ impl Applier<'_> {
         if let (Some(leader), Some(closed)) = (&mut self.leader, logged.work.ended_conn()) {
             // The leader did this when it accepted the command, but may have processed further GETV
             // FILL requests of the connection since.
-            leader.close_fills(self.now, closed, self.outbox);
+            leader.close_fills(self.now, closed, self.output);
         }
         self.execute(ctx, logged, out);
         let Some(leader) = &mut self.leader else { return };
@@ -111,7 +111,7 @@ impl Applier<'_> {
             leader.all_keys_written(self.now);
         }
         if let Some(keys) = keys {
-            leader.keys_written(self.now, &requester, &keys, self.applied, self.outbox);
+            leader.keys_written(self.now, &requester, &keys, self.applied, self.output);
         }
     }
 
@@ -151,7 +151,7 @@ impl Applier<'_> {
                     let is_repeatable = matches!(push, Push::Lost(_));
                     let is_local = to.node == self.me && self.applied.index > self.replayed;
                     if is_proposer || (is_repeatable && is_local) {
-                        self.outbox.push(to, push);
+                        self.output.push(to, push);
                     }
                 }
                 Outcome::Expired(key) => {
@@ -161,7 +161,7 @@ impl Applier<'_> {
                 }
                 Outcome::Notice(line) => {
                     if is_proposer {
-                        self.outbox.notice(line);
+                        self.output.notice(line);
                     }
                 }
             }
@@ -171,7 +171,7 @@ impl Applier<'_> {
     fn respond(&mut self, audience: Audience, to: &Requester, response: Response) {
         let grant = self.leader.as_mut().and_then(|leader| leader.take_grant(to));
         if audience.includes(to) {
-            self.outbox.answer(to, response, grant);
+            self.output.answer(to, response, grant);
         }
     }
 }

@@ -21,7 +21,7 @@ mod load;
 mod message_files;
 mod metrics;
 mod newest_snapshot;
-mod outbox;
+mod output;
 mod record;
 pub mod replay;
 mod replica_changes;
@@ -57,8 +57,8 @@ use message_files::MessageFiles;
 use metrics::ShardCounters;
 use newest_snapshot::NewestSnapshot;
 pub(crate) use newest_snapshot::SnapshotReport;
-use outbox::Outbox;
-pub(crate) use outbox::ShardOutput;
+use output::PendingOutput;
+pub(crate) use output::ShardOutput;
 use record::Record;
 pub(crate) use shortage::ShardResources;
 pub use shortage::Shortage;
@@ -125,7 +125,7 @@ pub(crate) struct Shard {
     /// True if messages to subscribers on other nodes may have been lost, because a link was down.
     may_have_lost_pushes: bool,
 
-    outbox: Outbox,
+    output: PendingOutput,
     counters: ShardCounters,
     deferred: DeferredDrop,
 }
@@ -198,7 +198,7 @@ impl Shard {
             resources: ShardResources::unlimited(meta.node),
             wall_offset_ms: None,
             may_have_lost_pushes: false,
-            outbox: Outbox::new(config.shard),
+            output: PendingOutput::new(config.shard),
             counters: ShardCounters::default(),
             deferred: DeferredDrop::default(),
         }
@@ -206,10 +206,10 @@ impl Shard {
 
     /// Returns the leader with what it needs of the replica, if this replica leads.
     fn leader(&mut self, now: u64) -> Option<(&mut Leader, Context<'_>)> {
-        let Self { leader, config, applied, resources, writer, consensus, outbox, counters, .. } = self;
+        let Self { leader, config, applied, resources, writer, consensus, output, counters, .. } = self;
         let is_writing_snapshot = writer.is_writing();
         let cx =
-            Context { now, config, applied, resources, is_writing_snapshot, consensus, outbox, counters };
+            Context { now, config, applied, resources, is_writing_snapshot, consensus, output, counters };
         Some((leader.as_mut()?, cx))
     }
 
@@ -230,7 +230,7 @@ impl Shard {
         }
         for request in requests {
             let requester = Requester { conn, request: request.request, client: request.client };
-            self.outbox.reject(&requester, request.attempt, Response::Moved);
+            self.output.reject(&requester, request.attempt, Response::Moved);
         }
     }
 
@@ -262,7 +262,7 @@ impl Shard {
     pub(crate) fn tick(&mut self, now: u64, beat: bool) {
         self.consensus.tick(now, beat);
         if let Some(leader) = &mut self.leader {
-            leader.tick(now, &mut self.consensus, &mut self.outbox);
+            leader.tick(now, &mut self.consensus, &mut self.output);
         }
         self.newest.tick(now, &mut self.consensus);
         let applied = self.applied.index;
@@ -274,7 +274,7 @@ impl Shard {
     /// Called when the link from a node is down, and when there is a new one.
     pub(crate) fn forget_node(&mut self, now: u64, node: NodeId) {
         if let Some(leader) = &mut self.leader {
-            leader.forget_node(now, node, &mut self.outbox);
+            leader.forget_node(now, node, &mut self.output);
         }
         self.may_have_lost_pushes = true;
     }
@@ -406,7 +406,7 @@ impl Shard {
             replayed: self.replayed,
             applied: &mut self.applied,
             leader: self.leader.as_mut(),
-            outbox: &mut self.outbox,
+            output: &mut self.output,
         };
         applier.apply(entry, is_unanswered);
         self.checkpoints.record(earlier_ms, &self.applied);
@@ -442,12 +442,12 @@ impl Shard {
 
     fn end_term(&mut self) {
         if let Some(leader) = self.leader.take() {
-            leader.end(&mut self.outbox, &mut self.counters, &mut self.deferred);
+            leader.end(&mut self.output, &mut self.counters, &mut self.deferred);
         }
     }
 
     pub(crate) fn take_outputs(&mut self) -> Vec<ShardOutput> {
-        self.outbox.take()
+        self.output.take()
     }
 
     pub(crate) fn take_cache_messages(&mut self) -> Vec<(NodeId, CacheMessage)> {
@@ -480,7 +480,7 @@ impl Shard {
     /// last outputs, which contain these rejections.
     pub(crate) fn give_up_all(&mut self) -> Vec<ShardOutput> {
         self.end_term();
-        self.outbox.take()
+        self.output.take()
     }
 
     /// Ends the replica and returns its record. Large data moves to `deferred`.

@@ -9,7 +9,7 @@ use quorate_protocol::peer::Answer;
 
 use super::applied_state::AppliedState;
 use super::apply::Applier;
-use super::outbox::{Outbox, ShardOutput};
+use super::output::{PendingOutput, ShardOutput};
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::ActiveBug;
 use crate::journal::{COMMANDS, CONFIGURATION, Configuration, Entry, Meta};
@@ -77,10 +77,10 @@ impl Replay {
     /// Applies the next entry, and returns the responses for the clients of this node.
     pub fn apply(&mut self, entry: Entry) -> Vec<Answer> {
         let Self { me, bug, .. } = *self;
-        let (applied, outbox) = (&mut self.applied, &mut Outbox::new(self.shard));
-        Applier { now: 0, me, bug, replayed: 0, applied, leader: None, outbox }.apply(entry, &|_| true);
+        let (applied, output) = (&mut self.applied, &mut PendingOutput::new(self.shard));
+        Applier { now: 0, me, bug, replayed: 0, applied, leader: None, output }.apply(entry, &|_| true);
         let answer = |output| if let ShardOutput::Answer(answer) = output { Some(answer) } else { None };
-        outbox.take().into_iter().filter_map(answer).collect()
+        output.take().into_iter().filter_map(answer).collect()
     }
 
     /// The digest of the state after the last entry.

@@ -230,7 +230,7 @@ impl Shard {
         let (fetcher, mut storage, _) = self.fetcher();
         if let Err(malformed) = fetcher.load(now, fetchers, budget, &mut storage) {
             let shard = self.config.shard.0;
-            self.outbox
+            self.output
                 .notice(format!("cannot load a snapshot of shard {shard} from another node: {malformed}"));
         }
     }

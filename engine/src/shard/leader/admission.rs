@@ -33,7 +33,7 @@ use super::reads::Reads;
 use super::request::{ConnKey, Request, Write};
 use crate::deliberate_bugs::Bug;
 use crate::shard::config::ReplicaConfig;
-use crate::shard::outbox::Outbox;
+use crate::shard::output::PendingOutput;
 use crate::shard::shortage::ShardResources;
 
 /// The parts of the leader to which admission passes requests.
@@ -282,8 +282,8 @@ impl Admission {
         self.rejected.retain(|conn, _| conn.node != node);
     }
 
-    pub(super) fn redirect_all(self, outbox: &mut Outbox) {
-        self.blocked.redirect_all(outbox);
+    pub(super) fn redirect_all(self, output: &mut PendingOutput) {
+        self.blocked.redirect_all(output);
     }
 }
 
@@ -316,5 +316,5 @@ fn must_await_invalidation(
 
 fn reject_for_memory(cx: &mut Context<'_>, write: &Write, error: Reply) {
     cx.counters.refused_for_room += 1;
-    cx.outbox.reject(&write.logged.requester, write.attempt, Response::Reply(error));
+    cx.output.reject(&write.logged.requester, write.attempt, Response::Reply(error));
 }

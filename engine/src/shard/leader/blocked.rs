@@ -10,7 +10,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use quorate_protocol::limits::CONTINUED_PER_TURN_MAX;
 
 use super::request::{ConnKey, Request, Write};
-use crate::shard::outbox::Outbox;
+use crate::shard::output::PendingOutput;
 use crate::state::command_batch::Logged;
 
 /// The steps that a write takes in admission, in their order. It can wait at each but the last.
@@ -133,7 +133,7 @@ impl BlockedRequests {
         }
     }
 
-    pub(super) fn redirect_all(self, outbox: &mut Outbox) {
-        self.queues.into_values().flatten().for_each(|request| request.redirect(outbox));
+    pub(super) fn redirect_all(self, output: &mut PendingOutput) {
+        self.queues.into_values().flatten().for_each(|request| request.redirect(output));
     }
 }

@@ -6,7 +6,7 @@ use crate::consensus::Consensus;
 use crate::shard::applied_state::AppliedState;
 use crate::shard::config::ReplicaConfig;
 use crate::shard::metrics::ShardCounters;
-use crate::shard::outbox::Outbox;
+use crate::shard::output::PendingOutput;
 use crate::shard::shortage::ShardResources;
 
 /// A leader can read the state, but change it only through the log.
@@ -17,7 +17,7 @@ pub(in crate::shard) struct Context<'a> {
     pub resources: &'a ShardResources,
     pub is_writing_snapshot: bool,
     pub consensus: &'a mut Consensus,
-    pub outbox: &'a mut Outbox,
+    pub output: &'a mut PendingOutput,
     pub counters: &'a mut ShardCounters,
 }
 

@@ -46,7 +46,7 @@ use super::reads::Reads;
 use super::request::{ConnKey, Read};
 use crate::deliberate_bugs::Bug;
 use crate::shard::applied_state::AppliedState;
-use crate::shard::outbox::Outbox;
+use crate::shard::output::PendingOutput;
 use crate::state::outcome::Requester;
 
 /// The sender of a GETV FILL request for a missing key.
@@ -113,26 +113,31 @@ impl Fills {
         let caller =
             Caller { requester: read.requester, attempt: read.attempt, time_us: ms.saturating_mul(1000) };
         match self.assign_role(cx.now, key, caller) {
-            _ if cx.config.bug.is(Bug::AllClientsFill) => send_filler_role(&caller, cx.outbox),
-            FillRole::Filler => send_filler_role(&caller, cx.outbox),
-            FillRole::Waiter => cx.outbox.answer(&read.requester, Response::Waits, None),
+            _ if cx.config.bug.is(Bug::AllClientsFill) => send_filler_role(&caller, cx.output),
+            FillRole::Filler => send_filler_role(&caller, cx.output),
+            FillRole::Waiter => cx.output.answer(&read.requester, Response::Waits, None),
             FillRole::Busy => {
                 let busy = Reply::error(Code::Busy, "too many GETV FILL requests are waiting; retry later");
-                cx.outbox.reject(&read.requester, read.attempt, Response::Reply(busy));
+                cx.output.reject(&read.requester, read.attempt, Response::Reply(busy));
             }
         }
         true
     }
 
     /// Called when a write of these keys is applied.
-    pub(super) fn answer_waiters(&mut self, keys: &[Bytes], applied: &AppliedState, outbox: &mut Outbox) {
+    pub(super) fn answer_waiters(
+        &mut self,
+        keys: &[Bytes],
+        applied: &AppliedState,
+        output: &mut PendingOutput,
+    ) {
         for key in keys {
             if !self.keys.contains_key(key) || !exists(key, applied) {
                 continue;
             }
             let reply = applied.state.read(applied.time_ms, &Work::Op(Op::GetV(key.clone())));
             for waiter in self.end(key) {
-                outbox.answer(&waiter.requester, Response::Reply(reply.clone()), None);
+                output.answer(&waiter.requester, Response::Reply(reply.clone()), None);
             }
         }
     }
@@ -146,7 +151,7 @@ impl Fills {
         leader_lease_until: u64,
         key: &Bytes,
         reads: &mut Reads,
-        outbox: &mut Outbox,
+        output: &mut PendingOutput,
     ) {
         if now >= leader_lease_until {
             for Caller { requester, attempt, time_us } in self.end(key) {
@@ -154,13 +159,13 @@ impl Fills {
                 reads.push(Read { requester, attempt, lease_claim: None, work });
             }
         } else if let Some(next) = self.replace_filler(now, key) {
-            send_filler_role(&next, outbox);
+            send_filler_role(&next, output);
         }
     }
 
-    pub(super) fn redirect_all(self, outbox: &mut Outbox) {
+    pub(super) fn redirect_all(self, output: &mut PendingOutput) {
         for waiter in self.keys.into_values().flat_map(|fill| fill.waiters) {
-            outbox.reject(&waiter.requester, waiter.attempt, Response::Moved);
+            output.reject(&waiter.requester, waiter.attempt, Response::Moved);
         }
     }
 
@@ -272,9 +277,9 @@ fn exists(key: &Bytes, applied: &AppliedState) -> bool {
     applied.state.keys.version_and_deadline(key, applied.time_ms).0 > 0
 }
 
-fn send_filler_role(caller: &Caller, outbox: &mut Outbox) {
+fn send_filler_role(caller: &Caller, output: &mut PendingOutput) {
     let reply = Reply::Array([Reply::Nil, Reply::Int(0), Reply::Int(1)].into());
-    outbox.answer(&caller.requester, Response::Reply(reply), None);
+    output.answer(&caller.requester, Response::Reply(reply), None);
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ use quorate_protocol::reply::Reply;
 use super::applied_state::AppliedState;
 use super::config::ReplicaConfig;
 use super::metrics::ShardCounters;
-use super::outbox::Outbox;
+use super::output::PendingOutput;
 use super::shortage::ShardResources;
 use crate::cache::directory::Directory;
 use crate::consensus::Consensus;
@@ -98,14 +98,19 @@ impl Leader {
         }
     }
 
-    pub(super) fn end(self, outbox: &mut Outbox, counters: &mut ShardCounters, deferred: &mut DeferredDrop) {
+    pub(super) fn end(
+        self,
+        output: &mut PendingOutput,
+        counters: &mut ShardCounters,
+        deferred: &mut DeferredDrop,
+    ) {
         let directory = self.invalidations.into_directory();
         counters.invalidations += directory.invalidations();
         directory.discard(deferred);
-        self.admission.redirect_all(outbox);
-        self.fills.redirect_all(outbox);
-        self.proposals.redirect_all(outbox);
-        self.reads.redirect_all(outbox);
+        self.admission.redirect_all(output);
+        self.fills.redirect_all(output);
+        self.proposals.redirect_all(output);
+        self.reads.redirect_all(output);
     }
 
     pub(super) fn term(&self) -> Term {
@@ -127,13 +132,13 @@ impl Leader {
         let requester = Requester { conn, request: request.request, client: request.client };
         let (admission, down) = self.admission();
         if let Err(reply) = admission.check(cx, &down, (conn.into(), rejection_epoch), &request) {
-            return cx.outbox.reject(&requester, request.attempt, Response::Reply(reply));
+            return cx.output.reject(&requester, request.attempt, Response::Reply(reply));
         }
         let ForwardedRequest { attempt, principal, is_logged, cache, work, .. } = request;
         let mut ordered_with = conn;
         if let Some(closed) = work.ended_conn() {
             self.admission.forget_conn(closed.into());
-            self.close_fills(cx.now, closed, cx.outbox);
+            self.close_fills(cx.now, closed, cx.output);
             // The end of a connection must take effect after all requests of that connection.
             if !cx.config.bug.is(Bug::CloseOvertakesRequests) {
                 ordered_with = closed;
@@ -253,7 +258,7 @@ impl Leader {
                 work => applied.state.read(time_ms, work),
             };
             let grant = self.invalidations.grant_for_read(cx, grant_time, &read);
-            cx.outbox.answer(&read.requester, Response::Reply(reply), grant);
+            cx.output.answer(&read.requester, Response::Reply(reply), grant);
         }
     }
 
@@ -268,12 +273,12 @@ impl Leader {
         writer: &Requester,
         keys: &[Bytes],
         applied: &AppliedState,
-        outbox: &mut Outbox,
+        output: &mut PendingOutput,
     ) {
         if let Some(grant) = self.invalidations.open(self.grant_time(now), applied, &writer.conn, keys) {
             self.written_grant = Some((*writer, grant));
         }
-        self.fills.answer_waiters(keys, applied, outbox);
+        self.fills.answer_waiters(keys, applied, output);
     }
 
     pub(super) fn all_keys_written(&mut self, now: u64) {
@@ -289,27 +294,27 @@ impl Leader {
     }
 
     /// Removes the GETV FILL requests of a closed connection.
-    pub(super) fn close_fills(&mut self, now: u64, conn: ConnId, outbox: &mut Outbox) {
+    pub(super) fn close_fills(&mut self, now: u64, conn: ConnId, output: &mut PendingOutput) {
         for key in self.fills.close(conn.into()) {
-            self.fills.hand_over(now, self.lease_until, &key, &mut self.reads, outbox);
+            self.fills.hand_over(now, self.lease_until, &key, &mut self.reads, output);
         }
     }
 
     /// Handles all connections of a node as if they had closed.
-    pub(super) fn forget_node(&mut self, now: u64, node: NodeId, outbox: &mut Outbox) {
+    pub(super) fn forget_node(&mut self, now: u64, node: NodeId, output: &mut PendingOutput) {
         self.admission.forget_node(node);
         for key in self.fills.close_node(node) {
-            self.fills.hand_over(now, self.lease_until, &key, &mut self.reads, outbox);
+            self.fills.hand_over(now, self.lease_until, &key, &mut self.reads, output);
         }
     }
 
-    pub(super) fn tick(&mut self, now: u64, consensus: &mut Consensus, outbox: &mut Outbox) {
+    pub(super) fn tick(&mut self, now: u64, consensus: &mut Consensus, output: &mut PendingOutput) {
         self.proposals.end_delay();
         self.reads.tick(now, consensus);
         self.invalidations.directory_mut().tick(now);
         for _ in 0..NEW_FILLERS_PER_TICK {
             let Some(key) = self.fills.overdue(now) else { return };
-            self.fills.hand_over(now, self.lease_until, &key, &mut self.reads, outbox);
+            self.fills.hand_over(now, self.lease_until, &key, &mut self.reads, output);
         }
     }
 

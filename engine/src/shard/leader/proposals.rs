@@ -25,7 +25,7 @@ use super::memory::Growth;
 use crate::consensus::Consensus;
 use crate::deliberate_bugs::Bug;
 use crate::shard::applied_state::AppliedState;
-use crate::shard::outbox::Outbox;
+use crate::shard::output::PendingOutput;
 use crate::state::State;
 use crate::state::command_batch::{Batch, Logged, offsets_of};
 use crate::state::locks::Locks;
@@ -269,7 +269,7 @@ impl Proposals {
         if cx.config.bug.is(Bug::FalseTryAgain) && cx.consensus.last_index().is_multiple_of(7) {
             for command in &commands {
                 let reply = Reply::error(Code::TryAgain, "a deliberate bug");
-                cx.outbox.reject(&command.logged.requester, command.attempt, Response::Reply(reply));
+                cx.output.reject(&command.logged.requester, command.attempt, Response::Reply(reply));
             }
         }
         let mut rest = commands.as_slice();
@@ -353,9 +353,9 @@ impl Proposals {
     }
 
     /// Only the commands that were not proposed can safely be sent to the next leader.
-    pub(super) fn redirect_all(self, outbox: &mut Outbox) {
+    pub(super) fn redirect_all(self, output: &mut PendingOutput) {
         for command in self.urgent.into_iter().chain(self.waiting) {
-            outbox.reject(&command.logged.requester, command.attempt, Response::Moved);
+            output.reject(&command.logged.requester, command.attempt, Response::Moved);
         }
     }
 }

@@ -20,7 +20,7 @@ use super::context::Context;
 use super::request::{Read, Request};
 use crate::consensus::Consensus;
 use crate::deliberate_bugs::Bug;
-use crate::shard::outbox::Outbox;
+use crate::shard::output::PendingOutput;
 use crate::shard_time::TICK;
 
 /// If no quorum has confirmed the newest read round after this time, the leader starts another one.
@@ -143,9 +143,9 @@ impl Reads {
         self.examined_bytes = 0;
     }
 
-    pub(super) fn redirect_all(self, outbox: &mut Outbox) {
+    pub(super) fn redirect_all(self, output: &mut PendingOutput) {
         let in_rounds = self.rounds.into_values().flat_map(|round| round.reads);
         let all = self.new.into_iter().chain(in_rounds).chain(self.confirmed.into_values().flatten());
-        all.for_each(|read| Request::Read(read).redirect(outbox));
+        all.for_each(|read| Request::Read(read).redirect(output));
     }
 }

@@ -4,7 +4,7 @@ use core::num::NonZeroU64;
 use quorate_protocol::id::{ConnId, NodeId, SessionId};
 use quorate_protocol::peer::{Principal, Response, Work};
 
-use crate::shard::outbox::Outbox;
+use crate::shard::output::PendingOutput;
 use crate::state::command_batch::Logged;
 use crate::state::outcome::Requester;
 use quorate_protocol::cache::LeaseClaim;
@@ -83,10 +83,10 @@ impl Request {
     }
 
     /// Makes the node of the client send the request to the next leader.
-    pub(super) fn redirect(self, outbox: &mut Outbox) {
+    pub(super) fn redirect(self, output: &mut PendingOutput) {
         match self {
-            Self::Read(read) => outbox.reject(&read.requester, read.attempt, Response::Moved),
-            Self::Write(write) => outbox.reject(&write.logged.requester, write.attempt, Response::Moved),
+            Self::Read(read) => output.reject(&read.requester, read.attempt, Response::Moved),
+            Self::Write(write) => output.reject(&write.logged.requester, write.attempt, Response::Moved),
         }
     }
 }

@@ -18,12 +18,12 @@ pub(crate) enum ShardOutput {
     Notice(String),
 }
 
-pub(super) struct Outbox {
+pub(super) struct PendingOutput {
     shard: ShardId,
     outputs: Vec<ShardOutput>,
 }
 
-impl Outbox {
+impl PendingOutput {
     pub(super) fn new(shard: ShardId) -> Self {
         Self { shard, outputs: Vec::new() }
     }

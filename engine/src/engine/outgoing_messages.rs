@@ -20,14 +20,14 @@ use crate::router::Router;
 use crate::shard::{Shard, ShardOutput};
 
 #[derive(Default)]
-pub(super) struct Outbox {
+pub(super) struct OutgoingMessages {
     answers: BTreeMap<NodeId, Vec<Answer>>,
     cache_messages: BTreeMap<NodeId, Vec<CacheMessage>>,
     raft_messages: Vec<RaftMessage>,
     delayed_appends: DelayedAppends,
 }
 
-impl Outbox {
+impl OutgoingMessages {
     pub(super) fn add_raft_message(&mut self, now: u64, shard: &Shard, message: RaftMessage) {
         self.delayed_appends.send(now, shard, message, &mut self.raft_messages);
     }
