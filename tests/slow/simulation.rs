@@ -10,23 +10,23 @@ use quorate_tests::sim::{Bug, Report, Settings, run};
 /// find the bug.
 const SEEDS_MAX: u64 = 200;
 /// Deliberate bugs that the simulator finds too rarely. So they are not tested here, but in
-/// `engine/tests/leader_leases.rs`.
-const RARE_BUGS: [Bug; 2] = [Bug::LeaseFromResponse, Bug::VoteLockoutForgotten];
+/// `leader_leases.rs` and `rejected_requests.rs` of `engine/tests`.
+const RARE_BUGS: [Bug; 3] = [Bug::LeaseFromResponse, Bug::VoteLockoutForgotten, Bug::ForwardedLevelIgnored];
 
 /// A seed that finds the bug, for each bug that seed 1 does not find. The table only saves time: if
 /// a seed no longer finds its bug, the test searches for another one and prints its row.
 const KNOWN_SEEDS: &[(Bug, u64)] = &[
-    (Bug::RecycledRecord, 4),
-    (Bug::CommitSharesBlock, 4),
+    (Bug::RecycledRecord, 9),
+    (Bug::CommitSharesBlock, 7),
     (Bug::ElectionIgnoresDisk, 2),
     (Bug::LeaseReadsKept, 132),
-    (Bug::StaleReads, 3),
-    (Bug::RetryAppliedTwice, 14),
+    (Bug::StaleReads, 11),
+    (Bug::RetryAppliedTwice, 2),
     (Bug::ReadOvertakesWrites, 4),
-    (Bug::CloseOvertakesRequests, 3),
+    (Bug::CloseOvertakesRequests, 15),
     (Bug::MessageFileUnsynced, 2),
     (Bug::DeletedEntriesExpected, 4),
-    (Bug::LostReplicaActs, 66),
+    (Bug::LostReplicaActs, 28),
     (Bug::FullDiskRefusesDeletes, 2),
     (Bug::DeletedDataKept, 2),
     (Bug::MemberSessionEndsEarly, 3),
@@ -37,17 +37,18 @@ const KNOWN_SEEDS: &[(Bug, u64)] = &[
     (Bug::DeadlockIgnored, 3),
     (Bug::LostFlush, 3),
     (Bug::ExecUnchecked, 3),
-    (Bug::WatchIgnored, 2),
     (Bug::LeasesNotRestarted, 3),
     (Bug::LostPushesCounted, 10),
     (Bug::ReturnedKeyGoesFirst, 7),
     (Bug::PurgedUniqueAwaited, 2),
     (Bug::SessionEndIsFailure, 5),
     (Bug::ExpiredLeaseRenewed, 5),
-    (Bug::OvertakenFillKept, 13),
-    (Bug::LeaseBeyondHome, 6),
+    (Bug::LeaseBeyondHome, 14),
     (Bug::WriteNoticeMissed, 3),
     (Bug::OwnWriteAssumedDone, 12),
+    (Bug::AppliedAfterRejection, 9),
+    (Bug::StaleAckAccepted, 3),
+    (Bug::InvalidationPushMissed, 3),
 ];
 
 fn settings(seconds: u64) -> Settings {
