@@ -248,9 +248,11 @@ fn length(mark: u8) -> impl Fn(&[u8]) -> IResult<&[u8], i64> {
 /// Returns the length of the line itself and the announced length.
 fn peek_length(mark: u8, buffer: &[u8], error: ProtocolError) -> Result<Option<(usize, i64)>, ProtocolError> {
     match length(mark)(buffer) {
-        Ok((rest, value)) => Ok(Some((buffer.len() - rest.len(), value))),
+        Ok((rest, value)) if buffer.len() - rest.len() <= LENGTH_LINE_MAX => {
+            Ok(Some((buffer.len() - rest.len(), value)))
+        }
         Err(nom::Err::Incomplete(_)) if buffer.len() < LENGTH_LINE_MAX => Ok(None),
-        Err(_) => Err(error),
+        _ => Err(error),
     }
 }
 

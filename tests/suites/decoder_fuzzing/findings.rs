@@ -29,3 +29,13 @@ fn a_snapshot_without_its_counters_is_refused() {
     let loaded = Loader::new(ShardId::FIRST, 1, &meta()).feed(&file);
     assert_eq!(loaded, Err(Malformed("the snapshot lacks a counter")));
 }
+
+#[test]
+fn a_length_with_many_leading_zeros_gets_the_same_result_from_reads_of_any_size() {
+    for width in 1..64 {
+        let request = format!("*{:0width$}\r\n${:0width$}\r\nPING\r\n", 1, 4);
+        let whole = targets::text_requests(request.as_bytes(), request.len());
+        assert_eq!(targets::text_requests(request.as_bytes(), 1), whole, "{width} digits");
+        targets::resp(format!("*2\r\n$3\r\nGET\r\n${:0width$}\r\nk\r\n", 1).as_bytes());
+    }
+}
