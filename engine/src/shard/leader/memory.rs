@@ -268,12 +268,12 @@ impl MemoryBudget {
     }
 }
 
-/// Estimates the rows that a command adds. A message with a key, a priority or a delay has rows for
-/// its delivery and its subqueue in each group.
+/// Estimates the rows that a command adds. A message with a key, a priority or a delay has a
+/// delivery in each group, and may need a subqueue with its turn and its indexes.
 fn added_rows(cx: &Context<'_>, op: &Op) -> u64 {
     match op {
         Op::Pub(op) if op.key.is_some() || op.priority != PRIORITY || op.start != Start::Now => {
-            2 * cx.applied.state.queues.group_count(&op.topic) as u64
+            4 * cx.applied.state.queues.group_count(&op.topic) as u64
         }
         _ => 1,
     }
