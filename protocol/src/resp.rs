@@ -120,7 +120,8 @@ pub fn peek_get(buffer: &[u8]) -> Option<(Range<usize>, usize)> {
     while let Some(digit @ b'0'..=b'9') = buffer.get(at) {
         length = 10 * length + usize::from(digit - b'0');
         at += 1;
-        if length > NAME_MAX {
+        // Many leading zeros are left to the decoder, which limits the line.
+        if length > NAME_MAX || at > HEAD.len() + 8 {
             return None;
         }
     }
