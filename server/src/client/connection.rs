@@ -27,13 +27,11 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use quorate_protocol::frame::MAGIC;
 use quorate_protocol::limits::PUSHES_MAX;
 use quorate_protocol::reply::{Code, Failure};
 use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep, timeout};
 
-use super::binary_session::BinarySession;
 use super::cached_reads::answer_gets;
 use super::memory::{ConnectionMemory, Usage, Verdict, log_unread_output};
 use super::node_handle::NodeHandle;
@@ -42,7 +40,6 @@ use super::request_reader::{InvalidRequest, RequestReader};
 use super::session::{Handled, Session, Unanswered};
 use super::socket::{ReadResult, Socket};
 use super::subscriber_check::{SubscriberCheck, client_failure};
-use super::text_session::TextSession;
 use crate::client_memory::{Account, WaitsFor};
 use crate::engine_queue::Priority;
 use crate::memory::is_critical;
@@ -63,71 +60,6 @@ const SLOW_READER_TIMEOUT: Duration = Duration::from_secs(30);
 /// socket returns this kind of error.
 const PUSH_OVERFLOW: io::ErrorKind = io::ErrorKind::QuotaExceeded;
 
-/// A connection whose client has sent nothing yet. Its first byte selects the protocol.
-pub(super) struct NewConnection {
-    node: NodeHandle,
-    socket: Socket,
-    reader: RequestReader,
-}
-
-impl NewConnection {
-    pub(super) fn new(node: NodeHandle, socket: Socket) -> Box<Self> {
-        Box::new(Self { node, socket, reader: RequestReader::default() })
-    }
-
-    /// Serves the connection until it ends.
-    pub(super) async fn serve(mut self: Box<Self>) {
-        match self.first_byte().await {
-            Ok(Some(MAGIC)) => return self.start::<BinarySession>().serve().await,
-            Ok(Some(_)) => return self.start::<TextSession>().serve().await,
-            Ok(None) => {}
-            Err(error) => tracing::debug!("connection {}: {error}", self.node.conn),
-        }
-        self.node.shared.output_queues.remove(self.node.conn);
-    }
-
-    /// Returns `None` if the client closes the connection or the node stops.
-    async fn first_byte(&mut self) -> io::Result<Option<u8>> {
-        loop {
-            tokio::select! {
-                biased;
-                // No other output can come before the first request.
-                () = self.node.output_queue.woken() => return Err(killed()),
-                ready = readable(&self.socket, &self.node) => ready?,
-                () = self.node.shared.stopping.cancelled() => return Ok(None),
-            }
-            let result = self.reader.read_from(&self.socket)?;
-            if let Some(&first) = self.reader.undecoded().first() {
-                return Ok(Some(first));
-            }
-            self.reader.shrink();
-            if result == ReadResult::End {
-                return Ok(None);
-            }
-        }
-    }
-
-    fn start<S: Session>(self: Box<Self>) -> Box<Connection<S>> {
-        let Self { node, socket, reader } = *self;
-        let shared = &node.shared;
-        let account =
-            Account::new(node.conn, Arc::clone(&shared.client_memory), Arc::clone(&node.output_queue));
-        Box::new(Connection {
-            pipeline: Pipeline::new(S::REPLY_ORDER, shared.read_cache.shards()),
-            node,
-            socket,
-            reader,
-            session: S::default(),
-            memory: ConnectionMemory::new(account),
-            subscriber_check: None,
-            reading: Reading::OnDemand,
-            has_undecoded: false,
-            pushed_bytes: 0,
-            close_deadline: None,
-        })
-    }
-}
-
 /// When a connection reads from its socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reading {
@@ -139,7 +71,7 @@ enum Reading {
     Ended,
 }
 
-struct Connection<S: Session> {
+pub(super) struct Connection<S: Session> {
     node: NodeHandle,
     socket: Socket,
     reader: RequestReader,
@@ -157,7 +89,28 @@ struct Connection<S: Session> {
 }
 
 impl<S: Session> Connection<S> {
-    async fn serve(mut self: Box<Self>) {
+    /// `reader` holds the first input of the client.
+    pub(super) fn new(node: NodeHandle, socket: Socket, reader: RequestReader) -> Box<Self> {
+        let shared = &node.shared;
+        let account =
+            Account::new(node.conn, Arc::clone(&shared.client_memory), Arc::clone(&node.output_queue));
+        Box::new(Self {
+            pipeline: Pipeline::new(S::REPLY_ORDER, shared.read_cache.shards()),
+            node,
+            socket,
+            reader,
+            session: S::default(),
+            memory: ConnectionMemory::new(account),
+            subscriber_check: None,
+            reading: Reading::OnDemand,
+            has_undecoded: false,
+            pushed_bytes: 0,
+            close_deadline: None,
+        })
+    }
+
+    /// Serves the connection until it ends.
+    pub(super) async fn serve(mut self: Box<Self>) {
         self.handle_input();
         let result = self.run().await;
         let NodeHandle { conn, shared, .. } = &self.node;
@@ -471,12 +424,12 @@ impl<S: Session> Connection<S> {
     }
 }
 
-fn killed() -> io::Error {
+pub(super) fn killed() -> io::Error {
     io::Error::other("closed by CLIENT KILL")
 }
 
 /// Waits until the engine queue has space, and then until the socket has input.
-async fn readable(socket: &Socket, node: &NodeHandle) -> io::Result<()> {
+pub(super) async fn readable(socket: &Socket, node: &NodeHandle) -> io::Result<()> {
     if node.shared.engine_queue.is_full() {
         Box::pin(node.shared.engine_queue.wait_for_room(Priority::Work)).await;
     }

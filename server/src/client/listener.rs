@@ -8,8 +8,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::task::TaskTracker;
 
-use super::connection::NewConnection;
 use super::local_commands::{ClientRegistry, LocalCommands};
+use super::new_connection::NewConnection;
 use super::node_handle::NodeHandle;
 use super::socket::Socket;
 use crate::io_threads::IoThreads;

@@ -16,6 +16,7 @@ mod connection;
 pub mod listener;
 pub mod local_commands;
 mod memory;
+mod new_connection;
 mod node_handle;
 mod pipeline;
 mod pipeline_order;

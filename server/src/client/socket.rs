@@ -57,6 +57,11 @@ impl Socket {
         &self.stream
     }
 
+    /// Returns true if the connection is encrypted.
+    pub(super) fn is_tls(&self) -> bool {
+        false
+    }
+
     pub(super) fn readable(&self) -> impl Future<Output = io::Result<()>> {
         // `TcpStream::readable` supports several waiting tasks, but needs more memory.
         poll_fn(|context| self.stream.poll_read_ready(context))
