@@ -1,0 +1,40 @@
+//! Reads the small files that hold secrets, keys and certificates.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+
+use crate::error::Error;
+
+/// Twenty times a system's bundle of CAs. A wrong path, such as a device, must not fill the memory.
+const MAX_FILE_BYTES: u64 = 4 << 20;
+
+/// Reads a text file without its byte order mark. `what` names the file in errors.
+pub(crate) fn read(what: &str, path: &Path) -> Result<String, Error> {
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes))
+        .map_err(|error| Error(format!("cannot read the {what} {}: {error}", path.display())))?;
+    if bytes.len() as u64 > MAX_FILE_BYTES {
+        return Err(Error(format!("the {what} {} is larger than 4 MiB; check the path", path.display())));
+    }
+    Ok(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned())
+}
+
+/// Reads one or more certificates in PEM format.
+pub(crate) fn read_certificates(what: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
+    // The parser's error is left out: it may quote a key that is in the same file.
+    CertificateDer::pem_slice_iter(read(what, path)?.as_bytes())
+        .collect::<Result<Vec<_>, _>>()
+        .ok()
+        .filter(|certificates| !certificates.is_empty())
+        .ok_or_else(|| {
+            Error(format!(
+                "the {what} {} must hold whole certificates in PEM format (-----BEGIN CERTIFICATE-----)",
+                path.display()
+            ))
+        })
+}
