@@ -9,11 +9,11 @@ use rcgen::{
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SignatureAlgorithm, date_time_ymd,
 };
 use ring::digest::{SHA256, digest};
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::CertifiedKey;
 
 use crate::error::Error;
+use crate::provider::provider;
 use crate::random::hex;
 use crate::seed::Seed;
 
@@ -67,7 +67,7 @@ impl Authority {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let certificate = params.signed_by(&key, &Issuer::from_params(&self.params, &self.key))?;
         let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
-        Ok(CertifiedKey::from_der(vec![certificate.into()], key, &default_provider())?)
+        Ok(CertifiedKey::from_der(vec![certificate.into()], key, &provider())?)
     }
 }
 

@@ -4,13 +4,13 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::sign::CertifiedKey;
 
 use crate::error::Error;
 use crate::files;
+use crate::provider::provider;
 
 /// A chain of certificates, and the private key that is known to belong to the first one.
 #[derive(Clone)]
@@ -28,7 +28,7 @@ impl OwnCertificate {
                 "the key file {key_path} must hold a private key in PEM format, without a passphrase"
             ))
         })?;
-        let key = default_provider().key_provider.load_private_key(key).map_err(|_| {
+        let key = provider().key_provider.load_private_key(key).map_err(|_| {
             Error(format!("the key in {key_path} must be RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519"))
         })?;
         let certified = CertifiedKey::new(chain, key);

@@ -7,7 +7,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustls::client::Resumption;
-use rustls::crypto::CryptoProvider;
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
@@ -18,6 +17,7 @@ use crate::error::Error;
 use crate::files;
 use crate::names::{PEER_NAME, ROOT_NAME, certificate_name};
 use crate::own_certificate::OwnCertificate;
+use crate::provider::provider;
 use crate::secret::Secret;
 
 /// The CAs by which a client verifies a node.
@@ -90,11 +90,6 @@ pub fn trusting(trust: Trust<'_>) -> Result<ClientConfig, Error> {
         .with_no_client_auth();
     config.resumption = Resumption::disabled();
     Ok(config)
-}
-
-/// Not the default of the process, which a program that embeds the client may set, or lack.
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 fn without_resumption(mut config: ServerConfig) -> ServerConfig {

@@ -25,6 +25,7 @@ pub mod output_queue;
 pub mod peers;
 mod refusal_file;
 pub mod scripts;
+pub mod security;
 pub mod shared_state;
 pub mod storage;
 pub mod subcommands;

@@ -21,6 +21,7 @@ use quorate_engine::engine::Counts;
 use crate::aliases;
 use crate::client::local_commands::ClientRegistry;
 use crate::os::output::STDERR;
+use crate::security::Security;
 use crate::shared_state::Shared;
 
 /// The value of the HTTP header `Content-Type` for the text format of Prometheus.
@@ -113,6 +114,23 @@ fn level_metrics(counts: &Counts) -> Vec<Metric> {
     ]
 }
 
+/// Returns the metrics about the files of --secret-file, --tls-cert and --tls-key.
+fn key_file_metrics(security: &Security) -> Vec<Metric> {
+    use Value::{Counter, Gauge};
+    vec![
+        (
+            "key_file_reloads",
+            "Times that this node took a changed secret or certificate",
+            Counter(security.reloads()),
+        ),
+        (
+            "key_file_broken",
+            "1 if this node cannot use the present file of its secret, certificate or key",
+            Gauge(security.has_broken_file().into()),
+        ),
+    ]
+}
+
 /// Returns all metrics with their present values.
 fn all_metrics(shared: &Shared, client_registry: &ClientRegistry) -> Vec<Metric> {
     use Value::{Counter, Gauge, Gauges};
@@ -177,6 +195,7 @@ fn all_metrics(shared: &Shared, client_registry: &ClientRegistry) -> Vec<Metric>
     [clients, engine, key_metrics(&counts), cache, level_metrics(&counts), resource_metrics(&counts)]
         .into_iter()
         .flatten()
+        .chain(key_file_metrics(&shared.security))
         .chain(aliases::counters().map(|(name, help, n)| (name, help, Counter(n))))
         .chain(aliases::gauges(&counts).map(|(name, help, n)| (name, help, Gauge(n))))
         .collect()

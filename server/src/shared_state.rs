@@ -16,6 +16,7 @@ use crate::engine_queue::EngineQueue;
 use crate::output_queue::OutputQueues;
 use crate::peers::Peers;
 use crate::scripts::{ScriptOrder, ScriptThread};
+use crate::security::Security;
 
 /// The state that all tasks of the node share.
 #[derive(Debug)]
@@ -26,6 +27,8 @@ pub struct Shared {
     pub output_queues: Arc<OutputQueues>,
     /// Connections to other nodes.
     pub peers: Arc<Peers>,
+    /// The keys for TLS, and what the node allows.
+    pub security: Arc<Security>,
     /// Cached keys, which connections read without the engine.
     pub read_cache: ReadCache,
     /// Counts and limits the memory that all client connections use together.
@@ -53,10 +56,15 @@ pub struct Shared {
 impl Shared {
     /// Creates the state of a node whose client connections may use `client_memory` bytes.
     #[must_use]
-    pub fn new(read_cache: ReadCache, client_memory: usize) -> Self {
+    pub fn new(read_cache: ReadCache, client_memory: usize, security: Arc<Security>) -> Self {
         let (engine_queue, output_queues) = (Arc::<EngineQueue>::default(), Arc::<OutputQueues>::default());
         Self {
-            peers: Arc::new(Peers::new(Arc::clone(&engine_queue), Arc::clone(&output_queues))),
+            peers: Arc::new(Peers::new(
+                Arc::clone(&engine_queue),
+                Arc::clone(&output_queues),
+                Arc::clone(&security),
+            )),
+            security,
             engine_queue,
             output_queues,
             tracking: Tracking::new(read_cache.shards(), TRACKED_MAX),

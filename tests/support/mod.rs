@@ -18,6 +18,7 @@ mod real_cluster;
 pub mod releases;
 pub mod resp;
 mod scratch;
+pub mod secret;
 pub mod small_disk;
 mod wait;
 

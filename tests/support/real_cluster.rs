@@ -16,6 +16,7 @@ use super::process::{RunOutput, memory_bytes, run};
 use super::programs::{binary, cli};
 use super::resp::RespClient;
 use super::scratch::Scratch;
+use super::secret::SecretFile;
 use super::wait::poll;
 
 /// One node of a cluster.
@@ -68,6 +69,8 @@ pub struct Cluster {
     pub shards: u16,
     /// Additional command line flags of all nodes.
     pub flags: Vec<&'static str>,
+    /// The secret with which nodes start from now on.
+    pub secret: Option<SecretFile>,
 }
 
 impl Cluster {
@@ -84,6 +87,34 @@ impl Cluster {
         })
     }
 
+    /// Starts a cluster with one shard and a secret, and waits until every node is ready.
+    ///
+    /// # Panics
+    /// If a node does not become ready.
+    #[must_use]
+    pub fn start_secured(n: usize) -> Self {
+        let mut this = Self::plan_secured(n);
+        this.spawn_all();
+        this
+    }
+
+    /// Allocates ports, directories and a secret for a cluster, but starts no node.
+    #[must_use]
+    pub fn plan_secured(n: usize) -> Self {
+        let mut this = Self::plan(n);
+        this.secret = Some(SecretFile::generate());
+        this
+    }
+
+    /// The files of the cluster's secret.
+    ///
+    /// # Panics
+    /// If the cluster has no secret.
+    #[must_use]
+    pub fn secret_file(&self) -> &SecretFile {
+        self.secret.as_ref().expect("the cluster has a secret")
+    }
+
     /// If the script tests/compose/run runs this test, returns the cluster that the script has
     /// started. The environment variable `QUORATE_TEST_PORTS` lists the client ports of the
     /// cluster, and `QUORATE_TEST_LOGS` names the directory with its logs.
@@ -96,7 +127,7 @@ impl Cluster {
         };
         let nodes: Vec<Node> = ports.split(',').map(node).collect();
         let scratch = Scratch::existing(logs.into());
-        Some(Self { scratch, founders: nodes.len(), nodes, shards: 1, flags: Vec::new() })
+        Some(Self { scratch, founders: nodes.len(), nodes, shards: 1, flags: Vec::new(), secret: None })
     }
 
     /// Starts a cluster with 16 shards, whose leaders are on different nodes, and waits until every
@@ -131,7 +162,7 @@ impl Cluster {
     fn plan_at(places: Vec<Place>) -> Self {
         let founders = places.len();
         let nodes = places.into_iter().map(Node::at).collect();
-        Self { scratch: Scratch::new(), nodes, founders, shards: 1, flags: Vec::new() }
+        Self { scratch: Scratch::new(), nodes, founders, shards: 1, flags: Vec::new(), secret: None }
     }
 
     /// Starts all nodes and waits until every node is ready.
@@ -225,6 +256,9 @@ impl Cluster {
         }
         command.args(["--listen", &address(node.client), "--peer-listen", &address(node.peer)]);
         command.args(&self.flags).args(["--admin-listen", &address(node.admin)]);
+        if let Some(secret) = &self.secret {
+            command.arg("--secret-file").arg(secret.path());
+        }
         command.arg("--data-dir").arg(self.data_dir(id));
         command
     }
@@ -264,7 +298,7 @@ impl Cluster {
     /// If the node does not become ready in time.
     pub fn wait_ready(&mut self, id: usize) {
         poll(&format!("node {id} is ready"), || {
-            let mut client = Client::try_new(self.address(id))?;
+            let mut client = self.try_root(id)?;
             let status = client.try_ask_all("STATUS")?;
             let leader = client.try_ask_all("LEADER")?;
             (status.contains("session: open") && leader.contains(':')).then_some(())
@@ -337,6 +371,21 @@ impl Cluster {
         poll("a connection to the node", || Client::try_new(self.address(id)))
     }
 
+    /// Connects like [`Self::client`], and logs in as root if the cluster has a secret.
+    #[must_use]
+    pub fn root(&self, id: usize) -> Client {
+        poll("a connection to the node", || self.try_root(id))
+    }
+
+    fn try_root(&self, id: usize) -> Option<Client> {
+        let mut client = Client::try_new(self.address(id))?;
+        if let Some(secret) = &self.secret {
+            // A node that was started before the cluster got its secret refuses this, and serves.
+            client.try_ask_line(&format!("AUTH root {}", secret.password()))?;
+        }
+        Some(client)
+    }
+
     /// Connects to a node with RESP, as a Redis client does.
     #[must_use]
     pub fn resp_client(&self, id: usize) -> RespClient {
@@ -358,7 +407,7 @@ impl Cluster {
     #[must_use]
     pub fn leader(&self, seen_by: usize) -> usize {
         poll("a leader", || {
-            let reply = Client::try_new(self.address(seen_by))?.try_ask_all("LEADER")?;
+            let reply = self.try_root(seen_by)?.try_ask_all("LEADER")?;
             let id = reply.lines().next()?.trim_start_matches("1) ").parse().ok()?;
             Some(id)
         })

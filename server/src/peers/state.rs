@@ -17,6 +17,7 @@ use super::send_queue::BoundedQueue;
 use crate::clock;
 use crate::engine_queue::EngineQueue;
 use crate::output_queue::OutputQueues;
+use crate::security::Security;
 
 /// If this number of reads of snapshot pieces is pending, further requests are dropped.
 const PENDING_READS_MAX: usize = 256;
@@ -47,6 +48,8 @@ pub struct Peers {
     /// The output queues of all connections to the engine. To add a new node to the cluster, this
     /// module opens an internal connection to the engine, and gets the reply through such a queue.
     pub(super) output_queues: Arc<OutputQueues>,
+    /// The keys for TLS, and whether other nodes may do without it.
+    pub security: Arc<Security>,
     /// Addresses and identities of other nodes.
     pub address_book: AddressBook,
     pub(super) raft: Mutex<BTreeMap<NodeId, RaftQueue>>,
@@ -63,10 +66,15 @@ pub struct Peers {
 impl Peers {
     /// Creates the state of a node that has no connections to other nodes yet.
     #[must_use]
-    pub fn new(engine_queue: Arc<EngineQueue>, output_queues: Arc<OutputQueues>) -> Self {
+    pub fn new(
+        engine_queue: Arc<EngineQueue>,
+        output_queues: Arc<OutputQueues>,
+        security: Arc<Security>,
+    ) -> Self {
         Self {
             engine_queue,
             output_queues,
+            security,
             address_book: AddressBook::default(),
             raft: Mutex::default(),
             links: Mutex::default(),

@@ -52,7 +52,7 @@ impl Node {
             peer_address: address,
             levels: NodeLevels::NEWEST,
         };
-        let peers = Arc::new(Peers::new(Arc::default(), Arc::default()));
+        let peers = Arc::new(Peers::new(Arc::default(), Arc::default(), Arc::default()));
         peers.address_book.begin(founders, BTreeMap::new());
         tokio::spawn(accept_all(listener, 100, local.clone(), Arc::clone(&peers)));
         tokio::spawn(dial_all(local.clone(), Arc::clone(&peers)));

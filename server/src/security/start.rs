@@ -1,0 +1,64 @@
+//! Sets up the security of a starting node, and warns while the node is open.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_security::certificate_name;
+
+use super::key_files::{KeyFiles, describe_lines};
+use super::marker_file;
+use super::settings::SecuritySettings;
+use super::state::Security;
+use crate::os::threads;
+
+const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// Reads the secret, if the node has one, and starts the thread that reads it again.
+///
+/// `listens` are the addresses of the client port and the peer port, and `advertised` those that
+/// the node announces for them.
+pub(crate) fn start(
+    settings: Option<&SecuritySettings>,
+    data_dir: &Path,
+    listens: [SocketAddr; 2],
+    advertised: [&str; 2],
+) -> Result<Arc<Security>, String> {
+    let Some(settings) = settings else {
+        if marker_file::exists(data_dir) {
+            return Err(marker_file::refusal(data_dir));
+        }
+        let is_local = listens.iter().all(|address| address.ip().to_canonical().is_loopback());
+        return Ok(Arc::new(if is_local { Security::default() } else { Security::open_to_everyone() }));
+    };
+    // `--advertise` takes any text. A host that no certificate can name must not stop the start.
+    let hosts = advertised.map(|address| address.rsplit_once(':').map_or(address, |(host, _)| host));
+    let names = hosts.into_iter().filter_map(|host| certificate_name(host).ok());
+    let names = names.chain(settings.tls_names.iter().cloned()).collect();
+    let files = KeyFiles::read(settings, names).map_err(|error| error.to_string())?;
+    let keys = files.keys().map_err(|error| error.to_string())?;
+    tracing::info!("the secret is in {}: {}", settings.secret_file.display(), describe_lines(&keys));
+    let security = Arc::new(Security::new(keys, &settings.allowed));
+    let reloaded = Arc::clone(&security);
+    threads::start("key files", move || files.reload_for_ever(&reloaded));
+    Ok(security)
+}
+
+/// Warns now and then each hour, if the node is open to anyone who has no secret or password.
+pub(crate) async fn warn_while_open(security: Arc<Security>) {
+    let warning = match security.open_to() {
+        "" => return,
+        allowed if security.has_secret() => format!(
+            "this node is not fully protected: it runs with --allow {allowed}; restart it without that setting \
+             when no node and no client needs it any more"
+        ),
+        _ => "this node is open to everyone who can reach it: it listens beyond loopback, without TLS and \
+              logins; give all nodes a --secret-file"
+            .to_owned(),
+    };
+    loop {
+        tracing::warn!("{warning}");
+        tokio::time::sleep(WARNING_INTERVAL).await;
+    }
+}
