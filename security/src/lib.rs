@@ -23,4 +23,4 @@ pub use own_certificate::OwnCertificate;
 pub use provider::provider;
 pub use random::{random_hex, random_password};
 pub use secret::Secret;
-pub use tls_configs::{Trust, client_port_config, peer_configs, trusting};
+pub use tls_configs::{Trust, client_port_config, peer_configs, peer_verifier, trusting};

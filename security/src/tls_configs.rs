@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustls::client::Resumption;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
@@ -34,22 +35,26 @@ pub enum Trust<'a> {
 /// Returns the settings with which a node accepts other nodes, and those with which it dials them
 /// under [`PEER_NAME`]. Both sides must show a certificate of the peer CA, in TLS 1.3.
 pub fn peer_configs(secret: &Secret) -> Result<(ServerConfig, ClientConfig), Error> {
-    let roots = Arc::new(derived_roots(secret, Audience::Peers)?);
     let certificate = secret.signer(Audience::Peers).issue(vec![PEER_NAME.to_owned()])?;
     let certificate = Arc::new(SingleCertAndKey::from(certificate));
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider())
-        .build()
-        .map_err(|error| Error(format!("cannot set up TLS: {error}")))?;
     let accept = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?
-        .with_client_cert_verifier(verifier)
+        .with_client_cert_verifier(peer_verifier(secret)?)
         .with_cert_resolver(certificate.clone());
     let mut dial = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?
-        .with_root_certificates(roots)
+        .with_root_certificates(derived_roots(secret, Audience::Peers)?)
         .with_client_cert_resolver(certificate);
     dial.resumption = Resumption::disabled();
     Ok((without_resumption(accept), dial))
+}
+
+/// Returns the verifier of other nodes' certificates. With it, a node also finds the open
+/// connections that only a removed line of the secret has admitted.
+pub fn peer_verifier(secret: &Secret) -> Result<Arc<dyn ClientCertVerifier>, Error> {
+    WebPkiClientVerifier::builder_with_provider(derived_roots(secret, Audience::Peers)?.into(), provider())
+        .build()
+        .map_err(|error| Error(format!("cannot set up TLS: {error}")))
 }
 
 /// Returns the settings of the client port, for TLS 1.2 and 1.3.

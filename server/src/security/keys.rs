@@ -3,7 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use quorate_security::{Error, OwnCertificate, Secret, client_port_config, peer_configs};
+use quorate_security::{Error, OwnCertificate, Secret, client_port_config, peer_configs, peer_verifier};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::{ClientConfig, ServerConfig};
 
 /// The TLS settings of a node, and root's passwords.
@@ -15,6 +16,8 @@ pub struct Keys {
     pub peer_accept: Arc<ServerConfig>,
     /// For connections to other nodes.
     pub peer_dial: Arc<ClientConfig>,
+    /// Verifies the certificate of another node, like `peer_accept`.
+    pub peer_verifier: Arc<dyn ClientCertVerifier>,
     /// The SHA-256 of root's password by each line of the secret.
     pub root_password_hashes: Vec<[u8; 32]>,
     /// The public fingerprint of each line of the secret. The first line signs.
@@ -32,6 +35,7 @@ impl Keys {
             client_port: Arc::new(client_port_config(secret, names, own)?),
             peer_accept: Arc::new(peer_accept),
             peer_dial: Arc::new(peer_dial),
+            peer_verifier: peer_verifier(secret)?,
             root_password_hashes: secret.root_password_hashes(),
             fingerprints: secret.fingerprints(),
         })
