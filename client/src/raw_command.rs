@@ -54,7 +54,9 @@ fn policy_and_wait_ms(command: &Command) -> Result<(RetryPolicy, u64), Error> {
         }
         // PUBLISH is not resent, because the subscribers could then get the message twice.
         Command::Live(LiveCommand::Publish(_)) => Ok((RetryPolicy::Never, 0)),
-        Command::Live(_) | Command::Node(_) | Command::Connection(_) => Ok((RetryPolicy::Read, 0)),
+        Command::Live(_) | Command::Node(_) | Command::Acl(_) | Command::Connection(_) => {
+            Ok((RetryPolicy::Read, 0))
+        }
     }
 }
 

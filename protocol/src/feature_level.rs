@@ -52,6 +52,8 @@ pub enum LevelChange {
     LevelInManifest,
     /// Replicas send each other their digests, and report a difference.
     DigestsCompared,
+    /// Shard 0 stores users, each node has a copy of them, and a client session belongs to a user.
+    Users,
 }
 
 impl LevelChange {
@@ -70,7 +72,8 @@ impl LevelChange {
             | Self::SoleMemberMoves
             | Self::ResourcesReported
             | Self::LevelInManifest
-            | Self::DigestsCompared => FeatureLevel(2),
+            | Self::DigestsCompared
+            | Self::Users => FeatureLevel(2),
         }
     }
 }

@@ -5,12 +5,13 @@
 //!
 //! Clients send requests as RESP or inline text (`resp`), or as binary frames (`frame`). `command`
 //! parses a request into an `op`, whatever its format. `reply` defines the replies. Nodes exchange
-//! the messages in `peer`, `cache` and `snapshot_messages`, encoded as in `wire`. `limits` holds
-//! all limits.
+//! the messages in `peer`, `cache` and `snapshot_messages`, encoded as in `wire`. `acl` defines
+//! users, and `rights` decides what they may do. `limits` holds all limits.
 //!
 //! This crate does no I/O and reads no clock.
 #![warn(missing_docs)]
 
+pub mod acl;
 mod aliases;
 pub mod backup;
 pub mod cache;
@@ -27,6 +28,7 @@ mod push;
 pub mod reply;
 pub mod resources;
 pub mod resp;
+pub mod rights;
 pub mod snapshot_chunks;
 pub mod snapshot_messages;
 mod telnet;

@@ -11,7 +11,7 @@ pub const NAME_MAX: usize = 1024;
 pub const CLIENT_NAME_MAX: usize = 128;
 /// The maximum length of a line of CLIENT LIST, without the client's name and the name and version
 /// of its library.
-pub const CLIENT_ROW_MAX: usize = 192;
+pub const CLIENT_ROW_MAX: usize = 200 + USER_NAME_MAX;
 /// The maximum length of a value or a message body.
 pub const VALUE_MAX: usize = 8 << 20;
 /// The maximum total length of the arguments of a request.
@@ -292,6 +292,36 @@ pub const CLIENTS_MAX: usize = 4096;
 /// has received this reply. So the shard stores only a limited number of replies, which it needs if
 /// the client sends a request again.
 pub const CLIENT_WINDOW: u64 = 1024;
+
+/// The maximum number of users, without `root`.
+pub const USERS_MAX: usize = 1024;
+/// The maximum length of a user's name.
+pub const USER_NAME_MAX: usize = 64;
+/// The maximum number of patterns of a user, for names and channels together.
+pub const USER_PATTERNS_MAX: usize = 64;
+/// The maximum length of such a pattern.
+pub const USER_PATTERN_BYTES_MAX: usize = 256;
+/// The maximum number of passwords that a user has at the same time.
+pub const USER_PASSWORDS_MAX: usize = 8;
+/// The maximum number of rules about commands and categories that are stored for a user.
+pub const USER_COMMAND_RULES_MAX: usize = 256;
+/// The maximum number of rules in one ACL SETUSER.
+pub const USER_RULES_MAX: usize = 512;
+/// The minimum length of a password. Passwords are stored with a fast hash, so they must be too
+/// long to guess.
+pub const PASSWORD_BYTES_MIN: usize = 16;
+/// The maximum length of a password: that of the longest one from ACL GENPASS.
+pub const PASSWORD_BYTES_MAX: usize = 1024;
+/// The maximum size of a request before the login, and of the output that the client has not read.
+pub const BEFORE_LOGIN_BYTES_MAX: usize = 16 << 10;
+/// The maximum number of words of a request before the login.
+pub const BEFORE_LOGIN_ARGS_MAX: usize = 10;
+/// A connection ends if its client has not logged in after this time.
+pub const LOGIN_TIMEOUT: u64 = 60_000;
+/// The reply to a failed login is delayed by this time.
+pub const LOGIN_FAILURE_DELAY: u64 = 250;
+/// A connection ends with this number of failed logins.
+pub const LOGIN_FAILURES_MAX: u8 = 3;
 
 /// The number of shards of a new cluster without `--shards`.
 pub const SHARDS: u16 = 1;

@@ -2,8 +2,8 @@
 //!
 //! `command` parses a request into an `Op`, nodes forward it to a leader, and shards log and apply
 //! it. Commands that the node or the connection answers itself, such as STATUS and PING, are not
-//! here. `commands.rs` declares and describes each command; `properties.rs` and `routing.rs` derive
-//! everything else from the descriptions.
+//! here. `commands.rs` declares and describes each command; `properties.rs`, `routing.rs` and
+//! `needs.rs` derive everything else from the descriptions.
 //!
 //! Invariant: an `Op` contains everything that its effect depends on. For example, the parser adds
 //! the default TTL of 30 s to a LOCK without a TTL. So a later release with another default still
@@ -15,10 +15,12 @@ mod hash_slots;
 mod keys;
 mod locks;
 mod members;
+mod needs;
 mod properties;
 mod queues;
 mod routing;
 mod scripts;
+mod users;
 mod write_proof;
 
 pub use commands::{Commands, Multi, Op};
@@ -31,10 +33,12 @@ pub use keys::{
 };
 pub use locks::{Downgrade, KeepAlive, ListLocks, Lock, LockMode, Renew, Unlock};
 pub use members::{MemberAdd, MemberOp};
+pub(crate) use needs::Need;
 pub use queues::{
     Ack, DEFAULT_GROUP, Extend, Fetch, Group, GroupAdd, ListTopics, Nack, Peek, Pub, QSet, Receipt, Start,
     Sub, holds_dead_letters,
 };
 pub use routing::Home;
 pub use scripts::SaveScript;
+pub use users::SetUser;
 pub use write_proof::Done;

@@ -357,6 +357,9 @@ impl State {
                 push_reply(out, *requester, reply);
             }
             Op::SaveScript(op) => push_reply(out, *requester, self.scripts.save(ctx, op)),
+            Op::SetUser(_) | Op::DeleteUsers(_) => {
+                push_reply(out, *requester, Reply::error(Code::Err, "this shard stores no users"));
+            }
             Op::DeleteScripts => push_reply(out, *requester, self.scripts.delete_all()),
             key_write!() | key_read!() => push_reply(out, *requester, self.keys.apply(ctx, op)),
             Op::Multi(_) | other_read!() => {

@@ -4,7 +4,8 @@ use bytes::Bytes;
 
 use super::argument_reader::{Words, failure, integer, shown, subcommand, unknown_subcommand};
 use super::client_tracking::track;
-use super::parsed::{ClientKill, ConnectionCommand, Parsed, connection};
+use super::parsed::{ClientKill, ConnectionCommand, Credentials, Parsed, connection};
+use crate::acl::{DEFAULT_USER, PasswordHash};
 use crate::id::{ClientId, ShardId};
 use crate::limits::{CLIENT_NAME_MAX, SHARDS_MAX};
 use crate::reply::{Code, Failure};
@@ -30,12 +31,12 @@ pub(super) fn hello(words: &mut Words<'_>) -> Parsed {
             None => return Err(failure(Code::Err, "Protocol version is not an integer or out of range")),
         };
     }
-    let (mut auth, mut name, mut seen) = (false, None, 0);
-    while let Some(option) = words.option(&["AUTH", "SETNAME"], &mut seen)? {
+    let (mut auth, mut name, mut seen) = (None, None, 0);
+    // The usual error would show the unknown word, which may be a password.
+    let unknown = words.syntax("an option is unknown or repeated");
+    while let Some(option) = words.option(&["AUTH", "SETNAME"], &mut seen).map_err(|_| unknown.clone())? {
         if option == "AUTH" {
-            words.next()?;
-            words.next()?;
-            auth = true;
+            auth = Some(credentials(&words.next()?, &words.next()?));
         } else {
             name = Some(client_name(words.next()?, "Client name")?);
         }
@@ -44,8 +45,19 @@ pub(super) fn hello(words: &mut Words<'_>) -> Parsed {
 }
 
 pub(super) fn auth(words: &mut Words<'_>) -> Parsed {
-    words.take_rest();
-    connection(ConnectionCommand::Auth)
+    connection(ConnectionCommand::Auth(match &words.take_rest()[..] {
+        [password] => credentials(DEFAULT_USER.as_bytes(), password),
+        [user, password] => credentials(user, password),
+        _ => return Err(words.syntax("too many arguments")),
+    }))
+}
+
+fn credentials(user: &[u8], password: &[u8]) -> Box<Credentials> {
+    Box::new(Credentials { user: Bytes::copy_from_slice(user), password: PasswordHash::of(password) })
+}
+
+pub(super) fn ready(_: &mut Words<'_>) -> Parsed {
+    connection(ConnectionCommand::Ready)
 }
 
 /// Checks the name of a client or of its library. Spaces and line breaks are not allowed, because
@@ -94,18 +106,19 @@ fn client_kill(words: &mut Words<'_>) -> Result<ClientKill, Failure> {
     if let [address] = words.rest {
         let address = Some(shown(address));
         words.take_rest();
-        return Ok(ClientKill { address, includes_sender: true, is_old_form: true, id: None });
+        return Ok(ClientKill { address, includes_sender: true, is_old_form: true, ..ClientKill::default() });
     }
     let (mut kill, mut seen) = (ClientKill::default(), 0);
-    while let Some(option) = words.option(&["ID", "ADDR", "SKIPME"], &mut seen)? {
+    while let Some(option) = words.option(&["ID", "ADDR", "USER", "SKIPME"], &mut seen)? {
         match option {
             "ID" => kill.id = Some(words.number("ID", 1, i64::MAX as u64)?),
             "ADDR" => kill.address = Some(shown(&words.next()?)),
+            "USER" => kill.user = Some(String::from_utf8_lossy(&words.next()?).into_owned()),
             _ => kill.includes_sender = words.next()?.eq_ignore_ascii_case(b"no"),
         }
     }
-    if kill.id.is_none() && kill.address.is_none() {
-        return Err(words.syntax("CLIENT KILL needs ID n or ADDR ip:port; CLIENT LIST shows them"));
+    if kill.id.is_none() && kill.address.is_none() && kill.user.is_none() {
+        return Err(words.syntax("CLIENT KILL needs ID n, ADDR ip:port or USER name; CLIENT LIST shows them"));
     }
     Ok(kill)
 }

@@ -11,6 +11,7 @@
 
 mod argument_reader;
 mod binary_transaction;
+mod categories;
 mod client_tracking;
 mod cluster;
 mod connection;
@@ -23,13 +24,18 @@ mod queues;
 mod request;
 mod scripts;
 mod table;
+mod users;
 
 pub use argument_reader::Words;
 pub use binary_transaction::ExecArgs;
+pub use categories::{CATEGORIES, Verb};
 pub use client_tracking::{Track, Tracks};
 pub use docs::{command_count, command_docs, command_info, command_list, help, markdown};
-pub use parsed::{ClientKill, Command, ConnectionCommand, Eval, NodeCommand, ScriptCommand, ScriptSource};
-pub use request::{parse, parse_as};
+pub use parsed::{
+    AclCommand, ClientKill, Command, ConnectionCommand, Credentials, Eval, NodeCommand, ScriptCommand,
+    ScriptSource,
+};
+pub use request::{find_request, parse, parse_as};
 pub use table::{Family, Flags, Resend, Spec, TABLE, find, find_number};
 
 /// HELLO, INFO and scripts report this version of Redis. Client libraries derive from it which

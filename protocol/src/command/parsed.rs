@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::client_tracking::Track;
+use crate::acl::PasswordHash;
 use crate::id::{ClientId, ShardId};
 use crate::live_messages::LiveCommand;
 use crate::op::Op;
@@ -40,13 +41,15 @@ pub enum ConnectionCommand {
     Hello {
         /// The RESP version, 2 or 3. `None`: the version does not change.
         version: Option<u8>,
-        /// True if the client sent credentials.
-        auth: bool,
+        /// The user as whom the client logs in.
+        auth: Option<Box<Credentials>>,
         /// The new name of the connection.
         name: Option<Bytes>,
     },
-    /// AUTH …: authenticates the client.
-    Auth,
+    /// AUTH [user] password: logs in.
+    Auth(Box<Credentials>),
+    /// READY: checks that the node serves clients.
+    Ready,
     /// CLIENT ID: returns the id of the connection.
     ClientId,
     /// CLIENT GETNAME: returns the name of the connection.
@@ -124,6 +127,38 @@ impl ConnectionCommand {
     }
 }
 
+/// What a client sends to log in.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Credentials {
+    /// The name of the user.
+    pub user: Bytes,
+    /// The hash of the password.
+    pub password: PasswordHash,
+}
+
+/// An ACL command that the client's node answers from its copy of the users.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AclCommand {
+    /// ACL WHOAMI: returns the user of the connection.
+    WhoAmI,
+    /// ACL LIST: returns the rules of each user.
+    List,
+    /// ACL USERS: returns the names of the users.
+    Users,
+    /// ACL GETUSER name: describes a user.
+    GetUser(Bytes),
+    /// ACL CAT: returns the names of the categories.
+    Categories,
+    /// ACL CAT category: returns the commands of a category, whose name is in lower case.
+    Category(String),
+    /// ACL GENPASS [bits]: returns a random password.
+    GeneratePassword(u64),
+    /// ACL LOG [count]: returns the latest refusals of this node.
+    Log(u64),
+    /// ACL LOG RESET: forgets these refusals.
+    ResetLog,
+}
+
 /// The connections that CLIENT KILL closes: those that match all filters.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ClientKill {
@@ -131,6 +166,8 @@ pub struct ClientKill {
     pub id: Option<u64>,
     /// `ADDR ip:port`, or only `ip:port`: closes only the connection from this address.
     pub address: Option<String>,
+    /// `USER name`: closes only the connections of this user.
+    pub user: Option<String>,
     /// `SKIPME no`: the connection that sends CLIENT KILL is closed too, if it matches.
     pub includes_sender: bool,
     /// True if the client has sent the old form `CLIENT KILL ip:port`. The reply is then OK instead
@@ -151,6 +188,8 @@ pub enum Command {
     Connection(ConnectionCommand),
     /// A command that runs or stores Lua scripts, such as EVAL. The node of the client runs them.
     Script(ScriptCommand),
+    /// A command that shows users or their rights.
+    Acl(AclCommand),
 }
 
 /// The script that a command names.

@@ -3,10 +3,12 @@
 use bytes::Bytes;
 
 use super::argument_reader::{Words, failure};
+use super::categories::check_command_rules;
 use super::parsed::Command;
 use super::table::{self, Spec, find};
 use crate::aliases;
 use crate::limits::REQUEST_MAX;
+use crate::op::Op;
 use crate::reply::{Code, Failure};
 
 /// Parses a request: the name of a command and its arguments.
@@ -14,13 +16,19 @@ use crate::reply::{Code, Failure};
 /// # Errors
 /// When the request is invalid. The error says what is wrong and what to send instead.
 pub fn parse(args: &[Bytes]) -> Result<Command, Failure> {
+    find_request(args).and_then(|(spec, rest)| parse_as(spec, rest))
+}
+
+/// Returns the command that a request names, and its arguments.
+///
+/// # Errors
+/// When there is no such command.
+pub fn find_request(args: &[Bytes]) -> Result<(&'static Spec, &[Bytes]), Failure> {
     let Some((verb, rest)) = args.split_first() else {
         return Err(failure(Code::Err, "empty request; send HELP for a list of commands"));
     };
-    let Some(spec) = find(verb).or_else(|| find(aliases::command_name(verb))) else {
-        return Err(unknown(verb, rest));
-    };
-    parse_as(spec, rest)
+    let spec = find(verb).or_else(|| find(aliases::command_name(verb)));
+    spec.map(|spec| (spec, rest)).ok_or_else(|| unknown(verb, rest))
 }
 
 /// Parses the arguments of a known command.
@@ -43,6 +51,9 @@ pub fn parse_as(spec: &'static Spec, rest: &[Bytes]) -> Result<Command, Failure>
     let mut words = Words { name: spec.name, syntax: spec.syntax, rest };
     let command = (spec.parse)(&mut words)?;
     words.end()?;
+    if let Command::Op(Op::SetUser(op)) = &command {
+        check_command_rules(&op.rules)?;
+    }
     Ok(command)
 }
 

@@ -6,7 +6,7 @@
 
 use super::argument_reader::Words;
 use super::parsed::Parsed;
-use super::{cluster, connection, keys, live_messages, locks, queues, scripts};
+use super::{cluster, connection, keys, live_messages, locks, queues, scripts, users};
 use crate::op::Op;
 
 /// The group to which a command belongs. Each group has its own section in the documentation.
@@ -117,6 +117,12 @@ impl Flags {
         Self(self.0 | other.0)
     }
 
+    /// Returns true if this set has all flags of `other`.
+    #[must_use]
+    pub const fn has(self, other: Self) -> bool {
+        self.0 & other.0 == other.0
+    }
+
     /// The names of the flags in Redis.
     #[must_use]
     pub fn words(self) -> Vec<&'static str> {
@@ -207,10 +213,18 @@ pub static TABLE: &[Spec] = &[
         "Acknowledges messages, so that they are not delivered again.",
         "the number of acknowledged messages; a stale id@attempt and a message that is gone do not count",
         "O(log n) per id"),
+    row!(129 "ACL" -2 WRITE, NONE, Cluster, SoleWriter, users::acl,
+        "ACL SETUSER name [rule ...] | DELUSER name [name ...] | GETUSER name | LIST | USERS | WHOAMI | CAT [category] | \
+        GENPASS [bits] | LOG [count | RESET]",
+        "Changes and shows the users of a cluster with a secret. The rules are `on`, `off`, `>password`, `<password`, `#hash`, `!hash`, \
+        `~pattern`, `%R~pattern`, `%W~pattern`, `&pattern`, `+command`, `-command`, `+@category`, `-@category`, `resetpass`, \
+        `resetkeys`, `resetchannels` and `reset`. Changes need feature level 2. LOG shows what this node has refused.",
+        "as in Redis; SETUSER and DELUSER reply when the change holds on every node", "O(users)"),
     row!(46 "APPEND" 3 WRITE, ONE, Keys, No, keys::append, "APPEND key value",
         "Appends to the value of a key. A missing key is created.", "the new length", "O(length)"),
     row!(70 "AUTH" -2 FAST, NONE, Connection, Read, connection::auth, "AUTH [user] password",
-        "Authenticates the client. Users are not supported yet.", "an error", "O(1)"),
+        "Logs in. Without a name, the user is `default`.",
+        "OK; -WRONGPASS (in frames: -NOAUTH); -LOADING while the node does not know the users", "O(1)"),
     row!(119 "BITCOUNT" -2 READ, ONE, Keys, Read, keys::bit_count, "BITCOUNT key [start end [BYTE | BIT]]",
         "Counts the bits of a value that are 1.", "the number of bits", "O(length)"),
     row!(45 "CACHEINFO" 2 READ, ONE, Keys, Read, keys::cache_info, "CACHEINFO key", "Shows which nodes cache a key.",
@@ -218,7 +232,7 @@ pub static TABLE: &[Spec] = &[
         "O(log n)"),
     row!(71 "CLIENT" -2 FAST, NONE, Connection, Idempotent, connection::client,
         "CLIENT ID | GETNAME | SETNAME name | SETINFO LIB-NAME|LIB-VER value | INFO | LIST | \
-        KILL ip:port | KILL [ID id] [ADDR ip:port] [SKIPME yes|no] | \
+        KILL ip:port | KILL [ID id] [ADDR ip:port] [USER name] [SKIPME yes|no] | \
         TRACKING ON|OFF [BCAST [PREFIX prefix ...]] [OPTIN] [OPTOUT] [NOLOOP] | CACHING YES|NO | TRACKINGINFO | GETREDIR",
         "Shows client connections and names this one. KILL closes connections of this node and releases their locks. TRACKING tells a client which keys to drop from its own cache (RESP3).",
         "as in Redis", "O(1); LIST O(connections)"),
@@ -305,7 +319,7 @@ pub static TABLE: &[Spec] = &[
     row!(26 "GROUPDEL" 3 WRITE, ONE, Queues, SoleWriter, queues::group_del, "GROUPDEL topic group",
         "Removes a consumer group. Messages that no other group needs are deleted.", "1, or 0 if the group does not exist", "O(log n)"),
     row!(75 "HELLO" -1 FAST, NONE, Connection, Idempotent, connection::hello, "HELLO [2|3] [AUTH user password] [SETNAME name]",
-        "Selects RESP2 or RESP3.", "a map that describes the server", "O(1)"),
+        "Selects RESP2 or RESP3, and logs in like AUTH.", "a map that describes the server", "O(1)"),
     row!(76 "HELP" -1 FAST, NONE, Connection, Read, connection::help, "HELP [command]", "Lists all commands, or explains one.",
         "lines of text", "O(commands)"),
     row!(36 "INCR" 2 WRITE, ONE, Keys, No, keys::incr, "INCR key", "Adds 1 to the number stored at a key.", "the new number", "O(log n)"),
@@ -421,6 +435,8 @@ pub static TABLE: &[Spec] = &[
         same KEY are processed at a time (1).",
         "OK; -CROSSSLOT if the DLQ belongs to another shard", "O(log n)"),
     row!(79 "QUIT" -1 FAST, NONE, Connection, Idempotent, connection::quit, "QUIT", "Closes the connection after all replies.", "OK", "O(1)"),
+    row!(130 "READY" 1 FAST, NONE, Cluster, Read, connection::ready, "READY",
+        "Checks that this node serves clients, like `/readyz`. It needs no login.", "OK, or -LOADING with the reason", "O(1)"),
     row!(29 "REDRIVE" 2 WRITE, ONE, Queues, SoleWriter, queues::redrive, "REDRIVE dlq",
         "Moves dead letters back to the topics and groups from which they came, except those that are leased to a consumer.",
         "after the last move: the number of moved dead letters (at feature level 1: before the moves)", "O(messages), in small steps"),
@@ -434,8 +450,8 @@ pub static TABLE: &[Spec] = &[
         "Extends the lease of a lock. The default is 30 s from now for a named owner, and no end for a connection.",
         "the new lease in milliseconds (30 days for no end), or nil if the lock is not held any more", "O(log n)"),
     row!(80 "RESET" 1 FAST, NONE, Connection, Idempotent, connection::reset, "RESET",
-        "Makes the connection as good as a new one: releases its locks, messages and subscriptions, and resets its name, \
-        protocol version, transaction and tracking.", "RESET", "O(1)"),
+        "Makes the connection as good as a new one: releases its locks, messages and subscriptions, resets its name, \
+        protocol version, transaction and tracking, and logs out.", "RESET", "O(1)"),
     row!(97 "SCAN" -2 READ, NONE, Keys, Read, keys::scan, "SCAN cursor [MATCH pattern] [COUNT n] [TYPE type]",
         "Lists keys page by page. Begin with cursor 0, and continue with the returned cursor until it is 0. Keys that exist during \
         the whole scan are all returned.",

@@ -14,8 +14,10 @@ use super::locks::{Downgrade, KeepAlive, ListLocks, Lock, Renew, Unlock};
 use super::members::MemberOp;
 use super::queues::{Ack, Extend, Fetch, Group, GroupAdd, ListTopics, Nack, Peek, Pub, QSet, Receipt, Sub};
 use super::scripts::SaveScript;
+use super::users::SetUser;
 use super::write_proof::Done;
 use crate::feature_level::{FeatureLevel, LevelChange};
+use crate::limits::USER_PATTERN_BYTES_MAX;
 use crate::resources::Demand::{self, Adds, Frees, Little};
 use crate::wire::{Malformed, Wire};
 use crate::{wire_enum, wire_struct};
@@ -83,7 +85,7 @@ commands! {
         GetV(key: Bytes) = 58, "GETV", FIRST => read(Key(key)).in_multi().large_reply(true);
         /// GETV with FILL: if the key is missing, one client must write it, and the others wait.
         FillV(op: FillV) = 61, "GETV", FIRST =>
-            read(Key(&op.key)).needs_leader().wait_ms(op.ms).large_reply(true);
+            read(Key(&op.key)).delays_others().needs_leader().wait_ms(op.ms).large_reply(true);
         /// Reads keys.
         MGet(keys: Vec<Bytes>) = 40, "MGET", FIRST =>
             read(Keys(keys, Op::MGet, Merge::ByKey)).in_multi().large_reply(true);
@@ -112,9 +114,9 @@ commands! {
         /// Counts all keys.
         DbSize = 52, "DBSIZE", FIRST => read(AllKeys(Merge::Sum));
         /// Lists the keys that match a pattern.
-        Keys(pattern: Bytes) = 53, "KEYS", FIRST => list(AllKeys(Merge::Concatenate)).examines_all();
+        Keys(pattern: Bytes) = 53, "KEYS", FIRST => list(AllKeys(Merge::Concatenate), Some(pattern)).examines_all();
         /// Lists keys page by page.
-        Scan(op: Scan) = 54, "SCAN", FIRST => list(Names::KeysFrom(op.cursor));
+        Scan(op: Scan) = 54, "SCAN", FIRST => list(Names::KeysFrom(op.cursor), op.pattern.as_ref());
     }
 
     /// A pattern for the commands that write keys.
@@ -126,14 +128,16 @@ commands! {
             set(&op.set).fence(Some(&op.fence)).holds(op.fence.lock.len());
         /// Writes keys.
         MSet(op: MSet) = 41, "MSET", FIRST => write(Names::Pairs(op), Demand::Keys)
+            .blind(true)
             .in_multi()
             .done(if op.absent { Done::Int(1) } else { Done::Ok });
         /// Appends to the value of a key.
         Append(op: Append) = 42, "APPEND", FIRST =>
-            change(Key(&op.key), Change::Append(&op.value)).in_multi().done(Done::Always);
+            change(Key(&op.key), Change::Append(&op.value)).blind(true).in_multi().done(Done::Always);
         /// Overwrites a part of a value. With an empty part it changes nothing, as in Redis.
         SetRange(op: SetRange) = 43, "SETRANGE", FIRST =>
             change(Key(&op.key), Change::Overwrite(op.offset, &op.value))
+                .blind(true)
                 .in_multi()
                 .done(if op.value.is_empty() { Done::Never } else { Done::Always });
         /// Writes a bit of a value.
@@ -147,11 +151,12 @@ commands! {
             change(Key(&op.key), Change::AddFloat(&op.by)).in_multi().done(Done::Always);
         /// Renames a key.
         Rename(op: Rename) = 70, "RENAME", FIRST => change(TwoKeys(&op.from, &op.to), Change::MoveFrom(&op.from))
+            .blind(true)
             .in_multi()
             .done(if op.absent { Done::Int(1) } else { Done::Ok });
         /// Copies a key.
         Copy(op: Copy) = 71, "COPY", FIRST =>
-            change(TwoKeys(&op.from, &op.to), Change::CopyFrom(&op.from)).in_multi().done(Done::Int(1));
+            change(TwoKeys(&op.from, &op.to), Change::CopyFrom(&op.from)).blind(true).in_multi().done(Done::Int(1));
         /// Reads a key and changes its deadline. With PERSIST, the reply does not show whether the
         /// key had one.
         GetEx(op: GetEx) = 45, "GETEX", FIRST => change(Key(&op.key), Change::Deadline)
@@ -160,19 +165,23 @@ commands! {
             .done(if op.expiry == Expiry::Never { Done::Never } else { Done::Value });
         /// Sets the remaining time of a key.
         Expire(op: Expire) = 37, "EXPIRE", FIRST =>
-            change(Key(&op.key), Change::Deadline).in_multi().done(Done::Int(1));
+            change(Key(&op.key), Change::Deadline).blind(true).in_multi().done(Done::Int(1));
         /// Sets the deadline of a key as a date.
         ExpireAt(op: ExpireAt) = 50, "EXPIREAT", FIRST =>
-            change(Key(&op.key), Change::Deadline).in_multi().done(Done::Int(1));
+            change(Key(&op.key), Change::Deadline).blind(true).in_multi().done(Done::Int(1));
         /// Removes the deadline of a key.
         Persist(key: Bytes) = 48, "PERSIST", FIRST =>
-            change(Key(key), Change::Deadline).in_multi().done(Done::Int(1));
+            change(Key(key), Change::Deadline).blind(true).in_multi().done(Done::Int(1));
         /// Deletes keys.
         Del(keys: Vec<Bytes>) = 34, "DEL", FIRST =>
-            change(Keys(keys, Op::Del, Merge::Sum), Change::Remove).in_multi();
+            change(Keys(keys, Op::Del, Merge::Sum), Change::Remove).blind(true).in_multi();
         /// Deletes a key if its value meets a condition.
         DelEx(op: DelEx) = 78, "DELEX", LevelChange::ValueConditions.level() =>
-            change(Key(&op.key), Change::Remove).in_multi().done(Done::Int(1)).holds(length(op.when.value()));
+            change(Key(&op.key), Change::Remove)
+                .blind(op.when.value().is_none())
+                .in_multi()
+                .done(Done::Int(1))
+                .holds(length(op.when.value()));
         /// Reads a key and deletes it.
         GetDel(key: Bytes) = 44, "GETDEL", FIRST =>
             change(Key(key), Change::Remove).in_multi().large_reply(true).done(Done::Value);
@@ -188,21 +197,21 @@ commands! {
         CheckFence(fence: Fence) = 7, "FENCE", FIRST =>
             read(Names::Lock(&fence.lock)).in_multi().fence(Some(fence));
         /// Lists the locks that are held.
-        ListLocks(op: ListLocks) = 8, "LOCKS", FIRST => list(AllLocks(Merge::Concatenate));
+        ListLocks(op: ListLocks) = 8, "LOCKS", FIRST => list(AllLocks(Merge::Concatenate), op.pattern.as_ref());
         /// Lists the owners that wait for locks.
         LockWaits = 9, "LOCKWAITS", FIRST => read(AllLocks(Merge::Concatenate)).large_reply(true);
         /// Describes a topic.
         QInfo(topic: Bytes) = 23, "QINFO", FIRST => read(Topic(topic));
         /// Lists topics.
-        ListTopics(op: ListTopics) = 27, "QLIST", FIRST => list(AllTopics(Merge::Concatenate));
+        ListTopics(op: ListTopics) = 27, "QLIST", FIRST => list(AllTopics(Merge::Concatenate), op.pattern.as_ref());
         /// Shows messages of a topic without delivering them.
         Peek(op: Peek) = 28, "PEEK", FIRST => read(Topic(&op.topic)).large_reply(true);
         /// Shows which nodes cache a key.
         CacheInfo(key: Bytes) = 39, "CACHEINFO", FIRST => read(Key(key)).needs_leader();
         /// Reads the text of a script that the client's node does not know, by its SHA-1.
-        ReadScript(sha: Bytes) = 67, "EVALSHA", FIRST => read(Cluster).large_reply(true).holds(256);
+        ReadScript(sha: Bytes) = 67, "EVALSHA", FIRST => read(Cluster).for_all_users().large_reply(true).holds(256);
         /// Says for each SHA-1 whether its script is stored.
-        FindScripts(shas: Vec<Bytes>) = 68, "SCRIPT", FIRST => read(Cluster).holds(list_bytes(shas));
+        FindScripts(shas: Vec<Bytes>) = 68, "SCRIPT", FIRST => read(Cluster).for_all_users().holds(list_bytes(shas));
     }
 
     /// A pattern for transactions, and for the commands that write anything but keys.
@@ -221,12 +230,13 @@ commands! {
         Downgrade(op: Downgrade) = 5, "LOCK", FIRST => write(Names::Lock(&op.name), Frees);
         /// Extends the leases of all locks of certain owners.
         KeepAlive(op: KeepAlive) = 6, "KEEPALIVE", FIRST =>
-            write(AllLocks(Merge::Sum), Frees).passes_waiting(true).holds(list_bytes(&op.owners));
+            write(AllLocks(Merge::Sum), Frees).for_all_users().passes_waiting(true).holds(list_bytes(&op.owners));
         /// Takes a lock away from all its holders.
         ForceUnlock(name: Bytes) = 10, "LOCKFORCE", FIRST => write(Names::Lock(name), Frees);
 
         /// Publishes a message.
         Pub(op: Box<Pub>) = 16, "PUB", FIRST => write(Topic(&op.topic), Adds)
+            .blind(true)
             .in_multi()
             .fence(op.fence.as_ref())
             .holds(op.stored_bytes() + length(op.id.as_ref()));
@@ -269,15 +279,24 @@ commands! {
         Member(op: MemberOp) = 64, "MEMBER", FIRST => write(Cluster, Frees).holds(256);
         /// Stores the text of a script. Libraries load a script to release a lock, and all scripts
         /// together are small, so a node that is short of memory still accepts this.
-        SaveScript(op: SaveScript) = 66, "SCRIPT", FIRST => write(Cluster, Little).holds(op.sha.len() + op.text.len());
+        SaveScript(op: SaveScript) = 66, "SCRIPT", FIRST =>
+            write(Cluster, Little).for_all_users().holds(op.sha.len() + op.text.len());
         /// Removes all scripts.
         DeleteScripts = 69, "SCRIPT", FIRST => write(Cluster, Frees).holds(256);
+        /// Creates or changes a user. A node that is short of memory accepts this too, because it
+        /// may take a right away.
+        SetUser(op: SetUser) = 79, "ACL", LevelChange::Users.level() =>
+            write(Cluster, Frees).holds(256 + op.rules.len() * (64 + USER_PATTERN_BYTES_MAX));
+        /// Deletes users.
+        DeleteUsers(names: Vec<String>) = 80, "ACL", LevelChange::Users.level() =>
+            write(Cluster, Frees).holds(names.iter().map(|name| 32 + name.len()).sum());
     }
 }
 
 #[inline]
 fn set(op: &Set) -> Description<'_, Op> {
     change(Key(&op.key), Change::Set(&op.value))
+        .blind(!op.get && op.when.value().is_none())
         .in_multi()
         .large_reply(op.get)
         .done(op.done())
@@ -286,8 +305,8 @@ fn set(op: &Set) -> Description<'_, Op> {
 
 /// A command that lists the names that match a pattern.
 #[inline]
-fn list(names: Names<'_, Op>) -> Description<'_, Op> {
-    read(names).large_reply(true).holds(1024)
+fn list<'a>(names: Names<'a, Op>, pattern: Option<&'a Bytes>) -> Description<'a, Op> {
+    read(names).matching(pattern).large_reply(true).holds(1024)
 }
 
 /// A command on a lock that is held. Without an owner or a token, the connection must hold it.

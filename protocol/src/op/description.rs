@@ -1,12 +1,14 @@
 //! The terms in which `commands.rs` describes a command.
 //!
 //! A description must say what the command names and whether it reads or writes. Each further
-//! property is off unless the description sets it.
+//! property is off unless the description sets it. So unless the description says less, a write
+//! needs the rights to read and to write all that it names.
 
 use bytes::Bytes;
 
 use super::keys::{Fence, MSet};
 use super::write_proof::Done;
+use crate::acl::Access;
 use crate::resources::Demand;
 
 /// The locks, topics or keys on which a command works.
@@ -27,7 +29,7 @@ pub(super) enum Names<'a, Op> {
     AllKeys(Merge),
     /// The keys from a cursor of SCAN on.
     KeysFrom(u64),
-    /// What belongs to the whole cluster: members and scripts.
+    /// What belongs to the whole cluster: members, users and scripts.
     Cluster,
     /// The names of the commands of a transaction, and its watched keys.
     Transaction,
@@ -76,6 +78,8 @@ pub enum Change<'a> {
 pub(super) struct Description<'a, Op> {
     pub names: Names<'a, Op>,
     pub is_read: bool,
+    pub access: Option<Access>,
+    pub pattern: Option<&'a Bytes>,
     pub demand: Demand,
     pub change: Option<Change<'a>>,
     pub done: Done,
@@ -95,7 +99,7 @@ pub(super) struct Description<'a, Op> {
 /// A command that only reads.
 #[inline]
 pub(super) fn read<Op>(names: Names<'_, Op>) -> Description<'_, Op> {
-    Description { is_read: true, ..write(names, Demand::Frees) }
+    Description { is_read: true, access: Some(Access::Read), ..write(names, Demand::Frees) }
 }
 
 /// A command that changes each key in `names` in the same way; of two keys, the destination.
@@ -115,6 +119,8 @@ pub(super) fn write<Op>(names: Names<'_, Op>, demand: Demand) -> Description<'_,
     Description {
         names,
         is_read: false,
+        access: Some(Access::ReadWrite),
+        pattern: None,
         demand,
         change: None,
         done: Done::Never,
@@ -136,6 +142,26 @@ impl<'a, Op> Description<'a, Op> {
     /// The command may be part of a transaction, unless it waits.
     pub(super) fn in_multi(self) -> Self {
         Self { in_multi: true, ..self }
+    }
+
+    /// If true, the reply does not show the old content, so the right to write is enough.
+    pub(super) fn blind(self, is_blind: bool) -> Self {
+        if is_blind { Self { access: Some(Access::Write), ..self } } else { self }
+    }
+
+    /// The command is a read, but it can make other clients wait. So it needs both rights.
+    pub(super) fn delays_others(self) -> Self {
+        Self { access: Some(Access::ReadWrite), ..self }
+    }
+
+    /// The command needs no right to any name.
+    pub(super) fn for_all_users(self) -> Self {
+        Self { access: None, ..self }
+    }
+
+    /// Of all keys, locks or topics, the reply shows only those that match this glob pattern.
+    pub(super) fn matching(self, pattern: Option<&'a Bytes>) -> Self {
+        Self { pattern, ..self }
     }
 
     /// This reply proves that the command has written all its keys.

@@ -128,6 +128,7 @@ fn dispatch(
         }
         Ok(Command::Node(command)) => RequestKind::Node(command),
         Ok(Command::Live(command)) => RequestKind::Live(command),
+        Ok(Command::Acl(_)) => refuse("this node has no users"),
         Ok(Command::Script(_)) => {
             refuse("scripts need a RESP or inline connection; use a transaction (EXEC) instead")
         }

@@ -126,7 +126,9 @@ impl LocalCommands {
             ConnectionCommand::SelectOther => {
                 Reply::error(Code::Err, "DB index is out of range; the only database is 0")
             }
-            ConnectionCommand::Hello { auth: true, .. } | ConnectionCommand::Auth => {
+            ConnectionCommand::Hello { auth: Some(_), .. }
+            | ConnectionCommand::Auth(_)
+            | ConnectionCommand::Ready => {
                 Reply::error(Code::Err, "AUTH called without any password configured; connect without AUTH")
             }
             ConnectionCommand::Hello { version, name, .. } => {

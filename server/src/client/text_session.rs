@@ -280,6 +280,7 @@ impl TextSession {
             }
             Ok(Command::Live(command)) => Action::Send(RequestKind::Live(command)),
             Ok(Command::Node(command)) => Action::Send(RequestKind::Node(command)),
+            Ok(Command::Acl(_)) => Action::Reply(Reply::error(Code::Err, "this node has no users")),
             Ok(Command::Script(command)) => self.script_command(command, node),
             // A connection that has sent nothing to the engine holds nothing there.
             Ok(Command::Connection(ConnectionCommand::Reset)) if pipeline.was_used() => {

@@ -162,10 +162,10 @@ impl Subscriptions {
         }
         let text = match command {
             Ok(Command::Connection(ConnectionCommand::Reset)) => return None,
-            Ok(Command::Connection(ConnectionCommand::Hello { version: Some(3), auth: false, .. })) => {
+            Ok(Command::Connection(ConnectionCommand::Hello { version: Some(3), .. })) => {
                 return None;
             }
-            Ok(Command::Connection(ConnectionCommand::Hello { version, auth: false, .. }))
+            Ok(Command::Connection(ConnectionCommand::Hello { version, .. }))
                 if version.is_some() || dialect != Dialect::Resp3 =>
             {
                 "RESP2 cannot carry the messages of the subscriptions on this connection; send HELLO 3, \

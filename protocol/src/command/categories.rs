@@ -1,0 +1,226 @@
+//! The categories of commands, and the commands that a rule of ACL SETUSER covers.
+//!
+//! Invariant: a command is in `ALWAYS` only if it is listed there. So a new command is forbidden to
+//! each user whose rules do not cover it.
+
+use super::argument_reader::failure;
+use super::table::{Family, Flags, Spec, TABLE};
+use crate::acl::{ALL_COMMANDS, CommandRule, UserRule};
+use crate::reply::{Code, Failure};
+
+/// The categories, without `@`.
+pub const CATEGORIES: &[&str] = &[
+    "all",
+    "read",
+    "write",
+    "keyspace",
+    "string",
+    "lock",
+    "queue",
+    "pubsub",
+    "scripting",
+    "transaction",
+    "connection",
+    "admin",
+    "dangerous",
+];
+
+/// Every user may use the commands of these categories. They concern only the own connection, and
+/// client libraries send them without being asked.
+const ALWAYS: [&str; 2] = ["connection", "transaction"];
+
+const CONNECTION: &[&str] = &[
+    "AUTH",
+    "COMMAND",
+    "ECHO",
+    "HELLO",
+    "HELP",
+    "PING",
+    "QUIT",
+    "READY",
+    "RESET",
+    "SELECT",
+    "SESSION",
+    "TIME",
+    "ACL|CAT",
+    "ACL|GENPASS",
+    "ACL|WHOAMI",
+    "CLIENT|CACHING",
+    "CLIENT|GETNAME",
+    "CLIENT|GETREDIR",
+    "CLIENT|ID",
+    "CLIENT|INFO",
+    "CLIENT|SETINFO",
+    "CLIENT|SETNAME",
+    "CLIENT|TRACKING",
+    "CLIENT|TRACKINGINFO",
+];
+const TRANSACTION: &[&str] = &["DISCARD", "EXEC", "MULTI", "UNWATCH", "WATCH"];
+/// These commands on keys work on any type in Redis. All others are in `string`.
+const KEYSPACE: &[&str] = &[
+    "CACHEINFO",
+    "COPY",
+    "DBSIZE",
+    "DEL",
+    "EXISTS",
+    "EXPIRE",
+    "EXPIREAT",
+    "EXPIRETIME",
+    "FLUSHALL",
+    "FLUSHDB",
+    "KEYS",
+    "MEMORY",
+    "OBJECT",
+    "PERSIST",
+    "PEXPIRE",
+    "PEXPIREAT",
+    "PEXPIRETIME",
+    "PTTL",
+    "RENAME",
+    "RENAMENX",
+    "SCAN",
+    "TOUCH",
+    "TTL",
+    "TYPE",
+    "UNLINK",
+];
+/// With their subcommands, except those in `CONNECTION`. They are also `dangerous`.
+const ADMIN: &[&str] = &["ACL", "CLIENT", "CONFIG", "MEMBER", "SNAPSHOT", "SCRIPT|FLUSH"];
+const DANGEROUS: &[&str] = &["FLUSHALL", "FLUSHDB", "INFO", "KEYS", "LOCKFORCE"];
+
+/// The subcommands that a rule may name.
+const SUBCOMMANDS: &[(&str, &[&str])] = &[
+    ("ACL", &["CAT", "DELUSER", "GENPASS", "GETUSER", "LIST", "LOG", "SETUSER", "USERS", "WHOAMI"]),
+    (
+        "CLIENT",
+        &[
+            "CACHING",
+            "GETNAME",
+            "GETREDIR",
+            "ID",
+            "INFO",
+            "KILL",
+            "LIST",
+            "SETINFO",
+            "SETNAME",
+            "TRACKING",
+            "TRACKINGINFO",
+        ],
+    ),
+    ("CONFIG", &["GET"]),
+    ("MEMBER", &["ADD", "CANCEL", "DRAIN", "REMOVE"]),
+    ("MEMORY", &["USAGE"]),
+    ("OBJECT", &["ENCODING"]),
+    ("PUBSUB", &["CHANNELS", "NUMPAT", "NUMSUB", "SHARDCHANNELS", "SHARDNUMSUB"]),
+    ("SCRIPT", &["EXISTS", "FLUSH", "LOAD"]),
+    ("SNAPSHOT", &["LIST", "READ"]),
+];
+
+/// A command or a subcommand: the smallest unit that a user may or may not use.
+#[derive(Debug, Clone, Copy)]
+pub struct Verb {
+    /// The command.
+    pub spec: &'static Spec,
+    /// The subcommand, in upper case. `None` stands for all other forms of the command.
+    pub subcommand: Option<&'static str>,
+}
+
+impl Verb {
+    /// All commands and subcommands.
+    pub fn all() -> impl Iterator<Item = Self> {
+        TABLE.iter().flat_map(Self::all_of)
+    }
+
+    /// The command itself, and then its subcommands.
+    pub fn all_of(spec: &'static Spec) -> impl Iterator<Item = Self> {
+        let listed = SUBCOMMANDS.iter().find(|(name, _)| *name == spec.name).map_or(&[][..], |row| row.1);
+        [None]
+            .into_iter()
+            .chain(listed.iter().copied().map(Some))
+            .map(move |subcommand| Self { spec, subcommand })
+    }
+
+    /// The verb of a request whose first argument is `argument`.
+    #[must_use]
+    pub fn of(spec: &'static Spec, argument: Option<&[u8]>) -> Self {
+        let named = argument.and_then(|word| Self::all_of(spec).find(|verb| verb.is_subcommand(word)));
+        named.unwrap_or(Self { spec, subcommand: None })
+    }
+
+    /// Returns true if `word` names the subcommand of this verb.
+    #[must_use]
+    pub fn is_subcommand(self, word: &[u8]) -> bool {
+        self.subcommand.is_some_and(|name| word.eq_ignore_ascii_case(name.as_bytes()))
+    }
+
+    /// The name in rules: `get` or `client|list`.
+    #[must_use]
+    pub fn name(self) -> String {
+        let name = self.spec.name;
+        self.subcommand.map_or(name.to_owned(), |subcommand| format!("{name}|{subcommand}")).to_lowercase()
+    }
+
+    /// Returns true if every user may use it.
+    #[must_use]
+    pub fn is_always_allowed(self) -> bool {
+        ALWAYS.iter().any(|category| self.is_in(category))
+    }
+
+    /// Returns true if a rule with this name (`CommandRule::name`) is about this verb.
+    #[must_use]
+    pub fn is_covered_by(self, rule: &str) -> bool {
+        match rule.strip_prefix('@') {
+            Some(category) => rule == ALL_COMMANDS || self.is_in(category),
+            None => self.is_named_by(rule),
+        }
+    }
+
+    fn is_named_by(self, name: &str) -> bool {
+        match name.split_once('|') {
+            Some((command, subcommand)) => {
+                self.is_named_by(command) && self.is_subcommand(subcommand.as_bytes())
+            }
+            None => name.eq_ignore_ascii_case(self.spec.name),
+        }
+    }
+
+    fn is_in(self, category: &str) -> bool {
+        let Spec { family, flags, .. } = *self.spec;
+        let is_listed = |names: &[&str]| names.iter().any(|name| self.is_named_by(name));
+        // As in Redis, the commands of a script decide whether it reads or writes.
+        let has_data = matches!(family, Family::Keys | Family::Locks | Family::Queues);
+        match category {
+            "read" => has_data && flags.has(Flags::READ),
+            "write" => has_data && flags.has(Flags::WRITE),
+            "keyspace" => is_listed(KEYSPACE),
+            "string" => family == Family::Keys && !is_listed(KEYSPACE),
+            "lock" => family == Family::Locks,
+            "queue" => family == Family::Queues,
+            "pubsub" => family == Family::LiveMessages,
+            "scripting" => family == Family::Scripts,
+            "transaction" => is_listed(TRANSACTION),
+            "connection" => is_listed(CONNECTION),
+            "admin" => is_listed(ADMIN) && !is_listed(CONNECTION),
+            "dangerous" => is_listed(DANGEROUS) || self.is_in("admin"),
+            _ => false,
+        }
+    }
+}
+
+/// Refuses a rule of ACL SETUSER that would have no effect on any command. The error does not show
+/// the rule, which may be a password without its `>`.
+pub(super) fn check_command_rules(rules: &[UserRule]) -> Result<(), Failure> {
+    for (at, rule) in rules.iter().enumerate() {
+        let UserRule::Commands(CommandRule { allows, name }) = rule else { continue };
+        let mut covered = Verb::all().filter(|verb| verb.is_covered_by(name)).peekable();
+        let why = if covered.peek().is_none() {
+            "unknown command or category; HELP lists the commands, and ACL CAT lists the categories"
+        } else if !allows && covered.all(Verb::is_always_allowed) {
+            "every user may use the commands in @connection and @transaction; leave this rule out"
+        } else {
+            continue;
+        };
+        return Err(failure(Code::Err, format!("Error in ACL SETUSER modifier {}: {why}", at + 1)));
+    }
+    Ok(())
+}

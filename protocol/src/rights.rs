@@ -1,0 +1,362 @@
+//! Decides whether a user may run a command.
+//!
+//! The client's node checks each request. Shards check nothing, and no reply is filtered. So a
+//! command that lists names must itself be limited to the names of the user.
+//!
+//! Invariant: a decision depends only on the user and the request, never on the data. So a refusal
+//! does not show whether a name exists.
+
+use bytes::Bytes;
+
+use crate::acl::{Access, NamePattern, NameRule, User};
+use crate::command::{
+    AclCommand, Command, ConnectionCommand, Eval, NodeCommand, ScriptCommand, Spec, TABLE, Track, Verb, find,
+};
+use crate::limits::NAME_MAX;
+use crate::live_messages::{ChannelKind, ChannelNames, LiveCommand};
+use crate::op::{Need, Op};
+use crate::reply::{Code, Failure};
+
+/// What a user lacks, with the words of ACL LOG.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Lack {
+    /// The right to run the command.
+    Command,
+    /// Access to a key, a lock or a topic.
+    Key,
+    /// Access to a channel.
+    Channel,
+}
+
+/// Why a command may not run.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Denial {
+    /// What the user lacks.
+    pub lack: Lack,
+    /// The command, name or pattern, with special characters escaped.
+    pub object: String,
+    /// The error for the client.
+    pub failure: Failure,
+}
+
+/// The rights of a user, prepared for fast decisions.
+#[derive(Debug)]
+pub struct Rights {
+    user: String,
+    names: Vec<NameRule>,
+    channels: Vec<NamePattern>,
+    /// Whether each command is allowed, by its number.
+    commands: Vec<bool>,
+    /// The subcommands for which the opposite holds.
+    exceptions: Vec<Verb>,
+    may_use_get: bool,
+}
+
+impl Rights {
+    /// Evaluates the rules of a user for the commands of this release.
+    #[must_use]
+    pub fn of(user: &User) -> Self {
+        let allows = |verb: Verb| {
+            let last_rule = || user.commands.iter().rfind(|rule| verb.is_covered_by(&rule.name));
+            verb.is_always_allowed() || last_rule().is_some_and(|rule| rule.allows)
+        };
+        let mut commands =
+            vec![false; TABLE.iter().map(|spec| usize::from(spec.number) + 1).max().unwrap_or(0)];
+        let mut exceptions = Vec::new();
+        for spec in TABLE {
+            let is_allowed = allows(Verb::of(spec, None));
+            commands[usize::from(spec.number)] = is_allowed;
+            exceptions.extend(Verb::all_of(spec).skip(1).filter(|&verb| allows(verb) != is_allowed));
+        }
+        let may_use_get = find(b"GET").is_some_and(|get| commands[usize::from(get.number)]);
+        let (names, channels) = (user.names.clone(), user.channels.clone());
+        Self { user: user.name.clone(), names, channels, commands, exceptions, may_use_get }
+    }
+
+    /// The name of the user.
+    #[must_use]
+    pub fn user(&self) -> &str {
+        &self.user
+    }
+
+    /// Returns true if `permit` would allow `GET key`.
+    #[must_use]
+    pub fn may_get(&self, key: &[u8]) -> bool {
+        self.may_use_get && self.has_access(key, false, Access::Read)
+    }
+
+    /// Returns true if these rights allow everything that `other` allows.
+    #[must_use]
+    pub fn include(&self, other: &Self) -> bool {
+        let has_names = |NameRule { pattern, access }: &NameRule| {
+            self.has_access(pattern.text.as_bytes(), pattern.is_prefix, *access)
+        };
+        let has_channels =
+            |pattern: &NamePattern| self.has_channels(pattern.text.as_bytes(), pattern.is_prefix);
+        let has_verb = |verb: Verb| {
+            let argument = verb.subcommand.map(str::as_bytes);
+            self.may_run(verb.spec, argument) || !other.may_run(verb.spec, argument)
+        };
+        other.names.iter().all(has_names)
+            && other.channels.iter().all(has_channels)
+            && Verb::all().all(has_verb)
+    }
+
+    /// Returns the command as this user may run it. `command` is the result of parsing `args`, the
+    /// words after the name of `spec`.
+    ///
+    /// # Errors
+    /// If the user lacks a right.
+    pub fn permit(
+        &self,
+        spec: &'static Spec,
+        args: &[Bytes],
+        mut command: Command,
+    ) -> Result<Command, Denial> {
+        let argument = args.first().map(|word| &word[..]);
+        let verb = || Verb::of(spec, argument).name();
+        if !self.may_run(spec, argument) {
+            let text = format!("User {} has no permissions to run the '{}' command", self.user, verb());
+            return Err(denial(Lack::Command, verb(), text));
+        }
+        let administrator = || self.check_administrator(verb);
+        match &mut command {
+            Command::Op(op) => {
+                op.try_needs(&mut |need| match need {
+                    Need::Name(name, access) => self.check_name(name, access),
+                    Need::Matching(pattern, access) => self.check_matching(Names::of_glob(pattern), access),
+                    Need::Administrator => administrator(),
+                })?;
+                self.qualify_owners(op)?;
+            }
+            Command::Live(command) => self.check_live(command)?,
+            Command::Script(ScriptCommand::Run(eval)) => self.check_script_keys(eval)?,
+            Command::Connection(command) => self.check_connection(command, administrator)?,
+            Command::Script(ScriptCommand::Flush)
+            | Command::Node(NodeCommand::Snapshot | NodeCommand::Snapshots | NodeCommand::SnapshotRead(_))
+            | Command::Acl(
+                AclCommand::List
+                | AclCommand::Users
+                | AclCommand::GetUser(_)
+                | AclCommand::Log(_)
+                | AclCommand::ResetLog,
+            ) => administrator()?,
+            Command::Script(ScriptCommand::Load(_) | ScriptCommand::Exists(_))
+            | Command::Node(
+                NodeCommand::Status | NodeCommand::Members | NodeCommand::Leader | NodeCommand::Shards,
+            )
+            | Command::Acl(
+                AclCommand::WhoAmI
+                | AclCommand::Categories
+                | AclCommand::Category(_)
+                | AclCommand::GeneratePassword(_),
+            ) => {}
+        }
+        Ok(command)
+    }
+
+    fn check_connection(
+        &self,
+        command: &ConnectionCommand,
+        administrator: impl FnOnce() -> Result<(), Denial>,
+    ) -> Result<(), Denial> {
+        use ConnectionCommand as C;
+        match command {
+            C::Watch(keys) => keys.iter().try_for_each(|key| self.check_name(key, Access::Read)),
+            C::Track(Track::On(tracks)) if tracks.broadcast && tracks.prefixes.is_empty() => {
+                self.check_matching(Names::ALL, Access::Read)
+            }
+            C::Track(Track::On(tracks)) => tracks
+                .prefixes
+                .iter()
+                .try_for_each(|text| self.check_matching(Names { text, is_prefix: true }, Access::Read)),
+            C::ClientList | C::ClientKill(_) | C::ConfigGet(_) => administrator(),
+            C::Track(Track::Off | Track::Caching(_) | Track::Info | Track::GetRedir)
+            | C::Ping(_)
+            | C::Echo(_)
+            | C::Ready
+            | C::Time
+            | C::Info(_)
+            | C::Select
+            | C::SelectOther
+            | C::Hello { .. }
+            | C::Auth(_)
+            | C::Reset
+            | C::Quit
+            | C::SessionOpen(_)
+            | C::SessionResume(_)
+            | C::ClientId
+            | C::ClientGetName
+            | C::ClientSetName(_)
+            | C::ClientSetInfo(..)
+            | C::ClientInfo
+            | C::Command
+            | C::CommandCount
+            | C::CommandList
+            | C::CommandInfo(_)
+            | C::CommandDocs(_)
+            | C::Help(_)
+            | C::Multi
+            | C::Exec
+            | C::Discard
+            | C::Unwatch => Ok(()),
+        }
+    }
+
+    fn check_live(&self, command: &LiveCommand) -> Result<(), Denial> {
+        let channel = |text: &Bytes| self.check_channels(Names { text, is_prefix: false });
+        match command {
+            LiveCommand::Subscribe(ChannelNames { kind: ChannelKind::Pattern, names }) => {
+                names.iter().try_for_each(|pattern| self.check_channels(Names::of_glob(Some(pattern))))
+            }
+            LiveCommand::Subscribe(channels) | LiveCommand::NumSub(channels) => {
+                channels.names.iter().try_for_each(channel)
+            }
+            LiveCommand::Publish(message) => channel(&message.channel),
+            LiveCommand::Channels(filter) => self.check_channels(Names::of_glob(filter.pattern.as_ref())),
+            LiveCommand::NumPat => self.check_channels(Names::ALL),
+            LiveCommand::Unsubscribe(_) => Ok(()),
+        }
+    }
+
+    /// The node copies these keys before the script runs. The script sees them only through its
+    /// calls, each of which is checked.
+    fn check_script_keys(&self, eval: &Eval) -> Result<(), Denial> {
+        let may_write = |key: &Bytes| !eval.read_only && self.has_access(key, false, Access::Write);
+        // Libraries pass an empty name for a key that the script does not need.
+        let mut keys = eval.keys.iter().filter(|key| !key.is_empty() && !may_write(key));
+        keys.try_for_each(|key| self.check_name(key, Access::Read))
+    }
+
+    /// Owner names are global: KEEPALIVE names no lock, and a borrowed name could fake a deadlock.
+    /// So the owners of a user without `~*` begin with the name of the user.
+    fn qualify_owners(&self, op: &mut Op) -> Result<(), Denial> {
+        let owners = op.owners_mut();
+        if owners.is_empty() || self.has_access(b"", true, Access::ReadWrite) {
+            return Ok(());
+        }
+        for owner in owners {
+            let max = NAME_MAX - self.user.len() - 1;
+            if owner.len() > max {
+                let text = format!("owner of {} bytes exceeds the limit of {max} for this user", owner.len());
+                let failure = Failure { code: Code::TooBig, text };
+                return Err(Denial { lack: Lack::Key, object: shown(owner), failure });
+            }
+            *owner = [self.user.as_bytes(), b"/", owner].concat().into();
+        }
+        Ok(())
+    }
+
+    fn may_run(&self, spec: &Spec, argument: Option<&[u8]>) -> bool {
+        let is_named = |verb: &Verb| {
+            verb.spec.number == spec.number && argument.is_some_and(|word| verb.is_subcommand(word))
+        };
+        self.commands[usize::from(spec.number)] != self.exceptions.iter().any(is_named)
+    }
+
+    /// The right to read and the right to write may come from different rules.
+    fn has_access(&self, text: &[u8], is_prefix: bool, access: Access) -> bool {
+        let has = |needed: Access| {
+            let gives = |rule: &NameRule| rule.access == needed || rule.access == Access::ReadWrite;
+            self.names.iter().any(|rule| gives(rule) && rule.pattern.covers(text, is_prefix))
+        };
+        if access == Access::ReadWrite { has(Access::Read) && has(Access::Write) } else { has(access) }
+    }
+
+    fn has_channels(&self, text: &[u8], is_prefix: bool) -> bool {
+        self.channels.iter().any(|pattern| pattern.covers(text, is_prefix))
+    }
+
+    fn check_name(&self, name: &[u8], access: Access) -> Result<(), Denial> {
+        if self.has_access(name, false, access) {
+            return Ok(());
+        }
+        let text = format!("User {} has no permissions to {} '{}'", self.user, action(access), shown(name));
+        Err(denial(Lack::Key, shown(name), text))
+    }
+
+    fn check_matching(&self, names: Names<'_>, access: Access) -> Result<(), Denial> {
+        if self.has_access(names.text, names.is_prefix, access) {
+            return Ok(());
+        }
+        let own = self.names.iter().map(|rule| &rule.pattern);
+        let own = own.filter(|pattern| self.has_access(pattern.text.as_bytes(), pattern.is_prefix, access));
+        let (user, object) = (&self.user, names.shown());
+        let text =
+            format!("User {user} has no permissions to {} '{object}'; {}", action(access), listed(own));
+        Err(denial(Lack::Key, object, text))
+    }
+
+    fn check_channels(&self, names: Names<'_>) -> Result<(), Denial> {
+        if self.has_channels(names.text, names.is_prefix) {
+            return Ok(());
+        }
+        let (user, object, own) = (&self.user, names.shown(), listed(self.channels.iter()));
+        let text = format!("User {user} has no permissions to access the '{object}' channel; {own}");
+        Err(denial(Lack::Channel, object, text))
+    }
+
+    /// Without this check, `+@all ~app:*` could give itself every right.
+    fn check_administrator(&self, verb: impl Fn() -> String) -> Result<(), Denial> {
+        if self.has_access(b"", true, Access::ReadWrite) && self.has_channels(b"", true) {
+            return Ok(());
+        }
+        let text = format!("User {} needs ~* and &* to run the '{}' command", self.user, verb());
+        Err(denial(Lack::Command, verb(), text))
+    }
+}
+
+/// One name, or all names with a prefix.
+#[derive(Clone, Copy)]
+struct Names<'a> {
+    text: &'a [u8],
+    is_prefix: bool,
+}
+
+impl<'a> Names<'a> {
+    const ALL: Self = Self { text: b"", is_prefix: true };
+
+    /// Returns names that include all those that match a glob pattern.
+    fn of_glob(pattern: Option<&'a Bytes>) -> Self {
+        let Some(pattern) = pattern else { return Self::ALL };
+        match pattern.iter().position(|byte| b"*?[\\".contains(byte)) {
+            Some(end) => Self { text: &pattern[..end], is_prefix: true },
+            None => Self { text: pattern, is_prefix: false },
+        }
+    }
+
+    fn shown(self) -> String {
+        shown(self.text) + if self.is_prefix { "*" } else { "" }
+    }
+}
+
+fn denial(lack: Lack, object: String, text: String) -> Denial {
+    Denial { lack, object, failure: Failure { code: Code::NoPerm, text } }
+}
+
+fn action(access: Access) -> &'static str {
+    match access {
+        Access::Read => "read",
+        Access::Write => "write",
+        Access::ReadWrite => "read and write",
+    }
+}
+
+fn shown(name: &[u8]) -> String {
+    name[..name.len().min(128)].escape_ascii().to_string()
+}
+
+/// Names the first patterns of a user, for an error.
+fn listed<'a>(patterns: impl Iterator<Item = &'a NamePattern>) -> String {
+    let mut patterns = patterns.map(NamePattern::to_string);
+    let first: Vec<String> = patterns.by_ref().take(8).collect();
+    let more = if patterns.next().is_some() { " and others" } else { "" };
+    if first.is_empty() {
+        "it has no such pattern".to_owned()
+    } else {
+        format!("it may use {}{more}", first.join(" "))
+    }
+}
+
+#[cfg(test)]
+mod tests;
