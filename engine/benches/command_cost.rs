@@ -46,7 +46,7 @@ impl Node {
         };
         let engine = Engine::new(now, Config::new(1, String::new()), recovered);
         let mut this = Self { engine, now, fx: Effects::new(), next: 1, replies: 0, last_reply: Reply::Nil };
-        this.step(Input::Connected { conn: 1, ordered: false });
+        this.step(Input::Connected { conn: 1, ordered: false, user: None });
         for _ in 0..20 {
             this.now.mono += TICK;
             this.step(Input::Tick);

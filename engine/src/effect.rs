@@ -24,6 +24,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use quorate_protocol::acl::User;
 pub use quorate_protocol::command::NodeCommand;
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{ClientId, ClientSeq, Index, NodeId, ShardId};
@@ -191,6 +192,9 @@ pub enum Input {
         /// True if the client gets the replies in the order of its requests. This is so for RESP
         /// and inline commands, but not for the binary protocol.
         ordered: bool,
+        /// The user to whom the client sessions of this connection belong. `None` for root, and for
+        /// a connection without a login.
+        user: Option<String>,
     },
     /// Requests of a client, in order.
     Requests {
@@ -433,6 +437,13 @@ pub enum Effect {
     /// The cluster has this feature level. From now on, exchange no frames with a node whose
     /// release does not support it.
     FeatureLevel(FeatureLevel),
+    /// The complete list of users, after a change. It is empty until the first such effect. The
+    /// caller performs the next effect only when it checks all requests against this list.
+    Users(Vec<User>),
+    /// The caller may rely on its list of users before this time (`Now::mono`), and must compare it
+    /// with its clock for each batch of requests. It is 0 until the first such effect, and may
+    /// return to 0.
+    UsersValidUntil(u64),
     /// Change the read cache of the node.
     Cache(CacheEffect),
     /// Notify clients with CLIENT TRACKING, for example that a key was written.

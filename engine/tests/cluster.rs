@@ -112,7 +112,7 @@ fn a_lock_that_must_wait_shares_the_log_entry_of_the_next_command() {
 
     let unlock = Op::Unlock(Unlock { name: "l".into(), owner: Some("first".into()), token: None });
     let request = Request { id: 1, kind: RequestKind::Op(unlock), client: None, after: None };
-    cluster.post(1, Input::Connected { conn: 2, ordered: true });
+    cluster.post(1, Input::Connected { conn: 2, ordered: true, user: None });
     cluster.post(1, Input::Requests { conn: 2, requests: vec![request] });
     cluster.run_some(10);
     assert_eq!(log_length(&cluster), before + 1);

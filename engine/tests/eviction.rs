@@ -261,7 +261,7 @@ fn a_turn_examines_a_limited_number_of_keys_if_none_can_be_evicted() {
         let grown = Bytes::from("v".repeat(110));
         let pairs = (0..300).map(|n| (key(n).into(), grown.clone())).collect();
         let want = RequestKind::Op(Op::MSet(MSet { pairs, absent: false }));
-        cluster.post(1, Input::Connected { conn, ordered: true });
+        cluster.post(1, Input::Connected { conn, ordered: true, user: None });
         cluster.post(
             1,
             Input::Requests {

@@ -70,7 +70,7 @@ impl Leader {
             this.write();
         }
         this.turn(Input::LinkUp { peer: PEER, side: Side::Reached });
-        this.turn(Input::Connected { conn: 1, ordered: true });
+        this.turn(Input::Connected { conn: 1, ordered: true, user: None });
         this
     }
 

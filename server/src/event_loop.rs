@@ -200,6 +200,7 @@ fn perform(
             }
             Effect::Members(members) => shared.peers.address_book.set_members(members),
             Effect::FeatureLevel(level) => shared.peers.address_book.set_cluster_level(level),
+            Effect::Users(_) | Effect::UsersValidUntil(_) => {}
             Effect::Cache(effect) => {
                 shared.tracking.apply(&shared.read_cache, effect, evicted, &mut pushes);
                 shared.output_queues.add_invalidations(&mut pushes, &mut touched);

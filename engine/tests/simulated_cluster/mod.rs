@@ -285,7 +285,7 @@ impl SimulatedCluster {
             self.connect(node, other);
             self.connect(other, node);
         }
-        self.inbox.push_back((node, Input::Connected { conn: 1, ordered: true }));
+        self.inbox.push_back((node, Input::Connected { conn: 1, ordered: true, user: None }));
     }
 
     fn connect(&mut self, from: NodeId, to: NodeId) {
@@ -406,6 +406,8 @@ impl SimulatedCluster {
             | Effect::ReadAhead(_)
             | Effect::Members(_)
             | Effect::FeatureLevel(_)
+            | Effect::Users(_)
+            | Effect::UsersValidUntil(_)
             | Effect::Cache(_)
             | Effect::Track(_) => {}
             Effect::Log(_, line) => self.logs.push((node, line)),

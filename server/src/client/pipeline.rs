@@ -220,7 +220,7 @@ impl<C> Pipeline<C> {
         }
         if !std::mem::replace(&mut self.is_known_to_engine, true) {
             let ordered = self.reply_order == ReplyOrder::AsRequested;
-            engine_queue.post(Input::Connected { conn, ordered }, 64);
+            engine_queue.post(Input::Connected { conn, ordered, user: None }, 64);
         }
         let requests = std::mem::take(&mut self.batch);
         engine_queue.post(Input::Requests { conn, requests }, std::mem::take(&mut self.batch_bytes));

@@ -160,7 +160,7 @@ async fn admit(peers: &Peers, command: RequestKind) -> Result<u32, Welcome> {
     let conn = peers.output_queues.next_conn();
     let output_queue = Arc::<OutputQueue>::default();
     peers.output_queues.insert(conn, Arc::clone(&output_queue));
-    peers.engine_queue.post(Input::Connected { conn, ordered: true }, 64);
+    peers.engine_queue.post(Input::Connected { conn, ordered: true, user: None }, 64);
     let request = Request { id: 1, kind: command, client: None, after: None };
     peers.engine_queue.post(Input::Requests { conn, requests: vec![request] }, 256);
     let decision = timeout(DECISION_TIMEOUT, first_reply(&output_queue)).await;

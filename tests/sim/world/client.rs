@@ -272,7 +272,7 @@ impl World {
                 let ordered = conn.ordered;
                 self.nodes[node].conns.insert(counter, id);
                 self.begin_tracking(node, id, counter);
-                self.post(node, Input::Connected { conn: counter, ordered });
+                self.post(node, Input::Connected { conn: counter, ordered, user: None });
             }
             ServerMessage::Connect => self.send_to_client(id, 0, ClientMessage::Closed),
             ServerMessage::Requests(requests) if conn.server_open => {

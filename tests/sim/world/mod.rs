@@ -257,7 +257,7 @@ impl World {
                 Effect::Reply { conn, request, reply } => self.send_reply(at, conn, request, reply),
                 Effect::Push { conn, push } => self.send_push(at, conn, push),
                 Effect::Close { conn, reason } => self.close_connection(at, conn, reason),
-                Effect::Members(_) => {}
+                Effect::Members(_) | Effect::Users(_) | Effect::UsersValidUntil(_) => {}
                 Effect::FeatureLevel(level) => self.set_known_level(at, level),
                 Effect::Cache(effect) => {
                     self.note(at, &[6], || format!("{effect:?}"));

@@ -61,7 +61,7 @@ impl World {
         self.backup_client.next += 1;
         self.backup_client.pending.insert((at, self.nodes[at].life, conn), pending);
         let request = Request { id: 1, kind: RequestKind::Node(ask), client: None, after: None };
-        self.post(at, Input::Connected { conn, ordered: true });
+        self.post(at, Input::Connected { conn, ordered: true, user: None });
         self.post(at, Input::Requests { conn, requests: vec![request] });
     }
 
