@@ -99,3 +99,78 @@ impl fmt::Debug for Secret {
         f.debug_struct("Secret").finish_non_exhaustive()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::random::hex;
+
+    const LINE: &str = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
+
+    /// The values were computed with the HKDF and the P-256 of Python's `cryptography`. If one of
+    /// them changes, the next release cannot join a cluster, or locks its clients out.
+    #[test]
+    fn the_derivation_never_changes() {
+        let secret = Secret::parse(LINE).unwrap();
+        assert_eq!(secret.root_password(), "4fb3c12e3d4e4b994a7c54eb684bdab89f5a2f13614dabf9");
+        assert_eq!(
+            hex(&secret.root_password_hashes().concat()),
+            "77d029e8747802bfc573e305dcc46533194d134094e204b8097d57701604a18f"
+        );
+        let peer_key = "043fff7b05c39d7484e338e21300461a55d02353dfc94131366d080f2ab8eede2b\
+                        9624e867509e330fc77d65ba9eae42b0d35f6bb47b6961b3b9d6f5cf1ee25fc2";
+        let client_key = "0488cd3f24a5a36b215078de2bc4cb102e18f37cb9391b01664f0c717f9ce3eedc\
+                          1141b586b34ba49be1eef8fc469965751988249bb07b5e8df21b21508540cc2b";
+        for (audience, key, subject) in [
+            (Audience::Peers, peer_key, "Quorate peer CA a025457817e9a40a"),
+            (Audience::Clients, client_key, "Quorate client CA 2acfa68046b23318"),
+        ] {
+            let certificate = hex(secret.signer(audience).certificate().der());
+            assert!(certificate.contains(key) && certificate.contains(&hex(subject.as_bytes())), "{subject}");
+        }
+        assert_eq!(secret.fingerprints(), ["2acfa68046b23318"]);
+    }
+
+    /// Verifiers also compare the subject's encoding and the key identifier with a stored `ca.pem`.
+    #[test]
+    fn the_ca_certificate_always_has_the_same_bytes() {
+        assert_eq!(Secret::parse(LINE).unwrap().client_ca_pem(), include_str!("test_vector_ca.pem"));
+    }
+
+    #[test]
+    fn editors_do_not_change_a_secret() {
+        let upper = LINE.to_uppercase();
+        for text in [format!("\u{feff}{LINE}\r\n"), format!("\n \t{upper} \n\n")] {
+            assert_eq!(Secret::parse(&text).unwrap().to_file_text(), format!("{LINE}\n"));
+        }
+    }
+
+    #[test]
+    fn the_first_line_signs_and_both_are_accepted() {
+        let (first, second) = (Secret::generate(), Secret::generate());
+        let both = Secret::parse(&(first.to_file_text() + &second.to_file_text())).unwrap();
+        assert_eq!(both.root_password(), first.root_password());
+        assert_ne!(first.root_password(), second.root_password());
+        assert_eq!(both.client_ca_pem(), first.client_ca_pem() + &second.client_ca_pem());
+        assert_eq!(
+            both.root_password_hashes(),
+            [first.root_password_hashes(), second.root_password_hashes()].concat()
+        );
+    }
+
+    #[test]
+    fn errors_name_the_line_but_never_show_it() {
+        for (text, fault) in [
+            (" \n".to_owned(), "it is empty"),
+            (LINE[1..].to_owned(), "line 1 has 63 digits"),
+            (format!("{LINE}\n\n{LINE}0"), "line 3 has 65 digits"),
+            (format!("+{}", &LINE[1..]), "line 1 has a character that is no hex digit"),
+            (format!("é{}", &LINE[2..]), "line 1 has a character that is no hex digit"),
+            (format!("{LINE}\n{LINE}\n{LINE}"), "it has more than two lines"),
+        ] {
+            let error = Secret::parse(&text).unwrap_err().to_string();
+            assert!(error.contains(fault) && !error.contains("0a0b0c"), "{error}");
+        }
+        assert_eq!(format!("{:?}", Secret::generate()), "Secret { .. }");
+    }
+}

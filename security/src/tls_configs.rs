@@ -142,3 +142,6 @@ impl ResolvesServerCert for ByServerName {
         Some(if is_root { &self.for_root } else { &self.for_others }.clone())
     }
 }
+
+#[cfg(test)]
+mod tests;
