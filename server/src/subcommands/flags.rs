@@ -22,6 +22,18 @@ pub struct DevFlags {
     pub data_dir: PathBuf,
 }
 
+/// The flags of `quorate-server init`.
+#[derive(Debug, Clone, Args)]
+pub struct InitFlags {
+    /// The directory for the new files; it is created if it does not exist.
+    #[arg(value_name = "DIR")]
+    pub dir: PathBuf,
+    /// The machines of the nodes, as HOST or HOST:PORT, with commas between them. A node uses PORT
+    /// (7411) for clients, the next port for peers and the one after that for admin.
+    #[arg(long, value_name = "HOSTS")]
+    pub nodes: String,
+}
+
 /// The flags of `quorate-server check`.
 #[derive(Debug, Clone, Args)]
 pub struct CheckFlags {

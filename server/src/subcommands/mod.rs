@@ -1,22 +1,27 @@
-//! Subcommands of `quorate-server`: a local cluster, and tools for data directories and backups.
+//! Subcommands of `quorate-server`: new clusters, and tools for data directories and backups.
 
 mod backup_reader;
 mod backup_writer;
 pub mod check;
 pub mod dev;
 pub mod flags;
+pub mod init;
+mod node_address;
 pub mod restore;
 pub mod salvage;
 
 use std::process::ExitCode;
 
-use flags::{CheckFlags, DevFlags, RestoreFlags, SalvageFlags};
+use flags::{CheckFlags, DevFlags, InitFlags, RestoreFlags, SalvageFlags};
+use node_address::NodeAddress;
 
 /// A subcommand with its flags.
 #[derive(Debug, clap::Subcommand)]
 pub enum Subcommand {
     /// Start a test cluster on this machine.
     Dev(DevFlags),
+    /// Write the secret and the settings of a new cluster with TLS and logins.
+    Init(InitFlags),
     /// Show the contents of a data directory or a backup, and check them for damage.
     Check(CheckFlags),
     /// Create the data directory of a node of a new cluster from a backup.
@@ -33,6 +38,7 @@ impl Subcommand {
     pub fn check_flags(&self) -> Result<(), String> {
         match self {
             Self::Dev(_) | Self::Check(_) | Self::Salvage(_) => Ok(()),
+            Self::Init(flags) => NodeAddress::parse_list(&flags.nodes).map(drop),
             Self::Restore(flags) => flags.founders().map(drop),
         }
     }
@@ -44,6 +50,7 @@ impl Subcommand {
     pub fn run(&self) -> Result<ExitCode, String> {
         match self {
             Self::Dev(flags) => dev::run(flags)?,
+            Self::Init(flags) => init::run(flags)?,
             Self::Check(flags) if !check::run(flags)? => return Ok(ExitCode::FAILURE),
             Self::Check(_) => {}
             Self::Restore(flags) => restore::run(flags)?,
