@@ -1,0 +1,188 @@
+//! Where a client connects and how it logs in, from a URL, flags and environment variables.
+//!
+//! Invariant: if any source asks for TLS, then TLS is used. So a contradiction between sources
+//! never sends a password in plain text.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use crate::error::Error;
+use crate::url::{Login, Url, UrlText};
+
+const URL_VARIABLE: &str = "QUORATE_URL";
+const CA_FILE_VARIABLE: &str = "QUORATE_CA_FILE";
+const SECRET_FILE_VARIABLE: &str = "QUORATE_SECRET_FILE";
+
+/// A cluster as a client sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Target {
+    /// The client addresses of nodes, as `host:port`.
+    pub addresses: Vec<String>,
+    /// True if TLS is wanted also without a file. The CAs of the system are then trusted.
+    pub wants_tls: bool,
+    /// Without it, the client is root if it has the secret file, and otherwise sends no AUTH.
+    pub login: Option<Login>,
+    /// The CAs that are trusted, unless there is a secret file.
+    pub ca_file: Option<PathBuf>,
+    /// The file with the secret of the cluster.
+    pub secret_file: Option<PathBuf>,
+}
+
+/// The addresses that a program has besides those of a URL, by their source.
+#[derive(Clone, Debug)]
+pub enum Servers {
+    /// They replace those of every URL.
+    Flag(Vec<String>),
+    /// They replace those of `QUORATE_URL`, but not those of `--url`.
+    Variable(Vec<String>),
+    /// They are used if there is no URL.
+    Default(Vec<String>),
+}
+
+/// The flags of a program. Each has an environment variable, which counts if the flag is absent.
+#[derive(Clone, Debug, Default)]
+pub struct Flags {
+    /// `--url`, or `QUORATE_URL`.
+    pub url: Option<UrlText>,
+    /// `--ca-file`, or `QUORATE_CA_FILE`.
+    pub ca_file: Option<PathBuf>,
+    /// `--secret-file`, or `QUORATE_SECRET_FILE`.
+    pub secret_file: Option<PathBuf>,
+}
+
+impl Target {
+    /// Parses `quorate://user:password@host1,host2:7411`, or `quorates://…` for TLS.
+    pub fn from_url(text: &str) -> Result<Target, Error> {
+        Url::parse("the URL", text).map(Target::from)
+    }
+
+    /// Combines the flags of a program with its environment variables.
+    pub fn from_flags(flags: Flags, servers: Servers) -> Result<Target, Error> {
+        Target::combine(flags, servers, |name| std::env::var_os(name))
+    }
+
+    fn combine(
+        flags: Flags,
+        servers: Servers,
+        environment: impl Fn(&str) -> Option<OsString>,
+    ) -> Result<Target, Error> {
+        let variable = |name| environment(name).filter(|value| !value.is_empty());
+        let url = match (&flags.url, variable(URL_VARIABLE)) {
+            (Some(UrlText(text)), _) => Some(Url::parse("--url", text)?),
+            (None, Some(text)) => Some(Url::parse(URL_VARIABLE, &text.to_string_lossy())?),
+            (None, None) => None,
+        };
+        let mut target = url.map(Target::from).unwrap_or_default();
+        match servers {
+            Servers::Flag(addresses) => target.addresses = addresses,
+            Servers::Variable(addresses) if flags.url.is_none() => target.addresses = addresses,
+            Servers::Default(addresses) if target.addresses.is_empty() => target.addresses = addresses,
+            Servers::Variable(_) | Servers::Default(_) => {}
+        }
+        if flags.secret_file.is_some() && flags.url.is_none() {
+            target.login = None;
+        }
+        // A node reads the same variable. So on its machine, the variable does not show that the
+        // caller wants to be root.
+        let inherited_secret = variable(SECRET_FILE_VARIABLE).filter(|_| target.login.is_none());
+        target.secret_file = flags.secret_file.or(inherited_secret.map(PathBuf::from));
+        target.ca_file = flags.ca_file.or(variable(CA_FILE_VARIABLE).map(PathBuf::from));
+        target.addresses.iter().try_for_each(|address| Target::check_address(address))?;
+        Ok(target)
+    }
+
+    /// Refuses a URL in the place of an address, because errors quote addresses.
+    pub fn check_address(address: &str) -> Result<(), Error> {
+        if address.contains('@') || address.contains("://") {
+            return Err(Error(
+                "an address must be host:port; give a URL with --url or QUORATE_URL, or in Rust to \
+                 Connector::from_url"
+                    .to_owned(),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns true if connections use TLS.
+    pub fn uses_tls(&self) -> bool {
+        self.wants_tls || self.ca_file.is_some() || self.secret_file.is_some()
+    }
+}
+
+impl From<Url> for Target {
+    fn from(Url { is_tls, login, addresses }: Url) -> Target {
+        Target { addresses, wants_tls: is_tls, login, ca_file: None, secret_file: None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const URL: (&str, &str) = (URL_VARIABLE, "quorates://app:word@variable:1");
+    const SECRET: (&str, &str) = (SECRET_FILE_VARIABLE, "inherited");
+
+    fn combine(flags: Flags, servers: Servers, variables: &[(&str, &str)]) -> Result<Target, Error> {
+        let find = |name: &str| variables.iter().find(|(key, _)| *key == name).map(|(_, value)| value.into());
+        Target::combine(flags, servers, find)
+    }
+
+    fn url_flag(text: &str) -> Flags {
+        Flags { url: Some(text.to_owned().into()), ..Flags::default() }
+    }
+
+    fn servers(source: fn(Vec<String>) -> Servers) -> Servers {
+        source(vec!["server:1".to_owned()])
+    }
+
+    #[test]
+    fn flags_choose_the_nodes_before_variables_and_servers_before_urls() {
+        let nodes =
+            |flags, source, variables: &[_]| combine(flags, servers(source), variables).unwrap().addresses;
+        let flag = || url_flag("quorate://flag:1");
+        assert_eq!(nodes(flag(), Servers::Flag, &[URL]), ["server:1"]);
+        assert_eq!(nodes(flag(), Servers::Variable, &[URL]), ["flag:1"]);
+        assert_eq!(nodes(Flags::default(), Servers::Variable, &[URL]), ["server:1"]);
+        assert_eq!(nodes(Flags::default(), Servers::Default, &[URL]), ["variable:1"]);
+        assert_eq!(nodes(Flags::default(), Servers::Default, &[(URL_VARIABLE, "")]), ["server:1"]);
+    }
+
+    #[test]
+    fn the_url_gives_the_login_and_tls_for_other_nodes_too() {
+        let target = combine(Flags::default(), servers(Servers::Flag), &[URL]).unwrap();
+        assert!(target.uses_tls());
+        assert_eq!(target.login.unwrap().user, b"app");
+    }
+
+    #[test]
+    fn only_the_flag_of_the_secret_file_overrides_the_login_of_the_variable() {
+        let login = |flags, variables: &[_]| {
+            let target = combine(flags, servers(Servers::Default), variables).unwrap();
+            (target.login.is_some(), target.secret_file)
+        };
+        let secret_file = Some(PathBuf::from("flag"));
+        assert_eq!(login(Flags::default(), &[SECRET]), (false, Some("inherited".into())));
+        assert_eq!(login(Flags::default(), &[SECRET, URL]), (true, None));
+        let flags = Flags { secret_file: secret_file.clone(), ..Flags::default() };
+        assert_eq!(login(flags, &[SECRET, URL]), (false, secret_file.clone()));
+        let flags = Flags { secret_file: secret_file.clone(), ..url_flag(URL.1) };
+        assert_eq!(login(flags, &[]), (true, secret_file));
+    }
+
+    #[test]
+    fn a_file_turns_tls_on() {
+        let uses_tls = |variables: &[_]| {
+            combine(url_flag("quorate://a"), servers(Servers::Default), variables).unwrap().uses_tls()
+        };
+        assert_eq!(
+            [uses_tls(&[]), uses_tls(&[SECRET]), uses_tls(&[(CA_FILE_VARIABLE, "ca")])],
+            [false, true, true]
+        );
+    }
+
+    #[test]
+    fn a_url_is_no_address() {
+        let error = combine(Flags::default(), Servers::Flag(vec![URL.1.to_owned()]), &[]).unwrap_err();
+        assert!(error.0.contains("--url") && !error.0.contains("word"), "{error}");
+    }
+}
