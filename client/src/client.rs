@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_protocol::reply::Reply;
+use quorate_security::Target;
 
 use crate::error::Error;
 use crate::options::Options;
-use crate::transport::{Request, RetryPolicy, Transport};
+use crate::transport::{DialerCache, Request, RetryPolicy, Transport};
 
 /// Closes the client when the last clone of a [`Client`] is dropped.
 #[derive(Debug)]
@@ -30,10 +31,11 @@ pub struct Client {
 impl Client {
     /// Connects to the first node that replies, and opens a client session in shard 0, with default
     /// [`Options`]. Addresses are `host:port` of client ports. Must be called within a tokio
-    /// runtime.
+    /// runtime. For TLS and a login, use a [`Connector`](crate::Connector).
     ///
     /// # Errors
-    /// `Unreachable` if no node serves clients within [`Options::connect`].
+    /// `Unreachable` if no node serves clients within [`Options::connect`]; `Refused` with `NOAUTH`
+    /// if the cluster needs a login.
     pub async fn connect<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> Result<Self, Error> {
         Self::connect_with(addresses, Options::default()).await
     }
@@ -46,16 +48,28 @@ impl Client {
         addresses: impl IntoIterator<Item = A>,
         options: Options,
     ) -> Result<Self, Error> {
-        let addresses: Vec<String> = addresses.into_iter().map(Into::into).collect();
-        if addresses.is_empty() {
+        let addresses = addresses.into_iter().map(Into::into).collect();
+        Self::open(Target { addresses, ..Target::default() }, Arc::default(), options).await
+    }
+
+    pub(crate) async fn open(
+        target: Target,
+        dialers: Arc<DialerCache>,
+        options: Options,
+    ) -> Result<Self, Error> {
+        if target.addresses.is_empty() {
             return Err(Error::Usage(
                 "give at least one address, host:port of a node's client port".to_owned(),
             ));
         }
+        for address in &target.addresses {
+            Target::check_address(address).map_err(|error| Error::Usage(error.to_string()))?;
+        }
         let connect_timeout = options.connect;
-        let client = Self { transport: Arc::new(CloseOnDrop(Transport::start(addresses, options))) };
+        let transport = Transport::start(target, dialers, options).await?;
+        let client = Self { transport: Arc::new(CloseOnDrop(transport)) };
         match tokio::time::timeout(connect_timeout, client.transport().state.ready()).await {
-            Ok(_) => Ok(client),
+            Ok(ready) => ready.map(|()| client),
             Err(_) => Err(Error::Unreachable(client.transport().state.errors())),
         }
     }

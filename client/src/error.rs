@@ -24,7 +24,7 @@ pub enum Error {
     Lost(String),
     /// No reply arrived in time. The command had no effect: it was a read, or it was never sent.
     Timeout,
-    /// No node could be reached.
+    /// No node could be reached, or their certificates are refused.
     Unreachable(String),
     /// The client is closed.
     Closed,

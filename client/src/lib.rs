@@ -52,6 +52,15 @@
 //! `LOADING`). The client retries these commands for up to [`Options::retry`], then returns the
 //! error.
 //!
+//! # TLS and login
+//!
+//! A [`Connector`] takes a URL such as `quorates://user:password@host1,host2`, and a CA file. The
+//! client logs in on each new connection. If the nodes refuse the login later, for example because
+//! the user was removed, then calls fail at once with `NOAUTH`, and subscriptions end. Calls and
+//! subscriptions fail with [`Error::Unreachable`] if the client refuses the certificates of the
+//! nodes. In both cases the client tries the nodes again every few seconds, and calls work again
+//! after a success.
+//!
 //! # State that belongs to the connection
 //!
 //! Locks acquired with [`Lock::owned_by_connection`] are released when the connection ends, for
@@ -72,6 +81,7 @@ mod aliases;
 mod arguments;
 mod client;
 mod cluster_status;
+mod connector;
 mod decode;
 mod error;
 mod kept_lock;
@@ -92,6 +102,7 @@ mod transport;
 pub use aliases::{GroupStatus, Held, PartitionInfo};
 pub use client::Client;
 pub use cluster_status::{Member, ShardInfo, ShardStatus, SnapshotInfo, Status};
+pub use connector::Connector;
 pub use error::Error;
 pub use kept_lock::KeptLock;
 pub use keys::{Filled, Set, Ttl};

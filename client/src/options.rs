@@ -12,8 +12,8 @@ pub struct Options {
     /// effect. With 0, the client returns such an error at once. Default: 5 s, which is longer than
     /// an election.
     pub retry: Duration,
-    /// How long a node may send nothing, and how long connecting may take, before the client
-    /// connects to the next node. Default: 3 s.
+    /// How long a node may send nothing, and how long connecting may take with TLS and the login,
+    /// before the client connects to the next node. Default: 3 s.
     pub silence: Duration,
     /// Time limit of [`Client::connect`](crate::Client::connect). Default: 10 s.
     pub connect: Duration,

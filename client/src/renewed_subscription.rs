@@ -62,12 +62,15 @@ impl<M: Send + 'static> RenewedSubscription<M> {
     }
 }
 
-/// Subscribes on each new connection, until the cluster rejects the subscription or the client is
-/// closed.
+/// Subscribes on each new connection, until the cluster rejects the subscription or the login, or
+/// the client is closed.
 async fn renew<M>(transport: Arc<Transport>, subscribe: Request, inbox: Arc<Inbox<M>>) {
     let mut subscribed_on = 0;
     loop {
-        let connection = transport.state.reconnected(subscribed_on).await;
+        let connection = match transport.state.reconnected_or_refused(subscribed_on).await {
+            Ok(connection) => connection,
+            Err(refusal) => return inbox.end(refusal),
+        };
         match transport.send(subscribe.clone()).await {
             Ok(_) => {
                 subscribed_on = connection;

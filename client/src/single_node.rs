@@ -4,44 +4,50 @@
 //! are never retried, and a `Node` does not reconnect. After an error the caller may connect to
 //! another node.
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use quorate_protocol::command::{Command, parse};
-use quorate_protocol::frame::{self, Frame, RequestFrame};
 use quorate_protocol::reply::Reply;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use quorate_security::{Dialer, Target};
 use tokio::time::timeout;
 
 use crate::cluster_status::{self, Member, ShardInfo, SnapshotInfo, Status};
 use crate::decode;
 use crate::error::Error;
-use crate::transport::take_opcode;
+use crate::transport::{ConnectionError, Socket};
 
 /// A connection to one node, for commands that this node answers alone, such as STATUS. For all
 /// other commands use [`crate::Client`].
 #[derive(Debug)]
 pub struct Node {
-    stream: TcpStream,
-    buffer: BytesMut,
-    correlation: u64,
+    socket: Socket,
     reply_timeout: Duration,
 }
 
+// These traits are part of the public API. The state of TLS lacks them only because it contains
+// trait objects.
+impl UnwindSafe for Node {}
+impl RefUnwindSafe for Node {}
+
 impl Node {
     /// Connects to a node's client port. `reply_timeout` limits the time to connect, and later the
-    /// time for each reply.
+    /// time for each reply. For TLS and a login, use a [`Connector`](crate::Connector).
     ///
     /// # Errors
     /// `Unreachable` if the connection cannot be opened in time.
     pub async fn connect(address: &str, reply_timeout: Duration) -> Result<Self, Error> {
-        let failed = |why: String| Error::Unreachable(format!("{address}: {why}"));
-        let stream = timeout(reply_timeout, TcpStream::connect(address)).await;
-        let stream = stream.map_err(|_| failed("no connection within the time limit".to_owned()))?;
-        let stream = stream.map_err(|error| failed(error.to_string()))?;
-        stream.set_nodelay(true).map_err(|error| failed(error.to_string()))?;
-        Ok(Self { stream, buffer: BytesMut::new(), correlation: 0, reply_timeout })
+        Self::open(&Dialer::default(), address, reply_timeout).await
+    }
+
+    pub(crate) async fn open(dialer: &Dialer, address: &str, reply_timeout: Duration) -> Result<Self, Error> {
+        Target::check_address(address).map_err(|error| Error::Usage(error.to_string()))?;
+        match Socket::open(dialer, address, reply_timeout).await {
+            Ok(socket) => Ok(Self { socket, reply_timeout }),
+            Err(ConnectionError::Login(failure)) => Err(Error::Refused(failure)),
+            Err(error) => Err(Error::Unreachable(format!("{address}: {error}"))),
+        }
     }
 
     /// Sends a command that this node answers alone, such as STATUS, INFO or HELP. The first word
@@ -52,37 +58,16 @@ impl Node {
     /// `Unreachable` if the connection ended; `Timeout` if no reply arrived in time. After
     /// `Unreachable` and `Timeout`, connect again.
     pub async fn call<W: Into<Bytes>>(&mut self, words: impl IntoIterator<Item = W>) -> Result<Reply, Error> {
-        let mut args: Vec<Bytes> = words.into_iter().map(Into::into).collect();
+        let args: Vec<Bytes> = words.into_iter().map(Into::into).collect();
         if let Ok(Command::Op(_)) = parse(&args) {
             return Err(Error::Usage(
                 "this command needs the whole cluster; send it with a Client".to_owned(),
             ));
         }
-        let opcode = take_opcode(&mut args);
-        self.correlation += 1;
-        let correlation = self.correlation;
-        let mut out = Vec::new();
-        Frame::Request(RequestFrame { correlation, opcode, client: None, after: None, args })
-            .encode(&mut out);
-        let answer = timeout(self.reply_timeout, self.exchange(&out)).await.map_err(|_| Error::Timeout)?;
+        let answer = timeout(self.reply_timeout, self.socket.call(args)).await.map_err(|_| Error::Timeout)?;
         match answer.map_err(|error| Error::Unreachable(error.to_string()))? {
             Reply::Error(failure) => Err(Error::Refused(*failure)),
             reply => Ok(reply),
-        }
-    }
-
-    async fn exchange(&mut self, request: &[u8]) -> std::io::Result<Reply> {
-        self.stream.write_all(request).await?;
-        loop {
-            match frame::decode(&mut self.buffer).map_err(std::io::Error::other)? {
-                Some(Frame::Reply { correlation, reply }) if correlation == self.correlation => {
-                    return Ok(reply);
-                }
-                Some(Frame::Goodbye { reply }) => return Ok(reply),
-                Some(_) => {}
-                None if self.stream.read_buf(&mut self.buffer).await? > 0 => {}
-                None => return Err(std::io::Error::other("the node closed the connection")),
-            }
         }
     }
 

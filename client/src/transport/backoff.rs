@@ -20,7 +20,12 @@ impl Backoff {
     pub(super) fn next(&mut self) -> Duration {
         let full = RETRY_PAUSE_MIN.saturating_mul(1 << self.doublings).min(RETRY_PAUSE_MAX);
         self.doublings = (self.doublings + 1).min(6);
-        let jitter = std::hash::RandomState::new().build_hasher().finish() % 512;
-        full - full.mul_f64(f64::from(u32::try_from(jitter).expect("below 512")) / 1024.0)
+        with_jitter(full)
     }
+}
+
+/// Shortens a pause by a random part of up to one half.
+pub(super) fn with_jitter(full: Duration) -> Duration {
+    let jitter = std::hash::RandomState::new().build_hasher().finish() % 512;
+    full - full.mul_f64(f64::from(u32::try_from(jitter).expect("below 512")) / 1024.0)
 }

@@ -4,6 +4,8 @@
 //! in batches, keeps the client sessions open and checks that the node still replies. If the
 //! connection breaks, the task connects to the next address, with growing pauses, until the client
 //! is closed.
+//!
+//! Invariant: nothing but AUTH is sent on a connection before the node has accepted the login.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,16 +15,18 @@ use bytes::BytesMut;
 use quorate_protocol::frame::{self, Frame};
 use quorate_protocol::peer::Push;
 use quorate_protocol::reply::{Code, Reply};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use quorate_security::{Dialer, Stream, Target};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::time::{sleep, timeout};
 
-use super::backoff::Backoff;
+use super::backoff::{Backoff, with_jitter};
+use super::connection_error::{ConnectionError, Round};
 use super::connection_state::ConnectionState;
+use super::dial::{DialerCache, Socket};
 use super::multiplexer::Multiplexer;
 use super::request::{Request, RetryPolicy};
 use super::subscribers::Subscribers;
+use crate::error::Error;
 
 /// The free space of the read buffer before each read, in bytes.
 const READ_BUFFER_BYTES: usize = 16 << 10;
@@ -31,6 +35,9 @@ const READ_BUFFER_BYTES: usize = 16 << 10;
 /// sends a request at most 8 times, each time on a new connection. With this pause, the 8 attempts
 /// take longer than 10 s, so a later one can succeed.
 const FULL_NODE_PAUSE: Duration = Duration::from_secs(2);
+/// The longest pause after a round in which the login or the certificates were refused. Each
+/// attempt costs a node a handshake and a log line, and only a person can remove the cause.
+const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 
 /// The background task of a client.
 pub(super) struct Connection<'a> {
@@ -53,51 +60,61 @@ impl<'a> Connection<'a> {
     }
 
     /// Connects to one address after the other, until the future is dropped.
-    pub(super) async fn run(&self, addresses: &[String]) {
-        let mut backoff = Backoff::default();
-        for address in addresses.iter().cycle() {
-            let error = self.run_connection(address).await;
+    pub(super) async fn run(&self, target: &Target, dialers: &DialerCache, mut dialer: Dialer) {
+        let (mut backoff, mut round) = (Backoff::default(), Round::default());
+        for address in target.addresses.iter().cycle() {
+            let error = self.run_connection(&dialer, address).await;
             // First the inboxes, so that a caller whose request fails finds no stale delivery.
             self.subscribers.connection_lost();
             self.multiplexer.connection_lost(&format!("{address}: {error}"));
-            if self.state.is_ready() {
-                backoff = Backoff::default();
-            }
+            let was_ready = self.state.is_ready();
             self.state.note_lost(address, &error);
-            let is_full = error.kind() == io::ErrorKind::ResourceBusy;
-            sleep(if is_full { FULL_NODE_PAUSE } else { backoff.next() }).await;
+            let is_full = matches!(&error, ConnectionError::Goodbye(failure) if failure.code == Code::Busy);
+            if was_ready {
+                (backoff, round) = (Backoff::default(), Round::default());
+            }
+            let is_refused = !was_ready && round.note(address, error);
+            let mut pause = match (is_full, is_refused) {
+                (true, _) => FULL_NODE_PAUSE,
+                (_, true) => Duration::ZERO,
+                _ => backoff.next(),
+            };
+            if round.attempts == target.addresses.len() {
+                let refusal = std::mem::take(&mut round).refusal();
+                if refusal.is_some() {
+                    pause = with_jitter(REFUSED_PAUSE);
+                }
+                self.set_refusal(refusal);
+            }
+            sleep(pause).await;
+            dialer = dialers.refresh(target).await.unwrap_or(dialer);
         }
+    }
+
+    fn set_refusal(&self, refusal: Option<Error>) {
+        self.multiplexer.set_refusal(refusal.clone());
+        self.state.set_refusal(refusal);
     }
 
     /// Connects to a node and uses the connection until it breaks. Returns the error that ended it.
-    async fn run_connection(&self, address: &str) -> io::Error {
-        let stream = match timeout(self.silence, TcpStream::connect(address)).await {
-            Ok(Ok(stream)) => stream,
-            Ok(Err(error)) => return error,
-            Err(_) => return io::Error::other("no connection within the time limit"),
+    async fn run_connection(&self, dialer: &Dialer, address: &str) -> ConnectionError {
+        let Socket { stream, input, .. } = match Socket::open(dialer, address, self.silence).await {
+            Ok(socket) => socket,
+            Err(error) => return error,
         };
-        if let Err(error) = stream.set_nodelay(true) {
-            return error;
-        }
+        self.set_refusal(None);
         self.state.note_connected();
-        let (read, write) = stream.into_split();
+        let (read, write) = tokio::io::split(stream);
         tokio::select! {
-            error = self.read_frames(read) => error,
-            error = self.write_requests(write) => error,
+            error = self.read_frames(read, input) => error,
+            error = self.write_requests(write) => error.into(),
             error = self.multiplexer.keep_sessions(|| self.state.note_ready()) => error,
-            error = self.check_alive() => error,
+            error = self.check_alive() => error.into(),
         }
     }
 
-    async fn read_frames(&self, mut read: OwnedReadHalf) -> io::Error {
-        let mut buffer = BytesMut::new();
+    async fn read_frames(&self, mut read: ReadHalf<Stream>, mut buffer: BytesMut) -> ConnectionError {
         loop {
-            buffer.reserve(READ_BUFFER_BYTES);
-            match read.read_buf(&mut buffer).await {
-                Ok(0) => return io::Error::other("the node closed the connection"),
-                Ok(_) => self.has_received.store(true, Ordering::Relaxed),
-                Err(error) => return error,
-            }
             loop {
                 match frame::decode(&mut buffer) {
                     Ok(None) => break,
@@ -106,13 +123,19 @@ impl<'a> Connection<'a> {
                             return error;
                         }
                     }
-                    Err(error) => return io::Error::other(error),
+                    Err(error) => return io::Error::other(error).into(),
                 }
+            }
+            buffer.reserve(READ_BUFFER_BYTES);
+            match read.read_buf(&mut buffer).await {
+                Ok(0) => return io::Error::other("the node closed the connection").into(),
+                Ok(_) => self.has_received.store(true, Ordering::Relaxed),
+                Err(error) => return error.into(),
             }
         }
     }
 
-    fn handle_frame(&self, frame: Frame) -> io::Result<()> {
+    fn handle_frame(&self, frame: Frame) -> Result<(), ConnectionError> {
         match frame {
             Frame::Reply { correlation, reply } => self.multiplexer.receive_reply(correlation, reply),
             Frame::Push { reply } => {
@@ -122,28 +145,27 @@ impl<'a> Connection<'a> {
                     self.subscribers.deliver(push);
                 }
             }
-            Frame::Goodbye { reply } => {
-                let why = reply.failure().map_or("the node closed the connection", |failure| &failure.text);
-                // BUSY means that the node closes the connection because its memory is full. `run`
-                // then waits longer before it reconnects.
-                let busy = reply.failure().is_some_and(|failure| failure.code == Code::Busy);
-                let kind = if busy { io::ErrorKind::ResourceBusy } else { io::ErrorKind::Other };
-                return Err(io::Error::new(kind, why.to_owned()));
+            Frame::Goodbye { reply: Reply::Error(failure) } => {
+                return Err(ConnectionError::Goodbye(*failure));
             }
+            Frame::Goodbye { .. } => return Err(io::Error::other("the node closed the connection").into()),
             Frame::Request(_) => {
-                return Err(io::Error::other("the server sent a request; it is not a Quorate node"));
+                return Err(io::Error::other("the server sent a request; it is not a Quorate node").into());
             }
         }
         Ok(())
     }
 
-    async fn write_requests(&self, mut write: OwnedWriteHalf) -> io::Error {
+    async fn write_requests(&self, mut write: WriteHalf<Stream>) -> io::Error {
         let mut out = Vec::new();
         loop {
             out.clear();
             out.shrink_to(READ_BUFFER_BYTES);
             self.multiplexer.next_frames(&mut out).await;
             if let Err(error) = write.write_all(&out).await {
+                return error;
+            }
+            if let Err(error) = write.flush().await {
                 return error;
             }
         }

@@ -1,9 +1,11 @@
 //! Whether the client has a connection, for the tasks that wait for one.
 
 use std::collections::BTreeMap;
-use std::io;
 
 use tokio::sync::watch;
+
+use super::connection_error::ConnectionError;
+use crate::error::Error;
 
 /// The state of the client's connection to a node. Connections are numbered from 1. A connection is
 /// *ready* once a client session is open on it, which shows that the node serves clients.
@@ -16,6 +18,8 @@ struct State {
     is_ready: bool,
     /// For each address: why the last connection to it ended, or could not be opened.
     last_errors: BTreeMap<String, String>,
+    /// The cause, while the login or the certificates of the nodes are refused.
+    refusal: Option<Error>,
 }
 
 impl ConnectionState {
@@ -27,11 +31,15 @@ impl ConnectionState {
         self.0.send_modify(|state| state.is_ready = true);
     }
 
-    pub(super) fn note_lost(&self, address: &str, error: &io::Error) {
+    pub(super) fn note_lost(&self, address: &str, error: &ConnectionError) {
         self.0.send_modify(|state| {
             state.is_ready = false;
             state.last_errors.insert(address.to_owned(), error.to_string());
         });
+    }
+
+    pub(super) fn set_refusal(&self, refusal: Option<Error>) {
+        self.0.send_modify(|state| state.refusal = refusal);
     }
 
     pub(super) fn is_ready(&self) -> bool {
@@ -50,9 +58,17 @@ impl ConnectionState {
         errors.collect::<Vec<_>>().join("; ")
     }
 
-    /// Waits until a connection is ready, and returns its number.
-    pub(crate) async fn ready(&self) -> u64 {
-        self.reconnected(0).await
+    /// Waits until a connection is ready, or the client is refused.
+    pub(crate) async fn ready(&self) -> Result<(), Error> {
+        self.reconnected_or_refused(0).await.map(drop)
+    }
+
+    /// Waits like `reconnected`, but fails while the client is refused.
+    pub(crate) async fn reconnected_or_refused(&self, number: u64) -> Result<u64, Error> {
+        let mut changes = self.0.subscribe();
+        let is_decided = |state: &State| state.refusal.is_some() || (state.is_ready && state.number > number);
+        let state = changes.wait_for(is_decided).await.expect("`self` owns the sender");
+        state.refusal.clone().map_or(Ok(state.number), Err)
     }
 
     /// Waits until a later connection than `number` is ready, and returns its number.

@@ -7,11 +7,13 @@
 //! 3. `multiplexer` keeps it pending until its reply arrives, also across reconnects.
 //!
 //! One background task runs the `connection`. It writes the frames of the multiplexer, returns
-//! replies to it, and passes pushes to the `subscribers`.
+//! replies to it, and passes pushes to the `subscribers`. `dial` opens its sockets and logs in.
 
 mod backoff;
 mod connection;
+mod connection_error;
 mod connection_state;
+mod dial;
 mod inbox;
 mod lost_locks;
 mod multi_shard_writes;
@@ -26,12 +28,15 @@ mod subscribers;
 use std::sync::Arc;
 
 use quorate_protocol::reply::Reply;
+use quorate_security::{Dialer, Target};
 use tokio_util::sync::CancellationToken;
 
 use crate::error::Error;
 use crate::options::Options;
 use connection::Connection;
+pub(crate) use connection_error::ConnectionError;
 use connection_state::ConnectionState;
+pub(crate) use dial::{DialerCache, Socket};
 pub(crate) use inbox::Inbox;
 use multiplexer::Multiplexer;
 use per_shard::PerShard;
@@ -53,7 +58,12 @@ pub(crate) struct Transport {
 
 impl Transport {
     /// Starts the background task, which runs until `close` is called.
-    pub(crate) fn start(addresses: Vec<String>, options: Options) -> Arc<Self> {
+    pub(crate) async fn start(
+        target: Target,
+        dialers: Arc<DialerCache>,
+        options: Options,
+    ) -> Result<Arc<Self>, Error> {
+        let dialer = dialers.refresh(&target).await?;
         let transport = Arc::new(Self {
             retrier: Retrier::new(&options),
             options,
@@ -62,16 +72,16 @@ impl Transport {
             multiplexer: Multiplexer::new(),
             closed: CancellationToken::new(),
         });
-        tokio::spawn(Arc::clone(&transport).run(addresses));
-        transport
+        tokio::spawn(Arc::clone(&transport).run(target, dialers, dialer));
+        Ok(transport)
     }
 
-    async fn run(self: Arc<Self>, addresses: Vec<String>) {
+    async fn run(self: Arc<Self>, target: Target, dialers: Arc<DialerCache>, dialer: Dialer) {
         let connection =
             Connection::new(&self.multiplexer, &self.subscribers, &self.state, self.options.silence);
         tokio::select! {
             () = self.closed.cancelled() => {}
-            () = connection.run(&addresses) => {}
+            () = connection.run(&target, &dialers, dialer) => {}
         }
     }
 

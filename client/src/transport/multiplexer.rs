@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::backoff::Backoff;
+use super::connection_error::ConnectionError;
 use super::pending_requests::{Call, EarlierAttempts, Outcome, PendingRequests};
 use super::per_shard::PerShard;
 use super::request::{Request, RetryPolicy};
@@ -140,6 +141,10 @@ impl Multiplexer {
         self.pending.lock().connection_lost(why);
     }
 
+    pub(super) fn set_refusal(&self, refusal: Option<Error>) {
+        self.pending.lock().set_refusal(refusal);
+    }
+
     pub(super) fn close(&self) {
         self.pending.lock().close();
     }
@@ -155,7 +160,7 @@ impl Multiplexer {
     /// each success. Returns only if the client must connect to another node.
     ///
     /// The sessions are opened concurrently, so a shard without a leader does not delay the others.
-    pub(super) async fn keep_sessions(&self, on_open: impl Fn()) -> io::Error {
+    pub(super) async fn keep_sessions(&self, on_open: impl Fn()) -> ConnectionError {
         let mut openings = PerShard::new();
         loop {
             for shard in (0..self.shards()).map(ShardId) {
@@ -171,7 +176,7 @@ impl Multiplexer {
     }
 
     /// Retries until the session is open, or until no request needs it.
-    async fn open_session(&self, shard: ShardId, on_open: impl Fn()) -> io::Result<()> {
+    async fn open_session(&self, shard: ShardId, on_open: impl Fn()) -> Result<(), ConnectionError> {
         let mut backoff = Backoff::default();
         let mut refusals = 0;
         while self.pending.lock().needs_session(shard) {
@@ -189,6 +194,11 @@ impl Multiplexer {
                     self.pending.lock().session_ended(shard);
                     self.request_queued.notify_one();
                 }
+                SessionReply::Refused(Reply::Error(failure))
+                    if matches!(failure.code, Code::NoAuth | Code::NoPerm) =>
+                {
+                    return Err(ConnectionError::Login(*failure));
+                }
                 SessionReply::Refused(reply) => {
                     self.pending.lock().session_refused(shard, &reply);
                     refusals += 1;
@@ -196,7 +206,8 @@ impl Multiplexer {
                         let why = reply.failure().map_or_else(|| format!("{reply:?}"), ToString::to_string);
                         return Err(io::Error::other(format!(
                             "the node cannot open a client session: {why}"
-                        )));
+                        ))
+                        .into());
                     }
                     sleep(backoff.next()).await;
                 }

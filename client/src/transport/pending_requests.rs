@@ -77,6 +77,17 @@ impl PendingRequest {
         // needed.
         let _ = self.caller.send(Outcome { result, earlier: self.earlier });
     }
+
+    /// Ends the request without sending it again.
+    fn refuse(self, refusal: &Error) {
+        let in_doubt = self.earlier.maybe_applied && self.call.request.retry_policy != RetryPolicy::Read;
+        let error = match refusal {
+            Error::Refused(failure) if in_doubt => Error::InDoubt(failure.to_string()),
+            _ if in_doubt => Error::InDoubt(refusal.to_string()),
+            _ => refusal.clone(),
+        };
+        self.end(Err(error));
+    }
 }
 
 /// The pending requests and the sessions of a client.
@@ -90,6 +101,8 @@ pub(super) struct PendingRequests {
     last_correlation: u64,
     sessions: BTreeMap<ShardId, ShardSession>,
     is_closed: bool,
+    /// The error of all requests, while the login or the certificates of the nodes are refused.
+    refusal: Option<Error>,
 }
 
 impl PendingRequests {
@@ -121,8 +134,12 @@ impl PendingRequests {
         let correlation = self.last_correlation;
         let (caller, outcome) = oneshot::channel();
         let entry = PendingRequest { call, seq, earlier, caller, is_sent: false, attempts: 0 };
-        self.requests.insert(correlation, entry);
-        self.send_queue.push_back(correlation);
+        if let Some(refusal) = &self.refusal {
+            entry.refuse(refusal);
+        } else {
+            self.requests.insert(correlation, entry);
+            self.send_queue.push_back(correlation);
+        }
         Ok((correlation, outcome))
     }
 
@@ -253,6 +270,16 @@ impl PendingRequests {
         }
     }
 
+    /// With `Some`, fails all pending requests, and later ones until this is called with `None`.
+    /// There must be no connection.
+    pub(super) fn set_refusal(&mut self, refusal: Option<Error>) {
+        if let Some(refusal) = &refusal {
+            self.send_queue.clear();
+            core::mem::take(&mut self.requests).into_values().for_each(|entry| entry.refuse(refusal));
+        }
+        self.refusal = refusal;
+    }
+
     /// Fails all pending and all later requests.
     pub(super) fn close(&mut self) {
         self.is_closed = true;
@@ -282,7 +309,7 @@ mod tests {
     use bytes::BytesMut;
     use quorate_protocol::frame;
     use quorate_protocol::id::ClientSeq;
-    use quorate_protocol::reply::Code;
+    use quorate_protocol::reply::{Code, Failure};
 
     const FIRST: ShardId = ShardId(0);
     const SECOND: ShardId = ShardId(1);
@@ -369,6 +396,24 @@ mod tests {
             Some((id(FIRST, 9), seq))
         );
         drop(fresh);
+    }
+
+    #[test]
+    fn while_the_login_is_refused_sent_writes_are_in_doubt_and_other_requests_get_the_cause() {
+        let mut pending = PendingRequests::default();
+        pending.session_opened(FIRST, id(FIRST, 5));
+        let (write, _) = submit(&mut pending, RetryPolicy::InSession);
+        let (read, _) = submit(&mut pending, RetryPolicy::Read);
+        assert_eq!(written(&mut pending).len(), 2);
+        pending.connection_lost("cut");
+        let refusal = Error::Refused(Failure { code: Code::NoAuth, text: "wrong".to_owned() });
+        pending.set_refusal(Some(refusal.clone()));
+        let (later_write, _) = submit(&mut pending, RetryPolicy::InSession);
+        let errors = [write, read, later_write].map(|mut call| call.try_recv().unwrap().result.unwrap_err());
+        assert_eq!(errors, [Error::InDoubt("NOAUTH wrong".to_owned()), refusal.clone(), refusal]);
+        pending.set_refusal(None);
+        let _read = submit(&mut pending, RetryPolicy::Read);
+        assert_eq!(written(&mut pending).len(), 1);
     }
 
     #[test]

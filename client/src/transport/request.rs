@@ -26,7 +26,7 @@ pub(crate) enum RetryPolicy {
 }
 
 /// A request to the cluster.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(crate) struct Request {
     pub(crate) opcode: u16,
     pub(crate) args: Vec<Bytes>,
@@ -35,6 +35,13 @@ pub(crate) struct Request {
     pub(crate) shard: ShardId,
     /// How long the command itself may wait at the server (LOCK WAIT, FETCH BLOCK).
     pub(crate) wait: Duration,
+}
+
+/// The arguments are left out, because those of ACL SETUSER may contain a password.
+impl core::fmt::Debug for Request {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.debug_struct("Request").field("opcode", &self.opcode).finish_non_exhaustive()
+    }
 }
 
 impl Request {

@@ -84,9 +84,11 @@ impl Retrier {
             let reply = outcome.result?;
             let Some(failure) = retryable_failure(&reply) else {
                 return match reply {
-                    // The memory for keys was full, so this attempt had no effect. But an earlier
-                    // attempt may have taken effect. In this case the call fails with `InDoubt`.
-                    Reply::Error(failure) if failure.code == Code::Oom => {
+                    // These errors say only that this attempt had no effect. The memory or the
+                    // user's rights may have changed since an earlier one.
+                    Reply::Error(failure)
+                        if matches!(failure.code, Code::Oom | Code::NoAuth | Code::NoPerm) =>
+                    {
                         Err(final_error(request, earlier, &failure))
                     }
                     Reply::Error(failure) => Err(Error::Refused(*failure)),

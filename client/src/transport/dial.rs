@@ -1,0 +1,99 @@
+//! Opens a connection to one node: the socket, TLS and the login.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
+use quorate_protocol::frame::{self, Frame, RequestFrame};
+use quorate_protocol::reply::Reply;
+use quorate_security::{Dialer, Login, Stream, Target};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
+
+use super::connection_error::ConnectionError;
+use super::request::take_opcode;
+use crate::error::Error;
+
+/// Keeps a [`Dialer`] up to date with the files of its target. A new connection must use their
+/// present content, because the secret of a cluster may be rotated while a client runs.
+#[derive(Debug, Default)]
+pub(crate) struct DialerCache(Mutex<Option<Dialer>>);
+
+impl DialerCache {
+    /// Reads the files again. If that fails, for example while a file is being replaced, then the
+    /// last good content is used.
+    pub(crate) async fn refresh(&self, target: &Target) -> Result<Dialer, Error> {
+        let usage = |error: quorate_security::Error| Error::Usage(error.to_string());
+        if !target.uses_tls() {
+            return Dialer::load(target).map_err(usage);
+        }
+        let (target, last) = (target.clone(), self.0.lock().clone());
+        let load = move || {
+            let file = target.secret_file.as_ref().or(target.ca_file.as_ref());
+            match last {
+                // A pipe can be read only once.
+                Some(last) if !file.is_some_and(|path| path.is_file()) => Ok(last),
+                Some(last) => Ok(Dialer::load(&target).unwrap_or(last)),
+                None => Dialer::load(&target),
+            }
+        };
+        let dialer = tokio::task::spawn_blocking(load).await.map_err(|_| Error::Closed)?.map_err(usage)?;
+        *self.0.lock() = Some(dialer.clone());
+        Ok(dialer)
+    }
+}
+
+/// A connection on which one request follows the reply to the other.
+#[derive(Debug)]
+pub(crate) struct Socket {
+    pub(super) stream: Stream,
+    /// Bytes that have arrived and are not decoded yet.
+    pub(super) input: BytesMut,
+    correlation: u64,
+}
+
+impl Socket {
+    /// Connects and logs in.
+    pub(crate) async fn open(
+        dialer: &Dialer,
+        address: &str,
+        limit: Duration,
+    ) -> Result<Self, ConnectionError> {
+        let open = async {
+            let mut socket =
+                Self { stream: dialer.dial(address).await?, input: BytesMut::new(), correlation: 0 };
+            if let Some(Login { user, password }) = dialer.login().cloned()
+                && let Reply::Error(failure) =
+                    socket.call(vec!["AUTH".into(), user.into(), password.into()]).await?
+            {
+                return Err(ConnectionError::Login(*failure));
+            }
+            Ok(socket)
+        };
+        let late = || ConnectionError::Down(io::Error::other("no connection within the time limit"));
+        timeout(limit, open).await.unwrap_or_else(|_| Err(late()))
+    }
+
+    /// Sends a command. Returns its reply, or the reason why the node closes the connection.
+    pub(crate) async fn call(&mut self, mut args: Vec<Bytes>) -> io::Result<Reply> {
+        let opcode = take_opcode(&mut args);
+        self.correlation += 1;
+        let request = RequestFrame { correlation: self.correlation, opcode, client: None, after: None, args };
+        let mut out = Vec::new();
+        Frame::Request(request).encode(&mut out);
+        self.stream.write_all(&out).await?;
+        self.stream.flush().await?;
+        loop {
+            match frame::decode(&mut self.input).map_err(io::Error::other)? {
+                Some(Frame::Reply { correlation, reply }) if correlation == self.correlation => {
+                    return Ok(reply);
+                }
+                Some(Frame::Goodbye { reply }) => return Ok(reply),
+                Some(_) => {}
+                None if self.stream.read_buf(&mut self.input).await? > 0 => {}
+                None => return Err(io::Error::other("the node closed the connection")),
+            }
+        }
+    }
+}
