@@ -5,8 +5,10 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use clap::{Parser, Subcommand, ValueEnum};
+use clap::parser::ValueSource;
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum};
 use quorate_protocol::limits::{DURATION_MAX, LOCK_TTL};
+use quorate_security::{Flags, Servers, Target, UrlText};
 
 use crate::error::CliError;
 
@@ -15,23 +17,64 @@ use crate::error::CliError;
 #[derive(Debug, Parser)]
 #[command(name = "quorate", version, disable_help_subcommand = true, after_help = AFTER_HELP)]
 pub(crate) struct Args {
-    /// Client addresses of nodes; the first node that replies is used.
+    /// Client addresses of nodes; the first node that replies is used. They replace the hosts of a
+    /// URL, whose login still applies.
     #[arg(
         short,
         long,
         global = true,
         env = "QUORATE_SERVER",
+        hide_env_values = true,
         value_name = "HOST:PORT,…",
         value_delimiter = ',',
         default_value = "127.0.0.1:7411"
     )]
     pub(crate) server: Vec<String>,
+    #[arg(skip)]
+    server_source: Option<ValueSource>,
+    /// Nodes and login: quorate://USER:PASSWORD@HOST:PORT,… or quorates://… for TLS. Other users of
+    /// this machine can see a flag, so give a password in the variable [env: QUORATE_URL]
+    #[arg(long, global = true)]
+    url: Option<UrlText>,
+    /// Use TLS, and trust the CAs in this file instead of those of the system
+    /// [env: QUORATE_CA_FILE]
+    #[arg(long, global = true, value_name = "FILE")]
+    ca_file: Option<PathBuf>,
+    /// Use TLS, and log in as root with the secret of the cluster [env: QUORATE_SECRET_FILE]
+    #[arg(long, global = true, value_name = "FILE")]
+    secret_file: Option<PathBuf>,
     /// The output format.
     #[arg(short, long, global = true, value_enum, default_value_t = Output::Text)]
     pub(crate) output: Output,
     /// The command. Without one, commands are read from the terminal or from standard input.
     #[command(subcommand)]
     pub(crate) verb: Option<Verb>,
+}
+
+impl Args {
+    /// Parses the arguments of this process. Exits if they are wrong.
+    pub(crate) fn read() -> Self {
+        let matches = Self::command().get_matches();
+        let args = Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+        Self { server_source: matches.value_source("server"), ..args }
+    }
+
+    /// Returns the nodes and the login, from the flags and the environment.
+    pub(crate) fn target(&self) -> Result<Target, CliError> {
+        let servers = match self.server_source {
+            Some(ValueSource::CommandLine) => Servers::Flag(self.server.clone()),
+            Some(ValueSource::EnvVariable) => Servers::Variable(self.server.clone()),
+            _ => Servers::Default(self.server.clone()),
+        };
+        let (url, ca_file, secret_file) = (self.url.clone(), self.ca_file.clone(), self.secret_file.clone());
+        let target = Target::from_flags(Flags { url, ca_file, secret_file }, servers)?;
+        Ok(match self.verb {
+            // A health check runs with the variables of its node. It must not fail because the
+            // secret file is broken, which the node survives, or because a user was changed.
+            Some(Verb::Ready) => Target { login: None, secret_file: self.secret_file.clone(), ..target },
+            _ => target,
+        })
+    }
 }
 
 const AFTER_HELP: &str = "\
@@ -53,7 +96,7 @@ pub(crate) enum Verb {
     /// Show all nodes and shards.
     Status,
     /// Check that all nodes of --server serve clients. Exits with 0 if so, otherwise with 69. For
-    /// health checks.
+    /// health checks; needs no login.
     Ready,
     /// Check that each node of --server can stop without an interruption of service. Exits with 0
     /// if so, otherwise with 69. For scripts that restart one node after the other.
@@ -72,6 +115,18 @@ pub(crate) enum Verb {
         /// The subcommand.
         #[command(subcommand)]
         what: Option<Snapshot>,
+    },
+    /// Add, list or remove users.
+    User {
+        /// The subcommand.
+        #[command(subcommand)]
+        what: UserVerb,
+    },
+    /// Make a secret, or print the CA or root's password that belong to one.
+    Secret {
+        /// The subcommand.
+        #[command(subcommand)]
+        what: SecretVerb,
     },
     /// Run a program while holding a lock: quorate lock NAME -- PROGRAM ARGS…
     Lock(LockArgs),
@@ -96,6 +151,55 @@ pub(crate) enum Snapshot {
     },
     #[command(external_subcommand)]
     Other(Vec<OsString>),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum UserVerb {
+    /// Add a user, and print its random password and its URL.
+    Add {
+        /// The name of the user.
+        name: String,
+        #[command(flatten)]
+        kind: UserKind,
+    },
+    /// List the users and their rules.
+    List,
+    /// Remove a user, and close its connections.
+    Remove {
+        /// The name of the user.
+        name: String,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+#[group(required = true, multiple = false)]
+pub(crate) struct UserKind {
+    /// An application that may use the keys, locks, topics and channels with this prefix, such as
+    /// `app:`. May be repeated.
+    #[arg(long)]
+    pub(crate) prefix: Vec<String>,
+    /// A monitor that sees the state of the cluster, but no value and no message.
+    #[arg(long)]
+    pub(crate) monitor: bool,
+    /// An administrator with all rights.
+    #[arg(long)]
+    pub(crate) admin: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum SecretVerb {
+    /// Print a new random secret: the line to add to a secret file for a rotation.
+    New,
+    /// Print the CA file for clients. It is not confidential.
+    Ca {
+        /// The secret file.
+        file: PathBuf,
+    },
+    /// Print the password of the user root.
+    Password {
+        /// The secret file.
+        file: PathBuf,
+    },
 }
 
 #[derive(Debug, Subcommand)]

@@ -8,9 +8,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_client::{Client, Error, Member, Node, ShardInfo};
+use quorate_client::{Client, Code, Connector, Error, Member, Node, ShardInfo};
 use quorate_protocol::command::{Command, NodeCommand, parse};
 use quorate_protocol::reply::Reply;
+use quorate_security::{Login, Target};
 
 use crate::error::{CliError, UNAVAILABLE};
 
@@ -23,6 +24,8 @@ pub(crate) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
 #[derive(Debug)]
 pub(crate) struct Cluster {
     servers: Vec<String>,
+    connector: Connector,
+    uses_tls: bool,
     client: Option<Client>,
     node: Option<Node>,
 }
@@ -36,8 +39,42 @@ pub(crate) struct View {
 }
 
 impl Cluster {
-    pub(crate) fn new(servers: Vec<String>) -> Self {
-        Self { servers, client: None, node: None }
+    pub(crate) fn new(target: Target) -> Self {
+        let uses_tls = target.uses_tls();
+        let Target { addresses, wants_tls, login, ca_file, secret_file } = target;
+        let mut connector = Connector::new(&addresses);
+        if wants_tls {
+            connector = connector.tls();
+        }
+        if let Some(Login { user, password }) = login {
+            connector = connector.login(user, password);
+        }
+        if let Some(path) = ca_file {
+            connector = connector.ca_file(path);
+        }
+        if let Some(path) = secret_file {
+            connector = connector.secret_file(path);
+        }
+        Self { servers: addresses, connector, uses_tls, client: None, node: None }
+    }
+
+    /// Returns what connects to any member with the login of this process.
+    pub(crate) fn connector(&self) -> &Connector {
+        &self.connector
+    }
+
+    pub(crate) fn uses_tls(&self) -> bool {
+        self.uses_tls
+    }
+
+    /// Replaces all connections by new ones with this login. Changes nothing if it is refused.
+    pub(crate) async fn log_in(&mut self, Login { user, password }: Login) -> Result<(), Error> {
+        let connector = self.connector.clone().login(user, password);
+        let servers = self.servers.clone();
+        let mut new = Self { servers, connector, uses_tls: self.uses_tls, client: None, node: None };
+        new.ask_node(vec!["PING".into()]).await?;
+        *self = new;
+        Ok(())
     }
 
     /// Returns the client. Connects at the first call.
@@ -45,7 +82,7 @@ impl Cluster {
         if let Some(client) = &self.client {
             return Ok(client.clone());
         }
-        let client = Client::connect(self.servers.iter().cloned()).await?;
+        let client = self.connector.clone().addresses(&self.servers).connect().await?;
         self.client = Some(client.clone());
         Ok(client)
     }
@@ -58,38 +95,55 @@ impl Cluster {
             node.set_reply_timeout(reply_timeout);
             match node.call(words.clone()).await {
                 Err(Error::Unreachable(_) | Error::Timeout) => self.node = None,
+                // RESET or a change of the user has ended the login.
+                Err(error) if error.code() == Some(Code::NoAuth) => self.node = None,
                 answer => return answer,
             }
         }
-        let mut last = Error::Usage("give at least one address with --server".to_owned());
+        let mut last = Error::Timeout;
         for address in &self.servers {
-            let answer = match Node::connect(address, NODE_TIMEOUT).await {
-                Ok(mut node) => {
-                    node.set_reply_timeout(reply_timeout);
-                    node.call(words.clone()).await.map(|reply| (node, reply))
+            let mut node = match self.connect(address).await {
+                Ok(node) => node,
+                Err(error) => {
+                    last = more_telling(last, error);
+                    continue;
                 }
-                Err(error) => Err(error),
             };
-            match answer {
-                Ok((node, reply)) => {
+            node.set_reply_timeout(reply_timeout);
+            match node.call(words.clone()).await {
+                Ok(reply) => {
                     self.node = Some(node);
                     return Ok(reply);
                 }
-                Err(error @ (Error::Unreachable(_) | Error::Timeout)) => last = error,
+                Err(error @ (Error::Unreachable(_) | Error::Timeout)) => last = more_telling(last, error),
                 Err(error) => return Err(error),
             }
         }
         Err(last)
     }
 
+    async fn connect(&self, address: &str) -> Result<Node, Error> {
+        self.connector.connect_node(address, NODE_TIMEOUT).await
+    }
+
     /// Checks that all nodes of `--server` serve clients. A node can serve clients only while it
     /// has an open session with the cluster, which proves that the node is alive.
     pub(crate) async fn check_ready(&self) -> Result<(), CliError> {
         for address in &self.servers {
-            if !status_of(address).await.map_err(no_answer)?.has_session {
-                let text =
-                    format!("{address} is not connected to a majority of the cluster; see `quorate status`");
-                return Err(CliError::new(UNAVAILABLE, text));
+            let mut node = self.connect(address).await.map_err(no_answer)?;
+            match node.status().await {
+                Ok(status) if status.has_session => {}
+                Ok(_) => {
+                    let text = format!(
+                        "{address} is not connected to a majority of the cluster; see `quorate status`"
+                    );
+                    return Err(CliError::new(UNAVAILABLE, text));
+                }
+                // READY needs no login, but nodes of older releases do not know it.
+                Err(error) if error.code() == Some(Code::NoAuth) => {
+                    node.call(["READY"]).await.map_err(no_answer)?;
+                }
+                Err(error) => return Err(no_answer(error)),
             }
         }
         Ok(())
@@ -98,11 +152,20 @@ impl Cluster {
     /// Checks that each node of `--server` can stop without an interruption of service.
     pub(crate) async fn check_can_stop(&self) -> Result<(), CliError> {
         for address in &self.servers {
-            if let Some(risk) = status_of(address).await.map_err(no_answer)?.stop_risk {
+            let mut node = self.connect(address).await.map_err(no_answer)?;
+            if let Some(risk) = node.status().await.map_err(no_answer)?.stop_risk {
                 return Err(CliError::new(UNAVAILABLE, format!("{address} must not stop now: {risk}")));
             }
         }
         Ok(())
+    }
+
+    /// Returns the client addresses of the active members, or else those that were given.
+    pub(crate) async fn advertised_addresses(&mut self) -> Result<Vec<String>, Error> {
+        let members = self.view(None).await?.members.into_iter();
+        let active = members.filter(|member| member.standing == "active" && !member.client.is_empty());
+        let addresses: Vec<String> = active.map(|member| member.client).collect();
+        Ok(if addresses.is_empty() { self.servers.clone() } else { addresses })
     }
 
     /// Returns the members and shards as one node sees them. `without` is a node that leaves the
@@ -117,7 +180,7 @@ impl Cluster {
                     return Ok(view);
                 }
                 Ok((view, false)) => outdated = Some(view),
-                Err(error) => last = error,
+                Err(error) => last = more_telling(last, error),
             }
         }
         outdated.ok_or(last)
@@ -125,7 +188,7 @@ impl Cluster {
 
     /// Returns what one node knows, and whether it has a session in the cluster.
     async fn view_of(&mut self, address: &str) -> Result<(View, bool), Error> {
-        let mut node = Node::connect(address, NODE_TIMEOUT).await?;
+        let mut node = self.connect(address).await?;
         let status = node.status().await?;
         let view =
             View { cluster: status.cluster, members: node.members().await?, shards: node.shards().await? };
@@ -149,15 +212,21 @@ impl Cluster {
     }
 }
 
-/// Converts an error of `status_of`, which concerns only one node.
-fn no_answer(error: Error) -> CliError {
-    match error {
-        Error::Unreachable(why) => CliError::new(UNAVAILABLE, format!("this node does not answer: {why}")),
-        other => other.into(),
+/// Chooses the error to show if several nodes have failed. A refusal explains more than a missing
+/// reply.
+pub(crate) fn more_telling(earlier: Error, later: Error) -> Error {
+    match (&earlier, &later) {
+        (Error::Refused(_), Error::Refused(_)) => later,
+        (Error::Refused(_), _) => earlier,
+        _ => later,
     }
 }
 
-/// Connects to a node and returns its status.
-pub(crate) async fn status_of(address: &str) -> Result<quorate_client::Status, Error> {
-    Node::connect(address, NODE_TIMEOUT).await?.status().await
+/// Converts an error that concerns only one node.
+fn no_answer(error: Error) -> CliError {
+    match error {
+        Error::Unreachable(why) => CliError::new(UNAVAILABLE, format!("this node does not answer: {why}")),
+        other if other.is_retryable() => CliError { exit: UNAVAILABLE, ..other.into() },
+        other => other.into(),
+    }
 }

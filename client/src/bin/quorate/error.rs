@@ -1,7 +1,7 @@
 //! Errors of the command line: a text, and an exit code for scripts. Names such as EX_UNAVAILABLE
 //! are those of `sysexits.h`.
 
-use quorate_client::Error;
+use quorate_client::{Code, Error};
 
 /// Exit code: the cluster rejected the command.
 pub(crate) const REFUSED: u8 = 1;
@@ -53,6 +53,14 @@ impl CliError {
 impl From<Error> for CliError {
     fn from(error: Error) -> Self {
         match error {
+            Error::Refused(failure) if failure.code == Code::NoAuth => Self {
+                exit: REFUSED,
+                code: failure.code.word(),
+                text: format!(
+                    "{} (`quorate` takes a login from --url, QUORATE_URL or --secret-file)",
+                    failure.text
+                ),
+            },
             Error::Refused(failure) => Self { exit: REFUSED, code: failure.code.word(), text: failure.text },
             Error::InDoubt(_) => Self { code: "INDOUBT", ..Self::new(IN_DOUBT, error.to_string()) },
             Error::Unreachable(why) => Self::new(
@@ -65,6 +73,12 @@ impl From<Error> for CliError {
             Error::Usage(text) => Self::usage(text),
             Error::Closed | Error::Unexpected(_) => Self::internal(error.to_string()),
         }
+    }
+}
+
+impl From<quorate_security::Error> for CliError {
+    fn from(error: quorate_security::Error) -> Self {
+        Self::usage(error.to_string())
     }
 }
 

@@ -101,7 +101,7 @@ fn run_terminal(runtime: &Runtime, cluster: &mut Cluster, screen: &Screen) -> Re
     let config = Config::builder()
         .max_history_size(HISTORY_LINES_MAX)
         .and_then(|config| config.history_ignore_space(true).history_ignore_dups(true));
-    let config = config.map_err(broken)?.auto_add_history(true).build();
+    let config = config.map_err(broken)?.build();
     let mut editor: Editor<Verbs, DefaultHistory> = Editor::with_config(config).map_err(broken)?;
     editor.set_helper(Some(Verbs));
     let history = std::env::home_dir().map(|home| home.join(".quorate_history"));
@@ -114,6 +114,10 @@ fn run_terminal(runtime: &Runtime, cluster: &mut Cluster, screen: &Screen) -> Re
         match editor.readline("quorate> ") {
             Ok(line) if ["quit", "exit"].contains(&line.trim().to_ascii_lowercase().as_str()) => break Ok(()),
             Ok(line) => {
+                if !may_show_password(&line) {
+                    // The history is in memory, so this cannot fail.
+                    let _ = editor.add_history_entry(&line);
+                }
                 if let Err(error) = run_line(runtime, cluster, screen, line.as_bytes()) {
                     screen.print_error(&error);
                 }
@@ -129,6 +133,14 @@ fn run_terminal(runtime: &Runtime, cluster: &mut Cluster, screen: &Screen) -> Re
         screen.note(&format!("cannot save the history to {}: {error}", path.display()));
     }
     result.map(|()| ExitCode::SUCCESS)
+}
+
+/// Also recognizes lines that cannot be parsed, because a mistyped line has the right password.
+fn may_show_password(line: &str) -> bool {
+    let line = line.to_ascii_uppercase();
+    let words: Vec<&str> = line.split_whitespace().map(|word| word.trim_matches(['"', '\''])).collect();
+    words.iter().any(|word| ["AUTH", "SETUSER"].contains(word))
+        || words.first() == Some(&"ACL") && line.contains(['>', '<'])
 }
 
 fn run_line(runtime: &Runtime, cluster: &mut Cluster, screen: &Screen, line: &[u8]) -> Result<(), CliError> {
@@ -160,6 +172,16 @@ mod tests {
         assert_eq!(hint("get ").as_deref(), Some("key"));
         assert_eq!(hint("get k "), None);
         assert_eq!(hint("get"), None);
+    }
+
+    #[test]
+    fn lines_with_a_password_stay_out_of_the_history() {
+        for line in ["auth p", "\"AUTH\" u 'p", "HELLO 3 Auth u p", "acl\tsetuser u #00", "acl setusr u >p"] {
+            assert!(may_show_password(line), "{line}");
+        }
+        for line in ["GET author", "HELLO 3", "ACL WHOAMI", "SET k >v"] {
+            assert!(!may_show_password(line), "{line}");
+        }
     }
 
     #[test]

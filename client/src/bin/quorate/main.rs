@@ -1,9 +1,9 @@
 //! `quorate`: the command line for a Quorate cluster.
 //!
 //! `lock` runs a program while it holds a lock, `member` changes the membership, `status` shows
-//! nodes and shards, and `snapshot` makes backups. `raw_command` sends any other command, and
-//! `interactive_mode` reads commands line by line. `output` prints results, `error` defines errors
-//! and exit codes.
+//! nodes and shards, `snapshot` makes backups, and `user` and `secret` manage the access.
+//! `raw_command` sends any other command, and `interactive_mode` reads commands line by line.
+//! `output` prints results, `error` defines errors and exit codes.
 //!
 //! Invariant: standard output contains only results. Errors and notes go to standard error. An
 //! error says what to do, and the exit code shows its kind (docs/reference/command-line.md).
@@ -12,25 +12,27 @@ mod aliases;
 mod arguments;
 mod connection;
 mod error;
+mod exposure;
 mod interactive_mode;
 mod levels;
 mod lock;
 mod member;
 mod output;
 mod raw_command;
+mod secret;
 mod snapshot;
 mod status;
+mod user;
 
 use std::process::ExitCode;
 
 use arguments::{Args, Snapshot, Verb};
-use clap::Parser as _;
 use connection::Cluster;
 use error::CliError;
 use output::Screen;
 
 fn main() -> ExitCode {
-    let args = Args::parse();
+    let args = Args::read();
     let screen = Screen::new(args.output);
     let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
         Ok(runtime) => runtime,
@@ -38,10 +40,10 @@ fn main() -> ExitCode {
             return screen.print_error(&CliError::internal(format!("cannot start threads: {error}")));
         }
     };
-    let mut cluster = Cluster::new(args.server);
+    let cluster = args.target().map(Cluster::new);
     let result = match args.verb {
-        None => interactive_mode::run(&runtime, &mut cluster, &screen),
-        Some(verb) => runtime.block_on(run_command(verb, &mut cluster, &screen)),
+        None => cluster.and_then(|mut cluster| interactive_mode::run(&runtime, &mut cluster, &screen)),
+        Some(verb) => runtime.block_on(run_command(verb, cluster, &screen)),
     };
     let result = result.and_then(|code| screen.check_written().map(|()| code));
     let code = result.unwrap_or_else(|error| screen.print_error(&error));
@@ -51,24 +53,31 @@ fn main() -> ExitCode {
     code
 }
 
-async fn run_command(verb: Verb, cluster: &mut Cluster, screen: &Screen) -> Result<ExitCode, CliError> {
+/// Commands that ask no node also work if `cluster` is an error, for example about QUORATE_URL.
+async fn run_command(
+    verb: Verb,
+    cluster: Result<Cluster, CliError>,
+    screen: &Screen,
+) -> Result<ExitCode, CliError> {
     match verb {
-        Verb::Status => status::status(cluster, screen).await,
-        Verb::Ready => cluster.check_ready().await.map(|()| ExitCode::SUCCESS),
-        Verb::CanStop => cluster.check_can_stop().await.map(|()| ExitCode::SUCCESS),
-        Verb::Members => status::members(cluster, screen).await,
-        Verb::Member { change } => member::run(cluster, screen, &change).await,
+        Verb::Status => status::status(&mut cluster?, screen).await,
+        Verb::Ready => cluster?.check_ready().await.map(|()| ExitCode::SUCCESS),
+        Verb::CanStop => cluster?.check_can_stop().await.map(|()| ExitCode::SUCCESS),
+        Verb::Members => status::members(&mut cluster?, screen).await,
+        Verb::Member { change } => member::run(&mut cluster?, screen, &change).await,
+        Verb::User { what } => user::run(&mut cluster?, screen, &what).await,
+        Verb::Secret { what } => secret::run(screen, &what),
         Verb::Snapshot { what: Some(Snapshot::Save { file }) } => {
-            snapshot::save(cluster, screen, &file).await
+            snapshot::save(&mut cluster?, screen, &file).await
         }
         Verb::Snapshot { what: Some(Snapshot::Restore { words }) } => Err(snapshot::restore(&words)),
         Verb::Snapshot { what } => {
-            raw_command::once(cluster, screen, arguments::snapshot_command(what)).await
+            raw_command::once(&mut cluster?, screen, arguments::snapshot_command(what)).await
         }
         Verb::Lock(lock) if lock.program.is_empty() => {
-            raw_command::once(cluster, screen, lock.as_command()?).await
+            raw_command::once(&mut cluster?, screen, lock.as_command()?).await
         }
-        Verb::Lock(lock) => lock::run(cluster, &lock).await,
-        Verb::Other(words) => raw_command::once(cluster, screen, arguments::bytes(words)).await,
+        Verb::Lock(lock) => lock::run(&mut cluster?, &lock).await,
+        Verb::Other(words) => raw_command::once(&mut cluster?, screen, arguments::bytes(words)).await,
     }
 }

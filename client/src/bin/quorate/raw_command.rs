@@ -2,14 +2,16 @@
 
 use std::pin::pin;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_client::Subscribe;
-use quorate_protocol::command::{Command, parse};
+use quorate_protocol::acl::DEFAULT_USER;
+use quorate_protocol::command::{Command, ConnectionCommand, parse};
 use quorate_protocol::live_messages::{ChannelKind, ChannelNames, LiveCommand};
 use quorate_protocol::op::{Op, Sub};
 use quorate_protocol::reply::Reply;
-use std::time::Duration;
+use quorate_security::Login;
 
 use crate::connection::Cluster;
 use crate::error::{CliError, INTERRUPTED};
@@ -51,6 +53,14 @@ pub(crate) async fn send(
         Ok(Command::Live(LiveCommand::Subscribe(channels))) => {
             return follow_channels(cluster, screen, channels).await;
         }
+        // This program has several connections, and opens new ones by itself.
+        Ok(Command::Connection(ConnectionCommand::Auth(_))) => {
+            cluster.log_in(login_of(&words)).await?;
+            Reply::OK
+        }
+        Ok(Command::Connection(ConnectionCommand::Hello { auth: Some(_), .. })) => {
+            return Err(CliError::usage("log in with AUTH user password, or start `quorate` with --url"));
+        }
         Ok(Command::Op(_)) => cluster.client().await?.call(words).await?,
         // Either a single node answers this command, or this program does not know the command. In
         // the second case, a newer node may know the command, and an older node returns an error
@@ -59,6 +69,12 @@ pub(crate) async fn send(
     };
     screen.reply(&reply);
     Ok(ExitCode::SUCCESS)
+}
+
+/// Reads the words of a valid `AUTH [user] password`.
+fn login_of(words: &[Bytes]) -> Login {
+    let user = if let [_, user, _] = words { user.to_vec() } else { DEFAULT_USER.into() };
+    Login { user, password: words.last().map(|word| word.to_vec()).unwrap_or_default() }
 }
 
 /// SUB: prints messages until Ctrl-C, or until the output fails.

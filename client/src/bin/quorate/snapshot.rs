@@ -22,7 +22,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-use quorate_client::{Error, Node, SnapshotInfo};
+use quorate_client::{Connector, Error, Node, SnapshotInfo};
 use quorate_protocol::backup::{Head, Part, Writer};
 use quorate_protocol::id::{ClusterId, ShardId};
 use quorate_protocol::limits::SHARDS_MAX;
@@ -33,7 +33,7 @@ use rustix::time::{ClockId, clock_gettime};
 use serde_json::json;
 
 use crate::aliases::with_groups;
-use crate::connection::{Cluster, NODE_TIMEOUT, SNAPSHOT_TIMEOUT, View};
+use crate::connection::{Cluster, NODE_TIMEOUT, SNAPSHOT_TIMEOUT, View, more_telling};
 use crate::error::{CliError, INTERRUPTED, NOT_FOUND};
 use crate::output::Screen;
 
@@ -162,6 +162,7 @@ struct Source {
 
 /// The nodes that can provide snapshots.
 struct Sources {
+    connector: Connector,
     addresses: BTreeMap<u64, String>,
     /// For each shard, the nodes that have a replica of it. A node is removed from the lists when
     /// an error shows that it cannot provide snapshots.
@@ -171,7 +172,7 @@ struct Sources {
 }
 
 impl Sources {
-    fn of(view: &View) -> Self {
+    fn of(connector: Connector, view: &View) -> Self {
         let present =
             view.members.iter().filter(|member| !member.client.is_empty() && member.standing != "gone");
         let addresses: BTreeMap<u64, String> =
@@ -180,7 +181,7 @@ impl Sources {
             |nodes: &[u64]| nodes.iter().copied().filter(|node| addresses.contains_key(node)).collect();
         let shards = view.shards.iter().map(|shard| (shard.shard, known(&shard.replicas)));
         let holders = shards.collect();
-        Self { addresses, holders, ready: BTreeMap::new(), last: None }
+        Self { connector, addresses, holders, ready: BTreeMap::new(), last: None }
     }
 
     /// Returns a node with a new snapshot of the shard. Prefers a node that has already written
@@ -219,11 +220,11 @@ impl Sources {
     /// Makes a node write new snapshots of all its shards, and keeps the connection to copy them.
     async fn prepare(&mut self, node: u64) -> Result<(), Error> {
         let address = &self.addresses[&node];
-        let mut connection = Node::connect(address, NODE_TIMEOUT).await?;
+        let mut connection = self.connector.connect_node(address, NODE_TIMEOUT).await?;
         connection.set_reply_timeout(SNAPSHOT_TIMEOUT);
         tokio::select! {
             done = connection.snapshot() => done?,
-            error = until_silent(address) => return Err(error),
+            error = until_silent(&self.connector, address) => return Err(error),
         }
         connection.set_reply_timeout(NODE_TIMEOUT);
         let mut source = Source { node: connection, list: BTreeMap::new() };
@@ -266,20 +267,16 @@ impl Sources {
     fn exclude(&mut self, node: u64, error: Error) {
         self.ready.remove(&node);
         self.holders.values_mut().for_each(|holders| _ = holders.remove(&node));
-        // An error that a node reported explains more than a missing reply. So it is kept for the
-        // user.
-        if !matches!(self.last, Some(Error::Refused(_))) || matches!(error, Error::Refused(_)) {
-            self.last = Some(error);
-        }
+        self.last = Some(more_telling(self.last.take().unwrap_or(Error::Timeout), error));
     }
 }
 
 /// Returns when the node no longer replies. Writing snapshots may take long, so the missing reply
 /// to SNAPSHOT is no sign of a failure. But a working node still answers STATUS.
-async fn until_silent(address: &str) -> Error {
+async fn until_silent(connector: &Connector, address: &str) -> Error {
     loop {
         tokio::time::sleep(NODE_TIMEOUT / 2).await;
-        let answer = async { Node::connect(address, NODE_TIMEOUT).await?.status().await };
+        let answer = async { connector.connect_node(address, NODE_TIMEOUT).await?.status().await };
         if let Err(error) = answer.await {
             return error;
         }
@@ -358,7 +355,7 @@ struct Save {
 impl Save {
     async fn run(cluster: &mut Cluster, target: &mut BackupFile) -> Result<Self, CliError> {
         let view = cluster.view(None).await?;
-        let (head, mut sources) = (head(&view)?, Sources::of(&view));
+        let (head, mut sources) = (head(&view)?, Sources::of(cluster.connector().clone(), &view));
         let mut writer = Writer::default();
         target.write(&head.to_wire(), &mut writer)?;
         let mut parts = Vec::new();

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
-use quorate_client::{Error, Member, Node, ShardInfo, Status};
+use quorate_client::{Code, Connector, Error, Member, ShardInfo, Status};
 use serde_json::json;
 
 use crate::aliases::with_groups;
 use crate::connection::{Cluster, NODE_TIMEOUT, View};
 use crate::error::CliError;
+use crate::exposure::Exposure;
 use crate::levels::{LevelReport, reported_level};
 use crate::output::Screen;
 
@@ -70,25 +71,47 @@ fn numbers(nodes: &[u64]) -> String {
 
 type Statuses = BTreeMap<u64, Result<Status, Error>>;
 
-async fn ask(address: String) -> Result<(Status, LevelReport), Error> {
-    let mut node = Node::connect(&address, NODE_TIMEOUT).await?;
-    Ok((node.status().await?, LevelReport::read(&mut node).await?))
+/// What the nodes say about themselves.
+#[derive(Default)]
+struct Answers {
+    /// The result of a node that does not reply is an error.
+    statuses: Statuses,
+    reports: BTreeMap<u64, LevelReport>,
+    exposures: BTreeMap<u64, Exposure>,
 }
 
-/// Requests the status of all nodes. The result of a node that does not reply is an error.
-async fn ask_all(members: &[Member]) -> (Statuses, BTreeMap<u64, LevelReport>) {
+async fn ask(
+    connector: Connector,
+    address: String,
+) -> Result<(Status, LevelReport, Option<Exposure>), Error> {
+    let mut node = connector.connect_node(&address, NODE_TIMEOUT).await?;
+    Ok((node.status().await?, LevelReport::read(&mut node).await?, Exposure::read(&mut node).await?))
+}
+
+async fn ask_all(connector: &Connector, members: &[Member]) -> Answers {
     let present = members.iter().filter(|member| !member.client.is_empty() && member.standing != "gone");
-    let tasks: Vec<_> =
-        present.map(|member| (member.node, tokio::spawn(ask(member.client.clone())))).collect();
-    let (mut statuses, mut reports) = (BTreeMap::new(), BTreeMap::new());
-    for (node, task) in tasks {
-        let status = task.await.unwrap_or(Err(Error::Timeout)).map(|(status, report)| {
-            reports.insert(node, report);
+    let start = |member: &Member| (member.node, tokio::spawn(ask(connector.clone(), member.client.clone())));
+    let mut answers = Answers::default();
+    for (node, task) in present.map(start).collect::<Vec<_>>() {
+        let status = task.await.unwrap_or(Err(Error::Timeout)).map(|(status, report, exposure)| {
+            answers.reports.insert(node, report);
+            answers.exposures.extend(exposure.map(|exposure| (node, exposure)));
             status
         });
-        statuses.insert(node, status);
+        answers.statuses.insert(node, status);
     }
-    (statuses, reports)
+    answers
+}
+
+/// Says why nodes do not answer. With TLS or a login, a node that runs may be among them.
+fn note_failures(screen: &Screen, statuses: &Statuses, uses_tls: bool) {
+    for (node, status) in statuses {
+        match status {
+            Err(Error::Refused(failure)) => screen.note(&format!("node {node}: {failure}")),
+            Err(Error::Unreachable(why)) if uses_tls => screen.note(&format!("node {node}: {why}")),
+            _ => {}
+        }
+    }
 }
 
 fn shards(
@@ -151,6 +174,9 @@ fn node_health(member: &Member, statuses: &Statuses, report: Option<&LevelReport
         }
         Some(Ok(status)) if status.has_session => "ok".to_owned(),
         Some(Ok(_)) => "no session".to_owned(),
+        // A node without a session cannot check the login of a user.
+        Some(Err(error)) if error.code() == Some(Code::Loading) => "no session".to_owned(),
+        Some(Err(Error::Refused(_))) => "access refused".to_owned(),
         Some(Err(_)) => "no answer".to_owned(),
         None if member.standing == "gone" => "removed".to_owned(),
         // The node that replied has not received the list of members yet. It knows only the nodes
@@ -163,7 +189,7 @@ fn node_health(member: &Member, statuses: &Statuses, report: Option<&LevelReport
 /// Prints nodes and shards.
 pub(crate) async fn status(cluster: &mut Cluster, screen: &Screen) -> Result<ExitCode, CliError> {
     let view = cluster.view(None).await?;
-    let (statuses, reports) = ask_all(&view.members).await;
+    let Answers { statuses, reports, exposures } = ask_all(cluster.connector(), &view.members).await;
     let shards = shards(&view.shards, &statuses, &reports);
     let level = reports.values().map(|report| report.cluster).max();
     let or_dash = |level: Option<u64>| level.map_or_else(|| "-".to_owned(), |level| level.to_string());
@@ -173,6 +199,9 @@ pub(crate) async fn status(cluster: &mut Cluster, screen: &Screen) -> Result<Exi
             let mut row = member_json(&view, member);
             row["health"] = json!(health(member));
             row["reported_level"] = json!(reported_level(member.node, &reports));
+            let exposure = exposures.get(&member.node);
+            row["tls"] = json!(exposure.map(|exposure| exposure.has_tls));
+            row["open_to"] = json!(exposure.map(|exposure| &exposure.open_to));
             row
         });
         let rows = shards.iter().map(|(number, shard)| {
@@ -203,6 +232,10 @@ pub(crate) async fn status(cluster: &mut Cluster, screen: &Screen) -> Result<Exi
         |member: &Member| format!("node {}: {}", member.node, or_dash(reported_level(member.node, &reports)));
     let reported: Vec<String> = view.members.iter().map(reported).collect();
     screen.line(&format!("feature level {} ({})", or_dash(level), reported.join(", ")));
+    for warning in exposures.iter().filter_map(|(&node, exposure)| exposure.warning(node)) {
+        screen.line(&warning);
+    }
+    note_failures(screen, &statuses, cluster.uses_tls());
     Ok(ExitCode::SUCCESS)
 }
 
