@@ -13,8 +13,12 @@
 # Systems: quorate (3 nodes), etcd (3 nodes), nats (3 nodes), redis (syncs every write),
 # redis-cache (writes no files), memcached.
 #
+# The system quorate-secure is 3 nodes with a secret and the user `bench`. To log in as this user,
+# run `. DIRECTORY/data/quorate-secure.env` in the shell that starts bench-client.
+#
 # Environment:
-#   QUORATE_SERVER_BINARY  the binary of quorate-server (default: the one in PATH)
+#   QUORATE_SERVER_BINARY  the binary of quorate-server (default: the one in PATH);
+#                          quorate-secure also needs `quorate` beside it
 #   BASE_PORT              the first of 60 ports to use (default: 17400)
 #   OWNER_PID              the systems stop when this process has ended
 set -euo pipefail
@@ -74,17 +78,51 @@ wait_for_port() {
     fail "nothing listens on port $1 after 30 s: see the logs in $directory"
 }
 
-start_quorate() {
-    local server="${QUORATE_SERVER_BINARY:-quorate-server}" founders="" id port
-    command -v "$server" >/dev/null || fail "there is no $server: build it, and name it in QUORATE_SERVER_BINARY"
-    for id in 1 2 3; do founders+="${founders:+,}$id=127.0.0.1:$((base_port + 3 * id + 1))"; done
+# run_quorate NAME FIRST_PORT FLAG…: starts three nodes on the nine ports from FIRST_PORT on.
+run_quorate() {
+    local name="$1" first="$2" server founders="" id port
+    shift 2
+    server="$(quorate_server)"
+    for id in 1 2 3; do founders+="${founders:+,}$id=127.0.0.1:$((first + 3 * id - 2))"; done
     for id in 1 2 3; do
-        port=$((base_port + 3 * id))
-        run "quorate$id" "$server" --node-id "$id" --initial-cluster "$founders" --listen "127.0.0.1:$port" \
-            --peer-listen "127.0.0.1:$((port + 1))" --admin-listen "127.0.0.1:$((port + 2))" \
-            --data-dir "$directory/data/quorate$id"
+        port=$((first + 3 * id - 3))
+        run "$name$id" env -u QUORATE_SECRET_FILE "$server" --node-id "$id" --initial-cluster "$founders" \
+            --listen "127.0.0.1:$port" --peer-listen "127.0.0.1:$((port + 1))" \
+            --admin-listen "127.0.0.1:$((port + 2))" --data-dir "$directory/data/$name$id" "$@"
         ports+=" $port"
     done
+}
+
+quorate_server() {
+    local server="${QUORATE_SERVER_BINARY:-quorate-server}"
+    command -v "$server" || fail "there is no $server: build it, and name it in QUORATE_SERVER_BINARY"
+}
+
+start_quorate() {
+    run_quorate quorate $((base_port + 3))
+}
+
+start_quorate-secure() {
+    local files="$directory/data/quorate-secure" first=$((base_port + 12)) server cli url
+    server="$(quorate_server)"
+    cli="$(dirname "$server")/quorate"
+    [ -x "$cli" ] || fail "there is no $cli: build it"
+    (umask 077 && "$cli" secret new >"$files.secret" && : >"$files.env")
+    "$cli" secret ca "$files.secret" >"$files.ca.pem"
+    run_quorate quorate-secure "$first" --secret-file "$files.secret"
+    for port in $ports; do wait_for_ready "$cli" "$port"; done
+    url="$("$cli" --server "127.0.0.1:$first" --secret-file "$files.secret" --output json \
+        user add bench --prefix bench: | sed 's/.*"url":"\([^"]*\)".*/\1/')"
+    printf 'export QUORATE_URL=%q QUORATE_CA_FILE=%q\n' "$url" "$files.ca.pem" >"$files.env"
+}
+
+# wait_for_ready QUORATE PORT: waits until a node serves clients.
+wait_for_ready() {
+    for _ in $(seq 300); do
+        if env -u QUORATE_URL -u QUORATE_CA_FILE "$1" --server "127.0.0.1:$2" ready 2>/dev/null; then return; fi
+        sleep 0.1
+    done
+    fail "the node on port $2 is not ready after 30 s: see the logs in $directory"
 }
 
 start_etcd() {

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueHint};
+use quorate_security::{Dialer, Flags, Servers, Target, UrlText};
 
 use crate::key_distribution::{Distribution, KeyNames};
 use crate::load_generator::Load;
@@ -68,8 +69,9 @@ pub(crate) struct QueueOptions {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Load")]
 pub(crate) struct LoadOptions {
-    /// Client addresses of the nodes; the clients are spread over them
-    #[arg(long, value_delimiter = ',', default_value = DEV_CLUSTER)]
+    /// Client addresses of the nodes; the clients are spread over them. They replace the hosts of a
+    /// URL [default: 127.0.0.1:7411,127.0.0.1:7421,127.0.0.1:7431]
+    #[arg(long, value_delimiter = ',')]
     servers: Vec<String>,
     /// Encoding of requests
     #[arg(long, value_enum, default_value_t = Protocol::Binary)]
@@ -93,6 +95,25 @@ pub(crate) struct LoadOptions {
     pids: Vec<u32>,
     #[command(flatten)]
     pub(crate) runs: RunOptions,
+    #[command(flatten)]
+    login: LoginOptions,
+}
+
+/// The access to a secured cluster.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "TLS and login")]
+pub(crate) struct LoginOptions {
+    /// Nodes and login: quorate://USER:PASSWORD@HOST:PORT,… or quorates://… for TLS. The user needs
+    /// the prefix `bench:` [env: QUORATE_URL]
+    #[arg(long)]
+    url: Option<UrlText>,
+    /// Use TLS, and trust the CAs in this file instead of those of the system
+    /// [env: QUORATE_CA_FILE]
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    ca_file: Option<PathBuf>,
+    /// Use TLS, and log in as root with the secret of the cluster [env: QUORATE_SECRET_FILE]
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    secret_file: Option<PathBuf>,
 }
 
 /// The duration and number of runs, and the output files.
@@ -139,6 +160,8 @@ pub(crate) struct FailoverOptions {
     /// Write the figures to this file ('-': to standard output, instead of the table)
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub(crate) json: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) login: LoginOptions,
 }
 
 /// How systems are started.
@@ -197,9 +220,28 @@ impl RunOptions {
     }
 }
 
+impl LoginOptions {
+    pub(crate) fn is_given(&self) -> bool {
+        self.url.is_some() || self.ca_file.is_some() || self.secret_file.is_some()
+    }
+
+    /// Returns the addresses of the nodes, and what connects to them. `servers` may be empty.
+    pub(crate) fn resolve(&self, servers: &[String]) -> Result<(Vec<String>, Dialer), String> {
+        let servers = match servers {
+            [] => Servers::Default(DEV_CLUSTER.split(',').map(str::to_owned).collect()),
+            given => Servers::Flag(given.to_vec()),
+        };
+        let (url, ca_file, secret_file) = (self.url.clone(), self.ca_file.clone(), self.secret_file.clone());
+        let target = Target::from_flags(Flags { url, ca_file, secret_file }, servers);
+        let loaded = target.and_then(|target| Dialer::load(&target).map(|dialer| (target.addresses, dialer)));
+        loaded.map_err(|error| error.to_string())
+    }
+}
+
 impl LoadOptions {
-    pub(crate) fn target(&self) -> Quorate {
-        Quorate::new(self.servers.clone(), self.protocol, self.connections)
+    pub(crate) fn target(&self) -> Result<Quorate, String> {
+        let (servers, dialer) = self.login.resolve(&self.servers)?;
+        Ok(Quorate::new(servers, dialer, self.protocol, self.connections))
     }
 
     /// A short description of the load, for the title of the diagram.

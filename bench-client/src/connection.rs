@@ -6,16 +6,18 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use quorate_protocol::reply::Reply;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use quorate_security::{DialError, Dialer, Login, Stream};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use crate::encoding::{Encoding, READ_BYTES, Verb};
+use crate::encoding::{Encoding, Verb};
 use crate::shared_connection::{Link, SharedConnection};
+use crate::socket::{Transferred, transfer};
 use crate::system_under_test::Disconnected;
 
-/// How long a connection may take to be established.
+const AUTH: Verb = Verb("AUTH", 70);
+
+/// How long a connection may take to be established, with TLS but without the login.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time after which requests without a reply count as failed. It must be longer than the 30 s
 /// for which a client may wait for a lock.
@@ -27,6 +29,7 @@ pub(crate) const CANNOT_CONNECT: &str = "cannot connect to";
 /// Opens the connections of the clients in one thread.
 #[derive(Debug, Clone)]
 pub(crate) struct Connector {
+    dialer: Dialer,
     binary: bool,
     /// The connections that the clients share. Empty if each client has its own.
     shared: Arc<[Mutex<Option<Arc<Link>>>]>,
@@ -34,14 +37,14 @@ pub(crate) struct Connector {
 
 impl Connector {
     /// Each client gets its own connection if `connections` is `None`.
-    pub(crate) fn new(binary: bool, connections: Option<usize>) -> Self {
+    pub(crate) fn new(dialer: Dialer, binary: bool, connections: Option<usize>) -> Self {
         let shared = (0..connections.unwrap_or(0)).map(|_| Mutex::default()).collect();
-        Self { binary, shared }
+        Self { dialer, binary, shared }
     }
 
     /// Returns a connector that shares no connection with this one.
     pub(crate) fn renewed(&self) -> Self {
-        Self::new(self.binary, Some(self.shared.len()))
+        Self::new(self.dialer.clone(), self.binary, Some(self.shared.len()))
     }
 
     /// Opens the connection of client number `client`, or returns one that it shares with others.
@@ -52,27 +55,48 @@ impl Connector {
         client: usize,
     ) -> Result<Connection, Disconnected> {
         if self.shared.is_empty() {
-            return Connection::open(&servers[client % servers.len()], self.binary).await;
+            return self.open(&servers[client % servers.len()]).await;
         }
         let number = client % self.shared.len();
         let mut shared = self.shared[number].lock().await;
         let link = match &*shared {
             Some(link) if !link.has_ended() => Arc::clone(link),
             _ => {
-                let stream = open_socket(&servers[number % servers.len()]).await?;
-                Arc::clone(shared.insert(Link::new(stream, Encoding::new(self.binary))))
+                let own = self.open_own(&servers[number % servers.len()]).await?;
+                Arc::clone(shared.insert(Link::new(own.stream, own.encoding)))
             }
         };
         Ok(Connection::Shared(SharedConnection::new(link)))
     }
-}
 
-async fn open_socket(server: &str) -> Result<TcpStream, Disconnected> {
-    let failed = |error: &dyn std::fmt::Display| Disconnected(format!("{CANNOT_CONNECT} {server}: {error}"));
-    let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(server)).await;
-    let stream = stream.map_err(|_| failed(&"no answer"))?.map_err(|error| failed(&error))?;
-    stream.set_nodelay(true)?;
-    Ok(stream)
+    /// Opens a connection that only one client uses.
+    pub(crate) async fn open(&self, server: &str) -> Result<Connection, Disconnected> {
+        self.open_own(server).await.map(Connection::Own)
+    }
+
+    async fn open_own(&self, server: &str) -> Result<OwnConnection, Disconnected> {
+        let failed =
+            |error: &dyn std::fmt::Display| Disconnected(format!("{CANNOT_CONNECT} {server}: {error}"));
+        let stream = match timeout(CONNECT_TIMEOUT, self.dialer.dial(server)).await {
+            Ok(Ok(stream)) => stream,
+            Ok(Err(DialError::Untrusted(why))) => return Err(Disconnected(format!("{server}: {why}"))),
+            Ok(Err(error)) => return Err(failed(&error)),
+            Err(_) => return Err(failed(&"no answer")),
+        };
+        let encoding = Encoding::new(self.binary);
+        let mut own =
+            OwnConnection { stream, encoding, output: Vec::new(), input: BytesMut::new(), requests: 0 };
+        if let Some(Login { user, password }) = self.dialer.login().cloned() {
+            own.push(AUTH, &[user.into(), password.into()]);
+            let mut refusal = None;
+            let exchange = own.exchange(|_, reply| refusal = reply.failure().cloned());
+            timeout(EXCHANGE_TIMEOUT, exchange).await.map_err(|_| failed(&"no reply to AUTH"))??;
+            if let Some(failure) = refusal {
+                return Err(Disconnected(format!("{server} refuses the login: {}", failure.text)));
+            }
+        }
+        Ok(own)
+    }
 }
 
 /// The connection of a client. The client sends several requests together, and then waits for their
@@ -84,25 +108,10 @@ pub(crate) enum Connection {
 }
 
 impl Connection {
-    /// Opens a connection that only one client uses.
-    pub(crate) async fn open(server: &str, binary: bool) -> Result<Self, Disconnected> {
-        let (stream, encoding) = (open_socket(server).await?, Encoding::new(binary));
-        Ok(Self::Own(OwnConnection {
-            stream,
-            encoding,
-            output: Vec::new(),
-            input: BytesMut::new(),
-            requests: 0,
-        }))
-    }
-
     /// Adds a request to the buffer. `exchange` sends all buffered requests.
     pub(crate) fn push(&mut self, verb: Verb, args: &[Bytes]) {
         match self {
-            Self::Own(own) => {
-                own.encoding.encode(own.requests, verb, args, &mut own.output);
-                own.requests += 1;
-            }
+            Self::Own(own) => own.push(verb, args),
             Self::Shared(shared) => shared.push(verb, args),
         }
     }
@@ -131,7 +140,7 @@ impl Connection {
 /// A connection that only one client uses.
 #[derive(Debug)]
 pub(crate) struct OwnConnection {
-    stream: TcpStream,
+    stream: Stream,
     encoding: Encoding,
     output: Vec<u8>,
     input: BytesMut,
@@ -140,6 +149,11 @@ pub(crate) struct OwnConnection {
 }
 
 impl OwnConnection {
+    fn push(&mut self, verb: Verb, args: &[Bytes]) {
+        self.encoding.encode(self.requests, verb, args, &mut self.output);
+        self.requests += 1;
+    }
+
     async fn exchange(&mut self, mut reply: impl FnMut(usize, Reply)) -> Result<(), Disconnected> {
         let requests = std::mem::take(&mut self.requests);
         let (mut sent, mut answered) = (0, 0);
@@ -149,25 +163,10 @@ impl OwnConnection {
                 answered += 1;
                 continue;
             }
-            self.input.reserve(READ_BYTES);
-            let (mut reader, mut writer) = self.stream.split();
-            let received = if sent < self.output.len() {
-                // Replies are read while requests are still being sent. Otherwise both sides could
-                // wait forever, because a server stops reading requests when its replies are not
-                // read.
-                tokio::select! {
-                    biased;
-                    written = writer.write(&self.output[sent..]) => {
-                        sent += written?;
-                        continue;
-                    }
-                    received = reader.read_buf(&mut self.input) => received?,
-                }
-            } else {
-                reader.read_buf(&mut self.input).await?
-            };
-            if received == 0 {
-                return Err(Disconnected("the server closed the connection".to_owned()));
+            if let Transferred::Sent(bytes) =
+                transfer(&mut self.stream, &self.output[sent..], &mut self.input).await?
+            {
+                sent += bytes;
             }
         }
         self.output.clear();
@@ -204,7 +203,7 @@ mod tests {
         });
         let mut replies = 0;
         let exchange = async {
-            let mut connection = Connection::open(&address, false).await?;
+            let mut connection = Connector::new(Dialer::default(), false, None).open(&address).await?;
             for _ in 0..REQUESTS {
                 connection.push(Verb("SET", 0), std::slice::from_ref(&value));
             }

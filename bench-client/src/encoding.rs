@@ -7,9 +7,6 @@ use quorate_protocol::reply::Reply;
 use crate::resp;
 use crate::system_under_test::Disconnected;
 
-/// The minimum free space in the input buffer before each read from the socket.
-pub(crate) const READ_BYTES: usize = 16 << 10;
-
 /// A command: its name for RESP, and its number for binary frames (docs/protocol.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Verb(pub(crate) &'static str, pub(crate) u16);

@@ -9,21 +9,16 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_protocol::reply::Reply;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::mpsc;
 use tokio::task::LocalSet;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use crate::clock::now_ns;
-use crate::connection::Connection;
-use crate::encoding::Verb;
 use crate::quorate::Quorate;
 use crate::runtime::new_runtime;
 use crate::system_launcher::Running;
 use crate::system_under_test::{Disconnected, LockMode, Outcome, Session, Target};
-
-const LEADER: Verb = Verb("LEADER", 66);
 
 /// The number of clients, which are spread over the surviving nodes. There must be many, because a
 /// client cannot start a write while its last one has no reply.
@@ -44,7 +39,8 @@ const RETRY: Duration = Duration::from_millis(20);
 
 /// A cluster whose leader can be found and killed.
 pub(crate) trait Cluster: Target {
-    fn new(servers: Vec<String>) -> Self;
+    /// Returns the same cluster with only these nodes.
+    fn with_servers(&self, servers: Vec<String>) -> Self;
 
     /// Returns the index of the leader in the list of servers, or `None` if there is no leader yet.
     /// If the leader is not in the list, the result is the length of the list.
@@ -55,16 +51,12 @@ pub(crate) trait Cluster: Target {
 }
 
 impl Cluster for Quorate {
-    fn new(servers: Vec<String>) -> Self {
-        Self::new(servers, crate::quorate::Protocol::Binary, None)
+    fn with_servers(&self, servers: Vec<String>) -> Self {
+        Quorate::with_servers(self, servers)
     }
 
     async fn leader(&self) -> Result<Option<usize>, Disconnected> {
-        let mut connection = Connection::open(&self.servers[0], true).await?;
-        let Reply::Array(leader) = connection.call(LEADER, &[]).await? else { return Ok(None) };
-        let [_, Reply::Bulk(address)] = &leader[..] else { return Ok(None) };
-        let known = self.servers.iter().position(|server| server.as_bytes() == &address[..]);
-        Ok(Some(known.unwrap_or(self.servers.len())))
+        Quorate::leader(self).await
     }
 
     async fn write(session: &mut Self::Session, name: &Bytes) -> Result<Outcome, Disconnected> {
@@ -79,10 +71,10 @@ impl Cluster for Quorate {
 ///
 /// # Errors
 /// When the cluster accepts no writes, or the leader's process cannot be found. The error says why.
-pub(crate) fn measure<C: Cluster>(running: &Running, freeze: bool) -> Result<f64, String> {
+pub(crate) fn measure(cluster: &impl Cluster, running: &Running, freeze: bool) -> Result<f64, String> {
     let runtime = new_runtime()?;
     LocalSet::new().block_on(&runtime, async {
-        let leader = wait_until_ready::<C>(&running.servers).await?;
+        let leader = wait_until_ready(cluster, &running.servers).await?;
         if leader >= running.servers.len() {
             return Err(
                 "the leader is not among --servers: give the addresses as MEMBERS shows them".to_owned()
@@ -92,7 +84,7 @@ pub(crate) fn measure<C: Cluster>(running: &Running, freeze: bool) -> Result<f64
         let pid = pid.ok_or("the leader's process is not known: give --pids in the order of --servers")?;
         let mut survivors = running.servers.clone();
         survivors.remove(leader);
-        let (cluster, killed_ns) = (C::new(survivors), Rc::new(Cell::new(u64::MAX)));
+        let (cluster, killed_ns) = (cluster.with_servers(survivors), Rc::new(Cell::new(u64::MAX)));
         let (successes, mut first) = mpsc::unbounded_channel();
         for client in 0..CLIENTS {
             let (cluster, killed_ns) = (cluster.clone(), Rc::clone(&killed_ns));
@@ -114,11 +106,11 @@ pub(crate) fn measure<C: Cluster>(running: &Running, freeze: bool) -> Result<f64
 
 /// Waits until a write through each node succeeds. Returns the index of the leader in the list of
 /// servers.
-async fn wait_until_ready<C: Cluster>(servers: &[String]) -> Result<usize, String> {
+async fn wait_until_ready(cluster: &impl Cluster, servers: &[String]) -> Result<usize, String> {
     let mut reason = String::new();
     let ready = async {
         loop {
-            match find_leader::<C>(servers).await {
+            match find_leader(cluster, servers).await {
                 Ok(leader) => return leader,
                 Err(Disconnected(error)) => reason = error,
             }
@@ -131,8 +123,7 @@ async fn wait_until_ready<C: Cluster>(servers: &[String]) -> Result<usize, Strin
 
 /// Writes once through each node. Returns the index of the leader in the list of servers, or an
 /// error if a write fails.
-async fn find_leader<C: Cluster>(servers: &[String]) -> Result<usize, Disconnected> {
-    let cluster = C::new(servers.to_vec());
+async fn find_leader<C: Cluster>(cluster: &C, servers: &[String]) -> Result<usize, Disconnected> {
     for (index, server) in servers.iter().enumerate() {
         let mut session = cluster.connect(index).await?;
         let written = C::write(&mut session, &format!("bench:failover:ready:{index}").into()).await?;

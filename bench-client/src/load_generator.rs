@@ -55,11 +55,7 @@ pub(crate) struct Load {
 /// Runs the workload with one client, which connects again if its connection is lost.
 async fn run_client<T: Target>(mut client: Client, target: T, workload: Rc<Workload>) {
     loop {
-        let ended = match target.connect(client.index).await {
-            Ok(mut session) => workload.run(&mut session, &mut client).await,
-            Err(error) => Err(error),
-        };
-        let Err(Disconnected(reason)) = ended else { break };
+        let Err(Disconnected(reason)) = workload.run(&target, &mut client).await else { break };
         client.recorder.error(&format!("DISCONNECTED {reason}"));
         client.forget_open();
         if client.has_ended() {

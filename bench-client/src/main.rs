@@ -21,6 +21,7 @@ mod resource_usage;
 mod resp;
 mod runtime;
 mod shared_connection;
+mod socket;
 mod system_launcher;
 mod system_under_test;
 mod workload;
@@ -35,7 +36,7 @@ use crate::connection::CANNOT_CONNECT;
 use crate::output::{shows_tables, write_file, write_json};
 use crate::plot::Plot;
 use crate::progress::measure;
-use crate::quorate::Quorate;
+use crate::quorate::{Protocol, Quorate};
 use crate::recorder::{Counts, Run};
 use crate::report::Figures;
 use crate::system_launcher::{Running, Systems};
@@ -100,6 +101,11 @@ enum Command {
         #[command(flatten)]
         load: LoadOptions,
     },
+    /// Open a connection, with TLS and a login if they are given, send PING and close it
+    Connect {
+        #[command(flatten)]
+        load: LoadOptions,
+    },
     /// Kill the leader and measure the time to the next successful write
     Failover(FailoverOptions),
     /// Measure Quorate and other systems in turn, on this machine
@@ -115,6 +121,10 @@ fn main() -> ExitCode {
         Command::Lock { pattern, load } => run(&Workload::Lock { pattern }, &load),
         Command::Publish { batch, load } => run(&batch.workload(), &load),
         Command::Queue { queue, load } => queue.workload(&load).and_then(|workload| run(&workload, &load)),
+        Command::Connect { load } if load.connections.is_some() => {
+            Err("each operation opens a connection of its own: omit --connections".to_owned())
+        }
+        Command::Connect { load } => run(&Workload::Connect, &load),
         Command::Failover(options) => failover(&options),
         #[cfg(feature = "compare")]
         Command::Compare(options) => compare::run(&options),
@@ -135,7 +145,7 @@ fn run(workload: &Workload, options: &LoadOptions) -> Result<(), String> {
                     omit --connections"
             .to_owned());
     }
-    let (target, load, output) = (options.target(), options.load()?, &options.runs);
+    let (target, load, output) = (options.target()?, options.load()?, &options.runs);
     // Threads cannot share a connection. If the number is a multiple, then no two threads have
     // clients of the same connection, because both are assigned by the number of the client.
     if options.connections.is_some_and(|connections| !connections.is_multiple_of(load.threads)) {
@@ -186,14 +196,21 @@ fn plot<'a>(title: String, runs: &'a [Run], workload: &Workload) -> Plot<'a> {
 fn failover(options: &FailoverOptions) -> Result<(), String> {
     let mut millis = Vec::new();
     if options.servers.is_empty() {
+        if options.login.is_given() {
+            return Err("the clusters that `failover` starts have no secret: name a secured one with --servers and --pids".to_owned());
+        }
         for _ in 0..options.rounds {
             let server = options.start.server_binary.as_deref();
             let systems = Systems::start(&options.start.data_dir, server, &["quorate"])?;
-            millis.push(failover::measure::<Quorate>(&systems.get("quorate")?, options.freeze)?);
+            let running = systems.get("quorate")?;
+            let cluster = Quorate::open_cluster(running.servers.clone());
+            millis.push(failover::measure(&cluster, &running, options.freeze)?);
         }
     } else {
-        let running = Running { servers: options.servers.clone(), pids: options.pids.clone() };
-        millis.push(failover::measure::<Quorate>(&running, options.freeze)?);
+        let (servers, dialer) = options.login.resolve(&options.servers)?;
+        let cluster = Quorate::new(servers.clone(), dialer, Protocol::Binary, None);
+        let running = Running { servers, pids: options.pids.clone() };
+        millis.push(failover::measure(&cluster, &running, options.freeze)?);
     }
     let json = json!({ "milliseconds_to_first_write": millis });
     if shows_tables(options.json.as_deref()) {

@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 use bytes::{Bytes, BytesMut};
 use clap::ValueEnum;
 use quorate_protocol::reply::{Code, Reply};
+use quorate_security::Dialer;
 
 use crate::clock::now_ns;
 use crate::connection::{Connection, Connector};
@@ -20,7 +21,7 @@ const QDEL: Verb = Verb("QDEL", 31);
 const GET: Verb = Verb("GET", 32);
 const SET: Verb = Verb("SET", 33);
 const DEL: Verb = Verb("DEL", 34);
-#[cfg(feature = "compare")]
+const PING: Verb = Verb("PING", 78);
 const LEADER: Verb = Verb("LEADER", 66);
 
 /// The maximum number of messages that one FETCH requests.
@@ -53,8 +54,33 @@ pub(crate) struct Quorate {
 
 impl Quorate {
     /// All clients together use `connections` connections; each has its own if this is `None`.
-    pub(crate) fn new(servers: Vec<String>, protocol: Protocol, connections: Option<usize>) -> Self {
-        Self { servers, connector: Connector::new(protocol == Protocol::Binary, connections) }
+    pub(crate) fn new(
+        servers: Vec<String>,
+        dialer: Dialer,
+        protocol: Protocol,
+        connections: Option<usize>,
+    ) -> Self {
+        Self { servers, connector: Connector::new(dialer, protocol == Protocol::Binary, connections) }
+    }
+
+    /// A cluster without TLS and logins, to which each client has its own binary connection.
+    pub(crate) fn open_cluster(servers: Vec<String>) -> Self {
+        Self::new(servers, Dialer::default(), Protocol::Binary, None)
+    }
+
+    /// Returns the same cluster with only these nodes.
+    pub(crate) fn with_servers(&self, servers: Vec<String>) -> Self {
+        Self { servers, connector: self.connector.renewed() }
+    }
+
+    /// Returns the index of the server that leads shard 0, or the number of servers if it is not
+    /// among them. This shard has all keys, unless the cluster was created with more than one.
+    pub(crate) async fn leader(&self) -> Result<Option<usize>, Disconnected> {
+        let mut connection = self.connector.open(&self.servers[0]).await?;
+        let Reply::Array(leader) = connection.call(LEADER, &[]).await? else { return Ok(None) };
+        let [_, Reply::Bulk(address)] = &leader[..] else { return Ok(None) };
+        let known = self.servers.iter().position(|server| server.as_bytes() == &address[..]);
+        Ok(Some(known.unwrap_or(self.servers.len())))
     }
 }
 
@@ -62,25 +88,13 @@ impl Target for Quorate {
     type Session = QuorateSession;
 
     fn for_runtime(&self) -> Self {
-        Self { servers: self.servers.clone(), connector: self.connector.renewed() }
+        self.with_servers(self.servers.clone())
     }
 
     async fn connect(&self, client: usize) -> Result<QuorateSession, Disconnected> {
         let connection = self.connector.connect(&self.servers, client).await?;
         let owner = format!("bench:{:x}:{client}", *PROCESS_ID).into();
         Ok(QuorateSession { connection, owner, fetched: Vec::new() })
-    }
-}
-
-#[cfg(feature = "compare")]
-impl Quorate {
-    /// Returns the index of the server that leads shard 0. This shard has all keys, unless the
-    /// cluster was created with more than one shard.
-    pub(crate) async fn leader(&self) -> Result<Option<usize>, Disconnected> {
-        let mut connection = Connection::open(&self.servers[0], true).await?;
-        let Reply::Array(leader) = connection.call(LEADER, &[]).await? else { return Ok(None) };
-        let [_, Reply::Bulk(address)] = &leader[..] else { return Ok(None) };
-        Ok(self.servers.iter().position(|server| server.as_bytes() == &address[..]))
     }
 }
 
@@ -111,6 +125,10 @@ fn is_code(text: &str) -> bool {
 }
 
 impl Session for QuorateSession {
+    async fn ping(&mut self) -> Result<Outcome, Disconnected> {
+        Ok(outcome(&self.connection.call(PING, &[]).await?))
+    }
+
     async fn access_keys(
         &mut self,
         requests: &[KeyRequest],
@@ -234,7 +252,7 @@ mod tests {
 
     #[test]
     fn the_numbers_of_commands_are_those_of_the_command_table() {
-        for Verb(name, number) in [LOCK, UNLOCK, PUB, FETCH, ACK, QDEL, GET, SET, DEL] {
+        for Verb(name, number) in [LOCK, UNLOCK, PUB, FETCH, ACK, QDEL, GET, SET, DEL, PING, LEADER] {
             let spec = quorate_protocol::command::find(name.as_bytes()).unwrap();
             assert_eq!(spec.number, number, "{name}");
         }

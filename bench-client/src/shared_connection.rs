@@ -10,11 +10,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Bytes, BytesMut};
 use quorate_protocol::reply::Reply;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use quorate_security::Stream;
 use tokio::sync::Notify;
 
-use crate::encoding::{Encoding, READ_BYTES, Verb};
+use crate::encoding::{Encoding, Verb};
+use crate::socket::{self, Transferred};
 use crate::system_under_test::Disconnected;
 
 /// A client's access to a shared connection.
@@ -68,7 +68,7 @@ struct Waiting {
 
 impl Link {
     /// Uses an open socket for several clients.
-    pub(crate) fn new(stream: TcpStream, encoding: Encoding) -> Arc<Self> {
+    pub(crate) fn new(stream: Stream, encoding: Encoding) -> Arc<Self> {
         let state = State { encoding, output: Vec::new(), next: 0, waiting: BTreeMap::new(), ended: None };
         let link = Arc::new(Self { state: Mutex::new(state), has_output: Notify::new() });
         let background = Arc::clone(&link);
@@ -91,8 +91,7 @@ impl Link {
     }
 
     /// Transfers requests and replies until the connection ends. Returns the reason for its end.
-    async fn transfer(&self, mut stream: TcpStream) -> Disconnected {
-        let (mut reader, mut writer) = stream.split();
+    async fn transfer(&self, mut stream: Stream) -> Disconnected {
         let (mut output, mut sent, mut input, mut answered) = (Vec::new(), 0, BytesMut::new(), 0);
         loop {
             if sent == output.len() {
@@ -100,23 +99,18 @@ impl Link {
                 sent = 0;
                 std::mem::swap(&mut output, &mut self.state().output);
             }
-            input.reserve(READ_BYTES);
-            let received = tokio::select! {
+            let transferred = tokio::select! {
                 biased;
-                written = writer.write(&output[sent..]), if sent < output.len() => match written {
-                    Ok(written) => {
-                        sent += written;
-                        continue;
-                    }
-                    Err(error) => return error.into(),
-                },
-                received = reader.read_buf(&mut input) => received,
+                transferred = socket::transfer(&mut stream, &output[sent..], &mut input) => transferred,
                 () = self.has_output.notified(), if sent == output.len() => continue,
             };
-            match received {
-                Ok(0) => return Disconnected("the server closed the connection".to_owned()),
-                Ok(_) => {}
-                Err(error) => return error.into(),
+            match transferred {
+                Ok(Transferred::Sent(bytes)) => {
+                    sent += bytes;
+                    continue;
+                }
+                Ok(Transferred::Received) => {}
+                Err(reason) => return reason,
             }
             if let Err(reason) = self.state().deliver(&mut input, &mut answered) {
                 return reason;

@@ -47,6 +47,11 @@ pub(crate) struct LockMode {
 /// The connection of one client to a measured system. If a system has no locks or no queues, the
 /// default functions return an error.
 pub(crate) trait Session {
+    /// Sends a request that the server answers without any work.
+    async fn ping(&mut self) -> Result<Outcome, Disconnected> {
+        Err(missing("PING"))
+    }
+
     /// Sends all requests together. Calls `done` for each reply as it arrives, with the index of
     /// the request.
     async fn access_keys(

@@ -46,6 +46,8 @@ pub(crate) enum LockPattern {
 /// The operations that the clients repeat during a measurement.
 #[derive(Debug, Clone)]
 pub(crate) enum Workload {
+    /// Each client opens a connection, logs in, waits for the reply to PING and closes it.
+    Connect,
     /// Each client reads and writes keys with GET and SET.
     Keys { reads: f64, pipeline: usize, value_bytes: usize, names: KeyNames, distribution: Distribution },
     /// Each client acquires a lock and releases it again.
@@ -69,6 +71,7 @@ pub(crate) struct Series {
 }
 
 impl Series {
+    const CONNECT: Self = Self::operation("connect");
     const GET: Self = Self::operation("get");
     const SET: Self = Self::operation("set");
     const LOCK: Self = Self::operation("lock+unlock");
@@ -98,6 +101,7 @@ impl fmt::Display for Workload {
                 write!(f, ", {} keys ({}), {value_bytes} B", names.count(), value_name(*distribution))?;
                 write_pipeline(f, *pipeline)
             }
+            Self::Connect => write!(f, "connect, log in and PING"),
             Self::Lock { pattern } => write!(f, "LOCK and UNLOCK, {}", value_name(*pattern)),
             Self::Publish { pipeline, value_bytes } => {
                 write!(f, "PUB, {value_bytes} B")?;
@@ -132,6 +136,7 @@ impl Workload {
             Self::Keys { .. } => &[Series::GET, Series::SET],
             Self::Lock { pattern: LockPattern::Waiting } => &[Series::LOCK, Series::HAND_OVER],
             Self::Lock { .. } => &[Series::LOCK],
+            Self::Connect => &[Series::CONNECT],
             Self::Publish { .. } => &[Series::PUBLISH],
             Self::Cycle { .. } => &[Series::CYCLE],
             Self::Flow { .. } => &[Series::DELIVERY, Series::PUBLISH_BATCH],
@@ -143,7 +148,7 @@ impl Workload {
         match self {
             Self::Keys { pipeline, .. } | Self::Publish { pipeline, .. } => *pipeline,
             Self::Flow { batch, .. } => *batch,
-            Self::Lock { .. } | Self::Cycle { .. } => 1,
+            Self::Connect | Self::Lock { .. } | Self::Cycle { .. } => 1,
         }
     }
 
@@ -166,12 +171,16 @@ impl Workload {
     }
 
     /// Runs one client until the measurement ends or the connection is lost.
-    pub(crate) async fn run(
-        &self,
-        session: &mut impl Session,
-        client: &mut Client,
-    ) -> Result<(), Disconnected> {
+    pub(crate) async fn run(&self, target: &impl Target, client: &mut Client) -> Result<(), Disconnected> {
+        let session = &mut target.connect(client.index).await?;
         match self {
+            Self::Connect => {
+                while let Some(start) = client.next().await {
+                    let outcome = target.connect(client.index).await?.ping().await?;
+                    client.finish(0, start, &outcome);
+                }
+                Ok(())
+            }
             Self::Keys { .. } => self.access_keys(session, client).await,
             Self::Lock { pattern } => use_locks(session, client, *pattern).await,
             Self::Publish { pipeline, value_bytes } => {
@@ -353,7 +362,7 @@ pub(crate) async fn prepare<T: Target>(
             let value = Bytes::from(vec![b'x'; *value_bytes]);
             for_all_keys(target, names, Some(value)).await
         }
-        Workload::Keys { .. } | Workload::Lock { .. } => Ok(()),
+        Workload::Connect | Workload::Keys { .. } | Workload::Lock { .. } => Ok(()),
         Workload::Publish { .. } | Workload::Cycle { .. } => session.create_topic(&shared.name).await,
         Workload::Flow { value_bytes, backlog, .. } => {
             session.create_topic(&shared.name).await?;
@@ -428,7 +437,7 @@ pub(crate) async fn clean_up<T: Target>(
     let mut session = target.connect(0).await?;
     match workload {
         Workload::Keys { names, .. } => for_all_keys(target, names, None).await,
-        Workload::Lock { .. } => Ok(()),
+        Workload::Connect | Workload::Lock { .. } => Ok(()),
         Workload::Publish { .. } | Workload::Cycle { .. } | Workload::Flow { .. } => {
             session.remove_topic(&shared.name).await
         }

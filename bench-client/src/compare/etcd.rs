@@ -114,7 +114,7 @@ impl Session for EtcdSession {
 }
 
 impl Cluster for Etcd {
-    fn new(servers: Vec<String>) -> Self {
+    fn with_servers(&self, servers: Vec<String>) -> Self {
         Self::new(servers, 1)
     }
 

@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use quorate_security::Dialer;
 use serde_json::{Map, Value, json};
 
 use self::etcd::Etcd;
@@ -153,7 +154,7 @@ impl System {
         let servers = running.servers.clone();
         let leader = async {
             match self {
-                Self::Quorate => Quorate::new(servers, Protocol::Binary, None).leader().await,
+                Self::Quorate => Quorate::open_cluster(servers).leader().await,
                 Self::Etcd => Etcd::new(servers, 1).leader().await,
                 _ => Ok(Some(0)),
             }
@@ -182,7 +183,12 @@ impl System {
         let (protocol, shared) = (options.protocol, usize::from(options.connections));
         let connections = (has_clusters && plan.clients > shared).then_some(shared);
         match self {
-            Self::Quorate => measure(name, &Quorate::new(servers, protocol, connections), workload, &load),
+            Self::Quorate => measure(
+                name,
+                &Quorate::new(servers, Dialer::default(), protocol, connections),
+                workload,
+                &load,
+            ),
             Self::Etcd => measure(name, &Etcd::new(servers, shared), workload, &load),
             Self::Nats => measure(name, &Nats::new(servers, shared), workload, &load),
             Self::Redis | Self::RedisCache => {
@@ -372,8 +378,13 @@ fn compare_failover(options: &CompareOptions) -> Result<(String, Value), String>
         if is_interrupted() {
             return Err("interrupted".to_owned());
         }
-        quorate.push(failover::measure::<Quorate>(&start("quorate")?.get("quorate")?, false)?);
-        etcd.push(failover::measure::<Etcd>(&start("etcd")?.get("etcd")?, false)?);
+        let systems = start("quorate")?;
+        let running = systems.get("quorate")?;
+        quorate.push(failover::measure(&Quorate::open_cluster(running.servers.clone()), &running, false)?);
+        drop(systems);
+        let systems = start("etcd")?;
+        let running = systems.get("etcd")?;
+        etcd.push(failover::measure(&Etcd::new(running.servers.clone(), 1), &running, false)?);
     }
     let json = json!({ "milliseconds_to_first_write": { "Quorate": quorate, "etcd": etcd } });
     Ok((report::failover_table(&[("Quorate", quorate), ("etcd", etcd)]), json))

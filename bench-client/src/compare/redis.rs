@@ -8,6 +8,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use quorate_protocol::reply::Reply;
+use quorate_security::Dialer;
 
 use crate::clock::now_ns;
 use crate::connection::{Connection, Connector};
@@ -33,7 +34,7 @@ pub(crate) struct Redis {
 impl Redis {
     /// All clients together use `connections` connections; each has its own if this is `None`.
     pub(crate) fn new(server: String, connections: Option<usize>) -> Self {
-        Self { server, connector: Connector::new(false, connections) }
+        Self { server, connector: Connector::new(Dialer::default(), false, connections) }
     }
 }
 
