@@ -183,6 +183,24 @@ wire_enum! {
     }
 }
 
+/// Shows no hash.
+impl fmt::Display for UserRule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Enable(is_on) => f.write_str(if *is_on { "on" } else { "off" }),
+            Self::AddPassword(_) => f.write_str(">(password)"),
+            Self::RemovePassword(_) => f.write_str("<(password)"),
+            Self::ResetPasswords => f.write_str("resetpass"),
+            Self::AddNames(rule) => rule.fmt(f),
+            Self::ResetNames => f.write_str("resetkeys"),
+            Self::AddChannels(pattern) => write!(f, "&{pattern}"),
+            Self::ResetChannels => f.write_str("resetchannels"),
+            Self::Commands(rule) => rule.fmt(f),
+            Self::Reset => f.write_str("reset"),
+        }
+    }
+}
+
 wire_struct! {
     /// A user other than `ROOT`.
     #[derive(Debug, Clone, PartialEq, Eq)]

@@ -182,6 +182,12 @@ impl Header {
     }
 }
 
+/// The length of the body of the frame at the front of `buffer`; 0 without a valid header.
+#[must_use]
+pub fn announced_bytes(buffer: &[u8]) -> usize {
+    Header::read(buffer).ok().flatten().map_or(0, |header| header.length as usize)
+}
+
 /// Removes the next frame from the front of `buffer`. Returns `None` if not all bytes of the frame
 /// have arrived.
 ///

@@ -14,6 +14,7 @@
 pub mod acl;
 mod aliases;
 pub mod backup;
+pub mod before_login;
 pub mod cache;
 pub mod command;
 pub mod feature_level;

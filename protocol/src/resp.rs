@@ -145,6 +145,16 @@ impl RequestDecoder {
         self.partial.as_ref().map_or(0, |partial| partial.bytes + ELEMENT_BYTES * partial.args.len())
     }
 
+    /// The number of words and of bytes that an incomplete request will have at least. `buffer` is
+    /// what `decode` has left.
+    #[must_use]
+    pub fn announced(&self, buffer: &[u8]) -> (usize, usize) {
+        let Some(partial) = &self.partial else { return (0, buffer.len()) };
+        let next = peek_length(b'$', buffer, ProtocolError::BulkLength).ok().flatten();
+        let next_bytes = next.and_then(|(_, length)| usize::try_from(length).ok()).unwrap_or(0);
+        (partial.args.len() + partial.missing, partial.bytes + next_bytes)
+    }
+
     /// Copies the arguments of an incomplete request, as far as they have arrived, out of the read
     /// buffer. Otherwise each argument would keep the whole buffer in memory until the request is
     /// complete.

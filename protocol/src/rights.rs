@@ -85,6 +85,14 @@ impl Rights {
         self.may_use_get && self.has_access(key, false, Access::Read)
     }
 
+    /// Checks a key of WATCH.
+    ///
+    /// # Errors
+    /// If the user may not read it.
+    pub fn check_watch(&self, key: &[u8]) -> Result<(), Denial> {
+        self.check_name(key, Access::Read)
+    }
+
     /// Returns true if these rights allow everything that `other` allows.
     #[must_use]
     pub fn include(&self, other: &Self) -> bool {
@@ -102,17 +110,12 @@ impl Rights {
             && Verb::all().all(has_verb)
     }
 
-    /// Returns the command as this user may run it. `command` is the result of parsing `args`, the
-    /// words after the name of `spec`.
+    /// Checks a command, and puts the name of the user before its lock owners where that is needed.
+    /// `command` is the result of parsing `args`, the words after the name of `spec`.
     ///
     /// # Errors
     /// If the user lacks a right.
-    pub fn permit(
-        &self,
-        spec: &'static Spec,
-        args: &[Bytes],
-        mut command: Command,
-    ) -> Result<Command, Denial> {
+    pub fn permit(&self, spec: &'static Spec, args: &[Bytes], command: &mut Command) -> Result<(), Denial> {
         let argument = args.first().map(|word| &word[..]);
         let verb = || Verb::of(spec, argument).name();
         if !self.may_run(spec, argument) {
@@ -120,7 +123,7 @@ impl Rights {
             return Err(denial(Lack::Command, verb(), text));
         }
         let administrator = || self.check_administrator(verb);
-        match &mut command {
+        match command {
             Command::Op(op) => {
                 op.try_needs(&mut |need| match need {
                     Need::Name(name, access) => self.check_name(name, access),
@@ -152,7 +155,7 @@ impl Rights {
                 | AclCommand::GeneratePassword(_),
             ) => {}
         }
-        Ok(command)
+        Ok(())
     }
 
     fn check_connection(
@@ -162,7 +165,7 @@ impl Rights {
     ) -> Result<(), Denial> {
         use ConnectionCommand as C;
         match command {
-            C::Watch(keys) => keys.iter().try_for_each(|key| self.check_name(key, Access::Read)),
+            C::Watch(keys) => keys.iter().try_for_each(|key| self.check_watch(key)),
             C::Track(Track::On(tracks)) if tracks.broadcast && tracks.prefixes.is_empty() => {
                 self.check_matching(Names::ALL, Access::Read)
             }

@@ -61,7 +61,7 @@ pub async fn serve(
 
 fn respond(
     request: &Request<Incoming>,
-    (node, life): (NodeId, u32),
+    own: (NodeId, u32),
     shared: &Shared,
     client_registry: &ClientRegistry,
 ) -> Response<Full<Bytes>> {
@@ -71,10 +71,10 @@ fn respond(
     let is_verbose = request.uri().query() == Some("verbose");
     match request.uri().path() {
         "/livez" => text(StatusCode::OK, "alive\n"),
-        "/readyz" if shared.peers.address_book.is_self_removed(node, life) => {
-            text(StatusCode::SERVICE_UNAVAILABLE, "this node has been removed from its cluster; stop it\n")
-        }
-        "/readyz" if shared.counts.lock().session => {
+        "/readyz" => {
+            if let Some(why) = shared.why_not_ready(own) {
+                return text(StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n"));
+            }
             let risk = shared.counts.lock().stop_risk.filter(|_| is_verbose);
             let stop = match risk {
                 Some(risk) => format!("must not stop now: {risk}\n"),
@@ -91,10 +91,6 @@ fn respond(
             response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(metrics::CONTENT_TYPE));
             response
         }
-        "/readyz" => text(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "not ready: this node has no session in shard 0; see its log\n",
-        ),
         _ => text(StatusCode::NOT_FOUND, "unknown path; use /livez, /readyz or /metrics\n"),
     }
 }

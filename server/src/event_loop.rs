@@ -116,6 +116,7 @@ pub async fn run(mut engine: Engine, shared: Arc<Shared>, disk: StorageThreads) 
         let mut pushes = Invalidations::new();
         if now.mono >= next_tick {
             shared.tracking.tick(now.mono, &mut pushes);
+            shared.logins.tick(now.mono);
             shared.read_cache.drop_old_generations();
             release_if_requested();
             let counts = engine.metrics();
@@ -200,7 +201,8 @@ fn perform(
             }
             Effect::Members(members) => shared.peers.address_book.set_members(members),
             Effect::FeatureLevel(level) => shared.peers.address_book.set_cluster_level(level),
-            Effect::Users(_) | Effect::UsersValidUntil(_) => {}
+            Effect::Users(users) => shared.logins.set_users(users),
+            Effect::UsersValidUntil(until_us) => shared.logins.set_valid_until(until_us),
             Effect::Cache(effect) => {
                 shared.tracking.apply(&shared.read_cache, effect, evicted, &mut pushes);
                 shared.output_queues.add_invalidations(&mut pushes, &mut touched);

@@ -3,6 +3,7 @@
 //! The engine (`quorate_engine`) performs no I/O itself. Any release may change this API. Programs
 //! use `quorate-client`.
 
+pub mod access;
 pub mod admin_port;
 mod aliases;
 pub mod cache;
@@ -10,13 +11,13 @@ pub mod client;
 pub mod client_memory;
 pub mod clock;
 pub mod command_line;
-mod command_parser;
 pub mod config;
 pub mod connection_limit;
 pub mod engine_queue;
 pub mod event_loop;
 pub mod founding_record;
 pub mod io_threads;
+pub mod logins;
 pub mod memory;
 pub mod metrics;
 pub mod node;

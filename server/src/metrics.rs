@@ -43,6 +43,7 @@ type Metric = (&'static str, &'static str, Value);
 fn client_metrics(shared: &Shared, client_registry: &ClientRegistry) -> Vec<Metric> {
     use Value::{Counter, Gauge};
     let memory = shared.client_memory.usage();
+    let (failed_logins, denials) = shared.logins.refusals().totals();
     vec![
         ("connections", "Connected clients", Gauge(client_registry.len() as u64)),
         (
@@ -61,6 +62,8 @@ fn client_metrics(shared: &Shared, client_registry: &ClientRegistry) -> Vec<Metr
             "Client connections closed because other clients needed their memory",
             Counter(memory.disconnected),
         ),
+        ("refused_logins", "Logins with a wrong password or an unknown user", Counter(failed_logins)),
+        ("refused_noperm", "Commands refused with -NOPERM", Counter(denials)),
     ]
 }
 

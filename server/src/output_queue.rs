@@ -32,8 +32,10 @@ pub enum Output {
     /// The engine has closed the connection for this reason. This is the last output of a
     /// connection.
     Close(String),
-    /// Another client has closed the connection with CLIENT KILL.
+    /// The connection must end at once: because of CLIENT KILL, or because it has not logged in.
     Kill,
+    /// The user of the connection may have changed.
+    CheckLogin,
     /// The earlier scripts with the same key are complete.
     ScriptMayBegin,
     /// The next step of this connection's script.
@@ -52,7 +54,7 @@ impl Output {
             }
             Self::Invalidate(Invalidation::All) => 64,
             Self::Reply(..) | Self::Close(_) | Self::Kill | Self::ReleaseMemory => 0,
-            Self::ScriptMayBegin | Self::ScriptStep(_) => 0,
+            Self::CheckLogin | Self::ScriptMayBegin | Self::ScriptStep(_) => 0,
         }
     }
 }

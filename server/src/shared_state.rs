@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicU64;
 
 use parking_lot::Mutex;
 use quorate_engine::engine::Counts;
+use quorate_protocol::id::NodeId;
 use quorate_protocol::limits::TRACKED_MAX;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -13,6 +14,7 @@ use crate::cache::client_tracking::Tracking;
 use crate::cache::read_cache::ReadCache;
 use crate::client_memory::ClientMemory;
 use crate::engine_queue::EngineQueue;
+use crate::logins::Logins;
 use crate::output_queue::OutputQueues;
 use crate::peers::Peers;
 use crate::scripts::{ScriptOrder, ScriptThread};
@@ -29,6 +31,8 @@ pub struct Shared {
     pub peers: Arc<Peers>,
     /// The keys for TLS, and what the node allows.
     pub security: Arc<Security>,
+    /// The users, and the connections that have logged in or must still do so.
+    pub logins: Arc<Logins>,
     /// Cached keys, which connections read without the engine.
     pub read_cache: ReadCache,
     /// Counts and limits the memory that all client connections use together.
@@ -64,6 +68,7 @@ impl Shared {
                 Arc::clone(&output_queues),
                 Arc::clone(&security),
             )),
+            logins: Arc::new(Logins::new(Arc::clone(&security), Arc::clone(&output_queues))),
             security,
             engine_queue,
             output_queues,
@@ -78,5 +83,14 @@ impl Shared {
             counts: Arc::default(),
             commits: AtomicU64::new(0),
         }
+    }
+
+    /// Returns why the node serves no clients, for `/readyz` and READY. `life` counts how often the
+    /// node has started again without its earlier data.
+    pub(crate) fn why_not_ready(&self, (node, life): (NodeId, u32)) -> Option<&'static str> {
+        if self.peers.address_book.is_self_removed(node, life) {
+            return Some("this node has been removed from its cluster; stop it");
+        }
+        (!self.counts.lock().session).then_some("not ready: this node has no session in shard 0; see its log")
     }
 }

@@ -111,6 +111,15 @@ pub enum ConnectionCommand {
 }
 
 impl ConnectionCommand {
+    /// Returns the user and the password of AUTH or HELLO.
+    #[must_use]
+    pub fn credentials(&self) -> Option<&Credentials> {
+        match self {
+            Self::Auth(credentials) | Self::Hello { auth: Some(credentials), .. } => Some(credentials),
+            _ => None,
+        }
+    }
+
     /// Returns the reply to PING, ECHO or SELECT, which depends on nothing but the command itself.
     /// So they are also allowed in transactions and scripts. Returns `None` for all other commands.
     #[must_use]
@@ -152,7 +161,7 @@ pub enum AclCommand {
     /// ACL CAT category: returns the commands of a category, whose name is in lower case.
     Category(String),
     /// ACL GENPASS [bits]: returns a random password.
-    GeneratePassword(u64),
+    GeneratePassword(u32),
     /// ACL LOG [count]: returns the latest refusals of this node.
     Log(u64),
     /// ACL LOG RESET: forgets these refusals.

@@ -17,7 +17,7 @@ use crate::reply::{Code, Failure};
 /// The number of entries that ACL LOG returns by default, as in Redis.
 const LOG_COUNT: u64 = 10;
 /// The default and the highest number of random bits of ACL GENPASS, as in Redis.
-const PASSWORD_BITS: (u64, u64) = (256, 4096);
+const PASSWORD_BITS: (u32, u32) = (256, 4096);
 
 pub(super) fn acl(words: &mut Words<'_>) -> Parsed {
     let name = subcommand(words)?;
@@ -31,7 +31,7 @@ pub(super) fn acl(words: &mut Words<'_>) -> Parsed {
         "CAT" if words.rest.is_empty() => AclCommand::Categories,
         "CAT" => AclCommand::Category(shown(&words.next()?).trim_start_matches('@').to_ascii_lowercase()),
         "GENPASS" if words.rest.is_empty() => AclCommand::GeneratePassword(PASSWORD_BITS.0),
-        "GENPASS" => AclCommand::GeneratePassword(words.number("the number of bits", 1, PASSWORD_BITS.1)?),
+        "GENPASS" => AclCommand::GeneratePassword(words.count("the number of bits", PASSWORD_BITS.1)?),
         "LOG" if words.rest.is_empty() => AclCommand::Log(LOG_COUNT),
         "LOG" if words.rest[0].eq_ignore_ascii_case(b"RESET") => {
             words.next().map(|_| AclCommand::ResetLog)?

@@ -20,7 +20,8 @@ fn rights(rules: &str) -> Rights {
 fn permit(rights: &Rights, line: &str) -> Result<Command, Denial> {
     let words = words(line);
     let (spec, args) = find_request(&words).unwrap();
-    rights.permit(spec, args, parse(&words).unwrap())
+    let mut command = parse(&words).unwrap();
+    rights.permit(spec, args, &mut command).map(|()| command)
 }
 
 #[track_caller]

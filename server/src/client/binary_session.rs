@@ -11,25 +11,27 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_engine::effect::RequestKind;
-use quorate_protocol::command::{Command, ConnectionCommand, find, find_number};
+use quorate_protocol::command::{Command, ConnectionCommand};
 use quorate_protocol::frame::{Frame, RequestFrame};
 use quorate_protocol::limits::WAITS_MAX;
 use quorate_protocol::reply::{Code, Failure, Reply};
 use quorate_protocol::resp::Dialect;
 
+use super::acl_commands;
 use super::cached_reads::cached_reply;
+use super::login::Login;
 use super::node_handle::NodeHandle;
 use super::pipeline::{Pipeline, ReplyOrder, Response};
 use super::request_reader::{InvalidRequest, RequestReader, request_bytes};
 use super::session::{Handled, Session, Unanswered};
 use super::transaction::{engine_request, exec_request};
-use crate::command_parser::{CommandName, parse_command};
+use crate::access::CommandName;
 use crate::output_queue::Output;
 
 type Correlation = u64;
 
-#[derive(Default)]
 pub(super) struct BinarySession {
+    login: Login,
     /// The id that each unanswered request has in the pipeline.
     request_ids: BTreeMap<Correlation, u64>,
 }
@@ -39,26 +41,40 @@ impl Session for BinarySession {
 
     const REPLY_ORDER: ReplyOrder = ReplyOrder::Any;
 
+    fn new(login: Login) -> Self {
+        Self { login, request_ids: BTreeMap::new() }
+    }
+
+    fn login(&self) -> &Login {
+        &self.login
+    }
+
+    fn login_mut(&mut self) -> &mut Login {
+        &mut self.login
+    }
+
     fn handle_next(
         &mut self,
         reader: &mut RequestReader,
         pipeline: &mut Pipeline<Correlation>,
         node: &NodeHandle,
     ) -> Result<Handled<Correlation>, InvalidRequest> {
-        let Some(frame) = reader.next_frame(pipeline.blocking_requests() > 0)? else {
+        let missing = self.login.missing();
+        let Some(frame) = reader.next_frame(pipeline.blocking_requests() > 0, missing)? else {
             return Ok(Handled::Incomplete);
         };
         let RequestFrame { correlation, opcode, client, after, args } = frame;
         if self.request_ids.contains_key(&correlation) {
             let text = "an unanswered request has the same correlation id; use another id";
-            return Err(InvalidRequest(text.to_owned()));
+            return Err(InvalidRequest::new(text));
         }
         let after = after.and_then(|after| self.request_ids.get(&after).copied());
         let name = if opcode == 0 { CommandName::FirstArgument } else { CommandName::Opcode(opcode) };
-        let (kind, transaction_bytes) = match exec_args(name, &args).map(exec_request) {
+        let exec = exec_args(name, &args).filter(|_| missing.is_none());
+        let (kind, transaction_bytes) = match exec.map(|args| exec_request(args, self.login.caller())) {
             Some(Ok((op, messages))) => engine_request(op, messages),
             Some(Err(reply)) => (RequestKind::Answered(reply), 0),
-            None => (dispatch(parse_command(name, &args), after, pipeline, node), 0),
+            None => (dispatch(self.login.parse(name, &args), after, &mut self.login, pipeline, node), 0),
         };
         let reply = match kind {
             _ if pipeline.blocking_requests() >= WAITS_MAX && pipeline.would_block(&kind, after) => {
@@ -116,6 +132,7 @@ impl Session for BinarySession {
 fn dispatch(
     command: Result<Command, Failure>,
     after: Option<u64>,
+    login: &mut Login,
     pipeline: &mut Pipeline<Correlation>,
     node: &NodeHandle,
 ) -> RequestKind {
@@ -128,7 +145,9 @@ fn dispatch(
         }
         Ok(Command::Node(command)) => RequestKind::Node(command),
         Ok(Command::Live(command)) => RequestKind::Live(command),
-        Ok(Command::Acl(_)) => refuse("this node has no users"),
+        Ok(Command::Acl(command)) => {
+            RequestKind::Answered(acl_commands::run(command, login.name(), &node.shared.logins))
+        }
         Ok(Command::Script(_)) => {
             refuse("scripts need a RESP or inline connection; use a transaction (EXEC) instead")
         }
@@ -150,7 +169,11 @@ fn dispatch(
                 if command == ConnectionCommand::Quit {
                     pipeline.close();
                 }
-                RequestKind::Answered(node.local_commands.run(command, &mut Dialect::Resp3))
+                // The engine learns the user of a connection only once.
+                RequestKind::Answered(match login.update(&command, !pipeline.was_used(), node) {
+                    Ok(()) => node.local_commands.run(command, &mut Dialect::Resp3, &node.shared),
+                    Err(failure) => Reply::Error(failure.into()),
+                })
             }
         },
         Err(failure) => RequestKind::Answered(Reply::Error(failure.into())),
@@ -159,11 +182,7 @@ fn dispatch(
 
 /// If a request is an EXEC, returns its arguments without the name of the command.
 fn exec_args(name: CommandName, args: &[Bytes]) -> Option<&[Bytes]> {
-    let (spec, args) = match name {
-        CommandName::FirstArgument => (find(args.first()?), &args[1..]),
-        CommandName::Opcode(opcode) => (find_number(opcode), args),
-    };
-    spec.filter(|spec| spec.name == "EXEC").map(|_| args)
+    name.find(args).ok().filter(|(spec, _)| spec.name == "EXEC").map(|(_, args)| args)
 }
 
 fn too_many_blocking() -> Reply {

@@ -7,16 +7,19 @@ use quorate_protocol::resp::{self, Dialect};
 
 use super::request_reader::RequestReader;
 use super::socket::Socket;
+use crate::access::Caller;
 use crate::cache::read_cache::ReadCache;
 use crate::clock;
 
 /// Answers the GETs at the front of the input without parsing them. No earlier request may be
 /// unanswered.
 ///
-/// Stops at the first other request, at a key that is not in the cache, and when `may_hold` refuses
-/// the new size of the output. That request then takes the usual way.
+/// Stops at the first other request, at a key that `caller` may not read or that is not in the
+/// cache, and when `may_hold` refuses the new size of the output. That request then takes the usual
+/// way.
 pub(super) fn answer_gets(
     read_cache: &ReadCache,
+    caller: &Caller,
     dialect: Dialect,
     reader: &mut RequestReader,
     socket: &mut Socket,
@@ -32,6 +35,7 @@ pub(super) fn answer_gets(
     let (mut answered_bytes, mut fits) = (0, true);
     while let Some((key, end)) = next
         && !socket.is_congested()
+        && caller.may_get(&input[answered_bytes..][key.clone()])
     {
         let write_value = |value: Option<&Bytes>| {
             fits = may_hold(socket.held_bytes() + value.map_or(0, Bytes::len));

@@ -27,12 +27,13 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use quorate_protocol::limits::PUSHES_MAX;
+use quorate_protocol::limits::{BEFORE_LOGIN_BYTES_MAX, LOGIN_FAILURE_DELAY, PUSHES_MAX};
 use quorate_protocol::reply::{Code, Failure};
 use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep, timeout};
 
 use super::cached_reads::answer_gets;
+use super::login::{Login, Penalty};
 use super::memory::{ConnectionMemory, Usage, Verdict, log_unread_output};
 use super::node_handle::NodeHandle;
 use super::pipeline::{Pipeline, RequestClass, Response};
@@ -59,6 +60,8 @@ const SLOW_READER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The error with which a connection ends if more than `PUSHES_MAX` bytes of push messages wait. No
 /// socket returns this kind of error.
 const PUSH_OVERFLOW: io::ErrorKind = io::ErrorKind::QuotaExceeded;
+/// The error with which a connection ends if its login is no longer valid.
+const LOGIN_ENDED: io::ErrorKind = io::ErrorKind::PermissionDenied;
 
 /// When a connection reads from its socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,7 +93,7 @@ pub(super) struct Connection<S: Session> {
 
 impl<S: Session> Connection<S> {
     /// `reader` holds the first input of the client.
-    pub(super) fn new(node: NodeHandle, socket: Socket, reader: RequestReader) -> Box<Self> {
+    pub(super) fn new(node: NodeHandle, socket: Socket, reader: RequestReader, login: Login) -> Box<Self> {
         let shared = &node.shared;
         let account =
             Account::new(node.conn, Arc::clone(&shared.client_memory), Arc::clone(&node.output_queue));
@@ -99,7 +102,7 @@ impl<S: Session> Connection<S> {
             node,
             socket,
             reader,
-            session: S::default(),
+            session: S::new(login),
             memory: ConnectionMemory::new(account),
             subscriber_check: None,
             reading: Reading::OnDemand,
@@ -120,6 +123,7 @@ impl<S: Session> Connection<S> {
         match result {
             Ok(()) if self.reading == Reading::Ended => {}
             Ok(()) => Box::pin(self.socket.linger(&shared.stopping)).await,
+            Err(error) if error.kind() == LOGIN_ENDED => Box::pin(self.socket.linger(&shared.stopping)).await,
             Err(error) if error.kind() == PUSH_OVERFLOW => Box::pin(self.report_push_overflow()).await,
             Err(error) => tracing::debug!("connection {conn}: {error}"),
         }
@@ -133,7 +137,16 @@ impl<S: Session> Connection<S> {
         let output_queue = Arc::clone(&self.node.output_queue);
         let mut woken = pin!(output_queue.woken());
         loop {
+            if let Some(penalty) = self.session.login_mut().take_penalty() {
+                Box::pin(sleep(Duration::from_millis(LOGIN_FAILURE_DELAY))).await;
+                if penalty == Penalty::Close {
+                    self.close_within(PROTOCOL_ERROR_TIMEOUT);
+                }
+            }
             self.flush()?;
+            if self.has_too_much_output_before_login() {
+                return Err(io::Error::other("the client reads no replies, and has not logged in"));
+            }
             self.enforce_memory_limits()?;
             let has_output = self.socket.unwritten_bytes() > 0;
             let has_ended = self.reading == Reading::Ended;
@@ -142,6 +155,7 @@ impl<S: Session> Connection<S> {
                 return Ok(());
             }
             if self.has_undecoded && self.may_decode() {
+                self.check_login()?;
                 self.handle_input();
                 continue;
             }
@@ -187,6 +201,20 @@ impl<S: Session> Connection<S> {
             && !self.session.is_paused()
             && !self.socket.is_congested()
             && !self.memory.is_exhausted()
+            && !self.session.login().has_penalty()
+            && !self.has_too_much_output_before_login()
+    }
+
+    fn has_too_much_output_before_login(&self) -> bool {
+        self.socket.unwritten_bytes() > BEFORE_LOGIN_BYTES_MAX && self.session.login().missing().is_some()
+    }
+
+    /// Fails if the login is no longer valid. The connection then ends at once, so that a client
+    /// that reads nothing cannot keep its locks and subscriptions.
+    fn check_login(&mut self) -> io::Result<()> {
+        let Err(Failure { code, text }) = self.session.login_mut().check() else { return Ok(()) };
+        self.close_with_error(code, text, Unanswered::Abandon);
+        self.flush().and(Err(LOGIN_ENDED.into()))
     }
 
     fn has_unanswered(&self) -> bool {
@@ -205,6 +233,7 @@ impl<S: Session> Connection<S> {
             if self.socket.unwritten_bytes() == 0 {
                 self.memory.account().record_progress();
             }
+            self.check_login()?;
             self.handle_input();
         } else {
             self.reader.shrink();
@@ -242,15 +271,16 @@ impl<S: Session> Connection<S> {
             {
                 let (usage, read_cache) = (self.usage(), &self.node.shared.read_cache);
                 let may_hold = |output_bytes| self.memory.charge(Usage { output_bytes, ..usage });
-                answer_gets(read_cache, dialect, &mut self.reader, &mut self.socket, may_hold);
+                let caller = self.session.login().caller();
+                answer_gets(read_cache, caller, dialect, &mut self.reader, &mut self.socket, may_hold);
             }
             match self.session.handle_next(&mut self.reader, &mut self.pipeline, &self.node) {
                 Ok(Handled::Incomplete) => break,
                 Ok(Handled::Pending) => {}
                 Ok(Handled::Answered(response)) => self.respond(response),
-                Err(InvalidRequest(why)) => {
+                Err(InvalidRequest(Failure { code, text })) => {
                     self.close_within(PROTOCOL_ERROR_TIMEOUT);
-                    self.close_with_error(Code::Err, why, Unanswered::Await);
+                    self.close_with_error(code, text, Unanswered::Await);
                 }
             }
         }
@@ -264,12 +294,15 @@ impl<S: Session> Connection<S> {
             // connection of a subscriber that reads nothing for a while.
             self.subscriber_check = SubscriberCheck::start(self.socket.tcp()).map(Box::new);
         }
-        self.pipeline.send_batch(self.node.conn, &self.node.shared.engine_queue);
+        let user = || self.session.login().session_user();
+        self.pipeline.send_batch(self.node.conn, user, &self.node.shared.engine_queue);
     }
 
     /// Handles everything in the output queue.
     fn handle_output(&mut self) -> io::Result<()> {
-        for out in self.node.output_queue.take().ok_or(PUSH_OVERFLOW)? {
+        let outs = self.node.output_queue.take().ok_or(PUSH_OVERFLOW)?;
+        self.check_login()?;
+        for out in outs {
             self.pushed_bytes += out.pushed_bytes();
             match out {
                 Output::Close(why) => self.close_with_error(Code::Err, why, Unanswered::Abandon),
@@ -425,7 +458,7 @@ impl<S: Session> Connection<S> {
 }
 
 pub(super) fn killed() -> io::Error {
-    io::Error::other("closed by CLIENT KILL")
+    io::Error::other("closed by CLIENT KILL, or for lack of a login")
 }
 
 /// Waits until the engine queue has space, and then until the socket has input.

@@ -9,6 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_util::task::TaskTracker;
 
 use super::local_commands::{ClientRegistry, LocalCommands};
+use super::login::Login;
 use super::new_connection::NewConnection;
 use super::node_handle::NodeHandle;
 use super::socket::Socket;
@@ -73,8 +74,10 @@ pub async fn accept_all(
         let before = count.fetch_add(1, Ordering::Relaxed);
         critical_max = is_critical().then(|| critical_max.unwrap_or(before + CRITICAL_CONNECTIONS));
         let max = critical_max.map_or(limits.clients, |max| limits.clients.min(max));
-        if before >= max {
-            if before < max + limits.refused {
+        // A connection that makes room needs a moment to end. Until then, both are counted.
+        let has_descriptor = before < max + limits.refused;
+        if before >= max && !(has_descriptor && shared.logins.make_room()) {
+            if has_descriptor {
                 tokio::spawn(async move {
                     refuse(stream, max).await;
                     drop(counted);
@@ -86,8 +89,9 @@ pub async fn accept_all(
         let local_commands = LocalCommands::new(conn, address, Arc::clone(&client_registry));
         let shared = Arc::clone(&shared);
         io_threads.spawn(stream, &tasks, |stream, slot| {
-            let connection =
-                NewConnection::new(NodeHandle::new(conn, shared, local_commands), Socket::new(stream));
+            let node = NodeHandle::new(conn, shared, local_commands);
+            let login = Login::new(conn, address, &node.shared);
+            let connection = NewConnection::new(node, Socket::new(stream), login);
             async move {
                 connection.serve().await;
                 drop((counted, slot));

@@ -9,15 +9,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_engine::engine::Counts;
+use quorate_protocol::acl::DEFAULT_USER;
 use quorate_protocol::command::{
     ClientKill, ConnectionCommand, REDIS_VERSION, command_count, command_docs, command_info, command_list,
     help,
 };
+use quorate_protocol::id::NodeId;
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::resp::Dialect;
 
 use crate::client_memory::ClientMemory;
 use crate::clock;
+use crate::security::Security;
+use crate::shared_state::Shared;
 
 /// The data that CLIENT LIST shows for one client.
 #[derive(Debug, Clone)]
@@ -25,6 +29,8 @@ struct ClientRow {
     address: SocketAddr,
     connected_at_us: u64,
     resp: u8,
+    /// `None` until the client logs in.
+    user: Option<Box<str>>,
     /// The names that the client has sent. `None` until it sends the first one, which saves memory
     /// for idle connections.
     identity: Option<Box<Identity>>,
@@ -39,6 +45,10 @@ struct Identity {
 }
 
 impl ClientRow {
+    fn user(&self) -> &str {
+        self.user.as_deref().unwrap_or(DEFAULT_USER)
+    }
+
     fn identity(&mut self) -> &mut Identity {
         self.identity.get_or_insert_default()
     }
@@ -50,7 +60,8 @@ pub struct ClientRegistry {
     clients: Mutex<BTreeMap<u64, ClientRow>>,
     /// The names and values of all settings, for CONFIG GET.
     settings: Vec<(String, String)>,
-    node: u64,
+    /// The id and the life number of this node.
+    own: (NodeId, u32),
     port: u16,
     started_at_us: u64,
     counts: Arc<Mutex<Counts>>,
@@ -62,7 +73,7 @@ impl ClientRegistry {
     /// `memory` (the memory of client connections).
     #[must_use]
     pub fn new(
-        node: u64,
+        own: (NodeId, u32),
         port: u16,
         settings: Vec<(String, String)>,
         (counts, memory): (Arc<Mutex<Counts>>, Arc<ClientMemory>),
@@ -70,7 +81,7 @@ impl ClientRegistry {
         Self {
             clients: Mutex::default(),
             settings,
-            node,
+            own,
             port,
             started_at_us: clock::now().mono,
             counts,
@@ -107,7 +118,8 @@ impl Drop for LocalCommands {
 impl LocalCommands {
     /// Adds a new connection to the registry of clients.
     pub(super) fn new(conn: u64, address: SocketAddr, client_registry: Arc<ClientRegistry>) -> Self {
-        let row = ClientRow { address, connected_at_us: clock::now().mono, resp: 2, identity: None };
+        let row =
+            ClientRow { address, connected_at_us: clock::now().mono, resp: 2, user: None, identity: None };
         client_registry.clients.lock().insert(conn, row);
         Self { conn, client_registry }
     }
@@ -117,8 +129,14 @@ impl LocalCommands {
         change(clients.get_mut(&self.conn).expect("a row exists as long as its connection"))
     }
 
-    /// Runs a command. HELLO and RESET change `dialect`, beginning with their own reply.
-    pub(super) fn run(&self, command: ConnectionCommand, dialect: &mut Dialect) -> Reply {
+    /// Notes the user of the connection, for CLIENT LIST and CLIENT KILL.
+    pub(super) fn set_user(&self, user: Option<&str>) {
+        self.with_row(|row| row.user = user.map(Into::into));
+    }
+
+    /// Runs a command. HELLO and RESET change `dialect`, beginning with their own reply. The caller
+    /// has checked the password of AUTH and HELLO.
+    pub(super) fn run(&self, command: ConnectionCommand, dialect: &mut Dialect, shared: &Shared) -> Reply {
         match command {
             ConnectionCommand::Ping(_) | ConnectionCommand::Echo(_) | ConnectionCommand::Select => {
                 command.constant_reply().expect("these commands have a constant reply")
@@ -126,11 +144,9 @@ impl LocalCommands {
             ConnectionCommand::SelectOther => {
                 Reply::error(Code::Err, "DB index is out of range; the only database is 0")
             }
-            ConnectionCommand::Hello { auth: Some(_), .. }
-            | ConnectionCommand::Auth(_)
-            | ConnectionCommand::Ready => {
-                Reply::error(Code::Err, "AUTH called without any password configured; connect without AUTH")
-            }
+            ConnectionCommand::Ready => shared
+                .why_not_ready(self.client_registry.own)
+                .map_or(Reply::OK, |why| Reply::error(Code::Loading, why)),
             ConnectionCommand::Hello { version, name, .. } => {
                 *dialect = match version {
                     Some(3) => Dialect::Resp3,
@@ -158,7 +174,7 @@ impl LocalCommands {
                 Reply::error(Code::Err, "CLIENT KILL needs a text connection")
             }
             ConnectionCommand::ConfigGet(patterns) => self.config(&patterns),
-            ConnectionCommand::Info(sections) => self.info(&sections),
+            ConnectionCommand::Info(sections) => self.info(&sections, &shared.security),
             ConnectionCommand::Command => command_info(&[]),
             ConnectionCommand::CommandCount => command_count(),
             ConnectionCommand::CommandList => command_list(),
@@ -174,7 +190,7 @@ impl LocalCommands {
                 }
                 Reply::Status("RESET")
             }
-            ConnectionCommand::Quit | ConnectionCommand::Unwatch => Reply::OK,
+            ConnectionCommand::Auth(_) | ConnectionCommand::Quit | ConnectionCommand::Unwatch => Reply::OK,
             ConnectionCommand::Multi
             | ConnectionCommand::Exec
             | ConnectionCommand::Discard
@@ -222,6 +238,7 @@ impl LocalCommands {
         let matches = |&(&conn, row): &(&u64, &ClientRow)| {
             kill.id.is_none_or(|id| id == conn)
                 && kill.address.as_ref().is_none_or(|address| *address == row.address.to_string())
+                && kill.user.as_ref().is_none_or(|user| user == row.user())
                 && (kill.includes_sender || conn != self.conn)
         };
         clients.iter().filter(matches).map(|(&conn, _)| conn).collect()
@@ -249,13 +266,13 @@ impl LocalCommands {
         )
     }
 
-    fn info(&self, sections: &[Bytes]) -> Reply {
+    fn info(&self, sections: &[Bytes], security: &Security) -> Reply {
         let uptime_seconds = (clock::now().mono - self.client_registry.started_at_us) / 1_000_000;
         let server = format!(
             "redis_version:{REDIS_VERSION}\r\nredis_mode:standalone\r\nserver_name:quorate\r\nquorate_version:{}\r\n\
              quorate_node:{}\r\nprocess_id:{}\r\ntcp_port:{}\r\nuptime_in_seconds:{uptime_seconds}\r\n",
             env!("CARGO_PKG_VERSION"),
-            self.client_registry.node,
+            self.client_registry.own.0.0,
             std::process::id(),
             self.client_registry.port,
         );
@@ -269,6 +286,7 @@ impl LocalCommands {
             ("Persistence", "loading:0\r\n".to_owned()),
             ("Replication", replication),
             ("Cluster", "cluster_enabled:0\r\n".to_owned()),
+            ("Security", security_section(security)),
         ];
         let everything = ["all", "default", "everything"];
         let is_requested = |title: &str| {
@@ -284,6 +302,12 @@ impl LocalCommands {
         }
         Reply::text(text)
     }
+}
+
+fn security_section(security: &Security) -> String {
+    let tls = if security.has_secret() { "yes" } else { "no" };
+    let fingerprints = security.keys().map(|keys| keys.fingerprints.join(",")).unwrap_or_default();
+    format!("tls:{tls}\r\nopen_to:{}\r\nsecret_fingerprints:{fingerprints}\r\n", security.open_to())
 }
 
 fn set(field: &mut Bytes, value: &Bytes) -> Reply {
@@ -307,12 +331,13 @@ fn client_line(conn: u64, row: &ClientRow) -> String {
     let age = (clock::now().mono - row.connected_at_us) / 1_000_000;
     let identity = row.identity.as_deref().cloned().unwrap_or_default();
     format!(
-        "id={conn} addr={} name={} age={age} db=0 lib-name={} lib-ver={} resp={}\n",
+        "id={conn} addr={} name={} age={age} db=0 lib-name={} lib-ver={} resp={} user={}\n",
         row.address,
         name_text(&identity.name),
         name_text(&identity.library),
         name_text(&identity.version),
         row.resp,
+        row.user(),
     )
 }
 
@@ -346,7 +371,7 @@ fn matches(pattern: &[u8], name: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use quorate_protocol::limits::{CLIENT_NAME_MAX, CLIENT_ROW_MAX};
+    use quorate_protocol::limits::{CLIENT_NAME_MAX, CLIENT_ROW_MAX, USER_NAME_MAX};
 
     use super::*;
 
@@ -356,7 +381,13 @@ mod tests {
         let address = "[ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff%4294967295]:65535";
         let address = address.parse().expect("an address");
         let identity = Identity { name: longest(), library: longest(), version: longest() };
-        let row = ClientRow { address, connected_at_us: 0, resp: 3, identity: Some(Box::new(identity)) };
+        let row = ClientRow {
+            address,
+            connected_at_us: 0,
+            resp: 3,
+            user: Some("u".repeat(USER_NAME_MAX).into()),
+            identity: Some(Box::new(identity)),
+        };
         let age = "18446744073709551615".len();
         assert!(client_line(u64::MAX, &row).len() + age <= CLIENT_ROW_MAX + 3 * CLIENT_NAME_MAX);
     }

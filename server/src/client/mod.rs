@@ -7,14 +7,17 @@
 //! | `Socket` | reads and writes bytes |
 //! | `RequestReader` | divides the input into requests |
 //! | `TextSession`, `BinarySession` | interpret requests and encode replies |
+//! | `Login` | knows the user, and parses requests with the rights of this user |
 //! | `Pipeline` | holds the unanswered requests, and sends them to the engine |
 //! | `ConnectionMemory` | decides what happens when the memory for clients is full |
 
+mod acl_commands;
 mod binary_session;
 mod cached_reads;
 mod connection;
 pub mod listener;
 pub mod local_commands;
+mod login;
 mod memory;
 mod new_connection;
 mod node_handle;

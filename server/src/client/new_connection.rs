@@ -6,6 +6,7 @@ use quorate_protocol::frame::MAGIC;
 
 use super::binary_session::BinarySession;
 use super::connection::{Connection, killed, readable};
+use super::login::Login;
 use super::node_handle::NodeHandle;
 use super::request_reader::RequestReader;
 use super::session::Session;
@@ -17,11 +18,12 @@ pub(super) struct NewConnection {
     node: NodeHandle,
     socket: Socket,
     reader: RequestReader,
+    login: Login,
 }
 
 impl NewConnection {
-    pub(super) fn new(node: NodeHandle, socket: Socket) -> Box<Self> {
-        Box::new(Self { node, socket, reader: RequestReader::default() })
+    pub(super) fn new(node: NodeHandle, socket: Socket, login: Login) -> Box<Self> {
+        Box::new(Self { node, socket, reader: RequestReader::default(), login })
     }
 
     /// Serves the connection until it ends.
@@ -57,7 +59,10 @@ impl NewConnection {
     }
 
     fn start<S: Session>(self: Box<Self>) -> Box<Connection<S>> {
-        let Self { node, socket, reader } = *self;
-        Connection::new(node, socket, reader)
+        let Self { node, socket, reader, mut login } = *self;
+        if !socket.is_tls() {
+            login.note_plain_text(&node.shared);
+        }
+        Connection::new(node, socket, reader, login)
     }
 }

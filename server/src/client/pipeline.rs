@@ -214,13 +214,19 @@ impl<C> Pipeline<C> {
         })
     }
 
-    pub(super) fn send_batch(&mut self, conn: u64, engine_queue: &EngineQueue) {
+    /// The engine keeps the `user` of the first batch as the owner of client sessions.
+    pub(super) fn send_batch<'a>(
+        &mut self,
+        conn: u64,
+        user: impl FnOnce() -> Option<&'a str>,
+        engine_queue: &EngineQueue,
+    ) {
         if self.batch.is_empty() {
             return;
         }
         if !std::mem::replace(&mut self.is_known_to_engine, true) {
             let ordered = self.reply_order == ReplyOrder::AsRequested;
-            engine_queue.post(Input::Connected { conn, ordered, user: None }, 64);
+            engine_queue.post(Input::Connected { conn, ordered, user: user().map(str::to_owned) }, 64);
         }
         let requests = std::mem::take(&mut self.batch);
         engine_queue.post(Input::Requests { conn, requests }, std::mem::take(&mut self.batch_bytes));

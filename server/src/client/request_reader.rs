@@ -9,8 +9,10 @@ use std::cell::Cell;
 use std::io;
 
 use bytes::{Buf, Bytes, BytesMut};
+use quorate_protocol::before_login::Missing;
 use quorate_protocol::frame::{self, Frame, RequestFrame};
 use quorate_protocol::limits::CLIENT_ALLOWANCE;
+use quorate_protocol::reply::{Code, Failure};
 use quorate_protocol::resp::{RequestDecoder, TextRequest};
 
 use super::socket::{READ_BYTES, ReadResult, Socket};
@@ -28,8 +30,14 @@ thread_local! {
     static SPARE_BUFFER: Cell<BytesMut> = Cell::default();
 }
 
-/// Why the input is no request. The connection sends this text and closes.
-pub(super) struct InvalidRequest(pub(super) String);
+/// Why the input is no request. The connection sends this error and closes.
+pub(super) struct InvalidRequest(pub(super) Failure);
+
+impl InvalidRequest {
+    pub(super) fn new(why: impl ToString) -> Self {
+        Self(Failure { code: Code::Err, text: why.to_string() })
+    }
+}
 
 #[derive(Default)]
 pub(super) struct RequestReader {
@@ -68,10 +76,17 @@ impl RequestReader {
     }
 
     /// Removes the next request, if it is complete. `may_wait` says that the request may stay
-    /// unanswered for a long time, so that it must not refer to the buffer.
-    pub(super) fn next_text(&mut self, may_wait: bool) -> Result<Option<TextRequest>, InvalidRequest> {
-        let decoded = self.text_decoder.decode(&mut self.buffer);
-        let mut request = decoded.map_err(|error| InvalidRequest(error.to_string()))?;
+    /// unanswered for a long time, so that it must not refer to the buffer. While a login is
+    /// `missing`, the request must be small.
+    pub(super) fn next_text(
+        &mut self,
+        may_wait: bool,
+        missing: Option<Missing>,
+    ) -> Result<Option<TextRequest>, InvalidRequest> {
+        let mut request = self.text_decoder.decode(&mut self.buffer).map_err(InvalidRequest::new)?;
+        if let Some(missing) = missing {
+            missing.check_text(request.as_ref(), &self.text_decoder, &self.buffer).map_err(InvalidRequest)?;
+        }
         if let Some(request) = &mut request {
             self.detach(&mut request.args, may_wait);
         }
@@ -79,16 +94,23 @@ impl RequestReader {
     }
 
     /// Like `next_text`, for the binary protocol.
-    pub(super) fn next_frame(&mut self, may_wait: bool) -> Result<Option<RequestFrame>, InvalidRequest> {
-        match frame::decode(&mut self.buffer) {
-            Ok(None) => Ok(None),
-            Ok(Some(Frame::Request(mut request))) => {
-                self.detach(&mut request.args, may_wait);
-                Ok(Some(request))
-            }
-            Ok(Some(_)) => Err(InvalidRequest("only request frames are accepted".to_owned())),
-            Err(error) => Err(InvalidRequest(error.to_string())),
+    pub(super) fn next_frame(
+        &mut self,
+        may_wait: bool,
+        missing: Option<Missing>,
+    ) -> Result<Option<RequestFrame>, InvalidRequest> {
+        let mut request = match frame::decode(&mut self.buffer).map_err(InvalidRequest::new)? {
+            None => None,
+            Some(Frame::Request(request)) => Some(request),
+            Some(_) => return Err(InvalidRequest::new("only request frames are accepted")),
+        };
+        if let Some(missing) = missing {
+            missing.check_frame(request.as_ref(), &self.buffer).map_err(InvalidRequest)?;
         }
+        if let Some(request) = &mut request {
+            self.detach(&mut request.args, may_wait);
+        }
+        Ok(request)
     }
 
     fn detach(&self, args: &mut [Bytes], may_wait: bool) {

@@ -3,6 +3,7 @@
 use quorate_protocol::reply::Failure;
 use quorate_protocol::resp::Dialect;
 
+use super::login::Login;
 use super::node_handle::NodeHandle;
 use super::pipeline::{Pipeline, ReplyOrder, Response};
 use super::request_reader::{InvalidRequest, RequestReader};
@@ -30,11 +31,17 @@ pub(super) enum Unanswered {
 ///
 /// A session returns each reply as a `Response`. The connection checks that there is memory for it,
 /// and then passes it to `encode`.
-pub(super) trait Session: Default {
+pub(super) trait Session {
     /// What the session must know of a request to encode its reply.
     type Context;
 
     const REPLY_ORDER: ReplyOrder;
+
+    fn new(login: Login) -> Self;
+
+    fn login(&self) -> &Login;
+
+    fn login_mut(&mut self) -> &mut Login;
 
     /// Takes the next request from `reader`, and answers it or adds it to `pipeline`.
     fn handle_next(

@@ -22,14 +22,16 @@ use quorate_protocol::peer::Push;
 use quorate_protocol::reply::{Code, Failure, Reply};
 use quorate_protocol::resp::{self, Dialect, TextRequest};
 
+use super::acl_commands;
 use super::cached_reads::cached_reply;
+use super::login::Login;
 use super::node_handle::NodeHandle;
 use super::pipeline::{self, ReplyOrder, RequestClass};
 use super::request_reader::{InvalidRequest, RequestReader, request_bytes};
 use super::session::{Handled, Session, Unanswered};
 use super::transaction::{LocalReplies, Transaction, TransactionStep, engine_request};
+use crate::access::CommandName;
 use crate::cache::client_tracking::TrackedReply;
-use crate::command_parser::{CommandName, parse_command};
 use crate::output_queue::Output;
 use crate::scripts::{ScriptRun, ScriptStep};
 use script::PendingScript;
@@ -80,8 +82,8 @@ enum Action {
     Defer,
 }
 
-#[derive(Default)]
 pub(super) struct TextSession {
+    login: Login,
     /// The dialect after the last request that was handled.
     request_dialect: Dialect,
     /// The dialect of the last reply that was written, and so of push messages.
@@ -101,16 +103,43 @@ impl Session for TextSession {
 
     const REPLY_ORDER: ReplyOrder = ReplyOrder::AsRequested;
 
+    fn new(login: Login) -> Self {
+        Self {
+            login,
+            request_dialect: Dialect::default(),
+            output_dialect: Dialect::default(),
+            transaction: Transaction::default(),
+            subscriptions: Subscriptions::default(),
+            tracking: ClientTracking::default(),
+            script: None,
+            is_resetting: false,
+            drops_lost_locks: false,
+        }
+    }
+
+    fn login(&self) -> &Login {
+        &self.login
+    }
+
+    fn login_mut(&mut self) -> &mut Login {
+        &mut self.login
+    }
+
     fn handle_next(
         &mut self,
         reader: &mut RequestReader,
         pipeline: &mut Pipeline,
         node: &NodeHandle,
     ) -> Result<Handled<ReplyContext>, InvalidRequest> {
-        let Some(request) = reader.next_text(pipeline.blocking_requests() > 0)? else {
+        let Some(request) = reader.next_text(pipeline.blocking_requests() > 0, self.login.missing())? else {
             return Ok(Handled::Incomplete);
         };
-        let command = parse_command(CommandName::FirstArgument, &request.args);
+        let command = self.login.parse(CommandName::FirstArgument, &request.args);
+        if matches!(command, Err(Failure { code: Code::NoPerm, .. }))
+            && request.args[0].eq_ignore_ascii_case(b"WATCH")
+        {
+            self.transaction.refuse_watch();
+        }
         let keeps_caching = tracking::keeps_caching(&command);
         let action = match self.check_dialect(&request, &command) {
             Some(reply) => Action::Reply(reply),
@@ -145,7 +174,7 @@ impl Session for TextSession {
             Output::Push(push) if !self.output_dialect.has_pushes() && !matches!(push, Push::Live(_)) => {}
             Output::Push(push) => resp::encode_push(self.output_dialect, &push.encode(), output),
             Output::Invalidate(stale) => self.tracking.invalidate(stale, self.output_dialect, output),
-            Output::Close(_) | Output::Kill | Output::ReleaseMemory => {}
+            Output::Close(_) | Output::Kill | Output::CheckLogin | Output::ReleaseMemory => {}
         }
         None
     }
@@ -280,7 +309,9 @@ impl TextSession {
             }
             Ok(Command::Live(command)) => Action::Send(RequestKind::Live(command)),
             Ok(Command::Node(command)) => Action::Send(RequestKind::Node(command)),
-            Ok(Command::Acl(_)) => Action::Reply(Reply::error(Code::Err, "this node has no users")),
+            Ok(Command::Acl(command)) => {
+                Action::Reply(acl_commands::run(command, self.login.name(), &node.shared.logins))
+            }
             Ok(Command::Script(command)) => self.script_command(command, node),
             // A connection that has sent nothing to the engine holds nothing there.
             Ok(Command::Connection(ConnectionCommand::Reset)) if pipeline.was_used() => {
@@ -300,6 +331,16 @@ impl TextSession {
         pipeline: &mut Pipeline,
         node: &NodeHandle,
     ) -> Reply {
+        let may_change_user = !self.is_subscriber() && pipeline.blocking_requests() == 0;
+        match self.login.update(&command, may_change_user, node) {
+            Ok(()) => {}
+            // Libraries for Redis expect WRONGPASS. That cannot become a `Code`, because clients of
+            // the binary protocol would not decode it. The text of `Script` begins with its code.
+            Err(Failure { code: Code::NoAuth, text }) => {
+                return Reply::error(Code::Script, format!("WRONGPASS {text}"));
+            }
+            Err(failure) => return Reply::Error(failure.into()),
+        }
         match command {
             ConnectionCommand::Track(command) => self.tracking.run(command, self.request_dialect, node),
             ConnectionCommand::ClientKill(kill) => kill_clients(&kill, pipeline, node),
@@ -308,7 +349,7 @@ impl TextSession {
                 if matches!(command, ConnectionCommand::Quit | ConnectionCommand::SelectOther) {
                     pipeline.close();
                 }
-                let reply = node.local_commands.run(command, &mut self.request_dialect);
+                let reply = node.local_commands.run(command, &mut self.request_dialect, &node.shared);
                 if self.request_dialect != Dialect::Resp3 {
                     self.tracking.stop(node);
                 }
@@ -319,7 +360,9 @@ impl TextSession {
 
     fn script_command(&mut self, command: ScriptCommand, node: &NodeHandle) -> Action {
         self.script = Some(Box::new(match command {
-            ScriptCommand::Run(eval) => PendingScript::eval(eval, self.request_dialect, node),
+            ScriptCommand::Run(eval) => {
+                PendingScript::eval(eval, self.request_dialect, self.login.caller().clone(), node)
+            }
             ScriptCommand::Load(text) => PendingScript::new(ScriptRun::Load(text), None),
             ScriptCommand::Exists(shas) => PendingScript::new(ScriptRun::Exists(shas), None),
             ScriptCommand::Flush => {

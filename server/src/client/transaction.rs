@@ -24,7 +24,7 @@ use quorate_protocol::op::{Commands, Multi, Op};
 use quorate_protocol::reply::{Code, Failure, Reply};
 use quorate_protocol::wire::Wire;
 
-use crate::command_parser::{CommandName, parse_command};
+use crate::access::{Caller, CommandName};
 
 /// The replies to the commands of a transaction that need no shard, such as PING. Each has the
 /// position of its command in the transaction.
@@ -89,9 +89,9 @@ pub(super) struct Transaction {
     /// Keys of refused WATCH commands. If there are any, the next EXEC is refused, because these
     /// keys are not watched.
     refused_keys: Vec<Bytes>,
-    /// True if a WATCH was refused because it exceeded `WATCH_MAX`. The next EXEC is then refused.
-    /// The keys of this WATCH are not stored.
-    watch_overflowed: bool,
+    /// True if a WATCH was refused for good, for example because it exceeded `WATCH_MAX`. The next
+    /// EXEC is then refused. The keys of this WATCH are not stored.
+    has_invalid_watch: bool,
     /// The memory of `watched` and `refused_keys`.
     key_bytes: usize,
     awaits_watch: bool,
@@ -120,18 +120,25 @@ pub(super) fn engine_request(op: Op, messages: Vec<(usize, LiveMessage)>) -> (Re
 
 /// Returns the transaction of a binary EXEC, and the messages of its PUBLISH commands. If the
 /// transaction is empty or refused, returns the reply for the client as `Err`.
-pub(super) fn exec_request(args: &[Bytes]) -> Result<(Op, Vec<(usize, LiveMessage)>), Reply> {
+pub(super) fn exec_request(
+    args: &[Bytes],
+    caller: &Caller,
+) -> Result<(Op, Vec<(usize, LiveMessage)>), Reply> {
     let exec = ExecArgs::decode(args).map_err(|failure| Reply::Error(failure.into()))?;
+    let mut watched = exec.watched.iter();
+    watched
+        .try_for_each(|(key, _)| caller.check_watch(key))
+        .map_err(|failure| Reply::Error(failure.into()))?;
     let mut queue = Queue::default();
     for (at, words) in exec.commands.into_iter().enumerate() {
-        let added = match parse_command(CommandName::FirstArgument, words) {
+        let added = match caller.parse(CommandName::FirstArgument, words) {
             Ok(Command::Live(LiveCommand::Publish(message))) => queue.add_message(&message),
             command => queue.check(&command).map(|op| queue.commands.push(op)),
         };
         added.map_err(|failure| {
             let name = find(&words[0]).map_or(String::new(), |spec| format!(" ({})", spec.name));
             let text = format!("nothing was done: command {}{name}: {}", at + 1, failure.text);
-            Reply::error(Code::ExecAbort, text)
+            Reply::error(if failure.code == Code::NoPerm { Code::NoPerm } else { Code::ExecAbort }, text)
         })?;
     }
     let op = request(exec.watched, queue.commands, !queue.messages.is_empty())?;
@@ -192,9 +199,14 @@ impl Transaction {
         }
     }
 
+    /// Called after a WATCH of a key that the user may not read.
+    pub(super) fn refuse_watch(&mut self) {
+        self.has_invalid_watch = true;
+    }
+
     fn watch(&mut self, keys: &[Bytes]) -> TransactionStep {
         if self.watched.len() + self.refused_keys.len() + keys.len() > WATCH_MAX {
-            self.watch_overflowed = true;
+            self.has_invalid_watch = true;
             return error(format!(
                 "a connection can watch at most {WATCH_MAX} keys; send UNWATCH to release them"
             ));
@@ -231,8 +243,8 @@ impl Transaction {
 
     fn exec(&mut self) -> TransactionStep {
         let Some(queue) = self.queue.take() else { return error("EXEC without MULTI") };
-        let Self { watched, refused_keys, watch_overflowed, .. } = std::mem::take(self);
-        if watch_overflowed || !refused_keys.is_empty() {
+        let Self { watched, refused_keys, has_invalid_watch, .. } = std::mem::take(self);
+        if has_invalid_watch || !refused_keys.is_empty() {
             let text = "Transaction discarded because an earlier WATCH was refused; begin again with WATCH.";
             return TransactionStep::Reply(Reply::error(Code::ExecAbort, text));
         }
@@ -337,7 +349,7 @@ mod tests {
 
     fn run(transaction: &mut Transaction, line: &str) -> TransactionStep {
         let words: Vec<Bytes> = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
-        transaction.handle(&parse_command(CommandName::FirstArgument, &words))
+        transaction.handle(&Caller::OPEN.parse(CommandName::FirstArgument, &words))
     }
 
     fn reply(transaction: &mut Transaction, line: &str) -> String {
@@ -461,7 +473,7 @@ mod tests {
         let exec = |line: &str| {
             let args: Vec<Bytes> =
                 line.split_whitespace().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
-            exec_request(&args)
+            exec_request(&args, &Caller::OPEN)
         };
         let mut t = Transaction::default();
         t.watch_replied(&["a".into()], Reply::Array(vec![Reply::Int(7)]));

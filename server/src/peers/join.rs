@@ -192,7 +192,11 @@ async fn first_reply(output_queue: &OutputQueue) -> Result<Reply, String> {
             match out {
                 Output::Reply(_, reply) => return Ok(reply),
                 Output::Close(why) => return Err(why),
-                Output::Push(_) | Output::Invalidate(_) | Output::ReleaseMemory | Output::Kill => {}
+                Output::Push(_)
+                | Output::Invalidate(_)
+                | Output::ReleaseMemory
+                | Output::Kill
+                | Output::CheckLogin => {}
                 Output::ScriptMayBegin | Output::ScriptStep(_) => {}
             }
         }

@@ -14,8 +14,8 @@ use quorate_protocol::live_messages::{LiveCommand, LiveMessage};
 use quorate_protocol::op::{ExpireTime, Expiry, Moment, Op, Set, Ttl, When};
 use quorate_protocol::reply::{Code, Reply};
 
+use crate::access::{Caller, CommandName};
 use crate::clock;
-use crate::command_parser::{CommandName, parse_command};
 
 /// A script can change no further key when all keys of its copy have more than this size.
 const COPY_BYTES_MAX: u64 = 64 << 20;
@@ -30,6 +30,7 @@ pub(super) struct KeyCopy {
     /// The time of the commands, in milliseconds since 1970. It stands still while the script runs.
     command_time_ms: u64,
     level: FeatureLevel,
+    caller: Caller,
     read_only: bool,
     /// The keys that the script has used, up to the first command with a key that was not read.
     pub(super) used: BTreeSet<Bytes>,
@@ -60,6 +61,7 @@ impl KeyCopy {
         replies: &[Reply],
         time: (u64, u64),
         level: FeatureLevel,
+        caller: Caller,
     ) -> Self {
         let replies = replies.as_chunks::<3>().0;
         // The shard's time of the read gives each key both its exact deadline and its exact TTL.
@@ -73,6 +75,7 @@ impl KeyCopy {
             time,
             command_time_ms: read_times.max().unwrap_or_else(|| clock::now().wall),
             level,
+            caller,
             read_only: false,
             used: BTreeSet::new(),
             guessed: None,
@@ -109,7 +112,7 @@ impl KeyCopy {
 
     /// Runs a command of the script, and returns its reply.
     pub(super) fn run(&mut self, words: &[Bytes]) -> Reply {
-        match parse_command(CommandName::FirstArgument, words) {
+        match self.caller.parse(CommandName::FirstArgument, words) {
             Ok(Command::Op(op)) if is_allowed(&op) => self.run_on_keys(op),
             Ok(Command::Connection(ConnectionCommand::Time)) => {
                 let (seconds, micros) = self.time;

@@ -17,6 +17,7 @@ use super::library::{ScriptLibrary, sha_of};
 use super::random::Random;
 use super::reply::ScriptReply;
 use super::work_limit::Work;
+use crate::access::Caller;
 use crate::clock;
 
 /// A script begins again up to this many times because other clients have changed its keys.
@@ -115,6 +116,7 @@ pub struct Evaluation {
     eval: Eval,
     dialect: Dialect,
     level: FeatureLevel,
+    caller: Caller,
     /// The keys that are read before a run: those of the client, and those that the script has used
     /// in an earlier run.
     keys: BTreeSet<Bytes>,
@@ -133,13 +135,14 @@ pub struct Evaluation {
 impl Evaluation {
     /// Prepares a script for a client with this dialect, in a cluster with this feature level.
     #[must_use]
-    pub fn new(eval: Eval, dialect: Dialect, level: FeatureLevel) -> Self {
+    pub fn new(eval: Eval, dialect: Dialect, level: FeatureLevel, caller: Caller) -> Self {
         Self {
             // Libraries pass an empty name for a key that the script does not need.
             keys: eval.keys.iter().filter(|key| !key.is_empty()).cloned().collect(),
             eval,
             dialect,
             level,
+            caller,
             guessed_keys: Vec::new(),
             may_guess: true,
             time: None,
@@ -226,7 +229,7 @@ impl Evaluation {
     fn run(&mut self, replies: &[Reply]) -> ScriptStep {
         let time = *self.time.get_or_insert_with(clock::wall);
         let ScriptSource::Text(text) = &self.eval.script else { unreachable!("the text was read before") };
-        let copy = KeyCopy::new(self.copied_keys(), replies, time, self.level);
+        let copy = KeyCopy::new(self.copied_keys(), replies, time, self.level, self.caller.clone());
         let (reply, copy, work) = match interpreter::run(text, &self.eval, copy, self.random) {
             Ok(results) => results,
             Err(error) => return ScriptStep::Reply(error),

@@ -10,6 +10,7 @@ use quorate_protocol::command::Eval;
 use quorate_protocol::reply::Reply;
 use quorate_protocol::resp::Dialect;
 
+use crate::access::Caller;
 use crate::cache::client_tracking::TrackedReply;
 use crate::client::node_handle::NodeHandle;
 use crate::output_queue::Output;
@@ -31,10 +32,10 @@ impl PendingScript {
         Self { waiting: Some((run, bytes)), first_key, is_queued: false, tracked_reply: None }
     }
 
-    pub(super) fn eval(eval: Eval, dialect: Dialect, node: &NodeHandle) -> Self {
+    pub(super) fn eval(eval: Eval, dialect: Dialect, caller: Caller, node: &NodeHandle) -> Self {
         let first_key = eval.keys.first().filter(|key| !key.is_empty()).cloned();
         let level = node.shared.peers.address_book.cluster_level();
-        Self::new(ScriptRun::Eval(Evaluation::new(eval, dialect, level).into()), first_key)
+        Self::new(ScriptRun::Eval(Evaluation::new(eval, dialect, level, caller).into()), first_key)
     }
 
     pub(super) fn has_begun(&self) -> bool {

@@ -1,0 +1,137 @@
+//! The client on whose behalf a command is parsed, with its rights.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_protocol::command::{AclCommand, Command, Spec, find_number, find_request, parse_as};
+use quorate_protocol::op::Op;
+use quorate_protocol::reply::{Code, Failure};
+use quorate_protocol::rights::Denial;
+
+use super::account::Identity;
+use super::audit;
+use super::refusals::Refusals;
+
+/// How a request names its command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CommandName {
+    /// The first word is the name.
+    FirstArgument,
+    /// The number of the command in the command table.
+    Opcode(u16),
+}
+
+impl CommandName {
+    /// Returns the command of a request, and its arguments.
+    pub(crate) fn find(self, words: &[Bytes]) -> Result<(&'static Spec, &[Bytes]), Failure> {
+        let Self::Opcode(opcode) = self else { return find_request(words) };
+        let unknown =
+            || Failure { code: Code::Err, text: format!("unknown opcode {opcode}; see docs/protocol.md") };
+        Ok((find_number(opcode).ok_or_else(unknown)?, words))
+    }
+}
+
+/// The sender of a command. A script gets a clone, so it has the rights of its caller.
+#[derive(Debug, Clone)]
+pub struct Caller(Option<Arc<SecuredCaller>>);
+
+#[derive(Debug)]
+struct SecuredCaller {
+    identity: Identity,
+    address: SocketAddr,
+    refusals: Arc<Refusals>,
+}
+
+impl Caller {
+    /// Any client of a node without a secret.
+    pub(crate) const OPEN: Self = Self(None);
+
+    pub(crate) fn new(identity: Identity, address: SocketAddr, refusals: Arc<Refusals>) -> Self {
+        Self(Some(Arc::new(SecuredCaller { identity, address, refusals })))
+    }
+
+    /// `None` on a node without a secret.
+    pub(crate) fn identity(&self) -> Option<&Identity> {
+        self.0.as_ref().map(|caller| &caller.identity)
+    }
+
+    /// Parses a request, and checks that this caller may send it.
+    pub(crate) fn parse(&self, name: CommandName, words: &[Bytes]) -> Result<Command, Failure> {
+        if let Some(caller) = &self.0 {
+            return caller.parse(name, words);
+        }
+        let (spec, args) = name.find(words)?;
+        let command = parse_as(spec, args)?;
+        if manages_users(&command) {
+            let text = "this node has no secret, and so no users; start all nodes with --secret-file";
+            return Err(Failure { code: Code::Err, text: text.to_owned() });
+        }
+        Ok(command)
+    }
+
+    /// Returns true if `parse` would allow `GET key`.
+    pub(crate) fn may_get(&self, key: &[u8]) -> bool {
+        match self.identity() {
+            None | Some(Identity::Anonymous | Identity::Root(_)) => true,
+            Some(Identity::User(account, _)) => account.rights().may_get(key),
+            Some(Identity::Unknown(_)) => false,
+        }
+    }
+
+    /// Checks that `parse` would allow `WATCH key`.
+    pub(crate) fn check_watch(&self, key: &[u8]) -> Result<(), Failure> {
+        let Some(caller) = &self.0 else { return Ok(()) };
+        match &caller.identity {
+            Identity::Anonymous | Identity::Root(_) => Ok(()),
+            Identity::User(account, _) => {
+                account.rights().check_watch(key).map_err(|denial| caller.refuse(denial))
+            }
+            Identity::Unknown(missing) => Err(missing.failure()),
+        }
+    }
+}
+
+impl SecuredCaller {
+    fn parse(&self, name: CommandName, words: &[Bytes]) -> Result<Command, Failure> {
+        let found = name.find(words);
+        if let Identity::Unknown(missing) = self.identity {
+            return found.map_err(|_| missing.failure()).and_then(|(spec, args)| missing.parse(spec, args));
+        }
+        let (spec, args) = found?;
+        let mut command = parse_as(spec, args)?;
+        match &self.identity {
+            Identity::User(account, _) => {
+                account.rights().permit(spec, args, &mut command).map_err(|denial| self.refuse(denial))?;
+            }
+            Identity::Anonymous if manages_users(&command) => {
+                let text = "Authentication required. To see or change users, log in, for example as root.";
+                return Err(Failure { code: Code::NoAuth, text: text.to_owned() });
+            }
+            _ => {}
+        }
+        if let Some(text) = audit::describe(spec, args, &command) {
+            let who = self
+                .identity
+                .name()
+                .map_or("a client without a login".to_owned(), |name| format!("user {name}"));
+            tracing::info!("{who} at {} sends {text}", self.address);
+        }
+        Ok(command)
+    }
+
+    fn refuse(&self, denial: Denial) -> Failure {
+        if denial.failure.code == Code::NoPerm {
+            self.refusals.record_denial(self.identity.name().unwrap_or_default(), self.address, &denial);
+        }
+        denial.failure
+    }
+}
+
+fn manages_users(command: &Command) -> bool {
+    use AclCommand::{Categories, Category, GeneratePassword, WhoAmI};
+    match command {
+        Command::Acl(command) => !matches!(command, WhoAmI | Categories | Category(_) | GeneratePassword(_)),
+        command => matches!(command, Command::Op(Op::SetUser(_) | Op::DeleteUsers(_))),
+    }
+}
