@@ -25,6 +25,7 @@ pub mod live_messages;
 pub mod members;
 pub mod op;
 pub mod peer;
+pub mod peer_framing;
 mod push;
 pub mod reply;
 pub mod resources;

@@ -19,6 +19,7 @@ use quorate_protocol::command::find;
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::frame::RequestFrame;
 use quorate_protocol::id::{ClusterId, ShardId};
+use quorate_protocol::peer_framing::put_frame;
 use quorate_protocol::snapshot_chunks::Chunks;
 use quorate_protocol::wire::Wire;
 use quorate_tests::support::raw_connection::encoded;
@@ -58,6 +59,17 @@ fn frames() -> Vec<Vec<u8>> {
         encoded(RequestFrame { correlation: 1, opcode, args: words[1..].to_vec(), ..RequestFrame::default() })
     };
     commands().map(frame).collect()
+}
+
+/// Returns the beginnings of connections between nodes.
+fn peer_streams() -> Vec<Vec<u8>> {
+    let stream = |greeting| {
+        let mut stream = Vec::new();
+        put_frame(&greeting, &mut stream);
+        put_frame(&raft_frame(), &mut stream);
+        stream
+    };
+    greetings().map(stream).into()
 }
 
 /// Returns a journal of two segments, with a seal, frontiers and an overwritten entry.
@@ -145,7 +157,7 @@ fn backup_pieces(head: &Head, parts: &[(Part, Bytes)]) -> Vec<u8> {
 
 type Target = fn(&[u8]) -> bool;
 
-fn corpus() -> [(&'static str, Target, Vec<Vec<u8>>); 7] {
+fn corpus() -> [(&'static str, Target, Vec<Vec<u8>>); 8] {
     let old_file = fs::read(unpack(FIRST, "backup").path().join("backup")).expect("a recorded backup");
     let (old_head, old_parts) = targets::read_backup(&old_file).expect("the backup is valid");
     // This snapshot is the only one with chunks of messages.
@@ -158,6 +170,7 @@ fn corpus() -> [(&'static str, Target, Vec<Vec<u8>>); 7] {
         ("inline", targets::inline, scenarios().iter().map(|commands| text(commands)).collect()),
         ("frame", targets::frame, frames()),
         ("peer", targets::peer, peer.concat()),
+        ("peer_stream", targets::peer_stream, peer_streams()),
         ("journal", targets::journal, vec![journal()]),
         ("snapshot", targets::snapshot, snapshots.iter().map(snapshot_pieces).collect()),
         ("backup", targets::backup, backups.chain([backup_pieces(&old_head, &old_parts)]).collect()),

@@ -25,6 +25,7 @@ use quorate_protocol::frame::{self, Frame};
 use quorate_protocol::id::{Boot, ClusterId, ConnId, Identity, LogPos, NodeId, SessionId, ShardId};
 use quorate_protocol::op::Op;
 use quorate_protocol::peer::{Greeting, LinkFrame, RaftFrame, SnapshotFrame, Welcome, Work};
+use quorate_protocol::peer_framing::{FrameDecoder, put_piece};
 use quorate_protocol::resp::{ProtocolError, RequestDecoder, TextRequest, peek_get};
 use quorate_protocol::snapshot_chunks::{self, FOOTER, HEADER, MESSAGES};
 use quorate_protocol::wire::Wire;
@@ -154,6 +155,32 @@ pub fn peer(input: &[u8]) -> bool {
         | round_trip::<LinkFrame>(&input)
         | round_trip::<RaftFrame>(&input)
         | round_trip::<SnapshotFrame>(&input)
+}
+
+/// The bytes of a connection between nodes: the frames do not depend on the sizes of the reads, and
+/// the pieces of the input arrive as one frame. Returns true if the input is a sequence of frames.
+pub fn peer_stream(input: &[u8]) -> bool {
+    const FRAME_BYTES_MAX: usize = 1 << 10;
+    let frames = |stream: &[u8], step: usize| {
+        let (mut decoder, mut buffer, mut frames) = (FrameDecoder::default(), BytesMut::new(), Vec::new());
+        for read in stream.chunks(step.max(1)) {
+            buffer.extend_from_slice(read);
+            while let Some(frame) = decoder.next(&mut buffer, FRAME_BYTES_MAX)? {
+                assert!(frame.len() <= FRAME_BYTES_MAX);
+                frames.push(frame);
+            }
+        }
+        Ok::<_, &str>(frames)
+    };
+    let whole = frames(input, input.len());
+    assert_eq!(frames(input, 1 + input.len() % 7), whole);
+
+    let (pieces, mut stream) = (pieces(input).collect::<Vec<_>>(), Vec::new());
+    (1..).zip(&pieces).for_each(|(number, piece)| put_piece(piece, number < pieces.len(), &mut stream));
+    let large = Bytes::from(pieces.concat());
+    let expected = (large.len() <= FRAME_BYTES_MAX).then(|| vec![large]);
+    assert_eq!(frames(&stream, 1 + input.len() % 7).ok(), expected);
+    whole.is_ok_and(|frames| frames.iter().filter(|frame| peer(frame)).count() > 0)
 }
 
 /// A data directory. The pieces are the contents of `meta`, `hardstate` and `members`, and then the
