@@ -30,3 +30,4 @@ pub mod security;
 pub mod shared_state;
 pub mod storage;
 pub mod subcommands;
+mod tls;

@@ -227,7 +227,7 @@ impl<S: Session> Connection<S> {
     }
 
     fn read(&mut self) -> io::Result<ReadResult> {
-        let result = self.reader.read_from(&self.socket)?;
+        let result = self.reader.read_from(&mut self.socket)?;
         if let ReadResult::All | ReadResult::Part = result {
             // A client that sends, but does not read, makes no progress.
             if self.socket.unwritten_bytes() == 0 {

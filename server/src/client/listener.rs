@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::local_commands::{ClientRegistry, LocalCommands};
@@ -13,11 +14,13 @@ use super::login::Login;
 use super::new_connection::NewConnection;
 use super::node_handle::NodeHandle;
 use super::socket::Socket;
+use super::tls_acceptor::TlsAcceptor;
 use crate::io_threads::IoThreads;
 use crate::memory::is_critical;
 use crate::os::open_files::ConnectionLimits;
 use crate::os::sockets::{self, KeepAlive};
 use crate::shared_state::Shared;
+use crate::tls::HANDSHAKE_RECORD;
 
 /// A node that is about to reach its memory limit accepts only this many further clients.
 const CRITICAL_CONNECTIONS: usize = 128;
@@ -64,6 +67,7 @@ pub async fn accept_all(
 ) {
     let count = Arc::new(AtomicUsize::new(0));
     let mut critical_max = None;
+    let tls_acceptor = Arc::new(TlsAcceptor::start(Arc::clone(&shared.security)));
     loop {
         let (stream, address) = tokio::select! {
             accepted = sockets::accept(&listener, "client") => accepted,
@@ -74,12 +78,13 @@ pub async fn accept_all(
         let before = count.fetch_add(1, Ordering::Relaxed);
         critical_max = is_critical().then(|| critical_max.unwrap_or(before + CRITICAL_CONNECTIONS));
         let max = critical_max.map_or(limits.clients, |max| limits.clients.min(max));
+        let tls_acceptor = Arc::clone(&tls_acceptor);
         // A connection that makes room needs a moment to end. Until then, both are counted.
         let has_descriptor = before < max + limits.refused;
         if before >= max && !(has_descriptor && shared.logins.make_room()) {
             if has_descriptor {
                 tokio::spawn(async move {
-                    refuse(stream, max).await;
+                    refuse(stream, max, &tls_acceptor).await;
                     drop(counted);
                 });
             }
@@ -91,7 +96,7 @@ pub async fn accept_all(
         io_threads.spawn(stream, &tasks, |stream, slot| {
             let node = NodeHandle::new(conn, shared, local_commands);
             let login = Login::new(conn, address, &node.shared);
-            let connection = NewConnection::new(node, Socket::new(stream), login);
+            let connection = NewConnection::new(node, Socket::new(stream), login, tls_acceptor);
             async move {
                 connection.serve().await;
                 drop((counted, slot));
@@ -100,20 +105,28 @@ pub async fn accept_all(
     }
 }
 
-/// Sends an error message and waits until the client closes the connection. If the node closed the
-/// socket while there is unread input, the operating system would reset the connection, and the
-/// client would lose the message.
-async fn refuse(mut stream: TcpStream, max: usize) {
+/// Sends an error message, with TLS if the client begins a handshake, and waits until the client
+/// closes the connection.
+async fn refuse(stream: TcpStream, max: usize, tls_acceptor: &TlsAcceptor) {
     let text =
         format!("-BUSY {max} clients are connected, the maximum; close connections or use another node\r\n");
+    let mut first = [0];
+    if tls_acceptor.has_secret() {
+        // A client that sends nothing gets plain text.
+        let _ = timeout(REFUSAL_TIMEOUT, stream.peek(&mut first)).await;
+    }
+    let mut socket = Socket::new(stream);
     let send = async {
-        stream.write_all(text.as_bytes()).await?;
-        stream.shutdown().await?;
-        let mut unread = [0; 512];
-        while stream.read(&mut unread).await? > 0 {}
+        if first == [HANDSHAKE_RECORD] && !tls_acceptor.accept(&mut socket, Vec::new()).await {
+            return Ok(());
+        }
+        socket.output().extend_from_slice(text.as_bytes());
+        socket.writable().await?;
+        socket.flush()?;
+        socket.linger(&CancellationToken::new()).await;
         Ok::<_, std::io::Error>(())
     };
     // The result is ignored: after an error or a timeout, there is nothing to do but close the
     // socket.
-    let _ = tokio::time::timeout(REFUSAL_TIMEOUT, send).await;
+    let _ = timeout(REFUSAL_TIMEOUT, send).await;
 }

@@ -4,7 +4,7 @@
 //!
 //! | part | job |
 //! |---|---|
-//! | `Socket` | reads and writes bytes |
+//! | `Socket` | reads and writes bytes, with or without TLS |
 //! | `RequestReader` | divides the input into requests |
 //! | `TextSession`, `BinarySession` | interpret requests and encode replies |
 //! | `Login` | knows the user, and parses requests with the rights of this user |
@@ -28,4 +28,5 @@ mod session;
 mod socket;
 mod subscriber_check;
 mod text_session;
+mod tls_acceptor;
 mod transaction;

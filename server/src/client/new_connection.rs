@@ -1,8 +1,11 @@
-//! A client connection before its first request: finds out which protocol the client speaks.
+//! A client connection before its first request: performs the TLS handshake, if the client begins
+//! one, and finds out which protocol the client speaks.
 
 use std::io;
+use std::sync::Arc;
 
 use quorate_protocol::frame::MAGIC;
+use tokio::task::yield_now;
 
 use super::binary_session::BinarySession;
 use super::connection::{Connection, killed, readable};
@@ -12,6 +15,8 @@ use super::request_reader::RequestReader;
 use super::session::Session;
 use super::socket::{ReadResult, Socket};
 use super::text_session::TextSession;
+use super::tls_acceptor::TlsAcceptor;
+use crate::tls::HANDSHAKE_RECORD;
 
 /// A connection whose client has sent nothing yet. Its first byte selects the protocol.
 pub(super) struct NewConnection {
@@ -19,11 +24,17 @@ pub(super) struct NewConnection {
     socket: Socket,
     reader: RequestReader,
     login: Login,
+    tls_acceptor: Arc<TlsAcceptor>,
 }
 
 impl NewConnection {
-    pub(super) fn new(node: NodeHandle, socket: Socket, login: Login) -> Box<Self> {
-        Box::new(Self { node, socket, reader: RequestReader::default(), login })
+    pub(super) fn new(
+        node: NodeHandle,
+        socket: Socket,
+        login: Login,
+        tls_acceptor: Arc<TlsAcceptor>,
+    ) -> Box<Self> {
+        Box::new(Self { node, socket, reader: RequestReader::default(), login, tls_acceptor })
     }
 
     /// Serves the connection until it ends.
@@ -37,7 +48,8 @@ impl NewConnection {
         self.node.shared.output_queues.remove(self.node.conn);
     }
 
-    /// Returns `None` if the client closes the connection or the node stops.
+    /// Returns the first byte of plain text. Returns `None` if the client closes the connection, its
+    /// handshake fails, or the node stops.
     async fn first_byte(&mut self) -> io::Result<Option<u8>> {
         loop {
             tokio::select! {
@@ -47,19 +59,49 @@ impl NewConnection {
                 ready = readable(&self.socket, &self.node) => ready?,
                 () = self.node.shared.stopping.cancelled() => return Ok(None),
             }
-            let result = self.reader.read_from(&self.socket)?;
-            if let Some(&first) = self.reader.undecoded().first() {
-                return Ok(Some(first));
-            }
-            self.reader.shrink();
-            if result == ReadResult::End {
-                return Ok(None);
+            let result = self.reader.read_from(&mut self.socket)?;
+            match self.reader.undecoded().first() {
+                Some(&HANDSHAKE_RECORD) if !self.socket.is_tls() => {
+                    if !Box::pin(self.start_tls()).await? {
+                        return Ok(None);
+                    }
+                }
+                Some(&first) => return Ok(Some(first)),
+                None => {
+                    self.reader.shrink();
+                    match result {
+                        ReadResult::End => return Ok(None),
+                        // The client may send records without plain text, and without a pause.
+                        ReadResult::Part => Box::pin(yield_now()).await,
+                        ReadResult::All | ReadResult::Nothing => {}
+                    }
+                }
             }
         }
     }
 
+    /// Performs the handshake whose beginning was read. Returns false if the connection must end.
+    async fn start_tls(&mut self) -> io::Result<bool> {
+        let input = self.reader.undecoded().to_vec();
+        self.reader.clear();
+        let stopping = &self.node.shared.stopping;
+        let handshake = async {
+            let is_open = self.tls_acceptor.accept(&mut self.socket, input).await;
+            if !is_open {
+                self.socket.linger(stopping).await;
+            }
+            is_open
+        };
+        tokio::select! {
+            biased;
+            () = self.node.output_queue.woken() => Err(killed()),
+            () = stopping.cancelled() => Ok(false),
+            is_open = handshake => Ok(is_open),
+        }
+    }
+
     fn start<S: Session>(self: Box<Self>) -> Box<Connection<S>> {
-        let Self { node, socket, reader, mut login } = *self;
+        let Self { node, socket, reader, mut login, .. } = *self;
         if !socket.is_tls() {
             login.note_plain_text(&node.shared);
         }

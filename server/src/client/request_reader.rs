@@ -50,7 +50,7 @@ pub(super) struct RequestReader {
 
 impl RequestReader {
     /// Reads once. The caller must call `shrink` before it waits for anything.
-    pub(super) fn read_from(&mut self, socket: &Socket) -> io::Result<ReadResult> {
+    pub(super) fn read_from(&mut self, socket: &mut Socket) -> io::Result<ReadResult> {
         if self.buffer.capacity() == 0 {
             self.buffer = SPARE_BUFFER.take();
         }

@@ -1,9 +1,13 @@
 //! The socket of a client connection, with its unwritten output. It knows bytes, not requests.
 //!
-//! Invariant: no other part of a connection reads or writes the stream.
+//! Invariants:
+//! - After the TLS handshake, if there is one, no other part of a connection reads or writes the
+//!   stream.
+//! - The other parts see only plain text. The buffers of TLS count as output of the socket.
 
 use std::future::poll_fn;
 use std::io;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -13,6 +17,10 @@ use tokio::net::TcpStream;
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
+
+pub(super) use crate::os::sockets::ReadResult;
+use crate::os::sockets::read_once;
+use crate::tls::TlsSession;
 
 /// The usual size of one read. A pipeline of 64 short messages fits in it: requests that are read
 /// together need fewer log entries.
@@ -27,29 +35,17 @@ const LINGER_TIME_MAX: Duration = Duration::from_secs(2);
 /// The pause before `stalled` looks at the socket.
 const STALL_TIME: Duration = Duration::from_millis(100);
 
-/// The result of a read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ReadResult {
-    /// The operating system has reported the socket as readable, but it has no input.
-    Nothing,
-    /// The read has filled the buffer. There may be more input.
-    Part,
-    /// All available input was read.
-    All,
-    /// The client has closed its side.
-    End,
-}
-
 pub(super) struct Socket {
     stream: TcpStream,
+    tls: Option<Box<TlsSession>>,
     write_buffer: Vec<u8>,
-    /// The length of the part of `write_buffer` that the stream has accepted.
+    /// The length of the part of `write_buffer` that the stream, or `tls`, has accepted.
     written_bytes: usize,
 }
 
 impl Socket {
     pub(super) fn new(stream: TcpStream) -> Self {
-        Self { stream, write_buffer: Vec::new(), written_bytes: 0 }
+        Self { stream, tls: None, write_buffer: Vec::new(), written_bytes: 0 }
     }
 
     /// Returns the stream, for its socket options.
@@ -59,12 +55,20 @@ impl Socket {
 
     /// Returns true if the connection is encrypted.
     pub(super) fn is_tls(&self) -> bool {
-        false
+        self.tls.is_some()
+    }
+
+    /// Encrypts the connection from now on. The handshake of `session` must be complete.
+    pub(super) fn start_tls(&mut self, session: Box<TlsSession>) {
+        self.tls = Some(session);
     }
 
     pub(super) fn readable(&self) -> impl Future<Output = io::Result<()>> {
         // `TcpStream::readable` supports several waiting tasks, but needs more memory.
-        poll_fn(|context| self.stream.poll_read_ready(context))
+        poll_fn(|context| match &self.tls {
+            Some(tls) if tls.is_readable() => Poll::Ready(Ok(())),
+            _ => self.stream.poll_read_ready(context),
+        })
     }
 
     pub(super) fn writable(&self) -> impl Future<Output = io::Result<()>> {
@@ -75,28 +79,19 @@ impl Socket {
     /// sent more input or has closed its side. Returns true if it has closed its side.
     pub(super) async fn stalled(&self) -> io::Result<bool> {
         sleep(STALL_TIME).await;
+        if self.tls.as_ref().is_some_and(|tls| tls.has_input_ended()) {
+            return Ok(true);
+        }
         Ok(self.stream.ready(Interest::READABLE).await?.is_read_closed())
     }
 
-    /// Reads once, as much as fits into the free space of `buffer`.
-    pub(super) fn read(&self, buffer: &mut BytesMut) -> io::Result<ReadResult> {
-        let mut count = 0;
-        let result = self.stream.try_io(Interest::READABLE, || {
-            count = self.stream.try_read_buf(buffer)?;
-            // Input that does not fill the buffer was the last. `WouldBlock` marks the stream as
-            // not readable, which saves a second system call.
-            if count > 0 && buffer.len() < buffer.capacity() {
-                Err(io::ErrorKind::WouldBlock.into())
-            } else {
-                Ok(())
-            }
-        });
-        match result {
-            Ok(()) if count == 0 => Ok(ReadResult::End),
-            Ok(()) => Ok(ReadResult::Part),
-            Err(_) if count > 0 => Ok(ReadResult::All),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(ReadResult::Nothing),
-            Err(error) => Err(error),
+    /// Reads once, as much as fits into the free space of `buffer`. With TLS, input that does not
+    /// complete a record adds nothing to `buffer`.
+    pub(super) fn read(&mut self, buffer: &mut BytesMut) -> io::Result<ReadResult> {
+        let stream = &self.stream;
+        match &mut self.tls {
+            None => read_once(stream, buffer.capacity() - buffer.len(), || stream.try_read_buf(buffer)),
+            Some(tls) => tls.read(stream, buffer),
         }
     }
 
@@ -106,11 +101,11 @@ impl Socket {
     }
 
     pub(super) fn held_bytes(&self) -> usize {
-        self.write_buffer.len()
+        self.write_buffer.len() + self.tls.as_ref().map_or(0, |tls| tls.held_bytes())
     }
 
     pub(super) fn unwritten_bytes(&self) -> usize {
-        self.write_buffer.len() - self.written_bytes
+        self.write_buffer.len() - self.written_bytes + self.tls.as_ref().map_or(0, |tls| tls.unsent_bytes())
     }
 
     /// Returns true if so much output is unwritten that no further request may be answered.
@@ -120,10 +115,10 @@ impl Socket {
 
     /// Writes as much output as the stream accepts. Returns true if it has accepted any.
     pub(super) fn flush(&mut self) -> io::Result<bool> {
-        let before = self.written_bytes;
+        let mut has_written = false;
         while self.unwritten_bytes() > 0 {
-            match self.stream.try_write(&self.write_buffer[self.written_bytes..]) {
-                Ok(count) => self.written_bytes += count,
+            match self.write_once(TcpStream::try_write) {
+                Ok(()) => has_written = true,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(error),
             }
@@ -138,14 +133,21 @@ impl Socket {
             self.write_buffer.shrink_to(2 * (length - written));
             self.written_bytes = 0;
         }
-        Ok(written > before)
+        Ok(has_written)
+    }
+
+    fn write_once(&mut self, send: impl FnOnce(&TcpStream, &[u8]) -> io::Result<usize>) -> io::Result<()> {
+        let (stream, unwritten) = (&self.stream, &self.write_buffer[self.written_bytes..]);
+        match &mut self.tls {
+            None => send(stream, unwritten).map(|count| self.written_bytes += count),
+            Some(tls) => tls.write(unwritten, &mut self.written_bytes, |records| send(stream, records)),
+        }
     }
 
     /// Writes although the stream is not writable, and returns true if the client has read anything
     /// since the last write. A stream becomes writable only when much of its buffer is free.
     pub(super) fn probe_reader(&mut self) -> bool {
-        let result = rustix::io::write(&self.stream, &self.write_buffer[self.written_bytes..]);
-        result.map(|count| self.written_bytes += count).is_ok()
+        self.write_once(|stream, bytes| Ok(rustix::io::write(stream, bytes)?)).is_ok()
     }
 
     /// Closes the sending side. Then discards the input of the client, until it closes the
@@ -154,15 +156,23 @@ impl Socket {
     /// If the node closed the whole socket while there is unread input, the operating system would
     /// reset the connection, and the client would lose the last output.
     pub(super) async fn linger(&mut self, stopping: &CancellationToken) {
-        if self.stream.shutdown().await.is_ok() {
-            // The result is ignored: the socket is closed in either case.
-            let _ = timeout(LINGER_TIME_MAX, self.discard_input(stopping)).await;
-        }
+        let close = async {
+            if let Some(tls) = &mut self.tls {
+                tls.end_output();
+                tls.flush(&self.stream).await?;
+            }
+            self.stream.shutdown().await?;
+            self.discard_input(stopping).await;
+            io::Result::Ok(())
+        };
+        // The result is ignored: the socket is closed in either case.
+        let _ = timeout(LINGER_TIME_MAX, close).await;
     }
 
     async fn discard_input(&self, stopping: &CancellationToken) {
-        while !stopping.is_cancelled() && matches!(timeout(LINGER_TIMEOUT, self.readable()).await, Ok(Ok(())))
-        {
+        // The input is not decrypted, so only TCP says whether there is any.
+        let readable = || timeout(LINGER_TIMEOUT, poll_fn(|context| self.stream.poll_read_ready(context)));
+        while !stopping.is_cancelled() && matches!(readable().await, Ok(Ok(()))) {
             // The buffer is freed at once, because thousands of connections may linger.
             let result = self.stream.try_read_buf(&mut Vec::with_capacity(READ_BYTES));
             match result {
@@ -170,6 +180,22 @@ impl Socket {
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return,
                 // The client may send without a pause.
                 _ => yield_now().await,
+            }
+        }
+    }
+}
+
+impl Drop for Socket {
+    /// Tells a TLS client that it has got all output, or sends the alert of a TLS error, if the
+    /// stream accepts that at once. OpenSSL reports an error for an end without either.
+    fn drop(&mut self) {
+        let is_complete = self.written_bytes == self.write_buffer.len();
+        if let Some(tls) = &mut self.tls {
+            if is_complete {
+                tls.end_output();
+            }
+            if tls.unsent_bytes() > 0 {
+                let _ = self.write_once(TcpStream::try_write);
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Listens on ports, accepts connections, and sets the options of their sockets.
+//! Listens on ports, accepts connections, sets the options of their sockets, and reads them.
 
 use std::io;
 use std::net::SocketAddr;
@@ -6,6 +6,7 @@ use std::sync::Once;
 use std::time::Duration;
 
 use rustix::net::sockopt;
+use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 /// The number of new connections that may wait for `accept`. The kernel ignores further ones, and
@@ -60,6 +61,45 @@ pub fn configure(stream: &TcpStream, keep_alive: KeepAlive) {
     warn_if_refused("TCP_KEEPIDLE", sockopt::set_tcp_keepidle(stream, keep_alive.idle));
     warn_if_refused("TCP_KEEPINTVL", sockopt::set_tcp_keepintvl(stream, keep_alive.interval));
     warn_if_refused("TCP_USER_TIMEOUT", sockopt::set_tcp_user_timeout(stream, keep_alive.silence_max_ms));
+}
+
+/// The result of a read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReadResult {
+    /// The operating system has reported the socket as readable, but it has no input.
+    Nothing,
+    /// The read has filled the buffer. There may be more input.
+    Part,
+    /// All available input was read.
+    All,
+    /// The other side has ended its output.
+    End,
+}
+
+/// Calls `read` if the stream is readable. `read` must read once, into `space` free bytes.
+///
+/// # Errors
+/// Any error of `read` except `WouldBlock`.
+#[inline]
+pub fn read_once(
+    stream: &TcpStream,
+    space: usize,
+    read: impl FnOnce() -> io::Result<usize>,
+) -> io::Result<ReadResult> {
+    let mut count = 0;
+    let result = stream.try_io(Interest::READABLE, || {
+        count = read()?;
+        // Input that does not fill the buffer was the last. `WouldBlock` marks the stream as not
+        // readable, which saves a second system call.
+        if count > 0 && count < space { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
+    });
+    match result {
+        Ok(()) if count == 0 => Ok(ReadResult::End),
+        Ok(()) => Ok(ReadResult::Part),
+        Err(_) if count > 0 => Ok(ReadResult::All),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(ReadResult::Nothing),
+        Err(error) => Err(error),
+    }
 }
 
 /// Logs the first refusal of a socket option. It would be the same for every connection.

@@ -20,6 +20,8 @@ const ROWS_MAX: usize = 256;
 pub enum WarningKind {
     /// A connection does not begin with the first frame of a node (greeting).
     Malformed,
+    /// A TLS handshake has failed.
+    Tls,
     /// The peer runs another release of Quorate.
     Version,
     /// A node was refused, for example because it belongs to another cluster.
