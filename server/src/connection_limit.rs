@@ -28,6 +28,12 @@ impl ConnectionLimit {
         Self { port, max, permits: Arc::new(Semaphore::new(max)), last_warning_us: None }
     }
 
+    /// Returns true if the port has its maximum number of connections.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.permits.available_permits() == 0
+    }
+
     /// Counts a new connection towards the limit until the returned permit is dropped. Returns
     /// `None` if the port has its maximum number of connections. Then the caller must close the new
     /// connection.

@@ -9,30 +9,51 @@ use quorate_protocol::feature_level::NodeLevels;
 use quorate_protocol::id::NodeId;
 use quorate_protocol::peer::{Channel, Greeting, Hello, Join, Opening, Welcome};
 use quorate_protocol::wire::Wire;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use super::channels::{receive_raft, receive_snapshots, run_link};
 use super::dial::REDIAL_DELAYS;
-use super::framing::{ReadError, configure_socket, read_frame, write_frame};
-use super::handshake::{HANDSHAKE_TIMEOUT, HELLO_BYTES_MAX, LocalNode, RemoteNode};
+use super::framing::{ReadError, read_frame, write_frame};
+use super::handshake::{HELLO_BYTES_MAX, LocalNode, RemoteNode};
 use super::join;
 use super::log_throttle::WarningKind;
+use super::peer_tls::{AcceptError, HANDSHAKE_TIMEOUT};
 use super::state::Peers;
+use super::strangers::{Admission, Strangers};
+use super::stream::PeerStream;
 use crate::connection_limit::ConnectionLimit;
 
 /// Accepts up to `max` connections of other nodes at a time, as long as the process runs.
 pub async fn accept_all(listener: TcpListener, max: usize, local: LocalNode, peers: Arc<Peers>) {
     let mut gate = ConnectionLimit::new("peer", max);
+    let mut strangers = Strangers::default();
     loop {
         match listener.accept().await {
             Ok((stream, from)) => {
+                if gate.is_full()
+                    && let Some(host) = strangers.close_one().await
+                {
+                    let line = format!(
+                        "the peer port has {max} connections, the maximum; closed one from {host} that had not \
+                         completed its handshake. Let only nodes reach this port"
+                    );
+                    peers.warn(WarningKind::PortFull, None, line);
+                }
                 let Some(permit) = gate.enter() else { continue };
                 let connection = IncomingConnection { from, local: local.clone(), peers: Arc::clone(&peers) };
-                tokio::spawn(async move {
-                    connection.serve(stream).await;
-                    drop(permit);
+                let admission = Admission::default();
+                let task = tokio::spawn({
+                    let admission = admission.clone();
+                    async move {
+                        connection.serve(PeerStream::new(stream), &admission).await;
+                        drop(permit);
+                    }
                 });
+                // Without a secret, a stranger could as well send a greeting.
+                if peers.tls.has_secret() {
+                    strangers.add(from.ip(), admission, task);
+                }
             }
             Err(error) => {
                 tracing::warn!("cannot accept a connection on the peer port: {error}");
@@ -46,15 +67,22 @@ pub async fn accept_all(listener: TcpListener, max: usize, local: LocalNode, pee
 /// sends.
 enum GreetingError {
     Closed,
+    PlainText,
+    Handshake(WarningKind, String),
     Malformed(String),
     OtherVersion(u16),
 }
 
-async fn read_opening(stream: &mut TcpStream) -> Result<Opening, GreetingError> {
-    configure_socket(stream);
+async fn read_opening(stream: &mut PeerStream, peers: &Peers) -> Result<Opening, GreetingError> {
+    peers.tls.accept(stream).await.map_err(|error| match error {
+        AcceptError::Closed => GreetingError::Closed,
+        AcceptError::PlainText => GreetingError::PlainText,
+        AcceptError::Handshake(kind, why) => GreetingError::Handshake(kind, why),
+    })?;
     let frame = read_frame(stream, HELLO_BYTES_MAX).await.map_err(|error| match error {
         ReadError::Closed => GreetingError::Closed,
         ReadError::Malformed(why) => GreetingError::Malformed(why),
+        ReadError::Tls(error) => GreetingError::Malformed(error.to_string()),
     })?;
     let version = Greeting::version_of(&frame);
     match (Greeting::from_wire(frame), version) {
@@ -74,14 +102,32 @@ struct IncomingConnection {
 }
 
 impl IncomingConnection {
-    async fn serve(self, mut stream: TcpStream) {
-        match timeout(HANDSHAKE_TIMEOUT, read_opening(&mut stream)).await {
+    async fn serve(self, mut stream: PeerStream, admission: &Admission) {
+        let opening = timeout(HANDSHAKE_TIMEOUT, read_opening(&mut stream, &self.peers)).await;
+        if let Ok(Ok(_)) = opening {
+            admission.grant();
+        }
+        match opening {
             Ok(Ok(Opening::Hello(hello))) => self.run_channel(stream, hello, None).await,
             Ok(Ok(Opening::HelloWithLevels((hello, levels)))) => {
                 self.run_channel(stream, hello, Some(levels)).await
             }
             Ok(Ok(Opening::Join(join))) => self.join(stream, join, NodeLevels::FIRST).await,
             Ok(Ok(Opening::JoinWithLevels((join, levels)))) => self.join(stream, join, levels).await,
+            Ok(Err(GreetingError::PlainText)) => {
+                let local = self.local.meta.node.0;
+                let why = format!(
+                    "node {local} accepts no plain text from other nodes; give all nodes the same --secret-file, \
+                     and until then start node {local} with --allow plain-peers"
+                );
+                self.log_refused(WarningKind::PlainText, None, &why);
+                self.respond(&mut stream, &Welcome::No(why)).await;
+                stream.linger().await;
+            }
+            Ok(Err(GreetingError::Handshake(kind, why))) => {
+                self.log_refused(kind, None, &why);
+                stream.linger().await;
+            }
             Ok(Err(GreetingError::Malformed(why))) => {
                 self.log_refused(WarningKind::Malformed, None, &why);
             }
@@ -103,12 +149,13 @@ impl IncomingConnection {
 
     /// Sends the response to a greeting, the first frame of a node. Returns false if the connection
     /// failed.
-    async fn respond(&self, stream: &mut TcpStream, welcome: &Welcome) -> bool {
+    async fn respond(&self, stream: &mut PeerStream, welcome: &Welcome) -> bool {
         matches!(timeout(HANDSHAKE_TIMEOUT, write_frame(stream, welcome)).await, Ok(Ok(())))
     }
 
-    async fn run_channel(self, mut stream: TcpStream, hello: Hello, levels: Option<NodeLevels>) {
-        let remote = RemoteNode { hello, levels: levels.unwrap_or(NodeLevels::FIRST) };
+    async fn run_channel(self, mut stream: PeerStream, hello: Hello, levels: Option<NodeLevels>) {
+        let certificate = stream.certificate();
+        let remote = RemoteNode { hello, levels: levels.unwrap_or(NodeLevels::FIRST), certificate };
         let (hello, node, peers) = (&remote.hello, remote.hello.node, &*self.peers);
         if let Some(why) = self.local.refusal(&remote, peers) {
             // Repeated warnings are suppressed separately for each node id. But a peer from another
@@ -141,7 +188,7 @@ impl IncomingConnection {
         }
     }
 
-    async fn join(self, mut stream: TcpStream, join: Join, levels: NodeLevels) {
+    async fn join(self, mut stream: PeerStream, join: Join, levels: NodeLevels) {
         let (node, address) = (join.node.0, &join.peer_address);
         let welcome = join::handle_join(&join, levels, &self.local, &self.peers).await;
         match &welcome {

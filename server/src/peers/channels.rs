@@ -14,15 +14,13 @@ use quorate_protocol::id::NodeId;
 use quorate_protocol::limits::PEER_OUTPUT_MAX;
 use quorate_protocol::peer::{LinkFrame, RaftFrame, SnapshotFrame};
 use quorate_protocol::wire::Wire;
-use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
-use tokio::net::tcp::OwnedReadHalf;
 use tokio::time::timeout;
 
 use super::framing::{read_frames, write_all, write_frames, write_raft_frames};
 use super::log_throttle::WarningKind;
 use super::send_queue::BoundedQueue;
 use super::state::{LinkQueue, Peers, RaftQueue, SnapshotQueue};
+use super::stream::{PeerReader, PeerStream};
 use crate::engine_queue::Priority;
 
 /// The connection for snapshot transfers is closed if no frame is sent on it for this time.
@@ -37,7 +35,7 @@ fn log_closed(node: NodeId, why: &str, peers: &Peers) {
 /// Decodes frames and passes them to `handle`, until `handle` returns false, a frame is malformed,
 /// or the connection ends.
 async fn receive_frames<T: Wire>(
-    reader: &mut OwnedReadHalf,
+    reader: &mut PeerReader,
     node: NodeId,
     peers: &Peers,
     room: Priority,
@@ -64,14 +62,13 @@ async fn receive_frames<T: Wire>(
 
 /// Waits until the peer closes the connection. This is for connections on which the peer sends
 /// nothing.
-async fn until_closed(reader: &mut OwnedReadHalf) {
-    let mut buffer = [0; 1];
-    let _ = reader.read(&mut buffer).await;
+async fn until_closed(reader: &mut PeerReader) {
+    let _ = reader.fill(1).await;
 }
 
 /// Sends this node's Raft frames to a peer, until the connection ends.
 pub(super) async fn send_raft(
-    stream: TcpStream,
+    stream: PeerStream,
     node: NodeId,
     peers: &Peers,
     until: impl Future<Output = String>,
@@ -93,7 +90,7 @@ pub(super) async fn send_raft(
 
 /// Receives a peer's Raft frames and passes them to the engine, until the connection ends.
 pub(super) async fn receive_raft(
-    stream: TcpStream,
+    stream: PeerStream,
     node: NodeId,
     peers: &Peers,
     until: impl Future<Output = String>,
@@ -113,7 +110,7 @@ pub(super) async fn receive_raft(
 /// Sends a peer the frames of snapshot transfers, until there has been no frame to send for
 /// `SNAPSHOT_IDLE_TIMEOUT`.
 pub(super) async fn send_snapshots(
-    stream: TcpStream,
+    stream: PeerStream,
     node: NodeId,
     queue: &SnapshotQueue,
     peers: &Peers,
@@ -139,7 +136,7 @@ pub(super) async fn send_snapshots(
 /// Receives the frames of snapshot transfers from a peer and passes them to the engine, until the
 /// connection ends.
 pub(super) async fn receive_snapshots(
-    stream: TcpStream,
+    stream: PeerStream,
     node: NodeId,
     peers: &Peers,
     until: impl Future<Output = String>,
@@ -159,7 +156,7 @@ pub(super) async fn receive_snapshots(
 /// Sends and receives the frames of a link, until the link is closed or a newer one replaces it. A
 /// link is a connection for forwarded client requests and their replies.
 pub(super) async fn run_link(
-    stream: TcpStream,
+    stream: PeerStream,
     peer: NodeId,
     side: Side,
     peers: &Peers,

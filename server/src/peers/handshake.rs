@@ -5,6 +5,7 @@
 //! higher level. It always tries the greeting with levels first, because it may have missed the
 //! rise.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use quorate_engine::effect::Input;
@@ -13,16 +14,16 @@ use quorate_protocol::feature_level::{FeatureLevel, NodeLevels};
 use quorate_protocol::id::NodeId;
 use quorate_protocol::peer::{Channel, Greeting, Hello, Opening, PEER_VERSION, Welcome};
 use quorate_protocol::wire::Wire;
-use tokio::net::TcpStream;
+use rustls::pki_types::CertificateDer;
 use tokio::time::timeout;
 
 use super::address_book::other_directory;
-use super::framing::{ReadError, configure_socket, read_frame, write_frame};
+use super::framing::{ReadError, read_frame, write_frame};
+use super::peer_tls::{DialError, HANDSHAKE_TIMEOUT, PeerTls, dial_error};
 use super::resolver::Resolver;
 use super::state::Peers;
+use super::stream::PeerStream;
 
-/// Time limit for the handshake on an open connection.
-pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum size of the first frame in each direction. A longer frame is rejected, because it cannot
 /// come from a node.
 pub(super) const HELLO_BYTES_MAX: usize = 4096;
@@ -46,6 +47,8 @@ pub struct LocalNode {
 pub(super) struct RemoteNode {
     pub(super) hello: Hello,
     pub(super) levels: NodeLevels,
+    /// `None` on a plain connection.
+    pub(super) certificate: Option<CertificateDer<'static>>,
 }
 
 impl LocalNode {
@@ -112,12 +115,17 @@ impl LocalNode {
     /// Waits until a node that was accepted must be refused, for example because it was removed
     /// from the cluster. Returns the reason.
     pub(super) async fn until_refused(&self, remote: &RemoteNode, peers: &Peers) -> String {
+        let mut distrusted = pin!(peers.tls.until_distrusted(remote.certificate.as_ref()));
         loop {
             let changed = peers.address_book.changed();
             if let Some(why) = self.refusal(remote, peers) {
                 return why;
             }
-            changed.await;
+            tokio::select! {
+                biased;
+                why = &mut distrusted => return why,
+                () = changed => {}
+            }
         }
     }
 }
@@ -133,35 +141,47 @@ pub(super) enum GreetingFailure {
     /// The other node has closed the connection. A release of level 1 does so if it gets a greeting
     /// with levels.
     Closed,
+    /// One node has refused the certificate of the other.
+    Refused(String),
     Other(String),
+}
+
+impl From<DialError> for GreetingFailure {
+    fn from(error: DialError) -> Self {
+        match error {
+            DialError::Refused(why) => Self::Refused(why),
+            DialError::Other(why) => Self::Other(why),
+        }
+    }
 }
 
 impl From<GreetingFailure> for String {
     fn from(failure: GreetingFailure) -> Self {
         match failure {
             GreetingFailure::Closed => ReadError::Closed.to_string(),
-            GreetingFailure::Other(why) => why,
+            GreetingFailure::Refused(why) | GreetingFailure::Other(why) => why,
         }
     }
 }
 
 /// Sends a greeting on a new connection, and returns the response.
 pub(super) async fn greet(
-    resolver: &Resolver,
+    (resolver, tls): (&Resolver, &PeerTls),
     address: &str,
     opening: Opening,
     response_timeout: Duration,
     response_bytes_max: usize,
-) -> Result<(TcpStream, Welcome), GreetingFailure> {
+) -> Result<(PeerStream, Welcome), GreetingFailure> {
     let failed = |why: &dyn std::fmt::Display| GreetingFailure::Other(why.to_string());
-    let mut stream = resolver.connect(address).await.map_err(GreetingFailure::Other)?;
-    configure_socket(&stream);
+    let mut stream = tls.dial(resolver, address).await?;
     let greeting = Greeting { version: PEER_VERSION, opening };
     write_frame(&mut stream, &greeting).await.map_err(|error| failed(&error))?;
     let response = timeout(response_timeout, read_frame(&mut stream, response_bytes_max)).await;
     let response =
         response.map_err(|_| failed(&"no response to the greeting"))?.map_err(|error| match error {
-            ReadError::Closed => GreetingFailure::Closed,
+            // No release of level 1 has TLS.
+            ReadError::Closed if stream.certificate().is_none() => GreetingFailure::Closed,
+            ReadError::Tls(error) => dial_error(&error).into(),
             error => failed(&error),
         })?;
     let welcome = Welcome::from_wire(response)
@@ -177,8 +197,9 @@ pub(super) async fn open_channel(
     address: &str,
     channel: Channel,
     peers: &Peers,
-) -> Result<(TcpStream, RemoteNode), String> {
-    let greet = |opening| greet(&peers.resolver, address, opening, HANDSHAKE_TIMEOUT, HELLO_BYTES_MAX);
+) -> Result<(PeerStream, RemoteNode), String> {
+    let dialler = (&peers.resolver, &peers.tls);
+    let greet = |opening| greet(dialler, address, opening, HANDSHAKE_TIMEOUT, HELLO_BYTES_MAX);
     let hello = local.hello(node, channel);
     let (stream, welcome) = match greet(Opening::HelloWithLevels((hello.clone(), local.levels))).await {
         Err(GreetingFailure::Closed) => match peers.address_book.cluster_level() {
@@ -192,9 +213,10 @@ pub(super) async fn open_channel(
         },
         greeted => greeted?,
     };
+    let certificate = stream.certificate();
     let remote = match welcome {
-        Welcome::Yes(hello) => RemoteNode { hello, levels: NodeLevels::FIRST },
-        Welcome::YesWithLevels((hello, levels)) => RemoteNode { hello, levels },
+        Welcome::Yes(hello) => RemoteNode { hello, levels: NodeLevels::FIRST, certificate },
+        Welcome::YesWithLevels((hello, levels)) => RemoteNode { hello, levels, certificate },
         Welcome::No(why) if why.starts_with(&other_directory(local.meta.node)) => {
             peers.set_directory_refused(why.clone());
             return Err(why);

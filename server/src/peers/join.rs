@@ -19,10 +19,12 @@ use quorate_protocol::reply::{Code, Reply};
 use tokio::time::timeout;
 
 use super::handshake::{GreetingFailure, LocalNode, greet};
+use super::peer_tls::PeerTls;
 use super::resolver::Resolver;
 use super::state::Peers;
 use crate::clock;
 use crate::output_queue::{Output, OutputQueue};
+use crate::security::Security;
 
 /// Time limit for the cluster to decide whether it admits the new node.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -41,16 +43,21 @@ const RESPONSE_BYTES_MAX: usize = 64 << 10;
 ///
 /// # Errors
 /// Returns one line that says what to do.
-pub async fn join_cluster(members: &[String], join: &Join, levels: NodeLevels) -> Result<Joined, String> {
+pub async fn join_cluster(
+    members: &[String],
+    join: &Join,
+    levels: NodeLevels,
+    security: Arc<Security>,
+) -> Result<Joined, String> {
     let since = clock::now().mono;
     let mut logged = String::new();
-    let resolver = Resolver::default();
+    let (resolver, tls) = (Resolver::default(), PeerTls::start(security));
     loop {
         let mut last_error = String::new();
         for member in members {
-            match request_join(&resolver, member, join, levels).await {
+            match request_join((&resolver, &tls), member, join, levels).await {
                 Ok(Welcome::Joined(joined)) => return Ok(joined),
-                Ok(Welcome::No(why) | Welcome::Removed(why)) => {
+                Ok(Welcome::No(why) | Welcome::Removed(why)) | Err(GreetingFailure::Refused(why)) => {
                     return Err(format!("--join {member}: {why}"));
                 }
                 Ok(Welcome::Later(why)) => last_error = format!("--join {member}: {why}"),
@@ -59,7 +66,8 @@ pub async fn join_cluster(members: &[String], join: &Join, levels: NodeLevels) -
                         "--join {member}: unexpected response; run the same release on all nodes"
                     ));
                 }
-                Err(why) => {
+                Err(failure) => {
+                    let why = String::from(failure);
                     last_error = format!("--join {member}: {why}; give the peer address of a running member");
                 }
             }
@@ -76,12 +84,12 @@ pub async fn join_cluster(members: &[String], join: &Join, levels: NodeLevels) -
 }
 
 async fn request_join(
-    resolver: &Resolver,
+    dialler: (&Resolver, &PeerTls),
     member: &str,
     join: &Join,
     levels: NodeLevels,
-) -> Result<Welcome, String> {
-    let greet = |opening| greet(resolver, member, opening, RESPONSE_TIMEOUT, RESPONSE_BYTES_MAX);
+) -> Result<Welcome, GreetingFailure> {
+    let greet = |opening| greet(dialler, member, opening, RESPONSE_TIMEOUT, RESPONSE_BYTES_MAX);
     match greet(Opening::JoinWithLevels((join.clone(), levels))).await {
         Err(GreetingFailure::Closed) => Ok(greet(Opening::Join(join.clone())).await?.1),
         greeted => Ok(greeted?.1),

@@ -20,8 +20,18 @@ const ROWS_MAX: usize = 256;
 pub enum WarningKind {
     /// A connection does not begin with the first frame of a node (greeting).
     Malformed,
-    /// A TLS handshake has failed.
+    /// A connection has no TLS, although this node demands it.
+    PlainText,
+    /// A peer shows no certificate.
+    NoCertificate,
+    /// The secret of this node does not verify the certificate of a peer.
+    ForeignCertificate,
+    /// A peer refuses the certificate of this node.
+    OwnCertificateRefused,
+    /// A TLS handshake has failed for another reason.
     Tls,
+    /// An unverified connection was closed to make room for a new one.
+    PortFull,
     /// The peer runs another release of Quorate.
     Version,
     /// A node was refused, for example because it belongs to another cluster.

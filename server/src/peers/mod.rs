@@ -13,6 +13,8 @@
 //!   refused too, because it may have forgotten votes or acknowledged entries. If this node learns
 //!   of the removal or of the other directory only after it has accepted the node, it closes the
 //!   open channels.
+//! - With a secret, each connection begins with a TLS handshake in which both nodes verify each
+//!   other (`peer_tls.rs`).
 //! - Each channel has its own connection and queue. So a heartbeat never waits behind client
 //!   requests or a snapshot.
 //! - When a queue is full, Raft frames and snapshot frames are dropped, because the nodes repeat
@@ -27,10 +29,13 @@ mod framing;
 mod handshake;
 pub mod join;
 pub mod log_throttle;
+mod peer_tls;
 mod resolver;
 mod send_queue;
 mod snapshot_reader;
 mod state;
+mod strangers;
+mod stream;
 #[cfg(test)]
 mod tests;
 

@@ -12,6 +12,7 @@ use quorate_protocol::peer::{LinkFrame, RaftFrame, SnapshotAt, SnapshotFrame};
 
 use super::address_book::AddressBook;
 use super::log_throttle::{LogThrottle, WarningKind};
+use super::peer_tls::PeerTls;
 use super::resolver::Resolver;
 use super::send_queue::BoundedQueue;
 use crate::clock;
@@ -48,8 +49,7 @@ pub struct Peers {
     /// The output queues of all connections to the engine. To add a new node to the cluster, this
     /// module opens an internal connection to the engine, and gets the reply through such a queue.
     pub(super) output_queues: Arc<OutputQueues>,
-    /// The keys for TLS, and whether other nodes may do without it.
-    pub security: Arc<Security>,
+    pub(super) tls: PeerTls,
     /// Addresses and identities of other nodes.
     pub address_book: AddressBook,
     pub(super) raft: Mutex<BTreeMap<NodeId, RaftQueue>>,
@@ -74,7 +74,7 @@ impl Peers {
         Self {
             engine_queue,
             output_queues,
-            security,
+            tls: PeerTls::start(security),
             address_book: AddressBook::default(),
             raft: Mutex::default(),
             links: Mutex::default(),

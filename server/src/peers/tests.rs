@@ -13,14 +13,19 @@ use quorate_protocol::members::{Member, MemberStanding};
 use quorate_protocol::peer::{
     Channel, Greeting, Hello, Join, Opening, PEER_VERSION, SnapshotAt, SnapshotFrame, SnapshotPiece, Welcome,
 };
+use quorate_protocol::peer_framing::put_frame;
 use quorate_protocol::wire::Wire;
+use quorate_security::Secret;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 
-use super::framing::{put_frame, read_frame};
+use super::framing::read_frame;
 use super::log_throttle::WarningKind;
+use super::state::LinkQueue;
+use super::stream::PeerStream;
 use super::*;
 use crate::engine_queue::TurnInputs;
+use crate::security::{Allow, Keys, Security};
 
 /// A node without an engine, and the inputs that its engine would receive.
 struct Node {
@@ -32,11 +37,19 @@ struct Node {
 impl Node {
     /// Starts a node of cluster 7 that knows the addresses of the given nodes.
     async fn start(node: u64, known: &[&Node]) -> Self {
-        let known = known.iter().map(|node| (node.local.meta.node, node.local.peer_address.clone()));
-        Self::start_with_founders(node, known.collect()).await
+        Self::start_secured(node, known, &Arc::default()).await
     }
 
-    async fn start_with_founders(node: u64, founders: Vec<(NodeId, String)>) -> Self {
+    async fn start_secured(node: u64, known: &[&Node], security: &Arc<Security>) -> Self {
+        let known = known.iter().map(|node| (node.local.meta.node, node.local.peer_address.clone()));
+        Self::start_with_founders(node, known.collect(), Arc::clone(security)).await
+    }
+
+    async fn start_with_founders(
+        node: u64,
+        founders: Vec<(NodeId, String)>,
+        security: Arc<Security>,
+    ) -> Self {
         let (listener, address) = listen().await;
         let meta = Meta {
             cluster: ClusterId(7),
@@ -52,7 +65,7 @@ impl Node {
             peer_address: address,
             levels: NodeLevels::NEWEST,
         };
-        let peers = Arc::new(Peers::new(Arc::default(), Arc::default(), Arc::default()));
+        let peers = Arc::new(Peers::new(Arc::default(), Arc::default(), security));
         peers.address_book.begin(founders, BTreeMap::new());
         tokio::spawn(accept_all(listener, 100, local.clone(), Arc::clone(&peers)));
         tokio::spawn(dial_all(local.clone(), Arc::clone(&peers)));
@@ -89,6 +102,15 @@ impl Node {
         self.receives("a link is open", matches).await;
     }
 
+    /// Returns the link that this node has opened to another.
+    fn link(&self, to: u64) -> Option<LinkQueue> {
+        self.peers.links.lock().get(&(NodeId(to), Side::Opener)).cloned()
+    }
+
+    fn warnings(&self, kind: WarningKind) -> u64 {
+        self.peers.log_throttle.lock().count(kind, None)
+    }
+
     async fn loses_link(&mut self, to: u64, end: Side) {
         let matches = |input: &Input| matches!(input, Input::LinkDown { peer, side } if *peer == NodeId(to) && *side == end);
         self.receives("a link is closed", matches).await;
@@ -119,7 +141,7 @@ async fn poll<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
 async fn response_to(node: &Node, first_frame: &[u8]) -> Welcome {
     let mut stream = TcpStream::connect(&node.local.peer_address).await.expect("the node listens");
     stream.write_all(first_frame).await.expect("the connection is open");
-    let frame = read_frame(&mut stream, 1 << 20).await.expect("the node responds");
+    let frame = read_frame(&mut PeerStream::new(stream), 1 << 20).await.expect("the node responds");
     Welcome::from_wire(frame).expect("the response is valid")
 }
 
@@ -233,8 +255,8 @@ async fn snapshot_requests_and_pieces_are_delivered() {
 }
 
 /// Accepts a connection of node 1 and answers its greeting (first frame) as node 2 would.
-async fn accept_channel(listener: &TcpListener) -> (Channel, TcpStream) {
-    let (mut stream, _) = listener.accept().await.expect("node 1 connects");
+async fn accept_channel(listener: &TcpListener) -> (Channel, PeerStream) {
+    let mut stream = PeerStream::new(listener.accept().await.expect("node 1 connects").0);
     let frame = read_frame(&mut stream, 4096).await.expect("node 1 sends a greeting");
     let Ok(Greeting { opening: Opening::HelloWithLevels((hello, _)), .. }) = Greeting::from_wire(frame)
     else {
@@ -248,7 +270,7 @@ async fn accept_channel(listener: &TcpListener) -> (Channel, TcpStream) {
 #[tokio::test]
 async fn the_snapshot_channel_is_opened_on_demand_and_closed_when_idle() {
     let (two, address) = listen().await;
-    let one = Node::start_with_founders(1, vec![(NodeId(2), address)]).await;
+    let one = Node::start_with_founders(1, vec![(NodeId(2), address)], Arc::default()).await;
     let (first, second) = (accept_channel(&two).await, accept_channel(&two).await);
     assert!(
         [first.0, second.0].iter().all(|channel| *channel != Channel::Snapshot),
@@ -301,9 +323,14 @@ async fn a_refused_join_returns_the_reason() {
     one.peers.address_book.set_members(list(vec![one.as_member(), four.as_member()]));
     let refusal = async |node, address: &str| {
         let join = Join { node: NodeId(node), peer_address: address.to_owned() };
-        join::join_cluster(std::slice::from_ref(&one.local.peer_address), &join, NodeLevels::NEWEST)
-            .await
-            .expect_err("the join is refused")
+        join::join_cluster(
+            std::slice::from_ref(&one.local.peer_address),
+            &join,
+            NodeLevels::NEWEST,
+            Arc::default(),
+        )
+        .await
+        .expect_err("the join is refused")
     };
     let why = refusal(4, &four.local.peer_address).await;
     assert!(why.contains("node 4 is known with another data directory"), "{why}");
@@ -311,4 +338,55 @@ async fn a_refused_join_returns_the_reason() {
     assert!(why.contains("this is node 1; choose another --node-id"), "{why}");
     let why = refusal(5, "127.0.0.1:1").await;
     assert!(why.contains("cannot reach node 5 at 127.0.0.1:1") && why.contains("--peer-advertise"), "{why}");
+}
+
+/// Returns the keys of a secret file whose lines repeat these digits.
+fn keys(lines: &str) -> Keys {
+    let text: String = lines.chars().map(|digit| digit.to_string().repeat(64) + "\n").collect();
+    Keys::derive(&Secret::parse(&text).unwrap(), &[], None).unwrap()
+}
+
+#[tokio::test]
+async fn the_removal_of_a_secret_ends_only_the_connections_that_it_has_verified() {
+    let [of_one, of_two, of_three] =
+        ["ba", "ab", "ba"].map(|lines| Arc::new(Security::new(keys(lines), &[])));
+    let two = Node::start_secured(2, &[], &of_two).await;
+    let three = Node::start_secured(3, &[], &of_three).await;
+    let one = Node::start_secured(1, &[&two, &three], &of_one).await;
+    let (to_two, to_three, from_two) =
+        poll("all links", || Some((one.link(2)?, one.link(3)?, two.link(1)?))).await;
+    // Node 2 signs with the new secret from now on, but its open connections show the old one.
+    of_two.replace_keys(keys("ba"));
+    of_one.replace_keys(keys("b"));
+    poll("a new link to node 2", || one.link(2).filter(|link| !Arc::ptr_eq(link, &to_two))).await;
+    poll("a new link from node 2", || two.link(1).filter(|link| !Arc::ptr_eq(link, &from_two))).await;
+    assert!(Arc::ptr_eq(&one.link(3).unwrap(), &to_three));
+}
+
+#[tokio::test]
+async fn a_refused_certificate_is_no_reason_for_plain_text() {
+    // Node 2 refuses the certificate of node 1, or node 1 also refuses that of node 2.
+    for (lines, kind) in [("ab", WarningKind::ForeignCertificate), ("a", WarningKind::OwnCertificateRefused)]
+    {
+        let security = |lines| Arc::new(Security::new(keys(lines), &[Allow::PlainPeers]));
+        let two = Node::start_secured(2, &[], &security("b")).await;
+        let one = Node::start_secured(1, &[&two], &security(lines)).await;
+        poll("repeated attempts", || (two.warnings(kind) >= 6).then_some(())).await;
+        assert!(one.link(2).is_none() && two.peers.links.lock().is_empty());
+    }
+}
+
+/// The length of a greeting can begin with the same two bytes as a TLS handshake.
+#[tokio::test]
+async fn a_plain_greeting_is_not_taken_for_tls() {
+    let one = Node::start_secured(1, &[], &Arc::new(Security::new(keys("a"), &[Allow::PlainPeers]))).await;
+    let hello = Node::start(2, &[]).await.local.hello(NodeId(1), Channel::Snapshot);
+    let first_frame = |padding| {
+        let opening = Opening::Hello(Hello { client_address: "a".repeat(padding), ..hello.clone() });
+        let mut frame = Vec::new();
+        put_frame(&Greeting { version: PEER_VERSION, opening }, &mut frame);
+        frame
+    };
+    let frame = (0..1000).map(first_frame).find(|frame| frame.starts_with(&[0x16, 3])).unwrap();
+    assert!(matches!(response_to(&one, &frame).await, Welcome::Yes(_)));
 }

@@ -33,27 +33,33 @@ impl Handshakes {
         config: Arc<ServerConfig>,
         input: Vec<u8>,
     ) -> io::Result<Box<TlsSession>> {
-        self.complete(stream, TlsSession::server(config, input)?).await
+        self.complete(stream, TlsSession::server(config, input)?, Stage::New).await
     }
 
-    /// Performs the handshake of a client. In TLS 1.3, the server checks the client's certificate
-    /// afterwards: its refusal is the error of the first read.
+    /// Performs the handshake of a client. Returns `None` if the server closes the connection
+    /// without any answer.
+    ///
+    /// In TLS 1.3, the server checks the client's certificate afterwards: its refusal is the error
+    /// of the first read.
     pub(crate) async fn connect(
         &self,
         stream: &TcpStream,
         config: Arc<ClientConfig>,
         name: ServerName<'static>,
-    ) -> io::Result<Box<TlsSession>> {
-        let session = self.0.run(Stage::New, || TlsSession::client(config, name)).await?;
-        self.complete(stream, session).await
+    ) -> io::Result<Option<Box<TlsSession>>> {
+        let mut session = self.0.run(Stage::Answered, || TlsSession::client(config, name)).await?;
+        if session.flush(stream).await.is_err() || receive(&mut session, stream).await.is_err() {
+            return Ok(None);
+        }
+        self.complete(stream, session, Stage::Answered).await.map(Some)
     }
 
     async fn complete(
         &self,
         stream: &TcpStream,
         mut session: Box<TlsSession>,
+        mut stage: Stage,
     ) -> io::Result<Box<TlsSession>> {
-        let mut stage = Stage::New;
         loop {
             let result;
             (result, session) = self.0.run(stage, move || (session.continue_handshake(), session)).await;

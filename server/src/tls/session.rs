@@ -68,12 +68,12 @@ impl TlsSession {
         Ok(Self::new(Side::Server(UnbufferedServerConnection::new(config).map_err(invalid)?), input))
     }
 
-    /// Begins as the client. This generates a key.
+    /// Begins as the client: generates a key, and adds the first message to the output.
     pub(super) fn client(config: Arc<ClientConfig>, name: ServerName<'static>) -> io::Result<Box<Self>> {
-        Ok(Self::new(
-            Side::Client(UnbufferedClientConnection::new(config, name).map_err(invalid)?),
-            Vec::new(),
-        ))
+        let side = Side::Client(UnbufferedClientConnection::new(config, name).map_err(invalid)?);
+        let mut session = Self::new(side, Vec::new());
+        session.continue_handshake()?;
+        Ok(session)
     }
 
     fn new(side: Side, incomplete: Vec<u8>) -> Box<Self> {

@@ -21,6 +21,7 @@ type Job = Box<dyn FnOnce() + Send>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
     New,
+    /// This side has sent something, or has opened the connection.
     Answered,
 }
 
