@@ -1,10 +1,12 @@
 //! A client of the inline text protocol: it sends lines and reads lines, as a person with nc does.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Read};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use super::wait::POLL_TIMEOUT;
+use super::secret::SecretFile;
+use super::tls::Stream;
+use super::wait::{POLL_TIMEOUT, poll};
 
 /// Opens a connection on which no read or write waits for ever.
 pub(super) fn connect(address: SocketAddr) -> Option<TcpStream> {
@@ -18,14 +20,26 @@ pub(super) fn connect(address: SocketAddr) -> Option<TcpStream> {
 /// A connection that sends commands as lines and reads the replies as text.
 #[derive(Debug)]
 pub struct Client {
-    stream: BufReader<TcpStream>,
+    stream: BufReader<Stream>,
 }
 
 impl Client {
     /// Connects to a node. Returns `None` if the node does not listen.
     #[must_use]
     pub fn try_new(address: SocketAddr) -> Option<Self> {
-        Some(Self { stream: BufReader::new(connect(address)?) })
+        Some(Self { stream: BufReader::new(Stream::plain(connect(address)?)) })
+    }
+
+    /// Waits until the node listens, and connects with TLS. Does not log in.
+    #[must_use]
+    pub fn tls(address: SocketAddr, secret: &SecretFile) -> Self {
+        poll("a connection with TLS", || Self::try_tls(address, secret))
+    }
+
+    /// Connects with TLS. Returns `None` if the node does not listen, or the handshake fails.
+    #[must_use]
+    pub fn try_tls(address: SocketAddr, secret: &SecretFile) -> Option<Self> {
+        Some(Self { stream: BufReader::new(Stream::encrypted(connect(address)?, secret)?) })
     }
 
     /// Sends a line without reading the reply.
@@ -69,7 +83,7 @@ impl Client {
     /// # Panics
     /// If the connection is closed.
     pub fn shutdown_write(&mut self) {
-        self.stream.get_mut().shutdown(std::net::Shutdown::Write).expect("the connection is open");
+        self.stream.get_mut().tcp.shutdown(std::net::Shutdown::Write).expect("the connection is open");
     }
 
     /// Sends a line and returns all lines of the reply, or `None` if the connection is closed. An

@@ -20,6 +20,7 @@ pub mod resp;
 mod scratch;
 pub mod secret;
 pub mod small_disk;
+pub mod tls;
 mod wait;
 
 pub use inline_client::Client;

@@ -1,13 +1,18 @@
 //! A client connection on which a test sends arbitrary bytes.
 
-use std::io::{ErrorKind, Read, Write};
+use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpStream};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use quorate_protocol::command::find;
 use quorate_protocol::frame::{self, Frame, RequestFrame};
 use quorate_protocol::reply::Reply;
+use rustls::ClientConfig;
+
+use super::secret::SecretFile;
+use super::tls::{Tls, client_config};
 
 /// The longest time that a node may take to read requests, to reply or to close a connection.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -16,6 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct Socket {
     pub stream: TcpStream,
+    pub tls: Tls,
     buffer: BytesMut,
 }
 
@@ -30,7 +36,26 @@ impl Socket {
         stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout can be set");
         stream.set_write_timeout(Some(TIMEOUT)).expect("a timeout can be set");
         stream.set_nodelay(true).expect("the delay can be disabled");
-        Self { stream, buffer: BytesMut::new() }
+        Self { stream, tls: Tls::default(), buffer: BytesMut::new() }
+    }
+
+    /// Opens a connection with TLS. Does not log in.
+    ///
+    /// # Panics
+    /// If the node does not listen, or the handshake fails.
+    #[must_use]
+    pub fn tls(address: SocketAddr, secret: &SecretFile) -> Self {
+        Self::tls_with(address, client_config(secret), "localhost").expect("the handshake succeeds")
+    }
+
+    /// Opens a connection with these settings of TLS, to the server `name`.
+    ///
+    /// # Errors
+    /// If the handshake fails.
+    pub fn tls_with(address: SocketAddr, config: Arc<ClientConfig>, name: &str) -> io::Result<Self> {
+        let mut this = Self::new(address);
+        this.tls = Tls::connect(&mut this.stream, config, name)?;
+        Ok(this)
     }
 
     /// Sends all bytes.
@@ -38,22 +63,23 @@ impl Socket {
     /// # Panics
     /// If the node has closed the connection.
     pub fn send(&mut self, bytes: &[u8]) {
-        self.stream.write_all(bytes).expect("the connection is open");
+        self.tls.write_all(&mut self.stream, bytes).expect("the connection is open");
     }
 
     /// Sends bytes and ignores errors, because the node may reject the bytes and close the
     /// connection before it has read all of them.
     pub fn try_send(&mut self, bytes: &[u8]) {
-        let _ = self.stream.write_all(bytes);
+        let _ = self.tls.write_all(&mut self.stream, bytes);
     }
 
     /// Waits for more bytes and adds them to the buffer. Returns false at the end of the stream.
     ///
     /// # Panics
-    /// If the node neither sends anything nor closes the connection.
+    /// If the node neither sends anything nor closes the connection, or ends TLS without
+    /// `close_notify`.
     pub fn more(&mut self) -> bool {
         let mut piece = [0; 64 << 10];
-        match self.stream.read(&mut piece) {
+        match self.tls.read(&mut self.stream, &mut piece) {
             Ok(count) => {
                 self.buffer.extend_from_slice(&piece[..count]);
                 count > 0

@@ -3,10 +3,12 @@
 //! It shares no code with the server, so an error in the server's encoding cannot hide itself.
 
 use std::fmt;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::io::{BufRead, BufReader, Read};
+use std::net::SocketAddr;
 
 use super::inline_client::connect;
+use super::secret::SecretFile;
+use super::tls::Stream;
 use super::wait::poll;
 
 /// A value of RESP2 or RESP3.
@@ -96,7 +98,7 @@ pub fn encode(words: impl IntoIterator<Item: AsRef<[u8]>>) -> Vec<u8> {
 /// then. All of them panic if the server sends something that is not RESP.
 #[derive(Debug)]
 pub struct RespClient {
-    stream: BufReader<TcpStream>,
+    stream: BufReader<Stream>,
 }
 
 impl RespClient {
@@ -109,7 +111,19 @@ impl RespClient {
     /// Connects. Returns `None` if the server does not listen.
     #[must_use]
     pub fn try_new(address: SocketAddr) -> Option<Self> {
-        Some(Self { stream: BufReader::new(connect(address)?) })
+        Some(Self { stream: BufReader::new(Stream::plain(connect(address)?)) })
+    }
+
+    /// Waits until the node listens, and connects with TLS. Does not log in.
+    #[must_use]
+    pub fn tls(address: SocketAddr, secret: &SecretFile) -> Self {
+        poll("a connection with TLS", || Self::try_tls(address, secret))
+    }
+
+    /// Connects with TLS. Returns `None` if the node does not listen, or the handshake fails.
+    #[must_use]
+    pub fn try_tls(address: SocketAddr, secret: &SecretFile) -> Option<Self> {
+        Some(Self { stream: BufReader::new(Stream::encrypted(connect(address)?, secret)?) })
     }
 
     /// Sends a command without reading the reply.
