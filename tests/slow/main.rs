@@ -14,4 +14,5 @@ mod rolling_upgrade;
 mod script_limits;
 mod simulation;
 mod slow_services;
+mod tls;
 mod vanished_clients;

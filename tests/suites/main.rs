@@ -44,3 +44,5 @@ mod startup;
 mod system_limits;
 mod third_party_tools;
 mod tidy;
+mod tls_clients;
+mod tls_peers;

@@ -159,7 +159,9 @@ impl Cluster {
         Self::plan_at(vec![Place::here(); n])
     }
 
-    fn plan_at(places: Vec<Place>) -> Self {
+    /// Like [`Self::plan`], with the IP address and the network namespace of each node.
+    #[must_use]
+    pub fn plan_at(places: Vec<Place>) -> Self {
         let founders = places.len();
         let nodes = places.into_iter().map(Node::at).collect();
         Self { scratch: Scratch::new(), nodes, founders, shards: 1, flags: Vec::new(), secret: None }
