@@ -1,4 +1,4 @@
-//! Tests TLS on the client port of real nodes: handshakes, large transfers, and how connections end.
+//! Tests TLS on the client port of real nodes: handshakes, large transfers, and how they end.
 
 use std::io::{Read, Write};
 use std::net::Shutdown;

@@ -1,4 +1,4 @@
-//! Tests TLS on the peer port of real nodes: who is refused, and what both sides learn of the reason.
+//! Tests TLS on the peer port of real nodes: who is refused, and what both sides learn of it.
 
 use std::io::Read;
 use std::process::Command;

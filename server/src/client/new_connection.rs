@@ -48,8 +48,8 @@ impl NewConnection {
         self.node.shared.output_queues.remove(self.node.conn);
     }
 
-    /// Returns the first byte of plain text. Returns `None` if the client closes the connection, its
-    /// handshake fails, or the node stops.
+    /// Returns the first byte of plain text. Returns `None` if the client closes the connection,
+    /// its handshake fails, or the node stops.
     async fn first_byte(&mut self) -> io::Result<Option<u8>> {
         loop {
             tokio::select! {

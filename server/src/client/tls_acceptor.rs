@@ -48,7 +48,7 @@ impl TlsAcceptor {
     pub(super) async fn accept(&self, socket: &mut Socket, input: Vec<u8>) -> bool {
         let (Some(handshakes), Some(keys)) = (&self.handshakes, self.security.keys()) else {
             self.warn(socket, NO_SECRET);
-            // A TLS library fails at once on this line, with the error that it has for a plain port.
+            // A TLS library fails at once on this line, with its usual error for a plain port.
             socket.output().extend_from_slice(format!("-ERR {NO_SECRET}\r\n").as_bytes());
             let _ = socket.flush();
             return false;

@@ -37,7 +37,7 @@ impl Strangers {
     }
 
     /// Closes the oldest connection from the address that has the most. So a flood from one machine
-    /// cannot end the handshake of another. Returns this address, or `None` if there is no stranger.
+    /// cannot end the handshake of another. Returns this address, if there is a stranger.
     pub(super) async fn close_one(&mut self) -> Option<IpAddr> {
         self.prune();
         let mut counts = HashMap::<_, usize>::new();
