@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!  kept       keys, versions, deadlines; topics; messages with their attempts and the ids that
-//!             publishers gave them; the feature level
+//!             publishers gave them; users; the feature level
 //!  advanced   the log index, so later ids and versions are new; fencing tokens;
 //!             ids of client sessions
 //!  reset      members, replicas, boots; node and client sessions; locks and their waiters;

@@ -117,6 +117,15 @@ bugs! {
     /// A leader logs a command of a higher level than it knows.
     ForwardedLevelIgnored,
 
+    /// A change of users gets its reply before all nodes have confirmed it.
+    UserChangeUnconfirmed,
+    /// A node relies on its copy of the users for longer than on its session.
+    UsersOutliveSession,
+    /// After a node has opened a session, it serves its old users until it has read the new ones.
+    OldUsersServed,
+    /// A user can resume the client session of another user.
+    ForeignSessionResumed,
+
     /// Successive grants of a lock get the same fencing token.
     TokenReused,
     /// A lock is granted to a second owner while the first one holds it.

@@ -155,6 +155,9 @@ pub enum Input {
     /// The node is about to stop: it transfers leadership where possible. `Engine::is_idle` reports
     /// when this is done.
     Resign,
+    /// The node serves no clients any more, and exits when `Engine::is_idle` returns true. So
+    /// changes of users need not wait for it. The caller may repeat this input.
+    Stopped,
     /// Another node has reported that this node was removed from the cluster. This input is
     /// necessary because the node may never receive the log entry that removes it. From now on, the
     /// clients of this node get an error.

@@ -4,7 +4,8 @@
 //!
 //! The node always has a session in shard 0. With this session, shard 0 also records the address of
 //! the node, and the feature level that it allows. The node opens a session in another shard
-//! when a connection first needs one there.
+//! when a connection first needs one there. The node's copy of the users is valid only with the
+//! session in shard 0 (`user_copy.rs`).
 //!
 //! Invariants:
 //! - The node measures the lease of a session from the time at which it sent the last successful
@@ -25,10 +26,12 @@ use quorate_protocol::limits::SESSION_LEASE;
 use quorate_protocol::peer::{OpenSession, Renewal, Work};
 use quorate_protocol::reply::Reply;
 
+use crate::deliberate_bugs::ActiveBug;
 use crate::effect::{Effect, Effects, Level, ReleaseOutcome};
 use crate::journal::Meta;
 use crate::router::{InternalRequest, Router};
 use crate::state::outcome::EndedBy;
+use crate::user_copy::UserCopy;
 
 /// A node renews its session in each shard at this interval, in microseconds. This proves to the
 /// shard that the node is alive.
@@ -82,13 +85,14 @@ pub(crate) struct NodeSessions {
     /// The last logged reason why a session could not be opened. The same reason is not logged
     /// again.
     logged: String,
+    users: UserCopy,
 }
 
 impl NodeSessions {
     /// Creates the sessions of a node that has just started. The node must first open one in shard
     /// 0.
     #[must_use]
-    pub(crate) fn new(meta: &Meta, client_address: String, level: FeatureLevel) -> Self {
+    pub(crate) fn new(meta: &Meta, client_address: String, level: FeatureLevel, bug: ActiveBug) -> Self {
         let Meta { node, identity, boot, .. } = *meta;
         Self {
             open_request: OpenSession { node, identity, boot, level, client_address },
@@ -98,13 +102,20 @@ impl NodeSessions {
             report_at_us: 0,
             renunciation: Renunciation::None,
             logged: String::new(),
+            users: UserCopy::new(node, bug),
         }
     }
 
-    /// Returns true if the node has an open session in every shard where it needs one.
+    pub(crate) fn users_mut(&mut self) -> &mut UserCopy {
+        &mut self.users
+    }
+
+    /// Returns true if the node has an open session in every shard where it needs one, and a valid
+    /// copy of the users.
     #[must_use]
     pub(crate) fn are_open(&self) -> bool {
         self.sessions.values().all(|session| matches!(session, Session::Live { .. }))
+            && self.users.valid_until() > 0
     }
 
     /// Sets the feature level that the node reports when it opens a session, and that of the
@@ -121,8 +132,9 @@ impl NodeSessions {
     }
 
     /// Processes the replies to the node's own requests. Then opens a session in each shard where
-    /// requests of clients wait for one.
-    pub(crate) fn run(&mut self, now: u64, router: &mut Router, fx: &mut Effects) {
+    /// requests of clients wait for one. Returns true if a request for the copy of the users must
+    /// leave in this turn, because a change of users may wait for it.
+    pub(crate) fn run(&mut self, now: u64, router: &mut Router, fx: &mut Effects) -> bool {
         for (request, sent_us, reply) in router.take_internal_replies() {
             self.receive(now, request, sent_us, &reply, router, fx);
         }
@@ -132,6 +144,8 @@ impl NodeSessions {
                 self.open(now, shard, router);
             }
         }
+        self.users.announce_validity(fx);
+        self.cluster_level.has(LevelChange::Users) && self.users.send_request(now, router)
     }
 
     /// Opens missing sessions, renews open ones, and handles sessions that have expired.
@@ -174,6 +188,9 @@ impl NodeSessions {
 
     fn lose(&mut self, now: u64, shard: ShardId, router: &mut Router) {
         self.sessions.insert(shard, Session::None { open_at: now });
+        if shard == ShardId::FIRST {
+            self.users.session_lost();
+        }
         // The shard itself releases the locks and messages of these connections when the session
         // ends. So the node need not report that they were closed.
         self.unreported.retain(|(other, ..)| *other != shard);
@@ -241,6 +258,8 @@ impl NodeSessions {
             InternalRequest::ForgetMember(_) => {}
             // The node repeats this request until the member list shows the result.
             InternalRequest::Move => {}
+            InternalRequest::ReadUsers => self.users.receive_page(now, reply, fx),
+            InternalRequest::ConfirmUsers(sent) => self.users.receive_confirmation(now, sent, reply),
             InternalRequest::Renounce => {
                 let life = number_in(reply).and_then(|life| u32::try_from(life).ok());
                 self.renunciation = life.map_or(Renunciation::None, |life| Renunciation::Granted { life });
@@ -265,9 +284,12 @@ impl NodeSessions {
         fx: &mut Effects,
     ) {
         let until = sent_us + COUNTED_LEASE_US;
-        if let Some(id) = number_in(reply).map(SessionId).filter(|_| now < until) {
+        if let Some((id, users_version)) = opened_session(reply).filter(|_| now < until) {
             let renew_at = now + RENEW_EVERY_US;
             self.sessions.insert(shard, Session::Live { id, until, renew_at, renewing: false });
+            if shard == ShardId::FIRST {
+                self.users.session_opened(id, until, users_version);
+            }
             let elsewhere = router.set_session(shard, Some(id));
             self.report_closed(now, elsewhere, EndedBy::Node, router);
             fx.push(Effect::Log(Level::Info, format!("session {} in shard {} is open", id.0, shard.0)));
@@ -301,7 +323,16 @@ impl NodeSessions {
             RenewOutcome::Unknown => (until, now + RETRY_US),
         };
         self.sessions.insert(shard, Session::Live { id, until, renew_at, renewing: false });
+        if shard == ShardId::FIRST {
+            self.users.session_renewed(until);
+        }
     }
+}
+
+/// Returns the session and the version of the users from the reply to `Work::OpenSession`.
+fn opened_session(reply: &Reply) -> Option<(SessionId, u64)> {
+    let Reply::Array(values) = reply else { return Some((SessionId(number_in(reply)?), 0)) };
+    Some((SessionId(number_in(values.first()?)?), number_in(values.get(1)?)?))
 }
 
 fn number_in(reply: &Reply) -> Option<u64> {

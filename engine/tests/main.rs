@@ -16,3 +16,4 @@ mod shortages;
 mod simulated_cluster;
 mod snapshot_commands;
 mod snapshots_and_compaction;
+mod users;

@@ -34,7 +34,7 @@ fn router(ordered: bool) -> Router {
     for shard in 0..16 {
         router.set_route(1, ShardId(shard), Some(NODES[1]), 5);
     }
-    router.connected(1, ordered);
+    router.connected(1, ordered, None);
     router
 }
 
@@ -262,7 +262,7 @@ fn a_node_session_is_opened_on_demand_and_its_loss_closes_connections_with_locks
     router.set_session(b, Some(SessionId(8)));
     submit(&mut router, 3, &["LOCK b"]);
     assert_eq!(sent(&mut router), [3]);
-    router.connected(2, true);
+    router.connected(2, true, None);
     let reported = router.set_session(a, None);
     assert_eq!(
         reported,

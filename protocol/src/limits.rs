@@ -307,6 +307,11 @@ pub const USER_PASSWORDS_MAX: usize = 8;
 pub const USER_COMMAND_RULES_MAX: usize = 256;
 /// The maximum number of rules in one ACL SETUSER.
 pub const USER_RULES_MAX: usize = 512;
+/// The maximum number of changes of users whose replies wait for the confirmation of a node.
+pub const USER_CHANGES_MAX: usize = 4096;
+/// Nodes and clients wait this long for the reply to a change of users. It may come only when the
+/// session of a failed node has ended, and shard time stands still during elections.
+pub const USER_CHANGE_TIMEOUT: u64 = 3 * SESSION_LEASE;
 /// The minimum length of a password. Passwords are stored with a fast hash, so they must be too
 /// long to guess.
 pub const PASSWORD_BYTES_MIN: usize = 16;

@@ -343,6 +343,33 @@ wire_struct! {
     }
 }
 
+wire_struct! {
+    /// Tells shard 0 that a node checks the requests of its clients against new users.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub struct UsersConfirmation {
+        /// The node.
+        pub node: NodeId,
+        /// The session of the node in shard 0.
+        pub session: SessionId,
+        /// The node serves no users of a lower version any more. `u64::MAX` if it serves none.
+        pub version: u64,
+    }
+}
+
+wire_struct! {
+    /// The users that a node lacks, or the first of them.
+    #[derive(Clone, PartialEq, Eq)]
+    pub struct UsersPage {
+        /// The version of the list of users.
+        pub version: u64,
+        /// For each user in the list, the version of its last change, in ascending order. So the
+        /// node sees which of its users were changed or deleted, and whether it needs another page.
+        pub user_versions: Vec<u64>,
+        /// Encoded `User`s, each with the version of its last change.
+        pub users: Vec<(u64, Bytes)>,
+    }
+}
+
 wire_enum! {
     /// A request to a shard. It comes from a client, or from a node itself, which for example
     /// renews its session.
@@ -350,7 +377,8 @@ wire_enum! {
     pub enum Work {
         /// A client's command.
         Op(op: Op) = 1,
-        /// Opens a session for a node. Returns the session id.
+        /// Opens a session for a node. Returns the session id. If the shard has ever had a user,
+        /// returns an array of the session id and the version of the users.
         OpenSession(open: OpenSession) = 2,
         /// Renews a node's session. Returns 1, or 0 if the session has ended.
         Renew(renewal: Renewal) = 3,
@@ -362,6 +390,7 @@ wire_enum! {
         OpenClient = 5,
         /// Checks whether a client session is still open. Returns the id of the session, or nil if
         /// it has ended. This is a read, which is not logged.
+        /// If the session belongs to a user, returns an array of its id and the name of the user.
         SeeClient(client: ClientId) = 6,
         /// Only in shard 0: completes MEMBER REMOVE for a node that holds no replica any more.
         /// Returns 1 if the node is removed, and 0 if its session is still open or its removal was
@@ -389,6 +418,13 @@ wire_enum! {
         /// Like `CloseConn`, but the node has ended the connection, for example because it stops.
         /// So no delivery of the connection counts as a failure.
         AbortConn(conn: ConnId) = 16,
+        /// Like `OpenClient`, but the session belongs to the user with this name.
+        OpenUserClient(user: String) = 17,
+        /// Only in shard 0: returns an encoded `UsersPage` with the users that were changed after
+        /// this version. This is a read, which is not logged.
+        SeeUsers(after: u64) = 18,
+        /// Only in shard 0. Returns 1, or 0 if the session has ended.
+        ConfirmUsers(confirmation: UsersConfirmation) = 19,
     }
 }
 
@@ -585,6 +621,9 @@ wire_enum! {
         /// The disk space and memory of the node that opened the link
         /// (`LevelChange::ResourcesReported`).
         Resources(report: ResourceReport) = 7,
+        /// The version of the users that the node that opened the link must read and confirm, from
+        /// the leader of shard 0 (`LevelChange::Users`).
+        UsersChanged(version: u64) = 8,
     }
 }
 
@@ -602,6 +641,7 @@ impl Work {
             Self::Op(op) => op.level(),
             Self::Move(_) => LevelChange::SoleMemberMoves.level(),
             Self::AbortConn(_) => LevelChange::ClusterFaultsNotCounted.level(),
+            Self::OpenUserClient(_) | Self::SeeUsers(_) | Self::ConfirmUsers(_) => LevelChange::Users.level(),
             _ => FeatureLevel::FIRST,
         }
     }
@@ -669,7 +709,7 @@ impl Work {
     pub fn is_read(&self) -> bool {
         match self {
             Self::Op(op) => op.is_read(),
-            Self::SeeClient(_) | Self::SeeIndex => true,
+            Self::SeeClient(_) | Self::SeeIndex | Self::SeeUsers(_) => true,
             _ => false,
         }
     }
@@ -723,6 +763,7 @@ impl LinkFrame {
             Self::LiveRequests(requests) => requests.iter().map(|(_, request)| request.weight()).sum(),
             Self::Digests(digests) => MESSAGE_OVERHEAD_BYTES + size_of::<ReplicaDigest>() * digests.len(),
             Self::Resources(report) => MESSAGE_OVERHEAD_BYTES + 16 * report.replica_bytes.len(),
+            Self::UsersChanged(_) => MESSAGE_OVERHEAD_BYTES,
             Self::LiveReplies(replies) => replies
                 .iter()
                 .flat_map(|(_, replies)| replies)

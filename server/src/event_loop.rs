@@ -113,6 +113,9 @@ pub async fn run(mut engine: Engine, shared: Arc<Shared>, disk: StorageThreads) 
             resigning |= matches!(input, Input::Resign);
             engine.step(now, input, &mut fx);
         }
+        if turn.stopped {
+            engine.step(now, Input::Stopped, &mut fx);
+        }
         let mut pushes = Invalidations::new();
         if now.mono >= next_tick {
             shared.tracking.tick(now.mono, &mut pushes);

@@ -103,13 +103,17 @@ impl Plan {
         }
     }
 
-    /// Like `provoke`, for the bugs that need faults of volumes or clocks.
+    /// Like `provoke`, for the bugs that need users, or faults of volumes or clocks.
     fn provoke_by_surroundings(&mut self, bug: Bug) {
         match bug {
             Bug::TermSentUnsynced => {
                 self.focus_on_sole_voter();
                 (self.clients, self.fault_interval_us) = (2, 100_000);
             }
+            Bug::UserChangeUnconfirmed
+            | Bug::UsersOutliveSession
+            | Bug::OldUsersServed
+            | Bug::ForeignSessionResumed => (self.users, self.clients) = (true, 1),
             Bug::ElectionIgnoresDisk => (self.slow_elections, self.clients) = (true, 1),
             Bug::NewDirectoryVotes => {
                 self.focus_on_missing_volumes();

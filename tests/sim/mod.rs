@@ -52,6 +52,8 @@ pub struct Report {
     pub upgraded: u64,
     /// How often a node went back to the release of level 1.
     pub downgrades: u64,
+    /// The number of changes of users that were acknowledged while a running node served no users.
+    pub user_changes_without_node: u64,
     /// The length of the run in simulated time, in microseconds.
     pub simulated: u64,
     /// The first violation of a safety property, if there was one.
@@ -87,6 +89,7 @@ pub fn run(seed: u64, settings: &Settings) -> Report {
         restored: world.checks.restored,
         upgraded: u64::from(world.plan.upgrade && world.upgrades.has_risen),
         downgrades: world.upgrades.downgrades,
+        user_changes_without_node: world.admin.changes_without_node,
         simulated: world.time,
         violation: world.checks.violation.clone(),
         lines: world.trace.lines(),

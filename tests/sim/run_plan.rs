@@ -89,6 +89,8 @@ pub struct Plan {
     pub upgrade: bool,
     /// If true, one more client returns dead letters (`workload/redrives.rs`).
     pub redrives: bool,
+    /// If true, an administrator changes users (`users.rs`).
+    pub users: bool,
     /// If true, the run ends with a restart of all nodes on slow disks (`slow_elections.rs`).
     pub slow_elections: bool,
     /// If true, nodes start without their data directories for a while (`missing_volumes.rs`).
@@ -173,6 +175,7 @@ impl Plan {
             backup: None,
             upgrade: false,
             redrives: false,
+            users: false,
             slow_elections: false,
             missing_volumes: false,
             wrong_clock: None,
@@ -231,6 +234,7 @@ impl Plan {
         self.live_messages = !settings.idle && self.bug.is_none() && Rng::new(self.seed, 11).chance(500);
         let (mut rng, is_ordinary) = (Rng::new(self.seed, 13), !settings.idle && self.bug.is_none());
         (self.upgrade, self.redrives) = (is_ordinary && rng.chance(400), is_ordinary && rng.chance(500));
+        self.users = is_ordinary && Rng::new(self.seed, 16).chance(500);
     }
 
     /// Chooses the faults of volumes, clocks and small clusters.
@@ -256,6 +260,8 @@ impl Plan {
     /// Changes the plan: nodes freeze together with their clocks, as virtual machines can.
     pub fn focus_on_stopping_clocks(&mut self) {
         (self.stopping_clocks, self.pauses, self.cache_memory, self.upgrade) = (true, true, 0, false);
+        // Such a node relies on its session for too long, and so on its copy of the users.
+        self.users = false;
     }
 
     /// Changes the plan: a single node crashes while others join it.
@@ -329,6 +335,7 @@ impl Plan {
         plan.disable_faults();
         (plan.clients, plan.redrives, plan.snapshot_requests, plan.backup) = (0, false, false, None);
         (plan.store_max, plan.small_in_flight, plan.wrong_clock) = (None, None, None);
+        plan.users = false;
         plan
     }
 

@@ -215,6 +215,8 @@ fn link_frames() -> Vec<LinkFrame> {
         Work::CloseConn(conn()),
         Work::OpenClient,
         Work::SeeIndex,
+        Work::OpenUserClient("me".into()),
+        Work::SeeUsers(7),
     ];
     let ask = |(request, work): (u64, Work)| ForwardedRequest {
         request,

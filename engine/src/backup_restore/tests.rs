@@ -13,7 +13,7 @@ use quorate_protocol::id::{
 };
 use quorate_protocol::limits::SESSION_LEASE;
 use quorate_protocol::op::{Op, SaveScript};
-use quorate_protocol::peer::{OpenSession, Work};
+use quorate_protocol::peer::{OpenSession, UsersConfirmation, Work};
 use quorate_protocol::reply::Reply;
 
 use super::*;
@@ -83,7 +83,10 @@ impl Old {
     fn open(&mut self, node: u64) -> SessionId {
         let (identity, boot, client_address) = (Identity(node.into()), Boot(1), String::from("there:7411"));
         let open = OpenSession { node: NodeId(node), identity, boot, level: FeatureLevel(2), client_address };
-        SessionId(number(&self.apply(None, Work::OpenSession(open))))
+        match self.apply(None, Work::OpenSession(open)) {
+            Reply::Array(with_users) => SessionId(number(&with_users[0])),
+            reply => SessionId(number(&reply)),
+        }
     }
 }
 
@@ -118,7 +121,7 @@ fn full() -> (Old, Vec<u64>) {
     assert_eq!(old.apply(None, Work::Forget(NodeId(3))), Reply::Int(1));
 
     old.session = old.open(1);
-    let client = ClientId(number(&old.apply(None, Work::OpenClient)));
+    let client = ClientId(number(&old.apply(None, Work::OpenUserClient("app".into()))));
     let seq = ClientSeq { client, seq: 1, lowest: 1 };
     assert_eq!(old.run_as(Some(seq), "LOCK a OWNER me"), Reply::Int(1));
     old.run("LOCK a OWNER you WAIT 60000");
@@ -142,6 +145,11 @@ fn full() -> (Old, Vec<u64>) {
     assert_eq!(old.run("REDRIVE failing.dlq"), Reply::Nil, "it has no reply yet");
     old.run("SUB listened");
     old.run("FETCH awaited BLOCK 60000");
+    old.state.begin_entry(FeatureLevel::NEWEST);
+    old.run("ACL SETUSER app on ~app:*");
+    let confirmation = UsersConfirmation { node: NodeId(1), session: old.session, version: 1 };
+    assert_eq!(old.apply(None, Work::ConfirmUsers(confirmation)), Reply::Int(1));
+    assert_eq!(old.run("ACL SETUSER monitor on"), Reply::Nil, "it has no reply yet");
     (old, ids)
 }
 
@@ -151,7 +159,7 @@ fn restored(old: State, index: Index, nodes: &[u64]) -> (Header, State) {
 }
 
 #[test]
-fn only_keys_topics_scripts_and_numbers_are_kept() {
+fn only_keys_topics_scripts_users_and_numbers_are_kept() {
     let (mut old, ids) = full();
     old.state.keys.set_clock(5);
     let before = table_rows(&mut old.state);
@@ -167,8 +175,8 @@ fn only_keys_topics_scripts_and_numbers_are_kept() {
     let (header, mut state) = restored(old.state, 60, &[1]);
     let after = table_rows(&mut state);
     // A restore keeps these tables unchanged: the feature level, keys, payloads, the ids that
-    // publishers gave to messages, the number of the last topic, and scripts.
-    for table in [207, 401, 402, 602, 606, 607, 611, 612, 614, 701] {
+    // publishers gave to messages, the number of the last topic, scripts, and users.
+    for table in [207, 401, 402, 602, 606, 607, 611, 612, 614, 701, 801, 802] {
         fresh.insert(table, before[&table].clone());
     }
     for table in [303, 503] {
@@ -181,6 +189,7 @@ fn only_keys_topics_scripts_and_numbers_are_kept() {
     }
     assert_eq!((header.index, header.term, header.time), (60 + (1 << 32), 6, 1234));
     assert_eq!(header.conf, founding(HERE, &meta(2, &[1])));
+    assert!(state.has_users());
     assert_eq!(state.queues.len(), 4, "topics with only consumers are removed");
 
     let mut new = Old::new(state, 60 + SKIPPED_INDEXES);
@@ -216,7 +225,8 @@ fn every_node_creates_the_same_valid_snapshot() {
     let mut loader = Loader::new(HERE, header.index, &meta(2, &[7, 8, 9]));
     assert_eq!(loader.feed(&bytes), Ok(true));
     let (loaded, state) = loader.into_state();
-    assert_eq!((&loaded, state.digest()), (&header, digest));
+    assert_eq!((loaded.level(), state.digest()), (FeatureLevel::NEWEST, digest));
+    assert_eq!((loaded.time, record(&loaded)), (header.time, record(&header)));
     assert!(file(7).1 == bytes);
     let row = record(&header);
     assert_eq!((row.snapshot, row.hard.term, row.standing), ((header.index, 6), 6, Standing::Whole));

@@ -26,6 +26,9 @@
 //! - A request such as LOCK WAIT is in the log while it waits. If the leader fails meanwhile, a
 //!   node with a replica of the shard need not send the request again: its own replica reports the
 //!   outcome when it applies the log.
+//! - A request can name only a client session that its connection has opened or resumed, and only
+//!   such sessions are kept alive. A connection cannot resume the session of another user: it looks
+//!   ended. So only the opening of a session must tell the shard about the user.
 //!
 //! Subtlety: if a node is no longer leader, it answers requests that it has not proposed with
 //! `Moved`. Such a request becomes pending again and is sent to the next leader. Pending requests
@@ -36,6 +39,7 @@ mod timeouts;
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -53,6 +57,7 @@ use super::pending_request::{
 };
 use crate::cache::client::{CacheClient, Fill};
 use crate::compact_bytes::compact_bytes;
+use crate::deliberate_bugs::Bug;
 use crate::deque_map::{DequeMap, DequeSet};
 use crate::effect::{Effect, Request, RequestKind};
 
@@ -85,11 +90,12 @@ pub(super) struct Connection {
     shards: ConnectionShards,
     /// The client sessions that this connection has opened or resumed: at most one for each shard.
     clients: Vec<ClientId>,
+    user: Option<String>,
 }
 
 impl Connection {
-    pub(super) fn new(number: u64, is_ordered: bool) -> Self {
-        Self { number, is_ordered, ..Self::default() }
+    pub(super) fn new(number: u64, is_ordered: bool, user: Option<String>) -> Self {
+        Self { number, is_ordered, user, ..Self::default() }
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -131,6 +137,9 @@ impl Connection {
             if is_release {
                 request.parts = self.release_parts(ctx);
                 request.ready = request.parts.is_empty().then_some(Reply::OK);
+            }
+            if let (Kind::OpenClientSession, Some(user)) = (&request.kind, &self.user) {
+                request.parts.iter_mut().for_each(|part| part.work = Work::OpenUserClient(user.clone()));
             }
             self.insert(id, request);
             if !self.is_ordered {
@@ -289,7 +298,13 @@ impl Connection {
                 let sent_us = self.requests.remove(&id).and_then(|request| request.first_sent_us);
                 return output.internal_replies.push((internal, sent_us.unwrap_or(0), reply));
             }
-            (Kind::ResumeClientSession, reply) => adopt_client(&mut self.clients, reply),
+            (Kind::ResumeClientSession, reply) => {
+                let is_checked = !ctx.bug.is(Bug::ForeignSessionResumed);
+                let (reply, owner) = split_owner(reply);
+                let is_foreign = matches!(reply, Reply::Int(_))
+                    && owner.as_deref() != self.user.as_deref().map(str::as_bytes);
+                adopt_client(&mut self.clients, if is_foreign && is_checked { Reply::Nil } else { reply })
+            }
             (Kind::OpenClientSession, reply) => match adopt_client(&mut self.clients, reply) {
                 id @ Reply::Int(_) => Reply::Array([id, Reply::int(ctx.shard_count.into())].into()),
                 refusal => refusal,
@@ -312,6 +327,16 @@ impl Connection {
             output.effects.push(Effect::Reply { conn, request, reply });
         }
     }
+}
+
+/// Separates the name of the session's user from the reply to `Work::SeeClient`.
+fn split_owner(reply: Reply) -> (Reply, Option<Bytes>) {
+    if let Reply::Array(values) = &reply
+        && let [id, Reply::Bulk(owner)] = &values[..]
+    {
+        return (id.clone(), Some(owner.clone()));
+    }
+    (reply, None)
 }
 
 /// Processes the reply to a request that opens or resumes a client session, and returns the reply

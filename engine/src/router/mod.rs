@@ -60,7 +60,7 @@ impl Router {
         let routes = Routes::new(me, shard_count);
         Self {
             ctx: Context { me, boot, shard_count, bug, routes, cache, output: Output::default() },
-            connections: [(NODE_CONNECTION, Box::new(Connection::new(NODE_CONNECTION, false)))].into(),
+            connections: [(NODE_CONNECTION, Box::new(Connection::new(NODE_CONNECTION, false, None)))].into(),
             busy: BTreeSet::new(),
             must_dispatch: false,
             must_retry_overtaken: false,
@@ -179,9 +179,9 @@ impl Router {
     }
 
     /// Adds a client connection. If it is `ordered`, the client gets the replies in the order of
-    /// its requests.
-    pub fn connected(&mut self, conn_number: u64, ordered: bool) {
-        let old = self.connections.insert(conn_number, Box::new(Connection::new(conn_number, ordered)));
+    /// its requests. Its client sessions belong to `user`.
+    pub fn connected(&mut self, conn_number: u64, ordered: bool, user: Option<String>) {
+        let old = self.connections.insert(conn_number, Box::new(Connection::new(conn_number, ordered, user)));
         assert!(old.is_none(), "connection numbers are never reused");
     }
 

@@ -9,7 +9,7 @@ use quorate_protocol::id::{ClientSeq, ConnId, Index, NodeId, SessionId, ShardId,
 use quorate_protocol::limits::{REDRIVE_TIMEOUT, VALUES_MAX};
 use quorate_protocol::live_messages::{LiveCommand, LiveMessage};
 use quorate_protocol::op::{Cursor, Home, Merge, Op, shard_of, shard_of_topic};
-use quorate_protocol::peer::{SnapshotAt, Work};
+use quorate_protocol::peer::{SnapshotAt, UsersConfirmation, Work};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::routes::Routes;
@@ -32,6 +32,9 @@ pub enum InternalRequest {
     Renounce,
     /// Stores the new address of this node.
     Move,
+    /// Reads changed users for this node's copy.
+    ReadUsers,
+    ConfirmUsers(UsersConfirmation),
 }
 
 /// The leader to which a part was sent, and when.

@@ -79,6 +79,15 @@ impl Shard {
         self.applied.state.membership()?.reported_level(node)
     }
 
+    /// Returns the version of the users, if a change waits for nodes. Only shard 0 has users.
+    pub(crate) fn awaited_users_version(&self) -> Option<u64> {
+        self.applied.state.users.awaited_version()
+    }
+
+    pub(crate) fn nodes_with_old_users(&self) -> impl Iterator<Item = NodeId> {
+        self.applied.state.nodes_with_old_users()
+    }
+
     /// Returns true if this message would make the replica write data of clients to the disk. A
     /// node with a full disk may ignore such messages.
     pub(crate) fn would_write(&self, message: &RaftMessage) -> bool {

@@ -1,4 +1,5 @@
-//! The replicated state of a shard: locks, queues, keys, sessions and, in shard 0, the membership.
+//! The replicated state of a shard: locks, queues, keys and sessions. Shard 0 also has the
+//! membership and the users.
 //!
 //! `State` applies log entries and answers reads. It passes a command to the part whose data the
 //! command changes. A transaction may change locks, queues and keys; `transaction.rs` applies it.
@@ -29,17 +30,19 @@ mod test_commands;
 mod transaction;
 #[cfg(test)]
 mod transcript;
+pub mod users;
 pub mod work_budget;
 
 use alloc::boxed::Box;
 use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::{ClientId, ConnId, NodeId, SessionId, ShardId};
 use quorate_protocol::op::Op;
 use quorate_protocol::peer::{OpenSession, Renewal, Work};
 use quorate_protocol::reply::{Code, Reply};
-use quorate_protocol::wire::Malformed;
+use quorate_protocol::wire::{Malformed, Wire};
 use quorate_protocol::{key_read, key_write, other_read, other_write};
 
 use crate::deferred_drop::DeferredDrop;
@@ -57,6 +60,7 @@ use crate::state::scripts::Scripts;
 use crate::state::sessions::{ExpiredSessions, Sessions};
 use crate::state::table_id::TableId;
 use crate::state::tables::{Part, Tables, UNKNOWN_TABLE};
+use crate::state::users::Users;
 use crate::state::work_budget::WorkBudget;
 
 /// The replicated state of one shard.
@@ -72,6 +76,7 @@ pub struct State {
     sessions: Sessions,
     /// The texts that SCRIPT LOAD has stored. They are all in shard 0.
     scripts: Scripts,
+    pub(crate) users: Users,
     /// The members of the cluster; `None` in all shards but shard 0.
     membership: Option<Box<Membership>>,
     bug: ActiveBug,
@@ -89,6 +94,7 @@ impl State {
             dedup: Dedup::default(),
             sessions: Sessions::new(shard),
             scripts: Scripts::default(),
+            users: Users::default(),
             membership: (shard == ShardId::FIRST).then(|| Box::new(Membership::new(meta))),
             bug: ActiveBug::default(),
         }
@@ -104,14 +110,15 @@ impl State {
         state
     }
 
-    /// Converts the state of a backup into the first state of a restored cluster. Keys and messages
-    /// remain. Locks, sessions and subscriptions are removed, because their owners belong to the
-    /// old cluster. Tokens and IDs of client sessions skip `generation` times their usual gap.
+    /// Converts the state of a backup into the first state of a restored cluster. Keys, messages
+    /// and users remain. Locks, sessions and subscriptions are removed, because their owners belong
+    /// to the old cluster. Tokens and IDs of client sessions skip `generation` times their usual
+    /// gap.
     ///
     /// # Errors
     /// If the cluster was restored so often that no fencing tokens or client session IDs are left.
     pub fn restored(self, shard: ShardId, meta: &Meta, generation: u16) -> Result<Self, &'static str> {
-        let Self { level, keys, mut queues, locks, sessions, scripts, membership, .. } = self;
+        let Self { level, keys, mut queues, locks, sessions, scripts, users, membership, .. } = self;
         queues.restore();
         Ok(Self {
             level,
@@ -120,6 +127,7 @@ impl State {
             locks: locks.restored(generation)?,
             sessions: sessions.restored(generation)?,
             scripts,
+            users: users.restored(),
             membership: membership.map(|membership| Box::new(membership.restored(meta))),
             ..Self::new(shard, meta)
         })
@@ -131,6 +139,17 @@ impl State {
         self.sessions.last_client_id()
     }
 
+    /// Returns true if a user exists. Only shard 0 has users.
+    #[must_use]
+    pub fn has_users(&self) -> bool {
+        !self.users.is_empty()
+    }
+
+    /// The nodes with a session that have not confirmed the newest users.
+    pub(crate) fn nodes_with_old_users(&self) -> impl Iterator<Item = NodeId> {
+        self.users.nodes_below(self.users.version(), &self.sessions)
+    }
+
     /// Enables a deliberate bug. The tests must then report an error, which proves that they would
     /// find a real bug of this kind.
     pub fn set_bug(&mut self, bug: ActiveBug) {
@@ -138,6 +157,7 @@ impl State {
         self.locks.set_bug(bug);
         self.queues.set_bug(bug);
         self.keys.set_bug(bug);
+        self.users.set_bug(bug);
     }
 
     /// The feature level of the last applied entry.
@@ -189,6 +209,7 @@ impl State {
             self.dedup.digest(),
             self.sessions.digest(),
             self.scripts.digest(),
+            self.users.digest(),
             self.membership().map_or(0, Tables::digest),
         ];
         parts.into_iter().fold(0, u64::wrapping_add)
@@ -211,6 +232,7 @@ impl State {
     fn end_session(&mut self, ctx: &Ctx, node: NodeId, session: SessionId, out: &mut Outcomes) {
         self.locks.end_session(ctx, node, session, out);
         self.queues.end_session(ctx, node, session, out);
+        self.users.end_session(node, &self.sessions, out);
     }
 
     fn end_client(&mut self, ctx: &Ctx, client: ClientId, out: &mut Outcomes) {
@@ -248,14 +270,9 @@ impl State {
             Work::Renew(renewal) => Reply::Int(i64::from(self.renew(ctx, &renewal))),
             Work::CloseConn(conn) => self.end_conn(ctx, conn, EndedBy::Client, out),
             Work::AbortConn(conn) => self.end_conn(ctx, conn, EndedBy::Node, out),
-            Work::OpenClient => match self.sessions.open_client(ctx) {
-                Ok((client, ended)) => {
-                    ended.into_iter().for_each(|client| self.end_client(ctx, client, out));
-                    self.dedup.add_session(client);
-                    Reply::int(client.0)
-                }
-                Err(full) => full,
-            },
+            Work::OpenClient => self.open_client(ctx, None, out),
+            Work::OpenUserClient(user) => self.open_client(ctx, Some(user), out),
+            Work::ConfirmUsers(of) => Reply::Int(i64::from(self.users.confirm(of, &self.sessions, out))),
             Work::Evict(keys) => {
                 self.keys.evict(&keys);
                 Reply::OK
@@ -273,9 +290,22 @@ impl State {
                 let life = self.membership.as_mut().and_then(|membership| membership.renounce(node));
                 life.map_or(Reply::Nil, |life| Reply::int(u64::from(life)))
             }
-            Work::SeeClient(_) | Work::SeeIndex => Reply::error(Code::Err, "a read cannot be logged"),
+            Work::SeeClient(_) | Work::SeeIndex | Work::SeeUsers(_) => {
+                Reply::error(Code::Err, "a read cannot be logged")
+            }
         };
         push_reply(out, *requester, reply);
+    }
+
+    fn open_client(&mut self, ctx: &Ctx, user: Option<String>, out: &mut Outcomes) -> Reply {
+        let (client, ended) = match self.sessions.open_client(ctx) {
+            Ok(opened) => opened,
+            Err(full) => return full,
+        };
+        ended.into_iter().for_each(|client| self.end_client(ctx, client, out));
+        user.into_iter().for_each(|user| self.sessions.set_client_user(client, user));
+        self.dedup.add_session(client);
+        Reply::int(client.0)
     }
 
     fn end_conn(&mut self, ctx: &Ctx, conn: ConnId, by: EndedBy, out: &mut Outcomes) -> Reply {
@@ -357,8 +387,13 @@ impl State {
                 push_reply(out, *requester, reply);
             }
             Op::SaveScript(op) => push_reply(out, *requester, self.scripts.save(ctx, op)),
-            Op::SetUser(_) | Op::DeleteUsers(_) => {
-                push_reply(out, *requester, Reply::error(Code::Err, "this shard stores no users"));
+            Op::SetUser(op) => {
+                let result = self.users.set(op);
+                self.users.reply_when_confirmed(ctx, *requester, result, &self.sessions, out);
+            }
+            Op::DeleteUsers(names) => {
+                let result = self.users.delete(&names);
+                self.users.reply_when_confirmed(ctx, *requester, result, &self.sessions, out);
             }
             Op::DeleteScripts => push_reply(out, *requester, self.scripts.delete_all()),
             key_write!() | key_read!() => push_reply(out, *requester, self.keys.apply(ctx, op)),
@@ -384,7 +419,10 @@ impl State {
         if let Some(membership) = &mut self.membership {
             membership.record_session(open);
         }
-        Reply::int(session.0)
+        match self.users.version() {
+            0 => Reply::int(session.0),
+            version => Reply::Array([session.0, version].map(Reply::int).into()),
+        }
     }
 
     /// Renews a node's session. Returns false if the session has ended, or if the node is a member
@@ -421,8 +459,8 @@ impl State {
     pub fn read(&self, time: u64, work: &Work) -> Reply {
         match work {
             Work::Op(op) => self.read_op(time, op),
-            Work::SeeClient(client) if self.sessions.has_client(*client) => Reply::int(client.0),
-            Work::SeeClient(_) => Reply::Nil,
+            Work::SeeClient(client) => self.sessions.describe_client(*client),
+            Work::SeeUsers(after) => Reply::Bulk(self.users.page(*after).to_wire()),
             _ => Reply::error(Code::Err, "this is not a read"),
         }
     }
@@ -471,8 +509,9 @@ impl State {
     }
 
     fn parts(&mut self) -> impl Iterator<Item = &mut dyn Part> {
-        let Self { keys, queues, locks, dedup, sessions, scripts, membership, level: _, bug: _ } = self;
-        let parts: [&mut dyn Part; 6] = [keys, queues, locks, dedup, sessions, scripts];
+        let Self { keys, queues, locks, dedup, sessions, scripts, users, membership, level: _, bug: _ } =
+            self;
+        let parts: [&mut dyn Part; 7] = [keys, queues, locks, dedup, sessions, scripts, users];
         parts.into_iter().chain(membership.as_deref_mut().map(|membership| membership as &mut dyn Part))
     }
 

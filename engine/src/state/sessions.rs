@@ -11,6 +11,7 @@
 //!   shard.
 
 use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::id::{Boot, ClientId, ConnId, NodeId, SessionId, ShardId};
@@ -76,6 +77,8 @@ tables! {
             clients: Table<ClientId, u64> = Table::new(TableId::ClientSessions),
             /// The number of client sessions that were ever opened. It determines the next ID.
             opened: Table<u8, u64> = Table::with_rows(TableId::OpenedClientSessions, [(0, 0)]),
+            /// The user of each client session that has one.
+            client_users: Table<ClientId, String> = Table::new(TableId::ClientUsers),
         }
         local {
             shard: ShardId,
@@ -126,6 +129,11 @@ impl Sessions {
     #[must_use]
     pub fn live_session(&self, node: NodeId) -> Option<SessionId> {
         self.nodes.get(&node)?.live()
+    }
+
+    /// The nodes that have a session.
+    pub fn live_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.iter().filter(|(_, row)| row.live().is_some()).map(|(node, _)| *node)
     }
 
     /// Returns true if the node of this connection still has the session that the connection's ID
@@ -191,7 +199,7 @@ impl Sessions {
         let is_full = self.clients.len() >= CLIENTS_MAX;
         let ended = if is_full { absent() } else { None };
         if let Some(client) = ended {
-            self.clients.remove(&client);
+            self.remove_client(client);
         } else if is_full {
             let text = format!(
                 "{CLIENTS_MAX} client sessions are open, which is the limit; retry after some have ended"
@@ -205,6 +213,26 @@ impl Sessions {
         self.next_expiry = self.next_expiry.min(over_at(ctx.time + CLIENT_LEASE));
         self.clients.insert(client, ctx.time + CLIENT_LEASE);
         Ok((client, ended))
+    }
+
+    /// Records the user who has opened a client session.
+    pub fn set_client_user(&mut self, client: ClientId, user: String) {
+        self.client_users.insert(client, user);
+    }
+
+    fn remove_client(&mut self, client: ClientId) {
+        self.clients.remove(&client);
+        self.client_users.remove(&client);
+    }
+
+    /// The reply to `Work::SeeClient`.
+    #[must_use]
+    pub fn describe_client(&self, client: ClientId) -> Reply {
+        match self.client_users.get(&client) {
+            Some(user) => Reply::Array([Reply::int(client.0), Reply::Bulk(user.clone().into())].into()),
+            None if self.has_client(client) => Reply::int(client.0),
+            None => Reply::Nil,
+        }
     }
 
     /// Returns true if a client session is open.
@@ -232,7 +260,7 @@ impl Sessions {
             if !budget.take(CLIENT_SESSION_COST) {
                 break;
             }
-            self.clients.remove(&client);
+            self.remove_client(client);
             ended.clients.push(client);
         }
         let live = self.nodes.iter().filter(|(_, row)| row.live().is_some()).map(|(_, row)| row.deadline);
@@ -282,7 +310,7 @@ mod tests {
     }
 
     fn open(sessions: &mut Sessions, at: u32, node: u64, boot: u64) -> Result<SessionId, Reply> {
-        let client_address = alloc::string::String::new();
+        let client_address = String::new();
         let open = OpenSession {
             node: NodeId(node),
             identity: Identity(1),

@@ -44,6 +44,11 @@ macro_rules! table_ids {
 }
 
 table_ids! {
+    Users = 801 since Users,
+    UsersVersion = 802 since Users,
+    ConfirmedUsers = 803 since Users,
+    UserChanges = 804 since Users,
+
     Members = 206,
     RetiredDirectories = 208,
     Nodes = 201,
@@ -52,6 +57,7 @@ table_ids! {
     NodeSessions = 301,
     ClientSessions = 302,
     OpenedClientSessions = 303,
+    ClientUsers = 304 since Users,
 
     ConfirmedReplies = 101,
     ExecutedRequests = 102,

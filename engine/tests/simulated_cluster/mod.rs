@@ -11,6 +11,8 @@ use quorate_engine::deliberate_bugs::ActiveBug;
 use quorate_engine::effect::{Effect, Input, NodeCommand, Now, Request, RequestKind, Side, TICK};
 use quorate_engine::engine::{Config, Counts, Engine};
 use quorate_engine::journal::{Entry, File, FilePart, Io, Meta, RESET, Recovered, ReplicaRecord};
+use quorate_protocol::acl::User;
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{Boot, ClusterId, Identity, NodeId, ShardId};
 use quorate_protocol::members::MemberList;
 use quorate_protocol::op::{Expiry, Op, Set, When};
@@ -207,6 +209,10 @@ pub(crate) struct SimulatedCluster {
     /// For each node and each key that it has cached: the time until which the node may use the
     /// key.
     pub(crate) cached_until: BTreeMap<(NodeId, Bytes), u64>,
+    /// For each node: its copy of the users, and the time until which the copy is valid.
+    pub(crate) users: BTreeMap<NodeId, (Vec<User>, u64)>,
+    /// The highest feature level that nodes allow if they start from now on.
+    pub(crate) max_level: FeatureLevel,
     /// The log lines of all nodes.
     pub(crate) logs: Vec<(NodeId, String)>,
     /// If set, measures the work of a turn: a function that reads two counters of an engine, and
@@ -262,6 +268,8 @@ impl SimulatedCluster {
             gathers: false,
             watch: None,
             cached_until: BTreeMap::new(),
+            users: BTreeMap::new(),
+            max_level: FeatureLevel::NEWEST,
             logs: Vec::new(),
             turn_work: None,
         };
@@ -279,6 +287,8 @@ impl SimulatedCluster {
         let mut config = Config::new(7, format!("client{id}"));
         (config.log_floor, config.bug) = (self.log_floor, self.bug);
         (config.store_memory, config.store_evicts) = self.store;
+        config.max_level = self.max_level;
+        self.users.remove(&node);
         self.nodes.insert(node, Engine::new(self.now, config, recovered));
         let others: Vec<NodeId> = self.nodes.keys().copied().filter(|other| *other != node).collect();
         for other in others {
@@ -400,14 +410,14 @@ impl SimulatedCluster {
             Effect::Cache(CacheEffect::Fill { key, until, .. }) => {
                 self.cached_until.insert((node, key), until);
             }
+            Effect::Users(users) => self.users.entry(node).or_default().0 = users,
+            Effect::UsersValidUntil(until) => self.users.entry(node).or_default().1 = until,
             Effect::Push { .. }
             | Effect::Close { .. }
             | Effect::BypassCache(_)
             | Effect::ReadAhead(_)
             | Effect::Members(_)
             | Effect::FeatureLevel(_)
-            | Effect::Users(_)
-            | Effect::UsersValidUntil(_)
             | Effect::Cache(_)
             | Effect::Track(_) => {}
             Effect::Log(_, line) => self.logs.push((node, line)),
@@ -432,6 +442,11 @@ impl SimulatedCluster {
             let Some((node, input)) = self.inbox.pop_front() else { break };
             self.step(node, input);
         }
+    }
+
+    /// Handles one input. If none waits, advances time to the next tick.
+    pub(crate) fn run_one(&mut self) {
+        if self.inbox.is_empty() { self.run(1) } else { self.run_some(1) }
     }
 
     /// Advances time until a condition holds. Panics if it does not hold after 100 seconds of

@@ -17,7 +17,7 @@ use super::scripts::SaveScript;
 use super::users::SetUser;
 use super::write_proof::Done;
 use crate::feature_level::{FeatureLevel, LevelChange};
-use crate::limits::USER_PATTERN_BYTES_MAX;
+use crate::limits::{USER_CHANGE_TIMEOUT, USER_PATTERN_BYTES_MAX};
 use crate::resources::Demand::{self, Adds, Frees, Little};
 use crate::wire::{Malformed, Wire};
 use crate::{wire_enum, wire_struct};
@@ -286,10 +286,12 @@ commands! {
         /// Creates or changes a user. A node that is short of memory accepts this too, because it
         /// may take a right away.
         SetUser(op: SetUser) = 79, "ACL", LevelChange::Users.level() =>
-            write(Cluster, Frees).holds(256 + op.rules.len() * (64 + USER_PATTERN_BYTES_MAX));
+            write(Cluster, Frees).holds(256 + op.rules.len() * (64 + USER_PATTERN_BYTES_MAX))
+                .wait_ms(USER_CHANGE_TIMEOUT);
         /// Deletes users.
         DeleteUsers(names: Vec<String>) = 80, "ACL", LevelChange::Users.level() =>
-            write(Cluster, Frees).holds(names.iter().map(|name| 32 + name.len()).sum());
+            write(Cluster, Frees).holds(names.iter().map(|name| 32 + name.len()).sum())
+                .wait_ms(USER_CHANGE_TIMEOUT);
     }
 }
 

@@ -28,6 +28,7 @@ pub mod queues;
 pub mod raft_log;
 pub mod replica_digests;
 pub mod reply_correctness;
+pub mod user_copies;
 pub mod violation;
 pub mod wall_clock;
 

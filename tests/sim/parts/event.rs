@@ -65,6 +65,8 @@ pub enum Event {
     RequestSnapshot,
     /// A backup of the cluster begins, or continues with the shards that it does not contain yet.
     Backup,
+    /// The simulated administrator changes a user.
+    Admin,
 }
 
 /// The future events. Events with the same time keep the order in which they were scheduled.

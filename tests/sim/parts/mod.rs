@@ -11,3 +11,4 @@ pub mod network;
 pub mod node;
 pub mod operator;
 pub mod releases;
+pub mod users;

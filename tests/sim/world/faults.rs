@@ -146,6 +146,9 @@ impl World {
     fn stop(&mut self, at: usize) {
         self.note(at, &[53], || "is asked to stop".into());
         self.post(at, Input::Resign);
+        if self.plan.users && self.admin.rng.chance(500) {
+            self.post(at, Input::Stopped);
+        }
         let until = self.time + self.fault_rng.below(1_000_000);
         self.schedule(until, Event::Fault(Fault::Stopped(at)));
     }

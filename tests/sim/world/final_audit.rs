@@ -62,6 +62,7 @@ impl World {
             && self.audit()
             && self.replicas_agree()
             && self.levels_have_risen()
+            && self.changes_users_without_node()
     }
 
     /// Waits until the nodes have reported all closed connections to the shards. This takes long if

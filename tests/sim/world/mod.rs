@@ -23,6 +23,7 @@ pub mod snapshot_client;
 pub mod snapshot_files;
 pub mod subscriptions;
 pub mod upgrades;
+pub mod users;
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -42,6 +43,7 @@ use crate::sim::parts::network::Network;
 use crate::sim::parts::node::Node;
 use crate::sim::parts::operator::{Operator, founder_life};
 use crate::sim::parts::releases::{Release, Upgrades};
+use crate::sim::parts::users::{Admin, FIRST_ADMIN_CONN};
 use crate::sim::rng::Rng;
 use crate::sim::run_plan::Plan;
 use crate::sim::trace::{Trace, hash_bytes};
@@ -72,6 +74,8 @@ pub struct World {
     pub operator: Operator,
     /// The releases of the nodes.
     pub upgrades: Upgrades,
+    /// The simulated administrator, who changes users.
+    pub admin: Admin,
     /// The client that asks nodes to take snapshots (SNAPSHOT).
     pub backup_client: BackupClient,
     /// The backup of this cluster, in progress or complete. `None` before it begins.
@@ -102,6 +106,7 @@ impl World {
             client_rng: Rng::new(seed, 5),
             operator: Operator::new(0),
             upgrades: Upgrades::new(&plan, count),
+            admin: Admin::new(Rng::new(seed, 17), count),
             backup_client: BackupClient::new(Rng::new(seed, 6)),
             backup: None,
             load_stopped: false,
@@ -122,6 +127,7 @@ impl World {
         world.schedule_snapshot_requests();
         world.schedule_backup();
         world.schedule_faults();
+        world.schedule_admin();
         world
     }
 
@@ -168,6 +174,7 @@ impl World {
             Event::Refused { node } => self.restart_with(node, Release::New),
             Event::RequestSnapshot => self.snapshot_step(),
             Event::Backup => self.backup_step(),
+            Event::Admin => self.admin_step(),
         }
     }
 
@@ -254,10 +261,15 @@ impl World {
                 Effect::Reply { conn, reply, .. } if conn >= FIRST_CONN => {
                     self.check_snapshot_reply(at, conn, &reply)
                 }
+                Effect::Reply { conn, reply, .. } if conn >= FIRST_ADMIN_CONN => {
+                    self.check_admin_reply(at, conn, &reply)
+                }
                 Effect::Reply { conn, request, reply } => self.send_reply(at, conn, request, reply),
                 Effect::Push { conn, push } => self.send_push(at, conn, push),
                 Effect::Close { conn, reason } => self.close_connection(at, conn, reason),
-                Effect::Members(_) | Effect::Users(_) | Effect::UsersValidUntil(_) => {}
+                Effect::Members(_) => {}
+                Effect::Users(users) => self.set_users(at, &users),
+                Effect::UsersValidUntil(until) => self.set_users_valid_until(at, until),
                 Effect::FeatureLevel(level) => self.set_known_level(at, level),
                 Effect::Cache(effect) => {
                     self.note(at, &[6], || format!("{effect:?}"));

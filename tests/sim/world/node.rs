@@ -23,6 +23,7 @@ use quorate_server::cache::read_cache::ReadCache;
 use super::World;
 use crate::sim::parts::event::Event;
 use crate::sim::parts::node::{JournalThread, ProcessState, Purpose};
+use crate::sim::parts::users::ServedUsers;
 
 /// If the journal is idle for this time after a commit, it writes a frontier record, which confirms
 /// that the commit was complete. The server does the same.
@@ -316,6 +317,7 @@ impl World {
         node.next_tick = now.mono;
         node.turn_at = None;
         node.accepted = 0;
+        self.admin.copies[at] = ServedUsers::default();
         self.note(at, &[31, boot], || format!("starts, boot {boot}"));
         if let Some(engine) = &self.nodes[at].engine {
             let (level, refusal) =

@@ -1,13 +1,15 @@
 //! Loads the sound chunks of a damaged snapshot file.
 //!
-//! A snapshot contains the sessions and locks, then the keys, then the queues and scripts. Keys do
-//! not depend on each other, so every sound chunk of keys is used. The rows of the other parts
-//! refer to each other, so such a part is used only if all of it is sound.
+//! A snapshot contains the users, the sessions and locks, then the keys, then the queues and
+//! scripts. Users and keys do not depend on each other, so every one that can be read is used. The
+//! rows of the other parts refer to each other, so such a part is used only if all of it is sound.
 
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use quorate_protocol::feature_level::LevelChange;
+use quorate_protocol::id::ShardId;
 use quorate_protocol::snapshot_chunks::{FOOTER, FRAME, ROWS};
 
 use super::empty_state::state_without_data;
@@ -81,10 +83,18 @@ pub(super) fn load(header: &Header, file: &Bytes, meta: &Meta) -> Result<Option<
         ));
     }
     if !has_sessions {
-        let State { keys, mut queues, .. } =
+        // The row with the version follows the last user.
+        if header.shard == ShardId::FIRST
+            && header.level().has(LevelChange::Users)
+            && state.users.version() == 0
+        {
+            losses
+                .push(format!("users up to entry {}, if the cluster had any; check ACL LIST", header.index));
+        }
+        let State { keys, mut queues, users, .. } =
             core::mem::replace(&mut state, state_without_data(header, meta)?);
         queues.restore();
-        (state.keys, state.queues) = (keys, queues);
+        (state.keys, state.queues, state.users) = (keys, queues, users.restored());
         losses.push(format!(
             "writes after entry {} that needed a session or a lock of that time",
             header.index
@@ -92,4 +102,54 @@ pub(super) fn load(header: &Header, file: &Bytes, meta: &Meta) -> Result<Option<
     }
     state.begin_entry(header.level());
     Ok(Some((state, losses)))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_protocol::command::{Command, parse};
+    use quorate_protocol::feature_level::FeatureLevel;
+    use quorate_protocol::id::{Boot, ClusterId, ConnId, Identity, LogPos, NodeId};
+    use quorate_protocol::peer::Work;
+
+    use super::*;
+    use crate::engine::founding;
+    use crate::snapshot::{Writer, read_header};
+    use crate::state::outcome::{Ctx, Outcomes, Requester};
+
+    /// Damages a snapshot of which the first half are 200 users, and the second half keys. Returns
+    /// the number of salvaged users, and true if a loss of users is reported.
+    fn salvage_users(damaged_percent: usize) -> (usize, bool) {
+        let (shard, level, node) = (ShardId::FIRST, FeatureLevel::NEWEST, NodeId(1));
+        let founders = [(node, "peer".into())].into();
+        let meta =
+            Meta { cluster: ClusterId(1), node, identity: Identity(1), boot: Boot(1), shards: 1, founders };
+        let mut state = State::new(shard, &meta);
+        state.begin_entry(level);
+        let patterns: String = (0..60).map(|n| format!(" ~{n:0250}")).collect();
+        let users = (0..200).map(|n| format!("ACL SETUSER u{n}{patterns}"));
+        for (index, line) in (1..).zip(users.chain((0..3000).map(|n| format!("SET k{n} {n:01000}")))) {
+            let words: Vec<Bytes> = line.split(' ').map(|word| String::from(word).into()).collect();
+            let Ok(Command::Op(op)) = parse(&words) else { panic!("{line}") };
+            let ctx = Ctx { at: LogPos { index, offset: 1 }, time: 0, level };
+            let requester = Requester { conn: ConnId::default(), request: index, client: None };
+            state.apply(&ctx, &requester, Work::Op(op), &mut Outcomes::new());
+        }
+        let mut writer = Writer::new(Header::new(shard, (9999, 1), 0, founding(shard, &meta)), &mut state);
+        let mut file = Vec::new();
+        while let Some((_, slice)) = writer.slice(&mut state) {
+            file.extend(slice);
+        }
+        let damaged = file.len() * damaged_percent / 100;
+        file[damaged] ^= 1;
+        let file = Bytes::from(file);
+        let (state, losses) = load(&read_header(&file, shard, 9999).unwrap(), &file, &meta).unwrap().unwrap();
+        (state.users.page(0).user_versions.len(), losses.iter().any(|loss| loss.starts_with("users")))
+    }
+
+    #[test]
+    fn the_users_before_the_damage_are_kept_and_a_loss_of_others_is_reported() {
+        assert_eq!(salvage_users(80), (200, false));
+        let (users, is_reported) = salvage_users(35);
+        assert!((1..200).contains(&users) && is_reported, "{users} users");
+    }
 }
