@@ -16,7 +16,7 @@ const RARE_BUGS: [Bug; 3] = [Bug::LeaseFromResponse, Bug::VoteLockoutForgotten, 
 /// A seed that finds the bug, for each bug that seed 1 does not find. The table only saves time: if
 /// a seed no longer finds its bug, the test searches for another one and prints its row.
 const KNOWN_SEEDS: &[(Bug, u64)] = &[
-    (Bug::RecycledRecord, 9),
+    (Bug::RecycledRecord, 18),
     (Bug::CommitSharesBlock, 7),
     (Bug::ElectionIgnoresDisk, 2),
     (Bug::LeaseReadsKept, 132),
@@ -29,12 +29,12 @@ const KNOWN_SEEDS: &[(Bug, u64)] = &[
     (Bug::LostReplicaActs, 28),
     (Bug::FullDiskRefusesDeletes, 2),
     (Bug::DeletedDataKept, 2),
-    (Bug::MemberSessionEndsEarly, 3),
+    (Bug::MemberSessionEndsEarly, 71),
     (Bug::LevelIgnored, 3),
     (Bug::DoubleGrant, 3),
     (Bug::LostLockUnreported, 2),
     (Bug::PassingCommandWaits, 4),
-    (Bug::DeadlockIgnored, 3),
+    (Bug::DeadlockIgnored, 17),
     (Bug::LostFlush, 3),
     (Bug::ExecUnchecked, 3),
     (Bug::LeasesNotRestarted, 3),

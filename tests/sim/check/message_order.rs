@@ -8,8 +8,9 @@
 //! - If a group existed when a message was published, then the group gets the message, even if
 //!   another group has settled it.
 //! - A subscription never has more than PREFETCH deliveries that the client has not answered, even
-//!   after their leases have ended. This holds if no node or link fails. Otherwise it can get more,
-//!   because the shard does not know if the earlier ones have reached the client.
+//!   after their leases have ended. This holds if no node or link fails and the leader stays.
+//!   Otherwise it can get more, because the shard does not know if the earlier ones have reached
+//!   the client.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,6 +25,8 @@ use crate::sim::workload::names::{ORDERED, ORDERED_PREFETCH, SECOND_GROUP};
 /// At this time, all nodes of a new cluster have connected to each other. Before that, a message
 /// can get lost on its way to its subscriber, as after a failure.
 const ALL_CONNECTED_US: u64 = 1_000_000;
+/// Without faults, the last messages of a former leader reach their subscribers within this time.
+const FORMER_LEADER_US: u64 = 50_000;
 
 /// A message of the topic `ORDERED` that a client has received through a subscription.
 #[derive(Debug, Clone)]
@@ -63,13 +66,13 @@ impl Observed<'_> {
 
 /// Checks the messages of the topic `ORDERED`. `pushes` contains those that clients received
 /// through subscriptions. Those that clients fetched are in `history`. `reliable` is true if no
-/// node or link has failed.
-pub fn check(history: &History, pushes: &[Push], reliable: bool) -> CheckResult {
+/// node or link has failed. `leader_changes` are the times at which the topic got a new leader.
+pub fn check(history: &History, pushes: &[Push], reliable: bool, leader_changes: &[u64]) -> CheckResult {
     let observed = observe(history, pushes);
     in_order(&observed)?;
     duplicates_wait(&observed)?;
     second_group_is_complete(history, &observed)?;
-    if reliable { prefetch(history, pushes) } else { Ok(()) }
+    if reliable { prefetch(history, pushes, leader_changes) } else { Ok(()) }
 }
 
 /// Collects what the clients have observed.
@@ -169,7 +172,7 @@ fn second_group_is_complete(history: &History, observed: &Observed<'_>) -> Check
     Ok(())
 }
 
-fn prefetch(history: &History, pushes: &[Push]) -> CheckResult {
+fn prefetch(history: &History, pushes: &[Push], leader_changes: &[u64]) -> CheckResult {
     let mut answers: BTreeMap<u64, Vec<(u64, Receipt)>> = BTreeMap::new();
     for record in history.records() {
         let receipts = match &record.op {
@@ -183,9 +186,11 @@ fn prefetch(history: &History, pushes: &[Push]) -> CheckResult {
     }
     for push in pushes {
         let answers = answers.get(&push.conn).map(Vec::as_slice).unwrap_or_default();
+        let last_change = leader_changes.iter().rfind(|time| **time <= push.time);
+        let counted_from = last_change.map_or(0, |time| time + FORMER_LEADER_US).max(ALL_CONNECTED_US);
         let is_open = |earlier: &&Push| {
             earlier.conn == push.conn
-                && earlier.time >= ALL_CONNECTED_US
+                && earlier.time >= counted_from
                 && earlier.time <= push.time
                 && !answers.iter().any(|(time, receipt)| {
                     *time <= push.time && receipt.id == earlier.id && receipt.attempt == Some(earlier.attempt)

@@ -38,9 +38,11 @@ use quorate_engine::engine::ShardReport;
 use quorate_engine::journal::{Persist, Recovered};
 use quorate_protocol::id::ShardId;
 use quorate_protocol::live_messages::LiveDelivery;
+use quorate_protocol::op::shard_of_topic;
 use quorate_protocol::peer::LostLock;
 
 use super::history::{History, Record};
+use super::workload::names::ORDERED;
 use violation::{CheckResult, Violation};
 
 /// All checks, and the data that they need.
@@ -283,7 +285,7 @@ impl Checks {
             ("no orphaned locks", locks::lock_info(history, auditor)),
             ("deadlock", deadlock::check(history, &holds, &self.conn_ends, shards)),
             ("queues", queues::check(history, &self.deliveries)),
-            ("message order and groups", message_order::check(history, &self.ordered_pushes, reliable)),
+            ("message order and groups", self.check_message_order(shards, reliable)),
             (
                 "messages stay leased",
                 if reliable {
@@ -302,5 +304,15 @@ impl Checks {
         for (property, verdict) in verdicts {
             self.record_result(property, time, verdict);
         }
+    }
+
+    fn check_message_order(&self, shards: u16, reliable: bool) -> CheckResult {
+        let changes = self.leaders.changes.get(&shard_of_topic(ORDERED, shards));
+        message_order::check(
+            &self.history,
+            &self.ordered_pushes,
+            reliable,
+            changes.map_or(&[], Vec::as_slice),
+        )
     }
 }
