@@ -5,6 +5,7 @@ mod client_libraries;
 mod client_memory;
 mod connections;
 mod disk_failures;
+mod logins;
 mod message_files;
 mod network_partition;
 mod node_replacement;

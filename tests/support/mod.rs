@@ -21,6 +21,7 @@ mod scratch;
 pub mod secret;
 pub mod small_disk;
 pub mod tls;
+pub mod users;
 mod wait;
 
 pub use inline_client::Client;

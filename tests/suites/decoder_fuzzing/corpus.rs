@@ -22,7 +22,7 @@ use quorate_protocol::id::{ClusterId, ShardId};
 use quorate_protocol::peer_framing::put_frame;
 use quorate_protocol::snapshot_chunks::Chunks;
 use quorate_protocol::wire::Wire;
-use quorate_tests::support::raw_connection::encoded;
+use quorate_tests::support::raw_connection::{encoded, request};
 use quorate_tests::support::releases::{FIRST, unpack};
 use quorate_tests::support::resp;
 
@@ -157,7 +157,7 @@ fn backup_pieces(head: &Head, parts: &[(Part, Bytes)]) -> Vec<u8> {
 
 type Target = fn(&[u8]) -> bool;
 
-fn corpus() -> [(&'static str, Target, Vec<Vec<u8>>); 8] {
+fn corpus() -> [(&'static str, Target, Vec<Vec<u8>>); 9] {
     let old_file = fs::read(unpack(FIRST, "backup").path().join("backup")).expect("a recorded backup");
     let (old_head, old_parts) = targets::read_backup(&old_file).expect("the backup is valid");
     // This snapshot is the only one with chunks of messages.
@@ -169,12 +169,21 @@ fn corpus() -> [(&'static str, Target, Vec<Vec<u8>>); 8] {
         ("resp", targets::resp, commands().map(resp::encode).collect()),
         ("inline", targets::inline, scenarios().iter().map(|commands| text(commands)).collect()),
         ("frame", targets::frame, frames()),
+        ("login", targets::login, logins()),
         ("peer", targets::peer, peer.concat()),
         ("peer_stream", targets::peer_stream, peer_streams()),
         ("journal", targets::journal, vec![journal()]),
         ("snapshot", targets::snapshot, snapshots.iter().map(snapshot_pieces).collect()),
         ("backup", targets::backup, backups.chain([backup_pieces(&old_head, &old_parts)]).collect()),
     ]
+}
+
+fn logins() -> Vec<Vec<u8>> {
+    let lines =
+        ["PING x", "HELLO 3", "GET k", "HELLO 3 AUTH user password SETNAME name", "AUTH password", "RESET"];
+    let as_resp = lines.map(|line| resp::encode(line.split(' '))).concat();
+    let as_frames = lines.map(|line| encoded(request(1, line))).concat();
+    vec![lines.join("\r\n").into_bytes(), as_resp, as_frames]
 }
 
 #[test]

@@ -19,10 +19,12 @@ use quorate_engine::state::State;
 use quorate_engine::state::outcome::{Ctx, Outcomes, Requester};
 use quorate_engine::state::work_budget::WorkBudget;
 use quorate_protocol::backup::{self, Part, Piece};
-use quorate_protocol::command::{Command, ExecArgs, find_number, parse, parse_as};
+use quorate_protocol::before_login::Missing;
+use quorate_protocol::command::{Command, ExecArgs, find_number, find_request, parse, parse_as};
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::frame::{self, Frame};
 use quorate_protocol::id::{Boot, ClusterId, ConnId, Identity, LogPos, NodeId, SessionId, ShardId};
+use quorate_protocol::limits::BEFORE_LOGIN_BYTES_MAX;
 use quorate_protocol::op::Op;
 use quorate_protocol::peer::{Greeting, LinkFrame, RaftFrame, SnapshotFrame, Welcome, Work};
 use quorate_protocol::peer_framing::{FrameDecoder, put_piece};
@@ -86,6 +88,61 @@ pub fn resp(input: &[u8]) -> bool {
         assert!(error.is_none() && requests.len() == 1 && requests[0].args[1..] == [&input[key]]);
     }
     whole.0.iter().filter_map(|request| logged(parse(&request.args).ok())).count() > 0
+}
+
+/// The input of a client without a login, as text or as frames: the node holds little of it, and
+/// only harmless commands come of it. Returns true if the input has a password.
+pub fn login(input: &[u8]) -> bool {
+    let (mut decoder, mut buffer, mut has_password) = (RequestDecoder::default(), BytesMut::new(), false);
+    let is_binary = input.first() == Some(&frame::MAGIC);
+    for read in input.chunks(1 + input.len() % 4096) {
+        buffer.extend_from_slice(read);
+        loop {
+            let Ok(request) = request_before_login(is_binary, &mut decoder, &mut buffer) else {
+                return has_password;
+            };
+            let Some((opcode, words)) = request else { break };
+            let found =
+                find_number(opcode).map(|spec| (spec, &words[..])).or_else(|| find_request(&words).ok());
+            let Some((spec, args)) = found else { continue };
+            assert!(
+                Missing::Tls.parse(spec, args).is_err() || ["PING", "READY", "QUIT"].contains(&spec.name)
+            );
+            match Missing::Login.parse(spec, args) {
+                Ok(Command::Connection(command)) if command.credentials().is_some() => has_password = true,
+                Ok(_) => assert!(["PING", "READY", "QUIT", "RESET"].contains(&spec.name), "{words:?}"),
+                Err(_) => {}
+            }
+        }
+        assert!(buffer.len() + decoder.held() < BEFORE_LOGIN_BYTES_MAX + 1024);
+    }
+    has_password
+}
+
+/// Returns the opcode and the words of the next request. Fails if the connection would close.
+fn request_before_login(
+    is_binary: bool,
+    decoder: &mut RequestDecoder,
+    buffer: &mut BytesMut,
+) -> Result<Option<(u16, Vec<Bytes>)>, ()> {
+    if !is_binary {
+        let request = decoder.decode(buffer).map_err(drop)?;
+        Missing::Login.check_text(request.as_ref(), decoder, buffer).map_err(drop)?;
+        return Ok(request.map(|request| (0, request.args)));
+    }
+    let length = frame::HEADER + frame::announced_bytes(buffer);
+    if let Some(bytes) = buffer.get_mut(..length) {
+        bytes[20..24].fill(0);
+        let crc = crc32fast::hash(bytes);
+        bytes[20..24].copy_from_slice(&crc.to_le_bytes());
+    }
+    let request = match frame::decode(buffer).map_err(drop)? {
+        Some(Frame::Request(request)) => Some(request),
+        Some(_) => return Err(()),
+        None => None,
+    };
+    Missing::Login.check_frame(request.as_ref(), buffer).map_err(drop)?;
+    Ok(request.map(|request| (request.opcode, request.args)))
 }
 
 /// Inline text: as `resp`, and a shard executes the commands.

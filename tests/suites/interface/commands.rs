@@ -29,6 +29,8 @@ pub(super) fn words(line: &str) -> Vec<String> {
 
 pub(super) struct Nodes {
     nodes: BTreeMap<Channel, Cluster>,
+    /// The nodes with a secret. Each starts when a scenario needs it.
+    secured_nodes: BTreeMap<Channel, Cluster>,
     /// The peer port of a member that never starts.
     silent_peer: TcpListener,
     /// The numbers of the commands that were sent in binary frames. Only the first use is a fact.
@@ -46,12 +48,17 @@ impl Nodes {
             starts.map(|start| start.join().expect("the node starts")).into()
         });
         let silent_peer = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        Self { nodes, silent_peer, opcodes: BTreeSet::new() }
+        Self { nodes, secured_nodes: BTreeMap::new(), silent_peer, opcodes: BTreeSet::new() }
     }
 
     pub(super) fn run(&mut self, scenario: &Scenario) -> Scenario {
         let peer = self.silent_peer.local_addr().expect("an address").to_string();
-        let connect = |channel: &Channel| Connection::open(*channel, &self.nodes[channel], &peer);
+        let is_secured = scenario.probes.iter().any(|probe| probe.line.contains("$root"));
+        for &channel in scenario.channels.iter().filter(|_| is_secured) {
+            self.secured_nodes.entry(channel).or_insert_with(|| Cluster::start_secured(1));
+        }
+        let nodes = if is_secured { &self.secured_nodes } else { &self.nodes };
+        let connect = |channel: &Channel| Connection::open(*channel, &nodes[channel], &peer);
         let mut connections: Vec<Connection<'_>> = scenario.channels.iter().map(connect).collect();
         scenario.run(|probe| {
             let mut resp3 = None;
@@ -89,7 +96,9 @@ impl<'a> Connection<'a> {
                 Transport::Resp(client)
             }
         };
-        let variables = [("peer".to_owned(), peer.to_owned()), ("long".to_owned(), "x".repeat(2000))].into();
+        let root = node.secret.as_ref().map(|secret| secret.password()).unwrap_or_default();
+        let variables = [("peer", peer.to_owned()), ("long", "x".repeat(2000)), ("root", root)];
+        let variables = variables.map(|(name, value)| (name.to_owned(), value)).into();
         Self { channel, node, transport, variables, others: Vec::new() }
     }
 

@@ -1,0 +1,77 @@
+//! Makes requests from the syntax that the command table gives for each command.
+
+use quorate_protocol::command::{Family, Spec};
+
+/// The values for the placeholders that are no key, lock, topic or channel. An unknown placeholder
+/// fails the test, so that the author of a new command must say which kind it is.
+const VALUES: &[(&str, &str)] = &[
+    ("1", "id n ms s seconds token offset start end index increment count bits unix-seconds unix-ms 0-9"),
+    ("0", "cursor shard"),
+    ("word", "value message text g group owner argument name user password command section pattern"),
+    ("string", "type"),
+    ("all", "category"),
+    ("on", "rule"),
+    ("yes", "yes"),
+    ("127.0.0.1:1", "ip:port host:peerport"),
+    ("return(1)", "script"),
+    ("0123456789012345678901234567890123456789", "sha1"),
+];
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Word {
+    Fixed(String),
+    /// A key, lock, topic or channel, or a pattern or prefix for them.
+    Name,
+}
+
+/// Returns each form of a command without options, and with each option alone.
+pub(super) fn forms(spec: &Spec) -> Vec<Vec<Word>> {
+    let syntax = spec.syntax.replace('[', " [ ").replace(']', " ] ");
+    let mut tokens = syntax.split_whitespace().filter(|token| *token != "...");
+    let forms = alternatives(&mut tokens).into_iter().map(|mut form| {
+        if form[0] != spec.name {
+            form.insert(0, spec.name);
+        }
+        let keys = form.iter().filter(|token| **token == "key").count();
+        let word = |at: usize| match form[at] {
+            "number-of-keys" => Word::Fixed(keys.to_string()),
+            // The ordering key of a message.
+            "key" if form[at - 1] == "KEY" => Word::Fixed("word".to_owned()),
+            token => word(spec, token),
+        };
+        (0..form.len()).map(word).collect()
+    });
+    forms.collect()
+}
+
+/// Expands `a [b | c] | d` up to the next `]`.
+fn alternatives<'a>(tokens: &mut impl Iterator<Item = &'a str>) -> Vec<Vec<&'a str>> {
+    // The first of `forms` has no option.
+    let (mut all, mut forms) = (Vec::new(), vec![Vec::new()]);
+    while let Some(token) = tokens.next().filter(|token| *token != "]") {
+        match token {
+            "|" => all.extend(std::mem::replace(&mut forms, vec![Vec::new()])),
+            "[" => {
+                let plain = forms[0].clone();
+                forms.extend(alternatives(tokens).into_iter().map(|option| [plain.clone(), option].concat()));
+            }
+            // Of `ON|OFF`, the first is used.
+            token => forms.iter_mut().for_each(|form| form.extend(token.split('|').next())),
+        }
+    }
+    [all, forms].concat()
+}
+
+fn word(spec: &Spec, token: &str) -> Word {
+    match token {
+        "key" | "new-key" | "lock" | "topic" | "dlq" | "channel" | "prefix" => Word::Name,
+        "name" if spec.family == Family::Locks => Word::Name,
+        "pattern" if spec.name != "CONFIG" => Word::Name,
+        _ => {
+            let value = VALUES.iter().find(|(_, names)| names.split(' ').any(|name| name == token));
+            let is_literal = !token.contains(|c: char| c.is_ascii_lowercase());
+            let value = value.map(|(value, _)| *value).or(is_literal.then_some(token));
+            Word::Fixed(value.unwrap_or_else(|| panic!("is `{token}` of {} a name?", spec.name)).to_owned())
+        }
+    }
+}
