@@ -103,7 +103,7 @@ impl Logins {
         self.valid_until_us.store(until_us, Ordering::SeqCst);
     }
 
-    /// Ends the connections whose time to log in is over, and those of users if the copy is invalid.
+    /// Ends connections whose time to log in is over, and those of users if the copy has expired.
     pub(crate) fn tick(&self, now_us: u64) {
         let mut state = self.state.lock();
         while state.waiting.first().is_some_and(|(since_us, _)| now_us >= since_us + LOGIN_TIMEOUT * 1000) {

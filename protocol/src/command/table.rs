@@ -313,7 +313,7 @@ pub static TABLE: &[Spec] = &[
         "Returns the value and the version of a key, for SET IFVER. With FILL, only one of the clients that miss the key gets lead 1: \
         it must write the key within ms, with IFVER 0. The others wait for the value. If the time is over, the next client gets lead 1.",
         "`[value, version, lead]`; value nil and version 0 if the key does not exist", "O(log n)"),
-    row!(25 "GROUPADD" -3 WRITE, ONE, Queues, Idempotent, queues::group_add, "GROUPADD topic group [FROM START | NOW]",
+    row!(25 "GROUPADD" -3 WRITE, ONE, Queues, Idempotent, queues::group_add, "GROUPADD topic group [FROM START|NOW]",
         "Adds a consumer group, which gets every message of the topic from now on. With FROM START it also gets the messages \
         that the topic holds already. An existing group does not change.", "OK", "O(log n); with FROM START O(messages)"),
     row!(26 "GROUPDEL" 3 WRITE, ONE, Queues, SoleWriter, queues::group_del, "GROUPDEL topic group",

@@ -79,6 +79,16 @@ impl Caller {
         }
     }
 
+    /// Returns true if `parse` would refuse a valid request with NOPERM. Nothing is logged.
+    pub(crate) fn lacks_right(&self, words: &[Bytes]) -> bool {
+        let (Some(Identity::User(account, _)), Ok((spec, args))) = (self.identity(), find_request(words))
+        else {
+            return false;
+        };
+        parse_as(spec, args)
+            .is_ok_and(|mut command| account.rights().permit(spec, args, &mut command).is_err())
+    }
+
     /// Checks that `parse` would allow `WATCH key`.
     pub(crate) fn check_watch(&self, key: &[u8]) -> Result<(), Failure> {
         let Some(caller) = &self.0 else { return Ok(()) };

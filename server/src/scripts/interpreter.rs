@@ -182,6 +182,7 @@ fn node_functions(lua: &Lua) -> Result<Table, Error> {
     let node = lua.create_table()?;
     node.set("redis_version", REDIS_VERSION)?;
     node.set("command", lua.create_function(command)?)?;
+    node.set("is_allowed", lua.create_function(is_allowed)?)?;
     node.set("find_plain", lua.create_function(find_plain)?)?;
     node.set("with_number_texts", lua.create_function(with_number_texts)?)?;
     node.set("write_numbers", lua.create_function(write_numbers)?)?;
@@ -207,6 +208,13 @@ fn command(lua: &Lua, (count, args): (usize, Table)) -> Result<Value, Error> {
     let mut running = running(lua)?;
     let reply = words.map_or_else(|text| Reply::error(Code::Err, text), |words| running.copy.run(&words));
     values::to_lua(lua, reply, running.is_resp3)
+}
+
+/// Returns false if the caller of the script lacks a right for a command.
+fn is_allowed(lua: &Lua, (count, args): (usize, Table)) -> Result<bool, Error> {
+    work_limit::spend(COMMAND_STEPS)?;
+    let words = values::words(&args, count)?;
+    Ok(!running(lua)?.copy.caller.lacks_right(&words.unwrap_or_default()))
 }
 
 /// Returns the offset of `searched` in `text` after `skipped` bytes, in linear time.

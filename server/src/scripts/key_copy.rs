@@ -30,7 +30,7 @@ pub(super) struct KeyCopy {
     /// The time of the commands, in milliseconds since 1970. It stands still while the script runs.
     command_time_ms: u64,
     level: FeatureLevel,
-    caller: Caller,
+    pub(super) caller: Caller,
     read_only: bool,
     /// The keys that the script has used, up to the first command with a key that was not read.
     pub(super) used: BTreeSet<Bytes>,

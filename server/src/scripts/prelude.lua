@@ -192,7 +192,7 @@ function redis.set_repl(targets)
 end
 
 function redis.sha1hex(data) return node.sha1(text(data or "")) end
-function redis.acl_check_cmd() return true end
+function redis.acl_check_cmd(...) return node.is_allowed(select("#", ...), { ... }) end
 function redis.replicate_commands() return true end
 function redis.breakpoint() return false end
 function redis.debug() end
