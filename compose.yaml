@@ -1,8 +1,8 @@
 # A cluster of three nodes on this machine: docker compose up
 #
 # Clients of this machine connect to 127.0.0.1:7411, 127.0.0.1:7421 or 127.0.0.1:7431; containers in the same network
-# connect to quorate-1:7411, quorate-2:7411 or quorate-3:7411. There is no authentication yet: do not publish the ports
-# to a network that you do not trust.
+# connect to quorate-1:7411, quorate-2:7411 or quorate-3:7411. These nodes have no secret, and so no logins: do not
+# publish their ports to a network that you do not trust. docs/operating/security.md shows how to secure a cluster.
 
 x-node: &node
   build: .
