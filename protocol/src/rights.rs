@@ -5,12 +5,15 @@
 //!
 //! Invariant: a decision depends only on the user and the request, never on the data. So a refusal
 //! does not show whether a name exists.
+//!
+//! Subtlety: the cursor of SCAN and the cycle of a deadlock show more than the user may read.
+//! docs/operating/security.md says so.
 
 use bytes::Bytes;
 
 use crate::acl::{Access, NamePattern, NameRule, User};
 use crate::command::{
-    AclCommand, Command, ConnectionCommand, Eval, NodeCommand, ScriptCommand, Spec, TABLE, Track, Verb, find,
+    AclCommand, Command, ConnectionCommand, NodeCommand, ScriptCommand, Spec, TABLE, Track, Verb, find,
 };
 use crate::limits::NAME_MAX;
 use crate::live_messages::{ChannelKind, ChannelNames, LiveCommand};
@@ -85,11 +88,11 @@ impl Rights {
         self.may_use_get && self.has_access(key, false, Access::Read)
     }
 
-    /// Checks a key of WATCH.
+    /// Checks a key that a transaction watches, or that the node copies for a script.
     ///
     /// # Errors
     /// If the user may not read it.
-    pub fn check_watch(&self, key: &[u8]) -> Result<(), Denial> {
+    pub fn check_read(&self, key: &[u8]) -> Result<(), Denial> {
         self.check_name(key, Access::Read)
     }
 
@@ -133,7 +136,10 @@ impl Rights {
                 self.qualify_owners(op)?;
             }
             Command::Live(command) => self.check_live(command)?,
-            Command::Script(ScriptCommand::Run(eval)) => self.check_script_keys(eval)?,
+            Command::Script(ScriptCommand::Run(eval)) => {
+                // Libraries pass an empty name for a key that the script does not need.
+                eval.keys.iter().filter(|key| !key.is_empty()).try_for_each(|key| self.check_read(key))?;
+            }
             Command::Connection(command) => self.check_connection(command, administrator)?,
             Command::Script(ScriptCommand::Flush)
             | Command::Node(NodeCommand::Snapshot | NodeCommand::Snapshots | NodeCommand::SnapshotRead(_))
@@ -165,7 +171,7 @@ impl Rights {
     ) -> Result<(), Denial> {
         use ConnectionCommand as C;
         match command {
-            C::Watch(keys) => keys.iter().try_for_each(|key| self.check_watch(key)),
+            C::Watch(keys) => keys.iter().try_for_each(|key| self.check_read(key)),
             C::Track(Track::On(tracks)) if tracks.broadcast && tracks.prefixes.is_empty() => {
                 self.check_matching(Names::ALL, Access::Read)
             }
@@ -220,15 +226,6 @@ impl Rights {
             LiveCommand::NumPat => self.check_channels(Names::ALL),
             LiveCommand::Unsubscribe(_) => Ok(()),
         }
-    }
-
-    /// The node copies these keys before the script runs. The script sees them only through its
-    /// calls, each of which is checked.
-    fn check_script_keys(&self, eval: &Eval) -> Result<(), Denial> {
-        let may_write = |key: &Bytes| !eval.read_only && self.has_access(key, false, Access::Write);
-        // Libraries pass an empty name for a key that the script does not need.
-        let mut keys = eval.keys.iter().filter(|key| !key.is_empty() && !may_write(key));
-        keys.try_for_each(|key| self.check_name(key, Access::Read))
     }
 
     /// Owner names are global: KEEPALIVE names no lock, and a borrowed name could fake a deadlock.

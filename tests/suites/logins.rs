@@ -149,16 +149,22 @@ fn at_the_connection_limit_the_oldest_connection_without_a_login_makes_room() {
 }
 
 #[test]
-fn reset_logs_out_and_a_subscriber_keeps_its_user() {
+fn a_connection_that_holds_something_changes_its_user_only_after_reset() {
     let cluster = Cluster::start_secured(1);
     add_user(&cluster, "ann", "+@all ~*");
     let mut client = cluster.root(1);
-    assert_eq!(client.ask("SUB jobs"), "+OK");
-    assert!(client.ask(&format!("AUTH ann {PASSWORD}")).contains("cannot change its user"));
-    client.send("RESET\nGET k");
-    assert_eq!(client.line(), "+RESET");
-    assert!(client.line().starts_with("-NOAUTH"));
-    assert_eq!(client.ask(&format!("AUTH ann {PASSWORD}")), "+OK");
+    let (as_root, as_ann) =
+        (format!("AUTH root {}", cluster.secret_file().password()), format!("AUTH ann {PASSWORD}"));
+    for command in ["SUB jobs", "LOCK l", "FETCH jobs", "WATCH k"] {
+        assert!(!client.ask(command).starts_with('-'));
+        assert!(client.ask(&as_ann).contains("cannot change its user"), "{command}");
+        assert_eq!(client.ask(&as_root), "+OK");
+        client.send("RESET\nGET k");
+        assert_eq!(client.line(), "+RESET");
+        assert!(client.line().starts_with("-NOAUTH"));
+        assert_eq!(client.ask(&as_root), "+OK");
+    }
+    assert_eq!([client.ask("SET k v"), client.ask(&as_ann)], ["+OK", "+OK"]);
     assert!(client.ask_all("CLIENT INFO").contains(" user=ann"));
     assert_eq!(cluster.root(1).ask("CLIENT KILL USER ann"), "1");
     assert!(client.is_closed());

@@ -192,21 +192,25 @@ fn a_refused_watch_stops_its_transaction() {
 #[test]
 fn a_script_has_the_rights_of_its_caller() {
     let cluster = Cluster::start_secured(1);
-    add_user(&cluster, "ann", "+@scripting +get +set ~own %W~written");
-    cluster.root(1).ask("SET written hidden");
+    add_user(&cluster, "ann", "+@scripting +get +set +lockforce ~own %R~read %W~written");
+    cluster.root(1).ask("SET read visible");
     let mut ann = log_in(&cluster, 1, "ann");
-    let mut run = |script: &str| ann.ask(["EVAL", script, "2", "own", "written"]).text();
-    assert_eq!(run("redis.call('SET', KEYS[1], 'a') return redis.call('GET', KEYS[1])"), "a");
-    for call in ["'GET', KEYS[2]", "'SET', KEYS[2], 'x', 'GET'", "'DEL', KEYS[1]", "'GET', 'other'"] {
+    let mut run = |script: &str| ann.ask(["EVAL", script, "2", "own", "read"]).text();
+    assert_eq!(run("redis.call('SET', KEYS[1], 'a') return redis.call('GET', KEYS[2])"), "visible");
+    for call in ["'SET', KEYS[2], 'x'", "'SET', 'written', 'x'", "'DEL', KEYS[1]", "'GET', 'other'"] {
         let reply = run(&format!("redis.call('SET', KEYS[1], 'b') return redis.call({call})"));
         assert!(reply.starts_with("-NOPERM"), "{call}: {reply}");
     }
-    assert_eq!(run("redis.call('SET', KEYS[2], 'new') return redis.call('GET', KEYS[1])"), "a");
     assert_eq!(
-        run("return {redis.acl_check_cmd('GET', 'own'), redis.acl_check_cmd('GET', 'written')}"),
+        run("return {redis.acl_check_cmd('GET', 'own'), redis.acl_check_cmd('GET', 'other')}"),
         "1 nil"
     );
-    assert_eq!(cluster.root(1).ask("GET written"), "new");
+    assert!(run("return redis.call('LOCKFORCE', 'own')").starts_with("-ERR a script can only"));
+    let mut root = cluster.root(1);
+    assert_eq!(root.ask_all("MGET own read written"), "1) a\n2) visible\n3) (nil)\n");
+    root.ask("FLUSHALL");
+    let log = poll("the log line", || Some(cluster.log(1)).filter(|log| log.contains("sends FLUSHALL")));
+    assert!(!log.contains("LOCKFORCE"), "{log}");
 }
 
 #[test]

@@ -3,6 +3,8 @@
 //! Invariant: a command is in `ALWAYS` only if it is listed there. So a new command is forbidden to
 //! each user whose rules do not cover it.
 
+use bytes::Bytes;
+
 use super::argument_reader::failure;
 use super::table::{Family, Flags, Spec, TABLE};
 use crate::acl::{ALL_COMMANDS, CommandRule, UserRule};
@@ -208,9 +210,9 @@ impl Verb {
 }
 
 /// Refuses a rule of ACL SETUSER that would have no effect on any command. The error does not show
-/// the rule, which may be a password without its `>`.
-pub(super) fn check_command_rules(rules: &[UserRule]) -> Result<(), Failure> {
-    for (at, rule) in rules.iter().enumerate() {
+/// the rule, which may be a password without its `>`. `words` are the rules as they were sent.
+pub(super) fn check_command_rules(rules: &[UserRule], words: &[Bytes]) -> Result<(), Failure> {
+    for rule in rules {
         let UserRule::Commands(CommandRule { allows, name }) = rule else { continue };
         let mut covered = Verb::all().filter(|verb| verb.is_covered_by(name)).peekable();
         let why = if covered.peek().is_none() {
@@ -220,6 +222,8 @@ pub(super) fn check_command_rules(rules: &[UserRule]) -> Result<(), Failure> {
         } else {
             continue;
         };
+        let at =
+            words.iter().position(|word| word.eq_ignore_ascii_case(rule.to_string().as_bytes())).unwrap_or(0);
         return Err(failure(Code::Err, format!("Error in ACL SETUSER modifier {}: {why}", at + 1)));
     }
     Ok(())

@@ -52,7 +52,7 @@ pub fn parse_as(spec: &'static Spec, rest: &[Bytes]) -> Result<Command, Failure>
     let command = (spec.parse)(&mut words)?;
     words.end()?;
     if let Command::Op(Op::SetUser(op)) = &command {
-        check_command_rules(&op.rules)?;
+        check_command_rules(&op.rules, &rest[2..])?;
     }
     Ok(command)
 }

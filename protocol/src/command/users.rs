@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::argument_reader::{Words, failure, shown, subcommand, unknown_subcommand};
+use super::argument_reader::{Words, failure, shown, subcommand};
 use super::parsed::{AclCommand, Command, Parsed, op};
 use crate::acl::{ALL_COMMANDS, Access, CommandRule, NamePattern, NameRule, PasswordHash, ROOT, UserRule};
 use crate::limits::{
@@ -20,8 +20,7 @@ const LOG_COUNT: u64 = 10;
 const PASSWORD_BITS: (u32, u32) = (256, 4096);
 
 pub(super) fn acl(words: &mut Words<'_>) -> Parsed {
-    let name = subcommand(words)?;
-    Ok(Command::Acl(match name.as_str() {
+    let command = match subcommand(words)?.as_str() {
         "SETUSER" => return set_user(words),
         "DELUSER" => return delete_users(words),
         "WHOAMI" => AclCommand::WhoAmI,
@@ -41,8 +40,9 @@ pub(super) fn acl(words: &mut Words<'_>) -> Parsed {
             let text = "there is no ACL file: ACL SETUSER stores a user durably, for all nodes";
             return Err(failure(Code::Err, text));
         }
-        _ => return unknown_subcommand(words, &name),
-    }))
+        _ => return Err(failure(Code::Err, "unknown subcommand. Try HELP ACL.")),
+    };
+    if words.rest.is_empty() { Ok(Command::Acl(command)) } else { Err(words.syntax("too many arguments")) }
 }
 
 fn set_user(words: &mut Words<'_>) -> Parsed {
@@ -76,11 +76,14 @@ fn user_name(word: &Bytes) -> Result<String, Failure> {
             "the user root cannot be changed; its password follows from the secret",
         ));
     }
-    // A word that begins with `>` is a password, and the name before it is missing.
-    if !(1..=USER_NAME_MAX).contains(&word.len()) || !word.iter().all(is_allowed) || word.starts_with(b">") {
+    // A word that begins like a password or a hash probably is one, and the name is missing.
+    if !(1..=USER_NAME_MAX).contains(&word.len())
+        || !word.iter().all(is_allowed)
+        || b"><#!".contains(&word[0])
+    {
         let text = format!(
             "the name of a user must have 1 to {USER_NAME_MAX} visible ASCII characters, without a / and without \
-             a > at its beginning"
+             >, <, # or ! at its beginning"
         );
         return Err(failure(Code::Err, text));
     }

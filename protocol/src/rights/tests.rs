@@ -54,8 +54,8 @@ fn a_command_that_shows_the_old_value_needs_both_rights() {
     check("+@all %W~* %R~*", &format!("{reads}, {writes}, {both}"), "ACL LIST");
     check(
         "+@all %R~a %W~b ~c",
-        "COPY a b, RENAME c b, QSET c DLQ b, EVAL s 2 a b",
-        "RENAME a b, COPY b c, QSET c DLQ a",
+        "COPY a b, RENAME c b, QSET c DLQ b, EVAL s 2 a c",
+        "RENAME a b, COPY b c, QSET c DLQ a, EVAL s 1 b",
     );
 }
 
@@ -144,7 +144,7 @@ fn wrong_rules_are_refused_without_showing_a_password() {
     for (rules, expected) in [
         ("on >tiny-secret", "modifier 2: a password must have 16"),
         ("my-long-secret-password", "a password needs > before it"),
-        ("+my-secret", "modifier 1: unknown command"),
+        ("sanitize-payload +My-secret", "modifier 2: unknown command"),
         ("<my-long-secret-password", "does not have the password"),
         ("#secret", "64 hexadecimal digits"),
         ("nopass", "nopass is not allowed"),
@@ -162,8 +162,17 @@ fn wrong_rules_are_refused_without_showing_a_password() {
     }
     let patterns: Vec<String> = (0..65).map(|n| format!("~{n}")).collect();
     assert_eq!(try_user(&patterns.join(" ")).unwrap_err().code, Code::TooBig);
-    for name in ["root", "a/b", ">0123456789abcdef", "é"] {
-        assert!(parse(&words(&format!("ACL SETUSER {name}"))).is_err(), "{name}");
+    for rest in [
+        "SETUSER root",
+        "SETUSER a/b",
+        "SETUSER é",
+        "SETUSER >secret",
+        "DELUSER x <secret",
+        ">secret",
+        "GETUSER x secret",
+    ] {
+        let text = parse(&words(&format!("ACL {rest}"))).unwrap_err().text;
+        assert!(rest.ends_with("root") || !text.to_lowercase().contains("secret"), "{text}");
     }
 }
 

@@ -8,27 +8,40 @@ use quorate_protocol::op::Op;
 /// A log line shows at most this many words of a command, and this many bytes of each.
 const SHOWN_MAX: (usize, usize) = (80, 256);
 
-/// Returns the command as the log shows it, or `None` if it is not logged.
-pub(super) fn describe(spec: &Spec, args: &[Bytes], command: &Command) -> Option<String> {
+pub(super) fn is_logged(command: &Command) -> bool {
+    match command {
+        Command::Op(op) => {
+            matches!(
+                op,
+                Op::SetUser(_) | Op::DeleteUsers(_) | Op::Member(_) | Op::FlushAll | Op::ForceUnlock(_)
+            )
+        }
+        Command::Acl(
+            AclCommand::List | AclCommand::Users | AclCommand::GetUser(_) | AclCommand::ResetLog,
+        )
+        | Command::Node(NodeCommand::Snapshot)
+        | Command::Script(ScriptCommand::Flush)
+        | Command::Connection(ConnectionCommand::ClientKill(_)) => true,
+        // A backup reads each snapshot in many parts.
+        Command::Node(NodeCommand::SnapshotRead(at)) => at.offset == 0,
+        _ => false,
+    }
+}
+
+/// Returns the command as the log shows it.
+pub(super) fn describe(spec: &Spec, args: &[Bytes], command: &Command) -> String {
     let words: Vec<String> = match command {
         // From the parsed rules, which have no password.
         Command::Op(Op::SetUser(op)) => ["SETUSER".to_owned(), op.name.clone()]
             .into_iter()
             .chain(op.rules.iter().map(UserRule::to_string))
             .collect(),
-        Command::Op(Op::DeleteUsers(_) | Op::Member(_) | Op::FlushAll | Op::ForceUnlock(_))
-        | Command::Acl(
-            AclCommand::List | AclCommand::Users | AclCommand::GetUser(_) | AclCommand::ResetLog,
-        )
-        | Command::Node(NodeCommand::Snapshot)
-        | Command::Script(ScriptCommand::Flush)
-        | Command::Connection(ConnectionCommand::ClientKill(_)) => args.iter().map(shown).collect(),
-        // A backup reads each snapshot in many parts.
-        Command::Node(NodeCommand::SnapshotRead(at)) if at.offset == 0 => args.iter().map(shown).collect(),
-        _ => return None,
+        // The name may be any word, also a password.
+        Command::Acl(AclCommand::GetUser(_)) => vec!["GETUSER".to_owned()],
+        _ => args.iter().map(shown).collect(),
     };
     let more = if words.len() > SHOWN_MAX.0 { " ..." } else { "" };
-    Some(words.iter().take(SHOWN_MAX.0).fold(spec.name.to_owned(), |line, word| line + " " + word) + more)
+    words.iter().take(SHOWN_MAX.0).fold(spec.name.to_owned(), |line, word| line + " " + word) + more
 }
 
 fn shown(word: &Bytes) -> String {

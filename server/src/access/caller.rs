@@ -70,6 +70,20 @@ impl Caller {
         Ok(command)
     }
 
+    /// Logs the sender of an administrative command. `command` is what `parse` has returned.
+    pub(crate) fn audit(&self, name: CommandName, words: &[Bytes], command: &Command) {
+        if let Some(caller) = &self.0
+            && audit::is_logged(command)
+            && let Ok((spec, args)) = name.find(words)
+        {
+            let who = caller
+                .identity
+                .name()
+                .map_or("a client without a login".to_owned(), |name| format!("user {name}"));
+            tracing::info!("{who} at {} sends {}", caller.address, audit::describe(spec, args, command));
+        }
+    }
+
     /// Returns true if `parse` would allow `GET key`.
     pub(crate) fn may_get(&self, key: &[u8]) -> bool {
         match self.identity() {
@@ -89,13 +103,13 @@ impl Caller {
             .is_ok_and(|mut command| account.rights().permit(spec, args, &mut command).is_err())
     }
 
-    /// Checks that `parse` would allow `WATCH key`.
-    pub(crate) fn check_watch(&self, key: &[u8]) -> Result<(), Failure> {
+    /// Checks a key that a transaction watches, or that the node copies for a script.
+    pub(crate) fn check_read(&self, key: &[u8]) -> Result<(), Failure> {
         let Some(caller) = &self.0 else { return Ok(()) };
         match &caller.identity {
             Identity::Anonymous | Identity::Root(_) => Ok(()),
             Identity::User(account, _) => {
-                account.rights().check_watch(key).map_err(|denial| caller.refuse(denial))
+                account.rights().check_read(key).map_err(|denial| caller.refuse(denial))
             }
             Identity::Unknown(missing) => Err(missing.failure()),
         }
@@ -119,13 +133,6 @@ impl SecuredCaller {
                 return Err(Failure { code: Code::NoAuth, text: text.to_owned() });
             }
             _ => {}
-        }
-        if let Some(text) = audit::describe(spec, args, &command) {
-            let who = self
-                .identity
-                .name()
-                .map_or("a client without a login".to_owned(), |name| format!("user {name}"));
-            tracing::info!("{who} at {} sends {text}", self.address);
         }
         Ok(command)
     }

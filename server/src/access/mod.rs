@@ -4,7 +4,7 @@
 //! run. This holds for text, for frames, for each command in a transaction, and for each call in a
 //! script. No other code of the server parses a command. Two kinds of requests skip the parser, and
 //! ask `Caller` too: a GET that the cache answers (`may_get`), and the watched keys of an EXEC in a
-//! frame (`check_watch`).
+//! frame (`check_read`).
 
 mod account;
 mod audit;

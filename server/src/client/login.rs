@@ -98,14 +98,15 @@ impl Login {
         self.name().filter(|_| matches!(self.caller.identity(), Some(Identity::User(..))))
     }
 
-    /// Like `Caller::parse`. A client that may not even log in gets only one error.
+    /// Parses a request of the client itself, not one inside a script or an EXEC. A client that may
+    /// not even log in gets only one error.
     pub(super) fn parse(&mut self, name: CommandName, words: &[Bytes]) -> Result<Command, Failure> {
         let command = self.caller.parse(name, words);
-        if command.is_err()
-            && self.missing() == Some(Missing::Tls)
-            && let Some(state) = &mut self.state
-        {
-            state.penalty = Some(Penalty::Close);
+        let needs_tls = self.missing() == Some(Missing::Tls);
+        match (&command, &mut self.state) {
+            (Ok(command), Some(_)) => self.caller.audit(name, words, command),
+            (Err(_), Some(state)) if needs_tls => state.penalty = Some(Penalty::Close),
+            _ => {}
         }
         command
     }
@@ -138,7 +139,10 @@ impl Login {
             return error(Code::Err, "AUTH called without any password configured; connect without AUTH");
         };
         if !may_change_user && !is_same_user {
-            return error(Code::Err, "this connection is in use, and cannot change its user; open a new one");
+            return error(
+                Code::Err,
+                "this connection may hold locks, messages or subscriptions, so it cannot change its user; open a new one",
+            );
         }
         let version = state.logins.version();
         match state.logins.log_in(state.conn, state.address, credentials) {

@@ -96,6 +96,8 @@ pub(super) struct TextSession {
     /// True from RESET until the client uses locks again. Messages about lost locks (LOCK … NOTIFY)
     /// then concern a former user of the connection.
     drops_lost_locks: bool,
+    /// True from a command that may have given a user a lock or a message here, until RESET.
+    has_acquired: bool,
 }
 
 impl Session for TextSession {
@@ -114,6 +116,7 @@ impl Session for TextSession {
             script: None,
             is_resetting: false,
             drops_lost_locks: false,
+            has_acquired: false,
         }
     }
 
@@ -331,7 +334,9 @@ impl TextSession {
         pipeline: &mut Pipeline,
         node: &NodeHandle,
     ) -> Reply {
-        let may_change_user = !self.is_subscriber() && pipeline.blocking_requests() == 0;
+        // What one user has begun must end when this user loses a right.
+        let holds_nothing = !self.has_acquired && !self.is_subscriber() && self.transaction.held_bytes() == 0;
+        let may_change_user = holds_nothing && pipeline.blocking_requests() == 0;
         match self.login.update(&command, may_change_user, node) {
             Ok(()) => {}
             // Libraries for Redis expect WRONGPASS. That cannot become a `Code`, because clients of
@@ -418,6 +423,8 @@ impl TextSession {
     ) {
         if let RequestKind::Op(op) | RequestKind::Exec(op, _) = &kind {
             self.drops_lost_locks = self.drops_lost_locks && !may_concern_lost_locks(op);
+            self.has_acquired = self.has_acquired
+                || self.login.name().is_some() && (op.acquires() || may_concern_lost_locks(op));
         }
         let change = self.subscriptions.request_sent(&kind);
         let handler = handler.or_else(|| Some(ReplyHandler::Subscription(change?).into()));
@@ -492,7 +499,7 @@ impl TextSession {
                 released
             }
             ReleaseOutcome::Complete => {
-                self.subscriptions = Subscriptions::default();
+                (self.subscriptions, self.has_acquired) = (Subscriptions::default(), false);
                 self.connection_command(ConnectionCommand::Reset, pipeline, node)
             }
         };

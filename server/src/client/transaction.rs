@@ -127,7 +127,7 @@ pub(super) fn exec_request(
     let exec = ExecArgs::decode(args).map_err(|failure| Reply::Error(failure.into()))?;
     let mut watched = exec.watched.iter();
     watched
-        .try_for_each(|(key, _)| caller.check_watch(key))
+        .try_for_each(|(key, _)| caller.check_read(key))
         .map_err(|failure| Reply::Error(failure.into()))?;
     let mut queue = Queue::default();
     for (at, words) in exec.commands.into_iter().enumerate() {

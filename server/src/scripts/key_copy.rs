@@ -134,6 +134,10 @@ impl KeyCopy {
     }
 
     fn run_on_keys(&mut self, op: Op) -> Reply {
+        // The node copies each key that the script uses, also one that it only writes.
+        if let Err(failure) = op.keys().into_iter().try_for_each(|key| self.caller.check_read(key)) {
+            return Reply::Error(failure.into());
+        }
         let keys = op.keys().into_iter().cloned();
         match &mut self.guessed {
             Some(guessed) => guessed.extend(keys.take(MANY_MAX.saturating_sub(guessed.len()))),
