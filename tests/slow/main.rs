@@ -13,6 +13,7 @@ mod node_sessions;
 mod postgres_relay;
 mod rolling_upgrade;
 mod script_limits;
+mod secured_clients;
 mod simulation;
 mod slow_services;
 mod tls;

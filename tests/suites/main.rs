@@ -42,6 +42,7 @@ mod rights;
 mod rust_client;
 mod rust_client_retries;
 mod scripts;
+mod secured_clients;
 mod startup;
 mod system_limits;
 mod third_party_tools;
