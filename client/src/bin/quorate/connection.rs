@@ -139,8 +139,10 @@ impl Cluster {
                     );
                     return Err(CliError::new(UNAVAILABLE, text));
                 }
-                // READY needs no login, but nodes of older releases do not know it.
+                // READY needs no login, but nodes of older releases do not know it. A node that
+                // has refused plain text has also closed the connection.
                 Err(error) if error.code() == Some(Code::NoAuth) => {
+                    let mut node = self.connect(address).await.map_err(no_answer)?;
                     node.call(["READY"]).await.map_err(no_answer)?;
                 }
                 Err(error) => return Err(no_answer(error)),
