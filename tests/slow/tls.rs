@@ -1,12 +1,15 @@
 //! Tests TLS with many connections, with its time limit, and from beyond loopback.
 
+use std::io::{self, Read, Write};
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use quorate_protocol::limits::PUSHES_MAX;
 use quorate_tests::support::metrics::metric_sum;
 use quorate_tests::support::network_namespaces::Network;
 use quorate_tests::support::raw_connection::Socket;
+use quorate_tests::support::resp::encode;
 use quorate_tests::support::secret::SecretFile;
 use quorate_tests::support::tls::client_config;
 use quorate_tests::support::{Client, Cluster, millis, poll};
@@ -61,7 +64,28 @@ fn a_handshake_ends_after_ten_seconds_although_its_client_goes_on_sending() {
     assert!(cluster.log(1).contains("has failed: it has not ended within 10s"));
 }
 
-/// All clients connect to the leader, on a port whose backlog the kernel limits to 4,096.
+/// Completes a handshake and logs in. Fails if the node has given up the handshake.
+fn try_login(socket: &mut Socket, login: &str) -> io::Result<()> {
+    let session = socket.tls.0.as_mut().expect("the connection has TLS");
+    let (mut stream, mut reply) = (rustls::Stream::new(&mut **session, &mut socket.stream), [0; 5]);
+    stream.write_all(format!("{login}\r\n").as_bytes())?;
+    stream.read_exact(&mut reply)?;
+    assert_eq!(&reply, b"+OK\r\n");
+    Ok(())
+}
+
+/// Connects `count` clients at once. With the unoptimized cryptography of a test build, some need
+/// more than the time limit. Like real clients, they try again.
+fn connect_at_once(cluster: &Cluster, id: usize, count: usize) -> Vec<Socket> {
+    let (mut clients, login) = (begin_handshakes(cluster, id, count), login(cluster));
+    for client in &mut clients {
+        poll("a login", || {
+            try_login(client, &login).map_err(|_| *client = begin_handshakes(cluster, id, 1).remove(0)).ok()
+        });
+    }
+    clients
+}
+
 #[test]
 fn five_thousand_clients_reconnect_without_an_election() {
     allow_many_sockets();
@@ -77,15 +101,7 @@ fn five_thousand_clients_reconnect_without_an_election() {
                 assert_eq!(writer.ask("SET k v"), "+OK");
             }
         });
-        let storm = |_| {
-            scope.spawn(|| {
-                let mut clients = begin_handshakes(&cluster, leader, 1250);
-                let login = login(&cluster) + "\r\n";
-                clients.iter_mut().for_each(|client| client.send(login.as_bytes()));
-                clients.iter_mut().for_each(|client| assert_eq!(client.line(), "+OK"));
-                clients
-            })
-        };
+        let storm = |_| scope.spawn(|| connect_at_once(&cluster, leader, 1250));
         let clients = [0; 4].map(storm).map(|thread| thread.join());
         is_done.store(true, Ordering::Relaxed);
         clients.map(Result::unwrap)
@@ -93,7 +109,7 @@ fn five_thousand_clients_reconnect_without_an_election() {
     assert_eq!(metric_sum(&cluster, "quorate_elections_won_total"), elections);
     drop(clients);
 
-    // The leader finds the handshakes of a restarted node behind those of clients.
+    // The handshakes of a restarted node do not wait behind those of clients.
     cluster.kill(follower);
     let _waiting = begin_handshakes(&cluster, leader, 3000);
     cluster.spawn(follower);
@@ -119,6 +135,26 @@ fn an_idle_connection_needs_little_memory() {
     let (tls, _tls) = bytes_for_each(&|| root(&cluster, 1));
     eprintln!("an idle connection needs {plain} bytes, and {tls} bytes with TLS");
     assert!(tls < plain + (6 << 10), "{plain} bytes, and {tls} with TLS");
+}
+
+#[test]
+fn a_subscriber_that_reads_too_late_gets_the_reason_behind_its_messages() {
+    let cluster = Cluster::start_secured(1);
+    let connect = || connect_at_once(&cluster, 1, 1).remove(0);
+    let (mut subscriber, mut publisher) = (connect(), connect());
+    subscriber.send(&encode(["SUBSCRIBE", "news"]));
+    subscriber.expect(b"*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n");
+    let message = "m".repeat(512 << 10);
+    poll("the end of the subscription", || {
+        publisher.send(&encode(["PUBLISH", "news", &message]));
+        publisher.line();
+        cluster.log(1).contains("its client does not read its replies or messages").then_some(())
+    });
+    let rest = subscriber.rest();
+    let (messages, reason) = rest.rsplit_once("-ERR ").unwrap();
+    assert!(reason.contains("MiB of messages were waiting for this connection"), "{reason}");
+    let one = encode(["message", "news", &message]);
+    assert!(messages.len() > PUSHES_MAX && messages.as_bytes().chunks(one.len()).all(|it| it == one));
 }
 
 #[test]
