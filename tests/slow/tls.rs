@@ -74,8 +74,8 @@ fn try_login(socket: &mut Socket, login: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Connects `count` clients at once. With the unoptimized cryptography of a test build, some need
-/// more than the time limit. Like real clients, they try again.
+/// Connects `count` clients at once. In a test build on a busy machine, some need more than the
+/// time limit. Like real clients, they try again.
 fn connect_at_once(cluster: &Cluster, id: usize, count: usize) -> Vec<Socket> {
     let (mut clients, login) = (begin_handshakes(cluster, id, count), login(cluster));
     for client in &mut clients {
@@ -90,8 +90,9 @@ fn connect_at_once(cluster: &Cluster, id: usize, count: usize) -> Vec<Socket> {
 fn five_thousand_clients_reconnect_without_an_election() {
     allow_many_sockets();
     let mut cluster = Cluster::start_secured(3);
-    let leader = cluster.leader(1);
-    let follower = leader % 3 + 1;
+    // Soon after the start, the leadership moves to node 1. That counts as an election.
+    let (leader, follower) = (1, 2);
+    poll("node 1 leads", || (cluster.leader(1) == leader).then_some(()));
     let mut writer = root(&cluster, leader);
     let elections = metric_sum(&cluster, "quorate_elections_won_total");
     let is_done = AtomicBool::new(false);
