@@ -89,7 +89,7 @@ impl Secret {
 
 fn invalid(what: &str, fault: &str) -> Error {
     Error(format!(
-        "{what} is not valid: {fault}. It must be a line of 64 hex digits, as from `openssl rand -hex 32`, \
+        "{what} is not valid: {fault}. It must be a line of 64 hex digits, as from `quorate secret new`, \
          or two such lines"
     ))
 }

@@ -30,7 +30,7 @@ pub(crate) fn write(dir: &Path) -> io::Result<()> {
 pub(super) fn refusal(dir: &Path) -> String {
     format!(
         "data directory {} belongs to a cluster with a secret; start the node with --secret-file. If the secret \
-         is lost, give all nodes a new one (openssl rand -hex 32). To open this node to everyone on purpose, \
+         is lost, give all nodes a new one (quorate secret new). To open this node to everyone on purpose, \
          delete {}",
         dir.display(),
         path(dir).display()

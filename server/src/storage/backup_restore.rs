@@ -19,6 +19,7 @@ use quorate_protocol::id::ShardId;
 
 use super::data_directory::{OpenError, lock, sync_directory_names};
 use super::file_operations::{Disk, if_exists};
+use crate::security::marker_file;
 
 /// A data directory that is being created. If the value is dropped before `finish`, the directory
 /// is removed again.
@@ -80,6 +81,15 @@ impl RestoreTarget {
         }
         file.sync_all()?;
         Ok(length)
+    }
+
+    /// Writes the file that keeps a node without a secret from starting on the directory.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn require_secret(&mut self) -> io::Result<()> {
+        self.created.push(marker_file::path(&self.path));
+        marker_file::write(&self.path)
     }
 
     /// Writes the last two files: the manifest, which names the snapshots, and the identity of the

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use quorate_engine::backup_restore::{exceeds_doubles, holds, record, restore_shard};
 use quorate_engine::journal::{File as Name, Meta};
 use quorate_engine::snapshot::Writer;
-use quorate_protocol::id::{Boot, ClusterId, Identity, NodeId};
+use quorate_protocol::id::{Boot, ClusterId, Identity, NodeId, ShardId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::backup_reader::{Backup, load};
@@ -29,6 +29,8 @@ use crate::storage::{OpenError, RestoreTarget};
 /// Queue messages are copied in pieces of this size.
 const PIECE_BYTES: usize = 1 << 20;
 const LARGE_IDS: &str = "warning: some IDs will exceed 2^53; clients that store numbers as doubles, as in JavaScript, must keep them as text";
+const HAS_USERS: &str =
+    "the backup has users, so the nodes start only with --secret-file; the secret may be a new one";
 
 /// Creates the data directory from the backup and prints a summary.
 ///
@@ -55,11 +57,17 @@ fn restore(flags: &RestoreFlags, out: &mut Vec<u8>) -> Result<(), String> {
     let write = |out: &mut Vec<u8>, line: String| out.extend(format!("{line}\n").bytes());
     backup.describe(&flags.file).into_iter().for_each(|line| write(out, line));
     let (mut records, mut bytes, mut has_large_ids) = (Vec::new(), 0, false);
-    for (part, snapshot) in backup.parts {
+    // A node without a replica of shard 0 also needs to know whether there are users.
+    let is_needed = |shard| shard == ShardId::FIRST || holds(shard, &meta);
+    for (part, snapshot) in backup.parts.into_iter().filter(|(part, _)| is_needed(part.shard)) {
+        let (header, state, messages) = load(&part, &snapshot, &meta, &flags.file)?;
+        if state.has_users() {
+            directory.require_secret().map_err(failed)?;
+            write(out, HAS_USERS.to_owned());
+        }
         if !holds(part.shard, &meta) {
             continue;
         }
-        let (header, state, messages) = load(&part, &snapshot, &meta, &flags.file)?;
         let (header, mut state) = restore_shard(&header, state, &meta, generation).map_err(|why| {
             format!(
                 "{}: cannot restore shard {} with --generation {generation}: {why}",
@@ -93,13 +101,7 @@ fn restore(flags: &RestoreFlags, out: &mut Vec<u8>) -> Result<(), String> {
     if has_large_ids {
         write(out, LARGE_IDS.to_owned());
     }
-    write(
-        out,
-        format!(
-            "this is generation {generation}: if a backup of the same cluster was restored before, and clients have used \
-             the result, restore all nodes with a higher --generation than then, or fencing tokens and IDs repeat"
-        ),
-    );
+    write(out, generation_warning(generation));
     let (dir, id, cluster) = (flags.data_dir.display(), node.0, meta.cluster.0);
     write(
         out,
@@ -110,6 +112,13 @@ fn restore(flags: &RestoreFlags, out: &mut Vec<u8>) -> Result<(), String> {
         ),
     );
     Ok(())
+}
+
+fn generation_warning(generation: u16) -> String {
+    format!(
+        "this is generation {generation}: if a backup of the same cluster was restored before, and clients have used \
+         the result, restore all nodes with a higher --generation than then, or fencing tokens and IDs repeat"
+    )
 }
 
 /// Returns the identity of the new data directory.
