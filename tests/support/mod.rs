@@ -11,6 +11,7 @@ mod inline_client;
 pub mod loom_cache;
 pub mod metrics;
 pub mod network_namespaces;
+pub mod own_certificate;
 mod ports;
 mod process;
 mod programs;
