@@ -1,11 +1,13 @@
 //! The tests that take long or need PostgreSQL. `cargo test` skips them, and `.ci/run` runs them.
 
 mod cache_coherence;
+mod checked_load;
 mod client_libraries;
 mod client_memory;
 mod connections;
 mod disk_failures;
 mod logins;
+mod key_file_reloads;
 mod message_files;
 mod network_partition;
 mod node_replacement;

@@ -3,18 +3,15 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
-use quorate_client::{Client, Error, Fetch, Lock, Publish, Set};
 use quorate_tests::support::releases::{
     LEVEL_1, file_hashes, levels, programs, restore_recorded, status_field, wait_for_level,
 };
+use quorate_tests::support::secret::SecretFile;
 use quorate_tests::support::{Cluster, Scratch, binary, poll, quorate, run};
 use rustix::process::Signal;
-use tokio::runtime::Runtime;
-use tokio::task::JoinHandle;
+
+use crate::checked_load::Load;
 
 fn old_server() -> PathBuf {
     static SERVER: std::sync::OnceLock<PathBuf> = std::sync::OnceLock::new();
@@ -45,92 +42,6 @@ fn start(cluster: &mut Cluster, node: usize, program: &std::path::Path, flags: &
 fn upgrade(cluster: &mut Cluster, node: usize) {
     stop_safely(cluster, node);
     start(cluster, node, binary(), &[]);
-}
-
-/// The number of rounds that a client has completed, and its task.
-type Worker = (Arc<AtomicU64>, JoinHandle<Result<(), Error>>);
-
-/// Clients that use keys, locks, queues and transactions without a pause. Each of them checks its
-/// own data in every round, and ends at the first error.
-struct Load {
-    runtime: Runtime,
-    workers: Vec<Worker>,
-    stopping: Arc<AtomicBool>,
-}
-
-impl Load {
-    fn start(cluster: &Cluster) -> Self {
-        let (runtime, stopping) = (Runtime::new().expect("a runtime"), Arc::default());
-        let worker = |number: usize| {
-            let addresses = (0..3).map(|n| cluster.address(1 + (number + n) % 3).to_string());
-            let client = runtime.block_on(Client::connect(addresses)).expect("the client connects");
-            let rounds = Arc::default();
-            (Arc::clone(&rounds), runtime.spawn(work(client, number, rounds, Arc::clone(&stopping))))
-        };
-        Self { workers: (0..6).map(worker).collect(), runtime, stopping }
-    }
-
-    /// Waits until every client has completed some more rounds.
-    fn wait_for_progress(&mut self) {
-        for (rounds, task) in &mut self.workers {
-            let goal = rounds.load(Ordering::Relaxed) + 10;
-            poll("progress", || (task.is_finished() || rounds.load(Ordering::Relaxed) >= goal).then_some(()));
-            assert!(!task.is_finished(), "a client has failed: {:?}", self.runtime.block_on(task));
-        }
-    }
-
-    fn finish(mut self) {
-        self.wait_for_progress();
-        self.stopping.store(true, Ordering::Relaxed);
-        for (_, task) in self.workers {
-            assert_eq!(self.runtime.block_on(task).expect("no check has failed"), Ok(()));
-        }
-    }
-}
-
-async fn work(
-    client: Client,
-    number: usize,
-    rounds: Arc<AtomicU64>,
-    stopping: Arc<AtomicBool>,
-) -> Result<(), Error> {
-    const LEASE: Duration = Duration::from_secs(600);
-    let name = |kind: &str| format!("{{worker{number}}}{kind}");
-    let (mut round, mut last_token, mut last_id) = (0_u64, 0, 0);
-    while !stopping.load(Ordering::Relaxed) {
-        round += 1;
-        let lock = client
-            .lock(name("lock"), Lock::owned_by(name("owner")).ttl(LEASE))
-            .await?
-            .expect("the lock is free");
-        let id = client.publish(name("jobs"), round.to_string(), Publish::default()).await?;
-        assert!(lock.token() > std::mem::replace(&mut last_token, lock.token()) && id > last_id);
-        last_id = id;
-        let jobs = client.fetch(name("jobs"), Fetch::default().count(10).detached(LEASE)).await?;
-        assert_eq!(jobs.iter().map(|job| (job.id, job.attempt)).collect::<Vec<_>>(), [(id, 1)]);
-        let step = client.transaction().ack(&jobs[0]).command(["INCR".to_owned(), name("count")]);
-        let step = step.set(name(&format!("key{round}")), "v", Set::default());
-        step.publish(name("done"), round.to_string(), Publish::default())
-            .exec()
-            .await?
-            .expect("nothing is watched");
-        assert_eq!(client.get(name("count")).await?, Some(round.to_string().into()));
-        assert!(lock.unlock().await?, "the lock was held all the time");
-        rounds.store(round, Ordering::Relaxed);
-    }
-    for first in (1..=round).step_by(1000) {
-        let keys: Vec<String> =
-            (first..=round).take(1000).map(|round| name(&format!("key{round}"))).collect();
-        let count = keys.len() as u64;
-        assert_eq!(client.exists(keys).await?, count);
-        let done = client.fetch(name("done"), Fetch::default().count(1000).detached(LEASE)).await?;
-        assert!(
-            done.iter()
-                .map(|message| &message.body[..])
-                .eq((first..first + count).map(|n| n.to_string().into_bytes()))
-        );
-    }
-    Ok(())
 }
 
 /// The index of the newest snapshot of each shard on a node.
@@ -167,7 +78,7 @@ fn return_by_snapshot(cluster: &mut Cluster, load: &mut Load, program: &std::pat
 
 fn upgrade_under_load(shards: u16) {
     let mut cluster = start_old(shards);
-    let mut load = Load::start(&cluster);
+    let mut load = Load::start(&cluster, "", |plain| plain);
     load.wait_for_progress();
     return_by_snapshot(&mut cluster, &mut load, binary());
 
@@ -211,6 +122,58 @@ fn a_cluster_with_one_shard_is_upgraded_under_load() {
 #[test]
 fn a_cluster_with_four_shards_is_upgraded_under_load() {
     upgrade_under_load(4);
+}
+
+/// Restarts one node after the other with the present settings of the cluster.
+fn restart_all(cluster: &mut Cluster, load: &mut Load, can_stop: &[&str]) {
+    for node in 1..=3 {
+        poll("can-stop", || (quorate(cluster, node, can_stop).code == Some(0)).then_some(()));
+        assert_eq!(cluster.stop(node), Some(0));
+        load.wait_for_progress();
+        start(cluster, node, binary(), &[]);
+        load.wait_for_progress();
+    }
+}
+
+#[test]
+fn an_upgraded_cluster_is_secured_under_load() {
+    const PASSWORD: &str = "the-password-of-the-application";
+    let mut cluster = start_old(4);
+    let mut anonymous = Load::start(&cluster, "old:", |plain| plain);
+    restart_all(&mut cluster, &mut anonymous, &["can-stop"]);
+    (1..=3).for_each(|node| wait_for_level(&cluster, node, 2));
+
+    cluster.secret = Some(SecretFile::generate());
+    cluster.flags = vec!["--allow", "plain-peers,plain-clients,anonymous"];
+    restart_all(&mut cluster, &mut anonymous, &["can-stop"]);
+    let open_to = |cluster: &Cluster, node| {
+        let info = cluster.root(node).ask_all("INFO security");
+        info.split("open_to:").nth(1).and_then(|rest| rest.lines().next()).expect("a field").to_owned()
+    };
+    (1..=3).for_each(|node| assert_eq!(open_to(&cluster, node), "plain-peers,plain-clients,anonymous"));
+
+    assert_eq!(cluster.root(1).ask(&format!("ACL SETUSER app on >{PASSWORD} ~app:* +@all")), "+OK");
+    let (ca, secret) = (cluster.secret_file().ca_path(), cluster.secret_file().path());
+    let mut application = Load::start(&cluster, "app:", |plain| plain.ca_file(&ca).login("app", PASSWORD));
+    application.wait_for_progress();
+    anonymous.finish();
+    let counts = format!("MGET {}", (0..6).map(|n| format!("old:{{worker{n}}}count ")).collect::<String>());
+    let counts_before = cluster.client(1).ask_all(&counts);
+
+    cluster.flags.clear();
+    restart_all(
+        &mut cluster,
+        &mut application,
+        &["--secret-file", secret.to_str().expect("text"), "can-stop"],
+    );
+    application.finish();
+    for node in 1..=3 {
+        assert_eq!(open_to(&cluster, node), "");
+        assert!(cluster.client(node).ask(&counts).starts_with("-NOAUTH"));
+        assert_eq!(cluster.root(node).ask_all(&counts), counts_before);
+    }
+    let logs = cluster.logs();
+    assert!(!logs.contains("differ after") && !logs.contains("ERROR"), "{logs}");
 }
 
 fn write(cluster: &Cluster, node: usize, command: &str) {

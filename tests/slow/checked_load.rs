@@ -1,0 +1,99 @@
+//! A load on three nodes that notices every lost or repeated write.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use quorate_client::{Client, Connector, Error, Fetch, Lock, Publish, Set};
+use quorate_tests::support::{Cluster, poll};
+use tokio::runtime::Runtime;
+use tokio::task::JoinHandle;
+
+/// The number of rounds that a client has completed, and its task.
+type Worker = (Arc<AtomicU64>, JoinHandle<Result<(), Error>>);
+
+/// Clients that use keys, locks, queues and transactions without a pause. Each of them checks its
+/// own data in every round, and ends at the first error.
+pub(crate) struct Load {
+    runtime: Runtime,
+    workers: Vec<Worker>,
+    stopping: Arc<AtomicBool>,
+}
+
+impl Load {
+    /// Starts clients whose names begin with `prefix`. `secure` adds their TLS and their login.
+    pub(crate) fn start(cluster: &Cluster, prefix: &str, secure: impl Fn(Connector) -> Connector) -> Self {
+        let (runtime, stopping) = (Runtime::new().expect("a runtime"), Arc::default());
+        let worker = |number: usize| {
+            let addresses = (0..3).map(|n| cluster.address(1 + (number + n) % 3).to_string());
+            let client =
+                runtime.block_on(secure(Connector::new(addresses)).connect()).expect("the client connects");
+            let (rounds, prefix) = (Arc::default(), format!("{prefix}{{worker{number}}}"));
+            (Arc::clone(&rounds), runtime.spawn(work(client, prefix, rounds, Arc::clone(&stopping))))
+        };
+        Self { workers: (0..6).map(worker).collect(), runtime, stopping }
+    }
+
+    /// Waits until every client has completed some more rounds.
+    pub(crate) fn wait_for_progress(&mut self) {
+        let goals: Vec<u64> =
+            self.workers.iter().map(|(rounds, _)| rounds.load(Ordering::Relaxed) + 10).collect();
+        for ((rounds, task), goal) in self.workers.iter_mut().zip(goals) {
+            poll("progress", || (task.is_finished() || rounds.load(Ordering::Relaxed) >= goal).then_some(()));
+            assert!(!task.is_finished(), "a client has failed: {:?}", self.runtime.block_on(task));
+        }
+    }
+
+    pub(crate) fn finish(mut self) {
+        self.wait_for_progress();
+        self.stopping.store(true, Ordering::Relaxed);
+        for (_, task) in self.workers {
+            assert_eq!(self.runtime.block_on(task).expect("no check has failed"), Ok(()));
+        }
+    }
+}
+
+async fn work(
+    client: Client,
+    prefix: String,
+    rounds: Arc<AtomicU64>,
+    stopping: Arc<AtomicBool>,
+) -> Result<(), Error> {
+    const LEASE: Duration = Duration::from_secs(600);
+    let name = |kind: &str| format!("{prefix}{kind}");
+    let (mut round, mut last_token, mut last_id) = (0_u64, 0, 0);
+    while !stopping.load(Ordering::Relaxed) {
+        round += 1;
+        let lock = client
+            .lock(name("lock"), Lock::owned_by(name("owner")).ttl(LEASE))
+            .await?
+            .expect("the lock is free");
+        let id = client.publish(name("jobs"), round.to_string(), Publish::default()).await?;
+        assert!(lock.token() > std::mem::replace(&mut last_token, lock.token()) && id > last_id);
+        last_id = id;
+        let jobs = client.fetch(name("jobs"), Fetch::default().count(10).detached(LEASE)).await?;
+        assert_eq!(jobs.iter().map(|job| (job.id, job.attempt)).collect::<Vec<_>>(), [(id, 1)]);
+        let step = client.transaction().ack(&jobs[0]).command(["INCR".to_owned(), name("count")]);
+        let step = step.set(name(&format!("key{round}")), "v", Set::default());
+        step.publish(name("done"), round.to_string(), Publish::default())
+            .exec()
+            .await?
+            .expect("nothing is watched");
+        assert_eq!(client.get(name("count")).await?, Some(round.to_string().into()));
+        assert!(lock.unlock().await?, "the lock was held all the time");
+        rounds.store(round, Ordering::Relaxed);
+    }
+    for first in (1..=round).step_by(1000) {
+        let keys: Vec<String> =
+            (first..=round).take(1000).map(|round| name(&format!("key{round}"))).collect();
+        let count = keys.len() as u64;
+        assert_eq!(client.exists(keys).await?, count);
+        let done = client.fetch(name("done"), Fetch::default().count(1000).detached(LEASE)).await?;
+        assert!(
+            done.iter()
+                .map(|message| &message.body[..])
+                .eq((first..first + count).map(|n| n.to_string().into_bytes()))
+        );
+    }
+    Ok(())
+}
