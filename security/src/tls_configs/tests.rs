@@ -66,6 +66,20 @@ fn nodes_in_neighbouring_steps_of_a_rotation_accept_each_other() {
     }
 }
 
+/// Like OpenSSL, this client offers P-384 too, but sends a key for X25519.
+#[test]
+fn a_usual_client_needs_no_second_hello() {
+    use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
+    let kx_groups = vec![X25519, SECP256R1, SECP384R1];
+    let offers = rustls::crypto::CryptoProvider { kx_groups, ..Arc::unwrap_or_clone(provider()) };
+    let client = ClientConfig::builder_with_provider(offers.into())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(derived_roots(&secret("1"), Audience::Clients).unwrap())
+        .with_no_client_auth();
+    assert_eq!(handshake(&client_port("1"), &client, "localhost"), Ok(HandshakeKind::Full));
+}
+
 #[test]
 fn each_side_refuses_a_node_that_signs_with_another_secret() {
     assert_eq!(handshake(&accept("21"), &dial("1"), PEER_NAME), Err(UNKNOWN_ISSUER));
