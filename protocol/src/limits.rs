@@ -11,7 +11,7 @@ pub const NAME_MAX: usize = 1024;
 pub const CLIENT_NAME_MAX: usize = 128;
 /// The maximum length of a line of CLIENT LIST, without the client's name and the name and version
 /// of its library.
-pub const CLIENT_ROW_MAX: usize = 200 + USER_NAME_MAX;
+pub const CLIENT_ROW_MAX: usize = 208 + USER_NAME_MAX;
 /// The maximum length of a value or a message body.
 pub const VALUE_MAX: usize = 8 << 20;
 /// The maximum total length of the arguments of a request.

@@ -104,6 +104,11 @@ impl Tls {
             rustls::Error::InvalidCertificate(why @ (NotValidForName | NotValidForNameContext { .. })) => {
                 format!("{why}; use one of the node's names, or add this one to its --tls-names")
             }
+            // rustls has no variant of its own for this error of its verifier.
+            rustls::Error::InvalidCertificate(why) if format!("{why:?}").contains("CaUsedAsEndEntity") => {
+                "the node's certificate is that of a CA; make its --tls-cert with basicConstraints=CA:FALSE"
+                    .to_owned()
+            }
             rustls::Error::InvalidMessage(_) => {
                 "the node does not answer with TLS; check the port, and that the node has a secret".to_owned()
             }

@@ -30,8 +30,16 @@ impl Secret {
 
     /// Reads a secret file.
     pub fn read(path: &Path) -> Result<Secret, Error> {
+        if Secret::is_given_as(path) {
+            return Err(Error("give the path of the secret file, not the secret itself".to_owned()));
+        }
         Secret::parse_lines(&files::read("secret file", path)?)
             .map_err(|fault| invalid(&format!("the secret file {}", path.display()), &fault))
+    }
+
+    /// Returns true if `path` is a secret in the place of its file. No error may show it.
+    pub fn is_given_as(path: &Path) -> bool {
+        path.file_name().is_some_and(|name| Secret::parse(&name.to_string_lossy()).is_ok()) && !path.exists()
     }
 
     fn parse_lines(text: &str) -> Result<Secret, String> {
@@ -171,6 +179,7 @@ mod tests {
             let error = Secret::parse(&text).unwrap_err().to_string();
             assert!(error.contains(fault) && !error.contains("0a0b0c"), "{error}");
         }
+        assert!(!Secret::read(Path::new(LINE)).unwrap_err().to_string().contains("0a0b0c"));
         assert_eq!(format!("{:?}", Secret::generate()), "Secret { .. }");
     }
 }

@@ -12,7 +12,7 @@ use quorate_tests::support::raw_connection::{Socket, encoded, request};
 use quorate_tests::support::resp::encode;
 use quorate_tests::support::users::{PASSWORD, add_user, log_in};
 
-use quorate_tests::support::{Cluster, millis, poll};
+use quorate_tests::support::{Client, Cluster, millis, poll};
 
 const WRONG: &str = "-WRONGPASS invalid username-password pair or user is disabled.";
 
@@ -165,7 +165,10 @@ fn a_connection_that_holds_something_changes_its_user_only_after_reset() {
         assert_eq!(client.ask(&as_root), "+OK");
     }
     assert_eq!([client.ask("SET k v"), client.ask(&as_ann)], ["+OK", "+OK"]);
-    assert!(client.ask_all("CLIENT INFO").contains(" user=ann"));
+    assert!(client.ask_all("CLIENT INFO").contains(" user=ann tls=no"));
+    let mut with_tls = Client::tls(cluster.address(1), cluster.secret_file());
+    assert_eq!(with_tls.ask(&as_root), "+OK");
+    assert!(with_tls.ask_all("CLIENT INFO").contains(" user=root tls=yes"));
     assert_eq!(cluster.root(1).ask("CLIENT KILL USER ann"), "1");
     assert!(client.is_closed());
 }

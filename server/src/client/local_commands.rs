@@ -29,6 +29,7 @@ struct ClientRow {
     address: SocketAddr,
     connected_at_us: u64,
     resp: u8,
+    is_tls: bool,
     /// `None` until the client logs in.
     user: Option<Box<str>>,
     /// The names that the client has sent. `None` until it sends the first one, which saves memory
@@ -118,8 +119,14 @@ impl Drop for LocalCommands {
 impl LocalCommands {
     /// Adds a new connection to the registry of clients.
     pub(super) fn new(conn: u64, address: SocketAddr, client_registry: Arc<ClientRegistry>) -> Self {
-        let row =
-            ClientRow { address, connected_at_us: clock::now().mono, resp: 2, user: None, identity: None };
+        let row = ClientRow {
+            address,
+            connected_at_us: clock::now().mono,
+            resp: 2,
+            is_tls: false,
+            user: None,
+            identity: None,
+        };
         client_registry.clients.lock().insert(conn, row);
         Self { conn, client_registry }
     }
@@ -127,6 +134,11 @@ impl LocalCommands {
     fn with_row<R>(&self, change: impl FnOnce(&mut ClientRow) -> R) -> R {
         let mut clients = self.client_registry.clients.lock();
         change(clients.get_mut(&self.conn).expect("a row exists as long as its connection"))
+    }
+
+    /// Notes that the connection uses TLS, for CLIENT LIST.
+    pub(super) fn note_tls(&self) {
+        self.with_row(|row| row.is_tls = true);
     }
 
     /// Notes the user of the connection, for CLIENT LIST and CLIENT KILL.
@@ -307,7 +319,10 @@ impl LocalCommands {
 fn security_section(security: &Security) -> String {
     let tls = if security.has_secret() { "yes" } else { "no" };
     let fingerprints = security.keys().map(|keys| keys.fingerprints.join(",")).unwrap_or_default();
-    format!("tls:{tls}\r\nopen_to:{}\r\nsecret_fingerprints:{fingerprints}\r\n", security.open_to())
+    let (open_to, is_broken) = (security.open_to(), u8::from(security.has_broken_file()));
+    format!(
+        "tls:{tls}\r\nopen_to:{open_to}\r\nsecret_fingerprints:{fingerprints}\r\nkey_file_broken:{is_broken}\r\n"
+    )
 }
 
 fn set(field: &mut Bytes, value: &Bytes) -> Reply {
@@ -331,13 +346,14 @@ fn client_line(conn: u64, row: &ClientRow) -> String {
     let age = (clock::now().mono - row.connected_at_us) / 1_000_000;
     let identity = row.identity.as_deref().cloned().unwrap_or_default();
     format!(
-        "id={conn} addr={} name={} age={age} db=0 lib-name={} lib-ver={} resp={} user={}\n",
+        "id={conn} addr={} name={} age={age} db=0 lib-name={} lib-ver={} resp={} user={} tls={}\n",
         row.address,
         name_text(&identity.name),
         name_text(&identity.library),
         name_text(&identity.version),
         row.resp,
         row.user(),
+        if row.is_tls { "yes" } else { "no" },
     )
 }
 
@@ -385,6 +401,7 @@ mod tests {
             address,
             connected_at_us: 0,
             resp: 3,
+            is_tls: true,
             user: Some("u".repeat(USER_NAME_MAX).into()),
             identity: Some(Box::new(identity)),
         };

@@ -102,7 +102,9 @@ impl NewConnection {
 
     fn start<S: Session>(self: Box<Self>) -> Box<Connection<S>> {
         let Self { node, socket, reader, mut login, .. } = *self;
-        if !socket.is_tls() {
+        if socket.is_tls() {
+            node.local_commands.note_tls();
+        } else {
             login.note_plain_text(&node.shared);
         }
         Connection::new(node, socket, reader, login)

@@ -6,7 +6,7 @@
 //!   removed secret valid.
 
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -26,6 +26,8 @@ pub(super) struct KeyFiles {
     secret: Watched<Secret>,
     own_certificate: Option<Watched<OwnCertificate>>,
     names: Vec<String>,
+    /// The files of the secret and of the key.
+    private_paths: Vec<PathBuf>,
 }
 
 impl KeyFiles {
@@ -33,15 +35,16 @@ impl KeyFiles {
     pub(super) fn read(settings: &SecuritySettings, names: Vec<String>) -> Result<Self, Error> {
         let path = settings.secret_file.clone();
         let secret = Watched::new("secret", path.is_file(), move || Secret::read(&path))?;
-        warn_if_public(&settings.secret_file);
+        let mut private_paths = vec![settings.secret_file.clone()];
         let mut own_certificate = None;
         if let Some((chain, key)) = settings.own_certificate.clone() {
-            warn_if_public(&key);
+            private_paths.push(key.clone());
             let is_regular = chain.is_file() && key.is_file();
             let read = move || OwnCertificate::read(&chain, &key);
             own_certificate = Some(Watched::new("certificate", is_regular, read)?);
         }
-        Ok(Self { secret, own_certificate, names })
+        private_paths.iter().for_each(|path| warn_if_public(path));
+        Ok(Self { secret, own_certificate, names, private_paths })
     }
 
     pub(super) fn keys(&self) -> Result<Keys, Error> {
@@ -64,6 +67,7 @@ impl KeyFiles {
         if is_secret_new || is_certificate_new {
             let keys = self.keys().expect("the names were valid at the start, and the files are checked");
             let lines = describe_lines(&keys);
+            self.private_paths.iter().for_each(|path| warn_if_public(path));
             security.replace_keys(keys);
             if is_secret_new {
                 tracing::info!("the secret has changed: {lines}");

@@ -116,8 +116,7 @@ impl SecurityFlags {
 /// So the output of `--print-config` means the same wherever it is saved. Links stay unresolved,
 /// because Kubernetes replaces a file by changing a link.
 fn absolute(flag: &str, path: PathBuf) -> Result<PathBuf, String> {
-    // Every error about the file would show this path.
-    if path.file_name().is_some_and(|name| Secret::parse(&name.to_string_lossy()).is_ok()) && !path.exists() {
+    if Secret::is_given_as(&path) {
         return Err(format!("{flag} takes the path of a file, not the secret itself"));
     }
     std::path::absolute(&path).map_err(|error| format!("{flag} '{}': {error}", path.display()))

@@ -71,7 +71,11 @@ impl Args {
         Ok(match self.verb {
             // A health check runs with the variables of its node. It must not fail because the
             // secret file is broken, which the node survives, or because a user was changed.
-            Some(Verb::Ready) => Target { login: None, secret_file: self.secret_file.clone(), ..target },
+            Some(Verb::Ready) => {
+                let needs_trust = target.wants_tls && target.ca_file.is_none();
+                let secret_file = target.secret_file.filter(|_| needs_trust || self.secret_file.is_some());
+                Target { login: None, secret_file, ..target }
+            }
             _ => target,
         })
     }

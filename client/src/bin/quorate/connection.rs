@@ -14,6 +14,7 @@ use quorate_protocol::reply::Reply;
 use quorate_security::{Login, Target};
 
 use crate::error::{CliError, UNAVAILABLE};
+use crate::exposure::{BROKEN_FILE, Exposure};
 
 /// Time limit to connect to a node, and for each reply.
 pub(crate) const NODE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -155,7 +156,11 @@ impl Cluster {
     pub(crate) async fn check_can_stop(&self) -> Result<(), CliError> {
         for address in &self.servers {
             let mut node = self.connect(address).await.map_err(no_answer)?;
-            if let Some(risk) = node.status().await.map_err(no_answer)?.stop_risk {
+            let risk = node.status().await.map_err(no_answer)?.stop_risk;
+            let exposure = Exposure::read(&mut node).await.map_err(no_answer)?;
+            let broken_file =
+                exposure.filter(|exposure| exposure.has_broken_file).map(|_| BROKEN_FILE.to_owned());
+            if let Some(risk) = broken_file.or(risk) {
                 return Err(CliError::new(UNAVAILABLE, format!("{address} must not stop now: {risk}")));
             }
         }

@@ -63,6 +63,8 @@ impl From<Error> for CliError {
             },
             Error::Refused(failure) => Self { exit: REFUSED, code: failure.code.word(), text: failure.text },
             Error::InDoubt(_) => Self { code: "INDOUBT", ..Self::new(IN_DOUBT, error.to_string()) },
+            // The cause then says what to do.
+            Error::Unreachable(why) if why.contains("certificate") => Self::new(UNAVAILABLE, why),
             Error::Unreachable(why) => Self::new(
                 UNAVAILABLE,
                 format!(

@@ -6,7 +6,7 @@
 use std::process::ExitCode;
 
 use quorate_client::Error;
-use quorate_protocol::acl::PasswordHash;
+use quorate_protocol::acl::{PasswordHash, ROOT};
 use quorate_protocol::reply::Reply;
 use quorate_security::{Login, random_password};
 use serde_json::json;
@@ -39,7 +39,8 @@ pub(crate) async fn run(
 async fn add(cluster: &mut Cluster, screen: &Screen, name: &str, kind: &UserKind) -> Result<(), CliError> {
     let rules = rules(kind)?;
     let client = cluster.client().await?;
-    if client.call(["ACL", "GETUSER", name].map(str::to_owned)).await? != Reply::Nil {
+    // The node explains why root cannot be added.
+    if name != ROOT && client.call(["ACL", "GETUSER", name].map(str::to_owned)).await? != Reply::Nil {
         let text = format!("user {name} already exists; change it with ACL SETUSER, or give another name");
         return Err(CliError::new(REFUSED, text));
     }
@@ -70,7 +71,7 @@ async fn add(cluster: &mut Cluster, screen: &Screen, name: &str, kind: &UserKind
         screen.value(&fields.into_iter().collect());
     } else {
         screen.table(&fields.map(|(field, value)| vec![field.to_owned(), value.to_owned()]));
-        screen.note("save the password: it cannot be shown again. Clients also need the CA file (`quorate secret ca`)");
+        screen.note("save the password: it cannot be shown again. Without --tls-cert, clients also need ca.pem (`quorate secret ca`)");
     }
     Ok(())
 }
