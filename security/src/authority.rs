@@ -3,12 +3,12 @@
 //! Its certificate has the same bytes wherever it is made, because p256 signs deterministically
 //! (RFC 6979). All certificates are valid from 1970 to 9999, so a wrong clock refuses none.
 
+use aws_lc_rs::digest::{SHA256, digest};
 use p256::ecdsa::signature::Signer;
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SignatureAlgorithm, date_time_ymd,
 };
-use ring::digest::{SHA256, digest};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::CertifiedKey;
 
@@ -79,7 +79,7 @@ fn set_subject_and_validity(params: &mut CertificateParams, common_name: &str) {
     params.not_after = date_time_ymd(9999, 1, 1);
 }
 
-/// Lets rcgen sign with a key of p256. ring cannot compute the public key of given bytes.
+/// Lets rcgen sign with a key of p256. The signatures of AWS-LC are not deterministic.
 struct DerivedKey {
     private: p256::ecdsa::SigningKey,
     /// The uncompressed point.

@@ -2,15 +2,10 @@
 
 use std::sync::Arc;
 
-use rustls::crypto::CryptoProvider;
-use rustls::crypto::ring::kx_group::{SECP256R1, X25519};
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
 
-/// Returns the algorithms of ring. The default of the process is not used, because a program that
-/// embeds the client may have set another one, or none.
-#[allow(deprecated, reason = "only because ring has no post-quantum key exchange")]
+/// Returns the algorithms of AWS-LC, in the order that rustls prefers. The default of the process
+/// is not used, because a program that embeds the client may have set another one, or none.
 pub fn provider() -> Arc<CryptoProvider> {
-    // Without P-384, for which ring has no fast code. A server of rustls would choose it whenever a
-    // client offers it, at the cost of a millisecond on each side and often of a round trip.
-    let kx_groups = vec![X25519, SECP256R1];
-    Arc::new(CryptoProvider { kx_groups, ..rustls::crypto::ring::default_provider() })
+    Arc::new(aws_lc_rs::default_provider())
 }

@@ -1,6 +1,6 @@
 //! Random bytes from the system, and their form as text.
 
-use ring::rand::{SecureRandom, SystemRandom};
+use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 
 /// Shorter than a secret, so that nobody can use a password as a secret by mistake.
 pub(crate) const PASSWORD_BYTES: usize = 24;

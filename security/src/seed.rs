@@ -3,8 +3,8 @@
 //! The salt and the labels never change: nodes of all releases must derive the same CAs, and
 //! clients store the client CA and root's password.
 
+use aws_lc_rs::hkdf;
 use p256::ecdsa::SigningKey;
-use ring::hkdf;
 
 use crate::random::{self, PASSWORD_BYTES};
 

@@ -53,7 +53,9 @@ fn only(version: &'static SupportedProtocolVersion, secret: &Secret) -> Arc<Clie
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(CertificateDer::from_pem_slice(secret.client_ca_pem().as_bytes()));
     let config = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[version]);
-    Arc::new(config.expect("ring has both versions").with_root_certificates(roots).with_no_client_auth())
+    Arc::new(
+        config.expect("the provider has both versions").with_root_certificates(roots).with_no_client_auth(),
+    )
 }
 
 fn wait_for_log(cluster: &Cluster, words: &str) {

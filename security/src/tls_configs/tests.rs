@@ -31,6 +31,10 @@ fn handshake(
         std::mem::swap(&mut from, &mut to);
     }
     assert!(!from.is_handshaking() && !to.is_handshaking());
+    assert!(
+        to.negotiated_key_exchange_group().is_some_and(|group| group.name().post_quantum_secure())
+            || to.protocol_version() == Some(TLS12.version)
+    );
     Ok(from.handshake_kind().unwrap())
 }
 
@@ -64,20 +68,6 @@ fn nodes_in_neighbouring_steps_of_a_rotation_accept_each_other() {
             assert_eq!(handshake(&client_port(one), &client(other), ROOT_NAME), Ok(HandshakeKind::Full));
         }
     }
-}
-
-/// Like OpenSSL, this client offers P-384 too, but sends a key for X25519.
-#[test]
-fn a_usual_client_needs_no_second_hello() {
-    use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
-    let kx_groups = vec![X25519, SECP256R1, SECP384R1];
-    let offers = rustls::crypto::CryptoProvider { kx_groups, ..Arc::unwrap_or_clone(provider()) };
-    let client = ClientConfig::builder_with_provider(offers.into())
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_root_certificates(derived_roots(&secret("1"), Audience::Clients).unwrap())
-        .with_no_client_auth();
-    assert_eq!(handshake(&client_port("1"), &client, "localhost"), Ok(HandshakeKind::Full));
 }
 
 #[test]
