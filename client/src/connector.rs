@@ -12,7 +12,8 @@ use crate::options::Options;
 use crate::single_node::Node;
 use crate::transport::DialerCache;
 
-/// Connects a [`Client`] or a [`Node`] to a cluster that needs TLS or a login.
+/// Connects a [`Client`] or a [`Node`] to a cluster that needs TLS or a login. TLS needs the
+/// feature `tls` of this crate, which is on by default.
 ///
 /// ```no_run
 /// use quorate_client::Connector;

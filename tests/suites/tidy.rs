@@ -52,9 +52,10 @@ impl Source {
 /// Returns all Rust files of the workspace.
 fn sources() -> Vec<Source> {
     let mut found = Vec::new();
-    let mut waiting: Vec<PathBuf> = ["protocol", "engine", "server", "client", "bench-client", "tests"]
-        .map(|room| root().join(room))
-        .into();
+    let mut waiting: Vec<PathBuf> =
+        ["protocol", "engine", "security", "server", "client", "bench-client", "tests"]
+            .map(|room| root().join(room))
+            .into();
     while let Some(path) = waiting.pop() {
         if path.is_dir() {
             // Directories with the name `target` contain generated files, so they are skipped. The

@@ -8,9 +8,9 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::sign::CertifiedKey;
 
+use super::files;
+use super::provider::provider;
 use crate::error::Error;
-use crate::files;
-use crate::provider::provider;
 
 /// A chain of certificates, and the private key that is known to belong to the first one.
 #[derive(Clone)]

@@ -13,13 +13,13 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
-use crate::authority::Audience;
+use super::authority::Audience;
+use super::files;
+use super::names::{PEER_NAME, ROOT_NAME, certificate_name};
+use super::own_certificate::OwnCertificate;
+use super::provider::provider;
+use super::secret::Secret;
 use crate::error::Error;
-use crate::files;
-use crate::names::{PEER_NAME, ROOT_NAME, certificate_name};
-use crate::own_certificate::OwnCertificate;
-use crate::provider::provider;
-use crate::secret::Secret;
 
 /// The CAs by which a client verifies a node.
 #[derive(Clone, Copy, Debug)]

@@ -12,10 +12,10 @@ use rcgen::{
 use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::CertifiedKey;
 
+use super::provider::provider;
+use super::random::hex;
+use super::seed::Seed;
 use crate::error::Error;
-use crate::provider::provider;
-use crate::random::hex;
-use crate::seed::Seed;
 
 /// Who trusts a CA. The two have different keys, so neither's certificates pass for the other's.
 #[derive(Clone, Copy)]

@@ -5,10 +5,10 @@ use std::path::Path;
 
 use aws_lc_rs::digest::{SHA256, digest};
 
-use crate::authority::{Audience, Authority};
+use super::authority::{Audience, Authority};
+use super::files;
+use super::seed::Seed;
 use crate::error::Error;
-use crate::files;
-use crate::seed::Seed;
 
 /// One line of 64 hex digits, or two during a rotation. The first signs, and both are accepted.
 #[derive(Clone, PartialEq, Eq)]
@@ -111,7 +111,7 @@ impl fmt::Debug for Secret {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::random::hex;
+    use crate::tls::random::hex;
 
     const LINE: &str = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
 

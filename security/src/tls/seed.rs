@@ -6,7 +6,7 @@
 use aws_lc_rs::hkdf;
 use p256::ecdsa::SigningKey;
 
-use crate::random::{self, PASSWORD_BYTES};
+use super::random::{self, PASSWORD_BYTES};
 
 const SALT: &[u8] = b"quorate secret 1";
 const SEED_BYTES: usize = 32;

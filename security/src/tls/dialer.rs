@@ -3,20 +3,20 @@
 //! Invariant: root's password is derived only together with the TLS settings that trust nothing
 //! but the same secret. So it reaches only nodes that know it already.
 
+use std::io;
 use std::sync::Arc;
-use std::{fmt, io};
 
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use crate::error::Error;
-use crate::names::ROOT_NAME;
-use crate::secret::Secret;
-use crate::stream::Stream;
+use super::configs::{Trust, trusting};
+use super::names::ROOT_NAME;
+use super::secret::Secret;
+use super::stream::Stream;
+use crate::error::{DialError, Error};
 use crate::target::Target;
-use crate::tls_configs::{Trust, trusting};
 use crate::url::Login;
 
 /// What a [`Target`] and its files said at one time. The default uses no TLS and no login.
@@ -30,25 +30,6 @@ pub struct Dialer {
 struct Tls {
     config: Arc<ClientConfig>,
     trusts_secret: bool,
-}
-
-/// Why no socket could be opened.
-#[derive(Debug)]
-pub enum DialError {
-    /// The node's certificate is refused, or the node has no TLS. Another attempt ends in the same
-    /// way until a setting changes.
-    Untrusted(String),
-    /// The node is down, or the connection broke.
-    Io(io::Error),
-}
-
-impl fmt::Display for DialError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            DialError::Untrusted(why) => f.write_str(why),
-            DialError::Io(error) => error.fmt(f),
-        }
-    }
 }
 
 impl Dialer {
