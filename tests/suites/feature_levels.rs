@@ -187,6 +187,14 @@ fn edit_snapshot(directory: &Path, edited_kind: u8, edit: impl FnOnce(&mut Vec<u
     fs::write(directory.join(File::Snapshot(ShardId::FIRST, index).path()), out).expect("a write");
 }
 
+/// Gives an unknown number to the first table that has rows. A section begins with the number of
+/// its table and that of its rows.
+#[allow(clippy::ptr_arg, reason = "other edits of a chunk may change its length")]
+fn renumber_first_table(rows: &mut Vec<u8>) {
+    let section = rows.chunks_mut(16).find(|section| section[8..] != [0; 8]);
+    section.expect("a table with rows")[0] = 250;
+}
+
 #[test]
 fn data_with_correct_checksums_that_cannot_be_decoded_is_refused_and_not_changed() {
     const NEXT: FeatureLevel = FeatureLevel(FeatureLevel::NEWEST.0 + 1);
@@ -215,7 +223,7 @@ fn data_with_correct_checksums_that_cannot_be_decoded_is_refused_and_not_changed
             &|directory| edit_snapshot(directory, HEADER, |header| header[4] += 1),
             ".snap was written by a newer release",
         ),
-        (&|directory| edit_snapshot(directory, ROWS, |rows| rows[0] = 250), ".snap (unknown table)"),
+        (&|directory| edit_snapshot(directory, ROWS, renumber_first_table), ".snap (unknown table)"),
         (
             &|directory| append(directory, FeatureLevel::NEWEST, Some(Batch::begin(NEXT, 0, 0))),
             "(unknown feature level",
