@@ -65,8 +65,9 @@ fn respond(
     shared: &Shared,
     client_registry: &ClientRegistry,
 ) -> Response<Full<Bytes>> {
-    if request.method() != Method::GET {
-        return text(StatusCode::METHOD_NOT_ALLOWED, "only GET is supported\n");
+    // hyper leaves the body out of the response to HEAD.
+    if ![Method::GET, Method::HEAD].contains(request.method()) {
+        return text(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are supported\n");
     }
     let is_verbose = request.uri().query() == Some("verbose");
     match request.uri().path() {

@@ -91,6 +91,9 @@ impl Shared {
         if self.peers.address_book.is_self_removed(node, life) {
             return Some("this node has been removed from its cluster; stop it");
         }
+        if self.draining.is_cancelled() {
+            return Some("not ready: this node stops");
+        }
         (!self.counts.lock().session).then_some("not ready: this node has no session in shard 0; see its log")
     }
 }
