@@ -110,6 +110,23 @@ fn any_command_can_be_sent_and_its_result_sets_the_exit_code() {
 }
 
 #[test]
+fn a_cluster_that_is_named_behind_the_command_stops_it() {
+    let cluster = Cluster::start(1);
+    let own = cluster.address(1).to_string();
+    stdout(&cluster, &["SET", "victim", "1"]);
+    for flag in
+        ["--server $", "--server=$", "--server name", "-s $", "-s$", "-s localhost", "--url quorate://$"]
+    {
+        let line = format!("DEL victim {}", flag.replace('$', &own));
+        fails(&cluster, &line.split(' ').collect::<Vec<_>>(), 2, "put -- before the command");
+    }
+    assert_eq!(stdout(&cluster, &["GET", "victim"]), "1\n");
+    stdout(&cluster, &["MSET", "-s", "word", "--url", "https://example.com", "last", "--server"]);
+    assert_eq!(stdout(&cluster, &["EXISTS", "last", "--url", "-s"]), "3\n");
+    assert_eq!(stdout(&cluster, &["--", "DEL", "victim", "-s", &own]), "2\n");
+}
+
+#[test]
 fn ready_succeeds_while_all_named_nodes_serve_clients() {
     let mut cluster = Cluster::start(3);
     let all = (1..=3).map(|id| cluster.address(id).to_string()).collect::<Vec<_>>().join(",");

@@ -17,6 +17,7 @@ mod interactive_mode;
 mod levels;
 mod lock;
 mod member;
+mod misplaced_flags;
 mod output;
 mod raw_command;
 mod secret;
@@ -78,6 +79,9 @@ async fn run_command(
             raw_command::once(&mut cluster?, screen, lock.as_command()?).await
         }
         Verb::Lock(lock) => lock::run(&mut cluster?, &lock).await,
-        Verb::Other(words) => raw_command::once(&mut cluster?, screen, arguments::bytes(words)).await,
+        Verb::Other(words) => {
+            misplaced_flags::check(&words, &std::env::args_os().collect::<Vec<_>>())?;
+            raw_command::once(&mut cluster?, screen, arguments::bytes(words)).await
+        }
     }
 }
