@@ -95,6 +95,8 @@ impl Cluster {
     pub fn start_secured(n: usize) -> Self {
         let mut this = Self::plan_secured(n);
         this.spawn_all();
+        // READY follows the state of a node one tick later than STATUS.
+        (1..=n).for_each(|id| poll("READY", || (this.client(id).ask("READY") == "+OK").then_some(())));
         this
     }
 
