@@ -22,6 +22,7 @@ mod first_release;
 mod founding;
 mod functional;
 mod getv_fill;
+mod handshake_fuzzing;
 mod health_checks;
 mod init_subcommand;
 mod interface;
