@@ -299,14 +299,14 @@ wire_struct! {
 }
 
 wire_enum! {
-    /// The identity under which a command is executed.
+    /// Whether a command comes from a client or from a node. Shards check no rights with it.
     #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
     pub enum Principal {
-        /// A client that did not authenticate.
+        /// Any client, also one that has logged in.
         Anonymous = 0,
         /// A node of the cluster.
         Node(node: NodeId) = 1,
-        /// The user with this name.
+        /// No node sends this. It is part of the format of level 1.
         User(name: String) = 2,
     }
 }
@@ -440,7 +440,7 @@ pub struct ForwardedRequest {
     /// If the request belongs to a client session: the session, and the number of the request
     /// in the session.
     pub client: Option<ClientSeq>,
-    /// The identity under which the command is executed.
+    /// Whether the command comes from a client or from a node.
     pub principal: Principal,
     /// True for a read that follows unanswered writes of the same connection. The leader then
     /// writes the read to the log, too. So the read sees exactly the earlier writes, and later
