@@ -125,6 +125,7 @@ pub async fn run(mut engine: Engine, shared: Arc<Shared>, disk: StorageThreads) 
             let counts = engine.metrics();
             disk.set_message_bytes(counts.message_bytes);
             *shared.counts.lock() = counts;
+            *shared.health.lock() = engine.health(now.mono);
             next_tick = (next_tick + TICK).max(now.mono);
             engine.step(now, Input::CacheReads(shared.read_cache.take_read_shards()), &mut fx);
             engine.step(now, Input::Tick, &mut fx);

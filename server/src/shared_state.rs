@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use parking_lot::Mutex;
-use quorate_engine::engine::Counts;
+use quorate_engine::engine::{Counts, Health};
 use quorate_protocol::id::NodeId;
 use quorate_protocol::limits::TRACKED_MAX;
 use tokio::sync::Notify;
@@ -53,6 +53,8 @@ pub struct Shared {
     /// The counters of the engine, for metrics, INFO and health checks. The event loop updates them
     /// at each tick (every 20 ms).
     pub counts: Arc<Mutex<Counts>>,
+    /// What the engine knows about the cluster. The event loop updates it with `counts`.
+    pub health: Mutex<Health>,
     /// The number of journal commits that reached stable storage since the start of this node.
     pub commits: AtomicU64,
 }
@@ -81,6 +83,7 @@ impl Shared {
             resigned: Notify::new(),
             stopping: CancellationToken::new(),
             counts: Arc::default(),
+            health: Mutex::default(),
             commits: AtomicU64::new(0),
         }
     }

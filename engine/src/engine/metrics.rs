@@ -7,6 +7,7 @@ use quorate_protocol::feature_level::FeatureLevel;
 
 use super::stop_risk::StopRisk;
 use crate::shard::{Shard, Shortage};
+use crate::state::activity::Activity;
 
 /// The counters and other measured values of one node. Counters start at 0 when the node starts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -76,6 +77,8 @@ pub struct Counts {
     pub fills: [usize; 2],
     /// The number of keys that nodes may have in their caches, in the shards that this node leads.
     pub directory: usize,
+    /// The locks and queues of the shards that this node leads.
+    pub activity: Activity,
 }
 
 impl Counts {

@@ -11,6 +11,7 @@
 //!   connection loses its session (`sessions.rs`), the shard releases this state. Later commands
 //!   that were sent under the old session are rejected if they would create or use such state.
 
+pub mod activity;
 pub mod command_batch;
 pub mod dedup;
 pub mod keys;
