@@ -2,7 +2,8 @@
 
 use std::{fmt, io};
 
-/// Why a secret, a certificate or a name cannot be used. The text never quotes a secret or a key.
+/// Why a secret, a certificate or a typed value cannot be used. The text never quotes a secret or a
+/// key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error(pub(crate) String);
 

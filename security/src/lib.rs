@@ -1,9 +1,11 @@
-//! Internal crate of Quorate: the cluster secret, certificates and TLS settings.
+//! Internal crate of Quorate: the cluster secret, certificates, TLS settings, and the reading of
+//! addresses and other typed values.
 //!
 //! Any release may change this API. Programs use `quorate-client`.
 #![warn(missing_docs)]
 
 mod error;
+pub mod input;
 mod target;
 #[cfg(feature = "tls")]
 mod tls;

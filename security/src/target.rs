@@ -7,6 +7,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use crate::error::Error;
+use crate::input::{self, CLIENT_PORT, LOOPBACK};
 use crate::url::{Login, Url, UrlText};
 
 const URL_VARIABLE: &str = "QUORATE_URL";
@@ -28,7 +29,8 @@ pub struct Target {
     pub secret_file: Option<PathBuf>,
 }
 
-/// The addresses that a program has besides those of a URL, by their source.
+/// The addresses that a program has besides those of a URL, by their source. Each text is as it was
+/// typed, and may be a list.
 #[derive(Clone, Debug)]
 pub enum Servers {
     /// They replace those of every URL.
@@ -66,7 +68,8 @@ impl Target {
         servers: Servers,
         environment: impl Fn(&str) -> Option<OsString>,
     ) -> Result<Target, Error> {
-        let variable = |name| environment(name).filter(|value| !value.is_empty());
+        let variable =
+            |name| environment(name).filter(|value| !input::trim(&value.to_string_lossy()).is_empty());
         let url = match (&flags.url, variable(URL_VARIABLE)) {
             (Some(UrlText(text)), _) => Some(Url::parse("--url", text)?),
             (None, Some(text)) => Some(Url::parse(URL_VARIABLE, &text.to_string_lossy())?),
@@ -74,10 +77,14 @@ impl Target {
         };
         let mut target = url.map(Target::from).unwrap_or_default();
         match servers {
-            Servers::Flag(addresses) => target.addresses = addresses,
-            Servers::Variable(addresses) if flags.url.is_none() => target.addresses = addresses,
-            Servers::Default(addresses) if target.addresses.is_empty() => target.addresses = addresses,
+            Servers::Flag(typed) => target.set_servers(&typed)?,
+            Servers::Variable(typed) if input::list(&typed.join(",")).next().is_none() => {}
+            Servers::Variable(typed) if flags.url.is_none() => target.set_servers(&typed)?,
+            Servers::Default(typed) if target.addresses.is_empty() => target.set_servers(&typed)?,
             Servers::Variable(_) | Servers::Default(_) => {}
+        }
+        if target.addresses.is_empty() {
+            target.addresses.push(format!("{LOOPBACK}:{CLIENT_PORT}"));
         }
         if flags.secret_file.is_some() && flags.url.is_none() {
             target.login = None;
@@ -85,10 +92,23 @@ impl Target {
         // A node reads the same variable. So on its machine, the variable does not show that the
         // caller wants to be root.
         let inherited_secret = variable(SECRET_FILE_VARIABLE).filter(|_| target.login.is_none());
-        target.secret_file = flags.secret_file.or(inherited_secret.map(PathBuf::from));
-        target.ca_file = flags.ca_file.or(variable(CA_FILE_VARIABLE).map(PathBuf::from));
-        target.addresses.iter().try_for_each(|address| Target::check_address(address))?;
+        let file = |name: &str, flag: Option<PathBuf>, variable: Option<OsString>| {
+            let path = flag.or(variable.map(PathBuf::from)).map(input::path).transpose();
+            path.map_err(|error| Error(format!("the {name}: {error}")))
+        };
+        target.secret_file = file("secret file", flags.secret_file, inherited_secret)?;
+        target.ca_file = file("CA file", flags.ca_file, variable(CA_FILE_VARIABLE))?;
         Ok(target)
+    }
+
+    /// Replaces the addresses by typed ones, such as `a, b:7421` or `redis://a:7411`. A scheme may
+    /// switch TLS on, but never off.
+    pub fn set_servers(&mut self, typed: &[String]) -> Result<(), Error> {
+        let url = Url::parse_servers(&typed.join(","))
+            .map_err(|fault| Error(format!("the list of servers is invalid: {fault}")))?;
+        self.addresses = url.addresses;
+        self.wants_tls |= url.is_tls;
+        Ok(())
     }
 
     /// Refuses a URL in the place of an address, because errors quote addresses.
@@ -181,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_url_is_no_address() {
+    fn a_login_is_no_part_of_an_address() {
         let error = combine(Flags::default(), Servers::Flag(vec![URL.1.to_owned()]), &[]).unwrap_err();
         assert!(error.0.contains("--url") && !error.0.contains("word"), "{error}");
     }

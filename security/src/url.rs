@@ -3,16 +3,20 @@
 //! Invariant: no error quotes a part of a URL. In a malformed one, any part may be the password.
 
 use std::fmt;
-use std::net::Ipv6Addr;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
 use crate::error::Error;
+use crate::input::{self, CLIENT_PORT, Endpoint, LOOPBACK};
 
 /// Each scheme, whether it means TLS, and its default port. The URL of an application that also
 /// uses a Redis client must name the same port for both.
-const SCHEMES: [(&str, bool, u16); 4] =
-    [("quorate", false, 7411), ("quorates", true, 7411), ("redis", false, 6379), ("rediss", true, 6379)];
+const SCHEMES: [(&str, bool, u16); 4] = [
+    ("quorate", false, CLIENT_PORT),
+    ("quorates", true, CLIENT_PORT),
+    ("redis", false, 6379),
+    ("rediss", true, 6379),
+];
 /// All bytes but the unreserved characters of RFC 3986.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
@@ -77,15 +81,14 @@ pub(crate) struct Url {
 impl Url {
     /// Parses a URL. `source` says in an error where the URL comes from.
     pub(crate) fn parse(source: &str, text: &str) -> Result<Url, Error> {
-        Url::parse_parts(text.trim_start_matches('\u{feff}').trim()).map_err(|fault| {
+        Url::parse_parts(input::trim(text)).map_err(|fault| {
             Error(format!("{source} is invalid: {fault}; write quorates://user:password@host1,host2:7411"))
         })
     }
 
     fn parse_parts(text: &str) -> Result<Url, String> {
-        let (scheme, rest) = text.split_once("://").unwrap_or_default();
-        let known = SCHEMES.iter().find(|(name, ..)| name.eq_ignore_ascii_case(scheme));
-        let &(_, is_tls, port) = known.ok_or("it must begin with quorate://, or quorates:// for TLS")?;
+        let (is_tls, port, rest) =
+            split_scheme(text).ok_or("it must begin with quorate://, or quorates:// for TLS")?;
         // The last `@` ends the login, so that a password may contain `@` and `/` unescaped.
         let (login, rest) = match rest.rsplit_once('@') {
             Some((login, rest)) => (Some(Login::parse(login)?), rest),
@@ -96,31 +99,69 @@ impl Url {
         if !["", "/", "/0"].contains(&tail) {
             return Err("it may have no path and no options".to_owned());
         }
-        let addresses = hosts.split(',').zip(1..).map(|(host, number)| {
-            parse_address(host.trim(), port).map_err(|fault| format!("its address number {number} {fault}"))
+        // In a URL, the brackets are required.
+        if input::list(hosts).any(|host| !host.starts_with('[') && host.matches(':').count() > 1) {
+            return Err(
+                "an address has several colons (an IPv6 address needs brackets: [::1]:7411)".to_owned()
+            );
+        }
+        let addresses = input::list(hosts).zip(1..).map(|(host, number)| {
+            parse_address(host, port).map_err(|fault| format!("its address number {number} {fault}"))
         });
-        Ok(Url { is_tls, login, addresses: addresses.collect::<Result<_, _>>()? })
+        let addresses = addresses.collect::<Result<Vec<_>, _>>()?;
+        if addresses.is_empty() {
+            return Err("it has no host".to_owned());
+        }
+        Ok(Url { is_tls, login, addresses })
+    }
+
+    /// Parses a list of client addresses. An address may lack its port. It may have a scheme, which
+    /// then also counts for the addresses behind it. Ports alone name nodes on this machine.
+    pub(crate) fn parse_servers(text: &str) -> Result<Url, String> {
+        if text.contains('@') {
+            return Err("it has a login; give a URL with --url or QUORATE_URL".to_owned());
+        }
+        let (mut is_tls, mut default_port, mut endpoints) = (false, CLIENT_PORT, Vec::new());
+        for (item, number) in input::list(text).zip(1..) {
+            let mut address = input::without_scheme(item, &[]);
+            if let Some((has_tls, port, rest)) = split_scheme(item) {
+                (is_tls, default_port, address) = (is_tls || has_tls, port, rest);
+            }
+            let endpoint = Endpoint::parse(address.strip_suffix("/0").unwrap_or(address));
+            let name =
+                if text.contains("://") { format!("address number {number}") } else { input::quoted(item) };
+            endpoints.push((endpoint.map_err(|fault| format!("{name} {fault}"))?, default_port));
+        }
+        if endpoints.is_empty() {
+            return Err("it is empty; write HOST:PORT".to_owned());
+        }
+        // In `db 7421` and `db:7411,7421`, the port was not meant for this machine.
+        if endpoints.iter().any(|(endpoint, _)| endpoint.host.is_empty() != endpoints[0].0.host.is_empty()) {
+            return Err("it has a port without a host; write each address as HOST:PORT".to_owned());
+        }
+        let addresses = endpoints.into_iter().map(|(Endpoint { host, port }, default_port)| {
+            Endpoint { host: if host.is_empty() { LOOPBACK } else { host }, port }.with_port(default_port)
+        });
+        Ok(Url { is_tls, login: None, addresses: addresses.collect() })
     }
 }
 
+/// Returns whether the scheme of a URL means TLS, its default port, and the text behind it.
+fn split_scheme(text: &str) -> Option<(bool, u16, &str)> {
+    let (scheme, rest) = text.split_once("://")?;
+    let &(_, is_tls, port) = SCHEMES.iter().find(|(name, ..)| name.eq_ignore_ascii_case(scheme))?;
+    Some((is_tls, port, rest))
+}
+
 fn parse_address(text: &str, default_port: u16) -> Result<String, &'static str> {
-    let host_end = if text.starts_with('[') { text.find(']').map(|at| at + 1) } else { text.find(':') };
-    let (host, port) = text.split_at(host_end.unwrap_or(text.len()));
-    if port.matches(':').count() > 1 {
-        return Err("has several colons (an IPv6 address needs brackets: [::1]:7411)");
-    }
-    let is_valid = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
-        Some(inner) => inner.parse::<Ipv6Addr>().is_ok(),
-        None => !host.is_empty() && host.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b)),
-    };
-    if !is_valid {
+    let endpoint = Endpoint::parse(text)?;
+    if endpoint.host.is_empty() {
         return Err("has no host name or IP address");
     }
-    let port = match port {
-        "" => Some(default_port),
-        _ => port.strip_prefix(':').and_then(|digits| digits.parse().ok()).filter(|&port| port > 0),
-    };
-    Ok(format!("{host}:{}", port.ok_or("has a port that is no number from 1 to 65535")?))
+    if endpoint.port.is_some_and(|port| port.parse() == Ok(0_u16)) {
+        return Err("has a port that is no number from 1 to 65535");
+    }
+    Ok(endpoint.with_port(default_port))
 }
 
 #[cfg(test)]
@@ -142,11 +183,30 @@ mod tests {
             ("quorates://a,b:7421,10.0.0.3/", true, "a:7411 b:7421 10.0.0.3:7411"),
             ("quorate://[::1],[fe80::2]:9", false, "[::1]:7411 [fe80::2]:9"),
             ("\u{feff} QUORATES://node_1.example, b:1\r\n", true, "node_1.example:7411 b:1"),
-            ("redis://a/0", false, "a:6379"),
+            ("redis://a,/0", false, "a:6379"),
             ("rediss://a:7411", true, "a:7411"),
         ] {
             let addresses = addresses.split(' ').map(str::to_owned).collect();
             assert_eq!(parse(text), Url { is_tls, login: None, addresses });
+        }
+    }
+
+    #[test]
+    fn servers_may_lack_a_port_or_have_a_scheme() {
+        for (text, is_tls, addresses) in [
+            ("a:1, b:2, ", false, "a:1 b:2"),
+            ("localhost ::1 ::1:9", false, "localhost:7411 [::1]:7411 ::1:9"),
+            (":1,2", false, "127.0.0.1:1 127.0.0.1:2"),
+            ("redis://a:7411/0", false, "a:7411"),
+            ("tcp://a:1,REDIS://b/,c", false, "a:1 b:6379 c:6379"),
+            ("quorates://a,quorate://b", true, "a:7411 b:7411"),
+        ] {
+            let addresses = addresses.split(' ').map(str::to_owned).collect();
+            assert_eq!(Url::parse_servers(text), Ok(Url { is_tls, login: None, addresses }));
+        }
+        for text in [" ,", "db 7421", "http://a:1", "redis://a/1", "redis://app:x,hunter2!", "app:hunter2@a"]
+        {
+            assert!(Url::parse_servers(text).is_err_and(|error| !error.contains("hunter2")), "{text}");
         }
     }
 
@@ -170,17 +230,17 @@ mod tests {
             ("", "must begin with"),
             ("app:hunter2@a", "must begin with"),
             ("hunter2://a", "must begin with"),
-            ("quorate://", "number 1 has no host"),
+            ("quorate://", "it has no host"),
             ("quorate://app:hunter2", "number 1 has a port"),
             ("quorate://app:x/hunter2", "no path"),
             ("quorate://hunter2@a", "without a password"),
             ("quorate://hunter2:@a", "without a password"),
-            ("quorate://app:hunter2@a,", "number 2 has no host"),
+            ("quorate://app:hunter2@a,:1", "number 2 has no host"),
             ("quorate://app:hunter2@a:0", "has a port"),
             ("quorate://app:hunter2@a:65536", "has a port"),
             ("quorate://app:hunter2@::1", "needs brackets"),
             ("quorate://app:hunter2@[::1", "has no host"),
-            ("quorate://app:hunter2@[::1]7", "has a port"),
+            ("quorate://app:hunter2@[::1]7", "has no host"),
             ("quorate://app:hunter2@é", "has no host"),
             ("quorate://a/1", "no path"),
             ("quorate://a?password=hunter2", "no options"),
