@@ -9,6 +9,12 @@
 pub const NAME_MAX: usize = 1024;
 /// The maximum length of a client's name, of its library's name, and of its library's version.
 pub const CLIENT_NAME_MAX: usize = 128;
+/// The highest value of `slowlog-max-len`.
+pub const SLOW_LOG_ENTRIES_MAX: usize = 10_000;
+/// SLOWLOG shows at most this many words of a command, as in Redis.
+pub const SLOW_LOG_WORDS_MAX: usize = 32;
+/// SLOWLOG shows at most this many bytes of a word, as in Redis.
+pub const SLOW_LOG_WORD_BYTES_MAX: usize = 128;
 /// The maximum length of a line of CLIENT LIST, without the client's name and the name and version
 /// of its library.
 pub const CLIENT_ROW_MAX: usize = 208 + USER_NAME_MAX;

@@ -179,7 +179,9 @@ impl Rights {
                 .prefixes
                 .iter()
                 .try_for_each(|text| self.check_matching(Names { text, is_prefix: true }, Access::Read)),
-            C::ClientList | C::ClientKill(_) | C::ConfigGet(_) => administrator(),
+            C::ClientList | C::ClientKill(_) | C::ConfigGet(_) | C::ConfigSet(_) | C::SlowLog(_) => {
+                administrator()
+            }
             C::Track(Track::Off | Track::Caching(_) | Track::Info | Track::GetRedir)
             | C::Ping(_)
             | C::Echo(_)

@@ -16,7 +16,7 @@ use quorate_protocol::id::NodeId;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
-use crate::client::local_commands::ClientRegistry;
+use crate::client::registry::ClientRegistry;
 use crate::connection_limit::ConnectionLimit;
 use crate::metrics;
 use crate::os::sockets;

@@ -43,6 +43,10 @@ impl Listener for DiskListener {
         self.0.engine_queue.post_urgent(Input::Persisted(seq), 0);
     }
 
+    fn commit_timed(&self, duration_us: u64) {
+        self.0.commit_durations.record(duration_us);
+    }
+
     fn background_done(&self, number: u64) {
         self.0.engine_queue.post_urgent(Input::BackgroundDone(number), 0);
     }
@@ -57,6 +61,10 @@ impl Listener for DiskListener {
 
     fn free_space_changed(&self, free_bytes: u64) {
         self.0.engine_queue.post_urgent(Input::DiskSpace(free_bytes), 0);
+    }
+
+    fn size_measured(&self, size_bytes: u64) {
+        self.0.disk_size_bytes.store(size_bytes, Ordering::Relaxed);
     }
 
     fn failed(&self, why: String) {
@@ -132,6 +140,7 @@ pub async fn run(mut engine: Engine, shared: Arc<Shared>, disk: StorageThreads) 
         }
         engine.step(now, Input::EndOfTurn, &mut fx);
         let sends = perform(&mut fx, &shared, &disk, &mut evicted, &mut batches, pushes);
+        shared.turn_durations.record(clock::mono() - now.mono);
         if sends && !batches.is_empty() {
             // During this pause, other tasks send the Raft frames to the followers. Only then does
             // the journal thread begin to write. So the followers write to their disks at the same

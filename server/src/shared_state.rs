@@ -14,15 +14,21 @@ use crate::cache::client_tracking::Tracking;
 use crate::cache::read_cache::ReadCache;
 use crate::client_memory::ClientMemory;
 use crate::engine_queue::EngineQueue;
+use crate::histogram::Histogram;
 use crate::logins::Logins;
+use crate::node_description::NodeDescription;
 use crate::output_queue::OutputQueues;
 use crate::peers::Peers;
 use crate::scripts::{ScriptOrder, ScriptThread};
 use crate::security::Security;
+use crate::slow_log::SlowLog;
+use crate::traffic::Traffic;
 
 /// The state that all tasks of the node share.
 #[derive(Debug)]
 pub struct Shared {
+    /// The identity and the settings of the node.
+    pub description: NodeDescription,
     /// Inputs for the engine.
     pub engine_queue: Arc<EngineQueue>,
     /// Output of the engine for client connections, such as replies.
@@ -39,6 +45,10 @@ pub struct Shared {
     pub client_memory: Arc<ClientMemory>,
     /// The keys that clients cache themselves (CLIENT TRACKING).
     pub tracking: Tracking,
+    /// Counts the commands of clients.
+    pub traffic: Traffic,
+    /// The latest slow commands.
+    pub slow_log: SlowLog,
     /// Runs the Lua scripts of clients.
     pub scripts: ScriptThread,
     /// The order of scripts that name the same key.
@@ -57,12 +67,23 @@ pub struct Shared {
     pub health: Mutex<Health>,
     /// The number of journal commits that reached stable storage since the start of this node.
     pub commits: AtomicU64,
+    /// How long these commits took. Only the journal thread writes it.
+    pub commit_durations: Histogram,
+    /// How long the turns of the engine took. Only the event loop writes it.
+    pub turn_durations: Histogram,
+    /// The used and the free space of the disk together; 0 until it is measured.
+    pub disk_size_bytes: AtomicU64,
 }
 
 impl Shared {
     /// Creates the state of a node whose client connections may use `client_memory` bytes.
     #[must_use]
-    pub fn new(read_cache: ReadCache, client_memory: usize, security: Arc<Security>) -> Self {
+    pub fn new(
+        description: NodeDescription,
+        read_cache: ReadCache,
+        client_memory: usize,
+        security: Arc<Security>,
+    ) -> Self {
         let (engine_queue, output_queues) = (Arc::<EngineQueue>::default(), Arc::<OutputQueues>::default());
         Self {
             peers: Arc::new(Peers::new(
@@ -71,12 +92,15 @@ impl Shared {
                 Arc::clone(&security),
             )),
             logins: Arc::new(Logins::new(Arc::clone(&security), Arc::clone(&output_queues))),
+            description,
             security,
             engine_queue,
             output_queues,
             tracking: Tracking::new(read_cache.shards(), TRACKED_MAX),
             read_cache,
             client_memory: Arc::new(ClientMemory::new(client_memory)),
+            traffic: Traffic::default(),
+            slow_log: SlowLog::default(),
             scripts: ScriptThread::default(),
             script_order: ScriptOrder::default(),
             draining: CancellationToken::new(),
@@ -85,6 +109,9 @@ impl Shared {
             counts: Arc::default(),
             health: Mutex::default(),
             commits: AtomicU64::new(0),
+            commit_durations: Histogram::default(),
+            turn_durations: Histogram::default(),
+            disk_size_bytes: AtomicU64::new(0),
         }
     }
 

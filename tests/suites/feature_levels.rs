@@ -286,7 +286,7 @@ fn replicas_that_differ_are_logged_counted_and_shown_and_must_not_stop() {
     let mut wait_for = |cluster: &Cluster, node, differing| {
         poll("the comparison", || {
             writer.ask("INCR n");
-            (metric(cluster, node, "quorate_diverged_replicas") == differing).then_some(())
+            (metric(cluster, node, "quorate_digest_differs") == differing).then_some(())
         });
     };
     for (node, differing) in [(1, 1), (2, 1), (3, 2)] {

@@ -78,7 +78,7 @@ fn failed_logins_look_the_same_come_late_and_close_the_connection() {
     let reply = Socket::new(cluster.address(1)).ask(request(1, "AUTH wrong-guess"));
     assert_eq!(reply.failure().map(|failure| failure.code), Some(Code::NoAuth));
 
-    assert_eq!(metric(&cluster, 1, "quorate_refused_logins_total"), 5);
+    assert_eq!(metric(&cluster, 1, "quorate_auth_failures_total"), 5);
     let entries = cluster.root(1).ask_all("ACL LOG");
     assert_eq!(entries.matches("reason: auth").count(), 4, "{entries}");
     assert!(entries.contains("count: 2") && entries.contains("username: (unknown)"), "{entries}");

@@ -11,7 +11,7 @@ use quorate_tests::support::{Client, Cluster, Scratch, bench_client, binary, cli
 use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::process::{Pid, Signal, kill_process};
 
-const DROPPED: &str = "quorate_dropped_log_lines_total";
+const DROPPED: &str = "quorate_log_lines_dropped_total";
 
 fn ended_reader() -> Stdio {
     pipe().expect("a pipe").1.into()

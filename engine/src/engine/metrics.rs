@@ -63,6 +63,8 @@ pub struct Counts {
     pub store_max: u64,
     /// The number of keys in all local replicas.
     pub store_keys: u64,
+    /// The number of these keys that have a deadline.
+    pub store_expiring_keys: u64,
     /// The number of keys that were evicted from the local replicas.
     pub evicted: u64,
     /// The number of invalidations that this node sent as the leader of a shard, because a key
@@ -100,6 +102,7 @@ impl Counts {
         self.directory += shard.cached_keys();
         let store = shard.store();
         self.store_bytes += store.bytes();
+        self.store_expiring_keys += store.len_with_deadline() as u64;
         self.store_keys += store.len() as u64;
         self.evicted += store.evicted();
     }

@@ -56,6 +56,7 @@ const CONNECTION: &[&str] = &[
     "CLIENT|SETNAME",
     "CLIENT|TRACKING",
     "CLIENT|TRACKINGINFO",
+    "SLOWLOG|HELP",
 ];
 const TRANSACTION: &[&str] = &["DISCARD", "EXEC", "MULTI", "UNWATCH", "WATCH"];
 /// These commands on keys work on any type in Redis. All others are in `string`.
@@ -87,7 +88,7 @@ const KEYSPACE: &[&str] = &[
     "UNLINK",
 ];
 /// With their subcommands, except those in `CONNECTION`. They are also `dangerous`.
-const ADMIN: &[&str] = &["ACL", "CLIENT", "CONFIG", "MEMBER", "SNAPSHOT", "SCRIPT|FLUSH"];
+const ADMIN: &[&str] = &["ACL", "CLIENT", "CONFIG", "MEMBER", "SLOWLOG", "SNAPSHOT", "SCRIPT|FLUSH"];
 const DANGEROUS: &[&str] = &["FLUSHALL", "FLUSHDB", "INFO", "KEYS", "LOCKFORCE"];
 
 /// The subcommands that a rule may name.
@@ -109,12 +110,13 @@ const SUBCOMMANDS: &[(&str, &[&str])] = &[
             "TRACKINGINFO",
         ],
     ),
-    ("CONFIG", &["GET"]),
+    ("CONFIG", &["GET", "SET"]),
     ("MEMBER", &["ADD", "CANCEL", "DRAIN", "REMOVE"]),
     ("MEMORY", &["USAGE"]),
     ("OBJECT", &["ENCODING"]),
     ("PUBSUB", &["CHANNELS", "NUMPAT", "NUMSUB", "SHARDCHANNELS", "SHARDNUMSUB"]),
     ("SCRIPT", &["EXISTS", "FLUSH", "LOAD"]),
+    ("SLOWLOG", &["GET", "HELP", "LEN", "RESET"]),
     ("SNAPSHOT", &["LIST", "READ"]),
 ];
 

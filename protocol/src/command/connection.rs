@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::argument_reader::{Words, failure, integer, shown, subcommand, unknown_subcommand};
 use super::client_tracking::track;
-use super::parsed::{ClientKill, ConnectionCommand, Credentials, Parsed, connection};
+use super::parsed::{ClientKill, ConnectionCommand, Credentials, Parsed, SlowLogCommand, connection};
 use crate::acl::{DEFAULT_USER, PasswordHash};
 use crate::id::{ClientId, ShardId};
 use crate::limits::{CLIENT_NAME_MAX, SHARDS_MAX};
@@ -127,7 +127,14 @@ pub(super) fn config(words: &mut Words<'_>) -> Parsed {
     match subcommand(words)?.as_str() {
         "GET" if words.rest.is_empty() => Err(words.syntax("CONFIG GET requires a parameter or pattern")),
         "GET" => connection(ConnectionCommand::ConfigGet(words.take_rest())),
-        "SET" | "REWRITE" | "RESETSTAT" => Err(failure(
+        "SET" if words.rest.is_empty() || !words.rest.len().is_multiple_of(2) => {
+            Err(words.syntax("CONFIG SET requires pairs of a name and a value"))
+        }
+        "SET" => {
+            let pairs = words.take_rest().chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect();
+            connection(ConnectionCommand::ConfigSet(pairs))
+        }
+        "REWRITE" | "RESETSTAT" => Err(failure(
             Code::Err,
             "the configuration cannot be changed at run time; change the file or the flags and restart the node",
         )),
@@ -136,6 +143,21 @@ pub(super) fn config(words: &mut Words<'_>) -> Parsed {
             unknown_subcommand(words, &name)
         }
     }
+}
+
+pub(super) fn slow_log(words: &mut Words<'_>) -> Parsed {
+    let name = subcommand(words)?;
+    connection(ConnectionCommand::SlowLog(match name.as_str() {
+        "GET" if words.rest.is_empty() => SlowLogCommand::Get(10),
+        "GET" => match integer(&words.next()?) {
+            Some(count @ -1..) => SlowLogCommand::Get(usize::try_from(count).unwrap_or(usize::MAX)),
+            _ => return Err(failure(Code::Err, "count should be greater than or equal to -1")),
+        },
+        "LEN" => SlowLogCommand::Len,
+        "RESET" => SlowLogCommand::Reset,
+        "HELP" => return connection(ConnectionCommand::Help(Some(words.name.into()))),
+        _ => return unknown_subcommand(words, &name),
+    }))
 }
 
 pub(super) fn info(words: &mut Words<'_>) -> Parsed {

@@ -69,6 +69,10 @@ pub enum ConnectionCommand {
     Track(Track),
     /// CONFIG GET pattern …: shows the configuration of the node.
     ConfigGet(Vec<Bytes>),
+    /// CONFIG SET name value …: changes settings of the node until it stops.
+    ConfigSet(Vec<(Bytes, Bytes)>),
+    /// SLOWLOG: shows or forgets the slow commands of the node.
+    SlowLog(SlowLogCommand),
     /// INFO [section …]: describes the node in the format of Redis.
     Info(Vec<Bytes>),
     /// COMMAND: describes all commands.
@@ -134,6 +138,17 @@ impl ConnectionCommand {
             _ => None,
         }
     }
+}
+
+/// A subcommand of SLOWLOG.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SlowLogCommand {
+    /// SLOWLOG GET [count]: returns at most this many entries, the newest first.
+    Get(usize),
+    /// SLOWLOG LEN: returns the number of entries.
+    Len,
+    /// SLOWLOG RESET: removes all entries.
+    Reset,
 }
 
 /// What a client sends to log in.

@@ -161,7 +161,7 @@ fn errors_say_what_is_wrong_and_what_to_send() {
         ("HELLO 4", "NOPROTO unsupported protocol version"),
         ("HELLO x", "ERR Protocol version is not an integer"),
         ("CLIENT MAINT_NOTIFICATIONS ON", "ERR unknown subcommand 'MAINT_NOTIFICATIONS'. Try HELP CLIENT."),
-        ("CONFIG SET a b", "ERR the configuration cannot be changed"),
+        ("CONFIG REWRITE", "ERR the configuration cannot be changed"),
         ("SESSION RESUME 0", "ERR the session id must be"),
         (
             "MEMBER ADD",

@@ -42,6 +42,11 @@ impl OwnCertificate {
             ))),
         }
     }
+
+    /// Returns the certificates in DER format.
+    pub fn chain(&self) -> impl Iterator<Item = &[u8]> {
+        self.0.cert.iter().map(AsRef::as_ref)
+    }
 }
 
 /// Equal chains have equal keys.

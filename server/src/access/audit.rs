@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use quorate_protocol::acl::UserRule;
-use quorate_protocol::command::{AclCommand, Command, ConnectionCommand, NodeCommand, ScriptCommand, Spec};
+use quorate_protocol::command::{
+    AclCommand, Command, ConnectionCommand, NodeCommand, ScriptCommand, SlowLogCommand, Spec,
+};
 use quorate_protocol::op::Op;
 
 /// A log line shows at most this many words of a command, and this many bytes of each.
@@ -21,7 +23,9 @@ pub(super) fn is_logged(command: &Command) -> bool {
         )
         | Command::Node(NodeCommand::Snapshot)
         | Command::Script(ScriptCommand::Flush)
-        | Command::Connection(ConnectionCommand::ClientKill(_)) => true,
+        | Command::Connection(
+            ConnectionCommand::ClientKill(_) | ConnectionCommand::SlowLog(SlowLogCommand::Reset),
+        ) => true,
         // A backup reads each snapshot in many parts.
         Command::Node(NodeCommand::SnapshotRead(at)) => at.offset == 0,
         _ => false,

@@ -13,6 +13,9 @@ use super::account::Identity;
 use super::audit;
 use super::refusals::Refusals;
 
+/// The command of a request and its arguments, or the error for an unknown command.
+pub type Found<'a> = Result<(&'static Spec, &'a [Bytes]), Failure>;
+
 /// How a request names its command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CommandName {
@@ -24,7 +27,7 @@ pub enum CommandName {
 
 impl CommandName {
     /// Returns the command of a request, and its arguments.
-    pub(crate) fn find(self, words: &[Bytes]) -> Result<(&'static Spec, &[Bytes]), Failure> {
+    pub(crate) fn find(self, words: &[Bytes]) -> Found<'_> {
         let Self::Opcode(opcode) = self else { return find_request(words) };
         let unknown =
             || Failure { code: Code::Err, text: format!("unknown opcode {opcode}; see docs/protocol.md") };
@@ -58,10 +61,15 @@ impl Caller {
 
     /// Parses a request, and checks that this caller may send it.
     pub(crate) fn parse(&self, name: CommandName, words: &[Bytes]) -> Result<Command, Failure> {
+        self.parse_found(name.find(words))
+    }
+
+    /// Like `parse`, for a request whose command was looked up already.
+    pub(crate) fn parse_found(&self, found: Found<'_>) -> Result<Command, Failure> {
         if let Some(caller) = &self.0 {
-            return caller.parse(name, words);
+            return caller.parse(found);
         }
-        let (spec, args) = name.find(words)?;
+        let (spec, args) = found?;
         let command = parse_as(spec, args)?;
         if manages_users(&command) {
             let text = "this node has no secret, and so no users; start all nodes with --secret-file";
@@ -71,10 +79,9 @@ impl Caller {
     }
 
     /// Logs the sender of an administrative command. `command` is what `parse` has returned.
-    pub(crate) fn audit(&self, name: CommandName, words: &[Bytes], command: &Command) {
+    pub(crate) fn audit(&self, spec: &Spec, args: &[Bytes], command: &Command) {
         if let Some(caller) = &self.0
             && audit::is_logged(command)
-            && let Ok((spec, args)) = name.find(words)
         {
             let who = caller
                 .identity
@@ -117,8 +124,7 @@ impl Caller {
 }
 
 impl SecuredCaller {
-    fn parse(&self, name: CommandName, words: &[Bytes]) -> Result<Command, Failure> {
-        let found = name.find(words);
+    fn parse(&self, found: Found<'_>) -> Result<Command, Failure> {
         if let Identity::Unknown(missing) = self.identity {
             return found.map_err(|_| missing.failure()).and_then(|(spec, args)| missing.parse(spec, args));
         }

@@ -9,7 +9,6 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use quorate_engine::effect::RequestKind;
 use quorate_protocol::command::{Command, ConnectionCommand};
 use quorate_protocol::frame::{Frame, RequestFrame};
@@ -17,14 +16,15 @@ use quorate_protocol::limits::WAITS_MAX;
 use quorate_protocol::reply::{Code, Failure, Reply};
 use quorate_protocol::resp::Dialect;
 
-use super::acl_commands;
 use super::cached_reads::cached_reply;
+use super::call::{Admission, Call};
 use super::login::Login;
 use super::node_handle::NodeHandle;
 use super::pipeline::{Pipeline, ReplyOrder, Response};
 use super::request_reader::{InvalidRequest, RequestReader, request_bytes};
 use super::session::{Handled, Session, Unanswered};
 use super::transaction::{engine_request, exec_request};
+use super::{acl_commands, local_commands};
 use crate::access::CommandName;
 use crate::output_queue::Output;
 
@@ -70,12 +70,22 @@ impl Session for BinarySession {
         }
         let after = after.and_then(|after| self.request_ids.get(&after).copied());
         let name = if opcode == 0 { CommandName::FirstArgument } else { CommandName::Opcode(opcode) };
-        let exec = exec_args(name, &args).filter(|_| missing.is_none());
-        let (kind, transaction_bytes) = match exec.map(|args| exec_request(args, self.login.caller())) {
-            Some(Ok((op, messages))) => engine_request(op, messages),
-            Some(Err(reply)) => (RequestKind::Answered(reply), 0),
-            None => (dispatch(self.login.parse(name, &args), after, &mut self.login, pipeline, node), 0),
+        let found = name.find(&args);
+        let spec = found.as_ref().ok().map(|(spec, _)| *spec);
+        let (is_accepted, (kind, transaction_bytes)) = match found {
+            Ok((spec, args)) if spec.name == "EXEC" && missing.is_none() => {
+                match exec_request(args, self.login.caller()) {
+                    Ok((op, messages)) => (true, engine_request(op, messages)),
+                    Err(reply) => (reply.failure().is_none(), (RequestKind::Answered(reply), 0)),
+                }
+            }
+            found => {
+                let command = self.login.parse(found);
+                (command.is_ok(), (dispatch(command, after, &mut self.login, pipeline, node), 0))
+            }
         };
+        let admission = if is_accepted { Admission::Accepted } else { Admission::Rejected };
+        let call = Call::new(spec, admission, args, opcode == 0);
         let reply = match kind {
             _ if pipeline.blocking_requests() >= WAITS_MAX && pipeline.would_block(&kind, after) => {
                 too_many_blocking()
@@ -83,12 +93,12 @@ impl Session for BinarySession {
             // Only the engine can hold a reply back until another request is answered.
             RequestKind::Answered(reply) if after.is_none() => reply,
             kind => {
-                let bytes = request_bytes(&args).max(transaction_bytes);
+                let bytes = request_bytes(&call.words).max(transaction_bytes);
                 self.request_ids.insert(correlation, pipeline.push(kind, client, after, bytes, correlation));
-                return Ok(Handled::Pending);
+                return Ok(Handled::Pending(call));
             }
         };
-        Ok(Handled::Answered(Response::local(reply, correlation)))
+        Ok(Handled::Answered(call, Response::local(reply, correlation)))
     }
 
     fn receive(
@@ -171,18 +181,13 @@ fn dispatch(
                 }
                 // The engine learns the user of a connection only once.
                 RequestKind::Answered(match login.update(&command, !pipeline.was_used(), node) {
-                    Ok(()) => node.local_commands.run(command, &mut Dialect::Resp3, &node.shared),
+                    Ok(()) => local_commands::run(command, &mut Dialect::Resp3, node),
                     Err(failure) => Reply::Error(failure.into()),
                 })
             }
         },
         Err(failure) => RequestKind::Answered(Reply::Error(failure.into())),
     }
-}
-
-/// If a request is an EXEC, returns its arguments without the name of the command.
-fn exec_args(name: CommandName, args: &[Bytes]) -> Option<&[Bytes]> {
-    name.find(args).ok().filter(|(spec, _)| spec.name == "EXEC").map(|(_, args)| args)
 }
 
 fn too_many_blocking() -> Reply {

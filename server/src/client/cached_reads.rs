@@ -16,7 +16,7 @@ use crate::clock;
 ///
 /// Stops at the first other request, at a key that `caller` may not read or that is not in the
 /// cache, and when `may_hold` refuses the new size of the output. That request then takes the usual
-/// way.
+/// way. Returns the numbers of answered GETs with and without a value.
 pub(super) fn answer_gets(
     read_cache: &ReadCache,
     caller: &Caller,
@@ -24,15 +24,15 @@ pub(super) fn answer_gets(
     reader: &mut RequestReader,
     socket: &mut Socket,
     mut may_hold: impl FnMut(usize) -> bool,
-) {
+) -> [u64; 2] {
     let input = reader.undecoded();
     let mut next = resp::peek_get(input);
     if next.is_none() || !reader.is_between_requests() {
-        return;
+        return [0; 2];
     }
     // All these requests have arrived. So a cache lease that is valid now is valid for all of them.
     let now = clock::mono();
-    let (mut answered_bytes, mut fits) = (0, true);
+    let (mut answered_bytes, mut fits, mut answered) = (0, true, [0; 2]);
     while let Some((key, end)) = next
         && !socket.is_congested()
         && caller.may_get(&input[answered_bytes..][key.clone()])
@@ -41,6 +41,7 @@ pub(super) fn answer_gets(
             fits = may_hold(socket.held_bytes() + value.map_or(0, Bytes::len));
             if fits {
                 resp::encode_value(dialect, value, socket.output());
+                answered[usize::from(value.is_none())] += 1;
             }
         };
         if !read_cache.with_value(&input[answered_bytes..][key], now, write_value) || !fits {
@@ -50,6 +51,7 @@ pub(super) fn answer_gets(
         next = resp::peek_get(&input[answered_bytes..]);
     }
     reader.skip(answered_bytes);
+    answered
 }
 
 /// Returns the reply to a GET whose key is in the cache. `may_read` says whether the key may be

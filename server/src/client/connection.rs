@@ -35,6 +35,7 @@ use tokio::time::{Sleep, sleep, timeout};
 use super::cached_reads::answer_gets;
 use super::login::{Login, Penalty};
 use super::memory::{ConnectionMemory, Usage, Verdict, log_unread_output};
+use super::meter::Meter;
 use super::node_handle::NodeHandle;
 use super::pipeline::{Pipeline, RequestClass, Response};
 use super::request_reader::{InvalidRequest, RequestReader};
@@ -81,6 +82,7 @@ pub(super) struct Connection<S: Session> {
     session: S,
     pipeline: Pipeline<S::Context>,
     memory: ConnectionMemory,
+    meter: Meter,
     /// `None` until the first subscription.
     subscriber_check: Option<Box<SubscriberCheck>>,
     reading: Reading,
@@ -99,6 +101,7 @@ impl<S: Session> Connection<S> {
             Account::new(node.conn, Arc::clone(&shared.client_memory), Arc::clone(&node.output_queue));
         Box::new(Self {
             pipeline: Pipeline::new(S::REPLY_ORDER, shared.read_cache.shards()),
+            meter: Meter::new(&shared.traffic),
             node,
             socket,
             reader,
@@ -116,6 +119,7 @@ impl<S: Session> Connection<S> {
     pub(super) async fn serve(mut self: Box<Self>) {
         self.handle_input();
         let result = self.run().await;
+        self.meter.set_blocked(false);
         let NodeHandle { conn, shared, .. } = &self.node;
         shared.output_queues.remove(*conn);
         self.session.end(&self.node);
@@ -261,23 +265,24 @@ impl<S: Session> Connection<S> {
     /// Handles the complete requests of the input, as far as the limits allow.
     fn handle_input(&mut self) {
         self.has_undecoded = false;
+        self.meter.begin_batch();
         while !self.pipeline.is_closed() {
             if !self.may_decode() || !self.memory.admit_request(self.usage()) {
                 self.has_undecoded = true;
                 break;
             }
-            if self.pipeline.is_empty()
-                && let Some(dialect) = self.session.plain_get_dialect()
-            {
-                let (usage, read_cache) = (self.usage(), &self.node.shared.read_cache);
-                let may_hold = |output_bytes| self.memory.charge(Usage { output_bytes, ..usage });
-                let caller = self.session.login().caller();
-                answer_gets(read_cache, caller, dialect, &mut self.reader, &mut self.socket, may_hold);
-            }
+            self.answer_cached_gets();
             match self.session.handle_next(&mut self.reader, &mut self.pipeline, &self.node) {
                 Ok(Handled::Incomplete) => break,
-                Ok(Handled::Pending) => {}
-                Ok(Handled::Answered(response)) => self.respond(response),
+                Ok(Handled::Pending(mut call)) => {
+                    self.meter.start(&mut call, self.pipeline.last_may_wait());
+                    self.pipeline.set_last_call(call);
+                }
+                Ok(Handled::Deferred(call)) => self.meter.defer(call, self.pipeline.last_may_wait()),
+                Ok(Handled::Answered(mut call, response)) => {
+                    self.meter.count(&mut call);
+                    self.respond(Response { call: Some(call), ..response });
+                }
                 Err(InvalidRequest(Failure { code, text })) => {
                     self.close_within(PROTOCOL_ERROR_TIMEOUT);
                     self.close_with_error(code, text, Unanswered::Await);
@@ -288,7 +293,22 @@ impl<S: Session> Connection<S> {
         if self.pipeline.is_closed() { self.reader.clear() } else { self.reader.shrink() }
     }
 
+    fn answer_cached_gets(&mut self) {
+        // If the slow log takes all commands, it needs each of them parsed.
+        if self.pipeline.is_empty()
+            && let Some(dialect) = self.session.plain_get_dialect()
+            && !self.node.shared.slow_log.takes(0)
+        {
+            let (usage, read_cache) = (self.usage(), &self.node.shared.read_cache);
+            let may_hold = |output_bytes| self.memory.charge(Usage { output_bytes, ..usage });
+            let caller = self.session.login().caller();
+            let gets = answer_gets(read_cache, caller, dialect, &mut self.reader, &mut self.socket, may_hold);
+            self.meter.count_cached_gets(gets);
+        }
+    }
+
     fn send_batch(&mut self) {
+        self.meter.set_blocked(self.pipeline.blocking_requests() > 0);
         if self.subscriber_check.is_none() && self.pipeline.batch_subscribes() {
             // If the check cannot start, the usual time limit of TCP remains. It may end the
             // connection of a subscriber that reads nothing for a while.
@@ -302,6 +322,7 @@ impl<S: Session> Connection<S> {
     fn handle_output(&mut self) -> io::Result<()> {
         let outs = self.node.output_queue.take().ok_or(PUSH_OVERFLOW)?;
         self.check_login()?;
+        self.meter.begin_batch();
         for out in outs {
             self.pushed_bytes += out.pushed_bytes();
             match out {
@@ -334,6 +355,7 @@ impl<S: Session> Connection<S> {
                 self.close_within(SLOW_READER_TIMEOUT);
             }
         }
+        self.meter.finish(response.call.take(), &response.reply, &self.node);
         self.session.encode(response, &self.node, self.socket.output());
     }
 
@@ -413,6 +435,7 @@ impl<S: Session> Connection<S> {
     fn close_with_error(&mut self, code: Code, text: String, unanswered: Unanswered) {
         self.reader.clear();
         let (failure, output) = (Failure { code, text }, self.socket.output());
+        self.meter.close(&failure);
         self.session.close(failure, unanswered, &mut self.pipeline, &self.node, output);
         self.send_batch();
         self.close_within(SLOW_READER_TIMEOUT);

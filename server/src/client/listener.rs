@@ -9,10 +9,10 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::local_commands::{ClientRegistry, LocalCommands};
 use super::login::Login;
 use super::new_connection::NewConnection;
 use super::node_handle::NodeHandle;
+use super::registry::{ClientRegistry, RegisteredClient};
 use super::socket::Socket;
 use super::tls_acceptor::TlsAcceptor;
 use crate::io_threads::IoThreads;
@@ -81,7 +81,9 @@ pub async fn accept_all(
         let tls_acceptor = Arc::clone(&tls_acceptor);
         // A connection that makes room needs a moment to end. Until then, both are counted.
         let has_descriptor = before < max + limits.refused;
-        if before >= max && !(has_descriptor && shared.logins.make_room()) {
+        let is_accepted = before < max || has_descriptor && shared.logins.make_room();
+        shared.traffic.count_connection(is_accepted);
+        if !is_accepted {
             if has_descriptor {
                 tokio::spawn(async move {
                     refuse(stream, max, &tls_acceptor).await;
@@ -91,10 +93,10 @@ pub async fn accept_all(
             continue;
         }
         sockets::configure(&stream, KEEP_ALIVE);
-        let local_commands = LocalCommands::new(conn, address, Arc::clone(&client_registry));
+        let client = RegisteredClient::new(conn, address, Arc::clone(&client_registry));
         let shared = Arc::clone(&shared);
         io_threads.spawn(stream, &tasks, |stream, slot| {
-            let node = NodeHandle::new(conn, shared, local_commands);
+            let node = NodeHandle::new(conn, shared, client);
             let login = Login::new(conn, address, &node.shared);
             let connection = NewConnection::new(node, Socket::new(stream), login, tls_acceptor);
             async move {

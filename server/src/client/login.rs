@@ -3,14 +3,13 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use quorate_protocol::before_login::Missing;
 use quorate_protocol::command::{Command, ConnectionCommand, Credentials};
 use quorate_protocol::limits::LOGIN_FAILURES_MAX;
 use quorate_protocol::reply::{Code, Failure};
 
 use super::node_handle::NodeHandle;
-use crate::access::{Caller, CommandName, Identity};
+use crate::access::{Caller, Found, Identity};
 use crate::logins::{LoginError, Logins, no_users};
 use crate::security::Allow;
 use crate::shared_state::Shared;
@@ -100,12 +99,13 @@ impl Login {
 
     /// Parses a request of the client itself, not one inside a script or an EXEC. A client that may
     /// not even log in gets only one error.
-    pub(super) fn parse(&mut self, name: CommandName, words: &[Bytes]) -> Result<Command, Failure> {
-        let command = self.caller.parse(name, words);
+    pub(super) fn parse(&mut self, found: Found<'_>) -> Result<Command, Failure> {
+        let request = found.as_ref().ok().copied();
+        let command = self.caller.parse_found(found);
         let needs_tls = self.missing() == Some(Missing::Tls);
-        match (&command, &mut self.state) {
-            (Ok(command), Some(_)) => self.caller.audit(name, words, command),
-            (Err(_), Some(state)) if needs_tls => state.penalty = Some(Penalty::Close),
+        match (&command, request, &mut self.state) {
+            (Ok(command), Some((spec, args)), Some(_)) => self.caller.audit(spec, args, command),
+            (Err(_), _, Some(state)) if needs_tls => state.penalty = Some(Penalty::Close),
             _ => {}
         }
         command
@@ -128,7 +128,7 @@ impl Login {
             None if matches!(command, ConnectionCommand::Reset) => self.log_out(),
             None => return Ok(()),
         }
-        node.local_commands.set_user(self.name());
+        node.client.set_user(self.name());
         Ok(())
     }
 

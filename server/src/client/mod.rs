@@ -10,19 +10,25 @@
 //! | `Login` | knows the user, and parses requests with the rights of this user |
 //! | `Pipeline` | holds the unanswered requests, and sends them to the engine |
 //! | `ConnectionMemory` | decides what happens when the memory for clients is full |
+//! | `Meter` | counts and times the commands |
 
 mod acl_commands;
 mod binary_session;
 mod cached_reads;
+mod call;
+mod config_commands;
 mod connection;
+mod info;
 pub mod listener;
-pub mod local_commands;
+mod local_commands;
 mod login;
 mod memory;
+mod meter;
 mod new_connection;
 mod node_handle;
 mod pipeline;
 mod pipeline_order;
+pub mod registry;
 mod request_reader;
 mod session;
 mod socket;

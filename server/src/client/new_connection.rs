@@ -103,7 +103,7 @@ impl NewConnection {
     fn start<S: Session>(self: Box<Self>) -> Box<Connection<S>> {
         let Self { node, socket, reader, mut login, .. } = *self;
         if socket.is_tls() {
-            node.local_commands.note_tls();
+            node.client.note_tls();
         } else {
             login.note_plain_text(&node.shared);
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::local_commands::LocalCommands;
+use super::registry::RegisteredClient;
 use crate::output_queue::OutputQueue;
 use crate::shared_state::Shared;
 
@@ -12,14 +12,14 @@ pub(super) struct NodeHandle {
     pub(super) conn: u64,
     pub(super) shared: Arc<Shared>,
     pub(super) output_queue: Arc<OutputQueue>,
-    pub(super) local_commands: LocalCommands,
+    pub(super) client: RegisteredClient,
 }
 
 impl NodeHandle {
     /// Registers the output queue of a new connection. The connection must remove it when it ends.
-    pub(super) fn new(conn: u64, shared: Arc<Shared>, local_commands: LocalCommands) -> Self {
+    pub(super) fn new(conn: u64, shared: Arc<Shared>, client: RegisteredClient) -> Self {
         let output_queue = Arc::<OutputQueue>::default();
         shared.output_queues.insert(conn, Arc::clone(&output_queue));
-        Self { conn, shared, output_queue, local_commands }
+        Self { conn, shared, output_queue, client }
     }
 }

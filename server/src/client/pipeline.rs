@@ -17,6 +17,7 @@ use quorate_protocol::live_messages::LiveCommand;
 use quorate_protocol::op::Op;
 use quorate_protocol::reply::Reply;
 
+use super::call::Call;
 use super::pipeline_order::PipelineOrder;
 use crate::aliases::AliasFields;
 use crate::engine_queue::EngineQueue;
@@ -67,11 +68,13 @@ pub(super) struct Response<C> {
     pub(super) reply: Reply,
     pub(super) class: RequestClass,
     pub(super) context: C,
+    /// `None` if the client has not sent the request itself.
+    pub(super) call: Option<Call>,
 }
 
 impl<C> Response<C> {
     pub(super) fn local(reply: Reply, context: C) -> Self {
-        Self { reply, class: RequestClass::Local, context }
+        Self { reply, class: RequestClass::Local, context, call: None }
     }
 }
 
@@ -84,6 +87,7 @@ struct PendingRequest<C> {
     class: RequestClass,
     alias_fields: Option<AliasFields>,
     context: C,
+    call: Option<Call>,
 }
 
 /// Sums over the unanswered requests.
@@ -200,12 +204,36 @@ impl<C> Pipeline<C> {
         self.totals.expected_reply_bytes += expected_reply_bytes;
         self.totals.blocking_requests += usize::from(is_blocking);
         let (class, alias_fields) = (RequestClass::of(&kind), AliasFields::of(&kind));
-        let request =
-            PendingRequest { id, bytes, expected_reply_bytes, is_blocking, class, alias_fields, context };
+        let request = PendingRequest {
+            id,
+            bytes,
+            expected_reply_bytes,
+            is_blocking,
+            class,
+            alias_fields,
+            context,
+            call: None,
+        };
         self.pending.push_back(request);
         self.batch.push(Request { id, kind, client, after });
         self.batch_bytes += bytes;
         id
+    }
+
+    /// Returns true if the reply to the latest request may have to wait for a blocking request,
+    /// which may be that request itself.
+    pub(super) fn last_may_wait(&self) -> bool {
+        match self.reply_order {
+            ReplyOrder::AsRequested => self.totals.blocking_requests > 0,
+            ReplyOrder::Any => self.pending.back().is_some_and(|last| last.is_blocking),
+        }
+    }
+
+    /// Makes `finish` return `call` with the reply to the latest request.
+    pub(super) fn set_last_call(&mut self, call: Call) {
+        if let Some(last) = self.pending.back_mut() {
+            last.call = Some(call);
+        }
     }
 
     pub(super) fn batch_subscribes(&self) -> bool {
@@ -252,7 +280,7 @@ impl<C> Pipeline<C> {
         if request.expected_reply_bytes > 0 {
             self.reply_estimate_bytes = reply.weight().max(self.reply_estimate_bytes / 2).max(1);
         }
-        Some(Response { reply, class: request.class, context: request.context })
+        Some(Response { reply, class: request.class, context: request.context, call: request.call })
     }
 
     fn position(&self, id: u64) -> Option<usize> {

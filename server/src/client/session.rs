@@ -3,6 +3,7 @@
 use quorate_protocol::reply::Failure;
 use quorate_protocol::resp::Dialect;
 
+use super::call::Call;
 use super::login::Login;
 use super::node_handle::NodeHandle;
 use super::pipeline::{Pipeline, ReplyOrder, Response};
@@ -13,9 +14,11 @@ use crate::output_queue::Output;
 pub(super) enum Handled<C> {
     /// Not all of its bytes have arrived.
     Incomplete,
-    /// Its reply comes later.
-    Pending,
-    Answered(Response<C>),
+    /// It is the last request of the pipeline.
+    Pending(Call),
+    /// It is a script or RESET, which may need several requests of the pipeline.
+    Deferred(Call),
+    Answered(Call, Response<C>),
 }
 
 /// What happens to the unanswered requests of a connection that closes with an error.

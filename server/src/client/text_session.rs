@@ -22,14 +22,15 @@ use quorate_protocol::peer::Push;
 use quorate_protocol::reply::{Code, Failure, Reply};
 use quorate_protocol::resp::{self, Dialect, TextRequest};
 
-use super::acl_commands;
 use super::cached_reads::cached_reply;
+use super::call::{Admission, Call};
 use super::login::Login;
 use super::node_handle::NodeHandle;
 use super::pipeline::{self, ReplyOrder, RequestClass};
 use super::request_reader::{InvalidRequest, RequestReader, request_bytes};
 use super::session::{Handled, Session, Unanswered};
 use super::transaction::{LocalReplies, Transaction, TransactionStep, engine_request};
+use super::{acl_commands, local_commands};
 use crate::access::CommandName;
 use crate::cache::client_tracking::TrackedReply;
 use crate::output_queue::Output;
@@ -137,7 +138,10 @@ impl Session for TextSession {
         let Some(request) = reader.next_text(pipeline.blocking_requests() > 0, self.login.missing())? else {
             return Ok(Handled::Incomplete);
         };
-        let command = self.login.parse(CommandName::FirstArgument, &request.args);
+        let found = CommandName::FirstArgument.find(&request.args);
+        let spec = found.as_ref().ok().map(|(spec, _)| *spec);
+        let command = self.login.parse(found);
+        let (is_parsed, was_in_transaction) = (command.is_ok(), self.transaction.is_open());
         if matches!(command, Err(Failure { code: Code::NoPerm, .. }))
             && request.args[0].eq_ignore_ascii_case(b"WATCH")
         {
@@ -148,11 +152,22 @@ impl Session for TextSession {
             Some(reply) => Action::Reply(reply),
             None => self.dispatch(command, pipeline, node),
         };
+        let is_deferred = matches!(action, Action::Defer);
         let response = self.perform(action, request_bytes(&request.args), pipeline, node);
         if !keeps_caching && !self.transaction.is_open() {
             self.tracking.reset_caching();
         }
-        Ok(response.map_or(Handled::Pending, Handled::Answered))
+        let admission = match is_parsed {
+            false => Admission::Rejected,
+            true if was_in_transaction && self.transaction.is_open() => Admission::Queued,
+            true => Admission::Accepted,
+        };
+        let call = Call::new(spec, admission, request.args, true);
+        Ok(match response {
+            Some(response) => Handled::Answered(call, response),
+            None if is_deferred => Handled::Deferred(call),
+            None => Handled::Pending(call),
+        })
     }
 
     fn receive(
@@ -354,7 +369,7 @@ impl TextSession {
                 if matches!(command, ConnectionCommand::Quit | ConnectionCommand::SelectOther) {
                     pipeline.close();
                 }
-                let reply = node.local_commands.run(command, &mut self.request_dialect, &node.shared);
+                let reply = local_commands::run(command, &mut self.request_dialect, node);
                 if self.request_dialect != Dialect::Resp3 {
                     self.tracking.stop(node);
                 }
@@ -453,8 +468,10 @@ impl TextSession {
         node: &NodeHandle,
         output: &mut Vec<u8>,
     ) -> Option<Response> {
-        let Response { reply, class, mut context } = response;
-        let Some(handler) = context.handler.take() else { return Some(Response { reply, class, context }) };
+        let Response { reply, class, mut context, call } = response;
+        let Some(handler) = context.handler.take() else {
+            return Some(Response { reply, class, context, call });
+        };
         let reply = match *handler {
             ReplyHandler::Watch(keys) => self.transaction.watch_replied(&keys, reply),
             ReplyHandler::Exec(local_replies) => {
@@ -467,7 +484,9 @@ impl TextSession {
             }
             ReplyHandler::Subscription(change) => {
                 self.subscriptions.reply_received(change, &reply);
-                let Reply::Array(notices) = reply else { return Some(Response { reply, class, context }) };
+                let Reply::Array(notices) = reply else {
+                    return Some(Response { reply, class, context, call });
+                };
                 // As in Redis, the reply to SUBSCRIBE is one push message for each channel.
                 self.output_dialect = context.dialect;
                 for notice in notices {
@@ -479,7 +498,7 @@ impl TextSession {
             }
             ReplyHandler::Release => return self.finish_reset(reply, pipeline, node),
         };
-        Some(Response { reply, class, context })
+        Some(Response { reply, class, context, call })
     }
 
     /// `released` is the reply of the shards, which were told to release the locks, messages and
@@ -534,6 +553,7 @@ impl TextSession {
             reply,
             class: RequestClass::Write,
             context: ReplyContext { format, ..self.context(tracked_reply) },
+            call: None,
         })
     }
 
@@ -544,7 +564,7 @@ impl TextSession {
 
 /// Runs CLIENT KILL. If it selects this connection, the connection first sends the reply.
 fn kill_clients(kill: &ClientKill, pipeline: &mut Pipeline, node: &NodeHandle) -> Reply {
-    let killed = node.local_commands.to_kill(kill);
+    let killed = node.client.to_kill(kill);
     for &conn in &killed {
         if conn == node.conn {
             pipeline.close();

@@ -36,6 +36,21 @@ const RELEASE_DELAYS_US: (u64, u64) = (3_000_000, 200_000);
 /// With this many allocated bytes, the process is about to reach its limit. Clients can take the
 /// rest before the thread measures again, so they compare this number themselves.
 static CRITICAL_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
+/// The latest measurements, for the metrics and INFO.
+static RESIDENT_BYTES: AtomicU64 = AtomicU64::new(0);
+static LIMIT_BYTES: AtomicU64 = AtomicU64::new(0);
+
+/// The resident memory of the process without mapped files, as it was last measured.
+#[must_use]
+pub fn resident_bytes() -> u64 {
+    RESIDENT_BYTES.load(Ordering::Relaxed)
+}
+
+/// The smallest memory limit of the process at present, if it knows one.
+#[must_use]
+pub fn limit_bytes() -> Option<u64> {
+    Some(LIMIT_BYTES.load(Ordering::Relaxed)).filter(|&bytes| bytes > 0)
+}
 
 /// Returns true if the process is about to reach its limit, although it takes no new data.
 #[must_use]
@@ -133,12 +148,15 @@ impl Watcher {
     fn measure(&mut self, now_us: u64) -> Headroom {
         let allocated = allocator::live_bytes();
         let process = ProcessMemory::read(allocated);
+        RESIDENT_BYTES.store(process.resident_bytes, Ordering::Relaxed);
         self.resident.update(process.resident_bytes, allocated);
         self.data.update(process.data_bytes, allocated);
         self.address_space.update(process.address_space_bytes, allocated);
         if now_us >= self.read_limits_at_us {
             let all = limits::resident_limits(self.setting).into_iter().chain(self.rlimits.iter().cloned());
             self.limits = all.map(|limit| (limit, 0)).collect();
+            let smallest = self.limits.iter().map(|(limit, _)| limit.bytes).min();
+            LIMIT_BYTES.store(smallest.unwrap_or(0), Ordering::Relaxed);
             (self.read_limits_at_us, self.read_shared_use_at_us) = (now_us + LIMITS_INTERVAL_US, 0);
         }
         if now_us >= self.read_shared_use_at_us {

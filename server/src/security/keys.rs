@@ -6,6 +6,8 @@ use std::sync::Arc;
 use quorate_security::{Error, OwnCertificate, Secret, client_port_config, peer_configs, peer_verifier};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{ClientConfig, ServerConfig};
+use x509_cert::Certificate;
+use x509_cert::der::Decode;
 
 /// The TLS settings of a node, and root's passwords.
 #[derive(Clone)]
@@ -22,6 +24,8 @@ pub struct Keys {
     pub root_password_hashes: Vec<[u8; 32]>,
     /// The public fingerprint of each line of the secret. The first line signs.
     pub fingerprints: Vec<String>,
+    /// The earliest end of a certificate in the operator's chain; `None` without `--tls-cert`.
+    pub certificate_end_unix_s: Option<u64>,
 }
 
 impl Keys {
@@ -32,6 +36,7 @@ impl Keys {
     pub fn derive(secret: &Secret, names: &[String], own: Option<OwnCertificate>) -> Result<Self, Error> {
         let (peer_accept, peer_dial) = peer_configs(secret)?;
         Ok(Self {
+            certificate_end_unix_s: own.as_ref().and_then(earliest_end_unix_s),
             client_port: Arc::new(client_port_config(secret, names, own)?),
             peer_accept: Arc::new(peer_accept),
             peer_dial: Arc::new(peer_dial),
@@ -40,6 +45,11 @@ impl Keys {
             fingerprints: secret.fingerprints(),
         })
     }
+}
+
+fn earliest_end_unix_s(own: &OwnCertificate) -> Option<u64> {
+    let certificates = own.chain().filter_map(|der| Certificate::from_der(der).ok());
+    certificates.map(|it| it.tbs_certificate().validity().not_after.to_unix_duration().as_secs()).min()
 }
 
 impl fmt::Debug for Keys {

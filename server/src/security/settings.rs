@@ -19,7 +19,7 @@ pub enum Allow {
 }
 
 impl Allow {
-    const ALL: [Self; 3] = [Self::PlainPeers, Self::PlainClients, Self::Anonymous];
+    pub(super) const ALL: [Self; 3] = [Self::PlainPeers, Self::PlainClients, Self::Anonymous];
 
     /// Returns the value in `--allow`.
     #[must_use]

@@ -8,6 +8,8 @@ use tokio::sync::watch;
 use super::keys::Keys;
 use super::settings::Allow;
 
+const EVERYONE: &str = "everyone";
+
 /// The security of one node. The default is that of a node without a secret, on loopback.
 #[derive(Debug, Default)]
 pub struct Security {
@@ -34,7 +36,7 @@ impl Security {
 
     /// Creates the security of a node without a secret that listens beyond loopback.
     pub(super) fn open_to_everyone() -> Self {
-        Self { open_to: "everyone".to_owned(), ..Self::default() }
+        Self { open_to: EVERYONE.to_owned(), ..Self::default() }
     }
 
     /// Returns true if the node has a secret. This never changes while the node runs.
@@ -66,6 +68,12 @@ impl Security {
     #[must_use]
     pub fn open_to(&self) -> &str {
         &self.open_to
+    }
+
+    /// Returns each reason for which a node may lack protection, with true if it applies.
+    pub(crate) fn exposures(&self) -> impl Iterator<Item = (&'static str, bool)> {
+        let allowed = Allow::ALL.map(|what| (what.name(), self.allowed.contains(&what)));
+        [("no-secret", self.open_to == EVERYONE)].into_iter().chain(allowed)
     }
 
     /// Replaces the keys of a node that has a secret.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quorate_engine::journal::SEGMENT_SIZE;
 
-use super::file_operations::{free_bytes, reserve_path};
+use super::file_operations::{free_bytes, reserve_path, size_bytes};
 use super::listener::Listener;
 
 /// The engine learns of changes of the free space in steps of this size.
@@ -67,8 +67,12 @@ impl<L: Listener> DiskSpace<L> {
         }
     }
 
-    /// Records whether the reserve is whole, and measures the free space.
+    /// Records whether the reserve is whole, and measures the disk.
     pub(super) fn reserve_checked(&self, is_whole: bool) {
+        // An operator may enlarge the disk while the node runs.
+        if let Ok(bytes) = size_bytes(&self.path) {
+            self.listener.size_measured(bytes);
+        }
         let mut state = self.state.lock();
         state.is_short = !is_whole;
         self.report(&mut state);

@@ -326,6 +326,12 @@ pub(super) fn free_bytes(path: &Path) -> io::Result<u64> {
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
+/// Returns the used and the free space together. As in `df`, that of root alone does not count.
+pub(super) fn size_bytes(path: &Path) -> io::Result<u64> {
+    let stat = statvfs(path)?;
+    Ok(stat.f_blocks.saturating_sub(stat.f_bfree).saturating_add(stat.f_bavail).saturating_mul(stat.f_frsize))
+}
+
 pub(super) fn prepared_path(path: &Path, name: Name) -> PathBuf {
     path.join(format!("{}.next", name.path()))
 }

@@ -222,10 +222,12 @@ impl<L: Listener> Worker<L> {
             }
             self.journal.done();
             self.remover.remove(late);
+            let commit_us = clock::mono() - begin;
             if let Some(last) = batches.last() {
                 self.listener.durable(last.seq);
+                self.listener.commit_timed(commit_us);
             }
-            let commit = Duration::from_micros(clock::mono() - begin);
+            let commit = Duration::from_micros(commit_us);
             let pause = pause_after(commit, self.message_bytes.load(Ordering::Relaxed));
             if !pause.is_zero() {
                 std::thread::sleep(pause);

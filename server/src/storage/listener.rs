@@ -8,6 +8,8 @@ use quorate_protocol::id::{Index, ShardId};
 pub trait Listener: Send + Sync + 'static {
     /// All batches of journal writes up to this number are on stable storage.
     fn durable(&self, seq: u64);
+    /// Writing and syncing the latest batches took this time.
+    fn commit_timed(&self, _duration_us: u64) {}
     /// The background operations with this number are done, and so are all earlier ones.
     fn background_done(&self, number: u64);
     /// A file with queue messages was mapped into memory, as the engine has requested. `bytes` is
@@ -18,6 +20,8 @@ pub trait Listener: Send + Sync + 'static {
     fn log_read(&self, shard: ShardId, from: Index, entries: Option<Vec<Entry>>);
     /// The node can still write this many bytes to its disk.
     fn free_space_changed(&self, free_bytes: u64);
+    /// The used and the free space of the disk together are this many bytes.
+    fn size_measured(&self, _size_bytes: u64) {}
     /// The disk has failed. No further batch of journal writes becomes durable.
     fn failed(&self, why: String);
 }

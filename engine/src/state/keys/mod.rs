@@ -162,6 +162,12 @@ impl Keys {
         self.rows.is_empty()
     }
 
+    /// The number of keys that have a deadline.
+    #[must_use]
+    pub fn len_with_deadline(&self) -> usize {
+        self.deadlines.len()
+    }
+
     /// The memory that all keys use, in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
