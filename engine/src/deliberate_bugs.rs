@@ -49,6 +49,8 @@ bugs! {
     TermSentUnsynced,
     /// Election timeouts are the same on slow disks as on fast ones.
     ElectionIgnoresDisk,
+    /// A node may stop if the others answer heartbeats, even if they cannot store entries.
+    StopReliesOnHeartbeats,
     /// A node with a new data directory votes before it has asked the other founders.
     NewDirectoryVotes,
     /// After a step of its wall clock, a node compares the clock with others only at the next tick.

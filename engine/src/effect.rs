@@ -36,6 +36,7 @@ use quorate_protocol::reply::{Code, Reply};
 pub use quorate_protocol::resources::NodeMemory;
 
 use crate::journal::{Entry, File, FilePart, Io, Persist};
+use crate::log_event::LogEvent;
 pub use crate::shard_time::TICK;
 
 /// The time at which the engine processes an input, by two clocks.
@@ -167,6 +168,9 @@ pub enum Input {
     DirectoryRefused,
     /// This node has dialled another one, which belongs to another cluster.
     ForeignPeer(NodeId),
+    /// A second process of this node or of another one was refused. The caller repeats this input
+    /// with each refusal.
+    Cloned(NodeId),
     /// The number of bytes that the node can still write to its disk. Unlimited until the first
     /// such input.
     DiskSpace(u64),
@@ -453,6 +457,8 @@ pub enum Effect {
     Track(TrackEffect),
     /// Write a line to the server's log output.
     Log(Level, String),
+    /// Like `Log`, for a line that clients can cause. The caller may only count such lines.
+    LogEvent(Level, LogEvent),
 }
 
 /// Effects in the order in which the caller performs them.

@@ -52,6 +52,8 @@ pub enum LevelChange {
     LevelInManifest,
     /// Replicas send each other their digests, and report a difference.
     DigestsCompared,
+    /// Nodes tell each other what hinders their replicas, and leaders report the lag of each.
+    HealthReported,
     /// Shard 0 stores users, each node has a copy of them, and a client session belongs to a user.
     Users,
 }
@@ -73,6 +75,7 @@ impl LevelChange {
             | Self::ResourcesReported
             | Self::LevelInManifest
             | Self::DigestsCompared
+            | Self::HealthReported
             | Self::Users => FeatureLevel(2),
         }
     }

@@ -19,6 +19,7 @@ pub mod cache;
 pub mod command;
 pub mod feature_level;
 pub mod frame;
+pub mod health;
 pub mod id;
 pub mod limits;
 pub mod live_messages;

@@ -31,6 +31,7 @@ use bytes::Bytes;
 
 use crate::cache::{CacheClaim, CacheMessage, Grant};
 use crate::feature_level::{FeatureLevel, LevelChange, NodeLevels};
+use crate::health::HealthReport;
 use crate::id::{
     Boot, ClientId, ClientSeq, ClusterId, ConnId, Identity, Index, NodeId, Replica, SessionId, ShardId, Term,
 };
@@ -91,7 +92,7 @@ wire_enum! {
         /// `JoinWithLevels` as a release of level 1 sends and understands it.
         Join(join: Join) = 2,
         /// A member of the cluster opens a channel: a connection for one kind of frames.
-        HelloWithLevels(hello: (Hello, NodeLevels)) = 3,
+        HelloWithLevels(hello: (Hello, NodeProcess)) = 3,
         /// A node without data asks to join the cluster.
         JoinWithLevels(join: (Join, NodeLevels)) = 4,
     }
@@ -123,6 +124,23 @@ wire_struct! {
         /// the sender.
         pub peer_address: String,
     }
+}
+
+wire_struct! {
+    /// What a node adds to its `Hello`, unless the other node runs a release of level 1.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub struct NodeProcess {
+        /// The feature levels that the node supports and allows.
+        pub levels: NodeLevels,
+        /// The start of the process, in microseconds since 1970. It distinguishes two processes
+        /// that run with copies of one data directory.
+        pub started_us: u64,
+    }
+}
+
+impl NodeProcess {
+    /// The process of a node that sends only a `Hello`.
+    pub const FIRST: Self = Self { levels: NodeLevels::FIRST, started_us: 0 };
 }
 
 wire_struct! {
@@ -176,7 +194,7 @@ wire_enum! {
         /// says what the operator can do.
         Removed(why: String) = 5,
         /// `Yes` in response to `Opening::HelloWithLevels`.
-        YesWithLevels(me: (Hello, NodeLevels)) = 6,
+        YesWithLevels(me: (Hello, NodeProcess)) = 6,
     }
 }
 
@@ -624,6 +642,8 @@ wire_enum! {
         /// The version of the users that the node that opened the link must read and confirm, from
         /// the leader of shard 0 (`LevelChange::Users`).
         UsersChanged(version: u64) = 8,
+        /// The health of the node that opened the link (`LevelChange::HealthReported`).
+        Health(report: HealthReport) = 9,
     }
 }
 
@@ -763,6 +783,7 @@ impl LinkFrame {
             Self::LiveRequests(requests) => requests.iter().map(|(_, request)| request.weight()).sum(),
             Self::Digests(digests) => MESSAGE_OVERHEAD_BYTES + size_of::<ReplicaDigest>() * digests.len(),
             Self::Resources(report) => MESSAGE_OVERHEAD_BYTES + 16 * report.replica_bytes.len(),
+            Self::Health(report) => MESSAGE_OVERHEAD_BYTES + report.weight(),
             Self::UsersChanged(_) => MESSAGE_OVERHEAD_BYTES,
             Self::LiveReplies(replies) => replies
                 .iter()

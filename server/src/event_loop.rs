@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_engine::effect::{Effect, Effects, Input, Level, TICK};
+use quorate_engine::effect::{Effect, Effects, Input, TICK};
 use quorate_engine::engine::Engine;
 use quorate_engine::journal::{Entry, File, Persist};
 use quorate_protocol::id::{Index, ShardId};
@@ -28,6 +28,7 @@ use tokio::time::sleep;
 use crate::cache::client_tracking::Invalidations;
 use crate::clock;
 use crate::engine_queue::TurnInputs;
+use crate::log_limit;
 use crate::memory::allocator::release_if_requested;
 use crate::output_queue::Output;
 use crate::shared_state::Shared;
@@ -128,6 +129,7 @@ pub async fn run(mut engine: Engine, shared: Arc<Shared>, disk: StorageThreads) 
         if now.mono >= next_tick {
             shared.tracking.tick(now.mono, &mut pushes);
             shared.logins.tick(now.mono);
+            log_limit::log_counts(now.mono, false);
             shared.read_cache.drop_old_generations();
             release_if_requested();
             let counts = engine.metrics();
@@ -158,13 +160,17 @@ pub async fn run(mut engine: Engine, shared: Arc<Shared>, disk: StorageThreads) 
         if turn.stopped {
             let since = *stopped_at.get_or_insert(now.mono);
             if engine.is_idle() || now.mono > since + CLOSE_REPORT_TIMEOUT_US {
-                // `close` blocks this thread. So first, other tasks get the time to send the last
-                // frames.
-                yield_now().await;
-                return disk.close();
+                return end(disk).await;
             }
         }
     }
+}
+
+async fn end(disk: StorageThreads) {
+    // `close` blocks this thread. So first, other tasks get the time to send the last frames.
+    yield_now().await;
+    log_limit::log_counts(clock::mono(), true);
+    disk.close();
 }
 
 /// Performs the effects of one turn. Returns true if one of them sends a Raft frame.
@@ -224,9 +230,10 @@ fn perform(
                 shared.tracking.apply_track_effect(effect, &mut pushes);
                 shared.output_queues.add_invalidations(&mut pushes, &mut touched);
             }
-            Effect::Log(Level::Debug, line) => tracing::debug!("{line}"),
-            Effect::Log(Level::Info, line) => tracing::info!("{line}"),
-            Effect::Log(Level::Warn, line) => tracing::warn!("{line}"),
+            Effect::Log(level, line) => log_limit::write(log_limit::level_of(level), line),
+            Effect::LogEvent(level, event) => {
+                log_limit::log(log_limit::level_of(level), event.subject(), event)
+            }
         }
     }
     shared.read_cache.retain_absent(evicted);

@@ -87,7 +87,10 @@ impl IoThreads {
                 let slot = ThreadSlot(Arc::clone(&thread.connections));
                 tasks.spawn_on(serve(stream, slot), &thread.handle);
             }
-            Err(error) => tracing::warn!("cannot serve a client connection: {error}"),
+            Err(error) => crate::log_limit::warn(
+                "cannot serve a client",
+                format_args!("cannot serve a client connection: {error}"),
+            ),
         }
     }
 

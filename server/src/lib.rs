@@ -18,6 +18,7 @@ pub mod event_loop;
 pub mod founding_record;
 pub mod histogram;
 pub mod io_threads;
+pub mod log_limit;
 pub mod logins;
 pub mod memory;
 pub mod metrics;

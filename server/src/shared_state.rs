@@ -124,6 +124,12 @@ impl Shared {
         if self.draining.is_cancelled() {
             return Some("not ready: this node stops");
         }
-        (!self.counts.lock().session).then_some("not ready: this node has no session in shard 0; see its log")
+        let Counts { session, reaches_leader, .. } = *self.counts.lock();
+        if !reaches_leader {
+            return Some(
+                "not ready: this node reaches no leader of shard 0, which needs a majority; see its log",
+            );
+        }
+        (!session).then_some("not ready: this node has no session in shard 0; see its log")
     }
 }

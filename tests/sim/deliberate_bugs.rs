@@ -115,6 +115,7 @@ impl Plan {
             | Bug::OldUsersServed
             | Bug::ForeignSessionResumed => (self.users, self.clients) = (true, 1),
             Bug::ElectionIgnoresDisk => (self.slow_elections, self.clients) = (true, 1),
+            Bug::StopReliesOnHeartbeats => self.clients = 1,
             Bug::NewDirectoryVotes => {
                 self.focus_on_missing_volumes();
                 (self.clients, self.fault_interval_us) = (2, 100_000);

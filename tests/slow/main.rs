@@ -6,6 +6,7 @@ mod client_libraries;
 mod client_memory;
 mod connections;
 mod disk_failures;
+mod health;
 mod key_file_reloads;
 mod logins;
 mod message_files;

@@ -1,6 +1,7 @@
 /* A library for LD_PRELOAD that plays a slow disk and a slow name service.
  *
  * SYNC_MS:       each sync, and each write to a file with O_DSYNC, takes this long.
+ * SYNC_WHILE:    if set, SYNC_MS applies only while a file with this path exists.
  * LOOKUP_MS:     each look-up of a name takes this long. Every name stands for 127.0.0.1.
  * LOOKUP_BROKEN: while a file with this path exists, look-ups fail. */
 #define _GNU_SOURCE
@@ -19,19 +20,26 @@ static void take(const char *variable) {
     }
 }
 
+static void take_sync(void) {
+    const char *flag = getenv("SYNC_WHILE");
+    if (flag == NULL || access(flag, F_OK) == 0) {
+        take("SYNC_MS");
+    }
+}
+
 int fsync(int file) {
-    take("SYNC_MS");
+    take_sync();
     return (int)syscall(SYS_fsync, file);
 }
 
 int fdatasync(int file) {
-    take("SYNC_MS");
+    take_sync();
     return (int)syscall(SYS_fdatasync, file);
 }
 
 ssize_t pwrite64(int file, const void *bytes, size_t length, off64_t offset) {
     if (fcntl(file, F_GETFL) & O_DSYNC) {
-        take("SYNC_MS");
+        take_sync();
     }
     return syscall(SYS_pwrite64, file, bytes, length, offset);
 }

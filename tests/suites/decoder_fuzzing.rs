@@ -21,6 +21,7 @@ use quorate_protocol::cache::{
 };
 use quorate_protocol::feature_level::{FeatureLevel, NodeLevels};
 use quorate_protocol::frame::{self, Frame, RequestFrame};
+use quorate_protocol::health::{HealthReport, Impairment, ReplicaHealth};
 use quorate_protocol::id::{
     Boot, ClientId, ClientSeq, ClusterId, ConnId, Identity, NodeId, Replica, SessionId, ShardId,
 };
@@ -31,8 +32,8 @@ use quorate_protocol::op::{
 };
 use quorate_protocol::peer::{
     Answer, Channel, Delivery, EndedSubscription, Forward, ForwardedRequest, Greeting, Hello, Join, Joined,
-    LedShard, LinkFrame, LostLock, Opening, Principal, Push, RaftEntry, RaftFrame, RaftMessage, Response,
-    Welcome, Work,
+    LedShard, LinkFrame, LostLock, NodeProcess, Opening, Principal, Push, RaftEntry, RaftFrame, RaftMessage,
+    Response, Welcome, Work,
 };
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::snapshot_chunks;
@@ -246,6 +247,8 @@ fn link_frames() -> Vec<LinkFrame> {
     let lost = Push::Lost(LostLock { name: "l".into(), token: 7 });
     let ended = Push::Ended(EndedSubscription { topic: "t".into(), group: Some("g".into()) });
     let delivery = Delivery { topic: "t".into(), group: None, id: 1, attempt: 2, body: "body".into() };
+    let impairment = Some(Impairment::SlowDisk);
+    let lagging = ReplicaHealth { node: NodeId(2), lag_entries: 200, is_caught_up: false, impairment };
     vec![
         LinkFrame::Forward(Forward {
             shard: ShardId(1),
@@ -255,6 +258,7 @@ fn link_frames() -> Vec<LinkFrame> {
             requests: asks,
         }),
         LinkFrame::Answers(answers),
+        LinkFrame::Health(HealthReport { led: vec![(ShardId(1), vec![lagging])], ..HealthReport::default() }),
         LinkFrame::Pushes(vec![(conn(), Push::Message(delivery)), (conn(), lost), (conn(), ended)]),
     ]
 }
@@ -326,6 +330,8 @@ fn raft_frame() -> RaftFrame {
     }
 }
 
+const PROCESS: NodeProcess = NodeProcess { levels: NodeLevels::NEWEST, started_us: 1 };
+
 fn hello() -> Hello {
     Hello {
         cluster: ClusterId(1),
@@ -342,7 +348,7 @@ fn hello() -> Hello {
 fn greetings() -> [Greeting; 4] {
     let join = Join { node: NodeId(4), peer_address: "127.0.0.1:7442".into() };
     let with_levels = Opening::JoinWithLevels((join.clone(), NodeLevels::NEWEST));
-    let hello_with_levels = Opening::HelloWithLevels((hello(), NodeLevels::NEWEST));
+    let hello_with_levels = Opening::HelloWithLevels((hello(), PROCESS));
     [Opening::Hello(hello()), Opening::Join(join), hello_with_levels, with_levels]
         .map(|opening| Greeting { version: 1, opening })
 }
@@ -353,7 +359,7 @@ fn welcomes() -> [Welcome; 6] {
         Joined { cluster: ClusterId(1), shards: 16, founders: nodes.clone(), members: nodes, life: 2 };
     [
         Welcome::Yes(hello()),
-        Welcome::YesWithLevels((hello(), NodeLevels::NEWEST)),
+        Welcome::YesWithLevels((hello(), PROCESS)),
         Welcome::No("because".into()),
         Welcome::Joined(joined),
         Welcome::Later("not yet".into()),

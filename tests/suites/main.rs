@@ -30,6 +30,7 @@ mod lease_reads;
 mod live_messages;
 mod lock_holder_failures;
 mod locks;
+mod log_floods;
 mod logins;
 mod loom_read_cache;
 mod memory_limit;

@@ -56,6 +56,8 @@ impl Drop for Process {
 
 fn start_node(log: Stdio) -> (Cluster, Process) {
     let mut cluster = Cluster::plan(1);
+    // At a higher level, a flood of lines becomes a count.
+    cluster.flags = vec!["--log-level", "debug"];
     let node = Process::start(cluster.command(1).arg("--end-with-stdin").stdin(Stdio::piped()).stderr(log));
     cluster.wait_ready(1);
     (cluster, node)

@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 use bytes::Bytes;
 use quorate_protocol::feature_level::NodeLevels;
 use quorate_protocol::id::{Boot, ClusterId, Identity, NodeId};
-use quorate_protocol::peer::{Channel, Greeting, Hello, Opening, PEER_VERSION, Welcome};
+use quorate_protocol::peer::{Channel, Greeting, Hello, NodeProcess, Opening, PEER_VERSION, Welcome};
 use quorate_protocol::wire::Wire;
 use quorate_tests::support::{Client, Cluster, RunOutput, Scratch, binary, free_ports, poll, run};
 
@@ -92,7 +92,10 @@ fn unknown_nodes_of_the_cluster_are_accepted_and_foreign_nodes_get_a_reason() {
     let greet = |hello: Hello| {
         let greeting = Greeting {
             version: PEER_VERSION,
-            opening: Opening::HelloWithLevels((hello, NodeLevels::NEWEST)),
+            opening: Opening::HelloWithLevels((
+                hello,
+                NodeProcess { levels: NodeLevels::NEWEST, started_us: 1 },
+            )),
         };
         connect(port, &greeting.to_wire())
     };

@@ -27,7 +27,6 @@ mod model_fingerprint;
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
-use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::num::NonZeroU64;
@@ -41,6 +40,7 @@ use super::mesi_states::{Event, State};
 use super::{CacheEffect, TrackEffect, Tracked};
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::effect::{Effect, Effects, Level, TICK};
+use crate::log_event::LogEvent;
 use early_fills::EarlyFills;
 pub use fill::Fill;
 use last_invalidations::LastInvalidations;
@@ -397,8 +397,7 @@ impl CacheClient {
                 .filter(|cached| cache.term == lease.term && cached.number < number);
             if cached.is_some() {
                 cache.cached_keys.remove(key);
-                let text = format!("Received INVAL for {}. State -> I", escaped(key));
-                self.effects.push(Effect::Log(Level::Info, text));
+                self.effects.push(Effect::LogEvent(Level::Info, LogEvent::Invalidated(key.clone())));
                 dropped.push(key.clone());
             }
         }
@@ -459,8 +458,8 @@ impl CacheClient {
             (false, _) => Event::ReadShared,
         };
         let new_state = old_state.after(event).expect("reads and writes are possible in every state");
-        let text = format!("{}: State {} -> {}", escaped(&key), old_state.letter(), new_state.letter());
-        self.effects.push(Effect::Log(Level::Debug, text));
+        let event = LogEvent::Cached { key: key.clone(), states: [old_state.letter(), new_state.letter()] };
+        self.effects.push(Effect::LogEvent(Level::Debug, event));
         cache.cached_keys.insert(key.clone(), CachedKey { number: grant.number, state: new_state });
         self.effect(CacheEffect::Fill { shard, generation: lease.generation, key, value, until });
         true
@@ -540,9 +539,4 @@ impl CacheClient {
     pub fn invalidations(&self) -> u64 {
         self.invalidations
     }
-}
-
-/// Returns a key in ASCII for a log line, so that no key can insert a line break.
-fn escaped(key: &[u8]) -> String {
-    key.escape_ascii().to_string()
 }

@@ -29,6 +29,11 @@ impl DiskSpace {
         self.free_bytes = free_bytes;
     }
 
+    /// Returns `None` until the server has measured the disk.
+    pub(super) fn free_bytes(&self) -> Option<u64> {
+        (self.free_bytes != u64::MAX).then_some(self.free_bytes)
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.is_full
     }

@@ -1,32 +1,303 @@
-//! What a node knows about the health of its cluster, for metrics.
+//! Watches the health of this node and of its cluster: for the log, for health checks and metrics,
+//! and for the question whether a node can stop.
+//!
+//! Subtlety: a node that was frozen has heard from nobody, and must not blame the others. So
+//! silence is measured in *awake time*, which leaves out the node's own pauses. Only the permission
+//! to stop ends by the real clock.
 
+mod alarm;
+mod contacts;
+mod disk_speed;
+mod divergence;
+mod figures;
+mod lag_log;
+mod leaders;
+mod replicas;
+mod stop_risk;
+
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
+use quorate_protocol::health::{HealthReport, Impairment, ReplicaHealth};
 use quorate_protocol::id::{NodeId, ShardId};
+use quorate_protocol::members::MemberList;
+use quorate_protocol::peer::{LedShard, LinkFrame, RaftFrame};
 
-/// The state of one shard, as one node sees it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ShardHealth {
-    pub shard: ShardId,
-    /// True if the node has recently heard from a leader of the shard, or leads it.
-    pub has_leader: bool,
-    /// How often the node has seen a new leader since its start.
-    pub leader_changes: u64,
-    /// The number of committed entries that the slowest replica lacks. Only the leader has it.
-    pub lag_entries: Option<u64>,
+use super::balancer::Fitness;
+use super::led_shards::LedShards;
+use super::local_shards::LocalShards;
+use super::members::Members;
+use super::peer_reports::PeerReports;
+use crate::consensus::is_of_leader;
+use crate::deliberate_bugs::{ActiveBug, Bug};
+use crate::effect::{Effect, Effects, Side, TICK};
+use crate::journal::Meta;
+use contacts::{Contacts, Fault};
+use disk_speed::DiskSpeed;
+pub(super) use divergence::DIGEST_TICKS;
+use divergence::Divergence;
+pub use figures::{Health, ShardHealth};
+use lag_log::LagLog;
+use leaders::{LEADERLESS_US, Leaders};
+use replicas::{CommitHistory, Evidence};
+use stop_risk::StopCheck;
+pub use stop_risk::StopRisk;
+
+/// A longer time between two ticks is a pause of this node.
+const PAUSE_US: u64 = 5 * TICK;
+
+/// The parts of the engine that a check of the health reads.
+pub(super) struct Observed<'a> {
+    pub(super) level: FeatureLevel,
+    pub(super) is_stopping: bool,
+    pub(super) is_disk_full: bool,
+    pub(super) shards: &'a LocalShards,
+    pub(super) led_shards: &'a LedShards,
+    pub(super) members: &'a Members,
+    pub(super) peers: &'a PeerReports,
 }
 
-/// The state of the cluster, as one node sees it.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Health {
-    /// All shards of the cluster.
-    pub shards: Vec<ShardHealth>,
-    /// The other members, each with true if the node has recently heard from it.
-    pub peers: Vec<(NodeId, bool)>,
-    /// The number of local replicas that have lost acknowledged data.
-    pub lost_shards: usize,
-    /// The node's wall clock minus the median of all nodes' clocks.
-    pub clock_skew_ms: i64,
-    /// `None` until the server has measured it.
-    pub disk_free_bytes: Option<u64>,
+pub(super) struct HealthWatch {
+    me: NodeId,
+    bug: ActiveBug,
+    last_tick_us: u64,
+    awake_us: u64,
+    /// The last awake time at which this node could send requests to the leader of shard 0.
+    linked_us: u64,
+    is_caught_up: bool,
+
+    pub(super) disk_speed: DiskSpeed,
+    pub(super) divergence: Divergence,
+    contacts: Contacts,
+    leaders: Leaders,
+    history: CommitHistory,
+    lag_log: LagLog,
+    stop_check: StopCheck,
+
+    /// The newest reports of this node, and of those that have a link to it.
+    reports: BTreeMap<NodeId, HealthReport>,
+    /// True if a linked node lacks the newest report of this one.
+    has_news: bool,
+}
+
+/// Inputs.
+impl HealthWatch {
+    pub(super) fn new(now: u64, meta: &Meta, bug: ActiveBug) -> Self {
+        Self {
+            me: meta.node,
+            bug,
+            last_tick_us: now,
+            awake_us: 0,
+            linked_us: 0,
+            is_caught_up: false,
+            disk_speed: DiskSpeed::default(),
+            divergence: Divergence::default(),
+            contacts: Contacts::default(),
+            leaders: Leaders::new(meta.shards),
+            history: CommitHistory::default(),
+            lag_log: LagLog::default(),
+            stop_check: StopCheck::new(meta.shards),
+            reports: BTreeMap::new(),
+            has_news: false,
+        }
+    }
+
+    pub(super) fn note_frame(&mut self, from: NodeId, frame: &RaftFrame) {
+        self.contacts.note_frame(self.awake_us, from);
+        // The regular report of a leader may wait behind many entries.
+        for message in frame.messages.iter().filter(|message| is_of_leader(message.kind)) {
+            self.leaders.note(self.awake_us, message.shard, from, message.term);
+        }
+    }
+
+    /// Records the newest report of a shard's leader.
+    pub(super) fn receive_led(&mut self, now: u64, from: NodeId, led: &LedShard) {
+        self.leaders.note(self.awake_us, led.shard, from, led.term);
+        self.stop_check.set_required(now, led.shard, from, led.required.clone());
+    }
+
+    pub(super) fn receive_report(&mut self, from: NodeId, report: HealthReport) {
+        self.reports.insert(from, report);
+    }
+
+    pub(super) fn set_link(&mut self, now: u64, peer: NodeId, side: Side, is_open: bool) {
+        self.contacts.set_link(peer, side, is_open);
+        match side {
+            Side::Reached => drop(self.reports.remove(&peer)),
+            Side::Opener if is_open => self.has_news = true,
+            Side::Opener => self.stop_check.note_disconnect(now, peer),
+        }
+    }
+
+    pub(super) fn note_clone(&mut self, node: NodeId) {
+        self.contacts.note_clone(self.awake_us, node);
+    }
+}
+
+/// The regular work.
+impl HealthWatch {
+    /// Processes a tick. `oldest_write` is the time at which the oldest unfinished write began.
+    pub(super) fn tick(&mut self, now: u64, oldest_write: Option<u64>, led: &LedShards, fx: &mut Effects) {
+        self.awake_us += (now - core::mem::replace(&mut self.last_tick_us, now)).min(PAUSE_US);
+        led.iter().for_each(|(id, term)| self.leaders.note(self.awake_us, id, self.me, term));
+        let leader = self.leaders.leader(self.awake_us, ShardId::FIRST);
+        if leader.is_some_and(|leader| leader == self.me || self.contacts.is_linked(leader)) {
+            self.linked_us = self.awake_us;
+        }
+        fx.extend(self.disk_speed.tick(now, oldest_write).map(|(level, text)| Effect::Log(level, text)));
+    }
+
+    /// Judges the replicas, and logs what has changed. The engine calls this every `REPORT_TICKS`.
+    pub(super) fn check(&mut self, now: u64, node: &Observed<'_>, fx: &mut Effects) {
+        let before = self.reports.insert(self.me, self.describe_node(node));
+        let led = self.judge_led_shards(now, node);
+        self.history.record(now, node.shards);
+        let own = self.reports.entry(self.me).or_default();
+        own.led = led;
+        self.has_news |= before.as_ref() != Some(own);
+        self.contacts.check(self.awake_us, self.me, node.members.list(), fx);
+        self.leaders.check(self.awake_us, &own.silent, fx);
+        self.lag_log.check(self.awake_us, self.me, own, fx);
+        self.is_caught_up = self.holds_current_replicas(node);
+    }
+
+    /// Returns the report of this node, without the shards that it leads.
+    fn describe_node(&self, node: &Observed<'_>) -> HealthReport {
+        let impairments = [
+            (node.is_stopping, Impairment::Stopping),
+            (node.is_disk_full, Impairment::FullDisk),
+            (self.disk_speed.is_stalled(), Impairment::SlowDisk),
+        ];
+        let behind = node.shards.iter().filter(|(id, shard)| self.history.is_behind(*id, shard));
+        let members = node.members.list().members.iter().map(|member| member.node);
+        HealthReport {
+            impairment: impairments.into_iter().find_map(|(holds, impairment)| holds.then_some(impairment)),
+            slow_write_us: self.disk_speed.slow_write_us(),
+            behind: behind.map(|(id, _)| id).collect(),
+            silent: members.filter(|member| !self.hears(*member)).collect(),
+            led: Vec::new(),
+        }
+    }
+
+    fn judge_led_shards(&mut self, now: u64, node: &Observed<'_>) -> Vec<(ShardId, Vec<ReplicaHealth>)> {
+        let expects_reports = node.level.has(LevelChange::HealthReported);
+        let evidence = Evidence {
+            now,
+            history: &self.history,
+            reports: &self.reports,
+            expects_reports,
+            peers: node.peers,
+        };
+        let is_reliable = |replica: &&ReplicaHealth| match replica.impairment {
+            None => true,
+            Some(Impairment::Silent) => false,
+            Some(_) => self.bug.is(Bug::StopReliesOnHeartbeats),
+        };
+        let mut led = Vec::new();
+        for (id, shard) in node.led_shards.iter().filter_map(|(id, _)| Some((id, node.shards.get(id)?))) {
+            let replicas = evidence.judge(id, shard);
+            let reliable: Vec<NodeId> =
+                replicas.iter().filter(is_reliable).map(|replica| replica.node).collect();
+            self.stop_check.set_required(now, id, self.me, evidence.required_nodes(shard, &reliable));
+            led.push((id, replicas));
+        }
+        led
+    }
+
+    fn holds_current_replicas(&self, node: &Observed<'_>) -> bool {
+        let is_current = |id: ShardId| {
+            let Some(shard) = node.shards.get(id).filter(|shard| shard.consensus().is_voter()) else {
+                return false;
+            };
+            let is_confirmed = if node.level.has(LevelChange::HealthReported) {
+                self.replicas(id).iter().any(|replica| replica.node == self.me && replica.is_caught_up)
+            } else {
+                // The leader says only who must not stop, and among two voters both must not.
+                shard.applied_term() == shard.consensus().term()
+                    && (self.required(id).is_some_and(<[_]>::is_empty)
+                        || shard.consensus().conf().voters.len() < 3)
+            };
+            is_confirmed && !self.history.is_behind(id, shard)
+        };
+        let list = node.members.list();
+        let mut wanted = self.leaders.ids().filter(|id| node.members.ring().voters(*id).contains(&self.me));
+        list.version > 0 && list.get(self.me).is_some() && wanted.all(is_current)
+    }
+
+    /// Sends the report of this node, if it has changed or a link is new.
+    pub(super) fn send_report(&mut self, linked: impl Iterator<Item = NodeId>, fx: &mut Effects) {
+        if let Some(own) = self.reports.get(&self.me).filter(|_| self.has_news) {
+            let frame = || LinkFrame::Health(own.clone());
+            fx.extend(linked.map(|peer| Effect::Link { peer, side: Side::Opener, frame: frame() }));
+            self.has_news = false;
+        }
+    }
+}
+
+/// Results.
+impl HealthWatch {
+    pub(super) fn fitness(&self, is_stopping: bool, is_disk_full: bool) -> Fitness {
+        if is_stopping || is_disk_full || self.disk_speed.is_stalled() {
+            Fitness::Unfit
+        } else if self.disk_speed.is_slow() {
+            Fitness::SlowDisk
+        } else {
+            Fitness::Fit
+        }
+    }
+
+    /// Returns true if this node has recently heard from a leader of shard 0, and can reach it.
+    pub(super) fn reaches_leader(&self) -> bool {
+        self.leaders.leader(self.awake_us, ShardId::FIRST).is_some()
+            && self.awake_us < self.linked_us + LEADERLESS_US
+    }
+
+    /// Returns true if this node holds the replicas that it should, and all have caught up.
+    pub(super) fn is_caught_up(&self) -> bool {
+        self.is_caught_up
+    }
+
+    pub(super) fn hears(&self, node: NodeId) -> bool {
+        node == self.me || self.contacts.is_heard(self.awake_us, node)
+    }
+
+    pub(super) fn fault(&self, node: NodeId) -> Option<&'static str> {
+        self.contacts.fault(self.awake_us, self.me, node).map(Fault::name)
+    }
+
+    /// Returns the replicas of a shard as its leader has last reported them, or none.
+    pub(super) fn replicas(&self, id: ShardId) -> &[ReplicaHealth] {
+        let report = self.leaders.leader(self.awake_us, id).and_then(|leader| self.reports.get(&leader));
+        report.and_then(|report| report.replicas(id)).unwrap_or_default()
+    }
+
+    /// Returns the nodes that a shard cannot do without. `None` if no leader has judged it lately.
+    pub(super) fn required(&self, id: ShardId) -> Option<&[NodeId]> {
+        self.stop_check.required(self.last_tick_us, id)
+    }
+
+    /// Returns `None` if a member can stop.
+    pub(super) fn stop_risk(&self, now: u64, node: NodeId) -> Option<StopRisk> {
+        let diverged = self.divergence.replicas().find(|(_, other)| node == self.me || node == *other);
+        diverged
+            .map(|(id, other)| StopRisk::Diverged(id, other))
+            .or_else(|| self.stop_check.risk(now, node, |id| self.replicas(id)))
+    }
+
+    /// Like `stop_risk`, for this node at its last tick.
+    pub(super) fn own_stop_risk(&self) -> Option<StopRisk> {
+        self.stop_risk(self.last_tick_us, self.me)
+    }
+
+    /// Returns the figures of the shards and the peers.
+    pub(super) fn figures(&self, members: &MemberList) -> Health {
+        let mut shards: Vec<ShardHealth> =
+            self.leaders.ids().map(|id| self.leaders.figures(self.awake_us, id)).collect();
+        for (id, replicas) in self.reports.get(&self.me).iter().flat_map(|own| &own.led) {
+            shards[id.slot()].lag_entries = replicas.iter().map(|replica| replica.lag_entries).max();
+        }
+        let others = members.members.iter().map(|member| member.node).filter(|node| *node != self.me);
+        Health { shards, peers: others.map(|node| (node, self.hears(node))).collect(), ..Health::default() }
+    }
 }

@@ -5,7 +5,7 @@
 
 use quorate_protocol::feature_level::FeatureLevel;
 
-use super::stop_risk::StopRisk;
+use super::health::StopRisk;
 use crate::shard::{Shard, Shortage};
 use crate::state::activity::Activity;
 
@@ -14,6 +14,11 @@ use crate::state::activity::Activity;
 pub struct Counts {
     /// True if the node session in shard 0 is open.
     pub session: bool,
+    /// True if the node has recently heard from a leader of shard 0, and can send requests to it.
+    pub reaches_leader: bool,
+    /// True if the node serves clients and holds the replicas that it should, and their leaders
+    /// count each as up to date. It may be false for a moment when a leader changes.
+    pub is_caught_up: bool,
     /// Why service would be interrupted if the node stopped now. `None` if it can stop.
     pub stop_risk: Option<StopRisk>,
     /// Why a shard with a replica on the node refuses writes. `None` if all accept them.

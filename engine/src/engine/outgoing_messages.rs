@@ -16,6 +16,7 @@ use quorate_protocol::reply::Reply;
 use super::delayed_appends::DelayedAppends;
 use crate::effect::{Effect, Effects, Level, Side};
 use crate::live_messages::LiveMessages;
+use crate::log_event::LogEvent;
 use crate::router::Router;
 use crate::shard::{Shard, ShardOutput};
 
@@ -57,7 +58,7 @@ impl OutgoingMessages {
                 ShardOutput::Answer(answer) => self.answers.entry(answer.conn.node).or_default().push(answer),
                 ShardOutput::Push(conn, push) if conn.node == me => router.pushed(conn, push),
                 ShardOutput::Push(conn, push) => pushes.entry(conn.node).or_default().push((conn, push)),
-                ShardOutput::Notice(line) => fx.push(Effect::Log(Level::Warn, line)),
+                ShardOutput::Notice(line) => fx.push(Effect::LogEvent(Level::Warn, LogEvent::Notice(line))),
             }
         }
         if !pushes.is_empty() {

@@ -6,15 +6,15 @@
 use alloc::format;
 use alloc::vec::Vec;
 use quorate_protocol::feature_level::FeatureLevel;
+use quorate_protocol::health::ReplicaHealth;
 use quorate_protocol::id::{Index, NodeId, ShardId, Term};
 use quorate_protocol::members::Member;
 use quorate_protocol::reply::Reply;
 
-use super::divergence::Divergence;
+use super::health::{HealthWatch, StopRisk};
 use super::local_shards::LocalShards;
 use super::members::Members;
 use super::peer_reports::PeerReports;
-use super::stop_risk::StopRisk;
 use crate::consensus::Role;
 use crate::journal::Meta;
 use crate::router::Router;
@@ -71,10 +71,11 @@ pub(super) struct NodeStatus {
     pub(super) is_memory_full: bool,
 }
 
-pub(super) fn status(meta: &Meta, node: &NodeStatus, shards: &LocalShards, divergence: &Divergence) -> Reply {
+pub(super) fn status(meta: &Meta, node: &NodeStatus, shards: &LocalShards, health: &HealthWatch) -> Reply {
     let shard_status = |(id, shard)| {
         let report = ShardReport::new(id, shard);
-        let differing = divergence.replicas().filter(|(other, _)| *other == id);
+        let differing = health.divergence.replicas().filter(|(other, _)| *other == id);
+        let own = health.replicas(id).iter().find(|replica| replica.node == meta.node);
         map([
             ("shard", Reply::int(id.0.into())),
             ("role", Reply::text(report.role.name())),
@@ -87,6 +88,7 @@ pub(super) fn status(meta: &Meta, node: &NodeStatus, shards: &LocalShards, diver
             ("level", level(Some(report.level))),
             ("differs_from", nodes(differing.map(|(_, node)| node))),
             ("writes", ok_unless(shard.resources().shortage())),
+            ("lag", own.map_or(Reply::Nil, |replica| Reply::int(replica.lag_entries))),
         ])
     };
     map([
@@ -106,11 +108,13 @@ pub(super) fn status(meta: &Meta, node: &NodeStatus, shards: &LocalShards, diver
 }
 
 pub(super) fn members(
+    now: u64,
     meta: &Meta,
     members: &Members,
     shards: &LocalShards,
     reports: &PeerReports,
     router: &Router,
+    health: &HealthWatch,
 ) -> Reply {
     let count = |is_counted: &dyn Fn(&ShardId) -> bool| {
         Reply::int((0..meta.shards).map(ShardId).filter(is_counted).count() as u64)
@@ -131,6 +135,9 @@ pub(super) fn members(
                 "reported_level",
                 level(shards.get(ShardId::FIRST).and_then(|first| first.reported_level(node))),
             ),
+            ("contact", Reply::text(if health.hears(node) { "ok" } else { "none" })),
+            ("stop", ok_unless(health.stop_risk(now, node))),
+            ("fault", health.fault(node).map_or(Reply::Nil, Reply::text)),
         ])
     };
     Reply::Array(members.list().members.iter().map(describe).collect())
@@ -148,13 +155,17 @@ pub(super) fn shards(
     shards: &LocalShards,
     reports: &PeerReports,
     router: &Router,
+    health: &HealthWatch,
 ) -> Reply {
+    let lag =
+        |replica: &ReplicaHealth| Reply::Array([replica.node.0, replica.lag_entries].map(Reply::int).into());
     let describe = |id: ShardId| {
         map([
             ("shard", Reply::int(id.0.into())),
             ("leader", node_or_nil(router.leader(id))),
             ("replicas", nodes(reports.holders(id, shards))),
             ("target", nodes(members.ring().voters(id))),
+            ("lag", Reply::Array(health.replicas(id).iter().map(lag).collect())),
         ])
     };
     Reply::Array((0..meta.shards).map(ShardId).map(describe).collect())

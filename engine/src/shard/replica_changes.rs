@@ -60,23 +60,6 @@ impl Shard {
         true
     }
 
-    /// On the leader: returns the nodes that must not fail now. If any one of them failed, fewer
-    /// than a majority of the voters would be up to date.
-    #[must_use]
-    pub(crate) fn required_nodes(&self, now: u64) -> Vec<NodeId> {
-        let conf = self.consensus.conf();
-        let is_required = |node: &NodeId| {
-            // During a change of the voters, the old and the new voters each need a majority.
-            [&conf.voters, &conf.outgoing].into_iter().filter(|voters| !voters.is_empty()).any(|voters| {
-                let others = voters
-                    .iter()
-                    .filter(|voter| voter.node != *node && self.consensus.is_caught_up(now, **voter));
-                others.count() <= voters.len() / 2
-            })
-        };
-        nodes(&conf.replicas()).filter(is_required).collect()
-    }
-
     /// Transfers leadership to the preferred leader of the shard, if that is another node. Returns
     /// true if a transfer began.
     pub(crate) fn transfer_to_preferred(

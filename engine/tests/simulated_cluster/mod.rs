@@ -421,6 +421,7 @@ impl SimulatedCluster {
             | Effect::Cache(_)
             | Effect::Track(_) => {}
             Effect::Log(_, line) => self.logs.push((node, line)),
+            Effect::LogEvent(_, event) => self.logs.push((node, event.to_string())),
         }
     }
 

@@ -364,8 +364,9 @@ pub static TABLE: &[Spec] = &[
         "OK as soon as the change is decided; replicas move afterwards, see SHARDS", "O(nodes)"),
     row!(65 "MEMBERS" 1 FAST, NONE, Cluster, Read, cluster::members, "MEMBERS", "Lists the nodes.",
         "a map for each node: node, client and peer (addresses), standing (active, draining, leaving, closing), \
-        leads and holds (numbers of shards), reported_level (nil if this node does not know it)",
-        "O(nodes)"),
+        leads and holds (numbers of shards), reported_level (nil if this node does not know it), contact (ok, or none if this \
+        node does not hear from it), stop (as in STATUS), fault (nil, unreachable or cloned)",
+        "O(nodes × shards)"),
     row!(123 "MEMORY" -2 READ, (2, 2, 1), Keys, Read, keys::memory, "MEMORY USAGE key [SAMPLES n]", "Returns the memory of a key.",
         "bytes, or nil if the key does not exist", "O(log n)"),
     row!(58 "MGET" -2 READ, ALL, Keys, Read, keys::m_get, "MGET key [key ...]",
@@ -480,7 +481,8 @@ pub static TABLE: &[Spec] = &[
     row!(100 "SETRANGE" 4 WRITE, ONE, Keys, SoleWriter, keys::set_range, "SETRANGE key offset value",
         "Overwrites a part of a value. A gap before the offset is filled with zero bytes.", "the new length", "O(length)"),
     row!(67 "SHARDS" 1 FAST, NONE, Cluster, Read, cluster::shards, "SHARDS", "Shows the leader and the replicas of each shard.",
-        "a map for each shard: shard, leader, replicas, target (the nodes that should hold its replicas)", "O(shards)"),
+        "a map for each shard: shard, leader, replicas, target (the nodes that should hold its replicas), lag (`[node, entries]` for \
+        each replica: the committed entries that it lacks, as the leader last reported; empty if unknown)", "O(shards)"),
     row!(131 "SLOWLOG" -2 FAST, NONE, Connection, Idempotent, connection::slow_log, "SLOWLOG GET [count] | LEN | RESET | HELP",
         "Shows the slow commands of this node's clients, the newest first: 10 by default, and all with a count of -1. RESET forgets them.",
         "GET: `[[id, Unix time, microseconds, [command, argument, ...], client address, client name], ...]`; LEN: their number; RESET: OK",
@@ -498,9 +500,9 @@ pub static TABLE: &[Spec] = &[
         "for each channel: ssubscribe, channel, number of these subscriptions", "O(log n) per channel"),
     row!(64 "STATUS" 1 FAST, NONE, Cluster, Read, cluster::status, "STATUS", "Shows the state of this node and of its replicas.",
         "a map: node, cluster, boot, role, level (the cluster's feature level), reported_level (this node's; nil until the \
-        cluster has stored it), session, lost (shards whose replica on this node must be replaced), disk and memory (ok or \
+        cluster has stored it), session, stop (ok, or no and the reason), lost (shards whose replica on this node must be replaced), disk and memory (ok or \
         full), and shards: for each its role, term, leader, commit and applied index, digest, snapshot index, level, \
-        differs_from (nodes whose replica differs), and writes (ok, or why new data is refused)",
+        differs_from (nodes whose replica differs), writes (ok, or why new data is refused), and lag (as in SHARDS; nil if unknown)",
         "O(shards)"),
     row!(101 "STRLEN" 2 READ, ONE, Keys, Read, keys::strlen, "STRLEN key", "Returns the length of a value.",
         "bytes; 0 if the key does not exist", "O(log n)"),

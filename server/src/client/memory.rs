@@ -177,9 +177,12 @@ impl ConnectionMemory {
         if !self.account.end_eviction(held) {
             return Verdict::Keep;
         }
-        tracing::warn!(
-            "closing connection {}: it has held {held} bytes for too long, and other clients need memory",
-            self.account.conn()
+        let conn = self.account.conn();
+        crate::log_limit::warn(
+            "other clients need memory",
+            format_args!(
+                "closing connection {conn}: it has held {held} bytes for too long, and other clients need memory"
+            ),
         );
         if is_closing || usage.unwritten_bytes > CLIENT_ALLOWANCE {
             return Verdict::Disconnect("other clients need memory");
@@ -192,5 +195,8 @@ impl ConnectionMemory {
 }
 
 pub(super) fn log_unread_output(conn: u64) {
-    tracing::warn!("closing connection {conn}: its client does not read its replies or messages");
+    crate::log_limit::warn(
+        "does not read its replies",
+        format_args!("closing connection {conn}: its client does not read its replies or messages"),
+    );
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use quorate_engine::effect::{Input, Side};
 use quorate_protocol::feature_level::NodeLevels;
 use quorate_protocol::id::NodeId;
-use quorate_protocol::peer::{Channel, Greeting, Hello, Join, Opening, Welcome};
+use quorate_protocol::peer::{Channel, Greeting, Hello, Join, NodeProcess, Opening, Welcome};
 use quorate_protocol::wire::Wire;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
@@ -23,6 +23,7 @@ use super::state::Peers;
 use super::strangers::{Admission, Strangers};
 use super::stream::PeerStream;
 use crate::connection_limit::ConnectionLimit;
+use crate::log_limit;
 
 /// Accepts up to `max` connections of other nodes at a time, as long as the process runs.
 pub async fn accept_all(listener: TcpListener, max: usize, local: LocalNode, peers: Arc<Peers>) {
@@ -56,7 +57,10 @@ pub async fn accept_all(listener: TcpListener, max: usize, local: LocalNode, pee
                 }
             }
             Err(error) => {
-                tracing::warn!("cannot accept a connection on the peer port: {error}");
+                log_limit::warn(
+                    "cannot accept",
+                    format_args!("cannot accept a connection on the peer port: {error}"),
+                );
                 tokio::time::sleep(REDIAL_DELAYS.1).await;
             }
         }
@@ -109,8 +113,8 @@ impl IncomingConnection {
         }
         match opening {
             Ok(Ok(Opening::Hello(hello))) => self.run_channel(stream, hello, None).await,
-            Ok(Ok(Opening::HelloWithLevels((hello, levels)))) => {
-                self.run_channel(stream, hello, Some(levels)).await
+            Ok(Ok(Opening::HelloWithLevels((hello, process)))) => {
+                self.run_channel(stream, hello, Some(process)).await
             }
             Ok(Ok(Opening::Join(join))) => self.join(stream, join, NodeLevels::FIRST).await,
             Ok(Ok(Opening::JoinWithLevels((join, levels)))) => self.join(stream, join, levels).await,
@@ -153,11 +157,15 @@ impl IncomingConnection {
         matches!(timeout(HANDSHAKE_TIMEOUT, write_frame(stream, welcome)).await, Ok(Ok(())))
     }
 
-    async fn run_channel(self, mut stream: PeerStream, hello: Hello, levels: Option<NodeLevels>) {
+    async fn run_channel(self, mut stream: PeerStream, hello: Hello, process: Option<NodeProcess>) {
         let certificate = stream.certificate();
-        let remote = RemoteNode { hello, levels: levels.unwrap_or(NodeLevels::FIRST), certificate };
+        let remote = RemoteNode { hello, process: process.unwrap_or(NodeProcess::FIRST), certificate };
         let (hello, node, peers) = (&remote.hello, remote.hello.node, &*self.peers);
-        if let Some(why) = self.local.refusal(&remote, peers) {
+        let refusal = match self.local.refusal(&remote, peers) {
+            None => self.local.clone_refusal(&remote, self.from.ip(), peers).await,
+            refusal => refusal,
+        };
+        if let Some(why) = refusal {
             // Repeated warnings are suppressed separately for each node id. But a peer from another
             // cluster may send any id, and could fill the log file with new ones. So all such peers
             // count as one unknown node.
@@ -170,15 +178,17 @@ impl IncomingConnection {
             return;
         }
         let own = self.local.hello(node, hello.channel);
-        let welcome = if levels.is_some() {
-            Welcome::YesWithLevels((own, self.local.levels))
+        let welcome = if process.is_some() {
+            Welcome::YesWithLevels((own, self.local.process(peers)))
         } else {
             Welcome::Yes(own)
         };
         if !self.respond(&mut stream, &welcome).await {
             return;
         }
-        peers.engine_queue.post_urgent(Input::Greeted { peer: node, allowed: remote.levels.allowed }, 0);
+        peers
+            .engine_queue
+            .post_urgent(Input::Greeted { peer: node, allowed: remote.process.levels.allowed }, 0);
         peers.address_book.record_greeting(node, &hello.peer_address, hello.boot.life());
         let until = self.local.until_refused(&remote, peers);
         match hello.channel {

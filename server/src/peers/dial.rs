@@ -94,7 +94,9 @@ impl Dialler {
                     logged.clear();
                     let until = self.until_refused_or_cancelled(&remote);
                     if channel == Channel::Raft {
+                        peers.clones.set_reached(node, remote.marks(), self.address.clone());
                         send_raft(stream, node, peers, until).await;
+                        peers.clones.forget(node, &self.address);
                     } else {
                         run_link(stream, node, Side::Opener, peers, until).await;
                     }

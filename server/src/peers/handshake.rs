@@ -5,6 +5,7 @@
 //! higher level. It always tries the greeting with levels first, because it may have missed the
 //! rise.
 
+use std::net::IpAddr;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -12,12 +13,13 @@ use quorate_engine::effect::Input;
 use quorate_engine::journal::Meta;
 use quorate_protocol::feature_level::{FeatureLevel, NodeLevels};
 use quorate_protocol::id::NodeId;
-use quorate_protocol::peer::{Channel, Greeting, Hello, Opening, PEER_VERSION, Welcome};
+use quorate_protocol::peer::{Channel, Greeting, Hello, NodeProcess, Opening, PEER_VERSION, Welcome};
 use quorate_protocol::wire::Wire;
 use rustls::pki_types::CertificateDer;
 use tokio::time::timeout;
 
 use super::address_book::other_directory;
+use super::clones::{PROBE_TIMEOUT, ProcessMarks, runs_twice};
 use super::framing::{ReadError, read_frame, write_frame};
 use super::peer_tls::{DialError, HANDSHAKE_TIMEOUT, PeerTls, dial_error};
 use super::resolver::Resolver;
@@ -46,12 +48,27 @@ pub struct LocalNode {
 #[derive(Debug, Clone)]
 pub(super) struct RemoteNode {
     pub(super) hello: Hello,
-    pub(super) levels: NodeLevels,
+    pub(super) process: NodeProcess,
     /// `None` on a plain connection.
     pub(super) certificate: Option<CertificateDer<'static>>,
 }
 
+impl RemoteNode {
+    pub(super) fn marks(&self) -> ProcessMarks {
+        let Hello { boot, client_address, .. } = &self.hello;
+        ProcessMarks {
+            boot: *boot,
+            client_address: client_address.clone(),
+            started_us: self.process.started_us,
+        }
+    }
+}
+
 impl LocalNode {
+    pub(super) fn process(&self, peers: &Peers) -> NodeProcess {
+        NodeProcess { levels: self.levels, started_us: peers.clones.own_start_us }
+    }
+
     pub(super) fn hello(&self, to: NodeId, channel: Channel) -> Hello {
         Hello {
             cluster: self.meta.cluster,
@@ -109,13 +126,40 @@ impl LocalNode {
             ));
         }
         book.refusal(hello.node, hello.identity, hello.boot.life())
-            .or_else(|| book.level_refusal(hello.node, remote.levels))
+            .or_else(|| book.level_refusal(hello.node, remote.process.levels))
+    }
+
+    /// Returns an error text for the log files of both nodes if a peer that has greeted from the
+    /// host `from` is a clone.
+    pub(super) async fn clone_refusal(
+        &self,
+        remote: &RemoteNode,
+        from: IpAddr,
+        peers: &Peers,
+    ) -> Option<String> {
+        let (node, marks) = (remote.hello.node, remote.marks());
+        let address = peers.clones.address_of_other(node, &marks)?;
+        // A channel for snapshots replaces no other connection.
+        let probe = open_channel(self, node, &address, Channel::Snapshot, peers);
+        let (_, original) = timeout(PROBE_TIMEOUT, probe).await.ok()?.ok()?;
+        if !original.marks().differ_from(&marks) {
+            return None;
+        }
+        peers.clones.set_clone(node, marks);
+        peers.engine_queue.post_urgent(Input::Cloned(node), 0);
+        Some(format!(
+            "{}: one process answers at {address}, and another one on {from} has a copy of its data directory; stop \
+             the copy. A new node needs its own --node-id, an empty directory and --join",
+            runs_twice(node)
+        ))
     }
 
     /// Waits until a node that was accepted must be refused, for example because it was removed
     /// from the cluster. Returns the reason.
     pub(super) async fn until_refused(&self, remote: &RemoteNode, peers: &Peers) -> String {
         let mut distrusted = pin!(peers.tls.until_distrusted(remote.certificate.as_ref()));
+        let (node, marks) = (remote.hello.node, remote.marks());
+        let mut cloned = pin!(peers.clones.until_clone(node, &marks));
         loop {
             let changed = peers.address_book.changed();
             if let Some(why) = self.refusal(remote, peers) {
@@ -124,6 +168,7 @@ impl LocalNode {
             tokio::select! {
                 biased;
                 why = &mut distrusted => return why,
+                () = &mut cloned => return runs_twice(node),
                 () = changed => {}
             }
         }
@@ -201,7 +246,8 @@ pub(super) async fn open_channel(
     let dialler = (&peers.resolver, &peers.tls);
     let greet = |opening| greet(dialler, address, opening, HANDSHAKE_TIMEOUT, HELLO_BYTES_MAX);
     let hello = local.hello(node, channel);
-    let (stream, welcome) = match greet(Opening::HelloWithLevels((hello.clone(), local.levels))).await {
+    let (stream, welcome) = match greet(Opening::HelloWithLevels((hello.clone(), local.process(peers)))).await
+    {
         Err(GreetingFailure::Closed) => match peers.address_book.cluster_level() {
             FeatureLevel::FIRST => greet(Opening::Hello(hello)).await?,
             level => {
@@ -215,14 +261,18 @@ pub(super) async fn open_channel(
     };
     let certificate = stream.certificate();
     let remote = match welcome {
-        Welcome::Yes(hello) => RemoteNode { hello, levels: NodeLevels::FIRST, certificate },
-        Welcome::YesWithLevels((hello, levels)) => RemoteNode { hello, levels, certificate },
+        Welcome::Yes(hello) => RemoteNode { hello, process: NodeProcess::FIRST, certificate },
+        Welcome::YesWithLevels((hello, process)) => RemoteNode { hello, process, certificate },
         Welcome::No(why) if why.starts_with(&other_directory(local.meta.node)) => {
             peers.set_directory_refused(why.clone());
             return Err(why);
         }
         Welcome::No(why) if why.starts_with(&other_cluster(node)) => {
             peers.engine_queue.post_urgent(Input::ForeignPeer(node), 0);
+            return Err(why);
+        }
+        Welcome::No(why) if why.starts_with(&runs_twice(local.meta.node)) => {
+            peers.engine_queue.post_urgent(Input::Cloned(local.meta.node), 0);
             return Err(why);
         }
         Welcome::No(why) | Welcome::Later(why) => return Err(why),

@@ -13,6 +13,7 @@
 //!   refused too, because it may have forgotten votes or acknowledged entries. If this node learns
 //!   of the removal or of the other directory only after it has accepted the node, it closes the
 //!   open channels.
+//! - A second process of a node is refused while the first one answers (`clones.rs`).
 //! - With a secret, each connection begins with a TLS handshake in which both nodes verify each
 //!   other (`peer_tls.rs`).
 //! - Each channel has its own connection and queue. So a heartbeat never waits behind client
@@ -24,6 +25,7 @@
 mod accept;
 mod address_book;
 mod channels;
+mod clones;
 mod dial;
 mod framing;
 mod handshake;

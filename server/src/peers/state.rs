@@ -11,6 +11,7 @@ use quorate_protocol::id::NodeId;
 use quorate_protocol::peer::{LinkFrame, RaftFrame, SnapshotAt, SnapshotFrame};
 
 use super::address_book::AddressBook;
+use super::clones::Clones;
 use super::log_throttle::{LogThrottle, WarningKind};
 use super::peer_tls::PeerTls;
 use super::resolver::Resolver;
@@ -52,6 +53,7 @@ pub struct Peers {
     pub(super) tls: PeerTls,
     /// Addresses and identities of other nodes.
     pub address_book: AddressBook,
+    pub(super) clones: Clones,
     pub(super) raft: Mutex<BTreeMap<NodeId, RaftQueue>>,
     pub(super) links: Mutex<BTreeMap<(NodeId, Side), LinkQueue>>,
     /// For every other node, the frames of snapshot transfers to send. The queue exists even while
@@ -76,6 +78,7 @@ impl Peers {
             output_queues,
             tls: PeerTls::start(security),
             address_book: AddressBook::default(),
+            clones: Clones::new(),
             raft: Mutex::default(),
             links: Mutex::default(),
             snapshots: Mutex::default(),

@@ -18,6 +18,7 @@ pub mod membership_changes;
 pub mod missing_volumes;
 pub mod network;
 pub mod node;
+pub mod permitted_stops;
 pub mod slow_elections;
 pub mod snapshot_client;
 pub mod snapshot_files;
@@ -279,6 +280,7 @@ impl World {
                     self.note(at, &[8], || format!("{effect:?}"));
                     self.track_effect(at, effect);
                 }
+                Effect::LogEvent(level, event) => self.note(at, &[4], || format!("{level:?}: {event}")),
                 Effect::Log(level, line) => {
                     self.note(at, &[4, line.len() as u64], || format!("{level:?}: {line}"))
                 }

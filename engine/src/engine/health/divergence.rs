@@ -14,11 +14,11 @@ use alloc::vec::Vec;
 use quorate_protocol::id::{Index, NodeId, ShardId};
 use quorate_protocol::peer::{LinkFrame, ReplicaDigest};
 
-use super::local_shards::{LocalShards, nodes_of};
 use crate::effect::{Effect, Effects, Level, Side};
+use crate::engine::local_shards::{LocalShards, nodes_of};
 
 /// A node sends its digests once in this number of ticks.
-pub(super) const DIGEST_TICKS: u64 = 24;
+pub(crate) const DIGEST_TICKS: u64 = 24;
 
 /// The latest comparison with another replica.
 #[derive(Debug, Clone, Copy)]
@@ -29,24 +29,24 @@ struct Comparison {
 
 /// The results of the comparisons with other replicas.
 #[derive(Debug, Default)]
-pub(super) struct Divergence {
+pub(crate) struct Divergence {
     latest: BTreeMap<(ShardId, NodeId), Comparison>,
     count: u64,
 }
 
 impl Divergence {
     /// The replicas on other nodes that differ from the local ones.
-    pub(super) fn replicas(&self) -> impl Iterator<Item = (ShardId, NodeId)> {
+    pub(crate) fn replicas(&self) -> impl Iterator<Item = (ShardId, NodeId)> {
         self.latest.iter().filter(|(_, comparison)| comparison.differs).map(|(replica, _)| *replica)
     }
 
     /// How often a replica on another node began to differ from a local one.
-    pub(super) fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.count
     }
 
     /// Sends the recent digests of the local replicas to the other replicas of their shards.
-    pub(super) fn send_digests(&mut self, me: NodeId, shards: &LocalShards, fx: &mut Effects) {
+    pub(crate) fn send_digests(&mut self, me: NodeId, shards: &LocalShards, fx: &mut Effects) {
         let mut digests: BTreeMap<NodeId, Vec<ReplicaDigest>> = BTreeMap::new();
         for shard in shards.values() {
             for peer in nodes_of(shard).filter(|node| *node != me) {
@@ -60,7 +60,7 @@ impl Divergence {
     }
 
     /// Compares the digests of another node with those of the local replicas.
-    pub(super) fn receive(
+    pub(crate) fn receive(
         &mut self,
         peer: NodeId,
         digests: Vec<ReplicaDigest>,

@@ -7,7 +7,7 @@ use crate::effect::Level;
 
 /// A disk is slow if `SLOW_WRITES` writes in a row each take longer than this.
 const SLOW_WRITE_US: u64 = 100_000;
-const SLOW_WRITES: u32 = 3;
+const SLOW_WRITES: usize = 3;
 /// The least time between two warnings of a slow disk.
 const WARNING_INTERVAL_US: u64 = 60_000_000;
 /// A disk has stalled if one write takes longer than this.
@@ -17,24 +17,28 @@ const RECOVERY_US: u64 = 10_000_000;
 
 /// The speed of this node's disk.
 #[derive(Debug, Default)]
-pub(super) struct DiskSpeed {
-    /// The number of slow writes since the last fast one.
-    slow_writes: u32,
-    last_write_us: u64,
-    next_warning: u64,
+pub(crate) struct DiskSpeed {
+    /// The durations of the last writes, the newest first.
+    writes_us: [u64; SLOW_WRITES],
+    /// While the log says that the disk is slow: the time of the next line.
+    next_line_us: Option<u64>,
     stalled_until: Option<u64>,
 }
 
 impl DiskSpeed {
     /// Records the time that a write has taken.
-    pub(super) fn record_write(&mut self, duration_us: u64) {
-        self.slow_writes = if duration_us > SLOW_WRITE_US { self.slow_writes.saturating_add(1) } else { 0 };
-        self.last_write_us = duration_us;
+    pub(crate) fn record_write(&mut self, duration_us: u64) {
+        self.writes_us.rotate_right(1);
+        self.writes_us[0] = duration_us;
     }
 
-    /// Returns true if the recent writes all were slow.
+    /// Returns the least duration of the recent writes if they all were slow, and otherwise 0.
+    pub(super) fn slow_write_us(&self) -> u64 {
+        self.writes_us.into_iter().min().filter(|least_us| *least_us > SLOW_WRITE_US).unwrap_or(0)
+    }
+
     pub(super) fn is_slow(&self) -> bool {
-        self.slow_writes >= SLOW_WRITES
+        self.slow_write_us() > 0
     }
 
     /// Returns true if the node should not lead, because it would delay all writes of its shards.
@@ -52,11 +56,14 @@ impl DiskSpeed {
         } else if self.stalled_until.take_if(|until| now > *until).is_some() {
             return Some((Level::Info, "the disk has recovered: this node accepts leadership again".into()));
         }
-        if !self.is_slow() || now < self.next_warning {
+        if self.next_line_us.is_some_and(|due_us| now < due_us) {
             return None;
         }
-        self.next_warning = now + WARNING_INTERVAL_US;
-        let ms = self.last_write_us / 1000;
+        if !self.is_slow() {
+            return self.next_line_us.take().map(|_| (Level::Info, "the disk is no longer slow".into()));
+        }
+        self.next_line_us = Some(now + WARNING_INTERVAL_US);
+        let ms = self.writes_us[0] / 1000;
         let text = format!(
             "slow disk: a write took {ms} ms, which delays commands and elections; use a faster volume"
         );

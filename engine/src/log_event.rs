@@ -1,0 +1,50 @@
+//! The log lines that clients can cause at any rate.
+//!
+//! The caller of the engine formats such a line only if it logs it, and otherwise counts it.
+
+use alloc::string::String;
+use core::fmt;
+
+use bytes::Bytes;
+
+/// The beginnings of the notices that are counted separately, so that none hides another.
+const NOTICE_SUBJECTS: [&str; 3] = ["DEADLOCK DETECTED: lease", "DEADLOCK DETECTED", "LOCKFORCE"];
+
+/// An event for the log. `Display` writes its line, with keys in ASCII, so that no key can insert
+/// a line break.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LogEvent {
+    /// Another node has written a key that this node had cached.
+    Invalidated(Bytes),
+    /// This node has cached a key. `states` are the letters of its old and its new state.
+    Cached { key: Bytes, states: [&'static str; 2] },
+    /// A notice of a shard that this node leads, for example about a deadlock.
+    Notice(String),
+}
+
+impl LogEvent {
+    /// Returns the words by which the log names the events of this kind when it counts them.
+    #[must_use]
+    pub fn subject(&self) -> &'static str {
+        match self {
+            Self::Invalidated(_) => "Received INVAL",
+            Self::Cached { .. } => "cached keys",
+            Self::Notice(line) => NOTICE_SUBJECTS
+                .into_iter()
+                .find(|subject| line.starts_with(subject))
+                .unwrap_or("notices of shards"),
+        }
+    }
+}
+
+impl fmt::Display for LogEvent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Invalidated(key) => write!(f, "Received INVAL for {}. State -> I", key.escape_ascii()),
+            Self::Cached { key, states: [old, new] } => {
+                write!(f, "{}: State {old} -> {new}", key.escape_ascii())
+            }
+            Self::Notice(line) => f.write_str(line),
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Recognizes a clone: a second process that runs with a copy of a node's data directory.
+//!
+//! Both processes have the same id and identity, and would replace each other's links for ever. The
+//! node is the process that answers at the node's address. If another one greets, this node asks at
+//! that address again, because the node may have restarted.
+//!
+//! Invariant: a process counts as a clone only while another one answers at the node's address.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quorate_protocol::id::{Boot, NodeId};
+use tokio::sync::Notify;
+
+use crate::clock;
+
+/// The time limit for the answer at a node's address. The process that has greeted waits so long.
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// What distinguishes two processes of a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct ProcessMarks {
+    pub(super) boot: Boot,
+    pub(super) client_address: String,
+    /// 0 after a greeting of feature level 1, which a newer release may also send.
+    pub(super) started_us: u64,
+}
+
+impl ProcessMarks {
+    pub(super) fn differ_from(&self, other: &Self) -> bool {
+        let are_starts_known = self.started_us > 0 && other.started_us > 0;
+        (self.boot, &self.client_address) != (other.boot, &other.client_address)
+            || are_starts_known && self.started_us != other.started_us
+    }
+}
+
+#[derive(Debug)]
+struct Reached {
+    process: ProcessMarks,
+    address: String,
+    clone: Option<ProcessMarks>,
+}
+
+/// The processes to which this node has an open Raft channel.
+#[derive(Debug)]
+pub(super) struct Clones {
+    /// The start of this process, in microseconds since 1970.
+    pub(super) own_start_us: u64,
+    reached: Mutex<BTreeMap<NodeId, Reached>>,
+    found: Notify,
+}
+
+impl Clones {
+    pub(super) fn new() -> Self {
+        let (seconds, micros) = clock::wall();
+        Self { own_start_us: seconds * 1_000_000 + micros, reached: Mutex::default(), found: Notify::new() }
+    }
+
+    pub(super) fn set_reached(&self, node: NodeId, process: ProcessMarks, address: String) {
+        self.reached.lock().insert(node, Reached { process, address, clone: None });
+    }
+
+    /// Records that the channel to `address` has closed. One to a newer address may be open.
+    pub(super) fn forget(&self, node: NodeId, address: &str) {
+        self.reached.lock().retain(|other, reached| (*other, reached.address.as_str()) != (node, address));
+    }
+
+    /// Returns the address of a node if this node has reached another process than `process` there.
+    pub(super) fn address_of_other(&self, node: NodeId, process: &ProcessMarks) -> Option<String> {
+        let reached = self.reached.lock();
+        reached
+            .get(&node)
+            .filter(|reached| reached.process.differ_from(process))
+            .map(|reached| reached.address.clone())
+    }
+
+    /// Records a clone. It may have opened channels before this node had reached the original.
+    pub(super) fn set_clone(&self, node: NodeId, clone: ProcessMarks) {
+        self.reached.lock().entry(node).and_modify(|reached| reached.clone = Some(clone));
+        self.found.notify_waiters();
+    }
+
+    /// Waits until a process turns out to be a clone.
+    pub(super) async fn until_clone(&self, node: NodeId, process: &ProcessMarks) {
+        loop {
+            let found = self.found.notified();
+            if self.reached.lock().get(&node).is_some_and(|reached| reached.clone.as_ref() == Some(process)) {
+                return;
+            }
+            found.await;
+        }
+    }
+}
+
+/// The beginning of the refusal of a clone, by which the clone recognizes it.
+pub(super) fn runs_twice(node: NodeId) -> String {
+    format!("node {} runs twice", node.0)
+}
