@@ -20,8 +20,8 @@ use quorate_engine::journal::{
     SEGMENT_SIZE, found,
 };
 use quorate_protocol::id::{Boot, ClusterId, Identity, NodeId, ShardId};
-use rustix::fs::{FlockOperation, flock};
 
+use super::directory_lock::{LockError, lock_exclusively, lock_shared};
 use super::file_operations::{Disk, OnDiskFull, if_exists, prepared_path};
 use super::mmap::{self, Mappings};
 use super::quarantine;
@@ -54,8 +54,8 @@ pub struct Founding {
 pub enum OpenError {
     /// The operating system returned an error.
     Io(PathBuf, io::Error),
-    /// Another process uses the directory.
-    InUse(PathBuf, String),
+    /// The directory cannot be locked.
+    Lock(PathBuf, LockError),
     /// The directory belongs to another node or cluster, or is not a data directory.
     Foreign(PathBuf, String),
     /// The identity in the directory cannot be read, or a newer release of Quorate has written it.
@@ -74,11 +74,9 @@ impl std::fmt::Display for OpenError {
                     path.display()
                 )
             }
-            Self::InUse(path, holder) => write!(
-                f,
-                "data directory {} is in use by process {holder}; stop that node, or give this one its own --data-dir",
-                path.display()
-            ),
+            Self::Lock(path, error) => {
+                write!(f, "data directory {} is {error}; {}", path.display(), error.advice_for_nodes())
+            }
             Self::Foreign(path, what) => write!(f, "data directory {} {what}", path.display()),
             Self::Refused(path, Refusal::Earlier) => write!(
                 f,
@@ -391,8 +389,8 @@ pub(super) fn read_files(path: &Path, mappings: &Mappings, copies: &BTreeSet<u64
 pub struct ReadOnlyDir {
     /// The content of the files in the directory.
     pub contents: Contents,
-    /// The id of the process that uses the directory, if any.
-    pub holder: Option<String>,
+    /// Why the directory is not locked, so that a node may be changing it.
+    pub lock_error: Option<LockError>,
     /// If no process uses the directory, this shared lock prevents the start of a node on it.
     _lock: Option<File>,
 }
@@ -404,19 +402,12 @@ impl ReadOnlyDir {
     /// # Errors
     /// If the operating system returns an error.
     pub fn open(path: &Path) -> io::Result<Self> {
-        let mut lock = if_exists(File::open(path.join("LOCK")))?;
-        let mut holder = None;
-        if let Some(file) = &mut lock
-            && flock(&*file, FlockOperation::NonBlockingLockShared).is_err()
-        {
-            let mut text = String::new();
-            file.read_to_string(&mut text)?;
-            holder = Some(text.trim().to_owned());
-        }
+        let lock = if_exists(File::open(path.join("LOCK")))?;
+        let lock_error = lock.as_ref().and_then(|file| lock_shared(file).err());
         let copies =
-            if holder.is_some() { segment_numbers(path)?.into_iter().collect() } else { BTreeSet::new() };
+            if lock_error.is_some() { segment_numbers(path)?.into_iter().collect() } else { BTreeSet::new() };
         let contents = read_files(path, &Mappings::default(), &copies)?.contents;
-        Ok(Self { contents, holder, _lock: lock })
+        Ok(Self { contents, lock_error, _lock: lock })
     }
 
     /// Returns the places in a data directory where starts after damage have preserved files.
@@ -582,11 +573,7 @@ pub(super) fn lock(path: &Path) -> Result<File, OpenError> {
     let failed = |error| OpenError::Io(path.to_owned(), error);
     let options = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).clone();
     let mut file = options.open(path.join("LOCK")).map_err(failed)?;
-    if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
-        let mut holder = String::new();
-        let _ = file.read_to_string(&mut holder);
-        return Err(OpenError::InUse(path.to_owned(), holder.trim().to_owned()));
-    }
+    lock_exclusively(&file).map_err(|error| OpenError::Lock(path.to_owned(), error))?;
     file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id())).map_err(failed)?;
     Ok(file)
 }

@@ -6,6 +6,7 @@ mod background_thread;
 mod backup_restore;
 mod data_directory;
 mod direct_io;
+mod directory_lock;
 mod disk_space;
 mod file_operations;
 mod journal_thread;
@@ -17,6 +18,7 @@ mod uncached_file;
 
 pub use backup_restore::RestoreTarget;
 pub use data_directory::{DataDir, Founding, OpenError, ReadOnlyDir, Unreadable, check_place};
+pub use directory_lock::LockError;
 pub(crate) use file_operations::if_exists;
 pub use journal_thread::StorageThreads;
 pub use listener::Listener;

@@ -69,8 +69,8 @@ pub(crate) fn report(flags: &CheckFlags, out: &mut Vec<u8>) -> Result<bool, Stri
     };
     let inspection = inspection.map_err(refused)?;
     let write = |out: &mut Vec<u8>| -> io::Result<()> {
-        if let Some(holder) = &dir.holder {
-            writeln!(out, "in use by process {holder}: unfinished writes may look like damage")?;
+        if let Some(why) = &dir.lock_error {
+            writeln!(out, "{why}: unfinished writes may look like damage")?;
         }
         match flags.explain {
             Some(index) => explain(&dir, &inspection, index, flags.shard, out),

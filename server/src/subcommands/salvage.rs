@@ -93,10 +93,8 @@ fn open(path: &Path, file: &Path, sources: &mut Vec<Source>) -> Result<(), Strin
         )));
     }
     let files = ReadOnlyDir::open(path).map_err(unreadable)?;
-    if let Some(holder) = &files.holder {
-        return Err(failed(&format!(
-            "it is in use by process {holder}; stop that node, or save a running cluster with `quorate snapshot save`"
-        )));
+    if let Some(why) = &files.lock_error {
+        return Err(failed(&format!("it is {why}; {}", why.advice_for_readers())));
     }
     if read_meta(&files.contents).map_err(|why| refused(path, why))?.is_none() {
         return Err(failed(&"no node has founded it; give the --data-dir of a stopped node"));

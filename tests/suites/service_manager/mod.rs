@@ -1,0 +1,5 @@
+//! Tests what systemd and container runtimes expect of a node.
+
+mod notify_socket;
+mod signals;
+mod slow_start;
