@@ -1,0 +1,36 @@
+{{/* The name of all objects. The label of a pod's revision adds 11 characters, and may have 63. */}}
+{{- define "quorate.name" -}}
+{{- $name := .Release.Name | replace "." "-" -}}
+{{- if not (contains "quorate" $name) }}{{ $name = printf "%s-quorate" $name }}{{ end -}}
+{{- $name | trunc 52 | trimSuffix "-" -}}
+{{- end -}}
+
+{{/* The domain in which each pod has its name. */}}
+{{- define "quorate.podDomain" -}}
+{{ include "quorate.name" . }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end -}}
+
+{{- define "quorate.selector" -}}
+app.kubernetes.io/name: quorate
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end -}}
+
+{{- define "quorate.labels" -}}
+{{ include "quorate.selector" . }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
+{{- end -}}
+
+{{/* The value of a setting as a flag takes it. YAML reads on and off as booleans, and Helm all numbers as floats. */}}
+{{- define "quorate.flagValue" -}}
+{{- if kindIs "bool" . }}{{ ternary "on" "off" . }}
+{{- else if kindIs "float64" . }}{{ int64 . }}
+{{- else if kindIs "slice" . }}{{ join "," . }}
+{{- else }}{{ . }}
+{{- end -}}
+{{- end -}}
+
+{{/* What the data directories record of the founding. */}}
+{{- define "quorate.founding" -}}
+founders={{ .Values.founders }},shards={{ .Values.shards }},clusterDomain={{ .Values.clusterDomain }}
+{{- end -}}

@@ -1,0 +1,27 @@
+{{- /* Refuses values that the schema cannot check. This file creates no object. */ -}}
+{{- $founders := int .Values.founders -}}
+{{- $replicas := int .Values.replicas -}}
+
+{{- if not .Values.founded -}}
+  {{- if gt $founders $replicas -}}
+    {{- fail (printf "%d founders need %d replicas; for a new cluster set founders=%d, for a running one founded=true"
+          $founders $founders (max 1 $replicas)) -}}
+  {{- end -}}
+  {{- if and (eq $founders 1) (gt $replicas 1) -}}
+    {{- fail "a single founder would found an empty cluster if it lost its volume; set founded=true when it runs" -}}
+  {{- end -}}
+{{- end -}}
+
+{{- $installed := lookup "v1" "ConfigMap" .Release.Namespace (include "quorate.name" .) -}}
+{{- $founding := dig "metadata" "annotations" "quorate/founding" "" $installed -}}
+{{- if and $founding (ne $founding (include "quorate.founding" .)) -}}
+  {{- fail (printf "the cluster was founded with %s; keep these values, and change only replicas" $founding) -}}
+{{- end -}}
+
+{{- $own := list "config" "node-id" "data-dir" "listen" "peer-listen" "admin-listen" "advertise" "peer-advertise"
+      "initial-cluster" "initial-quorum" "join" "shards" "secret-file" "tls-names" "tls-cert" "tls-key" -}}
+{{- range $name := keys (default dict .Values.settings) -}}
+  {{- if has $name $own -}}
+    {{- fail (printf "the chart sets %s itself; remove it from settings, and see values.yaml" $name) -}}
+  {{- end -}}
+{{- end -}}

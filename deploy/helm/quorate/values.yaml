@@ -1,0 +1,57 @@
+# docs/operating/kubernetes.md explains how to install and change a cluster.
+
+# Required: the image that you have built from the Dockerfile, with its tag.
+image: ""
+imagePullSecrets: []
+
+# Required: the name of a Secret whose key `secret` holds the output of `quorate secret new`.
+existingSecret: ""
+
+# The number of nodes. Before you lower it, remove the last nodes with `quorate member remove`.
+replicas: 3
+
+# The first pods found the cluster, and all others join it. These two values cannot be changed later.
+founders: 3
+shards: 1
+
+# Set this to true when the cluster runs. From then on, no pod with an empty volume founds a cluster. It asks to join.
+founded: false
+
+# Further settings of all nodes, by the names of their flags, such as `log-format: json`. A change restarts the pods.
+settings: {}
+
+# Further names for the certificate of the nodes, such as that of a load balancer.
+tlsNames: []
+# The name of a Secret of the type kubernetes.io/tls, if clients are to get your own certificate.
+tlsSecret: ""
+
+# The volume of each pod. It must be a block volume or a local disk, not NFS.
+storage:
+  size: 10Gi
+  # Empty: the default class.
+  className: ""
+
+# A node refuses new data before it reaches its memory limit. A limit for the CPU would cause elections.
+resources:
+  requests:
+    cpu: 500m
+    memory: 2Gi
+  limits:
+    memory: 2Gi
+
+# `required` gives each pod a machine of its own. `preferred` lets pods share one, for tests.
+antiAffinity: required
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podLabels: {}
+podAnnotations: {}
+
+# The pods have the annotations prometheus.io/*. The Prometheus Operator needs a PodMonitor instead.
+podMonitor:
+  enabled: false
+  labels: {}
+
+clusterDomain: cluster.local
+# True if the first address of a pod is an IPv6 address.
+ipv6: false
