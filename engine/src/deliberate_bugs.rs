@@ -136,6 +136,8 @@ bugs! {
     WaiterOvertaken,
     /// A semaphore has one holder more than it has slots.
     SlotOverbooked,
+    /// A grant removes the times of earlier ones, although their locks are still held.
+    GrantTimesForgotten,
     /// A client that asked to be notified when it loses its lock gets no notification.
     LostLockUnreported,
     /// An UNLOCK with a token should take effect at once. But it waits while an earlier command of

@@ -1,6 +1,7 @@
 //! Tests of the engine from the outside. All are in one program, because each further program would
 //! have to be linked with the whole engine.
 
+mod activity;
 mod cluster;
 mod delayed_appends;
 mod elections;

@@ -56,6 +56,11 @@ pub enum LevelChange {
     HealthReported,
     /// Shard 0 stores users, each node has a copy of them, and a client session belongs to a user.
     Users,
+    /// A shard knows when and for whom it has granted a lock, and since when requests and ready
+    /// messages wait.
+    Ages,
+    /// QSTATS and QLEASES exist.
+    QueueStatistics,
 }
 
 impl LevelChange {
@@ -76,7 +81,9 @@ impl LevelChange {
             | Self::LevelInManifest
             | Self::DigestsCompared
             | Self::HealthReported
-            | Self::Users => FeatureLevel(2),
+            | Self::Users
+            | Self::Ages
+            | Self::QueueStatistics => FeatureLevel(2),
         }
     }
 }

@@ -193,10 +193,14 @@ pub const GROUPS_MAX: usize = 64;
 /// The default number of messages with the same key (PUB KEY) that consumers may process at the
 /// same time.
 pub const KEY_LIMIT: u32 = 1;
-/// The number of topics that QLIST lists for each shard, unless the client sends the option COUNT.
+/// The number of topics that QLIST and QSTATS list for each shard, without the option COUNT.
 pub const TOPICS_COUNT: u32 = 100;
-/// The maximum number of topics that QLIST lists for each shard. The option COUNT cannot be higher.
+/// The highest COUNT of QLIST and QSTATS.
 pub const TOPICS_COUNT_MAX: u32 = 10_000;
+/// The number of leases that QLEASES lists without the option COUNT.
+pub const LEASES_COUNT: u32 = 100;
+/// The highest COUNT of QLEASES.
+pub const LEASES_COUNT_MAX: u32 = 1000;
 /// The maximum number of messages that one FETCH returns.
 pub const FETCH_MAX: u32 = 1024;
 /// The maximum total length of the messages that one FETCH returns. If the first message alone is

@@ -35,8 +35,8 @@ pub use locks::{Downgrade, KeepAlive, ListLocks, Lock, LockMode, Renew, Unlock};
 pub use members::{MemberAdd, MemberOp};
 pub(crate) use needs::Need;
 pub use queues::{
-    Ack, DEFAULT_GROUP, Extend, Fetch, Group, GroupAdd, ListTopics, Nack, Peek, Pub, QSet, Receipt, Start,
-    Sub, holds_dead_letters,
+    Ack, DEFAULT_GROUP, Extend, Fetch, Group, GroupAdd, ListLeases, ListTopics, Nack, Peek, Pub, QSet,
+    Receipt, Start, Sub, holds_dead_letters,
 };
 pub use routing::Home;
 pub use scripts::SaveScript;

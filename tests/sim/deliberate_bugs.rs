@@ -48,6 +48,7 @@ impl Plan {
             Bug::DeadlockIgnored
             | Bug::WaiterOvertaken
             | Bug::SlotOverbooked
+            | Bug::GrantTimesForgotten
             | Bug::LostLockUnreported
             | Bug::PassingCommandWaits => self.focus_on_locks(),
             Bug::RetryAppliedTwice => {

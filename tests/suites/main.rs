@@ -1,6 +1,7 @@
 //! Tests with real clusters, clients and files, and tests of the source text itself. Each module
 //! tests one subject.
 
+mod ages;
 mod aliases;
 mod backup_and_restore;
 mod bench_client;

@@ -104,7 +104,10 @@ impl Ways {
 /// Everything that the requests could change, as root sees it.
 fn state(root: &mut Client) -> Vec<String> {
     let commands = "KEYS *,GETV $,PEXPIRETIME $,LOCKS,LOCKWAITS,QLIST,QINFO $,PEEK $,ACL LIST,PUBSUB NUMSUB $,PUBSUB NUMPAT";
-    commands.split(',').map(|command| root.ask_all(&command.replace('$', FOREIGN))).collect()
+    let replies = commands.split(',').map(|command| root.ask_all(&command.replace('$', FOREIGN)));
+    let is_constant =
+        |line: &&str| !["held:", "waited:", "age:"].iter().any(|age| line.trim().starts_with(age));
+    replies.map(|reply| reply.lines().filter(is_constant).collect()).collect()
 }
 
 #[test]

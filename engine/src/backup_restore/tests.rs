@@ -174,9 +174,9 @@ fn only_keys_topics_scripts_users_and_numbers_are_kept() {
     }
     let (header, mut state) = restored(old.state, 60, &[1]);
     let after = table_rows(&mut state);
-    // A restore keeps these tables unchanged: the feature level, keys, payloads, the ids that
-    // publishers gave to messages, the number of the last topic, scripts, and users.
-    for table in [207, 401, 402, 602, 606, 607, 611, 612, 614, 701, 801, 802] {
+    // A restore keeps these tables unchanged: the feature level, keys, payloads, their times, the
+    // ids that publishers gave them, the number of the last topic, scripts, and users.
+    for table in [207, 401, 402, 602, 606, 607, 611, 612, 614, 621, 701, 801, 802] {
         fresh.insert(table, before[&table].clone());
     }
     for table in [303, 503] {

@@ -15,6 +15,7 @@ use crate::deferred_drop::DeferredDrop;
 use crate::journal::{File, ReplicaRecord};
 use crate::shard::{Shard, ShardOutput};
 use crate::shard_set::ShardSet;
+use crate::state::activity::Activity;
 
 /// What a replica leaves on the disk when it stops.
 pub(super) struct StoppedReplica {
@@ -36,6 +37,8 @@ pub(super) struct LocalShards {
     /// The last outputs of stopped replicas, such as rejections of the requests that waited there.
     final_outputs: Vec<ShardOutput>,
     garbage: DeferredDrop,
+    /// What stopped replicas have counted. Without it, the counters of the node would fall.
+    pub(super) past_activity: Activity,
 }
 
 impl LocalShards {
@@ -49,6 +52,7 @@ impl LocalShards {
             in_background: all,
             final_outputs: Vec::new(),
             garbage: DeferredDrop::default(),
+            past_activity: Activity::default(),
         }
     }
 
@@ -83,6 +87,7 @@ impl LocalShards {
     pub(super) fn remove(&mut self, id: ShardId) -> Option<StoppedReplica> {
         let mut shard = self.running.remove(&id)?;
         self.final_outputs.append(&mut shard.give_up_all());
+        self.past_activity.add_counters(&shard.counters().activity);
         let message_files = shard.all_message_files();
         Some(StoppedReplica { record: shard.into_record(&mut self.garbage), message_files })
     }

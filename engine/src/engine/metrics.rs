@@ -94,6 +94,7 @@ impl Counts {
         let counters = shard.counters();
         self.leads += usize::from(shard.leading().is_some());
         self.led += counters.led;
+        self.activity.add(&counters.activity);
         self.applied += shard.applied();
         self.log_bytes += shard.consensus().log_bytes();
         self.message_bytes += shard.message_bytes();

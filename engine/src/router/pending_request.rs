@@ -151,6 +151,8 @@ pub(super) enum Gather {
     Values(Vec<ShardId>),
     /// Each shard replies with a list. The client gets all lists as one.
     Joined,
+    /// Like `Joined`, and the topic with the most messages comes first.
+    MostMessagesFirst,
     /// A page of SCAN, which reads one shard after the other. The value is the number of shards.
     /// After the last shard, the client gets the cursor 0, which ends the scan.
     Page(u16),
@@ -324,6 +326,7 @@ fn gather(op: &Op, shards: u16) -> Gather {
             Merge::Sum => Gather::Sum,
             Merge::AllOk => Gather::AllOk,
             Merge::Concatenate => Gather::Joined,
+            Merge::MostMessagesFirst => Gather::MostMessagesFirst,
             Merge::ByKey => Gather::Values(op.keys().into_iter().map(|key| shard_of(key, shards)).collect()),
         },
         Home::Cursor(_) => Gather::Page(shards),
@@ -435,6 +438,7 @@ fn merge(shards: Vec<ShardId>, replies: Vec<Reply>, gather: &Gather) -> Reply {
             let next = |shard| lists.get_mut(shard)?.next();
             Reply::Array(order.iter().map(next).map(|value| value.unwrap_or(Reply::Nil)).collect())
         }
+        Gather::MostMessagesFirst => most_messages_first(replies.into_iter().flat_map(list).collect()),
         Gather::Joined | Gather::Page(_) => Reply::Array(replies.into_iter().flat_map(list).collect()),
     };
     if values.weight() <= VALUES_MAX {
@@ -442,4 +446,17 @@ fn merge(shards: Vec<ShardId>, replies: Vec<Reply>, gather: &Gather) -> Reply {
     }
     let text = format!("the reply would exceed {VALUES_MAX} bytes; request less data at a time");
     Reply::error(Code::TooBig, text)
+}
+
+/// Sorts the rows of QSTATS as each shard has sorted its own.
+fn most_messages_first(mut rows: Vec<Reply>) -> Reply {
+    let number = |row: &Reply, name: &str| {
+        let Reply::Map(fields) = row else { return None };
+        fields.iter().find_map(|field| match field {
+            (Reply::Bulk(key), Reply::Int(number)) if key == name => Some(*number),
+            _ => None,
+        })
+    };
+    rows.sort_by_cached_key(|row| core::cmp::Reverse([number(row, "messages"), number(row, "published")]));
+    Reply::Array(rows)
 }

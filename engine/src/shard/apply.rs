@@ -59,6 +59,7 @@ impl Applier<'_> {
         assert!(time >= self.applied.time_ms, "shard time never decreases along the log");
         self.applied.time_ms = time;
         self.applied.state.begin_entry(level);
+        self.applied.state.set_counting(self.is_proposer());
         let ctx = |offset| Ctx { at: LogPos { index, offset }, time, level };
         let mut out = Outcomes::new();
         let mut budget = WorkBudget::of_entry(bytes, batch.remaining);

@@ -1,5 +1,7 @@
 //! Counters of a shard, for metrics only.
 
+use crate::state::activity::Activity;
+
 /// Counters since the node started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct ShardCounters {
@@ -19,4 +21,14 @@ pub(crate) struct ShardCounters {
     /// The number of keys that were examined to find the least recently used ones, which are
     /// evicted.
     pub examined: u64,
+    /// The locks and queues, as of the last tick.
+    pub activity: Activity,
+}
+
+impl ShardCounters {
+    /// Takes the present amounts of `recent`, and adds its counters.
+    pub(super) fn update_activity(&mut self, mut recent: Activity) {
+        recent.add_counters(&self.activity);
+        self.activity = recent;
+    }
 }

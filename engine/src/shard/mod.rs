@@ -269,6 +269,17 @@ impl Shard {
         let (fetcher, mut storage, _) = self.fetcher();
         fetcher.tick(now, applied, &mut storage);
         self.footprint.measure(&mut self.applied, &self.message_files);
+        self.watch_activity(now);
+    }
+
+    fn watch_activity(&mut self, now: u64) {
+        // A new leader has the present state only when it has applied an entry of its own term.
+        let leader = self.leader.as_mut().filter(|leader| leader.term() == self.applied.term);
+        let time_ms = leader.as_ref().map(|leader| leader.shard_time_ms(now));
+        self.counters.update_activity(self.applied.state.take_activity(time_ms));
+        if let Some(leader) = leader {
+            leader.warn_of_long_waits(now, &self.applied, &mut self.output);
+        }
     }
 
     /// Called when the link from a node is down, and when there is a new one.

@@ -33,6 +33,7 @@ fn meta() -> Meta {
 fn apply(state: &mut State, index: u64, op: Op) {
     let requester = Requester { conn: ConnId::default(), request: index, client: None };
     let ctx = Ctx { at: LogPos { index, offset: 1 }, time: index, level: FeatureLevel::NEWEST };
+    state.begin_entry(ctx.level);
     state.apply(&ctx, &requester, Work::Op(op), &mut Outcomes::new());
 }
 

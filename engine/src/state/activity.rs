@@ -7,6 +7,7 @@ pub const LOCK_WAIT_BOUNDS_MS: [u64; 10] = [0, 5, 25, 100, 500, 1000, 5000, 15_0
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Activity {
     // Present amounts.
+    /// A lock counts once for each holder.
     pub locks_held: u64,
     pub lock_waiters: u64,
     /// The time for which the oldest waiting LOCK has waited.
@@ -34,4 +35,66 @@ pub struct Activity {
     pub redelivered: u64,
     pub dead_letters: u64,
     pub expired_keys: u64,
+}
+
+impl Activity {
+    /// Adds the activity of another shard.
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.locks_held += other.locks_held;
+        self.lock_waiters += other.lock_waiters;
+        self.longest_lock_wait_ms = self.longest_lock_wait_ms.max(other.longest_lock_wait_ms);
+        self.messages_ready += other.messages_ready;
+        self.messages_delayed += other.messages_delayed;
+        self.messages_leased += other.messages_leased;
+        self.messages_dead += other.messages_dead;
+        self.oldest_ready_ms = self.oldest_ready_ms.max(other.oldest_ready_ms);
+        self.keys += other.keys;
+        self.expiring_keys += other.expiring_keys;
+        self.add_counters(other);
+    }
+
+    /// Like `add`, without the present amounts.
+    pub(crate) fn add_counters(&mut self, other: &Self) {
+        self.lock_grants += other.lock_grants;
+        self.lock_expirations += other.lock_expirations;
+        self.deadlocks += other.deadlocks;
+        self.lock_waits.iter_mut().zip(other.lock_waits).for_each(|(sum, grants)| *sum += grants);
+        self.lock_wait_sum_ms += other.lock_wait_sum_ms;
+        self.published += other.published;
+        self.acknowledged += other.acknowledged;
+        self.redelivered += other.redelivered;
+        self.dead_letters += other.dead_letters;
+        self.expired_keys += other.expired_keys;
+    }
+
+    pub(crate) fn count_grant(&mut self, waited_ms: u64) {
+        self.lock_grants += 1;
+        self.lock_waits[LOCK_WAIT_BOUNDS_MS.partition_point(|bound| *bound < waited_ms)] += 1;
+        self.lock_wait_sum_ms += waited_ms;
+    }
+}
+
+/// What a part of the state has counted since the last tick.
+#[derive(Debug, Default)]
+pub(crate) struct Tally {
+    /// See `State::set_counting`.
+    pub is_counting: bool,
+    counted: Activity,
+}
+
+impl Tally {
+    /// Returns `None` if this replica does not count the present entry.
+    pub(crate) fn counters(&mut self) -> Option<&mut Activity> {
+        self.is_counting.then_some(&mut self.counted)
+    }
+
+    pub(crate) fn count(&mut self, count: impl FnOnce(&mut Activity)) {
+        if let Some(counters) = self.counters() {
+            count(counters);
+        }
+    }
+
+    pub(crate) fn take(&mut self) -> Activity {
+        core::mem::take(&mut self.counted)
+    }
 }

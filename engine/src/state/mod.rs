@@ -22,12 +22,14 @@ pub mod ordered_table;
 pub mod outcome;
 pub(crate) mod pattern;
 pub mod queues;
+pub mod read_context;
 pub mod scripts;
 pub mod sessions;
 pub mod table_id;
 pub(crate) mod tables;
 #[cfg(test)]
 mod test_commands;
+pub mod timeline;
 mod transaction;
 #[cfg(test)]
 mod transcript;
@@ -38,6 +40,7 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::ops::RangeInclusive;
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::{ClientId, ConnId, NodeId, SessionId, ShardId};
 use quorate_protocol::op::Op;
@@ -49,6 +52,7 @@ use quorate_protocol::{key_read, key_write, other_read, other_write};
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::persistent_types::Meta;
+use crate::state::activity::{Activity, Tally};
 use crate::state::dedup::Dedup;
 use crate::state::keys::Keys;
 use crate::state::locks::Locks;
@@ -57,6 +61,7 @@ use crate::state::membership::Membership;
 use crate::state::ordered_table::Rows;
 use crate::state::outcome::{Ctx, EndedBy, Outcome, Outcomes, Requester, push_reply};
 use crate::state::queues::Queues;
+use crate::state::read_context::ReadContext;
 use crate::state::scripts::Scripts;
 use crate::state::sessions::{ExpiredSessions, Sessions};
 use crate::state::table_id::TableId;
@@ -80,6 +85,7 @@ pub struct State {
     pub(crate) users: Users,
     /// The members of the cluster; `None` in all shards but shard 0.
     membership: Option<Box<Membership>>,
+    tally: Tally,
     bug: ActiveBug,
 }
 
@@ -97,6 +103,7 @@ impl State {
             scripts: Scripts::default(),
             users: Users::default(),
             membership: (shard == ShardId::FIRST).then(|| Box::new(Membership::new(meta))),
+            tally: Tally::default(),
             bug: ActiveBug::default(),
         }
     }
@@ -227,7 +234,40 @@ impl State {
         clients.into_iter().for_each(|client| self.end_client(ctx, client, out));
         self.locks.expire(ctx, budget, out);
         self.queues.expire(ctx, self.keys.clock(), budget, out);
+        let before = self.keys.len();
         self.keys.expire(ctx, budget, out);
+        self.tally.count(|counters| counters.expired_keys += (before - self.keys.len()) as u64);
+    }
+
+    /// Says whether the next entry counts for metrics. Only the leader that has proposed an entry
+    /// counts it, so nothing counts twice: neither on two nodes, nor after a restart.
+    pub(crate) fn set_counting(&mut self, is_counting: bool) {
+        self.tally.is_counting = is_counting;
+        self.locks.tally.is_counting = is_counting;
+        self.queues.set_counting(is_counting);
+    }
+
+    /// Returns the counts since the last call. Only a leader passes the present shard time, and
+    /// also gets the present amounts. Each tick calls this; it walks no table.
+    pub(crate) fn take_activity(&mut self, time: Option<u64>) -> Activity {
+        // Followers do this too, so a new leader has right figures at once.
+        self.queues.update_census();
+        let mut activity = self.tally.take();
+        activity.add_counters(&self.locks.tally.take());
+        activity.add_counters(&self.queues.tally.take());
+        if let Some(time) = time {
+            self.locks.measure(time, &mut activity);
+            self.queues.measure(time, &mut activity);
+            (activity.keys, activity.expiring_keys) =
+                (self.keys.len() as u64, self.keys.len_with_deadline() as u64);
+        }
+        activity
+    }
+
+    /// See `Locks::describe_wait`.
+    pub(crate) fn describe_lock_wait(&self, time: u64, began: RangeInclusive<u64>) -> Option<String> {
+        self.locks
+            .describe_wait(&ReadContext { time, has_session: &|conn| self.sessions.is_live(conn) }, began)
     }
 
     fn end_session(&mut self, ctx: &Ctx, node: NodeId, session: SessionId, out: &mut Outcomes) {
@@ -251,6 +291,9 @@ impl State {
             self.locks.next_deadline(),
             self.queues.next_deadline(self.keys.clock()),
             self.keys.next_deadline(),
+            // While there is any deadline, the leader logs the time each second. Without that, the
+            // next leader would continue from an old time, and messages would look younger.
+            self.queues.has_ages().then_some(u64::MAX),
         ];
         all.into_iter().flatten().min()
     }
@@ -467,12 +510,15 @@ impl State {
     }
 
     fn read_op(&self, time: u64, op: &Op) -> Reply {
+        let cx = &ReadContext { time, has_session: &|conn| self.sessions.is_live(conn) };
         match op {
-            Op::LockInfo(name) => self.locks.info(time, name),
-            Op::ListLocks(list) => self.locks.list(time, list),
-            Op::LockWaits => self.locks.list_waits(),
+            Op::LockInfo(name) => self.locks.info(cx, name),
+            Op::ListLocks(list) => self.locks.list(cx, list),
+            Op::LockWaits => self.locks.list_waits(cx),
             Op::CheckFence(fence) => Reply::Int(i64::from(self.locks.is_held(time, fence))),
-            Op::QInfo(topic) => self.queues.info(topic),
+            Op::QInfo(topic) => self.queues.info(cx, topic),
+            Op::TopicStats(list) => self.queues.stats(cx, list),
+            Op::ListLeases(list) => self.queues.leases(cx, list),
             Op::ListTopics(list) => self.queues.list(list),
             Op::Peek(peek) => self.queues.peek(peek),
             Op::ReadScript(sha) => self.scripts.read(sha),
@@ -510,8 +556,19 @@ impl State {
     }
 
     fn parts(&mut self) -> impl Iterator<Item = &mut dyn Part> {
-        let Self { keys, queues, locks, dedup, sessions, scripts, users, membership, level: _, bug: _ } =
-            self;
+        let Self {
+            keys,
+            queues,
+            locks,
+            dedup,
+            sessions,
+            scripts,
+            users,
+            membership,
+            level: _,
+            tally: _,
+            bug: _,
+        } = self;
         let parts: [&mut dyn Part; 7] = [keys, queues, locks, dedup, sessions, scripts, users];
         parts.into_iter().chain(membership.as_deref_mut().map(|membership| membership as &mut dyn Part))
     }

@@ -67,6 +67,7 @@ table_ids! {
     LockWaits = 502,
     LockDisconnects = 504,
     UnfinishedGrants = 505,
+    TokenTimes = 506 since Ages,
 
     Keys = 401,
     WallClock = 402,
@@ -91,6 +92,7 @@ table_ids! {
     TopicCommands = 618 since TopicCommandsReplyLast,
     LongerTtls = 619 since DuplicateExtendsTtl,
     AbortedConnections = 620 since ClusterFaultsNotCounted,
+    MessageTimes = 621 since Ages,
 
     Scripts = 701,
 }

@@ -6,12 +6,12 @@ use super::argument_reader::{Words, failure, integer, shown};
 use super::parsed::{Parsed, op};
 use crate::aliases;
 use crate::limits::{
-    BACKOFF_MAX, FETCH_MAX, MANY_MAX, MAX_DELIVER, PREFETCH, PREFETCH_MAX, PRIORITY_MAX, TOPIC_MESSAGES_MAX,
-    TOPICS_COUNT, TOPICS_COUNT_MAX,
+    BACKOFF_MAX, FETCH_MAX, LEASES_COUNT, LEASES_COUNT_MAX, MANY_MAX, MAX_DELIVER, PREFETCH, PREFETCH_MAX,
+    PRIORITY_MAX, TOPIC_MESSAGES_MAX, TOPICS_COUNT, TOPICS_COUNT_MAX,
 };
 use crate::op::{
-    Ack, DEAD_LETTERS, DEFAULT_GROUP, Extend, Fence, Fetch, Group, GroupAdd, ListTopics, Nack, Op, Peek, Pub,
-    QSet, Receipt, Start, Sub,
+    Ack, DEAD_LETTERS, DEFAULT_GROUP, Extend, Fence, Fetch, Group, GroupAdd, ListLeases, ListTopics, Nack,
+    Op, Peek, Pub, QSet, Receipt, Start, Sub,
 };
 use crate::reply::{Code, Failure};
 
@@ -234,8 +234,24 @@ pub(super) fn queue_list(words: &mut Words<'_>) -> Parsed {
     op(Op::ListTopics(ListTopics { pattern, count }))
 }
 
-/// Reads the options MATCH and COUNT of LOCKS and QLIST. `count` is the default of COUNT, and `max`
-/// its highest value.
+pub(super) fn queue_stats(words: &mut Words<'_>) -> Parsed {
+    let (pattern, count) = match_and_count(words, TOPICS_COUNT, TOPICS_COUNT_MAX)?;
+    op(Op::TopicStats(ListTopics { pattern, count }))
+}
+
+pub(super) fn queue_leases(words: &mut Words<'_>) -> Parsed {
+    let (mut list, mut seen) = (ListLeases { topic: words.topic()?, from: 0, count: LEASES_COUNT }, 0);
+    while let Some(option) = words.option(&["FROM", "COUNT"], &mut seen)? {
+        match option {
+            "FROM" => list.from = words.number("FROM", 0, i64::MAX.cast_unsigned())?,
+            _ => list.count = words.count("COUNT", LEASES_COUNT_MAX)?,
+        }
+    }
+    op(Op::ListLeases(list))
+}
+
+/// Reads the options MATCH and COUNT of LOCKS, QLIST and QSTATS. `count` is the default of COUNT,
+/// and `max` its highest value.
 pub(super) fn match_and_count(
     words: &mut Words<'_>,
     count: u32,

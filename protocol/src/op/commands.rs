@@ -12,7 +12,9 @@ use super::keys::{
 };
 use super::locks::{Downgrade, KeepAlive, ListLocks, Lock, Renew, Unlock};
 use super::members::MemberOp;
-use super::queues::{Ack, Extend, Fetch, Group, GroupAdd, ListTopics, Nack, Peek, Pub, QSet, Receipt, Sub};
+use super::queues::{
+    Ack, Extend, Fetch, Group, GroupAdd, ListLeases, ListTopics, Nack, Peek, Pub, QSet, Receipt, Sub,
+};
 use super::scripts::SaveScript;
 use super::users::SetUser;
 use super::write_proof::Done;
@@ -204,6 +206,12 @@ commands! {
         QInfo(topic: Bytes) = 23, "QINFO", FIRST => read(Topic(topic));
         /// Lists topics.
         ListTopics(op: ListTopics) = 27, "QLIST", FIRST => list(AllTopics(Merge::Concatenate), op.pattern.as_ref());
+        /// Describes the topics with the most messages.
+        TopicStats(op: ListTopics) = 81, "QSTATS", LevelChange::QueueStatistics.level() =>
+            list(AllTopics(Merge::MostMessagesFirst), op.pattern.as_ref());
+        /// Lists the leased messages of a topic, with their consumers.
+        ListLeases(op: ListLeases) = 82, "QLEASES", LevelChange::QueueStatistics.level() =>
+            read(Topic(&op.topic)).large_reply(true);
         /// Shows messages of a topic without delivering them.
         Peek(op: Peek) = 28, "PEEK", FIRST => read(Topic(&op.topic)).large_reply(true);
         /// Shows which nodes cache a key.

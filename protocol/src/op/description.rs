@@ -44,6 +44,8 @@ pub enum Merge {
     AllOk,
     /// The arrays are concatenated.
     Concatenate,
+    /// The arrays of maps are concatenated, and sorted by the field `messages`, the highest first.
+    MostMessagesFirst,
     /// The arrays have an element for each key, and become one in the order of the keys.
     ByKey,
 }

@@ -251,12 +251,25 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// `QLIST [MATCH pattern] [COUNT n]`: lists topics.
+    /// `QLIST [MATCH pattern] [COUNT n]`, or QSTATS with the same options: lists topics.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct ListTopics {
         /// If set, only topics whose names match this pattern are listed.
         pub pattern: Option<Bytes>,
         /// The maximum number of topics that each shard returns.
+        pub count: u32,
+    }
+}
+
+wire_struct! {
+    /// `QLEASES topic [FROM id] [COUNT n]`: lists the leased messages of a topic.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct ListLeases {
+        /// The topic.
+        pub topic: Bytes,
+        /// The lowest message ID that is listed.
+        pub from: u64,
+        /// The maximum number of leases.
         pub count: u32,
     }
 }

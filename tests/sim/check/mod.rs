@@ -17,6 +17,7 @@ pub mod key_expiry;
 pub mod leader_leases;
 pub mod linearizable_keys;
 pub mod live_messages;
+pub mod lock_ages;
 pub mod locks;
 pub mod lost_locks;
 pub mod message_leases;
@@ -282,6 +283,7 @@ impl Checks {
             ),
             ("fenced writes", fencing_tokens::check(history)),
             ("lock fairness", locks::fairness(history)),
+            ("ages of locks", lock_ages::check(history)),
             ("no orphaned locks", locks::lock_info(history, auditor)),
             ("deadlock", deadlock::check(history, &holds, &self.conn_ends, shards)),
             ("queues", queues::check(history, &self.deliveries)),

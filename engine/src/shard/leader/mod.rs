@@ -13,6 +13,7 @@ mod context;
 mod eviction;
 mod getv_fill;
 mod invalidation;
+mod long_waits;
 mod memory;
 mod proposals;
 mod reads;
@@ -44,6 +45,7 @@ use admission::{Admission, Downstream};
 pub(super) use context::Context;
 use getv_fill::Fills;
 use invalidation::{GrantTime, Invalidations};
+use long_waits::LongWaits;
 use memory::Growth;
 use proposals::{Admitted, Proposals};
 use quorate_protocol::cache::CacheClaim;
@@ -71,6 +73,7 @@ pub(super) struct Leader {
     /// The grant that goes with the reply to the write that was applied last.
     written_grant: Option<(Requester, Grant)>,
     transfer: LeadershipTransfer,
+    long_waits: LongWaits,
 }
 
 impl Leader {
@@ -95,6 +98,7 @@ impl Leader {
             invalidations: Invalidations::new(config, term),
             written_grant: None,
             transfer: LeadershipTransfer::new(now),
+            long_waits: LongWaits::default(),
         }
     }
 
@@ -115,6 +119,19 @@ impl Leader {
 
     pub(super) fn term(&self) -> Term {
         self.term
+    }
+
+    pub(super) fn shard_time_ms(&self, now: u64) -> u64 {
+        self.clock.read(now)
+    }
+
+    pub(super) fn warn_of_long_waits(
+        &mut self,
+        now: u64,
+        applied: &AppliedState,
+        output: &mut PendingOutput,
+    ) {
+        self.long_waits.warn(self.clock.read(now), &applied.state, output);
     }
 
     fn admission(&mut self) -> (&mut Admission, Downstream<'_>) {

@@ -224,10 +224,12 @@ impl Locks {
                 return;
             }
             let key = key.clone();
-            let Wait { owner, requester, mode, ttl, notify, .. } = self.remove_wait(&key);
+            let Wait { owner, requester, mode, ttl, notify, since, .. } = self.remove_wait(&key);
             let deadline = owner.lease_end(ctx.time, ttl);
-            let hold = Hold::new(owner, deadline, mode, notify.then_some(requester.conn));
-            let token = self.hold(name, hold);
+            let hold = Hold::new(ctx, owner, requester.conn, deadline, mode, notify);
+            let token = self.hold(ctx, name, hold);
+            let waited_ms = since.map_or(0, |since| ctx.time.saturating_sub(since));
+            self.tally.count(|counters| counters.count_grant(waited_ms));
             push_reply(out, requester, Reply::int(token));
         }
         self.granting.insert(name.clone(), 0);

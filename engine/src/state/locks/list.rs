@@ -1,38 +1,44 @@
-//! Answers LOCKINFO, LOCKS and LOCKWAITS.
+//! Answers LOCKINFO, LOCKS and LOCKWAITS, and describes the locks for metrics and the log.
 
 use alloc::format;
 use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 use bytes::Bytes;
-use quorate_protocol::limits::{LOCKINFO_MAX, MATCH_WORK, VALUES_MAX};
+use core::ops::RangeInclusive;
+use quorate_protocol::limits::{LOCKINFO_MAX, MATCH_WORK};
 use quorate_protocol::op::{ListLocks, LockMode};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::Locks;
 use super::name::Name;
 use super::rows::{Hold, Key, NO_DEADLINE, Owner, Wait};
+use crate::state::activity::Activity;
 use crate::state::pattern::{literal_prefix, matches_pattern};
+use crate::state::read_context::{Field, ReadContext, bounded_list, count, map};
 
 /// For each waiting request, LOCKWAITS names at most this many holders of the lock.
 const LISTED_HOLDERS_MAX: usize = 10;
+const IF_TOO_LARGE: &str = "use LOCKINFO, or LOCKS with a smaller COUNT";
 
 impl Locks {
-    /// Answers LOCKINFO. `time` is the present shard time.
+    /// Answers LOCKINFO.
     #[must_use]
-    pub fn info(&self, time: u64, name: &Bytes) -> Reply {
+    pub fn info(&self, cx: &ReadContext<'_>, name: &Bytes) -> Reply {
         let name = &Name::from(name);
-        let holder = |((_, token), hold): (&Key, &Hold)| fields(holder(time, *token, hold));
+        let holder = |((_, token), hold): (&Key, &Hold)| map(self.holder(cx, *token, hold));
         let waiter = |(_, wait): (&Key, &Wait)| {
-            fields([
+            let request = [
                 ("owner", owner(&wait.owner)),
                 ("mode", mode(wait.mode)),
-                ("wait", remaining(wait.deadline, time)),
-            ])
+                ("wait", remaining(wait.deadline, cx.time)),
+            ];
+            map(request.into_iter().chain(since_and_by(cx, wait)))
         };
         let counts = self.counts(name);
-        fields([
+        map([
             ("name", Reply::Bulk(name.to_bytes())),
-            ("holding", Reply::int(counts.holds as u64)),
-            ("waiting", Reply::int(counts.waits as u64)),
+            ("holding", count(counts.holds)),
+            ("waiting", count(counts.waits)),
             ("holders", Reply::Array(self.holds_of(name).take(LOCKINFO_MAX).map(holder).collect())),
             ("waiters", Reply::Array(self.queue_of(name).take(LOCKINFO_MAX).map(waiter).collect())),
         ])
@@ -41,17 +47,17 @@ impl Locks {
     /// Answers LOCKS: lists the holders of all locks whose names match a pattern, in the order of
     /// the names.
     #[must_use]
-    pub fn list(&self, time: u64, op: &ListLocks) -> Reply {
+    pub fn list(&self, cx: &ReadContext<'_>, op: &ListLocks) -> Reply {
         let prefix = op.pattern.as_ref().map(literal_prefix).unwrap_or_default();
         let mut work = MATCH_WORK;
-        let mut holders = alloc::vec::Vec::new();
+        let mut holders = Vec::new();
         for ((name, token), hold) in self.holds.range((Name::from(&prefix), 0)..) {
             if holders.len() == op.count as usize || !name.starts_with(&prefix) {
                 break;
             }
             if op.pattern.as_ref().is_none_or(|pattern| matches_pattern(pattern, name, &mut work)) {
-                let [owner, mode, token, ttl] = holder(time, *token, hold);
-                holders.push(fields([("name", Reply::Bulk(name.to_bytes())), owner, mode, token, ttl]));
+                let name = [("name", Reply::Bulk(name.to_bytes()))];
+                holders.push(map(name.into_iter().chain(self.holder(cx, *token, hold))));
             }
             if work == 0 {
                 let text =
@@ -59,42 +65,73 @@ impl Locks {
                 return Reply::error(Code::Err, text);
             }
         }
-        bounded(Reply::Array(holders))
+        bounded_list(holders, IF_TOO_LARGE)
     }
 
     /// Answers LOCKWAITS: lists the waiting requests, each with the holders of its lock.
     #[must_use]
-    pub fn list_waits(&self) -> Reply {
+    pub fn list_waits(&self, cx: &ReadContext<'_>) -> Reply {
         let waiting = |((name, _), wait): (&Key, &Wait)| {
             let holders = self.holds_of(name).take(LISTED_HOLDERS_MAX).map(|(_, hold)| owner(&hold.owner));
-            fields([
+            let request = [
                 ("waiter", owner(&wait.owner)),
                 ("name", Reply::Bulk(name.to_bytes())),
                 ("mode", mode(wait.mode)),
                 ("holders", Reply::Array(holders.collect())),
-            ])
+            ];
+            map(request.into_iter().chain(since_and_by(cx, wait)))
         };
-        bounded(Reply::Array(self.waits.iter().take(LOCKINFO_MAX).map(waiting).collect()))
+        bounded_list(self.waits.iter().take(LOCKINFO_MAX).map(waiting), IF_TOO_LARGE)
+    }
+
+    /// Sets the amounts of locks in `activity`. `time` is the present shard time.
+    pub(crate) fn measure(&self, time: u64, activity: &mut Activity) {
+        (activity.locks_held, activity.lock_waiters) = (self.holds.len() as u64, self.waits.len() as u64);
+        activity.longest_lock_wait_ms =
+            self.index.first_wait_start().map_or(0, |since| time.saturating_sub(since));
+    }
+
+    /// A line for the log about the newest request whose wait `began` within these shard times.
+    pub(crate) fn describe_wait(&self, cx: &ReadContext<'_>, began: RangeInclusive<u64>) -> Option<String> {
+        let (since, (name, _)) =
+            self.index.last_wait_start(*began.end()).filter(|wait| began.contains(&wait.0))?;
+        let ((_, token), hold) = self.holds_of(name).next()?;
+        let seconds = |since: u64| cx.time.saturating_sub(since) / 1000;
+        let requester = match hold.requester() {
+            Some(conn) if (cx.has_session)(&conn) => {
+                format!(" (node {}, client {})", conn.node.0, conn.number())
+            }
+            Some(conn) => format!(" (node {})", conn.node.0),
+            None => String::new(),
+        };
+        let holds = self.token_times.time_of(*token).map(|time| format!("has held for {} s", seconds(time)));
+        Some(format!(
+            "a request has waited {} s for the lock \"{}\", which \"{}\"{requester} {}; see quorate show locks",
+            seconds(*since),
+            name.escape_ascii(),
+            hold.owner,
+            holds.as_deref().unwrap_or("holds")
+        ))
+    }
+
+    fn holder(&self, cx: &ReadContext<'_>, token: u64, hold: &Hold) -> [Field; 7] {
+        let [node, client] = cx.node_and_client(hold.requester());
+        [
+            ("owner", owner(&hold.owner)),
+            ("mode", mode(hold.terms.mode)),
+            ("token", Reply::int(token)),
+            ("ttl", remaining(hold.deadline, cx.time)),
+            ("held", cx.since(self.token_times.time_of(token))),
+            node,
+            client,
+        ]
     }
 }
 
-/// Returns the list, or an error if the list is too large for a reply.
-fn bounded(list: Reply) -> Reply {
-    if list.weight() <= VALUES_MAX {
-        return list;
-    }
-    let text =
-        format!("the reply would exceed {VALUES_MAX} bytes; use LOCKINFO, or LOCKS with a smaller COUNT");
-    Reply::error(Code::TooBig, text)
-}
-
-fn holder(time: u64, token: u64, hold: &Hold) -> [(&'static str, Reply); 4] {
-    [
-        ("owner", owner(&hold.owner)),
-        ("mode", mode(hold.terms.mode)),
-        ("token", Reply::int(token)),
-        ("ttl", remaining(hold.deadline, time)),
-    ]
+/// How long a request has waited, and who has sent it.
+fn since_and_by(cx: &ReadContext<'_>, wait: &Wait) -> [Field; 3] {
+    let [node, client] = cx.node_and_client(Some(wait.requester.conn));
+    [("waited", cx.since(wait.since)), node, client]
 }
 
 /// The name of an owner, with exactly the bytes that the client has sent. A connection that owns
@@ -116,8 +153,4 @@ fn mode(mode: LockMode) -> Reply {
 
 fn remaining(deadline: u64, time: u64) -> Reply {
     if deadline == NO_DEADLINE { Reply::Int(-1) } else { Reply::int(deadline.saturating_sub(time)) }
-}
-
-fn fields<const N: usize>(fields: [(&str, Reply); N]) -> Reply {
-    Reply::Map(fields.into_iter().map(|(name, value)| (Reply::text(String::from(name)), value)).collect())
 }

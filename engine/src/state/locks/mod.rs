@@ -40,6 +40,7 @@ use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::ConnId;
 use quorate_protocol::limits::{KEEPALIVE_LOCKS_MAX, LOCK_HOLDERS_MAX, LOCK_WAITERS_MAX, LOCKS_MAX};
 use quorate_protocol::op::{Downgrade, Fence, KeepAlive, Lock, LockMode, Op, Renew, Unlock};
@@ -49,10 +50,12 @@ use quorate_protocol::wire::Malformed;
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::shard_time::{is_over, over_at};
+use crate::state::activity::Tally;
 use crate::state::ordered_table::{Table, take_row};
 use crate::state::outcome::{Ctx, LostLock, Outcome, Outcomes, Push, Requester, push_reply};
 use crate::state::table_id::TableId;
 use crate::state::tables::{Part, Tables, tables};
+use crate::state::timeline::Timeline;
 use crate::state::work_budget::WorkBudget;
 use name::Name;
 pub(crate) use plan::LockPlan;
@@ -84,6 +87,7 @@ tables! {
             /// The set of locks that may still be granted to more waiting requests, because one
             /// call of `grant` serves only `GRANTS_AT_ONCE` of them. The values are 0.
             granting: Table<Name, u8> = Table::new(TableId::UnfinishedGrants),
+            token_times: Timeline = Timeline::new(TableId::TokenTimes),
         }
         local {
             index: Index,
@@ -93,6 +97,7 @@ tables! {
             /// For held locks: an owner whose LOCK was refused since the lock was last granted. If
             /// the lease of the holder expires, then a warning in the log file names this owner.
             refused: BTreeMap<Name, Owner>,
+            pub(crate) tally: Tally,
             bug: ActiveBug,
         }
     }
@@ -167,8 +172,9 @@ impl Locks {
                 return push_reply(out, *requester, too_many_locks());
             }
             let deadline = owner.lease_end(ctx.time, op.ttl);
-            let notify = op.notify.then_some(requester.conn);
-            let token = self.hold(&name, Hold::new(owner, deadline, op.mode, notify));
+            let hold = Hold::new(ctx, owner, requester.conn, deadline, op.mode, op.notify);
+            let token = self.hold(ctx, &name, hold);
+            self.tally.count(|counters| counters.count_grant(0));
             push_reply(out, *requester, Reply::int(token));
             if held.is_some() {
                 // The owner now holds the lock in another mode. Waiting requests that are
@@ -183,7 +189,7 @@ impl Locks {
         }
         let position =
             if held.is_some() { ctx.at.serial() } else { FIRST_ORDINARY_POSITION | ctx.at.serial() };
-        self.wait(ctx, requester, owner, &op, (name, position), out);
+        self.wait(new_wait(ctx, requester, owner, &op), (name, position), out);
     }
 
     /// Returns true if this LOCK would now have to wait for another owner. If the lock
@@ -220,31 +226,22 @@ impl Locks {
 
     /// Queues a request, unless this would cause a deadlock. `key` contains the name of the lock
     /// and the queue position.
-    fn wait(
-        &mut self,
-        ctx: &Ctx,
-        requester: &Requester,
-        owner: Owner,
-        op: &Lock,
-        key: Key,
-        out: &mut Outcomes,
-    ) {
+    fn wait(&mut self, wait: Wait, key: Key, out: &mut Outcomes) {
+        let (owner, requester) = (wait.owner.clone(), wait.requester);
         if self.counts(&key.0).waits >= LOCK_WAITERS_MAX {
             // The error code is not BUSY, because BUSY tells the client that its command was not
             // written to the log. This command was.
             let text = format!("{LOCK_WAITERS_MAX} requests wait for this lock already; retry later");
-            return push_reply(out, *requester, Reply::error(Code::Err, text));
+            return push_reply(out, requester, Reply::error(Code::Err, text));
         }
-        let deadline = ctx.time.saturating_add(op.wait);
-        let Lock { mode, ttl, notify, .. } = *op;
-        let wait = Wait { owner: owner.clone(), requester: *requester, mode, ttl, deadline, notify };
         self.insert_wait(key.clone(), wait);
         if let Some(cycle) = self.find_cycle(&owner) {
             self.remove_wait(&key);
+            self.tally.count(|counters| counters.deadlocks += 1);
             out.push(Outcome::Notice(format!("DEADLOCK DETECTED: {cycle}")));
-            return push_reply(out, *requester, Reply::error(Code::Deadlock, cycle));
+            return push_reply(out, requester, Reply::error(Code::Deadlock, cycle));
         }
-        out.push(Outcome::Waits { to: *requester });
+        out.push(Outcome::Waits { to: requester });
     }
 
     /// Handles a LOCK of an owner whose earlier LOCK still waits. With the option WAIT, the new
@@ -257,7 +254,8 @@ impl Locks {
         let old = self.remove_wait(key);
         let text = "a newer LOCK of the same owner has replaced this one; use the reply to the newer one";
         push_reply(out, old.requester, Reply::error(Code::InDoubt, text));
-        self.wait(ctx, requester, old.owner, op, key.clone(), out);
+        let wait = new_wait(ctx, requester, old.owner, op);
+        self.wait(Wait { since: old.since.or(wait.since), ..wait }, key.clone(), out);
         self.grant(ctx, &key.0, out);
     }
 
@@ -330,8 +328,9 @@ impl Locks {
             }
             Some(LockMode::Exclusive) => {
                 let Hold { owner, deadline, terms } = hold.expect("it has a mode");
-                let notify = terms.notify.map(|_| requester.conn);
-                Reply::int(self.hold(&key.0, Hold::new(owner, deadline, LockMode::Shared, notify)))
+                let hold =
+                    Hold::new(ctx, owner, requester.conn, deadline, LockMode::Shared, terms.notify.is_some());
+                Reply::int(self.hold(ctx, &key.0, hold))
             }
         };
         push_reply(out, *requester, reply);
@@ -476,9 +475,10 @@ impl Locks {
         }
     }
 
-    /// Writes a warning to the log file if a lease has expired while another owner waited for the
+    /// Counts an expired lease. Writes a warning to the log file if another owner waited for the
     /// lock or was refused it. To the other owner, such a long wait looks like a deadlock.
     fn report_expiry(&mut self, name: &Name, owner: &Owner, out: &mut Outcomes) {
+        self.tally.count(|counters| counters.lock_expirations += 1);
         let waiting = self.queue_of(name).map(|(_, wait)| &wait.owner).find(|other| *other != owner);
         let refused = self.refused.get(name).filter(|other| *other != owner);
         if let Some(other) = waiting.or(refused) {
@@ -518,17 +518,19 @@ impl Locks {
 
     /// Adds a holder and returns its token. If the owner holds the lock already, then the new token
     /// and mode replace the old ones.
-    fn hold(&mut self, name: &Name, mut hold: Hold) -> u64 {
+    fn hold(&mut self, ctx: &Ctx, name: &Name, mut hold: Hold) -> u64 {
         if let Some((key, _)) = self.find_hold(&hold.owner, name) {
             let before = self.remove_hold(&key);
             hold.deadline = hold.deadline.max(before.deadline);
             if hold.terms.notify.is_none() {
-                hold.terms = Arc::new(Terms { mode: hold.terms.mode, notify: before.terms.notify });
+                hold.terms = Arc::new(Terms { notify: before.terms.notify, ..*hold.terms });
             }
         }
         let may_hold = self.may_hold(name, &hold.owner, hold.terms.mode) || self.bug.is(Bug::TokenReused);
         assert!(may_hold, "the mode of a lock limits its holders");
         let token = self.next_token();
+        let keeps_earlier = !self.holds.is_empty() && !self.bug.is(Bug::GrantTimesForgotten);
+        self.token_times.record(ctx, token, keeps_earlier);
         self.refused.remove(name);
         self.insert_hold((name.clone(), token), hold);
         token
@@ -576,8 +578,8 @@ impl Locks {
     /// Changes the lease of a holder, and the connection that gets a message if the lock is lost.
     fn extend(&mut self, key: &Key, deadline: u64, notify: Option<ConnId>) {
         let hold = self.holds.get(key).expect("the caller has seen the holder");
-        let (before, mode) = (hold.deadline, hold.terms.mode);
-        let terms = self.index.replace_terms(&hold.terms, Terms { mode, notify });
+        let before = hold.deadline;
+        let terms = self.index.replace_terms(&hold.terms, Terms { notify, ..*hold.terms });
         self.holds.change(key, |hold| (hold.deadline, hold.terms) = (deadline, terms));
         self.index.change_deadline(key, before, deadline);
     }
@@ -666,6 +668,13 @@ impl Part for Locks {
     fn has_counters(&self) -> bool {
         self.token.contains(&0)
     }
+}
+
+fn new_wait(ctx: &Ctx, requester: &Requester, owner: Owner, op: &Lock) -> Wait {
+    let Lock { mode, ttl, notify, .. } = *op;
+    let (deadline, since) =
+        (ctx.time.saturating_add(op.wait), ctx.level.has(LevelChange::Ages).then_some(ctx.time));
+    Wait { owner, requester: *requester, mode, ttl, deadline, notify, since }
 }
 
 /// Returns true if an owner that holds a lock in mode `held` already has all rights of mode

@@ -4,14 +4,15 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::ConnId;
 use quorate_protocol::limits::{DURATION_MAX, LOCK_TTL};
 use quorate_protocol::op::LockMode;
 use quorate_protocol::wire::{Malformed, Wire};
-use quorate_protocol::{wire_enum, wire_struct};
+use quorate_protocol::wire_enum;
 
 use super::name::Name;
-use crate::state::outcome::Requester;
+use crate::state::outcome::{Ctx, Requester};
 
 /// The key of a row: (lock name, fencing token) for a holder, and (lock name, queue position) for a
 /// waiting request.
@@ -67,59 +68,113 @@ pub(super) struct Hold {
     pub owner: Owner,
     /// The shard time at which the lease ends.
     pub deadline: u64,
-    /// The mode, and the connection to notify. Holders with equal terms share one copy, which saves
-    /// memory.
+    /// Holders with equal terms share one copy, which saves memory.
     pub terms: Arc<Terms>,
 }
 
 const _: () = assert!(size_of::<Hold>() == 32, "a held lock takes little memory");
 
-/// The mode in which an owner holds a lock, and the connection that is notified if the lock is
-/// lost.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+/// The mode in which an owner holds a lock, and the connections that have to do with it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Terms {
     /// Exclusive, shared, or a semaphore with a number of slots.
     pub mode: LockMode,
     /// The connection that gets a message if the holder loses the lock; `None` without the option
     /// NOTIFY.
     pub notify: Option<ConnId>,
+    /// The connection whose request got the lock. `None` if it is the owner, and before
+    /// `LevelChange::Ages`.
+    pub requester: Option<ConnId>,
 }
 
 impl Hold {
-    pub(super) fn new(owner: Owner, deadline: u64, mode: LockMode, notify: Option<ConnId>) -> Self {
-        Self { owner, deadline, terms: Arc::new(Terms { mode, notify }) }
+    /// The row for a grant to a request of the connection `conn`.
+    pub(super) fn new(
+        ctx: &Ctx,
+        owner: Owner,
+        conn: ConnId,
+        deadline: u64,
+        mode: LockMode,
+        notify: bool,
+    ) -> Self {
+        let is_recorded = matches!(owner, Owner::Named(_)) && ctx.level.has(LevelChange::Ages);
+        let terms = Terms { mode, notify: notify.then_some(conn), requester: is_recorded.then_some(conn) };
+        Self { owner, deadline, terms: Arc::new(terms) }
+    }
+
+    /// The connection whose request got the lock, if it is known.
+    pub(super) fn requester(&self) -> Option<ConnId> {
+        if let Owner::Conn(conn) = &self.owner { Some(**conn) } else { self.terms.requester }
     }
 }
 
 impl Wire for Hold {
     fn put(&self, out: &mut Vec<u8>) {
+        let Terms { mode, notify, requester } = &*self.terms;
         self.owner.put(out);
-        self.terms.mode.put(out);
+        mode.put(out);
         self.deadline.put(out);
-        self.terms.notify.put(out);
+        put_flags([notify.is_some(), requester.is_some()], out);
+        notify.iter().chain(requester).for_each(|conn| conn.put(out));
     }
 
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {
         let (owner, mode, deadline) = (Owner::take(input)?, LockMode::take(input)?, u64::take(input)?);
-        Ok(Self::new(owner, deadline, mode, Wire::take(input)?))
+        let [has_notify, has_requester] = take_flags(input)?;
+        let (notify, requester) = (take_if(has_notify, input)?, take_if(has_requester, input)?);
+        Ok(Self { owner, deadline, terms: Arc::new(Terms { mode, notify, requester }) })
     }
 }
 
-wire_struct! {
-    /// A LOCK request that waits for the lock.
-    #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct Wait {
-        pub owner: Owner,
-        pub requester: Requester,
-        /// Exclusive, shared, or a semaphore with a number of slots.
-        pub mode: LockMode,
-        /// The duration of the lease after the grant, in milliseconds.
-        pub ttl: u64,
-        /// The shard time at which the request stops waiting and gets the reply nil.
-        pub deadline: u64,
-        /// True if the owner wants a message when it loses the lock (NOTIFY).
-        pub notify: bool,
+/// A LOCK request that waits for the lock.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Wait {
+    pub owner: Owner,
+    pub requester: Requester,
+    /// Exclusive, shared, or a semaphore with a number of slots.
+    pub mode: LockMode,
+    /// The duration of the lease after the grant, in milliseconds.
+    pub ttl: u64,
+    /// The shard time at which the request stops waiting and gets the reply nil.
+    pub deadline: u64,
+    /// True if the owner wants a message when it loses the lock (NOTIFY).
+    pub notify: bool,
+    /// The shard time at which the owner began to wait. `None` before `LevelChange::Ages`.
+    pub since: Option<u64>,
+}
+
+impl Wire for Wait {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.owner.put(out);
+        self.requester.put(out);
+        self.mode.put(out);
+        (self.ttl, self.deadline).put(out);
+        put_flags([self.notify, self.since.is_some()], out);
+        self.since.iter().for_each(|since| since.put(out));
     }
+
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        let (owner, requester, mode) = (Owner::take(input)?, Requester::take(input)?, LockMode::take(input)?);
+        let ((ttl, deadline), [notify, has_since]) = (<(u64, u64)>::take(input)?, take_flags(input)?);
+        Ok(Self { owner, requester, mode, ttl, deadline, notify, since: take_if(has_since, input)? })
+    }
+}
+
+/// Encodes two flags in one byte. At level 1 the second one is never set, so the byte is the `bool`
+/// that the rows of this level have.
+fn put_flags([first, second]: [bool; 2], out: &mut Vec<u8>) {
+    out.push(u8::from(first) | u8::from(second) << 1);
+}
+
+fn take_flags(input: &mut Bytes) -> Result<[bool; 2], Malformed> {
+    match u8::take(input)? {
+        flags @ 0..4 => Ok([flags & 1 > 0, flags & 2 > 0]),
+        _ => Err(Malformed("unknown flags in a row of a lock")),
+    }
+}
+
+fn take_if<T: Wire>(is_present: bool, input: &mut Bytes) -> Result<Option<T>, Malformed> {
+    is_present.then(|| T::take(input)).transpose()
 }
 
 pub(super) fn owner_of(named: Option<&Bytes>, requester: &Requester) -> Owner {

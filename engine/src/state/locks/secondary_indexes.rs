@@ -3,6 +3,7 @@
 //!
 //! Invariant: the indexes are updated with every insertion, change and removal of a table row.
 
+use alloc::collections::btree_map::Entry;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use quorate_protocol::id::{ClientId, ConnId};
@@ -75,13 +76,15 @@ pub(super) struct Index {
     lease_deadlines: BTreeSet<(u64, Key)>,
     /// The deadlines of waiting requests.
     wait_deadlines: BTreeSet<(u64, Key)>,
+    /// The waiting requests by `Wait::since`.
+    wait_starts: BTreeSet<(u64, Key)>,
     /// The number of locks that are held or waited for.
     pub(super) locks: usize,
     /// The numbers of holders and waiting requests, only for locks with more than one of them. Most
     /// locks have just one holder, and an entry for each of them would take much memory.
     pub(super) counts: BTreeMap<Name, LockCounts>,
-    /// The `Terms` of all holders: mode, and connection to notify. Equal ones are stored only once,
-    /// with the number of holders that share them.
+    /// The `Terms` of all holders. Equal ones are stored only once, with the number of holders that
+    /// share them.
     terms: BTreeMap<Arc<Terms>, usize>,
     pub(super) holds_by_owner: KeysBy<Owner>,
     pub(super) waits_by_owner: KeysBy<Owner>,
@@ -94,6 +97,16 @@ impl Index {
         let lease = self.lease_deadlines.first().map(|(deadline, key)| (*deadline, Due::Lease, key));
         let wait = self.wait_deadlines.first().map(|(deadline, key)| (*deadline, Due::Wait, key));
         lease.into_iter().chain(wait).min()
+    }
+
+    /// The shard time since which the oldest request waits.
+    pub(super) fn first_wait_start(&self) -> Option<u64> {
+        self.wait_starts.first().map(|(since, _)| *since)
+    }
+
+    /// The newest request that has waited since the shard time `latest` or longer.
+    pub(super) fn last_wait_start(&self, latest: u64) -> Option<&(u64, Key)> {
+        self.wait_starts.range(..(latest + 1, Key::default())).next_back()
     }
 
     /// Adds a holder. If other holders have equal `Terms`, then the new holder shares their copy,
@@ -122,17 +135,19 @@ impl Index {
     }
 
     fn share_terms(&mut self, terms: Arc<Terms>) -> Arc<Terms> {
-        let known = self.terms.get_key_value(&terms).map(|(known, _)| Arc::clone(known));
-        let terms = known.unwrap_or(terms);
-        *self.terms.entry(Arc::clone(&terms)).or_default() += 1;
-        terms
+        let entry = self.terms.entry(terms);
+        let shared = Arc::clone(entry.key());
+        *entry.or_default() += 1;
+        shared
     }
 
     fn release_terms(&mut self, terms: &Arc<Terms>) {
-        let holders = self.terms.get_mut(terms).expect("the terms of all holders are counted");
-        *holders -= 1;
-        if *holders == 0 {
-            self.terms.remove(terms);
+        let Entry::Occupied(mut holders) = self.terms.entry(Arc::clone(terms)) else {
+            unreachable!("the terms of all holders are counted")
+        };
+        *holders.get_mut() -= 1;
+        if *holders.get() == 0 {
+            holders.remove();
         }
     }
 
@@ -149,6 +164,7 @@ impl Index {
 
     pub(super) fn add_wait(&mut self, key: &Key, wait: &Wait) {
         self.wait_deadlines.insert((wait.deadline, key.clone()));
+        self.wait_starts.extend(wait.since.map(|since| (since, key.clone())));
         self.waits_by_owner.insert(&wait.owner, key);
         self.waits_by_conn.insert(&wait.requester.conn, key);
         if let Some(seq) = wait.requester.client {
@@ -158,6 +174,9 @@ impl Index {
 
     pub(super) fn remove_wait(&mut self, key: &Key, wait: &Wait) {
         self.wait_deadlines.remove(&(wait.deadline, key.clone()));
+        if let Some(since) = wait.since {
+            self.wait_starts.remove(&(since, key.clone()));
+        }
         self.waits_by_owner.remove(&wait.owner, key);
         self.waits_by_conn.remove(&wait.requester.conn, key);
         if let Some(seq) = wait.requester.client {
@@ -170,6 +189,7 @@ impl Index {
     pub(super) fn discard(self, deferred: &mut DeferredDrop) {
         discard(self.lease_deadlines, deferred);
         discard(self.wait_deadlines, deferred);
+        discard(self.wait_starts, deferred);
         discard(self.counts, deferred);
         discard(self.terms, deferred);
         discard(self.holds_by_owner.0, deferred);

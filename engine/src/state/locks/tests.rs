@@ -11,6 +11,7 @@ use quorate_protocol::limits::{DURATION_MAX, LOCKINFO_MAX};
 use quorate_protocol::op::{Lock, LockMode, Op};
 
 use super::*;
+use crate::state::read_context::ReadContext;
 use crate::state::test_commands::{Random, Script, StateMachine, conn};
 
 impl StateMachine for Locks {
@@ -26,9 +27,9 @@ impl StateMachine for Locks {
             Op::Downgrade(op) => self.downgrade(ctx, requester, op, out),
             Op::KeepAlive(op) => push_reply(out, *requester, self.keep_alive(ctx, &op)),
             Op::ForceUnlock(name) => self.force_unlock(ctx, requester, &name, out),
-            Op::ListLocks(op) => push_reply(out, *requester, self.list(ctx.time, &op)),
-            Op::LockWaits => push_reply(out, *requester, self.list_waits()),
-            Op::LockInfo(name) => push_reply(out, *requester, self.info(ctx.time, &name)),
+            Op::ListLocks(op) => push_reply(out, *requester, self.list(&ReadContext::at(ctx.time), &op)),
+            Op::LockWaits => push_reply(out, *requester, self.list_waits(&ReadContext::at(ctx.time))),
+            Op::LockInfo(name) => push_reply(out, *requester, self.info(&ReadContext::at(ctx.time), &name)),
             other => panic!("{other:?} is not a lock command"),
         }
     }
@@ -98,7 +99,15 @@ impl Locks {
         let position =
             if self.find_hold(&owner, &name).is_some() { FIRST_ORDINARY_POSITION - 1 } else { u64::MAX - 1 };
         let requester = Requester { conn: conn(99), request: 1, client: None };
-        let wait = Wait { owner: owner.clone(), requester, mode, ttl: 1, deadline: u64::MAX, notify: false };
+        let wait = Wait {
+            owner: owner.clone(),
+            requester,
+            mode,
+            ttl: 1,
+            deadline: u64::MAX,
+            notify: false,
+            since: None,
+        };
         self.insert_wait((name.clone(), position), wait);
         assert!(self.deadlocked().contains(&owner), "{owner} would be deadlocked");
         self.remove_wait(&(name, position));
@@ -391,7 +400,7 @@ fn lockinfo_lists_a_thousand_holders_and_counts_all() {
             Lock { name: "read".into(), mode: LockMode::Shared, owner, ttl: 1000, wait: 0, notify: false };
         locks.lock(&ctx, &requester, op, &mut out);
     }
-    let Reply::Map(fields) = locks.info(0, &"read".into()) else { panic!("a map") };
+    let Reply::Map(fields) = locks.info(&ReadContext::at(0), &"read".into()) else { panic!("a map") };
     let of =
         |name: &str| fields.iter().find(|(field, _)| *field == Reply::text(name)).map(|(_, value)| value);
     assert_eq!(of("holding"), Some(&Reply::Int(1500)));

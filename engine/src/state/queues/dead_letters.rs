@@ -15,6 +15,7 @@ use quorate_protocol::limits::MAX_DELIVER;
 use super::Queues;
 use super::messages::Recipients;
 use super::rows::{DeliveryKey, GroupNumber, Message, MessageOptions, MessageState, Origin, TopicNumber};
+use super::statistics::Event;
 use crate::state::outcome::Ctx;
 use crate::state::work_budget::WorkBudget;
 
@@ -33,6 +34,7 @@ impl Queues {
         let row = self.groups.get(group);
         let (topic, group_name) = (row.topic, row.name.clone());
         let name = self.topics.name(topic).clone();
+        self.count(ctx, &name, Event::DeadLetter);
         let target = self.topics.dead_letter_topic(topic);
         let order = message.order();
         let origin =

@@ -63,6 +63,7 @@ impl Queues {
     /// continues work that earlier log entries have left. One entry does only as much as `budget`
     /// permits, and later entries do the rest.
     pub fn expire(&mut self, ctx: &Ctx, clock: i64, budget: &mut WorkBudget, out: &mut Outcomes) {
+        self.start_ages(ctx);
         // A PURGE or the end of a connection can leave work for many entries. Meanwhile, leases and
         // delays must end in time.
         let mut rest = budget.split_off_half();

@@ -57,6 +57,7 @@ impl Queues {
         }
         self.end_consumers(group, out);
         self.record_used_attempts(ctx, group);
+        self.throughput.remove_group(&op.topic, &self.groups.get(group).name);
         self.delete_group(group);
         if needs_sweep {
             self.start_sweep(topic, cursor);
@@ -88,6 +89,7 @@ impl Queues {
             return self.remove_group(group);
         }
         self.groups.mark_deleted(group);
+        self.census.mark(group);
     }
 
     /// Ends the waiting FETCHes and the subscriptions of a deleted group, and notifies their
@@ -123,6 +125,7 @@ impl Queues {
         topic: &Bytes,
         out: &mut Outcomes,
     ) {
+        self.throughput.remove_topic(topic);
         let Some(number) = self.topics.number(topic) else {
             return push_reply(out, *requester, Reply::Int(0));
         };
@@ -154,6 +157,7 @@ impl Queues {
     fn discard_messages(&mut self, ctx: &Ctx, topic: TopicNumber) -> (usize, u64) {
         let (count, last) = (self.backlogs.of(topic).len(), self.counters.last_id(ctx));
         self.backlogs.purge(topic, last);
+        self.census.mark(topic);
         self.topics.change(topic, |topic| topic.purged = last);
         self.answered_redrives.remove(&topic);
         self.sweeps.insert(topic, Sweep { next: 0, last, repeat_after: None });

@@ -16,6 +16,7 @@ use super::Queues;
 use super::rows::{
     Delivery, DeliveryKey, GroupNumber, MessageLease, MessageState, Order, Receiver, ServedAt, Waiter,
 };
+use super::statistics::Event;
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Audience, Ctx, Outcome, Outcomes, push_reply};
 use crate::state::work_budget::WorkBudget;
@@ -149,6 +150,11 @@ impl Queues {
             self.groups.advance(key);
             Delivery::new(size, Order::MAIN, MessageState::Ready)
         });
+        if row.attempt > 0 {
+            let topic = self.topics.name(self.groups.get(key.0).topic).clone();
+            self.count(ctx, &topic, Event::Redelivered);
+        }
+        self.census.mark(key.0);
         let (attempt, seq) = (self.groups.next_attempt(key, row.attempt), self.dispatch.next_seq(ctx));
         let lease = MessageLease { until: ctx.time.saturating_add(length), length, conn, seq, receiver };
         (row.attempt, row.state) = (attempt, MessageState::Leased(lease));

@@ -148,6 +148,7 @@ impl Queues {
         for &group in self.groups.of_topic(topic) {
             if !self.deliveries.contains((group, id)) {
                 self.deliveries.insert((group, id), row.clone());
+                self.census.mark(group);
             }
         }
     }

@@ -78,7 +78,7 @@ impl Queues {
             return;
         }
         let cursor = if op.from_start { self.topics.get(topic).purged } else { self.counters.last_id(ctx) };
-        let separate = if op.from_start { self.separate_messages(topic) } else { BTreeMap::new() };
+        let separate = if op.from_start { self.separate_messages(ctx, topic) } else { BTreeMap::new() };
         let group = self.add_group(topic, name, cursor);
         for (id, row) in separate {
             self.deliveries.insert((group, id), row);
@@ -89,7 +89,7 @@ impl Queues {
     /// Returns the messages with a key, a priority or a delay that some group has not settled yet.
     /// Each comes with the row that it gets in a new group: if no group has received the message,
     /// then it keeps its delay. Messages that REDRIVE has returned belong to one group only.
-    fn separate_messages(&self, topic: TopicNumber) -> BTreeMap<u64, Delivery> {
+    fn separate_messages(&self, ctx: &Ctx, topic: TopicNumber) -> BTreeMap<u64, Delivery> {
         let backlog = self.backlogs.of(topic);
         let groups = self.groups.of_topic(topic).iter();
         let rows = groups.flat_map(|&group| self.deliveries.rows_from(group, backlog.last_purged() + 1));
@@ -101,7 +101,7 @@ impl Queues {
                 continue;
             }
             let is_delayed = row.attempt == 0 && row.lease().is_none();
-            let state = if is_delayed { row.state.clone() } else { MessageState::Ready };
+            let state = if is_delayed { row.state.clone() } else { MessageState::Ready.beginning(ctx) };
             copies.insert(id, Delivery::new(row.size, row.order.clone(), state));
         }
         copies

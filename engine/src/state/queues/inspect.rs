@@ -1,4 +1,4 @@
-//! Answers QINFO, QLIST and PEEK.
+//! Answers QINFO, QLIST, QLEASES and PEEK.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -7,20 +7,13 @@ use bytes::Bytes;
 use quorate_protocol::limits::{
     DEDUPE_WINDOW, KEY_LIMIT, MATCH_WORK, MAX_DELIVER, MESSAGE_LEASE, TOPIC_MESSAGES_MAX, VALUES_MAX,
 };
-use quorate_protocol::op::{DEAD_LETTERS, ListTopics, Peek, holds_dead_letters};
+use quorate_protocol::op::{DEAD_LETTERS, ListLeases, ListTopics, Peek, holds_dead_letters};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::Queues;
 use super::rows::{GroupNumber, Message, Order, Topic};
 use crate::state::pattern::{literal_prefix, matches_pattern};
-
-fn map<const N: usize>(fields: [(&str, Reply); N]) -> Reply {
-    Reply::Map(fields.into_iter().map(|(name, value)| (Reply::text(name), value)).collect())
-}
-
-fn count(n: usize) -> Reply {
-    Reply::int(n as u64)
-}
+use crate::state::read_context::{Field, ReadContext, count, map};
 
 fn optional(text: Option<Bytes>) -> Reply {
     text.map_or(Reply::Nil, Reply::Bulk)
@@ -29,42 +22,77 @@ fn optional(text: Option<Bytes>) -> Reply {
 impl Queues {
     /// Answers QINFO: describes a topic. The reply is nil if the topic does not exist.
     #[must_use]
-    pub fn info(&self, name: &Bytes) -> Reply {
-        let topic = self.topics.find(name).filter(|topic| !self.is_leftover(topic.number));
-        let Some(&Topic { number, ref settings, expired, .. }) = topic else { return Reply::Nil };
-        // A topic of dead letters has no dead-letter topic of its own: its messages stay until they
-        // are acknowledged.
-        let dlq = settings
-            .dlq
-            .clone()
-            .or_else(|| (!holds_dead_letters(name)).then(|| [name, DEAD_LETTERS].concat().into()));
-        let groups = self.groups.of_topic(number).iter().map(|group| self.group_info(*group));
+    pub fn info(&self, cx: &ReadContext<'_>, name: &Bytes) -> Reply {
+        let Some(&Topic { number, ref settings, expired, .. }) = self.visible_topic(name) else {
+            return Reply::Nil;
+        };
+        let describe = |&group| map(self.group_fields(cx, self.groups.get(group).name.clone(), Some(group)));
+        let groups = self.groups.of_topic(number);
         let backoff = settings.backoff.iter().map(|delay| Reply::int(*delay));
         map([
             ("topic", Reply::Bulk(name.clone())),
             ("messages", count(self.backlogs.of(number).len())),
             ("expired", Reply::int(expired)),
             ("ids", count(self.publisher_ids.known(number))),
-            ("groups", Reply::Array(groups.collect())),
+            ("groups", Reply::Array(groups.iter().map(describe).collect())),
             ("lease", Reply::int(settings.lease.unwrap_or(MESSAGE_LEASE))),
             ("maxdeliver", Reply::int(u64::from(settings.max_deliver.unwrap_or(MAX_DELIVER)))),
             ("backoff", Reply::Array(backoff.collect())),
-            ("dlq", optional(dlq)),
+            ("dlq", optional(self.dlq_name(name))),
             ("dedup", Reply::int(settings.dedup.unwrap_or(DEDUPE_WINDOW))),
             ("maxlen", Reply::int(settings.max_len.unwrap_or(TOPIC_MESSAGES_MAX as u64))),
             ("keylimit", Reply::int(u64::from(settings.key_limit.unwrap_or(KEY_LIMIT)))),
+            ("age", self.age(cx, groups)),
         ])
     }
 
-    fn group_info(&self, group: GroupNumber) -> Reply {
-        map([
-            ("group", Reply::Bulk(self.groups.get(group).name.clone())),
-            ("ready", count(self.deliveries.ready(group, &self.groups))),
-            ("delayed", count(self.deliveries.of(group).delayed())),
-            ("unacknowledged", count(self.deliveries.of(group).leased())),
-            ("subscriptions", count(self.subscriptions.count(group))),
-            ("waiting", count(self.waiters.count(group))),
-        ])
+    /// The name of the topic that gets the dead letters of a topic, which need not exist. A topic
+    /// of dead letters has none: its messages stay until they are acknowledged.
+    pub(super) fn dlq_name(&self, name: &Bytes) -> Option<Bytes> {
+        let chosen = self.topics.find(name).and_then(|topic| topic.settings.dlq.clone());
+        chosen.or_else(|| (!holds_dead_letters(name)).then(|| [name, DEAD_LETTERS].concat().into()))
+    }
+
+    /// Describes a group. `None` stands for the group of a topic that was removed as idle.
+    pub(super) fn group_fields(
+        &self,
+        cx: &ReadContext<'_>,
+        name: Bytes,
+        group: Option<GroupNumber>,
+    ) -> [Field; 7] {
+        let amount = |of: &dyn Fn(GroupNumber) -> usize| count(group.map_or(0, of));
+        [
+            ("group", Reply::Bulk(name)),
+            ("ready", amount(&|group| self.deliveries.ready(group, &self.groups))),
+            ("delayed", amount(&|group| self.deliveries.of(group).delayed())),
+            ("unacknowledged", amount(&|group| self.deliveries.of(group).leased())),
+            ("subscriptions", amount(&|group| self.subscriptions.count(group))),
+            ("waiting", amount(&|group| self.waiters.count(group))),
+            ("age", self.age(cx, group.as_slice())),
+        ]
+    }
+
+    /// Answers QLEASES: lists the leased messages of a topic, each with its consumer.
+    #[must_use]
+    pub fn leases(&self, cx: &ReadContext<'_>, op: &ListLeases) -> Reply {
+        let groups = self.topics.number(&op.topic).map_or(&[][..], |topic| self.groups.of_topic(topic));
+        let leased = groups.iter().flat_map(|&group| {
+            self.deliveries.of(group).leased_from(op.from).take(op.count as usize).map(move |id| (id, group))
+        });
+        let mut leased: Vec<(u64, GroupNumber)> = leased.collect();
+        leased.sort();
+        let describe = |(id, group)| {
+            let delivery = self.deliveries.get((group, id))?;
+            let lease = delivery.lease()?;
+            let fields = [
+                ("id", Reply::int(id)),
+                ("attempt", Reply::int(u64::from(delivery.attempt))),
+                ("group", Reply::Bulk(self.groups.get(group).name.clone())),
+                ("ttl", Reply::int(self.answers.lease_end(lease).saturating_sub(cx.time))),
+            ];
+            Some(map(fields.into_iter().chain(cx.node_and_client(Some(lease.conn)))))
+        };
+        Reply::Array(leased.into_iter().take(op.count as usize).filter_map(describe).collect())
     }
 
     /// Answers QLIST: lists the topics whose names match a pattern.
@@ -138,5 +166,5 @@ fn describe(id: u64, message: Message) -> Reply {
             ("failures", Reply::int(u64::from(origin.failures))),
         ]);
     }
-    Reply::Map(fields.into_iter().map(|(name, value)| (Reply::text(name), value)).collect())
+    map(fields)
 }

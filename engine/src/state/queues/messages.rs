@@ -31,9 +31,10 @@ impl Queues {
             return self.remove_unique(ctx, topic, message.unique().cloned(), id);
         }
         let state = if recipients == Recipients::Later { &MessageState::Delayed(NEVER) } else { state };
+        self.message_times.record(ctx, id, self.messages.len() > 0);
         self.index_message(id, &message);
-        let row =
-            (!message.is_main()).then(|| Delivery::new(message.body_bytes(), message.order(), state.clone()));
+        let row = (!message.is_main())
+            .then(|| Delivery::new(message.body_bytes(), message.order(), state.clone().beginning(ctx)));
         for &group in self.groups.of_topic(topic) {
             if matches!(recipients, Recipients::One(only) if only != group) {
                 continue;
@@ -52,6 +53,7 @@ impl Queues {
     }
 
     pub(super) fn index_message(&mut self, id: u64, message: &Message) {
+        self.census.mark(message.topic);
         self.backlogs.add(id, message);
         if message.is_main() {
             self.groups.count_new(message.topic, id, |new| new + 1);
@@ -81,6 +83,7 @@ impl Queues {
         if was_main {
             self.groups.count_new(topic, id, |new| new - 1);
         }
+        self.census.mark(topic);
         self.ttls.remove(id);
         self.messages.delete(id);
         self.remove_unique(ctx, topic, unique, id);
@@ -94,7 +97,9 @@ impl Queues {
             for group in self.groups.of_topic(topic).to_vec() {
                 // A group that was added after the message was published does not get it.
                 if self.deliveries.contains((group, next)) {
-                    self.change_delivery((group, next), |delivery| delivery.state = state.clone());
+                    self.change_delivery((group, next), |delivery| {
+                        delivery.state = state.clone().beginning(ctx)
+                    });
                     self.dispatch.wake(group);
                 }
             }
@@ -111,9 +116,11 @@ impl Queues {
         change(&mut delivery);
         self.count_lease(key, &delivery);
         self.deliveries.replace(key, delivery, self.bug);
+        self.census.mark(key.0);
     }
 
     pub(super) fn remove_delivery(&mut self, key: DeliveryKey) {
+        self.census.mark(key.0);
         if let Some(delivery) = self.deliveries.remove(key) {
             self.uncount_lease(key, &delivery);
         }

@@ -18,7 +18,8 @@
 //! | `dead_letters.rs`, `redrive.rs` | messages that fail too often; their way back |
 //! | `topic_commands.rs` | the order of commands that need many log entries |
 //! | `groups.rs`, `deletions.rs` | GROUPADD; GROUPDEL, PURGE and QDEL |
-//! | `settings.rs`, `inspect.rs` | QSET; QINFO, QLIST and PEEK |
+//! | `settings.rs`, `inspect.rs` | QSET; QINFO, QLIST, QLEASES and PEEK |
+//! | `ages.rs`, `statistics.rs` | how long messages have waited; QSTATS and metrics |
 //! | `disconnect.rs` | the end of connections |
 //! | `transaction.rs`, `plan.rs` | the checks before EXEC |
 //! | `snapshots.rs`, `backup_restore.rs` | the loading of rows; their changes for a new cluster |
@@ -31,6 +32,7 @@
 //!   could take it, unless the next log entry will continue (`Group::is_interrupted`). Therefore
 //!   each change that may allow a delivery calls `Dispatch::wake`, and each command then `deliver`.
 
+mod ages;
 mod backup_restore;
 mod consumers;
 mod dead_letters;
@@ -50,6 +52,7 @@ mod rows;
 mod settings;
 mod settlement;
 mod snapshots;
+mod statistics;
 mod topic_commands;
 mod topics;
 mod transaction;
@@ -60,11 +63,14 @@ use quorate_protocol::limits::MESSAGES_MAX;
 
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::ActiveBug;
+use crate::state::activity::Tally;
 use crate::state::ordered_table::Table;
 use crate::state::table_id::TableId;
 use crate::state::tables::{Tables, tables};
+use crate::state::timeline::Timeline;
 use parts::answers::Answers;
 use parts::backlogs::Backlogs;
+use parts::census::Census;
 use parts::counters::Counters;
 use parts::deliveries::Deliveries;
 use parts::disconnects::Disconnects;
@@ -73,6 +79,7 @@ use parts::groups::Groups;
 pub use parts::message_store::{ChunkPlace, FileNumber, MappedChunk, MessageStore};
 use parts::publisher_ids::PublisherIds;
 use parts::subscriptions::Subscriptions;
+use parts::throughput::Throughput;
 use parts::topics::Topics;
 use parts::ttls::Ttls;
 use parts::uniques::Uniques;
@@ -103,10 +110,14 @@ tables! {
             topic_commands: Table<u64, TopicCommand> = Table::new(TableId::TopicCommands),
             answered_redrives: Table<TopicNumber, AnsweredRedrive> = Table::new(TableId::AnsweredRedrives),
             sweeps: Table<TopicNumber, Sweep> = Table::new(TableId::Sweeps),
+            message_times: Timeline = Timeline::new(TableId::MessageTimes),
         }
         local {
             backlogs: Backlogs,
             dispatch: Dispatch,
+            census: Census,
+            throughput: Throughput,
+            pub(crate) tally: Tally,
             /// The limit for `items`.
             max_items: u64 = MESSAGES_MAX,
             /// True while a transaction is applied. Messages are delivered only when it ends.
@@ -151,10 +162,12 @@ impl Queues {
     /// Moves removed rows to `deferred`, which frees their memory in small steps.
     pub fn take_deferred_drops(&mut self, deferred: &mut DeferredDrop) {
         self.subscriptions.take_deferred_drops(deferred);
+        self.throughput.take_deferred_drops(deferred);
     }
 
     /// Moves all data to `deferred`. To free it at once would block the engine.
     pub fn discard(mut self, deferred: &mut DeferredDrop) {
+        self.throughput.remove_all();
         self.take_deferred_drops(deferred);
         self.discard_tables(deferred);
         self.topics.discard_index(deferred);
@@ -165,6 +178,7 @@ impl Queues {
         self.publisher_ids.discard_index(deferred);
         self.ttls.discard_index(deferred);
         self.backlogs.discard(deferred);
+        self.census.discard(deferred);
     }
 }
 

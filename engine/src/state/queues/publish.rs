@@ -13,6 +13,7 @@ use super::Queues;
 use super::messages::Recipients;
 use super::plan::QueuePlan;
 use super::rows::{Message, MessageOptions, MessageState, TopicNumber};
+use super::statistics::Event;
 use crate::compact_bytes::compact_bytes;
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
@@ -38,6 +39,7 @@ impl Queues {
         let topic = self.open_topic(&op.topic);
         let id = self.counters.next_published_id(ctx);
         push_reply(out, *requester, Reply::int(id));
+        self.count(ctx, &op.topic, Event::Published);
         if let Some(publisher_id) = op.id.take() {
             self.store_publisher_id(ctx, topic, publisher_id, id);
         }

@@ -18,13 +18,14 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::ConnId;
 use quorate_protocol::limits::PRIORITY;
 use quorate_protocol::op::{Op, Receipt};
 use quorate_protocol::{wire_enum, wire_struct};
 
 use crate::compact_bytes::compact_bytes;
-use crate::state::outcome::Requester;
+use crate::state::outcome::{Ctx, Requester};
 
 /// The number of a topic within its shard. Numbers rise with every new topic and are never reused.
 pub(crate) type TopicNumber = u64;
@@ -301,6 +302,17 @@ wire_enum! {
         Leased(lease: MessageLease) = 2,
         /// The message becomes ready at this time, in milliseconds since 1970 (PUB AT).
         Scheduled(unix_ms: u64) = 3,
+        /// `Ready` since this shard time. The rows of deliveries get this state instead from
+        /// `LevelChange::Ages` on.
+        ReadySince(time: u64) = 4,
+    }
+}
+
+impl MessageState {
+    /// The form in which a row stores this state if it begins now.
+    pub(crate) fn beginning(self, ctx: &Ctx) -> Self {
+        let has_time = self == Self::Ready && ctx.level.has(LevelChange::Ages);
+        if has_time { Self::ReadySince(ctx.time) } else { self }
     }
 }
 

@@ -12,11 +12,12 @@ use bytes::Bytes;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::ConnId;
 use quorate_protocol::limits::MAX_DELIVER;
-use quorate_protocol::op::{Ack, Extend, Nack, Receipt, holds_dead_letters};
+use quorate_protocol::op::{Ack, DEFAULT_GROUP, Extend, Nack, Receipt, holds_dead_letters};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::Queues;
 use super::rows::{Delivery, DeliveryKey, DeliverySeq, GroupNumber, MessageLease, MessageState, Receiver};
+use super::statistics::Event;
 use crate::deliberate_bugs::Bug;
 use crate::shard_time::is_over;
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
@@ -62,7 +63,11 @@ impl Queues {
         for (conn, seqs) in answered {
             self.restart_leases(ctx, conn, &seqs, None);
         }
-        push_reply(out, *requester, Reply::Int(settled));
+        if settled > 0 {
+            let group = op.group.as_deref().unwrap_or(DEFAULT_GROUP);
+            self.count(ctx, &op.topic, Event::Acknowledged { group, messages: settled });
+        }
+        push_reply(out, *requester, Reply::int(settled));
         self.dispatch.wake(group);
         self.deliver(ctx, out);
     }
@@ -229,7 +234,7 @@ impl Queues {
 
     /// Makes a delayed message ready.
     pub(super) fn end_delay(&mut self, ctx: &Ctx, key: DeliveryKey) {
-        self.change_delivery(key, |delivery| delivery.state = MessageState::Ready);
+        self.change_delivery(key, |delivery| delivery.state = MessageState::Ready.beginning(ctx));
         self.start_ttl(ctx, key.1);
         self.dispatch.wake(key.0);
     }
@@ -262,7 +267,7 @@ impl Queues {
             }
         };
         let state = if delay == 0 {
-            MessageState::Ready
+            MessageState::Ready.beginning(ctx)
         } else {
             MessageState::Delayed(ctx.time.saturating_add(delay))
         };

@@ -8,6 +8,7 @@ mod leftovers;
 mod lifetimes;
 mod long_work;
 mod order;
+mod statistics;
 mod subscriptions;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -26,6 +27,7 @@ use quorate_protocol::reply::Reply;
 use super::rows::{DeliveryKey, MessageState};
 use super::*;
 use crate::state::outcome::{Ctx, EndedBy, Outcomes, Requester, push_reply};
+use crate::state::read_context::ReadContext;
 use crate::state::test_commands::{Random, Script, StateMachine, conn, copy_rows};
 use crate::state::work_budget::WorkBudget;
 
@@ -34,6 +36,7 @@ const CLOCK: i64 = 1_000_000;
 
 impl StateMachine for Queues {
     fn expire(&mut self, ctx: &Ctx, out: &mut Outcomes) {
+        self.set_counting(true);
         Queues::expire(self, ctx, CLOCK, &mut WorkBudget::endless(), out);
     }
 
@@ -46,7 +49,9 @@ impl StateMachine for Queues {
             Op::Extend(op) => self.extend(ctx, requester, &op, out),
             Op::Sub(op) => self.sub(ctx, requester, op, out),
             Op::Unsub(op) => self.unsub(ctx, requester, &op, out),
-            Op::QInfo(topic) => push_reply(out, *requester, self.info(&topic)),
+            Op::QInfo(topic) => push_reply(out, *requester, self.info(&ReadContext::at(ctx.time), &topic)),
+            Op::TopicStats(op) => push_reply(out, *requester, self.stats(&ReadContext::at(ctx.time), &op)),
+            Op::ListLeases(op) => push_reply(out, *requester, self.leases(&ReadContext::at(ctx.time), &op)),
             Op::ListTopics(op) => push_reply(out, *requester, self.list(&op)),
             Op::Peek(op) => push_reply(out, *requester, self.peek(&op)),
             op => self.apply_to_topic(ctx, requester, op, out),
@@ -63,6 +68,7 @@ impl StateMachine for Queues {
 
     fn check(&mut self) {
         self.check_indexes();
+        self.check_census();
         assert_eq!(self.dispatch.next_group(), None);
         for group in self.backlogs.iter().flat_map(|(topic, _)| self.groups.live_and_deleted(topic)) {
             let has_consumer = self.waiters.count(group) > 0 || self.subscriptions.next(group).is_some();
@@ -160,7 +166,7 @@ fn messages_are_delivered_in_order_until_they_are_acknowledged() {
     assert_eq!(q.state.digest(), {
         let mut fresh = Queues::new(1);
         (0..2).for_each(|_| _ = fresh.counters.next_number());
-        fresh.digest()
+        fresh.digest().wrapping_add(q.state.message_times.digest())
     });
 }
 

@@ -78,6 +78,7 @@ impl Queues {
     }
 
     pub(super) fn insert_topic(&mut self, name: Bytes, topic: Topic) {
+        self.census.mark(topic.number);
         self.backlogs.add_topic(&topic);
         self.topics.insert(name, topic);
     }
@@ -95,6 +96,7 @@ impl Queues {
 
     pub(super) fn insert_group(&mut self, number: GroupNumber, group: Group) {
         self.deliveries.add_group(number, self.key_limit(group.topic));
+        self.census.mark(group.topic);
         let backlog = self.backlogs.of(group.topic);
         self.groups.insert(number, group, backlog);
     }
@@ -103,6 +105,11 @@ impl Queues {
     pub(super) fn swept_topics(&self, ctx: &Ctx) -> impl Iterator<Item = TopicNumber> {
         let are_ignored = ctx.level.has(LevelChange::LeftoversIgnored);
         self.sweeps.iter().map(|(topic, _)| *topic).take_while(move |_| are_ignored)
+    }
+
+    /// Finds a topic, unless it does not exist for clients.
+    pub(super) fn visible_topic(&self, name: &Bytes) -> Option<&Topic> {
+        self.topics.find(name).filter(|topic| !self.is_leftover(topic.number))
     }
 
     /// Returns true if the topic has a row only because deleted messages or publisher IDs are still
@@ -138,11 +145,14 @@ impl Queues {
             self.remove_group(group);
             self.backlogs.remove_topic(topic);
             self.topics.remove(topic);
+            self.census.remove(topic);
         }
     }
 
     /// Removes a consumer group. It must have no messages and no consumers.
     pub(super) fn remove_group(&mut self, group: GroupNumber) {
+        self.census.unmark(group);
+        self.census.mark(self.groups.get(group).topic);
         self.groups.remove(group);
         self.deliveries.remove_group(group);
     }

@@ -31,6 +31,8 @@ pub(crate) struct Backlog {
     last_purged: u64,
     /// The number of dead letters that REDRIVE can return: they are neither leased nor purged.
     dead_letters: BTreeMap<OriginGroup, usize>,
+    /// The number of all stored dead letters.
+    stored_dead_letters: usize,
     /// The number of stored bodies of up to 2 KiB, up to 4 KiB, and so on, without the small ones.
     by_size: [u32; SIZE_CLASSES],
 }
@@ -77,6 +79,10 @@ impl Backlog {
     /// For each origin (topic and group), the number of dead letters that REDRIVE can return.
     pub(crate) fn dead_letters(&self) -> impl Iterator<Item = (&(Bytes, Bytes), usize)> {
         self.dead_letters.iter().map(|(origin, count)| (&**origin, *count))
+    }
+
+    pub(crate) fn stores_dead_letters(&self) -> bool {
+        self.stored_dead_letters > 0
     }
 
     pub(crate) fn has_dead_letters_from(&self, topic: &Bytes) -> bool {
@@ -166,6 +172,7 @@ impl Backlogs {
             let options =
                 IndexedOptions { topic: message.topic, unique, ttl, is_redriven, origin, leases: 0 };
             backlog.count_dead_letter(id, &options, |count| count + 1);
+            backlog.stored_dead_letters += usize::from(options.has_origin());
             self.options.insert(id, options);
         }
     }
@@ -185,6 +192,7 @@ impl Backlogs {
         backlog.purged -= usize::from(id <= backlog.last_purged);
         let unique = self.options.remove(&id).and_then(|options| {
             backlog.count_dead_letter(id, &options, |count| count - 1);
+            backlog.stored_dead_letters -= usize::from(options.has_origin());
             options.unique
         });
         (backlog.main.remove(&id), unique)

@@ -10,15 +10,17 @@ use super::groups::Groups;
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::deque_map::DequeSet;
+use crate::multiset::Multiset;
 use crate::state::ordered_table::{Table, discard};
 use crate::state::queues::rows::{
     Delivery, DeliveryKey, DeliverySeq, GroupNumber, MessageState, Order, Receiver, ServedAt, Subqueue,
 };
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;
+use crate::state::timeline::RESOLUTION_MS;
 
 /// The messages that have a row in a group.
-#[derive(PartialEq)]
+#[derive(Default, PartialEq)]
 pub(crate) struct GroupDeliveries {
     queue: FairQueue,
     /// Without this set, PEEK would have to search among tens of thousands of leased messages.
@@ -26,7 +28,11 @@ pub(crate) struct GroupDeliveries {
     /// The unleased messages that a lower MAXDELIVER could make dead letters: (failures, ID).
     retried: BTreeSet<(u32, u64)>,
     delayed: usize,
-    leased: usize,
+    leased: BTreeSet<u64>,
+    /// The times in `MessageState::ReadySince`. They are rounded, so that many share an entry.
+    ready_times: Multiset,
+    /// The number of rows in the state `MessageState::Ready`, which has no time.
+    untimed: usize,
 }
 
 impl GroupDeliveries {
@@ -35,7 +41,22 @@ impl GroupDeliveries {
     }
 
     pub(crate) fn leased(&self) -> usize {
-        self.leased
+        self.leased.len()
+    }
+
+    /// The IDs of the leased messages, beginning with `first`.
+    pub(crate) fn leased_from(&self, first: u64) -> impl Iterator<Item = u64> {
+        self.leased.range(first..).copied()
+    }
+
+    /// The earliest time in a `MessageState::ReadySince`, rounded down.
+    pub(crate) fn ready_since_ms(&self) -> Option<u64> {
+        self.ready_times.first()
+    }
+
+    /// If rows are ready without a time: an ID that is not higher than theirs.
+    pub(crate) fn first_untimed(&self) -> Option<u64> {
+        self.unleased().next().filter(|_| self.untimed > 0)
     }
 
     pub(crate) fn unleased(&self) -> impl Iterator<Item = u64> {
@@ -54,13 +75,20 @@ impl GroupDeliveries {
 
     fn add(&mut self, id: u64, delivery: &Delivery) {
         match delivery.state {
-            MessageState::Ready => self.queue.add_ready(id, &delivery.order),
+            MessageState::Ready => {
+                self.untimed += 1;
+                self.queue.add_ready(id, &delivery.order);
+            }
+            MessageState::ReadySince(time) => {
+                self.ready_times.insert(rounded(time));
+                self.queue.add_ready(id, &delivery.order);
+            }
             MessageState::Delayed(_) | MessageState::Scheduled(_) => {
                 self.delayed += 1;
                 self.queue.add_delayed(id, &delivery.order);
             }
             MessageState::Leased(_) => {
-                self.leased += 1;
+                self.leased.insert(id);
                 self.queue.begin_lease(&delivery.order);
                 // `Deliveries::lease` replaces the row of a ready message without `remove`.
                 return self.remove_unleased(id, delivery);
@@ -72,16 +100,25 @@ impl GroupDeliveries {
 
     fn remove(&mut self, id: u64, delivery: &Delivery) -> RowChange {
         self.remove_unleased(id, delivery);
+        self.remove_ready_time(delivery);
         match delivery.state {
-            MessageState::Ready => self.queue.remove(id, &delivery.order),
+            MessageState::Ready | MessageState::ReadySince(_) => self.queue.remove(id, &delivery.order),
             MessageState::Delayed(_) | MessageState::Scheduled(_) => {
                 self.delayed -= 1;
                 self.queue.remove(id, &delivery.order)
             }
             MessageState::Leased(_) => {
-                self.leased -= 1;
+                self.leased.remove(&id);
                 self.queue.end_lease(&delivery.order)
             }
+        }
+    }
+
+    fn remove_ready_time(&mut self, delivery: &Delivery) {
+        match delivery.state {
+            MessageState::Ready => self.untimed -= 1,
+            MessageState::ReadySince(time) => self.ready_times.remove(rounded(time)),
+            MessageState::Delayed(_) | MessageState::Scheduled(_) | MessageState::Leased(_) => {}
         }
     }
 
@@ -90,6 +127,10 @@ impl GroupDeliveries {
             self.retried.remove(&(delivery.failures, id));
         }
     }
+}
+
+fn rounded(time: u64) -> u64 {
+    time - time % RESOLUTION_MS
 }
 
 tables! {
@@ -165,8 +206,10 @@ impl Deliveries {
     }
 
     pub(crate) fn add_group(&mut self, group: GroupNumber, key_limit: u32) {
-        let (queue, unleased, retried) = (FairQueue::new(key_limit), BTreeSet::new(), BTreeSet::new());
-        self.groups.insert(group, GroupDeliveries { queue, unleased, retried, delayed: 0, leased: 0 });
+        self.groups.insert(
+            group,
+            GroupDeliveries { queue: FairQueue::new(key_limit), ..GroupDeliveries::default() },
+        );
     }
 
     /// Removes a group that has no deliveries.
@@ -192,8 +235,11 @@ impl Deliveries {
     /// Stores the lease of a ready message, which may have no row yet.
     pub(crate) fn lease(&mut self, key: DeliveryKey, leased: Delivery, served_at: ServedAt) {
         let order = leased.order.clone();
-        self.insert(key, leased);
-        let change = self.group(key.0).queue.serve(key.1, &order, served_at);
+        self.index(key, &leased);
+        let ready = self.rows.insert(key, leased);
+        let group = self.group(key.0);
+        ready.iter().for_each(|ready| group.remove_ready_time(ready));
+        let change = group.queue.serve(key.1, &order, served_at);
         self.store_last_served(key.0, &order, change);
     }
 
@@ -233,7 +279,7 @@ impl Deliveries {
     fn index(&mut self, key: DeliveryKey, delivery: &Delivery) {
         self.group(key.0).add(key.1, delivery);
         match &delivery.state {
-            MessageState::Ready => {}
+            MessageState::Ready | MessageState::ReadySince(_) => {}
             MessageState::Delayed(until) => _ = self.deadlines.insert((*until, key)),
             MessageState::Scheduled(unix_ms) => _ = self.scheduled.insert((*unix_ms, key)),
             MessageState::Leased(lease) => {
@@ -247,7 +293,7 @@ impl Deliveries {
 
     fn unindex(&mut self, key: DeliveryKey, delivery: &Delivery) -> RowChange {
         match &delivery.state {
-            MessageState::Ready => {}
+            MessageState::Ready | MessageState::ReadySince(_) => {}
             MessageState::Delayed(until) => _ = self.deadlines.remove(&(*until, key)),
             MessageState::Scheduled(unix_ms) => _ = self.scheduled.remove(&(*unix_ms, key)),
             MessageState::Leased(lease) => {
@@ -265,7 +311,8 @@ impl Deliveries {
 
     pub(crate) fn discard_index(self, deferred: &mut DeferredDrop) {
         let ids = |group: GroupDeliveries| {
-            group.queue.into_ids().chain(group.unleased).chain(group.retried.into_iter().map(|(_, id)| id))
+            let ids = group.queue.into_ids().chain(group.unleased).chain(group.leased);
+            ids.chain(group.retried.into_iter().map(|(_, id)| id)).chain(group.ready_times.into_distinct())
         };
         discard(self.groups.into_values().flat_map(ids), deferred);
         discard(self.deadlines.into_keys(), deferred);

@@ -6,6 +6,7 @@
 
 pub(super) mod answers;
 pub(super) mod backlogs;
+pub(super) mod census;
 pub(super) mod counters;
 pub(super) mod deliveries;
 pub(super) mod disconnects;
@@ -15,6 +16,7 @@ pub(super) mod groups;
 pub(super) mod message_store;
 pub(super) mod publisher_ids;
 pub(super) mod subscriptions;
+pub(super) mod throughput;
 pub(super) mod topics;
 pub(super) mod ttls;
 pub(super) mod uniques;
