@@ -95,7 +95,7 @@ const NODE: &[(&str, &str)] = &[
     ("SET a b SOON", "-ERR syntax error: unknown option 'SOON'…"),
     ("SET a b NX XX", "-ERR syntax error: NX, XX and IFVER exclude each other…"),
     ("SET a b EX 0", "-ERR invalid expire time in 'set' command"),
-    ("SET a b EX soon", "-ERR value is not an integer or out of range"),
+    ("SET a b EX soon", "-ERR value is not an integer or out of range; the unit is seconds"),
     ("QSET t BACKOFF soon", "-ERR…"),
     ("LOCK a TTL -1", "-ERR…"),
     ("CLUSTER INFO", "-ERR CLUSTER is not implemented yet…"),

@@ -10,6 +10,9 @@ use crate::limits::{ADDRESS_MAX, DURATION_MAX, KEYS_PER_COMMAND_MAX, MANY_MAX, N
 use crate::op::DEAD_LETTERS;
 use crate::reply::{Code, Failure};
 
+/// Words that people write behind a time.
+const TIME_UNITS: [&str; 9] = ["ms", "s", "sec", "seconds", "m", "min", "minutes", "h", "hours"];
+
 /// The arguments of one command, read from left to right.
 pub struct Words<'a> {
     /// The name and the syntax of the command, for errors.
@@ -100,8 +103,10 @@ impl Words<'_> {
     pub(super) fn address(&mut self, what: &str) -> Result<String, Failure> {
         let word = self.next()?;
         let parts = core::str::from_utf8(&word).ok().and_then(|text| text.rsplit_once(':'));
+        // A URL or a list would be stored, although no node can connect to it.
+        let is_in_host = |byte: u8| byte.is_ascii_graphic() && !b"/@,;".contains(&byte);
         let fits = parts.is_some_and(|(host, port)| {
-            let host_fits = !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_graphic());
+            let host_fits = !host.is_empty() && host.bytes().all(is_in_host);
             host_fits && word.len() <= ADDRESS_MAX && port.parse::<u16>().is_ok_and(|port| port > 0)
         });
         let Some((host, port)) = parts.filter(|_| fits) else {
@@ -136,7 +141,8 @@ impl Words<'_> {
 
     /// Reads a duration in milliseconds. It must be at least `low`.
     pub(super) fn millis(&mut self, what: &str, low: u64) -> Result<u64, Failure> {
-        self.number(what, low, DURATION_MAX)
+        let number = self.number(what, low, DURATION_MAX);
+        number.map_err(|error| with_advice(error, "the unit is milliseconds, as in 30000 for 30 s"))
     }
 
     pub(super) fn count(&mut self, what: &str, high: u32) -> Result<u32, Failure> {
@@ -157,7 +163,14 @@ impl Words<'_> {
     ) -> Result<Option<&'static str>, Failure> {
         let Some(word) = self.rest.first() else { return Ok(None) };
         let Some(at) = known.iter().position(|name| word.eq_ignore_ascii_case(name.as_bytes())) else {
-            return Err(self.syntax(&format!("unknown option '{}'", shown(word))));
+            let is_unit = TIME_UNITS.iter().any(|unit| word.eq_ignore_ascii_case(unit.as_bytes()));
+            let advice = match self.name {
+                _ if is_unit && *seen != 0 => "; a time is a number without a unit",
+                "PUB" if *seen == 0 => "; quote the message if it has spaces",
+                "SET" if *seen == 0 => "; quote the value if it has spaces",
+                _ => "",
+            };
+            return Err(self.syntax(&format!("unknown option '{}'{advice}", shown(word))));
         };
         self.rest = &self.rest[1..];
         if *seen & (1 << at) != 0 {
@@ -191,6 +204,11 @@ pub(super) fn integer(word: &[u8]) -> Option<i64> {
 
 pub(super) fn failure(code: Code, text: impl Into<String>) -> Failure {
     Failure { code, text: text.into() }
+}
+
+/// Appends advice to an error, whose start clients may compare with the text of Redis.
+pub(super) fn with_advice(error: Failure, advice: &str) -> Failure {
+    failure(error.code, format!("{}; {advice}", error.text))
 }
 
 /// Reads a subcommand and returns it in upper case.

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::argument_reader::{Words, failure, shown, subcommand, unknown_subcommand};
+use super::argument_reader::{Words, failure, shown, subcommand, unknown_subcommand, with_advice};
 use super::parsed::{ConnectionCommand, Parsed, connection, op};
 use crate::aliases::WRITEBACK;
 use crate::limits::{KEYS_PER_COMMAND_MAX, NAME_MAX, SCAN_MAX, VALUE_MAX};
@@ -104,7 +104,12 @@ fn positive_time(words: &mut Words<'_>, unit: i64, max_ms: i64) -> Result<u64, F
 }
 
 fn time(words: &mut Words<'_>, unit: i64, max_ms: i64) -> Result<i64, Failure> {
-    let ms = words.integer()?.checked_mul(unit).filter(|&ms| ms <= max_ms);
+    let advice = if unit == 1 { "the unit is milliseconds" } else { "the unit is seconds" };
+    let ms = words
+        .integer()
+        .map_err(|error| with_advice(error, advice))?
+        .checked_mul(unit)
+        .filter(|&ms| ms <= max_ms);
     ms.map(|ms| ms.min(TIME_MAX_MS)).ok_or_else(|| invalid_time(words))
 }
 

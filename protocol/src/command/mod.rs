@@ -21,6 +21,7 @@ mod live_messages;
 mod locks;
 mod parsed;
 mod queues;
+mod redis_types;
 mod request;
 mod scripts;
 mod table;

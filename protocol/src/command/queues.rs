@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::argument_reader::{Words, failure, integer, shown};
+use super::argument_reader::{Words, failure, integer, shown, with_advice};
 use super::parsed::{Parsed, op};
 use crate::aliases;
 use crate::limits::{
@@ -38,7 +38,11 @@ pub(super) fn publish(words: &mut Words<'_>) -> Parsed {
             "TTL" => publish.ttl = Some(words.millis("TTL", 1)?),
             "FENCE" => publish.fence = Some(Fence { lock: words.name("lock name")?, token: words.token()? }),
             _ if publish.start != Start::Now => return Err(words.syntax("DELAY and AT exclude each other")),
-            "AT" => publish.start = Start::At(words.number("AT", 1, i64::MAX as u64)?),
+            "AT" => {
+                let at = words.number("AT", 1, i64::MAX as u64);
+                publish.start =
+                    Start::At(at.map_err(|error| with_advice(error, "the unit is milliseconds since 1970"))?);
+            }
             _ => {
                 let delay = words.millis("DELAY", 0)?;
                 publish.start = if delay == 0 { Start::Now } else { Start::After(delay) };
@@ -200,7 +204,11 @@ pub(super) fn queue_set(words: &mut Words<'_>) -> Parsed {
 /// Reads the delays of QSET BACKOFF: all numbers that follow.
 fn backoff(words: &mut Words<'_>) -> Result<Vec<u64>, Failure> {
     let mut delays = vec![words.millis("BACKOFF", 0)?];
-    while words.rest.first().is_some_and(|word| integer(word).is_some()) {
+    while words
+        .rest
+        .first()
+        .is_some_and(|word| integer(word).is_some() || word.first().is_some_and(u8::is_ascii_digit))
+    {
         delays.push(words.millis("BACKOFF", 0)?);
     }
     if delays.len() > BACKOFF_MAX {

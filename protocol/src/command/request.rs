@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::argument_reader::{Words, failure};
 use super::categories::check_command_rules;
 use super::parsed::Command;
+use super::redis_types;
 use super::table::{self, Spec, find};
 use crate::aliases;
 use crate::limits::REQUEST_MAX;
@@ -41,7 +42,10 @@ pub fn parse_as(spec: &'static Spec, rest: &[Bytes]) -> Result<Command, Failure>
         usize::try_from(spec.arity).map_or_else(|_| words >= spec.arity.unsigned_abs(), |n| words == n);
     if !fits {
         let name = spec.name.to_ascii_lowercase();
-        let text = format!("wrong number of arguments for '{name}' command; usage: {}", spec.syntax);
+        let last = spec.syntax.rsplit(' ').next().filter(|last| ["message", "value"].contains(last));
+        let advice = last.filter(|_| words > spec.arity.unsigned_abs());
+        let advice = advice.map_or(String::new(), |last| format!("; quote the {last} if it has spaces"));
+        let text = format!("wrong number of arguments for '{name}' command; usage: {}{advice}", spec.syntax);
         return Err(failure(Code::Err, text));
     }
     debug_assert!(
@@ -74,6 +78,9 @@ fn unknown(verb: &Bytes, rest: &[Bytes]) -> Failure {
             break;
         }
         text.push_str(&format!("'{}' ", shown(arg)));
+    }
+    if let Some((kind, advice)) = redis_types::advice(verb) {
+        text.push_str(&format!("(Quorate has no {kind}; {advice})"));
     }
     failure(Code::Err, text)
 }

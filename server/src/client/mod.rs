@@ -36,3 +36,4 @@ mod subscriber_check;
 mod text_session;
 mod tls_acceptor;
 mod transaction;
+mod unix_times;

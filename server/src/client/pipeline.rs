@@ -19,6 +19,7 @@ use quorate_protocol::reply::Reply;
 
 use super::call::Call;
 use super::pipeline_order::PipelineOrder;
+use super::unix_times;
 use crate::aliases::AliasFields;
 use crate::engine_queue::EngineQueue;
 
@@ -186,6 +187,7 @@ impl<C> Pipeline<C> {
             self.order.clear();
         }
         self.order.add(&kind);
+        unix_times::warn_of_wrong_unit(&kind);
         self.last_id += 1;
         let id = self.last_id;
         let is_blocking = self.would_block(&kind, after);
