@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, ValueHint};
-use quorate_security::{Dialer, Flags, Servers, Target, UrlText};
+use quorate_security::{Dialer, Flags, Servers, Target, UrlText, input};
 
 use crate::key_distribution::{Distribution, KeyNames};
 use crate::load_generator::Load;
@@ -28,7 +29,7 @@ pub(crate) struct KeyOptions {
     #[arg(long, default_value_t = 10_000, value_parser = count)]
     keys: usize,
     /// How often each key is used
-    #[arg(long, value_enum, default_value_t = Distribution::Uniform)]
+    #[arg(long, value_enum, ignore_case = true, default_value_t = Distribution::Uniform)]
     distribution: Distribution,
 }
 
@@ -39,7 +40,7 @@ pub(crate) struct BatchOptions {
     /// others
     #[arg(long, default_value_t = 1, value_parser = count)]
     pipeline: usize,
-    /// Bytes of a value or message
+    /// Bytes of a value or message, such as 128 or 4k
     #[arg(long, default_value_t = 128, value_parser = value_bytes)]
     value_size: usize,
 }
@@ -58,7 +59,7 @@ pub(crate) struct QueueOptions {
     #[arg(long, default_value_t = 64, value_parser = count)]
     batch: usize,
     /// Messages that are published before the measurement. The queue keeps this length
-    #[arg(long, default_value_t = 0, conflicts_with = "cycle")]
+    #[arg(long, default_value_t = 0, value_parser = input::number::<usize>, conflicts_with = "cycle")]
     backlog: usize,
     /// Bytes of a message, at least 8
     #[arg(long, default_value_t = 128, value_parser = message_bytes)]
@@ -71,10 +72,10 @@ pub(crate) struct QueueOptions {
 pub(crate) struct LoadOptions {
     /// Client addresses of the nodes; the clients are spread over them. They replace the hosts of a
     /// URL [default: 127.0.0.1:7411,127.0.0.1:7421,127.0.0.1:7431]
-    #[arg(long, value_delimiter = ',')]
+    #[arg(long)]
     servers: Vec<String>,
     /// Encoding of requests
-    #[arg(long, value_enum, default_value_t = Protocol::Binary)]
+    #[arg(long, value_enum, ignore_case = true, default_value_t = Protocol::Binary)]
     pub(crate) protocol: Protocol,
     /// Number of clients. Each one sends its next request (or batch) after the reply to the last
     /// one
@@ -91,8 +92,8 @@ pub(crate) struct LoadOptions {
     rate: Option<f64>,
     /// Process ids of the servers, which must run on this machine. Their CPU time and the bytes
     /// written to their disks are measured
-    #[arg(long, value_delimiter = ',')]
-    pids: Vec<u32>,
+    #[arg(long, value_parser = pids)]
+    pids: Vec<Pids>,
     #[command(flatten)]
     pub(crate) runs: RunOptions,
     #[command(flatten)]
@@ -120,7 +121,7 @@ pub(crate) struct LoginOptions {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Measurement")]
 pub(crate) struct RunOptions {
-    /// Seconds of each run
+    /// Duration of each run: seconds, or as in 500ms or 2m
     #[arg(long, default_value = "5", value_parser = seconds)]
     seconds: Duration,
     /// Warm-up before each run, in seconds; not measured
@@ -133,10 +134,10 @@ pub(crate) struct RunOptions {
     #[arg(long, default_value_t = 1, value_parser = count)]
     threads: usize,
     /// Write all figures to this file ('-': to standard output, instead of the table)
-    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, value_parser = path())]
     pub(crate) json: Option<PathBuf>,
     /// Draw throughput and latency into this file
-    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, value_parser = path())]
     pub(crate) svg: Option<PathBuf>,
 }
 
@@ -152,13 +153,13 @@ pub(crate) struct FailoverOptions {
     #[command(flatten)]
     pub(crate) start: StartOptions,
     /// Kill the leader of this cluster, once, instead of starting clusters
-    #[arg(long, value_delimiter = ',', requires = "pids")]
+    #[arg(long, requires = "pids")]
     pub(crate) servers: Vec<String>,
     /// Process ids of the servers, in the order of --servers
-    #[arg(long, value_delimiter = ',', requires = "servers")]
-    pub(crate) pids: Vec<u32>,
+    #[arg(long, value_parser = pids, requires = "servers")]
+    pub(crate) pids: Vec<Pids>,
     /// Write the figures to this file ('-': to standard output, instead of the table)
-    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, value_parser = path())]
     pub(crate) json: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) login: LoginOptions,
@@ -168,22 +169,40 @@ pub(crate) struct FailoverOptions {
 #[derive(Debug, Args)]
 pub(crate) struct StartOptions {
     /// The quorate-server to start; by default the one beside bench-client, or in PATH
-    #[arg(long, env = "QUORATE_SERVER_BINARY", value_name = "FILE", value_hint = ValueHint::FilePath)]
+    #[arg(long, env = "QUORATE_SERVER_BINARY", value_name = "FILE", value_hint = ValueHint::FilePath, value_parser = path())]
     pub(crate) server_binary: Option<PathBuf>,
     /// Directory for the data of the started systems. The data is removed afterwards
-    #[arg(long, value_name = "DIR", default_value = "bench-data", value_hint = ValueHint::DirPath)]
+    #[arg(long, value_name = "DIR", default_value = "bench-data", value_hint = ValueHint::DirPath, value_parser = path())]
     pub(crate) data_dir: PathBuf,
 }
 
+/// The process ids in one value of `--pids`.
+type Pids = Vec<u32>;
+
+fn pids(text: &str) -> Result<Pids, String> {
+    let pids: Option<Pids> = input::list(text).map(|pid| input::number(pid).ok()).collect();
+    pids.filter(|pids| !pids.is_empty()).ok_or_else(|| "give process ids, such as 4711,4712".to_owned())
+}
+
+fn path() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().try_map(input::path)
+}
+
 fn count(text: &str) -> Result<usize, String> {
-    text.parse()
-        .ok()
-        .filter(|count| (1..=10_000_000).contains(count))
-        .ok_or_else(|| "give a number from 1 to 10000000".to_owned())
+    let count = input::number(text).ok().filter(|count| (1..=10_000_000).contains(count));
+    count.ok_or_else(|| "give a number from 1 to 10000000".to_owned())
+}
+
+pub(crate) fn percent(text: &str) -> Result<u8, String> {
+    let percent = input::number(input::trim(text).trim_end_matches('%')).ok();
+    percent
+        .filter(|percent| (1..=99).contains(percent))
+        .ok_or_else(|| "give per cent, from 1 to 99".to_owned())
 }
 
 fn value_bytes(text: &str) -> Result<usize, String> {
-    let bytes = text.parse().ok().filter(|bytes| *bytes <= VALUE_BYTES_MAX);
+    let bytes = input::size(text).map_err(|error| error.to_string())?;
+    let bytes = usize::try_from(bytes).ok().filter(|bytes| *bytes <= VALUE_BYTES_MAX);
     bytes.ok_or_else(|| format!("give a number of bytes up to {VALUE_BYTES_MAX}"))
 }
 
@@ -194,12 +213,15 @@ fn message_bytes(text: &str) -> Result<usize, String> {
 }
 
 fn seconds(text: &str) -> Result<Duration, String> {
-    let seconds = text.parse().ok().filter(|seconds| (0.0..=1e6).contains(seconds));
-    seconds.map(Duration::from_secs_f64).ok_or_else(|| "give seconds, such as 10 or 0.5".to_owned())
+    let duration = input::duration(text, Duration::from_secs(1)).ok();
+    let duration = duration.filter(|duration| *duration <= Duration::from_secs(1_000_000));
+    duration.ok_or_else(|| "give seconds, such as 10 or 0.5, or a unit, as in 500ms or 2min".to_owned())
 }
 
 pub(crate) fn rate(text: &str) -> Result<f64, String> {
-    let rate = text.parse().ok().filter(|rate| (0.001..=1e9).contains(rate));
+    let rate = input::number(input::trim(text).trim_end_matches("/s"))
+        .ok()
+        .filter(|rate| (0.001..=1e9).contains(rate));
     rate.ok_or_else(|| "give operations per second, such as 5000".to_owned())
 }
 
@@ -225,20 +247,30 @@ impl LoginOptions {
         self.url.is_some() || self.ca_file.is_some() || self.secret_file.is_some()
     }
 
-    /// Returns the addresses of the nodes, and what connects to them. `servers` may be empty.
-    pub(crate) fn resolve(&self, servers: &[String]) -> Result<(Vec<String>, Dialer), String> {
+    /// Returns the nodes and the login. `servers` may be empty.
+    pub(crate) fn target(&self, servers: &[String]) -> Result<Target, String> {
         let servers = match servers {
-            [] => Servers::Default(DEV_CLUSTER.split(',').map(str::to_owned).collect()),
+            [] => Servers::Default(vec![DEV_CLUSTER.to_owned()]),
             given => Servers::Flag(given.to_vec()),
         };
         let (url, ca_file, secret_file) = (self.url.clone(), self.ca_file.clone(), self.secret_file.clone());
-        let target = Target::from_flags(Flags { url, ca_file, secret_file }, servers);
-        let loaded = target.and_then(|target| Dialer::load(&target).map(|dialer| (target.addresses, dialer)));
-        loaded.map_err(|error| error.to_string())
+        Target::from_flags(Flags { url, ca_file, secret_file }, servers).map_err(|error| error.to_string())
+    }
+
+    /// Returns the addresses of the nodes, and what connects to them. `servers` may be empty.
+    pub(crate) fn resolve(&self, servers: &[String]) -> Result<(Vec<String>, Dialer), String> {
+        let target = self.target(servers)?;
+        let dialer = Dialer::load(&target).map_err(|error| error.to_string())?;
+        Ok((target.addresses, dialer))
     }
 }
 
 impl LoadOptions {
+    /// Checks the addresses and the URL, but reads no file.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        self.login.target(&self.servers).map(drop)
+    }
+
     pub(crate) fn target(&self) -> Result<Quorate, String> {
         let (servers, dialer) = self.login.resolve(&self.servers)?;
         Ok(Quorate::new(servers, dialer, self.protocol, self.connections))
@@ -251,7 +283,14 @@ impl LoadOptions {
     }
 
     pub(crate) fn load(&self) -> Result<Load, String> {
-        Ok(Load { rate: self.rate, pids: self.pids.clone(), ..self.runs.load(self.clients)? })
+        Ok(Load { rate: self.rate, pids: self.pids.concat(), ..self.runs.load(self.clients)? })
+    }
+}
+
+impl FailoverOptions {
+    /// Checks the addresses and the URL, but reads no file.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        if self.servers.is_empty() { Ok(()) } else { self.login.target(&self.servers).map(drop) }
     }
 }
 

@@ -28,10 +28,11 @@ mod workload;
 
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use quorate_security::input;
 use serde_json::json;
 
-use crate::arguments::{BatchOptions, FailoverOptions, KeyOptions, LoadOptions, QueueOptions};
+use crate::arguments::{BatchOptions, FailoverOptions, KeyOptions, LoadOptions, QueueOptions, percent};
 use crate::connection::CANNOT_CONNECT;
 use crate::output::{shows_tables, write_file, write_json};
 use crate::plot::Plot;
@@ -41,6 +42,9 @@ use crate::recorder::{Counts, Run};
 use crate::report::Figures;
 use crate::system_launcher::{Running, Systems};
 use crate::workload::{LockPattern, Workload, value_name};
+
+/// The exit code for wrong arguments, as that of the parser.
+const USAGE_EXIT_CODE: u8 = 2;
 
 /// Measures a Quorate cluster: latency, throughput and server CPU of each workload.
 ///
@@ -72,7 +76,7 @@ enum Command {
     /// Read and write keys
     Mix {
         /// Share of reads, in per cent
-        #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u8).range(1..=99))]
+        #[arg(long, default_value_t = 90, value_parser = percent)]
         reads: u8,
         #[command(flatten)]
         keys: KeyOptions,
@@ -82,7 +86,7 @@ enum Command {
     /// Acquire and release locks
     Lock {
         /// How the clients use the locks
-        #[arg(value_enum, default_value_t = LockPattern::Distinct)]
+        #[arg(value_enum, ignore_case = true, default_value_t = LockPattern::Distinct)]
         pattern: LockPattern,
         #[command(flatten)]
         load: LoadOptions,
@@ -113,8 +117,42 @@ enum Command {
     Compare(compare::CompareOptions),
 }
 
+impl Command {
+    /// Parses the arguments of this process. Exits if they are wrong.
+    fn read() -> Self {
+        let is_blank = |arg: &clap::Arg| arg.get_env().is_some_and(input::is_blank_variable);
+        let parser = Options::command().mut_subcommands(|command| {
+            command.mut_args(|arg| if is_blank(&arg) { arg.env(None) } else { arg })
+        });
+        Options::from_arg_matches(&parser.get_matches()).unwrap_or_else(|error| error.exit()).command
+    }
+
+    fn check(&self) -> Result<(), String> {
+        match self {
+            Self::Get { load, .. }
+            | Self::Set { load, .. }
+            | Self::Mix { load, .. }
+            | Self::Lock { load, .. }
+            | Self::Publish { load, .. }
+            | Self::Queue { load, .. }
+            | Self::Connect { load } => load.check(),
+            Self::Failover(options) => options.check(),
+            #[cfg(feature = "compare")]
+            Self::Compare(_) => Ok(()),
+        }
+    }
+}
+
 fn main() -> ExitCode {
-    let done = match Options::parse().command {
+    let command = Command::read();
+    for warning in input::misspelt_variables() {
+        output::note(&format!("bench-client: warning: {warning}\n"));
+    }
+    if let Err(error) = command.check() {
+        output::note(&format!("bench-client: {error}\n"));
+        return ExitCode::from(USAGE_EXIT_CODE);
+    }
+    let done = match command {
         Command::Get { keys, load } => run(&keys.workload(1.0), &load),
         Command::Set { keys, load } => run(&keys.workload(0.0), &load),
         Command::Mix { reads, keys, load } => run(&keys.workload(f64::from(reads) / 100.0), &load),
@@ -209,7 +247,7 @@ fn failover(options: &FailoverOptions) -> Result<(), String> {
     } else {
         let (servers, dialer) = options.login.resolve(&options.servers)?;
         let cluster = Quorate::new(servers.clone(), dialer, Protocol::Binary, None);
-        let running = Running { servers, pids: options.pids.clone() };
+        let running = Running { servers, pids: options.pids.concat() };
         millis.push(failover::measure(&cluster, &running, options.freeze)?);
     }
     let json = json!({ "milliseconds_to_first_write": millis });

@@ -1,16 +1,24 @@
 //! The command line of `quorate-server`: the flags of a node, or a subcommand.
 
+use std::ffi::OsString;
 use std::sync::LazyLock;
 
-use clap::Parser;
+use clap::{ArgMatches, Command, CommandFactory as _, FromArgMatches as _, Parser};
 use quorate_protocol::feature_level::FeatureLevel;
+use quorate_security::input;
 
-use crate::config::{Config, NodeFlags};
+use crate::config::values::usage_error;
+use crate::config::{self, Config, NodeFlags};
+use crate::os::output::STDERR;
 use crate::subcommands::Subcommand;
 
 /// The text of `--version`, after the name of the program.
 static VERSION: LazyLock<String> =
     LazyLock::new(|| format!("{} (feature level {})", env!("CARGO_PKG_VERSION"), FeatureLevel::NEWEST));
+
+/// These variables count also when they are empty, because the node would otherwise be less
+/// protected than its operator thinks. The first is then an error; the second overrides the file.
+const NEVER_UNSET: [&str; 2] = ["QUORATE_SECRET_FILE", "QUORATE_ALLOW"];
 
 /// The parsed command line.
 #[derive(Debug, Parser)]
@@ -21,6 +29,8 @@ pub struct CommandLine {
     command: Option<Subcommand>,
     #[command(flatten)]
     node: NodeFlags,
+    #[arg(skip)]
+    matches: ArgMatches,
 }
 
 /// What the process must do.
@@ -39,7 +49,13 @@ impl CommandLine {
     /// If the arguments are wrong; `one_line` shortens the text. `--help` and `--version` also
     /// return an error, whose text the caller must print.
     pub fn read() -> Result<Self, clap::Error> {
-        Self::try_parse()
+        Self::read_from(std::env::args_os())
+    }
+
+    fn read_from(args: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<Self, clap::Error> {
+        let matches = without_blank_variables(Self::command()).try_get_matches_from(args)?;
+        let line = Self::from_arg_matches(&matches)?;
+        Ok(Self { matches, ..line })
     }
 
     /// Reads the settings file, if `--config` is given, and checks all settings.
@@ -47,23 +63,36 @@ impl CommandLine {
     /// # Errors
     /// If a setting is wrong. The text is one line that says what to correct.
     pub fn plan(self) -> Result<Plan, String> {
-        match self.command {
+        let plan = match self.command {
             Some(subcommand) => subcommand.check_flags().map(|()| Plan::Subcommand(subcommand)),
-            None => Ok(Plan::Node(Box::new(self.node.into_config()?))),
+            None => config::read(&self.node, &self.matches).map(|config| Plan::Node(Box::new(config))),
+        };
+        let warnings = match &plan {
+            Ok(Plan::Node(config)) if config.print_config => config.warnings.clone(),
+            // A node writes them to its log.
+            Ok(Plan::Node(_)) => Vec::new(),
+            Ok(Plan::Subcommand(_)) | Err(_) => input::misspelt_variables(),
+        };
+        for warning in warnings {
+            STDERR.print(format!("quorate-server: warning: {warning}\n").as_bytes());
         }
+        plan
     }
+}
+
+fn without_blank_variables(command: Command) -> Command {
+    let command = command.mut_args(|arg| {
+        let name = arg.get_env().filter(|name| !NEVER_UNSET.iter().any(|kept| name == kept));
+        if name.is_some_and(input::is_blank_variable) { arg.env(None) } else { arg }
+    });
+    command.mut_subcommands(without_blank_variables)
 }
 
 /// Shortens a usage error to one line: the error and a reference to `--help`, without the usage
 /// text.
 #[must_use]
 pub fn one_line(error: &clap::Error) -> String {
-    let text = error.to_string();
-    // The usage text follows the error and has several lines. So only the lines before it are used.
-    let lines = text.lines().map(str::trim).take_while(|line| !line.starts_with("Usage:"));
-    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with("For more information"));
-    let line = lines.collect::<Vec<_>>().join(" ");
-    format!("{}; see quorate-server --help", line.trim_start_matches("error: "))
+    format!("{}; see quorate-server --help", usage_error(error))
 }
 
 #[cfg(test)]
@@ -74,8 +103,7 @@ mod tests {
     use crate::config::Origin;
 
     fn plan(args: &[&str]) -> Result<Config, String> {
-        let line =
-            CommandLine::try_parse_from([&["quorate-server"], args].concat()).map_err(|e| one_line(&e))?;
+        let line = CommandLine::read_from([&["quorate-server"], args].concat()).map_err(|e| one_line(&e))?;
         match line.plan()? {
             Plan::Node(config) => Ok(*config),
             Plan::Subcommand(_) => Err("a subcommand".into()),
@@ -88,6 +116,15 @@ mod tests {
         assert_eq!(config.listen.to_string(), "127.0.0.1:7411");
         assert_eq!(config.origin, Origin::Founded(vec![(NodeId(1), "127.0.0.1:7412".to_owned())]));
         assert_eq!(config.peer_advertise, "127.0.0.1:7412");
+    }
+
+    #[test]
+    fn no_variable_of_a_flag_is_reported_as_unknown() {
+        let command = CommandLine::command();
+        let flags = command.get_subcommands().chain([&command]).flat_map(Command::get_arguments);
+        for name in flags.filter_map(|flag| flag.get_env()?.to_str()?.strip_prefix("QUORATE_")) {
+            assert!(input::VARIABLES.contains(&name), "add {name} to quorate_security::input::VARIABLES");
+        }
     }
 
     #[test]
@@ -163,12 +200,12 @@ mod tests {
             (&["--initial-cluster", "2=a:1"], "does not name node 1"),
             (&["--node-id", "0"], "nodes are numbered from 1"),
             (&["--join", "a:1"], "--join needs --node-id"),
-            (&["--node-id", "4", "--join", "a:1,b"], "--join: 'b' is not HOST:PEERPORT"),
+            (&["--node-id", "4", "--join", "a:1,b:"], "--join: 'b:' has a port that is no number"),
             (&["--node-id", "4", "--join", "a:1", "--initial-cluster", "4=a:1"], "give one of them"),
             (&["--node-id", "4", "--join", "a:1", "--peer-listen", "0.0.0.0:7412"], "--peer-advertise"),
             (&["--shards", "0"], "--shards 0 is not between 1 and 64"),
             (&["--node-id", "4", "--join", "a:1", "--shards", "2"], "leave it out with --join"),
-            (&["--peer-advertise", "here"], "--peer-advertise: 'here' is not HOST:PEERPORT"),
+            (&["--peer-advertise", ":1"], "--peer-advertise: ':1' has no host"),
             (&["--client-max-memory", "63m"], "one client may need; use 64m or more"),
             (&["--log-level", "loud"], "--log-level loud is unknown"),
             (&["--port", "1"], "unexpected argument '--port' found"),

@@ -131,7 +131,7 @@ fn wrong_nodes_are_refused_before_anything_is_written() {
         ("localhost:7411,127.0.0.1:7413", "would share a port"),
         ("a,localhost", "a loopback address, which other machines cannot reach"),
         ("1=a:7412", "'1=a:7412' is not HOST, HOST:PORT or [IPV6]:PORT"),
-        ("a b c", "is not HOST"),
+        ("a 7411", "is not HOST"),
         ("*.example.com", "is not HOST"),
         ("a\",b", "is not HOST"),
         ("a:65534", "needs a port from 1 to 65533"),

@@ -57,4 +57,5 @@ mod third_party_tools;
 mod tidy;
 mod tls_clients;
 mod tls_peers;
+mod typed_input;
 mod users;

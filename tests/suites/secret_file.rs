@@ -45,7 +45,7 @@ fn warnings(output: &RunOutput) -> Vec<&str> {
 fn wrong_settings_say_what_to_do() {
     let (cluster, digits) = (Cluster::plan(1), "5e".repeat(32));
     for (arguments, text) in [
-        ("--allow anonymous", "--allow needs --secret-file"),
+        ("--allow anonymous,plain-peers", "--allow needs --secret-file"),
         ("--tls-cert c --tls-key k", "--tls-cert needs --secret-file"),
         ("--tls-names db", "--tls-names needs --secret-file"),
         ("--secret-file s --tls-key k", "--tls-cert and --tls-key belong together"),

@@ -29,9 +29,7 @@ impl<'a> Endpoint<'a> {
     /// The error continues a sentence about the address, and does not quote it.
     pub(crate) fn parse(text: &'a str) -> Result<Self, &'static str> {
         if text.contains("://") {
-            return Err(
-                "has a scheme that this port does not speak; leave out the scheme, and write HOST:PORT",
-            );
+            return Err("is not allowed here; leave out the scheme, such as http://, and write HOST:PORT");
         }
         let text = text.trim_end_matches('/');
         let (host, port) = match text.rsplit_once(':') {
@@ -43,7 +41,7 @@ impl<'a> Endpoint<'a> {
             None => (text, None),
         };
         let is_name = host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
-        // Such as `10.0.0.1.7411`. With a port, the resolver also takes short forms such as `127.1`.
+        // Such as `10.0.0.1.7411`. With a port, the resolver also takes short forms like `127.1`.
         let is_numeric = host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
         let is_mistyped = port.is_none() && is_numeric && host.parse::<Ipv4Addr>().is_err();
         if !(is_name || is_ipv6(host) || is_bracketed_ipv6(host)) || is_mistyped {

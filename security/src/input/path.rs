@@ -43,9 +43,9 @@ mod tests {
 
     #[test]
     fn only_the_own_home_directory_is_expanded() {
-        let expanded = |text: &str| expand(Path::new(text), Some("/home/me".into()));
-        for text in ["~/q", "~//q/", "$HOME/q", "${HOME}/q", "\"~/q\"\r", " /home/me/q "] {
-            assert_eq!(expanded(text), Ok("/home/me/q".into()), "{text}");
+        let expanded = |text: &str| expand(Path::new(text), Some("/users/me".into()));
+        for text in ["~/q", "~//q/", "$HOME/q", "${HOME}/q", "\"~/q\"\r", " /users/me/q "] {
+            assert_eq!(expanded(text), Ok("/users/me/q".into()), "{text}");
         }
         for text in ["./~/q", "a/~", "~backup", "a b"] {
             assert_eq!(expanded(text), Ok(text.into()));

@@ -14,7 +14,7 @@ pub fn list(text: &str) -> impl Iterator<Item = &str> {
     trim(text).split(is_separator).map(trim).filter(|item| !item.is_empty())
 }
 
-/// Returns a value as an error may show it: in one line, and never a URL, which may have a password.
+/// Returns a value as an error may show it: in one line, and never a URL with its password.
 pub fn quoted(text: &str) -> String {
     if text.contains('@') || text.contains("://") {
         return "a URL".to_owned();

@@ -94,7 +94,7 @@ fn is_unknown(name: &str, value: &str) -> bool {
         && !name.starts_with("QUORATE_TEST_")
 }
 
-/// Kubernetes gives each pod such variables for each service, also for `quorate` and `quorate-peers`.
+/// Kubernetes gives each pod such variables for each service, also for one named `quorate`.
 fn is_from_kubernetes(name: &str, value: &str) -> bool {
     name.ends_with("_SERVICE_HOST")
         || name.contains("_SERVICE_PORT")

@@ -12,7 +12,7 @@ mod start;
 mod state;
 
 pub use keys::Keys;
+pub(crate) use settings::SecurityFlags;
 pub use settings::{Allow, SecuritySettings};
-pub(crate) use settings::{List, SecurityFlags};
 pub(crate) use start::{start, warn_while_open};
 pub use state::Security;

@@ -5,11 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_security::certificate_name;
-
 use super::key_files::{KeyFiles, describe_lines};
 use super::marker_file;
-use super::settings::SecuritySettings;
+use super::settings::{Allow, SecuritySettings};
 use super::state::Security;
 use crate::os::threads;
 
@@ -17,29 +15,26 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Reads the secret, if the node has one, and starts the thread that reads it again.
 ///
-/// `listens` are the addresses of the client port and the peer port, and `advertised` those that
-/// the node announces for them.
+/// `listens` are the addresses of the client port and the peer port, and `names` are for the
+/// derived certificate.
 pub(crate) fn start(
     settings: Option<&SecuritySettings>,
+    allowed: &[Allow],
     data_dir: &Path,
     listens: [SocketAddr; 2],
-    advertised: [&str; 2],
+    names: Vec<String>,
 ) -> Result<Arc<Security>, String> {
     let Some(settings) = settings else {
         if marker_file::exists(data_dir) {
             return Err(marker_file::refusal(data_dir));
         }
         let is_local = listens.iter().all(|address| address.ip().to_canonical().is_loopback());
-        return Ok(Arc::new(if is_local { Security::default() } else { Security::open_to_everyone() }));
+        return Ok(Arc::new(Security::without_secret(is_local, allowed)));
     };
-    // `--advertise` takes any text. A host that no certificate can name must not stop the start.
-    let hosts = advertised.map(|address| address.rsplit_once(':').map_or(address, |(host, _)| host));
-    let names = hosts.into_iter().filter_map(|host| certificate_name(host).ok());
-    let names = names.chain(settings.tls_names.iter().cloned()).collect();
     let files = KeyFiles::read(settings, names).map_err(|error| error.to_string())?;
     let keys = files.keys().map_err(|error| error.to_string())?;
     tracing::info!("the secret is in {}: {}", settings.secret_file.display(), describe_lines(&keys));
-    let security = Arc::new(Security::new(keys, &settings.allowed));
+    let security = Arc::new(Security::new(keys, allowed));
     let reloaded = Arc::clone(&security);
     threads::start("key files", move || files.reload_for_ever(&reloaded));
     Ok(security)

@@ -34,9 +34,10 @@ impl Security {
         }
     }
 
-    /// Creates the security of a node without a secret that listens beyond loopback.
-    pub(super) fn open_to_everyone() -> Self {
-        Self { open_to: EVERYONE.to_owned(), ..Self::default() }
+    /// Creates the security of a node without a secret. `is_local` if it listens only on loopback.
+    pub(super) fn without_secret(is_local: bool, allowed: &[Allow]) -> Self {
+        let open_to = if is_local { "" } else { EVERYONE }.to_owned();
+        Self { allowed: allowed.to_vec(), open_to, ..Self::default() }
     }
 
     /// Returns true if the node has a secret. This never changes while the node runs.
@@ -60,7 +61,13 @@ impl Security {
     /// Returns true if `--allow` names `what`, or the node has no secret.
     #[must_use]
     pub fn allows(&self, what: Allow) -> bool {
-        !self.has_secret() || self.allowed.contains(&what)
+        !self.has_secret() || self.lists(what)
+    }
+
+    /// Returns true if `--allow` names `what`, with or without a secret.
+    #[must_use]
+    pub fn lists(&self, what: Allow) -> bool {
+        self.allowed.contains(&what)
     }
 
     /// Returns the value of `open_to` in INFO: the values of `--allow`, or `everyone` for a node

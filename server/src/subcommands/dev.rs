@@ -245,7 +245,7 @@ fn print_cluster(nodes: &[Node], leader: &str) {
     let port = |at: usize| nodes[at % nodes.len()].client.rsplit(':').next().unwrap_or_default().to_owned();
     let (one, two, three) = (port(0), port(1), port(2));
     text.push_str(&format!(
-        "\nAny node serves any command. Try, in another terminal:\n\n\
+        "\nStatus page: http://{}/\n\nAny node serves any command. Try, in another terminal:\n\n\
          $ nc 127.0.0.1 {one}\n\
          LOCK db                      returns a fencing token: this connection holds the lock\n\
          PUB jobs hello               returns the id of the message\n\
@@ -256,6 +256,7 @@ fn print_cluster(nodes: &[Node], leader: &str) {
          FETCH jobs                   leases the message to you for 30 s; ACK jobs ID removes it\n\n\
          $ redis-cli -p {three} GET greeting\n\n\
          Ctrl-C stops all nodes; their data stays in {}.\n",
+        nodes[0].admin,
         nodes[0].log.parent().map(|path| path.display().to_string()).unwrap_or_default(),
     ));
     print(&text);

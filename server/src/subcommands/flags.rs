@@ -4,7 +4,9 @@ use std::path::PathBuf;
 
 use clap::Args;
 use quorate_protocol::id::{Index, NodeId};
+use quorate_security::input;
 
+use crate::config::values::path;
 use crate::config::{check_node_id, parse_cluster};
 
 /// The flags of `quorate-server dev`.
@@ -18,7 +20,7 @@ pub struct DevFlags {
     #[arg(long, default_value_t = 7411, value_parser = clap::value_parser!(u16).range(1..=65_400))]
     pub base_port: u16,
     /// Directory for the data and the logs of all nodes.
-    #[arg(long, default_value = "quorate-data")]
+    #[arg(long, default_value = "quorate-data", value_parser = path())]
     pub data_dir: PathBuf,
 }
 
@@ -26,7 +28,7 @@ pub struct DevFlags {
 #[derive(Debug, Clone, Args)]
 pub struct InitFlags {
     /// The directory for the new files; it is created if it does not exist.
-    #[arg(value_name = "DIR")]
+    #[arg(value_name = "DIR", value_parser = path())]
     pub dir: PathBuf,
     /// The machines of the nodes, as HOST or HOST:PORT, with commas between them. A node uses PORT
     /// (7411) for clients, the next port for peers and the one after that for admin.
@@ -38,7 +40,7 @@ pub struct InitFlags {
 #[derive(Debug, Clone, Args)]
 pub struct CheckFlags {
     /// The data directory, or a backup file.
-    #[arg(value_name = "DIR|FILE")]
+    #[arg(value_name = "DIR|FILE", value_parser = path())]
     pub dir: PathBuf,
     /// Show the content of all journal entries with this index.
     #[arg(long, value_name = "INDEX")]
@@ -53,10 +55,10 @@ pub struct CheckFlags {
 pub struct SalvageFlags {
     /// The data directories of stopped nodes of one cluster. They are not changed. Each shard is
     /// taken from the directory with its newest state.
-    #[arg(value_name = "DIR", required = true)]
+    #[arg(value_name = "DIR", required = true, value_parser = path())]
     pub dirs: Vec<PathBuf>,
     /// The new backup file; it must not exist.
-    #[arg(value_name = "FILE")]
+    #[arg(value_name = "FILE", value_parser = path())]
     pub file: PathBuf,
 }
 
@@ -64,13 +66,13 @@ pub struct SalvageFlags {
 #[derive(Debug, Clone, Args)]
 pub struct RestoreFlags {
     /// The backup file, as written by `quorate snapshot save`.
-    #[arg(value_name = "FILE")]
+    #[arg(value_name = "FILE", value_parser = path())]
     pub file: PathBuf,
     /// The new data directory of the node. It must be empty, or must not exist.
-    #[arg(long, env = "QUORATE_DATA_DIR", value_name = "DIR")]
+    #[arg(long, env = "QUORATE_DATA_DIR", value_name = "DIR", value_parser = path())]
     pub data_dir: PathBuf,
     /// The id of the node in the new cluster.
-    #[arg(long, env = "QUORATE_NODE_ID", value_name = "N")]
+    #[arg(long, env = "QUORATE_NODE_ID", value_name = "N", value_parser = input::number::<u64>)]
     pub node_id: u64,
     /// All nodes of the new cluster, as ID=HOST:PEERPORT,...; the same on all of them.
     #[arg(long, env = "QUORATE_INITIAL_CLUSTER", value_name = "SPEC")]
@@ -93,7 +95,7 @@ impl RestoreFlags {
     /// Returns one line that says what to correct.
     pub fn founders(&self) -> Result<(NodeId, Vec<(NodeId, String)>), String> {
         let node = check_node_id(self.node_id)?;
-        let founders = parse_cluster(&self.initial_cluster)?;
+        let founders = parse_cluster(&self.initial_cluster, input::PEER_PORT)?;
         if !founders.iter().any(|(id, _)| *id == node) {
             let id = node.0;
             return Err(format!("--initial-cluster does not name node {id}; add it, or correct --node-id"));

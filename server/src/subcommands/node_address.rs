@@ -4,8 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use quorate_protocol::limits::{ADDRESS_MAX, NODES_MAX};
 use quorate_security::certificate_name;
-
-const DEFAULT_CLIENT_PORT: u16 = 7411;
+use quorate_security::input::{self, CLIENT_PORT};
 
 /// A port of a node. Its value is the distance from the client port.
 #[derive(Debug, Clone, Copy)]
@@ -26,8 +25,9 @@ pub(super) struct NodeAddress {
 impl NodeAddress {
     /// Parses a list of HOST or HOST:PORT, and checks that these nodes can form a cluster.
     pub(super) fn parse_list(list: &str) -> Result<Vec<Self>, String> {
-        let entries = list.split(',').map(str::trim).filter(|entry| !entry.is_empty());
-        let parse = |entry| Self::parse(entry).map_err(|why| format!("--nodes: '{entry}' {why}"));
+        let entries = input::list(list);
+        let parse =
+            |entry| Self::parse(entry).map_err(|why| format!("--nodes: {} {why}", input::quoted(entry)));
         let nodes = entries.map(parse).collect::<Result<Vec<_>, _>>()?;
         if !(1..=NODES_MAX).contains(&nodes.len()) {
             return Err(format!("--nodes names {} nodes; give 1 to {NODES_MAX}, usually 3", nodes.len()));
@@ -51,13 +51,15 @@ impl NodeAddress {
     }
 
     fn parse(entry: &str) -> Result<Self, &'static str> {
+        let entry = input::without_scheme(entry, &["quorate", "quorates"]).trim_end_matches('/');
+        // No port is in use yet, so `fd00::1:5` can be read as the IPv6 address that it is.
         let (host, port) = match entry.rsplit_once(':') {
             Some((host, port)) if host.ends_with(']') || !host.contains(':') => (host, Some(port)),
             _ => (entry, None),
         };
         let name = certificate_name(host).ok().filter(|_| !host.contains(['*', '%', ' ']));
         let name = name.ok_or("is not HOST, HOST:PORT or [IPV6]:PORT")?;
-        let client_port = port.map_or(Some(DEFAULT_CLIENT_PORT), |port| port.parse().ok());
+        let client_port = port.map_or(Some(CLIENT_PORT), |port| port.parse().ok());
         let client_port = client_port.filter(|port| (1..=u16::MAX - Port::Admin as u16).contains(port));
         let client_port = client_port.ok_or("needs a port from 1 to 65533")?;
         let host = match name.parse::<IpAddr>() {

@@ -1,0 +1,162 @@
+//! Combines the sources of the settings, checks them, and fills in the defaults.
+
+use std::path::{Path, PathBuf};
+
+use clap::{ArgMatches, FromArgMatches as _};
+use quorate_engine::engine::InitialQuorum;
+use quorate_protocol::feature_level::FeatureLevel;
+use quorate_protocol::id::NodeId;
+use quorate_protocol::limits::{CLIENT_MEMORY_MIN, NODE_ID_MAX, SHARDS_MAX, STORE_MEMORY};
+use quorate_security::input;
+
+use super::addresses::{AddressCheck, Addresses};
+use super::effective::{Config, Origin};
+use super::file;
+use super::flags::NodeFlags;
+use super::values::{Quorum, Switch, usage_error};
+use crate::founding_record::founding_meta;
+use crate::memory::Budgets;
+use crate::security::SecurityFlags;
+
+/// The highest value of `--client-threads`.
+const CLIENT_THREADS_MAX: usize = 256;
+
+/// Reads the settings file, if `given` names one, and checks all settings. `matches` are the flags
+/// and variables that `given` was made of.
+pub(crate) fn read(given: &NodeFlags, matches: &ArgMatches) -> Result<Config, String> {
+    let mut flags = given.config.as_deref().map(file::read).transpose()?.unwrap_or_default();
+    flags.update_from_arg_matches(matches).map_err(|error| usage_error(&error))?;
+    check(&flags)
+}
+
+fn check(flags: &NodeFlags) -> Result<Config, String> {
+    let mut warnings = input::unknown_variables();
+    let security = security_flags(flags);
+    let allowed = security.allowed()?;
+    let security = security.check()?;
+    let node = check_node_id(flags.node_id.unwrap_or(1))?;
+    let data_dir = data_dir(flags.data_dir.as_deref().unwrap_or("quorate-data".as_ref()), &mut warnings)?;
+    let stored = founding_meta(&data_dir).ok().flatten().map(|meta| meta.founders);
+    let Addresses { listen, peer_listen, admin_listen, advertise, peer_advertise, origin } =
+        AddressCheck { flags, node, stored, warnings: &mut warnings }.run()?;
+    let client_threads = flags.client_threads.unwrap_or(1);
+    if !(1..=CLIENT_THREADS_MAX).contains(&client_threads) {
+        return Err(format!("--client-threads {client_threads} is not between 1 and {CLIENT_THREADS_MAX}"));
+    }
+    let bytes = |size: Option<u64>| size.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+    bytes(flags.max_memory).map(|bytes| check_memory("max-memory", bytes, "a node")).transpose()?;
+    let budgets = Budgets::detect(flags.max_memory);
+    let client_memory = bytes(flags.client_max_memory).unwrap_or(budgets.client_bytes());
+    let lease_reads = flags.lease_reads != Some(Switch::Off);
+    let cache_memory = bytes(flags.cache_max_memory).unwrap_or(budgets.cache_bytes());
+    Ok(Config {
+        node,
+        listen,
+        peer_listen,
+        admin_listen,
+        advertise,
+        data_dir,
+        peer_advertise,
+        shards: flags.shards.map(|shards| check_shards(shards, &origin)).transpose()?,
+        origin,
+        security,
+        allowed,
+        log_format: flags.log_format.unwrap_or_default(),
+        max_memory: flags.max_memory,
+        budgets,
+        cache_memory: if lease_reads { cache_memory } else { 0 },
+        client_memory: check_memory("client-max-memory", client_memory, "one client")?,
+        client_threads,
+        store_memory: flags.store_max_memory.unwrap_or(STORE_MEMORY),
+        store_eviction: flags.store_eviction.unwrap_or_default(),
+        initial_quorum: match flags.initial_quorum {
+            Some(Quorum::All) => InitialQuorum::All,
+            Some(Quorum::Majority) | None => InitialQuorum::Majority,
+        },
+        lease_reads,
+        runs_scripts: flags.scripts != Some(Switch::Off),
+        max_feature_level: flags.max_feature_level.map(check_feature_level).transpose()?,
+        log_level: check_log_level(flags.log_level.as_deref().unwrap_or("info"))?,
+        print_config: flags.print_config,
+        end_with_stdin: flags.end_with_stdin,
+        warnings,
+    })
+}
+
+fn security_flags(flags: &NodeFlags) -> SecurityFlags {
+    let list = |text: Option<&str>| input::list(text.unwrap_or_default()).map(str::to_owned).collect();
+    SecurityFlags {
+        secret_file: flags.secret_file.clone(),
+        tls_names: list(flags.tls_names.as_deref()),
+        tls_cert: flags.tls_cert.clone(),
+        tls_key: flags.tls_key.clone(),
+        allow: list(flags.allow.as_deref()),
+    }
+}
+
+/// Expands the path of the data directory, unless a node has already stored data under the literal
+/// path. Release `5ed6bab` expands nothing, and its nodes must not start empty.
+fn data_dir(typed: &Path, warnings: &mut Vec<String>) -> Result<PathBuf, String> {
+    let expanded = input::expand_path(typed);
+    if expanded.as_deref() != Ok(typed) && !matches!(founding_meta(typed), Ok(None)) {
+        let literal = std::path::absolute(typed).unwrap_or_else(|_| typed.to_owned());
+        warnings.push(format!(
+            "--data-dir {typed:?} is taken literally, because {literal:?} holds data; to change that, stop the \
+             node and move the directory"
+        ));
+        return Ok(typed.to_owned());
+    }
+    expanded.map_err(|error| format!("--data-dir: {error}"))
+}
+
+fn check_shards(shards: u16, origin: &Origin) -> Result<u16, String> {
+    if !(1..=SHARDS_MAX).contains(&shards) {
+        return Err(format!("--shards {shards} is not between 1 and {SHARDS_MAX}"));
+    }
+    if matches!(origin, Origin::Joined(_)) {
+        return Err("--shards is fixed when a cluster is founded; leave it out with --join".into());
+    }
+    Ok(shards)
+}
+
+/// Checks that the setting `name` gives `user` enough memory for the longest request and reply.
+fn check_memory(name: &str, bytes: usize, user: &str) -> Result<usize, String> {
+    if bytes < CLIENT_MEMORY_MIN {
+        let least = CLIENT_MEMORY_MIN >> 20;
+        return Err(format!("--{name} {bytes} is less than {user} may need; use {least}m or more"));
+    }
+    Ok(bytes)
+}
+
+/// Checks the value of `--node-id`.
+pub(crate) fn check_node_id(id: u64) -> Result<NodeId, String> {
+    if !(1..=NODE_ID_MAX).contains(&id) {
+        return Err(format!("--node-id {id} is not allowed; nodes are numbered from 1 to {NODE_ID_MAX}"));
+    }
+    Ok(NodeId(id))
+}
+
+/// Checks the value of `--log-level`.
+fn check_log_level(level: &str) -> Result<String, String> {
+    let level = input::trim(level).to_lowercase();
+    let level = if level == "warning" { "warn".to_owned() } else { level };
+    if !["error", "warn", "info", "debug", "trace"].contains(&level.as_str()) {
+        return Err(format!(
+            "--log-level {} is unknown; use error, warn, info, debug or trace",
+            level.escape_debug()
+        ));
+    }
+    Ok(level)
+}
+
+/// Checks the value of `--max-feature-level`. A level of a later release is allowed: it limits
+/// nothing here, and the same settings then serve both releases.
+fn check_feature_level(level: u16) -> Result<FeatureLevel, String> {
+    if level < FeatureLevel::FIRST.0 {
+        return Err(format!(
+            "--max-feature-level {level} is not allowed; the first level is {}",
+            FeatureLevel::FIRST
+        ));
+    }
+    Ok(FeatureLevel(level))
+}

@@ -1,0 +1,87 @@
+//! The settings that have a few possible values, and parsers for the values of flags.
+
+use std::ffi::OsStr;
+use std::path::PathBuf;
+
+use clap::builder::{EnumValueParser, PathBufValueParser, PossibleValue, TypedValueParser};
+use clap::{Arg, Command, ValueEnum};
+use quorate_security::input;
+
+/// The format of log lines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
+pub enum LogFormat {
+    /// Plain text.
+    #[default]
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
+/// What a shard does when its keys have reached their memory limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
+pub enum Eviction {
+    /// Refuse writes that need more memory.
+    #[default]
+    #[value(alias = "noeviction")]
+    None,
+    /// Evict the least recently used keys.
+    #[value(alias = "allkeys-lru")]
+    Lru,
+}
+
+/// The value of a setting that switches a feature on or off.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum Switch {
+    // YAML turns `on` into `true`.
+    #[value(aliases = ["true", "yes", "1"])]
+    On,
+    #[value(aliases = ["false", "no", "0"])]
+    Off,
+}
+
+/// The founders that must answer before a node with a new data directory votes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum Quorum {
+    Majority,
+    All,
+}
+
+/// Gives a value to another parser in lower case, and without the white space and quotes around it.
+#[derive(Clone)]
+struct Cleaned<P>(P);
+
+impl<P: TypedValueParser> TypedValueParser for Cleaned<P> {
+    type Value = P::Value;
+
+    fn parse_ref(
+        &self,
+        command: &Command,
+        arg: Option<&Arg>,
+        value: &OsStr,
+    ) -> Result<P::Value, clap::Error> {
+        self.0.parse_ref(command, arg, input::trim(&value.to_string_lossy()).to_lowercase().as_ref())
+    }
+
+    fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
+        self.0.possible_values()
+    }
+}
+
+/// Parses one of the values of `T`.
+pub(super) fn choice<T: ValueEnum + Send + Sync + 'static>() -> impl TypedValueParser<Value = T> {
+    Cleaned(EnumValueParser::new())
+}
+
+/// Parses a path, which may begin with `~`.
+pub(crate) fn path() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().try_map(input::path)
+}
+
+/// Returns an error of the parser in one line, without the usage text.
+pub(crate) fn usage_error(error: &clap::Error) -> String {
+    let text = error.to_string();
+    // The usage text follows the error and has several lines. So only the lines before it are used.
+    let lines = text.lines().map(str::trim).take_while(|line| !line.starts_with("Usage:"));
+    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with("For more information"));
+    lines.collect::<Vec<_>>().join(" ").trim_start_matches("error: ").to_owned()
+}
