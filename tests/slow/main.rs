@@ -11,6 +11,7 @@ mod helm_chart;
 mod key_file_reloads;
 mod logins;
 mod message_files;
+mod monitoring;
 mod network_partition;
 mod node_replacement;
 mod node_sessions;

@@ -1,7 +1,11 @@
 //! Tests the metrics of real nodes, and that docs/operating/monitoring.md explains all of them.
 
+use std::process::Command;
+use std::time::UNIX_EPOCH;
+
 use quorate_tests::support::metrics::{metric, metric_sum, metrics};
-use quorate_tests::support::{Client, Cluster, poll};
+use quorate_tests::support::own_certificate::CertificateFiles;
+use quorate_tests::support::{Client, Cluster, poll, run};
 
 #[test]
 fn metrics_follow_the_work_of_the_cluster() {
@@ -55,4 +59,80 @@ fn metrics_follow_the_work_of_the_cluster() {
             "docs/operating/monitoring.md does not explain {name}"
         );
     }
+}
+
+#[test]
+fn the_sum_over_all_nodes_counts_each_lock_and_message_once() {
+    let cluster = Cluster::start_sharded(3);
+    let (mut client, mut waiter) = (cluster.client(1), cluster.client(2));
+    // The names belong to different shards.
+    for n in 0..8 {
+        for line in ["LOCK l$", "SET k$ v", "PUB t$ first", "PUB t$ second", "PUB t$ later DELAY 600000"] {
+            assert!(!client.ask(&line.replace('$', &n.to_string())).starts_with('-'), "{line}");
+        }
+    }
+    let mut resp = cluster.resp_client(3);
+    let mut fetch = |topic: &str| resp.ask(["FETCH", topic]).text().split(' ').next().unwrap().to_owned();
+    assert_eq!(client.ask(&format!("ACK t0 {}", fetch("t0"))), "1");
+    assert_eq!(client.ask(&format!("NACK t1 {} DEAD", fetch("t1"))), "1");
+    fetch("t2");
+    waiter.send("LOCK l0 WAIT 600000");
+    let expected = [
+        ("locks_held", 8),
+        ("lock_waiters", 1),
+        ("lock_grants_total", 8),
+        ("lock_wait_duration_seconds_count", 8),
+        ("keys", 8),
+        ("queue_published_total", 24),
+        ("queue_acknowledged_total", 1),
+        ("queue_dead_letters_total", 1),
+        (r#"queue_messages{state="ready"}"#, 13),
+        (r#"queue_messages{state="delayed"}"#, 8),
+        (r#"queue_messages{state="leased"}"#, 1),
+        (r#"queue_messages{state="dead"}"#, 1),
+        ("ready", 3),
+        ("can_stop", 3),
+        (r#"peer_up{node="1"}"#, 2),
+        (r#"has_leader{shard="15"}"#, 3),
+    ];
+    for (name, sum) in expected {
+        let prefix = format!("quorate_{name} ");
+        let of_node = |node| {
+            metrics(&cluster, node).lines().find_map(|line| line.strip_prefix(&prefix)?.parse::<u64>().ok())
+        };
+        poll(&format!("a sum of {sum} for {name}"), || {
+            ((1..=3).filter_map(of_node).sum::<u64>() == sum).then_some(())
+        });
+    }
+    assert!(metric(&cluster, 1, "quorate_disk_free_bytes") < metric(&cluster, 1, "quorate_disk_size_bytes"));
+}
+
+#[test]
+fn a_node_reports_its_resources_and_its_security() {
+    let Some(files) = CertificateFiles::generate("ed25519") else { return };
+    // The CA in the chain ends before the certificate of the node, which is valid for 30 days.
+    let mut openssl = Command::new("openssl");
+    openssl
+        .args("req -x509 -key ca.key -subj /CN=operator -days 2".split(' '))
+        .current_dir(files.directory());
+    let chain = std::fs::read_to_string(files.path("tls.crt")).unwrap() + &run(&mut openssl, "").out;
+    std::fs::write(files.path("tls.crt"), chain).unwrap();
+    let mut cluster = Cluster::plan_secured(1);
+    let mut command = cluster.command(1);
+    command.args(["--allow", "anonymous", "--max-memory", "1g"]);
+    command.arg("--tls-cert").arg(files.path("tls.crt")).arg("--tls-key").arg(files.path("tls.key"));
+    cluster.spawn_with(1, command);
+    cluster.wait_ready(1);
+    let value = |name: &str| metric(&cluster, 1, &format!("quorate_{name}"));
+    let written = files.path("tls.crt").metadata().unwrap().modified().unwrap();
+    let expected = written.duration_since(UNIX_EPOCH).unwrap().as_secs() + 2 * 86_400;
+    assert!(value("tls_expiry_timestamp_seconds").abs_diff(expected) < 600);
+    let reasons = ["no-secret", "plain-peers", "plain-clients", "anonymous"];
+    assert_eq!(reasons.map(|reason| value(&format!("insecure{{reason=\"{reason}\"}}"))), [0, 0, 0, 1]);
+    assert_eq!(value("memory_limit_bytes"), 1 << 30);
+    assert!((1..1 << 30).contains(&value("memory_used_bytes")));
+    assert!(value("journal_sync_duration_seconds_count") > 0 && value("event_loop_turn_seconds_count") > 0);
+    poll("the size of the disk", || {
+        metrics(&cluster, 1).contains("\nquorate_disk_size_bytes ").then_some(())
+    });
 }

@@ -15,6 +15,7 @@ pub mod own_certificate;
 mod ports;
 mod process;
 mod programs;
+pub mod prometheus;
 pub mod raw_connection;
 mod real_cluster;
 pub mod releases;

@@ -12,7 +12,7 @@ use crate::cache::read_cache::ReadCache;
 pub(super) fn locks(activity: &Activity) -> Vec<Family> {
     let waits = Value::durations(&LOCK_WAIT_BOUNDS_MS, &activity.lock_waits, activity.lock_wait_sum_ms, 1e3);
     vec![
-        Family::gauge("locks_held", "Locks with a holder, in shards led by this node")
+        Family::gauge("locks_held", "Held locks in shards led by this node, once for each holder")
             .of(activity.locks_held),
         Family::gauge("lock_waiters", "LOCK commands that wait, in shards led by this node")
             .of(activity.lock_waiters),
