@@ -72,7 +72,9 @@ fn prometheus_evaluates_the_dashboard_and_the_rules_for_two_clusters() {
     let mut client = cluster.client(1);
     for query in dashboard_queries() {
         poll(&format!("a result of {query}"), || {
-            ["SET k v", "GET k", "LOCK l", "UNLOCK l", "NONSENSE"].map(|command| client.ask(command));
+            for command in ["SET k v", "GET k", "LOCK l", "UNLOCK l", "NONSENSE"] {
+                client.ask(command);
+            }
             prometheus.query(&query).pop()
         });
     }

@@ -95,7 +95,7 @@ fn a_restart_changes_the_run_id_and_keeps_the_keyspace() {
     let mut cluster = Cluster::start(1);
     let mut client = cluster.client(1);
     assert_eq!(client.ask_all("INFO keyspace").trim(), "# Keyspace");
-    ["SET a 1", "SET b 1 EX 1000"].map(|line| client.ask(line));
+    assert_eq!(["SET a 1", "SET b 1 EX 1000"].map(|line| client.ask(line)), ["+OK"; 2]);
     let run_id = field(&mut client, "run_id");
     assert!(run_id.len() == 40 && run_id.bytes().all(|byte| byte.is_ascii_hexdigit()), "{run_id}");
     cluster.crash(1);

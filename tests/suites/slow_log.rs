@@ -95,8 +95,8 @@ fn only_an_administrator_sees_the_entries_and_none_has_a_password() {
     }
     let shown = commands(&mut root).join("\n");
     assert!(!shown.contains(PASSWORD) && !shown.contains(&cluster.secret_file().password()), "{shown}");
-    for start in ["AUTH", "HELLO 3", "ACL SETUSER"] {
-        assert!(shown.contains(&format!("{start} (redacted) (redacted)")), "{shown}");
+    for start in ["\nAUTH", "HELLO 3", "ACL GETUSER", "CONFIG SET requirepass"] {
+        assert!(shown.contains(&format!("{start} (redacted)")), "{shown}");
     }
     assert_eq!(metric(&cluster, 1, "quorate_errors_total{code=\"WRONGPASS\"}"), 1);
 }
