@@ -72,7 +72,8 @@ fn the_sum_over_all_nodes_counts_each_lock_and_message_once() {
         }
     }
     let mut resp = cluster.resp_client(3);
-    let mut fetch = |topic: &str| resp.ask(["FETCH", topic]).text().split(' ').next().unwrap().to_owned();
+    let mut fetch =
+        |topic: &str| format!("{}@1", resp.ask(["FETCH", topic]).text().split(' ').next().unwrap());
     assert_eq!(client.ask(&format!("ACK t0 {}", fetch("t0"))), "1");
     assert_eq!(client.ask(&format!("NACK t1 {} DEAD", fetch("t1"))), "1");
     fetch("t2");
