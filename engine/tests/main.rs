@@ -7,6 +7,7 @@ mod delayed_appends;
 mod elections;
 mod eviction;
 mod getv_fill;
+mod health;
 #[cfg(feature = "bugs")]
 mod key_expiry;
 #[cfg(feature = "bugs")]

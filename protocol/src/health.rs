@@ -7,8 +7,9 @@ use crate::id::{NodeId, ShardId};
 use crate::{wire_enum, wire_struct};
 
 wire_enum! {
-    /// Why a shard cannot rely on the replica of a node.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    /// Why a shard cannot rely on the replica of a node. A later variant may be the cause of an
+    /// earlier one.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
     pub enum Impairment {
         /// The replica does not answer its leader.
         Silent = 1,

@@ -66,10 +66,13 @@ fn a_follower_with_a_stalled_disk_forbids_the_stop_of_the_other_one() {
     assert!(lag.is_some_and(|lag| lag > 100), "{status}");
     wait_for_can_stop(&cluster, 3, 0, "");
     wait_for_line(&cluster, 1, "node 3 lags in shard 0");
+    let impaired = || cluster.client(2).ask_all("MEMBERS").matches("impairment: has a slow disk").count();
+    poll("the impairment", || (impaired() == 1).then_some(()));
 
     fs::remove_file(switch).expect("the file exists");
     wait_for_line(&cluster, 1, "node 3 has caught up");
     wait_for_can_stop(&cluster, 2, 0, "");
+    poll("the end of the impairment", || (impaired() == 0).then_some(()));
     assert_eq!(cluster.log(1).matches("node 3 lags").count(), 1);
 }
 

@@ -10,6 +10,7 @@ mod contacts;
 mod disk_speed;
 mod divergence;
 mod figures;
+mod impaired_nodes;
 mod lag_log;
 mod leaders;
 mod replicas;
@@ -38,6 +39,7 @@ use disk_speed::DiskSpeed;
 pub(super) use divergence::DIGEST_TICKS;
 use divergence::Divergence;
 pub use figures::{Health, ShardHealth};
+use impaired_nodes::ImpairedNodes;
 use lag_log::LagLog;
 use leaders::{LEADERLESS_US, Leaders};
 use replicas::{CommitHistory, Evidence};
@@ -73,6 +75,7 @@ pub(super) struct HealthWatch {
     leaders: Leaders,
     history: CommitHistory,
     lag_log: LagLog,
+    impaired_nodes: ImpairedNodes,
     stop_check: StopCheck,
 
     /// The newest reports of this node, and of those that have a link to it.
@@ -97,6 +100,7 @@ impl HealthWatch {
             leaders: Leaders::new(meta.shards),
             history: CommitHistory::default(),
             lag_log: LagLog::default(),
+            impaired_nodes: ImpairedNodes::default(),
             stop_check: StopCheck::new(meta.shards),
             reports: BTreeMap::new(),
             has_news: false,
@@ -159,6 +163,8 @@ impl HealthWatch {
         self.contacts.check(self.awake_us, self.me, node.members.list(), fx);
         self.leaders.check(self.awake_us, &own.silent, fx);
         self.lag_log.check(self.awake_us, self.me, own, fx);
+        let worst = impaired_nodes::worst(self.leaders.ids().flat_map(|id| self.replicas(id)));
+        self.impaired_nodes.update(self.awake_us, &worst);
         self.is_caught_up = self.holds_current_replicas(node);
     }
 
@@ -264,6 +270,11 @@ impl HealthWatch {
 
     pub(super) fn fault(&self, node: NodeId) -> Option<&'static str> {
         self.contacts.fault(self.awake_us, self.me, node).map(Fault::name)
+    }
+
+    /// Returns why a leader has not relied on a replica of this node for a while.
+    pub(super) fn impairment(&self, node: NodeId) -> Option<Impairment> {
+        self.impaired_nodes.get(node)
     }
 
     /// Returns the replicas of a shard as its leader has last reported them, or none.

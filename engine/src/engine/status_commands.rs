@@ -138,6 +138,10 @@ pub(super) fn members(
             ("contact", Reply::text(if health.hears(node) { "ok" } else { "none" })),
             ("stop", ok_unless(health.stop_risk(now, node))),
             ("fault", health.fault(node).map_or(Reply::Nil, Reply::text)),
+            (
+                "impairment",
+                health.impairment(node).map_or(Reply::Nil, |cause| Reply::text(cause.predicate())),
+            ),
         ])
     };
     Reply::Array(members.list().members.iter().map(describe).collect())

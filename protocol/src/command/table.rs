@@ -365,7 +365,8 @@ pub static TABLE: &[Spec] = &[
     row!(65 "MEMBERS" 1 FAST, NONE, Cluster, Read, cluster::members, "MEMBERS", "Lists the nodes.",
         "a map for each node: node, client and peer (addresses), standing (active, draining, leaving, closing), \
         leads and holds (numbers of shards), reported_level (nil if this node does not know it), contact (ok, or none if this \
-        node does not hear from it), stop (as in STATUS), fault (nil, unreachable or cloned)",
+        node does not hear from it), stop (as in STATUS), fault (nil, unreachable or cloned), impairment (nil, or why leaders cannot \
+        rely on its replicas, such as `has a slow disk`)",
         "O(nodes × shards)"),
     row!(123 "MEMORY" -2 READ, (2, 2, 1), Keys, Read, keys::memory, "MEMORY USAGE key [SAMPLES n]", "Returns the memory of a key.",
         "bytes, or nil if the key does not exist", "O(log n)"),
