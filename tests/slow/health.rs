@@ -122,7 +122,7 @@ fn load_and_an_election_change_no_answer() {
         is_done.store(true, Ordering::Relaxed);
     });
     // A pause of the machine is a true reason for a refusal.
-    assert!(refusals * 5 < answers, "{refusals} of {answers}");
+    assert!(refusals * 10 < answers, "{refusals} of {answers}");
 
     cluster.kill(1);
     poll("the log line", || {

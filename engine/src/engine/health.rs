@@ -193,6 +193,7 @@ impl HealthWatch {
             history: &self.history,
             reports: &self.reports,
             expects_reports,
+            contacts: &self.contacts,
             peers: node.peers,
         };
         let is_reliable = |replica: &&ReplicaHealth| match replica.impairment {

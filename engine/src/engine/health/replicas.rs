@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 use quorate_protocol::health::{HealthReport, Impairment, ReplicaHealth};
 use quorate_protocol::id::{Index, NodeId, Replica, ShardId};
 
+use super::contacts::Contacts;
 use crate::engine::local_shards::LocalShards;
 use crate::engine::peer_reports::PeerReports;
 use crate::shard::Shard;
@@ -62,6 +63,7 @@ pub(super) struct Evidence<'a> {
     pub(super) reports: &'a BTreeMap<NodeId, HealthReport>,
     /// False at a feature level without such reports.
     pub(super) expects_reports: bool,
+    pub(super) contacts: &'a Contacts,
     pub(super) peers: &'a PeerReports,
 }
 
@@ -96,8 +98,11 @@ impl Evidence<'_> {
 
     fn delay(&self, id: ShardId, shard: &Shard, replica: Replica) -> Option<Impairment> {
         let (consensus, report) = (shard.consensus(), self.reports.get(&replica.node));
-        let matched =
-            consensus.matched(self.now, replica).filter(|_| report.is_some() || !self.expects_reports);
+        // Under load, an answer may take longer than an election timeout. But the links of a node
+        // that has ended close at once.
+        let is_linked = replica == consensus.me() || self.contacts.is_linked(replica.node);
+        let is_known = is_linked && (report.is_some() || !self.expects_reports);
+        let matched = consensus.matched_within(self.now, replica, LAG_US).filter(|_| is_known);
         let Some(matched) = matched else { return Some(Impairment::Silent) };
         if matched < self.history.due(id).unwrap_or(consensus.last_index()) {
             return Some(Impairment::BehindInStoring);
