@@ -67,21 +67,28 @@ fn check_round(topic: &[u8], mut records: Vec<&Record>) -> CheckResult {
             op => Some(op.clone()),
         };
         last_reply = op.map_or(Reply::Nil, |op| model.apply(Work::Op(op)));
-        let expected = without_ids(&record.op, &last_reply);
-        if record.reply().map(|reply| without_ids(&record.op, reply)).as_ref() != Some(&expected) {
+        let expected = comparable(&record.op, &last_reply);
+        if record.reply().map(|reply| comparable(&record.op, reply)).as_ref() != Some(&expected) {
             return Err(format!("{}, but after complete work the reply is {expected:?}", record.describe()));
         }
     }
     Ok(())
 }
 
-/// Removes the IDs of messages from a reply.
-fn without_ids(op: &Op, reply: &Reply) -> Reply {
+/// Removes the IDs and the ages of messages from a reply.
+fn comparable(op: &Op, reply: &Reply) -> Reply {
     match (op, reply) {
         (Op::Pub(_), Reply::Int(_)) => Reply::OK,
         (Op::Fetch(_), Reply::Array(messages)) => Reply::int(messages.len() as u64),
+        (Op::QInfo(_), Reply::Array(groups)) => {
+            Reply::Array(groups.iter().map(|group| comparable(op, group)).collect())
+        }
+        (Op::QInfo(_), Reply::Map(fields)) => {
+            let kept = fields.iter().filter(|(name, _)| *name != Reply::text("age"));
+            Reply::Map(kept.map(|(name, value)| (name.clone(), comparable(op, value))).collect())
+        }
         (Op::Multi(multi), Reply::Array(replies)) => Reply::Array(
-            multi.commands.0.iter().zip(replies).map(|(op, reply)| without_ids(op, reply)).collect(),
+            multi.commands.0.iter().zip(replies).map(|(op, reply)| comparable(op, reply)).collect(),
         ),
         _ => reply.clone(),
     }
