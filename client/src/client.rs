@@ -9,7 +9,7 @@ use quorate_security::Target;
 
 use crate::error::Error;
 use crate::options::Options;
-use crate::transport::{DialerCache, Request, RetryPolicy, Transport};
+use crate::transport::{DialerCache, Request, RetryPolicy, Transport, clean_address};
 
 /// Closes the client when the last clone of a [`Client`] is dropped.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl Client {
     }
 
     pub(crate) async fn open(
-        target: Target,
+        mut target: Target,
         dialers: Arc<DialerCache>,
         options: Options,
     ) -> Result<Self, Error> {
@@ -62,8 +62,8 @@ impl Client {
                 "give at least one address, host:port of a node's client port".to_owned(),
             ));
         }
-        for address in &target.addresses {
-            Target::check_address(address).map_err(|error| Error::Usage(error.to_string()))?;
+        for address in &mut target.addresses {
+            *address = clean_address(address)?;
         }
         let connect_timeout = options.connect;
         let transport = Transport::start(target, dialers, options).await?;

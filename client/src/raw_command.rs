@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_protocol::command::{Command, ConnectionCommand, parse};
+use quorate_protocol::command::{Command, ConnectionCommand, ScriptCommand, parse};
 use quorate_protocol::id::ShardId;
 use quorate_protocol::live_messages::LiveCommand;
 use quorate_protocol::op::{Extend, Nack, Op, Receipt, Renew, Unlock};
@@ -18,16 +18,28 @@ impl Client {
     /// the command, the others are its arguments. The client sends a command again after errors
     /// under the same rules as typed methods such as [`Client::set`].
     ///
+    /// EVAL and the other commands about scripts are sent on a second connection, one at a time and
+    /// never twice. Their replies have the forms of RESP2.
+    ///
     /// # Errors
     /// `Refused` with the error of the reply. `Usage` for SUB, SUBSCRIBE, SESSION, QUIT and related
     /// commands, because the client manages subscriptions, sessions and the connection itself: see
     /// [`Client::subscribe`], [`Client::subscribe_channels`] and [`Client::close`].
     pub async fn call<W: Into<Bytes>>(&self, words: impl IntoIterator<Item = W>) -> Result<Reply, Error> {
         let mut args: Vec<Bytes> = words.into_iter().map(Into::into).collect();
+        let command = parse(&args);
+        if let Ok(Command::Script(script)) = &command {
+            let may_write = match script {
+                ScriptCommand::Run(eval) => !eval.read_only,
+                ScriptCommand::Load(_) | ScriptCommand::Flush => true,
+                ScriptCommand::Exists(_) => false,
+            };
+            return self.transport().send_script(&args, may_write).await;
+        }
         // If the client cannot parse the command, a newer node may still know it. So the client
         // sends it, but never resends it.
         let (retry_policy, wait_ms) =
-            parse(&args).map_or(Ok((RetryPolicy::Never, 0)), |command| policy_and_wait_ms(&command))?;
+            command.map_or(Ok((RetryPolicy::Never, 0)), |command| policy_and_wait_ms(&command))?;
         let (opcode, wait) = (take_opcode(&mut args), Duration::from_millis(wait_ms));
         self.transport().send(Request { opcode, args, retry_policy, shard: ShardId(0), wait }).await
     }
@@ -49,11 +61,8 @@ fn policy_and_wait_ms(command: &Command) -> Result<(RetryPolicy, u64), Error> {
         Command::Live(LiveCommand::Subscribe(_) | LiveCommand::Unsubscribe(_)) => usage(
             "use subscribe_channels() or subscribe_patterns(), which renew the subscription after a reconnect",
         ),
-        Command::Script(_) => {
-            usage("scripts need a client of Redis, such as redis-cli; use transaction() instead")
-        }
         // PUBLISH is not resent, because the subscribers could then get the message twice.
-        Command::Live(LiveCommand::Publish(_)) => Ok((RetryPolicy::Never, 0)),
+        Command::Live(LiveCommand::Publish(_)) | Command::Script(_) => Ok((RetryPolicy::Never, 0)),
         Command::Live(_) | Command::Node(_) | Command::Acl(_) | Command::Connection(_) => {
             Ok((RetryPolicy::Read, 0))
         }

@@ -10,19 +10,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_protocol::command::{Command, parse};
 use quorate_protocol::reply::Reply;
-use quorate_security::{Dialer, Target};
+use quorate_security::Dialer;
 use tokio::time::timeout;
 
 use crate::cluster_status::{self, Member, ShardInfo, SnapshotInfo, Status};
 use crate::decode;
 use crate::error::Error;
-use crate::transport::{ConnectionError, Socket};
+use crate::transport::{ConnectionError, Socket, clean_address};
 
 /// A connection to one node, for commands that this node answers alone, such as STATUS. For all
 /// other commands use [`crate::Client`].
 #[derive(Debug)]
 pub struct Node {
     socket: Socket,
+    address: String,
     reply_timeout: Duration,
 }
 
@@ -42,9 +43,9 @@ impl Node {
     }
 
     pub(crate) async fn open(dialer: &Dialer, address: &str, reply_timeout: Duration) -> Result<Self, Error> {
-        Target::check_address(address).map_err(|error| Error::Usage(error.to_string()))?;
-        match Socket::open(dialer, address, reply_timeout).await {
-            Ok(socket) => Ok(Self { socket, reply_timeout }),
+        let address = clean_address(address)?;
+        match Socket::open(dialer, &address, reply_timeout).await {
+            Ok(socket) => Ok(Self { socket, address, reply_timeout }),
             Err(ConnectionError::Login(failure)) => Err(Error::Refused(failure)),
             Err(error) => Err(Error::Unreachable(format!("{address}: {error}"))),
         }
@@ -65,7 +66,7 @@ impl Node {
             ));
         }
         let answer = timeout(self.reply_timeout, self.socket.call(args)).await.map_err(|_| Error::Timeout)?;
-        match answer.map_err(|error| Error::Unreachable(error.to_string()))? {
+        match answer.map_err(|error| Error::Unreachable(format!("{}: {error}", self.address)))? {
             Reply::Error(failure) => Err(Error::Refused(*failure)),
             reply => Ok(reply),
         }

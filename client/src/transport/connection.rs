@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use quorate_protocol::frame::{self, Frame};
+use quorate_protocol::frame::Frame;
 use quorate_protocol::peer::Push;
 use quorate_protocol::reply::{Code, Reply};
 use quorate_security::{Dialer, Stream, Target};
@@ -23,6 +23,7 @@ use super::backoff::{Backoff, with_jitter};
 use super::connection_error::{ConnectionError, Round};
 use super::connection_state::ConnectionState;
 use super::dial::{DialerCache, Socket};
+use super::frame_input::next_frame;
 use super::multiplexer::Multiplexer;
 use super::request::{Request, RetryPolicy};
 use super::subscribers::Subscribers;
@@ -103,7 +104,7 @@ impl<'a> Connection<'a> {
             Err(error) => return error,
         };
         self.set_refusal(None);
-        self.state.note_connected();
+        self.state.note_connected(address);
         let (read, write) = tokio::io::split(stream);
         tokio::select! {
             error = self.read_frames(read, input) => error,
@@ -116,14 +117,14 @@ impl<'a> Connection<'a> {
     async fn read_frames(&self, mut read: ReadHalf<Stream>, mut buffer: BytesMut) -> ConnectionError {
         loop {
             loop {
-                match frame::decode(&mut buffer) {
+                match next_frame(&mut buffer) {
                     Ok(None) => break,
                     Ok(Some(frame)) => {
                         if let Err(error) = self.handle_frame(frame) {
                             return error;
                         }
                     }
-                    Err(error) => return io::Error::other(error).into(),
+                    Err(error) => return error.into(),
                 }
             }
             buffer.reserve(READ_BUFFER_BYTES);

@@ -22,6 +22,12 @@ pub(crate) enum ConnectionError {
     Broken(io::Error),
 }
 
+impl ConnectionError {
+    pub(super) fn late() -> Self {
+        Self::Down(io::Error::other("no connection within the time limit"))
+    }
+}
+
 impl From<DialError> for ConnectionError {
     fn from(error: DialError) -> Self {
         match error {

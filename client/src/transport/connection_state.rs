@@ -15,6 +15,8 @@ pub(crate) struct ConnectionState(watch::Sender<State>);
 #[derive(Debug, Default)]
 struct State {
     number: u64,
+    /// The address of the latest connection.
+    address: String,
     is_ready: bool,
     /// For each address: why the last connection to it ended, or could not be opened.
     last_errors: BTreeMap<String, String>,
@@ -23,8 +25,8 @@ struct State {
 }
 
 impl ConnectionState {
-    pub(super) fn note_connected(&self) {
-        self.0.send_modify(|state| state.number += 1);
+    pub(super) fn note_connected(&self, address: &str) {
+        self.0.send_modify(|state| (state.number, state.address) = (state.number + 1, address.to_owned()));
     }
 
     pub(super) fn note_ready(&self) {
@@ -49,6 +51,10 @@ impl ConnectionState {
     /// Returns the number of the latest connection, or 0 before the first one.
     pub(crate) fn number(&self) -> u64 {
         self.0.borrow().number
+    }
+
+    pub(super) fn address(&self) -> String {
+        self.0.borrow().address.clone()
     }
 
     /// Says for each address why the client has no connection to it.

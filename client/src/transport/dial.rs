@@ -5,15 +5,23 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
-use quorate_protocol::frame::{self, Frame, RequestFrame};
+use quorate_protocol::frame::{Frame, RequestFrame};
 use quorate_protocol::reply::Reply;
-use quorate_security::{Dialer, Login, Stream, Target};
+use quorate_security::{Dialer, Login, Stream, Target, input};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 use super::connection_error::ConnectionError;
+use super::frame_input::next_frame;
 use super::request::take_opcode;
 use crate::error::Error;
+
+/// Removes white space from an address, and adds the default port. An invalid address is kept, so
+/// that the client can still use the other nodes.
+pub(crate) fn clean_address(address: &str) -> Result<String, Error> {
+    Target::check_address(address).map_err(|error| Error::Usage(error.to_string()))?;
+    Ok(input::address(address, input::CLIENT_PORT).unwrap_or_else(|_| address.to_owned()))
+}
 
 /// Keeps a [`Dialer`] up to date with the files of its target. A new connection must use their
 /// present content, because the secret of a cluster may be rotated while a client runs.
@@ -71,8 +79,7 @@ impl Socket {
             }
             Ok(socket)
         };
-        let late = || ConnectionError::Down(io::Error::other("no connection within the time limit"));
-        timeout(limit, open).await.unwrap_or_else(|_| Err(late()))
+        timeout(limit, open).await.unwrap_or_else(|_| Err(ConnectionError::late()))
     }
 
     /// Sends a command. Returns its reply, or the reason why the node closes the connection.
@@ -85,7 +92,7 @@ impl Socket {
         self.stream.write_all(&out).await?;
         self.stream.flush().await?;
         loop {
-            match frame::decode(&mut self.input).map_err(io::Error::other)? {
+            match next_frame(&mut self.input)? {
                 Some(Frame::Reply { correlation, reply }) if correlation == self.correlation => {
                     return Ok(reply);
                 }

@@ -6,26 +6,54 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{broadcast, watch};
+
+/// The most reports that wait for one receiver of `watch_all`.
+const UNREAD_MAX: usize = 4096;
 
 /// The locks whose loss a task waits for, by name and fencing token. When a lock is lost, its
 /// sender is dropped, which wakes all tasks that hold a receiver.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct LostLocks(Arc<Mutex<Senders>>);
 
-type Senders = HashMap<(Bytes, u64), watch::Sender<()>>;
+#[derive(Debug, Default)]
+struct Senders {
+    of_lock: HashMap<(Bytes, u64), watch::Sender<()>>,
+    /// The first receiver creates it, because the channel allocates all its places at once.
+    of_all: Option<broadcast::Sender<(Bytes, u64)>>,
+    is_closed: bool,
+}
 
 impl LostLocks {
     /// Begins to watch a lock. The caller must then renew the lock: if the lock was lost before,
     /// the renewal fails, and if it is lost later, the cluster sends a message.
     pub(crate) fn watch(&self, name: Bytes, token: u64) -> LossWatch {
         let key = (name, token);
-        let loss = self.0.lock().entry(key.clone()).or_default().subscribe();
+        let loss = self.0.lock().of_lock.entry(key.clone()).or_default().subscribe();
         LossWatch { locks: self.clone(), key, loss: Some(loss) }
     }
 
+    /// Returns a receiver of all later reports.
+    pub(crate) fn watch_all(&self) -> broadcast::Receiver<(Bytes, u64)> {
+        let mut senders = self.0.lock();
+        if senders.is_closed {
+            return broadcast::channel(1).1;
+        }
+        senders.of_all.get_or_insert_with(|| broadcast::Sender::new(UNREAD_MAX)).subscribe()
+    }
+
     pub(super) fn report(&self, name: Bytes, token: u64) {
-        self.0.lock().remove(&(name, token));
+        let (mut senders, lock) = (self.0.lock(), (name, token));
+        senders.of_lock.remove(&lock);
+        if let Some(all) = &senders.of_all {
+            // Sending fails if all receivers are dropped.
+            let _ = all.send(lock);
+        }
+    }
+
+    pub(super) fn close(&self) {
+        let mut senders = self.0.lock();
+        (senders.of_all, senders.is_closed) = (None, true);
     }
 }
 
@@ -50,7 +78,7 @@ impl LossWatch {
 
 impl Drop for LossWatch {
     fn drop(&mut self) {
-        let mut locks = self.locks.0.lock();
+        let locks = &mut self.locks.0.lock().of_lock;
         self.loss = None;
         if locks.get(&self.key).is_some_and(|lock| lock.receiver_count() == 0) {
             locks.remove(&self.key);

@@ -8,12 +8,15 @@
 //!
 //! One background task runs the `connection`. It writes the frames of the multiplexer, returns
 //! replies to it, and passes pushes to the `subscribers`. `dial` opens its sockets and logs in.
+//!
+//! `scripts` bypass these layers, on a connection of their own.
 
 mod backoff;
 mod connection;
 mod connection_error;
 mod connection_state;
 mod dial;
+mod frame_input;
 mod inbox;
 mod lost_locks;
 mod multi_shard_writes;
@@ -21,12 +24,16 @@ mod multiplexer;
 mod pending_requests;
 mod per_shard;
 mod request;
+mod resp_socket;
 mod retries;
+mod scripts;
 mod shard_session;
 mod subscribers;
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_protocol::reply::Reply;
 use quorate_security::{Dialer, Target};
 use tokio_util::sync::CancellationToken;
@@ -36,12 +43,13 @@ use crate::options::Options;
 use connection::Connection;
 pub(crate) use connection_error::ConnectionError;
 use connection_state::ConnectionState;
-pub(crate) use dial::{DialerCache, Socket};
+pub(crate) use dial::{DialerCache, Socket, clean_address};
 pub(crate) use inbox::Inbox;
 use multiplexer::Multiplexer;
 use per_shard::PerShard;
 pub(crate) use request::{Request, RetryPolicy, take_opcode};
 use retries::Retrier;
+use scripts::Scripts;
 use subscribers::Subscribers;
 pub(crate) use subscribers::{Registration, Source};
 
@@ -53,6 +61,7 @@ pub(crate) struct Transport {
     pub(crate) subscribers: Subscribers,
     retrier: Retrier,
     multiplexer: Multiplexer,
+    scripts: Scripts,
     closed: CancellationToken,
 }
 
@@ -70,6 +79,7 @@ impl Transport {
             state: ConnectionState::default(),
             subscribers: Subscribers::default(),
             multiplexer: Multiplexer::new(),
+            scripts: Scripts::new(target.clone(), Arc::clone(&dialers)),
             closed: CancellationToken::new(),
         });
         tokio::spawn(Arc::clone(&transport).run(target, dialers, dialer));
@@ -112,11 +122,32 @@ impl Transport {
         multi_shard_writes::combine(results)
     }
 
+    /// Sends a command about scripts, and returns its reply. An error reply becomes an `Error`.
+    pub(crate) async fn send_script(&self, words: &[Bytes], may_write: bool) -> Result<Reply, Error> {
+        let mut may_have_effect = false;
+        let call = self.scripts.call(words, &self.state, &self.options, || may_have_effect = may_write);
+        let error = tokio::select! {
+            biased;
+            () = self.closed.cancelled() => Error::Closed,
+            () = tokio::time::sleep(self.options.timeout.unwrap_or(Duration::MAX)) => Error::Timeout,
+            result = call => match result {
+                Err(Error::InDoubt(why)) if !may_write => Error::Lost(why),
+                result => return result,
+            },
+        };
+        Err(match error {
+            Error::Closed if may_have_effect => Error::InDoubt("the client was closed meanwhile".to_owned()),
+            Error::Timeout if may_have_effect => Error::InDoubt("no reply arrived in time".to_owned()),
+            error => error,
+        })
+    }
+
     /// Ends the connection. All calls and subscriptions fail.
     pub(crate) fn close(&self) {
         self.multiplexer.close();
         self.subscribers.close();
         self.retrier.close();
+        self.scripts.close();
         self.closed.cancel();
     }
 }

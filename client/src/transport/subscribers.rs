@@ -69,6 +69,7 @@ impl Subscribers {
     pub(super) fn close(&self) {
         self.topics.0.lock().values().for_each(|inbox| inbox.end(Error::Closed));
         self.channels.0.lock().values().for_each(|inbox| inbox.end(Error::Closed));
+        self.lost_locks.close();
     }
 }
 
