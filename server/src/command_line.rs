@@ -26,11 +26,22 @@ const NEVER_UNSET: [&str; 2] = ["QUORATE_SECRET_FILE", "QUORATE_ALLOW"];
 #[command(args_conflicts_with_subcommands = true)]
 pub struct CommandLine {
     #[command(subcommand)]
-    command: Option<Subcommand>,
+    command: Option<Verb>,
     #[command(flatten)]
     node: NodeFlags,
     #[arg(skip)]
     matches: ArgMatches,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Verb {
+    #[command(flatten)]
+    Run(Subcommand),
+    /// Print the script with which a shell completes the arguments of this program.
+    Completions {
+        /// The shell.
+        shell: clap_complete::Shell,
+    },
 }
 
 /// What the process must do.
@@ -40,6 +51,8 @@ pub enum Plan {
     Node(Box<Config>),
     /// Run a subcommand.
     Subcommand(Subcommand),
+    /// Print this to standard output.
+    Print(Vec<u8>),
 }
 
 impl CommandLine {
@@ -64,14 +77,19 @@ impl CommandLine {
     /// If a setting is wrong. The text is one line that says what to correct.
     pub fn plan(self) -> Result<Plan, String> {
         let plan = match self.command {
-            Some(subcommand) => subcommand.check_flags().map(|()| Plan::Subcommand(subcommand)),
+            Some(Verb::Run(subcommand)) => subcommand.check_flags().map(|()| Plan::Subcommand(subcommand)),
+            Some(Verb::Completions { shell }) => {
+                let mut script = Vec::new();
+                clap_complete::generate(shell, &mut Self::command(), "quorate-server", &mut script);
+                Ok(Plan::Print(script))
+            }
             None => config::read(&self.node, &self.matches).map(|config| Plan::Node(Box::new(config))),
         };
         let warnings = match &plan {
             Ok(Plan::Node(config)) if config.print_config => config.warnings.clone(),
             // A node writes them to its log.
             Ok(Plan::Node(_)) => Vec::new(),
-            Ok(Plan::Subcommand(_)) | Err(_) => input::misspelt_variables(),
+            Ok(Plan::Subcommand(_) | Plan::Print(_)) | Err(_) => input::misspelt_variables(),
         };
         for warning in warnings {
             STDERR.print(format!("quorate-server: warning: {warning}\n").as_bytes());
@@ -106,7 +124,7 @@ mod tests {
         let line = CommandLine::read_from([&["quorate-server"], args].concat()).map_err(|e| one_line(&e))?;
         match line.plan()? {
             Plan::Node(config) => Ok(*config),
-            Plan::Subcommand(_) => Err("a subcommand".into()),
+            Plan::Subcommand(_) | Plan::Print(_) => Err("a subcommand".into()),
         }
     }
 

@@ -21,6 +21,7 @@ mod script_limits;
 mod secured_clients;
 mod simulation;
 mod slow_services;
+mod status;
 mod systemd_unit;
 mod tls;
 mod vanished_clients;

@@ -1,5 +1,11 @@
 //! Runs the command line client `quorate` as users and scripts do, against real clusters.
 
+mod dialog;
+mod input;
+mod show;
+mod terminal;
+mod transactions;
+
 use std::io::{BufRead as _, BufReader};
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
@@ -114,9 +120,17 @@ fn a_cluster_that_is_named_behind_the_command_stops_it() {
     let cluster = Cluster::start(1);
     let own = cluster.address(1).to_string();
     stdout(&cluster, &["SET", "victim", "1"]);
-    for flag in
-        ["--server $", "--server=$", "--server name", "-s $", "-s$", "-s localhost", "--url quorate://$"]
-    {
+    for flag in [
+        "--server $",
+        "--server=$",
+        "--server name",
+        "-s $",
+        "-s$",
+        "-s localhost",
+        "-s name",
+        "-s redis://$",
+        "--url quorate://$",
+    ] {
         let line = format!("DEL victim {}", flag.replace('$', &own));
         fails(&cluster, &line.split(' ').collect::<Vec<_>>(), 2, "put -- before the command");
     }
@@ -296,7 +310,7 @@ fn nodes_can_be_added_drained_and_removed() {
         fails(&cluster, &["member", verb, &name], 1, "ERR node 4 is not a member of this cluster");
     }
     fails(&cluster, &["member", "add", "0", &peer], 1, "from 1 to 4294967295");
-    fails(&cluster, &["member", "add", &name, "nowhere"], 1, "must be host:port");
+    fails(&cluster, &["member", "add", &name, "http://nowhere:1"], 2, "write HOST:PORT");
 
     // `member add --wait` waits until the new node runs. If the user interrupts it before that, the
     // node is still added.

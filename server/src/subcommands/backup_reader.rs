@@ -16,6 +16,7 @@ use quorate_protocol::backup::{Head, NEWER_RELEASE, Part, Piece, Reader, format_
 use quorate_protocol::wire::Malformed;
 use xxhash_rust::xxh3::Xxh3;
 
+use super::progress;
 use crate::storage::map;
 
 const READ_BUFFER_BYTES: usize = 1 << 20;
@@ -47,12 +48,15 @@ impl Backup {
         let (mut reader, mut input, mut hash) = (Reader::new(), BytesMut::new(), Xxh3::new());
         let (mut head, mut parts, mut at) = (None, Vec::new(), 0);
         let mut buffer = vec![0; READ_BUFFER_BYTES];
+        let progress =
+            progress::of_bytes("checking the backup", file.metadata().map_or(0, |file| file.len()));
         loop {
             let length = file.read(&mut buffer).map_err(|error| failed(&error))?;
             if length == 0 {
                 break;
             }
             at += length as u64;
+            progress.set_position(at);
             hash.update(&buffer[..length]);
             input.extend_from_slice(&buffer[..length]);
             while let Some(piece) = reader.next(&mut input).map_err(refused)? {

@@ -14,6 +14,8 @@ use quorate_protocol::backup::{self, Head, Part};
 use quorate_protocol::snapshot_chunks::{FRAME, MESSAGES};
 use quorate_protocol::wire::Wire;
 
+use super::progress;
+
 const BUFFER_BYTES: usize = 1 << 20;
 
 /// An incomplete backup, in the file `NAME.partial`. Dropping the value removes this name.
@@ -72,9 +74,11 @@ impl BackupWriter {
         // The length of a shard precedes its bytes, but is known only after them. So the checksum
         // needs a pass of its own.
         let (mut checksum, mut buffer) = (backup::Writer::default(), vec![0; BUFFER_BYTES]);
+        let progress = progress::of_bytes("completing the backup", self.file.stream_position()?);
         self.file.rewind()?;
         while let length @ 1.. = self.file.read(&mut buffer)? {
             checksum.update(&buffer[..length]);
+            progress.inc(length as u64);
         }
         self.file.write_all(&checksum.tail())?;
         self.file.sync_all()?;

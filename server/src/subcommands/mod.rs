@@ -7,6 +7,7 @@ pub mod dev;
 pub mod flags;
 pub mod init;
 mod node_address;
+mod progress;
 pub mod restore;
 pub mod salvage;
 

@@ -23,6 +23,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::backup_reader::{Backup, load};
 use super::flags::RestoreFlags;
+use super::progress;
 use crate::config::founders_spec;
 use crate::storage::{OpenError, RestoreTarget};
 
@@ -59,7 +60,9 @@ fn restore(flags: &RestoreFlags, out: &mut Vec<u8>) -> Result<(), String> {
     let (mut records, mut bytes, mut has_large_ids) = (Vec::new(), 0, false);
     // A node without a replica of shard 0 also needs to know whether there are users.
     let is_needed = |shard| shard == ShardId::FIRST || holds(shard, &meta);
-    for (part, snapshot) in backup.parts.into_iter().filter(|(part, _)| is_needed(part.shard)) {
+    let parts: Vec<_> = backup.parts.into_iter().filter(|(part, _)| is_needed(part.shard)).collect();
+    let progress = progress::of_shards("restoring", parts.len() as u64);
+    for (part, snapshot) in progress.wrap_iter(parts.into_iter()) {
         let (header, state, messages) = load(&part, &snapshot, &meta, &flags.file)?;
         if state.has_users() {
             directory.require_secret().map_err(failed)?;
@@ -97,6 +100,7 @@ fn restore(flags: &RestoreFlags, out: &mut Vec<u8>) -> Result<(), String> {
         bytes += length;
     }
     let shards = records.len();
+    let _progress = progress::of_step("writing the directory to the disk");
     directory.finish(&meta, records).map_err(failed)?;
     if has_large_ids {
         write(out, LARGE_IDS.to_owned());

@@ -18,6 +18,7 @@ use quorate_protocol::id::ShardId;
 use super::backup_reader::describe_shard;
 use super::backup_writer::{BackupWriter, directory_of, write_error};
 use super::flags::SalvageFlags;
+use super::progress;
 use crate::clock::now;
 use crate::storage::{OpenError, ReadOnlyDir};
 
@@ -46,7 +47,8 @@ pub fn run(flags: &SalvageFlags) -> Result<(), String> {
     let head = Head::new(meta.cluster, meta.shards, now().wall);
     backup.write_head(&head).map_err(failed)?;
     let (mut furthest, mut doubts) = (None, Doubts::default());
-    for shard in head.shards() {
+    let progress = progress::of_shards("salvaging", meta.shards.into());
+    for shard in progress.wrap_iter(head.shards()) {
         let (header, mut state) = if let Some(salvaged) = salvage(shard)? {
             doubts.describe(&salvaged, &sources[salvaged.directory].path, &mut report);
             (salvaged.header, salvaged.state)
@@ -112,6 +114,7 @@ fn open(path: &Path, file: &Path, sources: &mut Vec<Source>) -> Result<(), Strin
 
 /// Reads the journals, and checks that they belong to one cluster.
 fn read<'a>(sources: &'a [Source], report: &mut Vec<String>) -> Result<Vec<Directory<'a>>, String> {
+    let _progress = progress::of_step("reading the journals");
     let mut directories: Vec<Directory<'a>> = Vec::new();
     for Source { path, files, is_quarantine } in sources {
         let directory = Directory::read(&files.contents, *is_quarantine).map_err(|why| refused(path, why))?;

@@ -5,10 +5,11 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::PathBuf;
 
 use bytes::Bytes;
+use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::parser::ValueSource;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum};
 use quorate_protocol::limits::{DURATION_MAX, LOCK_TTL};
-use quorate_security::{Flags, Servers, Target, UrlText};
+use quorate_security::{Flags, Servers, Target, UrlText, input};
 
 use crate::error::CliError;
 
@@ -107,6 +108,12 @@ pub(crate) enum Verb {
     CanStop,
     /// List the nodes of the cluster.
     Members,
+    /// Show the queues or the locks.
+    Show {
+        /// The subcommand.
+        #[command(subcommand)]
+        what: ShowVerb,
+    },
     /// Add, drain or remove nodes.
     Member {
         /// The change.
@@ -134,8 +141,30 @@ pub(crate) enum Verb {
     },
     /// Run a program while holding a lock: quorate lock NAME -- PROGRAM ARGS…
     Lock(LockArgs),
+    /// Print the script with which a shell completes the arguments of this program.
+    Completions {
+        /// The shell.
+        shell: clap_complete::Shell,
+    },
     #[command(external_subcommand)]
     Other(Vec<OsString>),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ShowVerb {
+    /// Show the topics with the most messages: their depth, age, rates and dead letters.
+    Queues(Selection),
+    /// Show the holders of locks, and who waits for whom. Locks with waiters come first.
+    Locks(Selection),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Selection {
+    /// Show only the names that match this pattern, such as 'app:*'.
+    pub(crate) pattern: Option<OsString>,
+    /// Show at most this many topics or locks.
+    #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    pub(crate) count: u16,
 }
 
 #[derive(Debug, Subcommand)]
@@ -143,6 +172,7 @@ pub(crate) enum Snapshot {
     /// Save all shards to one file. The cluster continues to serve clients.
     Save {
         /// The new file; it must not exist.
+        #[arg(value_parser = path())]
         file: PathBuf,
     },
     /// Create the data directory of one node of a new cluster from a backup (runs quorate-server
@@ -197,11 +227,13 @@ pub(crate) enum SecretVerb {
     /// Print the CA file for clients. It is not confidential.
     Ca {
         /// The secret file.
+        #[arg(value_parser = path())]
         file: PathBuf,
     },
     /// Print the password of the user root.
     Password {
         /// The secret file.
+        #[arg(value_parser = path())]
         file: PathBuf,
     },
 }
@@ -240,12 +272,13 @@ pub(crate) struct NodeArgs {
 pub(crate) struct LockArgs {
     /// The name of the lock.
     pub(crate) name: OsString,
-    /// The lease in milliseconds. It is renewed while the program runs. With at least 8000, the
-    /// lock survives the loss of a node.
-    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(100..=DURATION_MAX))]
+    /// The lease, such as 30s; a number alone means milliseconds. It is renewed while the program
+    /// runs. With at least 8s, the lock survives the loss of a node.
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| milliseconds(text, LEASE_MIN_MS))]
     pub(crate) ttl: Option<u64>,
-    /// How long to wait for the lock, in milliseconds. Default: no waiting.
-    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(0..=DURATION_MAX))]
+    /// How long to wait for the lock, such as 5m; a number alone means milliseconds. Default: no
+    /// waiting.
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| milliseconds(text, 0))]
     pub(crate) wait: Option<u64>,
     /// The name of the owner. Default: a unique name.
     #[arg(long, value_name = "ID")]
@@ -258,6 +291,23 @@ pub(crate) struct LockArgs {
     pub(crate) program: Vec<OsString>,
 }
 
+/// A shorter lease could not be renewed in time.
+const LEASE_MIN_MS: u64 = 100;
+
+fn milliseconds(text: &str, min: u64) -> Result<u64, String> {
+    match input::milliseconds(text).map_err(|error| error.to_string())? {
+        ms if ms < min => {
+            Err(format!("{ms} ms are less than the minimum of {min} ms; for seconds, write {ms}s"))
+        }
+        ms if ms > DURATION_MAX => Err(format!("the maximum is {} days", DURATION_MAX / 86_400_000)),
+        ms => Ok(ms),
+    }
+}
+
+fn path() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().try_map(input::path)
+}
+
 impl LockArgs {
     /// The lease in milliseconds.
     pub(crate) fn ttl(&self) -> u64 {
@@ -268,7 +318,7 @@ impl LockArgs {
     /// program to run.
     pub(crate) fn as_command(&self) -> Result<Vec<Bytes>, CliError> {
         if self.ttl.is_some() || self.wait.is_some() || self.owner.is_some() {
-            let text = "give the program to run while the lock is held: quorate lock NAME [--ttl MS] -- PROGRAM; the command \
+            let text = "give the program to run while the lock is held: quorate lock NAME [--ttl TIME] -- PROGRAM; the command \
                         LOCK takes its options without dashes";
             return Err(CliError::usage(text));
         }
@@ -283,7 +333,7 @@ impl LockArgs {
             return Ok(());
         }
         Err(CliError::usage(
-            "before a program, use the options --owner, --ttl and --wait: quorate lock NAME --ttl MS -- PROGRAM",
+            "before a program, use the options --owner, --ttl and --wait: quorate lock NAME --ttl TIME -- PROGRAM",
         ))
     }
 }

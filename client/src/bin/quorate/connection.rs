@@ -12,6 +12,7 @@ use quorate_client::{Client, Code, Connector, Error, Member, Node, ShardInfo};
 use quorate_protocol::command::{Command, NodeCommand, parse};
 use quorate_protocol::reply::Reply;
 use quorate_security::{Login, Target};
+use tokio::sync::mpsc;
 
 use crate::error::{CliError, UNAVAILABLE};
 use crate::exposure::{BROKEN_FILE, Exposure};
@@ -29,6 +30,7 @@ pub(crate) struct Cluster {
     uses_tls: bool,
     client: Option<Client>,
     node: Option<Node>,
+    pushes: Option<mpsc::Sender<Vec<Reply>>>,
 }
 
 /// The members and shards of the cluster, as one node sees them.
@@ -56,7 +58,7 @@ impl Cluster {
         if let Some(path) = secret_file {
             connector = connector.secret_file(path);
         }
-        Self { servers: addresses, connector, uses_tls, client: None, node: None }
+        Self { servers: addresses, connector, uses_tls, client: None, node: None, pushes: None }
     }
 
     /// Returns what connects to any member with the login of this process.
@@ -72,7 +74,8 @@ impl Cluster {
     pub(crate) async fn log_in(&mut self, Login { user, password }: Login) -> Result<(), Error> {
         let connector = self.connector.clone().login(user, password);
         let servers = self.servers.clone();
-        let mut new = Self { servers, connector, uses_tls: self.uses_tls, client: None, node: None };
+        let (uses_tls, pushes) = (self.uses_tls, self.pushes.clone());
+        let mut new = Self { servers, connector, uses_tls, client: None, node: None, pushes };
         new.ask_node(vec!["PING".into()]).await?;
         *self = new;
         Ok(())
@@ -84,8 +87,29 @@ impl Cluster {
             return Ok(client.clone());
         }
         let client = self.connector.clone().addresses(&self.servers).connect().await?;
+        if let Some(pushes) = self.pushes.clone() {
+            let mut lost_locks = client.lost_locks();
+            tokio::spawn(async move {
+                while let Some(lock) = lost_locks.next().await {
+                    let push = vec![Reply::text("lost"), Reply::Bulk(lock.name), Reply::int(lock.token)];
+                    let _ = pushes.send(push).await;
+                }
+            });
+        }
         self.client = Some(client.clone());
         Ok(client)
+    }
+
+    /// Returns the pushes that belong to no subscription. They end after this value is dropped.
+    pub(crate) fn pushes(&mut self) -> mpsc::Receiver<Vec<Reply>> {
+        let (sender, pushes) = mpsc::channel(1);
+        self.pushes = Some(sender);
+        pushes
+    }
+
+    /// Returns a number that changes when the client reconnects. `None` if there is no client.
+    pub(crate) fn connection_number(&self) -> Option<u64> {
+        self.client.as_ref().map(Client::connections)
     }
 
     /// Sends a command to a node: the node that replied last, or the first reachable one.
@@ -220,11 +244,12 @@ impl Cluster {
 }
 
 /// Chooses the error to show if several nodes have failed. A refusal explains more than a missing
-/// reply.
+/// reply. Each node that is unreachable has its own cause.
 pub(crate) fn more_telling(earlier: Error, later: Error) -> Error {
     match (&earlier, &later) {
         (Error::Refused(_), Error::Refused(_)) => later,
-        (Error::Refused(_), _) => earlier,
+        (Error::Refused(_), _) | (Error::Unreachable(_), Error::Timeout) => earlier,
+        (Error::Unreachable(one), Error::Unreachable(other)) => Error::Unreachable(format!("{one}; {other}")),
         _ => later,
     }
 }

@@ -48,6 +48,10 @@ impl CliError {
     pub(crate) fn internal(text: impl Into<String>) -> Self {
         Self::new(INTERNAL, text)
     }
+
+    pub(crate) fn no_thread(error: &std::io::Error) -> Self {
+        Self::internal(format!("cannot start threads: {error}"))
+    }
 }
 
 impl From<Error> for CliError {

@@ -5,7 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_client::reply::Reply;
-use quorate_client::{Error, Node};
+
+use crate::fields::{field, items, number};
 
 /// What one node says about levels, digests and its resources.
 #[derive(Debug, Clone, Default)]
@@ -26,14 +27,14 @@ pub(crate) struct LevelReport {
 }
 
 impl LevelReport {
-    pub(crate) async fn read(node: &mut Node) -> Result<Self, Error> {
-        let (status, members) = (node.call(["STATUS"]).await?, node.call(["MEMBERS"]).await?);
-        let has_session = field(&status, "session") == Some(&Reply::text("open"));
-        let own = field(&status, "reported_level").map_or(has_session.then_some(1), number);
+    /// Takes the replies to STATUS and MEMBERS.
+    pub(crate) fn of(status: &Reply, members: &Reply) -> Self {
+        let has_session = field(status, "session") == Some(&Reply::text("open"));
+        let own = field(status, "reported_level").map_or(has_session.then_some(1), number);
         let level =
             |member| Some((number(field(member, "node")?)?, number(field(member, "reported_level")?)?));
         let (mut differing, mut refusals) = (BTreeSet::new(), BTreeMap::new());
-        for row in items(field(&status, "shards")) {
+        for row in items(field(status, "shards")) {
             let nodes = items(field(row, "differs_from")).iter().filter_map(number);
             let shard = field(row, "shard").and_then(number).unwrap_or_default();
             differing.extend(nodes.map(|node| (shard, node)));
@@ -43,16 +44,16 @@ impl LevelReport {
                 refusals.insert(shard, String::from_utf8_lossy(why).into_owned());
             }
         }
-        Ok(Self {
-            cluster: field(&status, "level").and_then(number).unwrap_or(1),
+        Self {
+            cluster: field(status, "level").and_then(number).unwrap_or(1),
             own,
-            members: items(Some(&members)).iter().filter_map(level).collect(),
+            members: items(Some(members)).iter().filter_map(level).collect(),
             differing,
             full: ["disk", "memory"]
                 .into_iter()
-                .find(|name| field(&status, name) == Some(&Reply::text("full"))),
+                .find(|name| field(status, name) == Some(&Reply::text("full"))),
             refusals,
-        })
+        }
     }
 }
 
@@ -65,17 +66,4 @@ pub(crate) fn reported_level(node: u64, reports: &BTreeMap<u64, LevelReport>) ->
             current.find_map(|report| report.members.get(&node).copied())
         }
     }
-}
-
-fn field<'a>(map: &'a Reply, name: &str) -> Option<&'a Reply> {
-    let Reply::Map(fields) = map else { return None };
-    fields.iter().find(|(key, _)| *key == Reply::text(name)).map(|(_, value)| value)
-}
-
-fn items(list: Option<&Reply>) -> &[Reply] {
-    if let Some(Reply::Array(items)) = list { items } else { &[] }
-}
-
-fn number(reply: &Reply) -> Option<u64> {
-    if let Reply::Int(number) = reply { u64::try_from(*number).ok() } else { None }
 }

@@ -10,7 +10,7 @@ use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_client::{KeptLock, Lock};
+use quorate_client::{Client, Error, KeptLock, Lock};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
@@ -19,10 +19,12 @@ use tokio::time::timeout;
 use crate::arguments::LockArgs;
 use crate::connection::Cluster;
 use crate::error::{CliError, INTERNAL, LOCK_LOST, NOT_FOUND, NOT_GRANTED, NOT_RUNNABLE};
+use crate::waiting::WITHDRAW_TIMEOUT;
 
 /// How long the program may run after SIGTERM before it gets SIGKILL. Also the time limit for
 /// releasing the lock.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Acquires the lock, runs the program, and releases the lock.
 pub(crate) async fn run(cluster: &mut Cluster, args: &LockArgs) -> Result<ExitCode, CliError> {
     args.check()?;
@@ -31,17 +33,19 @@ pub(crate) async fn run(cluster: &mut Cluster, args: &LockArgs) -> Result<ExitCo
     let owner = args.owner.clone().unwrap_or_else(unique_owner);
     let (ttl, wait) = (Duration::from_millis(args.ttl()), Duration::from_millis(args.wait.unwrap_or(0)));
     let options = Lock::owned_by(owner.into_vec()).ttl(ttl).wait(wait);
+    let client = cluster.client().await?;
     // From now on, signals such as SIGTERM do not end this process. They are passed to the program
     // that runs while the lock is held.
     let mut signals = Signals::new().map_err(|error| CliError::internal(error.to_string()))?;
-    let client = cluster.client().await?;
     let granted = tokio::select! {
-        granted = client.lock(name, options) => granted?,
-        signal = signals.next() => return Ok(ExitCode::from(128 + signal_number(signal))),
+        granted = client.lock(name.clone(), options.clone()) => granted?,
+        signal = signals.next() => {
+            let _ = timeout(WITHDRAW_TIMEOUT, withdraw(&client, name, options)).await;
+            return Ok(ExitCode::from(128 + signal_number(signal)));
+        }
     };
     let Some(held) = granted else {
-        let text =
-            format!("lock {shown} is held by another owner; wait longer with --wait MS, or retry later");
+        let text = format!("lock {shown} is held by another owner; wait longer with --wait, or retry later");
         return Err(CliError::new(NOT_GRANTED, text));
     };
     let Some(mut kept) = held.keep(ttl).await? else {
@@ -70,6 +74,16 @@ pub(crate) async fn run(cluster: &mut Cluster, args: &LockArgs) -> Result<ExitCo
         let _ = child.kill().await;
     }
     Err(lost(&shown, why))
+}
+
+/// Ends a request that may wait or was just granted. It has a named owner, so it would outlive this
+/// process.
+async fn withdraw(client: &Client, name: Bytes, options: Lock) -> Result<(), Error> {
+    // A second request of the same owner replaces the first one.
+    if let Some(held) = client.lock(name, options.wait(Duration::from_millis(1))).await? {
+        held.unlock().await?;
+    }
+    Ok(())
 }
 
 fn lost(name: &str, why: &str) -> CliError {

@@ -1,30 +1,42 @@
 //! `quorate`: the command line for a Quorate cluster.
 //!
 //! `lock` runs a program while it holds a lock, `member` changes the membership, `status` shows
-//! nodes and shards, `snapshot` makes backups, and `user` and `secret` manage the access.
-//! `raw_command` sends any other command, and `interactive_mode` reads commands line by line.
-//! `output` prints results, `error` defines errors and exit codes.
+//! nodes and shards, `show` lists queues and locks, `snapshot` makes backups, and `user` and
+//! `secret` manage the access. `raw_command` sends any other command. `prompt` and `piped_input`
+//! read lines for a `session`. `output` prints results, `error` defines errors and exit codes.
 //!
 //! Invariant: standard output contains only results. Errors and notes go to standard error. An
 //! error says what to do, and the exit code shows its kind (docs/reference/command-line.md).
 
 mod aliases;
 mod arguments;
+mod completions;
 mod connection;
+mod ctrl_c;
 mod error;
 mod exposure;
-mod interactive_mode;
+mod fields;
+mod lag;
 mod levels;
 mod lock;
 mod member;
 mod misplaced_flags;
 mod output;
+mod piped_input;
+mod progress;
+mod prompt;
 mod raw_command;
 mod secret;
+mod session;
+mod show;
 mod snapshot;
 mod status;
+mod survey;
+mod transaction;
 mod user;
+mod waiting;
 
+use std::io::IsTerminal as _;
 use std::process::ExitCode;
 
 use arguments::{Args, Snapshot, Verb};
@@ -37,13 +49,17 @@ fn main() -> ExitCode {
     let screen = Screen::new(args.output);
     let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => {
-            return screen.print_error(&CliError::internal(format!("cannot start threads: {error}")));
-        }
+        Err(error) => return screen.print_error(&CliError::no_thread(&error)),
     };
+    for warning in quorate_security::input::misspelt_variables() {
+        screen.note(&warning);
+    }
     let cluster = args.target().map(Cluster::new);
     let result = match args.verb {
-        None => cluster.and_then(|mut cluster| interactive_mode::run(&runtime, &mut cluster, &screen)),
+        None if std::io::stdin().is_terminal() => {
+            cluster.and_then(|cluster| prompt::run(&runtime, cluster, &screen))
+        }
+        None => cluster.and_then(|cluster| piped_input::run(&runtime, cluster, &screen)),
         Some(verb) => runtime.block_on(run_command(verb, cluster, &screen)),
     };
     let result = result.and_then(|code| screen.check_written().map(|()| code));
@@ -65,6 +81,11 @@ async fn run_command(
         Verb::Ready => cluster?.check_ready().await.map(|()| ExitCode::SUCCESS),
         Verb::CanStop => cluster?.check_can_stop().await.map(|()| ExitCode::SUCCESS),
         Verb::Members => status::members(&mut cluster?, screen).await,
+        Verb::Show { what } => show::run(&mut cluster?, screen, what).await,
+        Verb::Completions { shell } => {
+            screen.line(completions::script(shell).trim_end());
+            Ok(ExitCode::SUCCESS)
+        }
         Verb::Member { change } => member::run(&mut cluster?, screen, &change).await,
         Verb::User { what } => user::run(&mut cluster?, screen, &what).await,
         Verb::Secret { what } => secret::run(screen, &what),
@@ -73,6 +94,9 @@ async fn run_command(
         }
         Verb::Snapshot { what: Some(Snapshot::Restore { words }) } => Err(snapshot::restore(&words)),
         Verb::Snapshot { what } => {
+            if let Some(Snapshot::Other(words)) = &what {
+                misplaced_flags::check(words, &std::env::args_os().collect::<Vec<_>>())?;
+            }
             raw_command::once(&mut cluster?, screen, arguments::snapshot_command(what)).await
         }
         Verb::Lock(lock) if lock.program.is_empty() => {

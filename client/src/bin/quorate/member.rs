@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use quorate_client::{Member, ShardInfo};
+use quorate_security::input;
 use serde_json::json;
 
 use crate::arguments::{Change, NodeArgs};
@@ -31,7 +32,7 @@ struct PlannedChange {
 }
 
 impl PlannedChange {
-    fn of(change: &Change) -> Self {
+    fn of(change: &Change) -> Result<Self, CliError> {
         let (verb, node, wait, standing, done) = match change {
             Change::Add { id, wait, .. } => ("ADD", id, *wait, "active", "has all its replicas"),
             Change::Drain(NodeArgs { id, wait }) => {
@@ -42,11 +43,12 @@ impl PlannedChange {
             }
             Change::Cancel(NodeArgs { id, wait }) => ("CANCEL", id, *wait, "active", "has all its replicas"),
         };
+        let node = input::trim(node).to_owned();
         let mut words = vec!["MEMBER".to_owned(), verb.to_owned(), node.clone()];
         if let Change::Add { address, .. } = change {
-            words.push(address.clone());
+            words.push(input::address(address, input::PEER_PORT)?);
         }
-        Self { words, node: node.clone(), wait, standing, done }
+        Ok(Self { words, node, wait, standing, done })
     }
 
     fn leaves(&self) -> bool {
@@ -86,7 +88,7 @@ pub(crate) async fn run(
     screen: &Screen,
     change: &Change,
 ) -> Result<ExitCode, CliError> {
-    let planned = PlannedChange::of(change);
+    let planned = PlannedChange::of(change)?;
     let before = cluster.view(None).await.ok();
     let reply = cluster.client().await?.call(planned.words.clone()).await?;
     let node: u64 = planned

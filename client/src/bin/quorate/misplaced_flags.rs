@@ -6,8 +6,10 @@
 use std::ffi::OsString;
 use std::net::IpAddr;
 
-use quorate_security::Target;
+use quorate_protocol::command::{Command, parse};
+use quorate_security::{Target, input};
 
+use crate::arguments::bytes;
 use crate::error::CliError;
 
 /// `words` are the last words of `command_line`. If `--` precedes them, they are all data.
@@ -15,14 +17,16 @@ pub(crate) fn check(words: &[OsString], command_line: &[OsString]) -> Result<(),
     if command_line.iter().rev().nth(words.len()).is_some_and(|word| word == "--") {
         return Ok(());
     }
-    let words: Vec<_> = words.iter().map(|word| word.to_string_lossy()).collect();
-    for (at, word) in words.iter().enumerate() {
-        let next = words.get(at + 1).map(|word| &**word);
+    let texts: Vec<_> = words.iter().map(|word| word.to_string_lossy()).collect();
+    for (at, word) in texts.iter().enumerate() {
+        let next = texts.get(at + 1).map(|word| &**word);
         let value_of = |flag: &str| match word.strip_prefix(flag)? {
             "" => next,
             rest => rest.strip_prefix('=').or((flag == "-s").then_some(rest)),
         };
-        let flag = if value_of("--server").is_some() || value_of("-s").is_some_and(is_address_list) {
+        // Almost any word can be the name of a host, so it counts only where a mistake does harm.
+        let has_host = word == "-s" && next.is_some_and(is_server_list) && is_whole_write(&words[..at]);
+        let flag = if value_of("--server").is_some() || value_of("-s").is_some_and(has_address) || has_host {
             "--server"
         } else if value_of("--url").is_some_and(|url| Target::from_url(url).is_ok()) {
             "--url"
@@ -37,11 +41,18 @@ pub(crate) fn check(words: &[OsString], command_line: &[OsString]) -> Result<(),
     Ok(())
 }
 
-fn is_address_list(text: &str) -> bool {
-    let is_address = |text: &str| {
-        let has_port =
-            text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
-        has_port || text == "localhost" || text.parse::<IpAddr>().is_ok()
-    };
-    text.split(',').map(str::trim).any(is_address)
+fn is_server_list(text: &str) -> bool {
+    Target::default().set_servers(&[text.to_owned()]).is_ok()
+}
+
+fn is_whole_write(words: &[OsString]) -> bool {
+    matches!(parse(&bytes(words.to_vec())), Ok(Command::Op(op)) if !op.is_read())
+}
+
+fn has_address(text: &str) -> bool {
+    input::list(text).any(|item| {
+        let has_port = item.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+        let is_ip = item.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+        has_port || is_ip || item.eq_ignore_ascii_case("localhost") || Target::from_url(item).is_ok()
+    })
 }

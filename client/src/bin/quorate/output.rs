@@ -7,6 +7,7 @@ use std::sync::OnceLock;
 use quorate_protocol::reply::Reply;
 use quorate_protocol::resp::{self, Dialect};
 use serde_json::{Map, Value, json};
+use unicode_width::UnicodeWidthStr as _;
 
 use crate::arguments::Output;
 use crate::error::CliError;
@@ -47,14 +48,19 @@ impl Screen {
 
     /// Prints a message of a subscription on one line.
     pub(crate) fn message(&self, values: Vec<Reply>) {
+        self.line(&self.message_line(values));
+    }
+
+    /// Returns the line that `message` prints.
+    pub(crate) fn message_line(&self, values: Vec<Reply>) -> String {
         if self.is_json() {
-            return self.value(&json(&Reply::Array(values)));
+            return json(&Reply::Array(values)).to_string();
         }
         let word = |value: &Reply| match value {
             Reply::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
             other => json(other).to_string(),
         };
-        self.line(&values.iter().map(word).collect::<Vec<_>>().join(" "));
+        values.iter().map(word).collect::<Vec<_>>().join(" ")
     }
 
     /// Prints a line of text.
@@ -112,12 +118,18 @@ impl Screen {
     }
 }
 
+/// Returns the first row of a table.
+pub(crate) fn heading(names: &[&str]) -> Vec<String> {
+    names.iter().map(|&name| name.to_owned()).collect()
+}
+
 fn columns(rows: &[Vec<String>]) -> String {
     let count = rows.iter().map(Vec::len).max().unwrap_or(0);
-    let width = |at: usize| rows.iter().filter_map(|row| row.get(at)).map(|cell| cell.chars().count()).max();
+    let width = |at: usize| rows.iter().filter_map(|row| row.get(at)).map(|cell| cell.width()).max();
     let widths: Vec<usize> = (0..count).map(|at| width(at).unwrap_or(0)).collect();
     let line = |row: &Vec<String>| {
-        let cells = row.iter().zip(&widths).map(|(cell, &width)| format!("{cell:<width$}"));
+        let cells =
+            row.iter().zip(&widths).map(|(cell, &width)| cell.clone() + &" ".repeat(width - cell.width()));
         format!("{}\n", cells.collect::<Vec<_>>().join("  ").trim_end())
     };
     rows.iter().map(line).collect()

@@ -1,11 +1,10 @@
 //! Sends any command of docs/reference/commands/ and prints the reply.
 
-use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_client::Subscribe;
+use quorate_client::{Client, Subscribe};
 use quorate_protocol::acl::DEFAULT_USER;
 use quorate_protocol::command::{Command, ConnectionCommand, parse};
 use quorate_protocol::live_messages::{ChannelKind, ChannelNames, LiveCommand};
@@ -14,8 +13,10 @@ use quorate_protocol::reply::Reply;
 use quorate_security::Login;
 
 use crate::connection::Cluster;
+use crate::ctrl_c::CtrlC;
 use crate::error::{CliError, INTERRUPTED};
 use crate::output::Screen;
+use crate::waiting;
 
 /// Sends the one command that was given as arguments of `quorate`, and then closes the connection.
 /// So LOCK without an owner is rejected, because the lock would be released at once. FETCH prints a
@@ -25,50 +26,71 @@ pub(crate) async fn once(
     screen: &Screen,
     words: Vec<Bytes>,
 ) -> Result<ExitCode, CliError> {
-    match parse(&words) {
-        Ok(Command::Op(Op::Lock(lock))) if lock.owner.is_none() => Err(CliError::usage(
-            "a lock without an owner ends with the connection, so it would end at once; add OWNER id, or \
-             run a program while the lock is held: quorate lock NAME -- PROGRAM",
-        )),
-        Ok(Command::Op(Op::Fetch(_))) => {
-            let code = send(cluster, screen, words).await;
-            screen.note(
-                "the fetched messages are released now, because the connection ends; to acknowledge messages, \
-                 run `quorate` without a command and use FETCH and ACK there",
-            );
-            code
+    use ConnectionCommand::{Discard, Exec, Multi, Unwatch, Watch};
+    let is_fetch = match parse(&words) {
+        Ok(Command::Op(Op::Lock(lock))) if lock.owner.is_none() => {
+            return Err(CliError::usage(
+                "a lock without an owner ends with the connection, so it would end at once; add OWNER id, or \
+                 run a program while the lock is held: quorate lock NAME -- PROGRAM",
+            ));
         }
-        _ => send(cluster, screen, words).await,
+        Ok(Command::Connection(Multi | Exec | Discard | Watch(_) | Unwatch)) => {
+            return Err(CliError::usage(
+                "a transaction needs all its commands in one run; give them as lines of input: \
+                 printf 'MULTI\\nINCR a\\nINCR b\\nEXEC\\n' | quorate",
+            ));
+        }
+        command => matches!(command, Ok(Command::Op(Op::Fetch(_)))),
+    };
+    let mut ctrl_c = CtrlC::default();
+    let result = send(cluster, screen, &mut ctrl_c, words).await;
+    if is_fetch {
+        screen.note(
+            "the fetched messages are released now, because the connection ends; to acknowledge messages, \
+             run `quorate` without a command and use FETCH and ACK there",
+        );
     }
+    result.map(|()| if ctrl_c.was_pressed() { ExitCode::from(INTERRUPTED) } else { ExitCode::SUCCESS })
 }
 
 /// Sends a command and prints the reply.
 pub(crate) async fn send(
     cluster: &mut Cluster,
     screen: &Screen,
+    ctrl_c: &mut CtrlC,
     words: Vec<Bytes>,
-) -> Result<ExitCode, CliError> {
+) -> Result<(), CliError> {
     let reply = match parse(&words) {
-        Ok(Command::Op(Op::Sub(sub))) => return follow(cluster, screen, sub).await,
+        Ok(Command::Op(Op::Sub(sub))) => {
+            return follow(&ctrl_c.run(cluster.client()).await?, screen, ctrl_c, sub).await;
+        }
         Ok(Command::Live(LiveCommand::Subscribe(channels))) => {
-            return follow_channels(cluster, screen, channels).await;
+            return follow_channels(&ctrl_c.run(cluster.client()).await?, screen, ctrl_c, channels).await;
+        }
+        Ok(Command::Op(Op::Unsub(_))) => {
+            return Err(CliError::usage("there is no subscription; in this program, Ctrl-C ends SUB"));
+        }
+        Ok(Command::Op(Op::Lock(lock))) if lock.wait > 0 => {
+            waiting::lock(&ctrl_c.run(cluster.client()).await?, screen, ctrl_c, &words).await?
         }
         // This program has several connections, and opens new ones by itself.
         Ok(Command::Connection(ConnectionCommand::Auth(_))) => {
-            cluster.log_in(login_of(&words)).await?;
+            ctrl_c.run(cluster.log_in(login_of(&words))).await?;
             Reply::OK
         }
         Ok(Command::Connection(ConnectionCommand::Hello { auth: Some(_), .. })) => {
             return Err(CliError::usage("log in with AUTH user password, or start `quorate` with --url"));
         }
-        Ok(Command::Op(_)) => cluster.client().await?.call(words).await?,
+        Ok(Command::Op(_) | Command::Script(_)) => {
+            ctrl_c.run(async { cluster.client().await?.call(words).await }).await?
+        }
         // Either a single node answers this command, or this program does not know the command. In
         // the second case, a newer node may know the command, and an older node returns an error
         // that explains the mistake.
-        _ => cluster.ask_node(words).await?,
+        _ => ctrl_c.run(cluster.ask_node(words)).await?,
     };
     screen.reply(&reply);
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 /// Reads the words of a valid `AUTH [user] password`.
@@ -78,7 +100,7 @@ fn login_of(words: &[Bytes]) -> Login {
 }
 
 /// SUB: prints messages until Ctrl-C, or until the output fails.
-async fn follow(cluster: &mut Cluster, screen: &Screen, sub: Sub) -> Result<ExitCode, CliError> {
+async fn follow(client: &Client, screen: &Screen, ctrl_c: &mut CtrlC, sub: Sub) -> Result<(), CliError> {
     let mut options = Subscribe::default().prefetch(sub.prefetch);
     if let Some(lease) = sub.lease {
         options = options.lease(Duration::from_millis(lease));
@@ -86,15 +108,10 @@ async fn follow(cluster: &mut Cluster, screen: &Screen, sub: Sub) -> Result<Exit
     if let Some(group) = sub.group {
         options = options.group(group);
     }
-    let client = cluster.client().await?;
     let mut subscription = client.subscribe(sub.topic, options).await?;
-    let mut interrupted = pin!(tokio::signal::ctrl_c());
+    ctrl_c.catch();
     while !screen.has_failed() {
-        let message = tokio::select! {
-            biased;
-            _ = &mut interrupted => break,
-            message = subscription.next() => message?,
-        };
+        let Some(message) = ctrl_c.unless_pressed(subscription.next()).await.transpose()? else { break };
         let values = [
             Reply::text("message"),
             Reply::Bulk(message.topic.clone()),
@@ -104,31 +121,26 @@ async fn follow(cluster: &mut Cluster, screen: &Screen, sub: Sub) -> Result<Exit
         ];
         screen.message(values.into());
     }
-    subscription.close().await?;
-    Ok(subscription_exit_code(screen))
+    ctrl_c.run(subscription.close()).await
 }
 
 /// SUBSCRIBE and PSUBSCRIBE: prints live messages until Ctrl-C, or until the output fails.
 async fn follow_channels(
-    cluster: &mut Cluster,
+    client: &Client,
     screen: &Screen,
+    ctrl_c: &mut CtrlC,
     channels: ChannelNames,
-) -> Result<ExitCode, CliError> {
-    let client = cluster.client().await?;
+) -> Result<(), CliError> {
     let mut subscription = match channels.kind {
-        ChannelKind::Channel => client.subscribe_channels(channels.names).await?,
-        ChannelKind::Pattern => client.subscribe_patterns(channels.names).await?,
+        ChannelKind::Channel => ctrl_c.run(client.subscribe_channels(channels.names)).await?,
+        ChannelKind::Pattern => ctrl_c.run(client.subscribe_patterns(channels.names)).await?,
         ChannelKind::Sharded => {
             return Err(CliError::usage("this program cannot follow SSUBSCRIBE; use SUBSCRIBE and PUBLISH"));
         }
     };
-    let mut interrupted = pin!(tokio::signal::ctrl_c());
+    ctrl_c.catch();
     while !screen.has_failed() {
-        let message = tokio::select! {
-            biased;
-            _ = &mut interrupted => break,
-            message = subscription.next() => message?,
-        };
+        let Some(message) = ctrl_c.unless_pressed(subscription.next()).await.transpose()? else { break };
         let mut values = vec![Reply::text("message")];
         if let Some(pattern) = message.pattern {
             values = vec![Reply::text("pmessage"), Reply::Bulk(pattern)];
@@ -136,10 +148,5 @@ async fn follow_channels(
         values.extend([Reply::Bulk(message.channel), Reply::Bulk(message.body)]);
         screen.message(values);
     }
-    subscription.close().await?;
-    Ok(subscription_exit_code(screen))
-}
-
-fn subscription_exit_code(screen: &Screen) -> ExitCode {
-    if screen.has_failed() { ExitCode::SUCCESS } else { ExitCode::from(INTERRUPTED) }
+    ctrl_c.run(subscription.close()).await
 }

@@ -36,6 +36,7 @@ use crate::aliases::with_groups;
 use crate::connection::{Cluster, NODE_TIMEOUT, SNAPSHOT_TIMEOUT, View, more_telling};
 use crate::error::{CliError, INTERRUPTED, NOT_FOUND};
 use crate::output::Screen;
+use crate::progress::Progress;
 
 /// How many times the copy of a snapshot may begin again because the node has replaced the snapshot
 /// by a newer one. After that, another node is tried.
@@ -50,7 +51,9 @@ pub(crate) async fn save(cluster: &mut Cluster, screen: &Screen, path: &Path) ->
     tokio::select! {
         saved = Save::run(cluster, &mut target) => {
             let saved = saved?;
+            saved.progress.wait("writing the file to the disk".to_owned());
             target.finish(saved.writer)?;
+            drop(saved.progress);
             saved.report.show(screen, path);
             Ok(ExitCode::SUCCESS)
         }
@@ -169,6 +172,7 @@ struct Sources {
     holders: BTreeMap<u64, BTreeSet<u64>>,
     ready: BTreeMap<u64, Source>,
     last: Option<Error>,
+    progress: Progress,
 }
 
 impl Sources {
@@ -181,7 +185,14 @@ impl Sources {
             |nodes: &[u64]| nodes.iter().copied().filter(|node| addresses.contains_key(node)).collect();
         let shards = view.shards.iter().map(|shard| (shard.shard, known(&shard.replicas)));
         let holders = shards.collect();
-        Self { connector, addresses, holders, ready: BTreeMap::new(), last: None }
+        Self {
+            connector,
+            addresses,
+            holders,
+            ready: BTreeMap::new(),
+            last: None,
+            progress: Progress::start(),
+        }
     }
 
     /// Returns a node with a new snapshot of the shard. Prefers a node that has already written
@@ -219,6 +230,7 @@ impl Sources {
 
     /// Makes a node write new snapshots of all its shards, and keeps the connection to copy them.
     async fn prepare(&mut self, node: u64) -> Result<(), Error> {
+        self.progress.wait(format!("node {node} writes its snapshots"));
         let address = &self.addresses[&node];
         let mut connection = self.connector.connect_node(address, NODE_TIMEOUT).await?;
         connection.set_reply_timeout(SNAPSHOT_TIMEOUT);
@@ -246,7 +258,9 @@ impl Sources {
             let node = self.of_shard(u64::from(shard.0)).await?;
             let source = self.ready.get_mut(&node).expect("the node has written snapshots");
             let part = part_of(&source.list[&u64::from(shard.0)])?;
-            match source.copy(part, target, writer).await {
+            let (number, shards) = (shard.0 + 1, self.holders.len());
+            self.progress.copy(format!("copying shard {number} of {shards}"), part.bytes);
+            match source.copy(part, target, writer, &self.progress).await {
                 Ok(true) => return Ok((part, node)),
                 Ok(false) if tries < COPY_ATTEMPTS_MAX => {
                     tries += 1;
@@ -296,6 +310,7 @@ impl Source {
         part: Part,
         target: &mut BackupFile,
         writer: &mut Writer,
+        progress: &Progress,
     ) -> Result<bool, CopyError> {
         target.write(&part.to_wire(), writer)?;
         let mut checker = Checker::new(part.shard, part.index);
@@ -319,6 +334,7 @@ impl Source {
             let sound = checker.feed(bytes.clone());
             sound.map_err(|why| Error::Unreachable(format!("its snapshot is damaged: {}", why.0)))?;
             target.write(&bytes, writer)?;
+            progress.advance(bytes.len());
         }
         if offset != part.bytes || !checker.is_whole() {
             return Err(Error::Unreachable("its snapshot is incomplete".to_owned()).into());
@@ -350,6 +366,7 @@ impl From<CliError> for CopyError {
 struct Save {
     writer: Writer,
     report: Report,
+    progress: Progress,
 }
 
 impl Save {
@@ -362,7 +379,7 @@ impl Save {
         for shard in head.shards() {
             parts.push(sources.copy(shard, target, &mut writer).await?);
         }
-        Ok(Self { writer, report: Report { cluster: head.cluster, parts } })
+        Ok(Self { writer, report: Report { cluster: head.cluster, parts }, progress: sources.progress })
     }
 }
 

@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
-use quorate_client::{Code, Connector, Error, Member, ShardInfo, Status};
+use quorate_client::{Code, Error, Member, ShardInfo};
 use serde_json::json;
 
 use crate::aliases::with_groups;
-use crate::connection::{Cluster, NODE_TIMEOUT, View};
+use crate::connection::{Cluster, View};
 use crate::error::CliError;
-use crate::exposure::Exposure;
-use crate::levels::{LevelReport, reported_level};
-use crate::output::Screen;
+use crate::levels::reported_level;
+use crate::output::{Screen, heading};
+use crate::survey::Survey;
 
 /// The state of a shard, combined from the replies of all nodes.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -19,8 +19,13 @@ struct Shard {
     leader: Option<u64>,
     term: u64,
     commit: u64,
-    /// For each node that has replied: the log index up to which its replica has applied the log.
-    applied: BTreeMap<u64, u64>,
+    /// The nodes that have replied and have a replica.
+    answered: BTreeSet<u64>,
+    /// For each replica whose position is known: the committed entries that it lacks.
+    lag: BTreeMap<u64, u64>,
+    behind: Vec<u64>,
+    /// The replicas that answer, but have no contact with the leader.
+    cut_off: Vec<u64>,
     replicas: Vec<u64>,
     target: Option<Vec<u64>>,
     /// The pairs of nodes whose replicas have different states after the same log entry.
@@ -30,15 +35,15 @@ struct Shard {
 }
 
 impl Shard {
-    /// If the applied index of a replica is lower than the commit index by more than this number of
-    /// entries, then the replica is shown as behind.
-    const LAG_ENTRIES_MAX: u64 = 1000;
+    /// The lag of each replica, in the order of `replicas`.
+    fn lag_cell(&self) -> String {
+        let lag = |node| self.lag.get(node).map_or_else(|| "-".to_owned(), u64::to_string);
+        self.replicas.iter().map(lag).collect::<Vec<_>>().join(",")
+    }
 
     fn health(&self) -> String {
         let missing: Vec<u64> =
-            self.replicas.iter().copied().filter(|node| !self.applied.contains_key(node)).collect();
-        let behind = self.applied.iter().filter(|&(_, &at)| at + Self::LAG_ENTRIES_MAX < self.commit);
-        let behind: Vec<u64> = behind.map(|(&node, _)| node).collect();
+            self.replicas.iter().copied().filter(|node| !self.answered.contains(node)).collect();
         if !self.differing.is_empty() {
             let pairs: Vec<String> = self.differing.iter().map(|(a, b)| format!("{a} from {b}")).collect();
             format!("replicas differ: {}", pairs.join(", "))
@@ -48,8 +53,10 @@ impl Shard {
             format!("refuses writes: {why}")
         } else if !missing.is_empty() {
             format!("no answer from {}", numbers(&missing))
-        } else if !behind.is_empty() {
-            format!("node {} is behind", numbers(&behind))
+        } else if !self.cut_off.is_empty() {
+            format!("no contact with {}", numbers(&self.cut_off))
+        } else if !self.behind.is_empty() {
+            format!("node {} is behind", numbers(&self.behind))
         } else if let Some(target) =
             self.target.as_ref().filter(|target| !is_same_set(target, &self.replicas))
         {
@@ -69,56 +76,25 @@ fn numbers(nodes: &[u64]) -> String {
     nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(",")
 }
 
-type Statuses = BTreeMap<u64, Result<Status, Error>>;
-
-/// What the nodes say about themselves.
-#[derive(Default)]
-struct Answers {
-    /// The result of a node that does not reply is an error.
-    statuses: Statuses,
-    reports: BTreeMap<u64, LevelReport>,
-    exposures: BTreeMap<u64, Exposure>,
-}
-
-async fn ask(
-    connector: Connector,
-    address: String,
-) -> Result<(Status, LevelReport, Option<Exposure>), Error> {
-    let mut node = connector.connect_node(&address, NODE_TIMEOUT).await?;
-    Ok((node.status().await?, LevelReport::read(&mut node).await?, Exposure::read(&mut node).await?))
-}
-
-async fn ask_all(connector: &Connector, members: &[Member]) -> Answers {
-    let present = members.iter().filter(|member| !member.client.is_empty() && member.standing != "gone");
-    let start = |member: &Member| (member.node, tokio::spawn(ask(connector.clone(), member.client.clone())));
-    let mut answers = Answers::default();
-    for (node, task) in present.map(start).collect::<Vec<_>>() {
-        let status = task.await.unwrap_or(Err(Error::Timeout)).map(|(status, report, exposure)| {
-            answers.reports.insert(node, report);
-            answers.exposures.extend(exposure.map(|exposure| (node, exposure)));
-            status
-        });
-        answers.statuses.insert(node, status);
-    }
-    answers
-}
-
 /// Says why nodes do not answer. With TLS or a login, a node that runs may be among them.
-fn note_failures(screen: &Screen, statuses: &Statuses, uses_tls: bool) {
-    for (node, status) in statuses {
+fn note_failures(screen: &Screen, survey: &Survey, uses_tls: bool) {
+    for (node, status) in &survey.statuses {
         match status {
             Err(Error::Refused(failure)) => screen.note(&format!("node {node}: {failure}")),
-            Err(Error::Unreachable(why)) if uses_tls => screen.note(&format!("node {node}: {why}")),
+            Err(Error::Unreachable(why)) if uses_tls || is_at_client_limit(why) => {
+                screen.note(&format!("node {node}: {why}"));
+            }
             _ => {}
         }
     }
 }
 
-fn shards(
-    known: &[ShardInfo],
-    statuses: &Statuses,
-    reports: &BTreeMap<u64, LevelReport>,
-) -> BTreeMap<u64, Shard> {
+fn is_at_client_limit(why_unreachable: &str) -> bool {
+    why_unreachable.contains("refuses the connection: BUSY")
+}
+
+fn shards(known: &[ShardInfo], survey: &Survey) -> BTreeMap<u64, Shard> {
+    let Survey { statuses, reports, .. } = survey;
     let mut shards: BTreeMap<u64, Shard> = BTreeMap::new();
     for info in known {
         let shard = shards.entry(info.shard).or_default();
@@ -132,7 +108,7 @@ fn shards(
         for row in &status.shards {
             let shard = shards.entry(row.shard).or_default();
             shard.commit = shard.commit.max(row.commit);
-            shard.applied.insert(node, row.applied);
+            shard.answered.insert(node);
             let others = digests.entry((row.shard, row.applied)).or_default();
             let differing = others.iter().filter(|(_, digest)| *digest != row.digest);
             shard.differing.extend(differing.map(|(other, _)| (*other, node)));
@@ -148,19 +124,31 @@ fn shards(
             shards.entry(shard).or_default().differing.insert((node.min(other), node.max(other)));
         }
     }
-    for (number, shard) in &mut shards {
-        shard.refusal = shard.leader.and_then(|leader| reports.get(&leader)?.refusals.get(number).cloned());
-    }
-    for shard in shards.values_mut().filter(|shard| shard.replicas.is_empty()) {
-        shard.replicas = shard.applied.keys().copied().collect();
+    for (&number, shard) in &mut shards {
+        shard.refusal = shard.leader.and_then(|leader| reports.get(&leader)?.refusals.get(&number).cloned());
+        if shard.replicas.is_empty() {
+            shard.replicas = shard.answered.iter().copied().collect();
+        }
+        let replicas = || shard.replicas.iter().copied();
+        shard.lag =
+            replicas().filter_map(|node| Some((node, survey.positions.lag((number, node))?))).collect();
+        shard.behind = replicas().filter(|&node| survey.behind.contains(&(number, node))).collect();
+        let silent = shard.leader.map(|leader| survey.out_of_contact(leader)).unwrap_or_default();
+        shard.cut_off = replicas().filter(|node| silent.contains(node)).collect();
     }
     shards
 }
 
 /// Returns the worst problem of a node, or `ok`.
-fn node_health(member: &Member, statuses: &Statuses, report: Option<&LevelReport>) -> String {
+fn node_health(member: &Member, survey: &Survey, shards: &BTreeMap<u64, Shard>) -> String {
+    match survey.fault(member.node) {
+        Some("unreachable") => return "unreachable for other nodes".to_owned(),
+        Some(fault) => return fault.to_owned(),
+        None => {}
+    }
+    let (report, silent) = (survey.reports.get(&member.node), survey.out_of_contact(member.node));
     let full = report.and_then(|report| report.full).unwrap_or_default();
-    match statuses.get(&member.node) {
+    match survey.statuses.get(&member.node) {
         Some(Ok(status)) if !status.lost.is_empty() => "lost shards".to_owned(),
         Some(Ok(_)) if report.is_some_and(|report| !report.differing.is_empty()) => {
             "replicas differ".to_owned()
@@ -168,6 +156,14 @@ fn node_health(member: &Member, statuses: &Statuses, report: Option<&LevelReport
         Some(Ok(_)) if !full.is_empty() => format!("{full} full"),
         Some(Ok(status)) if status.shards.iter().any(|shard| shard.leader.is_none()) => {
             "no leader".to_owned()
+        }
+        Some(Ok(status)) if status.has_session && !silent.is_empty() => {
+            format!("no contact with {}", numbers(&silent))
+        }
+        Some(Ok(status))
+            if status.has_session && shards.values().any(|shard| shard.behind.contains(&member.node)) =>
+        {
+            "behind".to_owned()
         }
         Some(Ok(status)) if status.has_session && status.stop_risk.is_some() => {
             "ok, must not stop".to_owned()
@@ -177,6 +173,7 @@ fn node_health(member: &Member, statuses: &Statuses, report: Option<&LevelReport
         // A node without a session cannot check the login of a user.
         Some(Err(error)) if error.code() == Some(Code::Loading) => "no session".to_owned(),
         Some(Err(Error::Refused(_))) => "access refused".to_owned(),
+        Some(Err(Error::Unreachable(why))) if is_at_client_limit(why) => "too many clients".to_owned(),
         Some(Err(_)) => "no answer".to_owned(),
         None if member.standing == "gone" => "removed".to_owned(),
         // The node that replied has not received the list of members yet. It knows only the nodes
@@ -189,24 +186,26 @@ fn node_health(member: &Member, statuses: &Statuses, report: Option<&LevelReport
 /// Prints nodes and shards.
 pub(crate) async fn status(cluster: &mut Cluster, screen: &Screen) -> Result<ExitCode, CliError> {
     let view = cluster.view(None).await?;
-    let Answers { statuses, reports, exposures } = ask_all(cluster.connector(), &view.members).await;
-    let shards = shards(&view.shards, &statuses, &reports);
+    let survey = Survey::take(cluster.connector(), &view.members).await;
+    let Survey { reports, exposures, .. } = &survey;
+    let shards = shards(&view.shards, &survey);
     let level = reports.values().map(|report| report.cluster).max();
     let or_dash = |level: Option<u64>| level.map_or_else(|| "-".to_owned(), |level| level.to_string());
-    let health = |member: &Member| node_health(member, &statuses, reports.get(&member.node));
+    let health = |member: &Member| node_health(member, &survey, &shards);
     if screen.is_json() {
         let nodes = view.members.iter().map(|member| {
             let mut row = member_json(&view, member);
             row["health"] = json!(health(member));
-            row["reported_level"] = json!(reported_level(member.node, &reports));
+            row["reported_level"] = json!(reported_level(member.node, reports));
             let exposure = exposures.get(&member.node);
             row["tls"] = json!(exposure.map(|exposure| exposure.has_tls));
             row["open_to"] = json!(exposure.map(|exposure| &exposure.open_to));
             row
         });
         let rows = shards.iter().map(|(number, shard)| {
+            let lag: Vec<_> = shard.replicas.iter().map(|node| shard.lag.get(node)).collect();
             json!({ "shard": number, "leader": shard.leader, "term": shard.term, "commit": shard.commit,
-                    "replicas": shard.replicas, "health": shard.health() })
+                    "replicas": shard.replicas, "lag": lag, "health": shard.health() })
         });
         let (nodes, rows) = (nodes.collect::<Vec<_>>(), rows.collect::<Vec<_>>());
         screen.value(&with_groups(json!({ "nodes": nodes, "shards": rows, "level": level })));
@@ -220,22 +219,30 @@ pub(crate) async fn status(cluster: &mut Cluster, screen: &Screen) -> Result<Exi
     }));
     screen.table(&rows);
     screen.line("");
-    let mut rows = vec![heading(&["shard", "leader", "term", "commit", "replicas", "health"])];
+    let mut rows = vec![heading(&["shard", "leader", "term", "commit", "replicas", "lag", "health"])];
     rows.extend(shards.iter().map(|(number, shard)| {
         let leader = shard.leader.map_or_else(|| "-".to_owned(), |node| node.to_string());
         let (term, commit) = (shard.term.to_string(), shard.commit.to_string());
-        vec![number.to_string(), leader, term, commit, numbers(&shard.replicas), shard.health()]
+        vec![
+            number.to_string(),
+            leader,
+            term,
+            commit,
+            numbers(&shard.replicas),
+            shard.lag_cell(),
+            shard.health(),
+        ]
     }));
     screen.table(&rows);
     screen.line("");
     let reported =
-        |member: &Member| format!("node {}: {}", member.node, or_dash(reported_level(member.node, &reports)));
+        |member: &Member| format!("node {}: {}", member.node, or_dash(reported_level(member.node, reports)));
     let reported: Vec<String> = view.members.iter().map(reported).collect();
     screen.line(&format!("feature level {} ({})", or_dash(level), reported.join(", ")));
     for warning in exposures.iter().filter_map(|(&node, exposure)| exposure.warning(node)) {
         screen.line(&warning);
     }
-    note_failures(screen, &statuses, cluster.uses_tls());
+    note_failures(screen, &survey, cluster.uses_tls());
     Ok(ExitCode::SUCCESS)
 }
 
@@ -251,10 +258,6 @@ pub(crate) async fn members(cluster: &mut Cluster, screen: &Screen) -> Result<Ex
     rows.extend(view.members.iter().map(|member| member_row(&view, member)));
     screen.table(&rows);
     Ok(ExitCode::SUCCESS)
-}
-
-fn heading(names: &[&str]) -> Vec<String> {
-    names.iter().map(|&name| name.to_owned()).collect()
 }
 
 /// Returns the number of shards with a replica on the node.
@@ -283,13 +286,12 @@ fn member_json(view: &View, member: &Member) -> serde_json::Value {
 mod tests {
     use super::*;
 
-    fn shard(leader: Option<u64>, applied: &[(u64, u64)]) -> Shard {
-        let applied = applied.iter().copied().collect();
+    fn shard(leader: Option<u64>, answered: &[u64]) -> Shard {
         Shard {
             leader,
             term: 2,
             commit: 5000,
-            applied,
+            answered: answered.iter().copied().collect(),
             replicas: vec![1, 2, 3],
             target: Some(vec![3, 2, 1]),
             ..Shard::default()
@@ -298,11 +300,13 @@ mod tests {
 
     #[test]
     fn the_health_of_a_shard_shows_its_worst_problem() {
-        let all = [(1, 5000), (2, 4999), (3, 5000)];
+        let all = [1, 2, 3];
         assert_eq!(shard(Some(1), &all).health(), "ok");
         assert_eq!(shard(None, &all).health(), "no leader");
         assert_eq!(shard(Some(1), &all[..2]).health(), "no answer from 3");
-        assert_eq!(shard(Some(1), &[(1, 5000), (2, 10), (3, 5000)]).health(), "node 2 is behind");
+        let slow = Shard { behind: vec![2], ..shard(Some(1), &all) };
+        assert_eq!(slow.health(), "node 2 is behind");
+        assert_eq!(Shard { cut_off: vec![3], ..slow }.health(), "no contact with 3");
         let diverged = Shard { differing: [(1, 3), (2, 3)].into(), ..shard(None, &all) };
         assert_eq!(diverged.health(), "replicas differ: 1 from 3, 2 from 3");
         let moving = Shard { target: Some(vec![1, 2, 4]), ..shard(Some(1), &all) };

@@ -1,30 +1,27 @@
-//! `quorate` without a command: reads commands from a terminal or from standard input.
-//!
-//! All commands share one connection. So a lock without an owner is held until the input ends, and
-//! later commands can acknowledge fetched messages.
+//! `quorate` without a command: reads commands from a terminal, with a history and completion.
 
-use std::io::{BufRead as _, IsTerminal as _};
 use std::process::ExitCode;
 
-use bytes::{Bytes, BytesMut};
 use quorate_protocol::command::TABLE;
-use quorate_protocol::resp::RequestDecoder;
 use rustyline::completion::Completer;
 use rustyline::error::ReadlineError;
 use rustyline::highlight::Highlighter;
 use rustyline::hint::Hinter;
 use rustyline::history::DefaultHistory;
 use rustyline::validate::Validator;
-use rustyline::{Config, Context, Editor, Helper};
+use rustyline::{Config, Context, Editor, ExternalPrinter as _, Helper};
 use tokio::runtime::Runtime;
 
 use crate::connection::Cluster;
+use crate::ctrl_c::CtrlC;
 use crate::error::CliError;
 use crate::output::Screen;
-use crate::raw_command::send;
+use crate::session::Session;
 
 /// The maximum number of lines in the command history.
 const HISTORY_LINES_MAX: usize = 1000;
+
+type LineEditor = Editor<Verbs, DefaultHistory>;
 
 /// Completes command names and shows their syntax.
 struct Verbs;
@@ -75,34 +72,12 @@ fn hint(line: &str) -> Option<String> {
     spec.syntax.strip_prefix(spec.name).map(|rest| rest.trim_start().to_owned())
 }
 
-/// Runs all commands of the input.
-pub(crate) fn run(runtime: &Runtime, cluster: &mut Cluster, screen: &Screen) -> Result<ExitCode, CliError> {
-    if std::io::stdin().is_terminal() {
-        run_terminal(runtime, cluster, screen)
-    } else {
-        run_script(runtime, cluster, screen)
-    }
-}
-
-/// Runs all lines of a file or pipe. Returns the exit code of the first command that failed.
-fn run_script(runtime: &Runtime, cluster: &mut Cluster, screen: &Screen) -> Result<ExitCode, CliError> {
-    let mut code = None;
-    for line in std::io::stdin().lock().split(b'\n') {
-        let line = line.map_err(|error| CliError::usage(format!("cannot read standard input: {error}")))?;
-        if let Err(error) = run_line(runtime, cluster, screen, &line) {
-            code = code.or(Some(screen.print_error(&error)));
-        }
-    }
-    Ok(code.unwrap_or(ExitCode::SUCCESS))
-}
-
-fn run_terminal(runtime: &Runtime, cluster: &mut Cluster, screen: &Screen) -> Result<ExitCode, CliError> {
-    let broken = |error: ReadlineError| CliError::internal(format!("cannot use the terminal: {error}"));
+/// Runs commands until the user leaves.
+pub(crate) fn run(runtime: &Runtime, mut cluster: Cluster, screen: &Screen) -> Result<ExitCode, CliError> {
     let config = Config::builder()
         .max_history_size(HISTORY_LINES_MAX)
         .and_then(|config| config.history_ignore_space(true).history_ignore_dups(true));
-    let config = config.map_err(broken)?.build();
-    let mut editor: Editor<Verbs, DefaultHistory> = Editor::with_config(config).map_err(broken)?;
+    let mut editor = LineEditor::with_config(config.map_err(broken)?.build()).map_err(broken)?;
     editor.set_helper(Some(Verbs));
     let history = std::env::home_dir().map(|home| home.join(".quorate_history"));
     if let Some(path) = &history {
@@ -110,54 +85,81 @@ fn run_terminal(runtime: &Runtime, cluster: &mut Cluster, screen: &Screen) -> Re
         let _ = editor.load_history(path);
     }
     screen.note("HELP lists all commands, HELP LOCK explains one; Tab completes names; Ctrl-D exits");
-    let result = loop {
-        match editor.readline("quorate> ") {
-            Ok(line) if ["quit", "exit"].contains(&line.trim().to_ascii_lowercase().as_str()) => break Ok(()),
-            Ok(line) => {
-                if !may_show_password(&line) {
-                    // The history is in memory, so this cannot fail.
-                    let _ = editor.add_history_entry(&line);
-                }
-                if let Err(error) = run_line(runtime, cluster, screen, line.as_bytes()) {
-                    screen.print_error(&error);
-                }
+    // The printer keeps the line that the user is typing. Redirected output has no printer.
+    let (mut pushes, mut printer) = (cluster.pushes(), editor.create_external_printer().ok());
+    let print_pushes = move || {
+        while let Some(push) = pushes.blocking_recv() {
+            match &mut printer {
+                Some(printer) => _ = printer.print(screen.message_line(push) + "\n"),
+                None => screen.message(push),
             }
-            Err(ReadlineError::Interrupted) => {}
-            Err(ReadlineError::Eof) => break Ok(()),
-            Err(error) => break Err(broken(error)),
         }
     };
-    if let Some(path) = &history
-        && let Err(error) = editor.save_history(path)
-    {
-        screen.note(&format!("cannot save the history to {}: {error}", path.display()));
+    std::thread::scope(|scope| {
+        let printing = std::thread::Builder::new().spawn_scoped(scope, print_pushes);
+        printing.map_err(|error| CliError::no_thread(&error))?;
+        let mut session = Session::new(cluster, screen, true);
+        let result = read_lines(runtime, &mut editor, &mut session, screen);
+        if let Some(path) = &history
+            && let Err(error) = editor.save_history(path)
+        {
+            screen.note(&format!("cannot save the history to {}: {error}", path.display()));
+        }
+        // The printer may wait for the editor.
+        drop(editor);
+        if let Err(error) = runtime.block_on(session.end()) {
+            screen.print_error(&error);
+        }
+        result.map(|()| ExitCode::SUCCESS)
+    })
+}
+
+fn broken(error: ReadlineError) -> CliError {
+    CliError::internal(format!("cannot use the terminal: {error}"))
+}
+
+fn read_lines(
+    runtime: &Runtime,
+    editor: &mut LineEditor,
+    session: &mut Session<'_>,
+    screen: &Screen,
+) -> Result<(), CliError> {
+    loop {
+        // The editor replaces the handler of the signal while it reads, so this must come first.
+        session.ctrl_c = CtrlC::default();
+        runtime.block_on(async { session.ctrl_c.catch() });
+        let text =
+            match editor.readline(if session.is_in_transaction() { "quorate(TX)> " } else { "quorate> " }) {
+                Ok(text) => text,
+                Err(ReadlineError::Interrupted) => continue,
+                Err(ReadlineError::Eof) => return Ok(()),
+                Err(error) => return Err(broken(error)),
+            };
+        // Pasted text has several lines.
+        for line in text.split(['\n', '\r']) {
+            if ["quit", "exit"].contains(&line.trim().to_ascii_lowercase().as_str()) {
+                return Ok(());
+            }
+            if !may_show_password(line) {
+                // The history is in memory, so this cannot fail.
+                let _ = editor.add_history_entry(line);
+            }
+            if let Err(error) = runtime.block_on(session.run_line(line.as_bytes())) {
+                screen.print_error(&error);
+            }
+            if session.ctrl_c.was_pressed() {
+                break;
+            }
+        }
     }
-    result.map(|()| ExitCode::SUCCESS)
 }
 
 /// Also recognizes lines that cannot be parsed, because a mistyped line has the right password.
 fn may_show_password(line: &str) -> bool {
-    let line = line.to_ascii_uppercase();
+    let line = line.trim_start_matches('\u{feff}').to_ascii_uppercase();
     let words: Vec<&str> = line.split_whitespace().map(|word| word.trim_matches(['"', '\''])).collect();
     words.iter().any(|word| ["AUTH", "SETUSER"].contains(word))
         || words.first() == Some(&"ACL") && line.contains(['>', '<'])
-}
-
-fn run_line(runtime: &Runtime, cluster: &mut Cluster, screen: &Screen, line: &[u8]) -> Result<(), CliError> {
-    let words = words(line)?;
-    if words.is_empty() {
-        return Ok(());
-    }
-    runtime.block_on(send(cluster, screen, words)).map(|_| ())
-}
-
-/// Splits a line into words. Quotes have the same meaning as in the inline text protocol.
-fn words(line: &[u8]) -> Result<Vec<Bytes>, CliError> {
-    let mut buffer = BytesMut::from(line);
-    buffer.extend_from_slice(b"\n");
-    let request = RequestDecoder::default().decode(&mut buffer);
-    let request = request.map_err(|error| CliError::usage(format!("cannot parse the line: {error}")))?;
-    Ok(request.map(|request| request.args).unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -182,12 +184,5 @@ mod tests {
         for line in ["GET author", "HELLO 3", "ACL WHOAMI", "SET k >v"] {
             assert!(!may_show_password(line), "{line}");
         }
-    }
-
-    #[test]
-    fn lines_are_split_as_in_the_inline_protocol() {
-        assert_eq!(words(b"set k 'a b'").expect("words"), ["set", "k", "a b"]);
-        assert!(words(b"  ").expect("words").is_empty());
-        assert!(words(b"set 'k").is_err());
     }
 }

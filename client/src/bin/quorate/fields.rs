@@ -1,0 +1,25 @@
+//! Reads the fields of replies that the library has no types for. An older node may lack any field.
+
+use quorate_client::reply::Reply;
+
+pub(crate) fn field<'a>(map: &'a Reply, name: &str) -> Option<&'a Reply> {
+    let Reply::Map(fields) = map else { return None };
+    fields.iter().find(|(key, _)| *key == Reply::text(name)).map(|(_, value)| value)
+}
+
+pub(crate) fn items(list: Option<&Reply>) -> &[Reply] {
+    if let Some(Reply::Array(items)) = list { items } else { &[] }
+}
+
+pub(crate) fn number(reply: &Reply) -> Option<u64> {
+    if let Reply::Int(number) = reply { u64::try_from(*number).ok() } else { None }
+}
+
+pub(crate) fn number_in(map: &Reply, name: &str) -> Option<u64> {
+    field(map, name).and_then(number)
+}
+
+/// Returns no bytes if the field is missing.
+pub(crate) fn bytes_in<'a>(map: &'a Reply, name: &str) -> &'a [u8] {
+    if let Some(Reply::Bulk(bytes)) = field(map, name) { bytes } else { &[] }
+}

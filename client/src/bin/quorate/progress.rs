@@ -1,0 +1,48 @@
+//! A line of progress on standard error, if that is a terminal.
+
+use std::time::Duration;
+
+use indicatif::{ProgressBar, ProgressStyle};
+
+/// Dropping this value removes the line.
+#[derive(Debug)]
+pub(crate) struct Progress(ProgressBar);
+
+impl Progress {
+    pub(crate) fn start() -> Self {
+        let bar = ProgressBar::no_length();
+        if !bar.is_hidden() {
+            bar.enable_steady_tick(Duration::from_millis(200));
+        }
+        Self(bar)
+    }
+
+    /// Begins a step whose length is unknown.
+    pub(crate) fn wait(&self, what: String) {
+        self.begin(what, "{spinner} {msg} ({elapsed})", 0);
+    }
+
+    /// Begins a step that `advance` counts.
+    pub(crate) fn copy(&self, what: String, bytes: u64) {
+        self.begin(what, "{msg} [{wide_bar}] {bytes} of {total_bytes}, {bytes_per_sec}", bytes);
+    }
+
+    pub(crate) fn advance(&self, bytes: usize) {
+        self.0.inc(bytes as u64);
+    }
+
+    fn begin(&self, what: String, template: &str, bytes: u64) {
+        let style = ProgressStyle::with_template(template).expect("the template is valid");
+        self.0.set_style(style.progress_chars("=> ").tick_chars("-\\|/ "));
+        self.0.set_message(what);
+        self.0.reset();
+        self.0.set_length(bytes);
+        self.0.force_draw();
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        self.0.finish_and_clear();
+    }
+}

@@ -1,0 +1,170 @@
+//! Runs lines of input, and keeps what lasts from one line to the next.
+//!
+//! All lines share one connection. So a lock without an owner is held until the input ends, and
+//! later commands can acknowledge fetched messages.
+
+use bytes::{Bytes, BytesMut};
+use quorate_protocol::command::{Command, ConnectionCommand, parse};
+use quorate_protocol::op::Op;
+use quorate_protocol::reply::Reply;
+use quorate_protocol::resp::RequestDecoder;
+use tokio::time::timeout;
+
+use crate::connection::{Cluster, NODE_TIMEOUT};
+use crate::ctrl_c::CtrlC;
+use crate::error::CliError;
+use crate::output::Screen;
+use crate::transaction::{Transaction, check_replies};
+use crate::{raw_command, waiting};
+
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+
+pub(crate) struct Session<'a> {
+    pub(crate) ctrl_c: CtrlC,
+    cluster: Cluster,
+    screen: &'a Screen,
+    transaction: Transaction,
+    /// True if the session continues after Ctrl-C.
+    is_prompt: bool,
+    /// The number of the connection that may own locks or messages.
+    owning_connection: Option<u64>,
+    expects_pushes: bool,
+}
+
+impl<'a> Session<'a> {
+    pub(crate) fn new(cluster: Cluster, screen: &'a Screen, is_prompt: bool) -> Self {
+        let (ctrl_c, transaction) = Default::default();
+        Self {
+            ctrl_c,
+            cluster,
+            screen,
+            transaction,
+            is_prompt,
+            owning_connection: None,
+            expects_pushes: false,
+        }
+    }
+
+    pub(crate) fn is_in_transaction(&self) -> bool {
+        self.transaction.is_open()
+    }
+
+    /// Runs the command in a line, if there is one, and prints its reply.
+    pub(crate) async fn run_line(&mut self, line: &[u8]) -> Result<(), CliError> {
+        self.note_reconnect();
+        let result = match words(line) {
+            Ok(words) if words.is_empty() => Ok(()),
+            Ok(words) => self.run(words).await,
+            Err(error) => Err(error),
+        };
+        if result.is_err() {
+            let was_open = self.transaction.is_open();
+            self.transaction.note_failure(line);
+            if self.transaction.is_open() && !was_open {
+                self.screen
+                    .note("a transaction has failed to begin, so no command runs until EXEC or DISCARD");
+            }
+        }
+        result
+    }
+
+    async fn run(&mut self, words: Vec<Bytes>) -> Result<(), CliError> {
+        let command = parse(&words);
+        let result = match self.transaction.handle(&command, &words) {
+            Some(reply) => reply.map(|reply| self.screen.reply(&reply)),
+            None => self.send(command.as_ref().ok(), words).await,
+        };
+        self.note_reconnect();
+        let is_owned = match &command {
+            Ok(Command::Op(Op::Lock(lock))) => {
+                self.expects_pushes |= lock.notify;
+                lock.owner.is_none()
+            }
+            Ok(Command::Op(Op::Fetch(fetch))) => !fetch.detached,
+            _ => false,
+        };
+        if is_owned && result.is_ok() {
+            self.owning_connection = self.cluster.connection_number();
+        }
+        result
+    }
+
+    async fn send(&mut self, command: Option<&Command>, words: Vec<Bytes>) -> Result<(), CliError> {
+        let Self { ctrl_c, cluster, screen, transaction, .. } = self;
+        let reply = match command {
+            Some(Command::Connection(ConnectionCommand::Watch(keys))) => {
+                let client = ctrl_c.run(cluster.client()).await?;
+                ctrl_c.run(transaction.watch(&client, keys)).await?;
+                Reply::OK
+            }
+            Some(Command::Connection(ConnectionCommand::Exec)) => {
+                let closed = transaction.close()?;
+                let reply = ctrl_c.run(async { closed.exec(&cluster.client().await?).await }).await?;
+                screen.reply(&reply);
+                return check_replies(&reply);
+            }
+            Some(Command::Op(op @ Op::Fetch(_))) if self.is_prompt && op.reply_delay_ms() > 0 => {
+                let client = ctrl_c.run(cluster.client()).await?;
+                waiting::fetch(&client, ctrl_c, &words, op.reply_delay_ms()).await?
+            }
+            _ => return raw_command::send(cluster, screen, ctrl_c, words).await,
+        };
+        screen.reply(&reply);
+        Ok(())
+    }
+
+    /// The cluster cannot report this loss, because its message would need the old connection.
+    fn note_reconnect(&mut self) {
+        if self.owning_connection.take_if(|old| Some(*old) != self.cluster.connection_number()).is_some() {
+            self.screen.note(
+                "the connection is a new one, so locks without OWNER and fetched messages are released",
+            );
+        }
+    }
+
+    /// Closes the connection. Fails if a transaction is incomplete.
+    pub(crate) async fn end(mut self) -> Result<(), CliError> {
+        if self.expects_pushes && self.cluster.connection_number().is_some() {
+            // A push that the last command has caused arrives before this reply.
+            let _ = timeout(NODE_TIMEOUT, async { self.cluster.client().await?.ping().await }).await;
+        }
+        if self.transaction.is_open() {
+            return Err(CliError::usage("the input ends before EXEC, so the transaction was not sent"));
+        }
+        Ok(())
+    }
+}
+
+/// Splits a line into words. Quotes have the same meaning as in the inline text protocol. A comment
+/// has no words.
+fn words(line: &[u8]) -> Result<Vec<Bytes>, CliError> {
+    // Files that were joined have a mark in the middle, too.
+    let line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line).trim_ascii_start();
+    if line.starts_with(b"#") {
+        return Ok(Vec::new());
+    }
+    // The decoder would take a first `*` for RESP, and a single 0xff for a command of Telnet.
+    let escaped = line.iter().flat_map(|&byte| std::iter::repeat_n(byte, if byte == 0xff { 2 } else { 1 }));
+    let space = line.starts_with(b"*").then_some(b' ');
+    let mut buffer: BytesMut = space.into_iter().chain(escaped).chain(*b"\n").collect();
+    let request = RequestDecoder::default().decode(&mut buffer);
+    let request = request.map_err(|error| CliError::usage(format!("cannot parse the line: {error}")))?;
+    Ok(request.map(|request| request.args).unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_are_split_as_in_the_inline_protocol() {
+        assert_eq!(words(b"set k 'a b'\r").unwrap(), ["set", "k", "a b"]);
+        assert_eq!(words(b"\xef\xbb\xbfset k #1").unwrap(), ["set", "k", "#1"]);
+        assert_eq!(words(b"set k \xff\xfa").unwrap(), [&b"set"[..], b"k", b"\xff\xfa"]);
+        assert_eq!(words(b"*3").unwrap(), ["*3"]);
+        assert!(words(b"set 'k").is_err());
+        for line in ["  ", "\r", "# it's", "\u{feff} \t#DEL k"] {
+            assert!(words(line.as_bytes()).unwrap().is_empty(), "{line}");
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Formats names, numbers and durations for tables.
+
+/// Returns a name as it can be typed at the prompt. The result has no character that a terminal
+/// would interpret or hide, and different names have different results.
+pub(super) fn name(name: &[u8]) -> String {
+    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect::<String>();
+    let mut text = String::new();
+    for chunk in name.utf8_chunks() {
+        for character in chunk.valid().chars() {
+            match character {
+                '"' | '\\' => text.extend(['\\', character]),
+                _ if is_printable(character) => text.push(character),
+                _ => text += &hex(character.to_string().as_bytes()),
+            }
+        }
+        text += &hex(chunk.invalid());
+    }
+    if text.is_empty() || text.contains(['\\', ' ', '\'']) { format!("\"{text}\"") } else { text }
+}
+
+/// The standard library has the table, but shows it only in `escape_debug`. That escapes a
+/// combining mark only at the start of a text.
+fn is_printable(character: char) -> bool {
+    character == '\'' || format!("a{character}").escape_debug().count() == 2
+}
+
+pub(super) fn number(number: Option<u64>) -> String {
+    number.map_or_else(|| "-".to_owned(), |number| number.to_string())
+}
+
+/// Shows the two largest units.
+pub(super) fn duration(ms: Option<u64>) -> String {
+    let Some(ms) = ms else { return "-".to_owned() };
+    match ms / 1000 {
+        s @ 0..10 => format!("{s}.{}s", ms % 1000 / 100),
+        s @ 10..60 => format!("{s}s"),
+        s @ 60..3600 => format!("{}m{:02}s", s / 60, s % 60),
+        s @ 3600..86_400 => format!("{}h{:02}m", s / 3600, s / 60 % 60),
+        s => format!("{}d{:02}h", s / 86_400, s / 3600 % 24),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_harmless_text() {
+        for plain in ["jobs:{a}.dlq", "größe", "队列", "हिन्दी", "<b>"] {
+            assert_eq!(name(plain.as_bytes()), plain);
+        }
+        assert_eq!(name(b"a\x1b[2J\n\xff"), r#""a\x1b[2J\x0a\xff""#);
+        assert_eq!(name("\u{9b}\u{202e}".as_bytes()), r#""\xc2\x9b\xe2\x80\xae""#);
+        assert_eq!(name(br#"a "b" \xff"#), r#""a \"b\" \\xff""#);
+    }
+
+    #[test]
+    fn durations_have_two_units() {
+        let shown = [0, 1_250, 59_999, 61_000, 7_260_000, 90_000_000].map(|ms| duration(Some(ms)));
+        assert_eq!(shown, ["0.0s", "1.2s", "59s", "1m01s", "2h01m", "1d01h"]);
+    }
+}

@@ -1,0 +1,103 @@
+//! Asks all nodes about themselves, for `quorate status`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_client::{Connector, Error, Member, Node, Status};
+
+use crate::connection::NODE_TIMEOUT;
+use crate::exposure::Exposure;
+use crate::lag::{LagReport, Positions, Replica};
+use crate::levels::LevelReport;
+
+/// A replica is behind if it does not catch up during so many pauses.
+const CATCH_UP_PAUSES: usize = 10;
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// What the nodes say.
+#[derive(Default)]
+pub(crate) struct Survey {
+    /// The result of a node that does not reply is an error.
+    pub(crate) statuses: BTreeMap<u64, Result<Status, Error>>,
+    pub(crate) reports: BTreeMap<u64, LevelReport>,
+    pub(crate) exposures: BTreeMap<u64, Exposure>,
+    pub(crate) positions: Positions,
+    pub(crate) behind: BTreeSet<Replica>,
+    lags: BTreeMap<u64, LagReport>,
+}
+
+struct Answer {
+    node: Node,
+    status: Status,
+    report: LevelReport,
+    lag: LagReport,
+    exposure: Option<Exposure>,
+}
+
+async fn ask(mut node: Node) -> Result<Answer, Error> {
+    let status = node.status().await?;
+    let (fields, members) = (node.call(["STATUS"]).await?, node.call(["MEMBERS"]).await?);
+    let lag = LagReport::of(status.node, &fields, &members, &node.call(["SHARDS"]).await?);
+    let exposure = Exposure::read(&mut node).await?;
+    Ok(Answer { node, status, report: LevelReport::of(&fields, &members), lag, exposure })
+}
+
+impl Survey {
+    /// Takes a second longer if a replica is behind.
+    pub(crate) async fn take(connector: &Connector, members: &[Member]) -> Self {
+        let present = members.iter().filter(|member| !member.client.is_empty() && member.standing != "gone");
+        let connect = |member: &Member| {
+            let (connector, address) = (connector.clone(), member.client.clone());
+            (member.node, async move { ask(connector.connect_node(&address, NODE_TIMEOUT).await?).await })
+        };
+        let mut survey = Self::default();
+        let mut nodes = survey.record(present.map(connect).collect()).await;
+        let first = Positions::of(survey.lags.values());
+        for pauses in 0..=CATCH_UP_PAUSES {
+            survey.positions = Positions::of(survey.lags.values());
+            survey.behind = survey.positions.behind(&first);
+            survey.behind.retain(|(_, node)| survey.lags.contains_key(node));
+            if survey.behind.is_empty() || pauses == CATCH_UP_PAUSES {
+                break;
+            }
+            tokio::time::sleep(PAUSE).await;
+            nodes = survey.record(nodes.into_iter().map(|(id, node)| (id, ask(node))).collect()).await;
+        }
+        survey
+    }
+
+    /// Waits for all answers concurrently. Returns the connections that still work.
+    async fn record(
+        &mut self,
+        answers: Vec<(u64, impl Future<Output = Result<Answer, Error>> + Send + 'static)>,
+    ) -> Vec<(u64, Node)> {
+        let tasks: Vec<_> = answers.into_iter().map(|(id, answer)| (id, tokio::spawn(answer))).collect();
+        let mut nodes = Vec::new();
+        self.lags.clear();
+        for (id, task) in tasks {
+            let status = task.await.unwrap_or(Err(Error::Timeout)).map(|answer| {
+                self.reports.insert(id, answer.report);
+                self.lags.insert(id, answer.lag);
+                self.exposures.extend(answer.exposure.map(|exposure| (id, exposure)));
+                nodes.push((id, answer.node));
+                answer.status
+            });
+            self.statuses.insert(id, status);
+        }
+        nodes
+    }
+
+    /// Returns the fault that any node finds in a member.
+    pub(crate) fn fault(&self, node: u64) -> Option<&str> {
+        self.lags.values().find_map(|report| report.faults.get(&node)).map(String::as_str)
+    }
+
+    /// Returns the nodes that answer here, but that receive nothing from `node`, or it from them.
+    pub(crate) fn out_of_contact(&self, node: u64) -> Vec<u64> {
+        let Some(own) = self.lags.get(&node) else { return Vec::new() };
+        let is_cut = |(other, report): &(&u64, &LagReport)| {
+            own.silent.contains(other) || report.silent.contains(&node)
+        };
+        self.lags.iter().filter(is_cut).map(|(&other, _)| other).collect()
+    }
+}
