@@ -3,6 +3,8 @@
 # Clients of this machine connect to 127.0.0.1:7411, 127.0.0.1:7421 or 127.0.0.1:7431; containers in the same network
 # connect to quorate-1:7411, quorate-2:7411 or quorate-3:7411. These nodes have no secret, and so no logins: do not
 # publish their ports to a network that you do not trust. docs/operating/security.md shows how to secure a cluster.
+#
+# The status pages are at http://127.0.0.1:7413/, and on the ports 7423 and 7433.
 
 x-node: &node
   build: .
@@ -17,6 +19,8 @@ x-node: &node
     start_period: 30s
 
 x-environment: &environment
+  # For the status page: a published port is reached from beyond the loopback of the container.
+  QUORATE_ALLOW: anonymous
   QUORATE_PEER_LISTEN: 0.0.0.0:7412
   QUORATE_INITIAL_CLUSTER: 1=quorate-1:7412,2=quorate-2:7412,3=quorate-3:7412
 
@@ -27,7 +31,7 @@ services:
       <<: *environment
       QUORATE_NODE_ID: 1
       QUORATE_ADVERTISE: 127.0.0.1:7411
-    ports: ["127.0.0.1:7411:7411"]
+    ports: ["127.0.0.1:7411:7411", "127.0.0.1:7413:7413"]
     volumes: ["quorate-1:/var/lib/quorate"]
 
   quorate-2:
@@ -36,7 +40,7 @@ services:
       <<: *environment
       QUORATE_NODE_ID: 2
       QUORATE_ADVERTISE: 127.0.0.1:7421
-    ports: ["127.0.0.1:7421:7411"]
+    ports: ["127.0.0.1:7421:7411", "127.0.0.1:7423:7413"]
     volumes: ["quorate-2:/var/lib/quorate"]
 
   quorate-3:
@@ -45,7 +49,7 @@ services:
       <<: *environment
       QUORATE_NODE_ID: 3
       QUORATE_ADVERTISE: 127.0.0.1:7431
-    ports: ["127.0.0.1:7431:7411"]
+    ports: ["127.0.0.1:7431:7411", "127.0.0.1:7433:7413"]
     volumes: ["quorate-3:/var/lib/quorate"]
 
   # Measures the cluster: docker compose run --build --rm bench

@@ -57,6 +57,8 @@ pub enum RequestKind {
     /// publish, each with the position of the reply to its PUBLISH in the reply to EXEC. The
     /// messages are sent when the transaction is committed.
     Exec(Op, Vec<(usize, LiveMessage)>),
+    /// The part of one existing shard in a read of all shards, such as LOCKS.
+    ReadShard(ShardId, Op),
     /// A Pub/Sub command, such as SUBSCRIBE or PUBLISH.
     Live(LiveCommand),
     /// A command about this node or the cluster, such as STATUS or SNAPSHOT.

@@ -180,21 +180,39 @@ impl Logins {
         &self,
         conn: u64,
         address: SocketAddr,
+        credentials: &Credentials,
+    ) -> Result<Identity, LoginError> {
+        let mut state = self.state.lock();
+        let identity = self.verify_in(&state, address, credentials)?;
+        let user = identity.name().unwrap_or_default().to_owned();
+        state.set_standing(conn, Some(Standing::LoggedIn { user }));
+        Ok(identity)
+    }
+
+    /// Checks a password that is good for one request.
+    pub(crate) fn verify(
+        &self,
+        address: SocketAddr,
+        credentials: &Credentials,
+    ) -> Result<Identity, LoginError> {
+        self.verify_in(&self.state.lock(), address, credentials)
+    }
+
+    fn verify_in(
+        &self,
+        state: &State,
+        address: SocketAddr,
         Credentials { user, password }: &Credentials,
     ) -> Result<Identity, LoginError> {
         let name = std::str::from_utf8(user).unwrap_or_default();
         if name != ROOT && !self.knows_users() {
             return Err(LoginError::NoUsers);
         }
-        let mut state = self.state.lock();
-        let identity = self.identify(&state, name, *password);
-        if identity.is_some() {
-            state.set_standing(conn, Some(Standing::LoggedIn { user: name.to_owned() }));
-        } else {
+        self.identify(state, name, *password).ok_or_else(|| {
             let exists = name == ROOT || state.accounts.contains_key(name);
             self.refusals.record_failed_login(exists.then_some(name), address);
-        }
-        identity.ok_or(LoginError::Refused)
+            LoginError::Refused
+        })
     }
 
     fn identify(&self, state: &State, name: &str, password: PasswordHash) -> Option<Identity> {

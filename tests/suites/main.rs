@@ -1,6 +1,7 @@
 //! Tests with real clusters, clients and files, and tests of the source text itself. Each module
 //! tests one subject.
 
+mod admin_port;
 mod ages;
 mod aliases;
 mod backup_and_restore;

@@ -221,6 +221,9 @@ impl PendingRequest {
             RequestKind::Exec(op, messages) => {
                 Self { kind: Kind::Exec(messages), ..Self::new(RequestKind::Op(op), client, shards, routes) }
             }
+            RequestKind::ReadShard(shard, op) => {
+                Self { parts: [Part::new(shard, Work::Op(op))].into(), access: Access::Read, ..base }
+            }
             RequestKind::Live(command) => Self { kind: Kind::Live(command), ..base },
             RequestKind::Answered(reply) => Self { ready: Some(reply), ..base },
             RequestKind::Node(NodeCommand::Snapshot) => {

@@ -20,7 +20,7 @@ pub mod member_list;
 pub mod membership;
 pub mod ordered_table;
 pub mod outcome;
-pub(crate) mod pattern;
+pub mod pattern;
 pub mod queues;
 pub mod read_context;
 pub mod scripts;

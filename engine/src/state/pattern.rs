@@ -16,7 +16,7 @@ pub(super) fn literal_prefix(pattern: &Bytes) -> Bytes {
 /// A `*` first matches no bytes. If the rest of the pattern then does not match, this `*` matches
 /// one more byte, and the comparison continues after this byte. Only the last `*` is extended in
 /// this way. An earlier one need not match more bytes, because the last one can match them instead.
-pub(crate) fn matches_pattern(pattern: &[u8], name: &[u8], work: &mut usize) -> bool {
+pub fn matches_pattern(pattern: &[u8], name: &[u8], work: &mut usize) -> bool {
     let (mut p, mut n, mut star) = (0, 0, None);
     loop {
         let rest = &pattern[p..];

@@ -103,12 +103,19 @@ impl Caller {
 
     /// Returns true if `parse` would refuse a valid request with NOPERM. Nothing is logged.
     pub(crate) fn lacks_right(&self, words: &[Bytes]) -> bool {
-        let (Some(Identity::User(account, _)), Ok((spec, args))) = (self.identity(), find_request(words))
-        else {
-            return false;
+        self.parse_unlogged(words).is_err_and(|failure| failure.code == Code::NoPerm)
+    }
+
+    /// Like `parse`, for a request that the node makes up: a refusal is not the client's fault, and
+    /// is not logged.
+    pub(crate) fn parse_unlogged(&self, words: &[Bytes]) -> Result<Command, Failure> {
+        let Some(Identity::User(account, _)) = self.identity() else {
+            return self.parse(CommandName::FirstArgument, words);
         };
-        parse_as(spec, args)
-            .is_ok_and(|mut command| account.rights().permit(spec, args, &mut command).is_err())
+        let (spec, args) = find_request(words)?;
+        let mut command = parse_as(spec, args)?;
+        account.rights().permit(spec, args, &mut command).map_err(|denial| denial.failure)?;
+        Ok(command)
     }
 
     /// Checks a key that a transaction watches, or that the node copies for a script.

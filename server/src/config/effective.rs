@@ -25,7 +25,7 @@ pub struct Config {
     pub listen: SocketAddr,
     /// The address for other nodes.
     pub peer_listen: SocketAddr,
-    /// The address for health checks and metrics.
+    /// The address for health checks, metrics and the status page.
     pub admin_listen: SocketAddr,
     /// The client address that this node announces.
     pub advertise: String,

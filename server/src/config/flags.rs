@@ -24,7 +24,7 @@ pub struct NodeFlags {
     /// Address for other nodes [default: 127.0.0.1:7412].
     #[arg(long, env = "QUORATE_PEER_LISTEN", value_name = "ADDR")]
     pub(super) peer_listen: Option<String>,
-    /// Address for health checks and metrics over HTTP [default: 127.0.0.1:7413].
+    /// Address for health checks, metrics and the status page [default: 127.0.0.1:7413].
     #[arg(long, env = "QUORATE_ADMIN_LISTEN", value_name = "ADDR")]
     pub(super) admin_listen: Option<String>,
     /// Client address that this node announces to clients and other nodes, if it differs from

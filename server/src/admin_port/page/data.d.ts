@@ -1,0 +1,115 @@
+// The JSON of /page/data (page_data.rs). It may change in any release, together with the page.
+
+/** A part whose command has failed. */
+export interface Failure {
+  error: string;
+  code: string;
+}
+
+export type List<Row> = { rows: Row[]; has_more: boolean } | Failure;
+
+export interface Data {
+  node: number;
+  version: string;
+  user: string | null;
+  not_ready: string | null;
+  status: Status | Failure;
+  members: Member[] | Failure;
+  shards: Shard[] | Failure;
+  history: Point[];
+  topics: List<Topic>;
+  locks: List<Holder & { name: string }>;
+  waits: List<Wait>;
+  lock_details: Lock[];
+}
+
+/** STATUS. `stop` and `writes` are "ok", or "no: " and a reason. */
+export interface Status {
+  stop: string;
+  lost: number[];
+  disk: "ok" | "full";
+  memory: "ok" | "full";
+  shards: { shard: number; differs_from: number[]; writes: string }[];
+}
+
+/** A row of MEMBERS. */
+export interface Member {
+  node: number;
+  client: string;
+  standing: string;
+  leads: number;
+  holds: number;
+  contact: "ok" | "none";
+  stop: string;
+  fault: "unreachable" | "cloned" | null;
+  impairment: string | null;
+}
+
+/** A row of SHARDS. `lag` has pairs of a node and a number of entries. */
+export interface Shard {
+  shard: number;
+  leader: number | null;
+  replicas: number[];
+  lag: [number, number][];
+}
+
+/** See history.rs. */
+export interface Point {
+  reads_per_second: number;
+  writes_per_second: number;
+  errors_per_second: number;
+  slow_commands: number;
+  read_ms: number | null;
+  write_ms: number | null;
+  sync_ms: number | null;
+}
+
+/** A row of QSTATS. */
+export interface Topic {
+  topic: string;
+  messages: number;
+  age: number;
+  published: number;
+  acknowledged: number;
+  dead: number;
+  is_dlq: 0 | 1;
+  groups: {
+    group: string;
+    ready: number;
+    delayed: number;
+    unacknowledged: number;
+    subscriptions: number;
+    waiting: number;
+    age: number;
+    acknowledged: number;
+  }[];
+}
+
+interface Request {
+  mode: string;
+  node: number | null;
+  client: number | null;
+}
+
+export interface Holder extends Request {
+  owner: string;
+  token: number;
+  ttl: number;
+  held: number | null;
+}
+
+/** A row of LOCKWAITS. */
+export interface Wait extends Request {
+  waiter: string;
+  name: string;
+  holders: string[];
+  waited: number | null;
+}
+
+/** LOCKINFO. */
+export interface Lock {
+  name: string;
+  waiting: number;
+  holders: Holder[];
+  waiters: (Request & { owner: string; waited: number | null })[];
+}

@@ -1,0 +1,125 @@
+// Builds the elements of the page. Each string becomes a text node, so no name can become markup.
+
+/** @typedef {Node | string} Content */
+/** @typedef {"good" | "warning" | "bad" | "unknown"} Tone */
+/** @typedef {import("./data.d.ts").Failure} Failure */
+
+const GRAPH_WIDTH = 300;
+const GRAPH_HEIGHT = 56;
+
+/** @type {(tag: string, className: string, ...children: Content[]) => HTMLElement} */
+export function element(tag, className, ...children) {
+  const made = document.createElement(tag);
+  if (className) made.className = className;
+  made.append(...children);
+  return made;
+}
+
+/** @type {(id: string) => HTMLElement} */
+export function byId(id) {
+  return /** @type {HTMLElement} */ (document.getElementById(id));
+}
+
+/**
+ * Replaces the content of an element, unless that changes nothing or the user has selected text in
+ * it. So a name can be copied, and a screen reader announces only changes.
+ * @type {(id: string, ...children: Content[]) => void}
+ */
+export function show(id, ...children) {
+  const target = byId(id);
+  const selection = getSelection();
+  if (selection && !selection.isCollapsed && target.contains(selection.anchorNode)) return;
+  const changed = /** @type {HTMLElement} */ (target.cloneNode());
+  changed.append(...children);
+  if (!changed.isEqualNode(target)) target.replaceChildren(...changed.childNodes);
+}
+
+/** @type {(part: object) => part is Failure} */
+export function hasFailed(part) {
+  return "error" in part;
+}
+
+/** @type {(text: string) => HTMLElement} */
+export const note = (text) => element("p", "", text);
+
+/** @type {(text: string) => HTMLElement} */
+export const muted = (text) => element("span", "muted", text);
+
+/**
+ * `bdi` keeps a name that is written from right to left from reordering its neighbours.
+ * @type {(text: string) => HTMLElement}
+ */
+export const name = (text) => element("bdi", "name", text);
+
+/** @type {(tone: Tone, text: string) => HTMLElement} */
+export const badge = (tone, text) => element("span", `badge ${tone}`, text);
+
+/** @type {(...parts: Content[]) => HTMLElement} */
+export const line = (...parts) => element("div", "", ...parts.flatMap((part) => [part, " "]));
+
+/** @type {(text: string) => string} */
+export const sentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
+
+/** @type {(amount: number, noun: string) => string} */
+export const plural = (amount, noun) => `${count(amount)} ${noun}${amount === 1 ? "" : "s"}`;
+
+/** @type {(amount: number) => string} */
+export function count(amount) {
+  return amount.toLocaleString("en", { maximumFractionDigits: amount < 10 ? 1 : 0 });
+}
+
+/** @type {(ms: number) => string} */
+export function duration(ms) {
+  if (ms < 1000) return `${ms.toLocaleString("en", { maximumSignificantDigits: ms < 0.1 ? 1 : 2 })} ms`;
+  if (ms < 120_000) return `${count(ms / 1000)} s`;
+  if (ms < 7_200_000) return `${Math.floor(ms / 60_000)} min`;
+  return ms < 172_800_000 ? `${Math.floor(ms / 3_600_000)} h` : `${Math.floor(ms / 86_400_000)} days`;
+}
+
+/**
+ * A title that begins with # is that of a column of numbers.
+ * @type {(titles: string[], rows: Content[][]) => HTMLElement}
+ */
+export function table(titles, rows) {
+  /** @type {(tag: string, cells: Content[]) => HTMLElement} */
+  const row = (tag, cells) =>
+    element("tr", "", ...cells.map((cell, at) => element(tag, titles[at]?.[0] === "#" ? "number" : "", cell)));
+  const head = row("th", titles.map((title) => title.replace("#", "")));
+  const body = rows.map((cells) => row("td", cells));
+  return element("table", "", element("thead", "", head), element("tbody", "", ...body));
+}
+
+/** @type {(tag: string, attributes: Record<string, string>, ...children: Node[]) => SVGElement} */
+function svg(tag, attributes, ...children) {
+  const made = document.createElementNS("http://www.w3.org/2000/svg", tag);
+  for (const [attribute, value] of Object.entries(attributes)) made.setAttribute(attribute, value);
+  made.append(...children);
+  return made;
+}
+
+/**
+ * Draws series of equal length, with the newest value at the right edge. Null means no value.
+ * @type {(title: string, format: (value: number) => string, series: Record<string, (number | null)[]>) => HTMLElement}
+ */
+export function graph(title, format, series) {
+  const peak = Math.max(0, ...Object.values(series).flat().map(Number));
+  const legend = element("p", "");
+  const viewBox = `0 0 ${GRAPH_WIDTH} ${GRAPH_HEIGHT}`;
+  const picture = svg("svg", { viewBox, preserveAspectRatio: "none", "aria-hidden": "true" });
+  Object.entries(series).forEach(([label, values], index) => {
+    const step = GRAPH_WIDTH / Math.max(values.length - 1, 1);
+    const points = values.flatMap((value, at) =>
+      value === null ? [] : [[at * step, GRAPH_HEIGHT - 1 - ((GRAPH_HEIGHT - 8) * value) / (peak || 1)]],
+    );
+    const newest = values.at(-1) ?? null;
+    const figure = element("b", "", newest === null ? "–" : format(newest));
+    legend.append(element("span", `series-${index}`, figure, " ", muted(label)));
+    if (points.length === 0) return;
+    const curve = `M${points.join("L")}`;
+    const area = `${curve}V${GRAPH_HEIGHT}H${points[0]?.[0]}Z`;
+    const paths = [svg("path", { class: "area", d: area }), svg("path", { class: "curve", d: curve })];
+    picture.append(svg("g", { class: `series-${index}` }, ...paths));
+  });
+  const heading = element("p", "", title, element("small", "", peak > 0 ? `peak ${format(peak)}` : ""));
+  return element("figure", "", element("figcaption", "", heading, legend), picture);
+}

@@ -1,0 +1,166 @@
+// Shows the topics, the held locks, and who waits for whom.
+
+import { badge, count, duration, element, hasFailed, line, muted, name, note, sentence, show, table } from "./view.js";
+
+/** @typedef {import("./data.d.ts").Data} Data */
+/** @typedef {import("./data.d.ts").Topic} Topic */
+/** @typedef {import("./data.d.ts").Holder} Holder */
+/** @typedef {import("./data.d.ts").Wait} Wait */
+/** @typedef {import("./view.js").Content} Content */
+
+/** A message or a request for a lock is marked when it has waited for this time. */
+const LONG_WAIT_MS = 30_000;
+
+/**
+ * @template Row
+ * @param {string} id
+ * @param {import("./data.d.ts").List<Row>} list
+ * @param {string} whenEmpty
+ * @param {(rows: Row[]) => HTMLElement} toTable
+ */
+function showList(id, list, whenEmpty, toTable) {
+  if (hasFailed(list)) return show(id, note(`Not available: ${list.error}.`));
+  if (list.rows.length === 0) return show(id, note(whenEmpty));
+  const more = list.has_more ? [note(`These are the first ${list.rows.length}. The filter finds the others.`)] : [];
+  show(id, toTable(list.rows), ...more);
+}
+
+/** @type {(ms: number | null) => Content} */
+function waited(ms) {
+  if (ms === null) return muted("unknown");
+  const text = ms < 1000 ? "< 1 s" : duration(Math.round(ms / 1000) * 1000);
+  return ms >= LONG_WAIT_MS ? badge("warning", text) : text;
+}
+
+/** @type {(amount: number) => Content} */
+const amount = (amount) => (amount === 0 ? muted("0") : count(amount));
+
+/** @type {(topic: Topic, before: Topic | undefined, seconds: number) => Content[][]} */
+function topicRows(topic, before, seconds) {
+  /** @type {(now: number, then: number | undefined) => Content} */
+  const rate = (now, then) => (then === undefined || now < then ? muted("–") : amount((now - then) / seconds));
+  /** @type {(group: Topic["groups"][number]) => Content[]} */
+  const groupCells = (group) => {
+    const isUnserved = group.ready > 0 && group.subscriptions + group.waiting + group.unacknowledged === 0;
+    const age = group.ready === 0 ? muted("–") : topic.is_dlq ? muted(duration(group.age)) : waited(group.age);
+    const consumers = group.subscriptions + group.waiting;
+    return [
+      age,
+      isUnserved && !topic.is_dlq && group.age >= LONG_WAIT_MS ? badge("warning", "none") : amount(consumers),
+      amount(group.ready),
+      amount(group.unacknowledged),
+      amount(group.delayed),
+    ];
+  };
+  const title = line(name(topic.topic), ...(topic.is_dlq ? [muted("dead letters")] : []));
+  const totals = [
+    rate(topic.published, before?.published),
+    rate(topic.acknowledged, before?.acknowledged),
+    topic.dead > 0 ? badge("warning", count(topic.dead)) : muted("0"),
+  ];
+  const [first] = topic.groups;
+  if (first?.group === "default" && topic.groups.length === 1) {
+    return [[title, amount(topic.messages), ...groupCells(first), ...totals]];
+  }
+  const groups = topic.groups.map((group) => {
+    const acknowledged = before?.groups.find((earlier) => earlier.group === group.group)?.acknowledged;
+    const label = line(muted("↳ group"), name(group.group));
+    return [label, "", ...groupCells(group), "", rate(group.acknowledged, acknowledged), ""];
+  });
+  return [[title, amount(topic.messages), "", "", "", "", "", ...totals], ...groups];
+}
+
+/** @type {(data: Data, before: Data | undefined, seconds: number) => void} */
+export function showTopics(data, before, seconds) {
+  const earlier = before && !hasFailed(before.topics) ? before.topics.rows : [];
+  const byName = new Map(earlier.map((topic) => [topic.topic, topic]));
+  const titles = ["Topic", "#Messages", "#Oldest ready", "#Consumers", "#Ready", "#Leased", "#Delayed"];
+  // Topics of about the same length keep their places, so that the eye can follow them.
+  /** @type {(topic: Topic) => number} */
+  const magnitude = (topic) => String(Math.max(topic.messages, 10)).length;
+  showList("topics", data.topics, "No topic.", (topics) =>
+    table(
+      [...titles, "#In/s", "#Done/s", "#Dead letters"],
+      topics
+        .toSorted((a, b) => magnitude(b) - magnitude(a) || a.topic.localeCompare(b.topic))
+        .flatMap((topic) => topicRows(topic, byName.get(topic.topic), seconds)),
+    ),
+  );
+}
+
+/** @type {(requester: { node: number | null, client: number | null }) => Content} */
+const origin = ({ node, client }) => muted(node === null ? "unknown" : `node ${node}, client ${client}`);
+
+/** @type {(holder: Holder) => Content} */
+function heldFor({ held }) {
+  if (held === null) return muted("unknown");
+  return held < 1000 ? "< 1 s" : duration(Math.round(held / 1000) * 1000);
+}
+
+/**
+ * Returns the waiting requests. Without the right to LOCKWAITS, they come from the first locks.
+ * @type {(data: Data) => import("./data.d.ts").List<Wait>}
+ */
+function waitsOf(data) {
+  if (!hasFailed(data.waits) || data.lock_details.length === 0) return data.waits;
+  const rows = data.lock_details.flatMap((lock) => {
+    const holders = lock.holders.map((holder) => holder.owner);
+    return lock.waiters.map((waiter) => ({ ...waiter, waiter: waiter.owner, name: lock.name, holders }));
+  });
+  return { rows, has_more: false };
+}
+
+/** @type {(data: Data) => void} */
+export function showLocks(data) {
+  const [details, waits] = [new Map(data.lock_details.map((lock) => [lock.name, lock])), waitsOf(data)];
+  const waitingFor = new Map(hasFailed(waits) ? [] : waits.rows.map((wait) => [wait.waiter, wait.name]));
+  /** @type {(wait: Wait, owner: string) => Content} */
+  const blocker = (wait, owner) => {
+    const holder = details.get(wait.name)?.holders.find((holder) => holder.owner === owner);
+    const next = waitingFor.get(owner);
+    return line(
+      name(owner),
+      ...(holder ? [muted("for"), heldFor(holder)] : []),
+      ...(next === undefined ? [] : [muted("→ waits for"), name(next)]),
+    );
+  };
+  showList("waits", waits, "No request waits for a lock.", (rows) =>
+    table(
+      ["Owner", "For lock", "Held by", "#Has waited", "Mode", "From"],
+      rows.map((wait) => {
+        const holders = element("div", "", ...wait.holders.map((owner) => blocker(wait, owner)));
+        return [name(wait.waiter), name(wait.name), holders, waited(wait.waited), wait.mode, origin(wait)];
+      }),
+    ),
+  );
+  // The locks with waiters come first, also if the list by name does not reach them.
+  const contended = data.lock_details.filter((lock) => lock.waiting > 0);
+  const first = contended.flatMap((lock) => lock.holders.map((holder) => ({ ...holder, name: lock.name })));
+  showList("locks", data.locks, "No lock is held.", (rows) =>
+    table(
+      ["Lock", "Owner", "#Held for", "#Waiters", "#Lease ends in", "#Token", "Mode", "From"],
+      [...first, ...rows.filter((row) => !details.get(row.name)?.waiting)].map((hold) => {
+        const listed = hasFailed(waits) ? 0 : waits.rows.filter((wait) => wait.name === hold.name).length;
+        const waiters = amount(details.get(hold.name)?.waiting ?? listed);
+        const lease = hold.ttl < 0 ? muted("with its connection") : duration(hold.ttl);
+        const token = String(hold.token);
+        return [name(hold.name), name(hold.owner), heldFor(hold), waiters, lease, token, hold.mode, origin(hold)];
+      }),
+    ),
+  );
+}
+
+/**
+ * Returns a sentence for the topic and one for the lock with the longest wait, if it is long.
+ * @type {(data: Data) => string[]}
+ */
+export function longWaits(data) {
+  const [topics, waits] = [data.topics, waitsOf(data)];
+  const queues = hasFailed(topics) ? [] : topics.rows.filter((topic) => !topic.is_dlq);
+  const [topic] = queues.toSorted((a, b) => b.age - a.age);
+  const [wait] = hasFailed(waits) ? [] : waits.rows.toSorted((a, b) => Number(b.waited) - Number(a.waited));
+  const found = [];
+  if (topic && topic.age >= LONG_WAIT_MS) found.push(`a message has waited long in the topic “${topic.topic}”`);
+  if (wait && Number(wait.waited) >= LONG_WAIT_MS) found.push(`a request has waited long for the lock “${wait.name}”`);
+  return found.map(sentence);
+}

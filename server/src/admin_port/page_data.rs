@@ -1,0 +1,113 @@
+//! The JSON that the status page polls. `page/data.d.ts` describes it.
+//!
+//! Most of it is the replies of ordinary commands. A part whose command has failed is an object
+//! with the field `error`, so that the page can show all other parts.
+
+use std::cmp::Reverse;
+
+use quorate_engine::state::pattern::matches_pattern;
+use quorate_protocol::id::ShardId;
+use quorate_protocol::limits::MATCH_WORK;
+use quorate_protocol::reply::Reply;
+use serde_json::{Value, json};
+
+use super::history::History;
+use super::names::printable;
+use super::node::Node;
+use super::query::{Query, bytes_of, field, number_of, rows_of};
+
+/// The page gets at most this many topics, held locks and waiting requests.
+const ROWS_MAX: usize = 200;
+/// It gets at most this many groups of a topic, and holders and waiters of a lock.
+const INNER_ROWS_MAX: usize = 10;
+/// The number of locks with waiters for which it gets LOCKINFO.
+const DETAILED_LOCKS_MAX: usize = 20;
+
+pub(super) async fn json(query: &Query<'_>, pattern: &[u8], node: &Node, history: &History) -> String {
+    // One row more shows whether the list is complete.
+    let count = (ROWS_MAX + 1).to_string();
+    let list = |command: &'static [u8]| [command, b"MATCH", pattern, b"COUNT", count.as_bytes()];
+    let (list_topics, list_locks) = (list(b"QSTATS"), list(b"LOCKS"));
+    let all: Vec<ShardId> = (0..node.shared.read_cache.shards()).map(ShardId).collect();
+    let (mut topics, mut locks, mut waits) = tokio::join!(
+        query.list(&list_topics, &all),
+        query.list(&list_locks, &all),
+        query.list(&[b"LOCKWAITS"], &all),
+    );
+    if let Reply::Array(topics) = &mut topics {
+        topics.sort_by_cached_key(|topic| {
+            Reverse(["messages", "published"].map(|name| number_of(field(topic, name))))
+        });
+    }
+    if let Reply::Array(locks) = &mut locks {
+        locks.sort_by(|a, b| name_of(a).cmp(name_of(b)));
+    }
+    if let Reply::Array(waits) = &mut waits {
+        let mut work = MATCH_WORK;
+        waits.retain(|wait| matches_pattern(pattern, name_of(wait), &mut work));
+        waits.sort_by_key(|wait| Reverse(number_of(field(wait, "waited"))));
+    }
+    // A viewer who may read only some names gets no LOCKWAITS.
+    let details = lock_details(query, if waits.failure().is_some() { &locks } else { &waits }).await;
+    let (status, members, shards) =
+        tokio::join!(query.ask(&[b"STATUS"]), query.ask(&[b"MEMBERS"]), query.ask(&[b"SHARDS"]));
+    let data = json!({
+        "node": node.own.0.0,
+        "version": env!("CARGO_PKG_VERSION"),
+        "user": query.user(),
+        "not_ready": node.shared.why_not_ready(node.own),
+        "status": to_json(&status, usize::MAX),
+        "members": to_json(&members, usize::MAX),
+        "shards": to_json(&shards, usize::MAX),
+        "history": history.points(),
+        "topics": first_rows(&topics),
+        "locks": first_rows(&locks),
+        "waits": first_rows(&waits),
+        "lock_details": details,
+    });
+    data.to_string()
+}
+
+fn name_of(lock: &Reply) -> &[u8] {
+    bytes_of(field(lock, "name"))
+}
+
+/// Returns LOCKINFO of the first locks that the rows of `list` name.
+async fn lock_details(query: &Query<'_>, list: &Reply) -> Vec<Value> {
+    let (mut names, mut details) = (Vec::new(), Vec::new());
+    for name in rows_of(list).iter().map(name_of) {
+        if names.len() < DETAILED_LOCKS_MAX && !names.contains(&name) {
+            names.push(name);
+        }
+    }
+    // One after the other, because each reply may have 2,000 rows.
+    for name in names {
+        match query.ask(&[b"LOCKINFO", name]).await {
+            Reply::Error(_) => break,
+            info => details.push(to_json(&info, INNER_ROWS_MAX)),
+        }
+    }
+    details
+}
+
+fn first_rows(list: &Reply) -> Value {
+    let Reply::Array(rows) = list else { return to_json(list, 0) };
+    let first: Vec<Value> = rows.iter().take(ROWS_MAX).map(|row| to_json(row, INNER_ROWS_MAX)).collect();
+    json!({ "rows": first, "has_more": rows.len() > ROWS_MAX })
+}
+
+/// Converts a reply. Each array in it keeps at most `elements_max` elements.
+fn to_json(reply: &Reply, elements_max: usize) -> Value {
+    match reply {
+        Reply::Nil => Value::Null,
+        Reply::Status(word) => json!(word),
+        Reply::Int(number) => json!(number),
+        Reply::Bulk(bytes) => json!(printable(bytes)),
+        Reply::Error(failure) => json!({ "error": failure.text, "code": failure.code.word() }),
+        Reply::Array(values) => values.iter().take(elements_max).map(|v| to_json(v, elements_max)).collect(),
+        Reply::Map(pairs) => pairs
+            .iter()
+            .map(|(name, value)| (printable(bytes_of(name)), to_json(value, elements_max)))
+            .collect(),
+    }
+}

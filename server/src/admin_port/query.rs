@@ -1,0 +1,137 @@
+//! Sends reading commands to the engine for one request of the admin port, as a client would.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_engine::effect::{Input, Request, RequestKind};
+use quorate_protocol::command::Command;
+use quorate_protocol::id::ShardId;
+use quorate_protocol::reply::{Code, Reply};
+use tokio::time::timeout;
+
+use crate::access::Caller;
+use crate::output_queue::{Output, OutputQueue};
+use crate::shared_state::Shared;
+
+/// Without a majority, a read waits for seconds. The page must show the nodes in the meantime.
+const REPLY_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The approximate memory of an input for the engine.
+const INPUT_BYTES: usize = 256;
+
+/// A viewer's way to the engine.
+pub(super) struct Query<'a> {
+    shared: &'a Shared,
+    caller: Caller,
+}
+
+impl<'a> Query<'a> {
+    pub(super) fn new(shared: &'a Shared, caller: Caller) -> Self {
+        Self { shared, caller }
+    }
+
+    /// The name of the viewer, if it has logged in.
+    pub(super) fn user(&self) -> Option<&str> {
+        self.caller.identity()?.name()
+    }
+
+    /// Returns the reply to a command, or an error if the viewer may not send it or no reply comes.
+    pub(super) async fn ask(&self, words: &[&[u8]]) -> Reply {
+        match self.parse(words) {
+            Ok(kind) => Connection::open(self.shared).ask(kind).await,
+            Err(error) => error,
+        }
+    }
+
+    /// Like `ask`, for the rows that some shards have of a list. The shards are asked one after the
+    /// other, so that no turn of an engine gets the work of several.
+    pub(super) async fn list(&self, words: &[&[u8]], shards: &[ShardId]) -> Reply {
+        let op = match self.parse(words) {
+            Ok(RequestKind::Op(op)) => op,
+            Ok(_) => return Reply::Array(Vec::new()),
+            Err(error) => return error,
+        };
+        let mut rows = Vec::new();
+        for &shard in shards {
+            match Connection::open(self.shared).ask(RequestKind::ReadShard(shard, op.clone())).await {
+                Reply::Array(more) => rows.extend(more),
+                error => return error,
+            }
+        }
+        Reply::Array(rows)
+    }
+
+    fn parse(&self, words: &[&[u8]]) -> Result<RequestKind, Reply> {
+        let words: Vec<Bytes> = words.iter().map(|word| Bytes::copy_from_slice(word)).collect();
+        match self.caller.parse_unlogged(&words).map_err(|failure| Reply::Error(failure.into()))? {
+            Command::Op(op) if op.is_read() => Ok(RequestKind::Op(op)),
+            Command::Node(command) => Ok(RequestKind::Node(command)),
+            _ => Err(Reply::error(Code::Err, "the admin port only reads")),
+        }
+    }
+}
+
+/// A connection that exists only inside the node.
+struct Connection<'a> {
+    shared: &'a Shared,
+    conn: u64,
+    output_queue: Arc<OutputQueue>,
+}
+
+impl<'a> Connection<'a> {
+    fn open(shared: &'a Shared) -> Self {
+        let (conn, output_queue) = (shared.output_queues.next_conn(), Arc::<OutputQueue>::default());
+        shared.output_queues.insert(conn, Arc::clone(&output_queue));
+        shared.engine_queue.post(Input::Connected { conn, ordered: true, user: None }, INPUT_BYTES);
+        Self { shared, conn, output_queue }
+    }
+
+    async fn ask(self, kind: RequestKind) -> Reply {
+        let requests = vec![Request { id: 1, kind, client: None, after: None }];
+        self.shared.engine_queue.post(Input::Requests { conn: self.conn, requests }, INPUT_BYTES);
+        let reply = timeout(REPLY_TIMEOUT, self.reply()).await;
+        reply.unwrap_or_else(|_| Reply::error(Code::ClusterDown, "no leader has answered in time"))
+    }
+
+    async fn reply(&self) -> Reply {
+        loop {
+            self.output_queue.woken().await;
+            for output in self.output_queue.take().unwrap_or_default() {
+                match output {
+                    Output::Reply(_, reply) => return reply,
+                    Output::Close(why) => return Reply::error(Code::TryAgain, why),
+                    _ => {}
+                }
+            }
+        }
+    }
+}
+
+impl Drop for Connection<'_> {
+    fn drop(&mut self) {
+        self.shared.output_queues.remove(self.conn);
+        self.shared.engine_queue.post(Input::Disconnected { conn: self.conn }, INPUT_BYTES);
+    }
+}
+
+/// Returns a field of a map, or nil.
+pub(super) fn field<'a>(map: &'a Reply, name: &str) -> &'a Reply {
+    let Reply::Map(pairs) = map else { return &Reply::Nil };
+    let pair = pairs.iter().find(|(key, _)| bytes_of(key) == name.as_bytes());
+    pair.map_or(&Reply::Nil, |(_, value)| value)
+}
+
+/// Returns the elements of an array, or none.
+pub(super) fn rows_of(reply: &Reply) -> &[Reply] {
+    if let Reply::Array(rows) = reply { rows } else { &[] }
+}
+
+/// Returns the bytes of a string, or none.
+pub(super) fn bytes_of(reply: &Reply) -> &[u8] {
+    if let Reply::Bulk(bytes) = reply { bytes } else { &[] }
+}
+
+/// Returns a number that is not negative, or 0.
+pub(super) fn number_of(reply: &Reply) -> u64 {
+    if let Reply::Int(number) = reply { u64::try_from(*number).unwrap_or(0) } else { 0 }
+}

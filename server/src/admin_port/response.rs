@@ -1,0 +1,40 @@
+//! The responses of the admin port, with the headers that restrict a browser.
+
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::StatusCode;
+use hyper::header::{self, HeaderValue};
+
+pub(super) type Response = hyper::Response<Full<Bytes>>;
+
+/// The page may load only its own files, may not be framed, and cannot turn a string into markup.
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
+    connect-src 'self'; img-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
+    require-trusted-types-for 'script'; trusted-types 'none'";
+
+pub(super) fn ok(content_type: &'static str, body: impl Into<Bytes>) -> Response {
+    let mut response = Response::new(Full::new(body.into()));
+    for (name, value) in [
+        (header::CONTENT_TYPE, content_type),
+        (header::CACHE_CONTROL, "no-store"),
+        (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::REFERRER_POLICY, "no-referrer"),
+    ] {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    response
+}
+
+/// Returns a response of plain text. The end of the last line is added.
+pub(super) fn text(status: StatusCode, lines: impl AsRef<str>) -> Response {
+    let mut response = ok("text/plain; charset=utf-8", format!("{}\n", lines.as_ref()));
+    *response.status_mut() = status;
+    let further_header = match status {
+        StatusCode::UNAUTHORIZED => (header::WWW_AUTHENTICATE, r#"Basic realm="Quorate", charset="UTF-8""#),
+        StatusCode::METHOD_NOT_ALLOWED => (header::ALLOW, "GET, HEAD"),
+        _ => return response,
+    };
+    response.headers_mut().insert(further_header.0, HeaderValue::from_static(further_header.1));
+    response
+}

@@ -1,0 +1,71 @@
+//! The metrics of each topic and group (`/metrics/topics`).
+//!
+//! A node reports the topics of the shards that it leads, so a sum over all nodes is right.
+
+use hyper::StatusCode;
+use quorate_protocol::reply::{Code, Reply};
+
+use super::query::{Query, bytes_of, field, number_of, rows_of};
+use super::response::{Response, ok, text};
+use crate::metrics::{self, Family, Value};
+use crate::shared_state::Shared;
+
+/// A node reports at most this many topics, and this many groups of all of them.
+const ROWS_MAX: usize = 1000;
+
+pub(super) async fn respond(query: &Query<'_>, pattern: &[u8], shared: &Shared) -> Response {
+    // Only the leader of a shard has its lag.
+    let shards = shared.health.lock().shards.clone();
+    let led: Vec<_> =
+        shards.iter().filter(|shard| shard.lag_entries.is_some()).map(|led| led.shard).collect();
+    let count = (ROWS_MAX / led.len().max(1)).to_string();
+    let reply = query.list(&[b"QSTATS", b"MATCH", pattern, b"COUNT", count.as_bytes()], &led).await;
+    if let Some(failure) = reply.failure() {
+        return match failure.code {
+            Code::NoPerm => {
+                text(StatusCode::FORBIDDEN, format!("{failure}; the parameter match takes a pattern"))
+            }
+            _ => text(StatusCode::SERVICE_UNAVAILABLE, failure.to_string()),
+        };
+    }
+    let topics = rows_of(&reply);
+    ok(metrics::CONTENT_TYPE, metrics::encode(of_topics(topics).into_iter().chain(of_groups(topics))))
+}
+
+fn of_topics(topics: &[Reply]) -> [Family; 6] {
+    [
+        ("messages", Family::gauge("topic_messages", "Messages that some group has not settled")),
+        ("is_dlq", Family::gauge("topic_is_dlq", "1 if the topic holds dead letters")),
+        ("published", Family::counter("topic_published", "Published messages")),
+        ("acknowledged", Family::counter("topic_acknowledged", "Acknowledgements of all groups")),
+        ("redelivered", Family::counter("topic_redelivered", "Deliveries after the first one of a message")),
+        ("dead_letters", Family::counter("topic_dead_letters", "Messages that have become dead letters")),
+    ]
+    .map(|(name, family)| {
+        family.by(
+            "topic",
+            topics.iter().map(|topic| (bytes_of(field(topic, "topic")), number_of(field(topic, name)))),
+        )
+    })
+}
+
+fn of_groups(topics: &[Reply]) -> [Family; 4] {
+    let mut messages = Family::gauge("group_messages", "Messages that the group has not settled, by state");
+    let mut age = Family::gauge("group_oldest_ready_seconds", "How long the oldest ready message has waited");
+    let mut consumers = Family::gauge("group_consumers", "Subscriptions and waiting FETCH requests");
+    let mut acknowledged = Family::counter("group_acknowledged", "Acknowledged messages");
+    let groups = topics
+        .iter()
+        .flat_map(|topic| rows_of(field(topic, "groups")).iter().map(move |group| (topic, group)));
+    for (topic, group) in groups.take(ROWS_MAX) {
+        let labels = [("topic", bytes_of(field(topic, "topic"))), ("group", bytes_of(field(group, "group")))];
+        let number = |name| number_of(field(group, name));
+        for (state, name) in [("ready", "ready"), ("delayed", "delayed"), ("leased", "unacknowledged")] {
+            messages.add(&[labels[0], labels[1], ("state", state.as_bytes())], number(name));
+        }
+        age.add(&labels, Value::from_ms(number("age")));
+        consumers.add(&labels, number("subscriptions") + number("waiting"));
+        acknowledged.add(&labels, number("acknowledged"));
+    }
+    [messages, age, consumers, acknowledged]
+}

@@ -1,0 +1,93 @@
+//! Decides who may see names on the admin port, and with which rights.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use hyper::header::{AUTHORIZATION, FORWARDED, HOST};
+use hyper::http::uri::Authority;
+use hyper::{HeaderMap, StatusCode};
+use quorate_protocol::acl::PasswordHash;
+use quorate_protocol::command::Credentials;
+use quorate_protocol::limits::LOGIN_FAILURE_DELAY;
+
+use super::node::Node;
+use crate::access::{Caller, Identity};
+use crate::logins::{LoginError, no_users};
+use crate::security::Allow;
+
+/// The connection on which a request has arrived.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Origin {
+    pub(super) address: SocketAddr,
+    pub(super) is_tls: bool,
+}
+
+type Refusal = (StatusCode, String);
+
+/// Returns the caller whose rights the request has.
+pub(super) async fn admit(headers: &HeaderMap, origin: Origin, node: &Node) -> Result<Caller, Refusal> {
+    let (security, logins) = (&node.shared.security, &node.shared.logins);
+    let is_loopback = origin.address.ip().to_canonical().is_loopback();
+    let forbidden = |why: &str| Err((StatusCode::FORBIDDEN, why.to_owned()));
+    if !security.has_secret() {
+        // A proxy on this machine may have published the health checks before the page existed.
+        let is_proxied = headers.contains_key(FORWARDED) || headers.contains_key("x-forwarded-for");
+        if (is_proxied || !is_loopback) && !security.lists(Allow::Anonymous) {
+            return forbidden(
+                "a node without a secret shows this only on its own machine; use an SSH tunnel, or start the \
+                 node with --secret-file or with --allow anonymous",
+            );
+        }
+        return check_host(headers, &node.host_names).map(|()| Caller::OPEN);
+    }
+    if !origin.is_tls && !is_loopback && !security.allows(Allow::PlainClients) {
+        return forbidden("this needs a login, and so TLS; use https:// with the same port");
+    }
+    let unauthorized = |why: &str| Err((StatusCode::UNAUTHORIZED, why.to_owned()));
+    let identity = match credentials(headers).map(|given| logins.verify(origin.address, &given)) {
+        Some(Ok(identity)) => identity,
+        Some(Err(LoginError::NoUsers)) => {
+            return Err((StatusCode::SERVICE_UNAVAILABLE, format!("{}, or log in as root", no_users().text)));
+        }
+        Some(Err(LoginError::Refused)) => {
+            tokio::time::sleep(Duration::from_millis(LOGIN_FAILURE_DELAY)).await;
+            return unauthorized("the user or the password is wrong, or the user is off");
+        }
+        None if security.allows(Allow::Anonymous) => {
+            check_host(headers, &node.host_names).map(|()| Identity::Anonymous)?
+        }
+        None => return unauthorized("log in; `quorate user add NAME --monitor` creates a user for this"),
+    };
+    Ok(Caller::new(identity, origin.address, Arc::clone(logins.refusals())))
+}
+
+/// Reads a Basic login (RFC 7617).
+fn credentials(headers: &HeaderMap) -> Option<Credentials> {
+    let (scheme, encoded) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    let text =
+        BASE64_STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+    let colon = text.iter().position(|&byte| byte == b':')?;
+    let user = Bytes::copy_from_slice(&text[..colon]);
+    Some(Credentials { user, password: PasswordHash::of(&text[colon + 1..]) })
+}
+
+/// Protects a request without a login from DNS rebinding: any web site can point its own name at
+/// this node, and the browser of a visitor would then let it read the responses.
+fn check_host(headers: &HeaderMap, names: &[String]) -> Result<(), Refusal> {
+    // Each browser sends the header.
+    let Some(header) = headers.get(HOST) else { return Ok(()) };
+    let authority = Authority::try_from(header.as_bytes()).ok();
+    let host = authority.as_ref().map_or("", Authority::host);
+    let is_address = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>().is_ok();
+    let is_name = |name: &str| name.trim_end_matches('.').eq_ignore_ascii_case(host.trim_end_matches('.'));
+    if is_address || is_name("localhost") || names.iter().any(|name| is_name(name)) {
+        return Ok(());
+    }
+    let why = "this node is not known under the host name in the URL; use its IP address, localhost, or the \
+               host of its --advertise";
+    Err((StatusCode::MISDIRECTED_REQUEST, why.to_owned()))
+}

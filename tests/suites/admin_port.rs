@@ -1,0 +1,180 @@
+//! Tests who may see names on the admin port, and the metrics of topics. tests/slow/status_page.rs
+//! tests the page itself.
+
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use quorate_tests::support::metrics::metric;
+use quorate_tests::support::network_namespaces::Network;
+use quorate_tests::support::tls::{Tls, client_config};
+use quorate_tests::support::users::{PASSWORD, add_user};
+use quorate_tests::support::{Cluster, poll};
+
+const ROUTES_WITH_NAMES: [&str; 4] = ["/", "/page/main.js", "/page/data", "/metrics/topics"];
+const LOCALHOST: &str = "Host: localhost\r\n";
+
+fn request(cluster: &Cluster, id: usize, is_tls: bool, path: &str, headers: &str) -> String {
+    let exchange = || -> io::Result<String> {
+        let mut tcp = TcpStream::connect(SocketAddr::new(cluster.address(id).ip(), cluster.admin_port(id)))?;
+        let (text, mut response) = (format!("GET {path} HTTP/1.1\r\n{headers}\r\n"), String::new());
+        let connect = |tcp| Tls::connect(tcp, client_config(cluster.secret_file()), "localhost");
+        if let Tls(Some(mut session)) = if is_tls { connect(&mut tcp)? } else { Tls::default() } {
+            let mut stream = rustls::Stream::new(&mut *session, &mut tcp);
+            stream.write_all(text.as_bytes())?;
+            stream.read_to_string(&mut response)?;
+        } else {
+            tcp.write_all(text.as_bytes())?;
+            tcp.read_to_string(&mut response)?;
+        }
+        Ok(response)
+    };
+    exchange().expect("the admin port responds")
+}
+
+fn status(response: &str) -> &str {
+    &response[9..12]
+}
+
+fn login(user: &str, password: &str) -> String {
+    format!("Host: any\r\nAuthorization: Basic {}\r\n", BASE64_STANDARD.encode(format!("{user}:{password}")))
+}
+
+/// Returns a node that the tests reach from beyond loopback, if this machine allows namespaces.
+fn remote_node(is_secured: bool) -> Option<(Cluster, Network)> {
+    let network =
+        Network::new(1).inspect_err(|why| _ = writeln!(std::io::stdout(), "skipped: {why}")).ok()?;
+    let mut cluster = Cluster::plan_at(network.places());
+    cluster.secret = is_secured.then(quorate_tests::support::secret::SecretFile::generate);
+    Some((cluster, network))
+}
+
+fn start(cluster: &mut Cluster) {
+    cluster.spawn(1);
+    let admin = SocketAddr::new(cluster.address(1).ip(), cluster.admin_port(1));
+    poll("the admin port", || TcpStream::connect(admin).ok());
+    poll("a ready node", || (status(&request(cluster, 1, false, "/readyz", "")) == "200").then_some(()));
+}
+
+#[test]
+fn an_open_node_shows_names_only_under_its_own_host_names() {
+    let mut cluster = Cluster::plan(1);
+    cluster.flags = vec!["--advertise", "db1.example:7411"];
+    start(&mut cluster);
+    for path in ROUTES_WITH_NAMES {
+        for host in
+            ["localhost:1", "LOCALHOST", "127.0.0.1:7413", "[::1]:7413", "10.1.2.3", "DB1.example.:7413"]
+        {
+            assert_eq!(
+                status(&request(&cluster, 1, false, path, &format!("Host: {host}\r\n"))),
+                "200",
+                "{host}"
+            );
+        }
+        for host in ["other.example", "localhost.other.example", "127.0.0.1.example", "", "a b"] {
+            assert_eq!(
+                status(&request(&cluster, 1, false, path, &format!("Host: {host}\r\n"))),
+                "421",
+                "{host}"
+            );
+        }
+        let proxied = format!("{LOCALHOST}X-Forwarded-For: 10.0.0.1\r\n");
+        assert_eq!(status(&request(&cluster, 1, false, path, &proxied)), "403");
+    }
+    let page = request(&cluster, 1, false, "/", &format!("{LOCALHOST}Origin: http://other.example\r\n"));
+    assert!(page.contains("content-security-policy: default-src 'none'"), "{page}");
+    assert!(!page.contains("access-control") && !page.contains("set-cookie"), "{page}");
+    assert_eq!(status(&cluster.http(1, "POST /page/data").unwrap()), "405");
+    assert_eq!(status(&request(&cluster, 1, false, "/metrics", "Host: other.example\r\n")), "200");
+}
+
+#[test]
+fn beyond_loopback_an_open_node_shows_names_only_if_that_is_allowed() {
+    let Some((mut cluster, _network)) = remote_node(false) else { return };
+    for (flags, expected) in [(vec![], "403"), (vec!["--allow", "anonymous"], "200")] {
+        cluster.flags = flags;
+        start(&mut cluster);
+        for path in ROUTES_WITH_NAMES {
+            assert_eq!(status(&request(&cluster, 1, false, path, LOCALHOST)), expected, "{path}");
+        }
+        cluster.kill(1);
+    }
+}
+
+#[test]
+fn beyond_loopback_a_login_needs_tls() {
+    let Some((mut cluster, _network)) = remote_node(true) else { return };
+    start(&mut cluster);
+    let root = login("root", &cluster.secret_file().password());
+    for path in ROUTES_WITH_NAMES {
+        let plain = request(&cluster, 1, false, path, &root);
+        assert!(status(&plain) == "403" && plain.contains("use https://"), "{plain}");
+        assert!(!request(&cluster, 1, false, path, LOCALHOST).contains("www-authenticate"));
+        assert_eq!(status(&request(&cluster, 1, true, path, &root)), "200");
+    }
+    for is_tls in [false, true] {
+        assert_eq!(status(&request(&cluster, 1, is_tls, "/metrics", LOCALHOST)), "200");
+    }
+}
+
+#[test]
+fn a_viewer_has_the_rights_of_its_user() {
+    let cluster = Cluster::start_secured(1);
+    add_user(&cluster, "app", "~app:* +@all");
+    let mut root = cluster.root(1);
+    for command in ["PUB app:jobs x", "PUB foreign x", "LOCK app:db OWNER a", "LOCK foreign OWNER b"] {
+        assert!(root.ask(command).parse::<u64>().is_ok());
+    }
+    let get = |path: &str, headers: &str| request(&cluster, 1, true, path, headers);
+    for path in ROUTES_WITH_NAMES {
+        assert!(get(path, LOCALHOST).contains("www-authenticate: Basic"), "{path}");
+    }
+    for wrong in [login("app", "wrong"), login("unknown", PASSWORD), "Authorization: Basic !\r\n".to_owned()]
+    {
+        assert_eq!(status(&get("/page/data", &wrong)), "401");
+    }
+    assert_eq!(metric(&cluster, 1, "quorate_auth_failures_total"), 2);
+
+    let app = login("app", PASSWORD);
+    for route in ["/page/data", "/metrics/topics"] {
+        for pattern in ["", "*", "f*", "%3Foreig*", "[af]*"] {
+            let response = get(&format!("{route}?match={pattern}"), &app);
+            assert!(response.contains("it may use app:*") && !response.contains("foreign"), "{response}");
+        }
+        let own = get(&format!("{route}?match=app%3A*"), &app);
+        assert!(own.contains("app:jobs") && !own.contains("foreign"), "{own}");
+        assert!(get(route, &login("root", &cluster.secret_file().password())).contains("foreign"));
+    }
+    assert!(!root.ask_all("ACL LOG").contains("lockwaits"), "the page's own commands are no refusals");
+    assert_eq!(root.ask("ACL SETUSER app off"), "+OK");
+    assert_eq!(status(&get("/page/data", &app)), "401");
+}
+
+#[test]
+fn each_topic_has_its_metrics_on_one_node() {
+    let cluster = Cluster::start_sharded(3);
+    let mut client = cluster.resp_client(1);
+    let samples = |text: &str| -> Vec<String> {
+        let pages = (1..=3).map(|id| request(&cluster, id, false, "/metrics/topics", LOCALHOST));
+        let pages = pages.collect::<String>();
+        pages.lines().filter(|line| line.starts_with(text)).map(str::to_owned).collect()
+    };
+    client.ask(["GROUPADD", "deep\"\n", "audit"]);
+    client.pipeline((0..40).map(|_| ["PUB", "deep\"\n", "x"]));
+    client.ask(["FETCH", "deep\"\n", "COUNT", "3", "GROUP", "audit", "LEASE", "600000"]);
+    client.pipeline((0..3100).map(|n| ["PUB".to_owned(), format!("a{n}"), "x".to_owned()]));
+    let expected = [
+        r#"quorate_topic_messages{topic="deep\"\\x0a"} 40"#,
+        r#"quorate_group_messages{topic="deep\"\\x0a",group="audit",state="ready"} 37"#,
+        r#"quorate_group_messages{topic="deep\"\\x0a",group="audit",state="leased"} 3"#,
+    ];
+    for line in expected {
+        poll(line, || (samples(line.rsplit_once(' ').unwrap().0) == [line]).then_some(()));
+    }
+    let count =
+        |id| request(&cluster, id, false, "/metrics/topics", LOCALHOST).matches("topic_messages{").count();
+    poll("the longest topics of all shards", || {
+        (1..=3).all(|id| (500..=1000).contains(&count(id))).then_some(())
+    });
+    assert!(!request(&cluster, 1, false, "/metrics", LOCALHOST).contains("deep"));
+}
