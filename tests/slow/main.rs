@@ -22,6 +22,8 @@ mod secured_clients;
 mod simulation;
 mod slow_services;
 mod status;
+mod status_page;
 mod systemd_unit;
 mod tls;
+mod troubleshooting;
 mod vanished_clients;

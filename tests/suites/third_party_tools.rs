@@ -223,14 +223,15 @@ fn the_session_in_the_readme_is_correct() {
     assert_eq!(rest.iter().map(|line| line.trim_end()).collect::<Vec<_>>(), ["+OK"]);
 }
 
-/// Removes numbers that differ in each run from a line: IDs, the remaining time of a lease, and
-/// names of connections.
+/// Removes numbers that differ in each run from a line: IDs, times, and names of connections.
 fn mask(line: &str) -> String {
     let line = line.trim_end_matches('\r');
     let digits = line.trim_start_matches(|letter: char| !letter.is_ascii_digit());
     match line.split_once("conn:") {
         Some((before, _)) => format!("{before}conn:"),
-        None if digits.len() > 4 => line[..line.len() - digits.len()].to_owned(),
+        None if digits.len() > 4 || line.contains("held: ") || line.contains("client: ") => {
+            line[..line.len() - digits.len()].to_owned()
+        }
         None => line.to_owned(),
     }
 }

@@ -3,6 +3,7 @@
 //! What nearly every test needs is exported here. The public modules serve particular subjects.
 
 pub mod added_users;
+pub mod browser;
 pub mod documented_examples;
 pub mod external_programs;
 pub mod file_corruption;

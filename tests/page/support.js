@@ -1,0 +1,48 @@
+// What check.js and screenshot.js share: a browser, and clients of a cluster.
+
+import { execFileSync } from "node:child_process";
+import { once } from "node:events";
+import net from "node:net";
+import readline from "node:readline";
+import { chromium } from "playwright-core";
+
+export function launchBrowser() {
+  const executablePath = process.env.CHROMIUM ?? execFileSync("which", ["chromium"], { encoding: "utf8" }).trim();
+  return chromium.launch({ executablePath, args: ["--disable-gpu", "--disable-quic"] });
+}
+
+/** A connection for inline commands whose replies have one line. */
+export class Client {
+  static async connect(port) {
+    const client = new Client();
+    client.socket = net.connect(port, "127.0.0.1").unref().setNoDelay();
+    await once(client.socket, "connect");
+    client.lines = readline.createInterface({ input: client.socket })[Symbol.asyncIterator]();
+    return client;
+  }
+
+  /** Sends a command, and does not wait for its reply. */
+  send(command) {
+    this.socket.write(`${command}\r\n`);
+  }
+
+  async line() {
+    return (await this.lines.next()).value;
+  }
+
+  /** Sends the commands in one pipeline, and returns their replies. */
+  async ask(...commands) {
+    this.send(commands.join("\r\n"));
+    const replies = [];
+    while (replies.length < commands.length) replies.push(await this.line());
+    return replies;
+  }
+}
+
+/** Repeats `step` with pauses until the process ends. The pauses set the rate of a load. */
+export function repeat(pauseMs, step) {
+  const next = () => step().then(() => setTimeout(next, pauseMs).unref(), () => {});
+  next();
+}
+
+export const times = (count, make) => Array.from({ length: count }, (_, index) => make(index));

@@ -1,0 +1,28 @@
+//! Tests the status page in Chromium. `tests/page/check.js` has the scenarios.
+
+use quorate_tests::support::Cluster;
+use quorate_tests::support::browser::Browser;
+use quorate_tests::support::users::{PASSWORD, add_user};
+use serde_json::{Value, json};
+
+fn describe(cluster: &Cluster) -> Value {
+    let node =
+        |id| json!({ "client": cluster.port(id), "admin": cluster.admin_port(id), "pid": cluster.pid(id) });
+    json!({ "nodes": (1..=cluster.size()).map(node).collect::<Value>(), "password": PASSWORD })
+}
+
+#[test]
+fn the_page_follows_a_cluster_under_load_until_its_last_node_dies() {
+    let Some(browser) = Browser::find() else { return };
+    let cluster = Cluster::start_sharded(3);
+    browser.check("open", &describe(&cluster));
+}
+
+#[test]
+fn a_user_logs_in_over_tls_and_sees_its_own_names() {
+    let Some(browser) = Browser::find() else { return };
+    let cluster = Cluster::start_secured(1);
+    add_user(&cluster, "app", "~app:* +@all");
+    assert!(cluster.root(1).ask("PUB foreign x").parse::<u64>().is_ok());
+    browser.check("secured", &describe(&cluster));
+}
