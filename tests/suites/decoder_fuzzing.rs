@@ -247,8 +247,6 @@ fn link_frames() -> Vec<LinkFrame> {
     let lost = Push::Lost(LostLock { name: "l".into(), token: 7 });
     let ended = Push::Ended(EndedSubscription { topic: "t".into(), group: Some("g".into()) });
     let delivery = Delivery { topic: "t".into(), group: None, id: 1, attempt: 2, body: "body".into() };
-    let impairment = Some(Impairment::SlowDisk);
-    let lagging = ReplicaHealth { node: NodeId(2), lag_entries: 200, is_caught_up: false, impairment };
     vec![
         LinkFrame::Forward(Forward {
             shard: ShardId(1),
@@ -258,7 +256,7 @@ fn link_frames() -> Vec<LinkFrame> {
             requests: asks,
         }),
         LinkFrame::Answers(answers),
-        LinkFrame::Health(HealthReport { led: vec![(ShardId(1), vec![lagging])], ..HealthReport::default() }),
+        LinkFrame::Health(health_report()),
         LinkFrame::Pushes(vec![(conn(), Push::Message(delivery)), (conn(), lost), (conn(), ended)]),
     ]
 }
@@ -328,6 +326,12 @@ fn raft_frame() -> RaftFrame {
         members_version: Some(8),
         members: Some(members()),
     }
+}
+
+fn health_report() -> HealthReport {
+    let impairment = Some(Impairment::SlowDisk);
+    let lagging = ReplicaHealth { node: NodeId(2), lag_entries: 200, is_caught_up: false, impairment };
+    HealthReport { led: vec![(ShardId(1), vec![lagging])], ..HealthReport::default() }
 }
 
 const PROCESS: NodeProcess = NodeProcess { levels: NodeLevels::NEWEST, started_us: 1 };
