@@ -245,6 +245,10 @@ bugs! {
     WriteNoticeMissed,
     /// GETV FILL asks every client that misses a key to compute its value, not only the first one.
     AllClientsFill,
+    /// GETV AFTER continues to wait when its key expires.
+    ExpiryWakesNoReader,
+    /// LOCKINFO AFTER continues to wait when a holder leaves.
+    ReleaseWakesNoReader,
 
     // The following bugs are in the simulator's copy of the server's code for CLIENT TRACKING.
     /// A node drops a key from its cache, but sends no invalidation to its clients, which may still

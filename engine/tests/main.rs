@@ -19,3 +19,4 @@ mod simulated_cluster;
 mod snapshot_commands;
 mod snapshots_and_compaction;
 mod users;
+mod waiting_reads;

@@ -61,6 +61,8 @@ pub enum LevelChange {
     Ages,
     /// QSTATS and QLEASES exist.
     QueueStatistics,
+    /// GETV and LOCKINFO can wait for a change (AFTER).
+    WaitingReads,
 }
 
 impl LevelChange {
@@ -83,7 +85,8 @@ impl LevelChange {
             | Self::HealthReported
             | Self::Users
             | Self::Ages
-            | Self::QueueStatistics => FeatureLevel(2),
+            | Self::QueueStatistics
+            | Self::WaitingReads => FeatureLevel(2),
         }
     }
 }

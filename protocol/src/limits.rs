@@ -69,8 +69,8 @@ pub const ADMIN_CONNECTIONS_MAX: usize = 64;
 /// reads no further request from the connection until it has sent a reply.
 pub const PIPELINE_MAX: usize = 1024;
 /// The maximum number of unanswered requests of a binary connection that may wait for a long time.
-/// These are LOCK WAIT, FETCH BLOCK, GETV FILL, and requests that the client has told the server to
-/// execute only after one of these. Further requests of this kind get the error `-BUSY`.
+/// These are the commands with WAIT, BLOCK or FILL, and requests that the client has told the
+/// server to execute only after one of these. Further requests of this kind get the error `-BUSY`.
 ///
 /// This is half of `PIPELINE_MAX`. So the connection can always send other requests, such as the
 /// UNLOCK for which another client waits.
@@ -268,6 +268,14 @@ pub const FILL_WAITERS_MAX: usize = 4096;
 /// clients have written these keys. The same limit applies to the number of these keys. Further
 /// GETV FILL requests get the error `-BUSY`.
 pub const FILLS_MAX: usize = 65_536;
+/// The maximum number of GETV and LOCKINFO requests with AFTER in a shard. Further ones get the
+/// error `-BUSY`.
+pub const WAITING_READS_MAX: usize = 65_536;
+/// The replies to such requests are sent at once if they have at most about this length.
+pub const WAITING_REPLY_SMALL: usize = 2 << 10;
+/// A shard sends this many bytes of longer replies in each tick of 20 ms. A link of 1 Gbit/s can
+/// carry that.
+pub const WAITING_REPLY_BYTES_PER_TICK: usize = 2 << 20;
 
 /// The default of the option `cache-max-memory`, which limits the memory for keys that a node
 /// caches.

@@ -21,6 +21,7 @@ mod queues;
 mod routing;
 mod scripts;
 mod users;
+mod waiting_reads;
 mod write_proof;
 
 pub use commands::{Commands, Multi, Op};
@@ -41,4 +42,5 @@ pub use queues::{
 pub use routing::Home;
 pub use scripts::SaveScript;
 pub use users::SetUser;
+pub use waiting_reads::WaitingRead;
 pub use write_proof::Done;

@@ -654,6 +654,12 @@ impl Work {
         if let Self::CloseConn(conn) | Self::AbortConn(conn) = self { Some(*conn) } else { None }
     }
 
+    /// Returns true for GETV and LOCKINFO with AFTER.
+    #[must_use]
+    pub fn is_waiting_read(&self) -> bool {
+        matches!(self, Self::Op(op) if op.is_waiting_read())
+    }
+
     /// The first level whose replicas can decode and execute the request.
     #[must_use]
     pub fn level(&self) -> FeatureLevel {

@@ -104,7 +104,7 @@ impl Plan {
         }
     }
 
-    /// Like `provoke`, for the bugs that need users, or faults of volumes or clocks.
+    /// Like `provoke`, for the bugs that need users, observers, or faults of volumes or clocks.
     fn provoke_by_surroundings(&mut self, bug: Bug) {
         match bug {
             Bug::TermSentUnsynced => {
@@ -115,6 +115,8 @@ impl Plan {
             | Bug::UsersOutliveSession
             | Bug::OldUsersServed
             | Bug::ForeignSessionResumed => (self.users, self.clients) = (true, 1),
+            Bug::ExpiryWakesNoReader => (self.observers, self.only_profile) = (true, Some(Profile::Expiring)),
+            Bug::ReleaseWakesNoReader => (self.observers, self.only_profile) = (true, Some(Profile::Locks)),
             Bug::ElectionIgnoresDisk => (self.slow_elections, self.clients) = (true, 1),
             Bug::StopReliesOnHeartbeats => self.clients = 1,
             Bug::NewDirectoryVotes => {

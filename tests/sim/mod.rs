@@ -54,6 +54,8 @@ pub struct Report {
     pub downgrades: u64,
     /// The number of changes of users that were acknowledged while a running node served no users.
     pub user_changes_without_node: u64,
+    /// The number of waiting reads that were answered with a change.
+    pub observed_changes: u64,
     /// The length of the run in simulated time, in microseconds.
     pub simulated: u64,
     /// The first violation of a safety property, if there was one.
@@ -91,6 +93,7 @@ pub fn run(seed: u64, settings: &Settings) -> Report {
         upgraded: u64::from(world.plan.upgrade && world.upgrades.has_risen),
         downgrades: world.upgrades.downgrades,
         user_changes_without_node: world.admin.changes_without_node,
+        observed_changes: world.observers.changes,
         simulated: world.time,
         violation: world.checks.violation.clone(),
         lines: world.trace.lines(),

@@ -91,6 +91,8 @@ pub struct Plan {
     pub redrives: bool,
     /// If true, an administrator changes users (`users.rs`).
     pub users: bool,
+    /// If true, observers follow keys and locks with waiting reads (`observers.rs`).
+    pub observers: bool,
     /// If true, the run ends with a restart of all nodes on slow disks (`slow_elections.rs`).
     pub slow_elections: bool,
     /// If true, nodes start without their data directories for a while (`missing_volumes.rs`).
@@ -176,6 +178,7 @@ impl Plan {
             upgrade: false,
             redrives: false,
             users: false,
+            observers: false,
             slow_elections: false,
             missing_volumes: false,
             wrong_clock: None,
@@ -235,6 +238,7 @@ impl Plan {
         let (mut rng, is_ordinary) = (Rng::new(self.seed, 13), !settings.idle && self.bug.is_none());
         (self.upgrade, self.redrives) = (is_ordinary && rng.chance(400), is_ordinary && rng.chance(500));
         self.users = is_ordinary && Rng::new(self.seed, 16).chance(500);
+        self.observers = is_ordinary && Rng::new(self.seed, 30).chance(500);
     }
 
     /// Chooses the faults of volumes, clocks and small clusters.
@@ -335,7 +339,7 @@ impl Plan {
         plan.disable_faults();
         (plan.clients, plan.redrives, plan.snapshot_requests, plan.backup) = (0, false, false, None);
         (plan.store_max, plan.small_in_flight, plan.wrong_clock) = (None, None, None);
-        plan.users = false;
+        (plan.users, plan.observers) = (false, false);
         plan
     }
 

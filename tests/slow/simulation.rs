@@ -61,7 +61,7 @@ fn settings(seconds: u64) -> Settings {
 fn correct_runs_report_no_violation_and_reach_rare_situations() {
     /// A situation, its number in a run, and the number that all runs together must exceed.
     type Situation = (&'static str, fn(&Report) -> u64, u64);
-    const SITUATIONS: [Situation; 7] = [
+    const SITUATIONS: [Situation; 8] = [
         ("evictions", |report| report.room[0] as u64, 10),
         ("writes rejected for lack of memory", |report| report.room[1] as u64, 10),
         ("restored backups", |report| report.restored, 5),
@@ -69,6 +69,7 @@ fn correct_runs_report_no_violation_and_reach_rare_situations() {
         ("downgraded nodes", |report| report.downgrades, 0),
         ("log entries read from a journal for followers", |report| report.log_reads, 500),
         ("changes of users without a running node", |report| report.user_changes_without_node, 20),
+        ("changes that waiting reads have reported", |report| report.observed_changes, 200),
     ];
     let (mut reports, mut too_rare) = (Vec::new(), Vec::new());
     for seed in 1..=60 {

@@ -62,3 +62,4 @@ mod tls_clients;
 mod tls_peers;
 mod typed_input;
 mod users;
+mod waiting_reads;

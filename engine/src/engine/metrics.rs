@@ -82,6 +82,8 @@ pub struct Counts {
     /// For GETV FILL: the number of missing keys whose value a client is computing now, and the
     /// number of requests that wait for these values.
     pub fills: [usize; 2],
+    /// The GETV and LOCKINFO requests with AFTER that wait in the shards that this node leads.
+    pub waiting_reads: usize,
     /// The number of keys that nodes may have in their caches, in the shards that this node leads.
     pub directory: usize,
     /// The locks and queues of the shards that this node leads.
@@ -105,6 +107,7 @@ impl Counts {
         self.invalidations_sent += counters.invalidations;
         let [keys, waiters] = shard.fills();
         self.fills = [self.fills[0] + keys, self.fills[1] + waiters];
+        self.waiting_reads += shard.waiting_reads();
         self.directory += shard.cached_keys();
         let store = shard.store();
         self.store_bytes += store.bytes();

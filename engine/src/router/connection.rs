@@ -117,8 +117,9 @@ impl Connection {
 
     /// Returns the shards that must be told of the end of the connection, with its name there.
     pub(super) fn close(&self, ctx: &Context) -> Vec<(ShardId, ConnId)> {
-        let knows_connection =
-            |usage: &ShardUsage| usage.may_hold || usage.may_fill || usage.rejection_epoch > 0;
+        let knows_connection = |usage: &ShardUsage| {
+            usage.may_hold || usage.may_fill || usage.waiting_reads > 0 || usage.rejection_epoch > 0
+        };
         let shards = self.shards.iter().filter(|(_, usage)| knows_connection(usage));
         shards.map(|(shard, usage)| (*shard, ctx.conn_id(self.number, usage.session))).collect()
     }
@@ -201,7 +202,7 @@ impl Connection {
         let is_present_attempt = answer.attempt == part.attempt;
         match answer.response {
             Response::Waits => {
-                // A waiting GETV FILL is not in the log.
+                // A read that waits is not in the log.
                 part.waits = !part.work.is_read();
                 if is_blocking {
                     self.blocking = Some(Blocking { request: id, is_confirmed: true });
@@ -234,6 +235,7 @@ impl Connection {
                 part.state = PartState::Done(if is_in_doubt { in_doubt() } else { reply });
             }
         }
+        usage.waiting_reads -= u32::from(part.work.is_waiting_read());
         if self.is_ordered && self.blocking.is_none() {
             usage.replied_at_us = now;
         }

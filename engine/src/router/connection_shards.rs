@@ -35,6 +35,9 @@ pub(super) struct ShardUsage {
     /// True if the connection has sent GETV FILL to the shard. Then the shard may wait for a value
     /// from this client, or this client may wait for a value from another client.
     pub(super) may_fill: bool,
+    /// The attempts of GETV and LOCKINFO with AFTER that have got no response. The leader may still
+    /// hold them.
+    pub(super) waiting_reads: u32,
 }
 
 impl ShardUsage {

@@ -205,6 +205,8 @@ pub(super) struct PendingRequest {
     pub(super) needs_session: bool,
     /// The time in microseconds that the request may wait in the shard; 0 if it does not wait.
     pub(super) wait_us: u64,
+    /// For GETV and LOCKINFO with AFTER: when the wait ends. Set when the request has its turn.
+    pub(super) wait_until_us: Option<u64>,
     /// Since when the request cannot be sent, for example because the shard has no leader.
     pub(super) unreachable_since_us: Option<u64>,
     pub(super) first_sent_us: Option<u64>,
@@ -213,6 +215,16 @@ pub(super) struct PendingRequest {
 impl PendingRequest {
     pub(super) fn is_lock(&self) -> bool {
         self.parts.iter().any(|part| matches!(part.work, Work::Op(Op::Lock(_))))
+    }
+
+    /// Begins the time of a waiting read, or shortens the read to the rest of this time. So it
+    /// keeps its deadline when it is sent again.
+    pub(super) fn update_wait(&mut self, now: u64) {
+        let [Part { work: Work::Op(op), .. }] = &mut self.parts[..] else { return };
+        let Some(read) = op.waiting_read_mut() else { return };
+        let until_us = *self.wait_until_us.get_or_insert(now.saturating_add(self.wait_us));
+        self.wait_us = until_us.saturating_sub(now).max(1);
+        read.wait_ms = self.wait_us.div_ceil(1000);
     }
 
     pub(super) fn new(kind: RequestKind, client: Option<ClientSeq>, shards: u16, routes: &Routes) -> Self {

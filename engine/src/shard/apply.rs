@@ -60,6 +60,7 @@ impl Applier<'_> {
         self.applied.time_ms = time;
         self.applied.state.begin_entry(level);
         self.applied.state.set_counting(self.is_proposer());
+        self.applied.state.locks.record_changes(self.leader.as_deref().is_some_and(Leader::awaits_locks));
         let ctx = |offset| Ctx { at: LogPos { index, offset }, time, level };
         let mut out = Outcomes::new();
         let mut budget = WorkBudget::of_entry(bytes, batch.remaining);
@@ -78,6 +79,9 @@ impl Applier<'_> {
             // This also stores the reply of a client session. All replicas must do so before the
             // next command, because their decision about that command may depend on it.
             self.send_outcomes(&mut out);
+        }
+        if let Some(leader) = &mut self.leader {
+            leader.locks_changed(self.applied.state.locks.take_changes());
         }
     }
 
@@ -104,7 +108,7 @@ impl Applier<'_> {
         if let (Some(leader), Some(closed)) = (&mut self.leader, logged.work.ended_conn()) {
             // The leader did this when it accepted the command, but may have processed further GETV
             // FILL requests of the connection since.
-            leader.close_fills(self.now, closed, self.output);
+            leader.close_reads(self.now, closed, self.output);
         }
         self.execute(ctx, logged, out);
         let Some(leader) = &mut self.leader else { return };
@@ -157,7 +161,7 @@ impl Applier<'_> {
                 }
                 Outcome::Expired(key) => {
                     if is_proposer && let Some(leader) = &mut self.leader {
-                        leader.key_expired(self.now, key);
+                        leader.key_expired(self.now, key, self.bug);
                     }
                 }
                 Outcome::Notice(line) => {

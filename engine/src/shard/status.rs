@@ -127,6 +127,12 @@ impl Shard {
         self.leader.as_ref().map_or([0, 0], |leader| leader.fills().counts())
     }
 
+    /// Returns the number of GETV and LOCKINFO requests with AFTER that wait at this leader.
+    #[must_use]
+    pub(crate) fn waiting_reads(&self) -> usize {
+        self.leader.as_ref().map_or(0, |leader| leader.waiting_reads().len())
+    }
+
     /// Returns the number of keys of this shard that nodes may have in their caches.
     pub(crate) fn cached_keys(&self) -> usize {
         self.leader.as_ref().map_or(0, |leader| leader.directory().keys().len())

@@ -43,7 +43,7 @@ use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::{ClientId, ConnId, NodeId, SessionId, ShardId};
-use quorate_protocol::op::Op;
+use quorate_protocol::op::{Op, WaitingRead};
 use quorate_protocol::peer::{OpenSession, Renewal, Work};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::{Malformed, Wire};
@@ -512,7 +512,7 @@ impl State {
     fn read_op(&self, time: u64, op: &Op) -> Reply {
         let cx = &ReadContext { time, has_session: &|conn| self.sessions.is_live(conn) };
         match op {
-            Op::LockInfo(name) => self.locks.info(cx, name),
+            Op::LockInfo(name) | Op::LockInfoAfter(WaitingRead { name, .. }) => self.locks.info(cx, name),
             Op::ListLocks(list) => self.locks.list(cx, list),
             Op::LockWaits => self.locks.list_waits(cx),
             Op::CheckFence(fence) => Reply::Int(i64::from(self.locks.is_held(time, fence))),

@@ -5,6 +5,7 @@ use bytes::Bytes;
 
 use super::argument_reader::{Words, failure, shown, subcommand, unknown_subcommand, with_advice};
 use super::parsed::{ConnectionCommand, Parsed, connection, op};
+use super::waiting_reads::WaitOptions;
 use crate::aliases::WRITEBACK;
 use crate::limits::{KEYS_PER_COMMAND_MAX, NAME_MAX, SCAN_MAX, VALUE_MAX};
 use crate::op::{
@@ -31,13 +32,17 @@ pub(super) fn get(words: &mut Words<'_>) -> Parsed {
 
 pub(super) fn get_v(words: &mut Words<'_>) -> Parsed {
     let key = words.name("key")?;
-    let (mut fill, mut seen) = (None, 0);
-    while words.option(&["FILL"], &mut seen)?.is_some() {
-        fill = Some(words.millis("FILL", 1)?);
+    let (mut fill, mut wait, mut seen) = (None, WaitOptions::default(), 0);
+    while let Some(option) = words.option(&["FILL", "AFTER", "WAIT"], &mut seen)? {
+        match option {
+            "FILL" => fill = Some(words.millis("FILL", 1)?),
+            _ => wait.read(option, words)?,
+        }
     }
     op(match fill {
+        Some(_) if wait != WaitOptions::default() => return Err(words.syntax("FILL excludes AFTER and WAIT")),
         Some(ms) => Op::FillV(FillV { key, ms }),
-        None => Op::GetV(key),
+        None => wait.finish(&key, words)?.map_or(Op::GetV(key), Op::GetVAfter),
     })
 }
 

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::argument_reader::Words;
 use super::parsed::{Parsed, op};
 use super::queues::match_and_count;
+use super::waiting_reads::WaitOptions;
 use crate::limits::{DURATION_MAX, LOCK_SLOTS_MAX, LOCK_TTL, LOCKS_COUNT, LOCKS_COUNT_MAX};
 use crate::op::{Downgrade, Fence, KeepAlive, ListLocks, Lock, LockMode, Op, Renew, Unlock};
 
@@ -101,5 +102,10 @@ pub(super) fn lock_force(words: &mut Words<'_>) -> Parsed {
 }
 
 pub(super) fn lock_info(words: &mut Words<'_>) -> Parsed {
-    op(Op::LockInfo(words.name("lock name")?))
+    let name = words.name("lock name")?;
+    let (mut wait, mut seen) = (WaitOptions::default(), 0);
+    while let Some(option) = words.option(&["AFTER", "WAIT"], &mut seen)? {
+        wait.read(option, words)?;
+    }
+    op(wait.finish(&name, words)?.map_or(Op::LockInfo(name), Op::LockInfoAfter))
 }

@@ -26,6 +26,7 @@ mod request;
 mod scripts;
 mod table;
 mod users;
+mod waiting_reads;
 
 pub use argument_reader::Words;
 pub use binary_transaction::ExecArgs;

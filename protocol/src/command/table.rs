@@ -311,9 +311,10 @@ pub static TABLE: &[Spec] = &[
         "Returns a part of a value. Negative positions count from the end.", "the bytes; empty if there are none", "O(log n)"),
     row!(55 "GETSET" 3 WRITE, ONE, Keys, No, keys::get_set, "GETSET key value", "The same as SET with GET.",
         "the old value or nil", "O(log n)"),
-    row!(56 "GETV" -2 READ, ONE, Keys, Read, keys::get_v, "GETV key [FILL ms]",
+    row!(56 "GETV" -2 READ, ONE, Keys, Read, keys::get_v, "GETV key [FILL ms | AFTER version WAIT ms]",
         "Returns the value and the version of a key, for SET IFVER. With FILL, only one of the clients that miss the key gets lead 1: \
-        it must write the key within ms, with IFVER 0. The others wait for the value. If the time is over, the next client gets lead 1.",
+        it must write the key within ms, with IFVER 0. The others wait for the value. If the time is over, the next client gets lead 1. \
+        With AFTER, the reply comes as soon as the key has another version, or else after ms.",
         "`[value, version, lead]`; value nil and version 0 if the key does not exist", "O(log n)"),
     row!(25 "GROUPADD" -3 WRITE, ONE, Queues, Idempotent, queues::group_add, "GROUPADD topic group [FROM START|NOW]",
         "Adds a consumer group, which gets every message of the topic from now on. With FROM START it also gets the messages \
@@ -348,9 +349,11 @@ pub static TABLE: &[Spec] = &[
     row!(7 "LOCKFORCE" 2 WRITE, NONE, Locks, SoleWriter, locks::lock_force, "LOCKFORCE name",
         "Takes a lock away from all its holders and grants it to the next waiter. Their fencing tokens become stale.",
         "the number of holders that lost the lock", "O(holders)"),
-    row!(4 "LOCKINFO" 2 READ, NONE, Locks, Read, locks::lock_info, "LOCKINFO name", "Shows the holders and the waiters of a lock.",
-        "a map: name, holding and waiting (numbers), holders, waiters in queue order (the first 1,000 of each); \
-        ttl -1: until the connection ends",
+    row!(4 "LOCKINFO" -2 READ, NONE, Locks, Read, locks::lock_info, "LOCKINFO name [AFTER revision WAIT ms]",
+        "Shows the holders and the waiters of a lock. With AFTER, the reply comes as soon as the lock has another revision, \
+        or else after ms.",
+        "a map: name, holding and waiting (numbers), holders, waiters in queue order (the first 1,000 of each), \
+        revision (identifies the holders; 0 if the lock is free); ttl -1: until the connection ends",
         "O(holders + waiters)"),
     row!(8 "LOCKS" -1 READ, NONE, Locks, Read, locks::locks, "LOCKS [MATCH pattern] [COUNT n]",
         "Lists the locks that are held, by name, with their holders.",

@@ -17,6 +17,7 @@ use super::queues::{
 };
 use super::scripts::SaveScript;
 use super::users::SetUser;
+use super::waiting_reads::WaitingRead;
 use super::write_proof::Done;
 use crate::feature_level::{FeatureLevel, LevelChange};
 use crate::limits::{USER_CHANGE_TIMEOUT, USER_PATTERN_BYTES_MAX};
@@ -88,6 +89,9 @@ commands! {
         /// GETV with FILL: if the key is missing, one client must write it, and the others wait.
         FillV(op: FillV) = 61, "GETV", FIRST =>
             read(Key(&op.key)).delays_others().needs_leader().wait_ms(op.ms).large_reply(true);
+        /// GETV with AFTER: waits until the key has another version.
+        GetVAfter(op: WaitingRead) = 83, "GETV", LevelChange::WaitingReads.level() =>
+            read(Key(&op.name)).needs_leader().wait_ms(op.wait_ms).large_reply(true);
         /// Reads keys.
         MGet(keys: Vec<Bytes>) = 40, "MGET", FIRST =>
             read(Keys(keys, Op::MGet, Merge::ByKey)).in_multi().large_reply(true);
@@ -195,6 +199,9 @@ commands! {
     other_read {
         /// Shows the holders and waiters of a lock.
         LockInfo(name: Bytes) = 4, "LOCKINFO", FIRST => read(Names::Lock(name)).large_reply(true);
+        /// LOCKINFO with AFTER: waits until the lock has other holders.
+        LockInfoAfter(op: WaitingRead) = 84, "LOCKINFO", LevelChange::WaitingReads.level() =>
+            read(Names::Lock(&op.name)).needs_leader().wait_ms(op.wait_ms).large_reply(true);
         /// Checks whether a lock is held with a certain fencing token.
         CheckFence(fence: Fence) = 7, "FENCE", FIRST =>
             read(Names::Lock(&fence.lock)).in_multi().fence(Some(fence));

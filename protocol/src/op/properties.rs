@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::commands::{Op, list_bytes};
 use super::description::{Change, Names};
 use super::keys::Fence;
+use super::waiting_reads::WaitingRead;
 use super::write_proof::Done;
 use crate::limits::{REDRIVE_TIMEOUT, VALUE_MAX};
 use crate::resources::Demand;
@@ -212,6 +213,17 @@ impl Op {
     #[must_use]
     pub fn wait_ms(&self) -> u64 {
         self.describe().wait_ms
+    }
+
+    /// Returns true for GETV and LOCKINFO with AFTER.
+    #[must_use]
+    pub fn is_waiting_read(&self) -> bool {
+        matches!(self, Self::GetVAfter(_) | Self::LockInfoAfter(_))
+    }
+
+    /// The arguments of GETV or LOCKINFO with AFTER.
+    pub fn waiting_read_mut(&mut self) -> Option<&mut WaitingRead> {
+        if let Self::GetVAfter(read) | Self::LockInfoAfter(read) = self { Some(read) } else { None }
     }
 
     /// The time that a client adds to its timeout for this command. Unlike `wait_ms`, this includes

@@ -192,7 +192,7 @@ fn dispatch(
 
 fn too_many_blocking() -> Reply {
     let text = format!(
-        "this connection has {WAITS_MAX} blocking requests, the maximum (LOCK WAIT, FETCH BLOCK, GETV FILL, \
+        "this connection has {WAITS_MAX} blocking requests, the maximum (commands with WAIT, BLOCK or FILL, \
          and requests AFTER them); wait for a reply, or open another connection"
     );
     Reply::error(Code::Busy, text)

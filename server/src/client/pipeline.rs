@@ -55,9 +55,9 @@ impl RequestClass {
         match kind {
             RequestKind::Answered(_) => Self::Local,
             RequestKind::Op(Op::Fetch(_)) => Self::Fetch,
-            // GETV FILL is a read that may wait. It does not count as `Read`, because it may give
-            // the client the task to store the missing value.
-            RequestKind::Op(op) if op.is_read() && op.wait_ms() == 0 => Self::Read,
+            // GETV FILL may give the client the task to store the missing value.
+            RequestKind::Op(Op::FillV(_)) => Self::Write,
+            RequestKind::Op(op) if op.is_read() => Self::Read,
             RequestKind::Node(command) if !matches!(command, NodeCommand::Snapshot) => Self::Read,
             _ => Self::Write,
         }

@@ -315,7 +315,7 @@ impl Queue {
             // A command that cannot be parsed gets the same error text as outside of a transaction.
             Err(failure) => return Err(failure.clone()),
             Ok(_) => {
-                let text = "this command is not allowed between MULTI and EXEC: allowed are commands on keys, PUB, \
+                let text = "this command is not allowed between MULTI and EXEC: allowed are commands on keys that do not wait, PUB, \
                             FETCH without BLOCK, ACK, NACK, EXTEND, LOCK without WAIT, UNLOCK, RENEW, FENCE and \
                             PUBLISH; send it before MULTI or after EXEC";
                 return Err(Failure { code: Code::Err, text: text.to_owned() });

@@ -70,6 +70,8 @@ pub(super) fn keys(counts: &Counts) -> Vec<Family> {
         Family::gauge("fill_leads", "Keys that a GETV FILL client has to write, in shards led by this node")
             .of(fill_leads),
         Family::gauge("fill_waiters", "GETV FILL requests that wait for these keys").of(fill_waiters),
+        Family::gauge("waiting_reads", "GETV and LOCKINFO requests that wait for a change")
+            .of(counts.waiting_reads),
     ]
 }
 

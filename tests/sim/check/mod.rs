@@ -31,6 +31,7 @@ pub mod replica_digests;
 pub mod reply_correctness;
 pub mod user_copies;
 pub mod violation;
+pub mod waiting_reads;
 pub mod wall_clock;
 
 use std::collections::BTreeMap;

@@ -67,6 +67,8 @@ pub enum Event {
     Backup,
     /// The simulated administrator changes a user.
     Admin,
+    /// A simulated observer sends a read, or gives one up.
+    Observer,
 }
 
 /// The future events. Events with the same time keep the order in which they were scheduled.

@@ -9,6 +9,7 @@ pub mod event;
 pub mod mapped_files;
 pub mod network;
 pub mod node;
+pub mod observers;
 pub mod operator;
 pub mod releases;
 pub mod users;

@@ -18,6 +18,7 @@ pub mod membership_changes;
 pub mod missing_volumes;
 pub mod network;
 pub mod node;
+pub mod observers;
 pub mod permitted_stops;
 pub mod slow_elections;
 pub mod snapshot_client;
@@ -42,6 +43,7 @@ use crate::sim::parts::client::{Client, Conn};
 use crate::sim::parts::event::{Event, EventQueue};
 use crate::sim::parts::network::Network;
 use crate::sim::parts::node::Node;
+use crate::sim::parts::observers::{FIRST_OBSERVER_CONN, Observers};
 use crate::sim::parts::operator::{Operator, founder_life};
 use crate::sim::parts::releases::{Release, Upgrades};
 use crate::sim::parts::users::{Admin, FIRST_ADMIN_CONN};
@@ -77,6 +79,8 @@ pub struct World {
     pub upgrades: Upgrades,
     /// The simulated administrator, who changes users.
     pub admin: Admin,
+    /// The clients that follow keys and locks.
+    pub observers: Observers,
     /// The client that asks nodes to take snapshots (SNAPSHOT).
     pub backup_client: BackupClient,
     /// The backup of this cluster, in progress or complete. `None` before it begins.
@@ -108,6 +112,7 @@ impl World {
             operator: Operator::new(0),
             upgrades: Upgrades::new(&plan, count),
             admin: Admin::new(Rng::new(seed, 17), count),
+            observers: Observers::new(Rng::new(seed, 31)),
             backup_client: BackupClient::new(Rng::new(seed, 6)),
             backup: None,
             load_stopped: false,
@@ -129,6 +134,7 @@ impl World {
         world.schedule_backup();
         world.schedule_faults();
         world.schedule_admin();
+        world.schedule_observers();
         world
     }
 
@@ -176,6 +182,7 @@ impl World {
             Event::RequestSnapshot => self.snapshot_step(),
             Event::Backup => self.backup_step(),
             Event::Admin => self.admin_step(),
+            Event::Observer => self.observer_step(),
         }
     }
 
@@ -259,13 +266,12 @@ impl World {
                         self.send_link(at, node_index(peer), side, decoded);
                     }
                 }
-                Effect::Reply { conn, reply, .. } if conn >= FIRST_CONN => {
-                    self.check_snapshot_reply(at, conn, &reply)
-                }
-                Effect::Reply { conn, reply, .. } if conn >= FIRST_ADMIN_CONN => {
-                    self.check_admin_reply(at, conn, &reply)
-                }
-                Effect::Reply { conn, request, reply } => self.send_reply(at, conn, request, reply),
+                Effect::Reply { conn, request, reply } => match conn {
+                    FIRST_CONN.. => self.check_snapshot_reply(at, conn, &reply),
+                    FIRST_ADMIN_CONN.. => self.check_admin_reply(at, conn, &reply),
+                    FIRST_OBSERVER_CONN.. => self.check_observer_reply(at, conn, &reply),
+                    _ => self.send_reply(at, conn, request, reply),
+                },
                 Effect::Push { conn, push } => self.send_push(at, conn, push),
                 Effect::Close { conn, reason } => self.close_connection(at, conn, reason),
                 Effect::Members(_) => {}

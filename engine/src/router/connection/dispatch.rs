@@ -126,6 +126,7 @@ impl Connection {
         }
         self.log_read_after_writes(id, ctx);
         let request = self.requests.get_mut(&id).expect("the request is pending");
+        request.update_wait(now);
         let mut pending = request.parts.iter().filter(|part| part.is_pending());
         if !pending.all(|part| ctx.routes.check_reachable(part.shard, request.needs_session)) {
             request.unreachable_since_us.get_or_insert(now);
@@ -253,6 +254,7 @@ impl Connection {
             }
             usage.may_hold |= part.keeps_something();
             usage.may_fill |= matches!(part.work, Work::Op(Op::FillV(_)));
+            usage.waiting_reads += u32::from(part.work.is_waiting_read());
             part.attempt += 1;
             part.waits = false;
             part.may_miss_outcome = !(route.has_local_replica && route.reports_outcomes);

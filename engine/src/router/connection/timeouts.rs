@@ -19,6 +19,9 @@ use crate::router::routes::{Route, Routes};
 /// If a request cannot be sent because its shard has no known leader, it is refused after this
 /// time.
 const NO_LEADER_US: u64 = 600_000;
+/// A waiting read outlasts an election. But after this time it is refused too, so that the client
+/// of a node that is cut off can turn to another one.
+const WAITING_READ_NO_LEADER_US: u64 = 10_000_000;
 /// If the leader has not replied to a request after this time, the router stops waiting for the
 /// reply. Commands that may wait in the shard, such as LOCK WAIT, get their waiting time in
 /// addition. On an ordered connection, the time begins again with each reply, because the leader
@@ -120,8 +123,7 @@ impl Connection {
         if self.number == NODE_CONNECTION {
             return;
         }
-        let is_late =
-            |id: &u64| self.requests[id].unreachable_since_us.is_some_and(|since| now > since + NO_LEADER_US);
+        let is_late = |id: &u64| refusal_time_us(&self.requests[id], &ctx.routes).is_some_and(|at| now > at);
         let late: Vec<u64> = self.pending.range(..).copied().filter(is_late).collect();
         for id in &late {
             let request = self.requests.get_mut(id).expect("the request is pending");
@@ -146,6 +148,15 @@ impl Connection {
         }
         self.is_idle()
     }
+}
+
+/// Returns the time after which a request that cannot be sent is refused.
+fn refusal_time_us(request: &PendingRequest, routes: &Routes) -> Option<u64> {
+    let since_us = request.unreachable_since_us?;
+    Some(match request.wait_until_us.filter(|_| routes.refusal().is_none()) {
+        Some(until_us) => (until_us.max(since_us) + NO_LEADER_US).min(since_us + WAITING_READ_NO_LEADER_US),
+        None => since_us + NO_LEADER_US,
+    })
 }
 
 fn unreachable_text(request: &PendingRequest, routes: &Routes) -> String {

@@ -43,7 +43,7 @@ use quorate_protocol::reply::{Code, Reply};
 
 use super::context::Context;
 use super::reads::Reads;
-use super::request::{ConnKey, Read};
+use super::request::{ConnKey, Read, RequestKey};
 use crate::deliberate_bugs::Bug;
 use crate::shard::applied_state::AppliedState;
 use crate::shard::output::PendingOutput;
@@ -64,7 +64,7 @@ impl Caller {
     }
 
     fn is_same_request(&self, other: &Self) -> bool {
-        (self.conn(), self.requester.request) == (other.conn(), other.requester.request)
+        RequestKey::from(&self.requester) == RequestKey::from(&other.requester)
     }
 }
 
@@ -243,8 +243,7 @@ impl Fills {
     /// Removes all connections of a node whose link is down. If the node still runs, it sends the
     /// requests of its waiting clients again. Returns the keys that need a new filler.
     pub(super) fn close_node(&mut self, node: NodeId) -> Vec<Bytes> {
-        let of_node = ConnKey { node, number: 0 }..=ConnKey { node, number: u64::MAX };
-        let conns: Vec<ConnKey> = self.conns.range(of_node).map(|(conn, _)| *conn).collect();
+        let conns: Vec<ConnKey> = self.conns.range(ConnKey::all_of(node)).map(|(conn, _)| *conn).collect();
         // Several waiters on the node may wait for the same key. A set contains the key only once,
         // so its list of waiters is searched only once.
         let keys: BTreeSet<Bytes> =

@@ -2,7 +2,8 @@
 //!
 //! A request passes `Admission`. A write then waits in `Proposals` for the end of the turn, and is
 //! answered when its entry is applied (`shard/apply.rs`). A read waits in `Reads`, and is answered
-//! here. Only requests for keys also meet `Invalidations` and `Fills`.
+//! here, or goes on to `WaitingReads`. Only requests for keys also meet `Invalidations` and
+//! `Fills`.
 //!
 //! Invariant: when the term ends, each request that is neither proposed nor answered gets `Moved`.
 //! The node of its client then sends it to the next leader.
@@ -19,6 +20,7 @@ mod proposals;
 mod reads;
 mod request;
 mod transfer;
+mod waiting_reads;
 
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -37,7 +39,7 @@ use super::shortage::ShardResources;
 use crate::cache::directory::Directory;
 use crate::consensus::Consensus;
 use crate::deferred_drop::DeferredDrop;
-use crate::deliberate_bugs::Bug;
+use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::shard_time::ShardClock;
 use crate::state::command_batch::{Batch, Logged};
 use crate::state::outcome::Requester;
@@ -50,8 +52,9 @@ use memory::Growth;
 use proposals::{Admitted, Proposals};
 use quorate_protocol::cache::CacheClaim;
 use reads::Reads;
-use request::{LeaderConn, Read, Request, Write};
+use request::{ConnKey, LeaderConn, Read, Request, Write};
 use transfer::LeadershipTransfer;
+use waiting_reads::WaitingReads;
 
 /// The leader logs its wall clock again if the logged value is wrong by more than this.
 const CLOCK_TOLERANCE_MS: u64 = 10;
@@ -68,6 +71,7 @@ pub(super) struct Leader {
     admission: Admission,
     proposals: Proposals,
     reads: Reads,
+    waiting_reads: WaitingReads,
     fills: Fills,
     invalidations: Invalidations,
     /// The grant that goes with the reply to the write that was applied last.
@@ -94,6 +98,7 @@ impl Leader {
             admission: Admission::new(config, term),
             proposals: Proposals::default(),
             reads: Reads::default(),
+            waiting_reads: WaitingReads::default(),
             fills: Fills::default(),
             invalidations: Invalidations::new(config, term),
             written_grant: None,
@@ -113,6 +118,7 @@ impl Leader {
         directory.discard(deferred);
         self.admission.redirect_all(output);
         self.fills.redirect_all(output);
+        self.waiting_reads.redirect_all(output);
         self.proposals.redirect_all(output);
         self.reads.redirect_all(output);
     }
@@ -155,7 +161,7 @@ impl Leader {
         let mut ordered_with = conn;
         if let Some(closed) = work.ended_conn() {
             self.admission.forget_conn(closed.into());
-            self.close_fills(cx.now, closed, cx.output);
+            self.close_reads(cx.now, closed, cx.output);
             // The end of a connection must take effect after all requests of that connection.
             if !cx.config.bug.is(Bug::CloseOvertakesRequests) {
                 ordered_with = closed;
@@ -163,7 +169,11 @@ impl Leader {
         }
         let request = if work.is_read() && !is_logged {
             let lease_claim = if let CacheClaim::Lease(claim) = cache { Some(claim) } else { None };
-            Request::Read(Read { requester, attempt, lease_claim, work })
+            let read = Read { requester, attempt, lease_claim, work };
+            if !self.waiting_reads.accept(cx, &read) {
+                return;
+            }
+            Request::Read(read)
         } else {
             let logged = Logged { requester, principal, work };
             let released_grant =
@@ -257,7 +267,8 @@ impl Leader {
         let (applied, grant_time) = (cx.applied, self.grant_time(cx.now));
         let time_ms = grant_time.shard_ms.max(applied.time_ms);
         while let Some(read) = self.reads.pop_ready(cx, time_ms) {
-            if self.fills.take_if_missing(cx, &read) {
+            if self.fills.take_if_missing(cx, &read) || self.waiting_reads.take_confirmed(cx, time_ms, &read)
+            {
                 continue;
             }
             if let Work::Op(op) = &read.work {
@@ -277,6 +288,7 @@ impl Leader {
             let grant = self.invalidations.grant_for_read(cx, grant_time, &read);
             cx.output.answer(&read.requester, Response::Reply(reply), grant);
         }
+        self.waiting_reads.resume(cx, time_ms, &mut self.reads);
     }
 
     pub(super) fn entry_applied(&mut self, now: u64, index: Index) {
@@ -296,22 +308,39 @@ impl Leader {
             self.written_grant = Some((*writer, grant));
         }
         self.fills.answer_waiters(keys, applied, output);
+        self.waiting_reads.keys_changed(keys);
     }
 
     pub(super) fn all_keys_written(&mut self, now: u64) {
         self.invalidations.directory_mut().open_all(now);
+        self.waiting_reads.all_keys_changed();
     }
 
-    pub(super) fn key_expired(&mut self, now: u64, key: Bytes) {
-        self.invalidations.directory_mut().written(now, None, &[key]);
+    pub(super) fn key_expired(&mut self, now: u64, key: Bytes, bug: ActiveBug) {
+        let keys = [key];
+        self.invalidations.directory_mut().written(now, None, &keys);
+        if !bug.is(Bug::ExpiryWakesNoReader) {
+            self.waiting_reads.keys_changed(&keys);
+        }
+    }
+
+    /// Returns true if `locks_changed` must be called after the next entry.
+    pub(super) fn awaits_locks(&self) -> bool {
+        self.waiting_reads.awaits_locks()
+    }
+
+    /// Called with the locks whose holders an entry has changed.
+    pub(super) fn locks_changed(&mut self, names: impl Iterator<Item = Bytes>) {
+        names.for_each(|name| self.waiting_reads.lock_changed(name));
     }
 
     pub(super) fn take_grant(&mut self, to: &Requester) -> Option<Grant> {
         self.written_grant.take_if(|(writer, _)| writer == to).map(|(_, grant)| grant)
     }
 
-    /// Removes the GETV FILL requests of a closed connection.
-    pub(super) fn close_fills(&mut self, now: u64, conn: ConnId, output: &mut PendingOutput) {
+    /// Removes the waiting reads and GETV FILL requests of a closed connection.
+    pub(super) fn close_reads(&mut self, now: u64, conn: ConnId, output: &mut PendingOutput) {
+        self.waiting_reads.close(conn.into()..=conn.into());
         for key in self.fills.close(conn.into()) {
             self.fills.hand_over(now, self.lease_until, &key, &mut self.reads, output);
         }
@@ -320,6 +349,7 @@ impl Leader {
     /// Handles all connections of a node as if they had closed.
     pub(super) fn forget_node(&mut self, now: u64, node: NodeId, output: &mut PendingOutput) {
         self.admission.forget_node(node);
+        self.waiting_reads.close(ConnKey::all_of(node));
         for key in self.fills.close_node(node) {
             self.fills.hand_over(now, self.lease_until, &key, &mut self.reads, output);
         }
@@ -328,6 +358,7 @@ impl Leader {
     pub(super) fn tick(&mut self, now: u64, consensus: &mut Consensus, output: &mut PendingOutput) {
         self.proposals.end_delay();
         self.reads.tick(now, consensus);
+        self.waiting_reads.tick();
         self.invalidations.directory_mut().tick(now);
         for _ in 0..NEW_FILLERS_PER_TICK {
             let Some(key) = self.fills.overdue(now) else { return };
@@ -379,16 +410,21 @@ impl Leader {
     }
 
     pub(super) fn is_over_budget(&self) -> bool {
-        self.admission.is_over_budget() || self.reads.is_over_budget()
+        self.admission.is_over_budget() || self.reads.is_over_budget() || self.waiting_reads.is_over_budget()
     }
 
     pub(super) fn end_turn(&mut self) {
         self.admission.end_turn(&self.invalidations);
         self.reads.end_turn();
+        self.waiting_reads.end_turn();
     }
 
     pub(super) fn proposals(&self) -> &Proposals {
         &self.proposals
+    }
+
+    pub(super) fn waiting_reads(&self) -> &WaitingReads {
+        &self.waiting_reads
     }
 
     pub(super) fn fills(&self) -> &Fills {

@@ -1,6 +1,7 @@
 //! The requests that a leader has accepted.
 
 use core::num::NonZeroU64;
+use core::ops::RangeInclusive;
 use quorate_protocol::id::{ConnId, NodeId, SessionId};
 use quorate_protocol::peer::{Principal, Response, Work};
 
@@ -19,6 +20,25 @@ pub(super) struct ConnKey {
 impl From<ConnId> for ConnKey {
     fn from(conn: ConnId) -> Self {
         Self { node: conn.node, number: conn.conn_number }
+    }
+}
+
+impl ConnKey {
+    pub(super) fn all_of(node: NodeId) -> RangeInclusive<Self> {
+        Self { node, number: 0 }..=Self { node, number: u64::MAX }
+    }
+}
+
+/// A request of a client. It stays the same when a node sends the request again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct RequestKey {
+    pub conn: ConnKey,
+    pub request: u64,
+}
+
+impl From<&Requester> for RequestKey {
+    fn from(requester: &Requester) -> Self {
+        Self { conn: requester.conn.into(), request: requester.request }
     }
 }
 

@@ -5,7 +5,7 @@ use alloc::format;
 use bytes::Bytes;
 use quorate_protocol::limits::{VALUE_MAX, VALUES_MAX};
 use quorate_protocol::op::{
-    BitCount, Change, ExpireTime, FillV, GetBit, GetRange, Home, Moment, Multi, Op, Ttl,
+    BitCount, Change, ExpireTime, FillV, GetBit, GetRange, Home, Moment, Multi, Op, Ttl, WaitingRead,
 };
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::{key_write, other_read, other_write};
@@ -26,7 +26,7 @@ impl Keys {
         let version = |key| Reply::int(self.version_and_deadline(key, time).0);
         match op {
             Op::Get(key) => self.value(key, time),
-            Op::GetV(key) | Op::FillV(FillV { key, .. }) => {
+            Op::GetV(key) | Op::FillV(FillV { key, .. }) | Op::GetVAfter(WaitingRead { name: key, .. }) => {
                 Reply::Array([self.value(key, time), version(key), Reply::Int(0)].into())
             }
             Op::MGet(keys) => self.values(keys, time),

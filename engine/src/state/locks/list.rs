@@ -18,13 +18,15 @@ use crate::state::read_context::{Field, ReadContext, bounded_list, count, map};
 
 /// For each waiting request, LOCKWAITS names at most this many holders of the lock.
 const LISTED_HOLDERS_MAX: usize = 10;
+/// The usual weight of a map in the reply to LOCKINFO.
+const MAP_BYTES: usize = 600;
 const IF_TOO_LARGE: &str = "use LOCKINFO, or LOCKS with a smaller COUNT";
 
 impl Locks {
     /// Answers LOCKINFO.
     #[must_use]
     pub fn info(&self, cx: &ReadContext<'_>, name: &Bytes) -> Reply {
-        let name = &Name::from(name);
+        let (revision, name) = (self.revision(name), &Name::from(name));
         let holder = |((_, token), hold): (&Key, &Hold)| map(self.holder(cx, *token, hold));
         let waiter = |(_, wait): (&Key, &Wait)| {
             let request = [
@@ -41,7 +43,15 @@ impl Locks {
             ("waiting", count(counts.waits)),
             ("holders", Reply::Array(self.holds_of(name).take(LOCKINFO_MAX).map(holder).collect())),
             ("waiters", Reply::Array(self.queue_of(name).take(LOCKINFO_MAX).map(waiter).collect())),
+            ("revision", Reply::int(revision)),
         ])
+    }
+
+    /// Estimates the size of the reply to LOCKINFO without creating it.
+    #[must_use]
+    pub fn info_bytes(&self, name: &Bytes) -> usize {
+        let counts = self.counts(&Name::from(name));
+        name.len() + MAP_BYTES * (1 + counts.holds.min(LOCKINFO_MAX) + counts.waits.min(LOCKINFO_MAX))
     }
 
     /// Answers LOCKS: lists the holders of all locks whose names match a pattern, in the order of

@@ -31,6 +31,7 @@ mod disconnect;
 mod list;
 mod name;
 mod plan;
+mod revision;
 mod rows;
 mod secondary_indexes;
 mod transaction;
@@ -97,6 +98,8 @@ tables! {
             /// For held locks: an owner whose LOCK was refused since the lock was last granted. If
             /// the lease of the holder expires, then a warning in the log file names this owner.
             refused: BTreeMap<Name, Owner>,
+            /// The locks whose holders the present entry has changed, if the leader needs them.
+            changed: Option<BTreeSet<Name>>,
             pub(crate) tally: Tally,
             bug: ActiveBug,
         }
@@ -607,12 +610,16 @@ impl Locks {
 
     fn insert_hold(&mut self, key: Key, mut hold: Hold) {
         self.change_counts(&key.0, |counts| counts.holds += 1);
+        self.note_change(&key.0);
         self.index.add_hold(&key, &mut hold);
         self.holds.insert(key, hold);
     }
 
     fn remove_hold(&mut self, key: &Key) -> Hold {
         self.change_counts(&key.0, |counts| counts.holds -= 1);
+        if !self.bug.is(Bug::ReleaseWakesNoReader) {
+            self.note_change(&key.0);
+        }
         let hold = self.holds.remove(key).expect("the caller has seen it");
         self.index.remove_hold(key, &hold);
         hold

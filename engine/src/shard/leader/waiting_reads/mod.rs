@@ -1,0 +1,255 @@
+//! GETV and LOCKINFO with AFTER: reads that wait until a key or the holders of a lock change.
+//!
+//! Only the leader knows these reads. When its term ends or a link fails, the node of the client
+//! sends them again, with the rest of their time.
+//!
+//! ```text
+//!                        unchanged             changed
+//!  accept ──▶ Confirming ─────────▶ Parked ───────────────┬──────────────▶ reply
+//!               │    ▲                │                   │                  ▲
+//!               │    └────────────────┘ deadline          └──▶ Paced ────────┘
+//!               └─────────────────────────────────────────▲    (large reply)
+//!                 changed, or confirmed after the deadline
+//! ```
+//!
+//! Invariants:
+//! - A read first passes `Reads`, like any other. Each state that this replica applies afterwards
+//!   was current while the client waited. So the reply is linearizable even without a lease.
+//! - The reply "unchanged" needs a second pass through `Reads`, after the deadline. So a former
+//!   leader cannot hide a change.
+//! - A turn continues at most `CONTINUED_PER_TURN_MAX` reads.
+//! - Large replies leave at `WAITING_REPLY_BYTES_PER_TICK`. Without this, a crowd that waits for a
+//!   large value would overflow the links to other nodes, and the memory for clients.
+
+mod parked;
+mod subject;
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use core::ops::RangeInclusive;
+use quorate_protocol::limits::{
+    CONTINUED_PER_TURN_MAX, WAITING_READS_MAX, WAITING_REPLY_BYTES_PER_TICK, WAITING_REPLY_SMALL,
+};
+use quorate_protocol::peer::Response;
+use quorate_protocol::reply::{Code, Reply};
+
+use super::context::Context;
+use super::reads::Reads;
+use super::request::{ConnKey, Read, RequestKey};
+use crate::shard::output::PendingOutput;
+use crate::state::outcome::Requester;
+use parked::Parked;
+use subject::Subject;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// The read is in `Admission` or in `Reads`.
+    Confirming,
+    Parked,
+    /// The reply is due, but large.
+    Paced(PacedOrder),
+}
+
+/// Smaller replies go first, so that a large value delays no election.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct PacedOrder {
+    reply_bytes: usize,
+    since_us: u64,
+}
+
+struct Waiter {
+    requester: Requester,
+    attempt: u32,
+    subject: Subject,
+    after: u64,
+    deadline_us: u64,
+    /// True from the beginning of the second pass through `Reads`.
+    is_overdue: bool,
+    stage: Stage,
+}
+
+#[derive(Default)]
+pub(in crate::shard) struct WaitingReads {
+    waiters: BTreeMap<RequestKey, Waiter>,
+    parked: Parked,
+    /// The deadlines of the parked reads.
+    deadlines: BTreeSet<(u64, RequestKey)>,
+    paced: BTreeSet<(PacedOrder, RequestKey)>,
+    /// The bytes of large replies that no tick has paid for yet.
+    paced_bytes: usize,
+    continued_in_turn: usize,
+}
+
+impl WaitingReads {
+    pub(in crate::shard) fn len(&self) -> usize {
+        self.waiters.len()
+    }
+
+    /// Records a read that has arrived, if it may wait. So the end of its connection finds it at
+    /// each stage. Returns false if the read must not go on to `Reads`.
+    pub(super) fn accept(&mut self, cx: &mut Context<'_>, read: &Read) -> bool {
+        let Some((subject, op)) = Subject::of(&read.work) else { return true };
+        let Read { requester, attempt, .. } = *read;
+        let key = RequestKey::from(&requester);
+        if let Some(earlier) = self.waiters.get_mut(&key)
+            && matches!(earlier.stage, Stage::Paced(_))
+        {
+            // The node has sent the read again because the reply takes long. It keeps its place.
+            earlier.attempt = attempt;
+            return false;
+        }
+        self.remove(key);
+        if self.waiters.len() >= WAITING_READS_MAX {
+            let shard = cx.config.shard.0;
+            let text = format!("{WAITING_READS_MAX} reads wait in shard {shard} already; retry later");
+            cx.counters.refused_busy += 1;
+            cx.output.reject(&requester, attempt, Response::Reply(Reply::error(Code::Busy, text)));
+            return false;
+        }
+        let deadline_us = cx.now.saturating_add(op.wait_ms.saturating_mul(1000));
+        let (after, stage) = (op.after, Stage::Confirming);
+        self.insert(Waiter { requester, attempt, subject, after, deadline_us, is_overdue: false, stage });
+        true
+    }
+
+    /// Takes a read that has passed `Reads`, and returns true, if it is a waiting read. `time_ms`
+    /// is the present shard time.
+    pub(super) fn take_confirmed(&mut self, cx: &mut Context<'_>, time_ms: u64, read: &Read) -> bool {
+        if !read.work.is_waiting_read() {
+            return false;
+        }
+        let key = RequestKey::from(&read.requester);
+        // Otherwise its connection has ended, or its node has sent it again.
+        if self.waiters.get(&key).is_some_and(|waiter| waiter.attempt == read.attempt) {
+            self.advance(cx, time_ms, key);
+            if self.waiters.get(&key).is_some_and(|waiter| waiter.stage == Stage::Parked) {
+                cx.output.answer(&read.requester, Response::Waits, None);
+            }
+        }
+        true
+    }
+
+    /// Continues the reads whose subject has changed, whose deadline has passed, or whose large
+    /// reply may leave now.
+    pub(super) fn resume(&mut self, cx: &mut Context<'_>, time_ms: u64, reads: &mut Reads) {
+        while !self.is_over_budget() {
+            if self.parked.has_changes() {
+                if let Some(key) = self.parked.examine_next(cx.applied) {
+                    self.advance(cx, time_ms, key);
+                }
+            } else if let Some(&(_, key)) = self.deadlines.first().filter(|first| first.0 <= cx.now) {
+                self.confirm_again(key, reads);
+            } else if let Some(&(_, key)) = self.paced.first().filter(|_| self.may_send_large()) {
+                self.advance(cx, time_ms, key);
+            } else {
+                return;
+            }
+            self.continued_in_turn += 1;
+        }
+    }
+
+    /// Takes a confirmed read to the stage that the applied state calls for, or answers it.
+    fn advance(&mut self, cx: &mut Context<'_>, time_ms: u64, key: RequestKey) {
+        let Some(waiter) = self.remove(key) else { return };
+        if !waiter.is_overdue && waiter.subject.revision(cx.applied) == waiter.after {
+            return self.insert(Waiter { stage: Stage::Parked, ..waiter });
+        }
+        let reply_bytes = waiter.subject.reply_bytes(cx.applied);
+        let is_paced = matches!(waiter.stage, Stage::Paced(_));
+        if reply_bytes > WAITING_REPLY_SMALL && !is_paced {
+            let stage = Stage::Paced(PacedOrder { reply_bytes, since_us: cx.now });
+            return self.insert(Waiter { stage, ..waiter });
+        }
+        let reply = waiter.subject.reply(cx.applied, time_ms);
+        if is_paced {
+            self.paced_bytes += reply.weight();
+        }
+        cx.output.answer(&waiter.requester, Response::Reply(reply), None);
+    }
+
+    fn confirm_again(&mut self, key: RequestKey, reads: &mut Reads) {
+        let Some(waiter) = self.remove(key) else { return };
+        let Waiter { requester, attempt, after, .. } = waiter;
+        reads.push(Read { requester, attempt, lease_claim: None, work: waiter.subject.work(after, 1) });
+        self.insert(Waiter { is_overdue: true, stage: Stage::Confirming, ..waiter });
+    }
+
+    fn insert(&mut self, waiter: Waiter) {
+        let key = RequestKey::from(&waiter.requester);
+        match waiter.stage {
+            Stage::Confirming => {}
+            Stage::Parked => {
+                self.parked.insert(&waiter.subject, waiter.after, key);
+                self.deadlines.insert((waiter.deadline_us, key));
+            }
+            Stage::Paced(order) => _ = self.paced.insert((order, key)),
+        }
+        self.waiters.insert(key, waiter);
+    }
+
+    fn remove(&mut self, key: RequestKey) -> Option<Waiter> {
+        let waiter = self.waiters.remove(&key)?;
+        match waiter.stage {
+            Stage::Confirming => {}
+            Stage::Parked => {
+                self.parked.remove(&waiter.subject, waiter.after, key);
+                self.deadlines.remove(&(waiter.deadline_us, key));
+            }
+            Stage::Paced(order) => _ = self.paced.remove(&(order, key)),
+        }
+        Some(waiter)
+    }
+
+    /// Called when keys may have got another version.
+    pub(super) fn keys_changed(&mut self, keys: &[Bytes]) {
+        if !self.parked.is_empty() {
+            keys.iter().for_each(|key| self.parked.note_change(Subject::Key(key.clone())));
+        }
+    }
+
+    pub(super) fn all_keys_changed(&mut self) {
+        self.parked.note_all_changed();
+    }
+
+    /// Returns true if the state must record the locks whose holders change.
+    pub(super) fn awaits_locks(&self) -> bool {
+        self.parked.has_locks()
+    }
+
+    pub(super) fn lock_changed(&mut self, name: Bytes) {
+        self.parked.note_change(Subject::Lock(name));
+    }
+
+    /// Removes the reads of connections that have closed, or whose link is down.
+    pub(super) fn close(&mut self, conns: RangeInclusive<ConnKey>) {
+        let (first, last) = conns.into_inner();
+        let keys = RequestKey { conn: first, request: 0 }..=RequestKey { conn: last, request: u64::MAX };
+        let closed: Vec<RequestKey> = self.waiters.range(keys).map(|(key, _)| *key).collect();
+        closed.into_iter().for_each(|key| _ = self.remove(key));
+    }
+
+    fn may_send_large(&self) -> bool {
+        self.paced_bytes < WAITING_REPLY_BYTES_PER_TICK
+    }
+
+    pub(super) fn tick(&mut self) {
+        self.paced_bytes = self.paced_bytes.saturating_sub(WAITING_REPLY_BYTES_PER_TICK);
+    }
+
+    pub(super) fn is_over_budget(&self) -> bool {
+        self.continued_in_turn >= CONTINUED_PER_TURN_MAX
+    }
+
+    pub(super) fn end_turn(&mut self) {
+        self.continued_in_turn = 0;
+    }
+
+    /// `Admission` and `Reads` redirect the reads that they hold.
+    pub(super) fn redirect_all(self, output: &mut PendingOutput) {
+        for waiter in self.waiters.into_values().filter(|waiter| waiter.stage != Stage::Confirming) {
+            output.reject(&waiter.requester, waiter.attempt, Response::Moved);
+        }
+    }
+}
