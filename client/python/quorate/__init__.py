@@ -1,0 +1,76 @@
+"""The client of Quorate: replicated locks, queues and keys.
+
+    import quorate
+
+    with quorate.connect("quorate://node1,node2,node3") as q:
+        with q.lock("invoices", wait=10) as lock:
+            q.set("invoice:7", "paid", fence=lock)
+
+`AsyncClient` has the same calls for asyncio. Times are seconds or a `timedelta`. Values are written
+as text, bytes or numbers, and are read as bytes. The package logs to the logger `quorate`.
+"""
+
+from ._arguments import Duration, Fence, Name, Value
+from ._async_client import AsyncClient
+from ._blocking import Client, Lock, Worker, connect
+from ._errors import (
+    AuthError,
+    ClosedError,
+    ConflictError,
+    DeadlockError,
+    Error,
+    FencedError,
+    InDoubtError,
+    LockLostError,
+    LockTimeoutError,
+    RefusedError,
+    TooLargeError,
+    UnavailableError,
+    UsageError,
+)
+from ._jobs import Job, Reject, Retry
+from ._locks import AsyncLock
+from ._messages import Message
+from ._observers import Member, Versioned
+from ._transaction import Transaction
+from ._version import __version__
+from ._worker import AsyncWorker
+
+__all__ = [
+    "AsyncClient",
+    "AsyncLock",
+    "AsyncWorker",
+    "AuthError",
+    "Client",
+    "ClosedError",
+    "ConflictError",
+    "DeadlockError",
+    "Duration",
+    "Error",
+    "Fence",
+    "FencedError",
+    "InDoubtError",
+    "Job",
+    "Lock",
+    "LockLostError",
+    "LockTimeoutError",
+    "Member",
+    "Message",
+    "Name",
+    "RefusedError",
+    "Reject",
+    "Retry",
+    "TooLargeError",
+    "Transaction",
+    "UnavailableError",
+    "UsageError",
+    "Value",
+    "Versioned",
+    "Worker",
+    "__version__",
+    "connect",
+]
+
+# Tracebacks and pickles show the public names, so the private modules can change.
+for _error in (Error, *Error.__subclasses__(), *RefusedError.__subclasses__(), Retry, Reject):
+    _error.__module__ = __name__

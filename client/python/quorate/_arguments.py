@@ -1,0 +1,109 @@
+"""Converts the arguments of calls into the words of commands."""
+
+import math
+from datetime import datetime, timedelta
+from typing import Protocol, TypeAlias
+
+from ._errors import UsageError
+
+Name: TypeAlias = str | bytes
+"""The name of a key, lock, topic or group. Text is stored as UTF-8."""
+
+Value: TypeAlias = str | bytes | bytearray | memoryview | int | float
+"""A value or the body of a message. Text is stored as UTF-8, and a number in decimal digits."""
+
+Duration: TypeAlias = float | timedelta
+"""A length of time. A number means seconds."""
+
+
+class Fence(Protocol):
+    """Guards a write: a held lock, or any other object with the name and the token of one."""
+
+    @property
+    def name(self) -> Name:
+        """The name of the lock."""
+
+    @property
+    def token(self) -> int:
+        """The fencing token."""
+
+
+def word(value: Value) -> bytes:
+    if isinstance(value, str):
+        try:
+            return value.encode()
+        except UnicodeEncodeError:
+            raise UsageError("the text has a surrogate, which UTF-8 cannot store; pass bytes") from None
+    if isinstance(value, bytes | bytearray | memoryview):
+        return bytes(value)
+    if isinstance(value, int) and not isinstance(value, bool):
+        return b"%d" % value
+    if isinstance(value, float):
+        return float.__repr__(value).encode()
+    raise TypeError(f"expected str, bytes or a number, not {type(value).__name__}; serialize it first")
+
+
+def shown(name: bytes) -> str:
+    return name.decode(errors="replace")
+
+
+def seconds(what: str, duration: Duration) -> float:
+    """Checks a time that may be 0 or infinite."""
+    value = duration.total_seconds() if isinstance(duration, timedelta) else duration
+    if isinstance(value, bool) or not isinstance(value, int | float):
+        raise TypeError(f"{what} must be seconds or a timedelta, not {type(value).__name__}")
+    if not value >= 0:
+        raise UsageError(f"{what} must be 0 seconds or more, not {value}")
+    return value
+
+
+def positive_seconds(what: str, duration: Duration) -> float:
+    value = seconds(what, duration)
+    if not 0 < value < math.inf:
+        raise UsageError(f"{what} must be a finite time above 0 seconds, not {value}")
+    return value
+
+
+def millis(what: str, duration: Duration) -> bytes:
+    """Rounds up, so that a short time does not become 0."""
+    value = seconds(what, duration)
+    if value == math.inf:
+        raise UsageError(f"{what} must be finite")
+    return b"%d" % math.ceil(round(value * 1000, 6))
+
+
+def option(name: bytes, value: Value | None) -> list[bytes]:
+    return [] if value is None else [name, word(value)]
+
+
+def time_option(name: bytes, what: str, duration: Duration | None) -> list[bytes]:
+    return [] if duration is None else [name, millis(what, duration)]
+
+
+def fence_option(fence: Fence | None) -> list[bytes]:
+    return [] if fence is None else [b"FENCE", word(fence.name), word(fence.token)]
+
+
+def publish_options(
+    *,
+    id: Value | None = None,
+    unique: Value | None = None,
+    key: Value | None = None,
+    priority: int | None = None,
+    delay: Duration | None = None,
+    at: datetime | None = None,
+    ttl: Duration | None = None,
+    fence: Fence | None = None,
+) -> list[bytes]:
+    if at is not None and at.utcoffset() is None:
+        raise UsageError("at needs a time zone, for example datetime.now(timezone.utc)")
+    return [
+        *option(b"ID", id),
+        *option(b"UNIQUE", unique),
+        *option(b"KEY", key),
+        *option(b"PRIORITY", priority),
+        *time_option(b"DELAY", "delay", delay),
+        *option(b"AT", None if at is None else round(at.timestamp() * 1000)),
+        *time_option(b"TTL", "ttl", ttl),
+        *fence_option(fence),
+    ]

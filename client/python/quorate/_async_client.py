@@ -1,0 +1,468 @@
+"""The calls of a client. The blocking `Client` wraps the same code."""
+
+import copy
+import inspect
+import math
+import os
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from datetime import datetime
+from typing import Any, AnyStr
+
+from ._arguments import (
+    Duration,
+    Fence,
+    Name,
+    Value,
+    fence_option,
+    millis,
+    option,
+    positive_seconds,
+    publish_options,
+    seconds,
+    time_option,
+    word,
+)
+from ._core import Core
+from ._errors import Error, InDoubtError, RefusedError, UsageError
+from ._io.event_loop import LoopRuntime
+from ._io.runtime import Runtime
+from ._jobs import Job
+from ._locks import AsyncLock
+from ._messages import ACK_IDS_MAX, Message, Source, ack_words, extend_words, nack_words
+from ._observers import WAIT_MAX, Member, Versioned, changes, key_state, leader_state, members_state
+from ._protocol import routing
+from ._protocol.ports import clock
+from ._protocol.request import Request, Resend
+from ._transaction import Transaction, exec_replies, exec_request, is_empty
+from ._worker import AsyncWorker
+
+
+class AsyncClient:
+    """A client for asyncio. All tasks of one event loop can share it. Use it with `async with`.
+
+    `url` is `quorate://user:password@host1,host2:7411`, or `quorates://` for TLS. The default is
+    the variable QUORATE_URL, and then `quorate://127.0.0.1`. `ca_file`, or QUORATE_CA_FILE, names
+    the certificates to trust instead of the system's, and switches TLS on.
+
+    `timeout` limits each call, with all its retries. If a call has a `wait`, that is added.
+
+    The client connects at its first call, to the nodes in their order, and changes to the next one
+    when a node fails. Each write still takes effect once. A cancelled write may take effect.
+    """
+
+    _runtime: type[Runtime] = LoopRuntime
+
+    def __init__(
+        self, url: str | None = None, *, ca_file: str | os.PathLike[str] | None = None, timeout: Duration = 30
+    ) -> None:
+        self._timeout = positive_seconds("timeout", timeout)
+        self._core = Core(url, ca_file, self._runtime)
+
+    def __repr__(self) -> str:
+        return f"<client of {self._core!r}>"
+
+    async def __aenter__(self) -> "AsyncClient":
+        try:
+            await self.connect()
+        except BaseException:
+            await self.close()
+            raise
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.close()
+
+    async def connect(self) -> None:
+        """Connects and logs in now. Unlike other calls, it fails when each node was tried once."""
+        request = Request([b"PING"], Resend.READ)
+        request.is_probe = True
+        await self._send(request)
+
+    async def close(self) -> None:
+        """Releases the locks that are still held, and ends the connection and all waiting calls."""
+        await self._core.close()
+
+    def with_timeout(self, timeout: Duration) -> "AsyncClient":
+        """Returns a client with another time limit. It shares the connection, also for `close`."""
+        view = copy.copy(self)
+        view._timeout = positive_seconds("timeout", timeout)
+        return view
+
+    async def call(self, command: str, *arguments: Value) -> Any:
+        """Sends any command of the manual, and sends it again only if that is safe.
+
+        The reply is None, an int, bytes, a status such as `"OK"`, a list, or a dict with str keys.
+        The client does not renew or return the locks and messages that are taken in this way.
+        """
+        words = [word(command), *map(word, arguments)]
+        if words[0].upper() in routing.WORDS_PER_KEY:
+            return await self._write_to_shards(words)
+        return await self._send(routing.request_for(words))
+
+    async def commit(self, transaction: Transaction) -> list[Any]:
+        """Executes a transaction, and returns the reply to each command, as `call` does.
+
+        Nothing is done after `ConflictError`, `FencedError` or another `RefusedError`. If only a
+        command on a key fails, such as `increment` of a text, its reply is a `RefusedError`.
+        """
+        if is_empty(transaction):
+            return []
+        return exec_replies(await self._send(exec_request(transaction, Resend.SESSION)))
+
+    # Keys
+
+    async def get(self, key: Name) -> bytes | None:
+        """Returns the value of a key, or None if it does not exist."""
+        value: bytes | None = await self._send(Request([b"GET", word(key)], Resend.READ))
+        return value
+
+    async def get_many(self, keys: Iterable[Name]) -> list[bytes | None]:
+        """Returns the values of keys, in their order. The read is atomic within each shard."""
+        names = _words("keys", keys)
+        return list(await self.call("MGET", *names)) if names else []
+
+    async def get_versioned(self, key: Name) -> Versioned:
+        """Returns the value and the version of a key, for `if_version` and `Transaction.watch`."""
+        return key_state(await self.call("GETV", key))[0]
+
+    async def get_or_compute(
+        self,
+        key: Name,
+        compute: Callable[[], Awaitable[Value]],
+        *,
+        ttl: Duration | None = None,
+        wait: Duration = 10,
+    ) -> bytes:
+        """Returns the value of a key. If it is missing, one caller in the cluster computes it.
+
+        The others wait for this value. If it has not come after `wait`, the next one computes too.
+        The first result is stored, and expires after `ttl`.
+        """
+        expiry = time_option(b"PX", "ttl", ttl)
+        value: bytes | None = (await self.call("GETV", key, "FILL", millis("wait", wait)))[0]
+        if value is not None:
+            return value
+        computed = word(await compute())
+        value = await self.call("SET", key, computed, "NX", "GET", *expiry)
+        return computed if value is None else value
+
+    async def set(
+        self,
+        key: Name,
+        value: Value,
+        *,
+        ttl: Duration | None = None,
+        keep_ttl: bool = False,
+        if_absent: bool = False,
+        if_version: int | None = None,
+        if_value: Value | None = None,
+        fence: Fence | None = None,
+    ) -> bool:
+        """Writes a key, which expires after `ttl`. Returns False if its condition does not hold.
+
+        `if_version` and `if_value` compare and set. With `fence`, the write raises `FencedError`
+        unless this lock is still held.
+        """
+        words = [b"SET", word(key), word(value), *time_option(b"PX", "ttl", ttl), *fence_option(fence)]
+        words += option(b"IFVER", if_version) + option(b"IFEQ", if_value)
+        words += [b"NX"] * if_absent + [b"KEEPTTL"] * keep_ttl
+        return await self._send(Request(words, Resend.SESSION, words[1])) is not None
+
+    async def set_many(self, values: Mapping[AnyStr, Value]) -> None:
+        """Writes keys, atomically within each shard."""
+        if values:
+            await self.call("MSET", *(part for pair in values.items() for part in pair))
+
+    async def delete(self, *keys: Name) -> int:
+        """Deletes keys, atomically within each shard. Returns how many of them existed."""
+        return int(await self.call("DEL", *keys)) if keys else 0
+
+    async def exists(self, key: Name) -> bool:
+        """Returns whether a key exists."""
+        return bool(await self.call("EXISTS", key))
+
+    async def increment(self, key: Name, by: int = 1) -> int:
+        """Adds to the number in a key, and returns the sum. A missing key counts as 0."""
+        return int(await self.call("INCRBY", key, by))
+
+    async def expire(self, key: Name, ttl: Duration) -> bool:
+        """Lets a key expire after `ttl`. Returns False if it does not exist."""
+        return bool(await self.call("PEXPIRE", key, millis("ttl", ttl)))
+
+    async def ttl(self, key: Name) -> float | None:
+        """Returns the seconds until a key expires: `math.inf` for never, None if it is missing."""
+        rest_ms: int = await self.call("PTTL", key)
+        return None if rest_ms == -2 else math.inf if rest_ms == -1 else rest_ms / 1000
+
+    async def scan(self, pattern: Name = "*") -> AsyncIterator[bytes]:
+        """Yields the keys that match a glob pattern and exist during the whole scan."""
+        cursor = 0
+        while True:
+            cursor, keys = await self.call("SCAN", cursor, "MATCH", pattern, "COUNT", 1000)
+            for key in keys:
+                yield key
+            if int(cursor) == 0:
+                return
+
+    def follow(self, key: Name, *, wait: Duration = math.inf) -> AsyncIterator[Versioned]:
+        """Yields the state of a key now and after each change, until none has come for `wait`.
+
+        It always gets to the latest state, and may skip states between. It outlasts an outage.
+        """
+        return changes(self._send, [b"GETV", word(key)], key_state, seconds("wait", wait))
+
+    # Locks, elections and membership
+
+    def lock(
+        self,
+        name: Name,
+        *,
+        wait: Duration = 30,
+        ttl: Duration = 30,
+        shared: bool = False,
+        slots: int | None = None,
+        owner: str | None = None,
+    ) -> AsyncLock:
+        """Returns a lock that is not acquired yet. Its `with` block acquires and releases it.
+
+        Entering the block raises `LockTimeoutError` after `wait`, which may be 0 or `math.inf`.
+        Leaving it raises `LockLostError` if the lock was lost. If this process dies, others get the
+        lock after at most `ttl`.
+
+        The lock is exclusive, or `shared` with other shared holders, or a semaphore with `slots`.
+        Each acquisition has a random owner. If one unit of work takes several locks, pass the
+        `owner` of the first to the others: a cycle of waits then raises `DeadlockError` at once.
+        Equal owners do not exclude each other.
+        """
+        return AsyncLock(
+            self._core, self._timeout, name, ttl=ttl, wait=wait, shared=shared, slots=slots, owner=owner
+        )
+
+    def campaign(
+        self, name: Name, address: str, *, wait: Duration = math.inf, ttl: Duration = 10
+    ) -> AsyncLock:
+        """Returns the lock of an election, as `lock` does. Its holder is the leader.
+
+        Observers see `address`, which may be any text. Candidates take over in their order.
+        """
+        return AsyncLock(self._core, self._timeout, name, ttl=ttl, wait=wait, address=address)
+
+    async def leader(self, name: Name) -> Member | None:
+        """Returns the leader of an election, or None."""
+        return leader_state(await self.call("LOCKINFO", name))[0]
+
+    def follow_leader(self, name: Name, *, wait: Duration = math.inf) -> AsyncIterator[Member | None]:
+        """Yields the leader of an election now and after each change, in the way of `follow`."""
+        return changes(self._send, [b"LOCKINFO", word(name)], leader_state, seconds("wait", wait))
+
+    def join(self, name: Name, address: str, *, ttl: Duration = 10) -> AsyncLock:
+        """Returns a shared lock, as `lock` does. Its holders are the members of a service.
+
+        Observers see `address`, which may be any text. A member whose lock is lost must join again.
+        """
+        return AsyncLock(self._core, self._timeout, name, ttl=ttl, wait=0, shared=True, address=address)
+
+    async def members(self, name: Name) -> list[Member]:
+        """Returns the members of a service, the oldest first, and at most 1,000."""
+        return members_state(await self.call("LOCKINFO", name))[0]
+
+    def follow_members(self, name: Name, *, wait: Duration = math.inf) -> AsyncIterator[list[Member]]:
+        """Yields the members of a service now and after each change, in the way of `follow`."""
+        return changes(self._send, [b"LOCKINFO", word(name)], members_state, seconds("wait", wait))
+
+    # Queues
+
+    async def publish(
+        self,
+        topic: Name,
+        body: Value,
+        *,
+        id: Value | None = None,
+        unique: Value | None = None,
+        key: Value | None = None,
+        priority: int | None = None,
+        delay: Duration | None = None,
+        at: datetime | None = None,
+        ttl: Duration | None = None,
+        fence: Fence | None = None,
+    ) -> int:
+        """Publishes a message, and returns its id when a majority has stored it.
+
+        - `id`: a further message with this id is dropped, by default for 2 minutes.
+        - `unique`: only one message with this text waits for its first delivery.
+        - `key`: messages with the same key are delivered in order, one at a time.
+        - `priority`: from 0 to 9, by default 4. Higher ones come first.
+        - `delay` or `at`: when the message becomes ready.
+        - `ttl`: it is dropped if no consumer gets it within this time.
+        - `fence`: raises `FencedError` unless this lock is still held.
+        """
+        options = publish_options(
+            id=id, unique=unique, key=key, priority=priority, delay=delay, at=at, ttl=ttl, fence=fence
+        )
+        return int(await self.call("PUB", topic, body, *options))
+
+    async def publish_many(self, topic: Name, bodies: Iterable[Value]) -> list[int]:
+        """Publishes messages in order, all or none, and returns their ids.
+
+        A batch has at most 4,096 messages and 8 MiB. For options, use `Transaction.publish`.
+        """
+        transaction = Transaction()
+        for body in _words("bodies", bodies):
+            transaction.call("PUB", topic, body)
+        return await self.commit(transaction)
+
+    async def configure_topic(
+        self,
+        topic: Name,
+        *,
+        max_failures: int | None = None,
+        backoff: Iterable[Duration] | None = None,
+        dead_letters: Name | None = None,
+        max_length: int | None = None,
+        key_limit: int | None = None,
+        dedup: Duration | None = None,
+        lease: Duration | None = None,
+    ) -> None:
+        """Changes the given settings of a topic, for all clients. A topic works without this call.
+
+        - `max_failures`: so many failures make a message a dead letter (16).
+        - `backoff`: the delays after the first, second and later failures. The last one repeats.
+        - `dead_letters`: the topic for dead letters (`TOPIC.dlq`).
+        - `max_length`: a further message is refused with the code `"QFULL"`.
+        - `key_limit`: so many messages with the same key are delivered at a time (1).
+        - `dedup`: how long the `id` of `publish` is remembered (2 minutes).
+        - `lease`: the default lease of `fetch` (30 s).
+        """
+        words = option(b"MAXDELIVER", max_failures) + option(b"DLQ", dead_letters)
+        words += option(b"MAXLEN", max_length) + option(b"KEYLIMIT", key_limit)
+        words += time_option(b"DEDUP", "dedup", dedup) + time_option(b"LEASE", "lease", lease)
+        if backoff is not None:
+            words += [b"BACKOFF", *([millis("backoff", delay) for delay in backoff] or [b"0"])]
+        if words:
+            await self.call("QSET", topic, *words)
+
+    def worker(
+        self,
+        topic: Name,
+        *,
+        concurrency: int = 1,
+        group: Name | None = None,
+        lease: Duration = 30,
+        grace: Duration = 30,
+    ) -> Callable[[Callable[[Job], Awaitable[object]]], AsyncWorker]:
+        """Returns a decorator that makes a worker of a handler. Start the worker with `run`.
+
+        Up to `concurrency` jobs run at a time. When the handler returns, the job is acknowledged,
+        in one step with `job.transaction`. After an exception, it runs again after the topic's
+        `backoff`, or by default after 1 s, 2 s, 4 s and so on up to 5 minutes. In the end it
+        becomes a dead letter. See also `Retry` and `Reject`.
+
+        The worker extends the `lease` of a job while the handler runs. After `stop`, running jobs
+        have the time `grace` to finish. A `group` must exist; the command GROUPADD adds one.
+        """
+
+        def decorate(handler: Callable[[Job], Awaitable[object]]) -> AsyncWorker:
+            async def handle(job: Job) -> None:
+                if not inspect.isawaitable(result := handler(job)):
+                    raise UsageError("the handler of an AsyncClient must be an async function")
+                await result
+
+            return AsyncWorker(
+                self._core,
+                self._timeout,
+                handle,
+                topic,
+                group=group,
+                concurrency=concurrency,
+                lease=lease,
+                grace=grace,
+            )
+
+        if callable(topic):
+            raise UsageError("the decorator needs a topic: @client.worker('jobs')")
+        return decorate
+
+    async def fetch(
+        self,
+        topic: Name,
+        *,
+        count: int = 1,
+        wait: Duration = 0,
+        group: Name | None = None,
+        lease: Duration | None = None,
+        detached: bool = False,
+    ) -> list[Message]:
+        """Returns up to `count` messages, or none after `wait`. Most programs need only `worker`.
+
+        Answer each with `ack` or `nack`. It is delivered again if its `lease` ends before or,
+        unless it is `detached`, if the connection breaks.
+        """
+        source = Source(word(topic), None if group is None else word(group), lease, detached)
+        until = clock() + seconds("wait", wait)
+        while True:
+            rest = min(max(until - clock(), 0), WAIT_MAX)
+            reply = await self._send(source.fetch(self._core.transport, count, rest, self._timeout))
+            if reply or clock() >= until:
+                return source.messages(reply)
+
+    async def ack(self, *messages: Message) -> int:
+        """Acknowledges messages. Returns how many of these deliveries were still current."""
+        batches: dict[tuple[bytes, bytes | None], list[Message]] = {}
+        for message in messages:
+            batches.setdefault((message.topic, message.group), []).append(message)
+        writes = [
+            ack_words(batch[at : at + ACK_IDS_MAX])
+            for batch in batches.values()
+            for at in range(0, len(batch), ACK_IDS_MAX)
+        ]
+        return sum(await self._write_each(writes))
+
+    async def nack(
+        self, message: Message, *, delay: Duration | None = None, keep: bool = False, dead: bool = False
+    ) -> bool:
+        """Returns a message to its topic. Returns False if the delivery has ended before.
+
+        It is ready again after `delay`, or after the topic's backoff. That counts as a failure,
+        except with `keep`. With `dead`, it becomes a dead letter at once.
+        """
+        return bool(
+            await self._send(routing.request_for(nack_words(message, delay=delay, keep=keep, dead=dead)))
+        )
+
+    async def extend(self, message: Message, lease: Duration) -> bool:
+        """Gives a delivery a new lease, from now. Returns False if it has ended before."""
+        return bool(await self._send(Request(extend_words(message, lease), Resend.REPEAT)))
+
+    def _send(self, request: Request) -> Awaitable[Any]:
+        return self._core.transport.send(request, self._timeout)
+
+    async def _write_to_shards(self, words: list[bytes]) -> Any:
+        """Sends a write as one request for each shard, because a session belongs to one."""
+        shards = self._core.transport.shards
+        try:
+            replies = await self._write_each(routing.split(words, shards))
+        except RefusedError as error:
+            # The session for this very write may have revealed the number of shards.
+            if error.code != "CROSSSLOT" or shards == self._core.transport.shards:
+                raise
+            return await self._write_to_shards(words)
+        return sum(replies) if isinstance(replies[0], int) else replies[0]
+
+    async def _write_each(self, writes: list[list[bytes]]) -> list[Any]:
+        requests = [routing.request_for(words) for words in writes]
+        replies: list[Any] = []
+        until = clock() + self._timeout
+        for request in requests:
+            try:
+                replies.append(await self._core.transport.send(request, until - clock()))
+            except Error as error:
+                if not replies:
+                    raise
+                raise InDoubtError(f"only {len(replies)} of {len(writes)} parts are done: {error}") from error
+        return replies
+
+
+def _words(what: str, values: Iterable[Value]) -> list[bytes]:
+    if isinstance(values, str | bytes):
+        raise TypeError(f"{what} must be a list or another iterable, not a single {type(values).__name__}")
+    return [word(value) for value in values]

@@ -1,0 +1,238 @@
+"""The blocking API. Each call runs the coroutine of the asyncio API, on a runtime that blocks."""
+
+import copy
+import functools
+import inspect
+import os
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from types import TracebackType
+from typing import Any, Concatenate, ParamSpec, TypeVar
+
+from ._arguments import Duration, Name, Value
+from ._async_client import AsyncClient
+from ._errors import UsageError
+from ._io.threads import ThreadRuntime, run
+from ._jobs import Job
+from ._locks import AsyncLock
+from ._worker import AsyncWorker
+
+P = ParamSpec("P")
+T = TypeVar("T")
+U = TypeVar("U")
+
+
+def _adapted(
+    method: Callable[Concatenate[Any, P], T], convert: Callable[[T], U]
+) -> Callable[Concatenate[Any, P], U]:
+    """Returns a method with the same parameters and documentation, and a converted result."""
+
+    @functools.wraps(method, assigned=("__name__", "__doc__"))
+    def adapter(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> U:
+        return convert(method(self._inner, *args, **kwargs))
+
+    return adapter
+
+
+def _blocking(
+    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[Any, P], T]:
+    return _adapted(method, run)
+
+
+def _iterating(
+    method: Callable[Concatenate[Any, P], AsyncIterator[T]],
+) -> Callable[Concatenate[Any, P], Iterator[T]]:
+    def iterate(items: AsyncIterator[T]) -> Iterator[T]:
+        async def take() -> T:
+            return await anext(items)
+
+        try:
+            while True:
+                yield run(take())
+        except StopAsyncIteration:
+            return
+
+    return _adapted(method, iterate)
+
+
+def _same(result: T) -> T:
+    return result
+
+
+class Lock:
+    """A lock of the cluster, from `Client.lock`. Use it with `with`.
+
+    While it is held, the client renews its lease in the background. One object serves one holder at
+    a time, so each thread creates its own.
+    """
+
+    def __init__(self, inner: AsyncLock) -> None:
+        self._inner = inner
+
+    def __repr__(self) -> str:
+        return repr(self._inner)
+
+    def __enter__(self) -> "Lock":
+        run(self._inner.__aenter__())
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        run(self._inner.__aexit__(kind, error, traceback))
+
+    @property
+    def name(self) -> Name:
+        """The name of the lock."""
+        return self._inner.name
+
+    @property
+    def token(self) -> int:
+        """The fencing token of the last grant. It is higher than those of all earlier holders."""
+        return self._inner.token
+
+    @property
+    def owner(self) -> str:
+        """The owner of the last grant. Pass it to further locks of the same unit of work."""
+        return self._inner.owner
+
+    @property
+    def lost(self) -> bool:
+        """True unless the lock is certainly held. Long work should look at it, and then stop.
+
+        It becomes True before the lease ends in the cluster, also if no node can be reached. Only
+        if an operator takes the lock away does the next holder come first.
+        """
+        return self._inner.lost
+
+    acquire = _blocking(AsyncLock.acquire)
+    release = _blocking(AsyncLock.release)
+    wait_lost = _blocking(AsyncLock.wait_lost)
+
+
+class Worker:
+    """Runs a handler for each job of a topic, in threads. `Client.worker` creates it."""
+
+    def __init__(self, inner: AsyncWorker) -> None:
+        self._inner = inner
+
+    schedule = _adapted(AsyncWorker.schedule, _same)
+    run = _blocking(AsyncWorker.run)
+    stop = _adapted(AsyncWorker.stop, _same)
+
+
+def _for_blocking_handlers(
+    decorate: Callable[[Callable[[Job], Coroutine[Any, Any, object]]], AsyncWorker],
+) -> Callable[[Callable[[Job], object]], Worker]:
+    def decorate_blocking(handler: Callable[[Job], object]) -> Worker:
+        advice = "an async function needs the worker of an AsyncClient"
+        if inspect.iscoroutinefunction(handler):
+            raise UsageError(advice)
+
+        async def handle(job: Job) -> None:
+            # Otherwise the job would be acknowledged although it has not run.
+            if inspect.iscoroutine(handler(job)):
+                raise UsageError(advice)
+
+        return Worker(decorate(handle))
+
+    return decorate_blocking
+
+
+class _ThreadedClient(AsyncClient):
+    _runtime = ThreadRuntime
+
+
+class Client:
+    """A blocking client. All threads can share it, and a forked child gets its own connection.
+
+    It takes the arguments of `connect`, but connects only at its first call. So a module can create
+    one when it is imported. A write that KeyboardInterrupt ends may still take effect.
+    """
+
+    def __init__(
+        self, url: str | None = None, *, ca_file: str | os.PathLike[str] | None = None, timeout: Duration = 30
+    ) -> None:
+        self._inner: AsyncClient = _ThreadedClient(url, ca_file=ca_file, timeout=timeout)
+
+    def __repr__(self) -> str:
+        return repr(self._inner)
+
+    def __enter__(self) -> "Client":
+        run(self._inner.__aenter__())
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+    def with_timeout(self, timeout: Duration) -> "Client":
+        """Returns a client with another time limit. It shares the connection, also for `close`."""
+        view = copy.copy(self)
+        view._inner = self._inner.with_timeout(timeout)
+        return view
+
+    def get_or_compute(
+        self, key: Name, compute: Callable[[], Value], *, ttl: Duration | None = None, wait: Duration = 10
+    ) -> bytes:
+        """Returns the value of a key. If it is missing, one caller in the cluster computes it.
+
+        The others wait for this value. If it has not come after `wait`, the next one computes too.
+        The first result is stored, and expires after `ttl`.
+        """
+
+        async def computed() -> Value:
+            return compute()
+
+        return run(self._inner.get_or_compute(key, computed, ttl=ttl, wait=wait))
+
+    connect = _blocking(AsyncClient.connect)
+    close = _blocking(AsyncClient.close)
+    call = _blocking(AsyncClient.call)
+    commit = _blocking(AsyncClient.commit)
+
+    get = _blocking(AsyncClient.get)
+    get_many = _blocking(AsyncClient.get_many)
+    get_versioned = _blocking(AsyncClient.get_versioned)
+    set = _blocking(AsyncClient.set)
+    set_many = _blocking(AsyncClient.set_many)
+    delete = _blocking(AsyncClient.delete)
+    exists = _blocking(AsyncClient.exists)
+    increment = _blocking(AsyncClient.increment)
+    expire = _blocking(AsyncClient.expire)
+    ttl = _blocking(AsyncClient.ttl)
+    scan = _iterating(AsyncClient.scan)
+    follow = _iterating(AsyncClient.follow)
+
+    lock = _adapted(AsyncClient.lock, Lock)
+    campaign = _adapted(AsyncClient.campaign, Lock)
+    leader = _blocking(AsyncClient.leader)
+    follow_leader = _iterating(AsyncClient.follow_leader)
+    join = _adapted(AsyncClient.join, Lock)
+    members = _blocking(AsyncClient.members)
+    follow_members = _iterating(AsyncClient.follow_members)
+
+    publish = _blocking(AsyncClient.publish)
+    publish_many = _blocking(AsyncClient.publish_many)
+    configure_topic = _blocking(AsyncClient.configure_topic)
+    worker = _adapted(AsyncClient.worker, _for_blocking_handlers)
+    fetch = _blocking(AsyncClient.fetch)
+    ack = _blocking(AsyncClient.ack)
+    nack = _blocking(AsyncClient.nack)
+    extend = _blocking(AsyncClient.extend)
+
+
+def connect(
+    url: str | None = None, *, ca_file: str | os.PathLike[str] | None = None, timeout: Duration = 30
+) -> Client:
+    """Returns a blocking client that is connected and logged in.
+
+    `url` is `quorate://user:password@host1,host2:7411`, or `quorates://` for TLS. The default is
+    the variable QUORATE_URL, and then `quorate://127.0.0.1`. `ca_file`, or QUORATE_CA_FILE, names
+    the certificates to trust instead of the system's, and switches TLS on.
+
+    `timeout` limits each call, with all its retries. If a call has a `wait`, that is added.
+
+    The client tries the nodes in their order, and changes to the next one when a node fails. Each
+    write still takes effect once.
+    """
+    return Client(url, ca_file=ca_file, timeout=timeout).__enter__()

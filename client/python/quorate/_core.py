@@ -1,0 +1,76 @@
+"""The state that a client shares with its locks, workers and views, and its fate after `fork`."""
+
+import os
+import weakref
+from collections.abc import Callable
+
+from ._errors import UsageError
+from ._io.dial import Dialer
+from ._io.runtime import Runtime
+from ._io.transport import Transport
+from ._leases import LeaseKeeper
+from ._protocol.ports import clock
+from ._protocol.url import parse_url
+
+_DEFAULT_URL = "quorate://127.0.0.1"
+_CLOSE_WITHIN = 3.0
+
+_cores: "weakref.WeakSet[Core]" = weakref.WeakSet()
+
+
+class Core:
+    def __init__(
+        self, url: str | None, ca_file: str | os.PathLike[str] | None, runtime: Callable[[Dialer], Runtime]
+    ) -> None:
+        if url is None:
+            self._url = parse_url(os.environ.get("QUORATE_URL") or _DEFAULT_URL, "QUORATE_URL")
+        elif isinstance(url, str):
+            self._url = parse_url(url)
+        else:
+            raise UsageError("the URL must be one string, such as 'quorate://host1,host2:7411'")
+        ca_file = ca_file or os.environ.get("QUORATE_CA_FILE")
+        self._dialer = Dialer(self._url.is_tls, os.fspath(ca_file) if ca_file else None)
+        self._new_runtime = runtime
+        self._begin()
+        _cores.add(self)
+
+    def __repr__(self) -> str:
+        return ",".join(map(str, self._url.addresses))
+
+    def _begin(self) -> None:
+        self.transport = Transport(self._url, self._new_runtime(self._dialer))
+        self.keeper = LeaseKeeper(self.transport)
+        self._finalizer = weakref.finalize(self, self.transport.runtime.call_soon, self.transport.close)
+        # Other functions of `atexit` may still need the client.
+        self._finalizer.atexit = False
+
+    def after_fork(self) -> None:
+        was_closed = self.transport.is_closed
+        self._finalizer.detach()
+        self.transport.forget_after_fork()
+        if not was_closed:
+            self._begin()
+
+    async def close(self) -> None:
+        transport = self.transport
+        if transport.is_closed:
+            return
+        try:
+            with transport.runtime.mutex:
+                for lease in self.keeper.locks():
+                    self.keeper.end(lease, "the client is closed")
+                    self.keeper.give_back(lease.name, lease.owner, lease.unlock, _CLOSE_WITHIN)
+            await transport.settle(clock() + _CLOSE_WITHIN)
+        finally:
+            with transport.runtime.mutex:
+                self.keeper.end_all()
+                transport.close()
+
+
+def _after_fork() -> None:
+    for core in list(_cores):
+        core.after_fork()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)

@@ -1,0 +1,78 @@
+"""The exceptions of this package. The type of each says what the caller may do next."""
+
+
+class Error(Exception):
+    """The base of all errors of this package."""
+
+
+class UsageError(Error, ValueError):
+    """A URL or an argument is wrong, or a call is not allowed in this state. Nothing was sent."""
+
+
+class ClosedError(Error):
+    """The client is closed. The call had no effect."""
+
+
+class UnavailableError(Error):
+    """The cluster did not serve the call in time. It had no effect, and may be repeated."""
+
+
+class InDoubtError(Error):
+    """The write may have taken effect, or may still do so. Read the data before you repeat it."""
+
+
+class RefusedError(Error):
+    """The call was refused and had no effect. The text says why."""
+
+    code: str
+    """The error code of the protocol, such as `"QFULL"`."""
+
+    def __init__(self, message: str, code: str = "ERR") -> None:
+        super().__init__(message)
+        self.code = code
+
+
+class AuthError(RefusedError):
+    """The login or the certificate of the nodes was refused, or the user lacks a right."""
+
+
+class TooLargeError(RefusedError):
+    """A name, value or request exceeds a limit."""
+
+
+class FencedError(RefusedError):
+    """The lock that guards this write is no longer held. Stop the work that it protected."""
+
+
+class DeadlockError(RefusedError):
+    """Owners would wait for each other in a cycle. Release the owner's locks and begin again."""
+
+
+class ConflictError(RefusedError):
+    """A key that the transaction watches has changed. Read it again and build a new transaction."""
+
+
+class LockTimeoutError(Error):
+    """Other owners held the lock during the whole wait."""
+
+
+class LockLostError(Error):
+    """The lock ended before its release, so another owner may have worked at the same time."""
+
+
+_TYPES: dict[str, type[RefusedError]] = {
+    "NOAUTH": AuthError,
+    "NOPERM": AuthError,
+    "TOOBIG": TooLargeError,
+    "FENCED": FencedError,
+    "DEADLOCK": DeadlockError,
+}
+
+
+def refusal(code: str, text: str) -> RefusedError:
+    """Returns the exception for an error reply."""
+    # An aborted transaction has one code for all causes. Its text is
+    # "nothing was done: command 1 (FENCE): stale token ...".
+    is_fenced = code == "EXECABORT" and text.partition("): ")[2].startswith("stale token")
+    kind = FencedError if is_fenced else _TYPES.get(code, RefusedError)
+    return kind(f"{code} {text}", code)

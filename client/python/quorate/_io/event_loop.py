@@ -1,0 +1,124 @@
+"""The runtime of asyncio code. It belongs to the event loop that uses it first."""
+
+import asyncio
+import math
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+from .._errors import UsageError
+from .._protocol.ports import Alarm, clock
+from .._protocol.request import Request
+from .dial import Dialer
+from .runtime import Runtime
+from .wire import SocketWire
+
+
+class LoopBell:
+    def __init__(self) -> None:
+        self._has_rung = False
+        self._waiter: asyncio.Future[None] | None = None
+
+    def ring(self) -> None:
+        self._has_rung = True
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
+
+    async def wait(self, deadline: float) -> None:
+        if not self._has_rung:
+            loop = asyncio.get_running_loop()
+            self._waiter = loop.create_future()
+            timer = loop.call_later(deadline - clock(), self.ring) if deadline < math.inf else None
+            try:
+                await self._waiter
+            finally:
+                if timer:
+                    timer.cancel()
+        self._has_rung = False
+
+
+class LoopRuntime(Runtime):
+    def __init__(self, dialer: Dialer) -> None:
+        super().__init__(dialer)
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._timers: dict[Alarm, asyncio.TimerHandle] = {}
+        # The loop has only weak references to its tasks.
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._is_closed = False
+
+    def attend(self) -> None:
+        loop = asyncio.get_running_loop()
+        if self._loop is None:
+            self._loop = loop
+        elif self._loop is not loop:
+            raise UsageError("this AsyncClient belongs to another event loop; create one for each loop")
+
+    def alarm(self, callback: Callable[[], None]) -> Alarm:
+        return Alarm(callback, self._alarm_changed)
+
+    def drop_alarm(self, alarm: Alarm) -> None:
+        if timer := self._timers.pop(alarm, None):
+            timer.cancel()
+
+    def bell(self) -> LoopBell:
+        return LoopBell()
+
+    async def wait(self, request: Request) -> None:
+        bell = LoopBell()
+        request.wake = bell.ring
+        if request.is_done:
+            # A loop that repeats a failing call must not starve the other tasks.
+            await asyncio.sleep(0)
+        while not request.is_done and clock() < request.deadline:
+            await bell.wait(request.deadline)
+
+    def spawn(self, work: Coroutine[Any, Any, None], name: str) -> Callable[[], object]:
+        task = asyncio.create_task(work, name=name)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task.cancel
+
+    def call_soon(self, callback: Callable[[], None]) -> bool:
+        if self._loop is None or self._is_closed:
+            return False
+        try:
+            self._loop.call_soon_threadsafe(self._run, callback)
+        except RuntimeError:
+            return False  # The loop is closed.
+        return True
+
+    def close(self) -> None:
+        self._is_closed = True
+        for alarm in list(self._timers):
+            self.drop_alarm(alarm)
+
+    def forget_after_fork(self) -> None:
+        # The selector of the loop is shared with the parent, so nothing is removed from it.
+        super().forget_after_fork()
+        self._is_closed = True
+
+    def _run(self, callback: Callable[[], None]) -> None:
+        with self.mutex:
+            try:
+                callback()
+            except BaseException:
+                self.on_interrupt()
+                raise
+
+    def _alarm_changed(self, alarm: Alarm) -> None:
+        self.drop_alarm(alarm)
+        if self._loop and not self._is_closed:
+            self._timers[alarm] = self._loop.call_later(alarm.when - clock(), self._run, alarm.fire)
+
+    def _wire_changed(self, wire: SocketWire) -> None:
+        if self._loop is None or wire.fd < 0:
+            return
+        if wire.backlog and not wire.is_closed:
+            self._loop.add_writer(wire.fd, self._run, wire.on_writable)
+        else:
+            self._loop.remove_writer(wire.fd)
+        if wire.is_closed:
+            self._wires.pop(wire, None)
+            self._loop.remove_reader(wire.fd)
+        elif wire not in self._wires:
+            self._wires[wire] = None
+            self._loop.add_reader(wire.fd, self._run, wire.on_readable)

@@ -1,0 +1,95 @@
+"""What blocking and asyncio code do differently: waiting, and running things in the background.
+
+All other code is written once, as coroutines that wait only through a `Runtime`. With threads,
+these waits block and never suspend, so a blocking call runs its coroutine in a single step.
+
+Invariant: the state of a client is changed only under `Runtime.mutex`, and no coroutine waits
+while it holds the mutex. Alarms, wires and `call_soon` run their callbacks under it.
+"""
+
+import socket
+import threading
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Coroutine
+from typing import Any, Protocol
+
+from .._errors import Error, UnavailableError
+from .._protocol.ports import Alarm, Receiver
+from .._protocol.request import Request
+from .._protocol.url import Address
+from .dial import Dialer
+from .wire import SocketWire
+
+
+class Bell(Protocol):
+    """Wakes one waiter. A ring without a waiter ends the next wait."""
+
+    def ring(self) -> None: ...
+
+    async def wait(self, deadline: float) -> None: ...
+
+
+class Runtime(ABC):
+    def __init__(self, dialer: Dialer) -> None:
+        self.mutex = threading.RLock()
+        self.background_requests = 0
+        """The number of requests whose replies no caller waits for."""
+        self.on_interrupt: Callable[[], None] = lambda: None
+        """Called after an exception, such as KeyboardInterrupt, has ended a callback halfway."""
+        self._dialer = dialer
+        self._wires: dict[SocketWire, None] = {}
+
+    def dial(self, address: Address, turn: int, receiver: Receiver) -> SocketWire:
+        wire = SocketWire(receiver, self._wire_changed)
+
+        def deliver(result: socket.socket | Error) -> None:
+            if not self.call_soon(lambda: wire.dialed(result)) and isinstance(result, socket.socket):
+                result.close()
+
+        # Resolving a name has no time limit, so it must not block a caller.
+        thread = threading.Thread(
+            target=lambda: deliver(self._dialer.open(address, turn)), name="quorate-dial", daemon=True
+        )
+        try:
+            thread.start()
+        except RuntimeError as error:
+            deliver(UnavailableError(str(error)))
+        return wire
+
+    def forget_after_fork(self) -> None:
+        """Closes the child's copies of the sockets, and tells the nodes nothing."""
+        # A thread that did not survive the fork may hold the old mutex.
+        self.mutex = threading.RLock()
+        for wire in self._wires:
+            wire.close_descriptor()
+
+    @abstractmethod
+    def attend(self) -> None:
+        """Makes sure that I/O goes on. It is called before each request is submitted."""
+
+    @abstractmethod
+    def alarm(self, callback: Callable[[], None]) -> Alarm: ...
+
+    @abstractmethod
+    def drop_alarm(self, alarm: Alarm) -> None: ...
+
+    @abstractmethod
+    def bell(self) -> Bell: ...
+
+    @abstractmethod
+    async def wait(self, request: Request) -> None:
+        """Returns when the request is done, or at its deadline."""
+
+    @abstractmethod
+    def spawn(self, work: Coroutine[Any, Any, None], name: str) -> Callable[[], object]:
+        """Runs `work` concurrently. Returns a function that cancels it, if that is possible."""
+
+    @abstractmethod
+    def call_soon(self, callback: Callable[[], None]) -> bool:
+        """Is safe in any thread, signal handler and finalizer. Returns False after `close`."""
+
+    @abstractmethod
+    def close(self) -> None: ...
+
+    @abstractmethod
+    def _wire_changed(self, wire: SocketWire) -> None: ...

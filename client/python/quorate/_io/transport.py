@@ -1,0 +1,144 @@
+"""The channels and the runtime of one client in one process."""
+
+import logging
+from collections.abc import Callable
+from typing import Any
+
+from .._errors import ClosedError
+from .._protocol.channel import WAITS_MAX, Channel
+from .._protocol.ports import clock
+from .._protocol.request import Request
+from .._protocol.url import Url
+from .runtime import Bell, Runtime
+
+log = logging.getLogger("quorate")
+
+
+class Transport:
+    def __init__(self, url: Url, runtime: Runtime) -> None:
+        self.runtime = runtime
+        self.is_closed = False
+        self.on_push: Callable[[Any], None] = lambda _: None
+        self.on_disconnect: list[Callable[[], None]] = []
+        self._url = url
+        self._channels: list[Channel] = []
+        self._cleanups = 0
+        self._closers: list[Bell] = []
+        self._add_channel()
+        runtime.on_interrupt = self._reset
+
+    @property
+    def shards(self) -> int:
+        """The number of shards; 1 before the first write."""
+        return self._channels[0].shards
+
+    async def send(self, request: Request, timeout: float) -> Any:
+        """Returns the reply. The time that the command may wait is added to `timeout`."""
+        try:
+            with self.runtime.mutex:
+                self._submit(request, timeout)
+            await self.runtime.wait(request)
+            if not request.is_done:
+                self.abandon(request)
+        except BaseException:
+            self.abandon(request)
+            if request.undo and request.is_done and request.error is None:
+                request.undo(request.reply)
+            raise
+        return request.result()
+
+    def start(self, request: Request, timeout: float, on_done: Callable[[Request], None]) -> None:
+        """Sends a request without waiting. `on_done` runs under the mutex, perhaps at once."""
+
+        def finish(request: Request) -> None:
+            self.runtime.background_requests -= 1
+            request.on_done = None
+            on_done(request)
+
+        with self.runtime.mutex:
+            request.on_done = finish
+            self.runtime.background_requests += 1
+            self._submit(request, timeout)
+
+    def clean_up(
+        self, request: Request, timeout: float, then: Callable[[Request], None] | None = None
+    ) -> None:
+        """Like `start`, for a request that returns a lock or a message. `settle` waits for it."""
+
+        def finish(request: Request) -> None:
+            if request.error:
+                log.debug("%s failed: %s", request.words[0].decode(), request.error)
+            if then:
+                then(request)
+            self._cleanups -= 1
+            for bell in self._closers:
+                bell.ring()
+
+        with self.runtime.mutex:
+            self._cleanups += 1
+            self.start(request, timeout, finish)
+
+    def abandon(self, request: Request) -> None:
+        """Ends a request at once, unless it is done. A late reply goes to its `undo`."""
+        with self.runtime.mutex:
+            for channel in self._channels:
+                if request in channel:
+                    channel.expire(request)
+
+    async def settle(self, deadline: float) -> None:
+        """Waits for the requests of `clean_up`."""
+        bell = self.runtime.bell()
+        with self.runtime.mutex:
+            self._closers.append(bell)
+        try:
+            while self._cleanups and clock() < deadline:
+                await bell.wait(deadline)
+        finally:
+            with self.runtime.mutex:
+                self._closers.remove(bell)
+
+    def close(self) -> None:
+        with self.runtime.mutex:
+            self.is_closed = True
+            for channel in self._channels:
+                channel.close()
+            self.runtime.close()
+
+    def forget_after_fork(self) -> None:
+        """In the child: makes later requests fail, without a word to the parent's connections."""
+        self.is_closed = True
+        self._channels = []
+        self.runtime.forget_after_fork()
+
+    def _submit(self, request: Request, timeout: float) -> None:
+        if self.is_closed:
+            request.is_done, request.error = True, ClosedError("the client is closed")
+            if request.on_done:
+                request.on_done(request)
+            return
+        self.runtime.attend()
+        request.wait_until = clock() + request.wait
+        request.deadline = request.wait_until + timeout
+        channel = self._channels[0]
+        if request.wait and len(channel.waits) >= WAITS_MAX:
+            with_room = (channel for channel in self._channels if len(channel.waits) < WAITS_MAX)
+            channel = next(with_room, None) or self._add_channel()
+        try:
+            channel.submit(request)
+            channel.flush()
+        except BaseException:
+            channel.reset()
+            raise
+
+    def _add_channel(self) -> Channel:
+        channel = Channel(self._url, self.runtime, lambda push: self.on_push(push), self._disconnected)
+        self._channels.append(channel)
+        return channel
+
+    def _disconnected(self) -> None:
+        for listener in list(self.on_disconnect):
+            listener()
+
+    def _reset(self) -> None:
+        for channel in self._channels:
+            channel.reset()

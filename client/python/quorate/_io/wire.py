@@ -1,0 +1,93 @@
+"""A non-blocking socket with its output buffer. Its runtime says when to read and write."""
+
+import socket
+import ssl
+from collections.abc import Callable
+
+from .._errors import Error, UnavailableError
+from .._protocol.ports import Receiver
+
+_CHUNK_BYTES = 64 << 10
+_WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
+
+
+class SocketWire:
+    def __init__(self, receiver: Receiver, on_change: "Callable[[SocketWire], None]") -> None:
+        """`on_change` is called when the wire opens or closes, or its backlog begins or ends."""
+        self.fd = -1
+        self.is_closed = False
+        self._socket: socket.socket | None = None
+        self._output = bytearray()
+        self._receiver = receiver
+        self._on_change = on_change
+
+    @property
+    def backlog(self) -> int:
+        return len(self._output)
+
+    def dialed(self, result: socket.socket | Error) -> None:
+        if isinstance(result, Error):
+            if not self.is_closed:
+                self._receiver.wire_failed(result)
+        elif self.is_closed:
+            result.close()
+        else:
+            result.setblocking(False)
+            self._socket, self.fd = result, result.fileno()
+            self._on_change(self)
+            self._receiver.wire_opened()
+
+    def write(self, data: bytes) -> None:
+        had_backlog = bool(self._output)
+        self._output += data
+        if not had_backlog:
+            self._send()
+            if self._output:
+                self._on_change(self)
+
+    def close(self) -> None:
+        if not self.is_closed:
+            self.is_closed = True
+            self._on_change(self)
+            self.close_descriptor()
+
+    def close_descriptor(self) -> None:
+        """Sends nothing, so a forked child leaves the connection of its parent intact."""
+        self.is_closed = True
+        sock, self._socket = self._socket, None
+        if sock is not None:
+            sock.close()
+
+    def on_readable(self) -> None:
+        while (sock := self._socket) is not None:
+            try:
+                data = sock.recv(_CHUNK_BYTES)
+            except _WOULD_BLOCK:
+                return
+            except OSError as error:
+                self._receiver.wire_failed(UnavailableError(error.strerror or str(error)))
+                return
+            if not data:
+                self._receiver.wire_failed(UnavailableError("the node closed the connection"))
+                return
+            self._receiver.wire_received(data)
+            if not (self._socket and isinstance(sock, ssl.SSLSocket) and sock.pending()):
+                return
+
+    def on_writable(self) -> None:
+        before = len(self._output)
+        self._send()
+        if len(self._output) < before:
+            if not self._output:
+                self._on_change(self)
+            self._receiver.wire_progressed()
+
+    def _send(self) -> None:
+        while self._output and self._socket is not None:
+            try:
+                del self._output[: self._socket.send(self._output[:_CHUNK_BYTES])]
+            except _WOULD_BLOCK:
+                return
+            except OSError:
+                # The next read reports the end, after the node's goodbye with the reason.
+                self._output.clear()

@@ -1,0 +1,210 @@
+"""Fetches the jobs of a worker, and sends its answers, both in batches.
+
+A worker fetches one job for each idle handler. If its jobs are quick, it also fetches as many as it
+has finished in the last moment. A job that then finds no handler goes back to the topic, so that it
+does not wait behind a slow one while other workers are idle.
+
+All methods need the mutex, and none waits.
+"""
+
+import logging
+from collections import deque
+from collections.abc import Callable
+
+from ._arguments import shown
+from ._errors import ClosedError, Error, RefusedError, UnavailableError
+from ._io.runtime import Bell
+from ._jobs import Job
+from ._leases import Lease, LeaseKeeper
+from ._messages import ACK_IDS_MAX, Message, Source, ack_words, extend_words, nack_words
+from ._protocol.ports import clock
+from ._protocol.request import Request, Resend
+
+_RECENT = 0.1
+_QUICK_JOB = 0.05
+_PREFETCH_MAX = 256
+_PREFETCH_BYTES_MAX = 16 << 20
+_FETCH_COUNT_MAX = 1024
+_UNSTARTED_FOR = 1.0
+# A stop waits for the last FETCH, and each FETCH costs the cluster a log entry. So the wait begins
+# short, and grows while the topic is empty.
+_BLOCK_MIN, _BLOCK_MAX = 0.25, 4.0
+_ERROR_PAUSE = 1.0
+
+log = logging.getLogger("quorate")
+
+
+class JobSupply:
+    def __init__(
+        self,
+        keeper: LeaseKeeper,
+        source: Source,
+        lease: float,
+        concurrency: int,
+        timeout: float,
+        on_progress: Callable[[], None],
+    ) -> None:
+        """`on_progress` is called when `error` is set, and when `is_drained` may have changed."""
+        self.error: Error | None = None
+        """The reason why no further job can be fetched."""
+        self.is_stopping = False
+        self._keeper = keeper
+        self._transport = keeper.transport
+        self._source = source
+        self._lease = lease
+        self._concurrency = concurrency
+        self._timeout = timeout
+        self._on_progress = on_progress
+        self._alarm = self._transport.runtime.alarm(self._on_alarm)
+        self._ready: deque[tuple[Message, float]] = deque()
+        self._ready_bytes = 0
+        self._running: dict[Lease, tuple[Job, float]] = {}
+        self._idle: dict[Bell, None] = {}
+        self._finished_at: deque[float] = deque(maxlen=_PREFETCH_MAX)
+        self._fetch: Request | None = None
+        self._fetch_at = 0.0
+        self._block = _BLOCK_MIN
+        self._acks: list[Message] = []
+        self._is_acking = False
+        self._unanswered = 0
+
+    @property
+    def is_drained(self) -> bool:
+        return not (self._running or self._fetch or self._unanswered)
+
+    def start(self) -> None:
+        self._transport.on_disconnect.append(self._return_unstarted)
+        self._fill()
+
+    def take(self, bell: Bell) -> Job | None:
+        """Returns the next job. If there is none, the bell rings when there may be one."""
+        if not self._ready:
+            self._idle[bell] = None
+            self._fill()
+            return None
+        self._idle.pop(bell, None)
+        message, received_at = self._ready.popleft()
+        self._ready_bytes -= len(message.body)
+        lease = Lease(self._keeper, extend_words(message, self._lease), self._lease, received_at)
+        job = Job(message.topic, message.group, message.id, message.attempt, message.body, lease)
+        self._running[lease] = job, clock()
+        self._keeper.keep(lease)
+        self._fill()
+        return job
+
+    def has(self, job: Job) -> bool:
+        return job._lease in self._running
+
+    def finish(self, job: Job, nack: list[bytes] | None = None, *, ack: bool = False) -> None:
+        """Ends a job with an ACK, with a NACK, or with nothing because it is committed."""
+        entry = self._running.pop(job._lease, None)
+        if entry is None:
+            return
+        self._keeper.end(job._lease, "the job has ended")
+        if (now := clock()) - entry[1] < _QUICK_JOB:
+            self._finished_at.append(now)
+        if nack:
+            self._answer(nack)
+        elif ack:
+            self._acks.append(Message(job.topic, job.group, job.id, job.attempt, b""))
+            self._send_acks()
+        self._note_progress()
+
+    def stop(self) -> None:
+        self.is_stopping = True
+        self._return_unstarted()
+        while self._idle:
+            self._idle.popitem()[0].ring()
+
+    def abort(self) -> None:
+        """Gives all jobs back, without a failure. Their handlers can no longer commit."""
+        self.stop()
+        for job, _ in list(self._running.values()):
+            self.finish(job, nack_words(job, keep=True))
+        if self._fetch:
+            self._transport.abandon(self._fetch)
+        self._transport.runtime.drop_alarm(self._alarm)
+        if self._return_unstarted in self._transport.on_disconnect:
+            self._transport.on_disconnect.remove(self._return_unstarted)
+
+    def _note_progress(self) -> None:
+        if self.is_stopping or self.error:
+            self._on_progress()
+
+    def _fill(self) -> None:
+        if self._fetch or self.is_stopping or self.error:
+            return
+        now = clock()
+        if now < self._fetch_at:
+            self._alarm.set(self._fetch_at)
+            return
+        while self._finished_at and self._finished_at[0] < now - _RECENT:
+            self._finished_at.popleft()
+        free, ahead = self._concurrency - len(self._running), len(self._finished_at)
+        is_low = len(self._ready) < free + (ahead + 1) // 2 and self._ready_bytes < _PREFETCH_BYTES_MAX
+        if is_low and len(self._acks) + self._unanswered < ACK_IDS_MAX:
+            count = min(free + ahead - len(self._ready), _FETCH_COUNT_MAX)
+            self._fetch = self._source.fetch(self._transport, count, self._block, self._timeout)
+            self._transport.start(self._fetch, self._timeout, self._on_fetched)
+
+    def _on_fetched(self, request: Request) -> None:
+        self._fetch, now = None, clock()
+        if request.error and not self.is_stopping:
+            self._on_fetch_error(request.error)
+        messages = self._source.messages(request.reply)
+        self._block = _BLOCK_MIN if messages else min(2 * self._block, _BLOCK_MAX)
+        for message in messages:
+            self._ready.append((message, now))
+            self._ready_bytes += len(message.body)
+            if self._idle:
+                self._idle.popitem()[0].ring()
+        if self.is_stopping:
+            self._return_unstarted()
+        elif messages:
+            self._alarm.set(now + self._unstarted_for())
+        self._fill()
+        self._note_progress()
+
+    def _on_fetch_error(self, error: Error) -> None:
+        if isinstance(error, UnavailableError) or (isinstance(error, RefusedError) and error.code == "OOM"):
+            log.warning("cannot fetch jobs of %r, and will try again: %s", shown(self._source.topic), error)
+            self._fetch_at = clock() + _ERROR_PAUSE
+        else:
+            self.error = error
+
+    def _unstarted_for(self) -> float:
+        return min(_UNSTARTED_FOR, self._lease / 3)
+
+    def _on_alarm(self) -> None:
+        if self._ready and clock() >= self._ready[0][1] + self._unstarted_for():
+            self._return_unstarted()
+        if self._ready:
+            self._alarm.set(self._ready[0][1] + self._unstarted_for())
+        self._fill()
+
+    def _return_unstarted(self) -> None:
+        ready, self._ready, self._ready_bytes = self._ready, deque(), 0
+        for message, _ in ready:
+            self._answer(nack_words(message, keep=True))
+
+    def _send_acks(self) -> None:
+        """Only one ACK is on its way. The jobs that end meanwhile form the next batch."""
+        if self._acks and not self._is_acking:
+            batch, self._acks = self._acks[:ACK_IDS_MAX], self._acks[ACK_IDS_MAX:]
+            self._is_acking = True
+            self._answer(ack_words(batch))
+
+    def _answer(self, words: list[bytes]) -> None:
+        # An answer names its delivery, so a repetition changes nothing and needs no session.
+        self._unanswered += 1
+        self._transport.clean_up(Request(words, Resend.REPEAT), self._timeout, self._on_answered)
+
+    def _on_answered(self, request: Request) -> None:
+        self._unanswered -= 1
+        if request.error and not isinstance(request.error, ClosedError):
+            log.warning("jobs of %r may run again: %s", shown(self._source.topic), request.error)
+        if request.words[0] == b"ACK":
+            self._is_acking = False
+            self._send_acks()
+        self._fill()
+        self._note_progress()

@@ -1,0 +1,158 @@
+"""Renews the leases of locks and of running jobs in the background.
+
+Invariant: the lease of a lock counts as lost here before it ends in the cluster. Its time counts
+from the moment at which the last successful renewal was sent, and is shortened by a margin.
+"""
+
+import logging
+import math
+from typing import Any
+
+from ._arguments import shown
+from ._errors import ClosedError
+from ._io.runtime import Bell
+from ._io.transport import Transport
+from ._protocol.ports import clock
+from ._protocol.request import Request, Resend
+
+# The rest covers clocks that drift, and the time that the holder needs to wake up.
+_TRUSTED_PART = 0.9
+_RETRY_PAUSE = 0.2
+
+log = logging.getLogger("quorate")
+
+
+def unlock_words(name: bytes, owner: bytes, token: int) -> list[bytes]:
+    return [b"UNLOCK", name, b"OWNER", owner, b"TOKEN", b"%d" % token]
+
+
+class Lease:
+    """The lease of a job. It is lost only when the cluster says so, because it stands still during
+    an outage, and a late commit is refused anyway.
+    """
+
+    def __init__(self, keeper: "LeaseKeeper", renewal: list[bytes], ttl: float, begun_at: float) -> None:
+        self.keeper = keeper
+        self.renewal = renewal
+        self.ttl = ttl
+        self.loss: str | None = None
+        self.watchers: list[Bell] = []
+        self.renew_at = self.valid_until = math.inf
+        self.request: Request | None = None
+        self.restart(begun_at)
+
+    def restart(self, begun_at: float) -> None:
+        self.renew_at = begun_at + self.ttl / 3
+
+    def reason_of_loss(self) -> str | None:
+        """Looks at the clock itself, so it is right also just after a pause of the process."""
+        with self.keeper.transport.runtime.mutex:
+            if self.keeper.transport.is_closed:
+                self.keeper.end(self, "the client is closed, or belongs to the parent process")
+            elif clock() >= self.valid_until:
+                self.keeper.end(self, "it could not be renewed in time")
+            return self.loss
+
+
+class LockLease(Lease):
+    def __init__(self, keeper: "LeaseKeeper", name: bytes, owner: bytes, token: int, ttl_ms: bytes) -> None:
+        self.name = name
+        self.owner = owner
+        self.token = token
+        self.unlock = unlock_words(name, owner, token)
+        super().__init__(keeper, [b"RENEW", *self.unlock[1:], b"TTL", ttl_ms], int(ttl_ms) / 1000, -math.inf)
+
+    def restart(self, begun_at: float) -> None:
+        super().restart(begun_at)
+        self.valid_until = begun_at + self.ttl * _TRUSTED_PART
+
+
+class LeaseKeeper:
+    """All methods but `give_back` need the mutex."""
+
+    def __init__(self, transport: Transport) -> None:
+        self.transport = transport
+        self.returning: list[tuple[bytes, bytes]] = []
+        """The names and owners of the locks that are being given back in the background."""
+        self._leases: dict[Lease, None] = {}
+        self._alarm = transport.runtime.alarm(self._renew_due)
+        transport.on_push = self._on_push
+        transport.on_disconnect.append(self._on_disconnect)
+
+    def locks(self) -> list[LockLease]:
+        return [lease for lease in self._leases if isinstance(lease, LockLease)]
+
+    def keep(self, lease: Lease) -> None:
+        self._leases[lease] = None
+        self._alarm.set(lease.renew_at)
+
+    def end(self, lease: Lease, reason: str) -> None:
+        if lease.loss is None:
+            lease.loss = reason
+            self._leases.pop(lease, None)
+            for bell in lease.watchers:
+                bell.ring()
+            if lease.request:
+                self.transport.abandon(lease.request)
+
+    def give_back(self, name: bytes, owner: bytes, words: list[bytes], timeout: float) -> None:
+        """Sends UNLOCK in the background; or LOCK, and then UNLOCK if that returns a token."""
+
+        def finish(request: Request) -> None:
+            if words[0] == b"LOCK" and request.reply is not None:
+                self.give_back(name, owner, unlock_words(name, owner, request.reply), timeout)
+            self.returning.remove((name, owner))
+
+        with self.transport.runtime.mutex:
+            self.returning.append((name, owner))
+            self.transport.clean_up(Request(words, Resend.READ), timeout, finish)
+
+    def end_all(self) -> None:
+        for lease in list(self._leases):
+            self.end(lease, "the client is closed")
+
+    def _lose(self, lease: Lease, reason: str) -> None:
+        if isinstance(lease, LockLease) and lease.loss is None:
+            log.warning("the lock %r is lost: %s", shown(lease.name), reason)
+        self.end(lease, reason)
+
+    def _renew_due(self) -> None:
+        now = clock()
+        for lease in list(self._leases):
+            if now >= lease.valid_until:
+                self._lose(lease, "it could not be renewed in time")
+                continue
+            # Leases that are almost due go along, so that many leases need few passes.
+            if lease.request is None and now >= lease.renew_at - lease.ttl / 12:
+                self._renew(lease)
+            self._alarm.set(lease.valid_until if lease.request else min(lease.renew_at, lease.valid_until))
+
+    def _renew(self, lease: Lease) -> None:
+        lease.request = Request(lease.renewal, Resend.READ)
+        lease.request.is_urgent = True
+        self.transport.start(lease.request, lease.ttl, lambda request: self._on_renewed(lease, request))
+
+    def _on_renewed(self, lease: Lease, request: Request) -> None:
+        lease.request = None
+        if lease.loss is not None or isinstance(request.error, ClosedError):
+            return
+        if request.error:
+            lease.renew_at = clock() + lease.ttl / 12 + _RETRY_PAUSE
+        elif request.reply:
+            lease.restart(request.sent_at)
+        else:
+            self._lose(lease, "its lease has ended, or another client has released it")
+            return
+        self._alarm.set(lease.renew_at)
+
+    def _on_push(self, push: Any) -> None:
+        if isinstance(push, list) and push[:1] == [b"lost"]:
+            for lease in self.locks():
+                if [lease.name, lease.token] == push[1:3]:
+                    self._lose(lease, "its lease has ended, or LOCKFORCE has released it")
+
+    def _on_disconnect(self) -> None:
+        # The cluster reports a loss to the connection that has renewed the lock last.
+        for lease in self._leases:
+            lease.renew_at = 0
+        self._alarm.set(0)

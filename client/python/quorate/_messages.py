@@ -1,0 +1,73 @@
+"""Messages of topics, and the commands that answer them."""
+
+from dataclasses import dataclass
+
+from ._arguments import Duration, millis, time_option
+from ._io.transport import Transport
+from ._protocol.request import Request, Resend, waiting
+
+ACK_IDS_MAX = 1024
+
+
+@dataclass(frozen=True)
+class Message:
+    """One delivery of a message. It can be answered through any client, also in another process."""
+
+    topic: bytes
+    group: bytes | None
+    """The consumer group, or None for the default one."""
+    id: int
+    attempt: int
+    """The number of this delivery, from 1. Deliveries that ended without a failure count too."""
+    body: bytes
+
+
+def _receipt(message: Message) -> bytes:
+    return b"%d@%d" % (message.id, message.attempt)
+
+
+def _group(group: bytes | None) -> list[bytes]:
+    return [] if group is None else [b"GROUP", group]
+
+
+def ack_words(messages: list[Message]) -> list[bytes]:
+    """The messages have the same topic and group."""
+    return [b"ACK", messages[0].topic, *map(_receipt, messages), *_group(messages[0].group)]
+
+
+def nack_words(
+    message: Message, *, delay: Duration | None = None, keep: bool = False, dead: bool = False
+) -> list[bytes]:
+    words = [b"NACK", message.topic, _receipt(message), *_group(message.group)]
+    return words + time_option(b"DELAY", "delay", delay) + [b"KEEP"] * keep + [b"DEAD"] * dead
+
+
+def extend_words(message: Message, lease: Duration) -> list[bytes]:
+    words = [b"EXTEND", message.topic, _receipt(message), *_group(message.group)]
+    return [*words, b"LEASE", millis("lease", lease)]
+
+
+@dataclass(frozen=True)
+class Source:
+    """A consumer group of a topic, with the options of FETCH."""
+
+    topic: bytes
+    group: bytes | None = None
+    lease: Duration | None = None
+    detached: bool = False
+
+    def fetch(self, transport: Transport, count: int, wait: float, timeout: float) -> Request:
+        """Returns a request that gives its messages back if the caller has left."""
+        words = [b"FETCH", self.topic, *_group(self.group), b"COUNT", b"%d" % count]
+        words += time_option(b"LEASE", "lease", self.lease) + [b"DETACHED"] * self.detached
+        request = waiting(words, b"BLOCK", wait)
+
+        def give_back(reply: list[tuple[int, int, bytes]] | None) -> None:
+            for message in self.messages(reply):
+                transport.clean_up(Request(nack_words(message, keep=True), Resend.REPEAT), timeout)
+
+        request.undo = give_back
+        return request
+
+    def messages(self, reply: list[tuple[int, int, bytes]] | None) -> list[Message]:
+        return [Message(self.topic, self.group, *row[:3]) for row in reply or ()]

@@ -1,0 +1,84 @@
+"""Follows a key, or the holders of a lock, with the reads that wait for a change."""
+
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any, NamedTuple, TypeVar
+
+from ._arguments import shown
+from ._errors import UnavailableError
+from ._protocol.ports import clock
+from ._protocol.request import Request, Resend, waiting
+
+T = TypeVar("T")
+
+WAIT_MAX = 30.0
+"""No command cancels a waiting read, so a cancelled one should end soon by itself."""
+
+log = logging.getLogger("quorate")
+
+
+class Versioned(NamedTuple):
+    """The state of a key."""
+
+    value: bytes | None
+    """None if the key does not exist."""
+    version: int
+    """Each write gives a higher one. It is 0 if the key does not exist."""
+
+
+class Member(NamedTuple):
+    """A leader or a member of a service."""
+
+    address: str
+    """The text that it gave to `campaign` or `join`."""
+    token: int
+    """The fencing token of its lock. A later leader or member has a higher one."""
+
+
+def key_state(reply: Any) -> tuple[Versioned, int]:
+    return Versioned(reply[0], reply[1]), reply[1]
+
+
+def _holders(reply: Any, mode: bytes) -> list[Member]:
+    # The owner is a random id, a space and the address. The node may put `user/` before the id.
+    members = (
+        Member(holder["owner"].partition(b" ")[2].decode(errors="replace"), holder["token"])
+        for holder in reply["holders"]
+        if holder["mode"] == mode
+    )
+    return sorted(members, key=lambda member: member.token)
+
+
+def leader_state(reply: Any) -> tuple[Member | None, int]:
+    return next(iter(_holders(reply, b"exclusive")), None), reply.get("revision", 0)
+
+
+def members_state(reply: Any) -> tuple[list[Member], int]:
+    return _holders(reply, b"shared"), reply.get("revision", 0)
+
+
+async def changes(
+    send: Callable[[Request], Awaitable[Any]],
+    read: list[bytes],
+    decode: Callable[[Any], tuple[T, int]],
+    wait: float,
+) -> AsyncIterator[T]:
+    """Yields the present state and each later one, until none has come for `wait`."""
+    reply = await send(Request(read, Resend.READ))
+    while True:
+        # The caller may change what it gets, so the comparison has a copy of its own.
+        yield decode(reply)[0]
+        known, revision = decode(reply)
+        state, until = known, clock() + wait
+        while state == known:
+            rest = min(max(until - clock(), 0.001), WAIT_MAX)
+            try:
+                reply = await send(waiting([*read, b"AFTER", b"%d" % revision], b"WAIT", rest))
+            except UnavailableError as error:
+                if clock() >= until:
+                    raise
+                log.warning("cannot follow %r, and will try again: %s", shown(read[1]), error)
+                continue
+            state, revision = decode(reply)
+            if state == known and clock() >= until:
+                return

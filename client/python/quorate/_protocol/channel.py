@@ -1,0 +1,295 @@
+"""Sends requests over a connection, and again over the next one, until each has its result.
+
+Invariants:
+- A request that may have arrived is sent again only as its `Resend` allows.
+- A write that may have taken effect never ends with an error that promises the opposite.
+- `_open` has all requests that are not done. The queues are rebuilt from it when a connection
+  ends, so ending the connection repairs them after an interruption.
+"""
+
+import copy
+import logging
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+
+from .._errors import AuthError, ClosedError, Error, RefusedError, UnavailableError
+from . import frames
+from .connection import NOT_EXECUTED, Connection, backoff
+from .ports import Host, clock
+from .request import Request, Resend
+from .routing import shard_of
+from .session import Session
+from .url import Url
+
+# A node executes 1,024 requests of a connection at a time, of which 512 may wait.
+WAITS_MAX = 448
+_OTHERS_MAX = 448
+_BATCH_BYTES = 64 << 10
+# A node that is cut off from the others still answers PING. This is longer than an election.
+_PATIENCE = 3.0
+_SWEEP_INTERVAL = 0.5
+_SESSION_RETRY_PAUSE = 10.0
+# These say only that the last attempt had no effect. Rights and memory may have changed.
+_DEPENDS_ON_TIME = frozenset({"OOM", "NOAUTH", "NOPERM"})
+
+log = logging.getLogger("quorate")
+
+
+class Channel:
+    def __init__(
+        self, url: Url, host: Host, on_push: Callable[[Any], None], on_disconnect: Callable[[], None]
+    ) -> None:
+        self.shards = 1
+        """The number of shards, which the first session reveals."""
+        self.waits: set[Request] = set()
+        """The requests that count towards `WAITS_MAX`."""
+        self._connection = Connection(url, host, self)
+        self._alarm = host.alarm(self._sweep)
+        self._on_push = on_push
+        self._on_disconnect = on_disconnect
+        self._open: dict[Request, None] = {}
+        self._queue: deque[Request] = deque()
+        self._paused: dict[Request, float] = {}
+        self._sent: dict[int, Request] = {}
+        self._sessions: dict[int, Session] = {}
+        self._correlation = 0
+        self._last_refusal = ""
+
+    def __contains__(self, request: Request) -> bool:
+        return request in self._open
+
+    def submit(self, request: Request) -> None:
+        """Queues a request for the next `flush`."""
+        self._open[request] = None
+        if request.wait:
+            self.waits.add(request)
+        if request.is_urgent:
+            self._queue.appendleft(request)
+        else:
+            self._queue.append(request)
+        if request.on_done:
+            self._alarm.set(clock() + _SWEEP_INTERVAL)
+        if not self._connection.is_ready:
+            if refusal := self._connection.refusal():
+                self._fail(request, refusal)
+                self._drop_done()
+            else:
+                self._connection.open()
+
+    def expire(self, request: Request) -> None:
+        """Ends a request whose time is over, or whose caller has left."""
+        if not self._connection.is_ready:
+            why = f"no node can be reached ({self._connection.trouble()})"
+        else:
+            why = f"{self._connection.address}: {self._last_refusal or 'no reply'}"
+        self._fail(request, UnavailableError(f"the time limit is over; {why}"))
+        self._drop_done()
+        self.flush()
+
+    def close(self) -> None:
+        self._connection.close()
+        self._fail_all(ClosedError("the client is closed"))
+
+    def reset(self) -> None:
+        """Ends the connection, because an exception may have left the state half changed."""
+        for request in [request for request in self._open if request.is_done]:
+            self._finish(request)
+        why = "the client was interrupted"
+        was_ready = self._connection.is_ready
+        self._connection.wire_failed(UnavailableError(why))
+        if not was_ready:
+            self.on_lost(why)
+        if self._open:
+            self._connection.open()
+
+    def needs_node(self) -> bool:
+        return bool(self._open)
+
+    def flush(self) -> None:
+        while self._queue and self._connection.has_room:
+            batch, size, now = [], 0, clock()
+            while self._queue and size < _BATCH_BYTES and len(self._sent) < _OTHERS_MAX + len(self.waits):
+                if frame := self._encode(self._queue.popleft(), now):
+                    batch.append(frame)
+                    size += len(frame)
+            if not batch:
+                return
+            self._connection.write(b"".join(batch))
+
+    def on_frame(self, frame: frames.Frame) -> None:
+        if frame.kind == frames.PUSH:
+            self._on_push(frame.reply)
+            return
+        request, reply = self._sent.pop(frame.correlation, None), frame.reply
+        if request is None:
+            return
+        if request.is_done:
+            self.waits.discard(request)
+            if request.undo and not isinstance(reply, RefusedError):
+                request.undo(reply)
+        elif isinstance(reply, RefusedError):
+            self._on_refusal(request, reply)
+        else:
+            self._last_refusal = ""
+            request.reply = reply
+            self._finish(request)
+            self.waits.discard(request)
+
+    def on_lost(self, why: str) -> None:
+        self._sent.clear()
+        self._paused.clear()
+        self._last_refusal = ""
+        for shard, session in self._sessions.items():
+            session.suspend([request for request in self._open if request.shard == shard])
+        for request in self._open:
+            request.maybe_applied |= request.is_sent
+            request.is_sent, request.first_sent_at = False, None
+        self.waits = {request for request in self._open if request.wait}
+        self._queue = deque(sorted(self._open, key=lambda request: not request.is_urgent))
+        for request in list(self._open):
+            if request.maybe_applied and self._is_sent_once(request):
+                self._fail(request, UnavailableError(f"the connection ended ({why})"))
+        self._on_disconnect()
+
+    def on_no_node(self, refusal: AuthError | None) -> None:
+        if refusal:
+            self._fail_all(refusal)
+        for request in [request for request in self._open if request.is_probe]:
+            self._fail(request, UnavailableError(f"no node can be reached ({self._connection.trouble()})"))
+
+    def _encode(self, request: Request, now: float) -> bytes | None:
+        """Returns the frame of the next attempt, or None if the request is not sent now."""
+        if request.is_done:
+            return None
+        stamp = None
+        if request.resend is Resend.SESSION:
+            if request.seq is None:
+                request.shard = shard_of(request.name, self.shards)
+            session = self._sessions.get(request.shard) or self._sessions.setdefault(request.shard, Session())
+            if request.maybe_applied and request.session_id != session.id:
+                self._fail(request, UnavailableError("the client session ended before the reply arrived"))
+                return None
+            stamp = session.stamp(request)
+            if stamp is None and now >= session.refused_until:
+                session.parked[request] = None
+                self._open_session(request.shard, session)
+                return None
+            if stamp is None:
+                request.session_id = None
+        self._correlation += 1
+        self._sent[self._correlation] = request
+        request.begin_attempt(now)
+        return frames.encode(self._correlation, request.words, stamp)
+
+    def _open_session(self, shard: int, session: Session) -> None:
+        if session.is_open or session.opening in self._open:
+            return
+        words = [b"OPEN", b"%d" % shard] if session.id is None else [b"RESUME", b"%d" % session.id]
+        request = Request([b"SESSION", *words], Resend.READ)
+        request.is_urgent, session.opening = True, request
+        request.on_done = lambda _: self._on_session_reply(session, request)
+        self.submit(request)
+
+    def _on_session_reply(self, session: Session, request: Request) -> None:
+        session.opening = None
+        error = request.error
+        if error is None:
+            session.is_open = True
+            if session.id is None:
+                session.id, self.shards = request.reply[:2]
+        elif isinstance(error, AuthError) or not isinstance(error, RefusedError):
+            for parked in list(session.parked):
+                self._fail(parked, error)
+        elif session.id is None:
+            log.info("writes are not resent after a lost reply, because there is no session: %s", error)
+            session.refused_until = clock() + _SESSION_RETRY_PAUSE
+        else:
+            session.id = None
+        self._unpark(session)
+
+    def _unpark(self, session: Session) -> None:
+        self._queue.extendleft(reversed(session.parked))
+        session.parked.clear()
+
+    @staticmethod
+    def _is_sent_once(request: Request) -> bool:
+        has_no_session = request.resend is Resend.SESSION and request.session_id is None
+        return has_no_session or request.resend is Resend.NEVER
+
+    def _on_refusal(self, request: Request, error: RefusedError) -> None:
+        is_in_doubt = error.code == "INDOUBT"
+        request.maybe_applied |= is_in_doubt
+        request.is_sent = False
+        if not is_in_doubt and error.code not in NOT_EXECUTED:
+            request.error = request.failure(error) if error.code in _DEPENDS_ON_TIME else error
+            self._finish(request)
+            return
+        if request.maybe_applied and self._is_sent_once(request):
+            self._fail(request, error)
+            return
+        if is_in_doubt and request.session_id is not None:
+            # RESUME shows whether the session still exists.
+            self._sessions[request.shard].is_open = False
+        now = clock()
+        self._last_refusal = str(error)
+        self._paused[request] = now + backoff(request.refusals)
+        self._alarm.set(self._paused[request])
+        request.refusals += 1
+        # A wait that a change of leader has ended says nothing about this node.
+        if request.wait and (request.refusals == 1 or now - request.sent_at > 3 * _PATIENCE):
+            request.first_sent_at = now
+        if error.code != "BUSY":
+            self._leave_if_stuck(request, now)
+
+    def _leave_if_stuck(self, request: Request, now: float) -> None:
+        if request.first_sent_at is not None and now - request.first_sent_at > _PATIENCE:
+            self._connection.wire_failed(UnavailableError(self._last_refusal or "no reply from the leader"))
+
+    def _fail(self, request: Request, error: Error) -> None:
+        if not request.is_done:
+            # Each caller gets an exception of its own, because raising one changes it.
+            request.error = request.failure(copy.copy(error))
+            self._finish(request)
+
+    def _fail_all(self, error: Error) -> None:
+        for request in list(self._open):
+            self._fail(request, error)
+        self._drop_done()
+
+    def _drop_done(self) -> None:
+        """Keeps the queue from growing while no node can be reached."""
+        if len(self._queue) > 2 * len(self._open):
+            self._queue = deque(request for request in self._queue if not request.is_done)
+
+    def _finish(self, request: Request) -> None:
+        request.is_done = True
+        self._paused.pop(request, None)
+        if not request.is_sent:
+            self.waits.discard(request)
+        if request.wake:
+            request.wake()
+        session = self._sessions.get(request.shard) if request.resend is Resend.SESSION else None
+        if session and session.release(request):
+            self._unpark(session)
+        if request.on_done:
+            request.on_done(request)
+        # Last, so that `reset` finds the request if an exception has ended this function.
+        self._open.pop(request, None)
+
+    def _sweep(self) -> None:
+        """Ends pauses, and watches the time for requests that have no waiting caller."""
+        now = clock()
+        for request, until in list(self._paused.items()):
+            if until > now:
+                self._alarm.set(until)
+            else:
+                del self._paused[request]
+                self._queue.appendleft(request)
+        for request in [request for request in self._open if request.on_done]:
+            self._alarm.set(now + _SWEEP_INTERVAL)
+            if now >= request.deadline:
+                self.expire(request)
+            elif request.is_urgent and request.is_sent and not request.is_done:
+                self._leave_if_stuck(request, now)
+        self.flush()

@@ -1,0 +1,224 @@
+"""The connection to one node at a time: the login, the check for silence, and the next node.
+
+Invariant: nothing but the greeting is sent before the node has accepted the login.
+"""
+
+import logging
+import math
+import random
+from typing import Any, Protocol
+
+from .._errors import AuthError, Error, RefusedError, UnavailableError
+from .._version import __version__
+from . import frames
+from .ports import Host, Wire, clock
+from .url import Address, Url
+
+NOT_EXECUTED = frozenset({"CLUSTERDOWN", "TRYAGAIN", "BUSY", "LOADING"})
+"""The codes after which the same request may succeed later."""
+
+_PING_AFTER = 1.0
+_ANSWER_WITHIN = 2.0
+_DIAL_WITHIN = 10.0
+_BACKLOG_BYTES_MAX = 256 << 10
+# Each refused login costs the node a handshake and a log line, and only a person can repair it.
+_REFUSED_PAUSE = 3.0
+# The correlation id of the greeting and of PING. Those of requests are higher.
+_OWN = 0
+
+log = logging.getLogger("quorate")
+
+
+def backoff(failures: int) -> float:
+    return min(0.02 * 2.0 ** min(failures, 6), 0.5) * random.uniform(0.5, 1)
+
+
+class User(Protocol):
+    """The sender of requests."""
+
+    def flush(self) -> None:
+        """The connection has room for frames."""
+
+    def on_frame(self, frame: frames.Frame) -> None: ...
+
+    def on_lost(self, why: str) -> None:
+        """A connection that was ready has ended."""
+
+    def on_no_node(self, refusal: AuthError | None) -> None:
+        """Each node was tried in vain. `refusal` is set if waiting cannot help."""
+
+    def needs_node(self) -> bool: ...
+
+
+class Connection:
+    def __init__(self, url: Url, host: Host, user: User) -> None:
+        self.is_ready = False
+        self._url = url
+        self._host = host
+        self._user = user
+        self._alarm = host.alarm(self._check)
+        self._wire: Wire | None = None
+        self._input = bytearray()
+        self._greeting: list[list[bytes]] = []
+        self._turn = 0
+        self._heard_at = 0.0
+        self._answer_by = math.inf
+        self._is_pinging = False
+        self._dial_at = 0.0
+        self._failures = 0
+        self._round: list[Error] = []
+        self._troubles: dict[Address, str] = {}
+        self._refusal: AuthError | None = None
+
+    @property
+    def address(self) -> Address:
+        return self._url.addresses[self._turn % len(self._url.addresses)]
+
+    @property
+    def has_room(self) -> bool:
+        return self.is_ready and self._wire is not None and self._wire.backlog < _BACKLOG_BYTES_MAX
+
+    def refusal(self) -> AuthError | None:
+        """Returns the error for new requests, shortly after the nodes have refused this client."""
+        return self._refusal if clock() < self._dial_at else None
+
+    def trouble(self) -> str:
+        """Says why there is no connection."""
+        troubles = dict(self._troubles)
+        if self._wire is not None:
+            troubles.setdefault(self.address, "no answer")
+        return "; ".join(f"{address}: {why}" for address, why in troubles.items())
+
+    def write(self, data: bytes) -> None:
+        if self._wire is not None:
+            self._wire.write(data)
+
+    def open(self) -> None:
+        """Connects, now or after the pause that earlier failures require."""
+        if self._wire is not None:
+            return
+        if clock() < self._dial_at:
+            self._alarm.set(self._dial_at)
+            return
+        self._wire = self._host.dial(self.address, self._turn // len(self._url.addresses), self)
+        self._expect_answer(_DIAL_WITHIN)
+
+    def close(self) -> None:
+        wire, self._wire = self._wire, None
+        self.is_ready = self._is_pinging = False
+        self._input = bytearray()
+        if wire is not None:
+            wire.close()
+
+    def wire_opened(self) -> None:
+        # Unlike PING, CLIENT needs a login. So a missing one is noticed at once.
+        self._greeting = [[b"CLIENT", b"SETINFO", b"LIB-NAME", b"quorate-python-" + __version__.encode()]]
+        if self._url.login:
+            self._greeting.append([b"AUTH", *self._url.login])
+        self._greet()
+
+    def wire_received(self, data: bytes) -> None:
+        self._note_life()
+        wire = self._wire
+        self._input += data
+        try:
+            while self._wire is wire and self._input and (frame := frames.take_frame(self._input)):
+                if frame.kind == frames.GOODBYE:
+                    self._on_refusal(frame.reply)
+                elif frame.kind == frames.REPLY and frame.correlation == _OWN:
+                    self._on_own_reply(frame.reply)
+                else:
+                    self._failures = 0
+                    self._user.on_frame(frame)
+        except frames.FrameError as error:
+            self.wire_failed(UnavailableError(str(error)))
+        self._user.flush()
+
+    def wire_progressed(self) -> None:
+        self._note_life()
+        self._user.flush()
+
+    def wire_failed(self, error: Error) -> None:
+        if self._wire is None:
+            return
+        address, was_ready = self.address, self.is_ready
+        self.close()
+        self._troubles[address] = str(error)
+        self._turn += 1
+        if was_ready:
+            log.info("lost the connection to %s: %s", address, error)
+            self._pause()
+            self._user.on_lost(f"{address}: {error}")
+        else:
+            self._round.append(error)
+            if len(self._round) == len(self._url.addresses):
+                self._end_round()
+        if self._user.needs_node():
+            self.open()
+
+    def _pause(self) -> None:
+        self._dial_at = clock() + backoff(self._failures)
+        self._failures += 1
+
+    def _end_round(self) -> None:
+        errors, self._round = self._round, []
+        self._pause()
+        # One node alone may have a wrong setting, so it does not decide while another one starts.
+        is_starting = any(isinstance(e, RefusedError) and e.code in NOT_EXECUTED for e in errors)
+        refusals = [error for error in errors if isinstance(error, AuthError)]
+        self._refusal = None
+        if refusals and not is_starting:
+            self._refusal = AuthError(f"cannot log in: {self.trouble()}", refusals[0].code)
+            self._dial_at = clock() + _REFUSED_PAUSE
+        if self._refusal or not is_starting:
+            self._user.on_no_node(self._refusal)
+
+    def _greet(self) -> None:
+        self.write(frames.encode(_OWN, self._greeting.pop()))
+        self._expect_answer(_PING_AFTER + _ANSWER_WITHIN)
+
+    def _on_own_reply(self, reply: Any) -> None:
+        if self.is_ready:
+            self._is_pinging = False
+        elif isinstance(reply, RefusedError):
+            # A node without users refuses AUTH with ERR.
+            is_login = bool(self._greeting) and reply.code not in NOT_EXECUTED
+            self._on_refusal(AuthError(str(reply), reply.code) if is_login else reply)
+        elif self._greeting:
+            self._greet()
+        else:
+            self.is_ready, self._refusal = True, None
+            self._round.clear()
+            self._troubles.clear()
+            self._note_life()
+            self._alarm.set(clock() + _PING_AFTER)
+
+    def _on_refusal(self, reply: Any) -> None:
+        self.wire_failed(reply if isinstance(reply, Error) else UnavailableError("the node said goodbye"))
+
+    def _note_life(self) -> None:
+        if self.is_ready:
+            self._heard_at, self._answer_by = clock(), math.inf
+
+    def _expect_answer(self, within: float) -> None:
+        self._answer_by = clock() + within
+        self._alarm.set(self._answer_by)
+
+    def _check(self) -> None:
+        now = clock()
+        if self._wire is None:
+            if self._user.needs_node():
+                self.open()
+        elif now >= self._answer_by:
+            self.wire_failed(UnavailableError("the node does not answer"))
+        elif self._answer_by < math.inf:
+            self._alarm.set(min(self._answer_by, now + _PING_AFTER))
+        elif now < self._heard_at + _PING_AFTER:
+            self._alarm.set(self._heard_at + _PING_AFTER)
+        else:
+            # The time counts from the PING, so a pause of this process does not blame the node.
+            if not self._is_pinging:
+                self._is_pinging = True
+                self.write(frames.encode(_OWN, [b"PING"]))
+            self._expect_answer(_ANSWER_WITHIN)
+            self._alarm.set(now + _PING_AFTER)

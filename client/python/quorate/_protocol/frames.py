@@ -1,0 +1,107 @@
+"""Encodes requests and decodes replies. docs/protocol.md describes the format."""
+
+import struct
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+from zlib import crc32
+
+from .._errors import refusal
+
+REPLY, PUSH, GOODBYE = 2, 3, 4
+_REPLY_BYTES_MAX = 33_816_576
+_DEPTH_MAX = 8
+_MAGIC, _VERSION, _REQUEST = 0xB5, 1, 1
+_SESSION_FLAG = 1
+
+_HEADER = struct.Struct("<BBBBIQHHI")
+_SESSION = struct.Struct("<QQQ")
+_U32 = struct.Struct("<I")
+_I64 = struct.Struct("<q")
+_ZERO_CRC = bytes(4)
+_STATUSES = ("OK", "PONG", "QUEUED", "RESET")
+_CODES = dict(
+    enumerate(
+        "ERR CLUSTERDOWN TRYAGAIN BUSY LOADING INDOUBT DEADLOCK NOTOWNER NOGROUP WRONGTYPE CROSSSLOT "  # noqa: SIM905
+        "QFULL TOOBIG NOAUTH NOPERM NOPROTO OOM FENCED EXECABORT".split()
+    )
+) | {20: "NOSCRIPT"}
+
+
+class FrameError(Exception):
+    """The bytes are no frame that a node may send."""
+
+
+class Frame(NamedTuple):
+    kind: int
+    correlation: int
+    reply: Any
+    """None, str (a status), int, bytes, list, dict with str keys, or a `RefusedError`."""
+
+
+def encode(
+    correlation: int, words: Sequence[bytes], session: tuple[int, int, int] | None = None, opcode: int = 0
+) -> bytes:
+    """Returns a request. `session` is its id, the sequence number and the lowest unanswered one."""
+    length = _U32.pack
+    parts = [_SESSION.pack(*session) if session else b"", length(len(words))]
+    for word in words:
+        parts += (length(len(word)), word)
+    body = b"".join(parts)
+    flags = _SESSION_FLAG if session else 0
+    header = _HEADER.pack(_MAGIC, _VERSION, _REQUEST, flags, len(body), correlation, opcode, 0, 0)
+    return b"".join((header[:20], length(crc32(body, crc32(header))), body))
+
+
+def take_frame(buffer: bytearray) -> Frame | None:
+    """Removes the first frame from the buffer. Returns None if it is not complete yet."""
+    if buffer and buffer[0] != _MAGIC:
+        # A node with too many clients answers with a line of text.
+        raise FrameError(f"the answer is no frame of Quorate: {bytes(buffer[:100])!r}")
+    if len(buffer) < _HEADER.size:
+        return None
+    _, version, kind, flags, length, correlation, _, reserved, crc = _HEADER.unpack_from(buffer)
+    if version != _VERSION or not REPLY <= kind <= GOODBYE or flags or reserved or length > _REPLY_BYTES_MAX:
+        raise FrameError(f"a frame has the invalid header {buffer[: _HEADER.size].hex()}")
+    end = _HEADER.size + length
+    if len(buffer) < end:
+        return None
+    body = bytes(buffer[_HEADER.size : end])
+    if crc != crc32(body, crc32(buffer[:20] + _ZERO_CRC)):
+        raise FrameError("the checksum of a frame does not match")
+    del buffer[:end]
+    try:
+        reply, at = _decode(body, 0, 0)
+    except (IndexError, struct.error):
+        raise FrameError("a reply is malformed") from None
+    if at != length:
+        raise FrameError("a reply does not have the length of its frame")
+    return Frame(kind, correlation, reply)
+
+
+def _decode(body: bytes, at: int, depth: int) -> tuple[Any, int]:
+    tag = body[at]
+    if tag == 0:
+        return None, at + 1
+    if tag == 1:
+        return _STATUSES[body[at + 1]], at + 2
+    if tag == 2:
+        return _I64.unpack_from(body, at + 1)[0], at + 9
+    if tag == 3:
+        end = at + 5 + _U32.unpack_from(body, at + 1)[0]
+        return body[at + 5 : end], end
+    if tag == 4:
+        end = at + 6 + _U32.unpack_from(body, at + 2)[0]
+        code = _CODES.get(body[at + 1], f"CODE{body[at + 1]}")
+        return refusal(code, body[at + 6 : end].decode(errors="replace")), end
+    if tag > 6 or depth >= _DEPTH_MAX:
+        raise FrameError("a reply has an unknown tag, or is nested too deep")
+    count = _U32.unpack_from(body, at + 1)[0]
+    at += 5
+    values = []
+    for _ in range(count if tag == 5 else 2 * count):
+        value, at = _decode(body, at, depth + 1)
+        values.append(value)
+    if tag == 5:
+        return values, at
+    names = (key.decode(errors="replace") if isinstance(key, bytes) else str(key) for key in values[::2])
+    return dict(zip(names, values[1::2], strict=True)), at

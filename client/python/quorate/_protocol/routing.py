@@ -1,0 +1,114 @@
+"""Finds the shard of a name, and the rule by which a command may be sent again."""
+
+from binascii import crc_hqx
+
+from .._errors import UsageError
+from .request import Request, Resend
+
+_SLOTS = 16_384
+
+
+def _names(text: str) -> frozenset[bytes]:
+    return frozenset(text.encode().split())
+
+
+_READS = _names("""
+    BITCOUNT CACHEINFO COMMAND CONFIG DBSIZE ECHO EXISTS EXPIRETIME FENCE GET GETBIT GETRANGE GETV HELP
+    INFO KEYS LEADER LOCKINFO LOCKS LOCKWAITS MEMBERS MEMORY MGET OBJECT PEEK PEXPIRETIME PING PTTL PUBSUB
+    QINFO QLIST QSTATS READY SCAN SHARDS SNAPSHOT STATUS STRLEN SUBSTR TIME TOUCH TTL TYPE""")
+_TOPIC_COMMANDS = _names("ACK EXTEND FETCH GROUPADD GROUPDEL NACK PUB PURGE QDEL QSET REDRIVE")
+_WRITES = _TOPIC_COMMANDS | _names("""
+    APPEND COPY DECR DECRBY DEL DELEX EXPIRE EXPIREAT GETDEL GETEX GETSET INCR INCRBY INCRBYFLOAT LOCKFORCE
+    MSET MSETNX PERSIST PEXPIRE PEXPIREAT PSETEX RENAME RENAMENX RENEW SET SETBIT SETEX SETNX SETRANGE
+    UNLINK UNLOCK""")
+_WAIT_OPTIONS = {
+    b"LOCK": (b"WAIT",),
+    b"LOCKINFO": (b"WAIT",),
+    b"GETV": (b"WAIT", b"FILL"),
+    b"FETCH": (b"BLOCK",),
+}
+_FLAGS = _names("SHARED NOTIFY DOWNGRADE DETACHED")
+_ADVICE = {
+    **dict.fromkeys(_names("AUTH HELLO QUIT RESET SELECT SESSION"), "the client manages its connection"),
+    **dict.fromkeys(_names("MULTI EXEC DISCARD WATCH UNWATCH"), "use Transaction and commit()"),
+    **dict.fromkeys(_names("SUB UNSUB"), "use worker() or fetch()"),
+    **dict.fromkeys(_names("SUBSCRIBE PSUBSCRIBE SSUBSCRIBE"), "use a Redis client for live messages"),
+}
+WORDS_PER_KEY = {b"DEL": 1, b"UNLINK": 1, b"MSET": 2}
+"""The writes whose keys may belong to several shards."""
+
+
+def tag_of(name: bytes) -> bytes:
+    """Returns the part of a name that selects its shard, as in Redis Cluster."""
+    tag, brace, _ = name.partition(b"{")[2].partition(b"}")
+    return tag if tag and brace else name
+
+
+def shard_of(name: bytes, shards: int) -> int:
+    return 0 if shards == 1 else crc_hqx(tag_of(name), 0) % _SLOTS * shards // _SLOTS
+
+
+def topic_name(topic: bytes) -> bytes:
+    """Returns the name that selects the shard of a topic. Dead letters stay with their topic."""
+    return topic.removesuffix(b".dlq")
+
+
+def name_in(words: list[bytes]) -> bytes:
+    """Returns the name that selects the shard of a command, or nothing."""
+    command = words[0].upper()
+    if len(words) < 2 or command in (b"PUBLISH", b"SPUBLISH"):
+        return b""
+    return topic_name(words[1]) if command in _TOPIC_COMMANDS else words[1]
+
+
+def split(words: list[bytes], shards: int) -> list[list[bytes]]:
+    """Splits a command of `WORDS_PER_KEY` into one for each shard."""
+    step = WORDS_PER_KEY[words[0].upper()]
+    if len(words) == 1 or (len(words) - 1) % step:
+        return [words]
+    parts: dict[int, list[bytes]] = {}
+    for at in range(1, len(words), step):
+        parts.setdefault(shard_of(words[at], shards), words[:1]).extend(words[at : at + step])
+    return list(parts.values())
+
+
+def request_for(words: list[bytes]) -> Request:
+    """Returns the request for any command. One that this client does not know is never repeated."""
+    command = words[0].upper()
+    if command in _ADVICE:
+        raise UsageError(f"{command.decode()} cannot be sent with call(): {_ADVICE[command]}")
+    options = _options(words) if command in _WAIT_OPTIONS or command in (b"UNLOCK", b"RENEW") else {}
+    wait, wait_index = 0.0, 0
+    for name in _WAIT_OPTIONS.get(command, ()):
+        at = options.get(name, len(words))
+        if at < len(words) and words[at].isdigit() and len(words[at]) < 20 and int(words[at]):
+            # FILL is also the time for the caller's work, so it does not shrink.
+            wait, wait_index = int(words[at]) / 1000, 0 if name == b"FILL" else at
+    resend = _resend(command, words, options, wait)
+    return Request(words, resend, name_in(words), wait=wait, wait_index=wait_index)
+
+
+def _options(words: list[bytes]) -> dict[bytes, int]:
+    """Returns the position behind each option of a command that has one name before them."""
+    options, at = {}, 2
+    while at < len(words):
+        name = words[at].upper()
+        options[name] = at + 1
+        at += 1 if name in _FLAGS else 2
+    return options
+
+
+def _resend(command: bytes, words: list[bytes], options: dict[bytes, int], wait: float) -> Resend:
+    if command in _READS:
+        return Resend.READ
+    if command == b"KEEPALIVE" or (command == b"LOCK" and b"OWNER" in options):
+        return Resend.REPEAT
+    if command == b"FETCH" and (wait or b"DETACHED" not in options):
+        # The messages of a lost reply are delivered again. In a session, a request that waits
+        # would hold back all later writes.
+        return Resend.READ
+    if command in (b"UNLOCK", b"RENEW") and not options.keys() & {b"OWNER", b"TOKEN"}:
+        return Resend.NEVER
+    if command in (b"NACK", b"EXTEND") and b"@" not in b"".join(words[2:3]):
+        return Resend.NEVER
+    return Resend.SESSION if command in _WRITES else Resend.NEVER

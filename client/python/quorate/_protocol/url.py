@@ -1,0 +1,91 @@
+"""The URL of a cluster: `quorates://user:password@host1,host2:7411`.
+
+Invariant: no error quotes a part of a URL. In a malformed one, any part may be the password.
+"""
+
+import ipaddress
+import re
+from dataclasses import dataclass, field
+from typing import NamedTuple
+from urllib.parse import unquote_to_bytes
+
+from .._errors import UsageError
+
+# Whether each scheme means TLS, and its default port.
+_SCHEMES = {
+    "quorate": (False, 7411),
+    "quorates": (True, 7411),
+    "redis": (False, 6379),
+    "rediss": (True, 6379),
+}
+
+
+class Address(NamedTuple):
+    host: str
+    port: int
+
+    def __str__(self) -> str:
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+
+@dataclass(frozen=True)
+class Url:
+    addresses: tuple[Address, ...]
+    is_tls: bool
+    login: tuple[bytes, bytes] | None = field(repr=False)
+
+
+def parse_url(text: str, source: str = "the URL") -> Url:
+    """Parses a URL. `source` says in an error where it comes from."""
+    try:
+        return _parse(text.lstrip("\ufeff").strip())
+    except UsageError as fault:
+        advice = "write quorates://user:password@host1,host2:7411"
+        raise UsageError(f"{source} is invalid: {fault}; {advice}") from None
+
+
+def _parse(text: str) -> Url:
+    scheme, separator, rest = text.partition("://")
+    if not separator or scheme.lower() not in _SCHEMES:
+        raise UsageError("it must begin with quorate://, or quorates:// for TLS")
+    is_tls, port = _SCHEMES[scheme.lower()]
+    # The last `@` ends the login, so that a password may contain `@` and `/` unescaped.
+    login, has_login, rest = rest.rpartition("@")
+    hosts = re.split("[/?#]", rest)[0]
+    if rest[len(hosts) :] not in ("", "/", "/0"):
+        raise UsageError("it may have no path and no options")
+    addresses = (_address(host.strip(), port, number) for number, host in enumerate(hosts.split(","), 1))
+    return Url(tuple(addresses), is_tls, _login(login) if has_login else None)
+
+
+def _login(text: str) -> tuple[bytes, bytes]:
+    user, _, password = text.encode(errors="surrogateescape").partition(b":")
+    if not password:
+        raise UsageError("it has a login without a password")
+    return unquote_to_bytes(user or b"default"), unquote_to_bytes(password)
+
+
+def _address(text: str, default_port: int, number: int) -> Address:
+    subject = f"its address number {number}"
+    if text.startswith("["):
+        host, bracket, port = text[1:].partition("]")
+        is_valid = bool(bracket) and _is_ipv6(host)
+    else:
+        host = text.partition(":")[0]
+        port = text[len(host) :]
+        is_valid = re.fullmatch("[A-Za-z0-9._-]+", host) is not None
+    if port.count(":") > 1:
+        raise UsageError(f"{subject} has several colons (an IPv6 address needs brackets: [::1]:7411)")
+    if not is_valid:
+        raise UsageError(f"{subject} has no host name or IP address")
+    if port and not (re.fullmatch(":[0-9]{1,5}", port) and 0 < int(port[1:]) < 65536):
+        raise UsageError(f"{subject} has a port that is no number from 1 to 65535")
+    return Address(host, int(port[1:]) if port else default_port)
+
+
+def _is_ipv6(host: str) -> bool:
+    try:
+        ipaddress.IPv6Address(host)
+    except ValueError:
+        return False
+    return True

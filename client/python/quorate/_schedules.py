@@ -1,0 +1,188 @@
+"""Publishes a job once for each time of a schedule, however many workers know the schedule.
+
+A key holds the rule and the next time. A *tick* is a message that becomes ready at this time. The
+worker that gets it commits one transaction: it compares and sets the key, publishes the job and the
+next tick, and acknowledges the tick. So a second tick for the same time does nothing, and any
+worker may publish a tick that seems to be missing.
+
+Clients in other languages share this format:
+- The key is `TOPIC:schedule:NAME`, and the ticks are in the topic `TOPIC:ticks:NAME`. If TOPIC has
+  no tag, it is followed by `{TOPIC}`, which selects the same shard and keeps a user's prefix.
+- The value is JSON: `{"rule": {"every": ms}, "next": unix-ms}`, or with the rule
+  `{"cron": expression, "timezone": name}`.
+- The body and the UNIQUE text of a tick are its time in unix-ms.
+"""
+
+import json
+import logging
+from dataclasses import dataclass
+from datetime import datetime, timezone
+from typing import Any, TypeAlias
+from zoneinfo import ZoneInfo
+
+from ._arguments import Duration, millis, positive_seconds, shown
+from ._errors import ClosedError, Error, UnavailableError, UsageError
+from ._io.transport import Transport
+from ._messages import Message, Source, ack_words
+from ._observers import WAIT_MAX
+from ._protocol.ports import clock
+from ._protocol.request import Request, Resend
+from ._protocol.routing import tag_of, topic_name
+from ._transaction import Transaction, exec_request
+
+Rule: TypeAlias = dict[str, Any]
+
+_TICK_LEASE = 5.0
+_MISSING_AFTER_MS = 2000
+_ERROR_PAUSE = 1.0
+
+log = logging.getLogger("quorate")
+
+
+def make_rule(every: Duration | None, cron: str | None, zone: str) -> Rule:
+    if every is not None and cron is None:
+        return {"every": int(millis("every", positive_seconds("every", every)))}
+    if every is not None or cron is None:
+        raise UsageError("a schedule needs either every or cron")
+    rule = {"cron": " ".join(cron.split()), "timezone": zone}
+    next_time(rule, round(datetime.now(timezone.utc).timestamp() * 1000))
+    return rule
+
+
+def next_time(rule: Rule, after_ms: int) -> int:
+    """Returns the first time of the rule that is later than `after_ms`."""
+    if "every" in rule:
+        return int((after_ms // rule["every"] + 1) * rule["every"])
+    try:
+        from cronsim import CronSim, CronSimError
+    except ImportError:
+        raise UsageError("a cron expression needs the package cronsim: pip install 'quorate[cron]'") from None
+    try:
+        zone = timezone.utc if rule["timezone"] == "UTC" else ZoneInfo(rule["timezone"])
+    except (KeyError, ValueError, OSError):
+        advice = "use a name such as 'Europe/Berlin', and install tzdata if the system has no time zones"
+        raise UsageError(f"the time zone {rule['timezone']!r} is unknown; {advice}") from None
+    try:
+        # During the second pass of a repeated hour, the first result may lie in the first pass.
+        for time in CronSim(rule["cron"], datetime.fromtimestamp(after_ms // 1000, zone)):
+            if (time_ms := round(time.timestamp() * 1000)) > after_ms:
+                return time_ms
+    except CronSimError as error:
+        raise UsageError(f"the cron expression {rule['cron']!r} is invalid: {error}") from None
+    raise UsageError(f"the cron expression {rule['cron']!r} has no further time")
+
+
+@dataclass(frozen=True)
+class Schedule:
+    topic: bytes
+    name: bytes
+    rule: Rule
+    body: bytes | None
+
+    def __post_init__(self) -> None:
+        if {tag_of(self.key), tag_of(topic_name(self.ticks))} != {tag_of(topic_name(self.topic))}:
+            raise UsageError("a topic with a schedule needs a proper {tag}, or a name without braces")
+
+    @property
+    def key(self) -> bytes:
+        return self._prefix() + b":schedule:" + self.name
+
+    @property
+    def ticks(self) -> bytes:
+        return self._prefix() + b":ticks:" + self.name
+
+    def _prefix(self) -> bytes:
+        has_tag = tag_of(self.topic) != self.topic
+        return self.topic if has_tag else b"%s{%s}" % (self.topic, topic_name(self.topic))
+
+
+class Ticker:
+    """Handles the ticks of one schedule in one worker."""
+
+    def __init__(self, transport: Transport, schedule: Schedule, timeout: float) -> None:
+        self._transport = transport
+        self._schedule = schedule
+        self._timeout = timeout
+        self._source = Source(schedule.ticks, lease=_TICK_LEASE)
+        self._bell = transport.runtime.bell()
+        self._fetch: Request | None = None
+        self._is_stopped = False
+        self._is_installed = False
+
+    def stop(self) -> None:
+        self._is_stopped = True
+        self._bell.ring()
+        if self._fetch:
+            self._transport.abandon(self._fetch)
+
+    async def run(self) -> None:
+        tick = None
+        while not self._is_stopped:
+            try:
+                tick = await self._step(tick)
+            except ClosedError:
+                return
+            except Error as error:
+                is_transient = isinstance(error, UnavailableError) or self._is_installed
+                if not is_transient and getattr(error, "code", "OOM") != "OOM":
+                    raise
+                if not self._is_stopped:
+                    log.warning("the schedule %r is delayed: %s", shown(self._schedule.name), error)
+                    await self._bell.wait(clock() + _ERROR_PAUSE)
+                tick = None
+
+    async def _step(self, tick: Message | None) -> Message | None:
+        """Handles a tick, or waits for one and returns it."""
+        value, version, *_ = await self._send([b"GETV", self._schedule.key])
+        # The clock of this machine may be wrong.
+        whole, micros = await self._send([b"TIME"])
+        now_ms = int(whole) * 1000 + int(micros) // 1000
+        rule, due_ms = _parse(value)
+        transaction = Transaction().watch(self._schedule.key, version)
+        # Only a worker that starts replaces the rule. So old and new workers do not take turns.
+        if rule is None or (rule != self._schedule.rule and not self._is_installed):
+            await self._advance(transaction, self._schedule.rule, now_ms)
+            return tick
+        if tick is None:
+            if not self._is_installed or now_ms >= due_ms + _MISSING_AFTER_MS:
+                await self._commit(self._add_tick(transaction, due_ms))
+            self._is_installed = True
+            return await self._wait_for_tick((max(due_ms - now_ms, 0) + _MISSING_AFTER_MS) / 1000)
+        if tick.body != b"%d" % due_ms:
+            await self._send(ack_words([tick]))
+            return None
+        body = self._schedule.body
+        due = datetime.fromtimestamp(due_ms / 1000, timezone.utc).isoformat(timespec="milliseconds")
+        transaction.ack(tick).publish(self._schedule.topic, due if body is None else body)
+        return None if await self._advance(transaction, rule, max(now_ms, due_ms)) else tick
+
+    async def _wait_for_tick(self, wait: float) -> Message | None:
+        self._fetch = self._source.fetch(self._transport, 1, min(wait, WAIT_MAX), self._timeout)
+        if self._is_stopped:
+            return None
+        return next(iter(self._source.messages(await self._transport.send(self._fetch, self._timeout))), None)
+
+    async def _advance(self, transaction: Transaction, rule: Rule, after_ms: int) -> bool:
+        due_ms = next_time(rule, after_ms)
+        transaction.set(self._schedule.key, json.dumps({"rule": rule, "next": due_ms}))
+        return await self._commit(self._add_tick(transaction, due_ms))
+
+    def _add_tick(self, transaction: Transaction, due_ms: int) -> Transaction:
+        return transaction.call("PUB", self._schedule.ticks, due_ms, "AT", due_ms, "UNIQUE", due_ms)
+
+    async def _commit(self, transaction: Transaction) -> bool:
+        """Returns False if the key has changed. That makes a repetition safe without a session."""
+        return await self._transport.send(exec_request(transaction, Resend.READ), self._timeout) is not None
+
+    async def _send(self, words: list[bytes]) -> Any:
+        return await self._transport.send(Request(words, Resend.READ), self._timeout)
+
+
+def _parse(value: bytes | None) -> tuple[Rule | None, int]:
+    if value is None:
+        return None, 0
+    try:
+        state = json.loads(value)
+        return dict(state["rule"]), int(state["next"])
+    except (ValueError, TypeError, KeyError):
+        raise UsageError("the key of the schedule has a value of another kind; delete it") from None

@@ -1,0 +1,60 @@
+"""Lets SIGTERM and Ctrl-C stop all workers of the process, unless the application handles them."""
+
+import os
+import signal
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+_DEFAULTS: dict[signal.Signals, Any] = {
+    signal.SIGTERM: signal.SIG_DFL,
+    signal.SIGINT: signal.default_int_handler,
+}
+
+_stops: list[Callable[[], None]] = []
+_in_main_thread: list[Callable[[], None]] = []
+
+
+@contextmanager
+def stopping_on_signals(stop: Callable[[], None]) -> Iterator[None]:
+    # Only the main thread may set handlers.
+    is_main = threading.current_thread() is threading.main_thread()
+    lists = [_stops, _in_main_thread] if is_main else [_stops]
+    for stops in lists:
+        stops.append(stop)
+    try:
+        for number, default in _DEFAULTS.items():
+            if is_main and signal.getsignal(number) == default:
+                signal.signal(number, _on_signal)
+        yield
+    finally:
+        for stops in lists:
+            if stop in stops:
+                stops.remove(stop)
+        if is_main and not _in_main_thread:
+            _restore()
+
+
+def _on_signal(number: int, frame: object) -> None:
+    # A second signal has its usual effect.
+    _restore()
+    for stop in list(_stops):
+        stop()
+
+
+def _restore() -> None:
+    for number, default in _DEFAULTS.items():
+        if signal.getsignal(number) is _on_signal:
+            signal.signal(number, default)
+
+
+def _after_fork() -> None:
+    """A process that a handler forks, as `multiprocessing` does, must still end on SIGTERM."""
+    _stops.clear()
+    _in_main_thread.clear()
+    _restore()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)

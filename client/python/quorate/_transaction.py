@@ -1,0 +1,98 @@
+"""Collects commands that take effect together. It does no I/O."""
+
+from collections.abc import Iterable
+from datetime import datetime
+from typing import Any
+
+from ._arguments import Duration, Fence, Name, Value, publish_options, time_option, word
+from ._errors import ConflictError
+from ._messages import Message, ack_words
+from ._protocol.request import Request, Resend
+from ._protocol.routing import name_in
+
+
+class Transaction:
+    """Commands that take effect at one moment, all or none. Pass it to `commit` of a client.
+
+    Each method returns the transaction, so calls can be chained. In a cluster with several shards,
+    all names need the same `{tag}`.
+    """
+
+    def __init__(self) -> None:
+        self._watched: list[bytes] = []
+        self._commands: list[list[bytes]] = []
+
+    def __len__(self) -> int:
+        """Returns the number of commands."""
+        return len(self._commands)
+
+    def watch(self, key: Name, version: int) -> "Transaction":
+        """Commits only if the key still has the version that `get_versioned` has returned.
+
+        This is no command, so it has no reply.
+        """
+        self._watched += (word(key), word(version))
+        return self
+
+    def fence(self, lock: Fence) -> "Transaction":
+        """Commits only while the lock is held."""
+        return self.call("FENCE", lock.name, lock.token)
+
+    def set(self, key: Name, value: Value, *, ttl: Duration | None = None) -> "Transaction":
+        """Writes a key, which expires after `ttl`."""
+        return self.call("SET", key, value, *time_option(b"PX", "ttl", ttl))
+
+    def delete(self, key: Name, *keys: Name) -> "Transaction":
+        """Deletes keys."""
+        return self.call("DEL", key, *keys)
+
+    def increment(self, key: Name, by: int = 1) -> "Transaction":
+        """Adds to the number in a key. If it holds no number, the other commands still commit."""
+        return self.call("INCRBY", key, by)
+
+    def publish(
+        self,
+        topic: Name,
+        body: Value,
+        *,
+        id: Value | None = None,
+        unique: Value | None = None,
+        key: Value | None = None,
+        priority: int | None = None,
+        delay: Duration | None = None,
+        at: datetime | None = None,
+        ttl: Duration | None = None,
+    ) -> "Transaction":
+        """Publishes a message, with the options of the client's `publish`."""
+        options = publish_options(
+            id=id, unique=unique, key=key, priority=priority, delay=delay, at=at, ttl=ttl
+        )
+        return self.call("PUB", topic, body, *options)
+
+    def ack(self, message: Message) -> "Transaction":
+        """Acknowledges a message, and commits only if this delivery is still current."""
+        self._commands.append(ack_words([message]))
+        return self
+
+    def call(self, command: str, *arguments: Value) -> "Transaction":
+        """Adds any command that a transaction may contain."""
+        self._commands.append([word(command), *map(word, arguments)])
+        return self
+
+
+def is_empty(transaction: Transaction) -> bool:
+    return not transaction._commands and not transaction._watched
+
+
+def exec_request(transaction: Transaction, resend: Resend, extra: Iterable[list[bytes]] = ()) -> Request:
+    watched, commands = transaction._watched, [*transaction._commands, *extra]
+    words = [b"EXEC", b"%d" % (len(watched) // 2), *watched]
+    for command in commands:
+        words += (b"%d" % len(command), *command)
+    return Request(words, resend, watched[0] if watched else next(filter(None, map(name_in, commands)), b""))
+
+
+def exec_replies(reply: list[Any] | None) -> list[Any]:
+    if reply is None:
+        raise ConflictError("nothing was done: a watched key has changed", "CONFLICT")
+    return reply

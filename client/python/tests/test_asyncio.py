@@ -1,0 +1,121 @@
+"""What is particular to asyncio: tasks and their cancellation. The other code is shared."""
+
+import asyncio
+import contextlib
+import inspect
+import unittest
+from typing import Any
+
+import quorate
+from nodes import PATIENCE, poll
+
+from .support import NodeTest
+
+
+class ParityTest(unittest.TestCase):
+    def test_blocking_and_asyncio_classes_have_the_same_documented_members(self) -> None:
+        for name in ("Client", "Lock", "Worker"):
+            docs = [
+                {key: inspect.getdoc(member) for key, member in vars(kind).items() if not key.startswith("_")}
+                for kind in (getattr(quorate, name), getattr(quorate, "Async" + name))
+            ]
+            self.assertEqual(docs[0], docs[1])
+            self.assertTrue(all(docs[0].values()))
+
+
+async def cancel(task: "asyncio.Task[Any]") -> None:
+    task.cancel()
+    with contextlib.suppress(asyncio.CancelledError):
+        await task
+    assert task.cancelled()
+
+
+class AsyncioTest(NodeTest, unittest.IsolatedAsyncioTestCase):
+    async def asyncSetUp(self) -> None:
+        asyncio.get_running_loop().set_debug(False)
+        self.through, url = self.proxy()
+        self.aq = quorate.AsyncClient(url)
+        self.addAsyncCleanup(self.aq.close)
+
+    async def test_thousands_of_tasks_share_a_connection_that_breaks(self) -> None:
+        await self.aq.set(self.name, 0)
+        self.through.replies_to_drop = 1
+        numbers = await asyncio.gather(*(self.aq.increment(self.name) for _ in range(2500)))
+        self.assertEqual(sorted(numbers), list(range(1, 2501)))
+        self.assertEqual([key async for key in self.aq.scan(self.name)], [self.name.encode()])
+
+    async def test_more_waits_than_a_connection_may_have(self) -> None:
+        async def take_turn() -> None:
+            async with self.aq.lock(self.name, shared=True, wait=PATIENCE):
+                pass
+
+        async with self.aq.lock(self.name):
+            waits = asyncio.gather(*(take_turn() for _ in range(600)))
+            await asyncio.to_thread(self.wait_for_lock, holding=1, waiting=600)
+        await waits
+
+    async def test_a_cancellation_at_any_moment_leaves_no_lock(self) -> None:
+        async def hold() -> None:
+            async with self.aq.lock(self.name, ttl=3600, wait=3600):
+                await asyncio.Event().wait()
+
+        async with self.aq.lock(self.name):
+            waiting = asyncio.create_task(hold())
+            await asyncio.to_thread(self.wait_for_lock, holding=1, waiting=1)
+            await cancel(waiting)
+            await asyncio.to_thread(self.wait_for_lock, holding=1, waiting=0)
+        for step in range(40):
+            task = asyncio.create_task(hold())
+            await asyncio.sleep(step % 4 * step / 10_000)
+            await cancel(task)
+        async with self.aq.lock(self.name, wait=PATIENCE):
+            await asyncio.to_thread(self.wait_for_lock, holding=1, waiting=0)
+
+    async def test_a_cancelled_fetch_leaves_no_message(self) -> None:
+        await self.aq.configure_topic(self.name, max_failures=1, lease=3600)
+        fetching = asyncio.create_task(self.aq.fetch(self.name, wait=PATIENCE))
+        await self.aq.get(self.name)
+        await cancel(fetching)
+        await self.aq.publish(self.name, "job")
+        self.assertEqual([m.body for m in await self.aq.fetch(self.name, wait=PATIENCE)], [b"job"])
+
+    async def test_a_cancelled_worker_returns_its_running_jobs_without_a_failure(self) -> None:
+        begun = asyncio.Event()
+
+        @self.aq.worker(self.name, concurrency=2, lease=3600)
+        async def worker(job: quorate.Job) -> None:
+            job.transaction.increment(self.name)
+            if job.body == b"endless":
+                begun.set()
+                await asyncio.Event().wait()
+
+        await self.aq.configure_topic(self.name, max_failures=1)
+        await self.aq.publish_many(self.name, ["quick", "endless"])
+        running = asyncio.create_task(worker.run())
+        await begun.wait()
+        await asyncio.to_thread(poll, "the quick job commits", lambda: self.q.get(self.name))
+        await cancel(running)
+        self.assertEqual([m.body for m in await self.aq.fetch(self.name, wait=PATIENCE)], [b"endless"])
+        self.assertEqual(await self.aq.get(self.name), b"1")
+
+    async def test_a_worker_runs_its_schedule_until_it_is_stopped(self) -> None:
+        @self.aq.worker(self.name)
+        async def worker(job: quorate.Job) -> None:
+            job.transaction.set(self.name, job.body)
+            worker.stop()
+
+        worker.schedule("often", every=0.05, body="tick")
+        await asyncio.wait_for(worker.run(), PATIENCE)
+        self.assertEqual(await self.aq.get(self.name), b"tick")
+
+    async def test_a_task_follows_a_key(self) -> None:
+        self.need_waiting_reads()
+        async for state in self.aq.follow(self.name):
+            if state.value == b"3":
+                break
+            await self.aq.increment(self.name)
+
+    async def test_another_event_loop_is_refused(self) -> None:
+        await self.aq.connect()
+        with self.assertRaisesRegex(quorate.UsageError, "another event loop"):
+            await asyncio.to_thread(asyncio.run, self.aq.get(self.name))

@@ -1,0 +1,163 @@
+"""Sessions and retries against a scripted node, for replies that a real one rarely gives."""
+
+import struct
+import unittest
+from collections.abc import Callable
+from typing import NamedTuple
+from unittest import mock
+from zlib import crc32
+
+import quorate
+from quorate._protocol import frames
+from quorate._protocol.channel import Channel
+from quorate._protocol.ports import Alarm, Receiver
+from quorate._protocol.request import Request
+from quorate._protocol.routing import request_for
+from quorate._protocol.url import Address, parse_url
+
+
+class Sent(NamedTuple):
+    correlation: int
+    session: tuple[int, ...]
+    line: str
+
+
+def encoded(reply: int | list[int] | str) -> bytes:
+    """A text is an error code."""
+    if isinstance(reply, int):
+        return struct.pack("<Bq", 2, reply)
+    if isinstance(reply, list):
+        return struct.pack("<BI", 5, len(reply)) + b"".join(map(encoded, reply))
+    return struct.pack("<BBI", 4, {name: code for code, name in frames._CODES.items()}[reply], 0)
+
+
+class ChannelTest(unittest.TestCase):
+    """The test is the host, the wire and the clock of the channel."""
+
+    backlog = 0
+
+    def setUp(self) -> None:
+        self.now = 100.0
+        for module in ("channel", "connection"):
+            patch = mock.patch(f"quorate._protocol.{module}.clock", lambda: self.now)
+            patch.start()
+            self.addCleanup(patch.stop)
+        self.alarms: list[Alarm] = []
+        self.sent: list[Sent] = []
+        self.hosts: list[str] = []
+        self.channel = Channel(parse_url("quorate://a,b"), self, lambda _: None, lambda: None)
+        self.first = self.submit("INCR n")
+        self.accept()
+        self.answer("SESSION OPEN 0", [64, 1])
+
+    def dial(self, address: Address, turn: int, receiver: Receiver) -> "ChannelTest":
+        self.hosts.append(address.host)
+        self.receiver = receiver
+        return self
+
+    def alarm(self, callback: Callable[[], None]) -> Alarm:
+        self.alarms.append(Alarm(callback, lambda _: None))
+        return self.alarms[-1]
+
+    def close(self) -> None:
+        self.sent.clear()
+
+    def write(self, data: bytes) -> None:
+        while data:
+            flags, length, correlation = struct.unpack_from("<3xBIQ", data)
+            body, data = data[24 : 24 + length], data[24 + length :]
+            session, body = struct.unpack_from("<" + "QQQ" * flags, body), body[24 * flags + 4 :]
+            words = []
+            while body:
+                end = 4 + struct.unpack_from("<I", body)[0]
+                words.append(body[4:end].decode())
+                body = body[end:]
+            self.sent.append(Sent(correlation, session, " ".join(words)))
+
+    def submit(self, line: str) -> Request:
+        request = request_for(line.encode().split())
+        self.channel.submit(request)
+        self.channel.flush()
+        return request
+
+    def answer(self, start: str, reply: int | list[int] | str) -> Sent:
+        sent = next(sent for sent in self.sent if sent.line.startswith(start))
+        self.sent.remove(sent)
+        body = encoded(reply)
+        header = struct.pack("<BBBBIQ4x", 0xB5, 1, 2, 0, len(body), sent.correlation)
+        self.receiver.wire_received(header + struct.pack("<I", crc32(header + bytes(4) + body)) + body)
+        return sent
+
+    def accept(self) -> None:
+        self.receiver.wire_opened()
+        self.answer("CLIENT", 1)
+
+    def advance(self, seconds: float) -> None:
+        self.now += seconds
+        for alarm in self.alarms:
+            if alarm.when <= self.now:
+                alarm.fire()
+
+    def reconnect(self) -> None:
+        self.receiver.wire_failed(quorate.UnavailableError("cut"))
+        self.advance(0.5)
+        self.accept()
+
+    def test_after_the_end_of_a_session_only_sent_writes_are_in_doubt(self) -> None:
+        self.reconnect()
+        later = self.submit("INCR later")
+        self.answer("SESSION RESUME 64", "ERR")
+        self.assertIsInstance(self.first.error, quorate.InDoubtError)
+        self.answer("SESSION OPEN 0", [128, 1])
+        self.assertEqual((self.answer("INCR later", 1).session, later.reply, self.sent), ((128, 2, 2), 1, []))
+
+    def test_after_indoubt_the_session_is_resumed_and_the_write_keeps_its_number(self) -> None:
+        self.answer("INCR", "INDOUBT")
+        self.advance(0.5)
+        self.answer("SESSION RESUME 64", 64)
+        self.assertEqual((self.answer("INCR", 1).session, self.first.result()), ((64, 1, 1), 1))
+
+    def test_a_refusal_does_not_hide_an_earlier_attempt(self) -> None:
+        self.reconnect()
+        self.answer("SESSION RESUME 64", 64)
+        fresh = self.submit("SET k v")
+        self.answer("INCR", "OOM")
+        self.answer("SET", "OOM")
+        self.assertEqual(
+            (type(self.first.error), type(fresh.error)), (quorate.InDoubtError, quorate.RefusedError)
+        )
+
+    def test_a_write_without_a_session_is_never_sent_twice(self) -> None:
+        self.reconnect()
+        self.answer("SESSION RESUME 64", "ERR")
+        write = self.submit("INCR n")
+        self.answer("SESSION OPEN 0", "ERR")
+        self.assertEqual([(sent.line, sent.session) for sent in self.sent], [("INCR n", ())])
+        self.receiver.wire_failed(quorate.UnavailableError("cut"))
+        self.assertIsInstance(write.error, quorate.InDoubtError)
+
+    def test_writes_wait_while_the_oldest_one_fills_the_window(self) -> None:
+        for _ in range(1023):
+            self.submit("SET k v")
+            self.answer("SET", 1)
+        self.submit("SET last v")
+        self.assertEqual([sent.line for sent in self.sent], ["INCR n"])
+        self.answer("INCR", 1)
+        self.assertEqual(self.answer("SET last", 1).session, (64, 1025, 1025))
+
+    def test_a_node_without_a_leader_is_left_although_it_answers(self) -> None:
+        for _ in range(8):
+            self.answer("INCR", "CLUSTERDOWN")
+            self.advance(0.5)
+        self.assertEqual(self.hosts, ["a", "b"])
+        self.channel.expire(self.first)
+        self.assertIsInstance(self.first.error, quorate.UnavailableError)
+
+    def test_a_pause_of_the_client_is_no_silence_of_the_node(self) -> None:
+        self.advance(1000)
+        self.answer("PING", 1)
+        self.advance(1.5)
+        self.assertEqual(self.hosts, ["a"])
+        self.advance(2.5)
+        self.advance(0.5)
+        self.assertEqual(self.hosts, ["a", "b"])

@@ -1,0 +1,205 @@
+"""Lost replies, unreachable nodes, threads, `fork`, Ctrl-C, TLS and several shards."""
+
+import gc
+import signal
+import socket
+import threading
+import unittest
+
+import quorate
+from nodes import PATIENCE, Cluster, free_port, poll
+from quorate._protocol import frames
+
+from .support import NodeTest, in_thread, next_line, server, shared_node
+
+
+class UnreachableTest(unittest.TestCase):
+    def test_an_error_names_each_node_and_its_fault(self) -> None:
+        a, b = (f"127.0.0.1:{free_port()}" for _ in range(2))
+        with self.assertRaisesRegex(quorate.UnavailableError, f"{a}: Connection refused; {b}: Connection"):
+            quorate.connect(f"quorate://{a},{b}", timeout=1000)
+        with self.assertRaisesRegex(quorate.UnavailableError, f"time limit.*{a}"):
+            quorate.Client(f"quorate://{a}", timeout=0.1).set("key", "was never sent")
+
+    def test_a_silent_server_costs_only_the_time_limit(self) -> None:
+        silent = socket.create_server(("127.0.0.1", 0))
+        with silent, self.assertRaisesRegex(quorate.UnavailableError, "time limit.*no answer"):
+            quorate.connect(f"quorate://127.0.0.1:{silent.getsockname()[1]}", timeout=0.1)
+
+    def test_a_missing_ca_file_is_named(self) -> None:
+        with self.assertRaisesRegex(quorate.UsageError, "cannot read the CA file 'missing"):
+            quorate.Client("quorates://127.0.0.1", ca_file="missing")
+
+
+class ConnectionTest(NodeTest):
+    def test_a_write_whose_reply_is_lost_takes_effect_once(self) -> None:
+        proxy, url = self.proxy()
+        q = self.connect(url)
+        self.assertEqual(q.increment(self.name), 1)
+        proxy.replies_to_drop = 3
+        self.assertEqual((q.increment(self.name), q.get(self.name), proxy.connections), (2, b"2", 4))
+        proxy.replies_to_drop = 1
+        q.publish(self.name, "once")
+        self.assertEqual(self.stored_messages(self.name), 1)
+
+    def test_a_write_without_a_reply_is_in_doubt_and_a_read_is_not(self) -> None:
+        proxy, url = self.proxy()
+        q = self.connect(url)
+        q.set(self.name, 1)
+        proxy.replies_to_drop = 1
+        with self.assertRaises(quorate.InDoubtError):
+            q.call("PUBLISH", self.name, "is never sent again")
+        q.set(self.name, 2)
+        proxy.is_cut = True
+        with self.assertRaises(quorate.InDoubtError):
+            q.with_timeout(0.1).set(self.name, 3)
+        with self.assertRaises(quorate.UnavailableError):
+            q.with_timeout(0.1).get(self.name)
+
+    def test_the_next_node_serves_if_the_first_is_down(self) -> None:
+        q = self.connect(f"quorate://127.0.0.1:{free_port()},{self.cluster.nodes[0].address}")
+        self.assertEqual(q.increment(self.name), 1)
+
+    def test_threads_share_one_connection(self) -> None:
+        proxy, url = self.proxy()
+        q = self.connect(url)
+        futures = [in_thread(lambda: [q.increment(self.name) for _ in range(25)]) for _ in range(16)]
+        numbers = sorted(number for future in futures for number in future.result(PATIENCE))
+        self.assertEqual((numbers, proxy.connections), (list(range(1, 401)), 1))
+
+    def test_close_ends_waiting_calls_and_releases_locks(self) -> None:
+        lock = self.q.lock(self.name)
+        lock.acquire()
+        waiting = in_thread(lambda: self.q.fetch(self.name, wait=PATIENCE))
+        self.q.close()
+        self.assertIsInstance(waiting.exception(PATIENCE), quorate.ClosedError)
+        self.assertTrue(lock.lost)
+        self.assertEqual(self.cluster.call("FENCE", self.name, lock.token), 0)
+        with self.assertRaises(quorate.ClosedError):
+            self.q.get(self.name)
+
+    def test_a_client_that_nobody_closes_leaves_no_thread(self) -> None:
+        before = set(threading.enumerate())
+        quorate.connect(self.url).set(self.name, 1)
+        gc.collect()
+        poll("its threads end", lambda: set(threading.enumerate()) <= before)
+
+    def test_a_forked_child_has_its_own_session_and_leaves_the_locks_of_its_parent(self) -> None:
+        program = self.start_program("""
+q.increment(name)
+with q, q.lock(name) as lock:
+    child = os.fork()
+    for _ in range(20):
+        q.increment(name)
+    if child == 0:
+        sys.exit(0 if lock.lost else 1)
+    print(os.waitpid(child, 0)[1], q.increment(name), q.call("FENCE", name, lock.token))
+""")
+        self.assertEqual((next_line(program), program.wait(PATIENCE)), ("0 42 1", 0))
+
+    def test_interruptions_at_any_moment_leave_the_client_usable(self) -> None:
+        program = self.start_program("""
+import random
+is_armed = False
+def interrupt(*_):
+    if is_armed:
+        raise KeyboardInterrupt
+signal.signal(signal.SIGALRM, interrupt)
+last = 0
+for _ in range(100):
+    try:
+        is_armed = True
+        signal.setitimer(signal.ITIMER_REAL, random.uniform(0.00001, 0.002))
+        for _ in range(100):
+            q.get(name)
+            q.increment(name + ":other")
+        is_armed = False
+    except KeyboardInterrupt:
+        is_armed = False
+    last += 1
+    assert q.increment(name) == last
+print("usable")
+""")
+        self.assertEqual(next_line(program), "usable")
+
+    def test_ctrl_c_withdraws_a_waiting_lock(self) -> None:
+        with self.q.lock(self.name):
+            program = self.start_program("""
+try:
+    q.lock(name, wait=600).acquire()
+except KeyboardInterrupt:
+    print(q.increment(name))
+    input()
+""")
+            self.wait_for_lock(holding=1, waiting=1)
+            program.send_signal(signal.SIGINT)
+            self.assertEqual(next_line(program), "1")
+            self.wait_for_lock(holding=1, waiting=0)
+
+
+class SessionLimitTest(unittest.TestCase):
+    def test_writes_work_when_the_shard_has_no_room_for_a_session(self) -> None:
+        cluster = Cluster(server(), size=1)
+        self.addCleanup(cluster.close)
+        # Each connection keeps its session. Sessions without one would make room after 5 s.
+        with socket.create_connection(("127.0.0.1", cluster.nodes[0].port)) as others:
+            others.sendall(b"".join(frames.encode(n, [b"SESSION", b"OPEN"]) for n in range(4097)))
+            buffer, replies = bytearray(), list[object]()
+            while len(replies) < 4097:
+                buffer += others.recv(1 << 16)
+                while frame := frames.take_frame(buffer):
+                    replies.append(frame.reply)
+            self.assertIn("4096 client sessions", str(replies[-1]))
+            with (
+                quorate.connect(f"quorate://{cluster.nodes[0].address}") as q,
+                self.assertLogs("quorate") as logs,
+            ):
+                self.assertEqual([q.increment("key"), q.increment("key")], [1, 2])
+            self.assertIn("no session", logs.output[0])
+
+
+class SecureTest(NodeTest):
+    def setUp(self) -> None:
+        self.cluster = shared_node(is_secure=True)
+        self.address, self.name = self.cluster.nodes[0].address, self.id()
+        self.url = f"quorates://{self.cluster.add_user(self._testMethodName[:60], self.name)}{self.address}"
+        self.q = self.connect(self.url, ca_file=self.cluster.ca_file)
+
+    def test_a_refused_login_names_its_cause(self) -> None:
+        ca_file, open_node = self.cluster.ca_file, shared_node().nodes[0].address
+        for url, ca, cause in [
+            (f"quorates://nobody:hunter2@{self.address}", ca_file, "password"),
+            (f"quorates://{self.address}", ca_file, "NOAUTH"),
+            (self.url, None, "certificate is refused"),
+            (f"quorates://{open_node}", ca_file, "TLS"),
+            (f"quorate://app:hunter2@{open_node}", None, "connect without AUTH"),
+        ]:
+            with self.subTest(cause), self.assertRaisesRegex(quorate.AuthError, cause) as caught:
+                quorate.connect(url, ca_file=ca)
+            self.assertNotIn("hunter2", str(caught.exception))
+        with self.assertRaisesRegex(quorate.AuthError, "NOPERM"):
+            self.q.get("of another user")
+
+    def test_large_values_pass_through_tls(self) -> None:
+        value = bytes(range(256)) * 16_384
+        self.q.set(self.name, value)
+        self.assertTrue(self.q.get(self.name) == value)
+
+    def test_writes_find_their_shards(self) -> None:
+        keys = [f"{self.name}:{number}" for number in range(16)]
+        # This first write does not know the number of shards yet.
+        self.q.set_many(dict.fromkeys(keys, 1))
+        self.assertEqual([self.q.increment(key) for key in keys], [2] * 16)
+        for key in keys:
+            self.q.publish(key + ".dlq", "in the shard of the name without .dlq")
+            self.q.commit(quorate.Transaction().publish(key + ".dlq", "").increment(key))
+        with self.assertRaisesRegex(quorate.RefusedError, "CROSSSLOT"):
+            self.q.commit(quorate.Transaction().delete(*keys))
+        self.assertEqual(self.q.delete(*keys), 16)
+
+    def test_a_user_with_a_prefix_can_lead_and_schedule(self) -> None:
+        with self.q.campaign(self.name, "http://a/b c") as lock:
+            self.assertEqual(self.q.leader(self.name), ("http://a/b c", lock.token))
+        worker: quorate.Worker = self.q.worker(self.name)(lambda job: worker.stop())
+        worker.schedule("often", every=0.05)
+        self.start_worker(worker).result(PATIENCE)

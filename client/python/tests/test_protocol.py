@@ -1,0 +1,141 @@
+"""Frames, URLs and routing. These tests need no node."""
+
+import json
+import pickle
+import re
+import unittest
+from typing import Any
+
+import quorate
+from quorate._protocol import frames, routing
+from quorate._protocol.request import Resend
+from quorate._protocol.url import parse_url
+
+from . import REPOSITORY
+
+VECTORS = json.loads((REPOSITORY / "tests/data/frames.json").read_text())
+
+
+def expected(vector: Any) -> Any:
+    if isinstance(vector, str):
+        return vector.encode()
+    if isinstance(vector, list):
+        return [expected(value) for value in vector]
+    if not isinstance(vector, dict):
+        return vector
+    if "map" in vector:
+        return {name: expected(value) for name, value in vector["map"]}
+    if "error" in vector:
+        return " ".join(vector["error"])
+    return bytes.fromhex(vector["hex"]) if "hex" in vector else vector["status"]
+
+
+class FramesTest(unittest.TestCase):
+    def test_requests_match_the_vectors(self) -> None:
+        # This client never sets the flag AFTER.
+        for vector in [v for v in VECTORS["frames"] if v["kind"] == "request" and "after" not in v]:
+            session = vector.get("session")
+            stamp = (session["client"], session["seq"], session["lowest"]) if session else None
+            frame = frames.encode(vector["correlation"], expected(vector["args"]), stamp, vector["opcode"])
+            self.assertEqual(frame.hex(), vector["hex"], vector["name"])
+
+    def test_replies_match_the_vectors_when_they_arrive_byte_by_byte(self) -> None:
+        kinds = {"reply": frames.REPLY, "push": frames.PUSH, "goodbye": frames.GOODBYE}
+        for vector in [v for v in VECTORS["frames"] if v["kind"] != "request"]:
+            buffer, frame = bytearray(), None
+            for byte in bytes.fromhex(vector["hex"]):
+                self.assertIsNone(frame)
+                buffer.append(byte)
+                frame = frames.take_frame(buffer)
+            assert frame and not buffer
+            reply = str(frame.reply) if isinstance(frame.reply, quorate.RefusedError) else frame.reply
+            wanted = kinds[vector["kind"]], vector.get("correlation", 0), expected(vector["reply"])
+            self.assertEqual((frame.kind, frame.correlation, reply), wanted, vector["name"])
+
+    def test_invalid_frames_are_refused(self) -> None:
+        damaged = bytearray.fromhex(VECTORS["frames"][-1]["hex"])
+        damaged[-1] ^= 1
+        for data in [damaged, *(bytearray.fromhex(vector["hex"]) for vector in VECTORS["refused"])]:
+            with self.assertRaises(frames.FrameError, msg=data.hex()):
+                frames.take_frame(data)
+
+    def test_error_codes_and_commands_match_the_manual(self) -> None:
+        manual = (REPOSITORY / "docs/protocol.md").read_text()
+        commands, codes = manual.split("| opcode | command |")[1].split("| code | word |")
+        row = r"\| (\d+) \| `(\w+)` \| (.*) \|"
+        self.assertEqual({int(number): code for number, code, _ in re.findall(row, codes)}, frames._CODES)
+        for _, command, advice in re.findall(row, commands):
+            if command.encode() in routing._READS:
+                self.assertTrue(advice.startswith("yes"), command)
+            if command.encode() in routing._WRITES:
+                self.assertNotIn("changes nothing", advice, command)
+
+    def test_errors_survive_pickle(self) -> None:
+        error = pickle.loads(pickle.dumps(quorate.FencedError("FENCED stale", "FENCED")))
+        self.assertEqual(
+            (type(error), str(error), error.code), (quorate.FencedError, "FENCED stale", "FENCED")
+        )
+
+    def test_the_version_is_that_of_the_release(self) -> None:
+        self.assertIn(f'\nversion = "{quorate.__version__}"\n', (REPOSITORY / "Cargo.toml").read_text())
+
+
+class UrlTest(unittest.TestCase):
+    def test_each_host_has_its_own_port_or_the_default(self) -> None:
+        for text, is_tls, addresses in [
+            ("quorates://a,b:7421,10.0.0.3/", True, "a:7411 b:7421 10.0.0.3:7411"),
+            ("quorate://[::1],[fe80::2]:9", False, "[::1]:7411 [fe80::2]:9"),
+            ("\ufeff QUORATES://node_1.example, b:1\r\n", True, "node_1.example:7411 b:1"),
+            ("redis://a/0", False, "a:6379"),
+        ]:
+            url = parse_url(text)
+            self.assertEqual((url.is_tls, " ".join(map(str, url.addresses))), (is_tls, addresses))
+
+    def test_a_login_is_decoded_and_never_shown(self) -> None:
+        self.assertEqual(parse_url("quorate://:word@a").login, (b"default", b"word"))
+        self.assertEqual(parse_url("quorate://a%3Ab:%40%ff+@a").login, (b"a:b", b"@\xff+"))
+        self.assertEqual(parse_url("quorate://app:a@b/c:d?e#,100%@a").login, (b"app", b"a@b/c:d?e#,100%"))
+        url = "quorate://app:hunter2@a"
+        self.assertNotIn("hunter2", repr((parse_url(url), quorate.Client(url))))
+
+    def test_an_error_names_the_fault_and_never_the_password(self) -> None:
+        for text, fault in [
+            ("", "must begin with"),
+            ("app:hunter2@a", "must begin with"),
+            ("quorate://", "number 1 has no host"),
+            ("quorate://app:hunter2", "number 1 has a port"),
+            ("quorate://hunter2@a", "without a password"),
+            ("quorate://app:hunter2@a,", "number 2 has no host"),
+            ("quorate://app:hunter2@a:65536", "has a port"),
+            ("quorate://app:hunter2@::1", "needs brackets"),
+            ("quorate://app:hunter2@[::1", "has no host"),
+            ("quorate://a?password=hunter2", "no options"),
+        ]:
+            with self.assertRaisesRegex(quorate.UsageError, fault) as caught:
+                quorate.Client(text)
+            self.assertNotIn("hunter2", str(caught.exception))
+
+
+class RoutingTest(unittest.TestCase):
+    def test_slots_agree_with_redis_cluster(self) -> None:
+        slots = [routing.shard_of(name, 16_384) for name in (b"123456789", b"foo", b"a{foo}{b}")]
+        self.assertEqual(slots, [0x31C3, 12182, 12182])
+        self.assertEqual([routing.tag_of(name) for name in (b"{}{a}", b"}{a")], [b"{}{a}", b"}{a"])
+
+    def test_a_command_is_sent_again_only_if_that_is_safe(self) -> None:
+        for line, resend, wait in [
+            ("get k", Resend.READ, 0),
+            ("INCR k", Resend.SESSION, 0),
+            ("LOCK OWNER", Resend.NEVER, 0),
+            ("LOCK a SHARED OWNER WAIT wait 500", Resend.REPEAT, 0.5),
+            ("UNLOCK a", Resend.NEVER, 0),
+            ("UNLOCK a TOKEN 5", Resend.SESSION, 0),
+            ("FETCH t DETACHED", Resend.SESSION, 0),
+            ("FETCH t BLOCK 2000", Resend.READ, 2),
+            ("NACK t 1", Resend.NEVER, 0),
+            ("NACK t 1@1", Resend.SESSION, 0),
+            ("PUBLISH channel text", Resend.NEVER, 0),
+            ("NEWER k", Resend.NEVER, 0),
+        ]:
+            request = routing.request_for(line.encode().split())
+            self.assertEqual((request.resend, request.wait), (resend, wait), line)

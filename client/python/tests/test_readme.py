@@ -1,0 +1,23 @@
+"""Runs the examples of the README that are whole programs."""
+
+import re
+import signal
+from pathlib import Path
+
+from nodes import PATIENCE, poll
+
+from .support import NodeTest
+
+
+class ReadmeTest(NodeTest):
+    def test_the_examples_work(self) -> None:
+        readme = (Path(__file__).parent.parent / "README.md").read_text()
+        examples = re.findall(r"```python\n(import .*?)```", readme, re.DOTALL)
+        self.assertEqual(len(examples), 2)
+        for example in examples:
+            self.q.delete("invoice:7")
+            emails = self.stored_messages("emails")
+            program = self.start_program(example.replace("quorate://127.0.0.1", self.url))
+            poll("the job is done", lambda: self.stored_messages("emails") == emails + 1)  # noqa: B023
+            program.send_signal(signal.SIGTERM)
+            self.assertEqual((program.wait(PATIENCE), self.q.get("invoice:7")), (0, b"paid"))

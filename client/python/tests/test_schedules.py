@@ -1,0 +1,101 @@
+"""Schedules: their times, and that each time gives one job."""
+
+import importlib.util
+import json
+import queue
+import time
+import unittest
+from datetime import datetime
+from itertools import pairwise
+from zoneinfo import available_timezones
+
+import quorate
+from nodes import PATIENCE, poll
+from quorate._schedules import make_rule, next_time
+
+from .support import NodeTest, skip
+
+
+def millis(text: str) -> int:
+    return round(datetime.fromisoformat(text).timestamp() * 1000)
+
+
+class CronTest(unittest.TestCase):
+    def setUp(self) -> None:
+        if not importlib.util.find_spec("cronsim") or "Europe/Berlin" not in available_timezones():
+            skip("the tests of cron expressions, because cronsim or tzdata is not installed")
+
+    def assert_times(self, cron: str, *times: str) -> None:
+        rule = make_rule(None, cron, "Europe/Berlin")
+        for earlier, later in pairwise(times):
+            self.assertEqual(next_time(rule, millis(earlier)), millis(later), f"after {earlier}")
+
+    def test_a_skipped_time_runs_at_the_end_of_the_gap(self) -> None:
+        self.assert_times(
+            "30 2 * * *", "2026-03-28T02:30+01:00", "2026-03-29T03:00+02:00", "2026-03-30T02:30+02:00"
+        )
+
+    def test_a_repeated_time_runs_once(self) -> None:
+        self.assert_times(
+            "30 2 * * *", "2026-10-24T02:30+02:00", "2026-10-25T02:30+02:00", "2026-10-26T02:30+01:00"
+        )
+        self.assert_times("30 2 * * *", "2026-10-25T02:10+01:00", "2026-10-26T02:30+01:00")
+
+    def test_an_hourly_time_follows_real_time(self) -> None:
+        self.assert_times(
+            "30 * * * *", "2026-10-25T02:30+02:00", "2026-10-25T02:30+01:00", "2026-10-25T03:30+01:00"
+        )
+
+    def test_a_wrong_rule_is_refused_at_once(self) -> None:
+        for cron, zone, fault in [("61 * * * *", "UTC", "minute"), ("* * * * *", "Mars", "time zone")]:
+            with self.assertRaisesRegex(quorate.UsageError, fault):
+                make_rule(None, cron, zone)
+
+
+class SchedulesTest(NodeTest):
+    def setUp(self) -> None:
+        super().setUp()
+        self.times: queue.Queue[int] = queue.Queue()
+        self.key, self.ticks = (f"{self.name}{{{self.name}}}:{kind}:s" for kind in ("schedule", "ticks"))
+
+    def start(self, every: float) -> quorate.Worker:
+        worker = self.connect(self.url).worker(self.name)(
+            lambda job: self.times.put(millis(job.body.decode()))
+        )
+        worker.schedule("s", every=every)
+        self.start_worker(worker)
+        return worker
+
+    def take(self, count: int) -> list[int]:
+        return [self.times.get(timeout=PATIENCE) for _ in range(count)]
+
+    def test_several_workers_run_each_time_once_and_not_early(self) -> None:
+        for _ in range(3):
+            self.start(0.1)
+        times = self.take(6)
+        self.assertEqual((len(set(times)), {at % 100 for at in times}), (6, {0}))
+        self.assertLessEqual(max(times), time.time() * 1000 + 5)
+
+    def test_the_times_of_an_outage_give_one_job(self) -> None:
+        self.q.set(self.key, json.dumps({"rule": {"every": 100}, "next": 1000}))
+        begun_at = time.time() * 1000
+        self.start(0.1)
+        missed, following = self.take(2)
+        self.assertEqual(missed, 1000)
+        self.assertGreater(following, begun_at)
+
+    def test_a_worker_with_a_new_rule_replaces_the_old_one_for_all(self) -> None:
+        old = self.start(86_400 * 365)
+        poll("the first tick", lambda: self.stored_messages(self.ticks))
+        self.start(0.1)
+        self.take(3)
+        old.stop()
+        self.assertEqual(json.loads(self.q.get(self.key) or "")["rule"], {"every": 100})
+
+    def test_a_missing_tick_is_restored(self) -> None:
+        self.start(0.3)
+        self.take(1)
+        poll("a tick is deleted", lambda: self.q.call("PURGE", self.ticks))
+        deleted_at = time.time() * 1000
+        poll("a later job", lambda: self.take(1)[0] > deleted_at - 300 and self.stored_messages(self.ticks))
+        self.assertGreater(self.take(1)[0], deleted_at)

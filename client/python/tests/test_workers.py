@@ -1,0 +1,165 @@
+"""Messages and workers."""
+
+import queue
+import signal
+import threading
+from datetime import datetime, timedelta, timezone
+
+import quorate
+from nodes import PATIENCE, poll
+
+from .support import NodeTest, next_line
+
+
+class MessagesTest(NodeTest):
+    def test_the_options_of_publish(self) -> None:
+        q, topic = self.q, self.name
+        self.assertEqual(q.publish(topic, "id", id="x"), q.publish(topic, "dropped", id="x"))
+        self.assertEqual(q.publish(topic, "unique", unique="x"), q.publish(topic, "dropped", unique="x"))
+        q.publish(topic, "urgent", priority=9, ttl=3600)
+        q.publish(topic, "later", delay=3600)
+        q.publish(topic, "later", at=datetime.now(timezone.utc) + timedelta(days=400))
+        q.publish(topic, "first of its key", key="k", priority=0)
+        q.publish(topic, "second of its key", key="k", priority=0)
+        bodies = [message.body for message in q.fetch(topic, count=10)]
+        self.assertEqual(bodies, [b"urgent", b"id", b"unique", b"first of its key"])
+        with self.assertRaisesRegex(quorate.UsageError, "time zone"):
+            q.publish(topic, "", at=datetime.now())
+
+    def test_messages_are_fetched_and_answered(self) -> None:
+        q, topic = self.q, self.name
+        q.configure_topic(topic, max_length=3, backoff=[], lease=600, key_limit=2, dedup=5)
+        ids = q.publish_many(topic, ["a", "b", "c"])
+        with self.assertRaises(quorate.RefusedError) as caught:
+            q.publish(topic, "d")
+        self.assertEqual(caught.exception.code, "QFULL")
+        a, b, c = q.fetch(topic, count=5, detached=True)
+        self.assertEqual([a.id, b.id, c.id], ids)
+        self.assertTrue(q.extend(a, 100) and q.nack(b, keep=True) and q.nack(c, dead=True))
+        self.assertEqual((q.ack(a, c), q.extend(a, 100), q.nack(a)), (1, False, False))
+        self.assertEqual([(m.body, m.attempt) for m in q.fetch(topic, wait=PATIENCE)], [(b"b", 2)])
+        self.assertEqual((q.fetch(topic, wait=0.01), self.stored_messages(topic + ".dlq")), ([], 1))
+
+
+class WorkersTest(NodeTest):
+    def wait_until_empty(self) -> None:
+        poll("the topic is empty", lambda: self.stored_messages(self.name) == 0)
+
+    def test_each_of_many_jobs_runs_once(self) -> None:
+        bodies: list[int] = []
+        self.q.publish_many(self.name, range(1500))
+        self.start_worker(self.q.worker(self.name, concurrency=2)(lambda job: bodies.append(int(job.body))))
+        self.wait_until_empty()
+        self.assertEqual(sorted(bodies), list(range(1500)))
+
+    def test_handlers_run_concurrently_in_a_group(self) -> None:
+        together = threading.Barrier(4, timeout=PATIENCE)
+        self.q.call("GROUPADD", self.name, "audit")
+        self.q.call("GROUPDEL", self.name, "default")
+        self.q.publish_many(self.name, range(4))
+        self.start_worker(self.q.worker(self.name, concurrency=4, group="audit")(lambda job: together.wait()))
+        self.wait_until_empty()
+
+    def test_transactions_commit_once_although_replies_are_lost(self) -> None:
+        proxy, url = self.proxy()
+
+        @self.connect(url).worker(self.name)
+        def worker(job: quorate.Job) -> None:
+            job.transaction.increment(self.name).publish(self.name + ":next", job.body)
+            proxy.replies_to_drop = job.attempt == 1
+
+        self.q.publish_many(self.name, range(5))
+        self.start_worker(worker)
+        self.wait_until_empty()
+        self.assertEqual((self.q.get(self.name), self.stored_messages(self.name + ":next")), (b"5", 5))
+
+    def test_failures_are_retried_and_end_as_dead_letters(self) -> None:
+        attempts = []
+
+        @self.q.worker(self.name)
+        def worker(job: quorate.Job) -> None:
+            attempts.append(job.body)
+            job.transaction.set(self.name, "is never committed")
+            if job.body == b"aborts":
+                job.transaction.call("FENCE", self.name, 1)
+                return
+            raise {b"fails": StopIteration(), b"rejected": quorate.Reject(), b"retried": quorate.Retry(0)}[
+                job.body
+            ]
+
+        self.q.configure_topic(self.name, max_failures=2, backoff=[0.01])
+        self.q.publish_many(self.name, ["aborts", "fails", "rejected", "retried"])
+        with self.assertLogs("quorate", "ERROR"):
+            self.start_worker(worker)
+            poll("four dead letters", lambda: self.stored_messages(self.name + ".dlq") == 4)
+        self.assertEqual(
+            sorted(attempts), [b"aborts"] * 2 + [b"fails"] * 2 + [b"rejected"] + [b"retried"] * 2
+        )
+        self.assertIsNone(self.q.get(self.name))
+
+    def test_without_a_backoff_of_the_topic_a_failed_job_still_waits(self) -> None:
+        self.q.publish(self.name, "")
+        self.start_worker(self.q.worker(self.name)(lambda job: 1 / 0))
+        poll("the job is delayed", lambda: self.q.call("QINFO", self.name)["groups"][0]["delayed"] == 1)
+
+    def test_a_lease_is_extended_while_the_handler_runs_and_its_loss_is_noticed(self) -> None:
+        jobs: queue.Queue[quorate.Job] = queue.Queue()
+
+        @self.q.worker(self.name, lease=1)
+        def worker(job: quorate.Job) -> None:
+            jobs.put(job)
+            poll("the job is lost", lambda: job.lost)
+            job.transaction.set(self.name, "too late")
+
+        self.q.publish(self.name, "")
+        running = self.start_worker(worker)
+        job = jobs.get(timeout=PATIENCE)
+        self.assertEqual((self.q.fetch(self.name, wait=1.3), job.lost), ([], False))
+        worker.stop()
+        self.assertEqual(self.q.ack(job), 1)
+        running.result(PATIENCE)
+        self.assertIsNone(self.q.get(self.name))
+
+    def test_jobs_do_not_wait_behind_a_slow_one_and_a_stop_causes_no_failure(self) -> None:
+        is_slow, may_end = threading.Event(), threading.Event()
+        self.addCleanup(may_end.set)
+
+        @self.q.worker(self.name, grace=0.05, lease=1.5)
+        def worker(job: quorate.Job) -> None:
+            if int(job.body) == 40:
+                is_slow.set()
+                may_end.wait()
+
+        self.q.configure_topic(self.name, max_failures=1)
+        self.q.publish_many(self.name, range(60))
+        running = self.start_worker(worker)
+        is_slow.wait(PATIENCE)
+        poll("the others are back", lambda: self.q.call("QINFO", self.name)["groups"][0]["ready"] == 19)
+        worker.stop()
+        running.result(PATIENCE)
+        self.assertEqual([int(m.body) for m in self.q.fetch(self.name, count=60)], list(range(40, 60)))
+
+    def test_sigterm_lets_the_running_job_commit(self) -> None:
+        self.q.publish_many(self.name, ["first", "second"])
+        program = self.start_program("""
+@q.worker(name)
+def worker(job):
+    print("begun")
+    while signal.getsignal(signal.SIGTERM) != signal.SIG_DFL:
+        time.sleep(0.01)
+    job.transaction.set(name, job.body)
+worker.run()
+""")
+        self.assertEqual(next_line(program), "begun")
+        program.send_signal(signal.SIGTERM)
+        self.assertEqual(program.wait(PATIENCE), 0)
+        self.assertEqual((self.q.get(self.name), self.stored_messages(self.name)), (b"first", 1))
+
+    def test_errors_that_need_a_person_end_the_worker(self) -> None:
+        async def handler(job: quorate.Job) -> None:
+            pass
+
+        with self.assertRaisesRegex(quorate.UsageError, "AsyncClient"):
+            self.q.worker(self.name)(handler)
+        with self.assertRaisesRegex(quorate.RefusedError, "NOGROUP"):
+            self.q.worker(self.name, group="unknown")(print).run()

@@ -1,0 +1,215 @@
+"""Clusters of real nodes, and a plain RESP client that looks at them without a client library."""
+
+import contextlib
+import os
+import random
+import re
+import shutil
+import signal
+import socket
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import IO, Any, TypeVar
+
+T = TypeVar("T")
+
+PATIENCE = 60.0
+"""How long a test waits for a state. It is long because the machine may be busy."""
+
+# Below the ports of outgoing connections, which could take the port of a node while it restarts.
+_PORTS = range(27_000, 28_000)
+_reservations: list[socket.socket] = []
+
+
+def poll(what: str, probe: Callable[[], T | None]) -> T:
+    """Returns the first result of `probe` that is true."""
+    deadline = time.monotonic() + PATIENCE
+    while not (result := probe()):
+        if time.monotonic() > deadline:
+            raise AssertionError(f"waited {PATIENCE:g} s in vain for: {what}")
+        time.sleep(0.02)
+    return result
+
+
+def free_port() -> int:
+    for port in random.sample(_PORTS, len(_PORTS)):
+        # The UDP port of the same number keeps other test processes away until this one ends.
+        reservation = socket.socket(type=socket.SOCK_DGRAM)
+        try:
+            reservation.bind(("127.0.0.1", port))
+            socket.create_server(("127.0.0.1", port)).close()
+        except OSError:
+            reservation.close()
+        else:
+            _reservations.append(reservation)
+            return port
+    raise AssertionError("no port is free")
+
+
+def release_ports() -> None:
+    while _reservations:
+        _reservations.pop().close()
+
+
+def clean_environment() -> dict[str, str]:
+    """The programs of Quorate would take these variables as their settings."""
+    return {name: value for name, value in os.environ.items() if not name.startswith("QUORATE_")}
+
+
+class ReplyError(Exception):
+    pass
+
+
+def _read_reply(stream: IO[bytes]) -> Any:
+    line = stream.readline().decode()
+    if not line:
+        raise ConnectionError("the node closed the connection")
+    kind, text = line[0], line[1:-2]
+    if kind == "-":
+        raise ReplyError(text)
+    if kind == "+":
+        return text
+    if kind == ":":
+        return int(text)
+    if int(text) < 0:
+        return None
+    if kind == "$":
+        return stream.read(int(text) + 2)[:-2].decode()
+    return [_read_reply(stream) for _ in range(int(text))]
+
+
+def fields(reply: list[Any]) -> dict[str, Any]:
+    """Converts a map of RESP2."""
+    return dict(zip(reply[::2], reply[1::2], strict=True))
+
+
+class Node:
+    def __init__(self, number: int, directory: Path) -> None:
+        self.number = number
+        self.port, self.peer_port, self._admin_port = free_port(), free_port(), free_port()
+        self.address = f"127.0.0.1:{self.port}"
+        self.login: list[str] = []
+        self.command: list[str] = []
+        self.is_retired = False
+        self.log = directory / f"node{number}.log"
+        self._data = directory / f"node{number}"
+        self._process: subprocess.Popen[bytes] | None = None
+
+    def start(self) -> None:
+        assert not self.is_retired, "the cluster is closed"
+        flags = [f"--node-id={self.number}", f"--data-dir={self._data}", f"--listen={self.address}"]
+        flags += [f"--peer-listen=127.0.0.1:{self.peer_port}", f"--admin-listen=127.0.0.1:{self._admin_port}"]
+        with self.log.open("ab") as log:
+            self._process = subprocess.Popen(
+                self.command + flags,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                env=clean_environment(),
+            )
+
+    def signal(self, number: signal.Signals) -> None:
+        """Waits for the end of the process, unless the signal only freezes or thaws it."""
+        if self._process:
+            self._process.send_signal(number)
+            if number not in (signal.SIGSTOP, signal.SIGCONT):
+                self._process.wait(PATIENCE)
+
+    def call(self, *words: object) -> Any:
+        with socket.create_connection(("127.0.0.1", self.port), 10) as sock, sock.makefile("rb") as stream:
+            for command in filter(None, (self.login, words)):
+                parts = [str(word).encode() for word in command]
+                sock.sendall(
+                    b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%s\r\n" % (len(p), p) for p in parts)
+                )
+                reply = _read_reply(stream)
+        return reply
+
+    def is_ready(self) -> bool:
+        if self._process and self._process.poll() is not None:
+            raise AssertionError(f"node {self.number} has ended:\n{self.log.read_text()[-2000:]}")
+        with contextlib.suppress(OSError, ReplyError):
+            return bool(self.call("READY") == "OK")
+        return False
+
+
+class Cluster:
+    """Starts its nodes at once. A secure one needs the program `quorate` beside the server."""
+
+    def __init__(self, server: str, *, size: int = 3, shards: int = 1, is_secure: bool = False) -> None:
+        self.shards = shards
+        self.directory = Path(tempfile.mkdtemp(prefix="quorate-"))
+        self.ca_file = self.directory / "keys" / "ca.pem" if is_secure else None
+        self.nodes = [Node(number, self.directory) for number in range(1, size + 1)]
+        try:
+            self._found(server)
+        except BaseException:
+            self.close()
+            raise
+
+    def _found(self, server: str) -> None:
+        members = ",".join(f"{node.number}=127.0.0.1:{node.peer_port}" for node in self.nodes)
+        command = [server, f"--initial-cluster={members}", f"--shards={self.shards}"]
+        secret = f"--secret-file={self.directory / 'keys' / 'secret'}"
+        if self.ca_file:
+            _output([server, "init", str(self.ca_file.parent), "--nodes=localhost"])
+            command.append(secret)
+        for node in self.nodes:
+            node.command = command
+            node.start()
+        self.wait_until_ready()
+        if self.ca_file:
+            tool = [str(Path(server).with_name("quorate")), f"--server={self.nodes[0].address}", secret]
+            # Users need the feature level to which a new cluster rises by itself.
+            added = poll("a user", lambda: re.search("ops:([^@]+)@", _output([*tool, *_ADD_ADMIN], False)))
+            for node in self.nodes:
+                node.login = ["AUTH", "ops", added[1]]
+
+    def close(self) -> None:
+        for node in self.nodes:
+            node.is_retired = True
+            node.signal(signal.SIGKILL)
+        shutil.rmtree(self.directory)
+
+    def wait_until_ready(self) -> None:
+        poll("all nodes are ready", lambda: all(node.is_ready() for node in self.nodes))
+
+    def call(self, *words: object) -> Any:
+        """Sends a command that may be repeated, until a node gives a final reply."""
+
+        def attempt() -> list[Any] | None:
+            try:
+                return [random.choice(self.nodes).call(*words)]
+            except ReplyError as error:
+                if not str(error).startswith(("CLUSTERDOWN", "TRYAGAIN", "LOADING", "BUSY", "INDOUBT")):
+                    raise
+            except OSError:
+                pass
+            return None
+
+        return poll(f"a reply to {words[0]}", attempt)[0]
+
+    def leader(self) -> Node:
+        """Returns the leader of shard 0."""
+        return self.nodes[int(poll("a leader", lambda: self.call("LEADER"))[0]) - 1]
+
+    def add_user(self, name: str, prefix: str) -> str:
+        """Returns the login for a URL."""
+        password = os.urandom(16).hex()
+        self.call("ACL", "SETUSER", name, "on", f">{password}", f"~{prefix}*", "+@all")
+        return f"{name}:{password}@"
+
+    def has_waiting_reads(self) -> bool:
+        return "revision" in fields(self.call("LOCKINFO", "any"))
+
+
+_ADD_ADMIN = ["user", "add", "ops", "--admin"]
+
+
+def _output(command: list[str], check: bool = True) -> str:
+    return subprocess.run(
+        command, capture_output=True, text=True, check=check, env=clean_environment()
+    ).stdout

@@ -1,0 +1,65 @@
+"""A TCP proxy in front of a node, which loses replies or all traffic on request."""
+
+import contextlib
+import selectors
+import socket
+import threading
+
+
+class Proxy:
+    def __init__(self, node_port: int) -> None:
+        self.is_cut = False
+        """While it is set, all bytes vanish, and no connection is closed."""
+        self.replies_to_drop = 0
+        """So many times, the next bytes from the node are lost, and their connection is closed."""
+        self.connections = 0
+        self._node_port = node_port
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
+        self._is_closed = False
+        self._selector = selectors.DefaultSelector()
+        self._selector.register(self._listener, selectors.EVENT_READ)
+        self._thread = threading.Thread(target=self._serve, daemon=True)
+        self._thread.start()
+
+    def close(self) -> None:
+        self._is_closed = True
+        self._thread.join()
+
+    def _serve(self) -> None:
+        while not self._is_closed:
+            for key, _ in self._selector.select(0.02):
+                if key.data is None:
+                    self._accept()
+                else:
+                    self._forward(*key.data)
+        for key in list(self._selector.get_map().values()):
+            (key.data[0] if key.data else self._listener).close()
+        self._selector.close()
+
+    def _accept(self) -> None:
+        client, _ = self._listener.accept()
+        try:
+            node = socket.create_connection(("127.0.0.1", self._node_port))
+        except OSError:
+            client.close()
+            return
+        self.connections += 1
+        for source, target in ((client, node), (node, client)):
+            source.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            self._selector.register(source, selectors.EVENT_READ, (source, target, source is node))
+
+    def _forward(self, source: socket.socket, target: socket.socket, is_reply: bool) -> None:
+        if source.fileno() < 0:
+            return
+        with contextlib.suppress(OSError):
+            data = source.recv(1 << 16)
+            if data and is_reply and self.replies_to_drop:
+                self.replies_to_drop -= 1
+            elif data:
+                if not self.is_cut:
+                    target.sendall(data)
+                return
+        for end in (source, target):
+            self._selector.unregister(end)
+            end.close()
