@@ -1,0 +1,60 @@
+"""The runner's end of the line protocol of a driver. README.md describes the lines."""
+
+import subprocess
+import threading
+from collections import defaultdict
+
+from nodes import PATIENCE, clean_environment, poll
+
+
+class Driver:
+    def __init__(self, command: list[str], settings: dict[str, str]) -> None:
+        self.may_fail = False
+        self._events: defaultdict[tuple[str, str], list[list[str]]] = defaultdict(list)
+        self._failures: list[list[str]] = []
+        self._process = subprocess.Popen(
+            command,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+            env=clean_environment() | settings,
+        )
+        self._reader = threading.Thread(target=self._read, daemon=True)
+        self._reader.start()
+
+    def send(self, *words: object) -> None:
+        print(*words, file=self._process.stdin, flush=True)
+
+    def events(self, kind: str, name: str) -> list[list[str]]:
+        """Returns the further words of each event so far."""
+        if self._failures and not self.may_fail:
+            raise AssertionError(f"the client has failed: {' '.join(self._failures[0])}")
+        if self._process.poll():
+            raise AssertionError(f"the driver has ended with {self._process.returncode}")
+        return list(self._events[kind, name])
+
+    def numbers(self, kind: str, name: str) -> list[int]:
+        return [int(words[0]) for words in self.events(kind, name)]
+
+    def wait_for(self, kind: str, name: str, count: int = 1) -> None:
+        poll(f"{count} times '{kind} {name}'", lambda: len(self.events(kind, name)) >= count)
+
+    def stop(self, activity: str) -> None:
+        self.send("stop", activity)
+        self.wait_for("stopped", activity)
+
+    def finish(self) -> None:
+        assert self._process.stdin
+        self._process.stdin.close()
+        assert self._process.wait(PATIENCE) == 0, f"the driver has ended with {self._process.returncode}"
+
+    def kill(self) -> None:
+        self._process.kill()
+        self._process.wait()
+
+    def _read(self) -> None:
+        for line in self._process.stdout or ():
+            kind, name, *words = line.split()
+            if kind == "failed":
+                self._failures.append([name, *words])
+            self._events[kind, name].append(words)

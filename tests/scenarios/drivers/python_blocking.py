@@ -1,0 +1,95 @@
+"""The driver of the blocking Python client. Each activity is a thread, and all share one client."""
+
+import sys
+import threading
+from collections import defaultdict
+
+from python_events import PAUSE, report, report_failure
+
+import quorate
+
+q = quorate.Client()
+
+
+def count(stop: threading.Event, key: str) -> None:
+    while not stop.wait(PAUSE):
+        report("counted", key, q.increment(key))
+
+
+def publish(stop: threading.Event, topic: str) -> None:
+    number = 0
+    while not stop.wait(PAUSE):
+        number += 1
+        q.publish(topic, number)
+        report("published", topic, number)
+
+
+def work(stop: threading.Event, topic: str) -> None:
+    @q.worker(topic, concurrency=4, lease=3)
+    def worker(job: quorate.Job) -> None:
+        job.transaction.increment(f"{topic}:done:{int(job.body)}")
+        report("worked", topic, int(job.body))
+
+    def stop_worker() -> None:
+        stop.wait()
+        worker.stop()
+
+    threading.Thread(target=stop_worker, daemon=True).start()
+    worker.run()
+
+
+def contend(stop: threading.Event, name: str) -> None:
+    while not stop.wait(PAUSE):
+        try:
+            with q.lock(name, ttl=3) as lock:
+                value = int(q.get(f"{name}:value") or 0) + 1
+                q.set(f"{name}:value", value, fence=lock)
+                report("wrote", name, value, lock.token)
+        except (quorate.FencedError, quorate.LockLostError):
+            pass
+
+
+def hold(stop: threading.Event, name: str, ttl_ms: str) -> None:
+    try:
+        with q.lock(name, ttl=int(ttl_ms) / 1000) as lock:
+            report("held", name, lock.token)
+            lock.wait_lost()
+            report("lost", name)
+            stop.wait()
+    except quorate.LockLostError:
+        pass
+
+
+def follow(stop: threading.Event, key: str) -> None:
+    for state in q.follow(key):
+        report("saw", key, int(state.value or 0))
+
+
+def perform(activity: str, stop: threading.Event, name: str, *arguments: str) -> None:
+    try:
+        globals()[activity](stop, name, *arguments)
+    except quorate.ClosedError:
+        pass
+    except Exception as error:
+        report_failure(name, error)
+
+
+def main() -> None:
+    stops: defaultdict[str, threading.Event] = defaultdict(threading.Event)
+    threads: defaultdict[str, list[threading.Thread]] = defaultdict(list)
+    with q:
+        for line in sys.stdin:
+            command, name, *arguments = line.split()
+            if command == "stop":
+                stops[name].set()
+                for thread in threads[name]:
+                    thread.join()
+                report("stopped", name)
+            else:
+                thread = threading.Thread(target=perform, args=(command, stops[command], name, *arguments))
+                threads[command].append(thread)
+                thread.start()
+
+
+if __name__ == "__main__":
+    main()
