@@ -37,6 +37,16 @@ tests:
         values: 1x60
       - series: up{job="any", instance="well"}
         values: 1x10
+      # The cluster that ran on these machines before a restore.
+      - series: quorate_node_info{job="any", instance="well", cluster_id="old", node_id="1"}
+        values: 1 stale
+      - series: quorate_node_info{job="any", instance="down", cluster_id="old", node_id="2"}
+        values: 1 stale
+      # A cluster whose targets have vanished.
+      - series: quorate_node_info{job="any", instance="gone", cluster_id="c", node_id="1"}
+        values: 1 stale
+      - series: up{job="any", instance="gone"}
+        values: 1 stale
       - series: quorate_node_info{job="any", instance="down", cluster_id="b", node_id="2"}
         values: 1 stale
       - series: up{job="any", instance="down"}
@@ -47,6 +57,7 @@ tests:
       - eval_time: 50s
         expr: count by (cluster_id) (ALERTS{alertname="QuorateClusterDown", alertstate="firing"})
         exp_samples:
+          - { labels: '{cluster_id="c"}', value: 1 }
           - { labels: '{cluster_id="a"}', value: 1 }
 
   - name: QuorateDiskFull

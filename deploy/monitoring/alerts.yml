@@ -16,8 +16,8 @@ groups:
       # Without any node, no other rule has data.
       - alert: QuorateClusterDown
         expr: |
-          count by (cluster_id) (last_over_time(quorate_node_info[1d]) and on (job, instance) up == 0)
-          unless count by (cluster_id) (quorate_node_info)
+          count by (cluster_id) (last_over_time(quorate_node_info[1d]))
+          unless count by (cluster_id) (last_over_time(quorate_node_info[1d]) and on (job, instance) up == 1)
         for: 30s
         labels: { severity: critical }
         annotations:

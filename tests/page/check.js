@@ -53,7 +53,7 @@ async function aQueueGrows(page, client) {
   await until(async () => assert.equal((await rowOf(page, "topics", "zz:growing")).Ready, "300"));
   assert.equal(await page.locator("#topics tbody tr").count(), 200);
   await sees(page, "#topics tbody tr:first-child", "zz:growing");
-  await sees(page, "#topics", "These are the first 200");
+  await sees(page, "#topics", "This list may be incomplete");
   const producer = await Client.connect(nodes[0].client);
   repeat(100, () => producer.ask("PUB zz:growing SECRET-BODY"));
   await until(async () => {
@@ -108,6 +108,8 @@ async function itFitsAPhoneInTheDark(url) {
 }
 
 async function nodesDie(page) {
+  // Selected text must not keep an answer from changing.
+  await page.dblclick("#stop h2", { position: { x: 10, y: 10 } });
   process.kill(nodes[2].pid, "SIGKILL");
   await sees(page, "#verdict", "Node 3 does not answer");
   await sees(page, "#stop", "Do not stop node 1");
@@ -150,6 +152,9 @@ async function securedCluster() {
   await page.fill("#filter", "app:");
   assert.equal((await rowOf(page, "topics", "app:jobs")).Messages, "1");
   assert.match((await rowOf(page, "waits", "app/bob"))["Held by"], /^app\/ann/);
+  await holder.ask(...times(25, (n) => `LOCK app:a${n} OWNER ann TTL 600000`));
+  await sees(page, "#waits", "This list may be incomplete");
+  assert.equal((await rowOf(page, "locks", "app:db")).Waiters, "–");
   assert.doesNotMatch(await page.locator("body").innerText(), /foreign/);
   assert.deepEqual(faults, []);
 }

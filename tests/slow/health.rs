@@ -168,9 +168,9 @@ fn a_clone_is_refused_and_named() {
     command.arg("--end-with-stdin").stdin(Stdio::piped()).stderr(fs::File::create(&log).expect("a new file"));
     let mut clone = command.spawn().expect("the server starts");
 
-    let cause = format!("node 3 runs twice: one process answers at {}", cluster.peer_address(3));
-    poll("the log of the clone", || fs::read_to_string(&log).ok().filter(|log| log.contains(&cause)));
-    wait_for_line(&cluster, 1, &cause);
+    let cause = "node 3 runs twice: one process has answered at its address";
+    poll("the log of the clone", || fs::read_to_string(&log).ok().filter(|log| log.contains(cause)));
+    wait_for_line(&cluster, 1, cause);
     for address in [cluster.address(1), client.parse().expect("an address")] {
         poll("the fault", || {
             Client::try_new(address)?.try_ask_all("MEMBERS").filter(|rows| rows.contains("fault: cloned"))
@@ -178,6 +178,10 @@ fn a_clone_is_refused_and_named() {
     }
     let mut original = cluster.client(3);
     (1..=200).for_each(|n| assert_eq!(original.ask("INCR n"), n.to_string()));
+
+    cluster.signal(3, rustix::process::Signal::STOP);
+    wait_for_line(&cluster, 1, "node 3 is silent: its connections are open");
+    cluster.signal(3, rustix::process::Signal::CONT);
 
     clone.kill().expect("the clone runs");
     clone.wait().expect("a child process");

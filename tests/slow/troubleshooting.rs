@@ -1,5 +1,5 @@
-//! Causes each symptom of docs/operating/troubleshooting.md on real nodes. The status page, an alert
-//! and the log must all lead to its cause, and the manual must name that alert and that line.
+//! Causes each symptom of docs/operating/troubleshooting.md on real nodes. The status page, an
+//! alert and the log must all lead to its cause, and the manual must name that alert and that line.
 
 use std::io::Write;
 use std::time::Duration;
@@ -15,7 +15,8 @@ use serde_json::json;
 const MANUAL: &str = include_str!("../../docs/operating/troubleshooting.md");
 /// Its steps are few and long, so it runs until the limit of processor time, on any machine.
 const SLOW_SCRIPT: &str = r#"EVAL "local s = string.rep('0', 1000000) while true do local _ = s + 0 end" 0"#;
-const TIMEOUT_MS: u64 = 180_000;
+/// A minute, and an allowance for a machine that runs other tests.
+const TIMEOUT_MS: u64 = 90_000;
 
 /// What node 1 of a cluster must say. The manual has the first part of the log line.
 struct Symptom<'a> {

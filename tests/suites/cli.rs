@@ -129,6 +129,11 @@ fn a_cluster_that_is_named_behind_the_command_stops_it() {
         "-s localhost",
         "-s name",
         "-s redis://$",
+        "--url $",
+        "--servers $",
+        "-u redis://$",
+        "-h localhost",
+        "--server",
         "--url quorate://$",
     ] {
         let line = format!("DEL victim {}", flag.replace('$', &own));
@@ -136,6 +141,7 @@ fn a_cluster_that_is_named_behind_the_command_stops_it() {
     }
     assert_eq!(stdout(&cluster, &["GET", "victim"]), "1\n");
     stdout(&cluster, &["MSET", "-s", "word", "--url", "https://example.com", "last", "--server"]);
+    stdout(&cluster, &["SET", "note", "-see you at 10:30"]);
     assert_eq!(stdout(&cluster, &["EXISTS", "last", "--url", "-s"]), "3\n");
     assert_eq!(stdout(&cluster, &["--", "DEL", "victim", "-s", &own]), "2\n");
 }

@@ -6,8 +6,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Directories with generated files or with data. They are not checked.
-const SKIPPED_DIRECTORIES: [&str; 6] =
-    [".git", "artifacts", "bench-data", "corpus", "quorate-data", "target"];
+const SKIPPED_DIRECTORIES: [&str; 7] =
+    [".git", "artifacts", "bench-data", "corpus", "node_modules", "quorate-data", "target"];
 /// The directories with code, as the manual writes the beginning of a path.
 const CODE_DIRECTORIES: [&str; 6] = ["bench-client/", "client/", "engine/", "protocol/", "server/", "tests/"];
 

@@ -62,7 +62,8 @@ fn sources() -> Vec<Source> {
             // fuzzers have such a directory.
             let entries =
                 fs::read_dir(&path).expect("it can be read").map(|entry| entry.expect("it is there").path());
-            waiting.extend(entries.filter(|path| !path.ends_with("target")));
+            waiting
+                .extend(entries.filter(|path| !path.ends_with("target") && !path.ends_with("node_modules")));
         } else if path.extension().is_some_and(|end| end == "rs") {
             let name = path.strip_prefix(root()).expect("it lies in the workspace");
             let name = name.to_string_lossy().replace('\\', "/");

@@ -172,7 +172,12 @@ fn empty_variables_are_unset_and_misspelt_ones_are_reported() {
     command.env("QUORATE_SERVICE_HOST", "10.0.0.1").env("QUORATE_PEERS_SERVICE_PORT_PEER", "7412");
     command.envs(["QUORATE_PORT", "QUORATE_PORT_7411_TCP"].map(|name| (name, "tcp://10.0.0.1:7411")));
     let output = print(command.env("QUORATE_SERVER", "db"));
-    assert_eq!((output.out, output.err), (print(&mut machine.server()).out, String::new()));
+    assert_eq!(output.out, print(&mut machine.server()).out);
+    assert!(
+        output.err.lines().count() == 1 && output.err.contains("QUORATE_DATA_DIR is empty"),
+        "{}",
+        output.err
+    );
 
     let warning = "the variable QUORATE_DATADIR is unknown and has no effect; did you mean QUORATE_DATA_DIR?";
     let output = print(machine.server().env("QUORATE_DATADIR", "hunter2"));

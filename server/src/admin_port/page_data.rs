@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 
 use quorate_engine::state::pattern::matches_pattern;
 use quorate_protocol::id::ShardId;
-use quorate_protocol::limits::MATCH_WORK;
+use quorate_protocol::limits::{LOCKINFO_MAX, MATCH_WORK};
 use quorate_protocol::reply::Reply;
 use serde_json::{Value, json};
 
@@ -28,13 +28,19 @@ pub(super) async fn json(query: &Query<'_>, pattern: &[u8], node: &Node, history
     let count = (ROWS_MAX + 1).to_string();
     let list = |command: &'static [u8]| [command, b"MATCH", pattern, b"COUNT", count.as_bytes()];
     let (list_topics, list_locks) = (list(b"QSTATS"), list(b"LOCKS"));
-    let all: Vec<ShardId> = (0..node.shared.read_cache.shards()).map(ShardId).collect();
+    // The verdict names the shards without a leader. If there is no other, the lists show why.
+    let mut all = node.shared.health.lock().shards.clone();
+    if all.iter().any(|shard| shard.has_leader) {
+        all.retain(|shard| shard.has_leader);
+    }
+    let all: Vec<ShardId> = all.iter().map(|shard| shard.shard).collect();
     let (mut topics, mut locks, mut waits) = tokio::join!(
         query.list(&list_topics, &all),
         query.list(&list_locks, &all),
         query.list(&[b"LOCKWAITS"], &all),
     );
     if let Reply::Array(topics) = &mut topics {
+        topics.iter_mut().for_each(put_oldest_groups_first);
         topics.sort_by_cached_key(|topic| {
             Reverse(["messages", "published"].map(|name| number_of(field(topic, name))))
         });
@@ -42,13 +48,15 @@ pub(super) async fn json(query: &Query<'_>, pattern: &[u8], node: &Node, history
     if let Reply::Array(locks) = &mut locks {
         locks.sort_by(|a, b| name_of(a).cmp(name_of(b)));
     }
+    // LOCKWAITS takes no pattern, so the wanted rows may be behind its limit.
+    let has_all_waits = waits.failure().is_none() && rows_of(&waits).len() < LOCKINFO_MAX;
     if let Reply::Array(waits) = &mut waits {
         let mut work = MATCH_WORK;
         waits.retain(|wait| matches_pattern(pattern, name_of(wait), &mut work));
         waits.sort_by_key(|wait| Reverse(number_of(field(wait, "waited"))));
     }
-    // A viewer who may read only some names gets no LOCKWAITS.
-    let details = lock_details(query, if waits.failure().is_some() { &locks } else { &waits }).await;
+    let others = if has_all_waits { &[] } else { rows_of(&locks) };
+    let details = lock_details(query, rows_of(&waits).iter().chain(others)).await;
     let (status, members, shards) =
         tokio::join!(query.ask(&[b"STATUS"]), query.ask(&[b"MEMBERS"]), query.ask(&[b"SHARDS"]));
     let data = json!({
@@ -63,19 +71,34 @@ pub(super) async fn json(query: &Query<'_>, pattern: &[u8], node: &Node, history
         "topics": first_rows(&topics),
         "locks": first_rows(&locks),
         "waits": first_rows(&waits),
+        "has_all_waits": has_all_waits,
         "lock_details": details,
     });
     data.to_string()
+}
+
+/// Only the first groups reach the page, and a stalled one must be among them.
+fn put_oldest_groups_first(topic: &mut Reply) {
+    let Reply::Map(fields) = topic else { return };
+    let Some((_, Reply::Array(groups))) = fields.iter_mut().find(|(name, _)| bytes_of(name) == b"groups")
+    else {
+        return;
+    };
+    let count = groups.len();
+    if count > INNER_ROWS_MAX {
+        groups.sort_by_key(|group| Reverse(number_of(field(group, "age"))));
+    }
+    fields.push((Reply::text("group_count"), Reply::int(count as u64)));
 }
 
 fn name_of(lock: &Reply) -> &[u8] {
     bytes_of(field(lock, "name"))
 }
 
-/// Returns LOCKINFO of the first locks that the rows of `list` name.
-async fn lock_details(query: &Query<'_>, list: &Reply) -> Vec<Value> {
+/// Returns LOCKINFO of the first locks that the rows name.
+async fn lock_details(query: &Query<'_>, rows: impl Iterator<Item = &Reply>) -> Vec<Value> {
     let (mut names, mut details) = (Vec::new(), Vec::new());
-    for name in rows_of(list).iter().map(name_of) {
+    for name in rows.map(name_of) {
         if names.len() < DETAILED_LOCKS_MAX && !names.contains(&name) {
             names.push(name);
         }

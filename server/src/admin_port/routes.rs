@@ -82,7 +82,10 @@ fn readiness(request: &Parts, node: &Node) -> Response {
     }
     let counts = *node.shared.counts.lock();
     if parameter(request, "caught-up").is_some() && !counts.is_caught_up {
-        return text(StatusCode::SERVICE_UNAVAILABLE, "ready, but a replica of this node has not caught up");
+        return text(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "ready, but not confirmed as caught up; see quorate status",
+        );
     }
     let mut lines = vec!["ready".to_owned()];
     if parameter(request, "verbose").is_some() {

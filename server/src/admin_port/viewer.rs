@@ -7,7 +7,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use hyper::header::{AUTHORIZATION, FORWARDED, HOST};
+use hyper::header::{AUTHORIZATION, HOST, HeaderName};
 use hyper::http::uri::Authority;
 use hyper::{HeaderMap, StatusCode};
 use quorate_protocol::acl::PasswordHash;
@@ -35,7 +35,9 @@ pub(super) async fn admit(headers: &HeaderMap, origin: Origin, node: &Node) -> R
     let forbidden = |why: &str| Err((StatusCode::FORBIDDEN, why.to_owned()));
     if !security.has_secret() {
         // A proxy on this machine may have published the health checks before the page existed.
-        let is_proxied = headers.contains_key(FORWARDED) || headers.contains_key("x-forwarded-for");
+        let is_proxied = headers.keys().map(HeaderName::as_str).any(|name| {
+            ["forwarded", "via", "x-real-ip"].contains(&name) || name.starts_with("x-forwarded-")
+        });
         if (is_proxied || !is_loopback) && !security.lists(Allow::Anonymous) {
             return forbidden(
                 "a node without a secret shows this only on its own machine; use an SSH tunnel, or start the \

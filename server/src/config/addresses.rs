@@ -64,7 +64,16 @@ impl AddressCheck<'_> {
             }
             (None, Some(list)) => self.members(list).map(Origin::Joined),
             (Some(spec), None) => self.founders(spec, peer_listen.port()).map(Origin::Founded),
-            (None, None) => Ok(Origin::Founded(vec![(self.node, peer_listen.to_string())])),
+            (None, None) => {
+                // Probably a template has left one of the two empty.
+                if self.stored.is_none() && self.node.0 != 1 {
+                    self.warnings.push(format!(
+                        "node {} founds a cluster of its own, because neither --initial-cluster nor --join is set",
+                        self.node.0
+                    ));
+                }
+                Ok(Origin::Founded(vec![(self.node, peer_listen.to_string())]))
+            }
         }
     }
 

@@ -36,6 +36,9 @@ fn check(flags: &NodeFlags) -> Result<Config, String> {
     let security = security.check()?;
     let node = check_node_id(flags.node_id.unwrap_or(1))?;
     let data_dir = data_dir(flags.data_dir.as_deref().unwrap_or("quorate-data".as_ref()), &mut warnings)?;
+    if flags.data_dir.is_none() && input::is_blank_variable("QUORATE_DATA_DIR") {
+        warnings.push(format!("QUORATE_DATA_DIR is empty, so the data directory is {}", data_dir.display()));
+    }
     let stored = founding_meta(&data_dir).ok().flatten().map(|meta| meta.founders);
     let Addresses { listen, peer_listen, admin_listen, advertise, peer_advertise, origin } =
         AddressCheck { flags, node, stored, warnings: &mut warnings }.run()?;

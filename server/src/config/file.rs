@@ -91,6 +91,8 @@ fn unknown(key: &str, known: &[&str]) -> String {
 fn flag_value(name: &str, value: &Value) -> Option<String> {
     let items: Option<Vec<String>> = match value {
         Value::String(text) => return Some(text.clone()),
+        // `1.000` may mean a thousand. Templates write large integers as floats.
+        Value::Float(number) if *number < 1000.0 => return Some(format!("{number:?}")),
         Value::Float(number) => return Some(number.to_string()),
         Value::Integer(_) | Value::Boolean(_) | Value::Datetime(_) => return Some(value.to_string()),
         Value::Array(items) if ["initial-cluster", "join", "tls-names", "allow"].contains(&name) => {

@@ -4,7 +4,8 @@
 //! node is the process that answers at the node's address. If another one greets, this node asks at
 //! that address again, because the node may have restarted.
 //!
-//! Invariant: a process counts as a clone only while another one answers at the node's address.
+//! Invariant: a process counts as a clone from when another one has answered at the node's address
+//! until it answers there itself. So it does not take the place of a frozen or stopped original.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -39,7 +40,6 @@ impl ProcessMarks {
 struct Reached {
     process: ProcessMarks,
     address: String,
-    clone: Option<ProcessMarks>,
 }
 
 /// The processes to which this node has an open Raft channel.
@@ -48,17 +48,25 @@ pub(super) struct Clones {
     /// The start of this process, in microseconds since 1970.
     pub(super) own_start_us: u64,
     reached: Mutex<BTreeMap<NodeId, Reached>>,
+    /// The newest clone of each node.
+    known: Mutex<BTreeMap<NodeId, ProcessMarks>>,
     found: Notify,
 }
 
 impl Clones {
     pub(super) fn new() -> Self {
         let (seconds, micros) = clock::wall();
-        Self { own_start_us: seconds * 1_000_000 + micros, reached: Mutex::default(), found: Notify::new() }
+        Self {
+            own_start_us: seconds * 1_000_000 + micros,
+            reached: Mutex::default(),
+            known: Mutex::default(),
+            found: Notify::new(),
+        }
     }
 
     pub(super) fn set_reached(&self, node: NodeId, process: ProcessMarks, address: String) {
-        self.reached.lock().insert(node, Reached { process, address, clone: None });
+        self.known.lock().retain(|other, clone| *other != node || clone.differ_from(&process));
+        self.reached.lock().insert(node, Reached { process, address });
     }
 
     /// Records that the channel to `address` has closed. One to a newer address may be open.
@@ -77,15 +85,19 @@ impl Clones {
 
     /// Records a clone. It may have opened channels before this node had reached the original.
     pub(super) fn set_clone(&self, node: NodeId, clone: ProcessMarks) {
-        self.reached.lock().entry(node).and_modify(|reached| reached.clone = Some(clone));
+        self.known.lock().insert(node, clone);
         self.found.notify_waiters();
+    }
+
+    pub(super) fn is_clone(&self, node: NodeId, process: &ProcessMarks) -> bool {
+        self.known.lock().get(&node) == Some(process)
     }
 
     /// Waits until a process turns out to be a clone.
     pub(super) async fn until_clone(&self, node: NodeId, process: &ProcessMarks) {
         loop {
             let found = self.found.notified();
-            if self.reached.lock().get(&node).is_some_and(|reached| reached.clone.as_ref() == Some(process)) {
+            if self.is_clone(node, process) {
                 return;
             }
             found.await;

@@ -138,17 +138,19 @@ impl LocalNode {
         peers: &Peers,
     ) -> Option<String> {
         let (node, marks) = (remote.hello.node, remote.marks());
-        let address = peers.clones.address_of_other(node, &marks)?;
-        // A channel for snapshots replaces no other connection.
-        let probe = open_channel(self, node, &address, Channel::Snapshot, peers);
-        let (_, original) = timeout(PROBE_TIMEOUT, probe).await.ok()?.ok()?;
-        if !original.marks().differ_from(&marks) {
-            return None;
+        if !peers.clones.is_clone(node, &marks) {
+            let address = peers.clones.address_of_other(node, &marks)?;
+            // A channel for snapshots replaces no other connection.
+            let probe = open_channel(self, node, &address, Channel::Snapshot, peers);
+            let (_, original) = timeout(PROBE_TIMEOUT, probe).await.ok()?.ok()?;
+            if !original.marks().differ_from(&marks) {
+                return None;
+            }
+            peers.clones.set_clone(node, marks);
         }
-        peers.clones.set_clone(node, marks);
         peers.engine_queue.post_urgent(Input::Cloned(node), 0);
         Some(format!(
-            "{}: one process answers at {address}, and another one on {from} has a copy of its data directory; stop \
+            "{}: one process has answered at its address, and another one on {from} has a copy of its data directory; stop \
              the copy. A new node needs its own --node-id, an empty directory and --join",
             runs_twice(node)
         ))

@@ -29,7 +29,7 @@ fn a_transaction_takes_effect_as_a_whole_or_not_at_all() {
         ("MULTI\nINCR apples\nMULTI\nEXEC\n", 1, "nested"),
         ("MULTI # begin\nINCR apples\nEXEC\n", 1, "failed to begin"),
         ("multi;\nINCR apples\nEXEC\n", 1, "failed to begin"),
-        ("MUTLI\nINCR apples\nEXEC\n", 1, "failed to begin"),
+        ("MULLTI\nINCR apples\nEXEC\n", 1, "failed to begin"),
         ("WATCH\nMULTI\nINCR apples\nEXEC\n", 1, "EXECABORT"),
         ("MULTI\nINCR apples\n", 2, "ends before EXEC"),
         ("MULTI\nINCR apples\nDISCARD\nEXEC\n", 1, "EXEC without MULTI"),

@@ -18,7 +18,7 @@ impl SlowFile {
     pub(super) fn with_cluster() -> (Cluster, Self) {
         let mut cluster = Cluster::start(1);
         assert_eq!(cluster.stop(1), Some(0));
-        let (path, original) = (cluster.data_dir(1).join("hardstate"), cluster.data_dir(1).join(".original"));
+        let (path, original) = (cluster.data_dir(1).join("members"), cluster.data_dir(1).join(".original"));
         fs::rename(&path, &original).expect("the node has written the file");
         mknodat(CWD, &path, FileType::Fifo, Mode::RWXU, 0).expect("the directory is writable");
         (cluster, Self { path, original })

@@ -45,7 +45,7 @@ pub(crate) struct Args {
     #[arg(long, global = true, value_name = "FILE")]
     secret_file: Option<PathBuf>,
     /// The output format.
-    #[arg(short, long, global = true, value_enum, default_value_t = Output::Text)]
+    #[arg(short, long, global = true, value_enum, ignore_case = true, default_value_t = Output::Text)]
     pub(crate) output: Output,
     /// The command. Without one, commands are read from the terminal or from standard input.
     #[command(subcommand)]

@@ -20,19 +20,28 @@ pub(crate) fn check(words: &[OsString], command_line: &[OsString]) -> Result<(),
     let texts: Vec<_> = words.iter().map(|word| word.to_string_lossy()).collect();
     for (at, word) in texts.iter().enumerate() {
         let next = texts.get(at + 1).map(|word| &**word);
-        let value_of = |flag: &str| match word.strip_prefix(flag)? {
-            "" => next,
-            rest => rest.strip_prefix('=').or((flag == "-s").then_some(rest)),
+        let follows_write = || is_whole_write(&words[..at]);
+        let (name, attached) =
+            word.split_once('=').map_or((&**word, None), |(name, rest)| (name, Some(rest)));
+        let is_misplaced = match name {
+            "--server" => attached.or(next).is_some() || follows_write(),
+            "--url" if attached.or(next).is_some_and(|url| Target::from_url(url).is_ok()) => true,
+            "--url" | "--servers" => attached.or(next).is_none_or(has_address) && follows_write(),
+            // Almost any word can name a host, so it counts only where a mistake does harm.
+            "-s" if attached.is_none() => {
+                next.is_some_and(|next| has_address(next) || is_server_list(next) && follows_write())
+            }
+            // The flags of redis-cli.
+            "-h" | "--host" | "-u" => attached.or(next).is_some_and(has_address) && follows_write(),
+            _ => {
+                word.strip_prefix("-s").is_some_and(|rest| has_address(rest.trim_start_matches('=')))
+                    && follows_write()
+            }
         };
-        // Almost any word can be the name of a host, so it counts only where a mistake does harm.
-        let has_host = word == "-s" && next.is_some_and(is_server_list) && is_whole_write(&words[..at]);
-        let flag = if value_of("--server").is_some() || value_of("-s").is_some_and(has_address) || has_host {
-            "--server"
-        } else if value_of("--url").is_some_and(|url| Target::from_url(url).is_ok()) {
-            "--url"
-        } else {
+        if !is_misplaced {
             continue;
-        };
+        }
+        let flag = if ["--url", "-u"].contains(&name) { "--url" } else { "--server" };
         return Err(CliError::usage(format!(
             "{flag} must stand before the command, so nothing was sent; if these words are arguments of the \
              command, put -- before the command"

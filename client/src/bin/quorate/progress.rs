@@ -10,11 +10,7 @@ pub(crate) struct Progress(ProgressBar);
 
 impl Progress {
     pub(crate) fn start() -> Self {
-        let bar = ProgressBar::no_length();
-        if !bar.is_hidden() {
-            bar.enable_steady_tick(Duration::from_millis(200));
-        }
-        Self(bar)
+        Self(ProgressBar::no_length())
     }
 
     /// Begins a step whose length is unknown.
@@ -38,6 +34,9 @@ impl Progress {
         self.0.reset();
         self.0.set_length(bytes);
         self.0.force_draw();
+        if !self.0.is_hidden() {
+            self.0.enable_steady_tick(Duration::from_millis(200));
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use quorate_protocol::command::TABLE;
+use quorate_security::input;
 use rustyline::completion::Completer;
 use rustyline::error::ReadlineError;
 use rustyline::highlight::Highlighter;
@@ -157,8 +158,11 @@ fn read_lines(
 /// Also recognizes lines that cannot be parsed, because a mistyped line has the right password.
 fn may_show_password(line: &str) -> bool {
     let line = line.trim_start_matches('\u{feff}').to_ascii_uppercase();
-    let words: Vec<&str> = line.split_whitespace().map(|word| word.trim_matches(['"', '\''])).collect();
-    words.iter().any(|word| ["AUTH", "SETUSER"].contains(word))
+    let words: Vec<&str> =
+        line.split_whitespace().map(|word| word.trim_matches(|c: char| !c.is_alphabetic())).collect();
+    let meant = words.first().and_then(|first| input::nearest(first, TABLE.iter().map(|spec| spec.name)));
+    meant == Some("AUTH")
+        || words.iter().any(|word| ["AUTH", "SETUSER"].contains(word))
         || words.first() == Some(&"ACL") && line.contains(['>', '<'])
 }
 

@@ -40,7 +40,7 @@ pub(crate) async fn once(
                  printf 'MULTI\\nINCR a\\nINCR b\\nEXEC\\n' | quorate",
             ));
         }
-        command => matches!(command, Ok(Command::Op(Op::Fetch(_)))),
+        command => matches!(command, Ok(Command::Op(Op::Fetch(fetch))) if !fetch.detached),
     };
     let mut ctrl_c = CtrlC::default();
     let result = send(cluster, screen, &mut ctrl_c, words).await;

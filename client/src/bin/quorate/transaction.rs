@@ -49,6 +49,10 @@ impl Transaction {
         let name = line.split(|byte| !byte.is_ascii_alphabetic()).find(|word| !word.is_empty());
         let name: String = name.into_iter().flatten().take(32).map(|&byte| char::from(byte)).collect();
         let meant = input::nearest(&name, TABLE.iter().map(|spec| spec.name));
+        // MULTIGET and MATCH are other words, not mistakes in typing.
+        let meant = meant.filter(|meant| {
+            name.len().abs_diff(meant.len()) <= 2 && name.to_uppercase().starts_with(&meant[..1])
+        });
         self.is_open |= meant == Some("MULTI");
         self.has_failed |= self.is_open || meant == Some("WATCH");
     }

@@ -102,9 +102,10 @@ impl Queues {
         Summary { name, messages, amounts, ready_since_ms: self.ready_since_ms(groups) }
     }
 
-    /// QSET DLQ can choose any name, so the messages count too.
+    /// QSET DLQ can choose any name, so the messages count too. A work queue that also gets
+    /// dead letters remains a work queue.
     fn is_dead_letter_topic(&self, topic: TopicNumber) -> bool {
-        holds_dead_letters(self.topics.name(topic)) || self.backlogs.of(topic).stores_dead_letters()
+        holds_dead_letters(self.topics.name(topic)) || self.backlogs.of(topic).stores_only_dead_letters()
     }
 
     /// Answers QSTATS: describes the topics with the most messages; among equals, the busiest.

@@ -55,7 +55,7 @@ function judgeCluster(data, status, members, shards) {
   const refusals = new Set(status.shards.filter((shard) => shard.writes !== "ok").map((shard) => reason(shard.writes)));
   const differing = status.shards.filter((shard) => shard.differs_from.length > 0).map((shard) => shard.shard);
   const faults = [
-    ...(leaderless.length > 0 ? [`this node knows no leader of ${shardList(leaderless)}`] : []),
+    ...(leaderless.length > 0 ? [`this node knows no leader of ${shardList(leaderless)} (missing below)`] : []),
     ...[...refusals].map((why) => `new data is refused: ${why}`),
     ...(differing.length > 0 ? [`the replicas of ${shardList(differing)} differ`] : []),
     ...(status.lost.length > 0 ? [`this node has lost its data of ${shardList(status.lost)}`] : []),

@@ -20,6 +20,7 @@ export interface Data {
   topics: List<Topic>;
   locks: List<Holder & { name: string }>;
   waits: List<Wait>;
+  has_all_waits: boolean;
   lock_details: Lock[];
 }
 
@@ -73,6 +74,7 @@ export interface Topic {
   acknowledged: number;
   dead: number;
   is_dlq: 0 | 1;
+  group_count: number;
   groups: {
     group: string;
     ready: number;

@@ -22,13 +22,14 @@ export function byId(id) {
 
 /**
  * Replaces the content of an element, unless that changes nothing or the user has selected text in
- * it. So a name can be copied, and a screen reader announces only changes.
+ * its table. So a name can be copied, and a screen reader announces only changes.
  * @type {(id: string, ...children: Content[]) => void}
  */
 export function show(id, ...children) {
   const target = byId(id);
   const selection = getSelection();
-  if (selection && !selection.isCollapsed && target.contains(selection.anchorNode)) return;
+  const isSelected = selection && !selection.isCollapsed && target.contains(selection.anchorNode);
+  if (isSelected && target.classList.contains("rows")) return;
   const changed = /** @type {HTMLElement} */ (target.cloneNode());
   changed.append(...children);
   if (!changed.isEqualNode(target)) target.replaceChildren(...changed.childNodes);

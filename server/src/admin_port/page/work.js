@@ -20,8 +20,8 @@ const LONG_WAIT_MS = 30_000;
  */
 function showList(id, list, whenEmpty, toTable) {
   if (hasFailed(list)) return show(id, note(`Not available: ${list.error}.`));
-  if (list.rows.length === 0) return show(id, note(whenEmpty));
-  const more = list.has_more ? [note(`These are the first ${list.rows.length}. The filter finds the others.`)] : [];
+  const more = list.has_more ? [note("This list may be incomplete. A narrower filter finds the others.")] : [];
+  if (list.rows.length === 0) return show(id, ...more, ...(list.has_more ? [] : [note(whenEmpty)]));
   show(id, toTable(list.rows), ...more);
 }
 
@@ -67,7 +67,9 @@ function topicRows(topic, before, seconds) {
     const label = line(muted("↳ group"), name(group.group));
     return [label, "", ...groupCells(group), "", rate(group.acknowledged, acknowledged), ""];
   });
-  return [[title, amount(topic.messages), "", "", "", "", "", ...totals], ...groups];
+  const omitted = topic.group_count - groups.length;
+  const more = omitted > 0 ? [[muted(`↳ and ${omitted} more groups`)]] : [];
+  return [[title, amount(topic.messages), "", "", "", "", "", ...totals], ...groups, ...more];
 }
 
 /** @type {(data: Data, before: Data | undefined, seconds: number) => void} */
@@ -98,16 +100,22 @@ function heldFor({ held }) {
 }
 
 /**
- * Returns the waiting requests. Without the right to LOCKWAITS, they come from the first locks.
+ * Returns the waiting requests. What LOCKWAITS lacks may be in the details of the first locks.
  * @type {(data: Data) => import("./data.d.ts").List<Wait>}
  */
 function waitsOf(data) {
-  if (!hasFailed(data.waits) || data.lock_details.length === 0) return data.waits;
-  const rows = data.lock_details.flatMap((lock) => {
+  if (data.has_all_waits) return data.waits;
+  if (hasFailed(data.locks)) return data.locks;
+  const listed = hasFailed(data.waits) ? [] : data.waits.rows;
+  const unlisted = data.lock_details.filter((lock) => !listed.some((wait) => wait.name === lock.name));
+  const rows = unlisted.flatMap((lock) => {
     const holders = lock.holders.map((holder) => holder.owner);
     return lock.waiters.map((waiter) => ({ ...waiter, waiter: waiter.owner, name: lock.name, holders }));
   });
-  return { rows, has_more: false };
+  const all = [...listed, ...rows].sort((a, b) => Number(b.waited) - Number(a.waited));
+  const isDetailed = data.locks.rows.every((row) => data.lock_details.some((lock) => lock.name === row.name));
+  const waiting = data.lock_details.reduce((sum, lock) => sum + lock.waiting, 0);
+  return { rows: all, has_more: data.locks.has_more || !isDetailed || waiting > all.length };
 }
 
 /** @type {(data: Data) => void} */
@@ -141,7 +149,8 @@ export function showLocks(data) {
       ["Lock", "Owner", "#Held for", "#Waiters", "#Lease ends in", "#Token", "Mode", "From"],
       [...first, ...rows.filter((row) => !details.get(row.name)?.waiting)].map((hold) => {
         const listed = hasFailed(waits) ? 0 : waits.rows.filter((wait) => wait.name === hold.name).length;
-        const waiters = amount(details.get(hold.name)?.waiting ?? listed);
+        const known = details.get(hold.name)?.waiting ?? (hasFailed(waits) || waits.has_more ? null : listed);
+        const waiters = known === null ? muted("–") : amount(known);
         const lease = hold.ttl < 0 ? muted("with its connection") : duration(hold.ttl);
         const token = String(hold.token);
         return [name(hold.name), name(hold.owner), heldFor(hold), waiters, lease, token, hold.mode, origin(hold)];

@@ -81,8 +81,8 @@ impl Backlog {
         self.dead_letters.iter().map(|(origin, count)| (&**origin, *count))
     }
 
-    pub(crate) fn stores_dead_letters(&self) -> bool {
-        self.stored_dead_letters > 0
+    pub(crate) fn stores_only_dead_letters(&self) -> bool {
+        self.stored_dead_letters > 0 && self.stored_dead_letters == self.stored
     }
 
     pub(crate) fn has_dead_letters_from(&self, topic: &Bytes) -> bool {
