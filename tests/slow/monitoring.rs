@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 fn read(name: &str) -> String {
-    std::fs::read_to_string(monitoring_file(name)).unwrap()
+    std::fs::read_to_string(monitoring_file(name)).expect("the file can be read")
 }
 
 fn promtool(words: &str, input: &str) {
@@ -56,11 +56,16 @@ fn promtool_accepts_the_metrics() {
 
 /// Returns the queries of all panels, for all nodes.
 fn dashboard_queries() -> Vec<String> {
-    let dashboard: Value = serde_json::from_str(&read("dashboard.json")).unwrap();
-    let panels = dashboard["panels"].as_array().unwrap().iter();
+    let dashboard: Value =
+        serde_json::from_str(&read("dashboard.json")).expect("the dashboard is well-formed");
+    let panels = dashboard["panels"].as_array().expect("the dashboard is well-formed").iter();
     let targets = panels.flat_map(|panel| panel["targets"].as_array().into_iter().flatten());
     let query = |target: &Value| {
-        target["expr"].as_str().unwrap().replace("$instance", ".+").replace("$__rate_interval", "1m")
+        target["expr"]
+            .as_str()
+            .expect("the dashboard is well-formed")
+            .replace("$instance", ".+")
+            .replace("$__rate_interval", "1m")
     };
     targets.map(query).collect()
 }
@@ -126,7 +131,7 @@ impl Exporter {
         command.args(["-redis.addr", &cluster.address(node).to_string()]);
         command.args(["-web.listen-address", &format!("127.0.0.1:{port}"), "-redis.user", "root"]);
         command.env("REDIS_PASSWORD", cluster.secret_file().password());
-        Some(Self { child: command.stderr(Stdio::null()).spawn().unwrap(), port })
+        Some(Self { child: command.stderr(Stdio::null()).spawn().expect("the exporter starts"), port })
     }
 }
 
