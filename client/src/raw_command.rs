@@ -54,9 +54,11 @@ fn policy_and_wait_ms(command: &Command) -> Result<(RetryPolicy, u64), Error> {
             usage("use subscribe(), which renews the subscription after a reconnect")
         }
         Command::Op(op) => Ok((retry_policy(op), op.reply_delay_ms())),
-        Command::Connection(ConnectionCommand::SessionOpen(_) | ConnectionCommand::SessionResume(_)) => {
-            usage("the client manages its sessions itself; do not send SESSION")
-        }
+        Command::Connection(
+            ConnectionCommand::SessionOpen(_)
+            | ConnectionCommand::SessionResume(_)
+            | ConnectionCommand::SessionClose(_),
+        ) => usage("the client manages its sessions itself; do not send SESSION"),
         Command::Connection(ConnectionCommand::Quit) => usage("use close() to end the connection"),
         Command::Live(LiveCommand::Subscribe(_) | LiveCommand::Unsubscribe(_)) => usage(
             "use subscribe_channels() or subscribe_patterns(), which renew the subscription after a reconnect",

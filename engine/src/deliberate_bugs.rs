@@ -127,6 +127,8 @@ bugs! {
     OldUsersServed,
     /// A user can resume the client session of another user.
     ForeignSessionResumed,
+    /// A client session keeps its place after SESSION CLOSE.
+    ClosedSessionStays,
 
     /// Successive grants of a lock get the same fencing token.
     TokenReused,

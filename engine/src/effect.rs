@@ -76,6 +76,8 @@ pub enum RequestKind {
     /// Resume a client session. The reply contains the ID of the session, or an error if the
     /// session has ended.
     ResumeClient(ClientId),
+    /// End a client session that this connection has opened or resumed. The reply is OK.
+    CloseClient(ClientId),
 }
 
 /// What the reply to `RequestKind::Release`, or to the report of a closed connection, means.

@@ -63,6 +63,8 @@ pub enum LevelChange {
     QueueStatistics,
     /// GETV and LOCKINFO can wait for a change (AFTER).
     WaitingReads,
+    /// SESSION CLOSE exists, and a shard has room for more client sessions.
+    MoreClientSessions,
 }
 
 impl LevelChange {
@@ -86,7 +88,8 @@ impl LevelChange {
             | Self::Users
             | Self::Ages
             | Self::QueueStatistics
-            | Self::WaitingReads => FeatureLevel(2),
+            | Self::WaitingReads
+            | Self::MoreClientSessions => FeatureLevel(2),
         }
     }
 }

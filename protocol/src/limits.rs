@@ -304,7 +304,9 @@ pub const SESSION_LEASE: u64 = 10_000;
 /// client is connected, its node renews the session.
 pub const CLIENT_LEASE: u64 = 60_000;
 /// The maximum number of open client sessions of a shard.
-pub const CLIENTS_MAX: usize = 4096;
+pub const CLIENTS_MAX: usize = 16_384;
+/// The same limit before `LevelChange::MoreClientSessions`.
+pub const CLIENTS_MAX_AT_LEVEL_1: usize = 4096;
 /// The number of requests that a client may send in its session, counted from the oldest request
 /// whose reply the client has not received. Further requests get the error `-BUSY` until the client
 /// has received this reply. So the shard stores only a limited number of replies, which it needs if

@@ -443,6 +443,8 @@ wire_enum! {
         SeeUsers(after: u64) = 18,
         /// Only in shard 0. Returns 1, or 0 if the session has ended.
         ConfirmUsers(confirmation: UsersConfirmation) = 19,
+        /// Ends a client session. Returns OK, also if it has ended already.
+        CloseClient(client: ClientId) = 20,
     }
 }
 
@@ -668,6 +670,7 @@ impl Work {
             Self::Move(_) => LevelChange::SoleMemberMoves.level(),
             Self::AbortConn(_) => LevelChange::ClusterFaultsNotCounted.level(),
             Self::OpenUserClient(_) | Self::SeeUsers(_) | Self::ConfirmUsers(_) => LevelChange::Users.level(),
+            Self::CloseClient(_) => LevelChange::MoreClientSessions.level(),
             _ => FeatureLevel::FIRST,
         }
     }

@@ -196,6 +196,7 @@ impl Rights {
             | C::Quit
             | C::SessionOpen(_)
             | C::SessionResume(_)
+            | C::SessionClose(_)
             | C::ClientId
             | C::ClientGetName
             | C::ClientSetName(_)

@@ -114,7 +114,8 @@ impl Plan {
             Bug::UserChangeUnconfirmed
             | Bug::UsersOutliveSession
             | Bug::OldUsersServed
-            | Bug::ForeignSessionResumed => (self.users, self.clients) = (true, 1),
+            | Bug::ForeignSessionResumed
+            | Bug::ClosedSessionStays => (self.users, self.clients) = (true, 1),
             Bug::ExpiryWakesNoReader => (self.observers, self.only_profile) = (true, Some(Profile::Expiring)),
             Bug::ReleaseWakesNoReader => (self.observers, self.only_profile) = (true, Some(Profile::Locks)),
             Bug::ElectionIgnoresDisk => (self.slow_elections, self.clients) = (true, 1),

@@ -618,6 +618,25 @@ fn a_client_session_continues_at_another_node_and_executes_no_request_twice() {
 }
 
 #[test]
+fn a_closed_session_executes_nothing_again_and_leaves_its_locks() {
+    let cluster = Cluster::start(3);
+    let (mut first, mut second) = (Socket::new(cluster.address(1)), Socket::new(cluster.address(2)));
+    let code = |reply: Reply| reply.failure().map(|failure| failure.code);
+    let id = open_session(&mut first);
+    let close = format!("SESSION CLOSE {id}");
+    assert_eq!(first.ask(in_session(1, "INCR counter", id, 1, 1)), Reply::int(1));
+    assert_eq!(first.ask(in_session(2, "LOCK held OWNER a", id, 2, 1)), Reply::int(1));
+    assert_eq!(code(second.ask(request(1, &close))), Some(Code::Err), "it is not resumed there");
+    assert_eq!(first.ask(in_session(3, "INCR counter", id, 1, 1)), Reply::int(1));
+
+    assert_eq!([4, 5].map(|number| first.ask(request(number, &close))), [Reply::OK, Reply::OK]);
+    assert_eq!(code(first.ask(in_session(6, "INCR counter", id, 1, 1))), Some(Code::InDoubt));
+    assert_eq!(code(second.ask(request(2, &format!("SESSION RESUME {id}")))), Some(Code::Err));
+    assert_eq!(second.ask(request(3, "GET counter")), Reply::text("1"));
+    assert_eq!(second.ask(request(4, "LOCK held OWNER b")), Reply::Nil);
+}
+
+#[test]
 fn the_connection_that_repeats_a_lock_request_learns_that_the_lock_is_lost() {
     let cluster = Cluster::start(3);
     let (mut first, mut second) = (Socket::new(cluster.address(1)), Socket::new(cluster.address(2)));

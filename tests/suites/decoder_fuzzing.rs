@@ -218,6 +218,7 @@ fn link_frames() -> Vec<LinkFrame> {
         Work::SeeIndex,
         Work::OpenUserClient("me".into()),
         Work::SeeUsers(7),
+        Work::CloseClient(ClientId(64)),
     ];
     let ask = |(request, work): (u64, Work)| ForwardedRequest {
         request,

@@ -243,6 +243,9 @@ fn a_client_session_looks_ended_to_other_users() {
     let never_opened = bob.ask(request(1, &format!("SESSION RESUME {}", id + 1)));
     assert!(never_opened.failure().is_some());
     assert_eq!(bob.ask(request(1, &format!("SESSION RESUME {id}"))), never_opened);
+    let not_closed = bob.ask(request(1, &format!("SESSION CLOSE {}", id + 1)));
+    assert!(not_closed.failure().is_some());
+    assert_eq!(bob.ask(request(1, &format!("SESSION CLOSE {id}"))), not_closed);
     assert!(text(&bob.ask(request(1, &format!("AUTH ann {PASSWORD}")))).contains("cannot change its user"));
     assert_eq!(again.ask(request(1, &format!("SESSION RESUME {id}"))), Reply::Int(id));
 }

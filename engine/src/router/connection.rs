@@ -47,13 +47,13 @@ use quorate_protocol::cache::Grant;
 use quorate_protocol::id::{ClientId, ConnId, SessionId, ShardId};
 use quorate_protocol::op::{FencedSet, Op};
 use quorate_protocol::peer::{Answer, Response, Work};
-use quorate_protocol::reply::Reply;
+use quorate_protocol::reply::{Code, Reply};
 
 use super::connection_shards::{ConnectionShards, ShardUsage};
 use super::context::Context;
 use super::pending_request::{
     Access, InternalRequest, Kind, LiveTask, Part, PartState, PendingRequest, combine, in_doubt,
-    session_ended,
+    session_ended, session_not_adopted,
 };
 use crate::cache::client::{CacheClient, Fill};
 use crate::compact_bytes::compact_bytes;
@@ -132,6 +132,13 @@ impl Connection {
             if let Some(after) = after.filter(|after| self.requests.contains_key(after)) {
                 self.dependents.entry(after).or_default().push(id);
             }
+            let kind = match kind {
+                // RESUME checks the user, so nobody can close the session of another.
+                RequestKind::CloseClient(client) if !self.clients.contains(&client) => {
+                    RequestKind::Answered(session_not_adopted(Code::Err))
+                }
+                kind => kind,
+            };
             let is_release = kind == RequestKind::Release;
             let mut request = PendingRequest::new(kind, client, ctx.shard_count, &ctx.routes);
             request.after = after;

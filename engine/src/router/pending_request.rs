@@ -269,6 +269,9 @@ impl PendingRequest {
                     ..base
                 }
             }
+            RequestKind::CloseClient(id) => {
+                Self { parts: [Part::new(id.shard(), Work::CloseClient(id))].into(), ..base }
+            }
             RequestKind::Op(op) => {
                 let base = Self {
                     client,
@@ -333,6 +336,12 @@ pub(super) fn unanswered_read() -> Reply {
 /// Returns the error for a client session that has ended.
 pub(super) fn session_ended() -> Reply {
     Reply::error(Code::Err, "this client session has ended; open a new one with SESSION OPEN")
+}
+
+/// Returns the error for a request that names a client session of another connection.
+pub(super) fn session_not_adopted(code: Code) -> Reply {
+    let text = "this client session is not open on this connection; send SESSION RESUME with its ID first";
+    Reply::error(code, text)
 }
 
 fn gather(op: &Op, shards: u16) -> Gather {

@@ -316,6 +316,7 @@ impl State {
             Work::AbortConn(conn) => self.end_conn(ctx, conn, EndedBy::Node, out),
             Work::OpenClient => self.open_client(ctx, None, out),
             Work::OpenUserClient(user) => self.open_client(ctx, Some(user), out),
+            Work::CloseClient(client) => self.close_client(ctx, client, out),
             Work::ConfirmUsers(of) => Reply::Int(i64::from(self.users.confirm(of, &self.sessions, out))),
             Work::Evict(keys) => {
                 self.keys.evict(&keys);
@@ -350,6 +351,14 @@ impl State {
         user.into_iter().for_each(|user| self.sessions.set_client_user(client, user));
         self.dedup.add_session(client);
         Reply::int(client.0)
+    }
+
+    fn close_client(&mut self, ctx: &Ctx, client: ClientId, out: &mut Outcomes) -> Reply {
+        if !self.bug.is(Bug::ClosedSessionStays) {
+            self.sessions.remove_client(client);
+        }
+        self.end_client(ctx, client, out);
+        Reply::OK
     }
 
     fn end_conn(&mut self, ctx: &Ctx, conn: ConnId, by: EndedBy, out: &mut Outcomes) -> Reply {

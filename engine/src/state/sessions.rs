@@ -14,8 +14,9 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::{Boot, ClientId, ConnId, NodeId, SessionId, ShardId};
-use quorate_protocol::limits::{CLIENT_LEASE, CLIENTS_MAX, SESSION_LEASE};
+use quorate_protocol::limits::{CLIENT_LEASE, CLIENTS_MAX, CLIENTS_MAX_AT_LEVEL_1, SESSION_LEASE};
 use quorate_protocol::peer::{OpenSession, Renewal};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::Malformed;
@@ -196,14 +197,15 @@ impl Sessions {
             let (&client, &deadline) = self.clients.iter().min_by_key(|&(_, &deadline)| deadline)?;
             (ctx.time + CLIENT_LEASE >= deadline + CLIENT_ABSENCE_MIN_MS).then_some(client)
         };
-        let is_full = self.clients.len() >= CLIENTS_MAX;
+        let limit =
+            if ctx.level.has(LevelChange::MoreClientSessions) { CLIENTS_MAX } else { CLIENTS_MAX_AT_LEVEL_1 };
+        let is_full = self.clients.len() >= limit;
         let ended = if is_full { absent() } else { None };
         if let Some(client) = ended {
             self.remove_client(client);
         } else if is_full {
-            let text = format!(
-                "{CLIENTS_MAX} client sessions are open, which is the limit; retry after some have ended"
-            );
+            let text =
+                format!("{limit} client sessions are open, which is the limit; retry after some have ended");
             return Err(Reply::error(Code::Err, text));
         }
         let number = self.opened() + 1;
@@ -220,7 +222,8 @@ impl Sessions {
         self.client_users.insert(client, user);
     }
 
-    fn remove_client(&mut self, client: ClientId) {
+    /// Ends a client session, if it is open.
+    pub fn remove_client(&mut self, client: ClientId) {
         self.clients.remove(&client);
         self.client_users.remove(&client);
     }
@@ -342,6 +345,14 @@ mod tests {
         let (_, ended) = sessions.open_client(&ctx(4, CLIENT_ABSENCE_MIN_MS)).unwrap();
         assert_eq!(ended, Some(first));
         assert!(sessions.open_client(&ctx(5, CLIENT_ABSENCE_MIN_MS)).is_err(), "the others are newer");
+    }
+
+    #[test]
+    fn level_1_keeps_its_limit_of_client_sessions() {
+        let mut sessions = Sessions::new(ShardId(2));
+        let old = Ctx { level: FeatureLevel::FIRST, ..ctx(1, 0) };
+        assert_eq!((0..5000).filter(|_| sessions.open_client(&old).is_ok()).count(), 4096);
+        assert!(sessions.open_client(&ctx(2, 0)).is_ok());
     }
 
     /// Shard time is rounded down to whole milliseconds. So a session ends one millisecond after

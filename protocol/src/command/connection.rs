@@ -204,6 +204,10 @@ pub(super) fn quit(_: &mut Words<'_>) -> Parsed {
     connection(ConnectionCommand::Quit)
 }
 
+fn session_id(words: &mut Words<'_>) -> Result<ClientId, Failure> {
+    words.number("the session id", 1, i64::MAX as u64).map(ClientId)
+}
+
 pub(super) fn session(words: &mut Words<'_>) -> Parsed {
     match subcommand(words)?.as_str() {
         "OPEN" if words.rest.is_empty() => connection(ConnectionCommand::SessionOpen(ShardId(0))),
@@ -212,10 +216,8 @@ pub(super) fn session(words: &mut Words<'_>) -> Parsed {
             let shard = u16::try_from(shard).expect("the number is below SHARDS_MAX");
             connection(ConnectionCommand::SessionOpen(ShardId(shard)))
         }
-        "RESUME" => {
-            let id = words.number("the session id", 1, i64::MAX as u64)?;
-            connection(ConnectionCommand::SessionResume(ClientId(id)))
-        }
+        "RESUME" => connection(ConnectionCommand::SessionResume(session_id(words)?)),
+        "CLOSE" => connection(ConnectionCommand::SessionClose(session_id(words)?)),
         name => {
             let name = name.to_owned();
             unknown_subcommand(words, &name)

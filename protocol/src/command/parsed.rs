@@ -112,6 +112,8 @@ pub enum ConnectionCommand {
     SessionOpen(ShardId),
     /// SESSION RESUME id: continues a client session on this connection.
     SessionResume(ClientId),
+    /// SESSION CLOSE id: ends a client session of this connection.
+    SessionClose(ClientId),
 }
 
 impl ConnectionCommand {

@@ -477,9 +477,9 @@ pub static TABLE: &[Spec] = &[
         "LOAD: the SHA-1 of the script; EXISTS: 1 or 0 for each; FLUSH: OK", "O(log n)"),
     row!(81 "SELECT" 2 FAST, NONE, Connection, Idempotent, connection::select, "SELECT 0",
         "Selects database 0, the only one. With another number, the connection closes after the error.", "OK", "O(1)"),
-    row!(82 "SESSION" -2 FAST, NONE, Connection, No, connection::session, "SESSION OPEN [shard] | RESUME id",
-        "Opens or resumes a client session (binary protocol). A request in a session takes effect once, even if it is sent again.",
-        "OPEN: `[id, number of shards]`; RESUME: the id", "O(log n)"),
+    row!(82 "SESSION" -2 FAST, NONE, Connection, No, connection::session, "SESSION OPEN [shard] | RESUME id | CLOSE id",
+        "Opens, resumes or closes a client session (binary protocol). A request in a session takes effect once, even if it is sent again.",
+        "OPEN: `[id, number of shards]`; RESUME: the id; CLOSE: OK", "O(log n)"),
     row!(33 "SET" -3 WRITE, ONE, Keys, IfVersion, keys::set,
         "SET key value [NX | XX | IFVER n | IFEQ value | IFNE value] [EX s | PX ms | EXAT unix-seconds | PXAT unix-ms | KEEPTTL] \
         [GET] [FENCE lock token]",

@@ -164,6 +164,7 @@ fn dispatch(
         Ok(Command::Connection(command)) => match command {
             ConnectionCommand::SessionOpen(shard) => RequestKind::OpenClient(shard),
             ConnectionCommand::SessionResume(id) => RequestKind::ResumeClient(id),
+            ConnectionCommand::SessionClose(id) => RequestKind::CloseClient(id),
             ConnectionCommand::Multi
             | ConnectionCommand::Exec
             | ConnectionCommand::Discard

@@ -80,7 +80,9 @@ pub(super) fn run(command: ConnectionCommand, dialect: &mut Dialect, node: &Node
         ConnectionCommand::Track(_) => {
             Reply::error(Code::Err, "CLIENT TRACKING needs a RESP3 connection; send HELLO 3 on one")
         }
-        ConnectionCommand::SessionOpen(_) | ConnectionCommand::SessionResume(_) => {
+        ConnectionCommand::SessionOpen(_)
+        | ConnectionCommand::SessionResume(_)
+        | ConnectionCommand::SessionClose(_) => {
             Reply::error(Code::Err, "client sessions need the binary protocol; see docs/protocol.md")
         }
     }

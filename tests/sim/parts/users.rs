@@ -27,6 +27,10 @@ pub enum AdminRequest {
     Open(ShardId, Option<String>),
     /// Resumes a client session that belongs to another user.
     ResumeForeign(ClientId),
+    /// Closes the client session of this user, on the connection that has opened it.
+    Close(ClientId, Option<String>),
+    /// Resumes a client session after its CLOSE was acknowledged.
+    ResumeClosed(ClientId),
 }
 
 /// The administrator, and the copies on which the changes must hold.

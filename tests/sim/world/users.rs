@@ -67,6 +67,14 @@ impl World {
         if !self.knows_users(at) {
             return self.settle_change(&request, false);
         }
+        let conn = self.admin.next_conn;
+        self.admin.next_conn += 1;
+        self.note(at, &[80, conn], || format!("gets {request:?} as {user:?} on {conn}"));
+        self.post(at, Input::Connected { conn, ordered: false, user });
+        self.send_admin_request(at, conn, 1, request);
+    }
+
+    fn send_admin_request(&mut self, at: usize, conn: u64, id: u64, request: AdminRequest) {
         let kind = match request {
             AdminRequest::Change(number, Stage::Deleted) => {
                 RequestKind::Op(Op::DeleteUsers(vec![name(number)]))
@@ -76,17 +84,14 @@ impl World {
                 RequestKind::Op(Op::SetUser(SetUser { name: name(number), rules }))
             }
             AdminRequest::Open(shard, _) => RequestKind::OpenClient(shard),
-            AdminRequest::ResumeForeign(client) => RequestKind::ResumeClient(client),
+            AdminRequest::Close(client, _) => RequestKind::CloseClient(client),
+            AdminRequest::ResumeForeign(client) | AdminRequest::ResumeClosed(client) => {
+                RequestKind::ResumeClient(client)
+            }
         };
-        let conn = self.admin.next_conn;
-        self.admin.next_conn += 1;
-        self.note(at, &[80, conn], || format!("gets {request:?} as {user:?} on {conn}"));
         self.admin.pending.insert(conn, request);
-        self.post(at, Input::Connected { conn, ordered: false, user });
-        self.post(
-            at,
-            Input::Requests { conn, requests: vec![Request { id: 1, kind, client: None, after: None }] },
-        );
+        let requests = vec![Request { id, kind, client: None, after: None }];
+        self.post(at, Input::Requests { conn, requests });
     }
 
     fn knows_users(&self, at: usize) -> bool {
@@ -96,8 +101,14 @@ impl World {
     /// Processes a node's reply to the administrator.
     pub fn check_admin_reply(&mut self, at: usize, conn: u64, reply: &Reply) {
         self.note(at, &[81, conn], || format!("replies on {conn}: {reply:?}"));
+        let request = self.admin.pending.remove(&conn);
+        if let (Some(AdminRequest::Open(_, owner)), Some(client)) = (&request, opened_session(reply))
+            && self.admin.rng.chance(500)
+        {
+            return self.send_admin_request(at, conn, 2, AdminRequest::Close(client, owner.clone()));
+        }
         self.post(at, Input::Disconnected { conn });
-        let Some(request) = self.admin.pending.remove(&conn) else { return };
+        let Some(request) = request else { return };
         match (&request, reply.failure().map(|failure| failure.code)) {
             (AdminRequest::Change(..), None) => {
                 self.settle_change(&request, true);
@@ -112,7 +123,13 @@ impl World {
                     format!("{client:?} was resumed by another user"),
                 );
             }
-            (AdminRequest::Open(..) | AdminRequest::ResumeForeign(_), Some(_)) => {}
+            (AdminRequest::Close(client, owner), None) => {
+                self.send_as(owner.clone(), AdminRequest::ResumeClosed(*client));
+            }
+            (AdminRequest::ResumeClosed(client), None) => {
+                self.fail("a closed client session has ended", format!("{client:?} was resumed"));
+            }
+            (_, Some(_)) => {}
         }
     }
 
@@ -131,11 +148,10 @@ impl World {
 
     fn resume_as_other(&mut self, owner: Option<&String>, opened: &Reply) {
         let user = self.random_user();
-        if let Reply::Array(values) = opened
-            && let Reply::Int(id) = values[0]
+        if let Some(client) = opened_session(opened)
             && user.as_ref() != owner
         {
-            self.send_as(user, AdminRequest::ResumeForeign(ClientId(id.unsigned_abs())));
+            self.send_as(user, AdminRequest::ResumeForeign(client));
         }
     }
 
@@ -213,4 +229,11 @@ impl World {
             (0..self.nodes.len()).filter(is_active).all(|at| !self.nodes[at].is_up() || self.serves_users(at))
         })
     }
+}
+
+/// The ID in a successful reply to SESSION OPEN.
+fn opened_session(reply: &Reply) -> Option<ClientId> {
+    let Reply::Array(values) = reply else { return None };
+    let Some(Reply::Int(id)) = values.first() else { return None };
+    Some(ClientId(id.unsigned_abs()))
 }

@@ -16,7 +16,9 @@ use quorate_protocol::reply::{Code, Reply};
 use super::{Blocking, Connection, NODE_CONNECTION};
 use crate::deliberate_bugs::Bug;
 use crate::router::context::Context;
-use crate::router::pending_request::{Access, Kind, Part, PartState, PendingRequest, Sent};
+use crate::router::pending_request::{
+    Access, Kind, Part, PartState, PendingRequest, Sent, session_not_adopted,
+};
 
 /// Many requests can wait behind a command such as LOCK WAIT. When it is answered, a request that
 /// can have a large reply is sent only while fewer than this number of requests are unanswered.
@@ -146,8 +148,7 @@ impl Connection {
         let request = &self.requests[&id];
         if let Some(client) = request.client {
             if !self.clients.contains(&client.client) {
-                let text = "this client session is not open on this connection; send SESSION RESUME with its ID first";
-                return Some(Reply::error(Code::InDoubt, text));
+                return Some(session_not_adopted(Code::InDoubt));
             }
             let home = client.client.shard();
             if let Some(part) = request.parts.iter().find(|part| part.shard != home) {
