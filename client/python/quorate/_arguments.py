@@ -1,7 +1,7 @@
 """Converts the arguments of calls into the words of commands."""
 
 import math
-from datetime import datetime, timedelta
+from datetime import timedelta
 from typing import Protocol, TypeAlias
 
 from ._errors import UsageError
@@ -82,28 +82,3 @@ def time_option(name: bytes, what: str, duration: Duration | None) -> list[bytes
 
 def fence_option(fence: Fence | None) -> list[bytes]:
     return [] if fence is None else [b"FENCE", word(fence.name), word(fence.token)]
-
-
-def publish_options(
-    *,
-    id: Value | None = None,
-    unique: Value | None = None,
-    key: Value | None = None,
-    priority: int | None = None,
-    delay: Duration | None = None,
-    at: datetime | None = None,
-    ttl: Duration | None = None,
-    fence: Fence | None = None,
-) -> list[bytes]:
-    if at is not None and at.utcoffset() is None:
-        raise UsageError("at needs a time zone, for example datetime.now(timezone.utc)")
-    return [
-        *option(b"ID", id),
-        *option(b"UNIQUE", unique),
-        *option(b"KEY", key),
-        *option(b"PRIORITY", priority),
-        *time_option(b"DELAY", "delay", delay),
-        *option(b"AT", None if at is None else round(at.timestamp() * 1000)),
-        *time_option(b"TTL", "ttl", ttl),
-        *fence_option(fence),
-    ]

@@ -17,7 +17,6 @@ from ._arguments import (
     millis,
     option,
     positive_seconds,
-    publish_options,
     seconds,
     time_option,
     word,
@@ -33,8 +32,8 @@ from ._observers import WAIT_MAX, Member, Versioned, changes, key_state, leader_
 from ._protocol import routing
 from ._protocol.ports import clock
 from ._protocol.request import Request, Resend
-from ._transaction import Transaction, exec_replies, exec_request, is_empty
-from ._worker import AsyncWorker
+from ._transaction import Transaction, exec_replies, exec_request, is_empty, only_command
+from ._worker import AsyncWorker, WrongHandlerError
 
 
 class AsyncClient:
@@ -79,7 +78,10 @@ class AsyncClient:
         await self._send(request)
 
     async def close(self) -> None:
-        """Releases the locks that are still held, and ends the connection and all waiting calls."""
+        """Releases the locks that are still held, and ends the connection and all waiting calls.
+
+        Stop workers first: a job whose worker loses its connection counts as failed.
+        """
         await self._core.close()
 
     def with_timeout(self, timeout: Duration) -> "AsyncClient":
@@ -139,7 +141,8 @@ class AsyncClient:
         The first result is stored, and expires after `ttl`.
         """
         expiry = time_option(b"PX", "ttl", ttl)
-        value: bytes | None = (await self.call("GETV", key, "FILL", millis("wait", wait)))[0]
+        fill_ms = millis("wait", seconds("wait", wait) or 0.001)
+        value: bytes | None = (await self.call("GETV", key, "FILL", fill_ms))[0]
         if value is not None:
             return value
         computed = word(await compute())
@@ -296,10 +299,10 @@ class AsyncClient:
         - `ttl`: it is dropped if no consumer gets it within this time.
         - `fence`: raises `FencedError` unless this lock is still held.
         """
-        options = publish_options(
-            id=id, unique=unique, key=key, priority=priority, delay=delay, at=at, ttl=ttl, fence=fence
+        single = Transaction().publish(
+            topic, body, id=id, unique=unique, key=key, priority=priority, delay=delay, at=at, ttl=ttl
         )
-        return int(await self.call("PUB", topic, body, *options))
+        return int(await self._send(routing.request_for(only_command(single) + fence_option(fence))))
 
     async def publish_many(self, topic: Name, bodies: Iterable[Value]) -> list[int]:
         """Publishes messages in order, all or none, and returns their ids.
@@ -327,6 +330,7 @@ class AsyncClient:
 
         - `max_failures`: so many failures make a message a dead letter (16).
         - `backoff`: the delays after the first, second and later failures. The last one repeats.
+          An empty list restores the default.
         - `dead_letters`: the topic for dead letters (`TOPIC.dlq`).
         - `max_length`: a further message is refused with the code `"QFULL"`.
         - `key_limit`: so many messages with the same key are delivered at a time (1).
@@ -337,7 +341,9 @@ class AsyncClient:
         words += option(b"MAXLEN", max_length) + option(b"KEYLIMIT", key_limit)
         words += time_option(b"DEDUP", "dedup", dedup) + time_option(b"LEASE", "lease", lease)
         if backoff is not None:
-            words += [b"BACKOFF", *([millis("backoff", delay) for delay in backoff] or [b"0"])]
+            # The cluster takes 0 for "not set", and a worker would then choose its own delays.
+            delays = [millis("backoff", seconds("backoff", delay) or 0.001) for delay in backoff]
+            words += [b"BACKOFF", *(delays or [b"0"])]
         if words:
             await self.call("QSET", topic, *words)
 
@@ -349,6 +355,7 @@ class AsyncClient:
         group: Name | None = None,
         lease: Duration = 30,
         grace: Duration = 30,
+        detached: bool = False,
     ) -> Callable[[Callable[[Job], Awaitable[object]]], AsyncWorker]:
         """Returns a decorator that makes a worker of a handler. Start the worker with `run`.
 
@@ -359,12 +366,15 @@ class AsyncClient:
 
         The worker extends the `lease` of a job while the handler runs. After `stop`, running jobs
         have the time `grace` to finish. A `group` must exist; the command GROUPADD adds one.
+
+        If the connection breaks, the running jobs are delivered again. For long jobs, `detached`
+        prevents that. But then the jobs of a dead worker wait until their lease ends.
         """
 
         def decorate(handler: Callable[[Job], Awaitable[object]]) -> AsyncWorker:
             async def handle(job: Job) -> None:
                 if not inspect.isawaitable(result := handler(job)):
-                    raise UsageError("the handler of an AsyncClient must be an async function")
+                    raise WrongHandlerError("the handler of an AsyncClient must be an async function")
                 await result
 
             return AsyncWorker(
@@ -376,6 +386,7 @@ class AsyncClient:
                 concurrency=concurrency,
                 lease=lease,
                 grace=grace,
+                detached=detached,
             )
 
         if callable(topic):

@@ -5,7 +5,7 @@ import functools
 import inspect
 import os
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from types import TracebackType
+from types import AsyncGeneratorType, CoroutineType, GeneratorType, TracebackType
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from ._arguments import Duration, Name, Value
@@ -14,7 +14,7 @@ from ._errors import UsageError
 from ._io.threads import ThreadRuntime, run
 from ._jobs import Job
 from ._locks import AsyncLock
-from ._worker import AsyncWorker
+from ._worker import AsyncWorker, WrongHandlerError
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -131,8 +131,12 @@ def _for_blocking_handlers(
 
         async def handle(job: Job) -> None:
             # Otherwise the job would be acknowledged although it has not run.
-            if inspect.iscoroutine(handler(job)):
-                raise UsageError(advice)
+            result = handler(job)
+            if isinstance(result, CoroutineType):
+                result.close()
+                raise WrongHandlerError(advice)
+            if isinstance(result, (GeneratorType, AsyncGeneratorType)):
+                raise WrongHandlerError("a handler must not be a generator, which nothing would run")
 
         return Worker(decorate(handle))
 

@@ -1,5 +1,6 @@
 """The state that a client shares with its locks, workers and views, and its fate after `fork`."""
 
+import atexit
 import os
 import weakref
 from collections.abc import Callable
@@ -41,7 +42,6 @@ class Core:
         self.transport = Transport(self._url, self._new_runtime(self._dialer))
         self.keeper = LeaseKeeper(self.transport)
         self._finalizer = weakref.finalize(self, self.transport.runtime.call_soon, self.transport.close)
-        # Other functions of `atexit` may still need the client.
         self._finalizer.atexit = False
 
     def after_fork(self) -> None:
@@ -57,9 +57,7 @@ class Core:
             return
         try:
             with transport.runtime.mutex:
-                for lease in self.keeper.locks():
-                    self.keeper.end(lease, "the client is closed")
-                    self.keeper.give_back(lease.name, lease.owner, lease.unlock, _CLOSE_WITHIN)
+                self.keeper.close(_CLOSE_WITHIN)
             await transport.settle(clock() + _CLOSE_WITHIN)
         finally:
             with transport.runtime.mutex:
@@ -70,6 +68,13 @@ class Core:
 def _after_fork() -> None:
     for core in list(_cores):
         core.after_fork()
+
+
+@atexit.register
+def _close_sessions() -> None:
+    """The clients stay open, because other functions of `atexit` may still need them."""
+    for core in list(_cores):
+        core.transport.close_sessions()
 
 
 if hasattr(os, "register_at_fork"):

@@ -1,5 +1,7 @@
 """The exceptions of this package. The type of each says what the caller may do next."""
 
+import re
+
 
 class Error(Exception):
     """The base of all errors of this package."""
@@ -67,12 +69,23 @@ _TYPES: dict[str, type[RefusedError]] = {
     "FENCED": FencedError,
     "DEADLOCK": DeadlockError,
 }
+_TOO_LARGE = re.compile(r"[\w ]+ bytes exceeds the limit|a transaction can have at most")
+
+
+def is_transient(error: Error) -> bool:
+    """Returns whether the same call may succeed later, without the help of a person."""
+    return isinstance(error, UnavailableError) or (isinstance(error, RefusedError) and error.code == "OOM")
 
 
 def refusal(code: str, text: str) -> RefusedError:
     """Returns the exception for an error reply."""
-    # An aborted transaction has one code for all causes. Its text is
-    # "nothing was done: command 1 (FENCE): stale token ...".
-    is_fenced = code == "EXECABORT" and text.partition("): ")[2].startswith("stale token")
-    kind = FencedError if is_fenced else _TYPES.get(code, RefusedError)
+    kind = _TYPES.get(code, RefusedError)
+    if code == "EXECABORT":
+        # An aborted transaction has one code for all causes. Its text is
+        # "nothing was done: command 1 (FENCE): stale token ...".
+        cause = text.partition("): ")[2]
+        if cause.startswith("stale token"):
+            kind = FencedError
+        elif _TOO_LARGE.match(cause):
+            kind = TooLargeError
     return kind(f"{code} {text}", code)

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable
 
 from ._arguments import shown
-from ._errors import ClosedError, Error, RefusedError, UnavailableError
+from ._errors import ClosedError, Error, is_transient
 from ._io.runtime import Bell
 from ._jobs import Job
 from ._leases import Lease, LeaseKeeper
@@ -28,7 +28,7 @@ _FETCH_COUNT_MAX = 1024
 _UNSTARTED_FOR = 1.0
 # A stop waits for the last FETCH, and each FETCH costs the cluster a log entry. So the wait begins
 # short, and grows while the topic is empty.
-_BLOCK_MIN, _BLOCK_MAX = 0.25, 4.0
+_BLOCK_MIN, _BLOCK_MAX = 0.25, 2.0
 _ERROR_PAUSE = 1.0
 
 log = logging.getLogger("quorate")
@@ -166,7 +166,7 @@ class JobSupply:
         self._note_progress()
 
     def _on_fetch_error(self, error: Error) -> None:
-        if isinstance(error, UnavailableError) or (isinstance(error, RefusedError) and error.code == "OOM"):
+        if is_transient(error):
             log.warning("cannot fetch jobs of %r, and will try again: %s", shown(self._source.topic), error)
             self._fetch_at = clock() + _ERROR_PAUSE
         else:

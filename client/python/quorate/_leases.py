@@ -6,7 +6,7 @@ from the moment at which the last successful renewal was sent, and is shortened 
 
 import logging
 import math
-from typing import Any
+from typing import Any, NamedTuple
 
 from ._arguments import shown
 from ._errors import ClosedError
@@ -67,6 +67,15 @@ class LockLease(Lease):
         self.valid_until = begun_at + self.ttl * _TRUSTED_PART
 
 
+class Claim(NamedTuple):
+    """A LOCK that may be waiting, or may be granted without a lease here."""
+
+    name: bytes
+    owner: bytes
+    words: list[bytes]
+    """The command without WAIT."""
+
+
 class LeaseKeeper:
     """All methods but `give_back` need the mutex."""
 
@@ -74,6 +83,8 @@ class LeaseKeeper:
         self.transport = transport
         self.returning: list[tuple[bytes, bytes]] = []
         """The names and owners of the locks that are being given back in the background."""
+        self.claims: dict[Request, Claim] = {}
+        self.is_closed = False
         self._leases: dict[Lease, None] = {}
         self._alarm = transport.runtime.alarm(self._renew_due)
         transport.on_push = self._on_push
@@ -106,6 +117,22 @@ class LeaseKeeper:
         with self.transport.runtime.mutex:
             self.returning.append((name, owner))
             self.transport.clean_up(Request(words, Resend.READ), timeout, finish)
+
+    def withdraw(self, claim: Claim, timeout: float) -> None:
+        # No command cancels a wait. But a newer request of the same owner replaces it, and returns
+        # the token if the lock was granted meanwhile.
+        self.give_back(claim.name, claim.owner, [*claim.words, b"WAIT", b"1"], timeout)
+
+    def close(self, timeout: float) -> None:
+        """Gives all locks back. Waiters go first, or they would get the locks that are released."""
+        self.is_closed = True
+        while self.claims:
+            request, claim = self.claims.popitem()
+            self.transport.abandon(request, ClosedError("the client is closed"))
+            self.withdraw(claim, timeout)
+        for lease in self.locks():
+            self.end(lease, "the client is closed")
+            self.give_back(lease.name, lease.owner, lease.unlock, timeout)
 
     def end_all(self) -> None:
         for lease in list(self._leases):

@@ -8,6 +8,7 @@ from typing import Any
 from ._arguments import Duration, Name, millis, option, positive_seconds, seconds, word
 from ._core import Core
 from ._errors import (
+    ClosedError,
     DeadlockError,
     Error,
     LockLostError,
@@ -17,7 +18,7 @@ from ._errors import (
     UsageError,
 )
 from ._io.transport import Transport
-from ._leases import LockLease, unlock_words
+from ._leases import Claim, LeaseKeeper, LockLease, unlock_words
 from ._protocol.ports import clock
 from ._protocol.request import Request, Resend, waiting
 
@@ -217,6 +218,9 @@ class AsyncLock:
 
         request.undo = unlock
         try:
+            with transport.runtime.mutex:
+                _check_open(keeper)
+                keeper.claims[request] = Claim(name, word(owner), words)
             token = await transport.send(request, self._timeout)
             if token is None:
                 return False
@@ -229,14 +233,23 @@ class AsyncLock:
                 begun_at = renewal.sent_at
             lease.restart(begun_at)
             with transport.runtime.mutex:
+                _check_open(keeper)
                 keeper.keep(lease)
                 self._lease, self._owner = lease, owner
         except BaseException as error:
             if lease:
                 self._give_back(lease)
             elif (request.is_sent or request.maybe_applied) and not isinstance(error, DeadlockError):
-                # No command cancels a wait. But a newer request of the same owner replaces it, and
-                # returns the token if the lock was granted meanwhile.
-                keeper.give_back(name, word(owner), [*words, b"WAIT", b"1"], self._timeout)
+                with transport.runtime.mutex:
+                    if claim := keeper.claims.get(request):
+                        keeper.withdraw(claim, self._timeout)
             raise
+        finally:
+            with transport.runtime.mutex:
+                keeper.claims.pop(request, None)
         return True
+
+
+def _check_open(keeper: LeaseKeeper) -> None:
+    if keeper.is_closed:
+        raise ClosedError("the client is closed")

@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import dataclass
 from typing import Any, NamedTuple, TypeVar
 
 from ._arguments import shown
@@ -26,7 +27,8 @@ class Versioned(NamedTuple):
     """Each write gives a higher one. It is 0 if the key does not exist."""
 
 
-class Member(NamedTuple):
+@dataclass(frozen=True)
+class Member:
     """A leader or a member of a service."""
 
     address: str

@@ -9,7 +9,7 @@ Clients in other languages share this format:
 - The key is `TOPIC:schedule:NAME`, and the ticks are in the topic `TOPIC:ticks:NAME`. If TOPIC has
   no tag, it is followed by `{TOPIC}`, which selects the same shard and keeps a user's prefix.
 - The value is JSON: `{"rule": {"every": ms}, "next": unix-ms}`, or with the rule
-  `{"cron": expression, "timezone": name}`.
+  `{"cron": expression, "timezone": name}`. The expression has five fields with single spaces.
 - The body and the UNIQUE text of a tick are its time in unix-ms.
 """
 
@@ -21,9 +21,9 @@ from typing import Any, TypeAlias
 from zoneinfo import ZoneInfo
 
 from ._arguments import Duration, millis, positive_seconds, shown
-from ._errors import ClosedError, Error, UnavailableError, UsageError
+from ._errors import ClosedError, Error, UsageError, is_transient
 from ._io.transport import Transport
-from ._messages import Message, Source, ack_words
+from ._messages import Message, Source, ack_words, nack_words
 from ._observers import WAIT_MAX
 from ._protocol.ports import clock
 from ._protocol.request import Request, Resend
@@ -35,16 +35,33 @@ Rule: TypeAlias = dict[str, Any]
 _TICK_LEASE = 5.0
 _MISSING_AFTER_MS = 2000
 _ERROR_PAUSE = 1.0
+_NICKNAMES = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
 
 log = logging.getLogger("quorate")
 
 
 def make_rule(every: Duration | None, cron: str | None, zone: str) -> Rule:
     if every is not None and cron is None:
+        if zone != "UTC":
+            raise UsageError("every has no time zone; for a local time of day, use cron")
         return {"every": int(millis("every", positive_seconds("every", every)))}
     if every is not None or cron is None:
         raise UsageError("a schedule needs either every or cron")
-    rule = {"cron": " ".join(cron.split()), "timezone": zone}
+    if not isinstance(zone, str):
+        raise TypeError(f"timezone must be a name such as 'Europe/Berlin', not {type(zone).__name__}")
+    fields = _NICKNAMES.get(cron.strip().lower(), cron).split()
+    # Libraries disagree about a sixth field, and clients in other languages read this rule.
+    if len(fields) != 5:
+        raise UsageError(f"the cron expression {cron!r} needs five fields; for seconds, use every")
+    rule = {"cron": " ".join(fields), "timezone": zone}
     next_time(rule, round(datetime.now(timezone.utc).timestamp() * 1000))
     return rule
 
@@ -53,6 +70,8 @@ def next_time(rule: Rule, after_ms: int) -> int:
     """Returns the first time of the rule that is later than `after_ms`."""
     if "every" in rule:
         return int((after_ms // rule["every"] + 1) * rule["every"])
+    if "cron" not in rule:
+        raise UsageError(f"another worker has set the rule {rule}, which needs a newer client")
     try:
         from cronsim import CronSim, CronSimError
     except ImportError:
@@ -106,6 +125,7 @@ class Ticker:
         self._source = Source(schedule.ticks, lease=_TICK_LEASE)
         self._bell = transport.runtime.bell()
         self._fetch: Request | None = None
+        self._tick: Message | None = None
         self._is_stopped = False
         self._is_installed = False
 
@@ -116,20 +136,28 @@ class Ticker:
             self._transport.abandon(self._fetch)
 
     async def run(self) -> None:
-        tick = None
+        try:
+            await self._run_until_stopped()
+        finally:
+            # Otherwise the other workers would wait for the end of its lease.
+            if self._tick:
+                nack = Request(nack_words(self._tick, keep=True), Resend.REPEAT)
+                self._transport.clean_up(nack, self._timeout)
+
+    async def _run_until_stopped(self) -> None:
         while not self._is_stopped:
             try:
-                tick = await self._step(tick)
+                self._tick = await self._step(self._tick)
             except ClosedError:
                 return
             except Error as error:
-                is_transient = isinstance(error, UnavailableError) or self._is_installed
-                if not is_transient and getattr(error, "code", "OOM") != "OOM":
+                # A schedule that has begun must not end its worker, whose other jobs may be fine.
+                if not self._is_installed and not is_transient(error):
                     raise
                 if not self._is_stopped:
                     log.warning("the schedule %r is delayed: %s", shown(self._schedule.name), error)
+                    self._tick = None
                     await self._bell.wait(clock() + _ERROR_PAUSE)
-                tick = None
 
     async def _step(self, tick: Message | None) -> Message | None:
         """Handles a tick, or waits for one and returns it."""
@@ -183,6 +211,9 @@ def _parse(value: bytes | None) -> tuple[Rule | None, int]:
         return None, 0
     try:
         state = json.loads(value)
-        return dict(state["rule"]), int(state["next"])
+        rule = dict(state["rule"])
+        if rule.get("every", 1) < 1 or ("cron" in rule and not rule["cron"] + rule["timezone"]):
+            raise ValueError
+        return rule, int(state["next"])
     except (ValueError, TypeError, KeyError):
         raise UsageError("the key of the schedule has a value of another kind; delete it") from None

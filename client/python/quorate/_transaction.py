@@ -4,8 +4,8 @@ from collections.abc import Iterable
 from datetime import datetime
 from typing import Any
 
-from ._arguments import Duration, Fence, Name, Value, publish_options, time_option, word
-from ._errors import ConflictError
+from ._arguments import Duration, Fence, Name, Value, option, time_option, word
+from ._errors import ConflictError, UsageError
 from ._messages import Message, ack_words
 from ._protocol.request import Request, Resend
 from ._protocol.routing import name_in
@@ -64,9 +64,12 @@ class Transaction:
         ttl: Duration | None = None,
     ) -> "Transaction":
         """Publishes a message, with the options of the client's `publish`."""
-        options = publish_options(
-            id=id, unique=unique, key=key, priority=priority, delay=delay, at=at, ttl=ttl
-        )
+        if at is not None and at.utcoffset() is None:
+            raise UsageError("at needs a time zone, for example datetime.now(timezone.utc)")
+        options = option(b"ID", id) + option(b"UNIQUE", unique) + option(b"KEY", key)
+        options += option(b"PRIORITY", priority) + time_option(b"DELAY", "delay", delay)
+        options += option(b"AT", None if at is None else round(at.timestamp() * 1000))
+        options += time_option(b"TTL", "ttl", ttl)
         return self.call("PUB", topic, body, *options)
 
     def ack(self, message: Message) -> "Transaction":
@@ -82,6 +85,11 @@ class Transaction:
 
 def is_empty(transaction: Transaction) -> bool:
     return not transaction._commands and not transaction._watched
+
+
+def only_command(transaction: Transaction) -> list[bytes]:
+    (words,) = transaction._commands
+    return words
 
 
 def exec_request(transaction: Transaction, resend: Resend, extra: Iterable[list[bytes]] = ()) -> Request:

@@ -23,6 +23,10 @@ _BACKOFF_MAX = 300
 log = logging.getLogger("quorate")
 
 
+class WrongHandlerError(UsageError):
+    """The handler is of the wrong kind. All jobs would become dead letters, so the worker ends."""
+
+
 def _label(job: Job) -> str:
     return f"job {job.id} of {shown(job.topic)!r}"
 
@@ -41,6 +45,7 @@ class AsyncWorker:
         concurrency: int,
         lease: Duration,
         grace: Duration,
+        detached: bool,
     ) -> None:
         if not isinstance(concurrency, int) or concurrency < 1:
             raise UsageError(f"concurrency must be 1 or more, not {concurrency!r}")
@@ -48,7 +53,7 @@ class AsyncWorker:
         self._timeout = timeout
         self._handler = handler
         self._lease = positive_seconds("lease", lease)
-        self._source = Source(word(topic), None if group is None else word(group), self._lease)
+        self._source = Source(word(topic), None if group is None else word(group), self._lease, detached)
         self._concurrency = concurrency
         self._grace = seconds("grace", grace)
         self._schedules: dict[bytes, Schedule] = {}
@@ -184,7 +189,7 @@ class _Run:
         bell = self.runtime.bell()
         while True:
             with self.runtime.mutex:
-                if self._supply.is_stopping or self._worker._is_stop_requested:
+                if self._supply.is_stopping or self._worker._is_stop_requested or self._error:
                     return
                 job = self._supply.take(bell)
             if job is None:
@@ -199,6 +204,10 @@ class _Run:
             needs_ack = is_empty(job.transaction)
             if not needs_ack and self._supply.has(job):
                 nack = await self._commit(job)
+        except WrongHandlerError as error:
+            nack = nack_words(job, keep=True)
+            self._error = self._error or UsageError(*error.args)
+            self.bell.ring()
         except Retry as retry:
             nack = nack_words(job, delay=retry.delay)
         except Reject as reject:

@@ -98,6 +98,13 @@ class AsyncioTest(NodeTest, unittest.IsolatedAsyncioTestCase):
         self.assertEqual([m.body for m in await self.aq.fetch(self.name, wait=PATIENCE)], [b"endless"])
         self.assertEqual(await self.aq.get(self.name), b"1")
 
+    async def test_a_blocking_handler_ends_the_worker_and_costs_no_job(self) -> None:
+        await self.aq.configure_topic(self.name, max_failures=1)
+        await self.aq.publish(self.name, "job")
+        with self.assertRaisesRegex(quorate.UsageError, "async function"):
+            await self.aq.worker(self.name)(lambda job: None).run()  # type: ignore[arg-type, return-value]
+        self.assertEqual(self.stored_messages(self.name), 1)
+
     async def test_a_worker_runs_its_schedule_until_it_is_stopped(self) -> None:
         @self.aq.worker(self.name)
         async def worker(job: quorate.Job) -> None:

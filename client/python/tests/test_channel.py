@@ -23,12 +23,14 @@ class Sent(NamedTuple):
 
 
 def encoded(reply: int | list[int] | str) -> bytes:
-    """A text is an error code."""
+    """A text is an error: its code, and perhaps a sentence."""
     if isinstance(reply, int):
         return struct.pack("<Bq", 2, reply)
     if isinstance(reply, list):
         return struct.pack("<BI", 5, len(reply)) + b"".join(map(encoded, reply))
-    return struct.pack("<BBI", 4, {name: code for code, name in frames._CODES.items()}[reply], 0)
+    name, _, text = reply.partition(" ")
+    code = next(code for code in frames._CODES if frames._CODES[code] == name)
+    return struct.pack("<BBI", 4, code, len(text)) + text.encode()
 
 
 class ChannelTest(unittest.TestCase):
@@ -127,14 +129,38 @@ class ChannelTest(unittest.TestCase):
             (type(self.first.error), type(fresh.error)), (quorate.InDoubtError, quorate.RefusedError)
         )
 
-    def test_a_write_without_a_session_is_never_sent_twice(self) -> None:
+    def test_writes_wait_for_a_place_in_a_full_shard(self) -> None:
         self.reconnect()
         self.answer("SESSION RESUME 64", "ERR")
+        impatient, patient = self.submit("INCR a"), self.submit("INCR b")
+        for _ in range(10):
+            self.answer("SESSION OPEN 0", "ERR 16384 client sessions are open, which is the limit")
+            self.assertEqual(self.sent, [])
+            self.advance(0.5)
+        self.channel.expire(impatient)
+        self.assertIsInstance(impatient.error, quorate.UnavailableError)
+        self.assertIn("16384 client sessions", str(impatient.error))
+        self.answer("SESSION OPEN 0", [128, 1])
+        self.assertEqual((self.answer("INCR b", 1).session, patient.reply, self.sent), ((128, 2, 2), 1, []))
+
+    def test_another_refusal_of_a_session_ends_the_write_but_not_the_session(self) -> None:
+        self.reconnect()
+        self.answer("SESSION RESUME 64", "OOM")
+        self.assertIsInstance(self.first.error, quorate.InDoubtError)
         write = self.submit("INCR n")
-        self.answer("SESSION OPEN 0", "ERR")
-        self.assertEqual([(sent.line, sent.session) for sent in self.sent], [("INCR n", ())])
-        self.receiver.wire_failed(quorate.UnavailableError("cut"))
-        self.assertIsInstance(write.error, quorate.InDoubtError)
+        self.answer("SESSION RESUME 64", "ERR")
+        self.answer("SESSION OPEN 0", "ERR no client session IDs are left")
+        self.assertEqual((str(write.error), self.sent), ("ERR no client session IDs are left", []))
+
+    def test_a_session_is_closed_only_when_all_its_writes_are_answered(self) -> None:
+        self.channel.close_sessions()
+        self.answer("INCR", 1)
+        self.assertEqual(self.sent, [])
+        self.channel.close_sessions()
+        self.assertEqual(self.answer("SESSION CLOSE 64", "ERR").session, ())
+        self.submit("INCR n")
+        self.answer("SESSION OPEN 0", [128, 1])
+        self.assertEqual(self.answer("INCR", 2).session, (128, 1, 1))
 
     def test_writes_wait_while_the_oldest_one_fills_the_window(self) -> None:
         for _ in range(1023):

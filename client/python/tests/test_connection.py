@@ -7,10 +7,10 @@ import threading
 import unittest
 
 import quorate
-from nodes import PATIENCE, Cluster, free_port, poll
+from nodes import PATIENCE, free_port, poll
 from quorate._protocol import frames
 
-from .support import NodeTest, in_thread, next_line, server, shared_node
+from .support import NodeTest, in_thread, next_line, shared_node
 
 
 class UnreachableTest(unittest.TestCase):
@@ -78,6 +78,14 @@ class ConnectionTest(NodeTest):
         with self.assertRaises(quorate.ClosedError):
             self.q.get(self.name)
 
+    def test_close_leaves_no_lock_to_a_waiter_of_the_same_client(self) -> None:
+        self.q.lock(self.name, ttl=3600).acquire()
+        waiters = [in_thread(self.q.lock(self.name, ttl=3600, wait=3600).acquire) for _ in range(3)]
+        self.wait_for_lock(holding=1, waiting=3)
+        self.q.close()
+        self.assertEqual({type(waiter.exception(PATIENCE)) for waiter in waiters}, {quorate.ClosedError})
+        self.wait_for_lock(holding=0, waiting=0)
+
     def test_a_client_that_nobody_closes_leaves_no_thread(self) -> None:
         before = set(threading.enumerate())
         quorate.connect(self.url).set(self.name, 1)
@@ -137,25 +145,42 @@ except KeyboardInterrupt:
             self.wait_for_lock(holding=1, waiting=0)
 
 
-class SessionLimitTest(unittest.TestCase):
-    def test_writes_work_when_the_shard_has_no_room_for_a_session(self) -> None:
-        cluster = Cluster(server(), size=1)
-        self.addCleanup(cluster.close)
-        # Each connection keeps its session. Sessions without one would make room after 5 s.
-        with socket.create_connection(("127.0.0.1", cluster.nodes[0].port)) as others:
-            others.sendall(b"".join(frames.encode(n, [b"SESSION", b"OPEN"]) for n in range(4097)))
-            buffer, replies = bytearray(), list[object]()
-            while len(replies) < 4097:
-                buffer += others.recv(1 << 16)
-                while frame := frames.take_frame(buffer):
-                    replies.append(frame.reply)
-            self.assertIn("4096 client sessions", str(replies[-1]))
-            with (
-                quorate.connect(f"quorate://{cluster.nodes[0].address}") as q,
-                self.assertLogs("quorate") as logs,
-            ):
-                self.assertEqual([q.increment("key"), q.increment("key")], [1, 2])
-            self.assertIn("no session", logs.output[0])
+class SessionsTest(NodeTest):
+    def resume(self, session: int) -> object:
+        """Returns the reply on a connection that ends at once."""
+        with socket.create_connection(("127.0.0.1", self.cluster.nodes[0].port), PATIENCE) as other:
+            other.sendall(frames.encode(1, [b"SESSION", b"RESUME", b"%d" % session]))
+            buffer = bytearray()
+            while not (frame := frames.take_frame(buffer)):
+                buffer += other.recv(4096)
+        return frame.reply
+
+    def test_a_session_ends_with_its_client(self) -> None:
+        prelude = """
+import asyncio, gc
+def show(client):
+    print(client._core.transport._channels[0]._sessions[0].id)
+"""
+        for ending in (
+            "q.set(name, 1); show(q._inner); q.close(); os._exit(0)",
+            "q.set(name, 1); show(q._inner); del q; gc.collect(); input()",
+            "q.set(name, 1); show(q._inner)",
+            "q = quorate.AsyncClient(); asyncio.run(q.set(name, 1)); show(q)",
+        ):
+            with self.subTest(ending):
+                session = int(next_line(self.start_program(prelude + ending)))
+                # Each RESUME renews the session, so its timeout cannot end it.
+                poll("the session has ended", lambda: "has ended" in str(self.resume(session)))  # noqa: B023
+
+    def test_a_child_leaves_the_session_of_its_parent_open(self) -> None:
+        program = self.start_program("""
+q.increment(name)
+if os.fork() == 0:
+    sys.exit()
+os.wait()
+print(q.increment(name))
+""")
+        self.assertEqual(next_line(program), "2")
 
 
 class SecureTest(NodeTest):
@@ -199,7 +224,7 @@ class SecureTest(NodeTest):
 
     def test_a_user_with_a_prefix_can_lead_and_schedule(self) -> None:
         with self.q.campaign(self.name, "http://a/b c") as lock:
-            self.assertEqual(self.q.leader(self.name), ("http://a/b c", lock.token))
+            self.assertEqual(self.q.leader(self.name), quorate.Member("http://a/b c", lock.token))
         worker: quorate.Worker = self.q.worker(self.name)(lambda job: worker.stop())
         worker.schedule("often", every=0.05)
         self.start_worker(worker).result(PATIENCE)

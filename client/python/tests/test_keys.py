@@ -61,6 +61,7 @@ class KeysTest(NodeTest):
 
         results = [future.result(PATIENCE) for future in [in_thread(ask) for _ in range(8)]]
         self.assertEqual((results, calls), ([b"report"] * 8, [1]))
+        self.assertEqual(self.q.get_or_compute(self.name + ":other", compute, wait=0), b"report")
 
     def test_a_transaction_commits_only_while_its_watched_key_is_unchanged(self) -> None:
         transaction = quorate.Transaction().watch(self.name, 0).set(self.name, 1).increment(self.name, 2)
@@ -75,6 +76,10 @@ class KeysTest(NodeTest):
         for extra in (1, 65_536 - len(self.name) - 3, 65_536 - len(self.name) - 2):
             with self.assertRaisesRegex(quorate.TooLargeError, "8 MiB|8388608"):
                 self.q.set(self.name, value + bytes(extra))
+        with self.assertRaisesRegex(quorate.TooLargeError, "8388608"):
+            self.q.commit(quorate.Transaction().set(self.name, value + b"1"))
+        with self.assertRaisesRegex(quorate.TooLargeError, "4096"):
+            self.q.publish_many(self.name, range(4097))
         self.assertTrue(self.q.get(self.name) == value)
         with self.assertRaisesRegex(quorate.RefusedError, "integer"):
             self.q.increment(self.name)

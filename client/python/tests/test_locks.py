@@ -129,8 +129,8 @@ class ObserversTest(NodeTest):
         self.assertEqual((next(leaders), next(members)), (None, []))
         change = in_thread(lambda: next(leaders))
         with self.q.campaign(self.name, "a") as leader, self.q.join(self.name + ":members", "b") as member:
-            self.assertEqual(change.result(PATIENCE), ("a", leader.token))
-            self.assertEqual(next(members), [("b", member.token)])
+            self.assertEqual(change.result(PATIENCE), quorate.Member("a", leader.token))
+            self.assertEqual(next(members), [quorate.Member("b", member.token)])
         self.assertEqual((next(leaders), next(members)), (None, []))
 
 
@@ -158,5 +158,5 @@ class ScriptedObserverTest(unittest.TestCase):
         async def take_two() -> list[object]:
             return [await anext(leaders), await anext(leaders)]
 
-        self.assertEqual(asyncio.run(take_two()), [None, ("a:1", 6)])
+        self.assertEqual(asyncio.run(take_two()), [None, quorate.Member("a:1", 6)])
         self.assertEqual(sent, ["LOCKINFO a", *(f"LOCKINFO a AFTER {n} WAIT 30000" for n in (0, 0, 5))])

@@ -50,6 +50,14 @@ class CronTest(unittest.TestCase):
         for cron, zone, fault in [("61 * * * *", "UTC", "minute"), ("* * * * *", "Mars", "time zone")]:
             with self.assertRaisesRegex(quorate.UsageError, fault):
                 make_rule(None, cron, zone)
+        with self.assertRaisesRegex(quorate.UsageError, "five fields"):
+            make_rule(None, "0 0 3 * * *", "UTC")
+        with self.assertRaisesRegex(quorate.UsageError, "use cron"):
+            make_rule(86_400, None, "Europe/Berlin")
+
+    def test_equal_rules_are_stored_alike(self) -> None:
+        for cron in ("@daily", " 0  0 * * *\n"):
+            self.assertEqual(make_rule(None, cron, "UTC"), {"cron": "0 0 * * *", "timezone": "UTC"})
 
 
 class SchedulesTest(NodeTest):
@@ -91,6 +99,14 @@ class SchedulesTest(NodeTest):
         self.take(3)
         old.stop()
         self.assertEqual(json.loads(self.q.get(self.key) or "")["rule"], {"every": 100})
+
+    def test_a_foreign_value_in_the_key_is_named(self) -> None:
+        for value in ("text", '{"rule": {"every": 0}, "next": 1}', '{"rule": {"cron": "*"}, "next": 1}'):
+            self.q.set(self.key, value)
+            worker = self.q.worker(self.name)(print)
+            worker.schedule("s", every=1)
+            with self.assertRaisesRegex(quorate.UsageError, "delete it"):
+                self.start_worker(worker).result(PATIENCE)
 
     def test_a_missing_tick_is_restored(self) -> None:
         self.start(0.3)

@@ -102,6 +102,13 @@ class WorkersTest(NodeTest):
         self.start_worker(self.q.worker(self.name)(lambda job: 1 / 0))
         poll("the job is delayed", lambda: self.q.call("QINFO", self.name)["groups"][0]["delayed"] == 1)
 
+    def test_a_backoff_of_zero_is_not_taken_for_the_default(self) -> None:
+        self.q.configure_topic(self.name, backoff=[0])
+        self.q.publish(self.name, "")
+        # With the worker's own delays, 16 failures take more than half an hour.
+        self.start_worker(self.q.worker(self.name)(lambda job: 1 / 0))
+        poll("a dead letter", lambda: self.stored_messages(self.name + ".dlq"))
+
     def test_a_lease_is_extended_while_the_handler_runs_and_its_loss_is_noticed(self) -> None:
         jobs: queue.Queue[quorate.Job] = queue.Queue()
 
@@ -119,6 +126,22 @@ class WorkersTest(NodeTest):
         self.assertEqual(self.q.ack(job), 1)
         running.result(PATIENCE)
         self.assertIsNone(self.q.get(self.name))
+
+    def test_a_detached_job_outlasts_its_connection(self) -> None:
+        proxy, url = self.proxy()
+        q, attempts = self.connect(url), []
+
+        @q.worker(self.name, concurrency=2, detached=True)
+        def worker(job: quorate.Job) -> None:
+            attempts.append(job.attempt)
+            if job.attempt == 1:
+                proxy.replies_to_drop = 1
+                q.increment(self.name)
+
+        self.q.publish(self.name, "")
+        self.start_worker(worker)
+        self.wait_until_empty()
+        self.assertEqual((attempts, proxy.connections), ([1], 2))
 
     def test_jobs_do_not_wait_behind_a_slow_one_and_a_stop_causes_no_failure(self) -> None:
         is_slow, may_end = threading.Event(), threading.Event()
@@ -161,5 +184,12 @@ worker.run()
 
         with self.assertRaisesRegex(quorate.UsageError, "AsyncClient"):
             self.q.worker(self.name)(handler)
+        self.q.configure_topic(self.name, max_failures=1)
+        self.q.publish(self.name, "")
+        with self.assertRaisesRegex(quorate.UsageError, "AsyncClient"):
+            self.q.worker(self.name)(lambda job: handler(job)).run()
+        with self.assertRaisesRegex(quorate.UsageError, "generator"):
+            self.q.worker(self.name)(lambda job: (yield)).run()
+        self.assertEqual(self.stored_messages(self.name), 1)
         with self.assertRaisesRegex(quorate.RefusedError, "NOGROUP"):
             self.q.worker(self.name, group="unknown")(print).run()

@@ -4,7 +4,7 @@ import logging
 from collections.abc import Callable
 from typing import Any
 
-from .._errors import ClosedError
+from .._errors import ClosedError, Error, UnavailableError
 from .._protocol.channel import WAITS_MAX, Channel
 from .._protocol.ports import clock
 from .._protocol.request import Request
@@ -78,12 +78,14 @@ class Transport:
             self._cleanups += 1
             self.start(request, timeout, finish)
 
-    def abandon(self, request: Request) -> None:
-        """Ends a request at once, unless it is done. A late reply goes to its `undo`."""
+    def abandon(self, request: Request, error: Error | None = None) -> None:
+        """Ends a request at once, also before it is sent. A late reply goes to its `undo`."""
         with self.runtime.mutex:
             for channel in self._channels:
                 if request in channel:
-                    channel.expire(request)
+                    channel.expire(request, error)
+            if not request.is_done:
+                request.end_unsent(error or UnavailableError("the request was withdrawn"))
 
     async def settle(self, deadline: float) -> None:
         """Waits for the requests of `clean_up`."""
@@ -96,6 +98,11 @@ class Transport:
         finally:
             with self.runtime.mutex:
                 self._closers.remove(bell)
+
+    def close_sessions(self) -> None:
+        with self.runtime.mutex:
+            for channel in self._channels:
+                channel.close_sessions()
 
     def close(self) -> None:
         with self.runtime.mutex:
@@ -111,10 +118,10 @@ class Transport:
         self.runtime.forget_after_fork()
 
     def _submit(self, request: Request, timeout: float) -> None:
+        if request.is_done:
+            return
         if self.is_closed:
-            request.is_done, request.error = True, ClosedError("the client is closed")
-            if request.on_done:
-                request.on_done(request)
+            request.end_unsent(ClosedError("the client is closed"))
             return
         self.runtime.attend()
         request.wait_until = clock() + request.wait

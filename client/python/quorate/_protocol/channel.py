@@ -2,13 +2,13 @@
 
 Invariants:
 - A request that may have arrived is sent again only as its `Resend` allows.
+- A write that needs a session is never sent without one.
 - A write that may have taken effect never ends with an error that promises the opposite.
 - `_open` has all requests that are not done. The queues are rebuilt from it when a connection
   ends, so ending the connection repairs them after an interruption.
 """
 
 import copy
-import logging
 from collections import deque
 from collections.abc import Callable
 from typing import Any
@@ -29,11 +29,10 @@ _BATCH_BYTES = 64 << 10
 # A node that is cut off from the others still answers PING. This is longer than an election.
 _PATIENCE = 3.0
 _SWEEP_INTERVAL = 0.5
-_SESSION_RETRY_PAUSE = 10.0
+# A full shard has no error code of its own.
+_SHARD_IS_FULL = "client sessions are open"
 # These say only that the last attempt had no effect. Rights and memory may have changed.
 _DEPENDS_ON_TIME = frozenset({"OOM", "NOAUTH", "NOPERM"})
-
-log = logging.getLogger("quorate")
 
 
 class Channel:
@@ -77,17 +76,30 @@ class Channel:
             else:
                 self._connection.open()
 
-    def expire(self, request: Request) -> None:
-        """Ends a request whose time is over, or whose caller has left."""
+    def expire(self, request: Request, error: Error | None = None) -> None:
+        """Ends a request whose caller has left, or by default because its time is over."""
         if not self._connection.is_ready:
             why = f"no node can be reached ({self._connection.trouble()})"
         else:
-            why = f"{self._connection.address}: {self._last_refusal or 'no reply'}"
-        self._fail(request, UnavailableError(f"the time limit is over; {why}"))
+            why = f"{self._connection.address}: {request.last_refusal or self._last_refusal or 'no reply'}"
+        self._fail(request, error or UnavailableError(f"the time limit is over; {why}"))
         self._drop_done()
         self.flush()
 
+    def close_sessions(self) -> None:
+        """Frees the places of idle sessions, and waits for no reply. A later write opens a new one.
+
+        If this fails, as with a node that is too old for it, a session ends after its timeout.
+        """
+        for shard, session in list(self._sessions.items()):
+            if session.is_idle and self._connection.is_ready:
+                del self._sessions[shard]
+                self._correlation += 1
+                words = [b"SESSION", b"CLOSE", b"%d" % (session.id or 0)]
+                self._connection.write(frames.encode(self._correlation, words))
+
     def close(self) -> None:
+        self.close_sessions()
         self._connection.close()
         self._fail_all(ClosedError("the client is closed"))
 
@@ -148,7 +160,7 @@ class Channel:
         self.waits = {request for request in self._open if request.wait}
         self._queue = deque(sorted(self._open, key=lambda request: not request.is_urgent))
         for request in list(self._open):
-            if request.maybe_applied and self._is_sent_once(request):
+            if request.maybe_applied and request.resend is Resend.NEVER:
                 self._fail(request, UnavailableError(f"the connection ended ({why})"))
         self._on_disconnect()
 
@@ -171,12 +183,10 @@ class Channel:
                 self._fail(request, UnavailableError("the client session ended before the reply arrived"))
                 return None
             stamp = session.stamp(request)
-            if stamp is None and now >= session.refused_until:
+            if stamp is None:
                 session.parked[request] = None
                 self._open_session(request.shard, session)
                 return None
-            if stamp is None:
-                request.session_id = None
         self._correlation += 1
         self._sent[self._correlation] = request
         request.begin_attempt(now)
@@ -198,24 +208,28 @@ class Channel:
             session.is_open = True
             if session.id is None:
                 session.id, self.shards = request.reply[:2]
-        elif isinstance(error, AuthError) or not isinstance(error, RefusedError):
+        elif session.id is not None and isinstance(error, RefusedError) and error.code == "ERR":
+            session.id = None
+        elif _SHARD_IS_FULL in str(error):
+            # All pause equally long, so that one OPEN serves them.
+            until = clock() + backoff(max((parked.refusals for parked in session.parked), default=0))
+            for parked in session.parked:
+                self._pause(parked, error, until)
+            session.parked.clear()
+        else:
             for parked in list(session.parked):
                 self._fail(parked, error)
-        elif session.id is None:
-            log.info("writes are not resent after a lost reply, because there is no session: %s", error)
-            session.refused_until = clock() + _SESSION_RETRY_PAUSE
-        else:
-            session.id = None
         self._unpark(session)
 
     def _unpark(self, session: Session) -> None:
         self._queue.extendleft(reversed(session.parked))
         session.parked.clear()
 
-    @staticmethod
-    def _is_sent_once(request: Request) -> bool:
-        has_no_session = request.resend is Resend.SESSION and request.session_id is None
-        return has_no_session or request.resend is Resend.NEVER
+    def _pause(self, request: Request, refusal: Error, until: float) -> None:
+        request.refusals += 1
+        request.last_refusal = str(refusal)
+        self._paused[request] = until
+        self._alarm.set(until)
 
     def _on_refusal(self, request: Request, error: RefusedError) -> None:
         is_in_doubt = error.code == "INDOUBT"
@@ -225,7 +239,7 @@ class Channel:
             request.error = request.failure(error) if error.code in _DEPENDS_ON_TIME else error
             self._finish(request)
             return
-        if request.maybe_applied and self._is_sent_once(request):
+        if request.maybe_applied and request.resend is Resend.NEVER:
             self._fail(request, error)
             return
         if is_in_doubt and request.session_id is not None:
@@ -233,9 +247,7 @@ class Channel:
             self._sessions[request.shard].is_open = False
         now = clock()
         self._last_refusal = str(error)
-        self._paused[request] = now + backoff(request.refusals)
-        self._alarm.set(self._paused[request])
-        request.refusals += 1
+        self._pause(request, error, now + backoff(request.refusals))
         # A wait that a change of leader has ended says nothing about this node.
         if request.wait and (request.refusals == 1 or now - request.sent_at > 3 * _PATIENCE):
             request.first_sent_at = now

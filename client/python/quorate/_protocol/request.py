@@ -49,6 +49,8 @@ class Request:
     first_sent_at: float | None = None
     """The time of the first attempt on the present connection."""
     refusals = 0
+    last_refusal = ""
+    """The reason why it has to be tried again."""
     wait_until: float | None = None
     shard = 0
     session_id: int | None = None
@@ -76,6 +78,12 @@ class Request:
             self.first_sent_at = now
         if self.wait_index and self.wait_until is not None:
             self.words[self.wait_index] = b"%d" % max(1, math.ceil((self.wait_until - now) * 1000))
+
+    def end_unsent(self, error: Error) -> None:
+        """Ends a request that no channel has."""
+        self.is_done, self.error = True, error
+        if self.on_done:
+            self.on_done(self)
 
     def failure(self, error: Error) -> Error:
         """Returns `error`, which promises that the request had no effect, only if that is known."""

@@ -16,12 +16,15 @@ class Session:
         """The session was opened or resumed on the present connection."""
         self.opening: Request | None = None
         """The last request that opens or resumes the session."""
-        self.refused_until = 0.0
-        """Until this time, writes go without a session, because the shard had no room for one."""
         self.parked: dict[Request, None] = {}
         """Requests that wait for the session, or for room in its window."""
         self._pending: dict[int, None] = {}
         self._last_seq = 0
+
+    @property
+    def is_idle(self) -> bool:
+        """True if it is open, and no request needs it."""
+        return self.is_open and not self._pending and not self.parked
 
     def stamp(self, request: Request) -> tuple[int, int, int] | None:
         """Returns the session's fields of a frame, or None if the request must wait."""
