@@ -8,7 +8,8 @@ from nodes import PATIENCE, clean_environment, poll
 
 
 class Driver:
-    def __init__(self, command: list[str], settings: dict[str, str]) -> None:
+    def __init__(self, client: str, command: list[str], settings: dict[str, str]) -> None:
+        self.client = client
         self.may_fail = False
         self._events: defaultdict[tuple[str, str], list[list[str]]] = defaultdict(list)
         self._failures: list[list[str]] = []
@@ -28,9 +29,9 @@ class Driver:
     def events(self, kind: str, name: str) -> list[list[str]]:
         """Returns the further words of each event so far."""
         if self._failures and not self.may_fail:
-            raise AssertionError(f"the client has failed: {' '.join(self._failures[0])}")
+            raise AssertionError(f"{self.client} has failed: {' '.join(self._failures[0])}")
         if self._process.poll():
-            raise AssertionError(f"the driver has ended with {self._process.returncode}")
+            raise AssertionError(f"the driver of {self.client} has ended with {self._process.returncode}")
         return list(self._events[kind, name])
 
     def numbers(self, kind: str, name: str) -> list[int]:
@@ -39,14 +40,16 @@ class Driver:
     def wait_for(self, kind: str, name: str, count: int = 1) -> None:
         poll(f"{count} times '{kind} {name}'", lambda: len(self.events(kind, name)) >= count)
 
-    def stop(self, activity: str) -> None:
-        self.send("stop", activity)
-        self.wait_for("stopped", activity)
+    def stop(self, *activities: str) -> None:
+        for activity in activities:
+            self.send("stop", activity)
+            self.wait_for("stopped", activity)
 
     def finish(self) -> None:
         assert self._process.stdin
         self._process.stdin.close()
-        assert self._process.wait(PATIENCE) == 0, f"the driver has ended with {self._process.returncode}"
+        code = self._process.wait(PATIENCE)
+        assert code == 0, f"the driver of {self.client} has ended with {code}"
 
     def kill(self) -> None:
         self._process.kill()

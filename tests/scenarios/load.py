@@ -16,40 +16,37 @@ class Load:
 
     def __init__(self, cluster: Cluster, driver: Driver, prefix: str) -> None:
         self._cluster = cluster
-        self._driver = driver
+        self.driver = driver
         tags = [prefix + _tag(shard, cluster.shards) for shard in range(cluster.shards)]
         self._counters = [f"{tag}counter" for tag in tags]
         self._topic, self._lock = f"{tags[0]}jobs", f"{tags[-1]}lock"
-        self._followed = self._counters[:1] if cluster.has_waiting_reads() else []
-        self._signs = [("counted", key) for key in self._counters] + [("saw", key) for key in self._followed]
+        self._followed = self._counters[0]
+        self._signs = [("counted", key) for key in self._counters] + [("saw", self._followed)]
         self._signs += [("published", self._topic), ("worked", self._topic), ("wrote", self._lock)]
         self.names = [*self._counters, self._topic, self._lock]
 
     def start(self) -> None:
         for key in self._counters:
-            self._driver.send("count", key)
-        for key in self._followed:
-            self._driver.send("follow", key)
-        self._driver.send("publish", self._topic)
-        self._driver.send("work", self._topic)
-        self._driver.send("contend", self._lock)
-        self._driver.send("contend", self._lock)
+            self.driver.send("count", key)
+        self.driver.send("follow", self._followed)
+        self.driver.send("publish", self._topic)
+        self.driver.send("work", self._topic)
+        self.driver.send("contend", self._lock)
+        self.driver.send("contend", self._lock)
         self.wait_for_progress()
 
     def wait_for_progress(self) -> None:
         """Waits until each activity has made steps that began after this call."""
-        goals = [(*sign, len(self._driver.events(*sign)) + 3) for sign in self._signs]
+        goals = [(*sign, len(self.driver.events(*sign)) + 3) for sign in self._signs]
         for goal in goals:
-            self._driver.wait_for(*goal)
+            self.driver.wait_for(*goal)
 
     def finish(self) -> str:
         """Stops the load, checks that nothing is lost and nothing is done twice, and sums it up."""
-        for activity in ("count", "publish", "contend"):
-            self._driver.stop(activity)
-        poll("the topic is empty", lambda: self._waiting_jobs() == 0)
-        self._driver.stop("work")
-        for key in self._followed:
-            self._check_follower(key)
+        self.driver.stop("count", "publish", "contend")
+        poll(f"{self._topic} is empty", lambda: self._waiting_jobs() == 0)
+        self.driver.stop("work")
+        self._check_follower(self._followed)
         increments = sum(map(self.check_counter, self._counters))
         return f"{increments} increments, {self._check_jobs()} jobs, {self._check_lock()} fenced writes"
 
@@ -57,26 +54,26 @@ class Load:
         """Counts after the client was shut out. Only a write in doubt may have taken effect."""
         increments = 0
         for key in self._counters:
-            is_in_doubt = any(words[0] == "in-doubt" for words in self._driver.events("failed", key))
+            is_in_doubt = any(words[0] == "in-doubt" for words in self.driver.events("failed", key))
             increments += self.check_counter(key, is_in_doubt)
-        published = len(self._driver.events("published", self._topic))
+        published = len(self.driver.events("published", self._topic))
         done = self._done_counts(published + 1)
-        assert set(done) <= {0, 1}, f"a job was committed twice: {done}"
+        assert set(done) <= {0, 1}, f"a job of {self._topic} was committed twice: {done}"
         stored = sum(done) + self._waiting_jobs()
-        assert stored in (published, published + 1), f"{published} jobs were published, {stored} are left"
+        assert stored in (published, published + 1), f"{self._topic} has {stored} of {published} jobs"
         return f"{increments} increments, {published} jobs"
 
     def check_counter(self, key: str, is_in_doubt: bool = False) -> int:
-        replies, stored = self._driver.numbers("counted", key), int(self._cluster.call("GET", key))
+        replies, stored = self.driver.numbers("counted", key), int(self._cluster.call("GET", key))
         assert replies == list(range(1, len(replies) + 1)), f"{key} has a gap or a repetition: {replies}"
         assert 0 <= stored - len(replies) <= is_in_doubt, f"{key} is {stored} after {len(replies)} increments"
         return stored
 
     def _check_follower(self, key: str) -> None:
         last = int(self._cluster.call("GET", key))
-        poll("the follower sees the last value", lambda: self._driver.numbers("saw", key)[-1] == last)
-        seen = self._driver.numbers("saw", key)
-        assert seen == sorted(set(seen)), f"the follower saw an old value: {seen}"
+        poll(f"the follower sees the last {key}", lambda: self.driver.numbers("saw", key)[-1] == last)
+        seen = self.driver.numbers("saw", key)
+        assert seen == sorted(set(seen)), f"the follower saw an old {key}: {seen}"
 
     def _waiting_jobs(self) -> int:
         info = self._cluster.call("QINFO", self._topic)
@@ -87,15 +84,16 @@ class Load:
         return [int(value or 0) for value in self._cluster.call("MGET", *keys)]
 
     def _check_jobs(self) -> int:
-        published = len(self._driver.events("published", self._topic))
+        published = len(self.driver.events("published", self._topic))
         counts = self._done_counts(published + 1)
         wrong = {job: done for job, done in enumerate(counts, 1) if done != (job <= published)}
-        assert not wrong, f"these of {published} jobs were not committed once: {wrong}"
+        assert not wrong, f"these of {published} jobs of {self._topic} were not committed once: {wrong}"
         return published
 
     def _check_lock(self) -> int:
-        writes = sorted((int(value), int(token)) for value, token in self._driver.events("wrote", self._lock))
+        writes = sorted((int(value), int(token)) for value, token in self.driver.events("wrote", self._lock))
         stored = int(self._cluster.call("GET", f"{self._lock}:value"))
-        assert [value for value, _ in writes] == list(range(1, stored + 1)), f"an update is lost: {writes}"
-        assert all(a[1] < b[1] for a, b in pairwise(writes)), f"the tokens do not rise: {writes}"
+        values = [value for value, _ in writes]
+        assert values == list(range(1, stored + 1)), f"an update under {self._lock} is lost: {writes}"
+        assert all(a[1] < b[1] for a, b in pairwise(writes)), f"tokens of {self._lock} fall: {writes}"
         return stored

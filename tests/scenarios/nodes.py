@@ -1,6 +1,7 @@
 """Clusters of real nodes, and a plain RESP client that looks at them without a client library."""
 
 import contextlib
+import functools
 import os
 import random
 import re
@@ -9,12 +10,15 @@ import signal
 import socket
 import subprocess
 import tempfile
+import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from concurrent.futures import Future
 from pathlib import Path
 from typing import IO, Any, TypeVar
 
 T = TypeVar("T")
+U = TypeVar("U")
 
 PATIENCE = 60.0
 """How long a test waits for a state. It is long because the machine may be busy."""
@@ -32,6 +36,25 @@ def poll(what: str, probe: Callable[[], T | None]) -> T:
             raise AssertionError(f"waited {PATIENCE:g} s in vain for: {what}")
         time.sleep(0.02)
     return result
+
+
+def in_thread(work: Callable[[], T]) -> "Future[T]":
+    """Unlike the thread of an executor, this one does not delay the end of the process."""
+    future: Future[T] = Future()
+
+    def run() -> None:
+        try:
+            future.set_result(work())
+        except BaseException as error:
+            future.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return future
+
+
+def at_once(work: Callable[[T], U], items: Iterable[T]) -> list[U]:
+    """Like `map`, with a thread for each item."""
+    return [future.result() for future in [in_thread(functools.partial(work, item)) for item in items]]
 
 
 def free_port() -> int:
@@ -201,9 +224,6 @@ class Cluster:
         password = os.urandom(16).hex()
         self.call("ACL", "SETUSER", name, "on", f">{password}", f"~{prefix}*", "+@all")
         return f"{name}:{password}@"
-
-    def has_waiting_reads(self) -> bool:
-        return "revision" in fields(self.call("LOCKINFO", "any"))
 
 
 _ADD_ADMIN = ["user", "add", "ops", "--admin"]

@@ -3,51 +3,83 @@
 
 import argparse
 import os
+import shutil
 import signal
 import sys
-import threading
 import time
 import traceback
 from contextlib import ExitStack, closing
 from pathlib import Path
+from typing import NamedTuple
 
-from nodes import Cluster, release_ports
+from driver import Driver
+from nodes import Cluster, at_once, release_ports
 from scenarios import FOR_ALL_CLUSTERS, FOR_SECURE_CLUSTERS, Scenario, Stage
+
+
+class Client(NamedTuple):
+    command: list[str]
+    """Starts the driver. `{programs}` stands for the directory of the server's program."""
+    files: tuple[Path, ...] = ()
+    """What the driver needs beside its program."""
+    advice: str = ""
+    """How to get the program and the files."""
+
 
 _DRIVERS = Path(__file__).resolve().parent / "drivers"
 CLIENTS = {
-    "python": [sys.executable, str(_DRIVERS / "python_blocking.py")],
-    "python-asyncio": [sys.executable, str(_DRIVERS / "python_asyncio.py")],
+    "python": Client([sys.executable, str(_DRIVERS / "python_blocking.py")]),
+    "python-asyncio": Client([sys.executable, str(_DRIVERS / "python_asyncio.py")]),
 }
 
 
-def play(cluster: Cluster, client: str, scenario: Scenario) -> bool:
+def find_drivers(clients: list[str], server: str, may_skip: bool) -> dict[str, list[str]]:
+    """Returns the command of each driver that can run here."""
+    found = {}
+    for name in clients:
+        client = CLIENTS[name]
+        command = [word.replace("{programs}", str(Path(server).absolute().parent)) for word in client.command]
+        missing = [] if shutil.which(command[0]) else [command[0]]
+        missing += [str(file) for file in client.files if not file.exists()]
+        if not missing:
+            found[name] = command
+        elif may_skip:
+            print(f"skipped: the client {name}, because {missing[0]} is missing; {client.advice}", flush=True)
+        else:
+            sys.exit(f"cannot run the client {name}, because {missing[0]} is missing; {client.advice}")
+    return found
+
+
+def play(cluster: Cluster, clients: dict[str, list[str]], scenario: Scenario) -> bool:
     begun_at = time.monotonic()
-    title = f"{client:16}shards: {cluster.shards:<3}{scenario.__name__:18}"
+    title = f"shards: {cluster.shards:<3}{scenario.__name__:18}"
     try:
         with ExitStack() as cleanup:
             cluster.wait_until_ready()
-            stage = Stage(cluster, CLIENTS[client], scenario.__name__, cleanup)
-            counted = scenario(stage)
-            stage.driver.finish()
+            stage = Stage(cluster, clients, scenario.__name__, cleanup)
+            counts = scenario(stage)
+            at_once(Driver.finish, stage.drivers)
     except Exception:
         lines = [f"{title}FAILED", traceback.format_exc()]
         for node in cluster.nodes:
             lines += [f"The log of node {node.number} ends with:", *node.log.read_text().splitlines()[-10:]]
-        print("\n".join(lines), flush=True)
-        return False
-    print(f"{title}ok {time.monotonic() - begun_at:5.1f} s  {counted}\n", end="", flush=True)
-    return True
+        is_ok = False
+    else:
+        lines = [f"{title}ok {time.monotonic() - begun_at:5.1f} s"]
+        lines += [f"    {client:16}{count}" for client, count in zip(clients, counts, strict=True)]
+        is_ok = True
+    # One write, so that the lines of two clusters do not mix.
+    print("\n".join(lines) + "\n", end="", flush=True)
+    return is_ok
 
 
-def play_all(server: str, client: str, shard_counts: list[int], only: list[str]) -> bool:
+def play_all(server: str, clients: dict[str, list[str]], shard_counts: list[int], only: list[str]) -> bool:
     """The clusters run at the same time, because a scenario mostly waits for timers."""
-    results: list[bool] = []
 
-    def play_on(cluster: Cluster) -> None:
+    def play_on(cluster: Cluster) -> bool:
         scenarios = FOR_ALL_CLUSTERS + FOR_SECURE_CLUSTERS * bool(cluster.ca_file)
         # The first failure ends the series, because it may leave the cluster with a fault.
-        results.append(all(play(cluster, client, s) for s in scenarios if not only or s.__name__ in only))
+        return all(play(cluster, clients, s) for s in scenarios if not only or s.__name__ in only)
 
     with ExitStack() as cleanup:
         cleanup.callback(release_ports)
@@ -55,16 +87,7 @@ def play_all(server: str, client: str, shard_counts: list[int], only: list[str])
             cleanup.enter_context(closing(Cluster(server, shards=shards, is_secure=shards > 1)))
             for shards in shard_counts
         ]
-        if not clusters[0].has_waiting_reads():
-            print("skipped: following a key, because this server has no GETV AFTER", flush=True)
-            if os.environ.get("CI"):
-                return False
-        threads = [threading.Thread(target=play_on, args=(cluster,), daemon=True) for cluster in clusters]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join()
-    return results == [True] * len(clusters)
+        return all(at_once(play_on, clusters))
 
 
 def main() -> int:
@@ -83,9 +106,9 @@ def main() -> int:
         parser.error("the checks are assertions, so run Python without -O")
     # The nodes must end with this process.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
-    clients, shard_counts = options.client or CLIENTS, options.shards or [1, 4]
-    results = [play_all(options.server, client, shard_counts, options.scenario) for client in clients]
-    return 0 if all(results) else 1
+    may_skip = not options.client and not os.environ.get("CI")
+    clients = find_drivers(options.client or list(CLIENTS), options.server, may_skip)
+    return 0 if play_all(options.server, clients, options.shards or [1, 4], options.scenario) else 1
 
 
 if __name__ == "__main__":

@@ -5,18 +5,15 @@ import functools
 import os
 import subprocess
 import sys
-import threading
 import unittest
-from collections.abc import Callable
 from concurrent.futures import Future
 from pathlib import Path
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 import quorate
 from nodes import PATIENCE, Cluster, clean_environment, fields, poll, release_ports
+from nodes import in_thread as in_thread
 from proxy import Proxy
-
-T = TypeVar("T")
 
 atexit.register(release_ports)
 
@@ -51,19 +48,6 @@ def shared_node(is_secure: bool = False) -> Cluster:
     return cluster
 
 
-def in_thread(work: Callable[[], T]) -> "Future[T]":
-    future: Future[T] = Future()
-
-    def run() -> None:
-        try:
-            future.set_result(work())
-        except BaseException as error:
-            future.set_exception(error)
-
-    threading.Thread(target=run, daemon=True).start()
-    return future
-
-
 class NodeTest(unittest.TestCase):
     """`self.name` is a name that no other test uses."""
 
@@ -82,10 +66,6 @@ class NodeTest(unittest.TestCase):
         proxy = Proxy(self.cluster.nodes[0].port)
         self.addCleanup(proxy.close)
         return proxy, f"quorate://{proxy.address}"
-
-    def need_waiting_reads(self) -> None:
-        if not self.cluster.has_waiting_reads():
-            skip("the tests of observers, because this server has no GETV AFTER and LOCKINFO AFTER")
 
     def wait_for_lock(self, *, holding: int, waiting: int) -> None:
         def counts() -> tuple[int, int]:

@@ -116,7 +116,6 @@ class AsyncioTest(NodeTest, unittest.IsolatedAsyncioTestCase):
         self.assertEqual(await self.aq.get(self.name), b"tick")
 
     async def test_a_task_follows_a_key(self) -> None:
-        self.need_waiting_reads()
         async for state in self.aq.follow(self.name):
             if state.value == b"3":
                 break

@@ -101,10 +101,6 @@ class LocksTest(NodeTest):
 
 
 class ObserversTest(NodeTest):
-    def setUp(self) -> None:
-        super().setUp()
-        self.need_waiting_reads()
-
     def test_a_follower_sees_the_latest_state_of_a_key_also_after_a_lost_connection(self) -> None:
         proxy, url = self.proxy()
         states = self.connect(url).follow(self.name)
