@@ -206,25 +206,26 @@ class AsyncLock:
     async def _attempt(self, wait: float) -> bool:
         transport, keeper = self._core.transport, self._core.keeper
         # A new owner each time, so that the withdrawal of an earlier request cannot hit this one.
-        owner = self._given_owner or os.urandom(16).hex()
-        owner = owner if self._address is None else f"{owner} {self._address}"
-        name = word(self._name)
-        words = [b"LOCK", name, *self._mode, b"OWNER", word(owner), b"TTL", self._ttl_ms, b"NOTIFY"]
+        owner_text = self._given_owner or os.urandom(16).hex()
+        if self._address is not None:
+            owner_text += f" {self._address}"
+        name, owner = word(self._name), word(owner_text)
+        words = [b"LOCK", name, *self._mode, b"OWNER", owner, b"TTL", self._ttl_ms, b"NOTIFY"]
         request, lease = waiting(words, b"WAIT", wait), None
 
         def unlock(token: Any) -> None:
             if token is not None:
-                keeper.give_back(name, word(owner), unlock_words(name, word(owner), token), self._timeout)
+                keeper.give_back(name, owner, unlock_words(name, owner, token), self._timeout)
 
         request.undo = unlock
         try:
             with transport.runtime.mutex:
                 _check_open(keeper)
-                keeper.claims[request] = Claim(name, word(owner), words)
+                keeper.claims[request] = Claim(name, owner, words)
             token = await transport.send(request, self._timeout)
             if token is None:
                 return False
-            lease, begun_at = LockLease(keeper, name, word(owner), token, self._ttl_ms), request.sent_at
+            lease, begun_at = LockLease(keeper, name, owner, token, self._ttl_ms), request.sent_at
             if clock() > begun_at + lease.ttl / 3:
                 # The grant came at some time during the wait, so the end of its lease is unknown.
                 renewal = Request(lease.renewal, Resend.READ)
@@ -235,7 +236,7 @@ class AsyncLock:
             with transport.runtime.mutex:
                 _check_open(keeper)
                 keeper.keep(lease)
-                self._lease, self._owner = lease, owner
+                self._lease, self._owner = lease, owner_text
         except BaseException as error:
             if lease:
                 self._give_back(lease)

@@ -1,5 +1,6 @@
 """What the protocol logic needs from the code that does I/O, and the clock of all deadlines."""
 
+import functools
 import math
 import sys
 import time
@@ -10,11 +11,8 @@ from .._errors import Error
 from .url import Address
 
 if sys.platform == "linux":
-
-    def clock() -> float:
-        """Unlike `time.monotonic`, this goes on while the machine is suspended, as leases do."""
-        return time.clock_gettime(time.CLOCK_BOOTTIME)
-
+    # Unlike `time.monotonic`, this goes on while the machine is suspended, as leases do.
+    clock: Callable[[], float] = functools.partial(time.clock_gettime, time.CLOCK_BOOTTIME)
 else:
     clock = time.monotonic
 
