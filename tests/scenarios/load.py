@@ -33,7 +33,8 @@ class Load:
         self.driver.send("work", self._topic)
         self.driver.send("contend", self._lock)
         self.driver.send("contend", self._lock)
-        self.wait_for_progress()
+        for sign in self._signs:
+            self.driver.wait_for(*sign)
 
     def wait_for_progress(self) -> None:
         """Waits until each activity has made steps that began after this call."""

@@ -24,7 +24,8 @@ PATIENCE = 60.0
 """How long a test waits for a state. It is long because the machine may be busy."""
 
 # Below the ports of outgoing connections, which could take the port of a node while it restarts.
-_PORTS = range(27_000, 28_000)
+# The tests in Rust take lower ones.
+_PORTS = range(32_000, 32_768)
 _reservations: list[socket.socket] = []
 
 
@@ -57,17 +58,24 @@ def at_once(work: Callable[[T], U], items: Iterable[T]) -> list[U]:
     return [future.result() for future in [in_thread(functools.partial(work, item)) for item in items]]
 
 
-def free_port() -> int:
-    for port in random.sample(_PORTS, len(_PORTS)):
-        # The UDP port of the same number keeps other test processes away until this one ends.
-        reservation = socket.socket(type=socket.SOCK_DGRAM)
-        try:
-            reservation.bind(("127.0.0.1", port))
-            socket.create_server(("127.0.0.1", port)).close()
-        except OSError:
-            reservation.close()
-        else:
-            _reservations.append(reservation)
+def _reserve(port: int) -> bool:
+    # The UDP port of the same number keeps other test processes away until this one ends.
+    reservation = socket.socket(type=socket.SOCK_DGRAM)
+    try:
+        reservation.bind(("127.0.0.1", port))
+        socket.create_server(("127.0.0.1", port)).close()
+    except OSError:
+        reservation.close()
+        return False
+    _reservations.append(reservation)
+    return True
+
+
+def free_port(*offsets: int) -> int:
+    """Returns a free port. The ports at these distances behind it are free too."""
+    firsts = _PORTS[: len(_PORTS) - max(offsets, default=0)]
+    for port in random.sample(firsts, len(firsts)):
+        if all(_reserve(port + offset) for offset in (0, *offsets)):
             return port
     raise AssertionError("no port is free")
 
@@ -110,9 +118,9 @@ def fields(reply: list[Any]) -> dict[str, Any]:
 
 
 class Node:
-    def __init__(self, number: int, directory: Path) -> None:
+    def __init__(self, number: int, directory: Path, port: int = 0) -> None:
         self.number = number
-        self.port, self.peer_port, self._admin_port = free_port(), free_port(), free_port()
+        self.port, self.peer_port, self._admin_port = port or free_port(), free_port(), free_port()
         self.address = f"127.0.0.1:{self.port}"
         self.login: list[str] = []
         self.command: list[str] = []

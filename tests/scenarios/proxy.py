@@ -9,7 +9,7 @@ import threading
 class Proxy:
     def __init__(self, node_port: int) -> None:
         self.is_cut = False
-        """While it is set, all bytes vanish, and no connection is closed."""
+        """While it is set, all bytes vanish. Later, a connection that lost some is closed."""
         self.replies_to_drop = 0
         """So many times, the next bytes from the node are lost, and their connection is closed."""
         self.connections = 0
@@ -17,6 +17,8 @@ class Proxy:
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
         self._is_closed = False
+        # TCP delivers nothing behind a gap.
+        self._with_gap: set[socket.socket] = set()
         self._selector = selectors.DefaultSelector()
         self._selector.register(self._listener, selectors.EVENT_READ)
         self._thread = threading.Thread(target=self._serve, daemon=True)
@@ -56,9 +58,11 @@ class Proxy:
             data = source.recv(1 << 16)
             if data and is_reply and self.replies_to_drop:
                 self.replies_to_drop -= 1
-            elif data:
-                if not self.is_cut:
-                    target.sendall(data)
+            elif data and self.is_cut:
+                self._with_gap.add(source)
+                return
+            elif data and source not in self._with_gap:
+                target.sendall(data)
                 return
         for end in (source, target):
             self._selector.unregister(end)

@@ -27,9 +27,11 @@ class Client(NamedTuple):
 
 
 _DRIVERS = Path(__file__).resolve().parent / "drivers"
+# Without the packages and settings of this machine, a driver starts sooner.
+_PYTHON = [sys.executable, "-E", "-S"]
 CLIENTS = {
-    "python": Client([sys.executable, str(_DRIVERS / "python_blocking.py")]),
-    "python-asyncio": Client([sys.executable, str(_DRIVERS / "python_asyncio.py")]),
+    "python": Client([*_PYTHON, str(_DRIVERS / "python_blocking.py")]),
+    "python-asyncio": Client([*_PYTHON, str(_DRIVERS / "python_asyncio.py")]),
 }
 
 

@@ -3,6 +3,7 @@
 import atexit
 import functools
 import os
+import re
 import subprocess
 import sys
 import unittest
@@ -46,6 +47,12 @@ def shared_node(is_secure: bool = False) -> Cluster:
     cluster = Cluster(server(), size=1, shards=4 if is_secure else 1, is_secure=is_secure)
     atexit.register(cluster.close)
     return cluster
+
+
+def readme_examples() -> list[str]:
+    """Returns the examples that are whole programs."""
+    readme = (Path(__file__).parent.parent / "README.md").read_text(encoding="utf-8")
+    return re.findall(r"```python\n(import .*?)```", readme, re.DOTALL)
 
 
 class NodeTest(unittest.TestCase):

@@ -42,10 +42,12 @@ class LocksTest(NodeTest):
         self.assertEqual(granted, [True, True, False])
 
     def test_a_lock_outlives_its_lease_and_a_long_wait_does_not_shorten_it(self) -> None:
-        second = self.q.lock(self.name, ttl=1.2, wait=PATIENCE)
-        with self.q.lock(self.name, ttl=1.2) as first:
+        second = self.q.lock(self.name, ttl=3, wait=PATIENCE)
+        with self.q.lock(self.name, ttl=3) as first:
             waiting = in_thread(second.acquire)
-            self.assertFalse(first.wait_lost(1.5))
+            self.wait_for_lock(holding=1, waiting=1)
+            poll("a long wait", lambda: self.q.call("LOCKINFO", self.name)["waiters"][0]["waited"] > 3500)
+            self.assertFalse(first.wait_lost(0.01))
         self.assertTrue(waiting.result(PATIENCE))
         self.assertFalse(second.lost)
 

@@ -1,18 +1,15 @@
 """Runs the examples of the README that are whole programs."""
 
-import re
 import signal
-from pathlib import Path
 
 from nodes import PATIENCE, poll
 
-from .support import NodeTest
+from .support import NodeTest, readme_examples
 
 
 class ReadmeTest(NodeTest):
     def test_the_examples_work(self) -> None:
-        readme = (Path(__file__).parent.parent / "README.md").read_text()
-        examples = re.findall(r"```python\n(import .*?)```", readme, re.DOTALL)
+        examples = readme_examples()
         self.assertEqual(len(examples), 2)
         for example in examples:
             self.q.delete("invoice:7")

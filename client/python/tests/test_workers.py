@@ -3,6 +3,7 @@
 import queue
 import signal
 import threading
+import time
 from datetime import datetime, timedelta, timezone
 
 import quorate
@@ -112,7 +113,7 @@ class WorkersTest(NodeTest):
     def test_a_lease_is_extended_while_the_handler_runs_and_its_loss_is_noticed(self) -> None:
         jobs: queue.Queue[quorate.Job] = queue.Queue()
 
-        @self.q.worker(self.name, lease=1)
+        @self.q.worker(self.name, lease=3)
         def worker(job: quorate.Job) -> None:
             jobs.put(job)
             poll("the job is lost", lambda: job.lost)
@@ -121,7 +122,13 @@ class WorkersTest(NodeTest):
         self.q.publish(self.name, "")
         running = self.start_worker(worker)
         job = jobs.get(timeout=PATIENCE)
-        self.assertEqual((self.q.fetch(self.name, wait=1.3), job.lost), ([], False))
+        first_end = time.monotonic() + 3
+
+        def lease_end() -> float:
+            return time.monotonic() + int(self.q.call("QLEASES", self.name)[0]["ttl"]) / 1000
+
+        poll("the lease is extended", lambda: lease_end() > first_end + 0.5)
+        self.assertEqual((jobs.empty(), job.lost), (True, False))
         worker.stop()
         self.assertEqual(self.q.ack(job), 1)
         running.result(PATIENCE)
@@ -147,7 +154,7 @@ class WorkersTest(NodeTest):
         is_slow, may_end = threading.Event(), threading.Event()
         self.addCleanup(may_end.set)
 
-        @self.q.worker(self.name, grace=0.05, lease=1.5)
+        @self.q.worker(self.name, grace=0.05)
         def worker(job: quorate.Job) -> None:
             if int(job.body) == 40:
                 is_slow.set()
