@@ -142,6 +142,11 @@ fn the_locks_of_killed_and_paused_nodes_go_to_waiters_on_other_nodes() {
     let third = token(&operator.ask("LOCK third"));
     let _lost = wait_for_lock(&cluster, killed, "third", 1);
     let mut next_third = wait_for_lock(&cluster, near, "third", 2);
+    token(&on_killed.ask("LOCK observed"));
+    let info = operator.ask_all("LOCKINFO observed");
+    let revision = info.lines().find_map(|line| line.strip_prefix("revision: ")).expect("a revision");
+    let mut follower = cluster.client(far);
+    follower.send(&format!("LOCKINFO observed AFTER {revision} WAIT 600000"));
 
     let start = millis();
     cluster.kill(killed);
@@ -151,6 +156,7 @@ fn the_locks_of_killed_and_paused_nodes_go_to_waiters_on_other_nodes() {
     let new = granted(&mut next_second, "second", second, start, SESSION_LEASE);
     granted(&mut next_third, "third", third, start, SESSION_LEASE);
     assert_eq!(operator.ask(&format!("FENCE named {named}")), "1", "a named owner keeps its lock");
+    assert!(follower.ask_all("PING").contains("revision: 0\n"), "the end of a session wakes a waiting read");
 
     on_paused.send(&format!("SET data-of-second late FENCE second {second}"));
     cluster.signal(paused, Signal::CONT);

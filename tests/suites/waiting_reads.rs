@@ -83,6 +83,47 @@ fn a_revision_changes_exactly_with_the_holders() {
 }
 
 #[test]
+fn an_eviction_wakes_the_reader_of_its_key() {
+    let mut cluster = Cluster::plan(3);
+    cluster.flags = vec!["--store-max-memory", "1m", "--store-eviction", "lru"];
+    cluster.spawn_all();
+    let (mut reader, mut writer) = (cluster.resp_client(1), cluster.resp_client(2));
+    // The shard has room for only one such value.
+    let mut set =
+        |key: &str| assert_eq!(ask(&mut writer, &format!("SET {key} {}", "v".repeat(600_000))).text(), "OK");
+    set("k");
+    assert_eq!(wakes(&cluster, &mut reader, "GETV k", || set("other")), 0);
+}
+
+/// `lock_holder_failures.rs` has the case of a killed node, whose session takes 10 s to end.
+#[test]
+fn the_stop_of_a_holders_node_wakes_the_reader_of_its_lock() {
+    let mut cluster = Cluster::start(3);
+    let leader = cluster.leader(1);
+    let (mut reader, mut holder) = (cluster.resp_client(leader), cluster.resp_client(leader % 3 + 1));
+    ask(&mut holder, "LOCK l");
+    let held = revision(&ask(&mut reader, "LOCKINFO l"));
+    reader.send(format!("LOCKINFO l AFTER {held} WAIT 600000").split(' '));
+    await_waiting(&cluster, 1);
+    cluster.stop(leader % 3 + 1);
+    assert_eq!(revision(&reader.read()), 0);
+}
+
+#[test]
+fn feature_level_1_refuses_the_waits_and_serves_the_plain_reads() {
+    let mut cluster = Cluster::plan(1);
+    cluster.flags = vec!["--max-feature-level", "1"];
+    cluster.spawn_all();
+    let mut client = cluster.resp_client(1);
+    for read in ["GETV k", "LOCKINFO l"] {
+        assert!(!matches!(ask(&mut client, read), Value::Error(_)), "{read}");
+        let reply = ask(&mut client, &format!("{read} AFTER 0 WAIT 600000"));
+        let advice = "needs feature level 2, but the cluster has level 1; upgrade node 1";
+        assert!(matches!(&reply, Value::Error(text) if text.contains(advice)), "{read}: {reply:?}");
+    }
+}
+
+#[test]
 fn waits_of_all_protocols_outlast_their_leader() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader(1);
