@@ -7,25 +7,16 @@ use bytes::Bytes;
 use quorate_protocol::reply::Reply;
 use quorate_security::Target;
 
+use crate::connections::{Connections, Place};
 use crate::error::Error;
 use crate::options::Options;
 use crate::transport::{DialerCache, Request, RetryPolicy, Transport, clean_address};
-
-/// Closes the client when the last clone of a [`Client`] is dropped.
-#[derive(Debug)]
-struct CloseOnDrop(Arc<Transport>);
-
-impl Drop for CloseOnDrop {
-    fn drop(&mut self) {
-        self.0.close();
-    }
-}
 
 /// A client of a cluster. Clones are cheap and share the connection; any number of tasks may use
 /// it. The [crate documentation](crate) explains connections and retries.
 #[derive(Debug, Clone)]
 pub struct Client {
-    transport: Arc<CloseOnDrop>,
+    connections: Arc<Connections>,
 }
 
 impl Client {
@@ -65,23 +56,45 @@ impl Client {
         for address in &mut target.addresses {
             *address = clean_address(address)?;
         }
-        let connect_timeout = options.connect;
+        let (connect_timeout, first_address) = (options.connect, target.addresses[0].clone());
         let transport = Transport::start(target, dialers, options).await?;
-        let client = Self { transport: Arc::new(CloseOnDrop(transport)) };
+        let client = Self { connections: Arc::new(Connections::new(transport)) };
         match tokio::time::timeout(connect_timeout, client.transport().state.ready()).await {
             Ok(ready) => ready.map(|()| client),
-            Err(_) => Err(Error::Unreachable(client.transport().state.errors())),
+            Err(_) => Err(Error::Unreachable(match client.transport().state.errors() {
+                errors if errors.is_empty() => {
+                    format!("{first_address}: not ready within {connect_timeout:?}")
+                }
+                errors => errors,
+            })),
         }
     }
 
     pub(crate) fn transport(&self) -> &Arc<Transport> {
-        &self.transport.0
+        self.connections.main()
+    }
+
+    pub(crate) fn place_for_waiting_read(&self) -> Place {
+        self.connections.place()
     }
 
     /// Closes the client and all its clones. Calls that have no reply yet fail. A write that may
     /// have taken effect fails with [`Error::InDoubt`].
+    ///
+    /// The client then closes its sessions in the background, as it does when its last clone is
+    /// dropped. A program that is about to exit should call [`Client::shutdown`] instead.
     pub fn close(&self) {
-        self.transport().close();
+        self.connections.close();
+    }
+
+    /// Closes the client like [`Client::close`], and waits until its sessions are closed. Otherwise
+    /// the cluster keeps them for up to 60 s, and it has room for only a limited number.
+    ///
+    /// First it lets dropped values finish their work: a [`KeptLock`](crate::KeptLock) is released,
+    /// and a cancelled [`Worker`](crate::Worker) returns its jobs. If the cluster does not reply,
+    /// the call gives up after at most 4 s, and leaves the rest to the leases.
+    pub async fn shutdown(&self) {
+        self.connections.shutdown().await;
     }
 
     /// Returns how many connections the client has opened so far. If this number has risen since a

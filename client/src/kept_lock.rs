@@ -15,12 +15,13 @@ use crate::locks::HeldLock;
 /// The pause before a failed renewal is retried.
 const RENEWAL_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// A timer that ends when the lease of the lock ends. It is set 1 % shorter than the lease, because
-/// the clock of this machine may run slower than the clocks of the cluster.
+/// A timer that ends when the lease of the lock ends. It is set 10 % shorter than the lease,
+/// because the clock of this machine may run slower than the clocks of the cluster, and the holder
+/// needs time to wake up.
 type LeaseTimer = Pin<Box<Sleep>>;
 
 fn lease_timer(ttl: Duration) -> LeaseTimer {
-    Box::pin(sleep(ttl.mul_f64(0.99)))
+    Box::pin(sleep(ttl.mul_f64(0.9)))
 }
 
 /// A lock that is renewed in the background until it is released or lost. See [`HeldLock::keep`].
@@ -121,10 +122,9 @@ impl KeptLock {
 impl Drop for KeptLock {
     fn drop(&mut self) {
         self.renewal.abort();
-        // The client can send UNLOCK only within a tokio runtime. Without one, the lock ends with
-        // its lease.
-        if let (Some(held), Ok(runtime)) = (self.held.take(), tokio::runtime::Handle::try_current()) {
-            runtime.spawn(async move { held.release().await });
+        if let Some(held) = self.held.take() {
+            // After an error, the lock ends with its lease.
+            Arc::clone(held.client().transport()).clean_up(async move { _ = held.release().await });
         }
     }
 }

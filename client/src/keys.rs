@@ -124,7 +124,7 @@ pub enum Ttl {
 
 /// Decodes the reply of GETV: the value, its version, and whether the caller must write the missing
 /// key (FILL).
-fn versioned(reply: Reply) -> Result<(Option<Bytes>, u64, bool), Error> {
+pub(crate) fn versioned(reply: Reply) -> Result<(Option<Bytes>, u64, bool), Error> {
     let Reply::Array(fields) = &reply else { return Err(unexpected(reply)) };
     let [value, version, lead] = &fields[..] else { return Err(unexpected(reply)) };
     Ok((optional(value.clone(), bytes)?, number(version.clone())?, boolean(lead.clone())?))

@@ -27,6 +27,10 @@
 //! # }
 //! ```
 //!
+//! [`Client::worker`] runs a handler for each message of a topic. [`Client::campaign`] elects a
+//! leader, [`Client::join`] registers a member of a service, and an [`Observer`] follows either of
+//! them, or a key.
+//!
 //! # Connections and retries
 //!
 //! The client has one connection, to one node. Any node serves any command. All tasks share the
@@ -39,7 +43,7 @@
 //! received them. So the client can resend writes after a reconnect, and they still **take effect
 //! once**. The session survives 60 s without a connection. When it has ended, writes that were sent
 //! in it and have no reply fail with [`Error::InDoubt`]. The client opens a new session for later
-//! writes.
+//! writes. Call [`Client::shutdown`] before the program exits, so that the sessions end at once.
 //!
 //! A cluster has one or more *shards*, and each lock, topic and key belongs to one of them. A
 //! session belongs to one shard: the client opens it before its first write to the shard. DEL and
@@ -72,23 +76,28 @@
 //! # Limits
 //!
 //! A client sends at most 496 calls at a time, plus 496 calls that may wait at the server (LOCK
-//! with a wait, FETCH with a block). Further calls wait in the client. If the future of a call is
-//! dropped, the command may still take effect. In particular, a dropped [`Client::lock`] can
-//! acquire the lock later, and then holds it until the lease ends.
+//! with a wait, FETCH with a block). Further calls wait in the client. Observers never do: beyond
+//! 128 of them, the client opens further connections.
+//!
+//! If the future of a call is dropped, the command may still take effect. In particular, a dropped
+//! [`Client::lock`] can acquire the lock later, and then holds it until the lease ends.
 #![warn(missing_docs)]
 
 mod aliases;
 mod arguments;
 mod client;
 mod cluster_status;
+mod connections;
 mod connector;
 mod decode;
+mod elections;
 mod error;
 mod kept_lock;
 mod keys;
 mod live_messages;
 mod locks;
 mod lost_locks;
+mod observer;
 mod options;
 mod queues;
 mod raw_command;
@@ -97,6 +106,7 @@ mod single_node;
 mod subscription;
 mod transaction;
 mod transport;
+mod worker;
 
 #[allow(deprecated, reason = "programs of the first release use these names")]
 #[doc(hidden)]
@@ -104,15 +114,18 @@ pub use aliases::{GroupStatus, Held, PartitionInfo};
 pub use client::Client;
 pub use cluster_status::{Member, ShardInfo, ShardStatus, SnapshotInfo, Status};
 pub use connector::Connector;
+pub use elections::Participant;
 pub use error::Error;
 pub use kept_lock::KeptLock;
 pub use keys::{Filled, Set, Ttl};
 pub use live_messages::{ChannelMessage, ChannelSubscription};
 pub use locks::{HeldLock, Holder, Lock, LockInfo, Waiter};
 pub use lost_locks::{LostLock, LostLocks};
+pub use observer::Observer;
 pub use options::Options;
 pub use queues::{Fetch, GroupInfo, Message, Origin, Publish, StoredMessage, TopicInfo, TopicSettings};
 pub use quorate_protocol::reply::{self, Code};
 pub use single_node::Node;
 pub use subscription::{Subscribe, Subscription};
 pub use transaction::Transaction;
+pub use worker::{Job, JobError, Worker};

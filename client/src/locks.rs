@@ -290,7 +290,7 @@ impl Client {
     }
 }
 
-fn holder(reply: Reply) -> Result<Holder, Error> {
+pub(crate) fn holder(reply: Reply) -> Result<Holder, Error> {
     let mut fields = Fields::of(reply)?;
     Ok(Holder {
         owner: bytes(fields.take("owner"))?,

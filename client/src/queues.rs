@@ -6,7 +6,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use quorate_protocol::limits::{MANY_MAX, REDRIVE_TIMEOUT, TOPICS_COUNT_MAX};
 use quorate_protocol::reply::Reply;
-use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use crate::arguments::{flag, group_option, millis, option, option_bytes};
@@ -363,14 +362,13 @@ pub struct Origin {
 struct Unclaimed {
     client: Client,
     messages: Vec<Message>,
-    runtime: Handle,
 }
 
 impl Drop for Unclaimed {
     fn drop(&mut self) {
         let (client, messages) = (self.client.clone(), std::mem::take(&mut self.messages));
         if !messages.is_empty() {
-            self.runtime.spawn(async move {
+            self.client.transport().clean_up(async move {
                 for message in &messages {
                     // After an error, the message is delivered again when its lease ends.
                     let _ = client.release(message, Duration::ZERO).await;
@@ -409,12 +407,12 @@ impl Client {
     /// # Errors
     /// See [`Error`].
     pub async fn fetch(&self, topic: impl Into<Bytes>, options: Fetch) -> Result<Vec<Message>, Error> {
-        let (client, topic, runtime) = (self.clone(), topic.into(), Handle::current());
+        let (client, topic) = (self.clone(), topic.into());
         let (sender, receiver) = oneshot::channel();
         tokio::spawn(async move {
             let fetched = client.fetch_to_end(topic, options).await;
             // If nobody receives the messages, `Unclaimed` returns them to the topic.
-            let _ = sender.send(fetched.map(|messages| Unclaimed { client, messages, runtime }));
+            let _ = sender.send(fetched.map(|messages| Unclaimed { client, messages }));
         });
         let mut unclaimed = receiver.await.map_err(|_| Error::Closed)??;
         Ok(std::mem::take(&mut unclaimed.messages))

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_protocol::reply::Code;
 use tokio::task::JoinHandle;
 
 use crate::error::Error;
@@ -11,6 +12,8 @@ use crate::transport::{Inbox, Registration, Request, Transport};
 
 /// The pause before a subscription is retried after a temporary error.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The pause before a subscription is retried after `-OOM`.
+const FULL_NODE_PAUSE: Duration = Duration::from_secs(1);
 
 /// A subscription that survives reconnects. Its owner must end it, with `unsubscribe` or
 /// `unsubscribe_in_background`.
@@ -75,6 +78,10 @@ async fn renew<M>(transport: Arc<Transport>, subscribe: Request, inbox: Arc<Inbo
             Ok(_) => {
                 subscribed_on = connection;
                 inbox.activate();
+            }
+            // Consumers are what empties a full node, so a reconnect must not end them.
+            Err(error) if subscribed_on > 0 && error.code() == Some(Code::Oom) => {
+                tokio::time::sleep(FULL_NODE_PAUSE).await;
             }
             Err(error @ (Error::Refused(_) | Error::Closed)) if !error.is_retryable() => {
                 return inbox.end(error);

@@ -70,6 +70,10 @@ impl Transaction {
         self
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.watched.is_empty() && self.commands.is_empty()
+    }
+
     fn add(self, name: &'static str, args: Vec<Bytes>) -> Self {
         self.command([Bytes::from_static(name.as_bytes())].into_iter().chain(args))
     }

@@ -1,6 +1,11 @@
 //! Tests the Rust client with real clusters: its functions, many requests at once, and writes that
 //! take effect exactly once although nodes and connections fail.
 
+mod observers;
+mod start_and_end;
+mod support;
+mod workers;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -13,20 +18,10 @@ use quorate_client::{
 use quorate_tests::support::{Cluster, poll};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-/// Returns the addresses of all nodes. The list begins with node `first`, to which the client
-/// connects.
-fn addresses(cluster: &Cluster, first: usize) -> Vec<String> {
-    (0..3).map(|n| cluster.address((first - 1 + n) % 3 + 1).to_string()).collect()
-}
-
-/// Connects a client whose time limits are long enough for an election on a busy machine.
-async fn connect(cluster: &Cluster, first: usize) -> Client {
-    let minute = Duration::from_secs(60);
-    let options = Options { timeout: Some(minute), retry: minute, connect: minute, ..Options::default() };
-    Client::connect_with(addresses(cluster, first), options).await.expect("a node serves clients")
-}
+use support::connect;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn typed_calls_read_and_write_keys_and_show_the_cluster() {
@@ -138,16 +133,16 @@ async fn a_waiting_lock_does_not_delay_other_calls() {
     let cluster = Cluster::start(3);
     let one = connect(&cluster, 1).await;
     let two = connect(&cluster, 2).await;
-    let minute = Duration::from_secs(60);
+    let hour = Duration::from_secs(3600);
     let held =
-        one.lock("db", Lock::owned_by("a").ttl(minute)).await.expect("a reply").expect("the lock is free");
+        one.lock("db", Lock::owned_by("a").ttl(hour)).await.expect("a reply").expect("the lock is free");
     assert!(
         two.lock("db", Lock::owned_by("b")).await.expect("a reply").is_none(),
         "another owner holds the lock"
     );
     let next = {
         let two = two.clone();
-        tokio::spawn(async move { two.lock("db", Lock::owned_by("b").wait(minute)).await })
+        tokio::spawn(async move { two.lock("db", Lock::owned_by("b").wait(hour)).await })
     };
     while one.lock_info("db").await.expect("a reply").waiters.is_empty() {
         tokio::task::yield_now().await;
@@ -155,16 +150,17 @@ async fn a_waiting_lock_does_not_delay_other_calls() {
     // The LOCK request of this client is still unanswered. In a client session, the cluster accepts
     // at most 1024 requests after the oldest unanswered one. The client must send the waiting LOCK
     // without the session, so that all 1500 writes succeed.
-    for n in 0..1500 {
-        assert_eq!(two.incr("n", 1).await, Ok(n + 1));
-    }
+    let write = |two: Client| async move { two.incr("n", 1).await };
+    let writes: JoinSet<_> = std::iter::repeat_n(two.clone(), 1500).map(write).collect();
+    assert!(writes.join_all().await.iter().all(Result::is_ok));
+    assert_eq!(two.get("n").await, Ok(Some("1500".into())));
     let info = one.lock_info("db").await.expect("a reply");
     assert_eq!(info.holders[0].owner, "a");
     assert_eq!(info.holders[0].token, held.token());
     assert_eq!(info.waiters[0].owner, "b");
     let refused = one.lock("db", Lock::owned_by("b").shared().wait(Duration::ZERO)).await;
     assert!(matches!(refused, Ok(None)));
-    assert!(held.renew(minute).await.expect("a reply").is_some_and(|left| left > minute / 2));
+    assert!(held.renew(hour).await.expect("a reply").is_some_and(|left| left > hour / 2));
     let first = held.token();
     assert_eq!(held.unlock().await, Ok(true));
     let granted = next.await.expect("the task completes").expect("a reply").expect("the lock is granted");
@@ -345,23 +341,25 @@ async fn increments_take_effect_once_while_nodes_are_killed() {
     assert_eq!(counter, done.load(Ordering::Relaxed).to_string(), "each successful call took effect once");
 }
 
-/// Accepts connections and forwards each one to a node. After 200 ms it closes the connection, so
-/// that the client must connect again.
-async fn forward_and_cut(listener: TcpListener, node: SocketAddr) {
+/// Accepts connections and forwards each one to a node. At each notification it closes the
+/// connection, so that the client must connect again.
+async fn forward_and_cut(listener: TcpListener, node: SocketAddr, cut: Arc<Notify>) {
     loop {
         let (mut client, _) = listener.accept().await.expect("the client connects");
         let mut server = TcpStream::connect(node).await.expect("the node listens");
-        let forwarding = copy_bidirectional(&mut client, &mut server);
-        let _ = tokio::time::timeout(Duration::from_millis(200), forwarding).await;
+        tokio::select! {
+            _ = copy_bidirectional(&mut client, &mut server) => {}
+            () = cut.notified() => {}
+        }
     }
 }
 
 /// Repeats a series of writes to keys in many shards. If a write took effect twice, a later reply
 /// would differ from the expected one.
-async fn write_to_many_shards(client: Client, writer: usize, stop: Arc<AtomicBool>) -> i64 {
+async fn write_to_many_shards(client: Client, writer: usize, done: Arc<AtomicI64>, stop: Arc<AtomicBool>) {
     let keys: Vec<String> = (0..8).map(|n| format!("{writer}:{n}")).collect();
-    let mut rounds = 0;
     while !stop.load(Ordering::Relaxed) {
+        let rounds = done.load(Ordering::Relaxed);
         assert_eq!(client.set(keys[0].clone(), "1", Set::default().if_absent()).await, Ok(true));
         let mset = keys.iter().flat_map(|key| [key.clone(), "2".to_owned()]);
         assert_eq!(client.call(["MSET".to_owned()].into_iter().chain(mset)).await, Ok(Reply::OK));
@@ -370,9 +368,8 @@ async fn write_to_many_shards(client: Client, writer: usize, stop: Arc<AtomicBoo
         let transaction = client.transaction().incr(counter, 1);
         assert_eq!(transaction.exec().await, Ok(Some(vec![Reply::Int(2 * rounds + 2)])));
         assert_eq!(client.del(keys.clone()).await, Ok(8));
-        rounds += 1;
+        done.store(rounds + 1, Ordering::Relaxed);
     }
-    rounds
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -380,19 +377,35 @@ async fn writes_to_many_shards_take_effect_once_while_connections_are_cut() {
     let cluster = Cluster::start_sharded(3);
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("the listener is bound").to_string();
-    let forwarding = tokio::spawn(forward_and_cut(listener, cluster.address(1)));
+    let cut = Arc::<Notify>::default();
+    let forwarding = tokio::spawn(forward_and_cut(listener, cluster.address(1), Arc::clone(&cut)));
     let minute = Duration::from_secs(60);
     let options = Options { timeout: Some(minute), retry: minute, connect: minute, ..Options::default() };
     let client = Client::connect_with([address], options).await.expect("a node serves clients");
     let stop = Arc::<AtomicBool>::default();
     let mut writers = JoinSet::new();
-    for writer in 0..8 {
-        writers.spawn(write_to_many_shards(client.clone(), writer, Arc::clone(&stop)));
+    let rounds: [Arc<AtomicI64>; 8] = Default::default();
+    for (writer, done) in rounds.iter().enumerate() {
+        writers.spawn(write_to_many_shards(client.clone(), writer, Arc::clone(done), Arc::clone(&stop)));
     }
-    poll("connections are cut", || (client.connections() > 20).then_some(()));
+    // A connection is cut only after each writer has made progress on it. Otherwise a slow machine
+    // could use up all attempts of a request.
+    for _ in 0..12 {
+        let before = rounds.each_ref().map(|done| done.load(Ordering::Relaxed));
+        poll("a further round of each writer", || {
+            assert!(writers.try_join_next().is_none(), "a writer has failed");
+            rounds
+                .iter()
+                .zip(before)
+                .all(|(done, before)| done.load(Ordering::Relaxed) > before)
+                .then_some(())
+        });
+        let connections = client.connections();
+        cut.notify_one();
+        poll("another connection", || (client.connections() > connections).then_some(()));
+    }
     stop.store(true, Ordering::Relaxed);
-    let rounds = writers.join_all().await;
-    assert!(rounds.iter().all(|&rounds| rounds > 0), "{rounds:?}");
+    writers.join_all().await;
     forwarding.abort();
     let client = connect(&cluster, 2).await;
     assert_eq!(client.call(["DBSIZE"]).await, Ok(Reply::Int(8)), "only the counters remain");

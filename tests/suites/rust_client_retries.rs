@@ -6,7 +6,7 @@ use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use quorate_client::{Client, Error, Lock, Options};
+use quorate_client::{Client, Error, Lock, Options, Subscribe};
 use quorate_protocol::command::find_number;
 use quorate_protocol::frame::{self, Frame, RequestFrame};
 use quorate_protocol::id::{ClientId, ClientSeq, ShardId};
@@ -315,4 +315,59 @@ async fn a_flushall_on_several_shards_is_not_resent_after_a_lost_connection() {
     peer.expect("FLUSHALL");
     drop(peer);
     assert!(matches!(call.await.expect("the task completes"), Err(Error::InDoubt(_))));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_waits_for_room_in_a_full_shard_and_only_idle_sessions_are_closed() {
+    let options = Options { retry: Duration::from_secs(60), ..Options::default() };
+    let (client, _listener, mut peer) = begin_with(options, 2).await;
+    let writer = client.clone();
+    let call = tokio::spawn(async move { writer.del(["a"]).await });
+    for _ in 0..5 {
+        let text = "16384 client sessions are open, which is the limit; retry after some have ended";
+        peer.serve("SESSION OPEN 1", Reply::error(Code::Err, text));
+    }
+    peer.serve("SESSION OPEN 1", opened(641, 2));
+    assert!(peer.expect("DEL a").client.is_some());
+    let shutdown = tokio::spawn(async move { client.shutdown().await });
+    peer.serve("SESSION CLOSE 640", Reply::error(Code::Err, "an older node does not know this"));
+    shutdown.await.expect("the task completes");
+    assert!(matches!(call.await.expect("the task completes"), Err(Error::InDoubt(_))));
+    let mut rest = peer.buffer.to_vec();
+    let _ = peer.stream.read_to_end(&mut rest);
+    assert!(!rest.windows(5).any(|word| word == b"CLOSE"), "the session with an unanswered request stays");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_observer_leaves_a_node_that_reaches_no_leader() {
+    let (client, listener, mut peer) = begin(Options { retry: Duration::ZERO, ..Options::default() }).await;
+    let mut key = client.follow("k");
+    let states = tokio::spawn(async move { [key.next().await, key.next().await] });
+    let state = |value, version| Reply::Array(vec![value, Reply::Int(version), Reply::Int(0)]);
+    peer.serve("GETV k", state(Reply::Nil, 0));
+    let mut refusals = 0;
+    while refusals < 4 {
+        let (line, request) = peer.receive();
+        refusals += u32::from(line == "SESSION RESUME 640");
+        peer.reply(&request, down());
+    }
+    let mut next = Peer::accept(&listener);
+    for _ in 0..2 {
+        let (line, request) = next.receive();
+        let is_read = line == "GETV k AFTER 0 WAIT 30000";
+        next.reply(&request, if is_read { state(Reply::text("v"), 7) } else { Reply::Int(640) });
+    }
+    assert_eq!(states.await.expect("the task completes"), [Ok(None), Ok(Some(("v".into(), 7)))]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_subscription_outlasts_a_full_node_after_a_reconnect() {
+    let (client, listener, mut peer) = begin(Options::default()).await;
+    let _jobs = client.subscribe("jobs", Subscribe::default()).await.expect("a subscription");
+    peer.serve("SUB jobs", Reply::OK);
+    drop(peer);
+    let mut peer = Peer::accept(&listener);
+    peer.serve("SESSION RESUME 640", Reply::Int(640));
+    peer.serve("SUB jobs", Reply::error(Code::Oom, "the node is full"));
+    peer.expect("SUB jobs");
 }

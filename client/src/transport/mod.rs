@@ -34,9 +34,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_protocol::reply::Reply;
+use quorate_protocol::id::ShardId;
+use quorate_protocol::reply::{Code, Reply};
 use quorate_security::{Dialer, Target};
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use crate::error::Error;
 use crate::options::Options;
@@ -48,10 +53,16 @@ pub(crate) use inbox::Inbox;
 use multiplexer::Multiplexer;
 use per_shard::PerShard;
 pub(crate) use request::{Request, RetryPolicy, take_opcode};
+pub(crate) use retries::CONCURRENT_CALLS_MAX;
 use retries::Retrier;
 use scripts::Scripts;
 use subscribers::Subscribers;
 pub(crate) use subscribers::{Registration, Source};
+
+/// The time limit of each step at the end of a client: the clean-ups, and SESSION CLOSE.
+const CLOSING_STEP_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause before work that outlasts outages repeats a failed call.
+const OUTAGE_PAUSE: Duration = Duration::from_millis(200);
 
 /// What all clones of a `Client` share with the background task of their connection.
 #[derive(Debug)]
@@ -59,10 +70,22 @@ pub(crate) struct Transport {
     pub(crate) options: Options,
     pub(crate) state: ConnectionState,
     pub(crate) subscribers: Subscribers,
+    route: Route,
     retrier: Retrier,
     multiplexer: Multiplexer,
     scripts: Scripts,
+    runtime: Handle,
+    clean_ups: TaskTracker,
     closed: CancellationToken,
+    disconnected: CancellationToken,
+}
+
+/// How to reach the nodes.
+#[derive(Debug, Clone)]
+struct Route {
+    target: Target,
+    dialers: Arc<DialerCache>,
+    first_dialer: Dialer,
 }
 
 impl Transport {
@@ -73,25 +96,54 @@ impl Transport {
         options: Options,
     ) -> Result<Arc<Self>, Error> {
         let dialer = dialers.refresh(&target).await?;
-        let transport = Arc::new(Self {
+        let route = Route { target, dialers, first_dialer: dialer.clone() };
+        let transport = Self::new(route, options, Handle::current());
+        tokio::spawn(Arc::clone(&transport).run(dialer));
+        Ok(transport)
+    }
+
+    /// Starts an independent transport to the same cluster.
+    pub(crate) fn start_another(&self) -> Arc<Self> {
+        let transport = Self::new(self.route.clone(), self.options.clone(), self.runtime.clone());
+        let running = Arc::clone(&transport);
+        self.runtime.spawn(async move {
+            let Route { target, dialers, first_dialer } = &running.route;
+            let dialer = dialers.refresh(target).await.unwrap_or_else(|_| first_dialer.clone());
+            running.run(dialer).await;
+        });
+        transport
+    }
+
+    fn new(route: Route, options: Options, runtime: Handle) -> Arc<Self> {
+        let clean_ups = TaskTracker::new();
+        // A closed tracker still accepts tasks, and its `wait` returns whenever none is left.
+        clean_ups.close();
+        Arc::new(Self {
             retrier: Retrier::new(&options),
             options,
             state: ConnectionState::default(),
             subscribers: Subscribers::default(),
             multiplexer: Multiplexer::new(),
-            scripts: Scripts::new(target.clone(), Arc::clone(&dialers)),
+            scripts: Scripts::new(route.target.clone(), Arc::clone(&route.dialers)),
+            route,
+            runtime,
+            clean_ups,
             closed: CancellationToken::new(),
-        });
-        tokio::spawn(Arc::clone(&transport).run(target, dialers, dialer));
-        Ok(transport)
+            disconnected: CancellationToken::new(),
+        })
     }
 
-    async fn run(self: Arc<Self>, target: Target, dialers: Arc<DialerCache>, dialer: Dialer) {
+    async fn run(self: Arc<Self>, dialer: Dialer) {
+        let _disconnected = self.disconnected.clone().drop_guard();
         let connection =
             Connection::new(&self.multiplexer, &self.subscribers, &self.state, self.options.silence);
+        let closing = async {
+            self.closed.cancelled().await;
+            let _ = timeout(CLOSING_STEP_TIMEOUT, self.multiplexer.sessions_closed()).await;
+        };
         tokio::select! {
-            () = self.closed.cancelled() => {}
-            () = connection.run(&target, &dialers, dialer) => {}
+            () = closing => {}
+            () = connection.run(&self.route.target, &self.route.dialers, dialer) => {}
         }
     }
 
@@ -142,7 +194,31 @@ impl Transport {
         })
     }
 
-    /// Ends the connection. All calls and subscriptions fail.
+    /// For work that outlasts outages: pauses after an error that may pass by itself, and returns
+    /// any other error. The failed call must be safe to repeat.
+    pub(crate) async fn outlast(&self, error: Error) -> Result<(), Error> {
+        if !is_temporary(&error) {
+            return Err(error);
+        }
+        if error.code() == Some(Code::ClusterDown) {
+            // The node alone may be cut off. If it cannot resume the session, the client leaves it.
+            self.multiplexer.suspend_session(ShardId(0));
+        }
+        tokio::time::sleep(OUTAGE_PAUSE).await;
+        Ok(())
+    }
+
+    /// Runs the work that a dropped value leaves, such as an UNLOCK. Any thread may call this.
+    pub(crate) fn clean_up(&self, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+        self.clean_ups.spawn_on(work, &self.runtime)
+    }
+
+    /// Waits for the work of `clean_up`, but not for long.
+    pub(crate) async fn cleaned_up(&self) {
+        let _ = timeout(CLOSING_STEP_TIMEOUT, self.clean_ups.wait()).await;
+    }
+
+    /// Fails all calls and subscriptions. The connection ends when the sessions are closed.
     pub(crate) fn close(&self) {
         self.multiplexer.close();
         self.subscribers.close();
@@ -150,4 +226,18 @@ impl Transport {
         self.scripts.close();
         self.closed.cancel();
     }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed.is_cancelled()
+    }
+
+    /// After `close`, waits until the connection has ended.
+    pub(crate) async fn disconnected(&self) {
+        self.disconnected.cancelled().await;
+    }
+}
+
+/// Returns whether an outage or an overload explains the error. Other errors need a person.
+pub(crate) fn is_temporary(error: &Error) -> bool {
+    error.is_retryable() || matches!(error, Error::Timeout | Error::Lost(_) | Error::InDoubt(_))
 }

@@ -24,6 +24,8 @@ use crate::error::Error;
 /// The maximum number of times that a node may reject the command SESSION, which opens a client
 /// session. After that, the client connects to another node.
 const SESSION_REFUSALS_MAX: u32 = 4;
+/// Identifies the error of SESSION OPEN in a shard without room, which has no code of its own.
+const FULL_SHARD_TEXT: &str = "client sessions are open, which is the limit";
 
 /// The requests of all tasks, between their callers and the connection.
 #[derive(Debug)]
@@ -147,6 +149,16 @@ impl Multiplexer {
 
     pub(super) fn close(&self) {
         self.pending.lock().close();
+        self.request_queued.notify_one();
+    }
+
+    /// After `close`, waits for the replies to SESSION CLOSE. An error does not matter: an older
+    /// node does not know the command, and the session then ends with its lease.
+    pub(super) async fn sessions_closed(&self) {
+        let closings = self.pending.lock().take_session_closings();
+        for closing in closings {
+            let _ = closing.await;
+        }
     }
 
     /// Suspends the client session in a shard. Before the client sends more requests in this
@@ -181,7 +193,12 @@ impl Multiplexer {
         let mut refusals = 0;
         while self.pending.lock().needs_session(shard) {
             let suspended = self.pending.lock().session(shard).id();
-            match self.request_session(shard, suspended).await.map_err(io::Error::other)? {
+            let reply = match self.request_session(shard, suspended).await {
+                // The connection is still needed to close the other sessions.
+                Err(Error::Closed) => break,
+                reply => reply.map_err(io::Error::other)?,
+            };
+            match reply {
                 SessionReply::Open { id, shards } => {
                     if let Some(shards) = shards {
                         self.shards.store(shards, Ordering::Relaxed);
@@ -201,7 +218,9 @@ impl Multiplexer {
                 }
                 SessionReply::Refused(reply) => {
                     self.pending.lock().session_refused(shard, &reply);
-                    refusals += 1;
+                    // Another node does not help against a full shard. But without a session in
+                    // shard 0 the connection is not ready, and its end records the reason.
+                    refusals += u32::from(shard == ShardId(0) || !is_full_shard(&reply));
                     if refusals >= SESSION_REFUSALS_MAX {
                         let why = reply.failure().map_or_else(|| format!("{reply:?}"), ToString::to_string);
                         return Err(io::Error::other(format!(
@@ -225,9 +244,17 @@ impl Multiplexer {
         let args = vec![Bytes::from(subcommand), Bytes::from(number.to_string())];
         Ok(match self.send_once(Request::new("SESSION", args, RetryPolicy::Never)).await? {
             Reply::Error(failure) if suspended.is_some() && failure.code == Code::Err => SessionReply::Ended,
+            // A write that waits for the session was not sent, so it may be retried.
+            Reply::Error(failure) if failure.text.contains(FULL_SHARD_TEXT) => {
+                SessionReply::Refused(Reply::error(Code::Busy, failure.text))
+            }
             reply => SessionReply::decode_open(&reply).unwrap_or(SessionReply::Refused(reply)),
         })
     }
+}
+
+fn is_full_shard(reply: &Reply) -> bool {
+    reply.failure().is_some_and(|failure| failure.text.contains(FULL_SHARD_TEXT))
 }
 
 /// What the reply of SESSION OPEN or SESSION RESUME means.

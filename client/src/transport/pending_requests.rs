@@ -101,6 +101,8 @@ pub(super) struct PendingRequests {
     last_correlation: u64,
     sessions: BTreeMap<ShardId, ShardSession>,
     is_closed: bool,
+    /// The outcomes of the SESSION CLOSE requests that `close` has queued.
+    session_closings: Vec<oneshot::Receiver<Outcome>>,
     /// The error of all requests, while the login or the certificates of the nodes are refused.
     refusal: Option<Error>,
 }
@@ -115,8 +117,8 @@ impl PendingRequests {
     /// client always opens one, even if no request needs it: if this succeeds, the node is
     /// connected to the cluster and can serve clients.
     pub(super) fn needs_session(&mut self, shard: ShardId) -> bool {
-        let session = self.session(shard);
-        !session.is_open() && (shard == ShardId(0) || session.is_in_use())
+        let session = self.sessions.entry(shard).or_default();
+        !self.is_closed && !session.is_open() && (shard == ShardId(0) || session.is_in_use())
     }
 
     /// Adds a request to those that must be sent. Returns its correlation id, and the receiver of
@@ -191,6 +193,10 @@ impl PendingRequests {
     /// Handles the end of the connection: requests that may be resent are queued in their original
     /// order, and the others fail.
     pub(super) fn connection_lost(&mut self, why: &str) {
+        if self.is_closed {
+            // Only SESSION CLOSE is left, which is not worth another connection.
+            return self.requests.clear();
+        }
         self.suspend_sessions();
         self.send_queue.clear();
         let all: Vec<u64> = self.requests.keys().copied().collect();
@@ -280,9 +286,14 @@ impl PendingRequests {
         self.refusal = refusal;
     }
 
-    /// Fails all pending and all later requests.
+    /// Fails all pending and all later requests, and queues SESSION CLOSE for each open session. A
+    /// session with unanswered requests is left to its lease, so that they can still take effect.
     pub(super) fn close(&mut self) {
-        self.is_closed = true;
+        if self.is_closed {
+            return;
+        }
+        let idle = self.sessions.values().filter(|session| session.is_open() && !session.is_in_use());
+        let idle: Vec<ClientId> = idle.filter_map(ShardSession::id).collect();
         self.send_queue.clear();
         self.suspend_sessions();
         for (_, entry) in core::mem::take(&mut self.requests) {
@@ -295,6 +306,17 @@ impl PendingRequests {
                 Error::Closed
             }));
         }
+        for id in idle {
+            let args = vec!["CLOSE".into(), id.0.to_string().into()];
+            let call = Call::new(Request::new("SESSION", args, RetryPolicy::Never));
+            let submitted = self.submit(call, None, EarlierAttempts::default());
+            self.session_closings.extend(submitted.map(|(_, outcome)| outcome));
+        }
+        self.is_closed = true;
+    }
+
+    pub(super) fn take_session_closings(&mut self) -> Vec<oneshot::Receiver<Outcome>> {
+        core::mem::take(&mut self.session_closings)
     }
 }
 

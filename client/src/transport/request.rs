@@ -5,6 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_protocol::command::find;
 use quorate_protocol::id::ShardId;
+use quorate_protocol::limits::{ARGS_MAX, REQUEST_MAX, VALUE_MAX};
+use quorate_protocol::reply::{Code, Failure};
 
 /// Whether a request may be resent after its connection is lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,6 +51,22 @@ impl Request {
     pub(crate) fn new(verb: &str, args: Vec<Bytes>, retry_policy: RetryPolicy) -> Self {
         let opcode = find(verb.as_bytes()).expect("the command table has this command").number;
         Self { opcode, args, retry_policy, shard: ShardId(0), wait: Duration::ZERO }
+    }
+
+    /// Refuses a request for which a node would close the connection, which all calls share.
+    pub(super) fn check_size(&self) -> Result<(), Failure> {
+        let (count, bytes) = (self.args.len(), self.args.iter().map(Bytes::len).sum::<usize>());
+        let text = if bytes > REQUEST_MAX {
+            format!(
+                "request of {bytes} bytes exceeds the limit of {REQUEST_MAX}, and a value may have \
+                 {VALUE_MAX}; split the data"
+            )
+        } else if count > ARGS_MAX {
+            format!("{count} arguments exceed the limit of {ARGS_MAX}; send several commands")
+        } else {
+            return Ok(());
+        };
+        Err(Failure { code: Code::TooBig, text })
     }
 }
 

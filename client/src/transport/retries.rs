@@ -24,7 +24,7 @@ use crate::options::Options;
 /// BLOCK) and all other calls are counted separately, so waiting calls do not delay the others.
 /// Both together stay below `PIPELINE_MAX`, because a node stops reading from a connection that has
 /// so many pending requests.
-const CONCURRENT_CALLS_MAX: usize = PIPELINE_MAX / 2 - 16;
+pub(crate) const CONCURRENT_CALLS_MAX: usize = PIPELINE_MAX / 2 - 16;
 
 const _: () = assert!(CONCURRENT_CALLS_MAX <= WAITS_MAX, "a node accepts all waiting requests of a client");
 
@@ -55,6 +55,7 @@ impl Retrier {
 
     /// Sends a request, and sends it again after errors, until the result is final.
     pub(super) async fn send(&self, multiplexer: &Multiplexer, request: Request) -> Result<Reply, Error> {
+        request.check_size().map_err(Error::Refused)?;
         let call = Call::new(request);
         let Some(limit) = self.timeout else { return self.send_with_retries(multiplexer, &call).await };
         let limit = limit.saturating_add(call.request.wait);

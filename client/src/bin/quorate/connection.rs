@@ -77,7 +77,7 @@ impl Cluster {
         let (uses_tls, pushes) = (self.uses_tls, self.pushes.clone());
         let mut new = Self { servers, connector, uses_tls, client: None, node: None, pushes };
         new.ask_node(vec!["PING".into()]).await?;
-        *self = new;
+        std::mem::replace(self, new).close().await;
         Ok(())
     }
 
@@ -98,6 +98,13 @@ impl Cluster {
         }
         self.client = Some(client.clone());
         Ok(client)
+    }
+
+    /// Closes the sessions of the client, which the cluster would otherwise keep for a minute.
+    pub(crate) async fn close(self) {
+        if let Some(client) = self.client {
+            client.shutdown().await;
+        }
     }
 
     /// Returns the pushes that belong to no subscription. They end after this value is dropped.

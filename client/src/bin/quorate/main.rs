@@ -60,12 +60,20 @@ fn main() -> ExitCode {
             cluster.and_then(|cluster| prompt::run(&runtime, cluster, &screen))
         }
         None => cluster.and_then(|cluster| piped_input::run(&runtime, cluster, &screen)),
-        Some(verb) => runtime.block_on(run_command(verb, cluster, &screen)),
+        Some(verb) => runtime.block_on(async {
+            match cluster {
+                Ok(mut cluster) => {
+                    let result = run_command(verb, Ok(&mut cluster), &screen).await;
+                    cluster.close().await;
+                    result
+                }
+                Err(error) => run_command(verb, Err(error), &screen).await,
+            }
+        }),
     };
     let result = result.and_then(|code| screen.check_written().map(|()| code));
     let code = result.unwrap_or_else(|error| screen.print_error(&error));
-    // The program ends now, so it does not wait for background tasks, such as the client's
-    // connection.
+    // The program ends now, so it does not wait for background tasks.
     runtime.shutdown_background();
     code
 }
@@ -73,39 +81,39 @@ fn main() -> ExitCode {
 /// Commands that ask no node also work if `cluster` is an error, for example about QUORATE_URL.
 async fn run_command(
     verb: Verb,
-    cluster: Result<Cluster, CliError>,
+    cluster: Result<&mut Cluster, CliError>,
     screen: &Screen,
 ) -> Result<ExitCode, CliError> {
     match verb {
-        Verb::Status => status::status(&mut cluster?, screen).await,
+        Verb::Status => status::status(cluster?, screen).await,
         Verb::Ready => cluster?.check_ready().await.map(|()| ExitCode::SUCCESS),
         Verb::CanStop => cluster?.check_can_stop().await.map(|()| ExitCode::SUCCESS),
-        Verb::Members => status::members(&mut cluster?, screen).await,
-        Verb::Show { what } => show::run(&mut cluster?, screen, what).await,
+        Verb::Members => status::members(cluster?, screen).await,
+        Verb::Show { what } => show::run(cluster?, screen, what).await,
         Verb::Completions { shell } => {
             screen.line(completions::script(shell).trim_end());
             Ok(ExitCode::SUCCESS)
         }
-        Verb::Member { change } => member::run(&mut cluster?, screen, &change).await,
-        Verb::User { what } => user::run(&mut cluster?, screen, &what).await,
+        Verb::Member { change } => member::run(cluster?, screen, &change).await,
+        Verb::User { what } => user::run(cluster?, screen, &what).await,
         Verb::Secret { what } => secret::run(screen, &what),
         Verb::Snapshot { what: Some(Snapshot::Save { file }) } => {
-            snapshot::save(&mut cluster?, screen, &file).await
+            snapshot::save(cluster?, screen, &file).await
         }
         Verb::Snapshot { what: Some(Snapshot::Restore { words }) } => Err(snapshot::restore(&words)),
         Verb::Snapshot { what } => {
             if let Some(Snapshot::Other(words)) = &what {
                 misplaced_flags::check(words, &std::env::args_os().collect::<Vec<_>>())?;
             }
-            raw_command::once(&mut cluster?, screen, arguments::snapshot_command(what)).await
+            raw_command::once(cluster?, screen, arguments::snapshot_command(what)).await
         }
         Verb::Lock(lock) if lock.program.is_empty() => {
-            raw_command::once(&mut cluster?, screen, lock.as_command()?).await
+            raw_command::once(cluster?, screen, lock.as_command()?).await
         }
-        Verb::Lock(lock) => lock::run(&mut cluster?, &lock).await,
+        Verb::Lock(lock) => lock::run(cluster?, &lock).await,
         Verb::Other(words) => {
             misplaced_flags::check(&words, &std::env::args_os().collect::<Vec<_>>())?;
-            raw_command::once(&mut cluster?, screen, arguments::bytes(words)).await
+            raw_command::once(cluster?, screen, arguments::bytes(words)).await
         }
     }
 }

@@ -23,12 +23,17 @@ pub(crate) fn run(runtime: &Runtime, mut cluster: Cluster, screen: &Screen) -> R
             screen.message(push);
         }
     };
-    let session = Session::new(cluster, screen, false);
-    runtime.block_on(async { tokio::join!(run_lines(session, lines, screen), print_pushes).0 })
+    let run_session = async {
+        let mut session = Session::new(cluster, screen, false);
+        let result = run_lines(&mut session, lines, screen).await;
+        session.close().await;
+        result
+    };
+    runtime.block_on(async { tokio::join!(run_session, print_pushes).0 })
 }
 
 async fn run_lines(
-    mut session: Session<'_>,
+    session: &mut Session<'_>,
     mut lines: mpsc::Receiver<io::Result<Vec<u8>>>,
     screen: &Screen,
 ) -> Result<ExitCode, CliError> {

@@ -111,6 +111,7 @@ pub(crate) fn run(runtime: &Runtime, mut cluster: Cluster, screen: &Screen) -> R
         if let Err(error) = runtime.block_on(session.end()) {
             screen.print_error(&error);
         }
+        runtime.block_on(session.close());
         result.map(|()| ExitCode::SUCCESS)
     })
 }

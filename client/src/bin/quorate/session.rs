@@ -122,8 +122,8 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Closes the connection. Fails if a transaction is incomplete.
-    pub(crate) async fn end(mut self) -> Result<(), CliError> {
+    /// Handles the end of the input. Fails if a transaction is incomplete.
+    pub(crate) async fn end(&mut self) -> Result<(), CliError> {
         if self.expects_pushes && self.cluster.connection_number().is_some() {
             // A push that the last command has caused arrives before this reply.
             let _ = timeout(NODE_TIMEOUT, async { self.cluster.client().await?.ping().await }).await;
@@ -132,6 +132,10 @@ impl<'a> Session<'a> {
             return Err(CliError::usage("the input ends before EXEC, so the transaction was not sent"));
         }
         Ok(())
+    }
+
+    pub(crate) async fn close(self) {
+        self.cluster.close().await;
     }
 }
 

@@ -1,0 +1,157 @@
+//! Runs a handler for each message of a topic.
+//!
+//! `job` has what a handler gets and returns. `run` takes messages from a subscription and stops
+//! gracefully. `delivery` takes one message from its handler to its `answer`.
+
+mod answer;
+mod delivery;
+mod job;
+mod run;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_protocol::limits::{MESSAGE_LEASE, PREFETCH_MAX};
+
+use crate::client::Client;
+use crate::error::Error;
+use crate::subscription::Subscribe;
+use crate::transaction::Transaction;
+pub use job::{Job, JobError};
+use run::Run;
+
+const GRACE: Duration = Duration::from_secs(30);
+
+/// Runs a handler for each message of a topic. [`Client::worker`] creates it.
+///
+/// The handler returns a transaction, which commits together with the acknowledgement of the job.
+/// So the handler may run more than once, but its transaction takes effect exactly once.
+///
+/// ```no_run
+/// # use quorate_client::{Client, Error, Publish, Set};
+/// # async fn resize(image: &[u8]) -> std::io::Result<Vec<u8>> { Ok(image.to_vec()) }
+/// # async fn example(client: Client) -> Result<(), Error> {
+/// let worker = client.worker("jobs").concurrency(8);
+/// worker
+///     .run_until(tokio::signal::ctrl_c(), |job| async move {
+///         let image = resize(&job.body).await?;
+///         Ok(job
+///             .transaction()
+///             .set(format!("result:{}", job.id), image, Set::default())
+///             .publish("emails", "done", Publish::default()))
+///     })
+///     .await?;
+/// client.shutdown().await;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// - The worker extends the lease of a job while the handler runs. If it loses the job all the
+///   same, for example with its connection, then it drops the future of the handler.
+/// - After an error or a panic of the handler, or if the cluster refuses its transaction, the job
+///   has failed: see [`JobError`]. The worker logs the cause with [`tracing`].
+/// - If a key that the transaction watches has changed, the job runs again, without a failure.
+/// - Each handler is a task. Move work that blocks to [`tokio::task::spawn_blocking`], so that the
+///   leases are extended in time.
+#[derive(Debug, Clone)]
+#[must_use = "a worker does nothing until `run` or `run_until` is called"]
+pub struct Worker {
+    client: Client,
+    topic: Bytes,
+    subscribe: Subscribe,
+    concurrency: u32,
+    prefetch: u32,
+    lease: Duration,
+    grace: Duration,
+}
+
+impl Client {
+    /// Returns a worker for a topic. It uses a subscription, so a client can run one worker at a
+    /// time for each topic and group.
+    pub fn worker(&self, topic: impl Into<Bytes>) -> Worker {
+        Worker {
+            client: self.clone(),
+            topic: topic.into(),
+            subscribe: Subscribe::default(),
+            concurrency: 1,
+            prefetch: 0,
+            lease: Duration::from_millis(MESSAGE_LEASE),
+            grace: GRACE,
+        }
+    }
+}
+
+impl Worker {
+    /// Sets how many jobs run at a time. Default: 1.
+    pub fn concurrency(self, jobs: u32) -> Self {
+        Self { concurrency: jobs, ..self }
+    }
+
+    /// Sets how many further jobs may wait in this worker. This makes short jobs much quicker, but
+    /// a job may then wait behind a long one while other workers are idle. Default: 0.
+    pub fn prefetch(self, jobs: u32) -> Self {
+        Self { prefetch: jobs, ..self }
+    }
+
+    /// Sets the consumer group ([`Client::add_group`]). Default: the default group.
+    pub fn group(self, group: impl Into<Bytes>) -> Self {
+        Self { subscribe: self.subscribe.group(group), ..self }
+    }
+
+    /// Sets the lease of a job: if this process hangs, other workers get its jobs after this time.
+    /// A handler may run for longer. Default: 30 s.
+    pub fn lease(self, lease: Duration) -> Self {
+        Self { lease, ..self }
+    }
+
+    /// Sets the time that running jobs have to finish when the worker stops. Default: 30 s.
+    pub fn grace(self, grace: Duration) -> Self {
+        Self { grace, ..self }
+    }
+
+    /// Handles jobs like [`Worker::run_until`], until the future is dropped or fails.
+    ///
+    /// # Errors
+    /// As [`Worker::run_until`].
+    pub async fn run<F>(self, handler: impl Fn(Job) -> F + Send + Sync + 'static) -> Result<(), Error>
+    where
+        F: Future<Output = Result<Transaction, JobError>> + Send + 'static,
+    {
+        self.run_until(std::future::pending::<()>(), handler).await
+    }
+
+    /// Handles jobs until `stop` completes, and outlasts any outage of the cluster.
+    ///
+    /// Jobs that have not begun then return to the topic, without a failure. So do those that still
+    /// run after the [grace](Worker::grace), or when this future is dropped.
+    ///
+    /// # Errors
+    /// If a setting, the login or a right is refused, the group does not exist, the memory of the
+    /// cluster is full at the start, or the client is closed. The worker stops in the same way.
+    pub async fn run_until<F>(
+        self,
+        stop: impl Future,
+        handler: impl Fn(Job) -> F + Send + Sync + 'static,
+    ) -> Result<(), Error>
+    where
+        F: Future<Output = Result<Transaction, JobError>> + Send + 'static,
+    {
+        let Self { client, topic, subscribe, concurrency, prefetch, lease, grace } = self;
+        let window = concurrency.saturating_add(prefetch);
+        if concurrency == 0 || window > PREFETCH_MAX {
+            return Err(Error::Usage(format!(
+                "concurrency must be at least 1, and with prefetch at most {PREFETCH_MAX}, not \
+                 {concurrency} + {prefetch}"
+            )));
+        }
+        let subscription = client.subscribe(topic, subscribe.prefetch(window).lease(lease)).await?;
+        let mut run = Run::new(client, subscription, lease);
+        let result = tokio::select! {
+            biased;
+            _ = stop => Ok(()),
+            error = run.handle_jobs(concurrency, handler) => Err(error),
+        };
+        run.stop(grace).await;
+        result
+    }
+}

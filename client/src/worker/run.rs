@@ -1,0 +1,118 @@
+//! One run of a worker: starts a handler for each message of a subscription, and stops gracefully.
+//!
+//! Messages that find no free handler stay in the subscription. They need no EXTEND, because the
+//! cluster restarts their leases with each answer to an earlier message.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Semaphore;
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::warn;
+
+use super::delivery::Deliveries;
+use super::job::{Job, JobError};
+use crate::client::Client;
+use crate::error::Error;
+use crate::subscription::Subscription;
+use crate::transaction::Transaction;
+
+/// How long a worker that stops waits for a cluster that does not reply: for the end of the
+/// subscription, and for the last answers. It is longer than an election.
+const LAST_CALLS_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Dropping it stops the worker in the background, without a grace.
+pub(super) struct Run {
+    deliveries: Arc<Deliveries>,
+    /// `None` once the worker stops.
+    subscription: Option<Subscription>,
+    tasks: JoinSet<Result<(), Error>>,
+}
+
+impl Run {
+    pub(super) fn new(client: Client, subscription: Subscription, lease: Duration) -> Self {
+        let (cancelled, unsubscribed) = (CancellationToken::new(), CancellationToken::new());
+        let deliveries = Arc::new(Deliveries { client, lease, cancelled, unsubscribed });
+        Self { deliveries, subscription: Some(subscription), tasks: JoinSet::new() }
+    }
+
+    /// Starts handlers until an error needs a person. If the future is dropped, no job is lost.
+    pub(super) async fn handle_jobs<F>(
+        &mut self,
+        concurrency: u32,
+        handler: impl Fn(Job) -> F + Send + Sync + 'static,
+    ) -> Error
+    where
+        F: Future<Output = Result<Transaction, JobError>> + Send + 'static,
+    {
+        let Some(subscription) = &mut self.subscription else { return Error::Closed };
+        let (handler, slots) = (Arc::new(handler), Arc::new(Semaphore::new(concurrency as usize)));
+        loop {
+            let next = async { (Arc::clone(&slots).acquire_owned().await, subscription.next().await) };
+            let (slot, message) = tokio::select! {
+                biased;
+                Some(ended) = self.tasks.join_next() => match ended {
+                    Ok(Err(error)) => return error,
+                    _ => continue,
+                },
+                (slot, message) = next => match message {
+                    Ok(message) => (slot, message),
+                    Err(error) => return error,
+                },
+            };
+            let job = Job { client: self.deliveries.client.clone(), message: message.clone() };
+            let (handler, deliveries) = (Arc::clone(&handler), Arc::clone(&self.deliveries));
+            // The handler has a task of its own, so that its panic cannot prevent the answer.
+            let handling = AbortOnDropHandle::new(tokio::spawn(async move {
+                let _slot = slot;
+                handler(job).await
+            }));
+            self.tasks.spawn(async move { deliveries.see_through(&message, handling).await });
+        }
+    }
+
+    /// Returns the jobs that have not begun, and gives the others the time `grace`.
+    pub(super) async fn stop(mut self, grace: Duration) {
+        if let Some(stopping) = self.begin_stop(grace) {
+            let _ = stopping.await;
+        }
+    }
+
+    fn begin_stop(&mut self, grace: Duration) -> Option<JoinHandle<()>> {
+        let (subscription, mut tasks) = (self.subscription.take()?, std::mem::take(&mut self.tasks));
+        let deliveries = Arc::clone(&self.deliveries);
+        Some(self.deliveries.client.transport().clean_up(async move {
+            let finish = async {
+                let closed = timeout(LAST_CALLS_TIMEOUT, subscription.close()).await;
+                let mut result = closed.unwrap_or(Err(Error::Timeout));
+                deliveries.unsubscribed.cancel();
+                while let Some(ended) = tasks.join_next().await {
+                    result = result.and(ended.unwrap_or(Ok(())));
+                }
+                result
+            };
+            let give_up = async {
+                let _ = timeout(grace, deliveries.cancelled.cancelled()).await;
+                deliveries.cancelled.cancel();
+                sleep(LAST_CALLS_TIMEOUT).await;
+            };
+            let result = tokio::select! {
+                result = finish => result,
+                () = give_up => Err(Error::Timeout),
+            };
+            if let Err(error) = result {
+                warn!(cause = ?error.to_string(), "a worker has stopped, and may not have returned all jobs");
+            }
+        }))
+    }
+}
+
+impl Drop for Run {
+    fn drop(&mut self) {
+        self.deliveries.cancelled.cancel();
+        self.begin_stop(Duration::ZERO);
+    }
+}
