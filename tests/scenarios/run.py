@@ -32,6 +32,7 @@ _PYTHON = [sys.executable, "-E", "-S"]
 CLIENTS = {
     "python": Client([*_PYTHON, str(_DRIVERS / "python_blocking.py")]),
     "python-asyncio": Client([*_PYTHON, str(_DRIVERS / "python_asyncio.py")]),
+    "rust": Client(["{programs}/scenario-driver"], advice="run cargo build --workspace"),
 }
 
 
