@@ -1,0 +1,27 @@
+"""Quorate as the broker and the result backend of Celery. The import registers both.
+
+    import quorate.celery
+    from celery import Celery
+
+    app = Celery(broker="quorate://node1,node2,node3", backend="quorate://node1,node2,node3")
+
+The URL may end with the options `prefix`, `ca_file`, `lease` and `timeout`, as in
+`quorates://shop:PASSWORD@node1,node2,node3?prefix=shop:&ca_file=ca.pem`.
+"""
+
+try:
+    from celery.app.backends import BACKEND_ALIASES
+    from kombu.transport import TRANSPORT_ALIASES
+except ModuleNotFoundError as error:
+    raise ModuleNotFoundError(
+        "quorate.celery needs Celery; install the package as quorate[celery]", name=error.name
+    ) from error
+
+from ._backend import Backend
+from ._transport import Transport
+
+__all__ = ["Backend", "Transport"]
+
+for _scheme in ("quorate", "quorates"):
+    TRANSPORT_ALIASES[_scheme] = f"{__name__}:Transport"
+    BACKEND_ALIASES[_scheme] = f"{__name__}:Backend"

@@ -1,0 +1,217 @@
+"""The result backend. A result is a key that expires, and a caller waits for its next version."""
+
+import logging
+import math
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any
+
+from celery import exceptions, maybe_signature, states
+from celery.backends.base import KeyValueStoreBackend
+from celery.result import GroupResult, allow_join_result
+
+from .._arguments import Name, millis
+from .._blocking import Client
+from .._errors import InDoubtError, TooLargeError, UnavailableError, UsageError
+from .._observers import WAIT_MAX
+from .._protocol.ports import clock
+from ._chords import Chord
+from ._settings import Settings, UrlParts, masked, shared_client
+
+Meta = dict[str, Any]
+
+_KEYS_PER_READ = 1024
+# The parts of a chord must outlive the slowest one, even if results expire soon.
+_CHORD_TTL_MIN = 7 * 86_400
+_FINISHED_CHORD_TTL = 86_400
+# A wait that is almost over still gives its last read this time.
+_READ_WITHIN_MIN = 1.0
+
+log = logging.getLogger("quorate")
+
+
+def _get_many(client: Client, keys: Sequence[Name]) -> list[bytes | None]:
+    """Reads in parts if the keys, or their values, are too many for one request."""
+    if len(keys) <= _KEYS_PER_READ:
+        try:
+            return client.get_many(keys)
+        except TooLargeError:
+            if len(keys) == 1:
+                raise
+    return _get_many(client, keys[: len(keys) // 2]) + _get_many(client, keys[len(keys) // 2 :])
+
+
+class Backend(KeyValueStoreBackend):
+    """The result backend for `quorate://` and `quorates://`."""
+
+    supports_autoexpire = True
+    supports_native_join = True
+
+    def __init__(self, app: Any, url: str | None = None, **options: Any) -> None:
+        if not url:
+            raise UsageError("the result backend needs a URL, such as quorate://host1,host2:7411")
+        default_prefix = app.conf.result_backend_transport_options.get("global_keyprefix", "")
+        self._settings = Settings.of(UrlParts.of(url), default_prefix)
+        self._client = shared_client(self._settings)
+        super().__init__(app=app, url=url, **options)
+        self.task_keyprefix = f"{self._settings.prefix}celery-task-meta-".encode()
+        self.group_keyprefix = f"{self._settings.prefix}celery-taskset-meta-".encode()
+
+    def __reduce__(self, args: tuple[Any, ...] = (), kwargs: dict[str, Any] | None = None) -> Any:
+        return super().__reduce__(args, {**(kwargs or {}), "url": self.url, "expires": self.expires})
+
+    def as_uri(self, include_password: bool = False) -> str:
+        return str(self.url) if include_password else masked(self.url)
+
+    def exception_safe_to_retry(self, exc: BaseException) -> bool:
+        return isinstance(exc, UnavailableError | InDoubtError)
+
+    # Keys
+
+    def get(self, key: Name) -> bytes | None:
+        return self._client.get(key)
+
+    def mget(self, keys: Sequence[Name]) -> list[bytes | None]:
+        return _get_many(self._client, keys)
+
+    def set(self, key: Name, value: bytes | str) -> None:
+        self._client.set(key, value, ttl=self.expires or None)
+
+    def delete(self, key: Name) -> None:
+        self._client.delete(key)
+
+    # Waiting for results
+
+    def wait_for_pending(
+        self,
+        result: Any,
+        timeout: float | None = None,
+        interval: float = 0.5,
+        on_message: Callable[[Meta], object] | None = None,
+        on_interval: Callable[[], object] | None = None,
+        callback: Any = None,
+        propagate: bool = True,
+        **_: Any,
+    ) -> Any:
+        self._ensure_not_eager()
+        for _task_id, meta in self.get_many([result.id], timeout, interval, True, on_message, on_interval):
+            result._maybe_set_cache(meta)
+        return result.maybe_throw(propagate=propagate, callback=callback)
+
+    def get_many(
+        self,
+        task_ids: Iterable[str],
+        timeout: float | None = None,
+        interval: float | None = 0.5,
+        no_ack: bool = True,
+        on_message: Callable[[Meta], object] | None = None,
+        on_interval: Callable[[], object] | None = None,
+        max_iterations: int | None = None,
+        READY_STATES: frozenset[str] = states.READY_STATES,
+    ) -> Iterator[tuple[str, Meta]]:
+        """Yields the results as they become ready, and outlasts an outage within `timeout`."""
+        until = math.inf if timeout is None else clock() + timeout
+        pending: dict[str, bytes | None] = dict.fromkeys(task_ids)
+        version, rounds = None, 0
+        while pending:
+            pause = min(interval or 0.5, until - clock(), WAIT_MAX)
+            try:
+                version, values = self._read(list(pending), version, pause, until)
+            except UnavailableError as error:
+                if clock() >= until:
+                    raise exceptions.TimeoutError(f"The operation timed out: {error}") from error
+                log.warning("cannot read results, and will try again: %s", error)
+                continue
+            for (task_id, known), value in zip(list(pending.items()), values, strict=True):
+                if value is None or value == known:
+                    continue
+                pending[task_id], meta = value, self.decode_result(value)
+                if on_message:
+                    on_message(meta)
+                if meta["status"] in READY_STATES:
+                    version = None if task_id == next(iter(pending)) else version
+                    del pending[task_id]
+                    yield task_id, meta
+            rounds += 1
+            if pending and clock() >= until:
+                raise exceptions.TimeoutError("The operation timed out.")
+            if pending and on_interval:
+                on_interval()
+            if rounds == max_iterations:
+                return
+
+    def _read(
+        self, task_ids: list[str], version: int | None, pause: float, until: float
+    ) -> tuple[int, list[bytes | None]]:
+        """Reads results, as soon as the first one differs from `version`, or after `pause`.
+
+        A group is complete only when any one of its results is, so one wait is enough.
+        """
+        first, *others = map(self.get_key_for_task, task_ids)
+        client = self._client.with_timeout(
+            min(max(until - clock(), _READ_WITHIN_MIN), self._settings.timeout)
+        )
+        wait = () if version is None or pause <= 0 else ("AFTER", version, "WAIT", millis("interval", pause))
+        value, new_version = client.call("GETV", first, *wait)[:2]
+        return new_version, [value, *_get_many(client, others)]
+
+    # Chords
+
+    def apply_chord(self, header_result_args: tuple[str, Any], body: Any, **_: Any) -> None:
+        """Stores the shape of a header that has groups, because the callback gets nested lists."""
+        group_id, results = header_result_args
+        # Other types are lazy. To look at them would run a generator before its tasks are sent.
+        if type(results) in (list, tuple) and any(isinstance(result, GroupResult) for result in results):
+            shape = self.encode({"result": self.app.GroupResult(group_id, results).as_tuple()})
+            self._client.set(self.get_key_for_group(group_id), shape, ttl=self._chord_ttl())
+
+    def set_chord_size(self, group_id: str, chord_size: int) -> None:
+        self._chord(group_id).set_size(chord_size)
+
+    def add_to_chord(self, chord_id: str, result: Any) -> None:
+        self._chord(chord_id).grow()
+
+    def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:
+        if not (request.group and request.id):
+            return
+        chord = self._chord(request.group)
+        outcome = self.encode({"status": state, "result": self.encode_result(result, state)})
+        if chord.add(str(request.id), request.group_index, outcome):
+            with chord.finishing(_FINISHED_CHORD_TTL) as task_ids:
+                if task_ids is not None:
+                    outcomes = dict(zip(task_ids, self.mget(chord.keys_of(task_ids)), strict=True))
+                    self._call_back(request, outcomes)
+
+    def _call_back(self, request: Any, outcomes: dict[str, bytes | None]) -> None:
+        callback = maybe_signature(request.chord, app=self.app)
+        try:
+            values = {task_id: self._value_of(task_id, outcome) for task_id, outcome in outcomes.items()}
+            shape = self.restore_group(request.group, cache=False)
+            callback.delay(list(values.values()) if shape is None else self._nested(shape, values))
+        except exceptions.ChordError as error:
+            log.error("chord %s has failed: %r", request.group, error)
+            self.chord_error_from_stack(callback, error)
+        except Exception as error:
+            log.exception("cannot send the callback of chord %s", request.group)
+            self.chord_error_from_stack(callback, exceptions.ChordError(f"Callback error: {error!r}"))
+
+    def _value_of(self, task_id: str, outcome: bytes | None) -> Any:
+        if outcome is None:
+            raise exceptions.ChordError(f"The result of dependency {task_id} has expired")
+        meta = self.decode_result(outcome)
+        if meta["status"] in states.PROPAGATE_STATES:
+            raise exceptions.ChordError(f"Dependency {task_id} raised {meta['result']!r}") from meta["result"]
+        return meta["result"]
+
+    def _nested(self, result: Any, values: dict[str, Any]) -> Any:
+        if isinstance(result, GroupResult):
+            return [self._nested(member, values) for member in result.results]
+        if result.id in values:
+            return values[result.id]
+        with allow_join_result():
+            return result.get(timeout=self.app.conf.result_chord_join_timeout)
+
+    def _chord(self, group_id: str) -> Chord:
+        return Chord(self._client, self._settings.prefix, group_id, self._chord_ttl())
+
+    def _chord_ttl(self) -> float | None:
+        return max(self.expires, _CHORD_TTL_MIN) if self.expires else None

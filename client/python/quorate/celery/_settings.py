@@ -1,0 +1,90 @@
+"""Reads the URL of a broker or a result backend: that of the client, followed by options.
+
+Invariant: no error quotes a part of a URL. In a malformed one, any part may be the password.
+"""
+
+import functools
+import math
+from dataclasses import dataclass, field
+from typing import NamedTuple
+from urllib.parse import unquote
+
+from .._blocking import Client
+from .._errors import UsageError
+
+_OPTIONS = ("prefix", "ca_file", "lease", "timeout")
+_SECONDS_MIN, _SECONDS_MAX = 0.5, 86_400
+
+
+class UrlParts(NamedTuple):
+    """All parts are still percent-encoded."""
+
+    scheme: str
+    login: str
+    nodes: str
+    options: str
+
+    @classmethod
+    def of(cls, url: str) -> "UrlParts":
+        scheme, _, rest = url.strip().partition("://")
+        login, _, rest = rest.rpartition("@")
+        nodes, _, options = rest.partition("?")
+        return cls(scheme, login, nodes, options)
+
+    def __str__(self) -> str:
+        login, options = self.login and f"{self.login}@", self.options and f"?{self.options}"
+        return f"{self.scheme}://{login}{self.nodes}{options}"
+
+
+def masked(url: str, mask: str = "**") -> str:
+    """Celery's own function for this fails on a list of nodes with ports."""
+    parts = UrlParts.of(url)
+    user, has_password, _ = parts.login.partition(":")
+    return str(parts._replace(login=f"{user}:{mask}" if has_password else parts.login and mask))
+
+
+@dataclass(frozen=True)
+class Settings:
+    url: str = field(repr=False)
+    prefix: str
+    """It begins the names of all topics, keys, locks and channels."""
+    ca_file: str | None
+    lease: float
+    timeout: float
+
+    @classmethod
+    def of(cls, parts: UrlParts, default_prefix: str = "") -> "Settings":
+        options = {}
+        for option in filter(None, parts.options.split("&")):
+            name, has_value, value = option.partition("=")
+            if name not in _OPTIONS or not has_value:
+                raise UsageError(
+                    f"the URL has an unknown option; write ?name=value&... with {', '.join(_OPTIONS)}"
+                )
+            options[name] = unquote(value)
+        return cls(
+            url=str(parts._replace(options="")),
+            prefix=options.get("prefix", default_prefix),
+            ca_file=options.get("ca_file"),
+            lease=_seconds("lease", options.get("lease", "30")),
+            timeout=_seconds("timeout", options.get("timeout", "30")),
+        )
+
+    def new_client(self) -> Client:
+        return Client(self.url, ca_file=self.ca_file, timeout=self.timeout)
+
+
+@functools.cache
+def shared_client(settings: Settings) -> Client:
+    """Celery makes a connection or a backend for each thread, but they need only one session."""
+    return settings.new_client()
+
+
+def _seconds(name: str, text: str) -> float:
+    try:
+        value = float(text)
+    except ValueError:
+        value = math.nan
+    if not _SECONDS_MIN <= value <= _SECONDS_MAX:
+        raise UsageError(f"the URL's option {name} must be from {_SECONDS_MIN} to {_SECONDS_MAX} seconds")
+    return value

@@ -1,0 +1,115 @@
+"""The transport of kombu, which is one connection of Celery to its broker.
+
+The client changes its node by itself, and consumers wait until an outage is over. So Celery does
+not restart its consumer, and running tasks keep their messages.
+"""
+
+from typing import Any
+from urllib.parse import quote, unquote
+
+from kombu.transport import virtual
+
+from .._errors import UnavailableError, UsageError
+from .._version import __version__
+from ._broadcasts import Subscriptions
+from ._channel import Channel
+from ._inbox import Inbox
+from ._settings import Settings, UrlParts, masked, shared_client
+
+
+def _take_url(connection: Any) -> UrlParts:
+    """Returns the URL of a kombu connection, and leaves it there without its login.
+
+    `celery inspect stats` shows the field `hostname`, and hides only the field `password`.
+    """
+    text = connection.hostname or ""
+    if "://" not in text:
+        raise UsageError("the broker needs a URL, such as quorate://host1,host2:7411")
+    url = UrlParts.of(text)
+    if connection.alt:
+        # The client fails over without a new connection of kombu, so it gets all the nodes.
+        url = url._replace(nodes=",".join(UrlParts.of(other).nodes.rstrip("/") for other in connection.alt))
+        connection.alt, connection.cycle = [], None
+    if url.login:
+        user, _, password = url.login.partition(":")
+        connection.userid, connection.password = unquote(user), unquote(password)
+    connection.hostname = str(url._replace(login=""))
+    if not (connection.userid or connection.password):
+        return url
+    return url._replace(
+        login=":".join(quote(part or "", "") for part in (connection.userid, connection.password))
+    )
+
+
+class Transport(virtual.Transport):
+    """The transport for `quorate://` and `quorates://`."""
+
+    Channel = Channel
+    can_parse_url = True
+    driver_name = "quorate"
+    # Celery selects features by this name: events through a fanout exchange, and the exchange of
+    # revoked tasks between workers. It sends no command of Redis itself.
+    driver_type = "redis"
+    implements = virtual.Transport.implements.extend(
+        asynchronous=True, exchange_type=frozenset({"direct", "topic", "fanout"})
+    )
+    connection_errors = (*virtual.Transport.connection_errors, UnavailableError)
+    recoverable_connection_errors = connection_errors
+
+    def __init__(self, client: Any, **options: Any) -> None:
+        super().__init__(client, **options)
+        self._url = _take_url(client)
+        self.settings = Settings.of(self._url, client.transport_options.get("global_keyprefix", ""))
+        if client.ssl and not (self._url.scheme == "quorates" or self.settings.ca_file):
+            raise UsageError("broker_use_ssl has no effect; for TLS, write quorates://host?ca_file=ca.pem")
+        self._receiving: tuple[Inbox, Subscriptions] | None = None
+        self._hub: Any = None
+
+    @property
+    def inbox(self) -> Inbox:
+        return self._receivers()[0]
+
+    @property
+    def subscriptions(self) -> Subscriptions:
+        return self._receivers()[1]
+
+    def _receivers(self) -> tuple[Inbox, Subscriptions]:
+        """A connection that only publishes needs none."""
+        if self._receiving is None:
+            inbox = Inbox(self.settings)
+            self._receiving = inbox, Subscriptions(inbox)
+        return self._receiving
+
+    def driver_version(self) -> str:
+        return __version__
+
+    def as_uri(self, uri: str, include_password: bool = False, mask: str = "**") -> str:
+        return str(self._url) if include_password else masked(str(self._url), mask)
+
+    def establish_connection(self) -> Any:
+        if not self.verify_connection(self):
+            self.close_connection(self)
+        shared_client(self.settings).connect()
+        return super().establish_connection()
+
+    def verify_connection(self, connection: Any) -> bool:
+        """A forked child must not use the consumers of its parent."""
+        return self._receiving is None or not self.inbox.transport.is_closed
+
+    def close_connection(self, connection: Any) -> None:
+        # A forked child shares the poller with its parent.
+        if self._hub and self.verify_connection(self):
+            self._hub.on_tick.discard(self.inbox.refill)
+            self._hub.remove(self.inbox.fileno())
+        super().close_connection(connection)
+        if self._receiving:
+            self.inbox.close()
+        self._receiving = self._hub = None
+
+    def drain_events(self, connection: Any, timeout: float | None = None) -> None:
+        self.inbox.drain(timeout)
+
+    def register_with_event_loop(self, connection: Any, loop: Any) -> None:
+        self._hub, self.inbox.is_in_event_loop = loop, True
+        loop.add_reader(self.inbox.fileno(), self.inbox.dispatch)
+        loop.on_tick.add(self.inbox.refill)

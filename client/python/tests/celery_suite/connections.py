@@ -1,0 +1,183 @@
+"""URLs, and the transport as plain kombu uses it. These tests need no worker."""
+
+import os
+import pickle
+import subprocess
+import sys
+from datetime import datetime, timedelta, timezone
+
+from celery.exceptions import TimeoutError as ResultTimeoutError
+from kombu import Connection, Exchange, Queue
+from kombu.exceptions import OperationalError
+
+import quorate
+from nodes import PATIENCE, free_port, poll
+
+from ..support import shared_node
+from .support import PACKAGE, SiteTest
+
+
+class UrlTest(SiteTest):
+    def test_the_package_alone_does_not_import_celery(self):
+        program = "import sys, quorate; sys.exit('celery' in sys.modules or 'kombu' in sys.modules)"
+        self.assertEqual(subprocess.run([sys.executable, "-c", program], cwd=PACKAGE).returncode, 0)
+
+    def test_both_forms_of_a_list_pass_a_dead_node(self):
+        dead, alive = f"127.0.0.1:{free_port()}", shared_node().nodes[0].address
+        for url in (f"quorate://{dead},{alive}/0", f"quorate://{dead};quorate://{alive}"):
+            with Connection(url) as connection, connection.clone().SimpleQueue("list") as queue:
+                queue.put(url)
+                self.assertEqual(queue.get_nowait().payload, url)
+                queue.channel.connection.client.close()
+                self.assertEqual(connection.default_channel.queue_purge("list"), 1)
+
+    def test_wrong_urls_name_their_fault_and_no_password(self):
+        for rest, fault in (
+            ("?visibility_timeout=1", "unknown option"),
+            ("?lease=soon", "lease must be"),
+            ("?timeout=nan", "timeout must be"),
+            (":99999", "port"),
+            ("/7", "no path"),
+        ):
+            with self.assertRaisesRegex(quorate.UsageError, fault) as caught:
+                Connection(f"quorate://me:secret@127.0.0.1{rest}").connect()
+            self.assertNotIn("secret", str(caught.exception))
+        with self.assertRaisesRegex(quorate.UsageError, "quorates://"):
+            Connection("quorate://127.0.0.1", ssl=True).connect()
+
+    def test_a_refused_login_is_not_retried(self):
+        node = shared_node(is_secure=True)
+        url = f"quorates://nobody:{'x' * 16}@localhost:{node.nodes[0].port}?ca_file={node.ca_file}"
+        with self.assertRaises(quorate.AuthError):
+            Connection(url).ensure_connection()
+
+    def test_an_unreachable_cluster_raises_the_errors_of_celery(self):
+        site = self.site(f"quorate://127.0.0.1:{free_port()}", broker_transport_options={"max_retries": 0})
+        with self.assertRaisesRegex(OperationalError, "no node can be reached"):
+            site.task("add", 1, 2).apply_async(retry=False)
+        with self.assertRaisesRegex(ResultTimeoutError, "no node can be reached"):
+            site.app.AsyncResult("any").get(timeout=0.1)
+
+    def test_a_task_that_is_too_large_is_refused(self):
+        with self.assertRaises(quorate.TooLargeError):
+            self.site().task("echo", "x" * (7 << 20)).delay()
+
+    def test_the_backend_can_be_pickled(self):
+        backend = self.site().app.backend
+        backend.mark_as_done("pickled", 7)
+        self.assertEqual(pickle.loads(pickle.dumps(backend)).get_result("pickled"), 7)
+
+
+class KombuTest(SiteTest):
+    def setUp(self):
+        self.here = self.site()
+        self.connection = self.enter(Connection(self.here.url))
+        self.received = []
+
+    def enter(self, context):
+        self.addCleanup(context.__exit__, None, None, None)
+        return context.__enter__()
+
+    def consume(self, *queues, **options):
+        return self.enter(self.connection.Consumer(queues, on_message=self.received.append, **options))
+
+    def receive(self):
+        self.connection.drain_events(timeout=PATIENCE)
+        return self.received[-1]
+
+    def test_busy_queues_take_turns_within_the_prefetch_count(self):
+        for name in "aaabbb":
+            self.connection.Producer().publish(name, routing_key=name)
+        self.consume(Queue("a"), Queue("b"), Queue("idle"), prefetch_count=1)
+        for _ in range(4):
+            message = self.receive()
+            self.assertRaises(TimeoutError, self.connection.drain_events, timeout=0.01)
+            message.ack()
+        self.assertEqual(sorted(message.payload for message in self.received), list("aabb"))
+
+    def test_a_blocked_consumer_returns_what_it_has_not_taken(self):
+        for number in range(3):
+            self.connection.Producer().publish(number, routing_key="celery")
+        self.here.client.configure_topic(self.here.prefix + "celery", max_failures=1)
+        self.consume(Queue("celery"), prefetch_count=3)
+        self.receive()
+        self.here.wait_for_count("ready", 2)
+        self.assertEqual([self.receive().payload for _ in range(2)], [1, 2])
+
+    def test_an_eta_beyond_the_longest_delay_waits_in_steps(self):
+        eta = datetime.now(timezone.utc) + timedelta(days=400)
+        self.here.task("add", 1, 2).apply_async(eta=eta)
+        (stored,) = self.here.client.call("PEEK", self.here.prefix + "celery")
+        # This copy arrives as the original will after 30 days.
+        self.here.client.publish(self.here.prefix + "celery", stored["body"])
+        self.assertIsNone(Queue("celery")(self.connection).get())
+        self.here.wait_for_count("delayed", 2)
+
+    def test_foreign_messages_become_dead_letters(self):
+        broken = (
+            '{"body": "x", "headers": {}, "properties": {"delivery_info": {}, "body_encoding": "base64"}}'
+        )
+        self.here.client.publish_many(self.here.prefix + "celery", [b"\xff", "[]", "{}", "[" * 9999, broken])
+        self.connection.Producer().publish("good", routing_key="celery")
+        self.consume(Queue("celery"))
+        poll("a message", lambda: self.connection.drain_events(timeout=PATIENCE) or self.received)
+        self.assertEqual(self.received[0].payload, "good")
+        self.here.wait_for_count("messages", 5, "celery.dlq")
+
+    def test_a_publisher_follows_the_bindings_of_others(self):
+        exchange = Exchange("news", type="topic")
+        queues = [Queue(key, exchange, key)(self.connection) for key in ("a.*", "#.b", "c")]
+        for queue in queues:
+            queue.declare()
+        with Connection(self.here.url) as other:
+            other.Producer().publish(1, exchange="news", routing_key="a.b")
+            queues[0].unbind_from(exchange, "a.*")
+            other.Producer().publish(2, exchange="news", routing_key="a.b")
+        self.assertEqual([queue.queue_declare(passive=True).message_count for queue in queues], [1, 2, 0])
+
+    def test_a_forked_child_leaves_the_messages_of_its_parent(self):
+        self.connection.Producer().publish("parent", routing_key="celery")
+        self.consume(Queue("celery"), prefetch_count=1)
+        self.receive()
+        if (child := os.fork()) == 0:
+            try:
+                self.connection.Producer().publish("child", routing_key="celery")
+                self.connection.close()
+            finally:
+                os._exit(0)
+        os.waitpid(child, 0)
+        self.assertEqual((self.here.count("unacknowledged"), self.here.count("ready")), (1, 1))
+
+
+class ChordTest(SiteTest):
+    def setUp(self):
+        self.here = self.site()
+        self.here.app.backend.set_chord_size("group", 2)
+
+    def finish(self, task_id, index, value):
+        request = self.here.app.tasks["echo"].request.__class__(
+            id=task_id, group="group", group_index=index, chord=self.here.task("echo")
+        )
+        self.here.app.backend.mark_as_done(task_id, value, request)
+
+    def callbacks(self):
+        with Connection(self.here.url) as connection:
+            return [message.payload[0][0] for message in iter(Queue("celery")(connection).get, None)]
+
+    def test_a_part_counts_once_even_with_another_result(self):
+        self.finish("b", 1, "first")
+        self.finish("b", 1, "second")
+        self.assertEqual(self.callbacks(), [])
+        for _ in range(2):
+            self.finish("a", 0, "other")
+        self.assertEqual(self.callbacks(), [["other", "first"]])
+        self.assertEqual(len(list(self.here.client.scan(f"{self.here.prefix}celery-chord-*"))), 1)
+
+    def test_a_repeated_part_sends_the_callback_that_a_dead_worker_has_not(self):
+        backend = self.here.app.backend
+        self.finish("a", 0, 1)
+        self.assertTrue(
+            backend._chord("group").add("b", 1, backend.encode({"status": "SUCCESS", "result": 2}))
+        )
+        self.finish("b", 1, 2)
+        self.assertEqual(self.callbacks(), [[1, 2]])

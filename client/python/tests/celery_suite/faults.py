@@ -1,0 +1,66 @@
+"""Prefork workers on three nodes. A process of a pool, a whole worker and a node die."""
+
+import os
+import signal
+
+from celery import chord
+
+from nodes import PATIENCE, Cluster, poll
+
+from ..support import server
+from .support import SiteTest
+
+LEASE = 6
+PARTS = 150
+
+
+class FaultTest(SiteTest):
+    def test_nothing_is_lost_and_only_killed_tasks_run_again(self):
+        cluster = Cluster(server())
+        self.addCleanup(cluster.close)
+        leader = cluster.leader()
+        nodes = sorted(cluster.nodes, key=lambda node: node is not leader)
+        site = self.site(
+            "quorate://" + ",".join(node.address for node in nodes),
+            f"&lease={LEASE}",
+            task_acks_late=True,
+            task_reject_on_worker_lost=True,
+        )
+        site.app.set_current()
+        doomed = site.start_worker("doomed", "--concurrency=1", "--queues=other", "--without-mingle")
+        survivor = site.start_worker("survivor", "--concurrency=4", "--queues=celery", "--without-mingle")
+
+        names = ["long", "child", "worker"]
+        held = [
+            site.task("hold", name).set(queue="other" if name == "worker" else "celery") for name in names
+        ]
+        parts = [site.task("note", number, "parts") for number in range(PARTS)]
+        result = chord(held + parts, site.task("note", "callback")).delay()
+        first_runs = {name: site.wait_for_runs(name, 1)[0] for name in names}
+
+        # All clients use this node. It dies while further tasks are published and run.
+        for number in range(PARTS):
+            site.task("note", number, "stream").delay()
+            if number == PARTS // 2:
+                os.kill(first_runs["child"][0], signal.SIGKILL)
+                doomed.kill()
+                leader.signal(signal.SIGKILL)
+
+        # The worker has subscribed to control commands again.
+        poll(
+            "a reply", lambda: site.app.control.add_consumer("other", destination=[survivor.name], reply=True)
+        )
+        self.assertEqual(site.wait_for_runs("worker", 2)[1][1], survivor.name)
+        site.wait_for_runs("child", 2)
+        site.wait_for_leases(1)
+        for name in names:
+            site.open_gate(name)
+
+        self.assertEqual(result.get(PATIENCE), [*names, *range(PARTS)])
+        for queue in ("celery", "other", "celery.dlq", "other.dlq"):
+            site.wait_for_count("messages", 0, queue)
+        counts = {name: len(site.runs(name)) for name in [*names, "callback"]}
+        self.assertEqual(counts, {"long": 1, "child": 2, "worker": 2, "callback": 1})
+        for name in ("parts", "stream"):
+            self.assertEqual(sorted(site.runs(name)), list(range(PARTS)))
+        self.assertNotIn("Connection to broker lost", survivor.log())

@@ -1,0 +1,93 @@
+"""The application of the tests. A worker takes its URL from the environment."""
+
+import json
+import os
+import signal
+
+from celery import Celery, group
+from celery.exceptions import Reject
+from kombu import Exchange, Queue
+from kombu.common import Broadcast
+
+from quorate.celery._settings import Settings, UrlParts, shared_client
+
+
+def create_app(url, **settings):
+    app = Celery("tests", broker=url, backend=url, set_as_current=False)
+    app.conf.update(
+        task_queues=[
+            Queue("celery"),
+            Queue("other", routing_key="other"),
+            Queue("feeds", Exchange("news", type="topic"), routing_key="feed.#"),
+            Broadcast("everyone"),
+        ],
+        broker_connection_retry_on_startup=True,
+        **settings,
+    )
+    options = Settings.of(UrlParts.of(url))
+    app.client = shared_client(options)
+    app.prefix = options.prefix
+    _add_plain_tasks(app)
+    _add_observed_tasks(app)
+    return app
+
+
+def _add_plain_tasks(app):
+    @app.task(name="add", shared=False)
+    def add(x, y):
+        return x + y
+
+    @app.task(name="echo", shared=False)
+    def echo(value):
+        return value
+
+    @app.task(name="repeat", shared=False)
+    def repeat(text, times):
+        return text * times
+
+    @app.task(name="fail", shared=False)
+    def fail():
+        raise ValueError("on purpose")
+
+    @app.task(name="retry_once", bind=True, shared=False)
+    def retry_once(self, countdown):
+        if not self.request.retries:
+            raise self.retry(countdown=countdown)
+        return self.request.retries
+
+    @app.task(name="reject", acks_late=True, shared=False)
+    def reject():
+        raise Reject("on purpose", requeue=False)
+
+    @app.task(name="crash", acks_late=True, reject_on_worker_lost=True, shared=False)
+    def crash():
+        os.kill(os.getpid(), signal.SIGKILL)
+
+    @app.task(name="grow", bind=True, shared=False)
+    def grow(self, value):
+        self.add_to_chord(echo.s(value + 1))
+        return value
+
+    @app.task(name="split", bind=True, shared=False)
+    def split(self, values):
+        return self.replace(group(echo.s(value) for value in values))
+
+
+def _add_observed_tasks(app):
+    @app.task(name="note", shared=False)
+    def note(value, name):
+        """Appends a line to the key `runs:NAME`."""
+        app.client.call("APPEND", f"{app.prefix}runs:{name}", json.dumps(value) + "\n")
+        return value
+
+    @app.task(name="hold", bind=True, shared=False)
+    def hold(self, name):
+        """Notes its process, and runs until the key `gate:NAME` exists."""
+        note([os.getpid(), self.request.hostname], name)
+        self.update_state(state="HOLDING")
+        next(state for state in app.client.follow(f"{app.prefix}gate:{name}") if state.value)
+        return name
+
+
+if url := os.environ.get("CELERY_TEST_URL"):
+    app = create_app(url, **json.loads(os.environ["CELERY_TEST_SETTINGS"]))
