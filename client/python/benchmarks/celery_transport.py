@@ -1,6 +1,6 @@
 """Measures Celery on Quorate beside Celery on redis with `appendfsync always`, in turn.
 
-    pip install '.[celery]' redis
+    pip install 'celery[redis]'
     python3 benchmarks/celery_transport.py ../../target/release/quorate-server
 
 It starts its own nodes and redis-server, and for each a prefork worker with two processes and
@@ -37,9 +37,15 @@ SECONDS_MAX = 55
 WORKER = "benchmark@localhost"
 
 
+def now() -> float:
+    """The task. Its result tells when it ran."""
+    return time.time()
+
+
 def create_app(url: str) -> Any:
+    """Returns an application with the default settings."""
     app = Celery("benchmark", broker=url, backend=url, set_as_current=False)
-    app.task(name="now", shared=False)(lambda: time.time())
+    app.task(name="now", shared=False)(now)
     return app
 
 
@@ -49,6 +55,7 @@ if "BENCHMARK_URL" in os.environ:
 
 @contextlib.contextmanager
 def running(command: list[str], **environment: str) -> Iterator[None]:
+    """Runs a program, and kills it in the end together with its children."""
     process = subprocess.Popen(
         command, cwd=HERE, env=os.environ | environment, stdout=subprocess.DEVNULL, start_new_session=True
     )
@@ -60,6 +67,7 @@ def running(command: list[str], **environment: str) -> Iterator[None]:
 
 
 def start_redis(stack: contextlib.ExitStack) -> str:
+    """Returns the URL."""
     port, directory = free_port(), stack.enter_context(tempfile.TemporaryDirectory())
     options = {"bind": "127.0.0.1", "port": port, "dir": directory, "save": ""}
     options |= {"appendonly": "yes", "appendfsync": "always"}
@@ -75,11 +83,13 @@ def start_redis(stack: contextlib.ExitStack) -> str:
 
 
 def start_quorate(stack: contextlib.ExitStack, server: str, size: int) -> str:
+    """Returns the URL."""
     cluster = stack.enter_context(contextlib.closing(Cluster(server, size=size)))
     return "quorate://" + ",".join(node.address for node in cluster.nodes)
 
 
 def start_worker(stack: contextlib.ExitStack, url: str) -> Any:
+    """Returns an application that sends tasks to the worker."""
     command = [sys.executable, "-m", "celery", f"--app={Path(__file__).stem}", "worker", "--concurrency=2"]
     command += [f"--hostname={WORKER}", "--without-mingle"]
     stack.enter_context(running(command, BENCHMARK_URL=url, PYTHONWARNINGS="ignore"))
@@ -101,6 +111,7 @@ def backlog(app: Any, queue: str, *, ignore_result: bool) -> tuple[float, float]
 
 
 def measure(app: Any, number: int) -> dict[str, float]:
+    """Runs one round on one system."""
     figures = {}
     for kind, ignore_result in (("with results", False), ("without results", True)):
         rates = backlog(app, f"{number} {kind}", ignore_result=ignore_result)
@@ -113,6 +124,7 @@ def measure(app: Any, number: int) -> dict[str, float]:
 
 
 def report(rounds: list[dict[str, dict[str, float]]]) -> None:
+    """Prints each rate, and its ratio to that of redis."""
     print(f"{f'medians of {len(rounds)} rounds':24}" + "".join(f"{name:>20}" for name in rounds[0]))
     for figure in rounds[0]["redis"]:
         medians = {name: statistics.median(one[name][figure] for one in rounds) for name in rounds[0]}
@@ -121,6 +133,7 @@ def report(rounds: list[dict[str, dict[str, float]]]) -> None:
 
 
 def main() -> None:
+    """Runs as many rounds as fit into the time."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("server", help="the program quorate-server, built with --release")
     server = parser.parse_args().server

@@ -15,7 +15,9 @@ class Routes(NamedTuple):
 
 
 def _decode(value: bytes | None) -> Routes:
-    stored = json.loads(value) if value else {"type": "direct", "bindings": []}
+    if value is None:
+        return Routes("direct", [])
+    stored = json.loads(value)
     return Routes(stored["type"], [(key, queue) for key, queue in stored["bindings"]])
 
 

@@ -22,6 +22,7 @@ def create_app(url, **settings):
             Broadcast("everyone"),
         ],
         broker_connection_retry_on_startup=True,
+        worker_lost_wait=1,
         **settings,
     )
     options = Settings.of(UrlParts.of(url))
