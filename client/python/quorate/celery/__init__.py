@@ -10,6 +10,7 @@ The URL may end with the options `prefix`, `ca_file`, `lease` and `timeout`, as 
 """
 
 try:
+    from celery import signals
     from celery.app.backends import BACKEND_ALIASES
     from kombu.transport import TRANSPORT_ALIASES
 except ModuleNotFoundError as error:
@@ -18,6 +19,7 @@ except ModuleNotFoundError as error:
     ) from error
 
 from ._backend import Backend
+from ._settings import close_shared_clients
 from ._transport import Transport
 
 __all__ = ["Backend", "Transport"]
@@ -25,3 +27,14 @@ __all__ = ["Backend", "Transport"]
 for _scheme in ("quorate", "quorates"):
     TRANSPORT_ALIASES[_scheme] = f"{__name__}:Transport"
     BACKEND_ALIASES[_scheme] = f"{__name__}:Backend"
+
+
+def _close_at_exit(**_: object) -> None:
+    """A process of the prefork pool ends without `atexit`, and would leave its sessions open.
+
+    The receiver is added so late because those of the application may still send tasks.
+    """
+    signals.worker_process_shutdown.connect(close_shared_clients)
+
+
+signals.worker_process_init.connect(_close_at_exit)

@@ -1,5 +1,6 @@
 """The result backend. A result is a key that expires, and a caller waits for its next version."""
 
+import itertools
 import logging
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -22,7 +23,6 @@ Meta = dict[str, Any]
 _KEYS_PER_READ = 1024
 # The parts of a chord must outlive the slowest one, even if results expire soon.
 _CHORD_TTL_MIN = 7 * 86_400
-_FINISHED_CHORD_TTL = 86_400
 # A wait that is almost over still gives its last read this time.
 _READ_WITHIN_MIN = 1.0
 
@@ -95,6 +95,9 @@ class Backend(KeyValueStoreBackend):
         self._ensure_not_eager()
         for _task_id, meta in self.get_many([result.id], timeout, interval, True, on_message, on_interval):
             result._maybe_set_cache(meta)
+            if on_interval and meta["status"] in states.PROPAGATE_STATES:
+                # It raises the error of a parent, such as the part that has failed a chord.
+                on_interval()
         return result.maybe_throw(propagate=propagate, callback=callback)
 
     def get_many(
@@ -159,6 +162,7 @@ class Backend(KeyValueStoreBackend):
     def apply_chord(self, header_result_args: tuple[str, Any], body: Any, **_: Any) -> None:
         """Stores the shape of a header that has groups, because the callback gets nested lists."""
         group_id, results = header_result_args
+        self._chord(group_id).begin()
         # Other types are lazy. To look at them would run a generator before its tasks are sent.
         if type(results) in (list, tuple) and any(isinstance(result, GroupResult) for result in results):
             shape = self.encode({"result": self.app.GroupResult(group_id, results).as_tuple()})
@@ -173,19 +177,31 @@ class Backend(KeyValueStoreBackend):
     def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:
         if not (request.group and request.id):
             return
-        chord = self._chord(request.group)
         outcome = self.encode({"status": state, "result": self.encode_result(result, state)})
-        if chord.add(str(request.id), request.group_index, outcome):
-            with chord.finishing(_FINISHED_CHORD_TTL) as task_ids:
-                if task_ids is not None:
-                    outcomes = dict(zip(task_ids, self.mget(chord.keys_of(task_ids)), strict=True))
-                    self._call_back(request, outcomes)
+        for retries in itertools.count():
+            try:
+                self._count_part(request, outcome)
+                return
+            except (UnavailableError, InDoubtError) as error:
+                if not self.always_retry or retries >= self.max_retries:
+                    raise
+                log.warning("cannot count a part of chord %s, and will try again: %s", request.group, error)
 
-    def _call_back(self, request: Any, outcomes: dict[str, bytes | None]) -> None:
+    def _count_part(self, request: Any, outcome: bytes | str) -> None:
+        chord = self._chord(request.group)
+        if count := chord.add(str(request.id), request.group_index, outcome):
+            with chord.finishing() as task_ids:
+                if task_ids:
+                    outcomes = self.mget([chord.key_of(task_id) for task_id in task_ids])
+                    self._call_back(request, count, dict(zip(task_ids, outcomes, strict=True)))
+
+    def _call_back(self, request: Any, count: int, outcomes: dict[str, bytes | None]) -> None:
         callback = maybe_signature(request.chord, app=self.app)
+        shape = self.restore_group(request.group, cache=False)
         try:
+            if len(outcomes) < count:
+                raise exceptions.ChordError(f"The ids of its {count} parts exceed 8 MiB; split the chord")
             values = {task_id: self._value_of(task_id, outcome) for task_id, outcome in outcomes.items()}
-            shape = self.restore_group(request.group, cache=False)
             callback.delay(list(values.values()) if shape is None else self._nested(shape, values))
         except exceptions.ChordError as error:
             log.error("chord %s has failed: %r", request.group, error)

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from .._arguments import shown
-from .._errors import ClosedError, RefusedError, UnavailableError
+from .._errors import ClosedError, is_transient
 from .._io.threads import run
 from .._leases import Lease
 from .._messages import ACK_IDS_MAX, Message, Source, ack_words, extend_words, nack_words
@@ -194,9 +194,7 @@ class Deliveries:
         if error:
             consumer.fetch_at = now + _ERROR_PAUSE
             self._alarm.set(consumer.fetch_at)
-            if isinstance(error, UnavailableError) or (
-                isinstance(error, RefusedError) and error.code == "OOM"
-            ):
+            if is_transient(error):
                 topic = shown(consumer.source.topic)
                 log.warning("cannot fetch tasks of %r, and will try again: %s", topic, error)
             else:

@@ -3,8 +3,8 @@
 Invariant: no error quotes a part of a URL. In a malformed one, any part may be the password.
 """
 
-import functools
 import math
+import re
 from dataclasses import dataclass, field
 from typing import NamedTuple
 from urllib.parse import unquote
@@ -26,10 +26,16 @@ class UrlParts(NamedTuple):
 
     @classmethod
     def of(cls, url: str) -> "UrlParts":
-        scheme, _, rest = url.strip().partition("://")
+        """A list such as `quorate://a;quorate://b` becomes one URL, with TLS if any has it."""
+        first, *others = re.split(r";\s*(?=quorates?://)", url.strip().rstrip(";"), maxsplit=1)
+        scheme, _, rest = first.partition("://")
         login, _, rest = rest.rpartition("@")
         nodes, _, options = rest.partition("?")
-        return cls(scheme, login, nodes, options)
+        if not others:
+            return cls(scheme, login, nodes, options)
+        later = cls.of(others[0])
+        nodes = f"{nodes.removesuffix('/0').rstrip('/')},{later.nodes}"
+        return cls(max(scheme, later.scheme), login or later.login, nodes, options or later.options)
 
     def __str__(self) -> str:
         login, options = self.login and f"{self.login}@", self.options and f"?{self.options}"
@@ -74,10 +80,17 @@ class Settings:
         return Client(self.url, ca_file=self.ca_file, timeout=self.timeout)
 
 
-@functools.cache
+_shared: dict[Settings, Client] = {}
+
+
 def shared_client(settings: Settings) -> Client:
     """Celery makes a connection or a backend for each thread, but they need only one session."""
-    return settings.new_client()
+    return _shared.get(settings) or _shared.setdefault(settings, settings.new_client())
+
+
+def close_shared_clients(**_: object) -> None:
+    for client in list(_shared.values()):
+        client.close()
 
 
 def _seconds(name: str, text: str) -> float:

@@ -22,14 +22,12 @@ def _take_url(connection: Any) -> UrlParts:
 
     `celery inspect stats` shows the field `hostname`, and hides only the field `password`.
     """
-    text = connection.hostname or ""
+    text = ";".join(connection.alt) or connection.hostname or ""
     if "://" not in text:
         raise UsageError("the broker needs a URL, such as quorate://host1,host2:7411")
     url = UrlParts.of(text)
-    if connection.alt:
-        # The client fails over without a new connection of kombu, so it gets all the nodes.
-        url = url._replace(nodes=",".join(UrlParts.of(other).nodes.rstrip("/") for other in connection.alt))
-        connection.alt, connection.cycle = [], None
+    # The client gets all nodes of a list, and fails over without a new connection of kombu.
+    connection.alt, connection.cycle = [], None
     if url.login:
         user, _, password = url.login.partition(":")
         connection.userid, connection.password = unquote(user), unquote(password)

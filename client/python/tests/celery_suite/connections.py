@@ -24,12 +24,11 @@ class UrlTest(SiteTest):
 
     def test_both_forms_of_a_list_pass_a_dead_node(self):
         dead, alive = f"127.0.0.1:{free_port()}", shared_node().nodes[0].address
-        for url in (f"quorate://{dead},{alive}/0", f"quorate://{dead};quorate://{alive}"):
-            with Connection(url) as connection, connection.clone().SimpleQueue("list") as queue:
-                queue.put(url)
-                self.assertEqual(queue.get_nowait().payload, url)
-                queue.channel.connection.client.close()
-                self.assertEqual(connection.default_channel.queue_purge("list"), 1)
+        for url in (f"quorate://{dead},{alive}/0", f"quorate://{dead}/;quorate://{alive}"):
+            site = self.site(url)
+            site.task("add", 1, 2).apply_async(task_id="sent")
+            site.app.backend.mark_as_done("sent", 3)
+            self.assertEqual((site.count("ready"), site.app.AsyncResult("sent").get(PATIENCE)), (1, 3))
 
     def test_wrong_urls_name_their_fault_and_no_password(self):
         for rest, fault in (
@@ -81,6 +80,9 @@ class KombuTest(SiteTest):
     def consume(self, *queues, **options):
         return self.enter(self.connection.Consumer(queues, on_message=self.received.append, **options))
 
+    def drain(self):
+        self.assertRaises(TimeoutError, self.connection.drain_events, timeout=0.01)
+
     def receive(self):
         self.connection.drain_events(timeout=PATIENCE)
         return self.received[-1]
@@ -91,7 +93,7 @@ class KombuTest(SiteTest):
         self.consume(Queue("a"), Queue("b"), Queue("idle"), prefetch_count=1)
         for _ in range(4):
             message = self.receive()
-            self.assertRaises(TimeoutError, self.connection.drain_events, timeout=0.01)
+            self.drain()
             message.ack()
         self.assertEqual(sorted(message.payload for message in self.received), list("aabb"))
 
@@ -135,6 +137,21 @@ class KombuTest(SiteTest):
             other.Producer().publish(2, exchange="news", routing_key="a.b")
         self.assertEqual([queue.queue_declare(passive=True).message_count for queue in queues], [1, 2, 0])
 
+    def test_a_consumer_outlasts_the_deletion_of_its_queue(self):
+        self.consume(Queue("celery"))
+        poll("a waiting FETCH", lambda: self.drain() or self.here.count("waiting"))
+        Queue("celery")(self.connection).delete()
+        self.connection.Producer().publish("later", routing_key="celery")
+        self.assertEqual(self.receive().payload, "later")
+
+    def test_a_consumer_without_the_right_gets_the_cause(self):
+        cluster = shared_node(is_secure=True)
+        login = cluster.add_user("confined", "mine:")
+        url = f"quorates://{login}localhost:{cluster.nodes[0].port}?ca_file={cluster.ca_file}"
+        with Connection(url) as connection, self.assertRaisesRegex(quorate.AuthError, "NOPERM"):
+            connection.default_channel.basic_consume("foreign", False, print, "tag")
+            connection.drain_events(timeout=PATIENCE)
+
     def test_a_forked_child_leaves_the_messages_of_its_parent(self):
         self.connection.Producer().publish("parent", routing_key="celery")
         self.consume(Queue("celery"), prefetch_count=1)
@@ -156,7 +173,7 @@ class ChordTest(SiteTest):
 
     def finish(self, task_id, index, value):
         request = self.here.app.tasks["echo"].request.__class__(
-            id=task_id, group="group", group_index=index, chord=self.here.task("echo")
+            id=task_id, group="group", group_index=index, chord=self.here.task("echo").set(task_id="callback")
         )
         self.here.app.backend.mark_as_done(task_id, value, request)
 
@@ -172,6 +189,20 @@ class ChordTest(SiteTest):
             self.finish("a", 0, "other")
         self.assertEqual(self.callbacks(), [["other", "first"]])
         self.assertEqual(len(list(self.here.client.scan(f"{self.here.prefix}celery-chord-*"))), 1)
+
+    def test_a_frozen_chord_can_be_applied_again(self):
+        for run in range(2):
+            self.here.app.backend.apply_chord(("group", []), None)
+            self.here.app.backend.set_chord_size("group", 1)
+            self.finish("a", 0, run)
+        self.assertEqual(self.callbacks(), [[0], [1]])
+
+    def test_a_chord_with_too_many_parts_fails(self):
+        self.here.client.set(f"{self.here.prefix}celery-chord-{{group}}.order", '[0, "a"]'.ljust(8 << 20))
+        self.finish("a", 0, 1)
+        self.finish("b", 1, 2)
+        self.assertIn("split the chord", str(self.here.app.AsyncResult("callback").result))
+        self.assertEqual(self.callbacks(), [])
 
     def test_a_repeated_part_sends_the_callback_that_a_dead_worker_has_not(self):
         backend = self.here.app.backend

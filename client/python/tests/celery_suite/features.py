@@ -87,6 +87,7 @@ class FeatureTest(unittest.TestCase):
 
     def test_a_failed_part_fails_its_chord(self):
         result = chord([self.task("echo", 1), self.task("fail")], self.task("note", "never")).delay()
+        self.assertRaisesRegex(ValueError, "on purpose", result.get, PATIENCE)
         poll("the end of the chord", result.ready)
         self.assertIsInstance(result.result, ChordError)
         self.assertIn("on purpose", str(result.result))
