@@ -3,23 +3,26 @@
 import subprocess
 import threading
 from collections import defaultdict
+from pathlib import Path
 
 from nodes import PATIENCE, clean_environment, poll
 
 
 class Driver:
-    def __init__(self, client: str, command: list[str], settings: dict[str, str]) -> None:
+    def __init__(self, client: str, command: list[str], settings: dict[str, str], log: Path) -> None:
         self.client = client
         self.may_fail = False
         self._events: defaultdict[tuple[str, str], list[list[str]]] = defaultdict(list)
         self._failures: list[list[str]] = []
-        self._process = subprocess.Popen(
-            command,
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
-            env=clean_environment() | settings,
-        )
+        with log.open("ab") as errors:
+            self._process = subprocess.Popen(
+                command,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=errors,
+                text=True,
+                env=clean_environment() | settings,
+            )
         self._reader = threading.Thread(target=self._read, daemon=True)
         self._reader.start()
 

@@ -64,8 +64,11 @@ def play(cluster: Cluster, clients: dict[str, list[str]], scenario: Scenario) ->
             at_once(Driver.finish, stage.drivers)
     except Exception:
         lines = [f"{title}FAILED", traceback.format_exc()]
-        for node in cluster.nodes:
-            lines += [f"The log of node {node.number} ends with:", *node.log.read_text().splitlines()[-10:]]
+        for log in sorted(cluster.directory.glob("*.log")):
+            lines += [
+                f"The log of {log.stem} ends with:",
+                *log.read_text(errors="replace").splitlines()[-20:],
+            ]
         is_ok = False
     else:
         lines = [f"{title}ok {time.monotonic() - begun_at:5.1f} s"]

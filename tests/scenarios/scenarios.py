@@ -44,7 +44,7 @@ class Stage:
                 "QUORATE_URL": f"quorates://{login}{hosts}",
                 "QUORATE_CA_FILE": str(self.cluster.ca_file),
             }
-        driver = Driver(client, self.clients[client], settings)
+        driver = Driver(client, self.clients[client], settings, self.cluster.directory / f"{client}.log")
         self._cleanup.callback(driver.kill)
         self.drivers.append(driver)
         return driver
