@@ -21,7 +21,8 @@ fn the_python_client_passes_its_tests() {
     let package = Path::new(env!("CARGO_MANIFEST_DIR")).join("../client/python");
     let mut python = Command::new("python3");
     // This finds the files `tests/test_*.py`. The slow tests have other names.
-    python.args(["-B", "-m", "unittest"]).current_dir(package).env("QUORATE_SERVER", binary());
+    python.args(["-B", "-m", "unittest", "discover", "tests", "-t", "."]);
+    python.current_dir(package).env("QUORATE_SERVER", binary());
     let output = run(&mut python, "");
     assert_eq!(output.code, Some(0), "{}{}", output.out, output.err);
     assert!(!output.err.contains("Ran 0 tests"), "{}", output.err);
