@@ -1,0 +1,98 @@
+// Checks the arguments of calls, and converts them into the words of commands.
+//
+// Callers in JavaScript have no compiler, and a misspelled `fence` must not give an unguarded write.
+
+import { UsageError } from "./errors.js";
+import type { Fence, Value } from "./options.js";
+import type { Word } from "./protocol/frames.js";
+
+function kindOf(value: unknown): string {
+  return value === null ? "null" : Array.isArray(value) ? "an array" : typeof value;
+}
+
+export function word(value: Value): Word {
+  if (typeof value === "string") return value;
+  if (typeof value === "number" || typeof value === "bigint") return String(value);
+  // A copy, because the caller may change the bytes before the last attempt is sent.
+  if (ArrayBuffer.isView(value)) {
+    return Buffer.from(new Uint8Array(value.buffer, value.byteOffset, value.byteLength));
+  }
+  throw new TypeError(`expected a string, bytes or a number, not ${kindOf(value)}; serialize it first`);
+}
+
+export function wordsOf(what: string, values: Iterable<Value>): Word[] {
+  if (typeof values !== "object" || ArrayBuffer.isView(values) || !(Symbol.iterator in Object(values))) {
+    throw new TypeError(`${what} must be an array or another iterable, not ${kindOf(values)}`);
+  }
+  return Array.from(values, word);
+}
+
+export function text(what: string, value: string): string {
+  if (typeof value !== "string") throw new TypeError(`${what} must be a string, not ${kindOf(value)}`);
+  return value;
+}
+
+export function checkFunction(what: string, value: unknown): void {
+  if (typeof value !== "function") throw new TypeError(`${what} must be a function, not ${kindOf(value)}`);
+}
+
+export function count(what: string, value: number): number {
+  if (Number.isSafeInteger(value) && value >= 1) return value;
+  throw new UsageError(`${what} must be a whole number from 1 on, not ${value}`);
+}
+
+/** Checks a time that may be 0 or infinite. */
+export function duration(what: string, value: number): number {
+  if (typeof value !== "number") throw new TypeError(`${what} must be milliseconds, not ${kindOf(value)}`);
+  if (!(value >= 0)) throw new UsageError(`${what} must be 0 ms or more, not ${value}`);
+  return value;
+}
+
+/** Checks a finite time. It rounds up, so that a short one does not become 0. */
+export function millis(what: string, value: number): number {
+  if (duration(what, value) > Number.MAX_SAFE_INTEGER) throw new UsageError(`${what} must be finite`);
+  return Math.ceil(value);
+}
+
+export function positiveMillis(what: string, value: number): number {
+  if (value === 0) throw new UsageError(`${what} must be more than 0 ms`);
+  return millis(what, value);
+}
+
+export function addOption(words: Word[], name: string, value: Value | undefined): void {
+  if (value !== undefined) words.push(name, word(value));
+}
+
+export function addTime(words: Word[], name: string, what: string, value: number | undefined): void {
+  if (value !== undefined) words.push(name, String(millis(what, value)));
+}
+
+export function fenceWords(fence: Fence): Word[] {
+  if ((fence as Fence | null)?.token === undefined) {
+    throw new TypeError("fence must be a lock that was acquired, or an object with its name and token");
+  }
+  return ["FENCE", word(fence.name), word(fence.token)];
+}
+
+/** Returns a function that refuses all other options, and a wrong `signal` or `timeout`. */
+export function optionsCheck<T extends object>(...names: (keyof T & string)[]): (options: T) => void {
+  const known = new Set<string>(names);
+  return (options) => {
+    if (kindOf(options) !== "object")
+      throw new TypeError(`options must be an object, not ${kindOf(options)}`);
+    if (options instanceof AbortSignal) throw new TypeError("pass the signal as an option: { signal }");
+    for (const name in options) {
+      const value = options[name];
+      if (!known.has(name)) {
+        throw new UsageError(`the option ${JSON.stringify(name)} is unknown here; use ${names.join(", ")}`);
+      }
+      if (value === undefined) continue;
+      if (name === "timeout") positiveMillis(name, value as number);
+      if (name === "signal" && typeof (value as AbortSignal | null)?.throwIfAborted !== "function") {
+        throw new TypeError("signal must be an AbortSignal");
+      }
+    }
+  };
+}
+
+export const CALL = ["signal", "timeout"] as const;

@@ -1,0 +1,619 @@
+// The calls of a client.
+
+import {
+  addOption,
+  addTime,
+  CALL,
+  checkFunction,
+  count,
+  duration,
+  fenceWords,
+  millis,
+  optionsCheck,
+  positiveMillis,
+  text,
+  word,
+  wordsOf,
+} from "./arguments.js";
+import { hasCode, InDoubtError, LockTimeoutError, messageOf, UsageError } from "./errors.js";
+import { SocketHost } from "./io/sockets.js";
+import { now } from "./io/time.js";
+import { Transport } from "./io/transport.js";
+import { LeaseKeeper } from "./leases.js";
+import { type Claim, LockTable } from "./lock-table.js";
+import { Lock } from "./lock.js";
+import {
+  ACK_IDS_MAX,
+  answerWords,
+  type Delivery,
+  extendWords,
+  type Message,
+  MESSAGE_OPTIONS,
+  nackWords,
+  publishWords,
+  receipt,
+  Source,
+} from "./messages.js";
+import {
+  changes,
+  keyState,
+  leaderState,
+  type Member,
+  membersState,
+  type Versioned,
+  WAIT_MAX_MS,
+} from "./observers.js";
+import type {
+  CallOptions,
+  CampaignOptions,
+  ClientOptions,
+  ComputeOptions,
+  Data,
+  FetchOptions,
+  JoinOptions,
+  Key,
+  LockOptions,
+  NackOptions,
+  PublishOptions,
+  ReadOptions,
+  SetOptions,
+  TopicOptions,
+  Value,
+  WorkerOptions,
+} from "./options.js";
+import type { RawReply, Word } from "./protocol/frames.js";
+import { Request } from "./protocol/request.js";
+import { requestFor, split, topicName } from "./protocol/routing.js";
+import { parseUrl, type Url } from "./protocol/url.js";
+import { data, dataOrNull, decoded, type Reply } from "./replies.js";
+import { execReplies, keyWords, Transaction } from "./transaction.js";
+import { type Handler, Worker } from "./worker.js";
+
+const checkClient = optionsCheck<ClientOptions>("ca", "caFile", "timeout", "onWarning");
+const checkCall = optionsCheck<CallOptions>(...CALL);
+const checkRead = optionsCheck<ReadOptions>("binary", ...CALL);
+const checkSet = optionsCheck<SetOptions>(
+  "ttl",
+  "keepTtl",
+  "ifAbsent",
+  "ifVersion",
+  "ifValue",
+  "fence",
+  ...CALL,
+);
+const checkCompute = optionsCheck<ComputeOptions>("ttl", "wait", "binary", ...CALL);
+const checkLock = optionsCheck<LockOptions>("wait", "ttl", "shared", "slots", "owner", ...CALL);
+const checkCampaign = optionsCheck<CampaignOptions>("wait", "ttl", ...CALL);
+const checkJoin = optionsCheck<JoinOptions>("ttl", ...CALL);
+const checkPublish = optionsCheck<PublishOptions>(...MESSAGE_OPTIONS, "fence", ...CALL);
+const checkTopic = optionsCheck<TopicOptions>(
+  "maxFailures",
+  "backoff",
+  "deadLetters",
+  "maxLength",
+  "keyLimit",
+  "dedup",
+  "lease",
+  ...CALL,
+);
+const checkFetch = optionsCheck<FetchOptions>("count", "wait", "group", "lease", "detached", ...CALL);
+const checkNack = optionsCheck<NackOptions>("delay", "keep", "dead", ...CALL);
+
+/**
+ * Creates a client, connects and logs in. It throws if no node accepts the client.
+ *
+ * `url` is `quorate://user:password@host1,host2:7411`, or `quorates://` for TLS. The default is the
+ * variable QUORATE_URL, and then `quorate://127.0.0.1`. The option `signal` cancels only this call.
+ */
+export async function connect(
+  url?: string,
+  options: ClientOptions & Pick<CallOptions, "signal"> = {},
+): Promise<Client> {
+  const { signal, ...clientOptions } = options;
+  const client = new Client(url, clientOptions);
+  try {
+    await client.connect({ signal });
+  } catch (error) {
+    await client.close();
+    throw error;
+  }
+  return client;
+}
+
+/**
+ * A client of a cluster. All code of a thread can share it. All times are milliseconds.
+ *
+ * It uses the nodes in their order, and changes to the next one when a node fails. Each write still
+ * takes effect once. It keeps the process alive only while it has a call, a lock or a worker.
+ */
+export class Client {
+  readonly #transport: Transport;
+  readonly #keeper: LeaseKeeper;
+  readonly #locks: LockTable;
+  readonly #workers = new Set<Worker>();
+  #closing: Promise<void> | undefined;
+
+  /** Creates a client that connects at its first call. The function `connect` describes `url`. */
+  constructor(url?: string, options: ClientOptions = {}) {
+    const parsed = urlOf(url);
+    checkClient(options);
+    const { ca, timeout = 30_000, onWarning = warnOnConsole } = options;
+    checkFunction("onWarning", onWarning);
+    if (ca !== undefined && options.caFile !== undefined) throw new UsageError("give ca or caFile, not both");
+    const caFile = ca === undefined ? options.caFile || process.env.QUORATE_CA_FILE || undefined : undefined;
+    const host = new SocketHost(parsed.isTls, ca === undefined ? ca : word(ca).toString(), caFile);
+    this.#transport = new Transport(parsed, host, timeout, onWarning);
+    this.#keeper = new LeaseKeeper(this.#transport);
+    this.#locks = new LockTable(this.#transport, this.#keeper);
+  }
+
+  /** Connects and logs in now. Unlike other calls, it fails when each node was tried once. */
+  async connect(options: CallOptions = {}): Promise<void> {
+    checkCall(options);
+    const request = new Request(["PING"], "read");
+    request.isProbe = true;
+    await this.#send(request, options);
+  }
+
+  /**
+   * Stops the workers as `Worker.stop` does, releases the locks, and ends the connection. Calls that
+   * wait for a lock, a message or a change throw `ClosedError`. The others have 3 s to finish.
+   */
+  close(): Promise<void> {
+    return (this.#closing ??= this.#close());
+  }
+
+  /** Calls `close`, at the end of the block of `await using`. */
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+
+  /**
+   * Sends any command of the manual, and sends it again only if that is safe. The client does not
+   * renew or return the locks and messages that are taken in this way.
+   */
+  async call<Binary extends boolean = false>(
+    command: string,
+    args: Iterable<Value> = [],
+    options: ReadOptions<Binary> = {},
+  ): Promise<Reply<Binary>> {
+    checkRead(options);
+    const words = [text("command", command), ...wordsOf("the arguments", args)];
+    return decoded(await this.#sendToShards(words, options), options.binary);
+  }
+
+  /**
+   * Executes a transaction, and returns the reply to each command.
+   *
+   * Nothing is done after `ConflictError`, `FencedError` or another `RefusedError`. If only a
+   * command on a key fails, such as `increment` of a text, its reply is a `RefusedError`.
+   */
+  async commit<Binary extends boolean = false>(
+    transaction: Transaction,
+    options: ReadOptions<Binary> = {},
+  ): Promise<Reply<Binary>[]> {
+    checkRead(options);
+    if (!(transaction instanceof Transaction)) throw new TypeError("commit needs a Transaction");
+    if (transaction.isEmpty) return [];
+    const replies = execReplies(await this.#send(transaction.request("session"), options));
+    return replies.map((reply) => decoded(reply, options.binary));
+  }
+
+  // Keys
+
+  /** Returns the value of a key, or null if it does not exist. */
+  async get<Binary extends boolean = false>(
+    key: Key,
+    options: ReadOptions<Binary> = {},
+  ): Promise<Data<Binary> | null> {
+    checkRead(options);
+    return dataOrNull(await this.#read(["GET", word(key)], options), options.binary);
+  }
+
+  /** Returns the values of keys, in their order. The read is atomic within each shard. */
+  async getMany<Binary extends boolean = false>(
+    keys: Iterable<Key>,
+    options: ReadOptions<Binary> = {},
+  ): Promise<(Data<Binary> | null)[]> {
+    checkRead(options);
+    const names = wordsOf("keys", keys);
+    if (names.length === 0) return [];
+    const values = (await this.#read(["MGET", ...names], options)) as RawReply[];
+    return values.map((value) => dataOrNull(value, options.binary));
+  }
+
+  /** Returns the value and the version of a key, for `ifVersion` and `Transaction.watch`. */
+  async getVersioned<Binary extends boolean = false>(
+    key: Key,
+    options: ReadOptions<Binary> = {},
+  ): Promise<Versioned<Binary>> {
+    checkRead(options);
+    return keyState(await this.#read(["GETV", word(key)], options), options.binary).state;
+  }
+
+  /**
+   * Returns the value of a key. If it is missing, one caller in the cluster computes it, and the
+   * others wait for that. The first result is stored.
+   */
+  async getOrCompute<Binary extends boolean = false>(
+    key: Key,
+    compute: () => Value | PromiseLike<Value>,
+    options: ComputeOptions<Binary> = {},
+  ): Promise<Data<Binary>> {
+    checkFunction("compute", compute);
+    checkCompute(options);
+    const name = word(key);
+    const expiry: Word[] = [];
+    addTime(expiry, "PX", "ttl", options.ttl);
+    const fill = String(millis("wait", options.wait ?? 10_000) || 1);
+    const [found] = (await this.#send(requestFor(["GETV", name, "FILL", fill]), options)) as RawReply[];
+    if (Buffer.isBuffer(found)) return data(found, options.binary);
+    const computed = word(await compute());
+    const earlier = await this.#write(["SET", name, computed, "NX", "GET", ...expiry], options);
+    return dataOrNull(earlier, options.binary) ?? data(Buffer.from(computed), options.binary);
+  }
+
+  /** Writes a key. Returns false if `ifAbsent`, `ifVersion` or `ifValue` does not hold. */
+  async set(key: Key, value: Value, options: SetOptions = {}): Promise<boolean> {
+    checkSet(options);
+    const words = ["SET", word(key), word(value)];
+    addTime(words, "PX", "ttl", options.ttl);
+    addOption(words, "IFVER", options.ifVersion);
+    addOption(words, "IFEQ", options.ifValue);
+    if (options.ifAbsent) words.push("NX");
+    if (options.keepTtl) words.push("KEEPTTL");
+    if (options.fence !== undefined) words.push(...fenceWords(options.fence));
+    return (await this.#write(words, options)) !== null;
+  }
+
+  /** Writes the entries of an object or a `Map`, atomically within each shard. */
+  async setMany(
+    entries: Readonly<Record<string, Value>> | Iterable<readonly [Key, Value]>,
+    options: CallOptions = {},
+  ): Promise<void> {
+    checkCall(options);
+    if (typeof entries !== "object") throw new TypeError("setMany needs an object, a Map or a list of pairs");
+    const words: Word[] = ["MSET"];
+    for (const pair of Symbol.iterator in entries ? entries : Object.entries(entries)) {
+      if (typeof pair !== "object") throw new TypeError("each entry must be a pair of a key and a value");
+      words.push(word(pair[0]), word(pair[1]));
+    }
+    if (words.length > 1) await this.#sendToShards(words, options);
+  }
+
+  /** Deletes one key or several, atomically within each shard. Returns how many of them existed. */
+  async delete(keys: Key | Iterable<Key>, options: CallOptions = {}): Promise<number> {
+    checkCall(options);
+    const names = keyWords(keys);
+    return names.length === 0 ? 0 : ((await this.#sendToShards(["DEL", ...names], options)) as number);
+  }
+
+  /** Returns whether a key exists. */
+  async exists(key: Key, options: CallOptions = {}): Promise<boolean> {
+    checkCall(options);
+    return (await this.#read(["EXISTS", word(key)], options)) === 1;
+  }
+
+  /**
+   * Adds to the integer in a key, and returns the sum. A missing key counts as 0. For sums beyond
+   * 2^53, pass a `bigint`; the result then is one too.
+   */
+  increment(key: Key, by?: number, options?: CallOptions): Promise<number>;
+  /** Adds to the integer in a key, and returns the exact sum. A missing key counts as 0. */
+  increment(key: Key, by: bigint, options?: CallOptions): Promise<bigint>;
+  async increment(key: Key, by: number | bigint = 1, options: CallOptions = {}): Promise<number | bigint> {
+    checkCall(options);
+    const sum = (await this.#write(["INCRBY", word(key), word(by)], options)) as number | bigint;
+    return typeof by === "bigint" ? BigInt(sum) : Number(sum);
+  }
+
+  /** Lets a key expire after `ttl` milliseconds. Returns false if it does not exist. */
+  async expire(key: Key, ttl: number, options: CallOptions = {}): Promise<boolean> {
+    checkCall(options);
+    return (await this.#write(["PEXPIRE", word(key), String(millis("ttl", ttl))], options)) === 1;
+  }
+
+  /** Returns the milliseconds until a key expires: `Infinity` for never, null if it is missing. */
+  async ttl(key: Key, options: CallOptions = {}): Promise<number | null> {
+    checkCall(options);
+    const rest = Number(await this.#read(["PTTL", word(key)], options));
+    return rest === -2 ? null : rest === -1 ? Infinity : rest;
+  }
+
+  /** Yields the keys that match a glob pattern and exist during the whole scan. */
+  async *scan<Binary extends boolean = false>(
+    pattern: Key = "*",
+    options: ReadOptions<Binary> = {},
+  ): AsyncGenerator<Data<Binary>, void, undefined> {
+    checkRead(options);
+    const filter = ["MATCH", word(pattern), "COUNT", "1000"];
+    let cursor = "0";
+    do {
+      const [next, keys] = (await this.#read(["SCAN", cursor, ...filter], options)) as [Buffer, Buffer[]];
+      for (const key of keys) yield data(key, options.binary);
+      cursor = next.toString();
+    } while (cursor !== "0");
+  }
+
+  /**
+   * Yields the state of a key now and after each change, without polling. It always gets to the
+   * latest state, and may skip states between. After the first state, it outlasts an outage.
+   */
+  follow<Binary extends boolean = false>(
+    key: Key,
+    options: ReadOptions<Binary> = {},
+  ): AsyncGenerator<Versioned<Binary>, void, undefined> {
+    checkRead(options);
+    return changes(this.#transport, ["GETV", word(key)], (reply) => keyState(reply, options.binary), options);
+  }
+
+  // Locks, elections and membership
+
+  /**
+   * Waits for a lock, and throws `LockTimeoutError` after `wait`. Declare the result with
+   * `await using`, or use `withLock`. Locks are not reentrant.
+   */
+  async lock(name: string, options: LockOptions = {}): Promise<Lock> {
+    checkLock(options);
+    return await this.#acquire(claimOf(name, options, 30_000, 30_000));
+  }
+
+  /** Like `lock`, but it does not wait by default, and returns null if others hold the lock. */
+  async tryLock(name: string, options: LockOptions = {}): Promise<Lock | null> {
+    checkLock(options);
+    const lease = await this.#locks.acquire(claimOf(name, options, 30_000, 0));
+    return lease ? new Lock(this.#locks, lease) : null;
+  }
+
+  /**
+   * Runs `work` while it holds a lock, and returns the result. It throws the error of `work`, or
+   * else `LockLostError` if the lock was lost meanwhile.
+   */
+  async withLock<T>(
+    name: string,
+    work: (lock: Lock) => T | PromiseLike<T>,
+    options: LockOptions = {},
+  ): Promise<T> {
+    checkFunction("the second argument", work);
+    const lock = await this.lock(name, options);
+    let result: T;
+    try {
+      result = await work(lock);
+    } catch (error) {
+      await lock.release({ timeout: options.timeout }).catch(() => undefined);
+      throw error;
+    }
+    await lock.release({ timeout: options.timeout });
+    return result;
+  }
+
+  /**
+   * Waits until this caller leads an election, and returns its lock. Candidates take over in their
+   * order. Observers see `address`, which may be any text.
+   */
+  async campaign(name: string, address: string, options: CampaignOptions = {}): Promise<Lock> {
+    checkCampaign(options);
+    return await this.#acquire(claimOf(name, options, 10_000, Infinity, text("address", address)));
+  }
+
+  /** Returns the leader of an election, or null. */
+  async leader(name: string, options: CallOptions = {}): Promise<Member | null> {
+    checkCall(options);
+    return leaderState(await this.#read(["LOCKINFO", text("name", name)], options)).state;
+  }
+
+  /** Yields the leader of an election now and after each change, in the way of `follow`. */
+  followLeader(name: string, options: CallOptions = {}): AsyncGenerator<Member | null, void, undefined> {
+    checkCall(options);
+    return changes(this.#transport, ["LOCKINFO", text("name", name)], leaderState, options);
+  }
+
+  /**
+   * Makes this caller a member of a service, as long as it holds the returned lock. After a loss, it
+   * must join again. Observers see `address`, which may be any text.
+   */
+  async join(name: string, address: string, options: JoinOptions = {}): Promise<Lock> {
+    checkJoin(options);
+    return await this.#acquire(
+      claimOf(name, { ...options, shared: true }, 10_000, 0, text("address", address)),
+    );
+  }
+
+  /** Returns the members of a service, the oldest first, and at most 1,000. */
+  async members(name: string, options: CallOptions = {}): Promise<Member[]> {
+    checkCall(options);
+    return membersState(await this.#read(["LOCKINFO", text("name", name)], options)).state;
+  }
+
+  /** Yields the members of a service now and after each change, in the way of `follow`. */
+  followMembers(name: string, options: CallOptions = {}): AsyncGenerator<Member[], void, undefined> {
+    checkCall(options);
+    return changes(this.#transport, ["LOCKINFO", text("name", name)], membersState, options);
+  }
+
+  // Queues
+
+  /** Publishes a message, and returns its id when a majority has stored it. */
+  async publish(topic: string, body: Value, options: PublishOptions = {}): Promise<number> {
+    checkPublish(options);
+    const words = publishWords(topic, body, options);
+    if (options.fence !== undefined) words.push(...fenceWords(options.fence));
+    return (await this.#send(new Request(words, "session", topicName(topic)), options)) as number;
+  }
+
+  /**
+   * Publishes messages in order, all or none, and returns their ids. A batch has at most 4,096
+   * messages and 8 MiB. For the options of messages, use `Transaction.publish`.
+   */
+  async publishMany(topic: string, bodies: Iterable<Value>, options: CallOptions = {}): Promise<number[]> {
+    checkCall(options);
+    const transaction = new Transaction();
+    for (const body of wordsOf("bodies", bodies)) transaction.publish(topic, body);
+    return (await this.commit(transaction, options)) as number[];
+  }
+
+  /** Changes settings of a topic, for all clients. A topic works without this call. */
+  async configureTopic(topic: string, options: TopicOptions): Promise<void> {
+    checkTopic(options);
+    const words = ["QSET", text("topic", topic)];
+    addOption(words, "MAXDELIVER", options.maxFailures);
+    addOption(words, "DLQ", options.deadLetters);
+    addOption(words, "MAXLEN", options.maxLength);
+    addOption(words, "KEYLIMIT", options.keyLimit);
+    addTime(words, "DEDUP", "dedup", options.dedup);
+    addTime(words, "LEASE", "lease", options.lease);
+    if (options.backoff !== undefined) {
+      if (!Array.isArray(options.backoff)) throw new TypeError("backoff must be an array of milliseconds");
+      // The cluster takes 0 for "not set", and a worker would then choose its own delays.
+      const delays = options.backoff.map((delay: number) => String(millis("backoff", delay) || 1));
+      words.push("BACKOFF", ...(delays.length > 0 ? delays : ["0"]));
+    }
+    if (words.length > 2) await this.#send(requestFor(words), options);
+  }
+
+  /**
+   * Returns a worker, which `run` starts.
+   *
+   * When the handler returns, the job is acknowledged, in one step with `job.transaction`. After an
+   * error, it runs again after the topic's `backoff`, or by default after 1 s, 2 s, 4 s and so on
+   * up to 5 minutes. In the end it becomes a dead letter. See also `Retry` and `Reject`.
+   */
+  worker(topic: string, handler: Handler, options: WorkerOptions = {}): Worker {
+    const crew = { transport: this.#transport, keeper: this.#keeper, workers: this.#workers };
+    return new Worker(crew, topic, handler, options);
+  }
+
+  /**
+   * Returns up to `count` messages, or none after `wait`. Most programs need only `worker`.
+   *
+   * Answer each with `ack` or `nack`. It is delivered again if its `lease` ends before or, unless it
+   * is `detached`, if the connection breaks.
+   */
+  async fetch(topic: string, options: FetchOptions = {}): Promise<Message[]> {
+    checkFetch(options);
+    const source = new Source(topic, options);
+    const most = count("count", options.count ?? 1);
+    const until = now() + duration("wait", options.wait ?? 0);
+    for (;;) {
+      const request = source.fetch(this.#transport, most, Math.min(until - now(), WAIT_MAX_MS));
+      const messages = source.messages(await this.#send(request, options));
+      if (messages.length > 0 || now() >= until) return messages;
+    }
+  }
+
+  /** Acknowledges one message or several. Returns how many of these deliveries were still current. */
+  async ack(messages: Delivery | Iterable<Delivery>, options: CallOptions = {}): Promise<number> {
+    checkCall(options);
+    const batches = new Map<string, [Delivery, string[]]>();
+    for (const message of Symbol.iterator in messages ? messages : [messages]) {
+      const key = JSON.stringify([message.topic, message.group]);
+      if (!batches.has(key)) batches.set(key, [message, []]);
+      batches.get(key)![1].push(receipt(message));
+    }
+    const writes: Word[][] = [];
+    for (const [first, receipts] of batches.values()) {
+      while (receipts.length > 0) writes.push(answerWords("ACK", first, receipts.splice(0, ACK_IDS_MAX)));
+    }
+    return sumOf(await this.#sendEach(writes, options));
+  }
+
+  /**
+   * Returns a message to its topic, which counts as a failure. Returns false if the delivery has
+   * ended before.
+   */
+  async nack(message: Delivery, options: NackOptions = {}): Promise<boolean> {
+    checkNack(options);
+    return Boolean(await this.#send(requestFor(nackWords(message, options)), options));
+  }
+
+  /** Gives a delivery a new lease, in milliseconds from now. Returns false if it has ended before. */
+  async extend(message: Delivery, lease: number, options: CallOptions = {}): Promise<boolean> {
+    checkCall(options);
+    const request = new Request(extendWords(message, positiveMillis("lease", lease)), "repeat");
+    return Boolean(await this.#send(request, options));
+  }
+
+  async #close(): Promise<void> {
+    while (this.#workers.size > 0) await Promise.all([...this.#workers].map((worker) => worker.stop()));
+    this.#transport.isClosing = true;
+    this.#locks.close();
+    this.#keeper.close();
+    await this.#transport.close();
+  }
+
+  async #acquire(claim: Claim): Promise<Lock> {
+    const lease = await this.#locks.acquire(claim);
+    if (lease) return new Lock(this.#locks, lease);
+    throw new LockTimeoutError(`the lock ${JSON.stringify(claim.name)} was not free within ${claim.wait} ms`);
+  }
+
+  #send(request: Request, options: CallOptions): Promise<RawReply> {
+    return this.#transport.send(request, options.timeout, options.signal);
+  }
+
+  #read(words: Word[], options: CallOptions): Promise<RawReply> {
+    return this.#send(new Request(words, "read"), options);
+  }
+
+  /** Sends a write of one key. */
+  #write(words: Word[], options: CallOptions): Promise<RawReply> {
+    return this.#send(new Request(words, "session", words[1]), options);
+  }
+
+  /** Sends a write of several keys as one request for each shard, because a session belongs to one. */
+  async #sendToShards(words: Word[], options: CallOptions): Promise<RawReply> {
+    const { shards } = this.#transport;
+    try {
+      const replies = await this.#sendEach(split(words, shards), options);
+      return replies.length > 1 && typeof replies[0] === "number" ? sumOf(replies) : replies[0]!;
+    } catch (error) {
+      // The session for this very write may have revealed the number of shards.
+      if (!hasCode(error, "CROSSSLOT") || shards === this.#transport.shards) throw error;
+      return await this.#sendToShards(words, options);
+    }
+  }
+
+  async #sendEach(commands: Word[][], options: CallOptions): Promise<RawReply[]> {
+    const until = now() + (options.timeout ?? this.#transport.timeout);
+    const replies: RawReply[] = [];
+    for (const request of commands.map(requestFor)) {
+      try {
+        replies.push(await this.#transport.send(request, until - now(), options.signal));
+      } catch (cause) {
+        if (replies.length === 0 || options.signal?.aborted) throw cause;
+        const done = `only ${replies.length} of ${commands.length} parts are done`;
+        throw new InDoubtError(`${done}: ${messageOf(cause)}`, { cause });
+      }
+    }
+    return replies;
+  }
+}
+
+function urlOf(url: string | undefined): Url {
+  if (url === undefined) return parseUrl(process.env.QUORATE_URL || "quorate://127.0.0.1", "QUORATE_URL");
+  if (typeof url === "string") return parseUrl(url);
+  throw new UsageError('the URL must be one string, such as "quorate://host1,host2:7411"');
+}
+
+function warnOnConsole(message: string, cause?: unknown): void {
+  console.warn("quorate: %s", message, ...(cause === undefined ? [] : [cause]));
+}
+
+function sumOf(replies: RawReply[]): number {
+  return (replies as number[]).reduce((sum, part) => sum + part, 0);
+}
+
+function claimOf(name: string, options: LockOptions, ttl: number, wait: number, address?: string): Claim {
+  const { shared, slots, owner, signal, timeout } = options;
+  if (shared && slots !== undefined) throw new UsageError("a lock is either shared or has slots, not both");
+  return {
+    name: text("name", name),
+    mode: shared ? ["SHARED"] : slots === undefined ? [] : ["SLOTS", String(count("slots", slots))],
+    ttl: positiveMillis("ttl", options.ttl ?? ttl),
+    wait: duration("wait", options.wait ?? wait),
+    owner: owner === undefined ? undefined : text("owner", owner),
+    address,
+    signal,
+    timeout,
+  };
+}

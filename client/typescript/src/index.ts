@@ -1,0 +1,55 @@
+/**
+ * The client of Quorate: replicated locks, queues and keys. Begin with `connect`.
+ * @packageDocumentation
+ */
+
+/// <reference types="node" preserve="true" />
+/// <reference lib="esnext.disposable" preserve="true" />
+
+export { Client, connect } from "./client.js";
+export {
+  AuthError,
+  ClosedError,
+  ConflictError,
+  DeadlockError,
+  FencedError,
+  InDoubtError,
+  JobLostError,
+  LockLostError,
+  LockTimeoutError,
+  QuorateError,
+  RefusedError,
+  TooLargeError,
+  UnavailableError,
+  UsageError,
+} from "./errors.js";
+export { type Job, Reject, Retry } from "./job.js";
+export type { Lock } from "./lock.js";
+export type { Delivery, Message } from "./messages.js";
+export type { Member, Versioned } from "./observers.js";
+export type {
+  CallOptions,
+  CampaignOptions,
+  ClientOptions,
+  ComputeOptions,
+  ConsumerOptions,
+  Data,
+  Fence,
+  FetchOptions,
+  JoinOptions,
+  Key,
+  LockOptions,
+  MessageOptions,
+  NackOptions,
+  PublishOptions,
+  ReadOptions,
+  ScheduleOptions,
+  SetOptions,
+  TopicOptions,
+  Value,
+  WorkerOptions,
+} from "./options.js";
+export type { Reply } from "./replies.js";
+export { Transaction } from "./transaction.js";
+export { VERSION } from "./version.js";
+export type { Handler, Worker } from "./worker.js";

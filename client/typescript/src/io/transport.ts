@@ -1,0 +1,140 @@
+// The channels of one client, with promises for their requests.
+//
+// The client is *busy* while it has a request, a lock or a worker. Only then does it keep the
+// process alive.
+
+import { ClosedError, type QuorateError, UnavailableError } from "../errors.js";
+import { Channel, type Listener } from "../protocol/channel.js";
+import type { RawReply } from "../protocol/frames.js";
+import type { Host } from "../protocol/ports.js";
+import type { Request } from "../protocol/request.js";
+import type { Url } from "../protocol/url.js";
+import { after, Bell, now, onAbort, TIMER_MAX_MS } from "./time.js";
+
+export const SETTLE_WITHIN_MS = 3000;
+
+const inUse = new Set<Channel>();
+
+// A socket writes a few bytes at once, so this works although the event loop has ended.
+function closeSessionsAtExit(): void {
+  for (const channel of inUse) channel.closeSessions();
+}
+
+export class Transport {
+  /** From now on, only requests that return a lock or a message are sent. */
+  isClosing = false;
+  readonly listeners = new Set<Partial<Listener>>();
+  /** The default time limit of a request. */
+  readonly timeout: number;
+  readonly #url: Url;
+  readonly #host: Host;
+  readonly #onWarning: (message: string, cause?: unknown) => void;
+  readonly #channels: Channel[] = [];
+  readonly #idle = new Bell();
+  #keepAlive: NodeJS.Timeout | undefined;
+  #holds = 0;
+  #isClosed = false;
+
+  constructor(url: Url, host: Host, timeout: number, onWarning: (message: string, cause?: unknown) => void) {
+    this.#url = url;
+    this.#host = host;
+    this.timeout = timeout;
+    this.#onWarning = onWarning;
+  }
+
+  /** The number of shards; 1 before the first write. */
+  get shards(): number {
+    return this.#channels[0]?.shards ?? 1;
+  }
+
+  /** Returns the reply. The time that the command may wait is added to `timeout`. */
+  send(request: Request, timeout = this.timeout, signal?: AbortSignal): Promise<RawReply> {
+    if (this.isClosing) return raise(new ClosedError());
+    return this.cleanUp(request, timeout, signal);
+  }
+
+  /** Like `send`, for a request that returns a lock or a message. `close` waits for it. */
+  cleanUp(request: Request, timeout = this.timeout, signal?: AbortSignal): Promise<RawReply> {
+    if (this.#isClosed) return raise(new ClosedError());
+    return new Promise((resolve, reject) => {
+      signal?.throwIfAborted();
+      const unlisten =
+        signal &&
+        onAbort(signal, () => {
+          reject(signal.reason as Error);
+          request.onDone = finish;
+          this.abandon(request);
+        });
+      const finish = (): void => {
+        unlisten?.();
+        this.release();
+      };
+      request.onDone = () => {
+        finish();
+        resolve(request.error ? raise(request.error) : request.reply);
+      };
+      this.hold();
+      request.waitUntil = now() + request.wait;
+      request.deadline = request.waitUntil + timeout;
+      this.#channelFor(request).submit(request);
+    });
+  }
+
+  /** Ends a request at once. A late reply goes to its `undo`. */
+  abandon(request: Request): void {
+    const error = new UnavailableError("the request was withdrawn");
+    for (const channel of this.#channels) channel.abandon(request, error);
+  }
+
+  /** Makes the client busy until `release`. */
+  hold(): void {
+    if (this.#holds++ > 0 || this.#isClosed) return;
+    (this.#keepAlive ??= setInterval(() => undefined, TIMER_MAX_MS)).ref();
+  }
+
+  release(): void {
+    if (--this.#holds > 0) return;
+    this.#keepAlive?.unref();
+    this.#idle.ring();
+  }
+
+  /** Reports trouble that no caller learns of. The user's function runs outside of the protocol. */
+  warn(message: string, cause?: unknown): void {
+    queueMicrotask(() => this.#onWarning(message, cause));
+  }
+
+  /** Ends the calls that wait in the cluster, and gives the others a moment. */
+  async close(): Promise<void> {
+    this.isClosing = true;
+    for (const channel of this.#channels) channel.abandonWaits(new ClosedError());
+    await this.#idle.until(() => this.#holds === 0, after(SETTLE_WITHIN_MS));
+    this.#isClosed = true;
+    clearInterval(this.#keepAlive);
+    for (const channel of this.#channels) {
+      channel.close();
+      inUse.delete(channel);
+    }
+    if (inUse.size === 0) process.off("exit", closeSessionsAtExit);
+  }
+
+  #channelFor(request: Request): Channel {
+    const found = request.wait ? this.#channels.find((each) => each.hasRoomForWait) : this.#channels[0];
+    if (found) return found;
+    const channel = new Channel(this.#url, this.#host, {
+      onPush: (push) => this.listeners.forEach((listener) => listener.onPush?.(push)),
+      onDisconnect: () => this.listeners.forEach((listener) => listener.onDisconnect?.()),
+    });
+    this.#channels.push(channel);
+    if (inUse.size === 0) process.on("exit", closeSessionsAtExit);
+    inUse.add(channel);
+    return channel;
+  }
+}
+
+/** Throws the error with the stack of the code that awaits it, instead of that of a socket. */
+async function raise(error: QuorateError): Promise<never> {
+  await Promise.resolve();
+  await Promise.resolve();
+  Error.captureStackTrace(error, raise);
+  throw error;
+}

@@ -1,0 +1,233 @@
+// Fetches the jobs of a worker, starts them, and sends its answers. Fetches and answers are batches.
+//
+// A worker fetches one job for each idle handler. If its jobs are quick, it also fetches as many as
+// it has finished in the last moment. A job that then finds no handler goes back to the topic, so
+// that it does not wait behind a slow one while other workers are idle.
+
+import { ClosedError, isTransient, messageOf } from "./errors.js";
+import { now, TimerAlarm } from "./io/time.js";
+import type { Transport } from "./io/transport.js";
+import { JobLease } from "./job.js";
+import type { LeaseKeeper } from "./leases.js";
+import { ACK_IDS_MAX, answerWords, nackWords, receipt, rowsOf, type Source } from "./messages.js";
+import { Fifo } from "./protocol/fifo.js";
+import type { Word } from "./protocol/frames.js";
+import { Request } from "./protocol/request.js";
+
+const RECENT_MS = 100;
+const QUICK_JOB_MS = 50;
+const PREFETCH_MAX = 256;
+const PREFETCH_BYTES_MAX = 16 << 20;
+const FETCH_COUNT_MAX = 1024;
+const UNSTARTED_FOR_MS = 1000;
+// A stop waits for the last FETCH, and each FETCH costs the cluster a log entry. So the wait begins
+// short, and grows while the topic is empty.
+const BLOCK_MIN_MS = 250;
+const BLOCK_MAX_MS = 2000;
+const ERROR_PAUSE_MS = 1000;
+// Handlers that never wait would otherwise keep the event loop from sending answers and renewals.
+const TURN_MS = 10;
+
+/** How a job ends: with an ACK, with this NACK, or with nothing because it is committed. */
+export type Outcome = "ack" | Word[] | undefined;
+
+export interface Consumer {
+  readonly source: Source;
+  readonly lease: number;
+  readonly concurrency: number;
+  /** Runs the job, and calls `finish` later. */
+  start(lease: JobLease): void;
+  /** No further job can be fetched. */
+  onError(error: unknown): void;
+  /** `isDrained` may have changed. */
+  onProgress(): void;
+}
+
+export class JobSupply {
+  readonly #transport: Transport;
+  readonly #keeper: LeaseKeeper;
+  readonly #consumer: Consumer;
+  readonly #alarm = new TimerAlarm(() => this.#onAlarm());
+  readonly #listener = { onDisconnect: () => this.#giveUpUnstarted() };
+  readonly #ready = new Fifo<JobLease>();
+  readonly #running = new Set<JobLease>();
+  readonly #finishedAt = new Fifo<number>();
+  #readyBytes = 0;
+  #turnEndsAt = 0;
+  #isYielding = false;
+  #isStopping = false;
+  #fetch: Request | undefined;
+  #fetchAt = 0;
+  #block = BLOCK_MIN_MS;
+  #acks: string[] = [];
+  #isAcking = false;
+  #unanswered = 0;
+
+  constructor(transport: Transport, keeper: LeaseKeeper, consumer: Consumer) {
+    this.#transport = transport;
+    this.#keeper = keeper;
+    this.#consumer = consumer;
+  }
+
+  get isDrained(): boolean {
+    return this.#running.size === 0 && !this.#fetch && this.#unanswered === 0;
+  }
+
+  begin(): void {
+    this.#transport.listeners.add(this.#listener);
+    this.#advance();
+  }
+
+  has(lease: JobLease): boolean {
+    return this.#running.has(lease);
+  }
+
+  finish(lease: JobLease, outcome: Outcome): void {
+    if (!this.#running.delete(lease)) return;
+    this.#keeper.drop(lease);
+    const time = now();
+    if (time - lease.startedAt < QUICK_JOB_MS) {
+      this.#finishedAt.push(time);
+      if (this.#finishedAt.length > PREFETCH_MAX) this.#finishedAt.shift();
+    }
+    if (outcome === "ack") {
+      this.#acks.push(receipt(lease.job));
+      if (!this.#isAcking) void this.#sendAcks();
+    } else if (outcome) {
+      void this.#answer(outcome);
+    }
+    this.#advance(time);
+  }
+
+  stop(): void {
+    this.#isStopping = true;
+    this.#giveUpUnstarted();
+  }
+
+  /** Gives all jobs back, without a failure. Their handlers can no longer commit. */
+  abort(): void {
+    for (const lease of this.#running) {
+      this.finish(lease, nackWords(lease.job, { keep: true }));
+      this.#keeper.end(lease, "the worker has stopped");
+    }
+    if (this.#fetch) this.#transport.abandon(this.#fetch);
+    this.#alarm.clear();
+    this.#transport.listeners.delete(this.#listener);
+  }
+
+  #advance(time = now()): void {
+    if (this.#isStopping) return this.#consumer.onProgress();
+    while (this.#ready.length > 0 && this.#running.size < this.#consumer.concurrency) {
+      if (time > this.#turnEndsAt) {
+        this.#yield();
+        break;
+      }
+      const lease = this.#ready.shift()!;
+      this.#readyBytes -= lease.job.body.length;
+      lease.startedAt = time;
+      this.#running.add(lease);
+      this.#keeper.keep(lease);
+      this.#consumer.start(lease);
+      if (this.#running.size < this.#consumer.concurrency) time = now();
+    }
+    if (!this.#fetch && !this.#isStopping) this.#fill(time);
+  }
+
+  #yield(): void {
+    if (this.#isYielding) return;
+    this.#isYielding = true;
+    setImmediate(() => {
+      this.#isYielding = false;
+      this.#turnEndsAt = now() + TURN_MS;
+      this.#onAlarm();
+    });
+  }
+
+  #fill(time: number): void {
+    if (time < this.#fetchAt) return this.#alarm.set(this.#fetchAt);
+    while ((this.#finishedAt.first ?? time) < time - RECENT_MS) this.#finishedAt.shift();
+    const free = this.#consumer.concurrency - this.#running.size;
+    const ahead = this.#finishedAt.length;
+    const isLow = this.#ready.length < free + Math.ceil(ahead / 2) && this.#readyBytes < PREFETCH_BYTES_MAX;
+    if (isLow && this.#acks.length + this.#unanswered < ACK_IDS_MAX) {
+      void this.#fetchJobs(Math.min(free + ahead - this.#ready.length, FETCH_COUNT_MAX));
+    }
+  }
+
+  async #fetchJobs(count: number): Promise<void> {
+    const { source, lease } = this.#consumer;
+    this.#fetch = source.fetch(this.#transport, count, this.#block);
+    const rows = rowsOf(await this.#transport.send(this.#fetch).catch((error) => this.#onFetchError(error)));
+    const time = now();
+    this.#fetch = undefined;
+    this.#turnEndsAt = time + TURN_MS;
+    this.#block = rows.length > 0 ? BLOCK_MIN_MS : Math.min(2 * this.#block, BLOCK_MAX_MS);
+    for (const row of rows) {
+      this.#ready.push(new JobLease(source, row, lease, time));
+      this.#readyBytes += row[2].length;
+    }
+    if (this.#isStopping) this.#returnUnstarted();
+    else if (rows.length > 0) this.#alarm.set(this.#returnAt());
+    this.#advance(time);
+  }
+
+  #onFetchError(error: unknown): null {
+    if (this.#isStopping) return null;
+    this.#fetchAt = now() + ERROR_PAUSE_MS;
+    if (isTransient(error)) this.#warn("cannot be fetched now", error);
+    else this.#consumer.onError(error);
+    return null;
+  }
+
+  #returnAt(): number {
+    return (this.#ready.first?.receivedAt ?? Infinity) + Math.min(UNSTARTED_FOR_MS, this.#consumer.lease / 3);
+  }
+
+  #onAlarm(): void {
+    if (now() >= this.#returnAt()) this.#returnUnstarted();
+    this.#alarm.set(this.#returnAt());
+    this.#advance();
+  }
+
+  #giveUpUnstarted(): void {
+    this.#returnUnstarted();
+    // A stop need not wait for a FETCH that no node has.
+    if (this.#isStopping && this.#fetch && !this.#fetch.isSent) this.#transport.abandon(this.#fetch);
+  }
+
+  #returnUnstarted(): void {
+    this.#readyBytes = 0;
+    for (const { job } of this.#ready.drain()) void this.#answer(nackWords(job, { keep: true }));
+  }
+
+  /** Only one ACK is on its way. The jobs that end meanwhile form the next batch. */
+  async #sendAcks(): Promise<void> {
+    this.#isAcking = true;
+    this.#unanswered++;
+    // The other jobs of this turn go along.
+    await new Promise((resolve) => process.nextTick(resolve));
+    while (this.#acks.length > 0) {
+      await this.#answer(answerWords("ACK", this.#consumer.source, this.#acks.splice(0, ACK_IDS_MAX)));
+    }
+    this.#unanswered--;
+    this.#isAcking = false;
+    this.#advance();
+  }
+
+  async #answer(words: Word[]): Promise<void> {
+    this.#unanswered++;
+    try {
+      // An answer names its delivery, so a repetition changes nothing and needs no session.
+      await this.#transport.cleanUp(new Request(words, "repeat"));
+    } catch (error) {
+      if (!(error instanceof ClosedError)) this.#warn("may run again", error);
+    }
+    this.#unanswered--;
+    this.#advance();
+  }
+
+  #warn(trouble: string, error: unknown): void {
+    const topic = JSON.stringify(this.#consumer.source.topic);
+    this.#transport.warn(`jobs of ${topic} ${trouble}: ${messageOf(error)}`);
+  }
+}

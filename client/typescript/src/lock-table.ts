@@ -1,0 +1,246 @@
+// Acquires and releases the locks of one client.
+//
+// Invariant: a LOCK that may have arrived ends as a lease in the table, or is given back.
+
+import { randomUUID } from "node:crypto";
+import {
+  ClosedError,
+  DeadlockError,
+  hasCode,
+  LockLostError,
+  UnavailableError,
+  UsageError,
+} from "./errors.js";
+import { after, Bell, now } from "./io/time.js";
+import type { Transport } from "./io/transport.js";
+import { ENDED, Lease, type LeaseKeeper, NOT_RENEWED } from "./leases.js";
+import type { CallOptions } from "./options.js";
+import type { RawReply, Word } from "./protocol/frames.js";
+import { Request } from "./protocol/request.js";
+
+// The rest covers clocks that drift, and the time that the holder needs to wake up.
+const TRUSTED_PART = 0.9;
+// The cluster accepts 30 days.
+const WAIT_MAX_MS = 29 * 86_400_000;
+const RELEASED = "it was released";
+const CLOSED = "the client is closed";
+
+/** What a caller asks for. */
+export interface Claim extends CallOptions {
+  name: string;
+  mode: Word[];
+  ttl: number;
+  wait: number;
+  owner: string | undefined;
+  address: string | undefined;
+}
+
+interface Holder {
+  name: string;
+  owner: string;
+}
+
+function holderWords(command: string, name: string, owner: string, token: number): Word[] {
+  return [command, name, "OWNER", owner, "TOKEN", String(token)];
+}
+
+export class LockLease extends Lease {
+  readonly name: string;
+  readonly owner: string;
+  readonly token: number;
+  readonly #onEnd: (lease: LockLease, loss: string) => void;
+
+  constructor(claim: Claim, owner: string, token: number, onEnd: (lease: LockLease, loss: string) => void) {
+    super(claim.ttl);
+    this.name = claim.name;
+    this.owner = owner;
+    this.token = token;
+    this.#onEnd = onEnd;
+  }
+
+  renewal(): Word[] {
+    return [...holderWords("RENEW", this.name, this.owner, this.token), "TTL", String(this.ttl)];
+  }
+
+  unlock(): Word[] {
+    return holderWords("UNLOCK", this.name, this.owner, this.token);
+  }
+
+  error(loss: string): LockLostError {
+    return new LockLostError(`the lock ${JSON.stringify(this.name)} is no longer held: ${loss}`);
+  }
+
+  override restart(begunAt: number): void {
+    super.restart(begunAt);
+    this.validUntil = begunAt + this.ttl * TRUSTED_PART;
+  }
+
+  override onEnd(loss: string): void {
+    this.#onEnd(this, loss);
+    super.onEnd(loss);
+  }
+}
+
+export class LockTable {
+  readonly #transport: Transport;
+  readonly #keeper: LeaseKeeper;
+  readonly #held = new Set<LockLease>();
+  /** The locks that are being acquired with a given owner. */
+  readonly #claims = new Set<Claim>();
+  /** The locks that are being given back. */
+  readonly #returning = new Set<Holder>();
+  readonly #returned = new Bell();
+
+  constructor(transport: Transport, keeper: LeaseKeeper) {
+    this.#transport = transport;
+    this.#keeper = keeper;
+    transport.listeners.add({ onPush: (push) => this.#onPush(push) });
+  }
+
+  /** Returns nothing if other owners held the lock during the whole wait. */
+  async acquire(claim: Claim): Promise<LockLease | undefined> {
+    const until = now() + claim.wait;
+    this.#transport.hold();
+    try {
+      if (claim.owner !== undefined) await this.#reserveOwner(claim);
+      for (let wait = claim.wait; ; wait = until - now()) {
+        const lease = await this.#attempt(claim, Math.min(wait, WAIT_MAX_MS));
+        if (lease || now() >= until) return lease;
+      }
+    } finally {
+      this.#claims.delete(claim);
+      this.#transport.release();
+    }
+  }
+
+  /** Looks at the clock itself, so it is right also just after the event loop was blocked. */
+  lossOf(lease: LockLease): string | undefined {
+    if (now() >= lease.validUntil) this.#keeper.end(lease, NOT_RENEWED);
+    return lease.loss;
+  }
+
+  /** Throws `LockLostError` if the lock was lost before. */
+  async release(lease: LockLease, { signal, timeout = this.#transport.timeout }: CallOptions): Promise<void> {
+    const loss = this.lossOf(lease);
+    if (loss !== undefined) {
+      if (loss !== CLOSED) this.#giveBack(lease, lease.unlock());
+      throw lease.error(loss);
+    }
+    const request = new Request(lease.unlock(), "read");
+    const entry = this.#beginReturn(lease);
+    this.#keeper.end(lease, RELEASED);
+    let wasHeld: RawReply = 0;
+    try {
+      wasHeld = await this.#transport.cleanUp(request, Math.min(timeout, lease.validUntil - now()), signal);
+    } catch (error) {
+      if (!hasCode(error, "NOTOWNER")) {
+        this.#giveBack(lease, lease.unlock());
+        return signal?.throwIfAborted();
+      }
+    } finally {
+      this.#endReturn(entry);
+    }
+    // If an earlier attempt has released the lock, the last one does not find it.
+    if (!wasHeld && !request.maybeApplied) throw lease.error(ENDED);
+  }
+
+  /** Gives all locks back. A waiter of this client that gets one of them gives it back too. */
+  close(): void {
+    for (const lease of this.#held) {
+      this.#keeper.end(lease, CLOSED);
+      this.#giveBack(lease, lease.unlock());
+    }
+  }
+
+  /** The cluster gives an owner the same token again, so one release would end both holds. */
+  async #reserveOwner(claim: Claim): Promise<void> {
+    const isSame = (other: Pick<Claim, "name" | "owner">): boolean =>
+      other.name === claim.name && other.owner === claim.owner;
+    const name = JSON.stringify(claim.name);
+    if ([...this.#held, ...this.#claims].some(isSame)) {
+      throw new UsageError(`this owner holds or awaits the lock ${name} already`);
+    }
+    this.#claims.add(claim);
+    const deadline = after(claim.timeout ?? this.#transport.timeout);
+    if (!(await this.#returned.until(() => ![...this.#returning].some(isSame), deadline, claim.signal))) {
+      throw new UnavailableError(`the last request of this owner for ${name} has no reply yet`);
+    }
+  }
+
+  async #attempt(claim: Claim, wait: number): Promise<LockLease | undefined> {
+    const { name, timeout, signal } = claim;
+    // A new owner each time, so that the withdrawal of an earlier request cannot hit this one.
+    const id = claim.owner ?? randomUUID().replaceAll("-", "");
+    const owner = claim.address === undefined ? id : `${id} ${claim.address}`;
+    const words = ["LOCK", name, ...claim.mode, "OWNER", owner, "TTL", String(claim.ttl), "NOTIFY"];
+    const request = Request.waiting(words, "WAIT", wait);
+    request.undo = (token) => {
+      if (token !== null)
+        this.#giveBack({ name, owner }, holderWords("UNLOCK", name, owner, token as number));
+    };
+    let lease: LockLease | undefined;
+    try {
+      const token = await this.#transport.send(request, timeout, signal);
+      if (token === null) return undefined;
+      lease = new LockLease(claim, owner, token as number, this.#onEnd);
+      lease.restart(request.sentAt);
+      if (now() > lease.renewAt) {
+        // The grant came at some time during the wait, so the end of its lease is unknown.
+        const renewal = new Request(lease.renewal(), "read");
+        if (!(await this.#transport.send(renewal, timeout, signal))) return undefined;
+        lease.restart(renewal.sentAt);
+      }
+      if (this.#transport.isClosing) throw new ClosedError();
+    } catch (error) {
+      if (lease) {
+        this.#giveBack(lease, lease.unlock());
+      } else if ((request.isSent || request.maybeApplied) && !(error instanceof DeadlockError)) {
+        // No command cancels a wait. But a newer request of the same owner replaces it, and returns
+        // the token if the lock was granted meanwhile.
+        this.#giveBack({ name, owner }, [...words, "WAIT", "1"], request.undo);
+      }
+      throw error;
+    }
+    this.#held.add(lease);
+    this.#transport.hold();
+    this.#keeper.keep(lease);
+    return lease;
+  }
+
+  readonly #onEnd = (lease: LockLease, loss: string): void => {
+    this.#held.delete(lease);
+    this.#transport.release();
+    if (loss !== RELEASED && loss !== CLOSED) this.#transport.warn(lease.error(loss).message);
+  };
+
+  /** Works in the background. If it fails, the lock ends with its lease. */
+  #giveBack(lock: Holder, words: Word[], then?: (reply: RawReply) => void): void {
+    const entry = this.#beginReturn(lock);
+    void this.#transport
+      .cleanUp(new Request(words, "read"))
+      .then(then, () => undefined)
+      .finally(() => this.#endReturn(entry));
+  }
+
+  #beginReturn({ name, owner }: Holder): Holder {
+    const entry = { name, owner };
+    this.#returning.add(entry);
+    this.#transport.hold();
+    return entry;
+  }
+
+  #endReturn(entry: Holder): void {
+    this.#returning.delete(entry);
+    this.#transport.release();
+    this.#returned.ring();
+  }
+
+  #onPush(push: RawReply): void {
+    if (!Array.isArray(push)) return;
+    const [kind, name, token] = push;
+    if (!Buffer.isBuffer(kind) || kind.toString() !== "lost" || !Buffer.isBuffer(name)) return;
+    for (const lease of this.#held) {
+      if (lease.token === token && name.equals(Buffer.from(lease.name))) this.#keeper.end(lease, ENDED);
+    }
+  }
+}

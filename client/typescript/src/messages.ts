@@ -1,0 +1,136 @@
+// Messages of topics, and the commands that fetch and answer them.
+
+import { addOption, addTime, positiveMillis, text, word } from "./arguments.js";
+import { UsageError } from "./errors.js";
+import type { Transport } from "./io/transport.js";
+import type { ConsumerOptions, MessageOptions, NackOptions, Value } from "./options.js";
+import type { RawReply, Word } from "./protocol/frames.js";
+import { Request } from "./protocol/request.js";
+
+export const ACK_IDS_MAX = 1024;
+export const MESSAGE_OPTIONS = ["id", "unique", "key", "priority", "delay", "at", "ttl"] as const;
+
+/** Names one delivery of a message. Any client can answer it, also in another process. */
+export interface Delivery {
+  /** The topic of the message. */
+  readonly topic: string;
+  /** The consumer group, unless it is the default one. */
+  readonly group?: string | undefined;
+  /** The id that `publish` has returned. */
+  readonly id: number;
+  /** The number of this delivery, from 1. Deliveries that ended without a failure count too. */
+  readonly attempt: number;
+}
+
+/** A message of a topic, as one consumer gets it. */
+export class Message implements Delivery {
+  /** The topic of the message. */
+  readonly topic: string;
+  /** The consumer group, unless it is the default one. */
+  readonly group: string | undefined;
+  /** The id that `publish` has returned. */
+  readonly id: number;
+  /** The number of this delivery, from 1. Deliveries that ended without a failure count too. */
+  readonly attempt: number;
+  /** The bytes that were published. */
+  readonly body: Buffer;
+
+  /** @internal */
+  constructor(source: Source, row: Row) {
+    this.topic = source.topic;
+    this.group = source.group;
+    this.id = row[0];
+    this.attempt = row[1];
+    this.body = row[2];
+  }
+
+  /** Returns the body, decoded as UTF-8. */
+  text(): string {
+    return this.body.toString();
+  }
+}
+
+/** A message in the reply to FETCH. */
+export type Row = [id: number, attempt: number, body: Buffer];
+
+export function rowsOf(reply: RawReply): Row[] {
+  return (reply ?? []) as Row[];
+}
+
+export function publishWords(topic: string, body: Value, options: MessageOptions): Word[] {
+  const words = ["PUB", text("topic", topic), word(body)];
+  addOption(words, "ID", options.id);
+  addOption(words, "UNIQUE", options.unique);
+  addOption(words, "KEY", options.key);
+  addOption(words, "PRIORITY", options.priority);
+  addTime(words, "DELAY", "delay", options.delay);
+  if (options.at !== undefined && !(Number(options.at) >= 0)) {
+    throw new UsageError("at must be a valid Date, or milliseconds since 1970");
+  }
+  addTime(words, "AT", "at", options.at?.valueOf());
+  addTime(words, "TTL", "ttl", options.ttl);
+  return words;
+}
+
+export function receipt({ id, attempt }: Delivery): string {
+  return `${id}@${attempt}`;
+}
+
+/** Returns ACK, NACK or EXTEND for deliveries with the same topic and group. */
+export function answerWords(
+  command: string,
+  from: Pick<Delivery, "topic" | "group">,
+  receipts: string[],
+): Word[] {
+  const words = [command, text("the topic of a message", from.topic), ...receipts];
+  addOption(words, "GROUP", from.group);
+  return words;
+}
+
+export function ackWords(delivery: Delivery): Word[] {
+  return answerWords("ACK", delivery, [receipt(delivery)]);
+}
+
+export function nackWords(delivery: Delivery, options: NackOptions = {}): Word[] {
+  const words = answerWords("NACK", delivery, [receipt(delivery)]);
+  addTime(words, "DELAY", "delay", options.delay);
+  if (options.keep) words.push("KEEP");
+  if (options.dead) words.push("DEAD");
+  return words;
+}
+
+export function extendWords(delivery: Delivery, lease: number): Word[] {
+  return [...answerWords("EXTEND", delivery, [receipt(delivery)]), "LEASE", String(lease)];
+}
+
+/** Returns a message without a failure. If that fails, the end of its lease does it. */
+export async function giveBack(transport: Transport, delivery: Delivery): Promise<void> {
+  await transport.cleanUp(new Request(nackWords(delivery, { keep: true }), "repeat")).catch(() => null);
+}
+
+/** A consumer group of a topic, with the options of FETCH. */
+export class Source {
+  readonly topic: string;
+  readonly group: string | undefined;
+  readonly #words: Word[];
+
+  constructor(topic: string, { group, lease, detached }: ConsumerOptions) {
+    this.topic = text("topic", topic);
+    this.group = group;
+    this.#words = ["FETCH", topic];
+    if (group !== undefined) this.#words.push("GROUP", text("group", group));
+    if (lease !== undefined) addOption(this.#words, "LEASE", positiveMillis("lease", lease));
+    if (detached) this.#words.push("DETACHED");
+  }
+
+  /** Returns a request that gives its messages back if the caller has left. */
+  fetch(transport: Transport, count: number, wait: number): Request {
+    const request = Request.waiting([...this.#words, "COUNT", String(count)], "BLOCK", wait);
+    request.undo = (reply) => this.messages(reply).forEach((message) => void giveBack(transport, message));
+    return request;
+  }
+
+  messages(reply: RawReply): Message[] {
+    return rowsOf(reply).map((row) => new Message(this, row));
+  }
+}

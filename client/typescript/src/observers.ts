@@ -1,0 +1,94 @@
+// Follows a key, or the holders of a lock, with the reads that wait for a change.
+
+import { messageOf, UnavailableError } from "./errors.js";
+import type { Transport } from "./io/transport.js";
+import type { CallOptions, Data } from "./options.js";
+import type { RawReply, Word } from "./protocol/frames.js";
+import { Request } from "./protocol/request.js";
+import { dataOrNull } from "./replies.js";
+
+/** No command cancels a waiting read, so a cancelled one should end soon by itself. */
+export const WAIT_MAX_MS = 30_000;
+
+/** The state of a key. */
+export interface Versioned<Binary extends boolean = false> {
+  /** It is null if the key does not exist. */
+  value: Data<Binary> | null;
+  /** Each write gives a higher one. It is 0 if the key does not exist. */
+  version: number;
+}
+
+/** A leader or a member of a service. */
+export interface Member {
+  /** The text that it gave to `campaign` or `join`. */
+  address: string;
+  /** The fencing token of its lock. A later leader or member has a higher one. */
+  token: number;
+}
+
+export interface Observation<T> {
+  state: T;
+  /** The argument of AFTER. */
+  revision: number;
+  /** Equal for equal states. */
+  identity: string;
+}
+
+interface LockInfo {
+  holders: { owner: Buffer; token: number; mode: Buffer }[];
+  revision?: number;
+}
+
+export function keyState<Binary extends boolean>(
+  reply: RawReply,
+  binary: Binary | undefined,
+): Observation<Versioned<Binary>> {
+  const [value, version] = reply as [RawReply, number];
+  return {
+    state: { value: dataOrNull(value, binary), version },
+    revision: version,
+    identity: String(version),
+  };
+}
+
+function holders(reply: RawReply, mode: string): Observation<Member[]> {
+  const info = reply as unknown as LockInfo;
+  // The owner is a random id, a space and the address. The node may put `user/` before the id.
+  const state = info.holders
+    .filter((holder) => holder.mode.toString() === mode)
+    .map(({ owner, token }) => ({ address: owner.toString().replace(/^[^ ]* ?/, ""), token }))
+    .sort((a, b) => (a.token < b.token ? -1 : 1));
+  return { state, revision: info.revision ?? 0, identity: state.map((member) => member.token).join() };
+}
+
+export function leaderState(reply: RawReply): Observation<Member | null> {
+  const observation = holders(reply, "exclusive");
+  return { ...observation, state: observation.state[0] ?? null };
+}
+
+export function membersState(reply: RawReply): Observation<Member[]> {
+  return holders(reply, "shared");
+}
+
+/** Yields the present state and each later one. */
+export async function* changes<T>(
+  transport: Transport,
+  read: [command: string, name: Word],
+  observe: (reply: RawReply) => Observation<T>,
+  { timeout, signal }: CallOptions,
+): AsyncGenerator<T, void, undefined> {
+  let last = observe(await transport.send(new Request(read, "read"), timeout, signal));
+  for (;;) {
+    yield last.state;
+    for (const known = last.identity; last.identity === known;) {
+      const request = Request.waiting([...read, "AFTER", String(last.revision)], "WAIT", WAIT_MAX_MS);
+      try {
+        last = observe(await transport.send(request, timeout, signal));
+      } catch (error) {
+        if (!(error instanceof UnavailableError) || signal?.aborted) throw error;
+        const name = JSON.stringify(read[1].toString());
+        transport.warn(`cannot follow ${name}, and will try again: ${messageOf(error)}`);
+      }
+    }
+  }
+}

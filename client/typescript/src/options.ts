@@ -1,0 +1,205 @@
+// The types of arguments and options. All times are milliseconds.
+
+/** The name of a key. Text is stored as UTF-8. */
+export type Key = string | Uint8Array;
+
+/** A value or the body of a message. Text is stored as UTF-8, and a number in decimal digits. */
+export type Value = string | Uint8Array | number | bigint;
+
+/** What a read returns: text, or a `Buffer` with the option `binary`. */
+export type Data<Binary extends boolean = false> = Binary extends true ? Buffer : string;
+
+/** Guards a write: a held lock, or any other object with the name and the token of one. */
+export interface Fence {
+  /** The name of the lock. */
+  readonly name: string;
+  /** The fencing token. */
+  readonly token: number | bigint;
+}
+
+/** The options of a client. */
+export interface ClientOptions {
+  /** The certificates to trust instead of those of Node.js, in PEM. It switches TLS on. */
+  ca?: string | Uint8Array | undefined;
+  /** A file with them, which is read for each connection. The default is QUORATE_CA_FILE. */
+  caFile?: string | URL | undefined;
+  /** The time limit of each call, with all its retries, in milliseconds. The default is 30 s. */
+  timeout?: number | undefined;
+  /**
+   * Gets the trouble that no caller learns of, such as a lost lock or the error of a job's handler.
+   * The default writes to `console.warn`.
+   */
+  onWarning?: ((message: string, cause?: unknown) => void) | undefined;
+}
+
+/** The options of every call. */
+export interface CallOptions {
+  /**
+   * Cancels the call, which then rejects with the signal's reason. It leaves no lock and no fetched
+   * message behind. A write may still take effect.
+   */
+  signal?: AbortSignal | undefined;
+  /** Replaces the client's time limit, in milliseconds. The `wait` of a call is added to it. */
+  timeout?: number | undefined;
+}
+
+/** The options of a call that returns values. */
+export interface ReadOptions<Binary extends boolean = boolean> extends CallOptions {
+  /** Returns each value as a `Buffer`. By default, it is decoded as UTF-8. */
+  binary?: Binary | undefined;
+}
+
+/** The options of `set`. */
+export interface SetOptions extends CallOptions {
+  /** The key expires after so many milliseconds. */
+  ttl?: number | undefined;
+  /** The key keeps its expiry. By default, a write removes it. */
+  keepTtl?: boolean | undefined;
+  /** Writes only if the key does not exist. */
+  ifAbsent?: boolean | undefined;
+  /** Writes only if the key has this version, as `getVersioned` returns it. */
+  ifVersion?: number | bigint | undefined;
+  /** Writes only if the key has this value. */
+  ifValue?: Value | undefined;
+  /** The call throws `FencedError` unless this lock is still held. */
+  fence?: Fence | undefined;
+}
+
+/** The options of `getOrCompute`. */
+export interface ComputeOptions<Binary extends boolean = boolean> extends ReadOptions<Binary> {
+  /** The computed value expires after so many milliseconds. */
+  ttl?: number | undefined;
+  /** After so many milliseconds without a value, the next caller computes too. The default is 10 s. */
+  wait?: number | undefined;
+}
+
+/** The options of `join`. */
+export interface JoinOptions extends CallOptions {
+  /**
+   * The lease, in milliseconds: if this process dies, the lock ends after at most this time. The
+   * default is 30 s, and 10 s for `campaign` and `join`.
+   */
+  ttl?: number | undefined;
+}
+
+/** The options of `campaign`. */
+export interface CampaignOptions extends JoinOptions {
+  /**
+   * How many milliseconds to wait for other holders. The default is 30 s for `lock`, 0 for
+   * `tryLock`, and `Infinity` for `campaign`.
+   */
+  wait?: number | undefined;
+}
+
+/** The options of a lock. Its `signal` cancels only the wait, and does not release it. */
+export interface LockOptions extends CampaignOptions {
+  /** Admits other shared holders. By default, a lock is exclusive. */
+  shared?: boolean | undefined;
+  /** Makes a semaphore that admits so many holders. */
+  slots?: number | undefined;
+  /**
+   * By default, each acquisition has a random owner. If one unit of work takes several locks, pass
+   * the `owner` of the first to the others: a cycle of waits then throws `DeadlockError` at once.
+   * Equal owners do not exclude each other.
+   */
+  owner?: string | undefined;
+}
+
+/** The options of a message. */
+export interface MessageOptions {
+  /** A further message with this id is dropped, by default for 2 minutes. */
+  id?: Value | undefined;
+  /** Only one message with this text waits for its first delivery. */
+  unique?: Value | undefined;
+  /** Messages with the same key are delivered in order, one at a time. */
+  key?: Value | undefined;
+  /** From 0 to 9, by default 4. Higher ones come first. */
+  priority?: number | undefined;
+  /** The message becomes ready after so many milliseconds. */
+  delay?: number | undefined;
+  /** The message becomes ready at this time. A number means milliseconds since 1970. */
+  at?: Date | number | undefined;
+  /** The message is dropped if no consumer gets it within so many milliseconds. */
+  ttl?: number | undefined;
+}
+
+/** The options of `publish`. */
+export interface PublishOptions extends MessageOptions, CallOptions {
+  /** The call throws `FencedError` unless this lock is still held. */
+  fence?: Fence | undefined;
+}
+
+/** The settings for `configureTopic`. Those that are not given stay as they are. */
+export interface TopicOptions extends CallOptions {
+  /** So many failures make a message a dead letter. The default is 16. */
+  maxFailures?: number | undefined;
+  /**
+   * The delays after the first, second and later failures, in milliseconds. The last one repeats.
+   * An empty list restores the default.
+   */
+  backoff?: readonly number[] | undefined;
+  /** The topic for dead letters. The default is `TOPIC.dlq`. */
+  deadLetters?: string | undefined;
+  /** With so many messages, a further one is refused with the code `"QFULL"`. */
+  maxLength?: number | undefined;
+  /** So many messages with the same key are delivered at a time. The default is 1. */
+  keyLimit?: number | undefined;
+  /** For so many milliseconds, the `id` of a message is remembered. The default is 2 minutes. */
+  dedup?: number | undefined;
+  /** The default lease of `fetch`, in milliseconds. The default is 30 s. */
+  lease?: number | undefined;
+}
+
+/** How a worker or `fetch` takes messages. */
+export interface ConsumerOptions {
+  /** A consumer group other than the default one. It must exist; the command GROUPADD adds one. */
+  group?: string | undefined;
+  /**
+   * A message is delivered again if it has no answer after so many milliseconds. A worker extends
+   * the lease while its handler runs. The default is 30 s; for `fetch`, that of the topic.
+   */
+  lease?: number | undefined;
+  /**
+   * The messages stay with this consumer when its connection breaks, which suits long jobs. But
+   * those of a dead consumer then wait until their lease ends.
+   */
+  detached?: boolean | undefined;
+}
+
+/** The options of `fetch`. */
+export interface FetchOptions extends ConsumerOptions, CallOptions {
+  /** Returns at most so many messages. The default is 1. */
+  count?: number | undefined;
+  /** How many milliseconds to wait for the first one. The default is 0. */
+  wait?: number | undefined;
+}
+
+/** The options of `nack`. */
+export interface NackOptions extends CallOptions {
+  /** The message is ready again after so many milliseconds, instead of the topic's backoff. */
+  delay?: number | undefined;
+  /** The delivery does not count as a failure. */
+  keep?: boolean | undefined;
+  /** The message becomes a dead letter at once. */
+  dead?: boolean | undefined;
+}
+
+/** The options of a worker. */
+export interface WorkerOptions extends ConsumerOptions {
+  /** So many jobs run at a time. The default is 1. */
+  concurrency?: number | undefined;
+  /** After `stop`, running jobs have so many milliseconds to finish. The default is 30 s. */
+  grace?: number | undefined;
+}
+
+/** The options of a schedule. It needs either `every` or `cron`. */
+export interface ScheduleOptions {
+  /** An interval in milliseconds. The times are its multiples since 1970. */
+  every?: number | undefined;
+  /** An expression with five fields, or a word such as `@daily`. It needs the package `croner`. */
+  cron?: string | undefined;
+  /** The time zone of `cron`, such as `"Europe/Berlin"`. The default is UTC. */
+  timezone?: string | undefined;
+  /** The body of each job. The default is its planned time in the format of ISO 8601. */
+  body?: Value | undefined;
+}

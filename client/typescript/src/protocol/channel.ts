@@ -1,0 +1,338 @@
+// Sends requests over a connection, and again over the next one, until each has its result.
+//
+// Invariants:
+// - A request that may have arrived is sent again only as its `Resend` allows.
+// - A write that needs a session is never sent without one.
+// - A write that may have taken effect never ends with an error that promises the opposite.
+// - `#open` has all requests that are not done. Each is queued, parked, paused or sent.
+
+import { ClosedError, copyOf, hasCode, RefusedError, UnavailableError } from "../errors.js";
+import type { AuthError, QuorateError } from "../errors.js";
+import { backoff, Connection, isNotExecuted, type User } from "./connection.js";
+import { Fifo } from "./fifo.js";
+import { type Frame, FrameWriter, PUSH, type RawReply, type Stamp } from "./frames.js";
+import type { Alarm, Host } from "./ports.js";
+import { Request } from "./request.js";
+import { shardOf } from "./routing.js";
+import { Session } from "./session.js";
+import type { Url } from "./url.js";
+
+// A node executes 1,024 requests of a connection at a time, of which 512 may wait.
+const WAITS_MAX = 448;
+const OTHERS_MAX = 448;
+const BATCH_BYTES = 64 << 10;
+// A node that is cut off from the others still answers PING. This is longer than an election.
+const PATIENCE_MS = 3000;
+// A sweep looks at all requests, so it must not run for each of them.
+const SWEEP_PAUSE_MS = 10;
+// A full shard has no error code of its own.
+const SHARD_IS_FULL = "client sessions are open";
+// These say only that the last attempt had no effect. Rights and memory may have changed.
+const DEPENDS_ON_TIME = new Set(["OOM", "NOAUTH", "NOPERM"]);
+
+export interface Listener {
+  onPush(push: RawReply): void;
+  onDisconnect(): void;
+}
+
+export class Channel implements User {
+  /** The number of shards, which the first session reveals. */
+  shards = 1;
+  readonly #host: Host;
+  readonly #listener: Listener;
+  readonly #connection: Connection;
+  readonly #alarm: Alarm;
+  readonly #writer = new FrameWriter();
+  readonly #open = new Set<Request>();
+  /** Also has the waits whose callers have left, because the node still counts them. */
+  readonly #waits = new Set<Request>();
+  readonly #urgent = new Fifo<Request>();
+  readonly #again = new Fifo<Request>();
+  readonly #fresh = new Fifo<Request>();
+  readonly #paused = new Map<Request, number>();
+  readonly #sent = new Map<number, Request>();
+  readonly #sessions = new Map<number, Session>();
+  #correlation = 0;
+  #lastRefusal = "";
+  #isFlushDue = false;
+
+  constructor(url: Url, host: Host, listener: Listener) {
+    this.#host = host;
+    this.#listener = listener;
+    this.#connection = new Connection(url, host, this);
+    this.#alarm = host.alarm(() => this.#sweep());
+  }
+
+  get hasRoomForWait(): boolean {
+    return this.#waits.size < WAITS_MAX;
+  }
+
+  /** The requests of one turn of the event loop go out in one write. */
+  submit(request: Request): void {
+    this.#open.add(request);
+    const refusal = this.#connection.isReady ? undefined : this.#connection.refusal();
+    if (refusal) return this.#fail(request, refusal);
+    if (request.wait) this.#waits.add(request);
+    (request.isUrgent ? this.#urgent : this.#fresh).push(request);
+    this.#alarm.set(request.deadline);
+    if (this.#connection.isReady) this.onRoom();
+    else this.#connection.open();
+  }
+
+  /** Ends a request whose caller has left, if this channel has it. */
+  abandon(request: Request, error: QuorateError): void {
+    if (this.#open.has(request)) this.#fail(request, error);
+  }
+
+  abandonWaits(error: QuorateError): void {
+    for (const request of [...this.#waits]) this.abandon(request, error);
+  }
+
+  /**
+   * Frees the places of idle sessions, and waits for no reply. A later write opens a new one. If
+   * this fails, as with a node that is too old for it, a session ends after its timeout.
+   */
+  closeSessions(): void {
+    for (const [shard, session] of this.#sessions) {
+      if (!session.isIdle) continue;
+      this.#sessions.delete(shard);
+      this.#writer.add(++this.#correlation, ["SESSION", "CLOSE", String(session.id)]);
+    }
+    if (this.#writer.length > 0) this.#connection.write(this.#writer.take());
+  }
+
+  close(): void {
+    this.closeSessions();
+    this.#connection.close(true);
+    this.#failAll(new ClosedError());
+    this.#alarm.clear();
+  }
+
+  needsNode(): boolean {
+    return this.#open.size > 0;
+  }
+
+  onRoom(): void {
+    if (this.#isFlushDue || this.#queued() === 0) return;
+    this.#isFlushDue = true;
+    this.#host.defer(this.#flush);
+  }
+
+  onFrame({ kind, correlation, reply }: Frame): void {
+    if (kind === PUSH) return this.#listener.onPush(reply);
+    const request = this.#sent.get(correlation);
+    if (!request) return;
+    this.#sent.delete(correlation);
+    request.isSent = false;
+    if (request.isDone) {
+      this.#waits.delete(request);
+      if (!(reply instanceof RefusedError)) request.undo?.(reply);
+    } else if (reply instanceof RefusedError) {
+      this.#onRefusal(request, reply);
+    } else {
+      this.#lastRefusal = "";
+      request.reply = reply;
+      this.#finish(request);
+    }
+  }
+
+  onLost(why: string): void {
+    this.#sent.clear();
+    this.#paused.clear();
+    this.#waits.clear();
+    this.#lastRefusal = "";
+    for (const queue of [this.#urgent, this.#again, this.#fresh]) queue.drain();
+    for (const session of this.#sessions.values()) {
+      session.isOpen = false;
+      session.parked.clear();
+    }
+    for (const request of this.#open) {
+      request.maybeApplied ||= request.isSent;
+      request.isSent = false;
+      request.firstSentAt = Infinity;
+      if (request.wait) this.#waits.add(request);
+      this.#requeue(request);
+    }
+    for (const request of [...this.#open]) {
+      if (request.maybeApplied && request.resend === "never") {
+        this.#fail(request, new UnavailableError(`the connection ended (${why})`));
+      }
+    }
+    this.#listener.onDisconnect();
+  }
+
+  onNoNode(refusal: AuthError | undefined): void {
+    if (refusal) this.#failAll(refusal);
+    for (const request of this.#open) {
+      if (request.isProbe) this.#fail(request, new UnavailableError(this.#trouble(request)));
+    }
+  }
+
+  #queued(): number {
+    return this.#urgent.length + this.#again.length + this.#fresh.length;
+  }
+
+  #requeue(request: Request): void {
+    (request.isUrgent ? this.#urgent : this.#again).push(request);
+    this.onRoom();
+  }
+
+  readonly #flush = (): void => {
+    const now = this.#host.now();
+    while (this.#connection.hasRoom) {
+      while (this.#writer.length < BATCH_BYTES && this.#sent.size < OTHERS_MAX + this.#waits.size) {
+        const request = this.#urgent.shift() ?? this.#again.shift() ?? this.#fresh.shift();
+        if (!request) break;
+        if (!request.isDone) this.#attempt(request, now);
+      }
+      if (this.#writer.length === 0) break;
+      this.#connection.write(this.#writer.take());
+    }
+    this.#isFlushDue = false;
+  };
+
+  #attempt(request: Request, now: number): void {
+    const stamp = request.resend === "session" ? this.#stamp(request) : undefined;
+    if (request.resend === "session" && !stamp) return;
+    this.#sent.set(++this.#correlation, request);
+    request.beginAttempt(now);
+    if (request.isUrgent) this.#alarm.set(request.firstSentAt + PATIENCE_MS);
+    this.#writer.add(this.#correlation, request.words, stamp);
+  }
+
+  /** Returns nothing if it has parked or failed the request. */
+  #stamp(request: Request): Stamp | undefined {
+    if (request.seq === 0) request.shard = shardOf(request.name, this.shards);
+    let session = this.#sessions.get(request.shard);
+    if (!session) this.#sessions.set(request.shard, (session = new Session()));
+    if (request.maybeApplied && request.sessionId !== session.id) {
+      this.#fail(request, new UnavailableError("the client session ended before the reply arrived"));
+      return undefined;
+    }
+    const stamp = session.stamp(request);
+    if (!stamp) {
+      session.parked.add(request);
+      if (!session.isOpen && !session.isOpening) this.#openSession(request.shard, session);
+    }
+    return stamp;
+  }
+
+  #openSession(shard: number, session: Session): void {
+    const words = session.id === undefined ? ["OPEN", String(shard)] : ["RESUME", String(session.id)];
+    const request = new Request(["SESSION", ...words], "read");
+    request.isUrgent = session.isOpening = true;
+    request.onDone = () => this.#onSessionReply(session, request);
+    this.submit(request);
+  }
+
+  #onSessionReply(session: Session, { error, reply }: Request): void {
+    session.isOpening = false;
+    if (!error) {
+      session.isOpen = true;
+      if (session.id === undefined) [session.id, this.shards] = reply as [number | bigint, number];
+    } else if (session.id !== undefined && hasCode(error, "ERR")) {
+      session.id = undefined;
+    } else if (error.message.includes(SHARD_IS_FULL)) {
+      // All pause equally long, so that one OPEN serves them.
+      const refusals = [...session.parked].reduce((most, parked) => Math.max(most, parked.refusals), 0);
+      const until = this.#host.now() + backoff(refusals);
+      for (const parked of session.parked) this.#pause(parked, error, until);
+      session.parked.clear();
+    } else {
+      for (const parked of session.parked) this.#fail(parked, error);
+    }
+    this.#unpark(session);
+  }
+
+  #unpark(session: Session): void {
+    for (const request of session.parked) this.#requeue(request);
+    session.parked.clear();
+  }
+
+  #pause(request: Request, refusal: QuorateError, until: number): void {
+    request.refusals++;
+    request.lastRefusal = refusal.message;
+    this.#paused.set(request, until);
+    this.#alarm.set(until);
+  }
+
+  #onRefusal(request: Request, error: RefusedError): void {
+    const isInDoubt = error.code === "INDOUBT";
+    request.maybeApplied ||= isInDoubt;
+    if (!isInDoubt && !isNotExecuted(error)) {
+      request.error = DEPENDS_ON_TIME.has(error.code) ? request.failure(error) : error;
+      return this.#finish(request);
+    }
+    if (request.maybeApplied && request.resend === "never") return this.#fail(request, error);
+    // RESUME shows whether the session still exists.
+    if (isInDoubt && request.seq) this.#sessions.get(request.shard)!.isOpen = false;
+    const now = this.#host.now();
+    this.#lastRefusal = error.message;
+    this.#pause(request, error, now + backoff(request.refusals));
+    // A wait that a change of leader has ended says nothing about this node.
+    if (request.wait && (request.refusals === 1 || now - request.sentAt > 3 * PATIENCE_MS)) {
+      request.firstSentAt = now;
+    }
+    if (error.code !== "BUSY" && now >= request.firstSentAt + PATIENCE_MS) this.#leaveNode();
+  }
+
+  #leaveNode(): void {
+    this.#connection.wireFailed(new UnavailableError(this.#lastRefusal || "no reply from the leader"));
+  }
+
+  #trouble(request: Request): string {
+    if (!this.#connection.isReady) return `no node can be reached (${this.#connection.trouble()})`;
+    return `${this.#connection.address.label}: ${request.lastRefusal || this.#lastRefusal || "no reply"}`;
+  }
+
+  #fail(request: Request, error: QuorateError): void {
+    if (request.isDone) return;
+    // Each caller gets an error of its own, with its own stack.
+    request.error = request.failure(copyOf(error));
+    this.#finish(request);
+    // Otherwise the queues would grow while no node can be reached.
+    if (this.#queued() > 2 * this.#open.size) {
+      for (const queue of [this.#urgent, this.#again, this.#fresh]) {
+        for (const queued of queue.drain()) if (!queued.isDone) queue.push(queued);
+      }
+    }
+  }
+
+  #failAll(error: QuorateError): void {
+    for (const request of [...this.#open]) this.#fail(request, error);
+  }
+
+  #finish(request: Request): void {
+    request.isDone = true;
+    this.#open.delete(request);
+    if (request.refusals) this.#paused.delete(request);
+    if (request.wait && !request.isSent) this.#waits.delete(request);
+    const session = request.resend === "session" ? this.#sessions.get(request.shard) : undefined;
+    if (session?.release(request)) this.#unpark(session);
+    request.onDone?.(request);
+  }
+
+  /** Ends pauses and the requests whose time is over, and leaves a node that is stuck. */
+  #sweep(): void {
+    const now = this.#host.now();
+    let next = Infinity;
+    for (const [request, until] of this.#paused) {
+      if (until > now) {
+        next = Math.min(next, until);
+      } else {
+        this.#paused.delete(request);
+        this.#requeue(request);
+      }
+    }
+    for (const request of this.#open) {
+      const stuckAt = request.isUrgent && request.isSent ? request.firstSentAt + PATIENCE_MS : Infinity;
+      if (now >= request.deadline) {
+        this.#fail(request, new UnavailableError(`the time limit is over; ${this.#trouble(request)}`));
+        continue;
+      }
+      if (now >= stuckAt) this.#leaveNode();
+      next = Math.min(next, request.deadline, stuckAt);
+    }
+    this.#alarm.set(Math.max(next, now + SWEEP_PAUSE_MS));
+  }
+}

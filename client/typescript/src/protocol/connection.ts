@@ -1,0 +1,256 @@
+// The connection to one node at a time: the login, the check for silence, and the next node.
+//
+// Invariant: nothing but the greeting is sent before the node has accepted the login.
+
+import { AuthError, QuorateError, RefusedError, UnavailableError } from "../errors.js";
+import { VERSION } from "../version.js";
+import { FrameError, FrameReader, FrameWriter, GOODBYE, REPLY } from "./frames.js";
+import type { Frame, RawReply, Word } from "./frames.js";
+import type { Alarm, Host, Receiver, Wire } from "./ports.js";
+import type { Address, Url } from "./url.js";
+
+const PING_AFTER_MS = 1000;
+const ANSWER_WITHIN_MS = 2000;
+const BLOCKED_FROM_MS = 500;
+// The first attempt gives up soon, because another node may be there. Later ones outlast slow DNS.
+const FIRST_DIAL_WITHIN_MS = 3000;
+const DIAL_WITHIN_MS = 10_000;
+const BACKLOG_BYTES_MAX = 256 << 10;
+// Each refused login costs the node a handshake and a log line, and only a person can repair it.
+const REFUSED_PAUSE_MS = 3000;
+// The correlation id of the greeting and of PING. Those of requests are higher.
+const OWN = 0;
+const NOT_EXECUTED = new Set(["CLUSTERDOWN", "TRYAGAIN", "BUSY", "LOADING"]);
+
+/** Returns whether the same request may succeed later. */
+export function isNotExecuted(error: QuorateError): boolean {
+  return error instanceof RefusedError && NOT_EXECUTED.has(error.code);
+}
+
+export function backoff(failures: number): number {
+  return Math.min(20 * 2 ** failures, 500) * (0.5 + Math.random() / 2);
+}
+
+/** The sender of requests. */
+export interface User {
+  /** The connection may have room for frames. */
+  onRoom(): void;
+  onFrame(frame: Frame): void;
+  /** A connection that was ready has ended. */
+  onLost(why: string): void;
+  /** Each node was tried in vain. `refusal` is set if waiting cannot help. */
+  onNoNode(refusal: AuthError | undefined): void;
+  needsNode(): boolean;
+}
+
+export class Connection implements Receiver {
+  isReady = false;
+  readonly #url: Url;
+  readonly #host: Host;
+  readonly #user: User;
+  readonly #alarm: Alarm;
+  readonly #writer = new FrameWriter();
+  #wire: Wire | undefined;
+  #reader = new FrameReader();
+  #greeting: Word[][] = [];
+  #turn = 0;
+  #heardAt = 0;
+  #answerBy = Infinity;
+  #checkAt = 0;
+  #wasExtended = false;
+  #isPinging = false;
+  #dialAt = 0;
+  #failures = 0;
+  #round: QuorateError[] = [];
+  readonly #troubles = new Map<string, string>();
+  #refusal: AuthError | undefined;
+
+  constructor(url: Url, host: Host, user: User) {
+    this.#url = url;
+    this.#host = host;
+    this.#user = user;
+    this.#alarm = host.alarm(() => this.#check());
+  }
+
+  get address(): Address {
+    return this.#url.addresses[this.#turn % this.#url.addresses.length]!;
+  }
+
+  get hasRoom(): boolean {
+    return this.isReady && this.#wire !== undefined && this.#wire.backlog < BACKLOG_BYTES_MAX;
+  }
+
+  /** Returns the error for new requests, shortly after the nodes have refused this client. */
+  refusal(): AuthError | undefined {
+    return this.#host.now() < this.#dialAt ? this.#refusal : undefined;
+  }
+
+  /** Says why there is no connection. */
+  trouble(): string {
+    const troubles = new Map(this.#troubles);
+    if (this.#wire && !troubles.has(this.address.label)) troubles.set(this.address.label, "no answer");
+    return [...troubles].map(([address, why]) => `${address}: ${why}`).join("; ");
+  }
+
+  write(data: Buffer): void {
+    this.#wire?.write(data);
+  }
+
+  /** Connects, now or after the pause that earlier failures require. */
+  open(): void {
+    if (this.#wire) return;
+    if (this.#host.now() < this.#dialAt) {
+      this.#alarm.set(this.#dialAt);
+      return;
+    }
+    const round = Math.floor(this.#turn / this.#url.addresses.length);
+    this.#wire = this.#host.dial(this.address, round, this);
+    this.#expectAnswer(this.#troubles.has(this.address.label) ? DIAL_WITHIN_MS : FIRST_DIAL_WITHIN_MS);
+  }
+
+  close(flush: boolean): void {
+    this.#wire?.close(flush);
+    this.#wire = undefined;
+    this.isReady = this.#isPinging = false;
+    this.#reader = new FrameReader();
+    this.#alarm.clear();
+  }
+
+  wireOpened(): void {
+    // Unlike PING, CLIENT needs a login. So a missing one is noticed at once.
+    this.#greeting = [["CLIENT", "SETINFO", "LIB-NAME", `quorate-typescript-${VERSION}`]];
+    if (this.#url.login) this.#greeting.push(["AUTH", ...this.#url.login]);
+    this.#greet();
+  }
+
+  wireReceived(data: Buffer): void {
+    this.#noteLife();
+    this.#reader.push(data);
+    try {
+      // The end of the connection replaces the reader, and so ends the loop.
+      for (let frame; (frame = this.#reader.next());) {
+        if (frame.kind === GOODBYE) {
+          const { reply } = frame;
+          this.wireFailed(
+            reply instanceof QuorateError ? reply : new UnavailableError("the node said goodbye"),
+          );
+        } else if (frame.kind === REPLY && frame.correlation === OWN) {
+          this.#onOwnReply(frame.reply);
+        } else {
+          this.#failures = 0;
+          this.#user.onFrame(frame);
+        }
+      }
+    } catch (error) {
+      if (!(error instanceof FrameError)) throw error;
+      this.wireFailed(new UnavailableError(error.message));
+    }
+    this.#user.onRoom();
+  }
+
+  wireProgressed(): void {
+    this.#noteLife();
+    this.#user.onRoom();
+  }
+
+  wireFailed(error: QuorateError): void {
+    if (!this.#wire) return;
+    const { address, isReady } = this;
+    this.close(false);
+    this.#troubles.set(address.label, error.message);
+    this.#turn++;
+    if (isReady) {
+      this.#pause();
+      this.#user.onLost(`${address.label}: ${error.message}`);
+    } else if (this.#round.push(error) === this.#url.addresses.length) {
+      this.#endRound();
+    }
+    if (this.#user.needsNode()) this.open();
+  }
+
+  #pause(): void {
+    this.#dialAt = this.#host.now() + backoff(this.#failures++);
+  }
+
+  #endRound(): void {
+    const errors = this.#round.splice(0);
+    this.#pause();
+    this.#refusal = undefined;
+    // One node alone may have a wrong setting, so it does not decide while another one starts.
+    if (errors.some(isNotExecuted)) return;
+    const refusal = errors.find((error) => error instanceof AuthError);
+    if (refusal) {
+      this.#refusal = new AuthError(`cannot log in: ${this.trouble()}`, refusal.code);
+      this.#dialAt = this.#host.now() + REFUSED_PAUSE_MS;
+    }
+    this.#user.onNoNode(this.#refusal);
+  }
+
+  #sendOwn(words: Word[]): void {
+    this.#writer.add(OWN, words);
+    this.write(this.#writer.take());
+  }
+
+  #greet(): void {
+    this.#sendOwn(this.#greeting.pop()!);
+    this.#expectAnswer(PING_AFTER_MS + ANSWER_WITHIN_MS);
+  }
+
+  #onOwnReply(reply: RawReply): void {
+    if (this.isReady) {
+      this.#isPinging = false;
+    } else if (reply instanceof RefusedError) {
+      // A node without users refuses AUTH with ERR.
+      const isLogin = this.#greeting.length > 0 && !isNotExecuted(reply);
+      this.wireFailed(isLogin ? new AuthError(reply.message, reply.code) : reply);
+    } else if (this.#greeting.length > 0) {
+      this.#greet();
+    } else {
+      this.isReady = true;
+      this.#refusal = undefined;
+      this.#round = [];
+      this.#troubles.clear();
+      this.#noteLife();
+    }
+  }
+
+  #noteLife(): void {
+    if (!this.isReady) return;
+    this.#heardAt = this.#host.now();
+    this.#answerBy = Infinity;
+  }
+
+  #expectAnswer(within: number): void {
+    const now = this.#host.now();
+    this.#answerBy = now + within;
+    this.#wasExtended = false;
+    this.#checkAgain(now + PING_AFTER_MS);
+  }
+
+  #checkAgain(time: number): void {
+    this.#checkAt = time;
+    this.#alarm.set(time);
+  }
+
+  #check(): void {
+    const now = this.#host.now();
+    // While the event loop was blocked, the node had no chance to be heard.
+    if (now - this.#checkAt > BLOCKED_FROM_MS && !this.#wasExtended && this.#answerBy < Infinity) {
+      this.#answerBy = Math.max(this.#answerBy, now + ANSWER_WITHIN_MS);
+      this.#wasExtended = true;
+    }
+    if (!this.#wire) {
+      if (this.#user.needsNode()) this.open();
+    } else if (now >= this.#answerBy) {
+      this.wireFailed(new UnavailableError("the node does not answer"));
+    } else if (this.#answerBy < Infinity) {
+      this.#checkAgain(Math.min(this.#answerBy, now + PING_AFTER_MS));
+    } else if (now < this.#heardAt + PING_AFTER_MS) {
+      this.#checkAgain(this.#heardAt + PING_AFTER_MS);
+    } else {
+      if (!this.#isPinging) this.#sendOwn(["PING"]);
+      this.#isPinging = true;
+      this.#expectAnswer(ANSWER_WITHIN_MS);
+    }
+  }
+}

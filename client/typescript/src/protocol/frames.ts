@@ -1,0 +1,249 @@
+// Encodes requests and decodes replies. docs/protocol.md describes the format.
+
+import { refusal, type RefusedError } from "../errors.js";
+import { crc32 } from "./checksums.js";
+
+/** An argument of a command. Text is sent as UTF-8. */
+export type Word = string | Buffer;
+
+/** A number is a `bigint` only if a `number` cannot hold it exactly. A string is a status. */
+export type RawReply =
+  null | string | number | bigint | Buffer | RefusedError | RawReply[] | { [field: string]: RawReply };
+
+export interface Frame {
+  kind: number;
+  correlation: number;
+  reply: RawReply;
+}
+
+/** The fields of a request in a client session. */
+export interface Stamp {
+  session: number | bigint;
+  seq: number;
+  lowest: number;
+}
+
+/** The bytes are no frame that a node may send. */
+export class FrameError extends Error {}
+
+export const REPLY = 2;
+export const PUSH = 3;
+export const GOODBYE = 4;
+export const CODES = [
+  ..."ERR CLUSTERDOWN TRYAGAIN BUSY LOADING INDOUBT DEADLOCK NOTOWNER NOGROUP WRONGTYPE".split(" "),
+  ..."CROSSSLOT QFULL TOOBIG NOAUTH NOPERM NOPROTO OOM FENCED EXECABORT CODE19 NOSCRIPT".split(" "),
+];
+
+const REQUEST = 1;
+const MAGIC = 0xb5;
+const VERSION = 1;
+const SESSION_FLAG = 1;
+const HEADER_BYTES = 24;
+const CRC_AT = 20;
+const REPLY_BYTES_MAX = 33_816_576;
+const DEPTH_MAX = 8;
+const STATUSES = ["OK", "PONG", "QUEUED", "RESET"];
+const SLAB_BYTES = 64 << 10;
+// Up to this length, a loop is quicker than a call into Node.js.
+const SHORT_TEXT = 48;
+const HIGH = 2 ** 32;
+const EMPTY = Buffer.alloc(0);
+
+/** Collects the frames for one write. Writes share a slab, and no byte of it is used twice. */
+export class FrameWriter {
+  #slab = EMPTY;
+  #start = 0;
+  #end = 0;
+
+  get length(): number {
+    return this.#end - this.#start;
+  }
+
+  add(correlation: number, words: readonly Word[], stamp?: Stamp, opcode = 0): void {
+    let bytesMax = HEADER_BYTES + 28;
+    for (const word of words) {
+      bytesMax += 4 + (word.length <= SHORT_TEXT ? 3 * word.length : Buffer.byteLength(word));
+    }
+    const slab = this.#reserve(bytesMax);
+    const start = this.#end;
+    let at = put32(slab, start, MAGIC | (VERSION << 8) | (REQUEST << 16) | (stamp ? SESSION_FLAG << 24 : 0));
+    at = put32(slab, put32(slab, put64(slab, at + 4, correlation), opcode), 0);
+    if (stamp) at = put64(slab, put64(slab, put64(slab, at, stamp.session), stamp.seq), stamp.lowest);
+    at = put32(slab, at, words.length);
+    for (const word of words) {
+      const length = typeof word === "string" ? putText(slab, at + 4, word) : word.copy(slab, at + 4);
+      at = put32(slab, at, length) + length;
+    }
+    put32(slab, start + 4, at - start - HEADER_BYTES);
+    put32(slab, start + CRC_AT, crc32(slab, start, at));
+    this.#end = at;
+  }
+
+  take(): Buffer {
+    const frames = this.#slab.subarray(this.#start, this.#end);
+    this.#start = this.#end;
+    if (this.#slab.length > 2 * SLAB_BYTES) [this.#slab, this.#start, this.#end] = [EMPTY, 0, 0];
+    return frames;
+  }
+
+  #reserve(bytes: number): Buffer {
+    if (this.#end + bytes > this.#slab.length) {
+      const slab = Buffer.allocUnsafeSlow(this.length + Math.max(bytes, SLAB_BYTES));
+      this.#end = this.#slab.copy(slab, 0, this.#start, this.#end);
+      this.#start = 0;
+      this.#slab = slab;
+    }
+    return this.#slab;
+  }
+}
+
+function put32(bytes: Buffer, at: number, value: number): number {
+  bytes[at] = value;
+  bytes[at + 1] = value >>> 8;
+  bytes[at + 2] = value >>> 16;
+  bytes[at + 3] = value >>> 24;
+  return at + 4;
+}
+
+function put64(bytes: Buffer, at: number, value: number | bigint): number {
+  if (typeof value === "bigint") return bytes.writeBigUInt64LE(BigInt.asUintN(64, value), at);
+  return put32(bytes, put32(bytes, at, value), Math.floor(value / HIGH));
+}
+
+/** Returns the number of bytes. */
+function putText(bytes: Buffer, at: number, text: string): number {
+  if (text.length > SHORT_TEXT) return bytes.write(text, at);
+  for (let index = 0; index < text.length; index++) {
+    const code = text.charCodeAt(index);
+    if (code > 0x7f) return bytes.write(text, at);
+    bytes[at + index] = code;
+  }
+  return text.length;
+}
+
+/** Splits the bytes of one connection into frames. It changes the buffers, and replies share them. */
+export class FrameReader {
+  #bytes: Buffer = EMPTY;
+  #at = 0;
+  #frameEnd = 0;
+  // The parts of a large frame are joined once, when all have come.
+  #parts: Buffer[] = [];
+  #missing = 0;
+
+  push(data: Buffer): void {
+    this.#missing -= data.length;
+    if (this.#at === this.#bytes.length) {
+      this.#bytes = data;
+      this.#at = 0;
+      return;
+    }
+    this.#parts.push(data);
+    if (this.#missing > 0) return;
+    this.#bytes = Buffer.concat([this.#bytes.subarray(this.#at), ...this.#parts]);
+    this.#at = 0;
+    this.#parts = [];
+  }
+
+  /** Returns the next frame, if it is complete. */
+  next(): Frame | undefined {
+    const bytes = this.#bytes;
+    const start = this.#at;
+    if (start === bytes.length) {
+      this.#bytes = EMPTY;
+      this.#at = this.#missing = 0;
+      return undefined;
+    }
+    if (bytes[start] !== MAGIC) {
+      // A node with too many clients answers with a line of text.
+      const text = JSON.stringify(bytes.toString("utf8", start, start + 100));
+      throw new FrameError(`the answer is no frame of Quorate: ${text}`);
+    }
+    if (bytes.length - start < HEADER_BYTES) return undefined;
+    const end = start + HEADER_BYTES + bodyLength(bytes, start);
+    if (end > bytes.length) {
+      if (this.#parts.length === 0) this.#missing = end - bytes.length;
+      return undefined;
+    }
+    const crc = bytes.readUInt32LE(start + CRC_AT);
+    put32(bytes, start + CRC_AT, 0);
+    if (crc !== crc32(bytes, start, end)) throw new FrameError("the checksum of a frame does not match");
+    this.#at = start + HEADER_BYTES;
+    this.#frameEnd = end;
+    const reply = this.#reply(0);
+    if (this.#at !== end) throw new FrameError("a reply does not have the length of its frame");
+    const correlation = bytes.readUInt32LE(start + 8) + bytes.readUInt32LE(start + 12) * HIGH;
+    return { kind: bytes[start + 2]!, correlation, reply };
+  }
+
+  #reply(depth: number): RawReply {
+    const bytes = this.#bytes;
+    const tag = bytes[this.#skip(1)];
+    switch (tag) {
+      case 0:
+        return null;
+      case 1:
+        return STATUSES[bytes[this.#skip(1)]!] ?? malformed();
+      case 2: {
+        const at = this.#skip(8);
+        const number = bytes.readInt32LE(at + 4) * HIGH + bytes.readUInt32LE(at);
+        return Number.isSafeInteger(number) ? number : bytes.readBigInt64LE(at);
+      }
+      case 3:
+        return this.#string();
+      case 4: {
+        const code = bytes[this.#skip(1)]!;
+        return refusal(CODES[code] ?? `CODE${code}`, this.#string().toString());
+      }
+      case 5:
+        return this.#list(1, depth);
+      case 6: {
+        const list = this.#list(2, depth);
+        const fields: [string, RawReply][] = [];
+        for (let at = 0; at < list.length; at += 2)
+          fields.push([(list[at] as Word).toString(), list[at + 1]!]);
+        return Object.fromEntries(fields);
+      }
+      default:
+        return malformed();
+    }
+  }
+
+  #string(): Buffer {
+    const length = this.#bytes.readUInt32LE(this.#skip(4));
+    return this.#bytes.subarray(this.#skip(length), this.#at);
+  }
+
+  #list(width: number, depth: number): RawReply[] {
+    if (depth >= DEPTH_MAX) malformed();
+    const list: RawReply[] = [];
+    const length = width * this.#bytes.readUInt32LE(this.#skip(4));
+    while (list.length < length) {
+      const item = this.#reply(depth + 1);
+      if (width === 2 && list.length % 2 === 0 && item === null) malformed();
+      list.push(item);
+    }
+    return list;
+  }
+
+  /** Returns the position of the skipped bytes. */
+  #skip(count: number): number {
+    this.#at += count;
+    return this.#at > this.#frameEnd ? malformed() : this.#at - count;
+  }
+}
+
+function bodyLength(bytes: Buffer, start: number): number {
+  const kind = bytes[start + 2]!;
+  const length = bytes.readUInt32LE(start + 4);
+  const unused = bytes[start + 3]! | bytes.readUInt16LE(start + 18);
+  if (bytes[start + 1] !== VERSION || kind < REPLY || kind > GOODBYE || unused || length > REPLY_BYTES_MAX) {
+    throw new FrameError(
+      `a frame has the invalid header ${bytes.toString("hex", start, start + HEADER_BYTES)}`,
+    );
+  }
+  return length;
+}
+
+function malformed(): never {
+  throw new FrameError("a reply is malformed");
+}

@@ -1,0 +1,96 @@
+// A command during all attempts to execute it.
+
+import { InDoubtError, type QuorateError, TooLargeError } from "../errors.js";
+import type { RawReply, Word } from "./frames.js";
+
+// A node closes the connection after a larger request, so that one must not be sent.
+const BYTES_MAX = (8 << 20) + (64 << 10);
+const WORDS_MAX = 1 << 20;
+
+/**
+ * Whether a request may be sent again if an earlier attempt may have arrived.
+ * - `read`: yes. It changes nothing, or its sender undoes it after a failure. It is never in doubt.
+ * - `repeat`: yes. Two executions have the effect of one.
+ * - `session`: only in the same client session.
+ */
+export type Resend = "read" | "repeat" | "session" | "never";
+
+/** The sender sets the first group of fields, and the channel the others. */
+export class Request {
+  readonly words: Word[];
+  readonly resend: Resend;
+  /** Selects the shard of the session. */
+  readonly name: Word;
+  /** How long the command may wait in the cluster. */
+  wait = 0;
+  /** The position of the word that gets the remainder of this time, or 0. */
+  waitIndex = 0;
+  waitUntil = 0;
+  deadline = Infinity;
+  /** A renewal: it passes the queue, and the channel leaves a node that does not answer it. */
+  isUrgent = false;
+  /** It fails as soon as each node was tried in vain. */
+  isProbe = false;
+  onDone: ((request: Request) => void) | undefined;
+  /** Gets a successful reply that the caller no longer takes. */
+  undo: ((reply: RawReply) => void) | undefined;
+
+  isDone = false;
+  reply: RawReply = null;
+  error: QuorateError | undefined;
+  /** An attempt on the present connection is unanswered. */
+  isSent = false;
+  /** An earlier attempt may have taken effect. */
+  maybeApplied = false;
+  /** The time of the last attempt. */
+  sentAt = 0;
+  /** The time of the first attempt on the present connection. */
+  firstSentAt = Infinity;
+  refusals = 0;
+  /** The reason why it has to be tried again. */
+  lastRefusal = "";
+  shard = 0;
+  sessionId: number | bigint | undefined;
+  /** The sequence number in its session, or 0. */
+  seq = 0;
+
+  constructor(words: Word[], resend: Resend, name: Word = "") {
+    checkSize(words);
+    this.words = words;
+    this.resend = resend;
+    this.name = name;
+  }
+
+  /** Returns a read with an option such as WAIT. A later attempt waits only for the rest. */
+  static waiting(words: Word[], option: string, wait: number): Request {
+    if (wait <= 0) return new Request(words, "read");
+    const request = new Request([...words, option, ""], "read");
+    request.wait = wait;
+    request.waitIndex = words.length + 1;
+    return request;
+  }
+
+  beginAttempt(now: number): void {
+    this.isSent = true;
+    this.sentAt = now;
+    this.firstSentAt = Math.min(this.firstSentAt, now);
+    if (this.waitIndex) this.words[this.waitIndex] = String(Math.max(1, Math.ceil(this.waitUntil - now)));
+  }
+
+  /** Returns `error`, which promises that the request had no effect, only if that is known. */
+  failure(error: QuorateError): QuorateError {
+    if (this.resend === "read" || !(this.maybeApplied || this.isSent)) return error;
+    return new InDoubtError(`the outcome is unknown: ${error.message}`);
+  }
+}
+
+function checkSize(words: Word[]): void {
+  let size = 0;
+  for (const word of words) size += word.length;
+  // A unit of a string takes at most three bytes.
+  if (3 * size > BYTES_MAX) size = words.reduce((sum, word) => sum + Buffer.byteLength(word), 0);
+  if (size > BYTES_MAX || words.length > WORDS_MAX) {
+    const limits = `a request may have 8 MiB and ${WORDS_MAX} arguments`;
+    throw new TooLargeError(`TOOBIG ${size} bytes in ${words.length} arguments; ${limits}`, "TOOBIG");
+  }
+}

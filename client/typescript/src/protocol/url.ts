@@ -1,0 +1,70 @@
+// The URL of a cluster: `quorates://user:password@host1,host2:7411`.
+//
+// Invariant: no error quotes a part of a URL. In a malformed one, any part may be the password.
+
+import { isIPv6 } from "node:net";
+import { messageOf, UsageError } from "../errors.js";
+
+export interface Address {
+  host: string;
+  port: number;
+  /** The host and the port, for messages. */
+  label: string;
+}
+
+export interface Url {
+  addresses: Address[];
+  isTls: boolean;
+  login: [user: Buffer, password: Buffer] | undefined;
+}
+
+/** `source` says in an error where the text comes from. */
+export function parseUrl(text: string, source = "the URL"): Url {
+  try {
+    return parse(text.trim());
+  } catch (fault) {
+    const advice = "write quorates://user:password@host1,host2:7411";
+    throw new UsageError(`${source} is invalid: ${messageOf(fault)}; ${advice}`);
+  }
+}
+
+function parse(text: string): Url {
+  // The last `@` ends the login, so that a password may contain `@` and `/` unescaped.
+  const parts = /^(quorate|redis)(s?):\/\/(?:(.*)@)?([^/?#]*)(.*)$/is.exec(text);
+  if (!parts) throw new Error("it must begin with quorate://, or quorates:// for TLS");
+  const [, scheme = "", tls, login, hosts = "", rest = ""] = parts;
+  if (!["", "/", "/0"].includes(rest)) throw new Error("it may have no path and no options");
+  const port = scheme.toLowerCase() === "redis" ? 6379 : 7411;
+  return {
+    addresses: hosts.split(",").map((host, index) => parseAddress(host.trim(), port, index + 1)),
+    isTls: tls !== "",
+    login: login === undefined ? undefined : parseLogin(login),
+  };
+}
+
+function parseLogin(text: string): [Buffer, Buffer] {
+  const [, user, password] = /^([^:]*):(.+)$/s.exec(text) ?? [];
+  if (password === undefined) throw new Error("it has a login without a password");
+  return [unescaped(user || "default"), unescaped(password)];
+}
+
+/** Unlike `decodeURIComponent`, it accepts a lone `%`, and bytes that are not UTF-8. */
+function unescaped(text: string): Buffer {
+  const parts = text.split(/%([0-9a-f]{2})/i);
+  return Buffer.concat(parts.map((part, index) => Buffer.from(part, index % 2 ? "hex" : "utf8")));
+}
+
+function parseAddress(text: string, defaultPort: number, number: number): Address {
+  const subject = `its address number ${number}`;
+  const [, written = "", suffix = ""] = /^(\[[^\]]*\]?|[^:]*)(.*)$/s.exec(text) ?? [];
+  if (suffix.split(":").length > 2) {
+    throw new Error(`${subject} has several colons (an IPv6 address needs brackets: [::1]:7411)`);
+  }
+  const host = written.replace(/^\[(.*)\]$/, "$1");
+  if (!(host === written ? /^[\w.-]+$/.test(host) : isIPv6(host))) {
+    throw new Error(`${subject} has no host name or IP address`);
+  }
+  const port = suffix ? Number(/^:(\d{1,5})$/.exec(suffix)?.[1]) : defaultPort;
+  if (!(port > 0 && port < 65536)) throw new Error(`${subject} has a port that is no number from 1 to 65535`);
+  return { host, port, label: `${written}:${port}` };
+}

@@ -1,0 +1,137 @@
+// The rules of schedules, and their times. Clients in other languages read the same rules.
+//
+// The cron library only matches local times. Daylight saving time is handled here, as in Debian's
+// cron, because libraries differ in it and all clients must find the same times.
+
+import type * as croner from "croner";
+import { positiveMillis, text } from "./arguments.js";
+import { messageOf, UsageError } from "./errors.js";
+import type { ScheduleOptions } from "./options.js";
+
+export type Rule = { every: number } | CronRule;
+
+interface CronRule {
+  cron: string;
+  timezone: string;
+}
+
+const MINUTE_MS = 60_000;
+const DAY_MS = 86_400_000;
+const NICKNAMES = new Map([
+  ["@hourly", "0 * * * *"],
+  ["@daily", "0 0 * * *"],
+  ["@midnight", "0 0 * * *"],
+  ["@weekly", "0 0 * * 0"],
+  ["@monthly", "0 0 1 * *"],
+  ["@yearly", "0 0 1 1 *"],
+  ["@annually", "0 0 1 1 *"],
+]);
+
+export function makeRule({ every, cron, timezone = "UTC" }: ScheduleOptions): Rule {
+  if (every !== undefined && cron === undefined) {
+    if (timezone !== "UTC") throw new UsageError("every has no time zone; for a local time of day, use cron");
+    return { every: positiveMillis("every", every) };
+  }
+  if (every !== undefined || cron === undefined)
+    throw new UsageError("a schedule needs either every or cron");
+  const trimmed = text("cron", cron).trim();
+  const fields = (NICKNAMES.get(trimmed.toLowerCase()) ?? trimmed).split(/\s+/);
+  // Libraries disagree about a sixth field, and about the signs that only some of them know.
+  if (fields.length !== 5) throw invalid(cron, "it needs five fields; for seconds, use every");
+  if (/[?+:]|\dW|#L/i.test(trimmed)) throw invalid(cron, "?, +, nW and #L are not supported");
+  const rule = { cron: fields.join(" "), timezone: text("timezone", timezone) };
+  nextTime(rule, Date.now());
+  return rule;
+}
+
+/** Returns the first time of the rule that is later than `after`. Both are milliseconds since 1970. */
+export function nextTime(rule: Rule, after: number): number {
+  if ("every" in rule) return (Math.floor(after / rule.every) + 1) * rule.every;
+  if (!("cron" in rule)) {
+    throw new UsageError(
+      `another worker has set the rule ${JSON.stringify(rule)}, which needs a newer client`,
+    );
+  }
+  const nextLocal = matcher(rule.cron);
+  const offsetAt = zone(rule.timezone);
+  const isFixed = !/^(\S+ )?\*/.test(rule.cron);
+  // Each step looks at one day at most, and a day has at most one change of the offset.
+  let passed = -Infinity;
+  for (let from = after - DAY_MS; ;) {
+    const offset = offsetAt(from);
+    const change = nextChange(offsetAt, from);
+    const local = nextLocal(Math.max(Math.max(from - 1, after) + offset, isFixed ? passed : -Infinity));
+    if (local - offset < change) return local - offset;
+    // A fixed time in a gap runs at its end. One that has passed does not run again.
+    if (isFixed && change > after && local < change + offsetAt(change)) return change;
+    passed = Math.max(passed, change + offset - 1);
+    from = change;
+  }
+}
+
+/** Returns the time of the next change of the offset, or the same time on the next day. */
+function nextChange(offsetAt: (time: number) => number, from: number): number {
+  const offset = offsetAt(from);
+  let low = Math.floor(from / MINUTE_MS);
+  let high = low + DAY_MS / MINUTE_MS;
+  if (offsetAt(high * MINUTE_MS) === offset) return high * MINUTE_MS;
+  while (high - low > 1) {
+    const middle = Math.floor((low + high) / 2);
+    if (offsetAt(middle * MINUTE_MS) === offset) low = middle;
+    else high = middle;
+  }
+  return high * MINUTE_MS;
+}
+
+/** Returns a function that finds the next match. Both times are local, and are written as UTC. */
+function matcher(cron: string): (after: number) => number {
+  const { Cron } = loadCroner();
+  const [, , day = "", , weekday = ""] = cron.split(" ");
+  const domAndDow = day.startsWith("*") || weekday.startsWith("*");
+  let found = { after: Infinity, match: 0 };
+  try {
+    const pattern = new Cron(cron, { utcOffset: 0, domAndDow, sloppyRanges: true });
+    return (after) => {
+      if (after >= found.after && after < found.match) return found.match;
+      const match = pattern.nextRun(new Date(after))?.getTime();
+      if (match === undefined) throw invalid(cron, "it has no further time");
+      found = { after, match };
+      return match;
+    };
+  } catch (error) {
+    throw invalid(cron, messageOf(error));
+  }
+}
+
+/** Returns a function that gives the offset from UTC at a time. */
+function zone(timeZone: string): (time: number) => number {
+  let format: Intl.DateTimeFormat | undefined;
+  try {
+    format = new Intl.DateTimeFormat("en-US", { timeZone, timeZoneName: "longOffset" });
+  } catch {
+    // The advice is below.
+  }
+  // Other languages know no zone such as "+01:00".
+  if (!format || !/^[A-Z]/.test(timeZone)) {
+    throw new UsageError(
+      `the time zone ${JSON.stringify(timeZone)} is unknown; use a name such as Europe/Berlin`,
+    );
+  }
+  return (time) => {
+    const [, sign, hours = 0, minutes = 0] = /GMT([+−-])(\d+):(\d+)/.exec(format.format(time)) ?? [];
+    return (sign === "+" ? 1 : -1) * (Number(hours) * 60 + Number(minutes)) * MINUTE_MS;
+  };
+}
+
+function loadCroner(): typeof croner {
+  try {
+    // eslint-disable-next-line @typescript-eslint/no-require-imports -- The package is optional.
+    return require("croner") as typeof croner;
+  } catch (cause) {
+    throw new UsageError("a cron expression needs the package croner: npm install croner", { cause });
+  }
+}
+
+function invalid(cron: string, why: string): UsageError {
+  return new UsageError(`the cron expression ${JSON.stringify(cron)} is invalid: ${why}`);
+}

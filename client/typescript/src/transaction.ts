@@ -1,0 +1,120 @@
+// Collects commands that take effect together. It does no I/O.
+
+import { addTime, fenceWords, optionsCheck, text, word, wordsOf } from "./arguments.js";
+import { ConflictError, UsageError } from "./errors.js";
+import { ackWords, type Delivery, MESSAGE_OPTIONS, publishWords } from "./messages.js";
+import type { Fence, Key, MessageOptions, SetOptions, Value } from "./options.js";
+import type { RawReply, Word } from "./protocol/frames.js";
+import { Request, type Resend } from "./protocol/request.js";
+import { nameIn } from "./protocol/routing.js";
+
+const checkSet = optionsCheck<SetOptions>("ttl");
+const checkMessage = optionsCheck<MessageOptions>(...MESSAGE_OPTIONS);
+
+/**
+ * Commands that take effect at one moment, all or none. Pass it to `commit` of a client.
+ *
+ * Each method returns the transaction, so calls can be chained. In a cluster with several shards,
+ * all names need the same `{tag}`.
+ */
+export class Transaction {
+  readonly #watched: Word[] = [];
+  readonly #commands: Word[][] = [];
+  #isSealed = false;
+
+  /** The number of commands. */
+  get length(): number {
+    return this.#commands.length;
+  }
+
+  /**
+   * Commits only if the key still has the version that `getVersioned` has returned. This is no
+   * command, so it has no reply.
+   */
+  watch(key: Key, version: number | bigint): this {
+    this.#checkOpen();
+    this.#watched.push(word(key), word(version));
+    return this;
+  }
+
+  /** Commits only while the lock is held. */
+  fence(lock: Fence): this {
+    return this.#add(fenceWords(lock));
+  }
+
+  /** Writes a key, which expires after `ttl` milliseconds. */
+  set(key: Key, value: Value, options: Pick<SetOptions, "ttl"> = {}): this {
+    checkSet(options);
+    const words = ["SET", word(key), word(value)];
+    addTime(words, "PX", "ttl", options.ttl);
+    return this.#add(words);
+  }
+
+  /** Deletes one key, or several. */
+  delete(keys: Key | Iterable<Key>): this {
+    const names = keyWords(keys);
+    return this.#add(names.length > 0 ? ["DEL", ...names] : undefined);
+  }
+
+  /** Adds to the number in a key. If it holds no number, the other commands still commit. */
+  increment(key: Key, by: number | bigint = 1): this {
+    return this.#add(["INCRBY", word(key), word(by)]);
+  }
+
+  /** Publishes a message. */
+  publish(topic: string, body: Value, options: MessageOptions = {}): this {
+    checkMessage(options);
+    return this.#add(publishWords(topic, body, options));
+  }
+
+  /** Acknowledges a message, and commits only if this delivery is still current. */
+  ack(message: Delivery): this {
+    return this.#add(ackWords(message));
+  }
+
+  /** Adds any command that a transaction may contain. */
+  call(command: string, args: Iterable<Value> = []): this {
+    return this.#add([text("command", command), ...wordsOf("the arguments", args)]);
+  }
+
+  /** @internal */
+  get isEmpty(): boolean {
+    return this.#commands.length === 0 && this.#watched.length === 0;
+  }
+
+  /** @internal */
+  seal(): void {
+    this.#isSealed = true;
+  }
+
+  /** @internal */
+  request(resend: Resend, last?: Word[]): Request {
+    const words: Word[] = ["EXEC", String(this.#watched.length / 2), ...this.#watched];
+    let name = this.#watched[0] ?? "";
+    for (const command of last ? [...this.#commands, last] : this.#commands) {
+      words.push(String(command.length));
+      for (const part of command) words.push(part);
+      if (name.length === 0) name = nameIn(command);
+    }
+    return new Request(words, resend, name);
+  }
+
+  #add(command: Word[] | undefined): this {
+    this.#checkOpen();
+    if (command) this.#commands.push(command);
+    return this;
+  }
+
+  #checkOpen(): void {
+    if (this.#isSealed) throw new UsageError("the handler of this job has ended; is an await missing in it?");
+  }
+}
+
+export function keyWords(keys: Key | Iterable<Key>): Word[] {
+  return typeof keys === "string" || ArrayBuffer.isView(keys) ? [word(keys as Key)] : wordsOf("keys", keys);
+}
+
+export function execReplies(reply: RawReply): RawReply[] {
+  if (reply === null) throw new ConflictError("nothing was done: a watched key has changed", "CONFLICT");
+  return reply as RawReply[];
+}

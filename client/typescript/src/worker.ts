@@ -1,0 +1,210 @@
+// Runs a handler for each job of a topic.
+
+import { checkFunction, count, duration, optionsCheck, positiveMillis, text } from "./arguments.js";
+import { ClosedError, ConflictError, messageOf, RefusedError, UsageError } from "./errors.js";
+import { after, Bell, now, onAbort } from "./io/time.js";
+import { SETTLE_WITHIN_MS, type Transport } from "./io/transport.js";
+import { JobSupply, type Outcome } from "./job-supply.js";
+import { type Job, type JobLease, labelOf, Reject, Retry } from "./job.js";
+import type { LeaseKeeper } from "./leases.js";
+import { ackWords, nackWords, Source } from "./messages.js";
+import type { ScheduleOptions, WorkerOptions } from "./options.js";
+import type { Word } from "./protocol/frames.js";
+import { Request } from "./protocol/request.js";
+import { Ticker } from "./schedules.js";
+import { execReplies, type Transaction } from "./transaction.js";
+
+const BACKOFF_MAX_MS = 300_000;
+
+const checkWorker = optionsCheck<WorkerOptions>("concurrency", "grace", "group", "lease", "detached");
+const checkSchedule = optionsCheck<ScheduleOptions>("every", "cron", "timezone", "body");
+const checkRun = optionsCheck<{ signal?: unknown }>("signal");
+const checkStop = optionsCheck<{ grace?: unknown }>("grace");
+
+/** Does the work of a job. If it returns a promise, the worker awaits it. */
+export type Handler = (job: Job) => unknown;
+
+/** What a worker needs from its client. */
+export interface Crew {
+  readonly transport: Transport;
+  readonly keeper: LeaseKeeper;
+  /** The workers that run. */
+  readonly workers: Set<Worker>;
+}
+
+/** Runs a handler for each job of a topic. `Client.worker` creates it, and `run` starts it. */
+export class Worker {
+  readonly #crew: Crew;
+  readonly #topic: string;
+  readonly #handler: Handler;
+  readonly #grace: number;
+  readonly #supply: JobSupply;
+  readonly #tickers = new Map<string, Ticker>();
+  readonly #stopper = new AbortController();
+  readonly #bell = new Bell();
+  #graceEndsAt = Infinity;
+  #errors: unknown[] = [];
+  #running: Promise<void> | undefined;
+
+  /** @internal */
+  constructor(crew: Crew, topic: string, handler: Handler, options: WorkerOptions) {
+    checkFunction("the handler", handler);
+    checkWorker(options);
+    const lease = positiveMillis("lease", options.lease ?? 30_000);
+    this.#crew = crew;
+    this.#topic = topic;
+    this.#handler = handler;
+    this.#grace = duration("grace", options.grace ?? 30_000);
+    this.#supply = new JobSupply(crew.transport, crew.keeper, {
+      source: new Source(topic, { ...options, lease }),
+      lease,
+      concurrency: count("concurrency", options.concurrency ?? 1),
+      start: (jobLease) => void this.#handle(jobLease),
+      onError: (error) => this.#fail(error),
+      onProgress: () => this.#bell.ring(),
+    });
+  }
+
+  /**
+   * Publishes a job to the worker's topic at regular times, once in the whole cluster. Call it
+   * before `run`, with the same arguments in each process. Returns the worker.
+   *
+   * - Times that pass while no worker runs give one job together, when the first worker starts.
+   * - A worker that starts with another rule replaces the rule for all, from the next time on.
+   * - A fixed time that daylight saving time skips runs at the end of the gap, and one that it
+   *   repeats runs once. An expression whose minute or hour begins with `*` follows real time.
+   */
+  schedule(name: string, options: ScheduleOptions): this {
+    checkSchedule(options);
+    if (this.#running) throw new UsageError("add schedules before the worker runs");
+    if (this.#tickers.has(text("name", name))) {
+      throw new UsageError(`the worker has the schedule ${JSON.stringify(name)} already`);
+    }
+    this.#tickers.set(
+      name,
+      new Ticker(this.#crew.transport, this.#stopper.signal, this.#topic, name, options),
+    );
+    return this;
+  }
+
+  /**
+   * Handles jobs, and outlasts every outage of the cluster. A worker runs only once.
+   *
+   * It resolves when the worker has stopped: after `stop`, after `signal` has aborted, or when the
+   * client closes. An error that needs a person, such as `AuthError`, stops the worker and is thrown.
+   */
+  async run(options: { signal?: AbortSignal | undefined } = {}): Promise<void> {
+    checkRun(options);
+    if (this.#running) throw new UsageError("the worker was started before; create a new one");
+    if (this.#crew.transport.isClosing) throw new ClosedError();
+    const { signal } = options;
+    if (signal?.aborted) this.#beginStop(this.#grace);
+    const unlisten = signal && onAbort(signal, () => this.#beginStop(this.#grace));
+    this.#crew.workers.add(this);
+    await (this.#running = this.#runUntilStopped());
+    this.#crew.workers.delete(this);
+    unlisten?.();
+    if (this.#errors.length > 0) throw this.#errors[0];
+  }
+
+  /**
+   * Stops the worker, also if it has not begun yet, and resolves when that is done. So a handler
+   * that calls it must not await it.
+   *
+   * Jobs that have not begun go back to the topic, without a failure. So do those that are still
+   * running after `grace` milliseconds, by default the worker's; their `signal` then aborts.
+   */
+  async stop(options: { grace?: number | undefined } = {}): Promise<void> {
+    checkStop(options);
+    this.#beginStop(duration("grace", options.grace ?? this.#grace));
+    await this.#running;
+  }
+
+  /** Calls `stop`, at the end of the block of `await using`. */
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.stop();
+  }
+
+  #beginStop(grace: number): void {
+    this.#graceEndsAt = Math.min(this.#graceEndsAt, now() + grace);
+    this.#supply.stop();
+    this.#stopper.abort();
+    this.#bell.ring();
+  }
+
+  #fail(error: unknown): void {
+    this.#errors.push(error);
+    this.#beginStop(this.#grace);
+  }
+
+  async #runUntilStopped(): Promise<void> {
+    const supply = this.#supply;
+    const tickers = [...this.#tickers.values()].map((ticker) =>
+      ticker.run().catch((error) => this.#fail(error)),
+    );
+    supply.begin();
+    await this.#bell.until(
+      () => this.#stopper.signal.aborted && supply.isDrained,
+      () => this.#graceEndsAt,
+    );
+    supply.abort();
+    await Promise.all(tickers);
+    await this.#bell.until(() => supply.isDrained, after(SETTLE_WITHIN_MS));
+  }
+
+  async #handle(lease: JobLease): Promise<void> {
+    const { job } = lease;
+    const handler = this.#handler;
+    let outcome: Outcome = "ack";
+    try {
+      await handler(job);
+      const transaction = job.seal();
+      if (transaction && this.#supply.has(lease)) outcome = await this.#commit(lease, transaction);
+    } catch (error) {
+      outcome = await this.#onFailure(lease, error);
+    }
+    this.#supply.finish(lease, outcome);
+  }
+
+  /** Returns the NACK to send, if any. It changes nothing if the commit has taken effect. */
+  async #commit(lease: JobLease, transaction: Transaction): Promise<Outcome> {
+    const { transport } = this.#crew;
+    const { job } = lease;
+    // The ACK aborts a repetition, so this needs no session.
+    const request = transaction.request("repeat", ackWords(job));
+    try {
+      for (const reply of execReplies(await transport.send(request))) {
+        if (reply instanceof RefusedError) {
+          transport.warn(`${labelOf(job)} is committed, but one command failed: ${reply.message}`);
+        }
+      }
+      return undefined;
+    } catch (error) {
+      if (error instanceof ConflictError) return nackWords(job, { keep: true });
+      if (error instanceof RefusedError) {
+        // The job is done already, or another worker has it.
+        if (error.message.includes("(ACK): the delivery")) return undefined;
+        throw error;
+      }
+      transport.warn(`${labelOf(job)} may run again: ${messageOf(error)}`);
+      return nackWords(job, { keep: true });
+    }
+  }
+
+  async #onFailure({ job, loss }: JobLease, error: unknown): Promise<Word[] | undefined> {
+    const { transport } = this.#crew;
+    // The handler has probably given up because of the job's signal.
+    if (loss !== undefined) return undefined;
+    if (error instanceof Retry) return nackWords(job, { delay: error.delay });
+    const isRejected = error instanceof Reject;
+    transport.warn(
+      `${labelOf(job)} ${isRejected ? "is rejected" : "failed"} in attempt ${job.attempt}`,
+      error,
+    );
+    // A dead letter cannot become one again.
+    if (isRejected && !job.topic.endsWith(".dlq")) return nackWords(job, { dead: true });
+    const info = await transport.send(new Request(["QINFO", job.topic], "read")).catch(() => null);
+    if ((info as { backoff?: unknown[] } | null)?.backoff?.length) return nackWords(job);
+    return nackWords(job, { delay: Math.min(1000 * 2 ** (job.attempt - 1), BACKOFF_MAX_MS) });
+  }
+}

@@ -1,0 +1,89 @@
+// The driver of the TypeScript client. Build the package first: npm run build in client/typescript.
+
+import { once } from "node:events";
+import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
+import * as quorate from "../../../client/typescript/dist/index.js";
+
+const q = await quorate.connect();
+
+function report(...words) {
+  process.stdout.write(`${words.join(" ")}\n`);
+}
+
+async function goesOn(stop) {
+  await sleep(30);
+  return !stop.aborted;
+}
+
+async function aborted(signal) {
+  if (!signal.aborted) await once(signal, "abort");
+}
+
+function ignoreLoss(error) {
+  if (!(error instanceof quorate.FencedError || error instanceof quorate.LockLostError)) throw error;
+}
+
+const activities = {
+  async count(stop, key) {
+    while (await goesOn(stop)) report("counted", key, await q.increment(key));
+  },
+
+  async publish(stop, topic) {
+    for (let number = 1; await goesOn(stop); number++) {
+      await q.publish(topic, number);
+      report("published", topic, number);
+    }
+  },
+
+  async work(stop, topic) {
+    const handle = (job) => {
+      job.transaction.increment(`${topic}:done:${job.text()}`);
+      report("worked", topic, job.text());
+    };
+    await q.worker(topic, handle, { concurrency: 4, lease: 3000 }).run({ signal: stop });
+  },
+
+  async contend(stop, name) {
+    const write = async (lock) => {
+      const value = Number(await q.get(`${name}:value`)) + 1;
+      await q.set(`${name}:value`, value, { fence: lock });
+      report("wrote", name, value, lock.token);
+    };
+    while (await goesOn(stop)) await q.withLock(name, write, { ttl: 3000 }).catch(ignoreLoss);
+  },
+
+  async hold(stop, name, ttl) {
+    const lock = await q.lock(name, { ttl: Number(ttl) });
+    report("held", name, lock.token);
+    lock.signal.addEventListener("abort", () => stop.aborted || report("lost", name));
+    await aborted(stop);
+    await lock.release().catch(ignoreLoss);
+  },
+
+  async follow(stop, key) {
+    for await (const { value } of q.follow(key)) report("saw", key, Number(value));
+  },
+};
+
+function reportFailure(name, error) {
+  if (error instanceof quorate.ClosedError) return;
+  const kind = { AuthError: "auth", InDoubtError: "in-doubt" }[error.name] ?? "other";
+  report("failed", name, kind, ...String(error).split(/\s+/));
+}
+
+const groups = new Map(
+  Object.keys(activities).map((name) => [name, { stop: new AbortController(), tasks: [] }]),
+);
+for await (const line of createInterface({ input: process.stdin })) {
+  const [command, name, ...rest] = line.split(" ");
+  if (command === "stop") {
+    groups.get(name).stop.abort();
+    await Promise.all(groups.get(name).tasks);
+    report("stopped", name);
+  } else {
+    const { stop, tasks } = groups.get(command);
+    tasks.push(activities[command](stop.signal, name, ...rest).catch((error) => reportFailure(name, error)));
+  }
+}
+await q.close();
