@@ -33,6 +33,11 @@ CLIENTS = {
     "python": Client([*_PYTHON, str(_DRIVERS / "python_blocking.py")]),
     "python-asyncio": Client([*_PYTHON, str(_DRIVERS / "python_asyncio.py")]),
     "rust": Client(["{programs}/scenario-driver"], advice="run cargo build --workspace"),
+    "typescript": Client(
+        ["node", str(_DRIVERS / "typescript.mjs")],
+        files=(_DRIVERS.parents[2] / "client" / "typescript" / "dist" / "index.js",),
+        advice="run npm ci && npm run build in client/typescript",
+    ),
 }
 
 

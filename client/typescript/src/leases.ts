@@ -41,6 +41,10 @@ export abstract class Lease {
     return this.#controller.signal;
   }
 
+  isOver(time: number): boolean {
+    return time >= this.validUntil;
+  }
+
   restart(begunAt: number): void {
     this.renewAt = begunAt + this.ttl / 3;
   }
@@ -86,7 +90,7 @@ export class LeaseKeeper {
   #renewDue(): void {
     const time = now();
     for (const lease of this.#leases) {
-      if (time >= lease.validUntil) {
+      if (lease.isOver(time)) {
         this.end(lease, NOT_RENEWED);
         continue;
       }

@@ -49,6 +49,7 @@ export class LockLease extends Lease {
   readonly owner: string;
   readonly token: number;
   readonly #onEnd: (lease: LockLease, loss: string) => void;
+  #validUntilDate = Infinity;
 
   constructor(claim: Claim, owner: string, token: number, onEnd: (lease: LockLease, loss: string) => void) {
     super(claim.ttl);
@@ -73,6 +74,12 @@ export class LockLease extends Lease {
   override restart(begunAt: number): void {
     super.restart(begunAt);
     this.validUntil = begunAt + this.ttl * TRUSTED_PART;
+    this.#validUntilDate = Date.now() + this.validUntil - now();
+  }
+
+  /** The monotonic clock stands still while the machine is suspended, and the lease does not. */
+  override isOver(time: number): boolean {
+    return super.isOver(time) || Date.now() >= this.#validUntilDate;
   }
 
   override onEnd(loss: string): void {
@@ -115,7 +122,7 @@ export class LockTable {
 
   /** Looks at the clock itself, so it is right also just after the event loop was blocked. */
   lossOf(lease: LockLease): string | undefined {
-    if (now() >= lease.validUntil) this.#keeper.end(lease, NOT_RENEWED);
+    if (lease.isOver(now())) this.#keeper.end(lease, NOT_RENEWED);
     return lease.loss;
   }
 

@@ -1,0 +1,229 @@
+// Sessions and retries against a scripted node, for replies that a real one rarely gives.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { UnavailableError } from "quorate";
+import { Channel } from "../dist/protocol/channel.js";
+import { crc32 } from "../dist/protocol/checksums.js";
+import { CODES } from "../dist/protocol/frames.js";
+import { requestFor } from "../dist/protocol/routing.js";
+import { parseUrl } from "../dist/protocol/url.js";
+
+const u32 = (value) => Buffer.from(Uint32Array.of(value).buffer);
+
+/** A text is an error: its code, and perhaps a sentence. */
+function encoded(reply) {
+  if (Array.isArray(reply)) return Buffer.concat([Buffer.of(5), u32(reply.length), ...reply.map(encoded)]);
+  if (typeof reply !== "string") {
+    return Buffer.concat([Buffer.of(2), Buffer.from(BigInt64Array.of(BigInt(reply)).buffer)]);
+  }
+  const [, code, text] = /^(\w+) ?(.*)/.exec(reply);
+  return Buffer.concat([Buffer.of(4, CODES.indexOf(code)), u32(text.length), Buffer.from(text)]);
+}
+
+/** The host, the wire and the clock of a channel that has sent one write in session 64. */
+class Script {
+  backlog = 0;
+  time = 100_000;
+  alarms = [];
+  deferred = [];
+  sent = [];
+  hosts = [];
+
+  constructor() {
+    this.channel = new Channel(parseUrl("quorate://a,b"), this, { onPush() {}, onDisconnect() {} });
+    this.first = this.submit("INCR n");
+    this.accept();
+    this.answer("SESSION OPEN 0", [64, 1]);
+  }
+
+  now() {
+    return this.time;
+  }
+
+  defer(callback) {
+    this.deferred.push(callback);
+  }
+
+  alarm(callback) {
+    const alarm = { callback, at: Infinity };
+    this.alarms.push(alarm);
+    return { set: (at) => (alarm.at = Math.min(alarm.at, at)), clear: () => (alarm.at = Infinity) };
+  }
+
+  dial({ host }, turn, receiver) {
+    this.hosts.push(host);
+    this.receiver = receiver;
+    return this;
+  }
+
+  close() {
+    this.sent = [];
+  }
+
+  write(data) {
+    for (let at = 0; at < data.length;) {
+      const [start, end, words] = [at, at + 24 + data.readUInt32LE(at + 4), []];
+      const session = data[at + 3] ? [24, 32, 40].map((field) => data.readBigUInt64LE(start + field)) : [];
+      for (at += 28 + 8 * session.length; at < end; at += 4 + data.readUInt32LE(at)) {
+        words.push(data.toString("utf8", at + 4, at + 4 + data.readUInt32LE(at)));
+      }
+      this.sent.push({ id: data.readUInt32LE(start + 8), session: session.join(), line: words.join(" ") });
+    }
+  }
+
+  settle() {
+    while (this.deferred.length > 0) this.deferred.shift()();
+  }
+
+  submit(line, timeout = Infinity) {
+    const request = Object.assign(requestFor(line.split(" ")), { deadline: this.time + timeout });
+    this.channel.submit(request);
+    this.settle();
+    return request;
+  }
+
+  /** Returns the session, the sequence number and the lowest one of the request. */
+  answer(start, reply) {
+    const index = this.sent.findIndex(({ line }) => line.startsWith(start));
+    assert(index >= 0, `${start} was not sent`);
+    const [{ id, session }] = this.sent.splice(index, 1);
+    const body = encoded(reply);
+    const frame = Buffer.concat([
+      Buffer.of(0xb5, 1, 2, 0),
+      u32(body.length),
+      u32(id),
+      Buffer.alloc(12),
+      body,
+    ]);
+    frame.writeUInt32LE(crc32(frame, 0, frame.length), 20);
+    this.receiver.wireReceived(frame);
+    this.settle();
+    return session;
+  }
+
+  accept() {
+    this.receiver.wireOpened();
+    this.answer("CLIENT", 1);
+  }
+
+  advance(duration) {
+    this.time += duration;
+    for (const alarm of this.alarms.filter(({ at }) => at <= this.time)) {
+      alarm.at = Infinity;
+      alarm.callback();
+    }
+    this.settle();
+  }
+
+  reconnect() {
+    this.receiver.wireFailed(new UnavailableError("cut"));
+    this.advance(500);
+    this.accept();
+  }
+}
+
+function scripted(title, body) {
+  test(title, () => body(new Script()));
+}
+
+scripted("after the end of a session, only sent writes are in doubt", (node) => {
+  node.reconnect();
+  const later = node.submit("INCR later");
+  node.answer("SESSION RESUME 64", "ERR");
+  assert.equal(node.first.error.name, "InDoubtError");
+  node.answer("SESSION OPEN 0", [2n ** 60n + 1n, 1]);
+  assert.deepEqual([node.answer("INCR later", 1), later.reply, node.sent], [`${2n ** 60n + 1n},2,2`, 1, []]);
+});
+
+scripted("after INDOUBT, the session is resumed and the write keeps its number", (node) => {
+  node.answer("INCR", "INDOUBT");
+  node.advance(500);
+  node.answer("SESSION RESUME 64", 64);
+  assert.deepEqual([node.answer("INCR", 1), node.first.reply], ["64,1,1", 1]);
+});
+
+scripted("a refusal does not hide an earlier attempt", (node) => {
+  node.reconnect();
+  node.answer("SESSION RESUME 64", 64);
+  const fresh = node.submit("SET k v");
+  node.answer("INCR", "OOM");
+  node.answer("SET", "OOM");
+  assert.deepEqual([node.first.error.name, fresh.error.name], ["InDoubtError", "RefusedError"]);
+});
+
+scripted("a command that is unsafe to repeat is in doubt after a lost connection", (node) => {
+  const request = node.submit("PUBLISH channel text");
+  node.reconnect();
+  assert.deepEqual(
+    [request.error.name, node.sent.map(({ line }) => line)],
+    ["InDoubtError", ["SESSION RESUME 64"]],
+  );
+});
+
+scripted("writes wait for a place in a full shard", (node) => {
+  node.reconnect();
+  node.answer("SESSION RESUME 64", "ERR");
+  const [impatient, patient] = [node.submit("INCR a", 4000), node.submit("INCR b")];
+  for (let round = 0; round < 10; round++) {
+    node.answer("SESSION OPEN 0", "ERR 16384 client sessions are open, which is the limit");
+    assert.deepEqual(node.sent, []);
+    node.advance(500);
+  }
+  assert.match(String(impatient.error), /^UnavailableError.*16384 client sessions/);
+  node.answer("SESSION OPEN 0", [128, 1]);
+  assert.deepEqual([node.answer("INCR b", 1), patient.reply, node.sent], ["128,2,2", 1, []]);
+});
+
+scripted("another refusal of a session ends the write but not the session", (node) => {
+  node.reconnect();
+  node.answer("SESSION RESUME 64", "OOM");
+  assert.equal(node.first.error.name, "InDoubtError");
+  const write = node.submit("INCR n");
+  node.answer("SESSION RESUME 64", "ERR");
+  node.answer("SESSION OPEN 0", "ERR no client session IDs are left");
+  assert.deepEqual([write.error.message, node.sent], ["ERR no client session IDs are left", []]);
+});
+
+scripted("a session is closed only when all its writes are answered", (node) => {
+  node.channel.closeSessions();
+  node.answer("INCR", 1);
+  assert.deepEqual(node.sent, []);
+  node.channel.closeSessions();
+  assert.equal(node.answer("SESSION CLOSE 64", "ERR"), "");
+  node.submit("INCR n");
+  node.answer("SESSION OPEN 0", [128, 1]);
+  assert.equal(node.answer("INCR", 2), "128,1,1");
+});
+
+scripted("writes wait while the oldest one fills the window", (node) => {
+  for (let count = 0; count < 1023; count++) {
+    node.submit("SET k v");
+    node.answer("SET", 1);
+  }
+  node.submit("SET last v");
+  assert.deepEqual(
+    node.sent.map(({ line }) => line),
+    ["INCR n"],
+  );
+  node.answer("INCR", 1);
+  assert.equal(node.answer("SET last", 1), "64,1025,1025");
+});
+
+scripted("a node without a leader is left although it answers", (node) => {
+  for (let round = 0; round < 7; round++) {
+    node.answer("INCR", "CLUSTERDOWN");
+    node.advance(500);
+  }
+  assert.deepEqual([node.hosts, node.first.maybeApplied], [["a", "b"], false]);
+});
+
+scripted("a blocked event loop is no silence of the node", (node) => {
+  node.advance(100_000);
+  node.advance(100_000);
+  node.answer("PING", 1);
+  node.advance(1500);
+  assert.deepEqual(node.hosts, ["a"]);
+  for (let step = 0; step < 6; step++) node.advance(500);
+  assert.deepEqual(node.hosts, ["a", "b"]);
+});

@@ -1,0 +1,78 @@
+// Installs the packed package outside the checkout, and uses it as its README says. It packs `dist`
+// as it is, so build first. It needs no network.
+
+import assert from "node:assert/strict";
+import { writeFileSync } from "node:fs";
+import { test } from "node:test";
+import { connect } from "quorate";
+import { freePort, run, start, temporaryDirectory, untilReady } from "./nodes.mjs";
+import { examples, PACKAGE, server } from "./support.mjs";
+
+const cwd = temporaryDirectory();
+const write = (name, content) => writeFileSync(`${cwd}/${name}`, content);
+
+const byImport = examples("js")[0];
+const body = byImport.slice(byImport.indexOf("\n"));
+const byRequire = `const { connect } = require("quorate");\n(async () => {${body}})();\n`;
+
+const { stdout } = await run("npm", ["pack", "--ignore-scripts", `--pack-destination=${cwd}`], {
+  cwd: PACKAGE,
+});
+write("package.json", "{}");
+await run("npm", ["install", "--offline", "--no-audit", "--no-fund", `./${stdout.trim()}`], { cwd });
+
+test("the first example runs by import and by require", { timeout: 180_000 }, async (t) => {
+  const port = await freePort([0, 1, 2, 10, 11, 12, 20, 21, 22]);
+  const dev = start(server(), ["dev", `--base-port=${port}`], { cwd, stdio: "ignore", endSignal: "SIGTERM" });
+  t.after(() => dev.kill("SIGTERM") && dev.ended);
+  await untilReady([port]);
+  const url = `quorate://127.0.0.1:${port}`;
+  const q = await connect(url);
+  for (const [name, source] of Object.entries({ "example.mjs": byImport, "example.cjs": byRequire })) {
+    write(name, source.replace("quorate://127.0.0.1", url));
+    const child = start(process.execPath, [name], { cwd });
+    assert.equal(await q.ack(await q.fetch("emails", { wait: 60_000 })), 1, name);
+    child.kill("SIGINT");
+    assert.deepEqual([await child.ended, await q.delete("invoice:7")], [[0, null], 1], name);
+  }
+  await q.close();
+});
+
+test("import and require give the same classes, and cron names its package", async () => {
+  const source = `
+    const assert = require("node:assert/strict"), required = require("quorate");
+    import("quorate").then((imported) => {
+      for (const name of Object.keys(required)) assert.equal(imported[name], required[name], name);
+      const worker = new imported.Client().worker("jobs", () => {});
+      assert.throws(() => worker.schedule("s", { cron: "@daily" }), /npm install croner/);
+    });`;
+  await run(process.execPath, ["-e", source], { cwd });
+});
+
+test("both kinds of module have strict types", async () => {
+  const blocks = examples("ts").map((block, index) => `export async function example${index}() {\n${block}}`);
+  const consumer = `
+    import { type Client, connect, type SetOptions, type Worker } from "quorate";
+    declare const q: Client, worker: Worker, parts: number[], signal: AbortSignal;
+    declare function render(part: number, options: { signal: AbortSignal }): Promise<string>;
+    declare function lead(options: SetOptions): Promise<void>;
+    export async function first() {${body}}
+    ${blocks.join("\n")}
+    export const text: Promise<string | null> = q.get("key");
+    export const bytes: Promise<Buffer | null> = q.get("key", { binary: true });
+    // @ts-expect-error: the types are not "any".
+    q.set("key", {});`;
+  write("consumer.mts", consumer);
+  write("consumer.cts", consumer);
+  const flags = [
+    "--noEmit",
+    "--strict",
+    "--exactOptionalPropertyTypes",
+    "--module",
+    "node16",
+    "--lib",
+    "es2022",
+  ];
+  flags.push("--target", "es2022", "--typeRoots", `${PACKAGE}/node_modules/@types`, "--skipDefaultLibCheck");
+  await run(`${PACKAGE}/node_modules/.bin/tsc`, [...flags, "consumer.mts", "consumer.cts"], { cwd });
+});

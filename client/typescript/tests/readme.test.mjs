@@ -1,0 +1,62 @@
+// The examples of the README run. The test of the installation checks their types.
+
+import assert from "node:assert/strict";
+import typescript from "typescript";
+import { connect } from "quorate";
+import { environment, poll, start, startCluster } from "./nodes.mjs";
+import { examples, nodeTest, PACKAGE, server } from "./support.mjs";
+
+/** Node.js 20 has no `await using`, so the compiler replaces it, as it does for users. */
+function runExample(source, names) {
+  const wrapped = `async function example({ ${Object.keys(names)} }) {\n${source}\n}`;
+  const compiled = typescript.transpile(wrapped, { target: "es2022" });
+  return new Function(`${compiled}; return example;`)()(names);
+}
+
+const [connecting, locks, schedules, elections, ...others] = examples("ts");
+assert.deepEqual(others, []);
+
+nodeTest("the first example", async ({ q, url }) => {
+  const source = examples("js")[0].replace("quorate://127.0.0.1", url);
+  const child = start(process.execPath, ["--input-type=module", "-e", source], {
+    cwd: PACKAGE,
+    env: environment,
+  });
+  assert.equal((await q.fetch("emails", { wait: 60_000 }))[0].text(), "done");
+  child.kill("SIGINT");
+  assert.deepEqual([await child.ended, await q.get("invoice:7")], [[0, null], "paid"]);
+});
+
+nodeTest("the example of a connection", async () => {
+  const { url, caFile } = await startCluster(server(), { isSecure: true });
+  let client;
+  const source = connecting.replace(/quorates:[^"]+/, url).replace("ca.pem", caFile);
+  await runExample(source, { connect: async (...args) => (client = await connect(...args)) });
+  await assert.rejects(client.get("key"), { name: "ClosedError" });
+});
+
+nodeTest("the example of a lock", async ({ q }) => {
+  await runExample(locks, { q, parts: [1, 2], render: async (part) => `page ${part}` });
+  assert.equal(await q.get("report:2"), "page 2");
+  assert(await q.tryLock("report"));
+});
+
+nodeTest("the example of schedules", async ({ q, name }) => {
+  const worker = q.worker(name, () => {});
+  const ended = runExample(schedules, { worker });
+  const state = JSON.parse(await poll("the schedule", () => q.get(`${name}{${name}}:schedule:report`)));
+  const time = new Date(state.next).toLocaleTimeString("de", { timeZone: "Europe/Berlin" });
+  assert.equal(time, "03:00:00");
+  await Promise.all([worker.stop(), ended]);
+});
+
+nodeTest("the example of an election", async ({ q }) => {
+  const controller = new AbortController();
+  const lead = (options) => q.set("led", "yes", options);
+  const names = { q, lead, signal: controller.signal, console: { log: (line) => controller.abort(line) } };
+  await assert.rejects(runExample(elections, names), (line) => String(line) === "10.0.0.7:8080");
+  assert.deepEqual(
+    [await q.get("led"), await q.members("api"), await q.leader("scheduler")],
+    ["yes", [], null],
+  );
+});
