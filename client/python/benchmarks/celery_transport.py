@@ -11,28 +11,22 @@ import argparse
 import contextlib
 import os
 import shutil
-import signal
-import socket
 import statistics
-import subprocess
 import sys
-import tempfile
 import time
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 from celery import Celery
+from servers import running, start_cluster, start_redis
 
-HERE = Path(__file__).resolve().parent
-sys.path[:0] = [str(HERE.parent), str(HERE.parents[2] / "tests" / "scenarios")]
+# isort: split
+import quorate.celery  # noqa: F401
+from nodes import PATIENCE
 
-import quorate.celery  # noqa: E402, F401
-from nodes import PATIENCE, Cluster, free_port, poll  # noqa: E402
-
-TASKS = 1000
+TASKS = 500
 ROUND_TRIPS = 100
-ROUNDS_MAX = 5
+ROUNDS_MAX = 9
 SECONDS_MAX = 55
 WORKER = "benchmark@localhost"
 
@@ -53,38 +47,9 @@ if "BENCHMARK_URL" in os.environ:
     app = create_app(os.environ["BENCHMARK_URL"])
 
 
-@contextlib.contextmanager
-def running(command: list[str], **environment: str) -> Iterator[None]:
-    """Runs a program, and kills it in the end together with its children."""
-    process = subprocess.Popen(
-        command, cwd=HERE, env=os.environ | environment, stdout=subprocess.DEVNULL, start_new_session=True
-    )
-    try:
-        yield
-    finally:
-        os.killpg(process.pid, signal.SIGKILL)
-        process.wait()
-
-
-def start_redis(stack: contextlib.ExitStack) -> str:
-    """Returns the URL."""
-    port, directory = free_port(), stack.enter_context(tempfile.TemporaryDirectory())
-    options = {"bind": "127.0.0.1", "port": port, "dir": directory, "save": ""}
-    options |= {"appendonly": "yes", "appendfsync": "always"}
-    words = [word for name, value in options.items() for word in (f"--{name}", str(value))]
-    stack.enter_context(running(["redis-server", *words]))
-
-    def is_listening() -> bool:
-        with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", port)) == 0
-
-    poll("redis-server listens", is_listening)
-    return f"redis://127.0.0.1:{port}"
-
-
 def start_quorate(stack: contextlib.ExitStack, server: str, size: int) -> str:
     """Returns the URL."""
-    cluster = stack.enter_context(contextlib.closing(Cluster(server, size=size)))
+    cluster = start_cluster(stack, server, size)
     return "quorate://" + ",".join(node.address for node in cluster.nodes)
 
 
