@@ -7,7 +7,7 @@ from celery import chord
 
 from nodes import PATIENCE, Cluster, poll
 
-from ..support import server
+from ..support import in_thread, server
 from .support import SiteTest
 
 LEASE = 6
@@ -45,6 +45,8 @@ class FaultTest(SiteTest):
                 os.kill(first_runs["child"][0], signal.SIGKILL)
                 doomed.kill()
                 leader.signal(signal.SIGKILL)
+                # The cluster takes back what the connections of a dead node hold after 10 s.
+                node_is_forgotten = in_thread(lambda: site.wait_for_leases(11))
 
         # The worker has subscribed to control commands again.
         poll(
@@ -52,7 +54,7 @@ class FaultTest(SiteTest):
         )
         self.assertEqual(site.wait_for_runs("worker", 2)[1][1], survivor.name)
         site.wait_for_runs("child", 2)
-        site.wait_for_leases(1)
+        node_is_forgotten.result()
         for name in names:
             site.open_gate(name)
 
