@@ -2,12 +2,24 @@
 
 import signal
 
-from nodes import PATIENCE
+import quorate
+from nodes import PATIENCE, poll
+from quorate._io.threads import run
+from quorate._protocol.request import Request, Resend
 
 from ..support import in_thread
 from .support import SiteTest
 
 LEASE = 3
+
+
+def has_ended(site, session):
+    request = Request([b"SESSION", b"RESUME", b"%d" % session], Resend.READ)
+    try:
+        run(site.client._inner._core.transport.send(request, PATIENCE))
+    except quorate.RefusedError as error:
+        return "has ended" in str(error)
+    return False
 
 
 class PoolTest(SiteTest):
@@ -16,21 +28,20 @@ class PoolTest(SiteTest):
         runs = {
             pool: in_thread(lambda pool=pool: self.check(pool)) for pool in ("prefork", "threads", "solo")
         }
-        for pool, run in runs.items():
+        for pool, outcome in runs.items():
             with self.subTest(pool):
-                run.result()
+                outcome.result()
 
     def check(self, pool):
         site = self.site(options=f"&lease={LEASE}", task_acks_late=True)
         # So any failure leaves a dead letter.
         site.client.configure_topic(site.prefix + "celery", max_failures=1)
-        self.assertEqual(site.count("messages"), 0)
-        quick = site.task("add", 1, 2).delay()
+        quick = site.task("session").delay()
         long = site.task("hold", "long").delay()
         for number in range(5):
             site.task("note", number, "unstarted").delay()
         worker = site.start_worker(pool, f"--pool={pool}", "--concurrency=1", "--without-mingle")
-        self.assertEqual(quick.get(PATIENCE), 3)
+        session = quick.get(PATIENCE)
         site.wait_for_runs("long", 1)
 
         worker.process.send_signal(signal.SIGTERM)
@@ -44,3 +55,5 @@ class PoolTest(SiteTest):
         started = len(site.runs("unstarted"))
         self.assertEqual((site.count("ready"), site.count("messages")), (5 - started, 5 - started))
         self.assertLess(started, 5)
+        # Each RESUME renews the session, so its timeout cannot end it.
+        poll("the session has ended", lambda: has_ended(site, session))

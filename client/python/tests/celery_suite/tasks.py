@@ -81,6 +81,12 @@ def _add_observed_tasks(app):
         app.client.call("APPEND", f"{app.prefix}runs:{name}", json.dumps(value) + "\n")
         return value
 
+    @app.task(name="session", shared=False)
+    def session():
+        """Returns the id of the client session of its process."""
+        app.client.set(f"{app.prefix}written", 1)
+        return app.client._inner._core.transport._channels[0]._sessions[0].id
+
     @app.task(name="hold", bind=True, shared=False)
     def hold(self, name):
         """Notes its process, and runs until the key `gate:NAME` exists."""
