@@ -1,7 +1,7 @@
 // Measures this client beside ioredis, and its worker beside BullMQ's, in turn.
 //
 //   npm run build && npm install --no-save ioredis@6 bullmq@6
-//   node benchmarks/calls-and-jobs.mjs ../../target/release/quorate-server [--memory [--jobs 1000000]]
+//   node benchmarks/calls-and-jobs.mjs ../../target/release/quorate-server [--memory [--jobs N]]
 //
 // Calls: one client sends one call at a time to the leader of three nodes, which ioredis uses too.
 // Jobs: one worker process empties a queue of empty jobs. BullMQ's queue is in a redis-server with
@@ -16,7 +16,7 @@ import { connect } from "quorate";
 import { ask, freePort, poll, start, startCluster, temporaryDirectory } from "../tests/nodes.mjs";
 
 const MS_FOR_EACH_CALL = 6000;
-const CALLS_IN_A_TURN = 50;
+const CALLS_IN_A_TURN = 10;
 const MS_FOR_JOBS = 50_000;
 const MS_FOR_EACH_WORKER = 3000;
 const ROUNDS_MAX = 3;

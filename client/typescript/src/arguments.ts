@@ -1,6 +1,6 @@
 // Checks the arguments of calls, and converts them into the words of commands.
 //
-// Callers in JavaScript have no compiler, and a misspelled `fence` must not give an unguarded write.
+// Callers in JavaScript have no compiler, and a misspelled `fence` must not go unnoticed.
 
 import { UsageError } from "./errors.js";
 import type { Fence, Value } from "./options.js";

@@ -156,8 +156,8 @@ export class Client {
   }
 
   /**
-   * Stops the workers as `Worker.stop` does, releases the locks, and ends the connection. Calls that
-   * wait for a lock, a message or a change throw `ClosedError`. The others have 3 s to finish.
+   * Stops the workers as `Worker.stop` does, releases the locks, and ends the connection. Calls
+   * that wait for a lock, a message or a change throw `ClosedError`. The others have 3 s to finish.
    */
   close(): Promise<void> {
     return (this.#closing ??= this.#close());
@@ -409,8 +409,8 @@ export class Client {
   }
 
   /**
-   * Makes this caller a member of a service, as long as it holds the returned lock. After a loss, it
-   * must join again. Observers see `address`, which may be any text.
+   * Makes this caller a member of a service, as long as it holds the returned lock. After a loss,
+   * it must join again. Observers see `address`, which may be any text.
    */
   async join(name: string, address: string, options: JoinOptions = {}): Promise<Lock> {
     checkJoin(options);
@@ -486,8 +486,8 @@ export class Client {
   /**
    * Returns up to `count` messages, or none after `wait`. Most programs need only `worker`.
    *
-   * Answer each with `ack` or `nack`. It is delivered again if its `lease` ends before or, unless it
-   * is `detached`, if the connection breaks.
+   * Answer each with `ack` or `nack`. It is delivered again if its `lease` ends before or, unless
+   * it is `detached`, if the connection breaks.
    */
   async fetch(topic: string, options: FetchOptions = {}): Promise<Message[]> {
     checkFetch(options);
@@ -501,7 +501,7 @@ export class Client {
     }
   }
 
-  /** Acknowledges one message or several. Returns how many of these deliveries were still current. */
+  /** Acknowledges one message or several. Returns how many deliveries were still current. */
   async ack(messages: Delivery | Iterable<Delivery>, options: CallOptions = {}): Promise<number> {
     checkCall(options);
     const batches = new Map<string, [Delivery, string[]]>();
@@ -526,7 +526,7 @@ export class Client {
     return Boolean(await this.#send(requestFor(nackWords(message, options)), options));
   }
 
-  /** Gives a delivery a new lease, in milliseconds from now. Returns false if it has ended before. */
+  /** Gives a delivery a new lease, in milliseconds from now. Returns false if it has ended. */
   async extend(message: Delivery, lease: number, options: CallOptions = {}): Promise<boolean> {
     checkCall(options);
     const request = new Request(extendWords(message, positiveMillis("lease", lease)), "repeat");
@@ -560,7 +560,7 @@ export class Client {
     return this.#send(new Request(words, "session", words[1]), options);
   }
 
-  /** Sends a write of several keys as one request for each shard, because a session belongs to one. */
+  /** Sends a write of several keys in parts, because a session belongs to one shard. */
   async #sendToShards(words: Word[], options: CallOptions): Promise<RawReply> {
     const { shards } = this.#transport;
     try {

@@ -1,4 +1,4 @@
-// Fetches the jobs of a worker, starts them, and sends its answers. Fetches and answers are batches.
+// Fetches the jobs of a worker, starts them, and sends its answers. It works in batches.
 //
 // A worker fetches one job for each idle handler. If its jobs are quick, it also fetches as many as
 // it has finished in the last moment. A job that then finds no handler goes back to the topic, so

@@ -69,7 +69,7 @@ export interface SetOptions extends CallOptions {
 export interface ComputeOptions<Binary extends boolean = boolean> extends ReadOptions<Binary> {
   /** The computed value expires after so many milliseconds. */
   ttl?: number | undefined;
-  /** After so many milliseconds without a value, the next caller computes too. The default is 10 s. */
+  /** After so many milliseconds without a value, the next caller computes too. Default: 10 s. */
   wait?: number | undefined;
 }
 

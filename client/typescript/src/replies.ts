@@ -6,7 +6,8 @@ import type { RawReply } from "./protocol/frames.js";
 
 /**
  * The reply to any command. A status such as `"OK"` is always a string. An integer is a `bigint`
- * only if a `number` cannot hold it exactly. An error occurs only within the reply to a transaction.
+ * only if a `number` cannot hold it exactly. An error occurs only within the reply to a
+ * transaction.
  */
 export type Reply<Binary extends boolean = false> =
   | null

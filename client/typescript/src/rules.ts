@@ -44,7 +44,7 @@ export function makeRule({ every, cron, timezone = "UTC" }: ScheduleOptions): Ru
   return rule;
 }
 
-/** Returns the first time of the rule that is later than `after`. Both are milliseconds since 1970. */
+/** Returns the first time of the rule that is later than `after`. Both are in unix-ms. */
 export function nextTime(rule: Rule, after: number): number {
   if ("every" in rule) return (Math.floor(after / rule.every) + 1) * rule.every;
   if (!("cron" in rule)) {

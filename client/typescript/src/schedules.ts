@@ -1,13 +1,13 @@
 // Publishes a job once for each time of a schedule, however many workers know the schedule.
 //
-// A key holds the rule and the next time. A *tick* is a message that becomes ready at this time. The
-// worker that gets it commits one transaction: it compares and sets the key, publishes the job and
-// the next tick, and acknowledges the tick. So a second tick for the same time does nothing, and any
-// worker may publish a tick that seems to be missing.
+// A key holds the rule and the next time. A *tick* is a message that becomes ready at this time.
+// The worker that gets it commits one transaction: it compares and sets the key, publishes the job
+// and the next tick, and acknowledges the tick. So a second tick for the same time does nothing,
+// and any worker may publish a tick that seems to be missing.
 //
 // Clients in other languages share this format:
 // - The key is `TOPIC:schedule:NAME`, and the ticks are in the topic `TOPIC:ticks:NAME`. If TOPIC
-//   has no tag, it is followed by `{TOPIC}`, which selects the same shard and keeps a user's prefix.
+//   has no tag, `{TOPIC}` follows it, which selects the same shard and keeps a user's prefix.
 // - The value is JSON: `{"rule": {"every": ms}, "next": unix-ms}`, or with the rule
 //   `{"cron": expression, "timezone": name}`. The expression has five fields with single spaces.
 // - The body and the UNIQUE text of a tick are its time in unix-ms.

@@ -111,7 +111,7 @@ export class Transaction {
 }
 
 export function keyWords(keys: Key | Iterable<Key>): Word[] {
-  return typeof keys === "string" || ArrayBuffer.isView(keys) ? [word(keys as Key)] : wordsOf("keys", keys);
+  return typeof keys === "string" || ArrayBuffer.isView(keys) ? [word(keys)] : wordsOf("keys", keys);
 }
 
 export function execReplies(reply: RawReply): RawReply[] {

@@ -1,7 +1,7 @@
 // Runs a handler for each job of a topic.
 
 import { checkFunction, count, duration, optionsCheck, positiveMillis, text } from "./arguments.js";
-import { ClosedError, ConflictError, messageOf, RefusedError, UsageError } from "./errors.js";
+import { ClosedError, ConflictError, hasCode, messageOf, RefusedError, UsageError } from "./errors.js";
 import { after, Bell, now, onAbort } from "./io/time.js";
 import { SETTLE_WITHIN_MS, type Transport } from "./io/transport.js";
 import { JobSupply, type Outcome } from "./job-supply.js";
@@ -15,6 +15,7 @@ import { Ticker } from "./schedules.js";
 import { execReplies, type Transaction } from "./transaction.js";
 
 const BACKOFF_MAX_MS = 300_000;
+const FULL_PAUSE_MS = 1000;
 
 const checkWorker = optionsCheck<WorkerOptions>("concurrency", "grace", "group", "lease", "detached");
 const checkSchedule = optionsCheck<ScheduleOptions>("every", "cron", "timezone", "body");
@@ -91,7 +92,8 @@ export class Worker {
    * Handles jobs, and outlasts every outage of the cluster. A worker runs only once.
    *
    * It resolves when the worker has stopped: after `stop`, after `signal` has aborted, or when the
-   * client closes. An error that needs a person, such as `AuthError`, stops the worker and is thrown.
+   * client closes. An error that needs a person, such as `AuthError`, stops the worker and is
+   * thrown.
    */
   async run(options: { signal?: AbortSignal | undefined } = {}): Promise<void> {
     checkRun(options);
@@ -181,6 +183,11 @@ export class Worker {
       return undefined;
     } catch (error) {
       if (error instanceof ConflictError) return nackWords(job, { keep: true });
+      if (hasCode(error, "OOM")) {
+        // A full cluster must not turn healthy jobs into dead letters.
+        transport.warn(`${labelOf(job)} will run again: ${messageOf(error)}`);
+        return nackWords(job, { delay: FULL_PAUSE_MS, keep: true });
+      }
       if (error instanceof RefusedError) {
         // The job is done already, or another worker has it.
         if (error.message.includes("(ACK): the delivery")) return undefined;

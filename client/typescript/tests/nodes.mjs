@@ -72,7 +72,7 @@ async function reserve(port) {
   }
 }
 
-/** Returns a port that is free, as are those at the offsets. All are below those of outgoing connections. */
+/** Returns a port that is free, as are those at the offsets. */
 export function freePort(offsets = [0]) {
   return poll("a free port", async () => {
     const port = 28_000 + Math.floor(Math.random() * 970);
@@ -100,12 +100,12 @@ export function untilReady(ports) {
 }
 
 /** A secure cluster has the admin `ops`, and needs the program `quorate` beside the server. */
-export async function startCluster(server, { size = 1, shards = 1, isSecure = false } = {}) {
+export async function startCluster(server, { size = 1, shards = 1, isSecure = false, settings = [] } = {}) {
   const directory = temporaryDirectory();
   const ports = [];
   while (ports.length < size) ports.push(await freePort([0, 1, 2]));
   const members = ports.map((port, index) => `${index + 1}=127.0.0.1:${port + 1}`);
-  const flags = [`--initial-cluster=${members}`, `--shards=${shards}`];
+  const flags = [`--initial-cluster=${members}`, `--shards=${shards}`, ...settings];
   const secret = `--secret-file=${directory}/keys/secret`;
   if (isSecure) await run(server, ["init", `${directory}/keys`, "--nodes=localhost"]);
   for (const [index, port] of ports.entries()) {

@@ -24,7 +24,7 @@ export function examples(language) {
 
 let shared;
 
-/** The body gets a client `q`, a `name` that no other test uses, and helpers that end with the test. */
+/** The body gets a client `q`, a `name` of its own, and helpers that end with the test. */
 export function nodeTest(title, body) {
   test(title, { timeout: 120_000 }, async (t) => {
     const { url, ports } = await (shared ??= startCluster(server()));

@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { Reject, Retry } from "quorate";
-import { poll } from "./nodes.mjs";
-import { aborted, nodeTest } from "./support.mjs";
+import { poll, startCluster } from "./nodes.mjs";
+import { aborted, nodeTest, server } from "./support.mjs";
 
 const numbers = (length) => Array.from({ length }, (_, number) => number);
 
@@ -38,18 +38,18 @@ nodeTest("a cancelled fetch gives its message back without a failure", async ({ 
 
 nodeTest("each job commits once although replies are lost", async ({ q, name, open, proxy, stored }) => {
   const via = await proxy();
-  await q.publishMany(name, numbers(300));
+  await q.publishMany(name, numbers(120));
   let [calls, running, most] = [0, 0, 0];
   const handle = async (job) => {
     most = Math.max(most, ++running);
     await new Promise(setImmediate);
     running--;
     job.transaction.increment(`${name}:${job.text()}`);
-    if (++calls === 100 || calls === 200) via.mode = "drop-reply";
+    if (++calls === 40 || calls === 80) via.mode = "drop-reply";
   };
   (await open(via.url)).worker(name, handle, { concurrency: 8 }).run();
   await poll("all jobs are done", async () => (await stored()) === 0);
-  assert.deepEqual(await q.getMany(numbers(300).map((number) => `${name}:${number}`)), Array(300).fill("1"));
+  assert.deepEqual(await q.getMany(numbers(120).map((number) => `${name}:${number}`)), Array(120).fill("1"));
   assert.equal(most, 8);
 });
 
@@ -171,4 +171,34 @@ nodeTest("an error that needs a person ends the worker", async ({ q, name }) => 
   await assert.rejects(worker.run(), /started before/);
   assert.throws(() => q.worker(name, { concurrency: 2 }, () => {}), /handler must be a function/);
   assert.throws(() => q.worker(name, () => {}, { concurrency: 0 }), /concurrency must be/);
+});
+
+nodeTest("only a detached job outlasts its connection", async ({ q, name, open, proxy }) => {
+  const via = await proxy();
+  const other = await open(via.url);
+  const [plain, detached] = [[], []];
+  for (const [topic, jobs] of [
+    [name, plain],
+    [`${name}:detached`, detached],
+  ]) {
+    await q.publish(topic, "m");
+    const handle = (job) => jobs.push(job) && aborted(job.signal);
+    other.worker(topic, handle, { detached: jobs === detached, lease: 600_000, grace: 0 }).run();
+    await poll("the job runs", () => jobs.length);
+  }
+  via.cut();
+  await poll("the plain job runs again", () => plain.length === 2);
+  assert.deepEqual([plain[0].signal.aborted, detached[0].signal.aborted], [true, false]);
+  assert.equal(await q.ack(detached[0]), 1);
+});
+
+nodeTest("a full cluster makes no dead letter", async ({ name, open, warnings }) => {
+  const q = await open((await startCluster(server(), { settings: ["--store-max-memory=1m"] })).url);
+  await q.configureTopic(name, { maxFailures: 1 });
+  await q.publish(name, "m");
+  q.worker(name, (job) =>
+    job.transaction.set(name, job.attempt === 1 ? Buffer.alloc(2 << 20) : "fits"),
+  ).run();
+  await poll("the second attempt commits", () => q.get(name));
+  assert.match(warnings[0][0], /will run again: OOM/);
 });

@@ -25,7 +25,8 @@ export class SocketHost implements Host {
     this.#isTls = isTls || ca !== undefined || caFile !== undefined;
     this.#caFile = caFile;
     try {
-      this.#ca = caFile === undefined ? ca && checked(ca) : checked(readFileSync(caFile, "utf8"));
+      const pem = caFile === undefined ? ca : readFileSync(caFile, "utf8");
+      if (pem !== undefined) this.#ca = checked(pem);
     } catch (error) {
       const source = caFile === undefined ? "the option ca" : `the CA file ${JSON.stringify(caFile)}`;
       throw new UsageError(`cannot read a certificate from ${source}: ${messageOf(error)}`);

@@ -121,7 +121,7 @@ function putText(bytes: Buffer, at: number, text: string): number {
   return text.length;
 }
 
-/** Splits the bytes of one connection into frames. It changes the buffers, and replies share them. */
+/** Splits the bytes of one connection into frames. It changes and keeps the buffers. */
 export class FrameReader {
   #bytes: Buffer = EMPTY;
   #at = 0;

@@ -1,7 +1,8 @@
 // The client session in one shard, in which a repeated write takes effect once.
 //
 // Invariant: a sequence number is never reused, and stays pending until its request is done. Each
-// request names the lowest pending number, so the shard still has every reply that may be asked for.
+// request names the lowest pending number, so the shard still has every reply that may be asked
+// for.
 
 import type { Stamp } from "./frames.js";
 import type { Request } from "./request.js";
