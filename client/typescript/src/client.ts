@@ -194,6 +194,8 @@ export class Client {
   ): Promise<Reply<Binary>[]> {
     checkRead(options);
     if (!(transaction instanceof Transaction)) throw new TypeError("commit needs a Transaction");
+    if (transaction.belongsToJob)
+      throw new UsageError("the worker commits job.transaction when the handler returns");
     if (transaction.isEmpty) return [];
     const replies = execReplies(await this.#send(transaction.request("session"), options));
     return replies.map((reply) => decoded(reply, options.binary));
@@ -504,6 +506,7 @@ export class Client {
   /** Acknowledges one message or several. Returns how many deliveries were still current. */
   async ack(messages: Delivery | Iterable<Delivery>, options: CallOptions = {}): Promise<number> {
     checkCall(options);
+    if (typeof messages !== "object") throw new TypeError("ack needs a message, or a list of them");
     const batches = new Map<string, [Delivery, string[]]>();
     for (const message of Symbol.iterator in messages ? messages : [messages]) {
       const key = JSON.stringify([message.topic, message.group]);

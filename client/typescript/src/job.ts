@@ -51,6 +51,7 @@ export class Job extends Message {
   /** Commits together with the acknowledgement when the handler returns, and so exactly once. */
   get transaction(): Transaction {
     this.#transaction ??= new Transaction();
+    this.#transaction.belongsToJob = true;
     if (this.#isSealed) this.#transaction.seal();
     return this.#transaction;
   }

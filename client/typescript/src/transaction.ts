@@ -21,6 +21,8 @@ export class Transaction {
   readonly #watched: Word[] = [];
   readonly #commands: Word[][] = [];
   #isSealed = false;
+  /** @internal */
+  belongsToJob = false;
 
   /** The number of commands. */
   get length(): number {

@@ -157,12 +157,13 @@ nodeTest("handlers that never wait do not starve the event loop", async ({ q, na
   assert(seen.size >= 5);
 });
 
-nodeTest("a write after the end of the handler is refused", async ({ q, name, stored }) => {
+nodeTest("the transaction of a job takes no late write and no second commit", async ({ q, name, stored }) => {
   await q.publish(name, "m");
   let ended;
   q.worker(name, (job) => (ended = job)).run();
   await poll("the job is done", async () => (await stored()) === 0);
   assert.throws(() => ended.transaction.set(name, "v"), /is an await missing/);
+  await assert.rejects(q.commit(ended.transaction), /the worker commits/);
 });
 
 nodeTest("an error that needs a person ends the worker", async ({ q, name }) => {
