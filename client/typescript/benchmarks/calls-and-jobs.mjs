@@ -15,8 +15,8 @@ import { parseArgs } from "node:util";
 import { connect } from "quorate";
 import { ask, freePort, poll, start, startCluster, temporaryDirectory } from "../tests/nodes.mjs";
 
-const MS_FOR_EACH_CALL = 6000;
-const CALLS_IN_A_TURN = 10;
+const MS_FOR_EACH_CALL = 10_000;
+const CALLS_IN_A_TURN = 5;
 const MS_FOR_JOBS = 50_000;
 const MS_FOR_EACH_WORKER = 3000;
 const ROUNDS_MAX = 3;

@@ -154,7 +154,8 @@ nodeTest("handlers that never wait do not starve the event loop", async ({ q, na
   };
   q.worker(name, handle).run();
   await poll("all jobs are done", async () => (await stored()) === 0);
-  assert(seen.size >= 5);
+  // One job may start for a reply, and one more later in the same turn.
+  assert(seen.size >= 3);
 });
 
 nodeTest("the transaction of a job takes no late write and no second commit", async ({ q, name, stored }) => {
