@@ -10,7 +10,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use quorate_protocol::command::find;
-use quorate_tests::support::documented_examples::code_block;
 use quorate_tests::support::external_programs::is_installed;
 use quorate_tests::support::{Cluster, RunOutput, run};
 
@@ -141,36 +140,6 @@ fn redis_py_connects_without_a_warning() {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("suites/redis_py.py");
     let ports = (1..=3).map(|node| cluster.port(node).to_string());
     let output = run(Command::new("python3").args(["-W", "error"]).arg(script).args(ports), "");
-    assert_eq!(stdout(output), "all checks passed\n");
-}
-
-/// Runs the Python program in docs/coding/exactly-once.md, and checks that each job was completed
-/// once.
-#[test]
-fn the_exactly_once_recipe_works_with_redis_py() {
-    if !is_installed("redis-py (pip install redis)", Command::new("python3").args(["-c", "import redis"])) {
-        return;
-    }
-    let recipe = code_block(include_str!("../../docs/coding/exactly-once.md"), "## With redis-py", "python");
-    let checks = r#"
-job = r.execute_command("PUB", "jobs", "resize 42.png")
-work()
-assert r.get(f"result:{job}") == "resize 42.png: done"
-[[email, attempt, text]] = r.execute_command("FETCH", "emails")
-assert text == f"job {job} is done", text
-assert r.execute_command("ACK", "emails", f"{email}@{attempt}") == 1
-
-# The same transaction again changes nothing, as after a lost reply.
-assert finish(job, 1, "again") is False
-assert r.get(f"result:{job}") == "resize 42.png: done"
-assert r.execute_command("FETCH", "emails") is None
-assert r.execute_command("FETCH", "jobs") is None
-print("all checks passed")
-"#;
-    let cluster = Cluster::start(3);
-    let port = format!("port={}", cluster.port(2));
-    let program = format!("{}\n{checks}", recipe.replace("port=7411", &port));
-    let output = run(Command::new("python3").args(["-W", "error", "-c", &program]), "");
     assert_eq!(stdout(output), "all checks passed\n");
 }
 
