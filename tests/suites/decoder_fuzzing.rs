@@ -188,7 +188,7 @@ fn a_transaction_cannot_contain_a_transaction() {
     assert!(Op::from_wire(deep.into()).is_err());
 }
 
-fn link_frames() -> Vec<LinkFrame> {
+fn works() -> Vec<Work> {
     let lock = Op::Lock(Lock {
         name: "l".into(),
         mode: LockMode::Shared,
@@ -200,7 +200,7 @@ fn link_frames() -> Vec<LinkFrame> {
     let publish = Pub { id: Some("id".into()), start: Start::After(5), ..Pub::new("t", "body") };
     let fetch = Op::Fetch(Fetch { lease: Some(9), ..Fetch::new("t", 3) });
     let receipts = vec![Receipt { id: 1, attempt: None }, Receipt { id: 2, attempt: Some(3) }];
-    let works = [
+    vec![
         Work::Op(lock),
         Work::Op(Op::Pub(publish.into())),
         Work::Op(fetch),
@@ -219,7 +219,10 @@ fn link_frames() -> Vec<LinkFrame> {
         Work::OpenUserClient("me".into()),
         Work::SeeUsers(7),
         Work::CloseClient(ClientId(64)),
-    ];
+    ]
+}
+
+fn link_frames() -> Vec<LinkFrame> {
     let ask = |(request, work): (u64, Work)| ForwardedRequest {
         request,
         attempt: 1,
@@ -233,7 +236,7 @@ fn link_frames() -> Vec<LinkFrame> {
         },
         work,
     };
-    let asks = (1..).zip(works).map(ask).collect();
+    let asks = (1..).zip(works()).map(ask).collect();
     let lease = LeaseName { shard: ShardId(2), term: 3, epoch: 4 };
     let grant = Grant { lease, number: 5, version: 6, left: Some(7), exclusive: true };
     let answer = |response| Answer {

@@ -20,9 +20,7 @@ pub(super) fn run(command: ConnectionCommand, dialect: &mut Dialect, node: &Node
         ConnectionCommand::Ping(_) | ConnectionCommand::Echo(_) | ConnectionCommand::Select => {
             command.constant_reply().expect("these commands have a constant reply")
         }
-        ConnectionCommand::SelectOther => {
-            Reply::error(Code::Err, "DB index is out of range; the only database is 0")
-        }
+        ConnectionCommand::SelectOther => refuse("DB index is out of range; the only database is 0"),
         ConnectionCommand::Ready => shared
             .why_not_ready((shared.description.node, shared.description.life))
             .map_or(Reply::OK, |why| Reply::error(Code::Loading, why)),
@@ -50,7 +48,7 @@ pub(super) fn run(command: ConnectionCommand, dialect: &mut Dialect, node: &Node
         }
         ConnectionCommand::ClientInfo => Reply::text(client.line()),
         ConnectionCommand::ClientList => Reply::text(client.registry().lines()),
-        ConnectionCommand::ClientKill(_) => Reply::error(Code::Err, "CLIENT KILL needs a text connection"),
+        ConnectionCommand::ClientKill(_) => refuse("CLIENT KILL needs a text connection"),
         ConnectionCommand::ConfigGet(patterns) => config_commands::get(&patterns, shared),
         ConnectionCommand::ConfigSet(pairs) => config_commands::set(&pairs, shared),
         ConnectionCommand::SlowLog(command) => shared.slow_log.run(command),
@@ -60,8 +58,9 @@ pub(super) fn run(command: ConnectionCommand, dialect: &mut Dialect, node: &Node
         ConnectionCommand::CommandList => command_list(),
         ConnectionCommand::CommandInfo(names) => command_info(&names),
         ConnectionCommand::CommandDocs(names) => command_docs(&names),
-        ConnectionCommand::Help(verb) => help(verb.as_deref())
-            .unwrap_or_else(|| Reply::error(Code::Err, "unknown command; HELP lists all commands")),
+        ConnectionCommand::Help(verb) => {
+            help(verb.as_deref()).unwrap_or_else(|| refuse("unknown command; HELP lists all commands"))
+        }
         ConnectionCommand::Time => time(),
         ConnectionCommand::Reset => {
             client.set_name(b"");
@@ -74,18 +73,20 @@ pub(super) fn run(command: ConnectionCommand, dialect: &mut Dialect, node: &Node
         ConnectionCommand::Multi
         | ConnectionCommand::Exec
         | ConnectionCommand::Discard
-        | ConnectionCommand::Watch(_) => {
-            Reply::error(Code::Err, "this connection does not support transactions")
-        }
+        | ConnectionCommand::Watch(_) => refuse("this connection does not support transactions"),
         ConnectionCommand::Track(_) => {
-            Reply::error(Code::Err, "CLIENT TRACKING needs a RESP3 connection; send HELLO 3 on one")
+            refuse("CLIENT TRACKING needs a RESP3 connection; send HELLO 3 on one")
         }
         ConnectionCommand::SessionOpen(_)
         | ConnectionCommand::SessionResume(_)
         | ConnectionCommand::SessionClose(_) => {
-            Reply::error(Code::Err, "client sessions need the binary protocol; see docs/protocol.md")
+            refuse("client sessions need the binary protocol; see docs/protocol.md")
         }
     }
+}
+
+fn refuse(text: &str) -> Reply {
+    Reply::error(Code::Err, text)
 }
 
 fn hello(dialect: Dialect, name: Option<Bytes>, node: &NodeHandle) -> Reply {
