@@ -90,9 +90,9 @@ impl Client {
     /// Closes the client like [`Client::close`], and waits until its sessions are closed. Otherwise
     /// the cluster keeps them for up to 60 s, and it has room for only a limited number.
     ///
-    /// First it lets dropped values finish their work: a [`KeptLock`](crate::KeptLock) is released,
-    /// and a cancelled [`Worker`](crate::Worker) returns its jobs. If the cluster does not reply,
-    /// the call gives up after at most 4 s, and leaves the rest to the leases.
+    /// First, each [`KeptLock`](crate::KeptLock) counts as lost and is released, candidates
+    /// withdraw, and each [`Worker`](crate::Worker) returns its jobs without a grace. If the cluster
+    /// does not reply, the call gives up after at most 4 s, and leaves the rest to the leases.
     pub async fn shutdown(&self) {
         self.connections.shutdown().await;
     }

@@ -73,7 +73,7 @@ impl Connections {
     }
 
     pub(crate) async fn shutdown(&self) {
-        self.main().cleaned_up().await;
+        self.main().end_work().await;
         for transport in self.close() {
             transport.disconnected().await;
         }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_protocol::limits::{DURATION_MAX, LOCK_HOLDERS_MAX};
 use quorate_protocol::reply::Reply;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::client::Client;
 use crate::decode::{Fields, list, number, optional};
@@ -139,6 +140,7 @@ struct Claim<'a> {
     ttl: Duration,
     lock: Lock,
     is_kept: bool,
+    _clean_up: TaskTrackerToken,
 }
 
 impl<'a> Claim<'a> {
@@ -146,13 +148,25 @@ impl<'a> Claim<'a> {
         // The keys of a `RandomState` come from the operating system, but a fork copies them.
         let random = || RandomState::new().hash_one(std::process::id());
         let owner = Bytes::from(format!("{:016x}{:016x} {address}", random(), random()));
-        Self { client, name, lock: mode(Lock::owned_by(owner.clone()).ttl(ttl)), owner, ttl, is_kept: false }
+        let lock = mode(Lock::owned_by(owner.clone()).ttl(ttl));
+        Self {
+            client,
+            name,
+            lock,
+            owner,
+            ttl,
+            is_kept: false,
+            _clean_up: client.transport().announce_clean_up(),
+        }
     }
 
     async fn request(&mut self) -> Result<Option<KeptLock>, Error> {
-        let Some(held) = self.client.lock(self.name.clone(), self.lock.clone()).await? else {
-            return Ok(None);
+        let held = tokio::select! {
+            biased;
+            () = self.client.transport().shutting_down() => return Err(Error::Closed),
+            held = self.client.lock(self.name.clone(), self.lock.clone()) => held?,
         };
+        let Some(held) = held else { return Ok(None) };
         let kept = held.keep(self.ttl).await?;
         self.is_kept = kept.is_some();
         Ok(kept)
@@ -164,17 +178,24 @@ impl Drop for Claim<'_> {
         if self.is_kept {
             return;
         }
-        // No command cancels a wait. But a newer request of the same owner replaces it, and returns
-        // the token if the lock was granted meanwhile.
         let args = self.lock.clone().wait(Duration::from_millis(1)).args(self.name.clone());
         let (client, name, owner) = (self.client.clone(), self.name.clone(), self.owner.clone());
         self.client.transport().clean_up(async move {
-            // After an error, the lock ends with its lease.
-            if let Ok(token) = client.send("LOCK", args, RetryPolicy::Repeatable).await.and_then(number) {
-                let _ = client.unlock(name, owner, token).await;
-            }
+            // A waiter that stayed would later lead, although nobody runs it.
+            while let Err(error) = withdraw(&client, &name, &owner, args.clone()).await
+                && client.transport().outlast(error).await.is_ok()
+            {}
         });
     }
+}
+
+/// No command cancels a wait. But a newer request of the same owner replaces it, and returns the
+/// token if the lock was granted meanwhile.
+async fn withdraw(client: &Client, name: &Bytes, owner: &Bytes, short_wait: Vec<Bytes>) -> Result<(), Error> {
+    if let Some(token) = optional(client.send("LOCK", short_wait, RetryPolicy::Repeatable).await?, number)? {
+        client.unlock(name.clone(), owner.clone(), token).await?;
+    }
+    Ok(())
 }
 
 /// Decodes the reply of LOCKINFO: the shared or the exclusive holders, and the revision.

@@ -1,13 +1,14 @@
 //! A lock whose lease the client renews in the background.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+use quorate_protocol::limits::DURATION_MAX;
 use quorate_protocol::reply::Code;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::error::Error;
 use crate::locks::HeldLock;
@@ -15,13 +16,11 @@ use crate::locks::HeldLock;
 /// The pause before a failed renewal is retried.
 const RENEWAL_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// A timer that ends when the lease of the lock ends. It is set 10 % shorter than the lease,
-/// because the clock of this machine may run slower than the clocks of the cluster, and the holder
-/// needs time to wake up.
-type LeaseTimer = Pin<Box<Sleep>>;
-
-fn lease_timer(ttl: Duration) -> LeaseTimer {
-    Box::pin(sleep(ttl.mul_f64(0.9)))
+/// Until when the client relies on a lease that it requests now. This is 10 % early, because the
+/// clock of this machine may run slower than the clocks of the cluster, and the holder needs time
+/// to wake up.
+fn lease_end(ttl: Duration) -> Instant {
+    Instant::now() + ttl.min(Duration::from_millis(DURATION_MAX)).mul_f64(0.9)
 }
 
 /// A lock that is renewed in the background until it is released or lost. See [`HeldLock::keep`].
@@ -34,6 +33,8 @@ pub struct KeptLock {
     held: Option<Arc<HeldLock>>,
     /// The reason for the loss of the lock; `None` while it is held.
     loss: watch::Receiver<Option<&'static str>>,
+    /// A paused process or a blocked runtime reports no loss, so `is_lost` reads the clock too.
+    valid_until: Arc<Mutex<Instant>>,
     renewal: JoinHandle<()>,
 }
 
@@ -62,24 +63,29 @@ impl HeldLock {
     pub async fn keep(self, ttl: Duration) -> Result<Option<KeptLock>, Error> {
         let lost_locks = &self.client().transport().subscribers.lost_locks;
         let mut loss_watch = lost_locks.watch(self.name().clone(), self.token());
-        // The timer starts before the renewal is sent, so it never ends later than the lease in the
-        // cluster.
-        let (first, renewed_on) = (lease_timer(ttl), self.client().connections());
+        // The time counts from before the renewal is sent, so it ends before the cluster's lease.
+        let (valid_until, renewed_on) = (Arc::new(Mutex::new(lease_end(ttl))), self.client().connections());
         if renew(&self, ttl).await?.is_some() {
             return Ok(None);
         }
         let held = Arc::new(self);
         let (report, loss) = watch::channel(None);
-        let renewed = Arc::clone(&held);
-        let renewal = tokio::spawn(async move {
-            let reason = tokio::select! {
-                () = loss_watch.lost() => "its lease has ended, or LOCKFORCE released it",
-                reason = keep_renewed(&renewed, ttl, first, renewed_on) => reason,
-            };
-            // `send` fails only if the `KeptLock` was dropped. Then nobody needs the reason.
-            let _ = report.send(Some(reason));
+        let (renewed, until) = (Arc::clone(&held), Arc::clone(&valid_until));
+        let renewal = held.client().transport().clean_up(async move {
+            tokio::select! {
+                () = loss_watch.lost() => {
+                    report.send_replace(Some("its lease has ended, or LOCKFORCE released it"));
+                }
+                reason = keep_renewed(&renewed, ttl, &until, renewed_on) => {
+                    report.send_replace(Some(reason));
+                }
+                () = renewed.client().transport().shutting_down() => {
+                    report.send_replace(Some("the client has shut down"));
+                    _ = renewed.release().await;
+                }
+            }
         });
-        Ok(Some(KeptLock { held: Some(held), loss, renewal }))
+        Ok(Some(KeptLock { held: Some(held), loss, valid_until, renewal }))
     }
 }
 
@@ -93,7 +99,7 @@ impl KeptLock {
     /// Returns true if the lock is lost. Another owner may hold it then.
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        self.loss.borrow().is_some()
+        self.loss.borrow().is_some() || *self.valid_until.lock() <= Instant::now()
     }
 
     /// Waits until the lock is lost, and returns the reason. The owner must then stop its work.
@@ -121,11 +127,12 @@ impl KeptLock {
 
 impl Drop for KeptLock {
     fn drop(&mut self) {
-        self.renewal.abort();
         if let Some(held) = self.held.take() {
             // After an error, the lock ends with its lease.
             Arc::clone(held.client().transport()).clean_up(async move { _ = held.release().await });
         }
+        // Last, so that a shutdown always finds one of the two tasks to wait for.
+        self.renewal.abort();
     }
 }
 
@@ -136,25 +143,29 @@ impl Drop for KeptLock {
 async fn keep_renewed(
     held: &HeldLock,
     ttl: Duration,
-    mut lease: LeaseTimer,
+    valid_until: &Mutex<Instant>,
     mut renewed_on: u64,
 ) -> &'static str {
     const RAN_OUT: &str = "no node replied before its lease ended";
     let mut pause = ttl / 3;
     loop {
+        let end = *valid_until.lock();
         tokio::select! {
-            () = &mut lease => return RAN_OUT,
+            () = sleep_until(end) => return RAN_OUT,
             () = sleep(pause) => {}
             _ = held.client().transport().state.reconnected(renewed_on) => {}
         }
-        let fresh = lease_timer(ttl);
+        let fresh = lease_end(ttl);
         renewed_on = held.client().connections();
         let renewed = tokio::select! {
-            () = &mut lease => return RAN_OUT,
+            () = sleep_until(end) => return RAN_OUT,
             renewed = renew(held, ttl) => renewed,
         };
+        let mut until = valid_until.lock();
         match renewed {
-            Ok(None) => (lease, pause) = (fresh, ttl / 3),
+            // `is_lost` may have returned true already.
+            Ok(None) if *until <= Instant::now() => return RAN_OUT,
+            Ok(None) => (*until, pause) = (fresh, ttl / 3),
             Ok(Some(reason)) => return reason,
             Err(_) => pause = RENEWAL_RETRY_PAUSE.min(ttl / 3),
         }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_protocol::reply::Reply;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 use crate::arguments::{millis, option};
 use crate::client::Client;
@@ -18,6 +19,8 @@ use crate::transport::{Request, RetryPolicy};
 
 /// No command cancels a waiting read, so that of a dropped observer must end soon by itself.
 const WAIT: Duration = Duration::from_secs(30);
+/// A reply that has waited longer for the next call of `next` is read again.
+const REPLY_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// Decodes the reply of a read: the state, and its version or revision.
 pub(crate) type Decode<T> = fn(Reply) -> Result<(T, u64), Error>;
@@ -38,7 +41,7 @@ pub struct Observer<T> {
     known: Option<(T, u64)>,
     place: Option<Arc<Place>>,
     /// The waiting read. It outlives a cancelled `next`, and keeps its place until it has ended.
-    read: Option<JoinHandle<Result<Reply, Error>>>,
+    read: Option<JoinHandle<Result<(Reply, Instant), Error>>>,
 }
 
 impl Client {
@@ -99,12 +102,13 @@ impl<T: Clone + PartialEq> Observer<T> {
                 option(&mut args, "WAIT", Some(millis(WAIT)));
                 let request = Request { wait: WAIT, ..Request::new(self.verb, args, RetryPolicy::Read) };
                 let place = Arc::clone(place);
-                tokio::spawn(async move { place.transport().send(request).await })
+                tokio::spawn(async move { Ok((place.transport().send(request).await?, Instant::now())) })
             });
             let result = read.await.unwrap_or(Err(Error::Closed));
             self.read = None;
             match result {
-                Ok(reply) => return Ok(reply),
+                Ok((reply, arrived)) if arrived.elapsed() <= REPLY_AGE_MAX => return Ok(reply),
+                Ok(_) => {}
                 Err(error) => place.transport().outlast(error).await?,
             }
         }

@@ -170,20 +170,22 @@ class Node:
 class Cluster:
     """Starts its nodes at once. A secure one needs the program `quorate` beside the server."""
 
-    def __init__(self, server: str, *, size: int = 3, shards: int = 1, is_secure: bool = False) -> None:
+    def __init__(
+        self, server: str, *flags: str, size: int = 3, shards: int = 1, is_secure: bool = False
+    ) -> None:
         self.shards = shards
         self.directory = Path(tempfile.mkdtemp(prefix="quorate-"))
         self.ca_file = self.directory / "keys" / "ca.pem" if is_secure else None
         self.nodes = [Node(number, self.directory) for number in range(1, size + 1)]
         try:
-            self._found(server)
+            self._found(server, flags)
         except BaseException:
             self.close()
             raise
 
-    def _found(self, server: str) -> None:
+    def _found(self, server: str, flags: tuple[str, ...]) -> None:
         members = ",".join(f"{node.number}=127.0.0.1:{node.peer_port}" for node in self.nodes)
-        command = [server, f"--initial-cluster={members}", f"--shards={self.shards}"]
+        command = [server, f"--initial-cluster={members}", f"--shards={self.shards}", *flags]
         secret = f"--secret-file={self.directory / 'keys' / 'secret'}"
         if self.ca_file:
             _output([server, "init", str(self.ca_file.parent), "--nodes=localhost"])

@@ -238,6 +238,9 @@ class _Run:
         except ConflictError:
             return nack_words(job, keep=True)
         except RefusedError as error:
+            if error.code == "OOM":
+                log.warning("%s will run again: %s", _label(job), error)
+                return nack_words(job, delay=1, keep=True)
             if "(ACK): the delivery" not in str(error):
                 raise
             log.info("%s is done already, or another worker has it", _label(job))

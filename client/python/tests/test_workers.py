@@ -7,9 +7,9 @@ import time
 from datetime import datetime, timedelta, timezone
 
 import quorate
-from nodes import PATIENCE, poll
+from nodes import PATIENCE, Cluster, poll
 
-from .support import NodeTest, next_line
+from .support import NodeTest, next_line, server
 
 
 class MessagesTest(NodeTest):
@@ -52,6 +52,22 @@ class WorkersTest(NodeTest):
         self.start_worker(self.q.worker(self.name, concurrency=2)(lambda job: bodies.append(int(job.body))))
         self.wait_until_empty()
         self.assertEqual(sorted(bodies), list(range(1500)))
+
+    def test_full_memory_is_no_failure_of_a_job(self) -> None:
+        self.cluster = Cluster(server(), "--store-max-memory=1m", size=1)
+        self.addCleanup(self.cluster.close)
+        q = self.connect(f"quorate://{self.cluster.nodes[0].address}")
+        q.configure_topic(self.name, max_failures=1)
+        q.publish(self.name, "large")
+
+        @q.worker(self.name)
+        def worker(job: quorate.Job) -> None:
+            job.transaction.set("result", bytes(2 << 20) if job.attempt == 1 else "small")
+
+        with self.assertLogs("quorate", "WARNING"):
+            self.start_worker(worker)
+            self.wait_until_empty()
+        self.assertEqual(q.get("result"), b"small")
 
     def test_handlers_run_concurrently_in_a_group(self) -> None:
         together = threading.Barrier(4, timeout=PATIENCE)

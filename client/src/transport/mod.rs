@@ -42,6 +42,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::error::Error;
 use crate::options::Options;
@@ -76,6 +77,7 @@ pub(crate) struct Transport {
     scripts: Scripts,
     runtime: Handle,
     clean_ups: TaskTracker,
+    shutting_down: CancellationToken,
     closed: CancellationToken,
     disconnected: CancellationToken,
 }
@@ -128,6 +130,7 @@ impl Transport {
             route,
             runtime,
             clean_ups,
+            shutting_down: CancellationToken::new(),
             closed: CancellationToken::new(),
             disconnected: CancellationToken::new(),
         })
@@ -213,8 +216,19 @@ impl Transport {
         self.clean_ups.spawn_on(work, &self.runtime)
     }
 
-    /// Waits for the work of `clean_up`, but not for long.
-    pub(crate) async fn cleaned_up(&self) {
+    /// Makes `end_work` wait for a value that will call `clean_up`. An aborted task drops its values
+    /// only later. The value must end when `shutting_down` completes.
+    pub(crate) fn announce_clean_up(&self) -> TaskTrackerToken {
+        self.clean_ups.token()
+    }
+
+    pub(crate) async fn shutting_down(&self) {
+        self.shutting_down.cancelled().await;
+    }
+
+    /// Tells locks, candidates and workers to end, and waits for their clean-ups, but not for long.
+    pub(crate) async fn end_work(&self) {
+        self.shutting_down.cancel();
         let _ = timeout(CLOSING_STEP_TIMEOUT, self.clean_ups.wait()).await;
     }
 

@@ -17,6 +17,7 @@ use crate::transaction::Transaction;
 use crate::transport::is_temporary;
 
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
+const FULL_MEMORY_DELAY: Duration = Duration::from_secs(1);
 
 /// Answers one delivery. Each method outlasts outages, so its error ends the worker.
 pub(super) struct Answer<'a> {
@@ -75,6 +76,11 @@ impl Answer<'_> {
             Err(error) if is_temporary(&error) => {
                 warn!(cause = ?error.to_string(), "{} may run again", self.label());
                 self.release().await
+            }
+            // That is no fault of the job.
+            Err(error) if error.code() == Some(Code::Oom) => {
+                warn!(cause = ?error.to_string(), "{} will run again", self.label());
+                self.send(|| self.client.release(self.message, FULL_MEMORY_DELAY)).await.map(drop)
             }
             Err(error) => {
                 // A stale delivery is no failure: the job is done, or another worker has it.

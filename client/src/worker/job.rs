@@ -45,7 +45,7 @@ impl Deref for Job {
 #[non_exhaustive]
 pub enum JobError {
     /// The job runs again after the [`backoff`](crate::TopicSettings::backoff) of its topic. If the
-    /// topic has none, it runs again after 1 s, 2 s, 4 s and so on, up to 5 minutes.
+    /// topic has none, the delay is 1 s after attempt 1, and doubles with each, up to 5 minutes.
     Failed(Box<dyn std::error::Error + Send + Sync>),
     /// The job has failed, and runs again after this delay, at most 30 days. Nothing is logged.
     Retry(Duration),

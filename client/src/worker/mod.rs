@@ -50,7 +50,9 @@ const GRACE: Duration = Duration::from_secs(30);
 ///   same, for example with its connection, then it drops the future of the handler.
 /// - After an error or a panic of the handler, or if the cluster refuses its transaction, the job
 ///   has failed: see [`JobError`]. The worker logs the cause with [`tracing`].
-/// - If a key that the transaction watches has changed, the job runs again, without a failure.
+/// - If a key that the transaction watches has changed, or the memory of the cluster is full, the
+///   job runs again, without a failure.
+/// - With several shards, the topic and all names in the transaction need the same `{tag}`.
 /// - Each handler is a task. Move work that blocks to [`tokio::task::spawn_blocking`], so that the
 ///   leases are extended in time.
 #[derive(Debug, Clone)]

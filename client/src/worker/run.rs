@@ -11,6 +11,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::warn;
 
 use super::delivery::Deliveries;
@@ -30,13 +31,15 @@ pub(super) struct Run {
     /// `None` once the worker stops.
     subscription: Option<Subscription>,
     tasks: JoinSet<Result<(), Error>>,
+    _clean_up: TaskTrackerToken,
 }
 
 impl Run {
     pub(super) fn new(client: Client, subscription: Subscription, lease: Duration) -> Self {
         let (cancelled, unsubscribed) = (CancellationToken::new(), CancellationToken::new());
+        let clean_up = client.transport().announce_clean_up();
         let deliveries = Arc::new(Deliveries { client, lease, cancelled, unsubscribed });
-        Self { deliveries, subscription: Some(subscription), tasks: JoinSet::new() }
+        Self { deliveries, subscription: Some(subscription), tasks: JoinSet::new(), _clean_up: clean_up }
     }
 
     /// Starts handlers until an error needs a person. If the future is dropped, no job is lost.
@@ -54,6 +57,7 @@ impl Run {
             let next = async { (Arc::clone(&slots).acquire_owned().await, subscription.next().await) };
             let (slot, message) = tokio::select! {
                 biased;
+                () = self.deliveries.client.transport().shutting_down() => return Error::Closed,
                 Some(ended) = self.tasks.join_next() => match ended {
                     Ok(Err(error)) => return error,
                     _ => continue,
@@ -95,7 +99,8 @@ impl Run {
                 result
             };
             let give_up = async {
-                let _ = timeout(grace, deliveries.cancelled.cancelled()).await;
+                let shutting_down = deliveries.client.transport().shutting_down();
+                let _ = timeout(grace, deliveries.cancelled.run_until_cancelled(shutting_down)).await;
                 deliveries.cancelled.cancel();
                 sleep(LAST_CALLS_TIMEOUT).await;
             };

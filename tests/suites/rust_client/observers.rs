@@ -131,3 +131,17 @@ async fn more_observers_than_a_connection_allows_all_wait_and_leave_room_for_loc
     assert!(in_time(observers.join_all()).await.iter().all(|states| states[1] == Err(Error::Closed)));
     until(async || metric(&cluster, 1, "quorate_waiting_reads") == 0).await;
 }
+
+#[tokio::test]
+async fn a_leader_whose_runtime_is_blocked_sees_its_loss() {
+    let cluster = Cluster::start(1);
+    let client = connect(&cluster, 1).await;
+    let leadership =
+        client.campaign("leader", "me", std::time::Duration::from_millis(500)).await.expect("it is free");
+    // This call blocks the only thread of the runtime.
+    assert_eq!(
+        cluster.client(1).ask("LOCK leader OWNER next WAIT 60000").parse(),
+        Ok(leadership.token() + 1)
+    );
+    assert!(leadership.is_lost());
+}

@@ -190,3 +190,44 @@ async fn a_worker_ends_with_an_error_that_needs_a_person() {
     let (error, ()) = tokio::join!(run(client.worker("jobs")), client.shutdown());
     assert_eq!(error, Error::Closed);
 }
+
+#[tokio::test]
+async fn a_shutdown_ends_the_work_of_aborted_and_of_running_tasks() {
+    let cluster = Cluster::start(1);
+    let other = connect(&cluster, 1).await;
+    other.set_topic("jobs", TopicSettings::default().max_deliver(1)).await.expect("OK");
+    publish(&other, "jobs", &["long"]).await;
+    let waiters = async || other.lock_info("leader").await.expect("a reply").waiters.len();
+    for (attempt, is_aborted) in [(1, true), (2, false)] {
+        let client = connect(&cluster, 1).await;
+        let leadership = client.campaign("leader", "first", 60 * MINUTE).await.expect("the lock is free");
+        let second = client.clone();
+        let candidate = tokio::spawn(async move { second.campaign("leader", "second", 60 * MINUTE).await });
+        let mut worker = Steered::start(client.worker("jobs"));
+        let _running = worker.next("long", attempt).await;
+        until(async || waiters().await == 1).await;
+        if is_aborted {
+            candidate.abort();
+            worker.run.abort();
+        }
+        client.shutdown().await;
+        assert!(leadership.is_lost());
+        assert_eq!((other.follow_leader("leader").next().await, waiters().await), (Ok(None), 0));
+        assert_eq!(counts(&other, "jobs").await, [1, 0, 0], "a failure would have made it a dead letter");
+    }
+}
+
+#[tokio::test]
+async fn full_memory_is_no_failure_of_a_job() {
+    let mut cluster = Cluster::plan(1);
+    cluster.flags = vec!["--store-max-memory", "1m"];
+    cluster.spawn_all();
+    let client = connect(&cluster, 1).await;
+    client.set_topic("jobs", TopicSettings::default().max_deliver(1)).await.expect("OK");
+    publish(&client, "jobs", &["large"]).await;
+    let mut worker = Steered::start(client.worker("jobs"));
+    worker.finish("large", 1, |step| Ok(step.set("result", vec![0; 2 << 20], Set::default()))).await;
+    worker.finish("large", 2, |step| Ok(step.set("result", "small", Set::default()))).await;
+    assert_eq!(worker.stop().await, Ok(()));
+    assert_eq!(client.get("result").await, Ok(Some("small".into())));
+}
