@@ -2,3 +2,8 @@
 
 pub mod sim;
 pub mod support;
+
+/// Compiles the Rust example of the manual.
+#[cfg(doctest)]
+#[doc = include_str!("../docs/coding/clients.md")]
+struct ManualExample;

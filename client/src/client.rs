@@ -91,8 +91,8 @@ impl Client {
     /// the cluster keeps them for up to 60 s, and it has room for only a limited number.
     ///
     /// First, each [`KeptLock`](crate::KeptLock) counts as lost and is released, candidates
-    /// withdraw, and each [`Worker`](crate::Worker) returns its jobs without a grace. If the cluster
-    /// does not reply, the call gives up after at most 4 s, and leaves the rest to the leases.
+    /// withdraw, and each [`Worker`](crate::Worker) returns its jobs without a grace. If the
+    /// cluster does not reply, the call gives up after 4 s, and leaves the rest to the leases.
     pub async fn shutdown(&self) {
         self.connections.shutdown().await;
     }

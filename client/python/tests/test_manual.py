@@ -75,6 +75,12 @@ class ManualTest(NodeTest):
         self.assertEqual(program.wait(PATIENCE), 0)
         self.assertEqual(self.q.get_many(["invoice:7", *self.q.scan("result:*")]), [b"paid", b"42.PNG"])
 
+    def test_clients(self):
+        self.open("docs/coding/clients.md")
+        self.examples["Python"] = re.sub(r'quorate://[^"]+', self.url, self.examples["Python"])
+        with self.execute("Python")["q"] as q:
+            self.assertIsNone(q.get("key"))
+
     def test_locks(self):
         self.open("docs/coding/locks.md")
         self.execute("One worker at a time", render=str.upper)

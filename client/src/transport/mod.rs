@@ -216,8 +216,8 @@ impl Transport {
         self.clean_ups.spawn_on(work, &self.runtime)
     }
 
-    /// Makes `end_work` wait for a value that will call `clean_up`. An aborted task drops its values
-    /// only later. The value must end when `shutting_down` completes.
+    /// Makes `end_work` wait for a value that will call `clean_up`. An aborted task drops its
+    /// values only later. The value must end when `shutting_down` completes.
     pub(crate) fn announce_clean_up(&self) -> TaskTrackerToken {
         self.clean_ups.token()
     }
