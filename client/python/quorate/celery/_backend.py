@@ -3,6 +3,7 @@
 import itertools
 import logging
 import math
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
@@ -12,7 +13,7 @@ from celery.result import GroupResult, allow_join_result
 
 from .._arguments import Name, millis
 from .._blocking import Client
-from .._errors import InDoubtError, TooLargeError, UnavailableError, UsageError
+from .._errors import Error, InDoubtError, TooLargeError, UnavailableError, UsageError, is_transient
 from .._observers import WAIT_MAX
 from .._protocol.ports import clock
 from ._chords import Chord
@@ -25,6 +26,7 @@ _KEYS_PER_READ = 1024
 _CHORD_TTL_MIN = 7 * 86_400
 # A wait that is almost over still gives its last read this time.
 _READ_WITHIN_MIN = 1.0
+_ERROR_PAUSE = 1.0
 
 log = logging.getLogger("quorate")
 
@@ -50,7 +52,11 @@ class Backend(KeyValueStoreBackend):
         if not url:
             raise UsageError("the result backend needs a URL, such as quorate://host1,host2:7411")
         default_prefix = app.conf.result_backend_transport_options.get("global_keyprefix", "")
-        self._settings = Settings.of(UrlParts.of(url), default_prefix)
+        parts = UrlParts.of(url)
+        if set(parts.login) & set("/?#"):
+            # Celery would not find such a password, and show it in `report` and `inspect conf`.
+            raise UsageError("in the password of the result backend, write / as %2F, ? as %3F and # as %23")
+        self._settings = Settings.of(parts, default_prefix)
         self._client = shared_client(self._settings)
         super().__init__(app=app, url=url, **options)
         self.task_keyprefix = f"{self._settings.prefix}celery-task-meta-".encode()
@@ -63,7 +69,7 @@ class Backend(KeyValueStoreBackend):
         return str(self.url) if include_password else masked(self.url)
 
     def exception_safe_to_retry(self, exc: BaseException) -> bool:
-        return isinstance(exc, UnavailableError | InDoubtError)
+        return isinstance(exc, InDoubtError) or (isinstance(exc, Error) and is_transient(exc))
 
     # Keys
 
@@ -182,10 +188,14 @@ class Backend(KeyValueStoreBackend):
             try:
                 self._count_part(request, outcome)
                 return
-            except (UnavailableError, InDoubtError) as error:
-                if not self.always_retry or retries >= self.max_retries:
+            except Error as error:
+                if (
+                    not (self.always_retry and self.exception_safe_to_retry(error))
+                    or retries >= self.max_retries
+                ):
                     raise
                 log.warning("cannot count a part of chord %s, and will try again: %s", request.group, error)
+                time.sleep(_ERROR_PAUSE)
 
     def _count_part(self, request: Any, outcome: bytes | str) -> None:
         chord = self._chord(request.group)

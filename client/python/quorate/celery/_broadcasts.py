@@ -12,14 +12,16 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from .._errors import Error
+from .._errors import Error, is_transient
 from .._io.threads import run
+from .._protocol.ports import clock
 from .._protocol.request import Request, Resend
 from ._envelope import Envelope, decode
 from ._inbox import Inbox
 
 _BACKLOG_BYTES_MAX = 32 << 20
 _UNSUBSCRIBE_WITHIN = 1.0
+_ERROR_PAUSE = 1.0
 
 log = logging.getLogger("quorate")
 
@@ -84,6 +86,8 @@ class Subscriptions:
         # The former listener hears only of locks, and an inbox takes none.
         self._transport.on_push = self._on_push
         self._transport.on_disconnect.append(self._restore)
+        with inbox.mutex:
+            self._retry = self._transport.runtime.alarm(self._restore)
 
     def add(self, queue: LiveQueue, pattern: bytes) -> None:
         if pattern in queue.patterns:
@@ -124,7 +128,10 @@ class Subscriptions:
             )
 
     def _on_restored(self, request: Request) -> None:
-        if request.error:
+        if request.error and is_transient(request.error):
+            log.warning("cannot subscribe to broadcasts, and will try again: %s", request.error)
+            self._retry.set(clock() + _ERROR_PAUSE)
+        elif request.error:
             self._inbox.fail(request.error)
 
     def _on_push(self, push: Any) -> None:

@@ -13,7 +13,7 @@ from kombu.exceptions import OperationalError
 from kombu.transport import virtual
 from kombu.utils.uuid import uuid
 
-from .._errors import InDoubtError
+from .._errors import InDoubtError, RefusedError, UnavailableError, is_transient
 from ._bindings import Bindings
 from ._broadcasts import LiveQueue, Subscriptions, channel_of, pattern_of
 from ._deliveries import Deliveries, Prefetch
@@ -56,7 +56,9 @@ class Channel(virtual.Channel):
         message["properties"]["body_encoding"] = encoding
         message["properties"]["delivery_info"].update(exchange=exchange, routing_key=routing_key)
         queues = self._route(exchange, routing_key or "") if exchange else {routing_key}
-        body, priority = encode(message), self._get_message_priority(message)
+        # As on Redis, 0 comes first.
+        body, priority = encode(message), self._get_message_priority(message, reverse=True)
+        reached = []
         try:
             if queues is None:
                 self._client.call("PUBLISH", channel_of(self._prefix, exchange, routing_key or ""), body)
@@ -64,9 +66,15 @@ class Channel(virtual.Channel):
                 self._client.publish(
                     self._prefix + queue, body, priority=priority, delay=delay_of(message) or None
                 )
-        except InDoubtError as error:
-            # kombu would publish again after an error of the connection.
-            raise OperationalError(str(error)) from error
+                reached.append(queue)
+        except (UnavailableError, InDoubtError, RefusedError) as error:
+            # kombu publishes again after an UnavailableError, but not after an OperationalError.
+            if reached:
+                raise OperationalError(f"only the queues {reached} have the message: {error}") from error
+            is_full = isinstance(error, RefusedError) and error.code in ("OOM", "QFULL")
+            if is_full or isinstance(error, InDoubtError):
+                raise OperationalError(str(error)) from error
+            raise
 
     def _route(self, exchange: str, routing_key: str) -> set[str] | None:
         """Returns the queues for a message, or None if the exchange is live."""
@@ -93,7 +101,15 @@ class Channel(virtual.Channel):
         return queue_declare_ok_t(name, 0 if is_new else self._size(name), 0)
 
     def queue_bind(self, queue: str, exchange: str | None = None, routing_key: str = "", **_: Any) -> None:
-        exchange, key = exchange or "amq.direct", routing_key or ""
+        try:
+            self._bind(queue, exchange or "amq.direct", routing_key or "")
+        except (InDoubtError, RefusedError) as error:
+            if isinstance(error, InDoubtError) or is_transient(error):
+                # Binding twice does no harm. After any other error, a starting worker would exit.
+                raise UnavailableError(str(error)) from error
+            raise
+
+    def _bind(self, queue: str, exchange: str, key: str) -> None:
         kind = self.typeof(exchange).type
         if not self._is_live(exchange):
             self._bindings.add(exchange, kind, (key, queue))
@@ -186,5 +202,7 @@ class Channel(virtual.Channel):
             self._deliveries.return_all()
 
     def _stored(self) -> Deliveries:
-        self._deliveries = self._deliveries or Deliveries(self.connection.inbox, self._prefetch)
+        if self._deliveries is None:
+            order = self.connection.client.transport_options.get("queue_order_strategy")
+            self._deliveries = Deliveries(self.connection.inbox, self._prefetch, order)
         return self._deliveries

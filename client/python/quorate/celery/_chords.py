@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 
 from .._arguments import millis
 from .._blocking import Client
-from .._errors import ConflictError, LockLostError
+from .._errors import ConflictError, LockLostError, RefusedError
 from .._transaction import Transaction
 
 _PARTS_PER_DELETE = 4096
@@ -65,7 +65,10 @@ class Chord:
             task_ids = [] if self._client.exists(self._done) else self._task_ids()
             yield task_ids
             if task_ids:
-                self._client.set(self._done, 1, ttl=_DONE_TTL)
+                # A full cluster refuses the mark, but accepts the deletion. An error would make
+                # Celery report the part again, as a failure, and so send a second callback.
+                with suppress(RefusedError):
+                    self._client.set(self._done, 1, ttl=_DONE_TTL)
                 self._clear(task_ids)
 
     def key_of(self, task_id: str) -> str:

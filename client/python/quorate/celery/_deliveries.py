@@ -81,8 +81,10 @@ class _Fetched(NamedTuple):
 class Deliveries:
     """A source of the inbox. The methods that a channel calls take the mutex themselves."""
 
-    def __init__(self, inbox: Inbox, prefetch: Prefetch) -> None:
+    def __init__(self, inbox: Inbox, prefetch: Prefetch, order: str | None) -> None:
+        """`order` is kombu's `queue_order_strategy`."""
         self._inbox = inbox
+        self._order = order
         self._prefetch = prefetch
         self._settings = inbox.settings
         self._untaken_for = min(_UNTAKEN_FOR, self._settings.lease / 3)
@@ -98,6 +100,8 @@ class Deliveries:
     def consume(self, tag: str, topic: str, no_ack: bool, callback: Callable[[Envelope], object]) -> None:
         with self._inbox.mutex:
             self._consumers[tag] = _Consumer(self._source(topic), no_ack, callback)
+            if self._order == "sorted":
+                self._consumers = dict(sorted(self._consumers.items(), key=lambda item: item[1].source.topic))
             self._inbox.ring()
 
     def cancel(self, tag: str) -> None:
@@ -159,14 +163,18 @@ class Deliveries:
         consumers, now = self._consumers, clock()
         room -= sum(consumer.promised for consumer in consumers.values())
         busy = sum(consumer.is_busy and not consumer.is_fetching for consumer in consumers.values())
-        share = min(math.ceil(room / max(busy, 1)), _FETCH_COUNT_MAX)
+        take_turns = self._order not in ("priority", "sorted")
+        share = min(math.ceil(room / max(busy, 1)) if take_turns else room, _FETCH_COUNT_MAX)
         for tag, consumer in list(consumers.items()):
             if room > 0 and not consumer.is_fetching and now >= consumer.fetch_at:
                 self._fetch(
                     consumer, min(share, room) if consumer.is_busy else math.ceil(share / len(consumers))
                 )
                 room -= consumer.promised
-                consumers[tag] = consumers.pop(tag)
+                if take_turns:
+                    consumers[tag] = consumers.pop(tag)
+            if consumer.is_busy and not take_turns:
+                return
 
     def _source(self, topic: str) -> Source:
         return Source(topic.encode(), lease=self._settings.lease, detached=True)

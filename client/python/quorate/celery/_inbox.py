@@ -99,6 +99,8 @@ class Inbox:
 
     def close(self) -> None:
         self._client.close()
+        # The client's finalizer keeps its callbacks, and so this inbox, until the client is gone.
+        del self._client
         self._reader.close()
         self._writer.close()
 

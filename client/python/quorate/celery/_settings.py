@@ -60,6 +60,8 @@ class Settings:
 
     @classmethod
     def of(cls, parts: UrlParts, default_prefix: str = "") -> "Settings":
+        if re.search(r"/[1-9][0-9]*$", parts.nodes):
+            raise UsageError("Quorate has no numbered databases; omit the number, or write ?prefix=NAME:")
         options = {}
         for option in filter(None, parts.options.split("&")):
             name, has_value, value = option.partition("=")

@@ -1,17 +1,20 @@
 """URLs, and the transport as plain kombu uses it. These tests need no worker."""
 
+import gc
 import os
 import pickle
 import subprocess
 import sys
+import weakref
 from datetime import datetime, timedelta, timezone
 
+from celery import Celery
 from celery.exceptions import TimeoutError as ResultTimeoutError
 from kombu import Connection, Exchange, Queue
 from kombu.exceptions import OperationalError
 
 import quorate
-from nodes import PATIENCE, free_port, poll
+from nodes import PATIENCE, fields, free_port, poll
 
 from ..support import shared_node
 from .support import PACKAGE, SiteTest
@@ -36,13 +39,31 @@ class UrlTest(SiteTest):
             ("?lease=soon", "lease must be"),
             ("?timeout=nan", "timeout must be"),
             (":99999", "port"),
-            ("/7", "no path"),
+            ("/7", "no numbered databases"),
+            ("/jobs", "no path"),
         ):
             with self.assertRaisesRegex(quorate.UsageError, fault) as caught:
                 Connection(f"quorate://me:secret@127.0.0.1{rest}").connect()
             self.assertNotIn("secret", str(caught.exception))
         with self.assertRaisesRegex(quorate.UsageError, "quorates://"):
             Connection("quorate://127.0.0.1", ssl=True).connect()
+
+    def test_the_backend_refuses_a_password_that_celery_would_show(self):
+        for password in ("secret/x", "secret?x", "secret#x"):
+            with self.assertRaisesRegex(quorate.UsageError, "%2F") as caught:
+                self.site(f"quorate://me:{password}@127.0.0.1:{free_port()}").app.backend.as_uri()
+            self.assertNotIn("secret", str(caught.exception))
+
+    def test_the_login_can_be_given_in_the_settings_of_django(self):
+        node = shared_node(is_secure=True)
+        user, password = node.add_user("django", "django:").rstrip("@").split(":")
+        url = f"quorates://localhost:{node.nodes[0].port}?prefix=django:&ca_file={node.ca_file}"
+        app = Celery(set_as_current=False)
+        settings = {"CELERY_BROKER_URL": url, "CELERY_BROKER_USER": user, "CELERY_BROKER_PASSWORD": password}
+        app.config_from_object(settings, namespace="CELERY")
+        app.send_task("any")
+        self.assertEqual(fields(node.call("QINFO", "django:celery"))["ready"], 1)
+        self.assertNotIn(password, app.bugreport())
 
     def test_a_refused_login_is_not_retried(self):
         node = shared_node(is_secure=True)
@@ -97,6 +118,18 @@ class KombuTest(SiteTest):
             message.ack()
         self.assertEqual(sorted(message.payload for message in self.received), list("aabb"))
 
+    def test_queues_can_have_a_fixed_order(self):
+        for strategy, expected in (("priority", "bbbbbaaaaa"), ("sorted", "aaaaabbbbb")):
+            options = {"queue_order_strategy": strategy}
+            self.connection, self.received = Connection(self.site().url, transport_options=options), []
+            self.enter(self.connection)
+            for name in "ab" * 5:
+                self.connection.Producer().publish(name, routing_key=name)
+            self.consume(Queue("b"), Queue("a"), Queue("idle"), prefetch_count=2)
+            for _ in expected:
+                self.receive().ack()
+            self.assertEqual("".join(message.payload for message in self.received), expected)
+
     def test_a_blocked_consumer_returns_what_it_has_not_taken(self):
         for number in range(3):
             self.connection.Producer().publish(number, routing_key="celery")
@@ -120,7 +153,7 @@ class KombuTest(SiteTest):
             '{"body": "x", "headers": {}, "properties": {"delivery_info": {}, "body_encoding": "base64"}}'
         )
         self.here.client.publish_many(self.here.prefix + "celery", [b"\xff", "[]", "{}", "[" * 9999, broken])
-        self.connection.Producer().publish("good", routing_key="celery")
+        self.connection.Producer().publish("good", routing_key="celery", priority=9)
         self.consume(Queue("celery"))
         poll("a message", lambda: self.connection.drain_events(timeout=PATIENCE) or self.received)
         self.assertEqual(self.received[0].payload, "good")
@@ -151,6 +184,12 @@ class KombuTest(SiteTest):
         with Connection(url) as connection, self.assertRaisesRegex(quorate.AuthError, "NOPERM"):
             connection.default_channel.basic_consume("foreign", False, print, "tag")
             connection.drain_events(timeout=PATIENCE)
+
+    def test_a_closed_connection_is_freed(self):
+        with Connection(self.here.url) as connection:
+            Queue("celery")(connection).get()
+            inbox = weakref.ref(connection.transport.inbox)
+        poll("the inbox is freed", lambda: (gc.collect(), inbox())[1] is None)
 
     def test_a_forked_child_leaves_the_messages_of_its_parent(self):
         self.connection.Producer().publish("parent", routing_key="celery")

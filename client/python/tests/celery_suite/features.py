@@ -111,12 +111,12 @@ class FeatureTest(unittest.TestCase):
         )
         self.assertEqual(self.task("echo", 3).apply_async(queue="everyone").get(PATIENCE), 3)
 
-    def test_higher_priorities_run_first_in_a_queue_that_is_added_later(self):
+    def test_priorities_have_the_order_of_redis_in_a_queue_that_is_added_later(self):
         for priority in (None, 3, 9, 0, 200, 5):
             self.task("note", priority, "priorities").apply_async(queue="later", priority=priority)
         with self.app.connection() as connection:
             messages = iter(lambda: connection.default_channel.basic_get("later"), None)
-            self.assertEqual([message.payload[0][0] for message in messages], [9, 200, 5, 3, None, 0])
+            self.assertEqual([message.payload[0][0] for message in messages], [None, 0, 3, 5, 9, 200])
         self.app.control.add_consumer("later")
         self.site.wait_for_runs("priorities", 6)
 
