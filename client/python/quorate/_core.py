@@ -63,6 +63,8 @@ class Core:
             with transport.runtime.mutex:
                 self.keeper.end_all()
                 transport.close()
+            # It would keep the transport alive, and so a client to which its callbacks refer.
+            self._finalizer.detach()
 
 
 def _after_fork() -> None:
