@@ -2,6 +2,7 @@
 //
 // Callers in JavaScript have no compiler, and a misspelled `fence` must not go unnoticed.
 
+import { types } from "node:util";
 import { UsageError } from "./errors.js";
 import type { Fence, Value } from "./options.js";
 import type { Word } from "./protocol/frames.js";
@@ -34,6 +35,8 @@ export function text(what: string, value: string): string {
 
 export function checkFunction(what: string, value: unknown): void {
   if (typeof value !== "function") throw new TypeError(`${what} must be a function, not ${kindOf(value)}`);
+  // A call would return at once without running it, and its work would count as done.
+  if (types.isGeneratorFunction(value)) throw new TypeError(`${what} must not be a generator; remove the *`);
 }
 
 export function count(what: string, value: number): number {

@@ -16,9 +16,10 @@ import {
   wordsOf,
 } from "./arguments.js";
 import { hasCode, InDoubtError, LockTimeoutError, messageOf, UsageError } from "./errors.js";
+import { Fills } from "./fills.js";
 import { SocketHost } from "./io/sockets.js";
 import { now } from "./io/time.js";
-import { Transport } from "./io/transport.js";
+import { Transport, warnOnConsole } from "./io/transport.js";
 import { LeaseKeeper } from "./leases.js";
 import { type Claim, LockTable } from "./lock-table.js";
 import { Lock } from "./lock.js";
@@ -69,7 +70,9 @@ import { data, dataOrNull, decoded, type Reply } from "./replies.js";
 import { execReplies, keyWords, Transaction } from "./transaction.js";
 import { type Handler, Worker } from "./worker.js";
 
-const checkClient = optionsCheck<ClientOptions>("ca", "caFile", "timeout", "onWarning");
+const CLIENT = ["ca", "caFile", "timeout", "onWarning"] as const;
+const checkClient = optionsCheck<ClientOptions>(...CLIENT);
+const checkConnect = optionsCheck<ClientOptions & CallOptions>(...CLIENT, "signal");
 const checkCall = optionsCheck<CallOptions>(...CALL);
 const checkRead = optionsCheck<ReadOptions>("binary", ...CALL);
 const checkSet = optionsCheck<SetOptions>(
@@ -109,6 +112,7 @@ export async function connect(
   url?: string,
   options: ClientOptions & Pick<CallOptions, "signal"> = {},
 ): Promise<Client> {
+  checkConnect(options);
   const { signal, ...clientOptions } = options;
   const client = new Client(url, clientOptions);
   try {
@@ -130,6 +134,7 @@ export class Client {
   readonly #transport: Transport;
   readonly #keeper: LeaseKeeper;
   readonly #locks: LockTable;
+  readonly #fills: Fills;
   readonly #workers = new Set<Worker>();
   #closing: Promise<void> | undefined;
 
@@ -145,6 +150,7 @@ export class Client {
     this.#transport = new Transport(parsed, host, timeout, onWarning);
     this.#keeper = new LeaseKeeper(this.#transport);
     this.#locks = new LockTable(this.#transport, this.#keeper);
+    this.#fills = new Fills(this.#transport);
   }
 
   /** Connects and logs in now. Unlike other calls, it fails when each node was tried once. */
@@ -235,7 +241,8 @@ export class Client {
 
   /**
    * Returns the value of a key. If it is missing, one caller in the cluster computes it, and the
-   * others wait for that. The first result is stored.
+   * others wait for that. The first result is stored. If `compute` throws, the next caller of this
+   * client computes at once, and one of another client after `wait`.
    */
   async getOrCompute<Binary extends boolean = false>(
     key: Key,
@@ -247,12 +254,13 @@ export class Client {
     const name = word(key);
     const expiry: Word[] = [];
     addTime(expiry, "PX", "ttl", options.ttl);
-    const fill = String(millis("wait", options.wait ?? 10_000) || 1);
-    const [found] = (await this.#send(requestFor(["GETV", name, "FILL", fill]), options)) as RawReply[];
-    if (Buffer.isBuffer(found)) return data(found, options.binary);
-    const computed = word(await compute());
-    const earlier = await this.#write(["SET", name, computed, "NX", "GET", ...expiry], options);
-    return dataOrNull(earlier, options.binary) ?? data(Buffer.from(computed), options.binary);
+    const wait = millis("wait", options.wait ?? 10_000) || 1;
+    const store = async (): Promise<Buffer> => {
+      const computed = word(await compute());
+      const earlier = await this.#write(["SET", name, computed, "NX", "GET", ...expiry], options);
+      return Buffer.isBuffer(earlier) ? earlier : Buffer.from(computed);
+    };
+    return data(await this.#fills.get(name, store, wait, options), options.binary);
   }
 
   /** Writes a key. Returns false if `ifAbsent`, `ifVersion` or `ifValue` does not hold. */
@@ -596,10 +604,6 @@ function urlOf(url: string | undefined): Url {
   if (url === undefined) return parseUrl(process.env.QUORATE_URL || "quorate://127.0.0.1", "QUORATE_URL");
   if (typeof url === "string") return parseUrl(url);
   throw new UsageError('the URL must be one string, such as "quorate://host1,host2:7411"');
-}
-
-function warnOnConsole(message: string, cause?: unknown): void {
-  console.warn("quorate: %s", message, ...(cause === undefined ? [] : [cause]));
 }
 
 function sumOf(replies: RawReply[]): number {

@@ -28,6 +28,10 @@ const ERROR_PAUSE_MS = 1000;
 // Handlers that never wait would otherwise keep the event loop from sending answers and renewals.
 const TURN_MS = 10;
 
+/** Otherwise a job that blocks the event loop would become a dead letter without a warning. */
+export const TOO_LATE =
+  "ended too late, and may run again: the connection broke, or a blocked event loop let the lease end";
+
 /** How a job ends: with an ACK, with this NACK, or with nothing because it is committed. */
 export type Outcome = "ack" | Word[] | undefined;
 
@@ -207,23 +211,33 @@ export class JobSupply {
     // The other jobs of this turn go along.
     await new Promise((resolve) => process.nextTick(resolve));
     while (this.#acks.length > 0) {
-      await this.#answer(answerWords("ACK", this.#consumer.source, this.#acks.splice(0, ACK_IDS_MAX)));
+      const { source } = this.#consumer;
+      const receipts = this.#acks.splice(0, ACK_IDS_MAX);
+      const { maybeApplied, reply } = await this.#answer(answerWords("ACK", source, receipts));
+      // A repetition does not count the jobs that an earlier attempt has acknowledged.
+      const late = typeof reply === "number" && !maybeApplied ? receipts.length - reply : 0;
+      if (late > 0) {
+        const jobs = late === 1 ? "a job" : `${late} jobs`;
+        this.#transport.warn(`${jobs} of ${JSON.stringify(source.topic)} ${TOO_LATE}`);
+      }
     }
     this.#unanswered--;
     this.#isAcking = false;
     this.#advance();
   }
 
-  async #answer(words: Word[]): Promise<void> {
+  async #answer(words: Word[]): Promise<Request> {
+    // An answer names its delivery, so a repetition changes nothing and needs no session.
+    const request = new Request(words, "repeat");
     this.#unanswered++;
     try {
-      // An answer names its delivery, so a repetition changes nothing and needs no session.
-      await this.#transport.cleanUp(new Request(words, "repeat"));
+      await this.#transport.cleanUp(request);
     } catch (error) {
       if (!(error instanceof ClosedError)) this.#warn("may run again", error);
     }
     this.#unanswered--;
     this.#advance();
+    return request;
   }
 
   #warn(trouble: string, error: unknown): void {

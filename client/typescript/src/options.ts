@@ -27,7 +27,7 @@ export interface ClientOptions {
   timeout?: number | undefined;
   /**
    * Gets the trouble that no caller learns of, such as a lost lock or the error of a job's handler.
-   * The default writes to `console.warn`.
+   * The default writes to `console.warn`, which also gets the warnings for which this one throws.
    */
   onWarning?: ((message: string, cause?: unknown) => void) | undefined;
 }

@@ -12,10 +12,10 @@
 //   `{"cron": expression, "timezone": name}`. The expression has five fields with single spaces.
 // - The body and the UNIQUE text of a tick are its time in unix-ms.
 
-import { setTimeout as sleep } from "node:timers/promises";
 import { isDeepStrictEqual } from "node:util";
 import { word } from "./arguments.js";
 import { isTransient, messageOf, UsageError } from "./errors.js";
+import { after, Bell } from "./io/time.js";
 import type { Transport } from "./io/transport.js";
 import { ackWords, giveBack, type Message, Source } from "./messages.js";
 import { keyState, WAIT_MAX_MS } from "./observers.js";
@@ -77,7 +77,7 @@ export class Ticker {
         if (!this.#isInstalled && !isTransient(error)) throw error;
         this.#transport.warn(`the schedule ${JSON.stringify(this.#name)} is delayed: ${messageOf(error)}`);
         tick = undefined;
-        await sleep(ERROR_PAUSE_MS, undefined, { signal: this.#signal }).catch(() => undefined);
+        await new Bell().until(() => this.#signal.aborted, after(ERROR_PAUSE_MS), this.#signal);
       }
     }
     // Otherwise the other workers would wait for the end of its lease.
@@ -113,8 +113,8 @@ export class Ticker {
     return (await this.#advance(transaction, state.rule, Math.max(time, due))) ? undefined : tick;
   }
 
-  #advance(transaction: Transaction, rule: Rule, after: number): Promise<boolean> {
-    const next = nextTime(rule, after);
+  #advance(transaction: Transaction, rule: Rule, from: number): Promise<boolean> {
+    const next = nextTime(rule, from);
     return this.#commitWithTick(transaction.set(this.#key, JSON.stringify({ rule, next })), next);
   }
 

@@ -4,7 +4,7 @@ import { checkFunction, count, duration, optionsCheck, positiveMillis, text } fr
 import { ClosedError, ConflictError, hasCode, messageOf, RefusedError, UsageError } from "./errors.js";
 import { after, Bell, now, onAbort } from "./io/time.js";
 import { SETTLE_WITHIN_MS, type Transport } from "./io/transport.js";
-import { JobSupply, type Outcome } from "./job-supply.js";
+import { JobSupply, type Outcome, TOO_LATE } from "./job-supply.js";
 import { type Job, type JobLease, labelOf, Reject, Retry } from "./job.js";
 import type { LeaseKeeper } from "./leases.js";
 import { ackWords, nackWords, Source } from "./messages.js";
@@ -189,19 +189,24 @@ export class Worker {
         return nackWords(job, { delay: FULL_PAUSE_MS, keep: true });
       }
       if (error instanceof RefusedError) {
-        // The job is done already, or another worker has it.
-        if (error.message.includes("(ACK): the delivery")) return undefined;
-        throw error;
+        if (!error.message.includes("(ACK): the delivery")) throw error;
+        // An earlier attempt may have committed the job. Otherwise the worker has lost it.
+        if (!request.maybeApplied) transport.warn(`${labelOf(job)} ${TOO_LATE}`);
+        return undefined;
       }
       transport.warn(`${labelOf(job)} may run again: ${messageOf(error)}`);
       return nackWords(job, { keep: true });
     }
   }
 
-  async #onFailure({ job, loss }: JobLease, error: unknown): Promise<Word[] | undefined> {
+  async #onFailure(lease: JobLease, error: unknown): Promise<Word[] | undefined> {
     const { transport } = this.#crew;
+    const { job } = lease;
     // The handler has probably given up because of the job's signal.
-    if (loss !== undefined) return undefined;
+    if (lease.loss !== undefined) {
+      if (this.#supply.has(lease)) transport.warn(`${labelOf(job)} ${TOO_LATE}`);
+      return undefined;
+    }
     if (error instanceof Retry) return nackWords(job, { delay: error.delay });
     const isRejected = error instanceof Reject;
     transport.warn(

@@ -43,6 +43,7 @@ nodeTest("a wrong argument is named, and nothing is written", async ({ q, name }
     [() => q.set(name, "v", { ttl: NaN }), /ttl must be/],
     [() => q.set(name, "v", { timeout: 0 }), /timeout must be/],
     [() => q.set(name, "v", AbortSignal.abort()), /as an option/],
+    [() => connect(undefined, AbortSignal.abort()), /as an option/],
     [() => q.set(name, "v", { signal: AbortSignal.abort(new Error("left")) }), /left/],
     [() => q.set(name, Buffer.alloc((8 << 20) + 1)), /^TooLargeError/],
     [() => q.set(name, "ü".repeat(5 << 20)), /^TooLargeError/],
@@ -70,6 +71,45 @@ nodeTest("one caller computes a missing value", async ({ q, name }) => {
     [1, 2, 3].map(() => q.getOrCompute(name, async () => ++computed, { wait: 60_000 })),
   );
   assert.deepEqual([values, computed], [["1", "1", "1"], 1]);
+});
+
+nodeTest("a failed or cancelled computation passes its turn on", async ({ q, name }) => {
+  const wait = 600_000;
+  const controller = new AbortController();
+  const { signal } = controller;
+  const failing = [1, 2, 3].map(() => q.getOrCompute(name, () => assert.fail("down"), { wait }));
+  await Promise.all(failing.map((call) => assert.rejects(call, /down/)));
+  const endless = () => new Promise(() => controller.abort());
+  await assert.rejects(q.getOrCompute(name, endless, { wait, signal }), { name: "AbortError" });
+  assert.equal(await q.getOrCompute(name, () => "up", { wait }), "up");
+});
+
+nodeTest("callers who have left do not keep a key empty", async ({ name, open, proxy }) => {
+  const wait = 600_000;
+  const via = await proxy();
+  const [q, filler] = [await open(via.url), await open()];
+  await filler.call("GETV", [name, "FILL", wait]);
+  const controller = new AbortController();
+  const left = [1, 2, 3].map(() => q.getOrCompute(name, assert.fail, { wait, signal: controller.signal }));
+  await poll("a request waits", () => via.sent.includes("FILL"));
+  controller.abort();
+  await Promise.all(left.map((call) => assert.rejects(call, { name: "AbortError" })));
+  await filler.close();
+  assert.equal(await q.getOrCompute(name, () => "v", { wait }), "v");
+});
+
+nodeTest("the wait for a computation ends, and lets the process end", async ({ q, name, open, program }) => {
+  await q.call("GETV", [name, "FILL", 600_000]);
+  const child = program(`
+    const isWaiting = (error) => /have the turn/.test(error.message);
+    const compute = () => process.exit(1);
+    const attempt = (timeout) => q.getOrCompute(name, compute, { wait: 1, timeout }).catch(isWaiting);
+    for (let timeout = 50; !(await attempt(timeout)); ) timeout *= 2;`);
+  assert.deepEqual(await child.ended, [0, null]);
+  const other = await open();
+  const waiting = assert.rejects(other.getOrCompute(name, assert.fail), { name: "ClosedError" });
+  await other.call("PING");
+  await Promise.all([other.close(), waiting]);
 });
 
 nodeTest("a transaction commits all or nothing", async ({ q, name, stored }) => {

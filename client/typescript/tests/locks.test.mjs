@@ -28,9 +28,9 @@ nodeTest("shared locks, semaphores and the end of a wait", async ({ q, name }) =
 
 nodeTest("a lock outlasts its lease and a new connection", async ({ q, name, open, proxy, untilLock }) => {
   const via = await proxy();
-  const lock = await (await open(via.url)).lock(name, { ttl: 3000 });
+  const lock = await (await open(via.url)).lock(name, { ttl: 5000 });
   via.cut();
-  assert.equal(await q.tryLock(name, { wait: 3500 }), null);
+  assert.equal(await q.tryLock(name, { wait: 5500 }), null);
   assert.deepEqual([lock.lost, lock.signal.aborted], [false, false]);
   await lock[Symbol.asyncDispose]();
   await lock.release();
@@ -40,11 +40,14 @@ nodeTest("a lock outlasts its lease and a new connection", async ({ q, name, ope
 
 nodeTest("a holder that is cut off learns of its loss first", async ({ q, name, open, proxy }) => {
   const via = await proxy();
-  const lock = await (await open(via.url)).lock(name, { ttl: 1500 });
-  const { signal } = lock;
+  const holder = await open(via.url);
+  const lock = await holder.lock(name, { ttl: 1500 });
+  const { signal } = await holder.lock(`${name}:2`, { ttl: 1500 });
   via.mode = "silent";
   await q.lock(name);
-  assert.equal(signal.reason?.name, "LockLostError");
+  // If this process was paused, the reply comes before the timer. So only `lost` has an order.
+  assert(lock.lost);
+  assert.equal((await aborted(signal)).name, "LockLostError");
   await assert.rejects(q.set(name, "v", { fence: lock }), { name: "FencedError" });
   via.mode = "pass";
   await assert.rejects(lock.release(), { name: "LockLostError", message: /renewed in time/ });
@@ -63,6 +66,18 @@ nodeTest("the holder is told of LOCKFORCE", async ({ q, name, warnings }) => {
   };
   await assert.rejects(q.withLock(name, work, { ttl: 600_000 }), { name: "LockLostError" });
   assert.match(warnings[0][0], /no longer held/);
+});
+
+nodeTest("a failing onWarning does not end the process", async ({ program }) => {
+  for (const kind of ["", "async"]) {
+    const child = program(`
+      console.warn = (format, message) => console.log(message);
+      const other = new quorate.Client(undefined, { onWarning: ${kind} () => { throw new Error("full"); } });
+      await other.lock(name);
+      await q.call("LOCKFORCE", [name]);`);
+    assert.match(await child.line(), /no longer held/);
+    assert.deepEqual([await child.line(), await child.ended], ["onWarning has failed", [0, null]]);
+  }
 });
 
 nodeTest("a cancelled wait leaves nothing behind", async ({ q, name, untilLock }) => {

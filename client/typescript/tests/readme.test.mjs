@@ -1,6 +1,7 @@
 // The examples of the README run. The test of the installation checks their types.
 
 import assert from "node:assert/strict";
+import { test } from "node:test";
 import typescript from "typescript";
 import { connect } from "quorate";
 import { environment, poll, start, startCluster } from "./nodes.mjs";
@@ -15,6 +16,10 @@ function runExample(source, names) {
 
 const [connecting, locks, schedules, elections, ...others] = examples("ts");
 assert.deepEqual(others, []);
+
+test("the manual shows the first example", () => {
+  assert.deepEqual(examples("js", "../../docs/coding/clients.md"), [examples("js")[0]]);
+});
 
 nodeTest("the first example", async ({ q, url }) => {
   const source = examples("js")[0].replace("quorate://127.0.0.1", url);

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { Reject, Retry } from "quorate";
-import { poll, startCluster } from "./nodes.mjs";
+import { freePort, poll, startCluster } from "./nodes.mjs";
 import { aborted, nodeTest, server } from "./support.mjs";
 
 const numbers = (length) => Array.from({ length }, (_, number) => number);
@@ -86,14 +86,38 @@ nodeTest("a long job keeps its lease, and learns of a loss", async ({ q, name, o
     jobs.push(job);
     throw await aborted(job.signal);
   };
-  const worker = q.worker(name, handle, { lease: 2000 });
+  const worker = q.worker(name, handle, { lease: 4500 });
   worker.run();
   await poll("the job runs", () => jobs.length);
-  assert.deepEqual(await (await open()).fetch(name, { wait: 2500 }), []);
+  assert.deepEqual(await (await open()).fetch(name, { wait: 5000 }), []);
   assert.equal(await q.ack(jobs[0]), 1);
   assert.equal((await aborted(jobs[0].signal)).name, "JobLostError");
   await worker.stop();
-  assert.deepEqual(warnings, []);
+  assert.deepEqual([warnings.length, /ended too late/.test(warnings[0][0])], [1, true]);
+});
+
+nodeTest("a job that ends after its delivery is reported", async ({ q, name, warnings }) => {
+  await q.publishMany(name, ["ack", "commit"]);
+  const handle = async (job) => {
+    await q.nack(job, { dead: true });
+    if (job.text() === "commit") job.transaction.set(name, "v");
+  };
+  q.worker(name, handle, { lease: 600_000 }).run();
+  await poll("two warnings", () => warnings.length === 2);
+  for (const [message] of warnings) assert.match(message, /job.* ended too late.*event loop/);
+  assert.equal(await q.get(name), null);
+});
+
+nodeTest("many schedules wait for a cluster without a warning of Node.js", async ({ program }) => {
+  const child = program(`
+    process.on("warning", () => (process.exitCode = 1));
+    let delays = 0;
+    const onWarning = (message) => /is delayed/.test(message) && ++delays === 20 && worker.stop();
+    const other = new quorate.Client("quorate://127.0.0.1:${await freePort()}", { timeout: 20, onWarning });
+    const worker = other.worker(name, () => {});
+    for (let number = 0; number < 20; number++) worker.schedule(String(number), { every: 1000 });
+    await worker.run();`);
+  assert.deepEqual(await child.ended, [0, null]);
 });
 
 nodeTest("a stop finishes the running job, and returns the others", async ({ q, name, stored }) => {
@@ -172,6 +196,7 @@ nodeTest("an error that needs a person ends the worker", async ({ q, name }) => 
   await assert.rejects(worker.run(), { code: "NOGROUP" });
   await assert.rejects(worker.run(), /started before/);
   assert.throws(() => q.worker(name, { concurrency: 2 }, () => {}), /handler must be a function/);
+  assert.throws(() => q.worker(name, async function* () {}), /must not be a generator/);
   assert.throws(() => q.worker(name, () => {}, { concurrency: 0 }), /concurrency must be/);
 });
 

@@ -63,6 +63,19 @@ export function onAbort(signal: AbortSignal, callback: () => void): () => void {
   };
 }
 
+/** Runs `work`, and stops waiting for it when the signal aborts. */
+export async function unlessAborted<T>(work: () => Promise<T>, signal: AbortSignal | undefined): Promise<T> {
+  if (!signal) return await work();
+  signal.throwIfAborted();
+  return await new Promise((resolve, reject) => {
+    const unlisten = onAbort(signal, () => {
+      unlisten();
+      reject(signal.reason as Error);
+    });
+    work().finally(unlisten).then(resolve, reject);
+  });
+}
+
 /** Lets tasks wait for a change of some state. */
 export class Bell {
   readonly #waiters = new Set<() => void>();

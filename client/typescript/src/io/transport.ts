@@ -20,6 +20,10 @@ function closeSessionsAtExit(): void {
   for (const channel of inUse) channel.closeSessions();
 }
 
+export function warnOnConsole(message: string, cause?: unknown): void {
+  console.warn("quorate: %s", message, ...(cause === undefined ? [] : [cause]));
+}
+
 export class Transport {
   /** From now on, only requests that return a lock or a message are sent. */
   isClosing = false;
@@ -80,6 +84,14 @@ export class Transport {
     });
   }
 
+  /** Sends a waiting request that has no time limit, and does not make the client busy. */
+  sendInBackground(request: Request): void {
+    if (!this.isClosing) return this.#channelFor(request).submit(request);
+    request.isDone = true;
+    request.error = new ClosedError();
+    request.onDone?.(request);
+  }
+
   /** Ends a request at once. A late reply goes to its `undo`. */
   abandon(request: Request): void {
     const error = new UnavailableError("the request was withdrawn");
@@ -98,9 +110,18 @@ export class Transport {
     this.#idle.ring();
   }
 
-  /** Reports trouble that no caller learns of. The user's function runs outside of the protocol. */
+  /**
+   * Reports trouble that no caller learns of. The user's function runs outside of the protocol, and
+   * its failure does not end the process.
+   */
   warn(message: string, cause?: unknown): void {
-    queueMicrotask(() => this.#onWarning(message, cause));
+    const onWarning = this.#onWarning;
+    Promise.resolve()
+      .then(() => onWarning(message, cause))
+      .catch((failure) => {
+        warnOnConsole(message, cause);
+        warnOnConsole("onWarning has failed", failure);
+      });
   }
 
   /** Ends the calls that wait in the cluster, and gives the others a moment. */
