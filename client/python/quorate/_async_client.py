@@ -22,7 +22,7 @@ from ._arguments import (
     word,
 )
 from ._core import Core
-from ._errors import Error, InDoubtError, RefusedError, UsageError
+from ._errors import Error, InDoubtError, RefusedError, UnavailableError, UsageError
 from ._io.event_loop import LoopRuntime
 from ._io.runtime import Runtime
 from ._jobs import Job
@@ -34,6 +34,8 @@ from ._protocol.ports import clock
 from ._protocol.request import Request, Resend
 from ._transaction import Transaction, exec_replies, exec_request, is_empty, only_command
 from ._worker import AsyncWorker, WrongHandlerError
+
+_LAST_READ_TIMEOUT = 2.0
 
 
 class AsyncClient:
@@ -138,11 +140,16 @@ class AsyncClient:
         """Returns the value of a key. If it is missing, one caller in the cluster computes it.
 
         The others wait for this value. If it has not come after `wait`, the next one computes too.
-        The first result is stored, and expires after `ttl`.
+        So does each caller that has reached its time limit. The first result is stored, and expires
+        after `ttl`.
         """
         expiry = time_option(b"PX", "ttl", ttl)
         fill_ms = millis("wait", seconds("wait", wait) or 0.001)
-        value: bytes | None = (await self.call("GETV", key, "FILL", fill_ms))[0]
+        try:
+            value: bytes | None = (await self.call("GETV", key, "FILL", fill_ms))[0]
+        except (UnavailableError, InDoubtError):
+            # Callers that have left still use up their turns, so nobody may be computing.
+            value = await self.with_timeout(min(self._timeout, _LAST_READ_TIMEOUT)).get(key)
         if value is not None:
             return value
         computed = word(await compute())

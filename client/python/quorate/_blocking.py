@@ -181,7 +181,8 @@ class Client:
         """Returns the value of a key. If it is missing, one caller in the cluster computes it.
 
         The others wait for this value. If it has not come after `wait`, the next one computes too.
-        The first result is stored, and expires after `ttl`.
+        So does each caller that has reached its time limit. The first result is stored, and expires
+        after `ttl`.
         """
 
         async def computed() -> Value:

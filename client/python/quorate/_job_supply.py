@@ -192,18 +192,23 @@ class JobSupply:
         if self._acks and not self._is_acking:
             batch, self._acks = self._acks[:ACK_IDS_MAX], self._acks[ACK_IDS_MAX:]
             self._is_acking = True
-            self._answer(ack_words(batch))
+            self._answer(ack_words(batch), acks=len(batch))
 
-    def _answer(self, words: list[bytes]) -> None:
+    def _answer(self, words: list[bytes], acks: int = 0) -> None:
         # An answer names its delivery, so a repetition changes nothing and needs no session.
         self._unanswered += 1
-        self._transport.clean_up(Request(words, Resend.REPEAT), self._timeout, self._on_answered)
+        self._transport.clean_up(
+            Request(words, Resend.REPEAT), self._timeout, lambda request: self._on_answered(request, acks)
+        )
 
-    def _on_answered(self, request: Request) -> None:
+    def _on_answered(self, request: Request, acks: int) -> None:
         self._unanswered -= 1
         if request.error and not isinstance(request.error, ClosedError):
             log.warning("jobs of %r may run again: %s", shown(self._source.topic), request.error)
-        if request.words[0] == b"ACK":
+        elif acks and not request.error and not request.maybe_applied and request.reply < acks:
+            text = "%d jobs of %r were acknowledged too late: their leases or their connection had ended"
+            log.warning(text, acks - request.reply, shown(self._source.topic))
+        if acks:
             self._is_acking = False
             self._send_acks()
         self._fill()

@@ -243,7 +243,10 @@ class _Run:
                 return nack_words(job, delay=1, keep=True)
             if "(ACK): the delivery" not in str(error):
                 raise
-            log.info("%s is done already, or another worker has it", _label(job))
+            if request.maybe_applied:
+                log.info("%s is done already, or another worker has it", _label(job))
+            else:
+                log.warning("%s is not committed: its lease or its connection has ended", _label(job))
             return None
         except Error as error:
             log.warning("%s may run again: %s", _label(job), error)

@@ -63,6 +63,11 @@ class KeysTest(NodeTest):
         self.assertEqual((results, calls), ([b"report"] * 8, [1]))
         self.assertEqual(self.q.get_or_compute(self.name + ":other", compute, wait=0), b"report")
 
+    def test_a_caller_that_has_left_does_not_keep_a_key_empty(self) -> None:
+        with self.assertRaises(ZeroDivisionError):
+            self.q.get_or_compute(self.name, lambda: 1 // 0, wait=3600)
+        self.assertEqual(self.q.with_timeout(2).get_or_compute(self.name, lambda: 1, wait=0), b"1")
+
     def test_a_transaction_commits_only_while_its_watched_key_is_unchanged(self) -> None:
         transaction = quorate.Transaction().watch(self.name, 0).set(self.name, 1).increment(self.name, 2)
         self.assertEqual(self.q.commit(transaction), ["OK", 3])

@@ -53,6 +53,22 @@ class WorkersTest(NodeTest):
         self.wait_until_empty()
         self.assertEqual(sorted(bodies), list(range(1500)))
 
+    def test_a_job_that_ends_too_late_is_logged(self) -> None:
+        self.q.publish_many(self.name, ["acknowledged", "committed"])
+
+        @self.q.worker(self.name)
+        def worker(job: quorate.Job) -> None:
+            self.q.ack(job)  # Ends the delivery behind the worker's back.
+            if job.body == b"committed":
+                job.transaction.increment(self.name)
+
+        with self.assertLogs("quorate", "WARNING") as logs:
+            self.start_worker(worker)
+            self.wait_until_empty()
+            poll("two warnings", lambda: len(logs.output) >= 2)
+        self.assertRegex(" ".join(sorted(logs.output)), "1 jobs .* too late.* is not committed")
+        self.assertIsNone(self.q.get(self.name))
+
     def test_full_memory_is_no_failure_of_a_job(self) -> None:
         self.cluster = Cluster(server(), "--store-max-memory=1m", size=1)
         self.addCleanup(self.cluster.close)
