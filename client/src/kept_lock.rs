@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::clock::now;
 use crate::error::Error;
 use crate::locks::HeldLock;
 
@@ -20,7 +21,7 @@ const RENEWAL_RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// clock of this machine may run slower than the clocks of the cluster, and the holder needs time
 /// to wake up.
 fn lease_end(ttl: Duration) -> Instant {
-    Instant::now() + ttl.min(Duration::from_millis(DURATION_MAX)).mul_f64(0.9)
+    now() + ttl.min(Duration::from_millis(DURATION_MAX)).mul_f64(0.9)
 }
 
 /// A lock that is renewed in the background until it is released or lost. See [`HeldLock::keep`].
@@ -99,7 +100,7 @@ impl KeptLock {
     /// Returns true if the lock is lost. Another owner may hold it then.
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        self.loss.borrow().is_some() || *self.valid_until.lock() <= Instant::now()
+        self.loss.borrow().is_some() || *self.valid_until.lock() <= now()
     }
 
     /// Waits until the lock is lost, and returns the reason. The owner must then stop its work.
@@ -164,7 +165,7 @@ async fn keep_renewed(
         let mut until = valid_until.lock();
         match renewed {
             // `is_lost` may have returned true already.
-            Ok(None) if *until <= Instant::now() => return RAN_OUT,
+            Ok(None) if *until <= now() => return RAN_OUT,
             Ok(None) => (*until, pause) = (fresh, ttl / 3),
             Ok(Some(reason)) => return reason,
             Err(_) => pause = RENEWAL_RETRY_PAUSE.min(ttl / 3),

@@ -86,6 +86,7 @@
 mod aliases;
 mod arguments;
 mod client;
+mod clock;
 mod cluster_status;
 mod connections;
 mod connector;

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use crate::arguments::{millis, option};
 use crate::client::Client;
+use crate::clock::now;
 use crate::connections::Place;
 use crate::error::Error;
 use crate::keys::versioned;
@@ -102,12 +103,12 @@ impl<T: Clone + PartialEq> Observer<T> {
                 option(&mut args, "WAIT", Some(millis(WAIT)));
                 let request = Request { wait: WAIT, ..Request::new(self.verb, args, RetryPolicy::Read) };
                 let place = Arc::clone(place);
-                tokio::spawn(async move { Ok((place.transport().send(request).await?, Instant::now())) })
+                tokio::spawn(async move { Ok((place.transport().send(request).await?, now())) })
             });
             let result = read.await.unwrap_or(Err(Error::Closed));
             self.read = None;
             match result {
-                Ok((reply, arrived)) if arrived.elapsed() <= REPLY_AGE_MAX => return Ok(reply),
+                Ok((reply, arrived)) if now() - arrived <= REPLY_AGE_MAX => return Ok(reply),
                 Ok(_) => {}
                 Err(error) => place.transport().outlast(error).await?,
             }
