@@ -25,6 +25,10 @@ use crate::state::table_id::TableId;
 /// Estimates of size assume that an encoded row has this length. Tables count what exceeds it.
 pub const ORDINARY_ROW_BYTES: u64 = 128;
 
+/// One step of a snapshot scan skips at most this many rows that are newer than the snapshot. This
+/// is more than a turn inserts, so the scan ends even while keys are loaded in their order.
+const SKIPPED_ROWS_MAX: usize = 32_768;
+
 struct Row<V> {
     hash: u64,
     value: V,
@@ -201,6 +205,7 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
         // This searches the tree only for the first row. The iterator then moves from row to row,
         // which is fast.
         let mut live = rows.range((after, Bound::Unbounded)).peekable();
+        let mut skipped = 0;
         let last = loop {
             let is_saved = match (live.peek(), saved.first_key_value()) {
                 (None, None) => break None,
@@ -210,7 +215,8 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
             let (key, wants_more) = if is_saved {
                 let (key, old) = saved.pop_first().expect("the row was just seen");
                 live.next_if(|(live, _)| **live == key);
-                let wants_more = old.is_none_or(|old| visit(&key, &old));
+                skipped += usize::from(old.is_none());
+                let wants_more = old.map_or(skipped < SKIPPED_ROWS_MAX, |old| visit(&key, &old));
                 (Cow::Owned(key), wants_more)
             } else {
                 let (key, row) = live.next().expect("the row was just seen");
@@ -423,6 +429,15 @@ mod tests {
         for removes_all in [false, true] {
             scan_over_changes(removes_all);
         }
+    }
+
+    #[test]
+    fn a_snapshot_scan_skips_new_rows_in_several_steps() {
+        let mut table = Table::with_rows(TableId::Keys, [(0, 0u64), (u64::MAX, 0)]);
+        table.begin_snapshot_scan();
+        (1..=2 * SKIPPED_ROWS_MAX as u64).for_each(|key| _ = table.insert(key, 0));
+        let steps = [(); 3].map(|()| table.write_rows(usize::MAX, &mut Vec::new()));
+        assert_eq!(steps, [(1, true), (0, true), (1, false)]);
     }
 
     fn scan_over_changes(removes_all: bool) {
