@@ -1,341 +1,335 @@
-//! Live messages (SUBSCRIBE, PUBLISH, PUBSUB): the subscriptions of this node's clients, and the
-//! requests to the other nodes.
+//! Live messages (SUBSCRIBE, PUBLISH, PUBSUB): decides when the commands of this node's clients and
+//! the requests of other nodes are executed.
 //!
 //! No node knows the subscriptions of another one. So PUBLISH sends its message to all nodes, and
 //! each delivers it to its own clients and replies with their number.
+//!
+//! ```text
+//!  command ──▶ waiting ──┬──▶ backlog ──▶ Subscriptions ──▶ Unanswered ──▶ reply
+//!                        └──▶ backlogs of the other nodes ──────┘
+//! ```
 //!
 //! Invariants:
 //! - A client gets the reply to SUBSCRIBE before the first message, and no message after the reply
 //!   to UNSUBSCRIBE. For this, replies and messages take the same way, through the router.
 //! - A message is delivered at most once. A node that cannot be reached misses it.
-//! - A request waits for other nodes for at most `REPLY_TIMEOUT_US`.
+//! - The backlog is executed in order, within a `TurnBudget`.
+//! - A command waits while the begun ones hold `LIVE_WINDOW_BYTES`. So a backlog is short on every
+//!   node that replies. One that was silent drops requests beyond `LIVE_BACKLOG_BYTES_MAX`.
 
-use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::format;
+mod subscriptions;
+mod unanswered;
+
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
+use core::mem::take;
 
-use bytes::Bytes;
 use quorate_protocol::id::NodeId;
-use quorate_protocol::limits::CHANNELS_MAX;
-use quorate_protocol::live_messages::{
-    ChannelKind, ChannelNames, LiveCommand, LiveDelivery, LiveMessage, LiveRequest, combine,
-};
-use quorate_protocol::peer::Push;
-use quorate_protocol::reply::{Code, Reply};
+use quorate_protocol::limits::{LIVE_BACKLOG_BYTES_MAX, LIVE_WINDOW_BYTES};
+use quorate_protocol::live_messages::{ChannelNames, LiveCommand, LiveRequest};
+use quorate_protocol::reply::Reply;
 
-use crate::compact_bytes::compact_bytes;
+use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::router::{LiveTask, Router};
-use crate::state::pattern::matches_pattern;
+use crate::turn_budget::TurnBudget;
+use subscriptions::{Execution, Subscriptions, empty_replies};
+use unanswered::{BACKLOG_REPORT, Caller, ReplyForm, Unanswered};
 
-/// PUBLISH and PUBSUB wait at most this long for the other nodes. Then the client gets a reply that
-/// leaves out the nodes that have not answered.
-const REPLY_TIMEOUT_US: u64 = 1_000_000;
+/// The approximate memory of the records of a request, without its content.
+const RECORD_BYTES: usize = 512;
 
-type Subscription = (ChannelKind, Bytes);
 /// For each other node, the requests that must be sent to it, with their numbers.
 type Requests = BTreeMap<NodeId, Vec<(u64, LiveRequest)>>;
 /// For each other node, the replies that must be sent to it, with the numbers of its requests.
 type Replies = BTreeMap<NodeId, Vec<(u64, Vec<Reply>)>>;
 
-/// Determines how the replies of all nodes become one reply to the client.
-enum ReplyForm {
-    /// For PUBLISH: the number of receivers.
-    Number,
-    /// For EXEC: the replies to all other commands of the transaction, and the positions at which
-    /// the replies to its PUBLISH commands are inserted.
-    Transaction(Vec<Reply>, Vec<usize>),
-    /// For PUBSUB NUMSUB: each channel is followed by the number of its subscribers.
-    Pairs(Vec<Bytes>),
-    List,
-    /// For PUBSUB NUMPAT: the number of patterns.
-    Length,
+/// A command of a client.
+enum Command {
+    Change(Change),
+    Request(LiveRequest, ReplyForm),
 }
 
-/// A request of a client that waits for the replies of other nodes.
-struct Unanswered {
-    conn: u64,
-    request: u64,
-    since: u64,
-    form: ReplyForm,
-    replies: Vec<Reply>,
-    awaited: BTreeSet<NodeId>,
+/// A command that concerns only this node.
+enum Change {
+    Subscribe(ChannelNames),
+    Unsubscribe(ChannelNames),
 }
 
-/// The subscriptions of this node's clients, and the requests that wait for replies of other nodes.
-#[derive(Default)]
+impl Command {
+    fn of(task: LiveTask) -> Self {
+        let command = match task {
+            LiveTask::Command(command) => command,
+            LiveTask::Committed(replies, messages) => {
+                let (positions, messages) = messages.into_iter().unzip();
+                return Self::Request(
+                    LiveRequest::Publish(messages),
+                    ReplyForm::Transaction(replies, positions),
+                );
+            }
+        };
+        match command {
+            LiveCommand::Subscribe(channels) => Self::Change(Change::Subscribe(channels)),
+            LiveCommand::Unsubscribe(channels) => Self::Change(Change::Unsubscribe(channels)),
+            LiveCommand::Publish(message) => {
+                Self::Request(LiveRequest::Publish([message].into()), ReplyForm::Number)
+            }
+            LiveCommand::NumSub(channels) => {
+                let names = channels.names.clone();
+                Self::Request(LiveRequest::Subscribers(channels), ReplyForm::Pairs(names))
+            }
+            LiveCommand::Channels(filter) => Self::Request(LiveRequest::Channels(filter), ReplyForm::List),
+            LiveCommand::NumPat => Self::Request(LiveRequest::Patterns, ReplyForm::Length),
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        let content_bytes = match self {
+            Self::Change(Change::Subscribe(channels) | Change::Unsubscribe(channels)) => channels.weight(),
+            Self::Request(request, _) => request.weight(),
+        };
+        RECORD_BYTES + content_bytes
+    }
+}
+
+enum Job {
+    Change(Caller, Change),
+    /// Ends the subscriptions of a closed connection.
+    Disconnect(u64),
+    Request(Origin, Execution),
+}
+
+/// Who waits for the replies to a request.
+enum Origin {
+    Own {
+        number: u64,
+    },
+    /// The number is `None` if the link has ended. The node may have restarted and use it again.
+    Peer {
+        node: NodeId,
+        number: Option<u64>,
+        bytes: usize,
+    },
+}
+
+/// The live messages of one node.
 pub(crate) struct LiveMessages {
-    subscribers: BTreeMap<Subscription, BTreeSet<u64>>,
-    by_connection: BTreeMap<u64, BTreeSet<Subscription>>,
-    unanswered: BTreeMap<u64, Unanswered>,
-    last_number: u64,
+    bug: ActiveBug,
+    budget: TurnBudget,
+    subscriptions: Subscriptions,
+    unanswered: Unanswered,
+
+    waiting: VecDeque<(Caller, Command)>,
+    waiting_bytes: usize,
+    /// When `waiting_bytes` exceeds this, the commands of closed connections are dropped.
+    cleanup_bytes: usize,
+
+    backlog: VecDeque<Job>,
+    /// The memory of the `Job::Change` items in the backlog.
+    change_bytes: usize,
+    /// The memory of each other node's requests in the backlog. No value is 0.
+    peer_bytes: BTreeMap<NodeId, usize>,
+    /// True if the last turn has left a backlog.
+    is_behind: bool,
+
     requests: Requests,
     replies: Replies,
-    /// Nodes that have not replied in time. Requests are still sent to such a node, but no client
-    /// waits for its reply until it has replied again.
-    silent: BTreeSet<NodeId>,
 }
 
 impl LiveMessages {
-    /// Executes the commands that the router has released. Returns true if there were any, because
-    /// later requests of their connections may then be sent.
+    pub(crate) fn new(budget: TurnBudget, bug: ActiveBug) -> Self {
+        Self {
+            bug,
+            budget,
+            subscriptions: Subscriptions::default(),
+            unanswered: Unanswered::default(),
+            waiting: VecDeque::new(),
+            waiting_bytes: 0,
+            cleanup_bytes: LIVE_BACKLOG_BYTES_MAX,
+            backlog: VecDeque::new(),
+            change_bytes: 0,
+            peer_bytes: BTreeMap::new(),
+            is_behind: false,
+            requests: Requests::new(),
+            replies: Replies::new(),
+        }
+    }
+
+    pub(crate) fn begin_turn(&mut self) {
+        self.budget.begin_turn();
+    }
+
+    pub(crate) fn has_deferred_work(&self) -> bool {
+        self.is_behind
+    }
+
+    /// Takes the commands that the router has released, and executes what fits into this turn.
+    /// Returns true if a command is complete, because later requests may then begin.
     pub(crate) fn run(&mut self, now: u64, router: &mut Router) -> bool {
-        let tasks = router.take_live_tasks();
-        let has_tasks = !tasks.is_empty();
-        for (conn, id, task) in tasks {
-            self.execute(now, conn, id, task, router);
+        for (conn, request, task) in router.take_live_tasks() {
+            let command = Command::of(task);
+            let caller = Caller { conn, request, bytes: command.bytes() };
+            self.waiting_bytes += caller.bytes;
+            self.waiting.push_back((caller, command));
         }
-        has_tasks
+        while self.begun_bytes() < LIVE_WINDOW_BYTES
+            && let Some((caller, command)) = self.waiting.pop_front()
+        {
+            self.waiting_bytes -= caller.bytes;
+            self.begin(now, caller, command, router);
+        }
+        self.limit_waiting(router);
+        let begun_bytes = self.begun_bytes();
+        while self.budget.has_room()
+            && let Some(job) = self.backlog.pop_front()
+        {
+            self.execute(job, router);
+        }
+        self.is_behind = !self.backlog.is_empty();
+        self.begun_bytes() < begun_bytes
     }
 
-    fn execute(&mut self, now: u64, conn: u64, id: u64, task: LiveTask, router: &mut Router) {
-        let (request, form) = match task {
-            LiveTask::Command(LiveCommand::Subscribe(channels)) => {
-                let reply = self.subscribe(conn, channels);
-                return router.complete(conn, id, reply);
-            }
-            LiveTask::Command(LiveCommand::Unsubscribe(channels)) => {
-                let reply = self.unsubscribe(conn, channels);
-                return router.complete(conn, id, reply);
-            }
-            LiveTask::Command(LiveCommand::Publish(message)) => {
-                (LiveRequest::Publish([message].into()), ReplyForm::Number)
-            }
-            LiveTask::Command(LiveCommand::NumSub(channels)) => {
-                let names = channels.names.clone();
-                (LiveRequest::Subscribers(channels), ReplyForm::Pairs(names))
-            }
-            LiveTask::Command(LiveCommand::Channels(filter)) => {
-                (LiveRequest::Channels(filter), ReplyForm::List)
-            }
-            LiveTask::Command(LiveCommand::NumPat) => (LiveRequest::Patterns, ReplyForm::Length),
-            LiveTask::Committed(replies, messages) => {
-                let (positions, messages) = messages.into_iter().unzip();
-                (LiveRequest::Publish(messages), ReplyForm::Transaction(replies, positions))
-            }
-        };
-        self.last_number += 1;
-        for node in router.linked_nodes() {
-            self.requests.entry(node).or_default().push((self.last_number, request.clone()));
-        }
-        let awaited = router.linked_nodes().filter(|node| !self.silent.contains(node)).collect();
-        let replies = self.answer(request, router);
-        let unanswered = Unanswered { conn, request: id, since: now, form, replies, awaited };
-        if unanswered.awaited.is_empty() {
-            return complete(unanswered, router);
-        }
-        self.unanswered.insert(self.last_number, unanswered);
+    fn begun_bytes(&self) -> usize {
+        self.unanswered.bytes() + self.change_bytes
     }
 
-    /// Executes a request with the subscriptions of this node only: delivers messages to its
-    /// clients, or counts or lists their subscriptions.
-    fn answer(&self, request: LiveRequest, router: &mut Router) -> Vec<Reply> {
-        let names = |kind: ChannelKind| {
-            let all = self.subscribers.range((kind, Bytes::new())..).map(|(subscription, _)| subscription);
-            all.take_while(move |(other, _)| *other == kind).map(|(_, name)| name)
-        };
-        match request {
-            LiveRequest::Publish(messages) => {
-                messages.into_iter().map(|message| Reply::int(self.deliver(message, router))).collect()
-            }
-            LiveRequest::Subscribers(channels) => {
-                let count = |name| self.subscribers.get(&(channels.kind, name)).map_or(0, BTreeSet::len);
-                channels.names.into_iter().map(|name| Reply::int(count(name) as u64)).collect()
-            }
-            LiveRequest::Channels(filter) => {
-                let fits = |name: &&Bytes| filter.pattern.as_ref().is_none_or(|pattern| fits(pattern, name));
-                names(filter.kind).filter(fits).cloned().map(Reply::Bulk).collect()
-            }
-            LiveRequest::Patterns => names(ChannelKind::Pattern).cloned().map(Reply::Bulk).collect(),
+    /// The pipeline of an open connection limits its commands. Nothing else limits what clients
+    /// leave behind when they close their connections.
+    fn limit_waiting(&mut self, router: &Router) {
+        if self.waiting_bytes > self.cleanup_bytes {
+            self.waiting.retain(|(caller, _)| router.is_connected(caller.conn));
+            self.waiting_bytes = self.waiting.iter().map(|(caller, _)| caller.bytes).sum();
+            self.cleanup_bytes = LIVE_BACKLOG_BYTES_MAX.max(2 * self.waiting_bytes);
+        } else if self.waiting.is_empty() {
+            self.cleanup_bytes = LIVE_BACKLOG_BYTES_MAX;
         }
     }
 
-    /// Delivers a message to the subscribers of this node, and returns their number. A client that
-    /// has several matching subscriptions gets the message several times, as in Redis.
-    fn deliver(&self, message: LiveMessage, router: &mut Router) -> u64 {
-        if self.subscribers.is_empty() {
-            return 0;
-        }
-        let LiveMessage { is_sharded, channel, body } = message;
-        let message = LiveMessage { is_sharded, channel: compact_bytes(channel), body: compact_bytes(body) };
-        let mut receivers = 0;
-        let mut send = |conns: &BTreeSet<u64>, pattern: Option<&Bytes>| {
-            receivers += conns.len() as u64;
-            for conn in conns {
-                let delivery = LiveDelivery { pattern: pattern.cloned(), message: message.clone() };
-                router.push(*conn, Push::Live(delivery));
+    fn begin(&mut self, now: u64, caller: Caller, command: Command, router: &Router) {
+        let job = match command {
+            Command::Change(change) => {
+                self.change_bytes += caller.bytes;
+                Job::Change(caller, change)
+            }
+            Command::Request(request, form) => {
+                let number = self.unanswered.insert(now, caller, form, router);
+                for node in router.linked_nodes() {
+                    self.requests.entry(node).or_default().push((number, request.clone()));
+                }
+                Job::Request(Origin::Own { number }, Execution::new(request))
             }
         };
-        let kind = if is_sharded { ChannelKind::Sharded } else { ChannelKind::Channel };
-        if let Some(conns) = self.subscribers.get(&(kind, message.channel.clone())) {
-            send(conns, None);
-        }
-        if !is_sharded {
-            let patterns = self.subscribers.range((ChannelKind::Pattern, Bytes::new())..);
-            for ((_, pattern), conns) in patterns.take_while(|((kind, _), _)| *kind == ChannelKind::Pattern) {
-                if fits(pattern, &message.channel) {
-                    send(conns, Some(pattern));
+        self.backlog.push_back(job);
+    }
+
+    /// Executes a job, or a part of it. Then the rest returns to the backlog.
+    fn execute(&mut self, job: Job, router: &mut Router) {
+        let Self { subscriptions, budget, .. } = self;
+        match job {
+            Job::Change(Caller { conn, request, bytes }, change) => {
+                self.change_bytes -= bytes;
+                let reply = match change {
+                    _ if !router.is_connected(conn) => return,
+                    Change::Subscribe(channels) => subscriptions.subscribe(conn, channels, budget),
+                    Change::Unsubscribe(channels) => subscriptions.unsubscribe(conn, channels, budget),
+                };
+                router.complete(conn, request, reply);
+            }
+            Job::Disconnect(conn) => subscriptions.remove_connection(conn, budget),
+            Job::Request(origin, mut execution) => {
+                match subscriptions.execute(&mut execution, router, budget) {
+                    Some(replies) => self.reply(origin, replies, router),
+                    None if self.bug.is(Bug::InterruptedMessageOvertaken) => {
+                        self.backlog.push_back(Job::Request(origin, execution));
+                    }
+                    None => self.backlog.push_front(Job::Request(origin, execution)),
                 }
             }
         }
-        receivers
     }
 
-    fn subscribe(&mut self, conn: u64, channels: ChannelNames) -> Reply {
-        let ChannelNames { kind, names } = channels;
-        let own = self.by_connection.entry(conn).or_default();
-        if own.len() + names.len() > CHANNELS_MAX {
-            let text = format!(
-                "a connection can have at most {CHANNELS_MAX} subscriptions; send UNSUBSCRIBE for some, \
-                 use a pattern, or open another connection"
-            );
-            return Reply::error(Code::Err, text);
-        }
-        let mut count = count(own, kind);
-        let mut replies = Vec::new();
-        for name in names {
-            // The name is copied. Without a copy, it would keep the whole read buffer in memory.
-            let name = Bytes::copy_from_slice(&name);
-            if own.insert((kind, name.clone())) {
-                self.subscribers.entry((kind, name.clone())).or_default().insert(conn);
-                count += 1;
+    fn reply(&mut self, origin: Origin, replies: Vec<Reply>, router: &mut Router) {
+        match origin {
+            Origin::Own { number } => self.unanswered.own_node_replied(number, replies, router),
+            Origin::Peer { node, number, bytes } => {
+                let left_bytes =
+                    self.peer_bytes.get_mut(&node).expect("each request in the backlog is counted");
+                *left_bytes -= bytes;
+                if *left_bytes == 0 {
+                    self.peer_bytes.remove(&node);
+                }
+                if let Some(number) = number {
+                    self.replies.entry(node).or_default().push((number, replies));
+                }
             }
-            replies.push(notice(["subscribe", "psubscribe", "ssubscribe"], kind, Reply::Bulk(name), count));
-        }
-        Reply::Array(replies)
-    }
-
-    fn unsubscribe(&mut self, conn: u64, channels: ChannelNames) -> Reply {
-        let ChannelNames { kind, mut names } = channels;
-        let mut own = self.by_connection.remove(&conn).unwrap_or_default();
-        let commands = ["unsubscribe", "punsubscribe", "sunsubscribe"];
-        let mut count = count(&own, kind);
-        if names.is_empty() {
-            names = own.iter().filter(|(other, _)| *other == kind).map(|(_, name)| name.clone()).collect();
-        }
-        let mut replies = Vec::new();
-        for name in names {
-            let subscription = (kind, name);
-            if own.remove(&subscription) {
-                self.remove_subscriber(conn, &subscription);
-                count -= 1;
-            }
-            replies.push(notice(commands, kind, Reply::Bulk(subscription.1), count));
-        }
-        if replies.is_empty() {
-            replies.push(notice(commands, kind, Reply::Nil, count));
-        }
-        if !own.is_empty() {
-            self.by_connection.insert(conn, own);
-        }
-        Reply::Array(replies)
-    }
-
-    fn remove_subscriber(&mut self, conn: u64, subscription: &Subscription) {
-        let conns = self.subscribers.get_mut(subscription).expect("each subscription is in both tables");
-        conns.remove(&conn);
-        if conns.is_empty() {
-            self.subscribers.remove(subscription);
         }
     }
 
-    /// Ends all subscriptions of a connection.
+    /// Ends all subscriptions of a connection at once, because no message may follow the reply to
+    /// RESET.
+    pub(crate) fn reset(&mut self, conn: u64) {
+        self.subscriptions.remove_connection(conn, &mut self.budget);
+    }
+
+    /// Ends all subscriptions of a closed connection, before later commands take effect.
     pub(crate) fn disconnected(&mut self, conn: u64) {
-        for subscription in self.by_connection.remove(&conn).unwrap_or_default() {
-            self.remove_subscriber(conn, &subscription);
+        if self.subscriptions.has_connection(conn) {
+            self.backlog.push_back(Job::Disconnect(conn));
         }
     }
 
-    /// Executes the Pub/Sub requests of another node with the subscriptions of this node's clients.
-    pub(crate) fn requested(&mut self, peer: NodeId, requests: Vec<(u64, LiveRequest)>, router: &mut Router) {
+    /// Adds the requests of another node to the backlog.
+    pub(crate) fn requested(&mut self, node: NodeId, requests: Vec<(u64, LiveRequest)>) {
         for (number, request) in requests {
-            let replies = self.answer(request, router);
-            self.replies.entry(peer).or_default().push((number, replies));
-        }
-    }
-
-    /// Processes the replies of another node to the Pub/Sub requests of this node.
-    pub(crate) fn replied(&mut self, peer: NodeId, replies: Vec<(u64, Vec<Reply>)>, router: &mut Router) {
-        self.silent.remove(&peer);
-        for (number, replies) in replies {
-            let Some(unanswered) = self.unanswered.get_mut(&number) else { continue };
-            if unanswered.awaited.remove(&peer) {
-                unanswered.replies = combine(core::mem::take(&mut unanswered.replies), replies);
+            let held_bytes = self.peer_bytes.entry(node).or_default();
+            if *held_bytes >= LIVE_BACKLOG_BYTES_MAX {
+                self.replies.entry(node).or_default().push((number, empty_replies(&request)));
+                continue;
             }
-            self.complete_if_answered(number, router);
+            let bytes = RECORD_BYTES + request.weight();
+            *held_bytes += bytes;
+            let origin = Origin::Peer { node, number: Some(number), bytes };
+            self.backlog.push_back(Job::Request(origin, Execution::new(request)));
         }
     }
 
-    fn complete_if_answered(&mut self, number: u64, router: &mut Router) {
-        if self.unanswered.get(&number).is_some_and(|unanswered| unanswered.awaited.is_empty()) {
-            complete(self.unanswered.remove(&number).expect("the request exists"), router);
-        }
+    /// Processes the replies of another node to the requests of this node.
+    pub(crate) fn replied(
+        &mut self,
+        now: u64,
+        peer: NodeId,
+        replies: Vec<(u64, Vec<Reply>)>,
+        router: &mut Router,
+    ) {
+        self.unanswered.peer_replied(now, peer, replies, router);
     }
 
     /// Stops waiting for the replies of a node, because the link to it has failed.
     pub(crate) fn link_down(&mut self, peer: NodeId, router: &mut Router) {
         self.requests.remove(&peer);
-        self.silent.remove(&peer);
-        let concerned: Vec<u64> =
-            self.unanswered.iter().filter(|(_, one)| one.awaited.contains(&peer)).map(|(n, _)| *n).collect();
-        for number in concerned {
-            self.unanswered.get_mut(&number).expect("the request exists").awaited.remove(&peer);
-            self.complete_if_answered(number, router);
+        self.unanswered.link_down(peer, router);
+    }
+
+    /// Called when the link from a node has ended. Its messages are still delivered.
+    pub(crate) fn forget_link_from(&mut self, peer: NodeId) {
+        self.replies.remove(&peer);
+        for job in &mut self.backlog {
+            if let Job::Request(Origin::Peer { node, number, .. }, _) = job
+                && *node == peer
+            {
+                *number = None;
+            }
         }
     }
 
-    /// Replies to clients whose requests have waited too long for other nodes. Such a reply leaves
-    /// out the nodes that have not answered.
     pub(crate) fn tick(&mut self, now: u64, router: &mut Router) {
-        while let Some(first) = self.unanswered.first_entry()
-            && first.get().since + REPLY_TIMEOUT_US < now
-        {
-            let late = first.remove();
-            self.silent.extend(&late.awaited);
-            complete(late, router);
+        self.unanswered.tick(now, router);
+        for node in self.peer_bytes.keys().filter(|_| self.is_behind) {
+            self.replies.entry(*node).or_default().push((BACKLOG_REPORT, Vec::new()));
         }
     }
 
     /// Returns the requests and replies that must be sent to other nodes, and removes them here.
     pub(crate) fn take_outgoing(&mut self) -> (Requests, Replies) {
-        (core::mem::take(&mut self.requests), core::mem::take(&mut self.replies))
+        (take(&mut self.requests), take(&mut self.replies))
     }
-}
-
-fn fits(pattern: &[u8], name: &[u8]) -> bool {
-    let mut work = usize::MAX;
-    matches_pattern(pattern, name, &mut work)
-}
-
-/// Counts the subscriptions of a connection, for the reply to SUBSCRIBE or UNSUBSCRIBE.
-/// Subscriptions of SSUBSCRIBE are counted separately from all others.
-fn count(own: &BTreeSet<Subscription>, kind: ChannelKind) -> u64 {
-    let is_sharded = |kind| kind == ChannelKind::Sharded;
-    own.iter().filter(|(other, _)| is_sharded(*other) == is_sharded(kind)).count() as u64
-}
-
-fn notice(commands: [&str; 3], kind: ChannelKind, name: Reply, count: u64) -> Reply {
-    let command = match kind {
-        ChannelKind::Channel => commands[0],
-        ChannelKind::Pattern => commands[1],
-        ChannelKind::Sharded => commands[2],
-    };
-    Reply::Array([Reply::text(command), name, Reply::int(count)].into())
-}
-
-fn complete(unanswered: Unanswered, router: &mut Router) {
-    let Unanswered { conn, request, form, replies, .. } = unanswered;
-    let reply = match form {
-        ReplyForm::Number => replies.into_iter().next().unwrap_or(Reply::Int(0)),
-        ReplyForm::Transaction(mut all, positions) => {
-            positions.into_iter().zip(replies).for_each(|(position, reply)| all.insert(position, reply));
-            Reply::Array(all)
-        }
-        ReplyForm::Pairs(names) => {
-            let pairs = names.into_iter().zip(replies);
-            Reply::Array(pairs.flat_map(|(name, number)| [Reply::Bulk(name), number]).collect())
-        }
-        ReplyForm::List => Reply::Array(replies),
-        ReplyForm::Length => Reply::int(replies.len() as u64),
-    };
-    router.complete(conn, request, reply);
 }

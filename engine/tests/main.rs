@@ -12,6 +12,7 @@ mod health;
 mod key_expiry;
 #[cfg(feature = "bugs")]
 mod leader_leases;
+mod live_messages;
 mod rejected_requests;
 mod router;
 mod shortages;

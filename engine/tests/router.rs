@@ -59,6 +59,20 @@ fn replies(router: &mut Router) -> Vec<(u64, Reply)> {
 }
 
 #[test]
+fn the_requests_of_a_crowd_time_out_over_several_ticks() {
+    let mut router = Router::new(NODES[0], Boot(1), 16, ActiveBug::default());
+    for conn in 1..=2500 {
+        router.connected(conn, true, None);
+        router.requests(1, conn, vec![request(1, set("a"))]);
+    }
+    let mut refused_in_tick = |now| {
+        router.tick(now);
+        replies(&mut router).len()
+    };
+    assert_eq!([2, 1_000_000, 1_000_001, 1_000_002].map(&mut refused_in_tick), [0, 1024, 452, 1024]);
+}
+
+#[test]
 fn a_part_that_is_sent_again_keeps_its_position_while_another_part_is_pending() {
     let (a, b) = (shard_of(b"a", 16), shard_of(b"b", 16));
     assert_ne!(a, b);

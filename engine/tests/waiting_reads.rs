@@ -3,8 +3,9 @@
 use crate::simulated_cluster::{SimulatedCluster, set};
 use bytes::Bytes;
 use quorate_engine::effect::{Input, Request, RequestKind, Side};
+use quorate_engine::turn_budget::{SOCKET_WORK, TURN_WORK};
 use quorate_protocol::id::NodeId;
-use quorate_protocol::limits::{CONTINUED_PER_TURN_MAX, WAITING_READS_MAX, WAITING_REPLY_BYTES_PER_TICK};
+use quorate_protocol::limits::{WAITING_READS_MAX, WAITING_REPLY_BYTES_PER_TICK};
 use quorate_protocol::op::{Op, WaitingRead, shard_of};
 use quorate_protocol::reply::{Code, Reply};
 
@@ -117,7 +118,7 @@ fn a_crowd_wakes_in_bounded_steps() {
     cluster.turn_work = Some((|counts| [10_000 - counts.waiting_reads as u64, 0], [0, 0]));
     write(&mut cluster, other, KEY, "new");
     let [most, _] = cluster.turn_work.expect("the counting is enabled").1;
-    assert_eq!((crowd_replies(&cluster).len(), most), (10_000, CONTINUED_PER_TURN_MAX as u64));
+    assert_eq!((crowd_replies(&cluster).len(), most), (10_000, (TURN_WORK / SOCKET_WORK) as u64));
     let is_new = |reply: &&Reply| matches!(reply, Reply::Array(fields) if fields[0] == Reply::text("new"));
     assert!(crowd_replies(&cluster).iter().all(is_new));
 }

@@ -73,6 +73,14 @@ wire_struct! {
     }
 }
 
+impl ChannelNames {
+    /// The approximate memory that the names hold, in bytes.
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        self.names.iter().map(|name| 32 + name.len()).sum()
+    }
+}
+
 wire_enum! {
     /// A request about live messages that a node sends to every node. Each node answers for its own
     /// clients, with an array.
@@ -98,7 +106,7 @@ impl LiveRequest {
             Self::Publish(messages) => {
                 messages.iter().map(|message| 64 + message.channel.len() + message.body.len()).sum()
             }
-            Self::Subscribers(channels) => channels.names.iter().map(|name| 32 + name.len()).sum(),
+            Self::Subscribers(channels) => channels.weight(),
             Self::Channels(filter) => filter.pattern.as_ref().map_or(0, Bytes::len),
             Self::Patterns => 0,
         }

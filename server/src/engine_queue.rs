@@ -19,11 +19,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use quorate_engine::effect::Input;
 use quorate_protocol::limits::{ENGINE_QUEUE_BYTES_MAX, ENGINE_QUEUE_REQUESTS_MAX};
+use quorate_protocol::peer::LinkFrame;
 use tokio::sync::Notify;
 
 /// A turn takes at most this number of inputs from the work channel.
 const TURN_INPUTS_MAX: usize = 256;
-/// A turn takes no further work after this number of client requests. They need about 1 ms.
+/// A turn takes no further work after this number of requests and replies. They need about 1 ms.
 const TURN_REQUESTS_MAX: usize = 256;
 /// A turn takes no further work after requests of this total size.
 const TURN_BYTES_MAX: usize = 1 << 20;
@@ -61,7 +62,7 @@ impl Channels {
         let (mut requests, mut bytes) = (0, 0);
         let enough = self.work.iter().take(TURN_INPUTS_MAX).position(|(input, weight)| {
             let full = requests >= TURN_REQUESTS_MAX || bytes >= TURN_BYTES_MAX;
-            requests += requests_in(input);
+            requests += requests_in(input) + peer_messages_in(input);
             bytes += weight;
             full
         });
@@ -76,6 +77,19 @@ impl Channels {
 
 fn requests_in(input: &Input) -> usize {
     if let Input::Requests { requests, .. } = input { requests.len() } else { 0 }
+}
+
+/// Counts the requests, replies and push messages in a frame of another node.
+fn peer_messages_in(input: &Input) -> usize {
+    let Input::Link { frame, .. } = input else { return 0 };
+    match frame {
+        LinkFrame::Forward(forward) => forward.requests.len(),
+        LinkFrame::Answers(answers) => answers.len(),
+        LinkFrame::Pushes(pushes) => pushes.len(),
+        LinkFrame::LiveRequests(requests) => requests.len(),
+        LinkFrame::LiveReplies(replies) => replies.len(),
+        _ => 0,
+    }
 }
 
 /// One of the two channels of the queue.
@@ -198,9 +212,10 @@ impl EngineQueue {
 mod tests {
     use std::time::Duration;
 
-    use quorate_engine::effect::{Request, RequestKind};
+    use quorate_engine::effect::{Request, RequestKind, Side};
 
-    use quorate_protocol::id::ShardId;
+    use quorate_protocol::id::{NodeId, ShardId};
+    use quorate_protocol::live_messages::LiveRequest;
 
     use super::*;
 
@@ -239,6 +254,18 @@ mod tests {
         }
         queue.take(&mut turn);
         assert_eq!(turn.inputs.len(), 1);
+    }
+
+    #[test]
+    fn the_requests_of_other_nodes_count_towards_a_turn() {
+        let queue = EngineQueue::default();
+        for _ in 0..3 {
+            let frame = LinkFrame::LiveRequests(vec![(1, LiveRequest::Patterns); TURN_REQUESTS_MAX / 2]);
+            queue.post(Input::Link { peer: NodeId(2), side: Side::Reached, frame }, 1);
+        }
+        let mut turn = TurnInputs::default();
+        queue.take(&mut turn);
+        assert_eq!(turn.inputs.len(), 2);
     }
 
     #[tokio::test]

@@ -6,8 +6,8 @@
 //! - The loop works in turns. In each turn, the engine gets the waiting inputs, a tick if one is
 //!   due, and `EndOfTurn`. After that, all effects are performed in order. Only the writes to the
 //!   journal begin later, when the Raft frames of the turn were sent.
-//! - If the engine has more work than fits into one turn, the next turn begins at once. It does not
-//!   wait for a new input.
+//! - If the engine has more work than fits into one turn, or connections with output were not woken
+//!   yet, the next turn begins at once. It does not wait for a new input.
 //! - If the event loop is late, it skips the ticks that it has missed.
 //! - A disk failure ends the process, because a node must not continue on a disk that may lose
 //!   data. A panic also ends the process (`main.rs`).
@@ -33,6 +33,7 @@ use crate::memory::allocator::release_if_requested;
 use crate::output_queue::Output;
 use crate::shared_state::Shared;
 use crate::storage::{Listener, StorageThreads};
+use crate::wake_queue::WakeQueue;
 
 /// Passes events of the disk to the engine, for example that a commit is on stable storage.
 #[derive(Debug)]
@@ -96,13 +97,14 @@ pub async fn run(mut engine: Engine, shared: Arc<Shared>, disk: StorageThreads) 
     let mut evicted = Vec::new();
     let mut turn = TurnInputs::default();
     let mut batches = Vec::new();
+    let mut wake_queue = WakeQueue::default();
     let mut next_tick = clock::now().mono;
     let mut timer_at_us = next_tick;
     let mut timer = pin!(sleep(Duration::ZERO));
     let mut stopped_at = None;
     let mut resigning = false;
     loop {
-        if engine.has_deferred_work() || shared.engine_queue.has_input() {
+        if engine.has_deferred_work() || !wake_queue.is_empty() || shared.engine_queue.has_input() {
             // The tasks that read and write sockets share this thread, so they must run between two
             // turns of the engine.
             yield_now().await;
@@ -126,22 +128,16 @@ pub async fn run(mut engine: Engine, shared: Arc<Shared>, disk: StorageThreads) 
             engine.step(now, Input::Stopped, &mut fx);
         }
         let mut pushes = Invalidations::new();
+        shared.tracking.begin_turn();
         if now.mono >= next_tick {
             shared.tracking.tick(now.mono, &mut pushes);
-            shared.logins.tick(now.mono);
-            log_limit::log_counts(now.mono, false);
-            shared.read_cache.drop_old_generations();
-            release_if_requested();
-            let counts = engine.metrics();
-            disk.set_message_bytes(counts.message_bytes);
-            *shared.counts.lock() = counts;
-            *shared.health.lock() = engine.health(now.mono);
+            maintain(now.mono, &engine, &shared, &disk);
             next_tick = (next_tick + TICK).max(now.mono);
             engine.step(now, Input::CacheReads(shared.read_cache.take_read_shards()), &mut fx);
             engine.step(now, Input::Tick, &mut fx);
         }
         engine.step(now, Input::EndOfTurn, &mut fx);
-        let sends = perform(&mut fx, &shared, &disk, &mut evicted, &mut batches, pushes);
+        let sends = perform(&mut fx, &shared, &disk, &mut evicted, &mut batches, &mut wake_queue, pushes);
         shared.turn_durations.record(clock::mono() - now.mono);
         if sends && !batches.is_empty() {
             // During this pause, other tasks send the Raft frames to the followers. Only then does
@@ -166,6 +162,18 @@ pub async fn run(mut engine: Engine, shared: Arc<Shared>, disk: StorageThreads) 
     }
 }
 
+/// The regular work of the server in a tick.
+fn maintain(now: u64, engine: &Engine, shared: &Shared, disk: &StorageThreads) {
+    shared.logins.tick(now);
+    log_limit::log_counts(now, false);
+    shared.read_cache.drop_old_generations();
+    release_if_requested();
+    let counts = engine.metrics();
+    disk.set_message_bytes(counts.message_bytes);
+    *shared.counts.lock() = counts;
+    *shared.health.lock() = engine.health(now);
+}
+
 async fn end(disk: StorageThreads) {
     // `close` blocks this thread. So first, other tasks get the time to send the last frames.
     yield_now().await;
@@ -184,11 +192,12 @@ fn perform(
     disk: &StorageThreads,
     evicted: &mut Vec<(ShardId, Bytes)>,
     batches: &mut Vec<Persist>,
+    wake_queue: &mut WakeQueue,
     mut pushes: Invalidations,
 ) -> bool {
     let mut sends = false;
-    let mut touched = Vec::new();
-    shared.output_queues.add_invalidations(&mut pushes, &mut touched);
+    let output_queues = &*shared.output_queues;
+    wake_queue.add_invalidations(output_queues, &mut pushes);
     for effect in fx.drain(..) {
         match effect {
             Effect::Persist(batch) => batches.push(batch),
@@ -212,23 +221,21 @@ fn perform(
             }
             Effect::Link { peer, side, frame } => shared.peers.send_link(peer, side, frame),
             Effect::Reply { conn, request, reply } => {
-                shared.output_queues.add(conn, Output::Reply(request, reply), &mut touched);
+                wake_queue.add(output_queues, conn, Output::Reply(request, reply));
             }
-            Effect::Push { conn, push } => shared.output_queues.add(conn, Output::Push(push), &mut touched),
-            Effect::Close { conn, reason } => {
-                shared.output_queues.add(conn, Output::Close(reason), &mut touched)
-            }
+            Effect::Push { conn, push } => wake_queue.add(output_queues, conn, Output::Push(push)),
+            Effect::Close { conn, reason } => wake_queue.add(output_queues, conn, Output::Close(reason)),
             Effect::Members(members) => shared.peers.address_book.set_members(members),
             Effect::FeatureLevel(level) => shared.peers.address_book.set_cluster_level(level),
             Effect::Users(users) => shared.logins.set_users(users),
             Effect::UsersValidUntil(until_us) => shared.logins.set_valid_until(until_us),
             Effect::Cache(effect) => {
                 shared.tracking.apply(&shared.read_cache, effect, evicted, &mut pushes);
-                shared.output_queues.add_invalidations(&mut pushes, &mut touched);
+                wake_queue.add_invalidations(output_queues, &mut pushes);
             }
             Effect::Track(effect) => {
                 shared.tracking.apply_track_effect(effect, &mut pushes);
-                shared.output_queues.add_invalidations(&mut pushes, &mut touched);
+                wake_queue.add_invalidations(output_queues, &mut pushes);
             }
             Effect::Log(level, line) => log_limit::write(log_limit::level_of(level), line),
             Effect::LogEvent(level, event) => {
@@ -237,8 +244,6 @@ fn perform(
         }
     }
     shared.read_cache.retain_absent(evicted);
-    for output_queue in touched {
-        output_queue.wake();
-    }
+    wake_queue.wake_some();
     sends
 }

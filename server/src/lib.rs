@@ -36,3 +36,4 @@ pub mod storage;
 pub mod subcommands;
 mod tls;
 pub mod traffic;
+mod wake_queue;

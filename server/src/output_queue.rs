@@ -11,13 +11,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use quorate_engine::turn_budget::delivery_work;
 use quorate_protocol::limits::PUSHES_MAX;
 use quorate_protocol::peer::Push;
 use quorate_protocol::reply::Reply;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-use crate::cache::client_tracking::{Invalidation, Invalidations};
+use crate::cache::client_tracking::Invalidation;
 use crate::scripts::{ScriptRun, ScriptStep};
 
 /// Output for a client connection.
@@ -49,14 +50,31 @@ impl Output {
     pub fn pushed_bytes(&self) -> usize {
         match self {
             Self::Push(push) => 64 + push.weight(),
-            Self::Invalidate(Invalidation::Keys(keys)) => {
-                64 + keys.iter().map(|key| 32 + key.len()).sum::<usize>()
-            }
-            Self::Invalidate(Invalidation::All) => 64,
+            Self::Invalidate(stale) => stale.weight(),
             Self::Reply(..) | Self::Close(_) | Self::Kill | Self::ReleaseMemory => 0,
             Self::CheckLogin | Self::ScriptMayBegin | Self::ScriptStep(_) => 0,
         }
     }
+
+    pub(crate) fn kind(&self) -> OutputKind {
+        if matches!(self, Self::Push(_) | Self::Invalidate(_)) { OutputKind::Push } else { OutputKind::Reply }
+    }
+
+    /// Returns the work of sending the output, as its source has counted it in a `TurnBudget`.
+    fn work(&self) -> usize {
+        delivery_work(match self {
+            Self::Reply(_, reply) => reply.weight(),
+            Self::Push(push) => push.weight(),
+            _ => self.pushed_bytes(),
+        })
+    }
+}
+
+/// Distinguishes push messages from the output for which a client waits.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum OutputKind {
+    Reply,
+    Push,
 }
 
 #[derive(Debug, Default)]
@@ -64,6 +82,27 @@ struct PendingOutput {
     outs: Vec<Output>,
     pushed_bytes: usize,
     overflowed: bool,
+    /// The work of sending the output of `add_and_schedule`.
+    work: usize,
+    /// For each `OutputKind`: true if a call of `wake_scheduled` will come.
+    is_scheduled: [bool; 2],
+}
+
+impl PendingOutput {
+    fn add(&mut self, out: Output) {
+        let drops_all = |out: &Output| matches!(out, Output::Invalidate(Invalidation::All));
+        if drops_all(&out) && self.outs.last().is_some_and(drops_all) {
+            return;
+        }
+        self.pushed_bytes += out.pushed_bytes();
+        if self.pushed_bytes > PUSHES_MAX {
+            self.overflowed = true;
+            self.outs.clear();
+        }
+        if !self.overflowed {
+            self.outs.push(out);
+        }
+    }
 }
 
 /// The output that a connection still has to send to its client.
@@ -77,19 +116,36 @@ impl OutputQueue {
     /// Adds output. The caller must call `wake` afterwards, so that the task of the connection
     /// sends it.
     pub fn add(&self, out: Output) {
+        self.pending.lock().add(out);
+    }
+
+    /// Adds output. If the result is true, the caller must call `wake_scheduled` soon. A queue that
+    /// is half full is woken at once.
+    pub(crate) fn add_and_schedule(&self, out: Output) -> bool {
         let mut pending = self.pending.lock();
-        let drops_all = |out: &Output| matches!(out, Output::Invalidate(Invalidation::All));
-        if drops_all(&out) && pending.outs.last().is_some_and(drops_all) {
-            return;
+        let was_scheduled = std::mem::replace(&mut pending.is_scheduled[out.kind() as usize], true);
+        pending.work += out.work();
+        pending.add(out);
+        if pending.pushed_bytes > PUSHES_MAX / 2 {
+            self.wake();
         }
-        pending.pushed_bytes += out.pushed_bytes();
-        if pending.pushed_bytes > PUSHES_MAX {
-            pending.overflowed = true;
-            pending.outs.clear();
-        }
-        if !pending.overflowed {
-            pending.outs.push(out);
-        }
+        !was_scheduled
+    }
+
+    /// Wakes the task of the connection, and returns the work that it has to do.
+    pub(crate) fn wake_scheduled(&self, kind: OutputKind) -> usize {
+        let mut pending = self.pending.lock();
+        pending.is_scheduled[kind as usize] = false;
+        let work = pending.work;
+        drop(pending);
+        self.wake();
+        work
+    }
+
+    /// Returns true if `take` would return no output and no error.
+    pub(crate) fn is_empty(&self) -> bool {
+        let pending = self.pending.lock();
+        pending.outs.is_empty() && !pending.overflowed
     }
 
     /// Wakes the task of the connection, so that it sends the queued output.
@@ -107,7 +163,7 @@ impl OutputQueue {
     #[must_use]
     pub fn take(&self) -> Option<Vec<Output>> {
         let mut pending = self.pending.lock();
-        pending.pushed_bytes = 0;
+        (pending.pushed_bytes, pending.work) = (0, 0);
         (!pending.overflowed).then(|| std::mem::take(&mut pending.outs))
     }
 }
@@ -136,31 +192,19 @@ impl OutputQueues {
         self.by_conn.lock().remove(&conn);
     }
 
-    /// Adds output for a connection, and adds its queue to `touched`. When all output has been
-    /// added, the caller must call `wake` for each queue in `touched`, so that the connections send
-    /// the output.
-    pub fn add(&self, conn: u64, out: Output, touched: &mut Vec<Arc<OutputQueue>>) {
-        let output_queues = self.by_conn.lock();
-        let Some(output_queue) = output_queues.get(&conn) else { return };
-        output_queue.add(out);
-        if !touched.last().is_some_and(|last| Arc::ptr_eq(last, output_queue)) {
-            touched.push(Arc::clone(output_queue));
+    /// Passes the queue of a connection to `visit`, unless the connection has ended.
+    pub(crate) fn with(&self, conn: u64, visit: impl FnOnce(&Arc<OutputQueue>)) {
+        if let Some(output_queue) = self.by_conn.lock().get(&conn) {
+            visit(output_queue);
         }
     }
 
     /// Adds output for a connection, and wakes its task.
     pub fn send(&self, conn: u64, out: Output) {
-        if let Some(output_queue) = self.by_conn.lock().get(&conn) {
+        self.with(conn, |output_queue| {
             output_queue.add(out);
             output_queue.wake();
-        }
-    }
-
-    /// Like `add`, for each of the invalidations.
-    pub fn add_invalidations(&self, pushes: &mut Invalidations, touched: &mut Vec<Arc<OutputQueue>>) {
-        for (conn, stale) in pushes.drain(..) {
-            self.add(conn, Output::Invalidate(stale), touched);
-        }
+        });
     }
 }
 

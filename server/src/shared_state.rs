@@ -5,9 +5,11 @@ use std::sync::atomic::AtomicU64;
 
 use parking_lot::Mutex;
 use quorate_engine::engine::{Counts, Health};
+use quorate_engine::turn_budget::{SOCKET_WORK, TURN_WORK};
 use quorate_protocol::id::NodeId;
 use quorate_protocol::limits::TRACKED_MAX;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
+use tokio::task::yield_now;
 use tokio_util::sync::CancellationToken;
 
 use crate::cache::client_tracking::Tracking;
@@ -33,6 +35,8 @@ pub struct Shared {
     pub engine_queue: Arc<EngineQueue>,
     /// Output of the engine for client connections, such as replies.
     pub output_queues: Arc<OutputQueues>,
+    /// The permits of `wait_to_close`.
+    pub closing: Semaphore,
     /// Connections to other nodes.
     pub peers: Arc<Peers>,
     /// The keys for TLS, and what the node allows.
@@ -96,6 +100,7 @@ impl Shared {
             security,
             engine_queue,
             output_queues,
+            closing: Semaphore::new(TURN_WORK / SOCKET_WORK),
             tracking: Tracking::new(read_cache.shards(), TRACKED_MAX),
             read_cache,
             client_memory: Arc::new(ClientMemory::new(client_memory)),
@@ -113,6 +118,13 @@ impl Shared {
             turn_durations: Histogram::default(),
             disk_size_bytes: AtomicU64::new(0),
         }
+    }
+
+    /// Waits until a client connection may close its socket. If thousands end together, the other
+    /// tasks run whenever the budget of a turn is spent.
+    pub(crate) async fn wait_to_close(&self) {
+        let _permit = self.closing.acquire().await;
+        yield_now().await;
     }
 
     /// Returns why the node serves no clients, for `/readyz` and READY. `life` counts how often the

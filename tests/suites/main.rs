@@ -6,6 +6,7 @@ mod ages;
 mod aliases;
 mod backup_and_restore;
 mod bench_client;
+mod bursts;
 mod cache_hits;
 mod check_subcommand;
 mod cli;

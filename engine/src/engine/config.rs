@@ -10,6 +10,7 @@ use super::founding_check::InitialQuorum;
 use crate::deliberate_bugs::ActiveBug;
 use crate::journal::SEGMENT_SIZE;
 use crate::shard::{MemoryLimit, ReplicaConfig};
+use crate::turn_budget::TURN_WORK;
 
 pub(super) const LOG_FLOOR_BYTES: u64 = 16 << 20;
 /// Much more than a segment of the journal. So a leader hardly ever reads from the segment that is
@@ -44,6 +45,8 @@ pub struct Config {
     pub store_evicts: bool,
     /// The maximum number of commands in progress in a shard. Further commands get `-BUSY`.
     pub in_flight_max: usize,
+    /// The work that one kind of fan-out may do in a turn, in the units of `TurnBudget`.
+    pub turn_work: usize,
     /// If true, a majority confirms each read, so that no read depends on a clock.
     pub quorum_reads: bool,
     /// The founders that a new data directory asks before it votes.
@@ -70,6 +73,7 @@ impl Config {
             store_memory: u64::MAX,
             store_evicts: false,
             in_flight_max: IN_FLIGHT_MAX,
+            turn_work: TURN_WORK,
             quorum_reads: false,
             initial_quorum: InitialQuorum::Majority,
             new_peer_address: None,

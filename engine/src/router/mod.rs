@@ -36,6 +36,10 @@ use routes::Routes;
 /// few clients may be told twice.
 const LOST_LOCKS_MAX: usize = 16_384;
 
+/// A tick checks at most this many client connections for time-outs. So with 10,000 waiting
+/// clients, a time-out is up to 200 ms late.
+const CHECKED_PER_TICK_MAX: usize = 1024;
+
 /// The router of one node.
 pub struct Router {
     ctx: Context,
@@ -43,6 +47,10 @@ pub struct Router {
     connections: BTreeMap<u64, Box<Connection>>,
     /// Connections that may have unanswered requests. Only these are checked for time-outs.
     busy: BTreeSet<u64>,
+    /// The connection with which the next tick continues these checks.
+    next_checked: u64,
+    /// Connections whose pending requests may have waited for a reply that has just come.
+    completed: Vec<u64>,
     /// True if something has changed that may allow pending requests to be sent, for example
     /// because a shard has a new leader.
     must_dispatch: bool,
@@ -62,6 +70,8 @@ impl Router {
             ctx: Context { me, boot, shard_count, bug, routes, cache, output: Output::default() },
             connections: [(NODE_CONNECTION, Box::new(Connection::new(NODE_CONNECTION, false, None)))].into(),
             busy: BTreeSet::new(),
+            next_checked: 0,
+            completed: Vec::new(),
             must_dispatch: false,
             must_retry_overtaken: false,
             lost_locks: BTreeSet::new(),
@@ -233,9 +243,11 @@ impl Router {
     /// Sends the client the reply to a request that the engine has completed. Does nothing if the
     /// connection was closed in the meantime.
     pub fn complete(&mut self, conn_number: u64, request: u64, reply: Reply) {
-        if let Some(conn) = self.connections.get_mut(&conn_number) {
-            // Other requests may have waited for this reply.
-            self.must_dispatch |= conn.complete(request, reply, &mut self.ctx);
+        if let Some(conn) = self.connections.get_mut(&conn_number)
+            && conn.complete(request, reply, &mut self.ctx)
+            && self.completed.last() != Some(&conn_number)
+        {
+            self.completed.push(conn_number);
         }
     }
 
@@ -258,9 +270,15 @@ impl Router {
         self.push(to.number(), push);
     }
 
+    /// Returns true if the connection with this number is open.
+    #[must_use]
+    pub fn is_connected(&self, conn: u64) -> bool {
+        self.connections.contains_key(&conn)
+    }
+
     /// Delivers a message to the client with this connection number.
     pub fn push(&mut self, conn: u64, push: Push) {
-        if self.connections.contains_key(&conn) {
+        if self.is_connected(conn) {
             self.ctx.output.effects.push(Effect::Push { conn, push });
         }
     }
@@ -268,10 +286,17 @@ impl Router {
     /// Handles requests that have waited too long for a response or for a leader.
     pub fn tick(&mut self, now: u64) {
         self.ctx.cache.tick(now);
-        self.for_each_busy(|conn, ctx| conn.time_out_sent(now, ctx));
-        self.for_each_busy(|conn, ctx| conn.time_out_pending(now, ctx));
-        self.busy
-            .retain(|number| self.connections.get_mut(number).is_some_and(|conn| !conn.shrink_if_idle()));
+        let mut clients = self.busy.range(self.next_checked.max(NODE_CONNECTION + 1)..).copied();
+        let checked: Vec<u64> = clients.by_ref().take(CHECKED_PER_TICK_MAX).collect();
+        self.next_checked = clients.next().unwrap_or(0);
+        for number in [NODE_CONNECTION].into_iter().chain(checked) {
+            let Some(conn) = self.connections.get_mut(&number) else { continue };
+            conn.time_out_sent(now, &mut self.ctx);
+            conn.time_out_pending(now, &mut self.ctx);
+            if conn.shrink_if_idle() {
+                self.busy.remove(&number);
+            }
+        }
     }
 
     /// Sends the pending requests that can be sent now, for example because their shard got a
@@ -282,6 +307,11 @@ impl Router {
         }
         if core::mem::take(&mut self.must_dispatch) {
             self.for_each_busy(|conn, ctx| conn.dispatch(now, ctx));
+        }
+        for number in self.completed.drain(..) {
+            if let Some(conn) = self.connections.get_mut(&number) {
+                conn.dispatch(now, &mut self.ctx);
+            }
         }
     }
 

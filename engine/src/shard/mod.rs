@@ -44,6 +44,7 @@ use crate::deferred_drop::DeferredDrop;
 use crate::journal::{Configuration, Entry, File, HardState, Meta, RESET, ReplicaRecord, Standing};
 use crate::state::State;
 use crate::state::outcome::Requester;
+use crate::turn_budget::TurnBudget;
 use applied_state::AppliedState;
 use apply::Applier;
 use checkpoints::Checkpoints;
@@ -402,6 +403,12 @@ impl Shard {
             progress.entries.insert(0, reset);
         }
         Some(progress)
+    }
+
+    /// On the leader: continues the waiting reads that are due, as far as the budget allows.
+    /// Returns true if `flush` must confirm some of them again.
+    pub(crate) fn resume_waiting_reads(&mut self, now: u64, budget: &mut TurnBudget) -> bool {
+        self.leader(now).is_some_and(|(leader, mut cx)| leader.resume_waiting_reads(&mut cx, budget))
     }
 
     fn apply(&mut self, now: u64, entry: Entry, is_unanswered: &impl Fn(&Requester) -> bool) {

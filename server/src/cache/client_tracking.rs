@@ -25,6 +25,8 @@
 //!   two steps finds no value and fails.
 //! - The number of pairs of a key and a reader is limited by `TRACKED_MAX`. Above the limit, the
 //!   least recently read key of the shard is removed, and its readers get an invalidation.
+//! - An invalidation must not wait for a later turn, because replies would overtake it. So when the
+//!   `TurnBudget` is spent, clients are told to drop all keys, which is one message for each.
 //!
 //! Subtleties:
 //! - A reply may arrive so late that the read cache already has the value of a later write. So
@@ -45,6 +47,7 @@ use std::hash::BuildHasherDefault;
 use bytes::Bytes;
 use lru::LruCache;
 use quorate_engine::effect::{CacheEffect, TrackEffect, Tracked};
+use quorate_engine::turn_budget::{TurnBudget, delivery_work};
 use quorate_protocol::command::Tracks;
 use quorate_protocol::id::ShardId;
 use quorate_protocol::limits::{SHARDS, TRACKED_MAX};
@@ -65,6 +68,11 @@ const NAMED_KEYS_MAX: usize = 128;
 /// delay the engine. Instead, each call of `tick` frees the memory of at most this number of keys.
 const FREED_PER_TICK: usize = 4096;
 
+/// The work of removing one reader of a key from the table.
+const READER_WORK: usize = 1;
+/// This many comparisons of a key with a prefix are one unit of work.
+const COMPARISONS_PER_UNIT: usize = 32;
+
 /// The keys that a client must remove from its cache.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Invalidation {
@@ -72,6 +80,17 @@ pub enum Invalidation {
     Keys(Vec<Bytes>),
     /// All keys that the client has cached.
     All,
+}
+
+impl Invalidation {
+    /// The approximate memory that the invalidation holds, in bytes.
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        match self {
+            Self::Keys(keys) => 64 + keys.iter().map(|key| 32 + key.len()).sum::<usize>(),
+            Self::All => 64,
+        }
+    }
 }
 
 /// Invalidations, each with the number of the connection that must send it.
@@ -163,6 +182,8 @@ impl Stripe {
 #[derive(Debug, Default)]
 struct Clients {
     by_conn: BTreeMap<u64, Tracks>,
+    /// The connections with BCAST.
+    broadcast: BTreeSet<u64>,
     tracked: Tracked,
 }
 
@@ -180,6 +201,8 @@ pub struct Tracking {
     /// table, and `tick` frees the memory of the old one in small parts. So the engine is not
     /// delayed.
     discarded: Mutex<Vec<Stripe>>,
+    /// Only the thread of the engine uses it.
+    budget: Mutex<TurnBudget>,
 }
 
 impl Default for Tracking {
@@ -200,7 +223,13 @@ impl Tracking {
             stripes: (0..shards).map(|_| Mutex::new(Stripe::default())).collect(),
             stripe_max: max / usize::from(shards.max(1)),
             discarded: Mutex::new(Vec::new()),
+            budget: Mutex::new(TurnBudget::default()),
         }
+    }
+
+    /// Called before the effects of each turn.
+    pub fn begin_turn(&self) {
+        self.budget.lock().begin_turn();
     }
 
     /// Starts CLIENT TRACKING for a connection or changes its mode.
@@ -212,6 +241,7 @@ impl Tracking {
     pub fn begin(&self, conn: u64, tracks: Tracks, post: impl FnOnce(Tracked)) {
         self.used.store(true, Ordering::Release);
         let mut clients = self.clients.lock();
+        _ = if tracks.broadcast { clients.broadcast.insert(conn) } else { clients.broadcast.remove(&conn) };
         clients.by_conn.insert(conn, tracks);
         clients.update_tracked(post);
     }
@@ -221,6 +251,7 @@ impl Tracking {
     pub fn end(&self, conn: u64, post: impl FnOnce(Tracked)) {
         let mut clients = self.clients.lock();
         if clients.by_conn.remove(&conn).is_some() {
+            clients.broadcast.remove(&conn);
             clients.update_tracked(post);
         }
     }
@@ -341,16 +372,13 @@ impl Tracking {
         match effect {
             TrackEffect::Writes { conn, keys } => self.own_write(conn, &keys),
             TrackEffect::Flushed { shard } => {
-                let Some(stripe) = self.stripe_of(shard) else { return };
-                let old = std::mem::take(&mut *stripe.lock());
-                pushes.extend(old.readers.keys().map(|conn| (*conn, Invalidation::All)));
-                self.discarded.lock().push(old);
+                if let Some(stripe) = self.stripe_of(shard) {
+                    self.invalidate_all(&mut stripe.lock(), pushes);
+                }
             }
             TrackEffect::Changed { keys } => self.broadcast(&keys, pushes),
             TrackEffect::Gap => {
-                let clients = self.clients.lock();
-                let all = clients.by_conn.iter().filter(|(_, tracks)| tracks.broadcast);
-                pushes.extend(all.map(|(conn, _)| (*conn, Invalidation::All)));
+                pushes.extend(self.clients.lock().broadcast.iter().map(|conn| (*conn, Invalidation::All)));
             }
         }
     }
@@ -367,7 +395,7 @@ impl Tracking {
                 && *until <= now
                 && let Some((_, key)) = stripe.deadlines.pop_first()
             {
-                let readers = stripe.remove(&key);
+                let readers = self.remove_key(&mut stripe, &key, pushes);
                 pushes.extend(readers.into_iter().map(|conn| (conn, Invalidation::Keys(vec![key.clone()]))));
             }
         }
@@ -384,30 +412,41 @@ impl Tracking {
     fn remove_keys(&self, keys: impl IntoIterator<Item = Bytes>, pushes: &mut Invalidations) {
         let mut stale: BTreeMap<u64, Vec<Bytes>> = BTreeMap::new();
         for key in keys {
-            for conn in self.stripe(&key).lock().remove(&key) {
+            for conn in self.remove_key(&mut self.stripe(&key).lock(), &key, pushes) {
                 stale.entry(conn).or_default().push(key.clone());
             }
         }
         pushes.extend(stale.into_iter().map(|(conn, keys)| (conn, Invalidation::Keys(keys))));
     }
 
+    /// Removes a key and returns its readers. If the budget is spent, invalidates all keys of the
+    /// shard instead.
+    fn remove_key(&self, stripe: &mut Stripe, key: &Bytes, pushes: &mut Invalidations) -> Vec<u64> {
+        let Some(entry) = stripe.keys.peek(key) else { return Vec::new() };
+        let mut budget = self.budget.lock();
+        if !budget.has_room_for_burst() {
+            self.invalidate_all(stripe, pushes);
+            return Vec::new();
+        }
+        budget.spend(entry.readers.len() * (READER_WORK + delivery_work(key.len())));
+        stripe.remove(key)
+    }
+
+    fn invalidate_all(&self, stripe: &mut Stripe, pushes: &mut Invalidations) {
+        let old = std::mem::take(stripe);
+        pushes.extend(old.readers.keys().map(|conn| (*conn, Invalidation::All)));
+        self.discarded.lock().push(old);
+    }
+
     fn remove_shard(&self, shard: ShardId, pushes: &mut Invalidations) {
         let Some(stripe) = self.stripe_of(shard) else { return };
-        let old = std::mem::take(&mut *stripe.lock());
-        if old.keys.len() > NAMED_KEYS_MAX {
-            pushes.extend(old.readers.keys().map(|conn| (*conn, Invalidation::All)));
-        } else {
-            let mut stale: BTreeMap<u64, Vec<Bytes>> = BTreeMap::new();
-            for (key, entry) in &old.keys {
-                for conn in &entry.readers {
-                    stale.entry(*conn).or_default().push(key.clone());
-                }
-            }
-            pushes.extend(stale.into_iter().map(|(conn, keys)| (conn, Invalidation::Keys(keys))));
+        let mut stripe = stripe.lock();
+        if stripe.keys.len() > NAMED_KEYS_MAX {
+            return self.invalidate_all(&mut stripe, pushes);
         }
-        if !old.keys.is_empty() {
-            self.discarded.lock().push(old);
-        }
+        let keys: Vec<Bytes> = stripe.keys.iter().map(|(key, _)| key.clone()).collect();
+        drop(stripe);
+        self.remove_keys(keys, pushes);
     }
 
     /// Called before a connection writes keys. A connection with NOLOOP gets no invalidations for
@@ -432,13 +471,21 @@ impl Tracking {
 
     /// Adds invalidations for the connections with BCAST whose prefixes match the written keys.
     fn broadcast(&self, keys: &[(Bytes, u64)], pushes: &mut Invalidations) {
-        let clients = self.clients.lock();
-        for (conn, tracks) in clients.by_conn.iter().filter(|(_, tracks)| tracks.broadcast) {
+        let (clients, mut budget) = (self.clients.lock(), self.budget.lock());
+        for conn in &clients.broadcast {
+            if !budget.has_room_for_burst() {
+                pushes.push((*conn, Invalidation::All));
+                continue;
+            }
+            let tracks = &clients.by_conn[conn];
+            budget.spend(keys.len() * tracks.prefixes.len() / COMPARISONS_PER_UNIT);
             let concerns = |key: &Bytes, by: u64| tracks.covers(key) && !(tracks.no_loop && by == *conn);
             let keys = keys.iter().filter(|(key, by)| concerns(key, *by)).map(|(key, _)| key.clone());
             let keys: Vec<Bytes> = keys.collect();
             if !keys.is_empty() {
-                pushes.push((*conn, Invalidation::Keys(keys)));
+                let stale = Invalidation::Keys(keys);
+                budget.spend(delivery_work(stale.weight()));
+                pushes.push((*conn, stale));
             }
         }
     }
@@ -446,9 +493,11 @@ impl Tracking {
 
 impl Clients {
     fn update_tracked(&mut self, post: impl FnOnce(Tracked)) {
-        let needed =
-            |tracks: &Tracks| if tracks.broadcast { Tracked::Everything } else { Tracked::CachedKeys };
-        let tracked = self.by_conn.values().map(needed).max().unwrap_or_default();
+        let tracked = match (self.broadcast.is_empty(), self.by_conn.is_empty()) {
+            (false, _) => Tracked::Everything,
+            (true, false) => Tracked::CachedKeys,
+            (true, true) => Tracked::Nothing,
+        };
         if self.tracked != tracked {
             self.tracked = tracked;
             post(tracked);

@@ -124,6 +124,9 @@ impl<S: Session> Connection<S> {
         shared.output_queues.remove(*conn);
         self.session.end(&self.node);
         self.pipeline.disconnect(*conn, &shared.engine_queue);
+        // After a failed read, the reader still has a buffer. Thousands may wait here together.
+        self.reader.clear();
+        Box::pin(shared.wait_to_close()).await;
         match result {
             Ok(()) if self.reading == Reading::Ended => {}
             Ok(()) => Box::pin(self.socket.linger(&shared.stopping)).await,
@@ -236,6 +239,10 @@ impl<S: Session> Connection<S> {
             // A client that sends, but does not read, makes no progress.
             if self.socket.unwritten_bytes() == 0 {
                 self.memory.account().record_progress();
+            }
+            // The wake-up for earlier output may be delayed. No reply may overtake this output.
+            if !self.node.output_queue.is_empty() {
+                self.handle_output()?;
             }
             self.check_login()?;
             self.handle_input();

@@ -46,6 +46,8 @@ impl NewConnection {
             Err(error) => tracing::debug!("connection {}: {error}", self.node.conn),
         }
         self.node.shared.output_queues.remove(self.node.conn);
+        self.reader.clear();
+        Box::pin(self.node.shared.wait_to_close()).await;
     }
 
     /// Returns the first byte of plain text. Returns `None` if the client closes the connection,

@@ -83,6 +83,7 @@ impl World {
         inputs.append(&mut node.urgent);
         inputs.append(&mut node.work);
         let mut pushes = Invalidations::new();
+        node.tracking.begin_turn();
         if now.mono >= node.next_tick {
             node.tracking.tick(now.mono, &mut pushes);
             node.next_tick = (node.next_tick + TICK).max(now.mono);

@@ -43,6 +43,7 @@ use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::shard_time::ShardClock;
 use crate::state::command_batch::{Batch, Logged};
 use crate::state::outcome::Requester;
+use crate::turn_budget::TurnBudget;
 use admission::{Admission, Downstream};
 pub(super) use context::Context;
 use getv_fill::Fills;
@@ -288,7 +289,13 @@ impl Leader {
             let grant = self.invalidations.grant_for_read(cx, grant_time, &read);
             cx.output.answer(&read.requester, Response::Reply(reply), grant);
         }
-        self.waiting_reads.resume(cx, time_ms, &mut self.reads);
+    }
+
+    /// Returns true if reads must be confirmed again.
+    pub(super) fn resume_waiting_reads(&mut self, cx: &mut Context<'_>, budget: &mut TurnBudget) -> bool {
+        let (time_ms, unconfirmed) = (self.clock.read(cx.now).max(cx.applied.time_ms), self.reads.new_len());
+        self.waiting_reads.resume(cx, time_ms, &mut self.reads, budget);
+        self.reads.new_len() > unconfirmed
     }
 
     pub(super) fn entry_applied(&mut self, now: u64, index: Index) {
@@ -416,7 +423,6 @@ impl Leader {
     pub(super) fn end_turn(&mut self) {
         self.admission.end_turn(&self.invalidations);
         self.reads.end_turn();
-        self.waiting_reads.end_turn();
     }
 
     pub(super) fn proposals(&self) -> &Proposals {

@@ -186,6 +186,36 @@ fn invalidations_of_many_keys_do_not_name_them() {
 }
 
 #[test]
+fn beyond_the_budget_of_a_turn_readers_drop_all_keys() {
+    const READERS: u64 = 1000;
+    let (node, names) = (Node::new(1 << 20), (0..40).map(|n| format!("k{n}")).collect::<Vec<_>>());
+    node.begin(0, Tracks::default());
+    for name in &names {
+        node.fill(name, "v", FOREVER);
+        assert!((0..READERS).all(|conn| node.keep(conn, name, "v")));
+    }
+    let pushes: Invalidations = names.iter().flat_map(|name| node.purge(&[name])).collect();
+    let of_last = pushes.into_iter().filter(|(conn, _)| *conn == READERS - 1).map(|(_, stale)| stale);
+    let named = names[..21].iter().map(|name| keys(&[name]));
+    assert!(of_last.eq(named.chain([Invalidation::All])) && node.is_empty());
+
+    node.tracking.begin_turn();
+    node.fill("k", "v", FOREVER);
+    assert!(node.keep(0, "k", "v"));
+    assert_eq!(node.purge(&["k"]), [(0, keys(&["k"]))]);
+}
+
+#[test]
+fn beyond_the_budget_of_a_turn_broadcast_clients_drop_all_keys() {
+    let node = Node::new(10);
+    let tracks = Tracks { broadcast: true, prefixes: vec![key("")], ..Tracks::default() };
+    (1..=1000).for_each(|conn| node.begin(conn, tracks.clone()));
+    let pushes = node.track_effect(TrackEffect::Changed { keys: vec![(key("k"), 0); 1000] });
+    assert!(pushes.iter().map(|(conn, _)| *conn).eq(1..=1000));
+    assert_eq!([&pushes[0].1, &pushes[999].1], [&keys(&["k"; 1000]), &Invalidation::All]);
+}
+
+#[test]
 fn above_the_limit_the_least_recently_read_key_is_invalidated() {
     let node = Node::new(3);
     ["a", "b", "c"].iter().for_each(|name| assert_eq!(node.fill(name, "v", 90), []));

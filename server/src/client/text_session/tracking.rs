@@ -13,6 +13,7 @@ use quorate_protocol::resp::{self, Dialect};
 use crate::cache::client_tracking::{Invalidation, Invalidations, TrackedReply};
 use crate::client::node_handle::NodeHandle;
 use crate::clock;
+use crate::output_queue::Output;
 
 #[derive(Debug, Default)]
 pub(super) struct ClientTracking {
@@ -89,9 +90,9 @@ impl ClientTracking {
         if !stale.is_empty() {
             self.invalidate(Invalidation::Keys(stale), dialect, output);
         }
-        let mut touched = Vec::new();
-        shared.output_queues.add_invalidations(&mut pushes, &mut touched);
-        touched.iter().for_each(|output_queue| output_queue.wake());
+        pushes
+            .into_iter()
+            .for_each(|(conn, stale)| shared.output_queues.send(conn, Output::Invalidate(stale)));
     }
 
     /// Tells the client to remove keys from its own cache. Only a client with RESP3 has one.

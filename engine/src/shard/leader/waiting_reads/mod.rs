@@ -17,7 +17,7 @@
 //!   was current while the client waited. So the reply is linearizable even without a lease.
 //! - The reply "unchanged" needs a second pass through `Reads`, after the deadline. So a former
 //!   leader cannot hide a change.
-//! - A turn continues at most `CONTINUED_PER_TURN_MAX` reads.
+//! - A turn continues reads only within its `TurnBudget`.
 //! - Large replies leave at `WAITING_REPLY_BYTES_PER_TICK`. Without this, a crowd that waits for a
 //!   large value would overflow the links to other nodes, and the memory for clients.
 
@@ -29,9 +29,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::RangeInclusive;
-use quorate_protocol::limits::{
-    CONTINUED_PER_TURN_MAX, WAITING_READS_MAX, WAITING_REPLY_BYTES_PER_TICK, WAITING_REPLY_SMALL,
-};
+use quorate_protocol::limits::{WAITING_READS_MAX, WAITING_REPLY_BYTES_PER_TICK, WAITING_REPLY_SMALL};
 use quorate_protocol::peer::Response;
 use quorate_protocol::reply::{Code, Reply};
 
@@ -40,6 +38,7 @@ use super::reads::Reads;
 use super::request::{ConnKey, Read, RequestKey};
 use crate::shard::output::PendingOutput;
 use crate::state::outcome::Requester;
+use crate::turn_budget::{SOCKET_WORK, TurnBudget};
 use parked::Parked;
 use subject::Subject;
 
@@ -79,7 +78,8 @@ pub(in crate::shard) struct WaitingReads {
     paced: BTreeSet<(PacedOrder, RequestKey)>,
     /// The bytes of large replies that no tick has paid for yet.
     paced_bytes: usize,
-    continued_in_turn: usize,
+    /// True if `resume` has left reads that are due.
+    is_over_budget: bool,
 }
 
 impl WaitingReads {
@@ -133,21 +133,33 @@ impl WaitingReads {
 
     /// Continues the reads whose subject has changed, whose deadline has passed, or whose large
     /// reply may leave now.
-    pub(super) fn resume(&mut self, cx: &mut Context<'_>, time_ms: u64, reads: &mut Reads) {
-        while !self.is_over_budget() {
+    pub(super) fn resume(
+        &mut self,
+        cx: &mut Context<'_>,
+        time_ms: u64,
+        reads: &mut Reads,
+        budget: &mut TurnBudget,
+    ) {
+        while budget.has_room() && self.has_due(cx.now) {
+            // Usually each read has a connection of its own.
+            budget.spend(SOCKET_WORK);
             if self.parked.has_changes() {
                 if let Some(key) = self.parked.examine_next(cx.applied) {
                     self.advance(cx, time_ms, key);
                 }
             } else if let Some(&(_, key)) = self.deadlines.first().filter(|first| first.0 <= cx.now) {
                 self.confirm_again(key, reads);
-            } else if let Some(&(_, key)) = self.paced.first().filter(|_| self.may_send_large()) {
+            } else if let Some(&(_, key)) = self.paced.first() {
                 self.advance(cx, time_ms, key);
-            } else {
-                return;
             }
-            self.continued_in_turn += 1;
         }
+        self.is_over_budget = self.has_due(cx.now);
+    }
+
+    fn has_due(&self, now: u64) -> bool {
+        self.parked.has_changes()
+            || self.deadlines.first().is_some_and(|first| first.0 <= now)
+            || (!self.paced.is_empty() && self.may_send_large())
     }
 
     /// Takes a confirmed read to the stage that the applied state calls for, or answers it.
@@ -239,11 +251,7 @@ impl WaitingReads {
     }
 
     pub(super) fn is_over_budget(&self) -> bool {
-        self.continued_in_turn >= CONTINUED_PER_TURN_MAX
-    }
-
-    pub(super) fn end_turn(&mut self) {
-        self.continued_in_turn = 0;
+        self.is_over_budget
     }
 
     /// `Admission` and `Reads` redirect the reads that they hold.

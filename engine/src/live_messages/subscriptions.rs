@@ -1,0 +1,265 @@
+//! The subscriptions of this node's clients, and the execution of requests on them.
+//!
+//! Invariant: a request stops between two channels or patterns when the budget is spent. So its
+//! longest step is one message for each connection.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::vec::Vec;
+use core::mem::take;
+
+use bytes::Bytes;
+use quorate_protocol::limits::CHANNELS_MAX;
+use quorate_protocol::live_messages::{ChannelKind, ChannelNames, LiveDelivery, LiveMessage, LiveRequest};
+use quorate_protocol::peer::Push;
+use quorate_protocol::reply::{Code, Reply};
+
+use crate::compact_bytes::compact_bytes;
+use crate::router::Router;
+use crate::state::pattern::matches_pattern;
+use crate::turn_budget::{TurnBudget, delivery_work};
+
+/// The work of adding or removing a subscription.
+const CHANGE_WORK: usize = 4;
+/// Counting this many subscriptions is one unit of work.
+const COUNTED_PER_UNIT: usize = 32;
+/// This many steps of `matches_pattern` are one unit of work.
+const MATCH_STEPS_PER_UNIT: usize = 64;
+
+type Subscription = (ChannelKind, Bytes);
+
+/// A request, and how far its execution has come.
+pub(super) struct Execution {
+    request: LiveRequest,
+    replies: Vec<Reply>,
+    /// The channel or pattern with which an interrupted search continues.
+    next_name: Option<Bytes>,
+    /// How often the present message was delivered.
+    receivers: u64,
+}
+
+impl Execution {
+    pub(super) fn new(request: LiveRequest) -> Self {
+        Self { request, replies: Vec::new(), next_name: None, receivers: 0 }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Subscriptions {
+    subscribers: BTreeMap<Subscription, BTreeSet<u64>>,
+    by_connection: BTreeMap<u64, BTreeSet<Subscription>>,
+}
+
+impl Subscriptions {
+    /// Continues a request: delivers messages to this node's clients, or counts or lists their
+    /// subscriptions. Returns the replies when it is complete.
+    pub(super) fn execute(
+        &self,
+        execution: &mut Execution,
+        router: &mut Router,
+        budget: &mut TurnBudget,
+    ) -> Option<Vec<Reply>> {
+        let Execution { request, replies, next_name, receivers } = execution;
+        let (kind, pattern) = match request {
+            LiveRequest::Publish(messages) => {
+                while let Some(message) = messages.get_mut(replies.len()) {
+                    budget.has_room().then_some(())?;
+                    self.deliver(message, next_name, receivers, router, budget)?;
+                    replies.push(Reply::int(take(receivers)));
+                }
+                return Some(take(replies));
+            }
+            LiveRequest::Subscribers(ChannelNames { kind, names }) => {
+                budget.spend(names.len());
+                let count = |name| self.subscribers.get(&(*kind, name)).map_or(0, BTreeSet::len);
+                return Some(names.drain(..).map(|name| Reply::int(count(name) as u64)).collect());
+            }
+            LiveRequest::Channels(filter) => (filter.kind, filter.pattern.as_ref()),
+            LiveRequest::Patterns => (ChannelKind::Pattern, None),
+        };
+        self.search(kind, next_name, budget, |name, _, budget| {
+            if pattern.is_none_or(|pattern| fits(pattern, name, budget)) {
+                replies.push(Reply::Bulk(name.clone()));
+            }
+        })?;
+        Some(take(replies))
+    }
+
+    /// Continues the delivery of a message, and returns `None` if it is interrupted. A client that
+    /// has several matching subscriptions gets the message several times, as in Redis.
+    fn deliver(
+        &self,
+        message: &mut LiveMessage,
+        next_pattern: &mut Option<Bytes>,
+        receivers: &mut u64,
+        router: &mut Router,
+        budget: &mut TurnBudget,
+    ) -> Option<()> {
+        budget.spend(1);
+        if self.subscribers.is_empty() {
+            return Some(());
+        }
+        let is_new = next_pattern.is_none();
+        if is_new {
+            message.channel = compact_bytes(take(&mut message.channel));
+            message.body = compact_bytes(take(&mut message.body));
+        }
+        let mut send = |conns: &BTreeSet<u64>, pattern: Option<&Bytes>, budget: &mut TurnBudget| {
+            *receivers += conns.len() as u64;
+            for conn in conns {
+                let push = Push::Live(LiveDelivery { pattern: pattern.cloned(), message: message.clone() });
+                budget.spend(delivery_work(push.weight()));
+                router.push(*conn, push);
+            }
+        };
+        let kind = if message.is_sharded { ChannelKind::Sharded } else { ChannelKind::Channel };
+        if is_new && let Some(conns) = self.subscribers.get(&(kind, message.channel.clone())) {
+            send(conns, None, budget);
+        }
+        if message.is_sharded {
+            return Some(());
+        }
+        self.search(ChannelKind::Pattern, next_pattern, budget, |pattern, conns, budget| {
+            if fits(pattern, &message.channel, budget) {
+                send(conns, Some(pattern), budget);
+            }
+        })
+    }
+
+    /// Visits the names of a kind from `next` on, with their subscribers. If the budget does not
+    /// suffice, sets `next` and returns `None`.
+    fn search(
+        &self,
+        kind: ChannelKind,
+        next: &mut Option<Bytes>,
+        budget: &mut TurnBudget,
+        mut visit: impl FnMut(&Bytes, &BTreeSet<u64>, &mut TurnBudget),
+    ) -> Option<()> {
+        let later = self.subscribers.range((kind, next.take().unwrap_or_default())..);
+        // The first name is always visited, so that each call makes progress.
+        for (at, ((_, name), conns)) in later.take_while(|((other, _), _)| *other == kind).enumerate() {
+            if at > 0 && !budget.has_room() {
+                *next = Some(name.clone());
+                return None;
+            }
+            budget.spend(1);
+            visit(name, conns, budget);
+        }
+        Some(())
+    }
+
+    pub(super) fn subscribe(&mut self, conn: u64, channels: ChannelNames, budget: &mut TurnBudget) -> Reply {
+        let ChannelNames { kind, names } = channels;
+        let own = self.by_connection.entry(conn).or_default();
+        budget.spend(change_work(names.len(), own.len()));
+        if own.len() + names.len() > CHANNELS_MAX {
+            let text = format!(
+                "a connection can have at most {CHANNELS_MAX} subscriptions; send UNSUBSCRIBE for some, \
+                 use a pattern, or open another connection"
+            );
+            return Reply::error(Code::Err, text);
+        }
+        let mut count = count(own, kind);
+        let mut replies = Vec::new();
+        for name in names {
+            // The name is copied. Without a copy, it would keep the whole read buffer in memory.
+            let name = Bytes::copy_from_slice(&name);
+            if own.insert((kind, name.clone())) {
+                self.subscribers.entry((kind, name.clone())).or_default().insert(conn);
+                count += 1;
+            }
+            replies.push(notice(["subscribe", "psubscribe", "ssubscribe"], kind, Reply::Bulk(name), count));
+        }
+        Reply::Array(replies)
+    }
+
+    pub(super) fn unsubscribe(
+        &mut self,
+        conn: u64,
+        channels: ChannelNames,
+        budget: &mut TurnBudget,
+    ) -> Reply {
+        let ChannelNames { kind, mut names } = channels;
+        let mut own = self.by_connection.remove(&conn).unwrap_or_default();
+        let commands = ["unsubscribe", "punsubscribe", "sunsubscribe"];
+        let mut count = count(&own, kind);
+        if names.is_empty() {
+            names = own.iter().filter(|(other, _)| *other == kind).map(|(_, name)| name.clone()).collect();
+        }
+        budget.spend(change_work(names.len(), own.len()));
+        let mut replies = Vec::new();
+        for name in names {
+            let subscription = (kind, name);
+            if own.remove(&subscription) {
+                self.remove_subscriber(conn, &subscription);
+                count -= 1;
+            }
+            replies.push(notice(commands, kind, Reply::Bulk(subscription.1), count));
+        }
+        if replies.is_empty() {
+            replies.push(notice(commands, kind, Reply::Nil, count));
+        }
+        if !own.is_empty() {
+            self.by_connection.insert(conn, own);
+        }
+        Reply::Array(replies)
+    }
+
+    fn remove_subscriber(&mut self, conn: u64, subscription: &Subscription) {
+        let conns = self.subscribers.get_mut(subscription).expect("each subscription is in both tables");
+        conns.remove(&conn);
+        if conns.is_empty() {
+            self.subscribers.remove(subscription);
+        }
+    }
+
+    pub(super) fn has_connection(&self, conn: u64) -> bool {
+        self.by_connection.contains_key(&conn)
+    }
+
+    /// Ends all subscriptions of a connection.
+    pub(super) fn remove_connection(&mut self, conn: u64, budget: &mut TurnBudget) {
+        for subscription in self.by_connection.remove(&conn).unwrap_or_default() {
+            budget.spend(CHANGE_WORK);
+            self.remove_subscriber(conn, &subscription);
+        }
+    }
+}
+
+/// Returns the replies of a node without subscribers.
+pub(super) fn empty_replies(request: &LiveRequest) -> Vec<Reply> {
+    let numbers = match request {
+        LiveRequest::Publish(messages) => messages.len(),
+        LiveRequest::Subscribers(channels) => channels.names.len(),
+        LiveRequest::Channels(_) | LiveRequest::Patterns => 0,
+    };
+    alloc::vec![Reply::Int(0); numbers]
+}
+
+fn fits(pattern: &[u8], name: &[u8], budget: &mut TurnBudget) -> bool {
+    let mut steps_left = usize::MAX;
+    let is_match = matches_pattern(pattern, name, &mut steps_left);
+    budget.spend((usize::MAX - steps_left) / MATCH_STEPS_PER_UNIT);
+    is_match
+}
+
+/// Returns the work of a command that changes subscriptions of a connection that has `present`.
+fn change_work(changed: usize, present: usize) -> usize {
+    changed * CHANGE_WORK + present / COUNTED_PER_UNIT
+}
+
+/// Counts the subscriptions of a connection, for the reply to SUBSCRIBE or UNSUBSCRIBE.
+/// Subscriptions of SSUBSCRIBE are counted separately from all others.
+fn count(own: &BTreeSet<Subscription>, kind: ChannelKind) -> u64 {
+    let is_sharded = |kind| kind == ChannelKind::Sharded;
+    own.iter().filter(|(other, _)| is_sharded(*other) == is_sharded(kind)).count() as u64
+}
+
+fn notice(commands: [&str; 3], kind: ChannelKind, name: Reply, count: u64) -> Reply {
+    let command = match kind {
+        ChannelKind::Channel => commands[0],
+        ChannelKind::Pattern => commands[1],
+        ChannelKind::Sharded => commands[2],
+    };
+    Reply::Array([Reply::text(command), name, Reply::int(count)].into())
+}
