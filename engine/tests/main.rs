@@ -14,6 +14,7 @@ mod key_expiry;
 mod leader_leases;
 mod live_messages;
 mod rejected_requests;
+mod reservations;
 mod router;
 mod shortages;
 mod simulated_cluster;

@@ -61,6 +61,10 @@ pub enum LevelChange {
     Ages,
     /// QSTATS and QLEASES exist.
     QueueStatistics,
+    /// LOCKS, LOCKWAITS, QLIST and QSTATS have the option CURSOR.
+    ListCursors,
+    /// A node can reserve the keys of its scripts (`Op::Reserve`).
+    KeyReservations,
     /// GETV and LOCKINFO can wait for a change (AFTER).
     WaitingReads,
     /// SESSION CLOSE exists, and a shard has room for more client sessions.
@@ -88,6 +92,8 @@ impl LevelChange {
             | Self::Users
             | Self::Ages
             | Self::QueueStatistics
+            | Self::ListCursors
+            | Self::KeyReservations
             | Self::WaitingReads
             | Self::MoreClientSessions => FeatureLevel(2),
         }

@@ -48,6 +48,15 @@ pub const SCRIPT_BYTES_MAX: usize = 32 << 10;
 /// The maximum total length of the scripts that SCRIPT LOAD has stored. Beyond it, the scripts that
 /// were loaded least recently are removed.
 pub const SCRIPTS_BYTES_MAX: usize = 4 << 20;
+/// A request to reserve the keys of scripts waits at most this long for earlier reservations and
+/// writes. Then it only reads the keys.
+pub const RESERVATION_WAIT: u64 = 400;
+/// A reservation ends at most this long after its keys were read.
+pub const RESERVATION_HOLD: u64 = 100;
+/// The maximum number of keys in all reservations of a shard. Further requests only read the keys.
+pub const RESERVED_KEYS_MAX: usize = 2 * MANY_MAX;
+/// A page of LOCKS, LOCKWAITS, QLIST or QSTATS with CURSOR ends when its rows have this size.
+pub const PAGE_BYTES: usize = 1 << 20;
 /// The maximum number of keys that one SCAN examines. If the client requests more with COUNT, this
 /// limit applies.
 pub const SCAN_MAX: u32 = 1024;

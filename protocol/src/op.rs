@@ -13,6 +13,7 @@ mod commands;
 mod description;
 mod hash_slots;
 mod keys;
+mod list_page;
 mod locks;
 mod members;
 mod needs;
@@ -32,6 +33,7 @@ pub use keys::{
     GetBit, GetEx, GetRange, Incr, IncrByFloat, MSet, Moment, Only, Rename, Scan, Set, SetBit, SetRange, Ttl,
     When,
 };
+pub use list_page::{ListCursor, ListPage};
 pub use locks::{Downgrade, KeepAlive, ListLocks, Lock, LockMode, Renew, Unlock};
 pub use members::{MemberAdd, MemberOp};
 pub(crate) use needs::Need;
@@ -40,7 +42,7 @@ pub use queues::{
     Receipt, Start, Sub, holds_dead_letters,
 };
 pub use routing::Home;
-pub use scripts::SaveScript;
+pub use scripts::{Reserve, SaveScript};
 pub use users::SetUser;
 pub use waiting_reads::WaitingRead;
 pub use write_proof::Done;

@@ -88,6 +88,12 @@ impl Rights {
         self.may_use_get && self.has_access(key, false, Access::Read)
     }
 
+    /// Returns true if the user may change this key.
+    #[must_use]
+    pub fn may_write(&self, key: &[u8]) -> bool {
+        self.has_access(key, false, Access::Write)
+    }
+
     /// Checks a key that a transaction watches, or that the node copies for a script.
     ///
     /// # Errors

@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 use crate::cache::client_tracking::Invalidation;
-use crate::scripts::{ScriptRun, ScriptStep};
+use crate::script_step::ScriptStep;
 
 /// Output for a client connection.
 #[derive(Debug)]
@@ -37,10 +37,8 @@ pub enum Output {
     Kill,
     /// The user of the connection may have changed.
     CheckLogin,
-    /// The earlier scripts with the same key are complete.
-    ScriptMayBegin,
     /// The next step of this connection's script.
-    ScriptStep(Box<(ScriptRun, ScriptStep)>),
+    ScriptStep(Box<ScriptStep>),
     /// Other clients need the memory of this connection: it must release the memory or close.
     ReleaseMemory,
 }
@@ -52,7 +50,7 @@ impl Output {
             Self::Push(push) => 64 + push.weight(),
             Self::Invalidate(stale) => stale.weight(),
             Self::Reply(..) | Self::Close(_) | Self::Kill | Self::ReleaseMemory => 0,
-            Self::CheckLogin | Self::ScriptMayBegin | Self::ScriptStep(_) => 0,
+            Self::CheckLogin | Self::ScriptStep(_) => 0,
         }
     }
 

@@ -21,7 +21,7 @@ use crate::logins::Logins;
 use crate::node_description::NodeDescription;
 use crate::output_queue::OutputQueues;
 use crate::peers::Peers;
-use crate::scripts::{ScriptOrder, ScriptThread};
+use crate::scripts::Scripts;
 use crate::security::Security;
 use crate::slow_log::SlowLog;
 use crate::traffic::Traffic;
@@ -54,9 +54,7 @@ pub struct Shared {
     /// The latest slow commands.
     pub slow_log: SlowLog,
     /// Runs the Lua scripts of clients.
-    pub scripts: ScriptThread,
-    /// The order of scripts that name the same key.
-    pub script_order: ScriptOrder,
+    pub scripts: Scripts,
     /// Cancelled when the node begins to stop. From then on, the node accepts no new clients.
     pub draining: CancellationToken,
     /// Notified when a stopping node has transferred the leadership of its shards to other nodes.
@@ -89,13 +87,15 @@ impl Shared {
         security: Arc<Security>,
     ) -> Self {
         let (engine_queue, output_queues) = (Arc::<EngineQueue>::default(), Arc::<OutputQueues>::default());
+        let logins = Arc::new(Logins::new(Arc::clone(&security), Arc::clone(&output_queues)));
         Self {
+            scripts: Scripts::new(&engine_queue, &output_queues, &logins, read_cache.shards()),
             peers: Arc::new(Peers::new(
                 Arc::clone(&engine_queue),
                 Arc::clone(&output_queues),
                 Arc::clone(&security),
             )),
-            logins: Arc::new(Logins::new(Arc::clone(&security), Arc::clone(&output_queues))),
+            logins,
             description,
             security,
             engine_queue,
@@ -106,8 +106,6 @@ impl Shared {
             client_memory: Arc::new(ClientMemory::new(client_memory)),
             traffic: Traffic::default(),
             slow_log: SlowLog::default(),
-            scripts: ScriptThread::default(),
-            script_order: ScriptOrder::default(),
             draining: CancellationToken::new(),
             resigned: Notify::new(),
             stopping: CancellationToken::new(),

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use quorate_protocol::id::{ClientSeq, ConnId, Index, NodeId, SessionId, ShardId, Term};
 use quorate_protocol::limits::{REDRIVE_TIMEOUT, VALUES_MAX};
 use quorate_protocol::live_messages::{LiveCommand, LiveMessage};
-use quorate_protocol::op::{Cursor, Home, Merge, Op, shard_of, shard_of_topic};
+use quorate_protocol::op::{Cursor, Home, ListCursor, Merge, Op, shard_of, shard_of_topic};
 use quorate_protocol::peer::{SnapshotAt, UsersConfirmation, Work};
 use quorate_protocol::reply::{Code, Reply};
 
@@ -153,8 +153,8 @@ pub(super) enum Gather {
     Joined,
     /// Like `Joined`, and the topic with the most messages comes first.
     MostMessagesFirst,
-    /// A page of SCAN, which reads one shard after the other. The value is the number of shards.
-    /// After the last shard, the client gets the cursor 0, which ends the scan.
+    /// A page of SCAN or of another list that is read one shard after the other. The value is the
+    /// number of shards. After the last shard, the client gets the cursor 0, which ends the scan.
     Page(u16),
 }
 
@@ -353,7 +353,7 @@ fn gather(op: &Op, shards: u16) -> Gather {
             Merge::MostMessagesFirst => Gather::MostMessagesFirst,
             Merge::ByKey => Gather::Values(op.keys().into_iter().map(|key| shard_of(key, shards)).collect()),
         },
-        Home::Cursor(_) => Gather::Page(shards),
+        Home::Cursor(_) | Home::Page(_) => Gather::Page(shards),
         Home::First | Home::Name(_) | Home::Topic(_) | Home::Together => Gather::Sum,
     }
 }
@@ -384,6 +384,8 @@ fn split(op: Op, shards: u16) -> Result<Vec<Part>, Reply> {
             Some(at) if at.shard < shards => ShardId(at.shard),
             _ => return Err(Reply::error(Code::Err, "invalid cursor")),
         },
+        Home::Page(shard) if shard < shards => ShardId(shard),
+        Home::Page(_) => return Err(Reply::error(Code::Err, "invalid cursor; begin again with 0")),
     };
     Ok([Part::new(one, Work::Op(op))].into())
 }
@@ -439,10 +441,11 @@ pub(super) fn combine(parts: &mut [Part], access: Access, gather: &Gather) -> Re
 
 fn finish_scan_page(reply: Reply, gather: &Gather) -> Reply {
     let (Gather::Page(shards), Reply::Array(values)) = (gather, &reply) else { return reply };
-    let [Reply::Bulk(number), names] = &values[..] else { return reply };
-    let number = core::str::from_utf8(number).ok().and_then(|digits| digits.parse().ok());
-    match number.and_then(Cursor::read) {
-        Some(cursor) if cursor.shard >= *shards => Reply::Array([Reply::text("0"), names.clone()].into()),
+    let [Reply::Bulk(cursor), names] = &values[..] else { return reply };
+    let number = core::str::from_utf8(cursor).ok().and_then(|digits| digits.parse().ok());
+    let of_scan = number.and_then(Cursor::read).map(|cursor| cursor.shard);
+    match of_scan.or_else(|| Some(ListCursor::parse(cursor)?.shard)) {
+        Some(shard) if shard >= *shards => Reply::Array([Reply::text("0"), names.clone()].into()),
         _ => reply,
     }
 }

@@ -15,6 +15,7 @@ pub mod activity;
 pub mod command_batch;
 pub mod dedup;
 pub mod keys;
+pub(crate) mod list_page;
 pub mod locks;
 pub mod member_list;
 pub mod membership;
@@ -524,6 +525,10 @@ impl State {
             Op::LockInfo(name) | Op::LockInfoAfter(WaitingRead { name, .. }) => self.locks.info(cx, name),
             Op::ListLocks(list) => self.locks.list(cx, list),
             Op::LockWaits => self.locks.list_waits(cx),
+            Op::LocksPage(page) => self.locks.holders_page(cx, page),
+            Op::LockWaitsPage(page) => self.locks.waits_page(cx, page),
+            Op::TopicsPage(page) => self.queues.topics_page(page),
+            Op::TopicStatsPage(page) => self.queues.stats_page(cx, page),
             Op::CheckFence(fence) => Reply::Int(i64::from(self.locks.is_held(time, fence))),
             Op::QInfo(topic) => self.queues.info(cx, topic),
             Op::TopicStats(list) => self.queues.stats(cx, list),
@@ -532,6 +537,8 @@ impl State {
             Op::Peek(peek) => self.queues.peek(peek),
             Op::ReadScript(sha) => self.scripts.read(sha),
             Op::FindScripts(shas) => self.scripts.find(shas),
+            Op::Reserve(reserve) => self.keys.read(&Op::read_for_scripts(&reserve.keys), time),
+            Op::EndReservation(_) => Reply::OK,
             key_read!() | Op::Multi(_) => self.keys.read(op, time),
             // The leader answers CACHEINFO itself.
             Op::CacheInfo(_) | key_write!() | other_write!() => Reply::error(Code::Err, "this is not a read"),

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::argument_reader::Words;
+use super::lists::{ListOptions, list_options};
 use super::parsed::{Parsed, op};
-use super::queues::match_and_count;
 use super::waiting_reads::WaitOptions;
 use crate::limits::{DURATION_MAX, LOCK_SLOTS_MAX, LOCK_TTL, LOCKS_COUNT, LOCKS_COUNT_MAX};
 use crate::op::{Downgrade, Fence, KeepAlive, ListLocks, Lock, LockMode, Op, Renew, Unlock};
@@ -89,12 +89,20 @@ pub(super) fn fence(words: &mut Words<'_>) -> Parsed {
 }
 
 pub(super) fn locks(words: &mut Words<'_>) -> Parsed {
-    let (pattern, count) = match_and_count(words, LOCKS_COUNT, LOCKS_COUNT_MAX)?;
-    op(Op::ListLocks(ListLocks { pattern, count }))
+    op(match list_options(words, LOCKS_COUNT, LOCKS_COUNT_MAX)? {
+        ListOptions::EachShard(pattern, count) => Op::ListLocks(ListLocks { pattern, count }),
+        ListOptions::Page(page) => Op::LocksPage(page),
+    })
 }
 
-pub(super) fn lock_waits(_: &mut Words<'_>) -> Parsed {
-    op(Op::LockWaits)
+pub(super) fn lock_waits(words: &mut Words<'_>) -> Parsed {
+    if words.rest.is_empty() {
+        return op(Op::LockWaits);
+    }
+    match list_options(words, LOCKS_COUNT, LOCKS_COUNT_MAX)? {
+        ListOptions::EachShard(..) => Err(words.syntax("MATCH and COUNT need CURSOR")),
+        ListOptions::Page(page) => op(Op::LockWaitsPage(page)),
+    }
 }
 
 pub(super) fn lock_force(words: &mut Words<'_>) -> Parsed {

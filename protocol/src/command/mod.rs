@@ -17,6 +17,7 @@ mod cluster;
 mod connection;
 mod docs;
 mod keys;
+mod lists;
 mod live_messages;
 mod locks;
 mod parsed;

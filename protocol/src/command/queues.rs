@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::argument_reader::{Words, failure, integer, shown, with_advice};
+use super::lists::{ListOptions, list_options};
 use super::parsed::{Parsed, op};
 use crate::aliases;
 use crate::limits::{
@@ -238,13 +239,17 @@ pub(super) fn queue_info(words: &mut Words<'_>) -> Parsed {
 }
 
 pub(super) fn queue_list(words: &mut Words<'_>) -> Parsed {
-    let (pattern, count) = match_and_count(words, TOPICS_COUNT, TOPICS_COUNT_MAX)?;
-    op(Op::ListTopics(ListTopics { pattern, count }))
+    op(match list_options(words, TOPICS_COUNT, TOPICS_COUNT_MAX)? {
+        ListOptions::EachShard(pattern, count) => Op::ListTopics(ListTopics { pattern, count }),
+        ListOptions::Page(page) => Op::TopicsPage(page),
+    })
 }
 
 pub(super) fn queue_stats(words: &mut Words<'_>) -> Parsed {
-    let (pattern, count) = match_and_count(words, TOPICS_COUNT, TOPICS_COUNT_MAX)?;
-    op(Op::TopicStats(ListTopics { pattern, count }))
+    op(match list_options(words, TOPICS_COUNT, TOPICS_COUNT_MAX)? {
+        ListOptions::EachShard(pattern, count) => Op::TopicStats(ListTopics { pattern, count }),
+        ListOptions::Page(page) => Op::TopicStatsPage(page),
+    })
 }
 
 pub(super) fn queue_leases(words: &mut Words<'_>) -> Parsed {
@@ -256,23 +261,6 @@ pub(super) fn queue_leases(words: &mut Words<'_>) -> Parsed {
         }
     }
     op(Op::ListLeases(list))
-}
-
-/// Reads the options MATCH and COUNT of LOCKS, QLIST and QSTATS. `count` is the default of COUNT,
-/// and `max` its highest value.
-pub(super) fn match_and_count(
-    words: &mut Words<'_>,
-    count: u32,
-    max: u32,
-) -> Result<(Option<Bytes>, u32), Failure> {
-    let (mut pattern, mut count, mut seen) = (None, count, 0);
-    while let Some(option) = words.option(&["MATCH", "COUNT"], &mut seen)? {
-        match option {
-            "MATCH" => pattern = Some(words.name("pattern")?),
-            _ => count = words.count("COUNT", max)?,
-        }
-    }
-    Ok((pattern, count))
 }
 
 pub(super) fn peek(words: &mut Words<'_>) -> Parsed {

@@ -355,12 +355,14 @@ pub static TABLE: &[Spec] = &[
         "a map: name, holding and waiting (numbers), holders, waiters in queue order (the first 1,000 of each), \
         revision (identifies the holders; 0 if the lock is free); ttl -1: until the connection ends",
         "O(holders + waiters)"),
-    row!(8 "LOCKS" -1 READ, NONE, Locks, Read, locks::locks, "LOCKS [MATCH pattern] [COUNT n]",
+    row!(8 "LOCKS" -1 READ, NONE, Locks, Read, locks::locks, "LOCKS [CURSOR cursor] [MATCH pattern] [COUNT n]",
         "Lists the locks that are held, by name, with their holders.",
-        "an array of maps: name, owner, mode, token, ttl, held, node, client; at most COUNT from each shard (default 100)", "O(locks)"),
-    row!(9 "LOCKWAITS" 1 READ, NONE, Locks, Read, locks::lock_waits, "LOCKWAITS",
+        "an array of maps: name, owner, mode, token, ttl, held, node, client; at most COUNT from each shard (default 100). \
+        With CURSOR: `[cursor, [map, ...]]`, a page of the whole list", "O(locks)"),
+    row!(9 "LOCKWAITS" -1 READ, NONE, Locks, Read, locks::lock_waits, "LOCKWAITS [CURSOR cursor [MATCH pattern] [COUNT n]]",
         "Shows who waits for whom. A request waits for the holders, and for the requests for the same lock above it.",
-        "an array of maps: waiter, name (of the lock), mode, holders (the first 10), waited, node, client; at most 1,000 from each shard", "O(waiters)"),
+        "an array of maps: waiter, name (of the lock), mode, holders (the first 10), waited, node, client; at most 1,000 from each shard. \
+        With CURSOR: `[cursor, [map, ...]]`, a page of the whole list", "O(waiters)"),
     row!(68 "MEMBER" -3 WRITE, NONE, Cluster, SoleWriter, cluster::member, "MEMBER ADD id host:peerport | DRAIN id | REMOVE id | CANCEL id",
         "ADD adds a node. DRAIN moves all replicas off a node. REMOVE does the same and then removes the node. \
         CANCEL cancels DRAIN or REMOVE.",
@@ -437,8 +439,9 @@ pub static TABLE: &[Spec] = &[
         and needs feature level 2.",
         "an array of maps: id, attempt, group, ttl (the rest of the lease), node, client; at most COUNT (default 100)",
         "O(groups * COUNT)"),
-    row!(27 "QLIST" -1 READ, NONE, Queues, Read, queues::queue_list, "QLIST [MATCH pattern] [COUNT n]",
-        "Lists topics by name.", "an array of maps: topic, messages; at most COUNT from each shard (default 100)", "O(topics)"),
+    row!(27 "QLIST" -1 READ, NONE, Queues, Read, queues::queue_list, "QLIST [CURSOR cursor] [MATCH pattern] [COUNT n]",
+        "Lists topics by name.", "an array of maps: topic, messages; at most COUNT from each shard (default 100). \
+        With CURSOR: `[cursor, [map, ...]]`, a page of the whole list", "O(topics)"),
     row!(22 "QSET" -2 WRITE, ONE, Queues, SoleWriter, queues::queue_set,
         "QSET topic [LEASE ms] [MAXDELIVER n] [BACKOFF ms ...] [DLQ topic] [DEDUP ms] [MAXLEN n] [KEYLIMIT n]",
         "Changes the settings of a topic: the lease of a delivery (default 30 s), the number of failures that make a message a dead \
@@ -446,10 +449,11 @@ pub static TABLE: &[Spec] = &[
         time for which the ID of a PUB is remembered (2 minutes), the maximum number of messages, and how many messages with the \
         same KEY are processed at a time (1).",
         "OK; -CROSSSLOT if the DLQ belongs to another shard", "O(log n)"),
-    row!(132 "QSTATS" -1 READ, NONE, Queues, Read, queues::queue_stats, "QSTATS [MATCH pattern] [COUNT n]",
+    row!(132 "QSTATS" -1 READ, NONE, Queues, Read, queues::queue_stats, "QSTATS [CURSOR cursor] [MATCH pattern] [COUNT n]",
         "Describes the topics with the most messages, and counts what has happened to their messages. It needs feature level 2.",
         "an array of maps: topic, messages, age, published, acknowledged, redelivered, dead_letters, dead, is_dlq, groups; at most \
-        COUNT from each shard (default 100)", "O(COUNT); with MATCH up to O(topics)"),
+        COUNT from each shard (default 100). With CURSOR: `[cursor, [map, ...]]`, a page of all topics by name",
+        "O(COUNT); with MATCH up to O(topics)"),
     row!(79 "QUIT" -1 FAST, NONE, Connection, Idempotent, connection::quit, "QUIT", "Closes the connection after all replies.", "OK", "O(1)"),
     row!(130 "READY" 1 FAST, NONE, Cluster, Read, connection::ready, "READY",
         "Checks that this node serves clients, like `/readyz`. It needs no login.", "OK, or -LOADING with the reason", "O(1)"),

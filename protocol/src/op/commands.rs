@@ -10,12 +10,13 @@ use super::keys::{
     Append, BitCount, Copy, DelEx, Expire, ExpireAt, ExpireTime, Expiry, Fence, FencedSet, FillV, GetBit,
     GetEx, GetRange, Incr, IncrByFloat, MSet, Rename, Scan, Set, SetBit, SetRange, Ttl,
 };
+use super::list_page::ListPage;
 use super::locks::{Downgrade, KeepAlive, ListLocks, Lock, Renew, Unlock};
 use super::members::MemberOp;
 use super::queues::{
     Ack, Extend, Fetch, Group, GroupAdd, ListLeases, ListTopics, Nack, Peek, Pub, QSet, Receipt, Sub,
 };
-use super::scripts::SaveScript;
+use super::scripts::{Reserve, SaveScript};
 use super::users::SetUser;
 use super::waiting_reads::WaitingRead;
 use super::write_proof::Done;
@@ -209,6 +210,14 @@ commands! {
         ListLocks(op: ListLocks) = 8, "LOCKS", FIRST => list(AllLocks(Merge::Concatenate), op.pattern.as_ref());
         /// Lists the owners that wait for locks.
         LockWaits = 9, "LOCKWAITS", FIRST => read(AllLocks(Merge::Concatenate)).large_reply(true);
+        /// LOCKS with CURSOR.
+        LocksPage(op: Box<ListPage>) = 85, "LOCKS", LevelChange::ListCursors.level() => page(op);
+        /// LOCKWAITS with CURSOR.
+        LockWaitsPage(op: Box<ListPage>) = 86, "LOCKWAITS", LevelChange::ListCursors.level() => page(op);
+        /// QLIST with CURSOR.
+        TopicsPage(op: Box<ListPage>) = 87, "QLIST", LevelChange::ListCursors.level() => page(op);
+        /// QSTATS with CURSOR.
+        TopicStatsPage(op: Box<ListPage>) = 88, "QSTATS", LevelChange::ListCursors.level() => page(op);
         /// Describes a topic.
         QInfo(topic: Bytes) = 23, "QINFO", FIRST => read(Topic(topic));
         /// Lists topics.
@@ -227,6 +236,16 @@ commands! {
         ReadScript(sha: Bytes) = 67, "EVALSHA", FIRST => read(Cluster).for_all_users().large_reply(true).holds(256);
         /// Says for each SHA-1 whether its script is stored.
         FindScripts(shas: Vec<Bytes>) = 68, "SCRIPT", FIRST => read(Cluster).for_all_users().holds(list_bytes(shas));
+        /// Reads and reserves the keys of scripts.
+        Reserve(op: Box<Reserve>) = 89, "EVAL", LevelChange::KeyReservations.level() =>
+            read(Names::KeysOfShard(&op.keys))
+                .delays_others()
+                .needs_leader()
+                .large_reply(true)
+                .holds(list_bytes(&op.reserved));
+        /// Ends the reservation that the connection has in the shard of this key.
+        EndReservation(key: Bytes) = 90, "EVAL", LevelChange::KeyReservations.level() =>
+            read(Key(key)).needs_leader();
     }
 
     /// A pattern for transactions, and for the commands that write anything but keys.
@@ -326,6 +345,12 @@ fn list<'a>(names: Names<'a, Op>, pattern: Option<&'a Bytes>) -> Description<'a,
     read(names).matching(pattern).large_reply(true).holds(1024)
 }
 
+/// A command that returns one page of a list.
+#[inline]
+fn page(op: &ListPage) -> Description<'_, Op> {
+    list(Names::Page(op.cursor.shard), op.pattern.as_ref()).holds(op.cursor.name.len())
+}
+
 /// A command on a lock that is held. Without an owner or a token, the connection must hold it.
 #[inline]
 fn held_lock<'a>(name: &'a Bytes, owner: Option<&Bytes>, token: Option<u64>) -> Description<'a, Op> {
@@ -358,6 +383,20 @@ wire_struct! {
         pub watched: Vec<(Bytes, u64)>,
         /// The commands between MULTI and EXEC.
         pub commands: Commands,
+    }
+}
+
+impl Op {
+    /// Reads keys at one moment. The reply has three elements for each key: the replies to GETV,
+    /// PTTL and PEXPIRETIME.
+    #[must_use]
+    pub fn read_for_scripts(keys: &[Bytes]) -> Self {
+        let reads = |key: &Bytes| {
+            let ttl = Self::Ttl(Ttl { key: key.clone(), millis: true });
+            [Self::GetV(key.clone()), ttl, Self::ExpireTime(ExpireTime { key: key.clone(), millis: true })]
+        };
+        let commands = Commands(keys.iter().flat_map(reads).collect());
+        Self::Multi(Multi { watched: Vec::new(), commands }.into())
     }
 }
 

@@ -22,6 +22,8 @@ pub(super) enum Names<'a, Op> {
     TwoKeys(&'a Bytes, &'a Bytes),
     /// Keys of any shards. The function creates the command for the keys of one shard.
     Keys(&'a [Bytes], fn(Vec<Bytes>) -> Op, Merge),
+    /// Keys that must belong to one shard.
+    KeysOfShard(&'a [Bytes]),
     /// Keys with their new values.
     Pairs(&'a MSet),
     AllLocks(Merge),
@@ -29,6 +31,8 @@ pub(super) enum Names<'a, Op> {
     AllKeys(Merge),
     /// The keys from a cursor of SCAN on.
     KeysFrom(u64),
+    /// The locks or topics of this shard, from a cursor on.
+    Page(u16),
     /// What belongs to the whole cluster: members, users and scripts.
     Cluster,
     /// The names of the commands of a transaction, and its watched keys.

@@ -36,11 +36,15 @@ impl Op {
                 check(Need::Name(from, if is_copy { Access::Read } else { Access::ReadWrite }))?;
                 check(Need::Name(to, access))
             }
-            Names::Keys(keys, ..) => keys.iter().try_for_each(|key| check(Need::Name(key, access))),
-            Names::Pairs(op) => op.pairs.iter().try_for_each(|(key, _)| check(Need::Name(key, access))),
-            Names::AllLocks(_) | Names::AllTopics(_) | Names::AllKeys(_) | Names::KeysFrom(_) => {
-                check(Need::Matching(description.pattern, access))
+            Names::Keys(keys, ..) | Names::KeysOfShard(keys) => {
+                keys.iter().try_for_each(|key| check(Need::Name(key, access)))
             }
+            Names::Pairs(op) => op.pairs.iter().try_for_each(|(key, _)| check(Need::Name(key, access))),
+            Names::AllLocks(_)
+            | Names::AllTopics(_)
+            | Names::AllKeys(_)
+            | Names::KeysFrom(_)
+            | Names::Page(_) => check(Need::Matching(description.pattern, access)),
             // A transaction is never the result of parsing. Its commands are checked one by one.
             Names::Cluster | Names::Transaction => check(Need::Administrator),
         }

@@ -64,7 +64,7 @@ impl Op {
         match self.describe().names {
             Names::Key(key) => vec![key],
             Names::TwoKeys(from, to) => vec![from, to],
-            Names::Keys(keys, ..) => keys.iter().collect(),
+            Names::Keys(keys, ..) | Names::KeysOfShard(keys) => keys.iter().collect(),
             Names::Pairs(op) => op.pairs.iter().map(|(key, _)| key).collect(),
             _ => Vec::new(),
         }
@@ -184,6 +184,7 @@ impl Op {
     #[must_use]
     pub fn is_lock_command(&self) -> bool {
         matches!(self.describe().names, Names::Lock(_) | Names::AllLocks(_) | Names::Transaction)
+            || matches!(self, Self::LocksPage(_) | Self::LockWaitsPage(_))
     }
 
     /// Returns true if the command may be executed while an earlier command of the same connection
@@ -264,7 +265,7 @@ impl Op {
             ) => key.len() + value.len(),
             (Names::Key(key), _) => 32 + key.len(),
             (Names::TwoKeys(from, to), _) => 64 + from.len() + to.len(),
-            (Names::Keys(keys, ..), _) => list_bytes(keys),
+            (Names::Keys(keys, ..) | Names::KeysOfShard(keys), _) => list_bytes(keys),
             (Names::Pairs(op), _) => op.pairs.iter().map(|(key, value)| 64 + key.len() + value.len()).sum(),
             (Names::Topic(topic), _) => topic.len(),
             (Names::TwoTopics(topic, dlq), _) => topic.len() + dlq.len(),

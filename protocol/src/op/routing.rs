@@ -28,6 +28,8 @@ pub enum Home<'a> {
     All(Merge),
     /// The shard that this cursor of SCAN names.
     Cursor(u64),
+    /// The shard that the cursor of another list names. It need not exist.
+    Page(u16),
 }
 
 impl Op {
@@ -42,11 +44,14 @@ impl Op {
             Names::Topic(name) => Home::Topic(name),
             Names::Keys(_, _, merge) => Home::Each(merge),
             Names::Pairs(op) if !op.absent => Home::Each(Merge::AllOk),
-            Names::Pairs(_) | Names::TwoKeys(..) | Names::TwoTopics(..) | Names::Transaction => {
-                Home::Together
-            }
+            Names::Pairs(_)
+            | Names::KeysOfShard(_)
+            | Names::TwoKeys(..)
+            | Names::TwoTopics(..)
+            | Names::Transaction => Home::Together,
             Names::AllLocks(merge) | Names::AllTopics(merge) | Names::AllKeys(merge) => Home::All(merge),
             Names::KeysFrom(cursor) => Home::Cursor(cursor),
+            Names::Page(shard) => Home::Page(shard),
             Names::Cluster => Home::First,
         }
     }
@@ -64,13 +69,18 @@ impl Op {
                 Names::TwoTopics(topic, dlq) => {
                     all.extend([topic, dlq].map(|name| shard_of_topic(name, shards)))
                 }
-                Names::AllLocks(_) | Names::AllTopics(_) | Names::AllKeys(_) | Names::KeysFrom(_) => {
+                Names::AllLocks(_)
+                | Names::AllTopics(_)
+                | Names::AllKeys(_)
+                | Names::KeysFrom(_)
+                | Names::Page(_) => {
                     all.extend((0..shards).map(ShardId));
                 }
                 Names::Cluster => all.extend([ShardId::FIRST]),
                 Names::Key(_)
                 | Names::TwoKeys(..)
                 | Names::Keys(..)
+                | Names::KeysOfShard(_)
                 | Names::Pairs(_)
                 | Names::Transaction => {}
             }

@@ -1,5 +1,5 @@
-//! The arguments of SCRIPT LOAD. A shard only stores the texts of scripts. The node that receives
-//! EVAL or EVALSHA runs the script.
+//! What shards do for scripts: they store their texts, and reserve their keys. The node that
+//! receives EVAL or EVALSHA runs the script.
 
 use bytes::Bytes;
 
@@ -14,5 +14,17 @@ wire_struct! {
         pub sha: Bytes,
         /// The text.
         pub text: Bytes,
+    }
+}
+
+wire_struct! {
+    /// Reads the keys of scripts, and delays the writes of other connections to these keys. The
+    /// reservation ends with the next write of the connection, or after a short time.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct Reserve {
+        /// The keys to read. The reply is that of `Op::read_for_scripts`.
+        pub keys: Vec<Bytes>,
+        /// Those of them whose writes are delayed.
+        pub reserved: Vec<Bytes>,
     }
 }

@@ -101,6 +101,14 @@ impl Caller {
         }
     }
 
+    /// Returns true if the caller may change this key.
+    pub(crate) fn may_write(&self, key: &[u8]) -> bool {
+        match self.identity() {
+            Some(Identity::User(account, _)) => account.rights().may_write(key),
+            identity => !matches!(identity, Some(Identity::Unknown(_))),
+        }
+    }
+
     /// Returns true if `parse` would refuse a valid request with NOPERM. Nothing is logged.
     pub(crate) fn lacks_right(&self, words: &[Bytes]) -> bool {
         self.parse_unlogged(words).is_err_and(|failure| failure.code == Code::NoPerm)

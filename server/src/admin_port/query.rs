@@ -1,23 +1,20 @@
 //! Sends reading commands to the engine for one request of the admin port, as a client would.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_engine::effect::{Input, Request, RequestKind};
+use quorate_engine::effect::RequestKind;
 use quorate_protocol::command::Command;
 use quorate_protocol::id::ShardId;
 use quorate_protocol::reply::{Code, Reply};
 use tokio::time::timeout;
 
 use crate::access::Caller;
-use crate::output_queue::{Output, OutputQueue};
+use crate::inner_connection::InnerConnection;
 use crate::shared_state::Shared;
 
 /// Without a majority, a read waits for seconds. The page must show the nodes in the meantime.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(1500);
-/// The approximate memory of an input for the engine.
-const INPUT_BYTES: usize = 256;
 
 /// A viewer's way to the engine.
 pub(super) struct Query<'a> {
@@ -38,7 +35,7 @@ impl<'a> Query<'a> {
     /// Returns the reply to a command, or an error if the viewer may not send it or no reply comes.
     pub(super) async fn ask(&self, words: &[&[u8]]) -> Reply {
         match self.parse(words) {
-            Ok(kind) => Connection::open(self.shared).ask(kind).await,
+            Ok(kind) => self.request(kind).await,
             Err(error) => error,
         }
     }
@@ -53,12 +50,18 @@ impl<'a> Query<'a> {
         };
         let mut rows = Vec::new();
         for &shard in shards {
-            match Connection::open(self.shared).ask(RequestKind::ReadShard(shard, op.clone())).await {
+            match self.request(RequestKind::ReadShard(shard, op.clone())).await {
                 Reply::Array(more) => rows.extend(more),
                 error => return error,
             }
         }
         Reply::Array(rows)
+    }
+
+    async fn request(&self, kind: RequestKind) -> Reply {
+        let mut connection = InnerConnection::open(&self.shared.engine_queue, &self.shared.output_queues);
+        let reply = timeout(REPLY_TIMEOUT, connection.request(kind)).await;
+        reply.unwrap_or_else(|_| Reply::error(Code::ClusterDown, "no leader has answered in time"))
     }
 
     fn parse(&self, words: &[&[u8]]) -> Result<RequestKind, Reply> {
@@ -68,49 +71,6 @@ impl<'a> Query<'a> {
             Command::Node(command) => Ok(RequestKind::Node(command)),
             _ => Err(Reply::error(Code::Err, "the admin port only reads")),
         }
-    }
-}
-
-/// A connection that exists only inside the node.
-struct Connection<'a> {
-    shared: &'a Shared,
-    conn: u64,
-    output_queue: Arc<OutputQueue>,
-}
-
-impl<'a> Connection<'a> {
-    fn open(shared: &'a Shared) -> Self {
-        let (conn, output_queue) = (shared.output_queues.next_conn(), Arc::<OutputQueue>::default());
-        shared.output_queues.insert(conn, Arc::clone(&output_queue));
-        shared.engine_queue.post(Input::Connected { conn, ordered: true, user: None }, INPUT_BYTES);
-        Self { shared, conn, output_queue }
-    }
-
-    async fn ask(self, kind: RequestKind) -> Reply {
-        let requests = vec![Request { id: 1, kind, client: None, after: None }];
-        self.shared.engine_queue.post(Input::Requests { conn: self.conn, requests }, INPUT_BYTES);
-        let reply = timeout(REPLY_TIMEOUT, self.reply()).await;
-        reply.unwrap_or_else(|_| Reply::error(Code::ClusterDown, "no leader has answered in time"))
-    }
-
-    async fn reply(&self) -> Reply {
-        loop {
-            self.output_queue.woken().await;
-            for output in self.output_queue.take().unwrap_or_default() {
-                match output {
-                    Output::Reply(_, reply) => return reply,
-                    Output::Close(why) => return Reply::error(Code::TryAgain, why),
-                    _ => {}
-                }
-            }
-        }
-    }
-}
-
-impl Drop for Connection<'_> {
-    fn drop(&mut self) {
-        self.shared.output_queues.remove(self.conn);
-        self.shared.engine_queue.post(Input::Disconnected { conn: self.conn }, INPUT_BYTES);
     }
 }
 

@@ -123,6 +123,10 @@ impl<S: Session> Connection<S> {
         let NodeHandle { conn, shared, .. } = &self.node;
         shared.output_queues.remove(*conn);
         self.session.end(&self.node);
+        // The locks of the connection must outlast its writes.
+        while self.session.is_committing() {
+            self.node.output_queue.woken().await;
+        }
         self.pipeline.disconnect(*conn, &shared.engine_queue);
         // After a failed read, the reader still has a buffer. Thousands may wait here together.
         self.reader.clear();

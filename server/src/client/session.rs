@@ -78,6 +78,12 @@ pub(super) trait Session {
     /// Releases what the session holds on the node. Called when the connection ends.
     fn end(&mut self, _node: &NodeHandle) {}
 
+    /// Returns true after `end` while another connection to the engine carries a write of this
+    /// client. The output queue is woken afterwards.
+    fn is_committing(&self) -> bool {
+        false
+    }
+
     /// Returns true if an earlier request must be completed before the next one is handled.
     fn is_paused(&self) -> bool {
         false

@@ -13,6 +13,8 @@ mod script;
 mod subscriptions;
 mod tracking;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use quorate_engine::effect::ReleaseOutcome;
 use quorate_engine::effect::RequestKind;
@@ -34,7 +36,8 @@ use super::{acl_commands, local_commands};
 use crate::access::CommandName;
 use crate::cache::client_tracking::TrackedReply;
 use crate::output_queue::Output;
-use crate::scripts::{ScriptRun, ScriptStep};
+use crate::script_step::{ScriptResult, ScriptStep};
+use crate::scripts::{ScriptClient, ScriptRequest, Ticket};
 use script::PendingScript;
 use subscriptions::{SubscriptionChange, Subscriptions};
 use tracking::ClientTracking;
@@ -65,7 +68,7 @@ enum ReplyHandler {
     /// Add the replies to commands such as PING.
     Exec(LocalReplies),
     /// Continue the script.
-    Script(ScriptRun),
+    Script,
     Subscription(SubscriptionChange),
     /// Continue RESET.
     Release,
@@ -93,6 +96,8 @@ pub(super) struct TextSession {
     subscriptions: Subscriptions,
     tracking: ClientTracking,
     script: Option<Box<PendingScript>>,
+    /// The script that was pending when the connection closed.
+    withdrawn_script: Option<Arc<Ticket>>,
     is_resetting: bool,
     /// True from RESET until the client uses locks again. Messages about lost locks (LOCK … NOTIFY)
     /// then concern a former user of the connection.
@@ -115,6 +120,7 @@ impl Session for TextSession {
             subscriptions: Subscriptions::default(),
             tracking: ClientTracking::default(),
             script: None,
+            withdrawn_script: None,
             is_resetting: false,
             drops_lost_locks: false,
             has_acquired: false,
@@ -183,8 +189,7 @@ impl Session for TextSession {
                 self.begin_deferred(pipeline, node);
                 return response;
             }
-            Output::ScriptStep(next) => return self.continue_script(next.0, next.1, pipeline, node),
-            Output::ScriptMayBegin => self.script.as_mut()?.begin(node),
+            Output::ScriptStep(step) => return self.continue_script(*step, pipeline),
             Output::Push(Push::Lost(_)) if self.drops_lost_locks => {}
             // RESP2 can carry only live messages. The client loses nothing with the others: a queue
             // message that arrives after UNSUB is delivered again when its lease expires, and the
@@ -222,10 +227,9 @@ impl Session for TextSession {
         output: &mut Vec<u8>,
     ) {
         let has_unanswered = !pipeline.is_empty() || self.script.is_some();
-        let script_has_begun = self.script.as_ref().is_some_and(|script| script.has_begun());
-        self.end_script(node);
+        let script_may_have_effect = self.withdraw_script(node);
         self.transaction = Transaction::default();
-        if unanswered == Unanswered::Abandon || script_has_begun {
+        if unanswered == Unanswered::Abandon || script_may_have_effect {
             failure.code = if has_unanswered { Code::InDoubt } else { failure.code };
             pipeline.abandon();
         }
@@ -239,7 +243,11 @@ impl Session for TextSession {
 
     fn end(&mut self, node: &NodeHandle) {
         self.tracking.stop(node);
-        self.end_script(node);
+        self.withdraw_script(node);
+    }
+
+    fn is_committing(&self) -> bool {
+        self.withdrawn_script.as_ref().is_some_and(|ticket| ticket.is_committing())
     }
 
     fn is_paused(&self) -> bool {
@@ -258,7 +266,7 @@ impl Session for TextSession {
     }
 
     fn held_bytes(&self) -> usize {
-        self.transaction.held_bytes() + self.script.as_ref().map_or(0, |script| script.held_bytes())
+        self.transaction.held_bytes() + self.script.as_ref().map_or(0, |script| script.held_bytes)
     }
 
     fn plain_get_dialect(&self) -> Option<Dialect> {
@@ -379,17 +387,24 @@ impl TextSession {
     }
 
     fn script_command(&mut self, command: ScriptCommand, node: &NodeHandle) -> Action {
-        self.script = Some(Box::new(match command {
+        let request = match command {
             ScriptCommand::Run(eval) => {
-                PendingScript::eval(eval, self.request_dialect, self.login.caller().clone(), node)
+                let client = ScriptClient {
+                    caller: self.login.caller().clone(),
+                    dialect: self.request_dialect,
+                    level: node.shared.peers.address_book.cluster_level(),
+                    needs_own_connection: self.tracking.has_no_loop(),
+                };
+                ScriptRequest::Eval(eval, client)
             }
-            ScriptCommand::Load(text) => PendingScript::new(ScriptRun::Load(text), None),
-            ScriptCommand::Exists(shas) => PendingScript::new(ScriptRun::Exists(shas), None),
+            ScriptCommand::Load(text) => ScriptRequest::Load(text),
+            ScriptCommand::Exists(shas) => ScriptRequest::Exists(shas),
             ScriptCommand::Flush => {
-                node.shared.scripts.library().clear();
+                node.shared.scripts.forget_texts();
                 return Action::Send(RequestKind::Op(Op::DeleteScripts));
             }
-        }));
+        };
+        self.script = Some(Box::new(PendingScript::new(request, node)));
         Action::Defer
     }
 
@@ -454,7 +469,7 @@ impl TextSession {
             return;
         }
         if let Some(script) = &mut self.script {
-            script.enqueue(node);
+            script.begin(node);
         } else if self.is_resetting {
             self.send(RequestKind::Release, 0, Some(ReplyHandler::Release.into()), pipeline);
         }
@@ -478,8 +493,8 @@ impl TextSession {
                 context.format = ReplyFormat::Exec;
                 local_replies.add_to(reply)
             }
-            ReplyHandler::Script(run) => {
-                self.script.as_mut()?.resume(run, reply, context.tracked_reply, node);
+            ReplyHandler::Script => {
+                self.script.as_mut()?.resume(reply, context.tracked_reply);
                 return None;
             }
             ReplyHandler::Subscription(change) => {
@@ -527,28 +542,28 @@ impl TextSession {
     }
 
     /// Sends the next request of the script, or returns its reply.
-    fn continue_script(
-        &mut self,
-        run: ScriptRun,
-        step: ScriptStep,
-        pipeline: &mut Pipeline,
-        node: &NodeHandle,
-    ) -> Option<Response> {
+    fn continue_script(&mut self, step: ScriptStep, pipeline: &mut Pipeline) -> Option<Response> {
         // The connection may have closed while the script ran.
         self.script.as_ref()?;
-        let (reply, format) = match step {
-            ScriptStep::Request(kind) => {
+        let (result, read_keys) = match step {
+            ScriptStep::Request(kind, held_bytes) => {
                 let op_bytes =
                     if let RequestKind::Op(op) | RequestKind::Exec(op, _) = &kind { op.weight() } else { 0 };
-                self.send(kind, run.weight() + op_bytes, Some(ReplyHandler::Script(run).into()), pipeline);
+                self.send(kind, held_bytes + op_bytes, Some(ReplyHandler::Script.into()), pipeline);
                 return None;
             }
-            ScriptStep::Reply(reply) => (reply, ReplyFormat::Plain),
-            ScriptStep::Encoded(bytes) => (Reply::Bulk(bytes), ReplyFormat::Encoded),
+            ScriptStep::End(result, read_keys) => (result, read_keys),
         };
-        // This reply is never an array, so it proves nothing about the keys of the script's last
+        let (reply, format) = match result {
+            ScriptResult::Reply(reply) => (reply, ReplyFormat::Plain),
+            ScriptResult::Encoded(bytes) => (Reply::Bulk(bytes), ReplyFormat::Encoded),
+        };
+        // This reply proves nothing about the keys that the script has read, or about those of its
         // transaction. A client with its own cache must drop them.
-        let tracked_reply = self.end_script(node);
+        let mut tracked_reply = self.script.take()?.tracked_reply;
+        if self.tracking.is_on() && !read_keys.is_empty() {
+            tracked_reply = self.tracking.tracked_reply(&Op::Exists(read_keys.into_iter().collect()));
+        }
         Some(Response {
             reply,
             class: RequestClass::Write,
@@ -557,8 +572,11 @@ impl TextSession {
         })
     }
 
-    fn end_script(&mut self, node: &NodeHandle) -> Option<Box<TrackedReply>> {
-        self.script.take()?.end(node)
+    /// Gives up the script, if there is one. Returns true if it may take effect nevertheless.
+    fn withdraw_script(&mut self, node: &NodeHandle) -> bool {
+        let Some(script) = self.script.take() else { return false };
+        self.withdrawn_script = Some(Arc::clone(&script.ticket));
+        script.withdraw(node)
     }
 }
 

@@ -204,8 +204,8 @@ async fn first_reply(output_queue: &OutputQueue) -> Result<Reply, String> {
                 | Output::Invalidate(_)
                 | Output::ReleaseMemory
                 | Output::Kill
-                | Output::CheckLogin => {}
-                Output::ScriptMayBegin | Output::ScriptStep(_) => {}
+                | Output::CheckLogin
+                | Output::ScriptStep(_) => {}
             }
         }
         output_queue.woken().await;

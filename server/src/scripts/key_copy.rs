@@ -11,11 +11,11 @@ use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::LogPos;
 use quorate_protocol::limits::{MANY_MAX, MULTI_MAX, REQUEST_MAX};
 use quorate_protocol::live_messages::{LiveCommand, LiveMessage};
-use quorate_protocol::op::{ExpireTime, Expiry, Moment, Op, Set, Ttl, When};
+use quorate_protocol::op::{ExpireTime, Expiry, Moment, Op, Set, When};
 use quorate_protocol::reply::{Code, Reply};
 
+use super::key_values::{KeyValue, KeyValues};
 use crate::access::{Caller, CommandName};
-use crate::clock;
 
 /// A script can change no further key when all keys of its copy have more than this size.
 const COPY_BYTES_MAX: u64 = 64 << 20;
@@ -46,34 +46,19 @@ pub(super) struct KeyCopy {
 }
 
 impl KeyCopy {
-    /// The commands that read a key for the copy.
-    pub(super) fn reads(key: &Bytes) -> [Op; 3] {
-        [
-            Op::GetV(key.clone()),
-            Op::Ttl(Ttl { key: key.clone(), millis: true }),
-            Op::ExpireTime(ExpireTime { key: key.clone(), millis: true }),
-        ]
-    }
-
-    /// Creates a copy of `keys` from the replies to their `reads`. `time` is the reply to TIME.
+    /// Creates a copy of `keys`. `time` is the reply to TIME.
     pub(super) fn new<'a>(
         keys: impl Iterator<Item = &'a Bytes>,
-        replies: &[Reply],
+        values: &KeyValues,
         time: (u64, u64),
         level: FeatureLevel,
         caller: Caller,
     ) -> Self {
-        let replies = replies.as_chunks::<3>().0;
-        // The shard's time of the read gives each key both its exact deadline and its exact TTL.
-        let read_times = replies.iter().filter_map(|replies| match replies {
-            [_, Reply::Int(ttl @ 0..), Reply::Int(deadline)] => u64::try_from(deadline - ttl).ok(),
-            _ => None,
-        });
         let mut copy = Self {
             keys: Keys::new(),
             versions: BTreeMap::new(),
             time,
-            command_time_ms: read_times.max().unwrap_or_else(|| clock::now().wall),
+            command_time_ms: values.time_ms,
             level,
             caller,
             read_only: false,
@@ -83,20 +68,39 @@ impl KeyCopy {
             messages: Vec::new(),
             bytes: 0,
         };
-        for (key, replies) in keys.zip(replies) {
-            let [Reply::Array(fields), _, Reply::Int(deadline)] = replies else { continue };
-            let [value, Reply::Int(version), ..] = &fields[..] else { continue };
-            copy.versions.insert(key.clone(), u64::try_from(*version).unwrap_or(0));
-            if let Reply::Bulk(value) = value {
+        for (key, read) in keys.filter_map(|key| values.by_key.get_key_value(key)) {
+            copy.versions.insert(key.clone(), read.version);
+            if let Some(value) = &read.value {
                 // A key exists until the millisecond of its deadline is over. But SET removes a key
                 // in this millisecond.
                 let at = |ms: u64| Expiry::At(Moment::Unix(ms.max(copy.command_time_ms + 1)));
-                let expiry = u64::try_from(*deadline).map_or(Expiry::Never, at);
+                let expiry = read.deadline_ms.map_or(Expiry::Never, at);
                 let (key, value) = (key.clone(), value.clone());
                 copy.apply(Op::Set(Set { key, value, when: When::Always, expiry, get: false }));
             }
         }
         copy
+    }
+
+    /// Writes the changed keys back, so that the next script of the batch sees them.
+    pub(super) fn store(&self, values: &mut KeyValues) {
+        let changed: BTreeSet<Bytes> = self.commands.iter().flat_map(|op| op.writes().into_owned()).collect();
+        for key in changed {
+            let Some(stored) = values.by_key.get_mut(&key) else { continue };
+            let reads = [Op::Get(key.clone()), Op::ExpireTime(ExpireTime { key, millis: true })];
+            let [value, deadline] = reads.map(|op| self.keys.read(&op, self.command_time_ms));
+            *stored = KeyValue::new(stored.version, &value, &deadline);
+        }
+    }
+
+    /// The number of commands that have changed something, and of messages.
+    pub(super) fn changes(&self) -> usize {
+        self.commands.len() + self.messages.len()
+    }
+
+    /// The size of these changes.
+    pub(super) fn changed_bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Returns a copy that refuses all changes.
@@ -106,8 +110,8 @@ impl KeyCopy {
 
     /// The keys that the script has used, with their versions. The changes may only take effect if
     /// these versions are still the same.
-    pub(super) fn watched(&self) -> Vec<(Bytes, u64)> {
-        self.used.iter().map(|key| (key.clone(), self.versions[key])).collect()
+    pub(super) fn watched(&self) -> impl Iterator<Item = (Bytes, u64)> {
+        self.used.iter().map(|key| (key.clone(), self.versions[key]))
     }
 
     /// Runs a command of the script, and returns its reply.
@@ -124,7 +128,7 @@ impl KeyCopy {
                 // is not known before.
                 let bytes = message.channel.len() + message.body.len();
                 self.count(bytes).unwrap_or_else(|| {
-                    self.messages.push((self.commands.len() + self.messages.len(), message));
+                    self.messages.push((self.changes(), message));
                     Reply::Int(0)
                 })
             }
@@ -170,7 +174,7 @@ impl KeyCopy {
             return Some(Reply::error(Code::TooBig, text));
         }
         self.bytes += bytes;
-        let is_too_large = self.commands.len() + self.messages.len() >= MULTI_MAX || self.bytes > REQUEST_MAX;
+        let is_too_large = self.changes() >= MULTI_MAX || self.bytes > REQUEST_MAX;
         is_too_large.then(|| {
             let text = format!("a script can make at most {MULTI_MAX} changes with {REQUEST_MAX} bytes");
             Reply::error(Code::TooBig, text)

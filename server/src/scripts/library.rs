@@ -9,7 +9,7 @@ use sha1::{Digest as _, Sha1};
 /// The known texts by their SHA-1. Those that were used least recently are dropped when all texts
 /// together have more than `SCRIPTS_BYTES_MAX` bytes.
 #[derive(Debug)]
-pub struct ScriptLibrary(Mutex<Texts>);
+pub(super) struct ScriptLibrary(Mutex<Texts>);
 
 #[derive(Debug)]
 struct Texts {
@@ -20,7 +20,7 @@ struct Texts {
 /// Returns the SHA-1 of a script as 40 lower-case hexadecimal digits.
 #[must_use]
 pub(super) fn sha_of(text: &[u8]) -> Bytes {
-    Sha1::digest(text).iter().map(|byte| format!("{byte:02x}")).collect::<String>().into()
+    format!("{:x}", Bytes::copy_from_slice(&Sha1::digest(text))).into()
 }
 
 impl Default for ScriptLibrary {
@@ -32,12 +32,12 @@ impl Default for ScriptLibrary {
 impl ScriptLibrary {
     /// Returns the text with this SHA-1.
     #[must_use]
-    pub fn find(&self, sha: &Bytes) -> Option<Bytes> {
+    pub(super) fn find(&self, sha: &Bytes) -> Option<Bytes> {
         self.0.lock().by_sha.get(sha).cloned()
     }
 
     /// Adds a text, unless it is known.
-    pub fn add(&self, text: &Bytes) {
+    pub(super) fn add(&self, text: &Bytes) {
         let sha = sha_of(text);
         let mut texts = self.0.lock();
         if texts.by_sha.get(&sha).is_some() {
@@ -54,7 +54,7 @@ impl ScriptLibrary {
     }
 
     /// Forgets all texts.
-    pub fn clear(&self) {
+    pub(super) fn clear(&self) {
         let mut texts = self.0.lock();
         texts.by_sha.clear();
         texts.bytes = 0;

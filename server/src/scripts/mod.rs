@@ -1,17 +1,21 @@
 //! Lua scripts: EVAL, EVALSHA and SCRIPT.
 //!
-//! The engine knows no scripts. The node of the client runs a script in three steps:
-//! 1. It reads the keys of the script, with their versions and their deadlines.
-//! 2. It runs the script on a copy of these keys (`key_copy.rs`, `interpreter.rs`). This collects
-//!    the commands that change something.
+//! The engine runs no scripts. The node of the client queues them by their first key (`queues.rs`),
+//! and runs the waiting scripts of a key as one batch (`runner.rs`):
+//! 1. It reads the keys of all these scripts, with their versions and their deadlines.
+//! 2. It runs the scripts one after another (`round.rs`), each on a copy of its own keys
+//!    (`key_copy.rs`, `interpreter.rs`). This collects the commands that change something.
 //! 3. It sends these commands as one transaction, like EXEC after WATCH. If one of the keys has
-//!    changed since step 1, nothing happens, and the node begins again.
+//!    changed since step 1, nothing happens, and the scripts begin again. Step 1 then also reserves
+//!    the keys, so that other writes wait for step 3.
 //!
-//! All scripts of a node run on one thread (`thread.rs`), so that they do not delay other commands.
+//! Step 2 runs on one thread for all scripts of a node (`thread.rs`), so that they do not delay
+//! other commands.
 //!
 //! Invariants:
 //! - A script takes effect as a whole or not at all, and a script that ends in an error changes
 //!   nothing. No other client sees an intermediate state.
+//! - A script joins a batch before step 1, so it sees every write that was complete when it came.
 //! - While a script runs, its connection decodes no further request. So the commands of a
 //!   connection take effect in order.
 //!
@@ -19,19 +23,25 @@
 //! copy that contains them too. It gets the same time and the same random numbers again, because
 //! the names of these keys may depend on them.
 
+mod evaluation;
 mod interpreter;
 mod json;
 mod key_copy;
+mod key_values;
 mod library;
-mod order;
+mod queues;
 mod random;
 mod reply;
-mod run;
+mod round;
+mod runner;
+mod service;
 mod source;
 mod thread;
+mod ticket;
 mod values;
 mod work_limit;
 
-pub use order::ScriptOrder;
-pub use run::{Evaluation, ScriptRun, ScriptStep};
-pub use thread::{Job, ScriptThread};
+pub(crate) use evaluation::ScriptClient;
+pub(crate) use service::ScriptRequest;
+pub use service::Scripts;
+pub(crate) use ticket::Ticket;

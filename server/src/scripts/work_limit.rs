@@ -40,7 +40,7 @@ const TOO_MUCH_CPU: &str = "the script needs too much processor time; divide its
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Work {
     steps: u64,
-    cpu_us: u64,
+    pub(super) cpu_us: u64,
 }
 
 impl Work {

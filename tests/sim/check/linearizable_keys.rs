@@ -90,6 +90,7 @@ fn keys_of(op: &Op) -> Vec<&Bytes> {
         Op::Set(set) | Op::FencedSet(FencedSet { set, .. }) => vec![&set.key],
         Op::Incr(incr) => vec![&incr.key],
         Op::FillV(fill) => vec![&fill.key],
+        Op::Reserve(reserve) => reserve.keys.iter().collect(),
         Op::Expire(expire) => vec![&expire.key],
         Op::GetEx(get) => vec![&get.key],
         Op::SetRange(set) => vec![&set.key],
@@ -358,6 +359,11 @@ fn effect_of(
     match op {
         Op::Get(_) => fits(value()).then(current),
         Op::FillV(_) => actual.is_none_or(|actual| is_possible_fill_reply(actual, cell)).then(current),
+        Op::Reserve(reserve) => {
+            let at = 3 * reserve.keys.iter().position(|read| read == key)?;
+            let Some(Reply::Array(replies)) = actual else { return actual.is_none().then(current) };
+            is_possible_fill_reply(replies.get(at)?, cell).then(current)
+        }
         Op::Exists(_) => fits(Reply::Int(i64::from(cell.is_some()))).then(current),
         Op::Del(_) => fits(Reply::Int(i64::from(cell.is_some()))).then_some(None),
         Op::DelEx(del) if cell.is_some() && holds(&del.when, cell) => fits(Reply::Int(1)).then_some(None),

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use quorate_protocol::op::{
-    Append, Commands, DelEx, Expire, Expiry, FillV, GetEx, Incr, MSet, Multi, Only, Op, Set, SetRange, Ttl,
-    When,
+    Append, Commands, DelEx, Expire, Expiry, FillV, GetEx, Incr, MSet, Multi, Only, Op, Reserve, Set,
+    SetRange, Ttl, When,
 };
 
 use super::names::{COUNTERS, FILLED, PAIR, REGISTERS, name};
@@ -127,7 +127,12 @@ fn next_pair_op(rng: &mut Rng, history: &History) -> Op {
         Op::Set(Set { key, value, when: When::Always, expiry: Expiry::Never, get: false })
     };
     let append = |key: &Bytes| Op::Append(Append { key: key.clone(), value: format!("+{id}").into() });
-    let commands = match rng.below(6) {
+    let commands = match rng.below(7) {
+        6 => {
+            let keys = vec![first, second];
+            let reserved = keys[..=rng.index(2)].to_vec();
+            return Op::Reserve(Reserve { keys, reserved }.into());
+        }
         0 => return get(&first),
         1 => return get(&second),
         2 => vec![get(&first), get(&second)],

@@ -1,9 +1,9 @@
 //! Admission: decides whether a request is rejected, waits, or goes on to `Reads` or `Proposals`.
 //!
 //! ```text
-//!  check ──▶ behind the blocked ──┬─ read ─────────────────────────────────────────▶ Reads
-//!            requests of its      └─ write: Weigh, FindMemory, CloseKeys, Propose ─▶ Proposals
-//!            connection
+//!  check ──▶ behind the blocked ──┬─ read ─────────────────────────────────────▶ Reads
+//!            requests of its      └─ write: AwaitScripts, Weigh, FindMemory,
+//!            connection                     CloseKeys, Propose ────────────────▶ Proposals
 //! ```
 //!
 //! Every request of a client passes `Admission::check` once, when it arrives.
@@ -31,6 +31,7 @@ use super::memory::{Fits, MemoryBudget};
 use super::proposals::{Admitted, HEAVY_WEIGHT, Proposals, weight_of};
 use super::reads::Reads;
 use super::request::{ConnKey, Request, Write};
+use super::reservations::Reservations;
 use crate::deliberate_bugs::Bug;
 use crate::shard::config::ReplicaConfig;
 use crate::shard::output::PendingOutput;
@@ -55,6 +56,7 @@ pub(super) struct Admission {
     /// request. The client raises the epoch when it learns of the rejection.
     rejected: BTreeMap<ConnKey, u64>,
     blocked: BlockedRequests,
+    reservations: Reservations,
     memory: MemoryBudget,
     eviction: Eviction,
 }
@@ -64,6 +66,7 @@ impl Admission {
         Self {
             rejected: BTreeMap::new(),
             blocked: BlockedRequests::default(),
+            reservations: Reservations::default(),
             memory: MemoryBudget::new(config.memory_limit),
             eviction: Eviction::new(u64::from(config.shard.0) << 32 ^ term),
         }
@@ -122,7 +125,7 @@ impl Admission {
         if self.blocked.is_blocked(conn) {
             self.blocked.push_back(conn, request);
         } else {
-            self.advance(cx, down, conn, request, Step::Weigh);
+            self.advance(cx, down, conn, request, Step::AwaitScripts);
         }
     }
 
@@ -138,10 +141,14 @@ impl Admission {
         let write = match request {
             Request::Write(write) => write,
             Request::Read(read) => {
-                down.reads.push(read);
+                self.reservations.read(cx.now, conn, read, down.reads);
                 return Flow::Left;
             }
         };
+        if from == Step::AwaitScripts && self.reservations.delay(conn, &write, down.reads) {
+            self.blocked.block(conn, write, Step::AwaitScripts);
+            return Flow::Blocked;
+        }
         let work = &write.logged.work;
         if from <= Step::Weigh
             && (self.blocked.has_heavy() || !down.proposals.has_room_for_heavy())
@@ -185,13 +192,25 @@ impl Admission {
         down.proposals.push(Admitted { attempt, logged, growth, weight });
     }
 
-    /// Resumes the writes that waited for room or for invalidations and need not wait any longer.
+    /// Resumes the writes and the reservations that need not wait any longer.
     pub(super) fn resume_ready(&mut self, cx: &mut Context<'_>, down: &mut Downstream<'_>) {
-        if self.blocked.len() == 0 {
-            return;
+        if self.blocked.len() > 0 {
+            self.resume_writes(cx, down);
         }
+        self.reservations.advance(cx.now, down.invalidations, down.reads);
+    }
+
+    fn resume_writes(&mut self, cx: &mut Context<'_>, down: &mut Downstream<'_>) {
         down.invalidations.take_ready().for_each(|conn| self.blocked.set_ready(conn, Step::Propose));
-        while let Some((conn, step)) = self.blocked.next_ready(down.proposals.has_room_for_heavy()) {
+        loop {
+            // A write that continues may end a reservation.
+            self.reservations
+                .take_ready()
+                .into_iter()
+                .for_each(|conn| self.blocked.set_ready(conn, Step::Weigh));
+            let Some((conn, step)) = self.blocked.next_ready(down.proposals.has_room_for_heavy()) else {
+                return;
+            };
             self.resume(cx, down, conn, step);
         }
     }
@@ -208,7 +227,7 @@ impl Admission {
     fn resume_behind(&mut self, cx: &mut Context<'_>, down: &mut Downstream<'_>, conn: ConnKey) {
         while let Some(request) = self.blocked.pop_next(conn) {
             cx.counters.continued += 1;
-            if self.advance(cx, down, conn, request, Step::Weigh) == Flow::Blocked {
+            if self.advance(cx, down, conn, request, Step::AwaitScripts) == Flow::Blocked {
                 return;
             }
         }
@@ -257,11 +276,17 @@ impl Admission {
 
     /// Returns true if a blocked request can continue.
     pub(super) fn has_ready(&self, proposals: &Proposals) -> bool {
-        self.blocked.has_ready() || (self.blocked.has_heavy() && proposals.has_room_for_heavy())
+        self.blocked.has_ready()
+            || self.reservations.has_ready()
+            || (self.blocked.has_heavy() && proposals.has_room_for_heavy())
     }
 
     pub(super) fn is_over_budget(&self) -> bool {
         self.blocked.is_over_budget() || self.eviction.is_over_budget()
+    }
+
+    pub(super) fn tick(&mut self, now: u64, reads: &mut Reads) {
+        self.reservations.tick(now, reads);
     }
 
     pub(super) fn end_turn(&mut self, invalidations: &Invalidations) {
@@ -283,6 +308,7 @@ impl Admission {
     }
 
     pub(super) fn redirect_all(self, output: &mut PendingOutput) {
+        self.reservations.redirect_all(output);
         self.blocked.redirect_all(output);
     }
 }

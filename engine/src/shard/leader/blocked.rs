@@ -16,6 +16,8 @@ use crate::state::command_batch::Logged;
 /// The steps that a write takes in admission, in their order. It can wait at each but the last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Step {
+    /// The write waits while the scripts of another connection have reserved one of its keys.
+    AwaitScripts,
     /// A heavy write waits until there is room for it among the other heavy ones.
     Weigh,
     /// The write waits until other keys are evicted.
@@ -126,7 +128,7 @@ impl BlockedRequests {
             self.queues.remove(&conn);
             None
         } else if self.is_over_budget() {
-            self.set_ready(conn, Step::Weigh);
+            self.set_ready(conn, Step::AwaitScripts);
             None
         } else {
             Some(self.pop_first(conn))

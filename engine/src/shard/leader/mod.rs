@@ -19,6 +19,7 @@ mod memory;
 mod proposals;
 mod reads;
 mod request;
+mod reservations;
 mod transfer;
 mod waiting_reads;
 
@@ -42,6 +43,7 @@ use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::shard_time::ShardClock;
 use crate::state::command_batch::{Batch, Logged};
+use crate::state::list_page;
 use crate::state::outcome::Requester;
 use crate::turn_budget::TurnBudget;
 use admission::{Admission, Downstream};
@@ -273,7 +275,9 @@ impl Leader {
                 continue;
             }
             if let Work::Op(op) = &read.work {
-                self.reads.note_examined(applied.state.keys.examined_bytes(op, time_ms));
+                self.reads.note_examined(
+                    applied.state.keys.examined_bytes(op, time_ms) + list_page::examined_bytes(op),
+                );
             }
             let reply = match &read.work {
                 Work::SeeIndex => Reply::int(applied.index),
@@ -364,6 +368,7 @@ impl Leader {
 
     pub(super) fn tick(&mut self, now: u64, consensus: &mut Consensus, output: &mut PendingOutput) {
         self.proposals.end_delay();
+        self.admission.tick(now, &mut self.reads);
         self.reads.tick(now, consensus);
         self.waiting_reads.tick();
         self.invalidations.directory_mut().tick(now);

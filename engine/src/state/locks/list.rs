@@ -6,13 +6,14 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::RangeInclusive;
 use quorate_protocol::limits::{LOCKINFO_MAX, MATCH_WORK};
-use quorate_protocol::op::{ListLocks, LockMode};
+use quorate_protocol::op::{ListLocks, ListPage, LockMode};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::Locks;
 use super::name::Name;
 use super::rows::{Hold, Key, NO_DEADLINE, Owner, Wait};
 use crate::state::activity::Activity;
+use crate::state::list_page::page;
 use crate::state::pattern::{literal_prefix, matches_pattern};
 use crate::state::read_context::{Field, ReadContext, bounded_list, count, map};
 
@@ -20,7 +21,7 @@ use crate::state::read_context::{Field, ReadContext, bounded_list, count, map};
 const LISTED_HOLDERS_MAX: usize = 10;
 /// The usual weight of a map in the reply to LOCKINFO.
 const MAP_BYTES: usize = 600;
-const IF_TOO_LARGE: &str = "use LOCKINFO, or LOCKS with a smaller COUNT";
+const IF_TOO_LARGE: &str = "use LOCKINFO, or the option CURSOR";
 
 impl Locks {
     /// Answers LOCKINFO.
@@ -66,32 +67,51 @@ impl Locks {
                 break;
             }
             if op.pattern.as_ref().is_none_or(|pattern| matches_pattern(pattern, name, &mut work)) {
-                let name = [("name", Reply::Bulk(name.to_bytes()))];
-                holders.push(map(name.into_iter().chain(self.holder(cx, *token, hold))));
+                holders.push(self.holder_row(cx, name, *token, hold));
             }
             if work == 0 {
                 let text =
-                    "LOCKS would compare too many names; begin the pattern with more letters of the name";
+                    "LOCKS would compare too many names; use CURSOR, or begin the pattern with more letters";
                 return Reply::error(Code::Err, text);
             }
         }
         bounded_list(holders, IF_TOO_LARGE)
     }
 
+    /// Answers LOCKS with CURSOR.
+    #[must_use]
+    pub fn holders_page(&self, cx: &ReadContext<'_>, op: &ListPage) -> Reply {
+        let describe = |((name, token), hold): (&Key, &Hold)| Some(self.holder_row(cx, name, *token, hold));
+        page(op, |name, token| self.holds.range((Name::from(name), token)..).map(with_position), describe)
+    }
+
     /// Answers LOCKWAITS: lists the waiting requests, each with the holders of its lock.
     #[must_use]
     pub fn list_waits(&self, cx: &ReadContext<'_>) -> Reply {
-        let waiting = |((name, _), wait): (&Key, &Wait)| {
-            let holders = self.holds_of(name).take(LISTED_HOLDERS_MAX).map(|(_, hold)| owner(&hold.owner));
-            let request = [
-                ("waiter", owner(&wait.owner)),
-                ("name", Reply::Bulk(name.to_bytes())),
-                ("mode", mode(wait.mode)),
-                ("holders", Reply::Array(holders.collect())),
-            ];
-            map(request.into_iter().chain(since_and_by(cx, wait)))
-        };
-        bounded_list(self.waits.iter().take(LOCKINFO_MAX).map(waiting), IF_TOO_LARGE)
+        let describe = |((name, _), wait): (&Key, &Wait)| self.wait_row(cx, name, wait);
+        bounded_list(self.waits.iter().take(LOCKINFO_MAX).map(describe), IF_TOO_LARGE)
+    }
+
+    /// Answers LOCKWAITS with CURSOR.
+    #[must_use]
+    pub fn waits_page(&self, cx: &ReadContext<'_>, op: &ListPage) -> Reply {
+        let describe = |((name, _), wait): (&Key, &Wait)| Some(self.wait_row(cx, name, wait));
+        page(op, |name, place| self.waits.range((Name::from(name), place)..).map(with_position), describe)
+    }
+
+    fn holder_row(&self, cx: &ReadContext<'_>, name: &Name, token: u64, hold: &Hold) -> Reply {
+        map([("name", Reply::Bulk(name.to_bytes()))].into_iter().chain(self.holder(cx, token, hold)))
+    }
+
+    fn wait_row(&self, cx: &ReadContext<'_>, name: &Name, wait: &Wait) -> Reply {
+        let holders = self.holds_of(name).take(LISTED_HOLDERS_MAX).map(|(_, hold)| owner(&hold.owner));
+        let request = [
+            ("waiter", owner(&wait.owner)),
+            ("name", Reply::Bulk(name.to_bytes())),
+            ("mode", mode(wait.mode)),
+            ("holders", Reply::Array(holders.collect())),
+        ];
+        map(request.into_iter().chain(since_and_by(cx, wait)))
     }
 
     /// Sets the amounts of locks in `activity`. `time` is the present shard time.
@@ -136,6 +156,10 @@ impl Locks {
             client,
         ]
     }
+}
+
+fn with_position<Row>((key, row): (&Key, Row)) -> (&[u8], u64, (&Key, Row)) {
+    (&key.0, key.1, (key, row))
 }
 
 /// How long a request has waited, and who has sent it.

@@ -7,11 +7,12 @@ use bytes::Bytes;
 use quorate_protocol::limits::{
     DEDUPE_WINDOW, KEY_LIMIT, MATCH_WORK, MAX_DELIVER, MESSAGE_LEASE, TOPIC_MESSAGES_MAX, VALUES_MAX,
 };
-use quorate_protocol::op::{DEAD_LETTERS, ListLeases, ListTopics, Peek, holds_dead_letters};
+use quorate_protocol::op::{DEAD_LETTERS, ListLeases, ListPage, ListTopics, Peek, holds_dead_letters};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::Queues;
-use super::rows::{GroupNumber, Message, Order, Topic};
+use super::rows::{GroupNumber, Message, Order, Topic, TopicNumber};
+use crate::state::list_page::page;
 use crate::state::pattern::{literal_prefix, matches_pattern};
 use crate::state::read_context::{Field, ReadContext, count, map};
 
@@ -107,18 +108,32 @@ impl Queues {
             }
             let matches = op.pattern.as_ref().is_none_or(|pattern| matches_pattern(pattern, name, &mut work));
             if matches && !self.is_leftover(topic.number) {
-                topics.push(map([
-                    ("topic", Reply::Bulk(name.clone())),
-                    ("messages", count(self.backlogs.of(topic.number).len())),
-                ]));
+                topics.push(self.topic_row(name, topic.number));
             }
             if work == 0 {
                 let text =
-                    "QLIST would compare too many names; begin the pattern with more letters of the name";
+                    "QLIST would compare too many names; use CURSOR, or begin the pattern with more letters";
                 return Reply::error(Code::Err, text);
             }
         }
         Reply::Array(topics)
+    }
+
+    /// Answers QLIST with CURSOR.
+    #[must_use]
+    pub fn topics_page(&self, op: &ListPage) -> Reply {
+        self.page_of(op, |name, topic| self.topic_row(name, topic))
+    }
+
+    pub(super) fn page_of(&self, op: &ListPage, describe: impl Fn(&Bytes, TopicNumber) -> Reply) -> Reply {
+        let rows_from = |first: &Bytes, _| {
+            self.topics.starting_at(first.clone()).map(|(name, topic)| (&name[..], 0, (name, topic.number)))
+        };
+        page(op, rows_from, |(name, topic)| (!self.is_leftover(topic)).then(|| describe(name, topic)))
+    }
+
+    fn topic_row(&self, name: &Bytes, topic: TopicNumber) -> Reply {
+        map([("topic", Reply::Bulk(name.clone())), ("messages", count(self.backlogs.of(topic).len()))])
     }
 
     /// Answers PEEK: returns the oldest messages that no consumer has, without delivering them.

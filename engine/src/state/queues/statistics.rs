@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::cmp::Reverse;
 use quorate_protocol::limits::MATCH_WORK;
-use quorate_protocol::op::{DEFAULT_GROUP, ListTopics, holds_dead_letters};
+use quorate_protocol::op::{DEFAULT_GROUP, ListPage, ListTopics, holds_dead_letters};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::Queues;
@@ -112,7 +112,8 @@ impl Queues {
     #[must_use]
     pub fn stats(&self, cx: &ReadContext<'_>, op: &ListTopics) -> Reply {
         let Some(names) = self.candidates(op) else {
-            let text = "QSTATS would compare too many names; begin the pattern with more letters of the name";
+            let text =
+                "QSTATS would compare too many names; use CURSOR, or begin the pattern with more letters";
             return Reply::error(Code::Err, text);
         };
         let mut ranked = Vec::new();
@@ -129,6 +130,12 @@ impl Queues {
         ranked.sort_unstable();
         let rows = ranked.into_iter().take(op.count as usize);
         bounded_list(rows.map(|(_, name, topic)| self.topic_stats(cx, name, topic)), "use a smaller COUNT")
+    }
+
+    /// Answers QSTATS with CURSOR: describes the existing topics in the order of their names.
+    #[must_use]
+    pub fn stats_page(&self, cx: &ReadContext<'_>, op: &ListPage) -> Reply {
+        self.page_of(op, |name, topic| self.topic_stats(cx, name, Some(topic)))
     }
 
     /// The matching names among which QSTATS chooses. `None` if the comparisons take too long.

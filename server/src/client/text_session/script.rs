@@ -6,90 +6,44 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_protocol::command::Eval;
 use quorate_protocol::reply::Reply;
-use quorate_protocol::resp::Dialect;
 
-use crate::access::Caller;
 use crate::cache::client_tracking::TrackedReply;
 use crate::client::node_handle::NodeHandle;
-use crate::output_queue::Output;
-use crate::scripts::{Evaluation, Job, ScriptRun};
+use crate::scripts::{ScriptRequest, Ticket};
 
 pub(super) struct PendingScript {
-    /// The script with its size in bytes, until it begins.
-    waiting: Option<(ScriptRun, usize)>,
-    /// Scripts with the same first key run one after another.
+    /// The command, until it begins.
+    request: Option<ScriptRequest>,
     first_key: Option<Bytes>,
-    is_queued: bool,
-    /// The keys of the last request of the script.
-    tracked_reply: Option<Box<TrackedReply>>,
+    pub(super) ticket: Arc<Ticket>,
+    pub(super) held_bytes: usize,
+    /// The keys of the last request that the connection has sent for the script.
+    pub(super) tracked_reply: Option<Box<TrackedReply>>,
 }
 
 impl PendingScript {
-    pub(super) fn new(run: ScriptRun, first_key: Option<Bytes>) -> Self {
-        let bytes = run.weight();
-        Self { waiting: Some((run, bytes)), first_key, is_queued: false, tracked_reply: None }
+    pub(super) fn new(request: ScriptRequest, node: &NodeHandle) -> Self {
+        let (first_key, held_bytes) = (request.first_key(), request.weight());
+        let ticket = Arc::new(Ticket::new(Arc::clone(&node.output_queue)));
+        Self { request: Some(request), first_key, ticket, held_bytes, tracked_reply: None }
     }
 
-    pub(super) fn eval(eval: Eval, dialect: Dialect, caller: Caller, node: &NodeHandle) -> Self {
-        let first_key = eval.keys.first().filter(|key| !key.is_empty()).cloned();
-        let level = node.shared.peers.address_book.cluster_level();
-        Self::new(ScriptRun::Eval(Evaluation::new(eval, dialect, level, caller).into()), first_key)
-    }
-
-    pub(super) fn has_begun(&self) -> bool {
-        self.waiting.is_none()
-    }
-
-    pub(super) fn held_bytes(&self) -> usize {
-        self.waiting.as_ref().map_or(0, |(_, bytes)| *bytes)
-    }
-
-    /// Begins the script, or waits for `Output::ScriptMayBegin`. Further calls do nothing.
-    pub(super) fn enqueue(&mut self, node: &NodeHandle) {
-        if !std::mem::replace(&mut self.is_queued, true)
-            && self.first_key.as_ref().is_none_or(|key| node.shared.script_order.enter(key, node.conn))
-        {
-            self.begin(node);
-        }
-    }
-
+    /// Further calls do nothing.
     pub(super) fn begin(&mut self, node: &NodeHandle) {
-        if let Some((run, _)) = self.waiting.take() {
-            submit(run, None, node);
+        if let Some(request) = self.request.take() {
+            node.shared.scripts.begin(request, self.first_key.clone(), node.conn, &self.ticket);
         }
     }
 
     /// Continues the script with the engine's reply to its last request.
-    pub(super) fn resume(
-        &mut self,
-        run: ScriptRun,
-        reply: Reply,
-        tracked_reply: Option<Box<TrackedReply>>,
-        node: &NodeHandle,
-    ) {
+    pub(super) fn resume(&mut self, reply: Reply, tracked_reply: Option<Box<TrackedReply>>) {
         self.tracked_reply = tracked_reply;
-        submit(run, Some(reply), node);
+        self.ticket.replied(reply);
     }
 
-    /// Lets the next script with the same first key begin. Returns the keys of the last request.
-    pub(super) fn end(self, node: &NodeHandle) -> Option<Box<TrackedReply>> {
-        if let Some(key) = self.first_key.filter(|_| self.is_queued)
-            && let Some(next) = node.shared.script_order.leave(&key, node.conn)
-        {
-            node.shared.output_queues.send(next, Output::ScriptMayBegin);
-        }
-        self.tracked_reply
+    /// Gives up the script. Returns true if it may take effect nevertheless.
+    pub(super) fn withdraw(self, node: &NodeHandle) -> bool {
+        node.shared.scripts.withdraw(self.first_key, &self.ticket)
     }
-}
-
-/// Passes a script to the thread of scripts, which returns the next step as `Output::ScriptStep`.
-fn submit(run: ScriptRun, reply: Option<Reply>, node: &NodeHandle) {
-    let output_queue = Arc::clone(&node.output_queue);
-    let done = Box::new(move |run, step| {
-        output_queue.add(Output::ScriptStep(Box::new((run, step))));
-        output_queue.wake();
-    });
-    node.shared.scripts.submit(Job { run, reply, done });
 }

@@ -28,6 +28,10 @@ impl ClientTracking {
         self.tracks.is_some()
     }
 
+    pub(super) fn has_no_loop(&self) -> bool {
+        self.tracks.as_ref().is_some_and(|tracks| tracks.no_loop)
+    }
+
     pub(super) fn reset_caching(&mut self) {
         self.has_caching = false;
     }

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
 use quorate_client::reply::Reply;
 use quorate_client::{Client, Code, Error};
@@ -47,22 +48,44 @@ pub(super) async fn show(client: &Client, screen: &Screen, selection: &Selection
 /// Returns the names of the locks to show, and whether there are more.
 async fn choose(client: &Client, selection: &Selection) -> Result<(Vec<Vec<u8>>, bool), Error> {
     let count = usize::from(selection.count);
-    let holders = requests::list(client, "LOCKS", selection, LISTED_HOLDERS).await?;
-    let waits = match client.call(["LOCKWAITS"]).await {
-        // It needs the right to all names, and its reply has a limit.
-        Err(error) if matches!(error.code(), Some(Code::NoPerm | Code::TooBig)) => Reply::Nil,
-        waits => waits?,
+    let add = |rows: &mut Vec<Reply>, page| {
+        rows.extend(page);
+        if rows.len() < LISTED_HOLDERS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     };
-    let mut waiters: BTreeMap<&[u8], usize> = holders.iter().map(|row| (bytes_in(row, "name"), 0)).collect();
-    for name in items(Some(&waits)).iter().map(|row| bytes_in(row, "name")) {
-        if selection.pattern.is_none() || waiters.contains_key(name) {
-            *waiters.entry(name).or_default() += 1;
-        }
+    let holders = requests::list(client, "LOCKS", selection, LISTED_HOLDERS, add).await?;
+    let mut waiters = holders.iter().map(|row| (bytes_in(row, "name").to_vec(), 0)).collect();
+    match count_waiters(client, selection, &mut waiters).await {
+        // The user may lack LOCKWAITS. Without a cursor, it also needs the right to all names, and
+        // its reply has a limit.
+        Err(error) if matches!(error.code(), Some(Code::NoPerm | Code::TooBig)) => {}
+        result => result?,
     }
     let mut names: Vec<_> = waiters.into_iter().collect();
     names.sort_by_key(|&(_, waiters)| Reverse(waiters));
     let has_more = names.len() > count || holders.len() >= LISTED_HOLDERS;
-    Ok((names.into_iter().take(count).map(|(name, _)| name.to_vec()).collect(), has_more))
+    Ok((names.into_iter().take(count).map(|(name, _)| name).collect(), has_more))
+}
+
+/// Counts the waiters of the selected locks in `waiters`, which has the names of some of them.
+async fn count_waiters(
+    client: &Client,
+    selection: &Selection,
+    waiters: &mut BTreeMap<Vec<u8>, usize>,
+) -> Result<(), Error> {
+    let count_page = |rows: Vec<Reply>| {
+        rows.iter().for_each(|row| *waiters.entry(bytes_in(row, "name").to_vec()).or_default() += 1);
+        ControlFlow::Continue(())
+    };
+    if requests::pages(client, "LOCKWAITS", selection, count_page).await? {
+        return Ok(());
+    }
+    let waits = client.call(["LOCKWAITS"]).await?;
+    for name in items(Some(&waits)).iter().map(|row| bytes_in(row, "name")) {
+        if selection.pattern.is_none() || waiters.contains_key(name) {
+            *waiters.entry(name.to_vec()).or_default() += 1;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the rows for the field `list` of LOCKINFO. The field `total` has its full length.

@@ -3,6 +3,7 @@
 //! The cluster has only counters, so the rates come from two samples.
 
 use std::cmp::Reverse;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use quorate_client::reply::Reply;
@@ -59,18 +60,38 @@ pub(super) async fn show(client: &Client, screen: &Screen, selection: &Selection
     Ok(has_more)
 }
 
-/// Each shard sends its own list.
-fn deepest(mut rows: Vec<Reply>, count: usize) -> Vec<Reply> {
+/// Adds `more` to `rows`, and keeps the `count` topics with the most messages.
+fn keep_deepest(rows: &mut Vec<Reply>, more: Vec<Reply>, count: usize) {
+    rows.extend(more);
     rows.sort_by_cached_key(|row| (Reverse(number_in(row, "messages")), bytes_in(row, "topic").to_vec()));
     rows.truncate(count);
-    rows
+}
+
+/// Requests `requested` rows from each shard, or else all pages of the list. Returns the `count`
+/// topics with the most messages.
+async fn deepest(
+    client: &Client,
+    command: &'static str,
+    selection: &Selection,
+    requested: usize,
+    count: usize,
+) -> Result<Vec<Reply>, Error> {
+    let add = |rows: &mut Vec<Reply>, page| {
+        keep_deepest(rows, page, count);
+        ControlFlow::Continue(())
+    };
+    let mut rows = Vec::new();
+    keep_deepest(&mut rows, requests::list(client, command, selection, requested, add).await?, count);
+    Ok(rows)
 }
 
 async fn sample(client: &Client, selection: &Selection, count: usize) -> Result<Vec<Topic>, Error> {
     let now = || Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default();
-    let (before, start) = (requests::list(client, "QSTATS", selection, count).await?, now());
+    // The first sample keeps more topics, because their order may change until the second one.
+    let (before, start) =
+        (deepest(client, "QSTATS", selection, count, TOPICS_COUNT_MAX as usize).await?, now());
     tokio::time::sleep(SAMPLE_INTERVAL).await;
-    let after = requests::list(client, "QSTATS", selection, count).await?;
+    let after = deepest(client, "QSTATS", selection, count, count).await?;
     let seconds = now().saturating_sub(start).max(SAMPLE_INTERVAL).as_secs_f64();
     let topic = |row: Reply| {
         let before = before.iter().find(|old| bytes_in(old, "topic") == bytes_in(&row, "topic"));
@@ -81,11 +102,11 @@ async fn sample(client: &Client, selection: &Selection, count: usize) -> Result<
         });
         Topic { dead: number_in(&row, "dead"), rates, row }
     };
-    Ok(deepest(after, count).into_iter().map(topic).collect())
+    Ok(after.into_iter().map(topic).collect())
 }
 
 async fn describe(client: &Client, selection: &Selection, count: usize) -> Result<Vec<Topic>, Error> {
-    let names = deepest(requests::list(client, "QLIST", selection, TOPICS_COUNT_MAX as usize).await?, count);
+    let names = deepest(client, "QLIST", selection, TOPICS_COUNT_MAX as usize, count).await?;
     let rows = requests::describe(client, "QINFO", names.iter().map(|row| bytes_in(row, "topic"))).await;
     let mut rows = rows.into_iter().collect::<Result<Vec<_>, _>>()?;
     rows.retain(|row| *row != Reply::Nil);

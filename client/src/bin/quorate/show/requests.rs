@@ -1,27 +1,69 @@
 //! The requests that the lists of queues and of locks have in common.
 
+use std::ops::ControlFlow;
 use std::os::unix::ffi::OsStrExt as _;
 
 use bytes::Bytes;
 use quorate_client::reply::Reply;
-use quorate_client::{Client, Error};
+use quorate_client::{Client, Code, Error};
 
 use crate::arguments::Selection;
+use crate::fields::items;
 
-/// Sends a command that takes MATCH and COUNT, and returns its rows.
+/// The number of rows that a page may have.
+const PAGE_ROWS: usize = 1000;
+
+fn words(command: &'static str, selection: &Selection, count: usize) -> Vec<Bytes> {
+    let mut words: Vec<Bytes> = vec![command.into(), "COUNT".into(), count.to_string().into()];
+    if let Some(pattern) = &selection.pattern {
+        words.extend(["MATCH".into(), Bytes::copy_from_slice(pattern.as_bytes())]);
+    }
+    words
+}
+
+/// Sends a command that takes MATCH and COUNT, and returns its rows. If the list is too long for
+/// one request, reads it page by page: `add` adds a page to the rows, and says whether to continue.
 pub(super) async fn list(
     client: &Client,
     command: &'static str,
     selection: &Selection,
     count: usize,
+    add: impl Fn(&mut Vec<Reply>, Vec<Reply>) -> ControlFlow<()>,
 ) -> Result<Vec<Reply>, Error> {
-    let mut words: Vec<Bytes> = vec![command.into(), "COUNT".into(), count.to_string().into()];
-    if let Some(pattern) = &selection.pattern {
-        words.extend(["MATCH".into(), Bytes::copy_from_slice(pattern.as_bytes())]);
+    match client.call(words(command, selection, count)).await {
+        Ok(Reply::Array(rows)) => Ok(rows),
+        Ok(other) => Err(Error::Unexpected(Box::new(other))),
+        Err(error) if matches!(error.code(), Some(Code::Err | Code::TooBig)) => {
+            let mut rows = Vec::new();
+            let has_cursors = pages(client, command, selection, |page| add(&mut rows, page)).await?;
+            if has_cursors { Ok(rows) } else { Err(error) }
+        }
+        Err(error) => Err(error),
     }
-    match client.call(words).await? {
-        Reply::Array(rows) => Ok(rows),
-        other => Err(Error::Unexpected(Box::new(other))),
+}
+
+/// Passes the pages of a list to `take`, until it breaks. Returns false if the cluster has no
+/// cursors, because it is at feature level 1.
+pub(super) async fn pages(
+    client: &Client,
+    command: &'static str,
+    selection: &Selection,
+    mut take: impl FnMut(Vec<Reply>) -> ControlFlow<()>,
+) -> Result<bool, Error> {
+    let mut cursor = Bytes::from("0");
+    loop {
+        let request = [words(command, selection, PAGE_ROWS), vec!["CURSOR".into(), cursor.clone()]].concat();
+        let page = match client.call(request).await {
+            Err(error) if cursor == "0" && error.code() == Some(Code::Err) => return Ok(false),
+            page => page?,
+        };
+        let [Reply::Bulk(next), Reply::Array(rows)] = items(Some(&page)) else {
+            return Err(Error::Unexpected(Box::new(page)));
+        };
+        if take(rows.clone()).is_break() || next == "0" {
+            return Ok(true);
+        }
+        cursor = next.clone();
     }
 }
 

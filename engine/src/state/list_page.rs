@@ -1,0 +1,61 @@
+//! Creates one page of LOCKS, LOCKWAITS, QLIST or QSTATS with the option CURSOR.
+//!
+//! Invariants:
+//! - A row that exists from the first call to the last is returned exactly once. The rows are
+//!   sorted by name and number, and the cursor is the position of the first row that was not
+//!   examined. So no node stores anything between two calls.
+//! - A page examines at least one row, and its work is limited.
+//! - A page examines only names that begin like the pattern, whatever the cursor is. A user needs
+//!   the right to all these names (`rights.rs`), so a cursor shows no other name.
+
+use alloc::string::ToString;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use quorate_protocol::limits::{MATCH_WORK, PAGE_BYTES};
+use quorate_protocol::op::{ListCursor, ListPage, Op};
+use quorate_protocol::reply::Reply;
+
+use crate::state::pattern::{literal_prefix, matches_pattern};
+
+/// The work of a page, in steps of a comparison with a pattern.
+const PAGE_WORK: usize = MATCH_WORK / 4;
+/// The work of visiting a row, in the same unit.
+const ROW_WORK: usize = 8;
+
+/// Returns the reply to `op`. `rows_from` returns the rows from a name and a number on, each with
+/// its name and number. `describe` returns `None` for a row that clients must not see.
+pub(crate) fn page<'a, Row, Rows: Iterator<Item = (&'a [u8], u64, Row)>>(
+    op: &ListPage,
+    rows_from: impl FnOnce(&Bytes, u64) -> Rows,
+    describe: impl Fn(Row) -> Option<Reply>,
+) -> Reply {
+    let prefix = op.pattern.as_ref().map(literal_prefix).unwrap_or_default();
+    let is_one_name = op.pattern.as_ref() == Some(&prefix);
+    let may_match = |name: &[u8]| if is_one_name { name == prefix } else { name.starts_with(&prefix) };
+    let (first_name, first_number) = (&op.cursor.name, op.cursor.number).max((&prefix, 0));
+    let mut next = ListCursor { shard: op.cursor.shard.saturating_add(1), ..ListCursor::default() };
+    let (mut list, mut bytes, mut work) = (Vec::new(), 0, PAGE_WORK);
+    for (name, number, row) in rows_from(first_name, first_number).take_while(|(name, ..)| may_match(name)) {
+        if list.len() >= op.count as usize || bytes >= PAGE_BYTES || work == 0 {
+            next = ListCursor { shard: op.cursor.shard, name: Bytes::copy_from_slice(name), number };
+            break;
+        }
+        work = work.saturating_sub(ROW_WORK);
+        if op.pattern.as_ref().is_none_or(|pattern| matches_pattern(pattern, name, &mut work))
+            && let Some(reply) = describe(row)
+        {
+            bytes += reply.weight();
+            list.push(reply);
+        }
+    }
+    Reply::Array([Reply::text(next.to_string()), Reply::Array(list)].into())
+}
+
+/// The longest time that a page takes, as the number of bytes that can be read in this time. 0 for
+/// other commands.
+pub(crate) fn examined_bytes(op: &Op) -> usize {
+    match op {
+        Op::LocksPage(_) | Op::LockWaitsPage(_) | Op::TopicsPage(_) | Op::TopicStatsPage(_) => 2 * PAGE_BYTES,
+        _ => 0,
+    }
+}

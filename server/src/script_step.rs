@@ -1,0 +1,37 @@
+//! What a script asks of the connection of its client.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use quorate_engine::effect::RequestKind;
+use quorate_protocol::reply::Reply;
+
+/// The next step of a script.
+#[derive(Debug)]
+pub enum ScriptStep {
+    /// Send this request to the engine, and pass its reply to the script. Until then, the script
+    /// holds this number of further bytes.
+    Request(RequestKind, usize),
+    /// Send this result to the client. If the script has only read keys, these are the keys.
+    End(ScriptResult, BTreeSet<Bytes>),
+}
+
+/// The reply to a command about scripts.
+#[derive(Debug)]
+pub enum ScriptResult {
+    /// An error, or the reply to SCRIPT.
+    Reply(Reply),
+    /// What the script has returned, in the dialect of the client.
+    Encoded(Bytes),
+}
+
+impl ScriptResult {
+    /// The approximate memory of the result, in bytes.
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        match self {
+            Self::Reply(reply) => reply.weight(),
+            Self::Encoded(bytes) => bytes.len(),
+        }
+    }
+}

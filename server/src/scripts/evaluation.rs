@@ -1,0 +1,225 @@
+//! One EVAL with all its runs: the keys that it needs, and how often it may still begin again.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_protocol::command::{Eval, ScriptSource};
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
+use quorate_protocol::limits::{MANY_MAX, RESERVATION_HOLD};
+use quorate_protocol::op::shard_of;
+use quorate_protocol::reply::{Code, Reply};
+use quorate_protocol::resp::Dialect;
+
+use super::interpreter;
+use super::key_copy::KeyCopy;
+use super::key_values::KeyValues;
+use super::library::ScriptLibrary;
+use super::random::Random;
+use super::reply::ScriptReply;
+use super::ticket::Ticket;
+use super::work_limit::Work;
+use crate::access::Caller;
+use crate::clock;
+use crate::script_step::ScriptResult;
+
+/// A script begins again up to this many times because other clients have changed its keys.
+const ATTEMPTS_MAX: usize = 1000;
+/// After this many failed batches, a script runs alone, because another one may be the cause.
+const FAILED_BATCHES_MAX: usize = 4;
+/// A batch runs no further script after this time. A script that needs more begins again alone.
+pub(super) const BATCH_US: u64 = 10_000;
+
+/// The reply to TIME: seconds since 1970, and microseconds.
+pub(super) type ScriptTime = (u64, u64);
+
+/// The sender of a script.
+#[derive(Debug)]
+pub(crate) struct ScriptClient {
+    pub(crate) caller: Caller,
+    pub(crate) dialect: Dialect,
+    /// The feature level of the cluster.
+    pub(crate) level: FeatureLevel,
+    /// True if the engine must see the changes as those of the client's connection (NOLOOP).
+    pub(crate) needs_own_connection: bool,
+}
+
+/// What one run of a script has done.
+pub(super) struct Run {
+    pub(super) result: ScriptResult,
+    pub(super) copy: KeyCopy,
+}
+
+#[derive(Debug)]
+pub(super) struct Evaluation {
+    eval: Eval,
+    text: Bytes,
+    pub(super) client: ScriptClient,
+    pub(super) ticket: Arc<Ticket>,
+    /// The keys that are read before a run: those of the client, and those that the script has used
+    /// in an earlier run.
+    keys: BTreeSet<Bytes>,
+    /// Further keys that are read, because the script probably needs them (`KeyCopy::guessed`).
+    guessed_keys: Vec<Bytes>,
+    /// False after guessed keys could not be read, for example because one is in another shard.
+    may_guess: bool,
+    /// The time that the script sees; `None` until it runs on the present versions of its keys.
+    time: Option<ScriptTime>,
+    random: Random,
+    is_alone: bool,
+    /// The runs that have failed in a batch of several scripts. They count towards no limit.
+    failed_batches: usize,
+    /// The runs that have failed alone.
+    attempts: usize,
+    /// The runs that have needed further keys.
+    incomplete_runs: usize,
+    /// The work of the runs that count.
+    work: Work,
+    last_work: Work,
+}
+
+impl Evaluation {
+    /// `text` is the script that `eval` contains or names.
+    pub(super) fn new(eval: Eval, text: Bytes, client: ScriptClient, ticket: Arc<Ticket>) -> Self {
+        Self {
+            // Libraries pass an empty name for a key that the script does not need.
+            keys: eval.keys.iter().filter(|key| !key.is_empty()).cloned().collect(),
+            is_alone: client.needs_own_connection,
+            eval,
+            text,
+            client,
+            ticket,
+            guessed_keys: Vec::new(),
+            may_guess: true,
+            time: None,
+            random: Random::new(),
+            failed_batches: 0,
+            attempts: 0,
+            incomplete_runs: 0,
+            work: Work::default(),
+            last_work: Work::default(),
+        }
+    }
+
+    pub(super) fn copied_keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.keys.iter().chain(&self.guessed_keys)
+    }
+
+    /// Returns true if the script may be in a batch with others.
+    pub(super) fn may_share(&self, shards: u16) -> bool {
+        let mut homes = self.copied_keys().map(|key| shard_of(key, shards));
+        let first = homes.next();
+        !self.is_alone && self.last_work.cpu_us < BATCH_US && homes.all(|home| Some(home) == first)
+    }
+
+    pub(super) fn set_alone(&mut self) {
+        self.is_alone = true;
+    }
+
+    /// Returns true if a reservation would help. `is_contended` says that other clients have
+    /// recently disturbed scripts with the same first key.
+    pub(super) fn needs_reservation(&self, is_contended: bool) -> bool {
+        // The names of further keys may depend on a key that others change.
+        let is_disturbed = is_contended || self.attempts > 0 || self.incomplete_runs > 1;
+        is_disturbed
+            && !self.eval.read_only
+            && self.last_work.cpu_us < RESERVATION_HOLD * 1000
+            && self.client.level.has(LevelChange::KeyReservations)
+    }
+
+    /// A user may delay only the writes of keys that it could also write itself.
+    pub(super) fn reservable_keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.keys.iter().filter(|key| self.client.caller.may_write(key))
+    }
+
+    /// Returns the time that the script sees. It is not before that of an `earlier` script.
+    pub(super) fn time(&mut self, earlier: ScriptTime) -> ScriptTime {
+        *self.time.insert(self.time.filter(|time| *time >= earlier).unwrap_or_else(clock::wall))
+    }
+
+    /// Runs the script on a copy of its keys. Returns an error if it is no Lua program.
+    pub(super) fn run(
+        &mut self,
+        values: &KeyValues,
+        time: ScriptTime,
+        library: &ScriptLibrary,
+    ) -> Result<Run, Reply> {
+        let ScriptClient { caller, level, dialect, .. } = &self.client;
+        let copy = KeyCopy::new(self.copied_keys(), values, time, *level, caller.clone());
+        let (reply, mut copy, work) = interpreter::run(&self.text, &self.eval, copy, self.random)?;
+        if let ScriptSource::Text(text) = &self.eval.script {
+            library.add(text);
+        }
+        self.last_work = work;
+        let result = match reply {
+            ScriptReply::Plain(error @ Reply::Error(_)) => {
+                (copy.commands, copy.messages) = (Vec::new(), Vec::new());
+                ScriptResult::Reply(error)
+            }
+            reply => ScriptResult::Encoded(reply.encode(*dialect)),
+        };
+        Ok(Run { result, copy })
+    }
+
+    /// Called after a run that has used keys that were not read. Fails if there is no further run.
+    pub(super) fn add_keys(&mut self, copy: &KeyCopy) -> Result<(), Reply> {
+        self.keys.extend(copy.used.iter().cloned());
+        self.incomplete_runs += 1;
+        self.work.add(self.last_work);
+        if self.keys.len() > MANY_MAX {
+            return Err(Reply::error(Code::TooBig, format!("the script uses more than {MANY_MAX} keys")));
+        }
+        if !self.work.allows_another_run() {
+            return Err(Reply::error(
+                Code::Err,
+                "the script begins again too often; name all its keys in KEYS",
+            ));
+        }
+        self.guess_keys(copy);
+        Ok(())
+    }
+
+    /// Makes the next run read the keys that a run on uncertain values has used.
+    pub(super) fn guess_keys(&mut self, copy: &KeyCopy) {
+        if self.may_guess {
+            let used: BTreeSet<Bytes> =
+                copy.used.iter().chain(copy.guessed.iter().flatten()).cloned().collect();
+            self.guessed_keys =
+                used.difference(&self.keys).take(MANY_MAX - self.keys.len()).cloned().collect();
+        }
+    }
+
+    /// Called when the keys could not be read. Returns true if a wrong guess may be the cause, so
+    /// that the script must begin again.
+    pub(super) fn stop_guessing(&mut self) -> bool {
+        self.may_guess = false;
+        !std::mem::take(&mut self.guessed_keys).is_empty()
+    }
+
+    /// Called when the last run was in vain, and other scripts were in its batch.
+    pub(super) fn batch_failed(&mut self) {
+        self.time = None;
+        self.failed_batches += 1;
+        self.is_alone |= self.failed_batches >= FAILED_BATCHES_MAX;
+    }
+
+    /// Called when another client has changed a key of the script. Fails if there is no further
+    /// run.
+    pub(super) fn attempt_failed(&mut self) -> Result<(), Reply> {
+        self.time = None;
+        self.attempts += 1;
+        self.work.add(self.last_work);
+        if self.attempts == ATTEMPTS_MAX || !self.work.allows_another_run() {
+            return Err(Reply::error(
+                Code::TryAgain,
+                "other clients change the keys of this script too often",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Sends the result of a script that has changed nothing.
+    pub(super) fn end_unchanged(self, result: ScriptResult) {
+        self.ticket.end(result, self.keys);
+    }
+}

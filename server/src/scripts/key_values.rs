@@ -1,0 +1,54 @@
+//! The keys of a batch of scripts: as they were read, and then as each script has left them.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_protocol::reply::Reply;
+
+use crate::clock;
+
+#[derive(Debug)]
+pub(super) struct KeyValue {
+    /// The version of the key when it was read; 0 if the key did not exist.
+    pub(super) version: u64,
+    /// `None` if the key does not exist.
+    pub(super) value: Option<Bytes>,
+    /// In milliseconds since 1970.
+    pub(super) deadline_ms: Option<u64>,
+}
+
+impl KeyValue {
+    /// `value` and `deadline` are the replies to GET and PEXPIRETIME.
+    pub(super) fn new(version: u64, value: &Reply, deadline: &Reply) -> Self {
+        let value = if let Reply::Bulk(value) = value { Some(value.clone()) } else { None };
+        Self { version, value, deadline_ms: number(deadline) }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct KeyValues {
+    pub(super) by_key: BTreeMap<Bytes, KeyValue>,
+    /// The time of the commands, in milliseconds since 1970. It stands still while the scripts run.
+    pub(super) time_ms: u64,
+}
+
+impl KeyValues {
+    /// `replies` are the elements of the reply to `Op::read_for_scripts`.
+    pub(super) fn new(keys: Vec<Bytes>, replies: &[Reply]) -> Self {
+        let replies = replies.as_chunks::<3>().0;
+        // The shard's time of the read gives each key both its exact deadline and its exact TTL.
+        let read_times =
+            replies.iter().filter_map(|[_, ttl, deadline]| number(deadline)?.checked_sub(number(ttl)?));
+        let time_ms = read_times.max().unwrap_or_else(|| clock::now().wall);
+        let by_key = keys.into_iter().zip(replies).filter_map(|(key, [getv, _, deadline])| {
+            let Reply::Array(fields) = getv else { return None };
+            let [value, version, ..] = &fields[..] else { return None };
+            Some((key, KeyValue::new(number(version)?, value, deadline)))
+        });
+        Self { by_key: by_key.collect(), time_ms }
+    }
+}
+
+fn number(reply: &Reply) -> Option<u64> {
+    if let Reply::Int(number) = reply { u64::try_from(*number).ok() } else { None }
+}
