@@ -8,10 +8,13 @@ use clap::{Args, ValueHint};
 use quorate_security::{Dialer, Flags, Servers, Target, UrlText, input};
 
 use crate::key_distribution::{Distribution, KeyNames};
+use crate::live::Live;
 use crate::load_generator::Load;
+use crate::message::TIMESTAMP_BYTES;
 use crate::quorate::{Protocol, Quorate};
 use crate::report::{clients, number};
-use crate::workload::{TIMESTAMP_BYTES, Workload, value_name};
+use crate::system_launcher::Setup;
+use crate::workload::{Workload, value_name};
 
 /// The client addresses of the cluster that `quorate-server dev` starts.
 const DEV_CLUSTER: &str = "127.0.0.1:7411,127.0.0.1:7421,127.0.0.1:7431";
@@ -19,6 +22,10 @@ const DEV_CLUSTER: &str = "127.0.0.1:7411,127.0.0.1:7421,127.0.0.1:7431";
 /// The largest size that the options accept for a value. It is higher than the limit of Quorate (8
 /// MiB), so the server decides which values are too large.
 const VALUE_BYTES_MAX: usize = 64 << 20;
+
+/// The largest number of live messages that may be on their way to subscribers, counted once for
+/// each of them.
+const DELIVERIES_MAX: usize = 1_000_000_000;
 
 /// Options of workloads on keys.
 #[derive(Debug, Args)]
@@ -61,6 +68,23 @@ pub(crate) struct QueueOptions {
     /// Messages that are published before the measurement. The queue keeps this length
     #[arg(long, default_value_t = 0, value_parser = input::number::<usize>, conflicts_with = "cycle")]
     backlog: usize,
+    /// Bytes of a message, at least 8
+    #[arg(long, default_value_t = 128, value_parser = message_bytes)]
+    value_size: usize,
+}
+
+/// Options of the workload with live messages.
+#[derive(Debug, Args)]
+pub(crate) struct LiveOptions {
+    /// Connections that subscribe to the channel, besides those of the clients
+    #[arg(long, default_value_t = 100, value_parser = count)]
+    subscribers: usize,
+    /// Patterns to which further connections subscribe. None of them matches the channel
+    #[arg(long, default_value_t = 0, value_parser = count_or_zero)]
+    patterns: usize,
+    /// Messages that a client publishes together
+    #[arg(long, default_value_t = 1, value_parser = count)]
+    pipeline: usize,
     /// Bytes of a message, at least 8
     #[arg(long, default_value_t = 128, value_parser = message_bytes)]
     value_size: usize,
@@ -133,6 +157,10 @@ pub(crate) struct RunOptions {
     /// Threads of the load generator
     #[arg(long, default_value_t = 1, value_parser = count)]
     threads: usize,
+    /// Also measure the longest pause of the servers: send PING to each of them about every 2 ms,
+    /// on a connection of its own
+    #[arg(long)]
+    probe: bool,
     /// Write all figures to this file ('-': to standard output, instead of the table)
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, value_parser = path())]
     pub(crate) json: Option<PathBuf>,
@@ -170,10 +198,10 @@ pub(crate) struct FailoverOptions {
 pub(crate) struct StartOptions {
     /// The quorate-server to start; by default the one beside bench-client, or in PATH
     #[arg(long, env = "QUORATE_SERVER_BINARY", value_name = "FILE", value_hint = ValueHint::FilePath, value_parser = path())]
-    pub(crate) server_binary: Option<PathBuf>,
+    server_binary: Option<PathBuf>,
     /// Directory for the data of the started systems. The data is removed afterwards
     #[arg(long, value_name = "DIR", default_value = "bench-data", value_hint = ValueHint::DirPath, value_parser = path())]
-    pub(crate) data_dir: PathBuf,
+    data_dir: PathBuf,
 }
 
 /// The process ids in one value of `--pids`.
@@ -184,11 +212,16 @@ fn pids(text: &str) -> Result<Pids, String> {
     pids.filter(|pids| !pids.is_empty()).ok_or_else(|| "give process ids, such as 4711,4712".to_owned())
 }
 
-fn path() -> impl TypedValueParser<Value = PathBuf> {
+pub(crate) fn path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(input::path)
 }
 
-fn count(text: &str) -> Result<usize, String> {
+fn count_or_zero(text: &str) -> Result<usize, String> {
+    let count = input::number(text).ok().filter(|count| *count <= 10_000_000);
+    count.ok_or_else(|| "give a number from 0 to 10000000".to_owned())
+}
+
+pub(crate) fn count(text: &str) -> Result<usize, String> {
     let count = input::number(text).ok().filter(|count| (1..=10_000_000).contains(count));
     count.ok_or_else(|| "give a number from 1 to 10000000".to_owned())
 }
@@ -227,17 +260,18 @@ pub(crate) fn rate(text: &str) -> Result<f64, String> {
 
 impl RunOptions {
     /// Creates the `Load` for a measurement from these options and the number of clients.
-    pub(crate) fn load(&self, clients: usize) -> Result<Load, String> {
+    pub(crate) fn load(&self, clients: usize, workload: &Workload) -> Result<Load, String> {
         if self.seconds.is_zero() {
             return Err("--seconds 0 measures nothing: give at least 0.1".to_owned());
         }
         Ok(Load {
             clients,
-            threads: self.threads.min(clients),
+            threads: self.threads.min(clients + workload.subscribers()),
             warmup: self.warmup,
             duration: self.seconds,
             rate: None,
             pids: Vec::new(),
+            probes: self.probe,
         })
     }
 }
@@ -282,8 +316,16 @@ impl LoadOptions {
         format!("{}{rate}, {}", clients(self.clients), value_name(self.protocol))
     }
 
-    pub(crate) fn load(&self) -> Result<Load, String> {
-        Ok(Load { rate: self.rate, pids: self.pids.concat(), ..self.runs.load(self.clients)? })
+    pub(crate) fn load(&self, workload: &Workload) -> Result<Load, String> {
+        Ok(Load { rate: self.rate, pids: self.pids.concat(), ..self.runs.load(self.clients, workload)? })
+    }
+}
+
+impl StartOptions {
+    /// The setup with three nodes and without TLS.
+    pub(crate) fn setup(&self) -> Setup<'_> {
+        let server = self.server_binary.as_deref();
+        Setup { directory: &self.data_dir, server, baseline: None, nodes: 3, has_tls: false }
     }
 }
 
@@ -309,6 +351,19 @@ impl KeyOptions {
 impl BatchOptions {
     pub(crate) fn workload(&self) -> Workload {
         Workload::Publish { pipeline: self.pipeline, value_bytes: self.value_size }
+    }
+}
+
+impl LiveOptions {
+    pub(crate) fn workload(&self, load: &LoadOptions) -> Result<Workload, String> {
+        let Self { subscribers, patterns, pipeline, value_size: value_bytes } = *self;
+        let live = Live { subscribers, patterns, pipeline, value_bytes };
+        if live.deliveries().saturating_mul(load.clients) > DELIVERIES_MAX {
+            return Err(format!(
+                "the product of --clients, --pipeline and --subscribers exceeds {DELIVERIES_MAX}: lower one of them"
+            ));
+        }
+        Ok(Workload::Live(live))
     }
 }
 

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::Semaphore;
@@ -14,12 +15,15 @@ use crate::clock::{Timer, now_ns};
 use crate::recorder::Recorder;
 use crate::system_under_test::Outcome;
 
+/// How long the clients still wait for replies after the end of a run. Operations that have no
+/// reply by then count as errors.
+pub(crate) const LAST_OPERATIONS: Duration = Duration::from_secs(3);
 pub(crate) const UNANSWERED: &str = "UNANSWERED 3 s after the end of the run";
 
 /// Data that all clients of a measurement share.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    /// The name of the lock or topic that the clients use. Each measurement has its own.
+    /// The name of the lock, topic or channel that the clients use. Each measurement has its own.
     pub(crate) name: Bytes,
     pub(crate) clients: usize,
     pub(crate) start_ns: u64,
@@ -81,7 +85,7 @@ impl Shared {
 
     /// Takes one permit for each message that a producer is about to publish. Waits until there are
     /// enough permits.
-    pub(crate) async fn acquire_permits(&self, messages: usize) {
+    async fn acquire_permits(&self, messages: usize) {
         let messages = u32::try_from(messages).unwrap_or(u32::MAX);
         // An error is impossible, because the semaphore is never closed.
         if let Ok(permits) = self.publish_permits.acquire_many(messages).await {
@@ -160,6 +164,29 @@ impl Client {
         Some(start_ns)
     }
 
+    /// Like `next`, for a client that publishes. It also waits for one permit for each delivery of
+    /// its batch. The receivers return the permits.
+    pub(crate) async fn next_deliveries(&mut self) -> Option<u64> {
+        let start_ns = self.next().await?;
+        // Without a rate, the batch starts only when it has its permits. So if the run ends before
+        // that, the batch must not count as operations without a reply.
+        if !self.is_paced() {
+            self.forget_open();
+        }
+        self.shared.acquire_permits(self.batch).await;
+        // At the end of the run, each permit that was not returned counts as an error. So the
+        // client must not count the same messages again.
+        self.forget_open();
+        if self.is_paced() {
+            return Some(start_ns);
+        }
+        if self.shared.is_over() {
+            self.shared.return_permits(self.batch);
+            return None;
+        }
+        Some(now_ns())
+    }
+
     /// Returns true if this client must start no more operations, because the run is over.
     pub(crate) fn has_ended(&self) -> bool {
         match &self.schedule {
@@ -182,7 +209,7 @@ impl Client {
     }
 
     /// Returns true if the user has set a rate, so that operations start at planned times.
-    pub(crate) fn is_paced(&self) -> bool {
+    fn is_paced(&self) -> bool {
         self.schedule.is_some()
     }
 }

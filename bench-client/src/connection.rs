@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use crate::encoding::{Encoding, Verb};
 use crate::shared_connection::{Link, SharedConnection};
 use crate::socket::{Transferred, transfer};
-use crate::system_under_test::Disconnected;
+use crate::system_under_test::{Disconnected, RespServers};
 
 const AUTH: Verb = Verb("AUTH", 70);
 
@@ -21,7 +21,7 @@ const AUTH: Verb = Verb("AUTH", 70);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time after which requests without a reply count as failed. It must be longer than the 30 s
 /// for which a client may wait for a lock.
-const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(40);
+pub(crate) const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(40);
 /// The first words of the error if no server accepts the connection. `main.rs` recognizes the error
 /// by these words, and then explains how to start a cluster.
 pub(crate) const CANNOT_CONNECT: &str = "cannot connect to";
@@ -45,6 +45,10 @@ impl Connector {
     /// Returns a connector that shares no connection with this one.
     pub(crate) fn renewed(&self) -> Self {
         Self::new(self.dialer.clone(), self.binary, Some(self.shared.len()))
+    }
+
+    pub(crate) fn resp_servers(&self, addresses: &[String]) -> RespServers {
+        RespServers { addresses: addresses.to_vec(), dialer: self.dialer.clone() }
     }
 
     /// Opens the connection of client number `client`, or returns one that it shares with others.
@@ -88,11 +92,9 @@ impl Connector {
             OwnConnection { stream, encoding, output: Vec::new(), input: BytesMut::new(), requests: 0 };
         if let Some(Login { user, password }) = self.dialer.login().cloned() {
             own.push(AUTH, &[user.into(), password.into()]);
-            let mut refusal = None;
-            let exchange = own.exchange(|_, reply| refusal = reply.failure().cloned());
-            timeout(EXCHANGE_TIMEOUT, exchange).await.map_err(|_| failed(&"no reply to AUTH"))??;
-            if let Some(failure) = refusal {
-                return Err(Disconnected(format!("{server} refuses the login: {}", failure.text)));
+            let refusal = timeout(EXCHANGE_TIMEOUT, own.first_refusal()).await;
+            if let Some(reason) = refusal.map_err(|_| failed(&"no reply to AUTH"))?? {
+                return Err(Disconnected(format!("{server} refuses the login: {reason}")));
             }
         }
         Ok(own)
@@ -149,7 +151,33 @@ pub(crate) struct OwnConnection {
 }
 
 impl OwnConnection {
-    fn push(&mut self, verb: Verb, args: &[Bytes]) {
+    /// Opens connection number `number`. The connections are spread over the servers.
+    pub(crate) async fn open_resp(servers: &RespServers, number: usize) -> Result<Self, Disconnected> {
+        let address = &servers.addresses[number % servers.addresses.len()];
+        Connector::new(servers.dialer.clone(), false, None).open_own(address).await
+    }
+
+    /// Sends all buffered requests. Returns the text of the first error among the replies.
+    pub(crate) async fn first_refusal(&mut self) -> Result<Option<String>, Disconnected> {
+        let mut refusal = None;
+        let note = |_, reply: Reply| {
+            refusal = refusal.take().or_else(|| reply.failure().map(|failure| failure.text.clone()));
+        };
+        self.exchange(note).await?;
+        Ok(refusal)
+    }
+
+    /// Waits for a message that is not a reply to a request. The connection must use RESP.
+    pub(crate) async fn next_push(&mut self) -> Result<Reply, Disconnected> {
+        loop {
+            if let Some((_, push)) = self.encoding.decode(&mut self.input, 0)? {
+                return Ok(push);
+            }
+            transfer(&mut self.stream, &[], &mut self.input).await?;
+        }
+    }
+
+    pub(crate) fn push(&mut self, verb: Verb, args: &[Bytes]) {
         self.encoding.encode(self.requests, verb, args, &mut self.output);
         self.requests += 1;
     }

@@ -13,18 +13,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hdrhistogram::Histogram;
-use tokio::task::LocalSet;
+use tokio::runtime::Runtime;
+use tokio::task::{LocalSet, spawn_local};
 use tokio::time::{sleep, timeout};
 
-use crate::client::{Client, Schedule, Shared, UNANSWERED};
+use crate::client::{Client, LAST_OPERATIONS, Schedule, Shared, UNANSWERED};
 use crate::clock::{Timer, nanos, now_ns};
+use crate::connection::OwnConnection;
 use crate::interrupt::unless_interrupted;
 use crate::key_distribution::unique_name;
+use crate::live;
+use crate::preparation::{clean_up, prepare};
+use crate::probe::Probe;
 use crate::recorder::{Counts, Point, Recorder, Run};
 use crate::resource_usage::{Usage, own_cpu_us};
 use crate::runtime::new_runtime;
 use crate::system_under_test::{Disconnected, Target};
-use crate::workload::{Workload, clean_up, prepare};
+use crate::workload::Workload;
 
 /// A measurement is divided into this number of intervals, and the diagrams show one point for
 /// each. The number is different if an interval would be shorter than `INTERVAL_MIN` or longer than
@@ -34,9 +39,8 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// The pause before a client connects again after its connection was lost.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
-/// How long the clients still wait for replies after the end of a run. Operations that have no
-/// reply by then count as errors.
-const LAST_OPERATIONS: Duration = Duration::from_secs(3);
+/// After a run, the subscribers look this often whether all messages have arrived.
+const DRAIN_CHECK: Duration = Duration::from_millis(5);
 
 /// The settings of the load generator: how much load the clients produce, and for how long.
 #[derive(Debug, Clone)]
@@ -50,6 +54,8 @@ pub(crate) struct Load {
     pub(crate) rate: Option<f64>,
     /// The server processes whose CPU time and disk writes are measured.
     pub(crate) pids: Vec<u32>,
+    /// True if the longest PING is measured too.
+    pub(crate) probes: bool,
 }
 
 /// Runs the workload with one client, which connects again if its connection is lost.
@@ -69,7 +75,7 @@ async fn run_client<T: Target>(mut client: Client, target: T, workload: Rc<Workl
 }
 
 fn new_shared(name: Bytes, workload: &Workload, clients: usize, time_ns: Range<u64>) -> Shared {
-    Shared::new(name, clients, workload.starters(clients), workload.backlog_max(), time_ns)
+    Shared::new(name, clients, workload.starters(clients), workload.backlog_max(clients), time_ns)
 }
 
 /// One thread of the load generator.
@@ -101,7 +107,7 @@ impl<T: Target> Worker<T> {
         Ok(Some(Schedule { timer, next_ns: self.shared.start_ns + offset_ns, interval_ns }))
     }
 
-    async fn run(self) -> Result<(), String> {
+    async fn run(self, subscribers: Vec<OwnConnection>) -> Result<(), String> {
         let target = self.target.for_runtime();
         let recorder = Rc::new(Recorder::new(self.workload.series().len()));
         let workload = Rc::new(self.workload.clone());
@@ -111,6 +117,18 @@ impl<T: Target> Worker<T> {
             let (schedule, batch) = (self.schedule(index)?, self.workload.batch());
             let client = Client::new(index, recorder, shared, schedule, batch);
             clients.spawn_local(run_client(client, target.clone(), Rc::clone(&workload)));
+        }
+        if !subscribers.is_empty() {
+            let shared = Arc::clone(&self.shared);
+            clients.spawn_local(async move {
+                sleep(Duration::from_nanos(shared.end_ns.saturating_sub(now_ns()))).await;
+                while !shared.is_drained() {
+                    sleep(DRAIN_CHECK).await;
+                }
+            });
+        }
+        for subscriber in subscribers {
+            spawn_local(live::receive(subscriber, Rc::clone(&recorder), Arc::clone(&self.shared)));
         }
         let timer = Timer::new().map_err(|error| error.to_string())?;
         let mut at_ns = self.shared.start_ns + nanos(self.load.warmup);
@@ -169,6 +187,30 @@ pub(crate) fn measure<T: Target>(
     Ok(run)
 }
 
+/// Creates the runtime of each thread, with its share of the subscribers. They subscribe before the
+/// warm-up, because thousands of them may take longer than it.
+fn new_threads(
+    target: &impl Target,
+    workload: &Workload,
+    threads: usize,
+    channel: &str,
+) -> Result<Vec<(Runtime, Vec<OwnConnection>)>, String> {
+    let mut threads: Vec<_> =
+        (0..threads).map(|_| Ok((new_runtime()?, Vec::new()))).collect::<Result<_, String>>()?;
+    if let Workload::Live(live) = workload {
+        let servers = target.resp_servers().ok_or("this system has no live messages")?;
+        for (number, thread) in (0..live.connections()).zip((0..threads.len()).cycle()) {
+            let (runtime, subscribers) = &mut threads[thread];
+            let subscribe = async {
+                let subscribed = live.subscribe(&servers, channel, number).await;
+                subscribed.map_err(|Disconnected(reason)| format!("subscriber {}: {reason}", number + 1))
+            };
+            subscribers.push(runtime.block_on(unless_interrupted(subscribe))?);
+        }
+    }
+    Ok(threads)
+}
+
 /// Runs all clients, from the start of the warm-up until their last operations have ended.
 fn run_clients<T: Target>(
     target: &T,
@@ -181,6 +223,8 @@ fn run_clients<T: Target>(
     let intervals = load.duration.as_nanos().div_ceil(longest.as_nanos()).max(1);
     let intervals = u32::try_from(intervals).map_err(|_| "the measurement is too long".to_owned())?;
     let interval = load.duration / intervals;
+    let threads = new_threads(target, workload, load.threads, &String::from_utf8_lossy(&name))?;
+    let probe = target.resp_servers().filter(|_| load.probes).as_ref().map(Probe::connect).transpose()?;
     progress(Progress::WarmUp);
     let start_ns = now_ns();
     // The length of an interval was rounded down. So the end is computed from the intervals, not
@@ -188,8 +232,11 @@ fn run_clients<T: Target>(
     let end_ns = start_ns + nanos(load.warmup) + nanos(interval) * u64::from(intervals);
     let shared = Arc::new(new_shared(name, workload, load.clients, start_ns..end_ns));
     let (sender, counts) = mpsc::channel();
-    let workers: Vec<_> = (0..load.threads)
-        .map(|number| {
+    let probe = probe.map(|probe| probe.start(start_ns + nanos(load.warmup)..end_ns));
+    let workers: Vec<_> = threads
+        .into_iter()
+        .enumerate()
+        .map(|(number, (runtime, subscribers))| {
             let worker = Worker {
                 target: target.clone(),
                 workload: workload.clone(),
@@ -200,8 +247,7 @@ fn run_clients<T: Target>(
                 counts: sender.clone(),
             };
             thread::spawn(move || {
-                let runtime = new_runtime()?;
-                LocalSet::new().block_on(&runtime, unless_interrupted(worker.run()))
+                LocalSet::new().block_on(&runtime, unless_interrupted(worker.run(subscribers)))
             })
         })
         .collect();
@@ -211,7 +257,11 @@ fn run_clients<T: Target>(
     for worker in workers {
         worker.join().map_err(|_| "a thread of the load generator has failed".to_owned())??;
     }
-    run
+    let mut run = run?;
+    if let Some(probe) = probe {
+        probe.finish(&mut run)?;
+    }
+    Ok(run)
 }
 
 /// Receives the statistics of all threads after each interval and adds them up.
@@ -265,5 +315,5 @@ fn collect(
     // also added to the total. Otherwise the longest latencies would be missing.
     total.add(&next().ok_or_else(ended)?);
     total.add_errors(UNANSWERED, shared.backlog() as u64);
-    Ok(Run { seconds, completed, counts: total, points, servers, own_cpu_us })
+    Ok(Run { seconds, completed, counts: total, points, servers, own_cpu_us, longest_ping_ns: None })
 }

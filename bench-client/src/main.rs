@@ -10,9 +10,13 @@ mod encoding;
 mod failover;
 mod interrupt;
 mod key_distribution;
+mod live;
 mod load_generator;
+mod message;
 mod output;
 mod plot;
+mod preparation;
+mod probe;
 mod progress;
 mod quorate;
 mod recorder;
@@ -30,10 +34,14 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use quorate_security::input;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 
-use crate::arguments::{BatchOptions, FailoverOptions, KeyOptions, LoadOptions, QueueOptions, percent};
+use crate::arguments::{
+    BatchOptions, FailoverOptions, KeyOptions, LiveOptions, LoadOptions, QueueOptions, count, percent,
+};
 use crate::connection::CANNOT_CONNECT;
+use crate::key_distribution::KeyNames;
 use crate::output::{shows_tables, write_file, write_json};
 use crate::plot::Plot;
 use crate::progress::measure;
@@ -61,6 +69,17 @@ struct Options {
 enum Command {
     /// Read keys (they are written first)
     Get {
+        #[command(flatten)]
+        keys: KeyOptions,
+        #[command(flatten)]
+        load: LoadOptions,
+    },
+    /// Read more keys than the default cache of a node holds (they are written first)
+    #[command(
+        mut_arg("keys", |arg| arg.default_value("1000000")),
+        mut_arg("value_size", |arg| arg.default_value("256"))
+    )]
+    Cold {
         #[command(flatten)]
         keys: KeyOptions,
         #[command(flatten)]
@@ -105,6 +124,21 @@ enum Command {
         #[command(flatten)]
         load: LoadOptions,
     },
+    /// Publish live messages to subscribers; an operation is one delivery
+    Live {
+        #[command(flatten)]
+        live: LiveOptions,
+        #[command(flatten)]
+        load: LoadOptions,
+    },
+    /// Run a Lua script that increments a key; always over RESP
+    Script {
+        /// Number of keys
+        #[arg(long, default_value_t = 1, value_parser = count)]
+        keys: usize,
+        #[command(flatten)]
+        load: LoadOptions,
+    },
     /// Open a connection, with TLS and a login if they are given, send PING and close it
     Connect {
         #[command(flatten)]
@@ -130,6 +164,9 @@ impl Command {
     fn check(&self) -> Result<(), String> {
         match self {
             Self::Get { load, .. }
+            | Self::Cold { load, .. }
+            | Self::Live { load, .. }
+            | Self::Script { load, .. }
             | Self::Set { load, .. }
             | Self::Mix { load, .. }
             | Self::Lock { load, .. }
@@ -138,7 +175,7 @@ impl Command {
             | Self::Connect { load } => load.check(),
             Self::Failover(options) => options.check(),
             #[cfg(feature = "compare")]
-            Self::Compare(_) => Ok(()),
+            Self::Compare(options) => options.check(),
         }
     }
 }
@@ -152,13 +189,22 @@ fn main() -> ExitCode {
         output::note(&format!("bench-client: {error}\n"));
         return ExitCode::from(USAGE_EXIT_CODE);
     }
+    // Thousands of subscribers need more files than the usual soft limit. If the limit cannot be
+    // raised, the connection that exceeds it reports the error.
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     let done = match command {
-        Command::Get { keys, load } => run(&keys.workload(1.0), &load),
+        Command::Get { keys, load } | Command::Cold { keys, load } => run(&keys.workload(1.0), &load),
         Command::Set { keys, load } => run(&keys.workload(0.0), &load),
         Command::Mix { reads, keys, load } => run(&keys.workload(f64::from(reads) / 100.0), &load),
         Command::Lock { pattern, load } => run(&Workload::Lock { pattern }, &load),
         Command::Publish { batch, load } => run(&batch.workload(), &load),
         Command::Queue { queue, load } => queue.workload(&load).and_then(|workload| run(&workload, &load)),
+        Command::Live { live, load } => live.workload(&load).and_then(|workload| run(&workload, &load)),
+        Command::Script { keys, mut load } => {
+            load.protocol = Protocol::Resp;
+            run(&Workload::Script { names: KeyNames::new(keys) }, &load)
+        }
         Command::Connect { load } if load.connections.is_some() => {
             Err("each operation opens a connection of its own: omit --connections".to_owned())
         }
@@ -183,7 +229,7 @@ fn run(workload: &Workload, options: &LoadOptions) -> Result<(), String> {
                     omit --connections"
             .to_owned());
     }
-    let (target, load, output) = (options.target()?, options.load()?, &options.runs);
+    let (target, load, output) = (options.target()?, options.load(workload)?, &options.runs);
     // Threads cannot share a connection. If the number is a multiple, then no two threads have
     // clients of the same connection, because both are assigned by the number of the client.
     if options.connections.is_some_and(|connections| !connections.is_multiple_of(load.threads)) {
@@ -238,8 +284,7 @@ fn failover(options: &FailoverOptions) -> Result<(), String> {
             return Err("the clusters that `failover` starts have no secret: name a secured one with --servers and --pids".to_owned());
         }
         for _ in 0..options.rounds {
-            let server = options.start.server_binary.as_deref();
-            let systems = Systems::start(&options.start.data_dir, server, &["quorate"])?;
+            let systems = Systems::start(&options.start.setup(), &["quorate"])?;
             let running = systems.get("quorate")?;
             let cluster = Quorate::open_cluster(running.servers.clone());
             millis.push(failover::measure(&cluster, &running, options.freeze)?);

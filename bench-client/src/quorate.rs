@@ -10,7 +10,7 @@ use quorate_security::Dialer;
 use crate::clock::now_ns;
 use crate::connection::{Connection, Connector};
 use crate::encoding::Verb;
-use crate::system_under_test::{Disconnected, KeyRequest, LockMode, Outcome, Session, Target};
+use crate::system_under_test::{Disconnected, KeyRequest, LockMode, Outcome, RespServers, Session, Target};
 
 const LOCK: Verb = Verb("LOCK", 1);
 const UNLOCK: Verb = Verb("UNLOCK", 2);
@@ -23,6 +23,10 @@ const SET: Verb = Verb("SET", 33);
 const DEL: Verb = Verb("DEL", 34);
 const PING: Verb = Verb("PING", 78);
 const LEADER: Verb = Verb("LEADER", 66);
+const PUBLISH: Verb = Verb("PUBLISH", 106);
+const EVAL: Verb = Verb("EVAL", 114);
+
+const INCREMENT_SCRIPT: &str = "return redis.call('incr', KEYS[1])";
 
 /// The maximum number of messages that one FETCH requests.
 const FETCH_MAX: usize = 1024;
@@ -89,6 +93,10 @@ impl Target for Quorate {
 
     fn for_runtime(&self) -> Self {
         self.with_servers(self.servers.clone())
+    }
+
+    fn resp_servers(&self) -> Option<RespServers> {
+        Some(self.connector.resp_servers(&self.servers))
     }
 
     async fn connect(&self, client: usize) -> Result<QuorateSession, Disconnected> {
@@ -199,6 +207,20 @@ impl Session for QuorateSession {
         Ok(outcome(&reply))
     }
 
+    async fn publish_live(
+        &mut self,
+        channel: &Bytes,
+        message: &Bytes,
+        count: usize,
+        done: impl FnMut(Outcome, usize),
+    ) -> Result<(), Disconnected> {
+        publish_live(&mut self.connection, &[channel.clone(), message.clone()], count, done).await
+    }
+
+    async fn increment_by_script(&mut self, key: Bytes) -> Result<Outcome, Disconnected> {
+        increment_by_script(&mut self.connection, key).await
+    }
+
     async fn acknowledge(&mut self, topic: &Bytes) -> Result<Outcome, Disconnected> {
         let mut args = Vec::with_capacity(self.fetched.len() + 1);
         args.push(topic.clone());
@@ -246,13 +268,38 @@ pub(crate) async fn access_keys(
     connection.exchange(|index, reply| done(index, outcome(&reply))).await
 }
 
+/// Sends PUBLISH `count` times, to Quorate or to redis.
+pub(crate) async fn publish_live(
+    connection: &mut Connection,
+    args: &[Bytes],
+    count: usize,
+    mut done: impl FnMut(Outcome, usize),
+) -> Result<(), Disconnected> {
+    (0..count).for_each(|_| connection.push(PUBLISH, args));
+    let receivers = |reply: &Reply| match reply {
+        Reply::Int(receivers) => usize::try_from(*receivers).unwrap_or_default(),
+        _ => 0,
+    };
+    connection.exchange(|_, reply| done(outcome(&reply), receivers(&reply))).await
+}
+
+/// Sends EVAL to Quorate or to redis. The connection must use RESP.
+pub(crate) async fn increment_by_script(
+    connection: &mut Connection,
+    key: Bytes,
+) -> Result<Outcome, Disconnected> {
+    Ok(outcome(&connection.call(EVAL, &[INCREMENT_SCRIPT.into(), "1".into(), key]).await?))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn the_numbers_of_commands_are_those_of_the_command_table() {
-        for Verb(name, number) in [LOCK, UNLOCK, PUB, FETCH, ACK, QDEL, GET, SET, DEL, PING, LEADER] {
+        for Verb(name, number) in
+            [LOCK, UNLOCK, PUB, FETCH, ACK, QDEL, GET, SET, DEL, PING, LEADER, PUBLISH, EVAL]
+        {
             let spec = quorate_protocol::command::find(name.as_bytes()).unwrap();
             assert_eq!(spec.number, number, "{name}");
         }

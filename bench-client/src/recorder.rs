@@ -153,4 +153,6 @@ pub(crate) struct Run {
     pub(crate) servers: Option<Usage>,
     /// CPU time of the load generator.
     pub(crate) own_cpu_us: u64,
+    /// The longest wait of the probe, if there was one.
+    pub(crate) longest_ping_ns: Option<u64>,
 }

@@ -48,6 +48,8 @@ pub(crate) struct Figures {
     pub(crate) device_bytes_per_op: Option<f64>,
     /// The CPU time that the load generator used, divided by the number of operations.
     pub(crate) client_cpu_us_per_op: Option<f64>,
+    /// The longest wait of the probe for a reply, on any server. `None` without a probe.
+    pub(crate) longest_ping_us: Option<f64>,
 }
 
 #[allow(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
@@ -97,6 +99,7 @@ impl Figures {
             server_cpu_us_per_op: run.servers.and_then(|usage| per_op(usage.cpu_us)),
             device_bytes_per_op: run.servers.and_then(|usage| usage.written_bytes).and_then(per_op),
             client_cpu_us_per_op: per_op(run.own_cpu_us),
+            longest_ping_us: run.longest_ping_ns.map(micros),
         }
     }
 
@@ -228,7 +231,18 @@ pub(crate) fn runs_table(runs: &[Figures]) -> String {
             ]);
         }
     }
-    table.to_string()
+    table.to_string() + &longest_pings(runs)
+}
+
+/// Returns the line below the table with the results of the probe. It is empty without a probe.
+fn longest_pings(runs: &[Figures]) -> String {
+    let pings: Vec<String> =
+        runs.iter().filter_map(|run| run.longest_ping_us).map(|us| number(us / 1000.0)).collect();
+    if pings.is_empty() {
+        String::new()
+    } else {
+        format!("\n\nLongest PING of each run, ms: {}", pings.join(" / "))
+    }
 }
 
 /// Creates a table with the time from the kill of the leader to the next successful write. It shows
@@ -307,7 +321,15 @@ mod tests {
             let mut counts = crate::recorder::Counts::new(1);
             latencies_ms.iter().for_each(|ms| counts.latencies[0].saturating_record(ms * 1_000_000));
             let completed = vec![latencies_ms.len() as u64];
-            let run = Run { seconds: 1.0, completed, counts, points: vec![], servers: None, own_cpu_us: 7 };
+            let run = Run {
+                seconds: 1.0,
+                completed,
+                counts,
+                points: vec![],
+                servers: None,
+                own_cpu_us: 7,
+                longest_ping_ns: None,
+            };
             Figures::new(&run, &[Series { name: "set", is_operation: true }])
         };
         let runs = [run(&[]), run(&[1000]), run(&[1000])];

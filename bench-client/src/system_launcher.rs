@@ -16,20 +16,35 @@ pub(crate) struct Running {
     pub(crate) pids: Vec<u32>,
 }
 
+/// How the systems are started.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Setup<'a> {
+    /// The directory for their data and logs.
+    pub(crate) directory: &'a Path,
+    pub(crate) server: Option<&'a Path>,
+    /// The quorate-server of the system `quorate-baseline`.
+    pub(crate) baseline: Option<&'a Path>,
+    /// The number of nodes of each Quorate cluster.
+    pub(crate) nodes: u8,
+    /// True if redis and Valkey accept only TLS.
+    pub(crate) has_tls: bool,
+}
+
 /// Systems that run until this value is dropped.
 #[derive(Debug)]
 pub(crate) struct Systems {
     directory: PathBuf,
 }
 
-/// Runs `systems.sh`. The messages of the script go to standard error.
-fn script(args: &[&str], directory: &Path, server: Option<&Path>) -> Result<(), String> {
+fn script(command: &str, directory: &Path) -> Command {
     let mut bash = Command::new("bash");
-    bash.args(["-c", SCRIPT, "systems.sh"]).args(&args[..1]).arg(directory).args(&args[1..]);
+    bash.args(["-c", SCRIPT, "systems.sh", command]).arg(directory);
     bash.stdin(Stdio::null()).stdout(Stdio::null()).env("OWNER_PID", std::process::id().to_string());
-    if let Some(server) = server {
-        bash.env("QUORATE_SERVER_BINARY", server);
-    }
+    bash
+}
+
+/// Runs `systems.sh`. The messages of the script go to standard error.
+fn run(bash: &mut Command) -> Result<(), String> {
     match bash.status() {
         Ok(status) if status.success() => Ok(()),
         Ok(_) => Err("the systems could not be started or stopped, see above".to_owned()),
@@ -45,15 +60,19 @@ fn server_beside_this() -> Option<PathBuf> {
 }
 
 impl Systems {
-    /// Starts the named systems. They store their data in `directory`.
+    /// Starts the named systems.
     ///
     /// # Errors
     /// When a system does not start. The script has then printed the reason and stopped the other
     /// systems.
-    pub(crate) fn start(directory: &Path, server: Option<&Path>, names: &[&str]) -> Result<Self, String> {
-        let beside = server_beside_this();
-        script(&[&["start"], names].concat(), directory, server.or(beside.as_deref()))?;
-        Ok(Self { directory: directory.to_owned() })
+    pub(crate) fn start(setup: &Setup<'_>, names: &[&str]) -> Result<Self, String> {
+        let mut bash = script("start", setup.directory);
+        bash.args(names).env("BENCH_NODES", setup.nodes.to_string());
+        bash.env("BENCH_TLS", if setup.has_tls { "yes" } else { "no" });
+        bash.envs(setup.baseline.map(|baseline| ("BENCH_BASELINE", baseline)));
+        let server = setup.server.map(Path::to_owned).or_else(server_beside_this);
+        run(bash.envs(server.map(|server| ("QUORATE_SERVER_BINARY", server))))?;
+        Ok(Self { directory: setup.directory.to_owned() })
     }
 
     /// Returns the addresses and processes of a system that was started.
@@ -77,6 +96,6 @@ impl Systems {
 impl Drop for Systems {
     fn drop(&mut self) {
         // An error can be ignored here, because the script has already printed it.
-        let _ = script(&["stop"], &self.directory, None);
+        let _ = run(&mut script("stop", &self.directory));
     }
 }

@@ -5,6 +5,7 @@
 //! counts the results.
 
 use bytes::Bytes;
+use quorate_security::Dialer;
 
 /// Result of one operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -115,10 +116,34 @@ pub(crate) trait Session {
     async fn acknowledge(&mut self, _topic: &Bytes) -> Result<Outcome, Disconnected> {
         Err(missing("queues"))
     }
+
+    /// Publishes the same live message `count` times without waiting in between. Calls `done` for
+    /// each reply, with the number of receivers.
+    async fn publish_live(
+        &mut self,
+        _channel: &Bytes,
+        _message: &Bytes,
+        _count: usize,
+        _done: impl FnMut(Outcome, usize),
+    ) -> Result<(), Disconnected> {
+        Err(missing("live messages"))
+    }
+
+    /// Runs a Lua script that increments a key.
+    async fn increment_by_script(&mut self, _key: Bytes) -> Result<Outcome, Disconnected> {
+        Err(missing("scripts"))
+    }
 }
 
 fn missing(what: &str) -> Disconnected {
     Disconnected(format!("this system has no {what}"))
+}
+
+/// Servers that accept RESP, and how to connect to them.
+#[derive(Debug, Clone)]
+pub(crate) struct RespServers {
+    pub(crate) addresses: Vec<String>,
+    pub(crate) dialer: Dialer,
 }
 
 /// A system under test.
@@ -130,6 +155,11 @@ pub(crate) trait Target: Clone + Send + 'static {
     #[must_use]
     fn for_runtime(&self) -> Self {
         self.clone()
+    }
+
+    /// Returns the servers for the probe and for subscribers. `None` if the system has no RESP.
+    fn resp_servers(&self) -> Option<RespServers> {
+        None
     }
 
     /// Opens the connection of client number `client`.

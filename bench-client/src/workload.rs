@@ -6,24 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::ValueEnum;
-use tokio::task::{JoinSet, LocalSet};
 
-use crate::client::{Client, Shared};
+use crate::client::Client;
 use crate::clock::now_ns;
 use crate::key_distribution::{Distribution, KeyChooser, KeyNames};
+use crate::live::Live;
+use crate::message::{age_ns, stamped};
 use crate::system_under_test::{Disconnected, KeyRequest, LockMode, Outcome, Session, Target};
 
-/// The number of bytes at the start of a message that hold the time of its publication. The
-/// consumer computes the latency from this time.
-pub(crate) const TIMESTAMP_BYTES: usize = 8;
-/// The number of keys that a client writes together before a measurement, or removes together after
-/// it.
-const KEY_BATCH: usize = 64;
-/// The number of messages that are published together to fill the queue before a measurement.
-const BACKLOG_BATCH: usize = 512;
-/// The maximum number of connections that write the keys before a measurement and remove them
-/// afterwards.
-const CONNECTIONS_MAX: usize = 16;
 /// The pause before a client tries again to acquire a lock that another client holds.
 const LOCK_RETRY: Duration = Duration::from_millis(1);
 /// The number of batches that each producer may publish before the consumers have acknowledged the
@@ -59,6 +49,10 @@ pub(crate) enum Workload {
     /// Some clients publish messages in batches. The others fetch and acknowledge them in batches.
     /// The queue contains at least `backlog` messages all the time.
     Flow { producers: usize, consumers: usize, batch: usize, value_bytes: usize, backlog: usize },
+    /// Clients publish live messages to subscribers.
+    Live(Live),
+    /// Each client runs a script that increments a key.
+    Script { names: KeyNames },
 }
 
 /// A series of latencies that a workload records, such as those of all reads.
@@ -77,6 +71,7 @@ impl Series {
     const LOCK: Self = Self::operation("lock+unlock");
     const HAND_OVER: Self = Self::detail("hand-over");
     const PUBLISH: Self = Self::operation("publish");
+    const SCRIPT: Self = Self::operation("script");
     const CYCLE: Self = Self::operation("publish+fetch+ack");
     const DELIVERY: Self = Self::operation("delivery");
     const PUBLISH_BATCH: Self = Self::detail("publish");
@@ -101,6 +96,11 @@ impl fmt::Display for Workload {
                 write!(f, ", {} keys ({}), {value_bytes} B", names.count(), value_name(*distribution))?;
                 write_pipeline(f, *pipeline)
             }
+            Self::Live(Live { subscribers, patterns, pipeline, value_bytes }) => {
+                write!(f, "PUBLISH, {value_bytes} B, subscribers: {subscribers}, patterns: {patterns}")?;
+                write_pipeline(f, *pipeline)
+            }
+            Self::Script { names } => write!(f, "EVAL with INCR, keys: {}", names.count()),
             Self::Connect => write!(f, "connect, log in and PING"),
             Self::Lock { pattern } => write!(f, "LOCK and UNLOCK, {}", value_name(*pattern)),
             Self::Publish { pipeline, value_bytes } => {
@@ -139,7 +139,8 @@ impl Workload {
             Self::Connect => &[Series::CONNECT],
             Self::Publish { .. } => &[Series::PUBLISH],
             Self::Cycle { .. } => &[Series::CYCLE],
-            Self::Flow { .. } => &[Series::DELIVERY, Series::PUBLISH_BATCH],
+            Self::Flow { .. } | Self::Live(_) => &[Series::DELIVERY, Series::PUBLISH_BATCH],
+            Self::Script { .. } => &[Series::SCRIPT],
         }
     }
 
@@ -148,7 +149,8 @@ impl Workload {
         match self {
             Self::Keys { pipeline, .. } | Self::Publish { pipeline, .. } => *pipeline,
             Self::Flow { batch, .. } => *batch,
-            Self::Connect | Self::Lock { .. } | Self::Cycle { .. } => 1,
+            Self::Live(live) => live.deliveries(),
+            Self::Connect | Self::Lock { .. } | Self::Cycle { .. } | Self::Script { .. } => 1,
         }
     }
 
@@ -164,10 +166,19 @@ impl Workload {
         if let Self::Flow { producers, .. } = self { *producers } else { clients }
     }
 
-    /// The maximum number of messages that are published and not yet acknowledged. 0 for workloads
-    /// without separate producers and consumers.
-    pub(crate) fn backlog_max(&self) -> usize {
-        if let Self::Flow { producers, batch, .. } = self { producers * batch * BATCHES_AHEAD } else { 0 }
+    /// The maximum number of deliveries that are published and not complete. 0 for workloads
+    /// without separate consumers or subscribers.
+    pub(crate) fn backlog_max(&self, clients: usize) -> usize {
+        match self {
+            Self::Flow { producers, batch, .. } => producers * batch * BATCHES_AHEAD,
+            Self::Live(live) => clients * live.deliveries(),
+            _ => 0,
+        }
+    }
+
+    /// The number of connections that only receive, besides those of the clients.
+    pub(crate) fn subscribers(&self) -> usize {
+        if let Self::Live(live) = self { live.subscribers } else { 0 }
     }
 
     /// Runs one client until the measurement ends or the connection is lost.
@@ -196,6 +207,15 @@ impl Workload {
                 produce(session, client, *batch, *value_bytes).await
             }
             Self::Flow { batch, .. } => consume(session, client, *batch).await,
+            Self::Live(live) => live.publish(session, client).await,
+            Self::Script { names } => {
+                let mut keys = KeyChooser::new(Distribution::Uniform, names.count(), client.index, 1);
+                while let Some(start) = client.next().await {
+                    let outcome = session.increment_by_script(names.get(keys.next())).await?;
+                    client.finish(0, start, &outcome);
+                }
+                Ok(())
+            }
         }
     }
 
@@ -252,13 +272,6 @@ async fn use_locks(
     Ok(())
 }
 
-/// Creates a message of this size. It begins with the time of its publication.
-fn stamped(value_bytes: usize, at_ns: u64) -> Bytes {
-    let mut message = vec![b'x'; value_bytes.max(TIMESTAMP_BYTES)];
-    message[..TIMESTAMP_BYTES].copy_from_slice(&at_ns.to_le_bytes());
-    message.into()
-}
-
 async fn cycle(
     session: &mut impl Session,
     client: &mut Client,
@@ -291,23 +304,7 @@ async fn produce(
     batch: usize,
     value_bytes: usize,
 ) -> Result<(), Disconnected> {
-    while let Some(start) = client.next().await {
-        // The producer now waits until it may publish the messages of a batch. If the user has set
-        // no rate, the batch starts only after that. So if the run ends while the producer waits,
-        // the batch must not count as operations without a reply.
-        if !client.is_paced() {
-            client.forget_open();
-        }
-        client.shared.acquire_permits(batch).await;
-        // From here on, the permits for these messages show which of them are still unacknowledged.
-        // At the end of the run, each permit that was not returned counts as an error. So the
-        // client must not count the same messages again.
-        client.forget_open();
-        if !client.is_paced() && client.shared.is_over() {
-            client.shared.return_permits(batch);
-            break;
-        }
-        let start = if client.is_paced() { start } else { now_ns() };
+    while let Some(start) = client.next_deliveries().await {
         let mut unpublished = batch;
         let done = |outcome| {
             unpublished -= usize::from(outcome == Outcome::Done);
@@ -327,9 +324,8 @@ async fn consume(session: &mut impl Session, client: &mut Client, batch: usize) 
         let mut count = 0;
         let message = |message: &[u8]| {
             count += 1;
-            if let Some(published) = message.first_chunk() {
-                let latency = now_ns().saturating_sub(u64::from_le_bytes(*published));
-                client.recorder.latency(0, latency);
+            if let Some(latency_ns) = age_ns(message) {
+                client.recorder.latency(0, latency_ns);
             }
         };
         match session.fetch(&topic, (batch, true), message).await? {
@@ -345,101 +341,4 @@ async fn consume(session: &mut impl Session, client: &mut Client, batch: usize) 
         }
     }
     Ok(())
-}
-
-/// Prepares a measurement: writes the keys that will be read, or creates the topic.
-///
-/// # Errors
-/// When the system cannot be reached or returns an error. The error says why.
-pub(crate) async fn prepare<T: Target>(
-    workload: &Workload,
-    target: &T,
-    shared: &Shared,
-) -> Result<(), Disconnected> {
-    let mut session = target.connect(0).await?;
-    match workload {
-        Workload::Keys { reads, value_bytes, names, .. } if *reads > 0.0 => {
-            let value = Bytes::from(vec![b'x'; *value_bytes]);
-            for_all_keys(target, names, Some(value)).await
-        }
-        Workload::Connect | Workload::Keys { .. } | Workload::Lock { .. } => Ok(()),
-        Workload::Publish { .. } | Workload::Cycle { .. } => session.create_topic(&shared.name).await,
-        Workload::Flow { value_bytes, backlog, .. } => {
-            session.create_topic(&shared.name).await?;
-            for sent in (0..*backlog).step_by(BACKLOG_BATCH) {
-                let (count, message) = (BACKLOG_BATCH.min(backlog - sent), stamped(*value_bytes, now_ns()));
-                let mut outcome = Outcome::Done;
-                session.publish(&shared.name, &message, count, |published| outcome = published).await?;
-                if let Outcome::Refused(reason) = outcome {
-                    return Err(Disconnected(format!("a message cannot be published: {reason}")));
-                }
-            }
-            Ok(())
-        }
-    }
-}
-
-/// Writes the value to all keys, or removes all keys if `value` is `None`. Uses several connections
-/// to save time.
-async fn for_all_keys<T: Target>(
-    target: &T,
-    names: &KeyNames,
-    value: Option<Bytes>,
-) -> Result<(), Disconnected> {
-    let share = names.count().div_ceil(CONNECTIONS_MAX).max(KEY_BATCH);
-    let (local, mut tasks) = (LocalSet::new(), JoinSet::new());
-    for (connection, start) in (0..names.count()).step_by(share).enumerate() {
-        let (target, names, value) = (target.clone(), names.clone(), value.clone());
-        let keys = start..names.count().min(start + share);
-        let work = async move {
-            let mut session = target.connect(connection).await?;
-            let keys: Vec<Bytes> = keys.map(|key| names.get(key)).collect();
-            for batch in keys.chunks(KEY_BATCH) {
-                match &value {
-                    Some(value) => write_keys(&mut session, batch, value).await?,
-                    None => session.remove_keys(batch).await?,
-                }
-            }
-            Ok::<(), Disconnected>(())
-        };
-        tasks.spawn_local_on(work, &local);
-    }
-    let all_done = async {
-        while let Some(done) = tasks.join_next().await {
-            done.map_err(|error| Disconnected(error.to_string()))??;
-        }
-        Ok(())
-    };
-    local.run_until(all_done).await
-}
-
-async fn write_keys(session: &mut impl Session, keys: &[Bytes], value: &Bytes) -> Result<(), Disconnected> {
-    let requests: Vec<_> = keys.iter().cloned().map(KeyRequest::Set).collect();
-    let mut refused = None;
-    let done = |_, outcome| {
-        if let Outcome::Refused(reason) = outcome {
-            refused = Some(reason);
-        }
-    };
-    session.access_keys(&requests, value, done).await?;
-    refused.map_or(Ok(()), |reason| Err(Disconnected(format!("a key cannot be written: {reason}"))))
-}
-
-/// Removes the keys or the topic of the measurement.
-///
-/// # Errors
-/// When the connection is lost.
-pub(crate) async fn clean_up<T: Target>(
-    workload: &Workload,
-    target: &T,
-    shared: &Shared,
-) -> Result<(), Disconnected> {
-    let mut session = target.connect(0).await?;
-    match workload {
-        Workload::Keys { names, .. } => for_all_keys(target, names, None).await,
-        Workload::Connect | Workload::Lock { .. } => Ok(()),
-        Workload::Publish { .. } | Workload::Cycle { .. } | Workload::Flow { .. } => {
-            session.remove_topic(&shared.name).await
-        }
-    }
 }

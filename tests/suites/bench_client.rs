@@ -32,7 +32,7 @@ fn results_despite_errors(output: &RunOutput) -> Value {
 
 #[test]
 fn every_workload_runs_without_errors_over_both_protocols() {
-    const WORKLOADS: [&str; 14] = [
+    const WORKLOADS: [&str; 18] = [
         "set",
         "set --pipeline 8 --distribution sequential",
         "get --keys 100 --distribution zipf",
@@ -44,6 +44,10 @@ fn every_workload_runs_without_errors_over_both_protocols() {
         "publish --pipeline 8",
         "queue --batch 8",
         "queue --cycle",
+        "cold --keys 100",
+        "script --keys 100",
+        "live --subscribers 5 --pipeline 4 --rate 400 --probe",
+        "live --subscribers 2 --rate 40 --connections 2",
         "mix --keys 100 --reads 50 --pipeline 4 --connections 2",
         "lock --connections 2",
         "queue --cycle --connections 2",
@@ -57,7 +61,8 @@ fn every_workload_runs_without_errors_over_both_protocols() {
                 scope.spawn(move || {
                     let output = run(&mut command, "");
                     let results = results(&output);
-                    assert!(results["operations"].as_u64() > Some(0), "{words}: {results}");
+                    // On a loaded machine, the first operation may end after the run.
+                    assert!(results["latencies"][0]["count"].as_u64() > Some(0), "{words}: {results}");
                     assert_eq!(results["errors"], serde_json::json!({}), "{words}: {}", output.err);
                 });
             }
@@ -120,6 +125,31 @@ fn operations_without_a_reply_are_errors() {
         assert_eq!(results["errors"], serde_json::json!({ "UNANSWERED": unanswered }), "{words}");
         assert!(results["latencies"][0]["p50_us"].is_null(), "{results}");
     }
+}
+
+#[test]
+fn each_live_message_counts_once_for_each_subscriber() {
+    let cluster = Cluster::start(1);
+    let words =
+        "live --clients 1 --subscribers 3 --patterns 1030 --pipeline 2 --threads 2 --rate 6 --seconds 60";
+    let mut child = bench(&cluster, words).stdout(Stdio::null()).spawn().expect("the program starts");
+    let mut client = cluster.client(1);
+    poll("all patterns", || (client.ask("PUBSUB NUMPAT") == "1030").then_some(()));
+    child.kill().and_then(|()| child.wait()).expect("a child process");
+
+    let words = "live --clients 1 --subscribers 3 --pipeline 2 --threads 2 --rate 60 --seconds 0.5";
+    let results = results(&run(&mut bench(&cluster, words), ""));
+    let counts = [0, 1].map(|series| results["latencies"][series]["count"].as_u64());
+    assert_eq!(counts, [Some(30), Some(10)], "{results}");
+    assert_eq!(results["errors"], serde_json::json!({}));
+    assert!(results["longest_ping_us"].is_null(), "{results}");
+}
+
+#[test]
+fn the_probe_reports_the_pause_of_a_server() {
+    let output = run_with_pause("set --probe --seconds 0.3", Duration::from_millis(400));
+    let results = results(&output);
+    assert!(results["longest_ping_us"].as_f64() > Some(200_000.0), "{results}");
 }
 
 #[test]
@@ -234,5 +264,6 @@ fn errors_tell_the_user_what_to_do() {
     fails("set --value-size 100000000", "give a number of bytes");
     fails("queue --value-size 7", "at least 8");
     fails("queue --clients 1", "--producers");
+    fails("live --subscribers 1000000 --pipeline 1000000", "lower one of them");
     fails("failover --pids 1", "--servers");
 }

@@ -1,4 +1,4 @@
-//! redis as a system under test, with the usual recipes for locks and queues.
+//! redis or Valkey as a system under test, with the usual recipes for locks and queues.
 //!
 //! The requests are sent by the same code as those to Quorate, not by the crate `redis`. That crate
 //! needed a third more CPU time for a GET, and two thirds more in a pipeline of 16. On a small
@@ -13,8 +13,8 @@ use quorate_security::Dialer;
 use crate::clock::now_ns;
 use crate::connection::{Connection, Connector};
 use crate::encoding::Verb;
-use crate::quorate::{access_keys, outcome};
-use crate::system_under_test::{Disconnected, KeyRequest, LockMode, Outcome, Session, Target};
+use crate::quorate::{access_keys, increment_by_script, outcome, publish_live};
+use crate::system_under_test::{Disconnected, KeyRequest, LockMode, Outcome, RespServers, Session, Target};
 
 const fn verb(name: &'static str) -> Verb {
     Verb(name, 0)
@@ -33,8 +33,8 @@ pub(crate) struct Redis {
 
 impl Redis {
     /// All clients together use `connections` connections; each has its own if this is `None`.
-    pub(crate) fn new(server: String, connections: Option<usize>) -> Self {
-        Self { server, connector: Connector::new(Dialer::default(), false, connections) }
+    pub(crate) fn new(server: String, dialer: Dialer, connections: Option<usize>) -> Self {
+        Self { server, connector: Connector::new(dialer, false, connections) }
     }
 }
 
@@ -43,6 +43,10 @@ impl Target for Redis {
 
     fn for_runtime(&self) -> Self {
         Self { server: self.server.clone(), connector: self.connector.renewed() }
+    }
+
+    fn resp_servers(&self) -> Option<RespServers> {
+        Some(self.connector.resp_servers(std::slice::from_ref(&self.server)))
     }
 
     async fn connect(&self, client: usize) -> Result<RedisSession, Disconnected> {
@@ -130,6 +134,20 @@ impl Session for RedisSession {
             message(body);
         });
         Ok(outcome(&reply))
+    }
+
+    async fn publish_live(
+        &mut self,
+        channel: &Bytes,
+        message: &Bytes,
+        count: usize,
+        done: impl FnMut(Outcome, usize),
+    ) -> Result<(), Disconnected> {
+        publish_live(&mut self.connection, &[channel.clone(), message.clone()], count, done).await
+    }
+
+    async fn increment_by_script(&mut self, key: Bytes) -> Result<Outcome, Disconnected> {
+        increment_by_script(&mut self.connection, key).await
     }
 
     async fn acknowledge(&mut self, topic: &Bytes) -> Result<Outcome, Disconnected> {

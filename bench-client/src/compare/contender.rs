@@ -1,0 +1,106 @@
+//! A running system in a comparison: connects the load generator to it, and keeps its results.
+
+use std::fs;
+use std::path::PathBuf;
+
+use quorate_security::{Dialer, Target};
+
+use super::etcd::Etcd;
+use super::floor::{Disk, EchoServer};
+use super::memcached::Memcached;
+use super::nats::Nats;
+use super::redis::Redis;
+use super::system::System;
+use crate::failover::Cluster;
+use crate::load_generator::Load;
+use crate::progress::measure;
+use crate::quorate::{Protocol, Quorate};
+use crate::recorder::Run;
+use crate::runtime::new_runtime;
+use crate::system_launcher::{Running, Setup, Systems};
+use crate::system_under_test::Disconnected;
+use crate::workload::Workload;
+
+/// How the clients reach a system.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Access {
+    /// The encoding of requests to Quorate.
+    pub(super) protocol: Protocol,
+    /// The number of connections that the clients share. `None`: each client has its own.
+    pub(super) connections: Option<usize>,
+    pub(super) uses_leader: bool,
+}
+
+pub(super) struct Contender {
+    pub(super) system: System,
+    pub(super) runs: Vec<Run>,
+    running: Running,
+    dialer: Dialer,
+    /// The directory that `systems.sh` removes when it stops the systems.
+    data: PathBuf,
+    _echo: Option<EchoServer>,
+}
+
+impl Contender {
+    pub(super) fn new(system: System, started: &Systems, setup: &Setup<'_>) -> Result<Self, String> {
+        let (data, uses_tls) = (setup.directory.join("data"), system.uses_tls(setup));
+        let secret = uses_tls.then(|| data.join("quorate-secure.secret"));
+        let echo = (system == System::Network).then(|| EchoServer::start(secret.as_deref())).transpose()?;
+        let running = match system.id() {
+            Some(id) => started.get(id)?,
+            None => {
+                Running { servers: echo.iter().map(|echo| echo.address.clone()).collect(), pids: Vec::new() }
+            }
+        };
+        let target = match system {
+            _ if !uses_tls => Target::default(),
+            System::QuorateSecure => {
+                let path = data.join("quorate-secure.url");
+                let url = fs::read_to_string(&path)
+                    .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+                let target = Target::from_url(&url).map_err(|error| error.to_string())?;
+                Target { ca_file: Some(data.join("quorate-secure.ca.pem")), ..target }
+            }
+            System::Network => Target { secret_file: secret, ..Target::default() },
+            _ => Target { ca_file: Some(data.join("redis.crt")), ..Target::default() },
+        };
+        let dialer = Dialer::load(&target).map_err(|error| error.to_string())?;
+        Ok(Self { system, runs: Vec::new(), running, dialer, data, _echo: echo })
+    }
+
+    /// Returns the address of the leader, or all addresses if the system has no leader.
+    fn leader(&self) -> Result<Vec<String>, String> {
+        let servers = self.running.servers.clone();
+        let runtime = new_runtime()?;
+        let leader = match self.system {
+            System::Etcd => runtime.block_on(Etcd::new(servers, 1).leader()),
+            system if system.is_quorate() => {
+                runtime.block_on(Quorate::new(servers, self.dialer.clone(), Protocol::Binary, None).leader())
+            }
+            _ => return Ok(servers),
+        };
+        let leader = leader.map_err(|Disconnected(reason)| reason)?;
+        let address = leader.and_then(|leader| self.running.servers.get(leader));
+        Ok(vec![address.ok_or_else(|| format!("{} has no leader", self.system.name()))?.clone()])
+    }
+
+    /// Measures a workload once.
+    pub(super) fn measure(&self, access: Access, workload: &Workload, load: &Load) -> Result<Run, String> {
+        let servers = if access.uses_leader { self.leader()? } else { self.running.servers.clone() };
+        let load = &Load { pids: self.running.pids.clone(), ..load.clone() };
+        let (name, dialer, connections) = (self.system.name(), self.dialer.clone(), access.connections);
+        let of_library = connections.unwrap_or(load.clients);
+        match self.system {
+            System::Quorate | System::QuorateSecure | System::QuorateSharded | System::QuorateBaseline => {
+                measure(name, &Quorate::new(servers, dialer, access.protocol, connections), workload, load)
+            }
+            System::Etcd => measure(name, &Etcd::new(servers, of_library), workload, load),
+            System::Nats => measure(name, &Nats::new(servers, of_library), workload, load),
+            System::Redis | System::RedisCache | System::Valkey | System::ValkeyCache | System::Network => {
+                measure(name, &Redis::new(servers[0].clone(), dialer, connections), workload, load)
+            }
+            System::Memcached => measure(name, &Memcached { server: servers[0].clone() }, workload, load),
+            System::Disk => measure(name, &Disk::create(&self.data.join("disk"))?, workload, load),
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! The floors of a comparison: what the disk and the network cost without a database.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_security::{Secret, client_port_config};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpListener;
+use tokio::runtime::{Builder, Runtime};
+use tokio_rustls::TlsAcceptor;
+
+use crate::system_under_test::{Disconnected, KeyRequest, Outcome, Session, Target};
+
+const PAGE_BYTES: usize = 4096;
+const FILE_PAGES: usize = 1024;
+
+/// A file whose blocks exist already, so that a sync writes no metadata. For one client only,
+/// because a sync blocks its thread.
+#[derive(Debug, Clone)]
+pub(super) struct Disk {
+    file: Arc<File>,
+    next_page: usize,
+}
+
+impl Disk {
+    pub(super) fn create(path: &Path) -> Result<Self, String> {
+        let create = || -> io::Result<File> {
+            let mut file = File::create(path)?;
+            // One large write could get large pages in the kernel's cache, which make syncs slower.
+            (0..FILE_PAGES).try_for_each(|_| file.write_all(&[0; PAGE_BYTES]))?;
+            file.sync_all().map(|()| file)
+        };
+        let file = create().map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+        Ok(Self { file: Arc::new(file), next_page: 0 })
+    }
+}
+
+impl Target for Disk {
+    type Session = Self;
+
+    async fn connect(&self, _: usize) -> Result<Self, Disconnected> {
+        Ok(self.clone())
+    }
+}
+
+impl Session for Disk {
+    async fn access_keys(
+        &mut self,
+        requests: &[KeyRequest],
+        value: &Bytes,
+        mut done: impl FnMut(usize, Outcome),
+    ) -> Result<(), Disconnected> {
+        for index in 0..requests.len() {
+            let offset = (self.next_page * PAGE_BYTES) as u64;
+            self.next_page = (self.next_page + 1) % FILE_PAGES;
+            let synced = self.file.write_all_at(value, offset).and_then(|()| self.file.sync_data());
+            done(
+                index,
+                synced.map_or_else(|error| Outcome::Refused(format!("DISK {error}")), |()| Outcome::Done),
+            );
+        }
+        // The task that ends the intervals of the measurement shares this thread.
+        tokio::task::yield_now().await;
+        Ok(())
+    }
+}
+
+/// A server that sends all bytes back until it is dropped. A request in RESP is also a valid reply,
+/// so the client for redis can measure it.
+pub(super) struct EchoServer {
+    pub(super) address: String,
+    _runtime: Runtime,
+}
+
+impl EchoServer {
+    /// With a secret, the server uses TLS as the client port of a node does.
+    pub(super) fn start(secret: Option<&Path>) -> Result<Self, String> {
+        let config = secret.map(|path| client_port_config(&Secret::read(path)?, &[], None));
+        let config = config.transpose().map_err(|error| error.to_string())?;
+        let start = || -> io::Result<Self> {
+            let runtime = Builder::new_multi_thread().worker_threads(1).enable_io().build()?;
+            let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0"))?;
+            let address = listener.local_addr()?.to_string();
+            runtime.spawn(accept(listener, config.map(|config| Arc::new(config).into())));
+            Ok(Self { address, _runtime: runtime })
+        };
+        start().map_err(|error| format!("cannot start the echo server: {error}"))
+    }
+}
+
+async fn accept(listener: TcpListener, tls: Option<TlsAcceptor>) {
+    while let Ok((socket, _)) = listener.accept().await {
+        let tls = tls.clone();
+        tokio::spawn(async move {
+            socket.set_nodelay(true)?;
+            match tls {
+                Some(tls) => echo(tls.accept(socket).await?).await,
+                None => echo(socket).await,
+            }
+        });
+    }
+}
+
+async fn echo(stream: impl AsyncRead + AsyncWrite) -> io::Result<u64> {
+    let (mut reader, mut writer) = tokio::io::split(stream);
+    tokio::io::copy(&mut reader, &mut writer).await
+}

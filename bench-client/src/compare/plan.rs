@@ -1,0 +1,136 @@
+//! The comparisons: the load of each, and the systems that get it.
+
+use clap::ValueEnum;
+
+use super::system::System;
+use crate::key_distribution::{Distribution, KeyNames};
+use crate::live::Live;
+use crate::system_launcher::Setup;
+use crate::workload::{LockPattern, Workload};
+
+/// The number of keys that the clients read or write. It is so low that every Quorate node has
+/// cached all of them at the end of the warm-up.
+const KEYS: usize = 1000;
+/// So many values of 256 bytes do not fit into the default cache of a node.
+const COLD_KEYS: usize = 1_000_000;
+const VALUE_BYTES: usize = 128;
+
+/// A workload that several systems have in common.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum Comparison {
+    /// Durable writes of 128 B by 1 client: Quorate, etcd, one redis, and the disk alone
+    SetAlone,
+    /// Durable writes of 128 B by 64 clients: Quorate, etcd and one redis
+    Set,
+    /// Reads of 64 B, 16 in a pipeline: Quorate and one redis
+    Get,
+    /// Reads of 1 KiB: Quorate, memcached and one redis
+    GetLarge,
+    /// 64 clients with a lock each: Quorate, etcd and one redis
+    Lock,
+    /// 8 clients that want the same lock: Quorate, etcd and one redis
+    LockContended,
+    /// Pipelines of 64 messages by 4 clients: Quorate and JetStream
+    Publish,
+    /// Producers and consumers with batches of 64: Quorate, JetStream and one redis
+    QueueFlow,
+    /// 64 clients that each publish, fetch and acknowledge: Quorate, JetStream and one redis
+    QueueCycle,
+    /// Reads of 256 B from a million keys, 64 in a pipeline: Quorate and one redis
+    GetCold,
+    /// Bursts of 200 live messages to 5,000 subscribers: Quorate and one redis
+    Live,
+    /// The same to one subscriber, beside 5,000 patterns: Quorate and one redis
+    LivePatterns,
+    /// 64 clients that run a script on one key: Quorate and one redis
+    Script,
+    /// Durable writes of 128 B by 64 clients: Quorate with 16 shards and with one
+    SetShards,
+    /// From the death of the leader to the next write: Quorate and etcd
+    Failover,
+}
+
+pub(super) struct Plan {
+    pub(super) workload: Workload,
+    /// The workload that shows whether a system serves. It is quick to prepare.
+    pub(super) trial: Workload,
+    pub(super) clients: usize,
+    /// The first one is compared with each of the others.
+    pub(super) systems: Vec<System>,
+    /// True if the clients share `--connections`, as the libraries of etcd and NATS do.
+    pub(super) shares_connections: bool,
+    /// True if all clients connect to the leader. Otherwise a comparison with etcd would depend on
+    /// which node won the election.
+    pub(super) uses_leader: bool,
+    /// True if the longest PING is measured also without `--probe`.
+    pub(super) probes: bool,
+}
+
+fn keys(reads: f64, pipeline: usize, value_bytes: usize, count: usize) -> Workload {
+    Workload::Keys {
+        reads,
+        pipeline,
+        value_bytes,
+        names: KeyNames::new(count),
+        distribution: Distribution::Uniform,
+    }
+}
+
+impl Comparison {
+    /// Returns true if the comparison has clusters of its own, which no option changes.
+    pub(super) fn has_fixed_setup(self) -> bool {
+        matches!(self, Self::SetShards | Self::Failover)
+    }
+
+    /// Returns the workload, the number of clients, and the systems beside Quorate.
+    fn load(self) -> (Workload, usize, &'static [System]) {
+        use System::{Disk, Etcd, Memcached, Nats, Network, Redis, RedisCache, Valkey, ValkeyCache};
+        let (set, value_bytes) = (keys(0.0, 1, VALUE_BYTES, KEYS), VALUE_BYTES);
+        let lock = |pattern| Workload::Lock { pattern };
+        let live = |subscribers, patterns| {
+            Workload::Live(Live { subscribers, patterns, pipeline: 200, value_bytes: 16 })
+        };
+        match self {
+            Self::SetAlone => (set, 1, &[Etcd, Redis, Valkey, Disk, Network]),
+            Self::Set => (set, 64, &[Etcd, Redis, Valkey, Network]),
+            Self::Get => (keys(1.0, 16, 64, KEYS), 64, &[RedisCache, ValkeyCache, Network]),
+            Self::GetLarge => (keys(1.0, 1, 1024, KEYS), 64, &[Memcached, RedisCache, ValkeyCache]),
+            Self::Lock => (lock(LockPattern::Distinct), 64, &[Etcd, Redis, Valkey]),
+            Self::LockContended => (lock(LockPattern::Waiting), 8, &[Etcd, Redis, Valkey]),
+            Self::Publish => (Workload::Publish { pipeline: 64, value_bytes }, 4, &[Nats]),
+            Self::QueueFlow => {
+                let flow = Workload::Flow { producers: 4, consumers: 4, batch: 64, value_bytes, backlog: 0 };
+                (flow, 8, &[Nats, Redis, Valkey])
+            }
+            Self::QueueCycle => (Workload::Cycle { value_bytes }, 64, &[Nats, Redis, Valkey]),
+            Self::GetCold => (keys(1.0, 64, 256, COLD_KEYS), 4, &[RedisCache, ValkeyCache]),
+            Self::Live => (live(5000, 0), 1, &[RedisCache, ValkeyCache]),
+            Self::LivePatterns => (live(1, 5000), 1, &[RedisCache, ValkeyCache]),
+            Self::Script => (Workload::Script { names: KeyNames::new(1) }, 64, &[Redis, Valkey]),
+            Self::SetShards | Self::Failover => (set, 64, &[]),
+        }
+    }
+
+    /// The setup selects the systems. It changes neither the load nor the connections, so the
+    /// figures of different setups can stand side by side.
+    pub(super) fn plan(self, setup: &Setup<'_>) -> Plan {
+        let (workload, clients, peers) = self.load();
+        let mut systems = match self {
+            Self::SetShards => vec![System::QuorateSharded, System::Quorate],
+            _ if setup.baseline.is_some() => vec![System::Quorate, System::QuorateBaseline],
+            _ if setup.has_tls => vec![System::QuorateSecure, System::Quorate],
+            _ => vec![System::Quorate],
+        };
+        systems.extend(peers.iter().filter(|peer| peer.is_peer_in(setup)));
+        let probes = matches!(self, Self::GetCold | Self::Live | Self::LivePatterns | Self::Script);
+        Plan {
+            trial: if probes { keys(0.0, 1, VALUE_BYTES, KEYS) } else { workload.clone() },
+            workload,
+            clients,
+            systems,
+            shares_connections: peers.iter().any(|peer| matches!(peer, System::Etcd | System::Nats)),
+            uses_leader: peers.contains(&System::Etcd),
+            probes,
+        }
+    }
+}

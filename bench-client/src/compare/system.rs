@@ -1,0 +1,103 @@
+//! The systems that take part in comparisons, and what each of them promises.
+
+use crate::system_launcher::Setup;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum System {
+    Quorate,
+    QuorateSecure,
+    QuorateSharded,
+    /// Another build of quorate-server.
+    QuorateBaseline,
+    Etcd,
+    Nats,
+    Redis,
+    RedisCache,
+    Valkey,
+    ValkeyCache,
+    Memcached,
+    /// The floor of a durable write.
+    Disk,
+    /// The floor of a request.
+    Network,
+}
+
+impl System {
+    /// The name of the system in `systems.sh`, the script that starts it. `None` if it runs in this
+    /// process.
+    pub(super) fn id(self) -> Option<&'static str> {
+        Some(match self {
+            Self::Quorate => "quorate",
+            Self::QuorateSecure => "quorate-secure",
+            Self::QuorateSharded => "quorate-sharded",
+            Self::QuorateBaseline => "quorate-baseline",
+            Self::Etcd => "etcd",
+            Self::Nats => "nats",
+            Self::Redis => "redis",
+            Self::RedisCache => "redis-cache",
+            Self::Valkey => "valkey",
+            Self::ValkeyCache => "valkey-cache",
+            Self::Memcached => "memcached",
+            Self::Disk | Self::Network => return None,
+        })
+    }
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Quorate => "Quorate",
+            Self::QuorateSecure => "Quorate with TLS",
+            Self::QuorateSharded => "Quorate with 16 shards",
+            Self::QuorateBaseline => "baseline",
+            Self::Etcd => "etcd",
+            Self::Nats => "JetStream",
+            Self::Redis | Self::RedisCache => "redis",
+            Self::Valkey | Self::ValkeyCache => "Valkey",
+            Self::Memcached => "memcached",
+            Self::Disk => "disk",
+            Self::Network => "network",
+        }
+    }
+
+    pub(super) fn is_quorate(self) -> bool {
+        matches!(self, Self::Quorate | Self::QuorateSecure | Self::QuorateSharded | Self::QuorateBaseline)
+    }
+
+    /// Returns true if it is fair to measure this system beside a Quorate with this setup.
+    pub(super) fn is_peer_in(self, setup: &Setup<'_>) -> bool {
+        match self {
+            _ if setup.baseline.is_some() => false,
+            Self::Etcd | Self::Nats => setup.nodes > 1 && !setup.has_tls,
+            Self::Memcached => !setup.has_tls,
+            _ => true,
+        }
+    }
+
+    pub(super) fn uses_tls(self, setup: &Setup<'_>) -> bool {
+        setup.has_tls && !matches!(self, Self::Quorate | Self::Disk)
+    }
+
+    /// Says what the system guarantees when it confirms a write. The report shows this, because
+    /// systems with weaker guarantees are faster.
+    pub(super) fn promise(self, setup: &Setup<'_>) -> &'static str {
+        const ONE_DISK: &str =
+            "1 process; a write is synced before its answer; nothing survives the loss of the disk";
+        match self {
+            _ if self.is_quorate() && setup.nodes == 1 => ONE_DISK,
+            Self::Quorate
+            | Self::QuorateSecure
+            | Self::QuorateSharded
+            | Self::QuorateBaseline
+            | Self::Etcd => "3 nodes; a write is synced on 2 of them before its answer",
+            Self::Nats => {
+                "3 nodes; a message is synced on each node that confirms it, and 2 of them do before the answer"
+            }
+            Self::Redis | Self::Valkey => ONE_DISK,
+            Self::RedisCache | Self::ValkeyCache => "1 process; everything is lost when it ends",
+            Self::Memcached => "1 process with one thread, like redis; everything is lost when it ends",
+            Self::Disk => "the floor: no server; each value is written into an existing file, and synced",
+            Self::Network => {
+                "the floor: a thread of the load generator sends each request back; its CPU time is the client's"
+            }
+        }
+    }
+}

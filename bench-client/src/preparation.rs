@@ -1,0 +1,121 @@
+//! Creates the keys and topics of a workload before a measurement, and removes them afterwards.
+
+use bytes::Bytes;
+use tokio::task::{JoinSet, LocalSet};
+
+use crate::client::Shared;
+use crate::clock::now_ns;
+use crate::key_distribution::KeyNames;
+use crate::message::stamped;
+use crate::system_under_test::{Disconnected, KeyRequest, Outcome, Session, Target};
+use crate::workload::Workload;
+
+/// The number of keys that a client writes together before a measurement, or removes together after
+/// it.
+const KEY_BATCH: usize = 64;
+/// The number of messages that are published together to fill the queue before a measurement.
+const BACKLOG_BATCH: usize = 512;
+/// The maximum number of connections that write the keys before a measurement and remove them
+/// afterwards.
+const CONNECTIONS_MAX: usize = 16;
+
+/// Prepares a measurement: writes the keys that will be read, or creates the topic.
+///
+/// # Errors
+/// When the system cannot be reached or returns an error. The error says why.
+pub(crate) async fn prepare<T: Target>(
+    workload: &Workload,
+    target: &T,
+    shared: &Shared,
+) -> Result<(), Disconnected> {
+    let mut session = target.connect(0).await?;
+    match workload {
+        Workload::Keys { reads, value_bytes, names, .. } if *reads > 0.0 => {
+            let value = Bytes::from(vec![b'x'; *value_bytes]);
+            for_all_keys(target, names, Some(value)).await
+        }
+        Workload::Connect
+        | Workload::Keys { .. }
+        | Workload::Lock { .. }
+        | Workload::Live(_)
+        | Workload::Script { .. } => Ok(()),
+        Workload::Publish { .. } | Workload::Cycle { .. } => session.create_topic(&shared.name).await,
+        Workload::Flow { value_bytes, backlog, .. } => {
+            session.create_topic(&shared.name).await?;
+            for sent in (0..*backlog).step_by(BACKLOG_BATCH) {
+                let (count, message) = (BACKLOG_BATCH.min(backlog - sent), stamped(*value_bytes, now_ns()));
+                let mut outcome = Outcome::Done;
+                session.publish(&shared.name, &message, count, |published| outcome = published).await?;
+                if let Outcome::Refused(reason) = outcome {
+                    return Err(Disconnected(format!("a message cannot be published: {reason}")));
+                }
+            }
+            Ok(())
+        }
+    }
+}
+
+/// Writes the value to all keys, or removes all keys if `value` is `None`. Uses several connections
+/// to save time.
+async fn for_all_keys<T: Target>(
+    target: &T,
+    names: &KeyNames,
+    value: Option<Bytes>,
+) -> Result<(), Disconnected> {
+    let share = names.count().div_ceil(CONNECTIONS_MAX).max(KEY_BATCH);
+    let (local, mut tasks) = (LocalSet::new(), JoinSet::new());
+    for (connection, start) in (0..names.count()).step_by(share).enumerate() {
+        let (target, names, value) = (target.clone(), names.clone(), value.clone());
+        let keys = start..names.count().min(start + share);
+        let work = async move {
+            let mut session = target.connect(connection).await?;
+            let keys: Vec<Bytes> = keys.map(|key| names.get(key)).collect();
+            for batch in keys.chunks(KEY_BATCH) {
+                match &value {
+                    Some(value) => write_keys(&mut session, batch, value).await?,
+                    None => session.remove_keys(batch).await?,
+                }
+            }
+            Ok::<(), Disconnected>(())
+        };
+        tasks.spawn_local_on(work, &local);
+    }
+    let all_done = async {
+        while let Some(done) = tasks.join_next().await {
+            done.map_err(|error| Disconnected(error.to_string()))??;
+        }
+        Ok(())
+    };
+    local.run_until(all_done).await
+}
+
+async fn write_keys(session: &mut impl Session, keys: &[Bytes], value: &Bytes) -> Result<(), Disconnected> {
+    let requests: Vec<_> = keys.iter().cloned().map(KeyRequest::Set).collect();
+    let mut refused = None;
+    let done = |_, outcome| {
+        if let Outcome::Refused(reason) = outcome {
+            refused = Some(reason);
+        }
+    };
+    session.access_keys(&requests, value, done).await?;
+    refused.map_or(Ok(()), |reason| Err(Disconnected(format!("a key cannot be written: {reason}"))))
+}
+
+/// Removes the keys or the topic of the measurement.
+///
+/// # Errors
+/// When the connection is lost.
+pub(crate) async fn clean_up<T: Target>(
+    workload: &Workload,
+    target: &T,
+    shared: &Shared,
+) -> Result<(), Disconnected> {
+    let mut session = target.connect(0).await?;
+    match workload {
+        Workload::Keys { names, .. } | Workload::Script { names } => for_all_keys(target, names, None).await,
+        Workload::Connect | Workload::Lock { .. } | Workload::Live(_) => Ok(()),
+        Workload::Publish { .. } | Workload::Cycle { .. } | Workload::Flow { .. } => {
+            session.remove_topic(&shared.name).await
+        }
+    }
+}
