@@ -7,6 +7,9 @@ use bytes::Bytes;
 use quorate_protocol::limits::ENTRY_TARGET;
 
 const COPY_BELOW_BYTES: usize = 16 << 10;
+/// A value up to this length is stored in one allocation with the name of its key. With a longer
+/// one, the rounding of the allocator would cost more than a second allocation.
+pub const INLINE_VALUE_MAX: usize = 512;
 
 /// Like `compact_bytes`, for the value of a key. It may outlive all other values of its entry, so
 /// it is shared only if it is at least half of the entry.

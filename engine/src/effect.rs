@@ -53,6 +53,8 @@ pub struct Now {
 pub enum RequestKind {
     /// A command that the leaders of the shards execute, such as SET or LOCK.
     Op(Op),
+    /// A GET of this key whose value the node does not want to cache.
+    UncachedGet(Bytes),
     /// A transaction (EXEC) that also contains PUBLISH commands. The list contains the messages to
     /// publish, each with the position of the reply to its PUBLISH in the reply to EXEC. The
     /// messages are sent when the transaction is committed.

@@ -405,7 +405,7 @@ pub fn encode(dialect: Dialect, reply: &Reply, out: &mut Vec<u8>) {
 }
 
 /// Encodes the value of a key, or nil, and appends it to `out`.
-pub fn encode_value(dialect: Dialect, value: Option<&Bytes>, out: &mut Vec<u8>) {
+pub fn encode_value(dialect: Dialect, value: Option<&[u8]>, out: &mut Vec<u8>) {
     match value {
         Some(value) if dialect != Dialect::Inline => {
             out.reserve(value.len() + 24);
@@ -413,7 +413,7 @@ pub fn encode_value(dialect: Dialect, value: Option<&Bytes>, out: &mut Vec<u8>) 
             out.extend_from_slice(value);
             out.extend_from_slice(b"\r\n");
         }
-        Some(value) => encode(dialect, &Reply::Bulk(value.clone()), out),
+        Some(value) => encode(dialect, &Reply::Bulk(Bytes::copy_from_slice(value)), out),
         None => encode(dialect, &Reply::Nil, out),
     }
 }

@@ -64,6 +64,12 @@ fn fill(read_cache: &ReadCache, key: Bytes) {
     read_cache.apply(fill, &mut Vec::new());
 }
 
+fn miss(read_cache: &ReadCache, key: Bytes) {
+    if read_cache.note_miss(&key, 1) {
+        fill(read_cache, key);
+    }
+}
+
 /// Creates a read cache with space for the given number of keys.
 fn read_cache(capacity: usize) -> ReadCache {
     let probe = ReadCache::new(1, 1 << 20);
@@ -74,7 +80,7 @@ fn read_cache(capacity: usize) -> ReadCache {
 }
 
 /// Returns the number of hits per 1000 requests. If `scan_every` is not 0, a scan runs after every
-/// `scan_every` requests. A scan fills the whole cache with keys that are never requested again.
+/// `scan_every` requests. A scan reads as many keys as the cache holds, each only once.
 /// This shows how much scans lower the hit ratio.
 fn ratio(sums: &[f64], capacity: usize, scan_every: usize) -> u64 {
     let (read_cache, mut rng) = (read_cache(capacity), Rng(7));
@@ -83,7 +89,7 @@ fn ratio(sums: &[f64], capacity: usize, scan_every: usize) -> u64 {
     for n in 0..REQUESTS {
         if scan_every > 0 && n % scan_every == scan_every - 1 {
             for _ in 0..capacity {
-                fill(&read_cache, key(next_scanned));
+                miss(&read_cache, key(next_scanned));
                 next_scanned += 1;
             }
         }
@@ -95,7 +101,7 @@ fn ratio(sums: &[f64], capacity: usize, scan_every: usize) -> u64 {
             counted += 1;
         }
         if !hit {
-            fill(&read_cache, key);
+            miss(&read_cache, key);
         }
     }
     hits * 1000 / counted

@@ -42,13 +42,13 @@ pub struct Histogram {
 impl Histogram {
     /// Counts one duration.
     pub(crate) fn record(&self, duration_us: u64) {
-        self.counts[BOUNDS_US.partition_point(|&bound| bound < duration_us)].add(1);
-        self.sum_us.add(duration_us);
+        self.record_many(duration_us, 1);
     }
 
-    /// Counts `n` durations that are too short to be measured.
-    pub(crate) fn record_zeros(&self, n: u64) {
-        self.counts[0].add(n);
+    /// Counts `n` equal durations.
+    pub(crate) fn record_many(&self, duration_us: u64, n: u64) {
+        self.counts[BOUNDS_US.partition_point(|&bound| bound < duration_us)].add(n);
+        self.sum_us.add(duration_us * n);
     }
 
     /// Returns all durations so far.
@@ -123,7 +123,7 @@ mod tests {
     fn a_quantile_lies_within_its_bucket() {
         let histogram = Histogram::default();
         assert_eq!(histogram.buckets().quantile(0.5), None);
-        histogram.record_zeros(8);
+        histogram.record_many(0, 8);
         let earlier = histogram.buckets();
         [501, 1000].into_iter().for_each(|us| histogram.record(us));
         let all = histogram.buckets();

@@ -12,6 +12,7 @@ mod check_subcommand;
 mod cli;
 mod client_protocols;
 mod client_tracking;
+mod cold_reads;
 mod commands_to_any_node;
 mod conditional_writes;
 mod crash;

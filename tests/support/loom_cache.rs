@@ -72,7 +72,8 @@ macro_rules! read_cache_model {
 
             fn show(&self, key: &[u8], now: u64) -> Option<Option<Bytes>> {
                 let mut shown = None;
-                let found = self.with_value(key, now, |value| shown = Some(value.cloned()));
+                let found =
+                    self.with_value(key, now, |value| shown = Some(value.map(Bytes::copy_from_slice)));
                 assert!(found == shown.is_some(), "`show` returns true if and only if it shows a value");
                 shown
             }

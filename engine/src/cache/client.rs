@@ -448,10 +448,11 @@ impl CacheClient {
             cache.lease.filter(|lease| lease.epoch == epoch && cache.term == term && now < lease.until);
         let is_overtaken = cache.last_invalidations.is_above(&key, term, grant.number)
             && !self.bug.is(Bug::OvertakenFillKept);
-        let is_older = cache.cached_keys.get(&key).is_some_and(|cached| cached.number > grant.number);
+        let old = cache.cached_keys.get(&key);
+        let is_older = old.is_some_and(|cached| cached.number > grant.number);
         let until = grant.left.map_or(u64::MAX, |left| sent_us.saturating_add(left));
         let Some(lease) = lease.filter(|_| !is_overtaken && !is_older && now < until) else { return false };
-        let old_state = cache.cached_keys.get(&key).map_or(State::Invalid, |cached| cached.state);
+        let old_state = old.map_or(State::Invalid, |cached| cached.state);
         let event = match (grant.exclusive, written) {
             (true, true) => Event::Written,
             (true, false) => Event::ReadAlone,
@@ -460,7 +461,7 @@ impl CacheClient {
         let new_state = old_state.after(event).expect("reads and writes are possible in every state");
         let event = LogEvent::Cached { key: key.clone(), states: [old_state.letter(), new_state.letter()] };
         self.effects.push(Effect::LogEvent(Level::Debug, event));
-        cache.cached_keys.insert(key.clone(), CachedKey { number: grant.number, state: new_state });
+        cache.cached_keys.insert(&key, CachedKey { number: grant.number, state: new_state });
         self.effect(CacheEffect::Fill { shard, generation: lease.generation, key, value, until });
         true
     }
@@ -519,7 +520,7 @@ impl CacheClient {
     fn free_expired_keys(&mut self) {
         for _ in 0..FREED_PER_TICK {
             let Some(cached_keys) = self.expired_keys.front_mut() else { return };
-            if cached_keys.pop_first().is_none() {
+            if cached_keys.pop().is_none() {
                 self.expired_keys.pop_front();
             }
         }

@@ -22,6 +22,7 @@ mod model_fingerprint;
 #[cfg(test)]
 mod tests;
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -31,6 +32,7 @@ use quorate_protocol::id::{Boot, ConnId, NodeId, ShardId, Term};
 use quorate_protocol::limits::DIRECTORY_LINES_MAX;
 
 use super::broadcast_tracking::Watchers;
+use super::key_map::KeyMap;
 use super::mesi_states::{Event, State};
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
@@ -58,6 +60,22 @@ struct Holder {
     epoch: u64,
     number: u64,
     state: State,
+}
+
+/// The nodes that cache a key, ordered by node id. One node needs no allocation.
+#[derive(Debug, Clone)]
+enum Holders {
+    One(Holder),
+    Many(Box<[Holder]>),
+}
+
+impl Holders {
+    fn as_slice(&self) -> &[Holder] {
+        match self {
+            Self::One(holder) => core::slice::from_ref(holder),
+            Self::Many(holders) => holders,
+        }
+    }
 }
 
 /// A message that a node has not answered yet: it must drop keys from its cache (an invalidation)
@@ -95,14 +113,14 @@ pub struct Directory {
     /// node can recognize a grant that is older than an invalidation.
     number: u64,
     leases: BTreeMap<NodeId, GrantedLease>,
-    holders: BTreeMap<Bytes, Vec<Holder>>,
+    holders: KeyMap<Holders>,
     /// The keys with writes in progress. No node may start to cache them.
     closed: BTreeMap<Bytes, ClosedKey>,
     /// The number of writes in progress that affect all keys of the shard, such as FLUSHALL.
     all_closed: u32,
     /// Records of cached keys that are not valid any more, because a write of all keys has
     /// invalidated them. They are freed in small steps.
-    expired_keys: VecDeque<BTreeMap<Bytes, Vec<Holder>>>,
+    expired_keys: VecDeque<KeyMap<Holders>>,
     next_write: WriteId,
     /// The writes that wait until nodes have dropped keys from their caches, and the number of
     /// answers that each write still needs.
@@ -134,10 +152,8 @@ impl Directory {
     /// Deletes the cache directory. The records of cached keys go to `deferred`, which drops them
     /// in small steps.
     pub fn discard(self, deferred: &mut DeferredDrop) {
-        for holders in self.expired_keys.into_iter().chain([self.holders]) {
-            deferred.push(
-                holders.into_iter().map(|(key, copies)| key.len() + copies.len() * size_of::<Holder>()),
-            );
+        for mut holders in self.expired_keys.into_iter().chain([self.holders]) {
+            deferred.push(core::iter::from_fn(move || holders.pop().map(|(key, _)| key.len())));
         }
     }
 
@@ -217,12 +233,22 @@ impl Directory {
 
     fn handle_evicted(&mut self, from: NodeId, evicted: Evicted) {
         for (key, number) in evicted.keys {
-            let Some(copies) = self.holders.get_mut(&key) else { continue };
+            let mut copies = self.copies(&key).to_vec();
             copies.retain(|copy| (copy.node, copy.number) != (from, number));
-            if copies.is_empty() {
-                self.holders.remove(&key);
-            }
+            self.set_copies(&key, &copies);
         }
+    }
+
+    fn copies(&self, key: &[u8]) -> &[Holder] {
+        self.holders.get(key).map_or(&[], Holders::as_slice)
+    }
+
+    fn set_copies(&mut self, key: &[u8], copies: &[Holder]) {
+        match copies {
+            [] => self.holders.remove(key),
+            [one] => self.holders.insert(key, Holders::One(*one)),
+            many => self.holders.insert(key, Holders::Many(many.into())),
+        };
     }
 
     /// Allows the node that has written a key to cache the key, unless another write is in
@@ -239,11 +265,11 @@ impl Directory {
         let lease = self.leases.get(&node).filter(|lease| lease.epoch == epoch && lease.until > now)?;
         let lease = LeaseName { shard: self.shard, term: self.term, epoch: lease.epoch };
         let open = open && self.all_closed == 0;
-        let full = self.holders.len() >= DIRECTORY_LINES_MAX && !self.holders.contains_key(key);
+        let full = self.holders.len() >= DIRECTORY_LINES_MAX && self.copies(key).is_empty();
         if !open || self.recalling || full {
             return None;
         }
-        let mut copies = self.holders.remove(key).unwrap_or_default();
+        let mut copies = self.copies(key).to_vec();
         copies.retain(|copy| self.is_live(copy, now));
         let old_copy = copies.iter().position(|copy| copy.node == node).map(|at| copies.swap_remove(at));
         for copy in &mut copies {
@@ -260,7 +286,7 @@ impl Directory {
         self.number += 1;
         copies.push(Holder { node, epoch, number: self.number, state });
         copies.sort_unstable_by_key(|copy| copy.node);
-        self.holders.insert(key.clone(), copies);
+        self.set_copies(key, &copies);
         Some(Grant { lease, number: self.number, version: 0, left: None, exclusive: is_alone })
     }
 
@@ -285,12 +311,12 @@ impl Directory {
             has_earlier_write |= closed.writes > 0;
             closed.writes += 1;
             closed.writer = (keys.len() == 1 && released_grant.is_some()).then_some(writer);
-            for copy in self.holders.remove(key).unwrap_or_default() {
+            for copy in self.holders.remove(key).iter().flat_map(Holders::as_slice) {
                 let is_dropped = copy.node == writer
                     && released_grant.is_some_and(|grant| grant.get() == copy.number)
                     && keys.len() == 1;
                 let is_missed = self.bug.is(Bug::MissedInvalidation) && self.number.is_multiple_of(5);
-                if !is_dropped && !is_missed && self.is_live(&copy, now) {
+                if !is_dropped && !is_missed && self.is_live(copy, now) {
                     to_drop.entry(copy.node).or_insert((copy.epoch, Vec::new())).1.push(key.clone());
                 }
             }
@@ -375,7 +401,7 @@ impl Directory {
     fn free_expired_keys(&mut self) {
         for _ in 0..FREED_PER_TICK {
             let Some(holders) = self.expired_keys.front_mut() else { return };
-            if holders.pop_first().is_none() {
+            if holders.pop().is_none() {
                 self.expired_keys.pop_front();
             }
         }
@@ -415,7 +441,7 @@ impl Directory {
     /// node id.
     #[must_use]
     pub fn holders(&self, now: u64, key: &Bytes) -> Vec<(NodeId, State)> {
-        let copies = self.holders.get(key).map(Vec::as_slice).unwrap_or_default();
+        let copies = self.copies(key);
         copies.iter().filter(|copy| self.is_live(copy, now)).map(|copy| (copy.node, copy.state)).collect()
     }
 
@@ -428,7 +454,7 @@ impl Directory {
     /// Returns true if any node caches this key.
     #[must_use]
     pub fn is_cached(&self, now: u64, key: &Bytes) -> bool {
-        self.holders.get(key).is_some_and(|copies| copies.iter().any(|copy| self.is_live(copy, now)))
+        self.copies(key).iter().any(|copy| self.is_live(copy, now))
     }
 
     #[must_use]
@@ -436,9 +462,10 @@ impl Directory {
         self.invalidations
     }
 
-    /// Returns the keys that nodes may have in their caches.
-    pub fn keys(&self) -> impl ExactSizeIterator<Item = &Bytes> + Default {
-        self.holders.keys()
+    /// Returns the number of keys that nodes may have in their caches.
+    #[must_use]
+    pub fn key_count(&self) -> usize {
+        self.holders.len()
     }
 }
 

@@ -42,6 +42,7 @@ pub mod broadcast_tracking;
 mod cached_keys;
 pub mod client;
 pub mod directory;
+mod key_map;
 pub mod mesi_states;
 pub mod model_fingerprint;
 #[cfg(test)]

@@ -17,6 +17,16 @@ use bytes::Bytes;
 use quorate_protocol::cache::{CacheMessage, LeaseName};
 use quorate_protocol::id::NodeId;
 
+use super::key_map::KeyMap;
+
+impl<V> KeyMap<V> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&[u8], &V)> {
+        let Self { by_hash, collided } = self;
+        let by_hash = by_hash.values().map(|(name, value)| (name, value));
+        by_hash.chain(collided).map(|(name, value)| (&**name, value))
+    }
+}
+
 /// The kind of a number in a fingerprint. The engine compares a number only with others of its
 /// kind. So the model checker may replace the numbers of one kind by others, if their order stays
 /// the same.

@@ -198,6 +198,8 @@ pub(super) struct PendingRequest {
     /// True if the request is sent at once, even while an earlier command of the connection waits
     /// in its shard. An example is UNLOCK with a token after LOCK WAIT.
     pub(super) passes_waiting: bool,
+    /// True for a read that requests no grant.
+    pub(super) skips_cache: bool,
     /// True if the reply can be as large as a value.
     pub(super) may_have_large_reply: bool,
     /// True if the request can be sent only when this node has a session in the shard. What the
@@ -232,6 +234,9 @@ impl PendingRequest {
         match kind {
             RequestKind::Exec(op, messages) => {
                 Self { kind: Kind::Exec(messages), ..Self::new(RequestKind::Op(op), client, shards, routes) }
+            }
+            RequestKind::UncachedGet(key) => {
+                Self { skips_cache: true, ..Self::new(RequestKind::Op(Op::Get(key)), client, shards, routes) }
             }
             RequestKind::ReadShard(shard, op) => {
                 Self { parts: [Part::new(shard, Work::Op(op))].into(), access: Access::Read, ..base }

@@ -11,7 +11,7 @@ use super::message_files::MessageFiles;
 use crate::state::ordered_table::ORDINARY_ROW_BYTES;
 
 /// The memory of a key beyond what `store-max-memory` counts.
-const KEY_MEMORY_BYTES: u64 = 48;
+const KEY_MEMORY_BYTES: u64 = 16;
 /// The size of a key in a snapshot, without its name and value.
 const KEY_SNAPSHOT_BYTES: u64 = 32;
 /// The memory of a message whose body is in a file.

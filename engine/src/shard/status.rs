@@ -135,6 +135,6 @@ impl Shard {
 
     /// Returns the number of keys of this shard that nodes may have in their caches.
     pub(crate) fn cached_keys(&self) -> usize {
-        self.leader.as_ref().map_or(0, |leader| leader.directory().keys().len())
+        self.leader.as_ref().map_or(0, |leader| leader.directory().key_count())
     }
 }

@@ -82,7 +82,7 @@ impl Dedup {
     /// Moves all data to `deferred`, which frees the memory in small steps. Freeing it at once
     /// would block the engine.
     pub fn discard(mut self, deferred: &mut DeferredDrop) {
-        self.executed.discard(deferred, |row| {
+        self.executed.discard(deferred, |_, row| {
             row.reply.as_ref().map_or(0, |reply| match reply {
                 Reply::Bulk(bytes) => bytes.len(),
                 _ => 0,

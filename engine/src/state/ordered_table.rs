@@ -97,6 +97,11 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
     }
 
     #[must_use]
+    pub fn get_key_value(&self, key: &K) -> Option<(&K, &V)> {
+        self.rows.get_key_value(key).map(|(key, row)| (key, &row.value))
+    }
+
+    #[must_use]
     pub fn contains(&self, key: &K) -> bool {
         self.rows.contains_key(key)
     }
@@ -131,11 +136,16 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
 
     /// Removes a row. Returns its value.
     pub fn remove(&mut self, key: &K) -> Option<V> {
-        let row = self.rows.remove(key)?;
+        self.remove_entry(key).map(|(_, value)| value)
+    }
+
+    /// Removes a row. Returns it with the stored key, which may contain more than `key` does.
+    pub fn remove_entry(&mut self, key: &K) -> Option<(K, V)> {
+        let (key, row) = self.rows.remove_entry(key)?;
         self.digest = self.digest.wrapping_sub(row.hash);
-        subtract_excess(&mut self.excess_bytes, self.id, &mut self.scratch, key, &row.value);
-        self.save_old_row(key, || Some(row.value.clone()));
-        Some(row.value)
+        subtract_excess(&mut self.excess_bytes, self.id, &mut self.scratch, &key, &row.value);
+        self.save_old_row(&key, || Some(row.value.clone()));
+        Some((key, row.value))
     }
 
     /// Changes the value of `key` in place. Returns the result of `change`, or `None` if the key
@@ -181,17 +191,17 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
     }
 
     /// Moves the rows that `remove_all` has removed to `deferred`, which frees their memory in
-    /// small steps. `weight` returns the number of bytes that a value frees.
+    /// small steps. `weight` returns the number of bytes that a row frees.
     pub fn take_deferred_drops(
         &mut self,
         deferred: &mut DeferredDrop,
-        weight: impl Fn(&V) -> usize + Copy + Send + 'static,
+        weight: impl Fn(&K, &V) -> usize + Copy + Send + 'static,
     ) where
         K: Send + 'static,
         V: Send + 'static,
     {
         for rows in self.dropped.drain(..) {
-            deferred.push(rows.into_values().map(move |row| weight(&row.value)));
+            deferred.push(rows.into_iter().map(move |(key, row)| weight(&key, &row.value)));
         }
     }
 
@@ -236,11 +246,11 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
     }
 
     /// Moves all rows to `deferred`, which frees their memory in small steps. Freeing a large table
-    /// at once would block the engine. `weight` returns the number of bytes that a value frees.
+    /// at once would block the engine. `weight` returns the number of bytes that a row frees.
     pub fn discard(
         &mut self,
         deferred: &mut DeferredDrop,
-        weight: impl Fn(&V) -> usize + Copy + Send + 'static,
+        weight: impl Fn(&K, &V) -> usize + Copy + Send + 'static,
     ) where
         K: Send + 'static,
         V: Send + 'static,
@@ -316,7 +326,7 @@ impl<K: Ord + Clone + Wire + Send + 'static, V: Clone + Wire + Send + 'static> R
     }
 
     fn discard_rows(&mut self, deferred: &mut DeferredDrop) {
-        self.discard(deferred, |_| 0);
+        self.discard(deferred, |_, _| 0);
     }
 
     fn begin_snapshot_scan(&mut self) {
@@ -469,7 +479,7 @@ mod tests {
         assert_eq!(seen, before);
         assert_eq!(table.digest(), digest_from_rows(&table));
         let mut deferred = DeferredDrop::default();
-        table.take_deferred_drops(&mut deferred, |_| 0);
+        table.take_deferred_drops(&mut deferred, |_, _| 0);
         assert_eq!(!deferred.is_empty(), removes_all, "removed rows are dropped later");
     }
 

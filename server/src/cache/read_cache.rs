@@ -16,14 +16,19 @@
 //!   evicted. A key that is too large for its stripe is not stored and evicts no others. `apply`
 //!   adds evicted and too large keys to a list for the engine.
 //!
+//! To cache a key costs several times as much as to read it from the leader. So a full cache asks
+//! mainly for keys that miss twice within a short time (`note_miss`).
+//!
 //! Subtlety: a lookup reads the end of the lease before the generation. A new lease is written in
 //! the opposite order: first an end of 0, then the new generation, then the new end. So a lookup
 //! that reads the new end also reads the new generation, and rejects keys of the old one.
 
-use std::hash::{BuildHasherDefault, Hasher};
+use std::borrow::Borrow;
+use std::hash::{BuildHasherDefault, Hash, Hasher};
 
 use bytes::Bytes;
 use lru::LruCache;
+use quorate_engine::INLINE_VALUE_MAX;
 use quorate_engine::effect::CacheEffect;
 use quorate_protocol::id::ShardId;
 use quorate_protocol::limits::{CACHE_MEMORY, SHARDS};
@@ -36,11 +41,17 @@ use super::sync_primitives::{AtomicU64, Mutex, Ordering};
 /// The cache is divided into this number of stripes. Each has its own mutex, so that connections on
 /// different threads rarely wait for each other.
 const STRIPES: usize = 64;
-/// The memory that a cached key needs in addition to the key and its value: two allocations, and
-/// its entries in the hash table and the LRU list.
+/// The memory that a cached key needs in addition to the key and its value: its entries in the hash
+/// table and the LRU list, and the record in the engine.
 const KEY_OVERHEAD_BYTES: usize = 160;
 /// One call of `drop_old_generations` frees at most this many keys of each stripe.
 const DROPPED_PER_STRIPE: usize = 32;
+/// A stripe remembers one miss for this many bytes of its limit, which hold about 20 small keys.
+const BYTES_PER_RECENT_MISS: usize = 4 << 10;
+const RECENT_MISSES: (usize, usize) = (16, 1 << 14);
+/// A full cache also takes one of this many other keys. So it adopts even keys whose misses are far
+/// apart, if its present keys are not read any more.
+const MISSES_PER_SAMPLE: u64 = 64;
 
 #[derive(Debug, Default)]
 struct CacheLease {
@@ -48,12 +59,67 @@ struct CacheLease {
     until: AtomicU64,
 }
 
+/// A key and its value. Two of them are equal if their keys are.
 #[derive(Debug)]
-struct CachedKey {
+struct KeyValue {
+    /// The key, followed by the value unless that is large.
+    bytes: Box<[u8]>,
+    large_value: Option<Box<Bytes>>,
+    key_len: u32,
+    exists: bool,
     shard: ShardId,
+}
+
+impl KeyValue {
+    fn new(shard: ShardId, key: &[u8], value: Option<Bytes>) -> Self {
+        let key_len = u32::try_from(key.len()).expect("a key has at most `NAME_MAX` bytes");
+        let exists = value.is_some();
+        let (bytes, large_value) = match value {
+            Some(value) if value.len() > INLINE_VALUE_MAX => (key.into(), Some(Box::new(value))),
+            value => ([key, &value.unwrap_or_default()].concat().into(), None),
+        };
+        Self { bytes, large_value, key_len, exists, shard }
+    }
+
+    fn key(&self) -> &[u8] {
+        &self.bytes[..self.key_len as usize]
+    }
+
+    fn value(&self) -> Option<&[u8]> {
+        let inline = &self.bytes[self.key_len as usize..];
+        self.exists.then(|| self.large_value.as_deref().map_or(inline, |value| value))
+    }
+
+    fn cost(&self) -> usize {
+        KEY_OVERHEAD_BYTES + self.key().len() + self.value().map_or(0, <[u8]>::len)
+    }
+}
+
+impl Borrow<[u8]> for KeyValue {
+    fn borrow(&self) -> &[u8] {
+        self.key()
+    }
+}
+
+impl Hash for KeyValue {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        self.key().hash(hasher);
+    }
+}
+
+impl PartialEq for KeyValue {
+    fn eq(&self, other: &Self) -> bool {
+        self.key() == other.key()
+    }
+}
+
+impl Eq for KeyValue {}
+
+/// Under which lease and until when a key may be read.
+#[derive(Debug)]
+struct Validity {
     generation: u64,
     until: u64,
-    value: Option<Bytes>,
 }
 
 /// The hash function of the cache: hashes a key with a single call of XXH3.
@@ -79,7 +145,7 @@ impl Hasher for KeyHasher {
 
 #[derive(Debug)]
 struct Stripe {
-    keys: LruCache<Bytes, CachedKey, BuildHasherDefault<KeyHasher>>,
+    keys: LruCache<KeyValue, Validity, BuildHasherDefault<KeyHasher>>,
     bytes: usize,
     hits: u64,
     misses: u64,
@@ -87,6 +153,37 @@ struct Stripe {
     /// For each shard: true if a connection has read one of its cached keys since the last call of
     /// `take_read_shards`. Then the engine renews the cache lease of the shard.
     was_read: Vec<bool>,
+    /// The cost of the key that was stored last. The stripe is full if it has no room for another.
+    last_cost: usize,
+    /// Parts of the hashes of keys that have missed while the stripe was full.
+    recent_misses: Vec<u16>,
+}
+
+impl Stripe {
+    fn new(shards: usize, max: usize) -> Self {
+        Self {
+            keys: LruCache::unbounded_with_hasher(BuildHasherDefault::default()),
+            bytes: 0,
+            hits: 0,
+            misses: 0,
+            evictions: 0,
+            was_read: vec![false; shards],
+            last_cost: 0,
+            recent_misses: vec![0; (max / BYTES_PER_RECENT_MISS).clamp(RECENT_MISSES.0, RECENT_MISSES.1)],
+        }
+    }
+
+    fn remove(&mut self, key: &[u8]) {
+        self.bytes -= self.keys.pop_entry(key).map_or(0, |(old, _)| old.cost());
+    }
+
+    /// Remembers a miss. Returns true if the key has probably missed shortly before.
+    fn repeats_miss(&mut self, key: &[u8]) -> bool {
+        let [a, b, c, d, ..] = xxh3_64(key).to_le_bytes();
+        let (tag, at) = (u16::from_le_bytes([a, b]), usize::from(u16::from_le_bytes([c, d])));
+        let at = at % self.recent_misses.len();
+        std::mem::replace(&mut self.recent_misses[at], tag) == tag
+    }
 }
 
 /// The counters of the read cache.
@@ -94,7 +191,7 @@ struct Stripe {
 pub struct Counts {
     /// Lookups that found a valid value.
     pub hits: u64,
-    /// Lookups that found no valid value.
+    /// Reads that went to the leader.
     pub misses: u64,
     /// Keys that were removed from the cache because it was full.
     pub evictions: u64,
@@ -122,15 +219,11 @@ impl ReadCache {
     /// Creates an empty cache for a cluster with `shards` shards. `max` limits the memory in bytes.
     #[must_use]
     pub fn new(shards: u16, max: usize) -> Self {
-        let keys = || LruCache::unbounded_with_hasher(BuildHasherDefault::default());
-        let shards = usize::from(shards);
-        let was_read = || vec![false; shards];
-        let stripe =
-            || Stripe { keys: keys(), bytes: 0, hits: 0, misses: 0, evictions: 0, was_read: was_read() };
+        let (shards, stripe_max) = (usize::from(shards), max / STRIPES);
         Self {
             leases: (0..shards).map(|_| CacheLease::default()).collect(),
-            stripes: (0..STRIPES).map(|_| Mutex::new(stripe())).collect(),
-            stripe_max: max / STRIPES,
+            stripes: (0..STRIPES).map(|_| Mutex::new(Stripe::new(shards, stripe_max))).collect(),
+            stripe_max,
         }
     }
 
@@ -144,46 +237,53 @@ impl ReadCache {
     /// this node. The inner `None` means that the cache knows that the key does not exist.
     #[must_use]
     pub fn get(&self, key: &[u8], now: u64) -> Option<Option<Bytes>> {
-        let mut stripe = self.stripe(key).lock();
-        let value = self.lookup(&mut stripe, key, now).cloned();
-        *if value.is_some() { &mut stripe.hits } else { &mut stripe.misses } += 1;
-        value
+        self.read(key, now, |cached| match &cached.large_value {
+            Some(value) => Some(Bytes::clone(value)),
+            None => cached.value().map(Bytes::copy_from_slice),
+        })
     }
 
     /// If the cache has a valid value for the key, calls `visit` with it and returns true.
-    /// Otherwise returns false.
-    ///
-    /// `visit` borrows the value, so the value is not copied. This function counts no misses: if it
-    /// returns false, the caller calls `get`, which counts the miss.
-    pub fn with_value(&self, key: &[u8], now: u64, visit: impl FnOnce(Option<&Bytes>)) -> bool {
-        let mut stripe = self.stripe(key).lock();
-        let Some(value) = self.lookup(&mut stripe, key, now) else { return false };
-        visit(value.as_ref());
-        stripe.hits += 1;
-        true
+    /// Otherwise returns false. `visit` borrows the value, so the value is not copied.
+    pub fn with_value(&self, key: &[u8], now: u64, visit: impl FnOnce(Option<&[u8]>)) -> bool {
+        self.read(key, now, |cached| visit(cached.value())).is_some()
     }
 
-    /// Counts a miss without a lookup. The caller uses this for a read that the cache must not
-    /// answer, because the read must wait for earlier requests of the same connection.
-    pub fn count_miss(&self, key: &[u8]) {
-        self.stripe(key).lock().misses += 1;
+    fn read<R>(&self, key: &[u8], now: u64, visit: impl FnOnce(&KeyValue) -> R) -> Option<R> {
+        let mut stripe = self.stripe(key).lock();
+        let result = visit(self.lookup(&mut stripe, key, now)?);
+        stripe.hits += 1;
+        Some(result)
+    }
+
+    /// Counts a read that goes to the leader, and returns true if its value should be cached. The
+    /// cache may have the key already, if the read must wait for earlier requests.
+    #[must_use]
+    pub fn note_miss(&self, key: &[u8], now: u64) -> bool {
+        let mut stripe = self.stripe(key).lock();
+        stripe.misses += 1;
+        let is_welcome = stripe.bytes + stripe.last_cost <= self.stripe_max
+            || stripe.repeats_miss(key)
+            || stripe.misses.is_multiple_of(MISSES_PER_SAMPLE);
+        is_welcome && self.stripe_max > 0 && self.lookup(&mut stripe, key, now).is_none()
     }
 
     /// If the cache has `value` for the key, and may still use it at `now`, returns the time at
-    /// which the key expires. Otherwise returns `None`. This check is not a read by a client, so it
-    /// changes neither the counters nor the LRU order.
+    /// which the key expires. Otherwise returns `None`. This check counts as no hit.
     #[must_use]
     pub fn valid_until(&self, key: &[u8], value: Option<&Bytes>, now: u64) -> Option<u64> {
-        let stripe = self.stripe(key).lock();
-        let cached = stripe.keys.peek(key).filter(|cached| self.is_valid(cached, now))?;
-        (cached.value.as_ref() == value).then_some(cached.until)
+        let mut stripe = self.stripe(key).lock();
+        let (cached, validity) = stripe.keys.get_key_value(key)?;
+        (self.is_valid(cached.shard, validity, now) && cached.value() == value.map(|value| &value[..]))
+            .then_some(validity.until)
     }
 
     /// Returns true if the cache contains the key with another value than `value`, even if that
     /// other value has expired.
     #[must_use]
     pub fn holds_other(&self, key: &[u8], value: Option<&Bytes>) -> bool {
-        self.stripe(key).lock().keys.peek(key).is_some_and(|cached| cached.value.as_ref() != value)
+        let value = value.map(|value| &value[..]);
+        self.stripe(key).lock().keys.get_key_value(key).is_some_and(|(cached, _)| cached.value() != value)
     }
 
     /// Returns the generation of the present cache lease for a shard.
@@ -198,8 +298,8 @@ impl ReadCache {
         u16::try_from(self.leases.len()).expect("`SHARDS_MAX` fits into 16 bits")
     }
 
-    fn is_valid(&self, cached: &CachedKey, now: u64) -> bool {
-        let Some(lease) = self.leases.get(cached.shard.slot()) else { return false };
+    fn is_valid(&self, shard: ShardId, cached: &Validity, now: u64) -> bool {
+        let Some(lease) = self.leases.get(shard.slot()) else { return false };
         // The end of the lease must be read before its generation, because `set_lease` writes them
         // in the opposite order. So a lookup that sees the end of a new lease also sees its
         // generation, and rejects the keys of the old lease.
@@ -208,13 +308,13 @@ impl ReadCache {
         valid && now < until && now < cached.until
     }
 
-    fn lookup<'a>(&self, stripe: &'a mut Stripe, key: &[u8], now: u64) -> Option<&'a Option<Bytes>> {
-        let cached = stripe.keys.get(key)?;
-        if !self.is_valid(cached, now) {
+    fn lookup<'a>(&self, stripe: &'a mut Stripe, key: &[u8], now: u64) -> Option<&'a KeyValue> {
+        let (cached, validity) = stripe.keys.get_key_value(key)?;
+        if !self.is_valid(cached.shard, validity, now) {
             return None;
         }
         stripe.was_read[cached.shard.slot()] = true;
-        Some(&cached.value)
+        Some(cached)
     }
 
     /// Performs an effect of the engine. Adds the keys that it evicts to `evicted`.
@@ -223,14 +323,11 @@ impl ReadCache {
             CacheEffect::Lease { shard, generation, until } => self.set_lease(shard, generation, until),
             CacheEffect::Purge { keys, .. } => {
                 for key in keys {
-                    let mut stripe = self.stripe(&key).lock();
-                    if let Some(cached) = stripe.keys.pop(&key) {
-                        stripe.bytes -= cost(&key, &cached);
-                    }
+                    self.stripe(&key).lock().remove(&key);
                 }
             }
             CacheEffect::Fill { shard, generation, key, value, until } => {
-                self.fill(key, CachedKey { shard, generation, until, value }, evicted);
+                self.fill(KeyValue::new(shard, &key, value), Validity { generation, until }, evicted);
             }
         }
     }
@@ -244,22 +341,23 @@ impl ReadCache {
         lease.until.store(until, Ordering::Release);
     }
 
-    fn fill(&self, key: Bytes, cached: CachedKey, evicted: &mut Vec<(ShardId, Bytes)>) {
-        let mut stripe = self.stripe(&key).lock();
-        if let Some(old) = stripe.keys.pop(&key) {
-            stripe.bytes -= cost(&key, &old);
+    fn fill(&self, cached: KeyValue, validity: Validity, evicted: &mut Vec<(ShardId, Bytes)>) {
+        let mut report =
+            |cached: &KeyValue| evicted.push((cached.shard, Bytes::copy_from_slice(cached.key())));
+        let mut stripe = self.stripe(cached.key()).lock();
+        stripe.remove(cached.key());
+        let cost = cached.cost();
+        if cost > self.stripe_max {
+            return report(&cached);
         }
-        if cost(&key, &cached) > self.stripe_max {
-            return evicted.push((cached.shard, key));
-        }
-        stripe.bytes += cost(&key, &cached);
-        stripe.keys.push(key, cached);
+        (stripe.bytes, stripe.last_cost) = (stripe.bytes + cost, cost);
+        stripe.keys.push(cached, validity);
         while stripe.bytes > self.stripe_max
-            && let Some((key, old)) = stripe.keys.pop_lru()
+            && let Some((old, _)) = stripe.keys.pop_lru()
         {
-            stripe.bytes -= cost(&key, &old);
+            stripe.bytes -= old.cost();
             stripe.evictions += 1;
-            evicted.push((old.shard, key));
+            report(&old);
         }
     }
 
@@ -281,12 +379,13 @@ impl ReadCache {
         for stripe in &self.stripes {
             let mut stripe = stripe.lock();
             for _ in 0..DROPPED_PER_STRIPE {
-                let is_old =
-                    |(_, cached): (&Bytes, &CachedKey)| cached.generation != self.generation(cached.shard);
+                let is_old = |(cached, validity): (&KeyValue, &Validity)| {
+                    validity.generation != self.generation(cached.shard)
+                };
                 if !stripe.keys.peek_lru().is_some_and(is_old) {
                     break;
                 }
-                let freed = stripe.keys.pop_lru().map_or(0, |(key, cached)| cost(&key, &cached));
+                let freed = stripe.keys.pop_lru().map_or(0, |(cached, _)| cached.cost());
                 stripe.bytes -= freed;
             }
         }
@@ -295,7 +394,7 @@ impl ReadCache {
     /// Removes from `evicted` the keys that have been cached again since their eviction. So the
     /// engine learns only of keys that are no longer in the cache.
     pub fn retain_absent(&self, evicted: &mut Vec<(ShardId, Bytes)>) {
-        evicted.retain(|(_, key)| !self.stripe(key).lock().keys.contains(key));
+        evicted.retain(|(_, key)| !self.stripe(key).lock().keys.contains(&key[..]));
     }
 
     /// Returns the memory limit in bytes.
@@ -318,10 +417,6 @@ impl ReadCache {
         }
         counts
     }
-}
-
-fn cost(key: &[u8], cached: &CachedKey) -> usize {
-    KEY_OVERHEAD_BYTES + key.len() + cached.value.as_ref().map_or(0, Bytes::len)
 }
 
 #[cfg(test)]
@@ -358,10 +453,44 @@ mod tests {
         assert_eq!(read_cache.get(b"k", 10), Some(Some("w".into())));
         read_cache.apply(CacheEffect::Purge { shard: SHARD, keys: vec!["k".into()] }, &mut Vec::new());
         assert_eq!(read_cache.get(b"k", 10), None);
-        assert_eq!(
-            (read_cache.counts().hits, read_cache.counts().misses, read_cache.counts().bytes),
-            (3, 4, 0)
-        );
+        assert_eq!((read_cache.counts().hits, read_cache.counts().bytes), (3, 0));
+    }
+
+    #[test]
+    fn values_of_any_length_come_back() {
+        let read_cache = ReadCache::new(1, 1 << 20);
+        lease(&read_cache, 1, 10);
+        for len in [0, 1, INLINE_VALUE_MAX, INLINE_VALUE_MAX + 1] {
+            let value = Bytes::from("v".repeat(len));
+            fill(&read_cache, "k", &"v".repeat(len), 1);
+            assert_eq!(read_cache.valid_until(b"k", Some(&value), 1), Some(u64::MAX));
+            assert_eq!(read_cache.valid_until(b"k", None, 1), None);
+            assert_eq!(read_cache.get(b"k", 1), Some(Some(value)));
+            assert_eq!(read_cache.counts().bytes, KEY_OVERHEAD_BYTES + 1 + len);
+        }
+    }
+
+    #[test]
+    fn a_key_is_requested_unless_it_is_valid() {
+        let read_cache = ReadCache::new(1, 1 << 20);
+        lease(&read_cache, 1, 10);
+        assert!(read_cache.note_miss(b"k", 1));
+        let fill = CacheEffect::Fill { shard: SHARD, generation: 1, key: "k".into(), value: None, until: 5 };
+        read_cache.apply(fill, &mut Vec::new());
+        assert!(!read_cache.note_miss(b"k", 4));
+        assert!(read_cache.note_miss(b"k", 5), "the key has expired");
+        assert_eq!(read_cache.counts().misses, 3);
+    }
+
+    #[test]
+    fn a_full_cache_requests_keys_that_miss_twice_and_few_others() {
+        let read_cache = ReadCache::new(1, STRIPES * 1000);
+        lease(&read_cache, 1, 10);
+        (0..5000).for_each(|n| drop(fill(&read_cache, &format!("old:{n:04}"), "", 1)));
+        let miss = |name: &str, n: usize| read_cache.note_miss(format!("{name}:{n}").as_bytes(), 1);
+        let sampled = (0..64_000).filter(|n| miss("once", *n)).count();
+        assert!((900..1100).contains(&sampled), "{sampled} keys were requested");
+        assert!((0..1000).all(|n| miss("twice", n) || miss("twice", n)));
     }
 
     #[test]

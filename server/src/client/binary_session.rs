@@ -16,7 +16,7 @@ use quorate_protocol::limits::WAITS_MAX;
 use quorate_protocol::reply::{Code, Failure, Reply};
 use quorate_protocol::resp::Dialect;
 
-use super::cached_reads::cached_reply;
+use super::cached_reads::{cached_reply, request_after_miss};
 use super::call::{Admission, Call};
 use super::login::Login;
 use super::node_handle::NodeHandle;
@@ -151,7 +151,8 @@ fn dispatch(
         Ok(Command::Op(op)) if after.is_some() => RequestKind::Op(op),
         Ok(Command::Op(op)) => {
             let cached = cached_reply(&node.shared.read_cache, &op, |key| pipeline.allows_early_read(key));
-            cached.map_or(RequestKind::Op(op), RequestKind::Answered)
+            cached
+                .map_or_else(|| request_after_miss(&node.shared.read_cache, op, false), RequestKind::Answered)
         }
         Ok(Command::Node(command)) => RequestKind::Node(command),
         Ok(Command::Live(command)) => RequestKind::Live(command),

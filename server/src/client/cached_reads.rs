@@ -1,6 +1,6 @@
 //! Answers GET from the cache of the node, without the engine.
 
-use bytes::Bytes;
+use quorate_engine::effect::RequestKind;
 use quorate_protocol::op::Op;
 use quorate_protocol::reply::Reply;
 use quorate_protocol::resp::{self, Dialect};
@@ -11,44 +11,69 @@ use crate::access::Caller;
 use crate::cache::read_cache::ReadCache;
 use crate::clock;
 
-/// Answers the GETs at the front of the input without parsing them. No earlier request may be
-/// unanswered.
+/// Returns the keys of the GETs at the front of the input, each with the length of its request.
+/// Stops at the first other request, and at a key that `caller` may not read.
+pub(super) fn plain_gets<'a>(
+    reader: &'a RequestReader,
+    caller: &'a Caller,
+) -> impl Iterator<Item = (&'a [u8], usize)> {
+    let mut input = if reader.is_between_requests() { reader.undecoded() } else { &[] };
+    std::iter::from_fn(move || {
+        let (key, end) = resp::peek_get(input)?;
+        let key = Some(&input[key]).filter(|key| caller.may_get(key))?;
+        input = &input[end..];
+        Some((key, end))
+    })
+}
+
+/// Where the values for `answer_gets` come from.
+pub(super) enum Values<'a> {
+    Cached(&'a ReadCache),
+    /// The values of the keys, in the order of the requests.
+    Read(std::slice::Iter<'a, Reply>),
+}
+
+/// Answers the `plain_gets` without parsing them. No earlier request may be unanswered.
 ///
-/// Stops at the first other request, at a key that `caller` may not read or that is not in the
-/// cache, and when `may_hold` refuses the new size of the output. That request then takes the usual
-/// way. Returns the numbers of answered GETs with and without a value.
+/// Stops at a key for which there is no value, and when `may_hold` refuses the new size of the
+/// output. That request then takes the usual way. Returns the numbers of answered GETs with and
+/// without a value.
 pub(super) fn answer_gets(
-    read_cache: &ReadCache,
+    mut values: Values<'_>,
     caller: &Caller,
     dialect: Dialect,
     reader: &mut RequestReader,
     socket: &mut Socket,
     mut may_hold: impl FnMut(usize) -> bool,
 ) -> [u64; 2] {
-    let input = reader.undecoded();
-    let mut next = resp::peek_get(input);
-    if next.is_none() || !reader.is_between_requests() {
-        return [0; 2];
-    }
-    // All these requests have arrived. So a cache lease that is valid now is valid for all of them.
-    let now = clock::mono();
-    let (mut answered_bytes, mut fits, mut answered) = (0, true, [0; 2]);
-    while let Some((key, end)) = next
-        && !socket.is_congested()
-        && caller.may_get(&input[answered_bytes..][key.clone()])
-    {
-        let write_value = |value: Option<&Bytes>| {
-            fits = may_hold(socket.held_bytes() + value.map_or(0, Bytes::len));
-            if fits {
+    let (mut now, mut answered_bytes, mut answered) = (None, 0, [0; 2]);
+    for (key, request_bytes) in plain_gets(reader, caller) {
+        if socket.is_congested() {
+            break;
+        }
+        let mut is_answered = false;
+        let mut write_value = |value: Option<&[u8]>| {
+            is_answered = may_hold(socket.held_bytes() + value.map_or(0, <[u8]>::len));
+            if is_answered {
                 resp::encode_value(dialect, value, socket.output());
                 answered[usize::from(value.is_none())] += 1;
             }
         };
-        if !read_cache.with_value(&input[answered_bytes..][key], now, write_value) || !fits {
+        match &mut values {
+            // All these requests have arrived. So a cache lease that is valid now is valid for all.
+            Values::Cached(cache) => {
+                _ = cache.with_value(key, *now.get_or_insert_with(clock::mono), write_value)
+            }
+            Values::Read(values) => match values.next() {
+                Some(Reply::Bulk(value)) => write_value(Some(value)),
+                Some(Reply::Nil) => write_value(None),
+                _ => {}
+            },
+        }
+        if !is_answered {
             break;
         }
-        answered_bytes += end;
-        next = resp::peek_get(&input[answered_bytes..]);
+        answered_bytes += request_bytes;
     }
     reader.skip(answered_bytes);
     answered
@@ -61,11 +86,17 @@ pub(super) fn cached_reply(
     op: &Op,
     may_read: impl FnOnce(&[u8]) -> bool,
 ) -> Option<Reply> {
-    let key = op.cacheable_key()?;
-    if !may_read(key) {
-        read_cache.count_miss(key);
-        return None;
+    let key = op.cacheable_key().filter(|key| may_read(key))?;
+    Some(read_cache.get(key, clock::mono())?.map_or(Reply::Nil, Reply::Bulk))
+}
+
+/// Returns the request for a command that the cache has not answered. A client that `is_tracking`
+/// may keep only values that its node caches.
+pub(super) fn request_after_miss(read_cache: &ReadCache, op: Op, is_tracking: bool) -> RequestKind {
+    match op {
+        Op::Get(key) if !read_cache.note_miss(&key, clock::mono()) && !is_tracking => {
+            RequestKind::UncachedGet(key)
+        }
+        op => RequestKind::Op(op),
     }
-    let value = read_cache.get(key, clock::mono())?;
-    Some(value.map_or(Reply::Nil, Reply::Bulk))
 }

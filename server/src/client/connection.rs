@@ -28,11 +28,13 @@ use std::task::Poll;
 use std::time::Duration;
 
 use quorate_protocol::limits::{BEFORE_LOGIN_BYTES_MAX, LOGIN_FAILURE_DELAY, PUSHES_MAX};
-use quorate_protocol::reply::{Code, Failure};
+use quorate_protocol::reply::{Code, Failure, Reply};
+use quorate_protocol::resp::Dialect;
 use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep, timeout};
 
-use super::cached_reads::answer_gets;
+use super::cached_reads::{Values, answer_gets};
+use super::get_batch::GetBatch;
 use super::login::{Login, Penalty};
 use super::memory::{ConnectionMemory, Usage, Verdict, log_unread_output};
 use super::meter::Meter;
@@ -81,6 +83,7 @@ pub(super) struct Connection<S: Session> {
     reader: RequestReader,
     session: S,
     pipeline: Pipeline<S::Context>,
+    get_batch: Option<Box<GetBatch>>,
     memory: ConnectionMemory,
     meter: Meter,
     /// `None` until the first subscription.
@@ -107,6 +110,7 @@ impl<S: Session> Connection<S> {
             reader,
             session: S::new(login),
             memory: ConnectionMemory::new(account),
+            get_batch: None,
             subscriber_check: None,
             reading: Reading::OnDemand,
             has_undecoded: false,
@@ -209,6 +213,7 @@ impl<S: Session> Connection<S> {
 
     fn may_decode(&self) -> bool {
         !self.pipeline.is_full()
+            && self.get_batch.is_none()
             && !self.session.is_paused()
             && !self.socket.is_congested()
             && !self.memory.is_exhausted()
@@ -229,12 +234,17 @@ impl<S: Session> Connection<S> {
     }
 
     fn has_unanswered(&self) -> bool {
-        !self.pipeline.is_empty() || self.session.owes_reply()
+        !self.pipeline.is_empty() || self.owes_reply()
+    }
+
+    /// Returns true if a request is unanswered that is not in the pipeline.
+    fn owes_reply(&self) -> bool {
+        self.session.owes_reply() || self.get_batch.is_some()
     }
 
     /// Returns true if a reply will come without waiting for a blocking request.
     fn expects_reply(&self) -> bool {
-        if self.pipeline.is_empty() { self.session.owes_reply() } else { self.pipeline.expects_reply() }
+        if self.pipeline.is_empty() { self.owes_reply() } else { self.pipeline.expects_reply() }
     }
 
     fn read(&mut self) -> io::Result<ReadResult> {
@@ -282,7 +292,10 @@ impl<S: Session> Connection<S> {
                 self.has_undecoded = true;
                 break;
             }
-            self.answer_cached_gets();
+            self.handle_plain_gets();
+            if self.get_batch.is_some() {
+                continue;
+            }
             match self.session.handle_next(&mut self.reader, &mut self.pipeline, &self.node) {
                 Ok(Handled::Incomplete) => break,
                 Ok(Handled::Pending(mut call)) => {
@@ -304,18 +317,37 @@ impl<S: Session> Connection<S> {
         if self.pipeline.is_closed() { self.reader.clear() } else { self.reader.shrink() }
     }
 
-    fn answer_cached_gets(&mut self) {
+    fn handle_plain_gets(&mut self) {
         // If the slow log takes all commands, it needs each of them parsed.
         if self.pipeline.is_empty()
             && let Some(dialect) = self.session.plain_get_dialect()
             && !self.node.shared.slow_log.takes(0)
         {
-            let (usage, read_cache) = (self.usage(), &self.node.shared.read_cache);
-            let may_hold = |output_bytes| self.memory.charge(Usage { output_bytes, ..usage });
-            let caller = self.session.login().caller();
-            let gets = answer_gets(read_cache, caller, dialect, &mut self.reader, &mut self.socket, may_hold);
-            self.meter.count_cached_gets(gets);
+            let gets = self.answer_gets(dialect, None);
+            self.meter.count_gets(gets, 0);
+            let (read_cache, caller) = (&self.node.shared.read_cache, self.session.login().caller());
+            self.get_batch = GetBatch::begin(read_cache, caller, &self.reader, &mut self.pipeline);
         }
+    }
+
+    /// Answers GETs with the values of a batch, or else from the cache.
+    fn answer_gets(&mut self, dialect: Dialect, batch: Option<&[Reply]>) -> [u64; 2] {
+        let usage = self.usage();
+        let values =
+            batch.map_or(Values::Cached(&self.node.shared.read_cache), |values| Values::Read(values.iter()));
+        let may_hold = |output_bytes| self.memory.charge(Usage { output_bytes, ..usage });
+        let caller = self.session.login().caller();
+        answer_gets(values, caller, dialect, &mut self.reader, &mut self.socket, may_hold)
+    }
+
+    fn finish_get_batch(&mut self, reply: &Reply) {
+        let (Some(batch), Some(dialect)) = (self.get_batch.take(), self.session.plain_get_dialect()) else {
+            return;
+        };
+        let values = if let Reply::Array(values) = reply { &values[..] } else { &[] };
+        let gets = self.answer_gets(dialect, Some(values));
+        self.pipeline.set_reply_estimate(GetBatch::reply_estimate(values, gets));
+        self.meter.finish_gets(gets, batch.sent_us, batch.first_key, &self.node);
     }
 
     fn send_batch(&mut self) {
@@ -339,6 +371,11 @@ impl<S: Session> Connection<S> {
             match out {
                 Output::Close(why) => self.close_with_error(Code::Err, why, Unanswered::Abandon),
                 Output::Kill => return Err(killed()),
+                Output::Reply(id, reply)
+                    if self.get_batch.as_ref().is_some_and(|batch| batch.request == id) =>
+                {
+                    self.finish_get_batch(&reply);
+                }
                 Output::ReleaseMemory => {
                     let verdict = self.memory.on_eviction(self.usage(), self.pipeline.is_closed());
                     self.enforce(verdict)?;
@@ -445,6 +482,7 @@ impl<S: Session> Connection<S> {
 
     fn close_with_error(&mut self, code: Code, text: String, unanswered: Unanswered) {
         self.reader.clear();
+        self.get_batch = None;
         let (failure, output) = (Failure { code, text }, self.socket.output());
         self.meter.close(&failure);
         self.session.close(failure, unanswered, &mut self.pipeline, &self.node, output);

@@ -70,16 +70,26 @@ impl Meter {
         }
     }
 
-    /// Counts GETs that the cache has answered without a `Call`: those with a value, and the
-    /// others.
-    pub(super) fn count_cached_gets(&self, [hits, misses]: [u64; 2]) {
+    /// Counts GETs that were answered without a `Call`: those with a value, and the others.
+    pub(super) fn count_gets(&self, [hits, misses]: [u64; 2], duration_us: u64) {
         let (counters, gets) = (&self.counters, hits + misses);
         if gets > 0 {
             counters.command(&GET).received.add(gets);
             counters.reads.answered.add(gets);
-            counters.reads.latency.record_zeros(gets);
+            counters.command(&GET).duration_us.add(duration_us * gets);
+            counters.reads.latency.record_many(duration_us, gets);
             counters.key_hits.add(hits);
             counters.key_misses.add(misses);
+        }
+    }
+
+    /// Like `count_gets`, for GETs that were read together. The slow log gets the first one.
+    pub(super) fn finish_gets(&mut self, gets: [u64; 2], sent_us: u64, first_key: Bytes, node: &NodeHandle) {
+        let duration_us = self.now_us().saturating_sub(sent_us);
+        self.count_gets(gets, duration_us);
+        if gets != [0; 2] && is_slow(duration_us, node) {
+            let call = Call::new(Some(&GET), Admission::Accepted, vec![first_key], false);
+            self.report_slow(&GET, &call, duration_us, node);
         }
     }
 
@@ -143,7 +153,7 @@ impl Meter {
         let Some(duration_us) = duration_us else { return };
         command.duration_us.add(duration_us);
         kind.inspect(|kind| kind.latency.record(duration_us));
-        if duration_us >= VERY_SLOW_US || node.shared.slow_log.takes(duration_us) {
+        if is_slow(duration_us, node) {
             self.report_slow(spec, &call, duration_us, node);
         }
     }
@@ -167,6 +177,10 @@ impl Meter {
             slow_log.warn(&command, self.now_us());
         }
     }
+}
+
+fn is_slow(duration_us: u64, node: &NodeHandle) -> bool {
+    duration_us >= VERY_SLOW_US || node.shared.slow_log.takes(duration_us)
 }
 
 /// Counts the keys that a command has found and not found, if it returns their values.

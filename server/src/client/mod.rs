@@ -9,6 +9,7 @@
 //! | `TextSession`, `BinarySession` | interpret requests and encode replies |
 //! | `Login` | knows the user, and parses requests with the rights of this user |
 //! | `Pipeline` | holds the unanswered requests, and sends them to the engine |
+//! | `GetBatch` | reads the keys of many pipelined GETs with one request |
 //! | `ConnectionMemory` | decides what happens when the memory for clients is full |
 //! | `Meter` | counts and times the commands |
 
@@ -18,6 +19,7 @@ mod cached_reads;
 mod call;
 mod config_commands;
 mod connection;
+mod get_batch;
 mod info;
 pub mod listener;
 mod local_commands;

@@ -58,6 +58,7 @@ impl RequestClass {
             // GETV FILL may give the client the task to store the missing value.
             RequestKind::Op(Op::FillV(_)) => Self::Write,
             RequestKind::Op(op) if op.is_read() => Self::Read,
+            RequestKind::UncachedGet(_) => Self::Read,
             RequestKind::Node(command) if !matches!(command, NodeCommand::Snapshot) => Self::Read,
             _ => Self::Write,
         }
@@ -199,6 +200,7 @@ impl<C> Pipeline<C> {
             RequestKind::Op(op) | RequestKind::Exec(op, _) if op.may_have_large_reply() => {
                 self.reply_estimate_bytes
             }
+            RequestKind::UncachedGet(_) => self.reply_estimate_bytes,
             _ => 0,
         };
         let bytes = bytes + local_reply_bytes(&kind);
@@ -220,6 +222,23 @@ impl<C> Pipeline<C> {
         self.batch.push(Request { id, kind, client, after });
         self.batch_bytes += bytes;
         id
+    }
+
+    /// Adds a request to the next batch, and returns its id. `finish` ignores its reply.
+    pub(super) fn push_unawaited(&mut self, kind: RequestKind, bytes: usize) -> u64 {
+        self.last_id += 1;
+        self.batch.push(Request { id: self.last_id, kind, client: None, after: None });
+        self.batch_bytes += bytes;
+        self.last_id
+    }
+
+    pub(super) fn reply_estimate_bytes(&self) -> usize {
+        self.reply_estimate_bytes
+    }
+
+    /// With `None`, the next replies may have any size.
+    pub(super) fn set_reply_estimate(&mut self, bytes: Option<usize>) {
+        self.reply_estimate_bytes = bytes.map_or(VALUE_MAX, |bytes| bytes.max(1));
     }
 
     /// Returns true if the reply to the latest request may have to wait for a blocking request,

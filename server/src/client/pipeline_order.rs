@@ -36,6 +36,7 @@ impl PipelineOrder {
     pub(super) fn add(&mut self, kind: &RequestKind) {
         self.barred_shards |= match kind {
             RequestKind::Op(op) => op.cacheable_key().map_or(u128::MAX, |key| shard_bit(key, self.shards)),
+            RequestKind::UncachedGet(key) => shard_bit(key, self.shards),
             // The reply to this request is already known, so a later read may overtake it.
             RequestKind::Answered(_) => 0,
             _ => u128::MAX,

@@ -24,7 +24,7 @@ use quorate_protocol::peer::Push;
 use quorate_protocol::reply::{Code, Failure, Reply};
 use quorate_protocol::resp::{self, Dialect, TextRequest};
 
-use super::cached_reads::cached_reply;
+use super::cached_reads::{cached_reply, request_after_miss};
 use super::call::{Admission, Call};
 use super::login::Login;
 use super::node_handle::NodeHandle;
@@ -330,7 +330,9 @@ impl TextSession {
                 };
                 match cached_reply(&node.shared.read_cache, &op, may_read) {
                     Some(reply) => Action::ReplyFromCache(reply, self.tracking.tracked_reply(&op)),
-                    None => Action::Send(RequestKind::Op(op)),
+                    None => {
+                        Action::Send(request_after_miss(&node.shared.read_cache, op, self.tracking.is_on()))
+                    }
                 }
             }
             Ok(Command::Live(command)) => Action::Send(RequestKind::Live(command)),

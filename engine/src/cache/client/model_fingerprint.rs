@@ -71,10 +71,11 @@ impl CacheClient {
             fingerprint.plain(*first_request_us > 0);
             fingerprint.elapsed(*first_request_us, max_us);
             fingerprint.count(cached_keys.len());
-            for (key, CachedKey { number, state }) in &cached_keys.keys {
+            for (key, packed) in cached_keys.keys.iter() {
+                let CachedKey { number, state } = CachedKey::unpack(*packed);
                 fingerprint.bytes(key);
-                fingerprint.number(Kind::Number(place), *number);
-                fingerprint.plain(*state as u8);
+                fingerprint.number(Kind::Number(place), number);
+                fingerprint.plain(state as u8);
             }
             last_invalidations.fingerprint(fingerprint, place);
         }

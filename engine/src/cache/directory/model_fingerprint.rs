@@ -2,15 +2,13 @@
 //! states. See `cache/model_fingerprint.rs`.
 #![cfg(feature = "bugs")]
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use bytes::Bytes;
 use quorate_protocol::cache::CacheMessage;
 use quorate_protocol::id::NodeId;
 
 use super::super::model_fingerprint::{Fingerprint, Kind};
-use super::{ClosedKey, Directory, GrantedLease, Holder, RESEND_AFTER_US, Unanswered};
+use super::{ClosedKey, Directory, GrantedLease, Holder, Holders, KeyMap, RESEND_AFTER_US, Unanswered};
 use crate::deliberate_bugs::Bug;
 
 impl Directory {
@@ -96,8 +94,7 @@ impl Directory {
             CacheMessage::Purged(purged) => self.unanswered.contains_key(&purged.number),
             CacheMessage::Evicted(evicted) => {
                 let held = |number: u64| move |copy: &Holder| (copy.node, copy.number) == (from, number);
-                let known =
-                    |key, number| self.holders.get(key).is_some_and(|copies| copies.iter().any(held(number)));
+                let known = |key, number| self.copies(key).iter().any(held(number));
                 evicted.keys.iter().any(|(key, number)| known(key, *number))
             }
             _ => true,
@@ -118,11 +115,11 @@ impl Directory {
 }
 
 /// Adds to the fingerprint which nodes cache which keys.
-fn add_copies(holders: &BTreeMap<Bytes, Vec<Holder>>, fingerprint: &mut Fingerprint<'_>) {
+fn add_copies(holders: &KeyMap<Holders>, fingerprint: &mut Fingerprint<'_>) {
     fingerprint.count(holders.len());
-    for (key, copies) in holders {
+    for (key, copies) in holders.iter() {
         fingerprint.bytes(key);
-        let mut copies: Vec<&Holder> = copies.iter().collect();
+        let mut copies: Vec<&Holder> = copies.as_slice().iter().collect();
         copies.sort_unstable_by_key(|copy| (fingerprint.place(Some(copy.node)), copy.number));
         fingerprint.count(copies.len());
         for Holder { node, epoch, number, state } in copies {

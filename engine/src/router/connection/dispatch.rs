@@ -260,15 +260,16 @@ impl Connection {
             part.waits = false;
             part.may_miss_outcome = !(route.has_local_replica && route.reports_outcomes);
             part.state = PartState::Sent(Sent { to, term: route.term, at_us: now });
-            let cache = match part.work.cacheable_key().filter(|_| !access.is_logged()) {
-                Some(_) => CacheClaim::Lease(ctx.cache.lease_claim(now, part.shard)),
-                None if part.work.writes().is_empty() => CacheClaim::None,
-                None => {
-                    ctx.cache.writing(self.number, &part.work.writes());
-                    let grant = ctx.cache.give_up(part.shard, &part.work.writes());
-                    grant.map_or(CacheClaim::None, CacheClaim::ReleasedGrant)
-                }
-            };
+            let cache =
+                match part.work.cacheable_key().filter(|_| !access.is_logged() && !request.skips_cache) {
+                    Some(_) => CacheClaim::Lease(ctx.cache.lease_claim(now, part.shard)),
+                    None if part.work.writes().is_empty() => CacheClaim::None,
+                    None => {
+                        ctx.cache.writing(self.number, &part.work.writes());
+                        let grant = ctx.cache.give_up(part.shard, &part.work.writes());
+                        grant.map_or(CacheClaim::None, CacheClaim::ReleasedGrant)
+                    }
+                };
             let forwarded = ForwardedRequest {
                 cache,
                 request: id,

@@ -13,7 +13,7 @@ use quorate_protocol::op::{Change, FencedSet, MSet, Op, When};
 use quorate_protocol::peer::Work;
 
 use super::write::{bit_place, parse_integer};
-use super::{Keys, Name, cost};
+use super::{Keys, Row, cost};
 use super::{decimal, long_float};
 
 /// A key of a random sample, which the leader may evict.
@@ -51,7 +51,7 @@ impl Keys {
 
     fn growth_of(&self, key: &Bytes, change: Change<'_>, time: u64) -> u64 {
         let memory = |key: &Bytes| self.peek(key, time).map_or(0, |value| cost(key, value));
-        let length = |key: &Bytes| self.peek(key, time).map_or(0, Bytes::len);
+        let length = |key: &Bytes| self.peek(key, time).map_or(0, <[u8]>::len);
         let growth_to = |length: usize| (cost(key, b"") + length as u64).saturating_sub(memory(key));
         match change {
             Change::Set(value) => growth_to(value.len()),
@@ -63,7 +63,7 @@ impl Keys {
             }
             Change::Bit(offset) => growth_to(length(key).max(bit_place(offset).0 + 1)),
             Change::Add(by) => {
-                let old = self.peek(key, time).map_or(Some(0), |value| parse_integer(value));
+                let old = self.peek(key, time).map_or(Some(0), parse_integer);
                 // An INCR that fails needs no memory.
                 old.and_then(|old| old.checked_add(by)).map_or(0, |sum| growth_to(format!("{sum}").len()))
             }
@@ -90,9 +90,9 @@ impl Keys {
         let mut seen: BTreeSet<Bytes> = renamed.cloned().collect();
         let mut changes = Vec::new();
         for op in commands.iter().rev() {
-            let mut freed = |key: &Bytes, new: Option<&Bytes>| {
+            let mut freed = |key: &Bytes, new: Option<&[u8]>| {
                 let old = self.peek(key, time).filter(|_| seen.insert(key.clone()) && may_count(key));
-                let cost_with = |value: Option<&Bytes>| value.map_or(0, |value| cost(key, value));
+                let cost_with = |value: Option<&[u8]>| value.map_or(0, |value| cost(key, value));
                 cost_with(old).saturating_sub(cost_with(new))
             };
             let freed: u64 = match op {
@@ -115,28 +115,28 @@ impl Keys {
 
     /// The value of a key. Unlike other reads, this one does not count as a use of the key, so it
     /// does not affect eviction.
-    fn peek(&self, key: &Bytes, time: u64) -> Option<&Bytes> {
-        self.rows.get(&Name::of(key)).filter(|row| self.is_live(row, time)).map(|row| &row.value)
+    fn peek(&self, key: &Bytes, time: u64) -> Option<&[u8]> {
+        self.row(key).filter(|row| self.is_live(row, time)).map(Row::value)
     }
 
     /// The memory that the eviction of a key would free, in bytes. It is 0 if the key does not have
     /// this version any more, because it was written or removed.
     #[must_use]
     pub fn cost_of(&self, key: &Bytes, version: u64) -> u64 {
-        let row = self.rows.get(&Name::of(key)).filter(|row| row.version == version);
-        row.map_or(0, |row| cost(key, &row.value))
+        let row = self.row(key).filter(|row| row.version() == version);
+        row.map_or(0, |row| cost(key, row.value()))
     }
 
     /// Returns up to `count` keys in the order of their hashes, from the hash `from` on. After the
     /// key with the highest hash, it continues with the lowest one.
     pub fn sample(&self, from: u64, count: usize) -> impl Iterator<Item = Sample> {
-        let from = Name { hash: from, key: Bytes::new() };
+        let from = Row::first_with(from);
         let rows = self.rows.range(from.clone()..).chain(self.rows.range(..from));
-        rows.take(count).map(|(name, row)| Sample {
-            key: name.key.clone(),
-            version: row.version,
-            cost: cost(&name.key, &row.value),
-            touched: row.touched.0.get(),
+        rows.take(count).map(|(row, touched)| Sample {
+            key: Bytes::copy_from_slice(row.name()),
+            version: row.version(),
+            cost: cost(row.name(), row.value()),
+            touched: touched.0.get(),
         })
     }
 
@@ -145,7 +145,7 @@ impl Keys {
     /// version and is not removed.
     pub fn evict(&mut self, keys: &[(Bytes, u64)]) {
         for (key, version) in keys {
-            let same = self.rows.get(&Name::of(key)).is_some_and(|row| row.version == *version);
+            let same = self.row(key).is_some_and(|row| row.version() == *version);
             if same && self.remove(key) {
                 self.evicted += 1;
             }

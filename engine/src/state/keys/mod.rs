@@ -1,7 +1,7 @@
 //! The keys of a shard, with their values, versions and deadlines.
 //!
-//! `write.rs` changes keys, `read.rs` reads them, `scan.rs` lists their names, and `memory.rs`
-//! computes how much memory a command needs and which keys can be evicted.
+//! `row.rs` stores one key, `write.rs` changes keys, `read.rs` reads them, `scan.rs` lists their
+//! names, and `memory.rs` computes how much memory a command needs and which keys can be evicted.
 //!
 //! Invariants:
 //! - The version of a key is the log position of its last write, as a number (`LogPos::serial`). It
@@ -19,6 +19,7 @@ mod decimal;
 mod long_float;
 pub mod memory;
 mod read;
+mod row;
 mod scan;
 mod write;
 
@@ -32,32 +33,22 @@ use quorate_protocol::limits::{STORE_MAX, STORE_ROW, VALUES_MAX};
 use quorate_protocol::op::{FencedSet, Moment, Op};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::{Malformed, Wire};
-use quorate_protocol::{key_read, other_read, other_write, wire_struct};
-use xxhash_rust::xxh3::xxh3_64;
+use quorate_protocol::{key_read, other_read, other_write};
 
-use crate::compact_bytes::{compact_bytes, compact_value};
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::shard_time::{is_over, over_at};
-use crate::state::ordered_table::{Table, take_row};
+use crate::state::ordered_table::Table;
 use crate::state::outcome::{Ctx, Outcome, Outcomes};
 use crate::state::table_id::TableId;
 use crate::state::tables::{Part, Tables, tables};
 use crate::state::work_budget::WorkBudget;
+use row::{ByDeadline, Row};
 
 /// The shard time at which a command last used a key on this replica. Replicas may differ in this
-/// time, so it is not part of the replicated state: snapshots do not contain it, and comparisons of
-/// rows ignore it.
+/// time, so it is not part of the replicated state: snapshots and digests do not contain it.
 #[derive(Debug, Clone, Default)]
-pub struct Touched(Cell<u64>);
-
-impl PartialEq for Touched {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
-impl Eq for Touched {}
+struct Touched(Cell<u64>);
 
 impl Wire for Touched {
     fn put(&self, _: &mut Vec<u8>) {}
@@ -67,60 +58,24 @@ impl Wire for Touched {
     }
 }
 
-wire_struct! {
-    /// The value of a key, and the data that is stored with it.
-    #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct Row {
-        /// The value.
-        pub value: Bytes,
-        /// The log position of the last write, as a number (`LogPos::serial`).
-        pub version: u64,
-        /// The time after which the key expires; `None` if it never expires.
-        pub deadline: Option<Moment>,
-        /// The shard time at which a command last used the key. Eviction prefers keys that were not
-        /// used for long.
-        pub touched: Touched,
-    }
-}
+/// The keys with a deadline in wall-clock time (EXPIREAT), and those with one in shard time.
+type Deadlines = [BTreeSet<ByDeadline>; 2];
 
-/// The name of a key, with its hash. Names are sorted by their hashes. Snapshots contain only the
-/// name, because the hash can be computed from it.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Name {
-    hash: u64,
-    key: Bytes,
-}
-
-impl Name {
-    fn of(key: &Bytes) -> Self {
-        Self { hash: xxh3_64(key), key: key.clone() }
-    }
-}
-
-impl Wire for Name {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.key.put(out);
-    }
-
-    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
-        Ok(Self::of(&Bytes::take(input)?))
-    }
-}
+const DEADLINE_KINDS: [fn(u64) -> Moment; 2] = [Moment::Unix, Moment::Shard];
 
 tables! {
     /// All keys of a shard.
     pub struct Keys {
         replicated {
-            rows: Table<Name, Row> = Table::new(TableId::Keys),
+            rows: Table<Row, Touched> = Table::new(TableId::Keys),
             /// The wall-clock time that corresponds to shard time 0, in milliseconds since 1970.
             /// Absolute deadlines (EXPIREAT) are converted to shard time with it.
             clock: Table<u8, i64> = Table::with_rows(TableId::WallClock, [(0, 0)]),
         }
         local {
-            /// The keys with a deadline, sorted by their deadlines.
-            deadlines: BTreeSet<(Moment, Bytes)>,
+            deadlines: Deadlines,
             /// Entries of `deadlines` that FLUSHALL has removed, but whose memory is not freed yet.
-            dropped: Vec<BTreeSet<(Moment, Bytes)>>,
+            dropped: Vec<BTreeSet<ByDeadline>>,
             /// The memory that all keys use.
             bytes: u64,
             /// The number of keys that were evicted since the node started.
@@ -165,7 +120,7 @@ impl Keys {
     /// The number of keys that have a deadline.
     #[must_use]
     pub fn len_with_deadline(&self) -> usize {
-        self.deadlines.len()
+        self.deadlines.iter().map(BTreeSet::len).sum()
     }
 
     /// The memory that all keys use, in bytes.
@@ -176,7 +131,7 @@ impl Keys {
 
     /// Returns true if a key has not expired at the shard time `time`.
     fn is_live(&self, row: &Row, time: u64) -> bool {
-        row.deadline.is_none_or(|deadline| !is_over(self.shard_time(deadline), time))
+        row.deadline().is_none_or(|deadline| !is_over(self.shard_time(deadline), time))
     }
 
     /// The wall-clock time that corresponds to shard time 0, in milliseconds since 1970.
@@ -194,7 +149,7 @@ impl Keys {
     /// Returns true if any key has a deadline in wall-clock time (EXPIREAT).
     #[must_use]
     pub fn has_absolute_deadlines(&self) -> bool {
-        matches!(self.deadlines.first(), Some((Moment::Unix(_), _)))
+        !self.deadlines[0].is_empty()
     }
 
     /// Converts a deadline to shard time.
@@ -208,21 +163,21 @@ impl Keys {
         }
     }
 
-    /// Returns two deadlines with their keys: the earliest one that was set in shard time (EXPIRE),
-    /// and the earliest one that was set in wall-clock time (EXPIREAT). The second one is converted
-    /// to shard time.
-    fn earliest(&self) -> impl Iterator<Item = (u64, &Bytes)> {
-        let relative = (Moment::Shard(0), Bytes::new());
-        let heads = [self.deadlines.range(..&relative).next(), self.deadlines.range(&relative..).next()];
-        heads.into_iter().flatten().map(|(moment, key)| (self.shard_time(*moment), key))
+    /// Returns two deadlines in shard time, with their keys: the earliest one that was set in
+    /// wall-clock time (EXPIREAT), and the earliest one that was set in shard time (EXPIRE).
+    fn earliest(&self) -> impl Iterator<Item = (u64, &ByDeadline)> {
+        let heads = self.deadlines.iter().zip(DEADLINE_KINDS);
+        heads.filter_map(|(rows, kind)| {
+            rows.first().map(|row| (self.shard_time(kind(row.deadline_ms())), row))
+        })
     }
 
     /// The number of keys that have expired at the shard time `time`, but still have a row.
     fn expired_rows(&self, time: u64) -> usize {
-        let relative = (Moment::Shard(0), Bytes::new());
-        let has_passed = |(moment, _): &&(Moment, Bytes)| is_over(self.shard_time(*moment), time);
-        let kinds = [self.deadlines.range(..&relative), self.deadlines.range(&relative..)];
-        kinds.into_iter().map(|deadlines| deadlines.take_while(has_passed).count()).sum()
+        let count = |(rows, kind): (&BTreeSet<ByDeadline>, fn(u64) -> Moment)| {
+            rows.iter().take_while(|row| is_over(self.shard_time(kind(row.deadline_ms())), time)).count()
+        };
+        self.deadlines.iter().zip(DEADLINE_KINDS).map(count).sum()
     }
 
     /// The first shard time at which a key expires.
@@ -237,9 +192,7 @@ impl Keys {
     #[must_use]
     pub fn expires_between(&self, op: &Op, time: u64, later: u64) -> bool {
         let expires = |key: &&Bytes| {
-            self.rows
-                .get(&Name::of(key))
-                .is_some_and(|row| self.is_live(row, time) && !self.is_live(row, later))
+            self.row(key).is_some_and(|row| self.is_live(row, time) && !self.is_live(row, later))
         };
         self.next_deadline().is_some_and(|deadline| deadline <= later) && op.keys().iter().any(expires)
     }
@@ -249,7 +202,8 @@ impl Keys {
     pub fn expire(&mut self, ctx: &Ctx, budget: &mut WorkBudget, out: &mut Outcomes) {
         loop {
             let expired = self.earliest().find(|(deadline, _)| is_over(*deadline, ctx.time));
-            let Some(key) = expired.map(|(_, key)| key.clone()).filter(|_| budget.take(1)) else { break };
+            let Some((_, row)) = expired.filter(|_| budget.take(1)) else { break };
+            let key = Bytes::copy_from_slice(row.name());
             self.remove(&key);
             out.push(Outcome::Expired(key));
         }
@@ -294,16 +248,24 @@ impl Keys {
     /// does not exist.
     #[must_use]
     pub fn version_and_deadline(&self, key: &Bytes, time: u64) -> (u64, Option<u64>) {
-        self.live_row(key, time)
-            .map_or((0, None), |row| (row.version, row.deadline.map(|deadline| self.shard_time(deadline))))
+        self.live_row(key, time).map_or((0, None), |row| {
+            (row.version(), row.deadline().map(|deadline| self.shard_time(deadline)))
+        })
+    }
+
+    /// The row of a key, even if the key has expired.
+    fn row(&self, key: &[u8]) -> Option<&Row> {
+        self.rows.get_key_value(&Row::named(key)).map(|(row, _)| row)
     }
 
     /// The row of a key; `None` if the key does not exist or has expired. Records that the key was
     /// used, because eviction prefers unused keys.
-    fn live_row(&self, key: &Bytes, time: u64) -> Option<&Row> {
-        let row = self.rows.get(&Name::of(key)).filter(|row| self.is_live(row, time))?;
-        row.touched.0.set(time);
-        Some(row)
+    fn live_row(&self, key: &[u8], time: u64) -> Option<&Row> {
+        let (row, touched) = self.rows.get_key_value(&Row::named(key))?;
+        self.is_live(row, time).then(|| {
+            touched.0.set(time);
+            row
+        })
     }
 
     /// Removes the row of a key if the key has expired. Such rows exist because each log entry
@@ -327,67 +289,36 @@ impl Keys {
     }
 
     fn put(&mut self, ctx: &Ctx, key: &Bytes, value: Bytes, deadline: Option<Moment>) {
-        let touched = Touched(Cell::new(ctx.time));
-        let row = Row { value: compact_value(value), version: ctx.at.serial(), deadline, touched };
-        if let Some(row) = self.replace(key, row) {
-            self.remove(key);
-            self.add(compact_bytes(key.clone()), row);
-        }
+        self.store(Row::new(key, value, ctx.at.serial(), deadline), ctx.time);
     }
 
-    /// Replaces the row of a key in place, which needs only one search in the table. If this is not
-    /// possible, returns the new row, and the caller must insert it. This happens if the key has no
-    /// row yet, or if the old or the new row has a deadline, because the index of deadlines must
-    /// then change too.
-    fn replace(&mut self, key: &Bytes, row: Row) -> Option<Row> {
-        if row.deadline.is_some() {
-            return Some(row);
+    /// Adds a row, in place of the one with the same name.
+    fn store(&mut self, row: Row, touched: u64) {
+        self.take(&row);
+        self.bytes += cost(row.name(), row.value());
+        if let Some(deadlines) = self.deadlines_of(&row) {
+            deadlines.insert(row.by_deadline().clone());
         }
-        let length = row.value.len() as u64;
-        let mut new = Some(row);
-        let old_length = self.rows.change(&Name::of(key), |row| {
-            let old_length = row.value.len() as u64;
-            if row.deadline.is_none()
-                && let Some(new) = new.take()
-            {
-                *row = new;
-            }
-            old_length
-        });
-        if new.is_none() {
-            self.bytes = self.bytes + length - old_length.unwrap_or(0);
-        }
-        new
+        self.rows.insert(row, Touched(Cell::new(touched)));
     }
 
-    /// Changes the value of an existing key. Its deadline stays the same.
-    fn change_value(&mut self, ctx: &Ctx, key: &Bytes, change: impl FnOnce(Bytes) -> Bytes) {
-        let lengths = self.rows.change(&Name::of(key), |row| {
-            let old_length = row.value.len() as u64;
-            row.value = change(core::mem::take(&mut row.value));
-            (row.version, row.touched) = (ctx.at.serial(), Touched(Cell::new(ctx.time)));
-            (old_length, row.value.len() as u64)
-        });
-        let (old_length, length) = lengths.expect("the caller has seen the key");
-        self.bytes = self.bytes + length - old_length;
-    }
-
-    fn add(&mut self, key: Bytes, row: Row) {
-        self.bytes += cost(&key, &row.value);
-        if let Some(deadline) = row.deadline {
-            self.deadlines.insert((deadline, key.clone()));
-        }
-        self.rows.insert(Name::of(&key), row);
-    }
-
-    fn remove(&mut self, key: &Bytes) -> bool {
-        let Some(row) = self.rows.remove(&Name::of(key)) else { return false };
-        self.bytes -= cost(key, &row.value);
-        if let Some(deadline) = row.deadline {
-            let existed = self.deadlines.remove(&(deadline, key.clone()));
+    /// Removes and returns the row that has the name of `named`.
+    fn take(&mut self, named: &Row) -> Option<Row> {
+        let (row, _) = self.rows.remove_entry(named)?;
+        self.bytes -= cost(row.name(), row.value());
+        if let Some(deadlines) = self.deadlines_of(&row) {
+            let existed = deadlines.remove(row.by_deadline());
             assert!(existed, "every deadline is indexed");
         }
-        true
+        Some(row)
+    }
+
+    fn remove(&mut self, key: &[u8]) -> bool {
+        self.take(&Row::named(key)).is_some()
+    }
+
+    fn deadlines_of(&mut self, row: &Row) -> Option<&mut BTreeSet<ByDeadline>> {
+        Some(&mut self.deadlines[usize::from(matches!(row.deadline()?, Moment::Shard(_)))])
     }
 
     /// Applies FLUSHALL. Freeing the memory of a million rows takes a large part of a second, so it
@@ -397,25 +328,25 @@ impl Keys {
             return Reply::OK;
         }
         self.rows.remove_all();
-        self.dropped.push(core::mem::take(&mut self.deadlines));
+        self.dropped.extend(core::mem::take(&mut self.deadlines));
         self.bytes = 0;
         Reply::OK
     }
 
     /// Moves the rows that FLUSHALL removed to `deferred`, which frees their memory in small steps.
     pub fn take_deferred_drops(&mut self, deferred: &mut DeferredDrop) {
-        self.rows.take_deferred_drops(deferred, |row| row.value.len());
+        self.rows.take_deferred_drops(deferred, |row, _| row.value().len());
         for deadlines in self.dropped.drain(..) {
-            deferred.push(deadlines.into_iter().map(|_| 0));
+            deferred.push(deadlines.into_iter().map(|row| row.value().len()));
         }
     }
 
     /// Moves all data to `deferred`, which frees the memory in small steps. Freeing it at once
     /// would block the engine.
     pub fn discard(mut self, deferred: &mut DeferredDrop) {
+        self.rows.discard(deferred, |row, _| row.value().len());
+        self.dropped.extend(core::mem::take(&mut self.deadlines));
         self.take_deferred_drops(deferred);
-        self.rows.discard(deferred, |row| row.value.len());
-        deferred.push(self.deadlines.into_iter().map(|_| 0));
     }
 }
 
@@ -424,8 +355,8 @@ impl Part for Keys {
         if table != TableId::Keys {
             return self.load_unindexed(table, input);
         }
-        let (key, row) = take_row::<Bytes, Row>(input)?;
-        self.add(compact_bytes(key), Row { value: compact_value(row.value), ..row });
+        let row = Row::take(input)?;
+        self.store(row, 0);
         Ok(())
     }
 }

@@ -2,6 +2,7 @@
 //! which keys have expired.
 
 use alloc::format;
+use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::limits::{VALUE_MAX, VALUES_MAX};
 use quorate_protocol::op::{
@@ -11,7 +12,7 @@ use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::{key_write, other_read, other_write};
 
 use super::write::{bit_place, parse_integer};
-use super::{Keys, Replies, cost};
+use super::{Keys, Replies, Row, cost};
 
 /// Redis stores longer texts in an allocation of their own (OBJECT ENCODING).
 const EMBEDDED_MAX: usize = 44;
@@ -56,19 +57,19 @@ impl Keys {
             }),
             Op::GetBit(GetBit { key, offset }) => {
                 let (at, mask) = bit_place(*offset);
-                let byte = self.live_row(key, time).and_then(|row| row.value.get(at).copied());
+                let byte = self.live_row(key, time).and_then(|row| row.value().get(at).copied());
                 Reply::Int(i64::from(byte.unwrap_or(0) & mask != 0))
             }
             Op::BitCount(op) => self.bit_count(op, time),
             Op::Encoding(key) => self.live_row(key, time).map_or(Reply::Nil, |row| {
-                Reply::text(match &row.value {
+                Reply::text(match row.value() {
                     value if parse_integer(value).is_some() => "int",
                     value if value.len() <= EMBEDDED_MAX => "embstr",
                     _ => "raw",
                 })
             }),
             Op::MemoryUsage(key) => {
-                self.live_row(key, time).map_or(Reply::Nil, |row| Reply::int(cost(key, &row.value)))
+                self.live_row(key, time).map_or(Reply::Nil, |row| Reply::int(cost(key, row.value())))
             }
             Op::DbSize => Reply::int((self.len() - self.expired_rows(time)) as u64),
             Op::Keys(pattern) => self.keys(pattern, time),
@@ -131,23 +132,24 @@ impl Keys {
     }
 
     fn length(&self, key: &Bytes, time: u64) -> usize {
-        self.live_row(key, time).map_or(0, |row| row.value.len())
+        self.live_row(key, time).map_or(0, |row| row.value().len())
     }
 
     fn value(&self, key: &Bytes, time: u64) -> Reply {
-        self.live_row(key, time).map_or(Reply::Nil, |row| Reply::Bulk(row.value.clone()))
+        value_reply(self.live_row(key, time))
     }
 
     fn values(&self, keys: &[Bytes], time: u64) -> Reply {
-        if keys.iter().map(|key| self.length(key, time)).sum::<usize>() > VALUES_MAX {
+        let rows: Vec<Option<&Row>> = keys.iter().map(|key| self.live_row(key, time)).collect();
+        if rows.iter().flatten().map(|row| row.value().len()).sum::<usize>() > VALUES_MAX {
             let text = format!("the values would exceed {VALUES_MAX} bytes; request fewer keys");
             return Reply::error(Code::TooBig, text);
         }
-        Reply::Array(keys.iter().map(|key| self.value(key, time)).collect())
+        Reply::Array(rows.into_iter().map(value_reply).collect())
     }
 
     fn range(&self, op: &GetRange, time: u64) -> Reply {
-        let value = self.live_row(&op.key, time).map(|row| row.value.clone()).unwrap_or_default();
+        let value = self.live_row(&op.key, time).map(Row::to_value).unwrap_or_default();
         let length = i64::try_from(value.len()).unwrap_or(i64::MAX);
         let from_front = |at: i64| if at < 0 { (length.saturating_add(at)).max(0) } else { at };
         let backwards = op.start < 0 && op.end < 0 && op.start > op.end;
@@ -161,7 +163,7 @@ impl Keys {
 
     fn bit_count(&self, op: &BitCount, time: u64) -> Reply {
         let Some(row) = self.live_row(&op.key, time) else { return Reply::Int(0) };
-        let bytes = i64::try_from(row.value.len()).unwrap_or(i64::MAX);
+        let bytes = i64::try_from(row.value().len()).unwrap_or(i64::MAX);
         let length = if op.in_bits { 8 * bytes } else { bytes };
         let from_front = |at: i64| if at < 0 { length.saturating_add(at).max(0) } else { at };
         let backwards = op.start < 0 && op.end < 0 && op.start > op.end;
@@ -172,24 +174,28 @@ impl Keys {
         let (first, last) = if op.in_bits { (start, end) } else { (8 * start, 8 * end + 7) };
         let place = |bit: i64| usize::try_from(bit / 8).unwrap_or(0);
         // Eight bytes at a time are several times faster.
-        let (words, rest) = row.value[place(first)..=place(last)].as_chunks();
+        let (words, rest) = row.value()[place(first)..=place(last)].as_chunks();
         let words = words.iter().map(|&word| u64::from_ne_bytes(word).count_ones());
         let count: u32 = words.chain(rest.iter().map(|byte| byte.count_ones())).sum();
         // The first and the last byte may contain bits outside of the range.
-        let before = row.value[place(first)] & !(0xff >> (first % 8));
-        let after = row.value[place(last)] & (0x7f_u8 >> (last % 8));
+        let before = row.value()[place(first)] & !(0xff >> (first % 8));
+        let after = row.value()[place(last)] & (0x7f_u8 >> (last % 8));
         Reply::Int(i64::from(count - before.count_ones() - after.count_ones()))
     }
 
     /// The reply to a command that asks for the deadline of a key: -1 if the key has none, and -2
     /// if it does not exist. Otherwise, `format` converts the deadline into the reply.
     fn deadline_reply(&self, key: &Bytes, time: u64, format: impl Fn(Moment) -> Reply) -> Reply {
-        match self.live_row(key, time).map(|row| row.deadline) {
+        match self.live_row(key, time).map(Row::deadline) {
             None => Reply::Int(-2),
             Some(None) => Reply::Int(-1),
             Some(Some(deadline)) => format(deadline),
         }
     }
+}
+
+fn value_reply(row: Option<&Row>) -> Reply {
+    row.map_or(Reply::Nil, |row| Reply::Bulk(row.to_value()))
 }
 
 /// Returns a time in milliseconds, or in seconds if `millis` is false. Seconds are rounded to the

@@ -19,7 +19,7 @@ use quorate_protocol::limits::{KEYS_MAX, MATCH_WORK};
 use quorate_protocol::op::{Cursor, Scan};
 use quorate_protocol::reply::{Code, Reply};
 
-use super::{Keys, Name};
+use super::{Keys, Row};
 use crate::state::pattern::matches_pattern;
 
 impl Keys {
@@ -28,20 +28,20 @@ impl Keys {
     #[must_use]
     pub fn scan(&self, op: &Scan, time: u64, level: FeatureLevel) -> Reply {
         let Some(from) = Cursor::read(op.cursor) else { return Reply::error(Code::Err, "invalid cursor") };
-        let first = Name { hash: from.hash, key: Bytes::new() };
+        let first = Row::first_with(from.hash);
         let (mut names, mut work, mut examined, mut last) = (Vec::new(), MATCH_WORK, 0, None);
         let mut next = Cursor { shard: from.shard + 1, hash: 0 }.number(level);
-        for (name, row) in self.rows.range(first..) {
-            let cursor = Cursor { hash: name.hash, ..from }.number(level);
+        for (row, _) in self.rows.range(first..) {
+            let cursor = Cursor { hash: row.hash(), ..from }.number(level);
             if (examined >= op.count || work == 0) && last != Some(cursor) {
                 next = cursor;
                 break;
             }
             (examined, last) = (examined + 1, Some(cursor));
             let matches =
-                op.pattern.as_ref().is_none_or(|pattern| matches_pattern(pattern, &name.key, &mut work));
+                op.pattern.as_ref().is_none_or(|pattern| matches_pattern(pattern, row.name(), &mut work));
             if matches && !op.none && self.is_live(row, time) {
-                names.push(Reply::Bulk(name.key.clone()));
+                names.push(Reply::Bulk(Bytes::copy_from_slice(row.name())));
             }
         }
         Reply::Array([Reply::text(format!("{next}")), Reply::Array(names)].into())
@@ -52,9 +52,9 @@ impl Keys {
     pub(super) fn keys(&self, pattern: &Bytes, time: u64) -> Reply {
         let mut work = MATCH_WORK;
         let mut names = Vec::new();
-        for (name, row) in self.rows.iter().take(KEYS_MAX + 1) {
-            if matches_pattern(pattern, &name.key, &mut work) && self.is_live(row, time) {
-                names.push(Reply::Bulk(name.key.clone()));
+        for (row, _) in self.rows.iter().take(KEYS_MAX + 1) {
+            if matches_pattern(pattern, row.name(), &mut work) && self.is_live(row, time) {
+                names.push(Reply::Bulk(Bytes::copy_from_slice(row.name())));
             }
             if work == 0 {
                 break;

@@ -168,13 +168,10 @@ fn random_commands_agree_with_a_simple_map() {
         assert_eq!(s.store.len(), map.len());
         assert_eq!(s.store.next_deadline(), map.values().filter_map(|(_, d)| *d).min().map(over_at));
     }
-    let deadlines =
-        s.store.rows.iter().filter_map(|(name, row)| Some((row.deadline?, name.key.clone()))).collect();
-    assert_eq!(s.store.deadlines, deadlines, "the index matches the rows");
-    assert_eq!(
-        s.store.bytes,
-        s.store.rows.iter().map(|(name, row)| cost(&name.key, &row.value)).sum::<u64>()
-    );
+    let rows = s.store.rows.iter().map(|(row, _)| row).filter(|row| row.deadline().is_some());
+    let deadlines = rows.map(|row| row.by_deadline().clone()).collect();
+    assert_eq!(s.store.deadlines, [BTreeSet::new(), deadlines], "the index matches the rows");
+    assert_eq!(s.store.bytes, s.store.rows.iter().map(|(row, _)| cost(row.name(), row.value())).sum::<u64>());
 }
 
 fn text(value: &str) -> Reply {
@@ -352,7 +349,7 @@ fn a_scan_returns_every_key_that_exists_throughout() {
     assert_eq!(
         s.store.scan(&Scan { cursor: 1 << 56, pattern: None, count: 10, none: true }, 0, FeatureLevel::FIRST),
         {
-            let first = s.store.rows.iter().nth(10).unwrap().0.hash >> 8;
+            let first = s.store.rows.iter().nth(10).unwrap().0.hash() >> 8;
             Reply::Array([text(&((1 << 56) | first).to_string()), Reply::Array(Vec::new())].into())
         }
     );

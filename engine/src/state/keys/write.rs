@@ -24,12 +24,12 @@ impl Keys {
     pub(super) fn set(&mut self, ctx: &Ctx, op: Set) -> Reply {
         self.remove_expired(ctx, &op.key);
         let old = self.live_row(&op.key, ctx.time);
-        let old_value = op.get.then(|| old.map_or(Reply::Nil, |row| Reply::Bulk(row.value.clone())));
+        let old_value = op.get.then(|| old.map_or(Reply::Nil, |row| Reply::Bulk(row.to_value())));
         if !self.holds(&op.when, old) {
             return old_value.unwrap_or(Reply::Nil);
         }
         let growth = growth(old, &op.key, op.value.len());
-        let old = old.and_then(|row| row.deadline);
+        let old = old.and_then(Row::deadline);
         let deadline = deadline(ctx, op.expiry, old);
         let deadline = deadline.map(|deadline| match deadline {
             Moment::Shard(ms) if self.bug.is(Bug::EarlyExpiry) => Moment::Shard(ms - 1),
@@ -44,14 +44,15 @@ impl Keys {
 
     /// Returns true if a key with this row meets the condition.
     fn holds(&self, when: &When, row: Option<&Row>) -> bool {
-        let is_equal =
-            |value: &Bytes| row.is_some_and(|row| row.value == value) || self.bug.is(Bug::ValuesNotCompared);
+        let is_equal = |value: &Bytes| {
+            row.is_some_and(|row| row.value() == value) || self.bug.is(Bug::ValuesNotCompared)
+        };
         self.bug.is(Bug::ConditionsIgnored)
             || match when {
                 When::Always => true,
                 When::Absent => row.is_none(),
                 When::Present => row.is_some(),
-                When::Version(version) => row.map_or(0, |row| row.version) == *version,
+                When::Version(version) => row.map_or(0, Row::version) == *version,
                 When::Equal(value) => is_equal(value),
                 When::NotEqual(value) => !is_equal(value),
             }
@@ -98,8 +99,8 @@ impl Keys {
     pub(super) fn incr(&mut self, ctx: &Ctx, op: Incr) -> Reply {
         self.remove_expired(ctx, &op.key);
         let old = self.live_row(&op.key, ctx.time);
-        let deadline = old.and_then(|row| row.deadline);
-        let Some(number) = old.map_or(Some(0), |row| parse_integer(&row.value)) else {
+        let deadline = old.and_then(Row::deadline);
+        let Some(number) = old.map_or(Some(0), |row| parse_integer(row.value())) else {
             return Reply::error(Code::Err, "value is not an integer or out of range");
         };
         let Some(sum) = number.checked_add(op.by) else {
@@ -115,7 +116,7 @@ impl Keys {
 
     /// Applies APPEND.
     pub(super) fn append(&mut self, ctx: &Ctx, op: &Append) -> Reply {
-        let end = self.live_row(&op.key, ctx.time).map_or(0, |row| row.value.len());
+        let end = self.live_row(&op.key, ctx.time).map_or(0, |row| row.value().len());
         // The key is created even if the appended text is empty, as in Redis.
         self.overwrite(ctx, &op.key, end, &op.value)
     }
@@ -123,7 +124,7 @@ impl Keys {
     /// Applies SETRANGE. If the new text is empty, then SETRANGE changes nothing.
     pub(super) fn set_range(&mut self, ctx: &Ctx, op: &SetRange) -> Reply {
         if op.value.is_empty() {
-            return Reply::int(self.live_row(&op.key, ctx.time).map_or(0, |row| row.value.len()) as u64);
+            return Reply::int(self.live_row(&op.key, ctx.time).map_or(0, |row| row.value().len()) as u64);
         }
         self.overwrite(ctx, &op.key, usize::try_from(op.offset).unwrap_or(usize::MAX), &op.value)
     }
@@ -134,26 +135,21 @@ impl Keys {
         self.remove_expired(ctx, key);
         let old = self.live_row(key, ctx.time);
         let end = offset.saturating_add(part.len());
-        let length = end.max(old.map_or(0, |row| row.value.len()));
+        let length = end.max(old.map_or(0, |row| row.value().len()));
         if length > VALUE_MAX {
             return Reply::error(Code::Err, "string exceeds maximum allowed size (proto-max-bulk-len)");
         }
         if let Err(full) = self.check_capacity(growth(old, key, length)) {
             return full;
         }
-        let overwritten = |old: Bytes| {
-            // This copies the old value only if a reader still uses it.
-            let mut value = Vec::from(old);
-            value.reserve_exact(length - value.len());
-            value.resize(length, 0);
-            value[offset..end].copy_from_slice(part);
-            Bytes::from(value)
-        };
-        if old.is_none() {
-            self.put(ctx, key, overwritten(Bytes::new()), None);
-        } else {
-            self.change_value(ctx, key, overwritten);
-        }
+        let old = self.take(&Row::named(key));
+        let (value, deadline) = old.map(|row| (row.to_value(), row.deadline())).unwrap_or_default();
+        // The old row is gone, so this copies a large value only if a reader still uses it.
+        let mut value = Vec::from(value);
+        value.reserve_exact(length - value.len());
+        value.resize(length, 0);
+        value[offset..end].copy_from_slice(part);
+        self.put(ctx, key, value.into(), deadline);
         Reply::int(length as u64)
     }
 
@@ -161,14 +157,14 @@ impl Keys {
     pub(super) fn incr_by_float(&mut self, ctx: &Ctx, op: &IncrByFloat) -> Reply {
         self.remove_expired(ctx, &op.key);
         let old = self.live_row(&op.key, ctx.time);
-        let value = match decimal::sum(old.map_or(b"0", |row| &row.value), &op.by, ctx.level) {
+        let value = match decimal::sum(old.map_or(&b"0"[..], Row::value), &op.by, ctx.level) {
             Ok(sum) => Bytes::from(sum),
             Err(SumError::Invalid) => return Reply::error(Code::Err, "value is not a valid float"),
             Err(SumError::Infinite) => {
                 return Reply::error(Code::Err, "increment would produce NaN or Infinity");
             }
         };
-        let deadline = old.and_then(|row| row.deadline);
+        let deadline = old.and_then(Row::deadline);
         if let Err(full) = self.check_capacity(growth(old, &op.key, value.len())) {
             return full;
         }
@@ -179,7 +175,7 @@ impl Keys {
     /// Applies SETBIT. Returns the old bit.
     pub(super) fn set_bit(&mut self, ctx: &Ctx, op: &SetBit) -> Reply {
         let (at, mask) = bit_place(op.offset);
-        let old = self.live_row(&op.key, ctx.time).and_then(|row| row.value.get(at).copied()).unwrap_or(0);
+        let old = self.live_row(&op.key, ctx.time).and_then(|row| row.value().get(at).copied()).unwrap_or(0);
         let new = if op.bit { old | mask } else { old & !mask };
         let reply = self.overwrite(ctx, &op.key, at, &Bytes::copy_from_slice(&[new]));
         if reply.failure().is_some() { reply } else { Reply::Int(i64::from(old & mask != 0)) }
@@ -190,7 +186,7 @@ impl Keys {
         let Some(row) = self.live_row(&op.from, ctx.time) else {
             return Reply::error(Code::Err, "no such key");
         };
-        let (value, deadline) = (row.value.clone(), row.deadline);
+        let (value, deadline) = (row.to_value(), row.deadline());
         if op.absent && self.live_row(&op.to, ctx.time).is_some() {
             return Reply::Int(0);
         }
@@ -205,7 +201,7 @@ impl Keys {
         let Some(row) = self.live_row(&op.from, ctx.time).filter(|_| op.replace || target.is_none()) else {
             return Reply::Int(0);
         };
-        let (value, deadline) = (row.value.clone(), row.deadline);
+        let (value, deadline) = (row.to_value(), row.deadline());
         if let Err(full) = self.check_capacity(growth(target, &op.to, value.len())) {
             return full;
         }
@@ -216,7 +212,7 @@ impl Keys {
     /// Applies GETDEL: returns the value and removes the key.
     pub(super) fn get_del(&mut self, ctx: &Ctx, key: &Bytes) -> Reply {
         let Some(row) = self.live_row(key, ctx.time) else { return Reply::Nil };
-        let value = row.value.clone();
+        let value = row.to_value();
         self.remove(key);
         Reply::Bulk(value)
     }
@@ -224,7 +220,7 @@ impl Keys {
     /// Applies GETEX: returns the value and changes the deadline.
     pub(super) fn get_ex(&mut self, ctx: &Ctx, op: GetEx) -> Reply {
         let Some(row) = self.live_row(&op.key, ctx.time) else { return Reply::Nil };
-        let (value, old) = (row.value.clone(), row.deadline);
+        let (value, old) = (row.to_value(), row.deadline());
         let deadline = deadline(ctx, op.expiry, old);
         // As in Redis, GETEX PERSIST of a key without a deadline changes nothing, so the key keeps
         // its version. But if GETEX sets a deadline, then this is a change, even if the deadline
@@ -249,7 +245,7 @@ impl Keys {
     fn expire_on(&mut self, ctx: &Ctx, key: &Bytes, deadline: Moment, only: Only) -> Reply {
         self.remove_expired(ctx, key);
         let Some(row) = self.live_row(key, ctx.time) else { return Reply::Int(0) };
-        let old = row.deadline;
+        let old = row.deadline();
         let is_before = |a, b| self.shard_time(a) < self.shard_time(b);
         let earlier = old.is_none_or(|old| is_before(deadline, old));
         let condition = match only {
@@ -263,7 +259,7 @@ impl Keys {
         if !condition {
             return Reply::Int(0);
         }
-        let value = row.value.clone();
+        let value = row.to_value();
         self.put_until(ctx, key, value, Some(deadline), old);
         Reply::Int(1)
     }
@@ -271,10 +267,10 @@ impl Keys {
     /// Applies PERSIST: removes the deadline of a key.
     pub(super) fn persist(&mut self, ctx: &Ctx, key: Bytes) -> Reply {
         self.remove_expired(ctx, &key);
-        let Some(row) = self.live_row(&key, ctx.time).filter(|row| row.deadline.is_some()) else {
+        let Some(row) = self.live_row(&key, ctx.time).filter(|row| row.deadline().is_some()) else {
             return Reply::Int(0);
         };
-        let value = row.value.clone();
+        let value = row.to_value();
         self.put(ctx, &key, value, None);
         Reply::Int(1)
     }
@@ -307,7 +303,7 @@ pub(super) fn bit_place(offset: u64) -> (usize, u8) {
 /// The number of bytes by which the memory of all keys grows if the value of `key` gets this
 /// length. `old` is the present row of the key.
 fn growth(old: Option<&Row>, key: &Bytes, length: usize) -> u64 {
-    let old = old.map_or(0, |row| cost(key, &row.value));
+    let old = old.map_or(0, |row| cost(key, row.value()));
     (cost(key, b"") + length as u64).saturating_sub(old)
 }
 

@@ -271,7 +271,7 @@ impl Subscriptions {
     }
 
     pub(crate) fn take_deferred_drops(&mut self, deferred: &mut DeferredDrop) {
-        self.unanswered.take_deferred_drops(deferred, |_| 0);
+        self.unanswered.take_deferred_drops(deferred, |_, _| 0);
         self.dropped.drain(..).for_each(|entries| discard(entries, deferred));
     }
 

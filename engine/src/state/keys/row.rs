@@ -1,0 +1,217 @@
+//! A key with its value, version and deadline, in one allocation.
+//!
+//! Invariants:
+//! - A row never changes. A write replaces it, so the table, the index of deadlines and a snapshot
+//!   in progress can share it.
+//! - Rows are equal if their names are equal. They are sorted by the hashes of their names.
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use core::cmp::Ordering;
+use quorate_protocol::op::Moment;
+use quorate_protocol::wire::{Malformed, Wire};
+use triomphe::ThinArc;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::compact_bytes::{INLINE_VALUE_MAX, compact_value};
+
+#[derive(Debug, Clone, Copy, Default)]
+enum DeadlineKind {
+    #[default]
+    None,
+    Unix,
+    Shard,
+}
+
+/// An `Option<Moment>` would need 8 bytes more than the two fields of the deadline.
+#[derive(Debug, Default)]
+struct Header {
+    version: u64,
+    deadline_ms: u64,
+    deadline_kind: DeadlineKind,
+    name_len: u32,
+    /// A value above `INLINE_VALUE_MAX`. A shorter one follows the name.
+    large_value: Option<Box<Bytes>>,
+}
+
+/// A row without its hash, sorted by deadline and name. This order decides which keys a log entry
+/// removes if it cannot remove all expired ones, so all releases must keep it.
+#[derive(Debug, Clone)]
+pub(super) struct ByDeadline(ThinArc<Header, u8>);
+
+impl ByDeadline {
+    pub(super) fn name(&self) -> &[u8] {
+        &self.0.slice[..self.header().name_len as usize]
+    }
+
+    pub(super) fn value(&self) -> &[u8] {
+        self.header().large_value.as_deref().map_or(&self.0.slice[self.name().len()..], |value| value)
+    }
+
+    pub(super) fn deadline_ms(&self) -> u64 {
+        self.header().deadline_ms
+    }
+
+    fn header(&self) -> &Header {
+        &self.0.header.header
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Row {
+    /// With the hash in the table, a search reads only the row that it finds.
+    hash: u64,
+    data: ByDeadline,
+}
+
+fn length(bytes: &[u8]) -> u32 {
+    u32::try_from(bytes.len()).expect("names and values have a length of 32 bits on the wire")
+}
+
+impl Row {
+    pub(super) fn new(name: &[u8], value: Bytes, version: u64, deadline: Option<Moment>) -> Self {
+        let (deadline_kind, deadline_ms) = match deadline {
+            None => (DeadlineKind::None, 0),
+            Some(Moment::Unix(ms)) => (DeadlineKind::Unix, ms),
+            Some(Moment::Shard(ms)) => (DeadlineKind::Shard, ms),
+        };
+        let header =
+            Header { version, deadline_ms, deadline_kind, name_len: length(name), large_value: None };
+        let data = if value.len() <= INLINE_VALUE_MAX {
+            ThinArc::from_header_and_slice(header, &[name, &value].concat())
+        } else {
+            let large_value = Some(Box::new(compact_value(value)));
+            ThinArc::from_header_and_slice(Header { large_value, ..header }, name)
+        };
+        Self { hash: xxh3_64(name), data: ByDeadline(data) }
+    }
+
+    /// Returns a row with which to search for this name.
+    pub(super) fn named(name: &[u8]) -> Self {
+        let header = Header { name_len: length(name), ..Header::default() };
+        Self { hash: xxh3_64(name), data: ByDeadline(ThinArc::from_header_and_slice(header, name)) }
+    }
+
+    /// Returns a row that is sorted before all keys with this hash.
+    pub(super) fn first_with(hash: u64) -> Self {
+        Self { hash, ..Self::named(&[]) }
+    }
+
+    pub(super) fn hash(&self) -> u64 {
+        self.hash
+    }
+
+    pub(super) fn name(&self) -> &[u8] {
+        self.data.name()
+    }
+
+    pub(super) fn value(&self) -> &[u8] {
+        self.data.value()
+    }
+
+    /// Returns a copy of a short value, and shares a large one.
+    pub(super) fn to_value(&self) -> Bytes {
+        let large = self.data.header().large_value.as_deref();
+        large.map_or_else(|| Bytes::copy_from_slice(self.value()), Bytes::clone)
+    }
+
+    /// The log position of the last write, as a number (`LogPos::serial`).
+    pub(super) fn version(&self) -> u64 {
+        self.data.header().version
+    }
+
+    /// The time after which the key expires; `None` if it never expires.
+    pub(super) fn deadline(&self) -> Option<Moment> {
+        let header = self.data.header();
+        match header.deadline_kind {
+            DeadlineKind::None => None,
+            DeadlineKind::Unix => Some(Moment::Unix(header.deadline_ms)),
+            DeadlineKind::Shard => Some(Moment::Shard(header.deadline_ms)),
+        }
+    }
+
+    pub(super) fn by_deadline(&self) -> &ByDeadline {
+        &self.data
+    }
+}
+
+/// Snapshots and digests contain no hash, because it can be computed from the name.
+impl Wire for Row {
+    fn put(&self, out: &mut Vec<u8>) {
+        for bytes in [self.name(), self.value()] {
+            length(bytes).put(out);
+            out.extend_from_slice(bytes);
+        }
+        self.version().put(out);
+        self.deadline().put(out);
+    }
+
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        Ok(Self::new(&Bytes::take(input)?, Bytes::take(input)?, u64::take(input)?, Wire::take(input)?))
+    }
+}
+
+/// Implements the comparisons of a type with one function.
+macro_rules! sorted_by {
+    ($type:ty, $compare:expr) => {
+        impl Ord for $type {
+            #[inline]
+            fn cmp(&self, other: &Self) -> Ordering {
+                $compare(self, other)
+            }
+        }
+
+        impl PartialOrd for $type {
+            fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+                Some(self.cmp(other))
+            }
+        }
+
+        impl PartialEq for $type {
+            fn eq(&self, other: &Self) -> bool {
+                self.cmp(other).is_eq()
+            }
+        }
+
+        impl Eq for $type {}
+    };
+}
+
+sorted_by!(Row, |a: &Row, b: &Row| a.hash.cmp(&b.hash).then_with(|| a.name().cmp(b.name())));
+sorted_by!(ByDeadline, |a: &ByDeadline, b: &ByDeadline| {
+    a.deadline_ms().cmp(&b.deadline_ms()).then_with(|| a.name().cmp(b.name()))
+});
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_row_is_encoded_as_its_name_value_version_and_deadline() {
+        for len in [0, 1, INLINE_VALUE_MAX, INLINE_VALUE_MAX + 1] {
+            for deadline in [None, Some(Moment::Unix(0)), Some(Moment::Shard(u64::MAX))] {
+                let value = Bytes::from(alloc::vec![7; len]);
+                let encoded = ((Bytes::from("name"), value.clone()), (9u64, deadline)).to_wire();
+                assert_eq!(Row::new(b"name", value.clone(), 9, deadline).to_wire(), encoded);
+                let row = Row::take(&mut encoded.clone()).unwrap();
+                let fields = (row.name(), row.to_value(), row.version(), row.deadline());
+                assert_eq!(fields, (&b"name"[..], value, 9, deadline));
+                assert_eq!(row, Row::named(b"name"));
+            }
+        }
+    }
+
+    #[test]
+    fn keys_with_the_same_deadline_expire_in_the_order_of_their_names() {
+        let keys = [("z", 1), ("a", 2), ("aa", 2), ("b", 2), ("c", 2), ("a", 3)];
+        let rows = keys.map(|(name, ms)| Row::new(name.as_bytes(), "v".into(), 1, Some(Moment::Shard(ms))));
+        assert!(rows.is_sorted_by(|a, b| a.by_deadline() < b.by_deadline()));
+    }
+
+    #[test]
+    fn names_with_the_same_hash_are_different_rows() {
+        let [a, b] = [b"a", b"b"].map(|name| Row { hash: 5, ..Row::named(name) });
+        assert!(Row::first_with(5) < a && a < b && b < Row::first_with(6));
+    }
+}
