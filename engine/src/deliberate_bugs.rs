@@ -226,8 +226,6 @@ bugs! {
 
     /// PUBLISH sends its message before the earlier writes of its connection are committed.
     PublishOvertakesWrites,
-    /// If the delivery of a live message is interrupted at the end of a turn, later ones go first.
-    InterruptedMessageOvertaken,
 
     /// Before a write, one of the nodes that cache the key gets no invalidation.
     MissedInvalidation,

@@ -29,7 +29,6 @@ use quorate_protocol::limits::{LIVE_BACKLOG_BYTES_MAX, LIVE_WINDOW_BYTES};
 use quorate_protocol::live_messages::{ChannelNames, LiveCommand, LiveRequest};
 use quorate_protocol::reply::Reply;
 
-use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::router::{LiveTask, Router};
 use crate::turn_budget::TurnBudget;
 use subscriptions::{Execution, Subscriptions, empty_replies};
@@ -113,7 +112,6 @@ enum Origin {
 
 /// The live messages of one node.
 pub(crate) struct LiveMessages {
-    bug: ActiveBug,
     budget: TurnBudget,
     subscriptions: Subscriptions,
     unanswered: Unanswered,
@@ -136,9 +134,8 @@ pub(crate) struct LiveMessages {
 }
 
 impl LiveMessages {
-    pub(crate) fn new(budget: TurnBudget, bug: ActiveBug) -> Self {
+    pub(crate) fn new(budget: TurnBudget) -> Self {
         Self {
-            bug,
             budget,
             subscriptions: Subscriptions::default(),
             unanswered: Unanswered::default(),
@@ -238,9 +235,6 @@ impl LiveMessages {
             Job::Request(origin, mut execution) => {
                 match subscriptions.execute(&mut execution, router, budget) {
                     Some(replies) => self.reply(origin, replies, router),
-                    None if self.bug.is(Bug::InterruptedMessageOvertaken) => {
-                        self.backlog.push_back(Job::Request(origin, execution));
-                    }
                     None => self.backlog.push_front(Job::Request(origin, execution)),
                 }
             }
