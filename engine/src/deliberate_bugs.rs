@@ -226,6 +226,8 @@ bugs! {
 
     /// PUBLISH sends its message before the earlier writes of its connection are committed.
     PublishOvertakesWrites,
+    /// A live message that continues in a later turn goes to the subscribers of its channel again.
+    InterruptedMessageRepeated,
 
     /// Before a write, one of the nodes that cache the key gets no invalidation.
     MissedInvalidation,

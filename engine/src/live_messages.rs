@@ -14,81 +14,39 @@
 //!   to UNSUBSCRIBE. For this, replies and messages take the same way, through the router.
 //! - A message is delivered at most once. A node that cannot be reached misses it.
 //! - The backlog is executed in order, within a `TurnBudget`.
-//! - A command waits while the begun ones hold `LIVE_WINDOW_BYTES`. So a backlog is short on every
-//!   node that replies. One that was silent drops requests beyond `LIVE_BACKLOG_BYTES_MAX`.
+//! - A request waits while the unanswered ones fill the window. So a backlog is short on every node
+//!   that replies. One that was silent drops requests beyond `LIVE_BACKLOG_BYTES_MAX`.
+//! - SUBSCRIBE and UNSUBSCRIBE have a window of their own, so they wait for no other node.
 
+mod command;
 mod subscriptions;
 mod unanswered;
+mod waiting;
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use core::mem::take;
 
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::NodeId;
 use quorate_protocol::limits::{LIVE_BACKLOG_BYTES_MAX, LIVE_WINDOW_BYTES};
-use quorate_protocol::live_messages::{ChannelNames, LiveCommand, LiveRequest};
+use quorate_protocol::live_messages::LiveRequest;
 use quorate_protocol::reply::Reply;
 
-use crate::router::{LiveTask, Router};
-use crate::turn_budget::TurnBudget;
+use crate::deliberate_bugs::ActiveBug;
+use crate::effect::{Effect, Effects, Level};
+use crate::log_event::LogEvent;
+use crate::router::Router;
+use crate::turn_budget::{TURN_WORK, TurnBudget};
+use command::{Change, Command, RECORD_BYTES, compact_request};
 use subscriptions::{Execution, Subscriptions, empty_replies};
 use unanswered::{BACKLOG_REPORT, Caller, ReplyForm, Unanswered};
-
-/// The approximate memory of the records of a request, without its content.
-const RECORD_BYTES: usize = 512;
+use waiting::Waiting;
 
 /// For each other node, the requests that must be sent to it, with their numbers.
 type Requests = BTreeMap<NodeId, Vec<(u64, LiveRequest)>>;
 /// For each other node, the replies that must be sent to it, with the numbers of its requests.
 type Replies = BTreeMap<NodeId, Vec<(u64, Vec<Reply>)>>;
-
-/// A command of a client.
-enum Command {
-    Change(Change),
-    Request(LiveRequest, ReplyForm),
-}
-
-/// A command that concerns only this node.
-enum Change {
-    Subscribe(ChannelNames),
-    Unsubscribe(ChannelNames),
-}
-
-impl Command {
-    fn of(task: LiveTask) -> Self {
-        let command = match task {
-            LiveTask::Command(command) => command,
-            LiveTask::Committed(replies, messages) => {
-                let (positions, messages) = messages.into_iter().unzip();
-                return Self::Request(
-                    LiveRequest::Publish(messages),
-                    ReplyForm::Transaction(replies, positions),
-                );
-            }
-        };
-        match command {
-            LiveCommand::Subscribe(channels) => Self::Change(Change::Subscribe(channels)),
-            LiveCommand::Unsubscribe(channels) => Self::Change(Change::Unsubscribe(channels)),
-            LiveCommand::Publish(message) => {
-                Self::Request(LiveRequest::Publish([message].into()), ReplyForm::Number)
-            }
-            LiveCommand::NumSub(channels) => {
-                let names = channels.names.clone();
-                Self::Request(LiveRequest::Subscribers(channels), ReplyForm::Pairs(names))
-            }
-            LiveCommand::Channels(filter) => Self::Request(LiveRequest::Channels(filter), ReplyForm::List),
-            LiveCommand::NumPat => Self::Request(LiveRequest::Patterns, ReplyForm::Length),
-        }
-    }
-
-    fn bytes(&self) -> usize {
-        let content_bytes = match self {
-            Self::Change(Change::Subscribe(channels) | Change::Unsubscribe(channels)) => channels.weight(),
-            Self::Request(request, _) => request.weight(),
-        };
-        RECORD_BYTES + content_bytes
-    }
-}
 
 enum Job {
     Change(Caller, Change),
@@ -116,10 +74,9 @@ pub(crate) struct LiveMessages {
     subscriptions: Subscriptions,
     unanswered: Unanswered,
 
-    waiting: VecDeque<(Caller, Command)>,
-    waiting_bytes: usize,
-    /// When `waiting_bytes` exceeds this, the commands of closed connections are dropped.
-    cleanup_bytes: usize,
+    window_bytes: usize,
+    waiting_changes: Waiting<Change>,
+    waiting_requests: Waiting<(LiveRequest, ReplyForm)>,
 
     backlog: VecDeque<Job>,
     /// The memory of the `Job::Change` items in the backlog.
@@ -134,14 +91,15 @@ pub(crate) struct LiveMessages {
 }
 
 impl LiveMessages {
-    pub(crate) fn new(budget: TurnBudget) -> Self {
+    /// `turn_work` is the budget of a turn. The window is in proportion to it.
+    pub(crate) fn new(turn_work: usize, bug: ActiveBug) -> Self {
         Self {
-            budget,
-            subscriptions: Subscriptions::default(),
+            budget: TurnBudget::new(turn_work),
+            subscriptions: Subscriptions::new(bug),
             unanswered: Unanswered::default(),
-            waiting: VecDeque::new(),
-            waiting_bytes: 0,
-            cleanup_bytes: LIVE_BACKLOG_BYTES_MAX,
+            window_bytes: LIVE_WINDOW_BYTES / TURN_WORK * turn_work.max(1),
+            waiting_changes: Waiting::new(0),
+            waiting_requests: Waiting::new(LIVE_BACKLOG_BYTES_MAX),
             backlog: VecDeque::new(),
             change_bytes: 0,
             peer_bytes: BTreeMap::new(),
@@ -161,20 +119,21 @@ impl LiveMessages {
 
     /// Takes the commands that the router has released, and executes what fits into this turn.
     /// Returns true if a command is complete, because later requests may then begin.
-    pub(crate) fn run(&mut self, now: u64, router: &mut Router) -> bool {
+    pub(crate) fn run(&mut self, now: u64, router: &mut Router, fx: &mut Effects) -> bool {
         for (conn, request, task) in router.take_live_tasks() {
             let command = Command::of(task);
-            let caller = Caller { conn, request, bytes: command.bytes() };
-            self.waiting_bytes += caller.bytes;
-            self.waiting.push_back((caller, command));
+            self.accept(now, Caller { conn, request, bytes: command.bytes() }, command, router, fx);
         }
-        while self.begun_bytes() < LIVE_WINDOW_BYTES
-            && let Some((caller, command)) = self.waiting.pop_front()
+        while self.change_bytes < self.window_bytes
+            && let Some((caller, change)) = self.waiting_changes.pop()
         {
-            self.waiting_bytes -= caller.bytes;
-            self.begin(now, caller, command, router);
+            self.begin_change(caller, change);
         }
-        self.limit_waiting(router);
+        while self.unanswered.bytes() < self.window_bytes
+            && let Some((caller, (request, form))) = self.waiting_requests.pop()
+        {
+            self.begin_request(now, caller, request, form, router);
+        }
         let begun_bytes = self.begun_bytes();
         while self.budget.has_room()
             && let Some(job) = self.backlog.pop_front()
@@ -189,33 +148,48 @@ impl LiveMessages {
         self.unanswered.bytes() + self.change_bytes
     }
 
-    /// The pipeline of an open connection limits its commands. Nothing else limits what clients
-    /// leave behind when they close their connections.
-    fn limit_waiting(&mut self, router: &Router) {
-        if self.waiting_bytes > self.cleanup_bytes {
-            self.waiting.retain(|(caller, _)| router.is_connected(caller.conn));
-            self.waiting_bytes = self.waiting.iter().map(|(caller, _)| caller.bytes).sum();
-            self.cleanup_bytes = LIVE_BACKLOG_BYTES_MAX.max(2 * self.waiting_bytes);
-        } else if self.waiting.is_empty() {
-            self.cleanup_bytes = LIVE_BACKLOG_BYTES_MAX;
+    /// Begins a command, or lets it wait for room in its window.
+    fn accept(&mut self, now: u64, caller: Caller, command: Command, router: &Router, fx: &mut Effects) {
+        let takes_change = self.waiting_changes.is_empty() && self.change_bytes < self.window_bytes;
+        let takes_request = self.waiting_requests.is_empty() && self.unanswered.bytes() < self.window_bytes;
+        match command {
+            Command::Change(change) if takes_change => return self.begin_change(caller, change),
+            Command::Change(change) => self.waiting_changes.push(caller, change),
+            Command::Request(request, form) if takes_request => {
+                return self.begin_request(now, caller, request, form, router);
+            }
+            Command::Request(request, form) => self.waiting_requests.push(caller, (request, form)),
+        }
+        if !router.is_connected(caller.conn) {
+            self.close_waiting(caller.conn, fx);
         }
     }
 
-    fn begin(&mut self, now: u64, caller: Caller, command: Command, router: &Router) {
-        let job = match command {
-            Command::Change(change) => {
-                self.change_bytes += caller.bytes;
-                Job::Change(caller, change)
-            }
-            Command::Request(request, form) => {
-                let number = self.unanswered.insert(now, caller, form, router);
-                for node in router.linked_nodes() {
-                    self.requests.entry(node).or_default().push((number, request.clone()));
-                }
-                Job::Request(Origin::Own { number }, Execution::new(request))
-            }
-        };
-        self.backlog.push_back(job);
+    fn close_waiting(&mut self, conn: u64, fx: &mut Effects) {
+        self.waiting_changes.close(conn);
+        if self.waiting_requests.close(conn) {
+            fx.push(Effect::LogEvent(Level::Warn, LogEvent::LiveMessagesOfClientDropped(conn)));
+        }
+    }
+
+    fn begin_change(&mut self, caller: Caller, change: Change) {
+        self.change_bytes += caller.bytes;
+        self.backlog.push_back(Job::Change(caller, change));
+    }
+
+    fn begin_request(
+        &mut self,
+        now: u64,
+        caller: Caller,
+        request: LiveRequest,
+        form: ReplyForm,
+        router: &Router,
+    ) {
+        let number = self.unanswered.insert(now, caller, form, router);
+        for node in router.linked_nodes() {
+            self.requests.entry(node).or_default().push((number, request.clone()));
+        }
+        self.backlog.push_back(Job::Request(Origin::Own { number }, Execution::new(request)));
     }
 
     /// Executes a job, or a part of it. Then the rest returns to the backlog.
@@ -265,24 +239,26 @@ impl LiveMessages {
     }
 
     /// Ends all subscriptions of a closed connection, before later commands take effect.
-    pub(crate) fn disconnected(&mut self, conn: u64) {
+    pub(crate) fn disconnected(&mut self, conn: u64, fx: &mut Effects) {
+        self.close_waiting(conn, fx);
         if self.subscriptions.has_connection(conn) {
             self.backlog.push_back(Job::Disconnect(conn));
         }
     }
 
     /// Adds the requests of another node to the backlog.
-    pub(crate) fn requested(&mut self, node: NodeId, requests: Vec<(u64, LiveRequest)>) {
+    pub(crate) fn requested(&mut self, node: NodeId, requests: Vec<(u64, LiveRequest)>, fx: &mut Effects) {
         for (number, request) in requests {
             let held_bytes = self.peer_bytes.entry(node).or_default();
             if *held_bytes >= LIVE_BACKLOG_BYTES_MAX {
                 self.replies.entry(node).or_default().push((number, empty_replies(&request)));
+                fx.push(Effect::LogEvent(Level::Warn, LogEvent::LiveMessageOfNodeDropped(node)));
                 continue;
             }
             let bytes = RECORD_BYTES + request.weight();
             *held_bytes += bytes;
             let origin = Origin::Peer { node, number: Some(number), bytes };
-            self.backlog.push_back(Job::Request(origin, Execution::new(request)));
+            self.backlog.push_back(Job::Request(origin, Execution::new(compact_request(request))));
         }
     }
 
@@ -315,9 +291,10 @@ impl LiveMessages {
         }
     }
 
-    pub(crate) fn tick(&mut self, now: u64, router: &mut Router) {
+    pub(crate) fn tick(&mut self, now: u64, level: FeatureLevel, router: &mut Router) {
         self.unanswered.tick(now, router);
-        for node in self.peer_bytes.keys().filter(|_| self.is_behind) {
+        let reports_backlog = self.is_behind && level.has(LevelChange::BacklogsReported);
+        for node in self.peer_bytes.keys().filter(|_| reports_backlog) {
             self.replies.entry(*node).or_default().push((BACKLOG_REPORT, Vec::new()));
         }
     }

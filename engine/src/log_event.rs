@@ -6,6 +6,8 @@ use alloc::string::String;
 use core::fmt;
 
 use bytes::Bytes;
+use quorate_protocol::id::NodeId;
+use quorate_protocol::limits::LIVE_BACKLOG_BYTES_MAX;
 
 /// The beginnings of the notices that are counted separately, so that none hides another.
 const NOTICE_SUBJECTS: [&str; 3] = ["DEADLOCK DETECTED: lease", "DEADLOCK DETECTED", "LOCKFORCE"];
@@ -20,6 +22,10 @@ pub enum LogEvent {
     Cached { key: Bytes, states: [&'static str; 2] },
     /// A notice of a shard that this node leads, for example about a deadlock.
     Notice(String),
+    /// This connection has closed, and there is no room for its waiting live messages.
+    LiveMessagesOfClientDropped(u64),
+    /// There is no room for a live message from this node.
+    LiveMessageOfNodeDropped(NodeId),
 }
 
 impl LogEvent {
@@ -29,6 +35,9 @@ impl LogEvent {
         match self {
             Self::Invalidated(_) => "Received INVAL",
             Self::Cached { .. } => "cached keys",
+            Self::LiveMessagesOfClientDropped(_) | Self::LiveMessageOfNodeDropped(_) => {
+                "dropped live messages"
+            }
             Self::Notice(line) => NOTICE_SUBJECTS
                 .into_iter()
                 .find(|subject| line.starts_with(subject))
@@ -39,12 +48,24 @@ impl LogEvent {
 
 impl fmt::Display for LogEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let backlog_mib = LIVE_BACKLOG_BYTES_MAX >> 20;
         match self {
             Self::Invalidated(key) => write!(f, "Received INVAL for {}. State -> I", key.escape_ascii()),
             Self::Cached { key, states: [old, new] } => {
                 write!(f, "{}: State {old} -> {new}", key.escape_ascii())
             }
             Self::Notice(line) => f.write_str(line),
+            Self::LiveMessagesOfClientDropped(conn) => write!(
+                f,
+                "dropped live messages of the closed connection {conn}: {backlog_mib} MiB of such messages \
+                 wait already; publishers should read their replies before they close"
+            ),
+            Self::LiveMessageOfNodeDropped(node) => write!(
+                f,
+                "dropped a live message from node {}: {backlog_mib} MiB of its messages wait already; publish \
+                 less, or spread the subscribers over more nodes",
+                node.0
+            ),
         }
     }
 }

@@ -9,6 +9,8 @@
 //! Invariant: a step may cost more than is left, but later turns pay for the excess. So the engine
 //! creates output no faster than the server, with the same budget, writes it.
 
+use quorate_protocol::limits::SHARDS_MAX;
+
 /// The units of work that one kind of fan-out may do in a turn.
 pub const TURN_WORK: usize = 8192;
 /// The work of writing to a socket, or of closing one.
@@ -59,6 +61,12 @@ impl TurnBudget {
     #[must_use]
     pub fn has_room_for_burst(&self) -> bool {
         self.spent < self.per_turn.saturating_mul(BURST_TURNS)
+    }
+
+    /// Returns the work that a shard may do in each turn, even if others have spent the budget.
+    #[must_use]
+    pub fn shard_share(&self) -> usize {
+        self.per_turn.div_ceil(SHARDS_MAX.into())
     }
 
     /// Counts the work of a step.

@@ -8,9 +8,11 @@ use quorate_engine::effect::{Effect, Input, Now, Request, RequestKind, Side, TIC
 use quorate_engine::engine::{Config, Engine};
 use quorate_engine::turn_budget::TURN_WORK;
 use quorate_protocol::command::{Command, parse};
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::NodeId;
 use quorate_protocol::limits::{LIVE_BACKLOG_BYTES_MAX, LIVE_WINDOW_BYTES};
 use quorate_protocol::live_messages::{LiveMessage, LiveRequest};
+use quorate_protocol::members::{Member, MemberList, MemberStanding};
 use quorate_protocol::peer::{LinkFrame, Push};
 use quorate_protocol::reply::Reply;
 
@@ -32,13 +34,27 @@ struct Node {
     replies: Vec<Reply>,
     requests_to_peer: Vec<(u64, LiveRequest)>,
     replies_to_peer: Vec<(u64, Vec<Reply>)>,
+    logs: Vec<String>,
 }
 
 impl Node {
     fn new() -> Self {
+        Self::at_level(FeatureLevel::NEWEST)
+    }
+
+    fn at_level(level: FeatureLevel) -> Self {
         let now = Now { mono: 1_000_000, wall: 0 };
         let founders = [1, 2].map(|id| (NodeId(id), format!("peer{id}")));
-        let recovered = Disk::default().recover(meta(1, &founders));
+        let mut recovered = Disk::default().recover(meta(1, &founders));
+        let members = founders.map(|(node, peer_address)| Member {
+            node,
+            identity: None,
+            life: 0,
+            standing: MemberStanding::Active,
+            client_address: String::new(),
+            peer_address,
+        });
+        recovered.members = Some(MemberList { level, members: members.into(), ..MemberList::default() });
         Self {
             engine: Engine::new(now, Config::new(7, "client1".into()), recovered),
             now,
@@ -47,6 +63,7 @@ impl Node {
             replies: Vec::new(),
             requests_to_peer: Vec::new(),
             replies_to_peer: Vec::new(),
+            logs: Vec::new(),
         }
     }
 
@@ -56,6 +73,28 @@ impl Node {
         (0..count).for_each(|n| node.send(PUBLISHER + 1 + n, "SUBSCRIBE ch"));
         node.finish();
         node
+    }
+
+    /// Creates a node with one subscriber, whose window is full because the other node hangs.
+    fn with_full_window() -> Self {
+        let mut node = Self::with_subscribers(1);
+        node.fill_window();
+        node
+    }
+
+    fn fill_window(&mut self) {
+        self.step(Input::LinkUp { peer: PEER, side: Side::Opener });
+        let body = Bytes::from(vec![0; MIB]);
+        (0..LIVE_WINDOW_BYTES / MIB).for_each(|_| self.publish(3, &body));
+        self.finish();
+        self.received.clear();
+    }
+
+    /// Ends the wait for the other node, and returns what the first subscriber then has got.
+    fn finish_without_peer(&mut self) -> &[Bytes] {
+        self.step(Input::LinkDown { peer: PEER, side: Side::Opener });
+        self.finish();
+        &self.received[&2]
     }
 
     /// Returns the number of messages that the input has delivered.
@@ -71,6 +110,7 @@ impl Node {
                 Effect::Reply { conn: PUBLISHER, reply, .. } => self.replies.push(reply),
                 Effect::Link { frame: LinkFrame::LiveRequests(all), .. } => self.requests_to_peer.extend(all),
                 Effect::Link { frame: LinkFrame::LiveReplies(all), .. } => self.replies_to_peer.extend(all),
+                Effect::LogEvent(_, event) => self.logs.push(event.to_string()),
                 _ => {}
             }
         }
@@ -79,7 +119,15 @@ impl Node {
 
     fn send(&mut self, conn: u64, line: &str) {
         let words: Vec<Bytes> = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
-        let Ok(Command::Live(command)) = parse(&words) else { panic!("no command about live messages") };
+        self.send_words(conn, &words);
+    }
+
+    fn publish(&mut self, conn: u64, body: &Bytes) {
+        self.send_words(conn, &["PUBLISH".into(), "ch".into(), body.clone()]);
+    }
+
+    fn send_words(&mut self, conn: u64, words: &[Bytes]) {
+        let Ok(Command::Live(command)) = parse(words) else { panic!("no command about live messages") };
         let id = *self.last_requests.entry(conn).and_modify(|id| *id += 1).or_insert(1);
         if id == 1 {
             self.step(Input::Connected { conn, ordered: true, user: None });
@@ -197,18 +245,72 @@ fn publishers_wait_for_a_busy_node_but_not_for_a_silent_one() {
 }
 
 #[test]
-fn the_waiting_commands_of_closed_connections_are_bounded() {
-    let mut node = Node::with_subscribers(1);
-    node.step(Input::LinkUp { peer: PEER, side: Side::Opener });
-    let (line, count) = (format!("PUBLISH ch {}", "m".repeat(MIB)), LIVE_BACKLOG_BYTES_MAX / MIB + 10);
-    for conn in (10..).take(count) {
-        node.send(conn, &line);
-        node.finish();
-        node.step(Input::Disconnected { conn });
+fn a_backlog_is_reported_only_from_level_2_on() {
+    for (level, reports) in [(FeatureLevel::FIRST, 0), (FeatureLevel::NEWEST, 1)] {
+        let mut node = Node::at_level(level);
+        node.publish_at_peer(&numbers(3 * TURN_WORK));
+        node.step(Input::EndOfTurn);
+        node.tick();
+        assert_eq!(node.replies_to_peer.iter().filter(|(number, _)| *number == 0).count(), reports);
     }
-    node.step(Input::LinkDown { peer: PEER, side: Side::Opener });
+}
+
+#[test]
+fn subscriptions_change_while_publishers_wait_for_another_node() {
+    let mut node = Node::with_full_window();
+    node.send(3, "PUBLISH ch late");
+    for (line, replies) in [("SUBSCRIBE other", 1), ("UNSUBSCRIBE other", 2)] {
+        node.send(PUBLISHER, line);
+        node.finish();
+        assert_eq!((node.replies.len(), node.received.len()), (replies, 0));
+    }
+    assert_eq!(node.finish_without_peer(), ["late"]);
+}
+
+#[test]
+fn subscriptions_beyond_their_window_wait() {
+    let (mut node, line) = (Node::new(), format!("SUBSCRIBE {}", ["ch"; 1000].join(" ")));
+    (2..202).for_each(|conn| node.send(conn, &line));
+    node.step(Input::EndOfTurn);
+    node.step(Input::Disconnected { conn: 200 });
     node.finish();
-    assert_eq!(node.received[&2].len(), 11, "the 64th waiting command has dropped the others");
+    node.send(PUBLISHER, "PUBLISH ch m");
+    node.finish();
+    assert_eq!(node.replies, [Reply::Int(199)]);
+}
+
+#[test]
+fn a_waiting_command_does_not_keep_its_read_buffer() {
+    let (mut node, buffer) = (Node::with_full_window(), Bytes::from(vec![b'm'; 64 << 10]));
+    node.publish(PUBLISHER, &buffer.slice(..2));
+    node.send_words(4, &["PUBSUB".into(), "NUMSUB".into(), buffer.slice(..2)]);
+    node.finish();
+    assert!(buffer.is_unique());
+    assert_eq!(node.finish_without_peer(), ["mm"]);
+}
+
+#[test]
+fn closed_connections_lose_only_the_waiting_messages_beyond_their_limit() {
+    let (mut node, fitting) = (Node::with_full_window(), LIVE_BACKLOG_BYTES_MAX / MIB);
+    let [open, closed, dropped] = [1, 2, 3].map(|byte| Bytes::from(vec![byte; MIB]));
+    // The second round shows that the first one has given its memory back.
+    for first in [100, 1000] {
+        (0..=fitting).for_each(|_| node.publish(PUBLISHER, &open));
+        for (conn, body) in (first..).zip(std::iter::repeat_n(&closed, fitting).chain([&dropped; 2])) {
+            node.publish(conn, body);
+            // Every other connection closes in the turn of its command.
+            if conn % 2 == 0 {
+                node.finish();
+            }
+            node.step(Input::Disconnected { conn });
+            node.finish();
+        }
+        let received: Vec<u8> = node.finish_without_peer().iter().map(|body| body[0]).collect();
+        assert_eq!(received, [vec![1; fitting + 1], vec![2; fitting]].concat());
+        node.fill_window();
+    }
+    assert_eq!(node.logs.len(), 4);
+    assert!(node.logs[0].starts_with("dropped live messages of the closed connection 164: 64 MiB"));
 }
 
 #[test]
@@ -218,6 +320,9 @@ fn the_backlog_of_another_node_is_bounded() {
     node.finish();
     assert_eq!((node.received[&2].len(), node.replies_to_peer.len()), (fitting, fitting + 1));
     assert_eq!(node.replies_to_peer[0], (fitting as u64 + 1, vec![Reply::Int(0)]));
+    assert!(
+        matches!(&node.logs[..], [line] if line.starts_with("dropped a live message from node 2: 64 MiB"))
+    );
 }
 
 #[test]

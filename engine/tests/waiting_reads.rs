@@ -46,11 +46,14 @@ fn write(cluster: &mut SimulatedCluster, node: u64, key: &str, value: &str) {
     assert_eq!(cluster.answer(node, id), Some(Reply::OK));
 }
 
+fn read_request(id: u64, key: &'static str) -> Request {
+    Request { id, kind: RequestKind::Op(wait_for(key, LONG_MS)), client: None, after: None }
+}
+
 /// Sends `count` reads of `KEY` on a binary connection, with numbers that no other request has.
 fn crowd(cluster: &mut SimulatedCluster, node: u64, count: usize) {
     cluster.post(node, Input::Connected { conn: CROWD, ordered: false, user: None });
-    let request =
-        |id| Request { id, kind: RequestKind::Op(wait_for(KEY, LONG_MS)), client: None, after: None };
+    let request = |id| read_request(id, KEY);
     for ids in (1_000_000..).take(count).collect::<Vec<u64>>().chunks(4096) {
         cluster.post(
             node,
@@ -121,6 +124,24 @@ fn a_crowd_wakes_in_bounded_steps() {
     assert_eq!((crowd_replies(&cluster).len(), most), (10_000, (TURN_WORK / SOCKET_WORK) as u64));
     let is_new = |reply: &&Reply| matches!(reply, Reply::Array(fields) if fields[0] == Reply::text("new"));
     assert!(crowd_replies(&cluster).iter().all(is_new));
+}
+
+#[test]
+fn a_crowd_does_not_stop_the_reads_of_a_later_shard() {
+    assert!(shard_of(b"b", 16) < shard_of(KEY.as_bytes(), 16));
+    let mut cluster = SimulatedCluster::new(1);
+    ["{b}first", "{a}first"].into_iter().for_each(|key| write(&mut cluster, 1, key, "v"));
+    let keys = std::iter::repeat_n("b", 2000).chain([KEY]);
+    cluster.post(1, Input::Connected { conn: CROWD, ordered: false, user: None });
+    let requests = (1_000_000..).zip(keys).map(|(id, key)| read_request(id, key)).collect();
+    cluster.post(1, Input::Requests { conn: CROWD, requests });
+    cluster.run(2);
+    cluster.submit_next(1, vec![set("b", "crowd"), set(KEY, "later")]);
+    cluster.run(2);
+    let replies = crowd_replies(&cluster);
+    let is_later =
+        |reply: &&Reply| matches!(reply, Reply::Array(fields) if fields[0] == Reply::text("later"));
+    assert_eq!((replies.len(), replies.iter().position(is_later)), (2001, Some(TURN_WORK / SOCKET_WORK)));
 }
 
 #[test]

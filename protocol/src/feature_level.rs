@@ -69,6 +69,8 @@ pub enum LevelChange {
     WaitingReads,
     /// SESSION CLOSE exists, and a shard has room for more client sessions.
     MoreClientSessions,
+    /// A node reports that live messages of another node wait in its backlog.
+    BacklogsReported,
 }
 
 impl LevelChange {
@@ -95,7 +97,8 @@ impl LevelChange {
             | Self::ListCursors
             | Self::KeyReservations
             | Self::WaitingReads
-            | Self::MoreClientSessions => FeatureLevel(2),
+            | Self::MoreClientSessions
+            | Self::BacklogsReported => FeatureLevel(2),
         }
     }
 }

@@ -223,8 +223,9 @@ pub const PREFETCH_MAX: u32 = 4096;
 /// The maximum number of channels and patterns to which a connection subscribes with SUBSCRIBE,
 /// PSUBSCRIBE and SSUBSCRIBE.
 pub const CHANNELS_MAX: usize = 10_000;
-/// A node begins no further PUBLISH, SUBSCRIBE or related command while the unanswered ones hold
-/// this much memory. So publishers are not faster than the slowest node that replies.
+/// A node begins no further PUBLISH or PUBSUB while the unanswered ones hold this much memory. So
+/// publishers are not faster than the slowest node that replies. The commands that change
+/// subscriptions have a separate window of this size.
 pub const LIVE_WINDOW_BYTES: usize = 4 << 20;
 /// The maximum memory of the live messages of another node that a node has not delivered yet. It
 /// drops further ones. The same limit applies to the waiting commands of closed connections.

@@ -128,7 +128,6 @@ pub async fn run(mut engine: Engine, shared: Arc<Shared>, disk: StorageThreads) 
             engine.step(now, Input::Stopped, &mut fx);
         }
         let mut pushes = Invalidations::new();
-        shared.tracking.begin_turn();
         if now.mono >= next_tick {
             shared.tracking.tick(now.mono, &mut pushes);
             maintain(now.mono, &engine, &shared, &disk);
@@ -243,6 +242,8 @@ fn perform(
             }
         }
     }
+    shared.tracking.end_turn(&mut pushes);
+    wake_queue.add_invalidations(output_queues, &mut pushes);
     shared.read_cache.retain_absent(evicted);
     wake_queue.wake_some();
     sends

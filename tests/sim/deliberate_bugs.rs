@@ -85,7 +85,7 @@ impl Plan {
             Bug::SessionEndIsFailure => self.focus_on_long_work(true),
             Bug::LostPushesCounted => self.focus_on_lost_messages(),
             Bug::ValuesNotCompared => self.only_profile = Some(Profile::Keys),
-            Bug::PublishOvertakesWrites => self.live_messages = true,
+            Bug::PublishOvertakesWrites | Bug::InterruptedMessageRepeated => self.live_messages = true,
             Bug::PartialExec | Bug::ExecUnchecked => self.only_profile = Some(Profile::Workers),
             Bug::CloseOvertakesRequests => self.focus_on_disconnects(1),
             Bug::ExpiredByClock => self.focus_on_expiry(),

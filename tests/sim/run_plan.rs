@@ -441,7 +441,8 @@ impl Plan {
         }
         config.store_evicts = self.store_evicts;
         config.in_flight_max = self.small_in_flight.unwrap_or(config.in_flight_max);
-        if self.bug.is_none() && Rng::new(self.seed, 35).chance(500) {
+        let has_short_turns = self.bug.is_none() && Rng::new(self.seed, 35).chance(500);
+        if has_short_turns || self.bug == Some(Bug::InterruptedMessageRepeated) {
             // So little that even the small fan-outs of a run need several turns.
             config.turn_work = 3;
         }

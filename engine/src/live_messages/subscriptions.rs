@@ -14,7 +14,7 @@ use quorate_protocol::live_messages::{ChannelKind, ChannelNames, LiveDelivery, L
 use quorate_protocol::peer::Push;
 use quorate_protocol::reply::{Code, Reply};
 
-use crate::compact_bytes::compact_bytes;
+use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::router::Router;
 use crate::state::pattern::matches_pattern;
 use crate::turn_budget::{TurnBudget, delivery_work};
@@ -46,11 +46,16 @@ impl Execution {
 
 #[derive(Default)]
 pub(super) struct Subscriptions {
+    bug: ActiveBug,
     subscribers: BTreeMap<Subscription, BTreeSet<u64>>,
     by_connection: BTreeMap<u64, BTreeSet<Subscription>>,
 }
 
 impl Subscriptions {
+    pub(super) fn new(bug: ActiveBug) -> Self {
+        Self { bug, ..Self::default() }
+    }
+
     /// Continues a request: delivers messages to this node's clients, or counts or lists their
     /// subscriptions. Returns the replies when it is complete.
     pub(super) fn execute(
@@ -62,7 +67,7 @@ impl Subscriptions {
         let Execution { request, replies, next_name, receivers } = execution;
         let (kind, pattern) = match request {
             LiveRequest::Publish(messages) => {
-                while let Some(message) = messages.get_mut(replies.len()) {
+                while let Some(message) = messages.get(replies.len()) {
                     budget.has_room().then_some(())?;
                     self.deliver(message, next_name, receivers, router, budget)?;
                     replies.push(Reply::int(take(receivers)));
@@ -89,7 +94,7 @@ impl Subscriptions {
     /// has several matching subscriptions gets the message several times, as in Redis.
     fn deliver(
         &self,
-        message: &mut LiveMessage,
+        message: &LiveMessage,
         next_pattern: &mut Option<Bytes>,
         receivers: &mut u64,
         router: &mut Router,
@@ -99,11 +104,7 @@ impl Subscriptions {
         if self.subscribers.is_empty() {
             return Some(());
         }
-        let is_new = next_pattern.is_none();
-        if is_new {
-            message.channel = compact_bytes(take(&mut message.channel));
-            message.body = compact_bytes(take(&mut message.body));
-        }
+        let is_new = next_pattern.is_none() || self.bug.is(Bug::InterruptedMessageRepeated);
         let mut send = |conns: &BTreeSet<u64>, pattern: Option<&Bytes>, budget: &mut TurnBudget| {
             *receivers += conns.len() as u64;
             for conn in conns {
@@ -162,8 +163,6 @@ impl Subscriptions {
         let mut count = count(own, kind);
         let mut replies = Vec::new();
         for name in names {
-            // The name is copied. Without a copy, it would keep the whole read buffer in memory.
-            let name = Bytes::copy_from_slice(&name);
             if own.insert((kind, name.clone())) {
                 self.subscribers.entry((kind, name.clone())).or_default().insert(conn);
                 count += 1;

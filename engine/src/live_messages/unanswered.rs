@@ -19,7 +19,6 @@ use crate::router::Router;
 /// After this time, the client gets a reply that leaves out the nodes that have not answered.
 const REPLY_TIMEOUT_US: u64 = 1_000_000;
 /// No request has this number. A reply with it says that requests wait in the sender's backlog.
-/// Older releases ignore such a reply.
 pub(super) const BACKLOG_REPORT: u64 = 0;
 
 /// Determines how the replies of all nodes become one reply to the client.
@@ -34,6 +33,14 @@ pub(super) enum ReplyForm {
     List,
     /// For PUBSUB NUMPAT: the number of patterns.
     Length,
+}
+
+impl ReplyForm {
+    /// Returns the memory of the replies that are known already.
+    pub(super) fn reply_bytes(&self) -> usize {
+        let Self::Transaction(replies, _) = self else { return 0 };
+        replies.iter().map(|reply| size_of::<Reply>() + reply.weight()).sum()
+    }
 }
 
 /// A command of a client, and the memory that it holds.

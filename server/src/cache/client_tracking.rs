@@ -72,6 +72,8 @@ const FREED_PER_TICK: usize = 4096;
 const READER_WORK: usize = 1;
 /// This many comparisons of a key with a prefix are one unit of work.
 const COMPARISONS_PER_UNIT: usize = 32;
+/// Finding the prefixes of a connection takes as long as this many comparisons.
+const LOOKUP_COMPARISONS: usize = 4;
 
 /// The keys that a client must remove from its cache.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -184,6 +186,8 @@ struct Clients {
     by_conn: BTreeMap<u64, Tracks>,
     /// The connections with BCAST.
     broadcast: BTreeSet<u64>,
+    /// True if these connections have missed writes in this turn, because the budget was spent.
+    have_missed_writes: bool,
     tracked: Tracked,
 }
 
@@ -227,9 +231,23 @@ impl Tracking {
         }
     }
 
-    /// Called before the effects of each turn.
-    pub fn begin_turn(&self) {
+    /// Sets another budget for each turn than `TURN_WORK`.
+    #[must_use]
+    pub fn with_turn_work(self, turn_work: usize) -> Self {
+        Self { budget: Mutex::new(TurnBudget::new(turn_work)), ..self }
+    }
+
+    /// Called after the last effect of each turn. If connections with BCAST have missed writes,
+    /// adds one invalidation for each to `pushes`.
+    pub fn end_turn(&self, pushes: &mut Invalidations) {
+        if !self.used.load(Ordering::Acquire) {
+            return;
+        }
         self.budget.lock().begin_turn();
+        let mut clients = self.clients.lock();
+        if std::mem::take(&mut clients.have_missed_writes) {
+            clients.invalidate_broadcast(pushes);
+        }
     }
 
     /// Starts CLIENT TRACKING for a connection or changes its mode.
@@ -377,9 +395,7 @@ impl Tracking {
                 }
             }
             TrackEffect::Changed { keys } => self.broadcast(&keys, pushes),
-            TrackEffect::Gap => {
-                pushes.extend(self.clients.lock().broadcast.iter().map(|conn| (*conn, Invalidation::All)));
-            }
+            TrackEffect::Gap => self.clients.lock().invalidate_broadcast(pushes),
         }
     }
 
@@ -471,14 +487,19 @@ impl Tracking {
 
     /// Adds invalidations for the connections with BCAST whose prefixes match the written keys.
     fn broadcast(&self, keys: &[(Bytes, u64)], pushes: &mut Invalidations) {
-        let (clients, mut budget) = (self.clients.lock(), self.budget.lock());
-        for conn in &clients.broadcast {
+        let (mut clients, mut budget) = (self.clients.lock(), self.budget.lock());
+        let Clients { by_conn, broadcast, have_missed_writes, .. } = &mut *clients;
+        // One connection often needs less than a unit, so the rest counts for the next one.
+        let mut comparisons = 0;
+        for conn in &*broadcast {
             if !budget.has_room_for_burst() {
-                pushes.push((*conn, Invalidation::All));
-                continue;
+                *have_missed_writes = true;
+                return;
             }
-            let tracks = &clients.by_conn[conn];
-            budget.spend(keys.len() * tracks.prefixes.len() / COMPARISONS_PER_UNIT);
+            let tracks = &by_conn[conn];
+            comparisons += LOOKUP_COMPARISONS + keys.len() * tracks.prefixes.len();
+            budget.spend(comparisons / COMPARISONS_PER_UNIT);
+            comparisons %= COMPARISONS_PER_UNIT;
             let concerns = |key: &Bytes, by: u64| tracks.covers(key) && !(tracks.no_loop && by == *conn);
             let keys = keys.iter().filter(|(key, by)| concerns(key, *by)).map(|(key, _)| key.clone());
             let keys: Vec<Bytes> = keys.collect();
@@ -492,6 +513,10 @@ impl Tracking {
 }
 
 impl Clients {
+    fn invalidate_broadcast(&self, pushes: &mut Invalidations) {
+        pushes.extend(self.broadcast.iter().map(|conn| (*conn, Invalidation::All)));
+    }
+
     fn update_tracked(&mut self, post: impl FnOnce(Tracked)) {
         let tracked = match (self.broadcast.is_empty(), self.by_conn.is_empty()) {
             (false, _) => Tracked::Everything,

@@ -170,8 +170,7 @@ impl<S: Session> Connection<S> {
                 return Ok(());
             }
             if self.has_undecoded && self.may_decode() {
-                self.check_login()?;
-                self.handle_input();
+                self.handle_output_and_input()?;
                 continue;
             }
             let reads_ahead = self.reading == Reading::Ahead
@@ -254,12 +253,7 @@ impl<S: Session> Connection<S> {
             if self.socket.unwritten_bytes() == 0 {
                 self.memory.account().record_progress();
             }
-            // The wake-up for earlier output may be delayed. No reply may overtake this output.
-            if !self.node.output_queue.is_empty() {
-                self.handle_output()?;
-            }
-            self.check_login()?;
-            self.handle_input();
+            self.handle_output_and_input()?;
         } else {
             self.reader.shrink();
         }
@@ -281,6 +275,16 @@ impl<S: Session> Connection<S> {
     fn stop_reading(&mut self) {
         self.reading = Reading::Ended;
         self.pipeline.close();
+    }
+
+    /// The wake-up for earlier output may be delayed, and no reply may overtake this output.
+    fn handle_output_and_input(&mut self) -> io::Result<()> {
+        if !self.node.output_queue.is_empty() {
+            self.handle_output()?;
+        }
+        self.check_login()?;
+        self.handle_input();
+        Ok(())
     }
 
     /// Handles the complete requests of the input, as far as the limits allow.

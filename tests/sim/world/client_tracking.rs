@@ -62,6 +62,13 @@ impl World {
         self.send_invalidations(at, pushes);
     }
 
+    /// Sends the invalidations that follow the last effect of a turn.
+    pub fn end_tracking_turn(&mut self, at: usize) {
+        let mut pushes = Invalidations::new();
+        self.nodes[at].tracking.end_turn(&mut pushes);
+        self.send_invalidations(at, pushes);
+    }
+
     /// Sends invalidations, which tell clients of node `at` which of their cached keys have
     /// changed.
     pub fn send_invalidations(&mut self, at: usize, pushes: Invalidations) {

@@ -83,7 +83,6 @@ impl World {
         inputs.append(&mut node.urgent);
         inputs.append(&mut node.work);
         let mut pushes = Invalidations::new();
-        node.tracking.begin_turn();
         if now.mono >= node.next_tick {
             node.tracking.tick(now.mono, &mut pushes);
             node.next_tick = (node.next_tick + TICK).max(now.mono);
@@ -96,8 +95,9 @@ impl World {
             self.perform(at, effects);
             self.observe(at);
         }
-        let node = &self.nodes[at];
-        if node.life == life && node.is_up() {
+        if self.nodes[at].life == life && self.nodes[at].is_up() {
+            self.end_tracking_turn(at);
+            let node = &self.nodes[at];
             let has_more = node.engine.as_ref().is_some_and(Engine::has_deferred_work);
             let deadline = node.engine.as_ref().and_then(Engine::deadline).unwrap_or(u64::MAX);
             let wake = node.clock.when(deadline.min(node.next_tick));
@@ -306,7 +306,7 @@ impl World {
         let now = self.nodes[at].clock.read(self.time);
         let config = self.upgrades.releases[at].configure(self.plan.config(self.nodes[at].id));
         let read_cache = ReadCache::new(recovered.meta.shards, self.plan.cache_memory);
-        let tracking = Tracking::new(recovered.meta.shards, TRACKED_MAX);
+        let tracking = Tracking::new(recovered.meta.shards, TRACKED_MAX).with_turn_work(config.turn_work);
         self.nodes[at].mapped_files.map_recovered(&mut recovered);
         let engine = self.catch_panic(at, || Engine::new(now, config, recovered));
         let node = &mut self.nodes[at];

@@ -428,6 +428,7 @@ impl Leader {
     pub(super) fn end_turn(&mut self) {
         self.admission.end_turn(&self.invalidations);
         self.reads.end_turn();
+        self.waiting_reads.end_turn();
     }
 
     pub(super) fn proposals(&self) -> &Proposals {

@@ -79,6 +79,12 @@ impl Node {
         pushes
     }
 
+    fn end_turn(&self) -> Invalidations {
+        let mut pushes = Invalidations::new();
+        self.tracking.end_turn(&mut pushes);
+        pushes
+    }
+
     fn tick(&self, now: u64) -> Invalidations {
         let mut pushes = Invalidations::new();
         self.tracking.tick(now, &mut pushes);
@@ -199,7 +205,7 @@ fn beyond_the_budget_of_a_turn_readers_drop_all_keys() {
     let named = names[..21].iter().map(|name| keys(&[name]));
     assert!(of_last.eq(named.chain([Invalidation::All])) && node.is_empty());
 
-    node.tracking.begin_turn();
+    assert_eq!(node.end_turn(), []);
     node.fill("k", "v", FOREVER);
     assert!(node.keep(0, "k", "v"));
     assert_eq!(node.purge(&["k"]), [(0, keys(&["k"]))]);
@@ -211,8 +217,24 @@ fn beyond_the_budget_of_a_turn_broadcast_clients_drop_all_keys() {
     let tracks = Tracks { broadcast: true, prefixes: vec![key("")], ..Tracks::default() };
     (1..=1000).for_each(|conn| node.begin(conn, tracks.clone()));
     let pushes = node.track_effect(TrackEffect::Changed { keys: vec![(key("k"), 0); 1000] });
-    assert!(pushes.iter().map(|(conn, _)| *conn).eq(1..=1000));
-    assert_eq!([&pushes[0].1, &pushes[999].1], [&keys(&["k"; 1000]), &Invalidation::All]);
+    assert!((200..300).contains(&pushes.len()), "{} clients got the keys", pushes.len());
+    assert!(pushes.iter().all(|(_, stale)| *stale == keys(&["k"; 1000])));
+    assert!(node.end_turn().into_iter().eq((1..=1000).map(|conn| (conn, Invalidation::All))));
+}
+
+#[test]
+fn single_writes_count_even_if_they_match_no_prefix() {
+    let node = Node::new(10);
+    let tracks = Tracks { broadcast: true, prefixes: vec![key("other")], ..Tracks::default() };
+    (1..=1000).for_each(|conn| node.begin(conn, tracks.clone()));
+    let turn = |writes: usize| {
+        let write = |_| node.track_effect(TrackEffect::Changed { keys: vec![(key("k"), 0)] });
+        assert_eq!((0..writes).flat_map(write).count(), 0);
+        node.end_turn()
+    };
+    assert_eq!(turn(200), []);
+    assert!(turn(10_000).into_iter().eq((1..=1000).map(|conn| (conn, Invalidation::All))));
+    assert_eq!(turn(50), []);
 }
 
 #[test]

@@ -17,7 +17,8 @@
 //!   was current while the client waited. So the reply is linearizable even without a lease.
 //! - The reply "unchanged" needs a second pass through `Reads`, after the deadline. So a former
 //!   leader cannot hide a change.
-//! - A turn continues reads only within its `TurnBudget`.
+//! - A turn continues reads within the `TurnBudget` of all shards. But each shard always gets its
+//!   share, so that a crowd in one shard does not stop the others.
 //! - Large replies leave at `WAITING_REPLY_BYTES_PER_TICK`. Without this, a crowd that waits for a
 //!   large value would overflow the links to other nodes, and the memory for clients.
 
@@ -78,6 +79,7 @@ pub(in crate::shard) struct WaitingReads {
     paced: BTreeSet<(PacedOrder, RequestKey)>,
     /// The bytes of large replies that no tick has paid for yet.
     paced_bytes: usize,
+    work_in_turn: usize,
     /// True if `resume` has left reads that are due.
     is_over_budget: bool,
 }
@@ -140,9 +142,10 @@ impl WaitingReads {
         reads: &mut Reads,
         budget: &mut TurnBudget,
     ) {
-        while budget.has_room() && self.has_due(cx.now) {
+        while (budget.has_room() || self.work_in_turn < budget.shard_share()) && self.has_due(cx.now) {
             // Usually each read has a connection of its own.
             budget.spend(SOCKET_WORK);
+            self.work_in_turn += SOCKET_WORK;
             if self.parked.has_changes() {
                 if let Some(key) = self.parked.examine_next(cx.applied) {
                     self.advance(cx, time_ms, key);
@@ -252,6 +255,10 @@ impl WaitingReads {
 
     pub(super) fn is_over_budget(&self) -> bool {
         self.is_over_budget
+    }
+
+    pub(super) fn end_turn(&mut self) {
+        self.work_in_turn = 0;
     }
 
     /// `Admission` and `Reads` redirect the reads that they hold.
