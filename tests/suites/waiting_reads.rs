@@ -163,7 +163,9 @@ fn ten_thousand_reads_wake_and_closed_clients_free_theirs() {
     sockets.truncate(20);
     await_waiting(&cluster, 10_000);
     let value = "v".repeat(4000);
-    ask(&mut cluster.resp_client(1), &format!("SET k {value}"));
+    // On a loaded machine, an election can make the write fail.
+    let (mut writer, set) = (cluster.resp_client(1), format!("SET k {value}"));
+    poll("the write", || (ask(&mut writer, &set).text() == "OK").then_some(()));
     let value = Reply::text(value);
     for socket in &mut sockets {
         (0..500)
