@@ -12,10 +12,15 @@ const COPY_BELOW_BYTES: usize = 16 << 10;
 pub const INLINE_VALUE_MAX: usize = 512;
 
 /// Like `compact_bytes`, for the value of a key. It may outlive all other values of its entry, so
-/// it is shared only if it is at least half of the entry.
+/// it is shared only if it is at least half of the entry. A short value is left as it is, because
+/// its row copies it.
 #[must_use]
 pub(crate) fn compact_value(bytes: Bytes) -> Bytes {
-    if bytes.len() < ENTRY_TARGET { Bytes::copy_from_slice(&bytes) } else { bytes }
+    if (INLINE_VALUE_MAX + 1..ENTRY_TARGET).contains(&bytes.len()) {
+        Bytes::copy_from_slice(&bytes)
+    } else {
+        bytes
+    }
 }
 
 /// Returns the same bytes, but copies a small value, so that it does not keep its whole log entry

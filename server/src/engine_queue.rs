@@ -19,13 +19,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use quorate_engine::effect::Input;
 use quorate_protocol::limits::{ENGINE_QUEUE_BYTES_MAX, ENGINE_QUEUE_REQUESTS_MAX};
-use quorate_protocol::peer::LinkFrame;
+use quorate_protocol::op::Op;
+use quorate_protocol::peer::{ForwardedRequest, LinkFrame, Work};
 use tokio::sync::Notify;
 
 /// A turn takes at most this number of inputs from the work channel.
 const TURN_INPUTS_MAX: usize = 256;
 /// A turn takes no further work after this number of requests and replies. They need about 1 ms.
 const TURN_REQUESTS_MAX: usize = 256;
+/// This many keys of a forwarded MGET count as one request.
+const KEYS_PER_REQUEST: usize = 4;
 /// A turn takes no further work after requests of this total size.
 const TURN_BYTES_MAX: usize = 1 << 20;
 
@@ -83,13 +86,18 @@ fn requests_in(input: &Input) -> usize {
 fn peer_messages_in(input: &Input) -> usize {
     let Input::Link { frame, .. } = input else { return 0 };
     match frame {
-        LinkFrame::Forward(forward) => forward.requests.len(),
+        LinkFrame::Forward(forward) => forward.requests.iter().map(counted_requests).sum(),
         LinkFrame::Answers(answers) => answers.len(),
         LinkFrame::Pushes(pushes) => pushes.len(),
         LinkFrame::LiveRequests(requests) => requests.len(),
         LinkFrame::LiveReplies(replies) => replies.len(),
         _ => 0,
     }
+}
+
+/// An MGET may stand for many GETs (`client/get_batch.rs`).
+fn counted_requests(request: &ForwardedRequest) -> usize {
+    if let Work::Op(Op::MGet(keys)) = &request.work { keys.len().div_ceil(KEYS_PER_REQUEST) } else { 1 }
 }
 
 /// One of the two channels of the queue.
@@ -214,8 +222,11 @@ mod tests {
 
     use quorate_engine::effect::{Request, RequestKind, Side};
 
+    use quorate_protocol::cache::CacheClaim;
     use quorate_protocol::id::{NodeId, ShardId};
+    use quorate_protocol::limits::MANY_MAX;
     use quorate_protocol::live_messages::LiveRequest;
+    use quorate_protocol::peer::Principal;
 
     use super::*;
 
@@ -266,6 +277,20 @@ mod tests {
         let mut turn = TurnInputs::default();
         queue.take(&mut turn);
         assert_eq!(turn.inputs.len(), 2);
+    }
+
+    #[test]
+    fn a_forwarded_mget_counts_by_its_keys() {
+        let mget = |keys| ForwardedRequest {
+            request: 1,
+            attempt: 1,
+            client: None,
+            principal: Principal::Anonymous,
+            is_logged: false,
+            cache: CacheClaim::None,
+            work: Work::Op(Op::MGet(vec!["k".into(); keys])),
+        };
+        assert_eq!([1, MANY_MAX].map(|keys| counted_requests(&mget(keys))), [1, TURN_REQUESTS_MAX]);
     }
 
     #[tokio::test]

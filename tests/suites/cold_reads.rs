@@ -5,6 +5,7 @@ use std::net::{Shutdown, TcpStream};
 
 use quorate_tests::support::metrics::metric;
 use quorate_tests::support::resp::{RespClient, Value, encode};
+use quorate_tests::support::users::{add_user, log_in};
 use quorate_tests::support::{Cluster, poll};
 
 /// The cache holds about 400 of these keys.
@@ -37,36 +38,51 @@ fn start(nodes: usize, shards: u16) -> (Cluster, RespClient) {
     (cluster, client)
 }
 
+/// Returns the number of requests that have reached the engine of node 1. Each call adds one, which
+/// it may count or not.
+fn requests(cluster: &Cluster, client: &mut RespClient) -> u64 {
+    // The metric is renewed with each tick.
+    let old = metric(cluster, 1, "quorate_requests_total");
+    client.ask(["EXISTS", "key:0"]);
+    poll("a tick", || Some(metric(cluster, 1, "quorate_requests_total")).filter(|new| *new > old))
+}
+
+/// A new connection expects large replies, and so begins no batch.
+fn expect_small_replies(client: &mut RespClient) {
+    assert_eq!(get(client, [KEYS; 30]), ["nil"; 30]);
+}
+
 #[test]
 fn pipelined_reads_keep_their_order_and_see_every_write() {
     let (cluster, mut client) = start(3, 4);
     let mut writer = cluster.resp_client(2);
-    let before =
-        metric(&cluster, 1, "quorate_cache_hits_total") + metric(&cluster, 1, "quorate_cache_misses_total");
-    for round in 0..5 {
-        assert_eq!(run(&mut writer, [format!("SET key:7 other{round}"), "DEL key:8".to_owned()])[0], "OK");
-        let gets = || (0..20).map(|n| format!("GET {}", key(n)));
-        let replies = run(&mut client, gets().chain([format!("SET key:7 own{round}")]).chain(gets()));
-        let expected = |by: &'static str| {
-            (0..20).map(move |n| match n {
-                7 => format!("{by}{round}"),
-                8 => "nil".to_owned(),
-                n => n.to_string(),
-            })
+    let count = |name: &str| metric(&cluster, 1, &format!("quorate_cache_{name}_total"));
+    let (before, mut rounds, mut batches) = (count("hits") + count("misses"), 0, 0);
+    poll("three rounds with a batch", || {
+        rounds += 1;
+        assert_eq!(run(&mut writer, [format!("SET key:7 other{rounds}"), "DEL key:8".to_owned()])[0], "OK");
+        // The cache wants few of these keys, because their last read was long ago.
+        let first = 100 * (1 + rounds % 19);
+        let numbers = || [7, 8].into_iter().chain(first..first + 98);
+        let gets = || numbers().map(|n| format!("GET {}", key(n)));
+        let earlier = requests(&cluster, &mut client);
+        let replies =
+            run(&mut client, gets().chain([format!("SET key:7 own{rounds}")]).chain(gets().take(10)));
+        let values = |by| {
+            [format!("{by}{rounds}"), "nil".to_owned()]
+                .into_iter()
+                .chain(numbers().skip(2).map(|n| n.to_string()))
         };
-        assert_eq!(
-            replies,
-            expected("other").chain(["OK".to_owned()]).chain(expected("own")).collect::<Vec<_>>()
-        );
-    }
-    let after =
-        metric(&cluster, 1, "quorate_cache_hits_total") + metric(&cluster, 1, "quorate_cache_misses_total");
-    assert_eq!(after - before, 200, "each GET is a hit or a miss");
+        let expected: Vec<_> =
+            values("other").chain(["OK".to_owned()]).chain(values("own").take(10)).collect();
+        assert_eq!(replies, expected);
+        batches += usize::from(requests(&cluster, &mut client) - earlier < 70);
+        (batches == 3).then_some(())
+    });
+    assert_eq!(count("hits") + count("misses") - before, 110 * rounds as u64, "each GET is a hit or a miss");
     let stats = client.ask(["INFO", "commandstats"]).text();
-    assert!(
-        stats.contains(&format!("cmdstat_get:calls={},", KEYS + 200)) && !stats.contains("mget"),
-        "{stats}"
-    );
+    let gets = format!("cmdstat_get:calls={},", KEYS + 110 * rounds);
+    assert!(stats.contains(&gets) && !stats.contains("mget"), "{stats}");
 }
 
 #[test]
@@ -75,19 +91,69 @@ fn a_full_cache_adopts_keys_that_are_read_again_and_ignores_most_others() {
     let count = |name: &str| metric(&cluster, 1, &format!("quorate_cache_{name}_total"));
     let mut new_keys = KEYS..;
     poll("a scan that needs few requests", || {
-        // The metric of requests is renewed with each tick.
-        let (requests, evictions) = (metric(&cluster, 1, "quorate_requests_total"), count("evictions"));
+        let (earlier, evictions) = (requests(&cluster, &mut client), count("evictions"));
         (0..10).for_each(|_| drop(get(&mut client, new_keys.by_ref().take(100))));
-        let after = poll("the requests", || {
-            Some(metric(&cluster, 1, "quorate_requests_total")).filter(|n| *n > requests)
-        });
-        (after - requests < 200 && count("evictions") - evictions < 200).then_some(())
+        (requests(&cluster, &mut client) - earlier < 200 && count("evictions") - evictions < 200)
+            .then_some(())
     });
     poll("hits for all keys that are read again and again", || {
         let before = count("hits");
         get(&mut client, 100..116);
         (count("hits") == before + 16).then_some(())
     });
+}
+
+#[test]
+fn a_cache_with_room_reads_each_new_key_once() {
+    let mut cluster = Cluster::plan(1);
+    cluster.spawn_all();
+    let mut client = cluster.resp_client(1);
+    expect_small_replies(&mut client);
+    let earlier = requests(&cluster, &mut client);
+    (0..10).for_each(|run| drop(get(&mut client, 20 * run..20 * (run + 1))));
+    let sent = requests(&cluster, &mut client) - earlier;
+    assert!((200..=202).contains(&sent), "{sent} requests");
+}
+
+#[test]
+fn a_batch_ends_before_a_forbidden_key() {
+    let cluster = Cluster::start_secured(1);
+    assert_eq!(cluster.root(1).ask("MSET key:1 public secret private"), "+OK");
+    add_user(&cluster, "ann", "+@all ~key:*");
+    let mut client = log_in(&cluster, 1, "ann");
+    expect_small_replies(&mut client);
+    let mut new_keys = 2..;
+    poll("a batch", || {
+        assert_eq!(get(&mut client, [1]), ["public"]);
+        // A miss, and then keys that the cache has already.
+        let gets = new_keys.next().into_iter().chain([1; 50]).map(|n| format!("GET {}", key(n)));
+        let count = |name: &str| metric(&cluster, 1, &format!("quorate_cache_{name}_total"));
+        let (earlier, hits) = (requests(&cluster, &mut client), count("hits"));
+        let replies = run(&mut client, gets.chain(["GET secret", "GET key:1"].map(str::to_owned)));
+        assert!(replies[0] == "nil" && replies[1..51] == ["public"; 50], "{replies:?}");
+        assert!(replies[51].starts_with("-NOPERM") && replies[52] == "public", "{replies:?}");
+        (requests(&cluster, &mut client) - earlier + count("hits") - hits < 20).then_some(())
+    });
+}
+
+#[test]
+fn without_a_leader_each_get_of_a_batch_has_its_own_error() {
+    let mut cluster = Cluster::plan(3);
+    cluster.flags = vec!["--cache-max-memory", "0"];
+    cluster.spawn_all();
+    let mut client = cluster.resp_client(1);
+    poll("a leader", || (get(&mut client, [0]) == ["nil"]).then_some(()));
+    expect_small_replies(&mut client);
+    cluster.kill(2);
+    cluster.kill(3);
+    let (before, replies) = poll("the end of the leader's lease", || {
+        let before = metric(&cluster, 1, "quorate_cache_misses_total");
+        Some((before, get(&mut client, 0..100))).filter(|(_, replies)| replies[0] != "nil")
+    });
+    let is_refusal = |reply: &String| reply.starts_with("-CLUSTERDOWN") || reply.starts_with("-TRYAGAIN");
+    assert!(replies.iter().all(is_refusal), "{replies:?}");
+    let misses = metric(&cluster, 1, "quorate_cache_misses_total") - before;
+    assert_eq!(misses, 200, "the GETs were tried once together, and once alone");
 }
 
 #[test]

@@ -97,11 +97,6 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
     }
 
     #[must_use]
-    pub fn get_key_value(&self, key: &K) -> Option<(&K, &V)> {
-        self.rows.get_key_value(key).map(|(key, row)| (key, &row.value))
-    }
-
-    #[must_use]
     pub fn contains(&self, key: &K) -> bool {
         self.rows.contains_key(key)
     }
@@ -121,17 +116,35 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
 
     /// Inserts or replaces a row. Returns the old value.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
-        let hash = hash_row(self.id, &mut self.scratch, &key, &value);
-        self.digest = self.digest.wrapping_add(hash);
-        self.excess_bytes += excess(self.id, &self.scratch);
-        let old = self.rows.insert(key.clone(), Row { hash, value });
+        let row = self.count_row(&key, value);
+        let old = self.rows.insert(key.clone(), row);
         if let Some(row) = &old {
             self.digest = self.digest.wrapping_sub(row.hash);
             subtract_excess(&mut self.excess_bytes, self.id, &mut self.scratch, &key, &row.value);
         }
         let old = old.map(|row| row.value);
-        self.save_old_row(&key, || old.clone());
+        self.save_old_row(&key, || (key.clone(), old.clone()));
         old
+    }
+
+    /// Like `insert`, for keys that contain more than is compared: replaces the key too. `bare`
+    /// returns an equal key without this content, which a snapshot scan keeps for a new row.
+    pub fn replace(&mut self, key: K, value: V, bare: impl FnOnce(&K) -> K) -> Option<(K, V)> {
+        let old = self.remove_entry(&key);
+        if old.is_none() {
+            self.save_old_row(&key, || (bare(&key), None));
+        }
+        let row = self.count_row(&key, value);
+        self.rows.insert(key, row);
+        old
+    }
+
+    /// Adds a new row to the digest and to `excess_bytes`.
+    fn count_row(&mut self, key: &K, value: V) -> Row<V> {
+        let hash = hash_row(self.id, &mut self.scratch, key, &value);
+        self.digest = self.digest.wrapping_add(hash);
+        self.excess_bytes += excess(self.id, &self.scratch);
+        Row { hash, value }
     }
 
     /// Removes a row. Returns its value.
@@ -144,7 +157,7 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
         let (key, row) = self.rows.remove_entry(key)?;
         self.digest = self.digest.wrapping_sub(row.hash);
         subtract_excess(&mut self.excess_bytes, self.id, &mut self.scratch, &key, &row.value);
-        self.save_old_row(&key, || Some(row.value.clone()));
+        self.save_old_row(&key, || (key.clone(), Some(row.value.clone())));
         Some((key, row.value))
     }
 
@@ -153,7 +166,7 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
     pub fn change<R>(&mut self, key: &K, change: impl FnOnce(&mut V) -> R) -> Option<R> {
         if self.scan.is_some() {
             let old = self.rows.get(key)?.value.clone();
-            self.save_old_row(key, || Some(old));
+            self.save_old_row(key, || (key.clone(), Some(old)));
         }
         let row = self.rows.get_mut(key)?;
         subtract_excess(&mut self.excess_bytes, self.id, &mut self.scratch, key, &row.value);
@@ -167,11 +180,12 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
 
     /// Saves the old value of a changed row for the snapshot scan. Does nothing if the scan has
     /// already passed the key, or if an older value was saved.
-    fn save_old_row(&mut self, key: &K, old: impl FnOnce() -> Option<V>) {
+    fn save_old_row(&mut self, key: &K, old: impl FnOnce() -> (K, Option<V>)) {
         let Some(scan) = self.scan.as_mut().filter(|scan| scan.frozen.is_none()) else { return };
         let ahead = scan.cursor.as_ref().is_none_or(|cursor| key > cursor);
         if ahead && !scan.saved.contains_key(key) {
-            scan.saved.insert(key.clone(), old());
+            let (key, value) = old();
+            scan.saved.insert(key, value);
         }
     }
 

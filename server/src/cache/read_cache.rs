@@ -177,12 +177,15 @@ impl Stripe {
         self.bytes -= self.keys.pop_entry(key).map_or(0, |(old, _)| old.cost());
     }
 
-    /// Remembers a miss. Returns true if the key has probably missed shortly before.
-    fn repeats_miss(&mut self, key: &[u8]) -> bool {
+    fn has_room(&self, max: usize) -> bool {
+        self.bytes + self.last_cost <= max
+    }
+
+    /// Returns the place of a key in `recent_misses`, and what the place holds after its miss.
+    fn recent_miss(&mut self, key: &[u8]) -> (&mut u16, u16) {
         let [a, b, c, d, ..] = xxh3_64(key).to_le_bytes();
-        let (tag, at) = (u16::from_le_bytes([a, b]), usize::from(u16::from_le_bytes([c, d])));
-        let at = at % self.recent_misses.len();
-        std::mem::replace(&mut self.recent_misses[at], tag) == tag
+        let at = usize::from(u16::from_le_bytes([c, d])) % self.recent_misses.len();
+        (&mut self.recent_misses[at], u16::from_le_bytes([a, b]))
     }
 }
 
@@ -262,10 +265,27 @@ impl ReadCache {
     pub fn note_miss(&self, key: &[u8], now: u64) -> bool {
         let mut stripe = self.stripe(key).lock();
         stripe.misses += 1;
-        let is_welcome = stripe.bytes + stripe.last_cost <= self.stripe_max
-            || stripe.repeats_miss(key)
-            || stripe.misses.is_multiple_of(MISSES_PER_SAMPLE);
-        is_welcome && self.stripe_max > 0 && self.lookup(&mut stripe, key, now).is_none()
+        if self.needs_no_copy(&mut stripe, key, now) {
+            return false;
+        }
+        if stripe.has_room(self.stripe_max) {
+            return true;
+        }
+        let (last, tag) = stripe.recent_miss(key);
+        std::mem::replace(last, tag) == tag || stripe.misses.is_multiple_of(MISSES_PER_SAMPLE)
+    }
+
+    /// Predicts the result of `note_miss`, except for its samples. Records no miss.
+    #[must_use]
+    pub fn wants(&self, key: &[u8], now: u64) -> bool {
+        let mut stripe = self.stripe(key).lock();
+        let (last, tag) = stripe.recent_miss(key);
+        (*last == tag || stripe.has_room(self.stripe_max)) && !self.needs_no_copy(&mut stripe, key, now)
+    }
+
+    /// Returns true if the cache is off, or has a valid copy. That copy then counts as used.
+    fn needs_no_copy(&self, stripe: &mut Stripe, key: &[u8], now: u64) -> bool {
+        self.stripe_max == 0 || self.lookup(stripe, key, now).is_some()
     }
 
     /// If the cache has `value` for the key, and may still use it at `now`, returns the time at
@@ -491,6 +511,9 @@ mod tests {
         let sampled = (0..64_000).filter(|n| miss("once", *n)).count();
         assert!((900..1100).contains(&sampled), "{sampled} keys were requested");
         assert!((0..1000).all(|n| miss("twice", n) || miss("twice", n)));
+        assert!(!read_cache.wants(b"k:0", 1) && !read_cache.wants(b"k:0", 1), "to ask is no miss");
+        miss("k", 0);
+        assert!(read_cache.wants(b"k:0", 1));
     }
 
     #[test]
@@ -530,5 +553,12 @@ mod tests {
         read_cache.retain_absent(&mut absent);
         assert_eq!(absent, evicted, "the first key is cached");
         assert_eq!(read_cache.counts().evictions, 1);
+        assert!(!read_cache.note_miss(same_stripe[2].as_bytes(), 1));
+        let first = Bytes::copy_from_slice(same_stripe[0].as_bytes());
+        assert_eq!(
+            fill(&read_cache, &same_stripe[1], "", 1),
+            [(SHARD, first)],
+            "a read in a pipeline is a use"
+        );
     }
 }

@@ -329,6 +329,11 @@ impl<S: Session> Connection<S> {
         {
             let gets = self.answer_gets(dialect, None);
             self.meter.count_gets(gets, 0);
+            // The GETs of a batch stay in the input, for which a node with critical memory closes
+            // the connection. A congested socket would take none of the values.
+            if is_critical() || self.socket.is_congested() {
+                return;
+            }
             let (read_cache, caller) = (&self.node.shared.read_cache, self.session.login().caller());
             self.get_batch = GetBatch::begin(read_cache, caller, &self.reader, &mut self.pipeline);
         }
@@ -350,7 +355,7 @@ impl<S: Session> Connection<S> {
         };
         let values = if let Reply::Array(values) = reply { &values[..] } else { &[] };
         let gets = self.answer_gets(dialect, Some(values));
-        self.pipeline.set_reply_estimate(GetBatch::reply_estimate(values, gets));
+        self.pipeline.set_reply_estimate(GetBatch::reply_estimate(reply, gets));
         self.meter.finish_gets(gets, batch.sent_us, batch.first_key, &self.node);
     }
 

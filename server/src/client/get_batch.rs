@@ -10,13 +10,13 @@
 //!   the moment at which a shard reads its keys is a valid one for each of them.
 //!
 //! Subtlety: MGET brings no grants. So each key that should be cached is also read with a GET,
-//! whose reply is dropped.
+//! whose reply is dropped. If that would be most keys, there is no batch.
 
 use bytes::Bytes;
 use quorate_engine::effect::RequestKind;
-use quorate_protocol::limits::MANY_MAX;
+use quorate_protocol::limits::{MANY_MAX, VALUE_MAX};
 use quorate_protocol::op::Op;
-use quorate_protocol::reply::Reply;
+use quorate_protocol::reply::{Code, Reply};
 
 use super::cached_reads::plain_gets;
 use super::pipeline::Pipeline;
@@ -50,8 +50,13 @@ impl GetBatch {
         if pipeline.reply_estimate_bytes() > REPLY_BYTES_MAX || gets().nth(KEYS_MIN - 1).is_none() {
             return None;
         }
-        let keys: Vec<Bytes> = gets().map(|(key, _)| Bytes::copy_from_slice(key)).collect();
         let sent_us = clock::mono();
+        // The first keys stand for all. Without a batch, the whole run enters the pipeline, so its
+        // keys are not examined again.
+        if gets().take(KEYS_MIN).filter(|(key, _)| read_cache.wants(key, sent_us)).count() > KEYS_MIN / 2 {
+            return None;
+        }
+        let keys: Vec<Bytes> = gets().map(|(key, _)| Bytes::copy_from_slice(key)).collect();
         for key in keys.iter().filter(|key| read_cache.note_miss(key, sent_us)) {
             pipeline.push_unawaited(RequestKind::Op(Op::Get(key.clone())), REPLY_BYTES_MAX);
         }
@@ -60,10 +65,37 @@ impl GetBatch {
         Some(Box::new(Self { request, sent_us, first_key }))
     }
 
-    /// Returns the size to expect of the next replies. `None` if the MGET has failed, or if not all
-    /// of its `values` were used. This keeps the same GETs out of the next batch.
-    pub(super) fn reply_estimate(values: &[Reply], answered: [u64; 2]) -> Option<usize> {
-        let is_complete = answered.iter().sum::<u64>() == values.len() as u64;
-        values.iter().map(Reply::weight).max().filter(|_| is_complete)
+    /// Returns the size to expect of the next replies. If the MGET has left GETs unanswered, the
+    /// size keeps them out of the next batch.
+    pub(super) fn reply_estimate(reply: &Reply, answered: [u64; 2]) -> usize {
+        match reply {
+            Reply::Array(values) if answered.iter().sum::<u64>() == values.len() as u64 => {
+                values.iter().map(Reply::weight).max().unwrap_or(0)
+            }
+            // The GETs will probably fail too. So they go at once, and wait for a leader together.
+            _ if reply.failure().is_some_and(|failure| failure.code != Code::TooBig) => REPLY_BYTES_MAX + 1,
+            _ => VALUE_MAX,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::pipeline::ReplyOrder;
+
+    #[test]
+    fn the_gets_of_a_failed_batch_go_at_once_unless_their_values_are_large() {
+        for (code, expected) in [(Code::ClusterDown, MANY_MAX), (Code::TooBig, 2)] {
+            let mut pipeline = Pipeline::new(ReplyOrder::AsRequested, 1);
+            pipeline.set_reply_estimate(GetBatch::reply_estimate(&Reply::error(code, "why"), [0; 2]));
+            assert!(pipeline.reply_estimate_bytes() > REPLY_BYTES_MAX, "no further batch begins");
+            let mut sent = 0;
+            while !pipeline.is_full() {
+                pipeline.push(RequestKind::UncachedGet("k".into()), None, None, 1, ());
+                sent += 1;
+            }
+            assert_eq!(sent, expected);
+        }
     }
 }

@@ -236,9 +236,8 @@ impl<C> Pipeline<C> {
         self.reply_estimate_bytes
     }
 
-    /// With `None`, the next replies may have any size.
-    pub(super) fn set_reply_estimate(&mut self, bytes: Option<usize>) {
-        self.reply_estimate_bytes = bytes.map_or(VALUE_MAX, |bytes| bytes.max(1));
+    pub(super) fn set_reply_estimate(&mut self, bytes: usize) {
+        self.reply_estimate_bytes = bytes.max(1);
     }
 
     /// Returns true if the reply to the latest request may have to wait for a blocking request,

@@ -318,10 +318,21 @@ impl World {
                     self.checks.hits += 1;
                     self.send_reply(at, counter, request.id, value.map_or(Reply::Nil, Reply::Bulk));
                 }
-                None => left.push(request),
+                None => left.push(self.request_after_miss(id, request)),
             }
         }
         left
+    }
+
+    /// Lets some GETs request no grant, as a full cache does for clients without CLIENT TRACKING.
+    fn request_after_miss(&self, conn: u64, request: Request) -> Request {
+        let is_tracking = self.clients[self.conns[&conn].client].cache.is_some();
+        match request.kind {
+            RequestKind::Op(Op::Get(key)) if !is_tracking && request.id.is_multiple_of(4) => {
+                Request { kind: RequestKind::UncachedGet(key), ..request }
+            }
+            _ => request,
+        }
     }
 
     /// Sends a node's reply to the client. Checks that the replies on an ordered connection come in

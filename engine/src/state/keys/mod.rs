@@ -255,13 +255,13 @@ impl Keys {
 
     /// The row of a key, even if the key has expired.
     fn row(&self, key: &[u8]) -> Option<&Row> {
-        self.rows.get_key_value(&Row::named(key)).map(|(row, _)| row)
+        Row::find(&self.rows, key).map(|(row, _)| row)
     }
 
     /// The row of a key; `None` if the key does not exist or has expired. Records that the key was
     /// used, because eviction prefers unused keys.
     fn live_row(&self, key: &[u8], time: u64) -> Option<&Row> {
-        let (row, touched) = self.rows.get_key_value(&Row::named(key))?;
+        let (row, touched) = Row::find(&self.rows, key)?;
         self.is_live(row, time).then(|| {
             touched.0.set(time);
             row
@@ -288,37 +288,47 @@ impl Keys {
         Err(Reply::error(Code::Err, text))
     }
 
+    /// A value from a log entry must pass `compact_value` first.
     fn put(&mut self, ctx: &Ctx, key: &Bytes, value: Bytes, deadline: Option<Moment>) {
         self.store(Row::new(key, value, ctx.at.serial(), deadline), ctx.time);
     }
 
     /// Adds a row, in place of the one with the same name.
     fn store(&mut self, row: Row, touched: u64) {
-        self.take(&row);
         self.bytes += cost(row.name(), row.value());
-        if let Some(deadlines) = self.deadlines_of(&row) {
-            deadlines.insert(row.by_deadline().clone());
+        let indexed = row.deadline().map(|deadline| (deadline, row.by_deadline().clone()));
+        let old = self.rows.replace(row, Touched(Cell::new(touched)), |row| Row::named(row.name()));
+        // The old row leaves the index first, because it may have the same place there.
+        if let Some((old, _)) = old {
+            self.unindex(&old);
         }
-        self.rows.insert(row, Touched(Cell::new(touched)));
+        if let Some((deadline, row)) = indexed {
+            self.deadlines_like(deadline).insert(row);
+        }
     }
 
-    /// Removes and returns the row that has the name of `named`.
-    fn take(&mut self, named: &Row) -> Option<Row> {
-        let (row, _) = self.rows.remove_entry(named)?;
-        self.bytes -= cost(row.name(), row.value());
-        if let Some(deadlines) = self.deadlines_of(&row) {
-            let existed = deadlines.remove(row.by_deadline());
-            assert!(existed, "every deadline is indexed");
-        }
+    /// Removes and returns the row of a key.
+    fn take(&mut self, key: &[u8]) -> Option<Row> {
+        let (row, _) = self.rows.remove_entry(&Row::named(key))?;
+        self.unindex(&row);
         Some(row)
     }
 
     fn remove(&mut self, key: &[u8]) -> bool {
-        self.take(&Row::named(key)).is_some()
+        self.take(key).is_some()
     }
 
-    fn deadlines_of(&mut self, row: &Row) -> Option<&mut BTreeSet<ByDeadline>> {
-        Some(&mut self.deadlines[usize::from(matches!(row.deadline()?, Moment::Shard(_)))])
+    /// Removes a row that has left the table from `bytes` and `deadlines`.
+    fn unindex(&mut self, row: &Row) {
+        self.bytes -= cost(row.name(), row.value());
+        if let Some(deadline) = row.deadline() {
+            let existed = self.deadlines_like(deadline).remove(row.by_deadline());
+            assert!(existed, "every deadline is indexed");
+        }
+    }
+
+    fn deadlines_like(&mut self, deadline: Moment) -> &mut BTreeSet<ByDeadline> {
+        &mut self.deadlines[usize::from(matches!(deadline, Moment::Shard(_)))]
     }
 
     /// Applies FLUSHALL. Freeing the memory of a million rows takes a large part of a second, so it

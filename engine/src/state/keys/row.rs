@@ -15,17 +15,20 @@ use triomphe::ThinArc;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::compact_bytes::{INLINE_VALUE_MAX, compact_value};
+use crate::state::ordered_table::Table;
 
-#[derive(Debug, Clone, Copy, Default)]
+/// A name and a value up to this total length are joined on the stack.
+const JOINED_ON_STACK_MAX: usize = 128;
+
+#[derive(Debug, Clone, Copy)]
 enum DeadlineKind {
-    #[default]
     None,
     Unix,
     Shard,
 }
 
 /// An `Option<Moment>` would need 8 bytes more than the two fields of the deadline.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Header {
     version: u64,
     deadline_ms: u64,
@@ -62,7 +65,8 @@ impl ByDeadline {
 pub(super) struct Row {
     /// With the hash in the table, a search reads only the row that it finds.
     hash: u64,
-    data: ByDeadline,
+    /// `None` in the bound of a search (`first_with`), which therefore needs no allocation.
+    data: Option<ByDeadline>,
 }
 
 fn length(bytes: &[u8]) -> u32 {
@@ -70,32 +74,61 @@ fn length(bytes: &[u8]) -> u32 {
 }
 
 impl Row {
+    /// Copies a short value, and shares a large one. See `compact_value`.
     pub(super) fn new(name: &[u8], value: Bytes, version: u64, deadline: Option<Moment>) -> Self {
+        if value.len() <= INLINE_VALUE_MAX {
+            Self::inline(name, &value, version, deadline)
+        } else {
+            Self::from_parts(name, name, Some(Box::new(value)), version, deadline)
+        }
+    }
+
+    /// Like `new`, for a value of at most `INLINE_VALUE_MAX` bytes.
+    pub(super) fn inline(name: &[u8], value: &[u8], version: u64, deadline: Option<Moment>) -> Self {
+        let mut buffer = [0; JOINED_ON_STACK_MAX];
+        let Some(joined) = buffer.get_mut(..name.len() + value.len()) else {
+            return Self::from_parts(name, &[name, value].concat(), None, version, deadline);
+        };
+        joined[..name.len()].copy_from_slice(name);
+        joined[name.len()..].copy_from_slice(value);
+        Self::from_parts(name, joined, None, version, deadline)
+    }
+
+    /// `bytes` is the name, followed by the value unless that is large.
+    fn from_parts(
+        name: &[u8],
+        bytes: &[u8],
+        large_value: Option<Box<Bytes>>,
+        version: u64,
+        deadline: Option<Moment>,
+    ) -> Self {
         let (deadline_kind, deadline_ms) = match deadline {
             None => (DeadlineKind::None, 0),
             Some(Moment::Unix(ms)) => (DeadlineKind::Unix, ms),
             Some(Moment::Shard(ms)) => (DeadlineKind::Shard, ms),
         };
-        let header =
-            Header { version, deadline_ms, deadline_kind, name_len: length(name), large_value: None };
-        let data = if value.len() <= INLINE_VALUE_MAX {
-            ThinArc::from_header_and_slice(header, &[name, &value].concat())
-        } else {
-            let large_value = Some(Box::new(compact_value(value)));
-            ThinArc::from_header_and_slice(Header { large_value, ..header }, name)
-        };
-        Self { hash: xxh3_64(name), data: ByDeadline(data) }
+        let header = Header { version, deadline_ms, deadline_kind, name_len: length(name), large_value };
+        Self { hash: xxh3_64(name), data: Some(ByDeadline(ThinArc::from_header_and_slice(header, bytes))) }
     }
 
-    /// Returns a row with which to search for this name.
+    /// Returns a row without a value, which is equal to all rows with this name.
     pub(super) fn named(name: &[u8]) -> Self {
-        let header = Header { name_len: length(name), ..Header::default() };
-        Self { hash: xxh3_64(name), data: ByDeadline(ThinArc::from_header_and_slice(header, name)) }
+        Self::from_parts(name, name, None, 0, None)
     }
 
-    /// Returns a row that is sorted before all keys with this hash.
+    /// Returns a bound that is sorted before all keys with this hash. It can only be compared.
     pub(super) fn first_with(hash: u64) -> Self {
-        Self { hash, ..Self::named(&[]) }
+        Self { hash, data: None }
+    }
+
+    /// Searches for the row with this name.
+    pub(super) fn find<'a, V: Clone + Wire>(
+        rows: &'a Table<Self, V>,
+        name: &[u8],
+    ) -> Option<(&'a Self, &'a V)> {
+        let hash = xxh3_64(name);
+        let mut candidates = rows.range(Self::first_with(hash)..).take_while(|(row, _)| row.hash == hash);
+        candidates.find(|(row, _)| row.name() == name)
     }
 
     pub(super) fn hash(&self) -> u64 {
@@ -103,27 +136,27 @@ impl Row {
     }
 
     pub(super) fn name(&self) -> &[u8] {
-        self.data.name()
+        self.by_deadline().name()
     }
 
     pub(super) fn value(&self) -> &[u8] {
-        self.data.value()
+        self.by_deadline().value()
     }
 
     /// Returns a copy of a short value, and shares a large one.
     pub(super) fn to_value(&self) -> Bytes {
-        let large = self.data.header().large_value.as_deref();
+        let large = self.by_deadline().header().large_value.as_deref();
         large.map_or_else(|| Bytes::copy_from_slice(self.value()), Bytes::clone)
     }
 
     /// The log position of the last write, as a number (`LogPos::serial`).
     pub(super) fn version(&self) -> u64 {
-        self.data.header().version
+        self.by_deadline().header().version
     }
 
     /// The time after which the key expires; `None` if it never expires.
     pub(super) fn deadline(&self) -> Option<Moment> {
-        let header = self.data.header();
+        let header = self.by_deadline().header();
         match header.deadline_kind {
             DeadlineKind::None => None,
             DeadlineKind::Unix => Some(Moment::Unix(header.deadline_ms)),
@@ -132,7 +165,7 @@ impl Row {
     }
 
     pub(super) fn by_deadline(&self) -> &ByDeadline {
-        &self.data
+        self.data.as_ref().expect("a bound is only compared")
     }
 }
 
@@ -148,7 +181,8 @@ impl Wire for Row {
     }
 
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {
-        Ok(Self::new(&Bytes::take(input)?, Bytes::take(input)?, u64::take(input)?, Wire::take(input)?))
+        let (name, value) = (Bytes::take(input)?, Bytes::take(input)?);
+        Ok(Self::new(&name, compact_value(value), u64::take(input)?, Wire::take(input)?))
     }
 }
 
@@ -178,7 +212,10 @@ macro_rules! sorted_by {
     };
 }
 
-sorted_by!(Row, |a: &Row, b: &Row| a.hash.cmp(&b.hash).then_with(|| a.name().cmp(b.name())));
+sorted_by!(Row, |a: &Row, b: &Row| {
+    let by_name = || a.data.as_ref().map(ByDeadline::name).cmp(&b.data.as_ref().map(ByDeadline::name));
+    a.hash.cmp(&b.hash).then_with(by_name)
+});
 sorted_by!(ByDeadline, |a: &ByDeadline, b: &ByDeadline| {
     a.deadline_ms().cmp(&b.deadline_ms()).then_with(|| a.name().cmp(b.name()))
 });
@@ -186,10 +223,14 @@ sorted_by!(ByDeadline, |a: &ByDeadline, b: &ByDeadline| {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::ordered_table::Rows;
+    use crate::state::table_id::TableId;
 
     #[test]
     fn a_row_is_encoded_as_its_name_value_version_and_deadline() {
-        for len in [0, 1, INLINE_VALUE_MAX, INLINE_VALUE_MAX + 1] {
+        for len in
+            [0, 1, JOINED_ON_STACK_MAX - 4, JOINED_ON_STACK_MAX - 3, INLINE_VALUE_MAX, INLINE_VALUE_MAX + 1]
+        {
             for deadline in [None, Some(Moment::Unix(0)), Some(Moment::Shard(u64::MAX))] {
                 let value = Bytes::from(alloc::vec![7; len]);
                 let encoded = ((Bytes::from("name"), value.clone()), (9u64, deadline)).to_wire();
@@ -211,7 +252,29 @@ mod tests {
 
     #[test]
     fn names_with_the_same_hash_are_different_rows() {
-        let [a, b] = [b"a", b"b"].map(|name| Row { hash: 5, ..Row::named(name) });
-        assert!(Row::first_with(5) < a && a < b && b < Row::first_with(6));
+        let hash = xxh3_64(b"b");
+        let rows = ["", "a", "b", "c"].map(|name| Row { hash, ..Row::named(name.as_bytes()) });
+        assert!(Row::first_with(hash) < rows[0] && rows[3] < Row::first_with(hash + 1));
+        let mut table = Table::with_rows(TableId::Keys, rows.into_iter().zip(0u64..));
+        assert_eq!(Row::find(&table, b"b").map(|(_, value)| *value), Some(2));
+        assert_eq!(table.remove(&Row::named(b"b")), Some(2));
+        assert_eq!((Row::find(&table, b"b"), table.len()), (None, 3));
+    }
+
+    #[test]
+    fn a_snapshot_scan_keeps_only_the_values_that_it_writes() {
+        let values = [1, 2, 3].map(|byte| Bytes::from(alloc::vec![byte; INLINE_VALUE_MAX + 1]));
+        let row = |name: &str, at: usize| Row::new(name.as_bytes(), values[at].clone(), 1, None);
+        let mut table = Table::with_rows(TableId::Keys, [(row("old", 0), 0u8)]);
+        table.begin_snapshot_scan();
+        for (name, at) in [("old", 1), ("new", 1), ("old", 2), ("new", 2)] {
+            table.replace(row(name, at), 0, |row| Row::named(row.name()));
+        }
+        assert_eq!(values.each_ref().map(Bytes::is_unique), [false, true, false]);
+        let mut written = Vec::new();
+        assert_eq!(table.write_rows(usize::MAX, &mut written), (1, false));
+        assert_eq!(written, (row("old", 0), 0u8).to_wire());
+        let fresh = Table::with_rows(TableId::Keys, [(row("old", 2), 0u8), (row("new", 2), 0)]);
+        assert_eq!(table.digest(), fresh.digest());
     }
 }

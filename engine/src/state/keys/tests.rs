@@ -85,6 +85,42 @@ fn a_failed_condition_changes_nothing() {
 }
 
 #[test]
+fn an_integer_has_one_spelling() {
+    for number in [0, 7, -7, 10, i64::MIN, i64::MAX] {
+        assert_eq!(write::parse_integer(number.to_string().as_bytes()), Some(number));
+    }
+    for text in ["", "-", "-0", "00", "07", "-07", "+7", " 7", "7 ", "7x", "--7", "9223372036854775808"] {
+        assert_eq!(write::parse_integer(text.as_bytes()), None, "{text}");
+    }
+}
+
+#[test]
+fn a_full_shard_takes_a_set_that_needs_no_more_memory() {
+    let mut s = Script::new();
+    s.put("k", "1");
+    s.store.bytes = STORE_MAX;
+    s.put("k", "2");
+    assert!(s.set("k", "33", When::Always, Expiry::Never, false).failure().is_some());
+    assert_eq!(s.get("k").as_deref(), Some("2"));
+}
+
+#[test]
+fn a_large_value_is_copied_out_of_its_log_entry_and_then_stays_in_place() {
+    let mut s = Script::new();
+    let (key, value) = (bytes("k"), Bytes::from(alloc::vec![7; 1000]));
+    let place = |s: &Script| s.store.row(b"k").unwrap().value().as_ptr();
+    s.apply(Op::MSet(MSet { pairs: alloc::vec![(key.clone(), value.clone())], absent: false }));
+    assert_ne!(place(&s), value.as_ptr());
+    let (when, expiry) = (When::Always, Expiry::After(5000));
+    s.apply(Op::Set(Set { key: key.clone(), value: value.clone(), when, expiry, get: false }));
+    let copy = place(&s);
+    assert_ne!(copy, value.as_ptr());
+    s.apply(Op::SetBit(SetBit { key: key.clone(), offset: 0, bit: true }));
+    assert_eq!(s.apply(Op::Persist(key)), Reply::Int(1));
+    assert_eq!(place(&s), copy);
+}
+
+#[test]
 fn keys_expire_by_shard_time_at_a_log_entry() {
     let mut s = Script::new();
     s.set("k", "v", When::Always, Expiry::After(1500), false);

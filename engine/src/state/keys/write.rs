@@ -3,7 +3,6 @@
 //! They follow the Redis 7.4 command reference. `tests/suites/third_party_tools.rs` compares the
 //! replies with those of Redis.
 
-use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::limits::VALUE_MAX;
@@ -16,6 +15,7 @@ use quorate_protocol::reply::{Code, Reply};
 use super::decimal;
 use super::long_float::SumError;
 use super::{Keys, Row, cost};
+use crate::compact_bytes::compact_value;
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::Ctx;
 
@@ -23,7 +23,13 @@ impl Keys {
     /// Applies SET with its condition and its deadline.
     pub(super) fn set(&mut self, ctx: &Ctx, op: Set) -> Reply {
         self.remove_expired(ctx, &op.key);
-        let old = self.live_row(&op.key, ctx.time);
+        // The old row does not matter to a plain SET that fits even as a new key.
+        let is_plain = matches!(
+            op,
+            Set { when: When::Always, get: false, expiry: Expiry::Never | Expiry::After(1..), .. }
+        );
+        let skips_lookup = is_plain && self.check_capacity(growth(None, &op.key, op.value.len())).is_ok();
+        let old = if skips_lookup { None } else { self.live_row(&op.key, ctx.time) };
         let old_value = op.get.then(|| old.map_or(Reply::Nil, |row| Reply::Bulk(row.to_value())));
         if !self.holds(&op.when, old) {
             return old_value.unwrap_or(Reply::Nil);
@@ -38,7 +44,7 @@ impl Keys {
         if let Err(full) = self.check_capacity(growth) {
             return full;
         }
-        self.put_until(ctx, &op.key, op.value, deadline, old);
+        self.put_until(ctx, &op.key, compact_value(op.value), deadline, old);
         old_value.unwrap_or(Reply::OK)
     }
 
@@ -77,7 +83,7 @@ impl Keys {
             return full;
         }
         for (key, value) in pairs {
-            self.put(ctx, &key, value, None);
+            self.put(ctx, &key, compact_value(value), None);
         }
         if absent { Reply::Int(1) } else { Reply::OK }
     }
@@ -106,11 +112,12 @@ impl Keys {
         let Some(sum) = number.checked_add(op.by) else {
             return Reply::error(Code::Err, "increment or decrement would overflow");
         };
-        let value = Bytes::from(format!("{sum}"));
+        let mut digits = itoa::Buffer::new();
+        let value = digits.format(sum).as_bytes();
         if let Err(full) = self.check_capacity(growth(old, &op.key, value.len())) {
             return full;
         }
-        self.put(ctx, &op.key, value, deadline);
+        self.store(Row::inline(&op.key, value, ctx.at.serial(), deadline), ctx.time);
         Reply::Int(sum)
     }
 
@@ -142,7 +149,7 @@ impl Keys {
         if let Err(full) = self.check_capacity(growth(old, key, length)) {
             return full;
         }
-        let old = self.take(&Row::named(key));
+        let old = self.take(key);
         let (value, deadline) = old.map(|row| (row.to_value(), row.deadline())).unwrap_or_default();
         // The old row is gone, so this copies a large value only if a reader still uses it.
         let mut value = Vec::from(value);
@@ -320,6 +327,6 @@ fn deadline(ctx: &Ctx, expiry: Expiry, old: Option<Moment>) -> Option<Moment> {
 /// Parses a decimal integer of at most 64 bits. As in Redis, spaces, a plus sign and leading zeros
 /// are not allowed.
 pub(super) fn parse_integer(text: &[u8]) -> Option<i64> {
-    let number: i64 = core::str::from_utf8(text).ok()?.parse().ok()?;
-    (format!("{number}").as_bytes() == text).then_some(number)
+    let is_canonical = matches!(text, [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
+    core::str::from_utf8(text).ok().filter(|_| is_canonical)?.parse().ok()
 }
