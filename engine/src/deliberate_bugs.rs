@@ -167,6 +167,8 @@ bugs! {
     ExecUnchecked,
     /// A transaction is executed although a key has changed that the client had watched (WATCH).
     WatchIgnored,
+    /// A read overtakes an earlier one of its connection that waits for a reservation.
+    ReservationReadOvertaken,
 
     /// PUB returns an ID but does not store the message.
     LostMessage,

@@ -4,12 +4,13 @@ use bytes::Bytes;
 use quorate_engine::effect::TICK;
 use quorate_protocol::limits::RESERVATION_HOLD;
 use quorate_protocol::op::{Commands, Multi, Op, Reserve};
-use quorate_protocol::reply::Reply;
+use quorate_protocol::reply::{Code, Reply};
 
 use crate::simulated_cluster::{SimulatedCluster, get, set};
 
 const KEY: &str = "{a}key";
 const BESIDE: &str = "{a}beside";
+const IN_FLIGHT_MAX: usize = 32;
 const HOLD_TICKS: u64 = RESERVATION_HOLD * 1000 / TICK;
 
 fn reserve() -> Op {
@@ -38,6 +39,8 @@ fn call(cluster: &mut SimulatedCluster, node: u64, op: Op) -> Option<Reply> {
 /// Returns a cluster in which node 1 has reserved `KEY`, and the version of the key.
 fn reserved() -> (SimulatedCluster, u64) {
     let mut cluster = SimulatedCluster::new(3);
+    cluster.in_flight_max = Some(IN_FLIGHT_MAX);
+    (1..=3).for_each(|node| cluster.start(node));
     (1..=3).for_each(|node| assert_eq!(call(&mut cluster, node, set(KEY, "old")), Some(Reply::OK)));
     let (value, version) = value_and_version(call(&mut cluster, 1, reserve()));
     assert_eq!(value, Reply::text("old"));
@@ -81,4 +84,16 @@ fn a_reservation_ends_by_itself_and_a_late_transaction_fails() {
     assert_eq!(cluster.answer(2, write), Some(Reply::OK));
     assert_eq!(call(&mut cluster, 1, commit(version, "late")), Some(Reply::Nil));
     assert_eq!(call(&mut cluster, 3, get(KEY)), Some(Reply::text("new")));
+}
+
+#[test]
+fn a_rejected_transaction_ends_the_reservation() {
+    let (mut cluster, version) = reserved();
+    let write = cluster.submit_next(2, vec![set(KEY, "new"); IN_FLIGHT_MAX]);
+    cluster.run(1);
+    assert_eq!(cluster.answer(2, write), None);
+    let reply = call(&mut cluster, 1, commit(version, "script")).unwrap();
+    assert_eq!(reply.failure().map(|failure| failure.code), Some(Code::Busy));
+    cluster.run(1);
+    assert_eq!(cluster.answer(2, write), Some(Reply::OK));
 }

@@ -13,7 +13,8 @@ use bytes::Bytes;
 
 use crate::acl::{Access, NamePattern, NameRule, User};
 use crate::command::{
-    AclCommand, Command, ConnectionCommand, NodeCommand, ScriptCommand, Spec, TABLE, Track, Verb, find,
+    AclCommand, Command, ConnectionCommand, Family, Flags, NodeCommand, ScriptCommand, Spec, TABLE, Track,
+    Verb, find,
 };
 use crate::limits::NAME_MAX;
 use crate::live_messages::{ChannelKind, ChannelNames, LiveCommand};
@@ -53,6 +54,8 @@ pub struct Rights {
     /// The subcommands for which the opposite holds.
     exceptions: Vec<Verb>,
     may_use_get: bool,
+    /// True if some command is allowed that changes the keys that it names.
+    may_change_keys: bool,
 }
 
 impl Rights {
@@ -72,8 +75,12 @@ impl Rights {
             exceptions.extend(Verb::all_of(spec).skip(1).filter(|&verb| allows(verb) != is_allowed));
         }
         let may_use_get = find(b"GET").is_some_and(|get| commands[usize::from(get.number)]);
+        let may_change_keys = TABLE.iter().any(|spec| {
+            let changes_keys = spec.family == Family::Keys && spec.flags.has(Flags::WRITE) && spec.keys.0 > 0;
+            changes_keys && commands[usize::from(spec.number)]
+        });
         let (names, channels) = (user.names.clone(), user.channels.clone());
-        Self { user: user.name.clone(), names, channels, commands, exceptions, may_use_get }
+        Self { user: user.name.clone(), names, channels, commands, exceptions, may_use_get, may_change_keys }
     }
 
     /// The name of the user.
@@ -91,7 +98,7 @@ impl Rights {
     /// Returns true if the user may change this key.
     #[must_use]
     pub fn may_write(&self, key: &[u8]) -> bool {
-        self.has_access(key, false, Access::Write)
+        self.may_change_keys && self.has_access(key, false, Access::Write)
     }
 
     /// Checks a key that a transaction watches, or that the node copies for a script.

@@ -167,6 +167,44 @@ fn a_script_sees_the_deadline_and_not_an_earlier_time_than_the_one_before() {
 }
 
 #[test]
+fn a_deadline_that_passes_before_the_commit_misleads_no_later_script() {
+    let cluster = Cluster::start(1);
+    let mut first = cluster.resp_client(1);
+    let soon = "local t = redis.call('time') local soon = t[1] * 1000 + math.floor(t[2] / 1000) + 1";
+    // The second script delays the commit until the deadline of the first one has passed.
+    let mut run = |early: &str, late: &str| {
+        first.ask(["DEL", "{t}n"]);
+        let (early, late) = (format!("{soon} {early}"), format!("{soon} for i = 1, 3e5 do end {late}"));
+        let mut scripts = [&early, &late].map(|script| (cluster.resp_client(1), eval(script).to_vec()));
+        let reply = together(&mut first, &mut scripts).remove(1);
+        (reply, first.ask(["PTTL", "{t}n"]).text())
+    };
+    let limiter = "if redis.call('incr', KEYS[1]) == 1 then redis.call('pexpireat', KEYS[1], soon) end";
+    assert_ne!(run(limiter, limiter).1, "-1", "the counter has no TTL");
+    for early in [
+        "redis.call('set', KEYS[1], 'early', 'nx', 'pxat', soon)",
+        "if redis.call('setnx', KEYS[1], 'early') == 1 then redis.call('getex', KEYS[1], 'pxat', soon) end",
+    ] {
+        let (reply, ttl) = run(early, "return redis.call('setnx', KEYS[1], 'late')");
+        assert_eq!(reply == "1", ttl == "-1", "{early}: SETNX returns {reply}, and the TTL is {ttl}");
+    }
+}
+
+#[test]
+fn a_script_that_only_publishes_succeeds_on_a_reserved_key() {
+    let cluster = Cluster::start(1);
+    let (mut client, mut subscriber) = (cluster.resp_client(1), cluster.client(1));
+    assert_eq!(subscriber.ask("SUBSCRIBE news"), "subscribe news 1");
+    client.ask(["MSET", "{t}n", "{t}a", "{t}a", "{t}b", "{t}b", "found"]);
+    // A script that needs further keys twice reserves its keys.
+    let script = "local name = KEYS[1] for i = 1, 3 do name = redis.call('get', name) or '{t}n' end \
+                  redis.call('publish', 'news', name) return name";
+    assert_eq!(client.ask(eval(script)).text(), "found");
+    assert_eq!(client.ask(["PUBLISH", "news", "end"]).text(), "1");
+    assert_eq!([subscriber.line(), subscriber.line()], ["message news found", "message news end"]);
+}
+
+#[test]
 fn each_script_has_its_own_rights_and_tracking() {
     let cluster = Cluster::start_secured(1);
     add_user(&cluster, "all", "+@all ~*");

@@ -213,6 +213,8 @@ pub(crate) struct SimulatedCluster {
     pub(crate) users: BTreeMap<NodeId, (Vec<User>, u64)>,
     /// The highest feature level that nodes allow if they start from now on.
     pub(crate) max_level: FeatureLevel,
+    /// Replaces `Config::in_flight_max` at the next start of a node.
+    pub(crate) in_flight_max: Option<usize>,
     /// The log lines of all nodes.
     pub(crate) logs: Vec<(NodeId, String)>,
     /// If set, measures the work of a turn: a function that reads two counters of an engine, and
@@ -270,6 +272,7 @@ impl SimulatedCluster {
             cached_until: BTreeMap::new(),
             users: BTreeMap::new(),
             max_level: FeatureLevel::NEWEST,
+            in_flight_max: None,
             logs: Vec::new(),
             turn_work: None,
         };
@@ -288,6 +291,7 @@ impl SimulatedCluster {
         (config.log_floor, config.bug) = (self.log_floor, self.bug);
         (config.store_memory, config.store_evicts) = self.store;
         config.max_level = self.max_level;
+        config.in_flight_max = self.in_flight_max.unwrap_or(config.in_flight_max);
         self.users.remove(&node);
         self.nodes.insert(node, Engine::new(self.now, config, recovered));
         let others: Vec<NodeId> = self.nodes.keys().copied().filter(|other| *other != node).collect();

@@ -39,6 +39,19 @@ fn check(rules: &str, allowed: &str, refused: &str) {
 }
 
 #[test]
+fn to_write_a_key_takes_a_command_and_a_pattern() {
+    for (rules, expected) in [
+        ("+@all ~k", true),
+        ("+incr ~k", true),
+        ("+@all %R~k", false),
+        ("+@all -@write ~*", false),
+        ("+@read +@scripting +@lock +@queue +@transaction ~*", false),
+    ] {
+        assert_eq!(rights(rules).may_write(b"k"), expected, "{rules}");
+    }
+}
+
+#[test]
 fn a_command_that_shows_the_old_value_needs_both_rights() {
     let both = "SET k v GET, GETSET k v, GETDEL k, GETEX k PERSIST, INCR k, INCRBYFLOAT k 1, SETBIT k 0 1, \
                 SET k v IFEQ a, SET k v IFNE a, DELEX k IFEQ a, GETV k FILL 5, RENAME k k2, COPY k k2, \

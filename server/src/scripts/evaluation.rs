@@ -17,6 +17,7 @@ use super::key_values::KeyValues;
 use super::library::ScriptLibrary;
 use super::random::Random;
 use super::reply::ScriptReply;
+use super::source::Source;
 use super::ticket::Ticket;
 use super::work_limit::Work;
 use crate::access::Caller;
@@ -80,7 +81,8 @@ pub(super) struct Evaluation {
 
 impl Evaluation {
     /// `text` is the script that `eval` contains or names.
-    pub(super) fn new(eval: Eval, text: Bytes, client: ScriptClient, ticket: Arc<Ticket>) -> Self {
+    pub(super) fn new(mut eval: Eval, text: Bytes, client: ScriptClient, ticket: Arc<Ticket>) -> Self {
+        eval.read_only |= Source::new(&text).is_read_only();
         Self {
             // Libraries pass an empty name for a key that the script does not need.
             keys: eval.keys.iter().filter(|key| !key.is_empty()).cloned().collect(),
@@ -122,14 +124,14 @@ impl Evaluation {
         // The names of further keys may depend on a key that others change.
         let is_disturbed = is_contended || self.attempts > 0 || self.incomplete_runs > 1;
         is_disturbed
-            && !self.eval.read_only
+            && self.reservable_keys().next().is_some()
             && self.last_work.cpu_us < RESERVATION_HOLD * 1000
             && self.client.level.has(LevelChange::KeyReservations)
     }
 
-    /// A user may delay only the writes of keys that it could also write itself.
+    /// A script may delay only the writes of keys that it could also write itself.
     pub(super) fn reservable_keys(&self) -> impl Iterator<Item = &Bytes> {
-        self.keys.iter().filter(|key| self.client.caller.may_write(key))
+        self.keys.iter().filter(|key| !self.eval.read_only && self.client.caller.may_write(key))
     }
 
     /// Returns the time that the script sees. It is not before that of an `earlier` script.

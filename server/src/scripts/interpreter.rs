@@ -63,16 +63,12 @@ struct Running {
     is_resp3: bool,
 }
 
-struct Compiled {
-    bytecode: Vec<u8>,
-    read_only: bool,
-}
-
 struct Interpreter {
     lua: Lua,
     /// The function of the prelude that runs a script.
     run: Function,
-    compiled: LruCache<Bytes, Rc<Compiled>>,
+    /// The bytecode of recent scripts, by their texts.
+    compiled: LruCache<Bytes, Rc<[u8]>>,
 }
 
 /// Runs a script on a copy of its keys. Returns its reply or its error, the copy with the changes,
@@ -84,14 +80,14 @@ pub(super) fn run(
     random: Random,
 ) -> Result<(ScriptReply, KeyCopy, Work), Reply> {
     with_interpreter(|interpreter| {
-        let compiled = interpreter.compile(text)?;
-        let copy = if eval.read_only || compiled.read_only { copy.read_only() } else { copy };
+        let bytecode = interpreter.compile(text)?;
+        let copy = if eval.read_only { copy.read_only() } else { copy };
         interpreter.lua.set_app_data(Running { copy, random, is_resp3: false });
         // The reply and the changed keys are copies of what Lua holds, so it gets half of the room.
         let room = (memory::room_bytes() / 2).max(MEMORY_MIN);
         let limit = MEMORY_MAX.min(interpreter.lua.used_memory().saturating_add(room));
         interpreter.lua.set_memory_limit(limit)?;
-        let (reply, work) = work_limit::limited(|| interpreter.run(&compiled.bytecode, eval));
+        let (reply, work) = work_limit::limited(|| interpreter.run(&bytecode, eval));
         let running: Running = interpreter.lua.remove_app_data().expect("it was set above");
         let failure = |error| {
             if limit < MEMORY_MAX && error_text(&error).contains(OUT_OF_MEMORY) {
@@ -132,13 +128,11 @@ impl Interpreter {
         Ok(Self { lua, run, compiled: LruCache::new(COMPILED_MAX) })
     }
 
-    fn compile(&mut self, text: &[u8]) -> Result<Rc<Compiled>, Error> {
+    fn compile(&mut self, text: &[u8]) -> Result<Rc<[u8]>, Error> {
         if let Some(compiled) = self.compiled.get(text) {
             return Ok(Rc::clone(compiled));
         }
-        let source = Source::new(text);
-        let compiled =
-            Rc::new(Compiled { bytecode: COMPILER.compile(source.text)?, read_only: source.read_only });
+        let compiled: Rc<[u8]> = COMPILER.compile(Source::new(text).to_luau())?.into();
         self.compiled.put(Bytes::copy_from_slice(text), Rc::clone(&compiled));
         Ok(compiled)
     }

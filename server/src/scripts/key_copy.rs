@@ -11,7 +11,7 @@ use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::LogPos;
 use quorate_protocol::limits::{MANY_MAX, MULTI_MAX, REQUEST_MAX};
 use quorate_protocol::live_messages::{LiveCommand, LiveMessage};
-use quorate_protocol::op::{ExpireTime, Expiry, Moment, Op, Set, When};
+use quorate_protocol::op::{Expire, ExpireAt, ExpireTime, Expiry, GetEx, Moment, Op, Set, When};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::key_values::{KeyValue, KeyValues};
@@ -25,6 +25,8 @@ pub(super) struct KeyCopy {
     keys: Keys,
     /// The version of each key when it was read; 0 if the key did not exist.
     versions: BTreeMap<Bytes, u64>,
+    /// The deadlines of the keys when they were read.
+    read_deadlines: BTreeMap<Bytes, u64>,
     /// The reply to TIME: seconds since 1970, and microseconds.
     time: (u64, u64),
     /// The time of the commands, in milliseconds since 1970. It stands still while the script runs.
@@ -42,6 +44,8 @@ pub(super) struct KeyCopy {
     /// The messages of PUBLISH, each with the position of its reply in the reply to the
     /// transaction.
     pub(super) messages: Vec<(usize, LiveMessage)>,
+    /// True if the keys that exist after `commands` may depend on the time of the commit.
+    pub(super) depends_on_commit_time: bool,
     bytes: usize,
 }
 
@@ -57,6 +61,7 @@ impl KeyCopy {
         let mut copy = Self {
             keys: Keys::new(),
             versions: BTreeMap::new(),
+            read_deadlines: BTreeMap::new(),
             time,
             command_time_ms: values.time_ms,
             level,
@@ -66,10 +71,12 @@ impl KeyCopy {
             guessed: None,
             commands: Vec::new(),
             messages: Vec::new(),
+            depends_on_commit_time: false,
             bytes: 0,
         };
         for (key, read) in keys.filter_map(|key| values.by_key.get_key_value(key)) {
             copy.versions.insert(key.clone(), read.version);
+            copy.read_deadlines.extend(read.read_deadline_ms.map(|ms| (key.clone(), ms)));
             if let Some(value) = &read.value {
                 // A key exists until the millisecond of its deadline is over. But SET removes a key
                 // in this millisecond.
@@ -89,7 +96,8 @@ impl KeyCopy {
             let Some(stored) = values.by_key.get_mut(&key) else { continue };
             let reads = [Op::Get(key.clone()), Op::ExpireTime(ExpireTime { key, millis: true })];
             let [value, deadline] = reads.map(|op| self.keys.read(&op, self.command_time_ms));
-            *stored = KeyValue::new(stored.version, &value, &deadline);
+            let read_deadline_ms = stored.read_deadline_ms;
+            *stored = KeyValue { read_deadline_ms, ..KeyValue::new(stored.version, &value, &deadline) };
         }
     }
 
@@ -156,11 +164,29 @@ impl KeyCopy {
         if let Some(refusal) = self.count(op.weight()) {
             return refusal;
         }
+        self.depends_on_commit_time |= self.has_racing_deadline(&op);
         let reply = self.apply(op.clone());
         if reply.failure().is_none() {
             self.commands.push(op);
         }
         reply
+    }
+
+    /// Returns true if the command sets a deadline that may have passed for the shard and not for
+    /// the copy, or the reverse. Such a deadline removes the key at once.
+    fn has_racing_deadline(&self, op: &Op) -> bool {
+        let (Op::Set(Set { key, expiry: Expiry::At(at), .. })
+        | Op::GetEx(GetEx { key, expiry: Expiry::At(at) })
+        | Op::ExpireAt(ExpireAt { key, at, .. })) = op
+        else {
+            // In the last millisecond of a key, PEXPIRE 0 does not remove it.
+            return matches!(op, Op::Expire(Expire { ms: 0, .. }));
+        };
+        // The transaction fails after the deadline that was read, because the version has changed.
+        // So a later deadline is safe. So is the same one, if the key still has it.
+        let (_, present) = self.keys.version_and_deadline(key, self.command_time_ms);
+        let is_safe = |&ms: &u64| *at > Moment::Unix(ms) || (*at == Moment::Unix(ms) && present == Some(ms));
+        !self.read_deadlines.get(key).is_some_and(is_safe)
     }
 
     /// Counts the size of a change. Returns an error if the script may not make it.

@@ -15,13 +15,15 @@ pub(super) struct KeyValue {
     pub(super) value: Option<Bytes>,
     /// In milliseconds since 1970.
     pub(super) deadline_ms: Option<u64>,
+    /// The deadline when the key was read.
+    pub(super) read_deadline_ms: Option<u64>,
 }
 
 impl KeyValue {
     /// `value` and `deadline` are the replies to GET and PEXPIRETIME.
     pub(super) fn new(version: u64, value: &Reply, deadline: &Reply) -> Self {
         let value = if let Reply::Bulk(value) = value { Some(value.clone()) } else { None };
-        Self { version, value, deadline_ms: number(deadline) }
+        Self { version, value, deadline_ms: number(deadline), read_deadline_ms: number(deadline) }
     }
 }
 

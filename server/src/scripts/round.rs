@@ -5,6 +5,8 @@
 //!   the changes of a script that succeeds reach the later ones.
 //! - A script that runs after a change may have seen it. So its result counts only if the
 //!   transaction succeeds, also if the script only reads or fails.
+//! - The shard applies the commands at a later time than the copies do. So no script follows one
+//!   whose effect may depend on this time.
 //! - The transaction stays within the limits of EXEC.
 //!
 //! Subtlety: after a script that needs further keys, the others run only as a rehearsal. It shows
@@ -50,6 +52,11 @@ impl Transaction {
         self.commands.len() + self.messages.len()
     }
 
+    /// One of the keys that the transaction changes. `None` if it only has messages.
+    pub(super) fn changed_key(&self) -> Option<Bytes> {
+        self.commands.first()?.keys().into_iter().next().cloned()
+    }
+
     pub(super) fn into_request(self) -> RequestKind {
         let multi = Multi { watched: self.watched.into_iter().collect(), commands: Commands(self.commands) };
         let op = Op::Multi(multi.into());
@@ -70,6 +77,8 @@ pub(super) struct Round {
     /// The time that the last script with a result has seen.
     pub(super) latest_time: ScriptTime,
     is_rehearsal: bool,
+    /// True if no further script may run.
+    is_closed: bool,
 }
 
 impl Round {
@@ -97,7 +106,7 @@ impl Round {
                 Ok(run) => round.add(script, run, time, (scripts.len() > 0).then_some(&mut values)),
                 Err(error) => round.ended.push((script, ScriptResult::Reply(error))),
             }
-            if clock::mono() >= until_us {
+            if round.is_closed || clock::mono() >= until_us {
                 break;
             }
         }
@@ -128,6 +137,7 @@ impl Round {
         if !has_changes && earlier == 0 {
             return self.ended.push((script, result));
         }
+        self.is_closed = has_changes && copy.depends_on_commit_time;
         self.transaction.watched.extend(copy.watched());
         self.transaction.commands.append(&mut copy.commands);
         self.transaction

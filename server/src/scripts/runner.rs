@@ -178,19 +178,34 @@ impl Runner {
         transaction: Transaction,
     ) -> Vec<Evaluation> {
         let reply = if participants.iter_mut().all(|participant| self.begin_commit(participant)) {
-            self.reserved_key = None;
             let held_bytes = participants.iter().map(|participant| participant.result.weight()).sum();
-            let reply = self.request(transaction.into_request(), held_bytes).await;
-            if reply == Reply::Nil {
-                self.env.queues.set_contended(&self.name, true);
-            }
-            reply
+            self.send_transaction(transaction, held_bytes).await
         } else {
             // The others may have seen the changes of a script that must not take effect any more.
             self.end_reservation().await;
             Reply::Nil
         };
         participants.into_iter().filter_map(|participant| self.conclude(participant, &reply)).collect()
+    }
+
+    async fn send_transaction(&mut self, transaction: Transaction, held_bytes: usize) -> Reply {
+        let changed_key = transaction.changed_key();
+        let reply = self.request(transaction.into_request(), held_bytes).await;
+        if reply == Reply::Nil {
+            self.env.queues.set_contended(&self.name, true);
+        }
+        // The leader ends the reservation at a write or a rejection. A transaction without commands
+        // is a read.
+        if changed_key.is_some() || has_code(&reply, Code::ClusterDown) {
+            self.reserved_key = None;
+        }
+        self.end_reservation().await;
+        if let Some(key) = changed_key.filter(|_| self.is_shared() && has_code(&reply, Code::InDoubt)) {
+            // The transaction may still wait at the leader, where the next commands of its clients
+            // would overtake it. This read is answered only when it waits no longer.
+            self.request(RequestKind::Op(Op::Exists(vec![key])), 0).await;
+        }
+        reply
     }
 
     /// Returns false if the client of a script with changes has left, or has lost a right.

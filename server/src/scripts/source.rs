@@ -5,24 +5,31 @@
 /// Lua 5.1 gives each function with `...` this variable.
 const ARG_VARIABLE: &[u8] = b" local arg=__arg(...);";
 
-/// A script that Luau can compile.
-pub(super) struct Source {
-    pub(super) text: Vec<u8>,
-    /// True if the first line is like `#!lua flags=no-writes`.
-    pub(super) read_only: bool,
+/// A script, divided into its first line with options, if it has one, and its program.
+pub(super) struct Source<'a> {
+    options: &'a [u8],
+    program: &'a [u8],
 }
 
-impl Source {
-    pub(super) fn new(script: &[u8]) -> Self {
+impl<'a> Source<'a> {
+    pub(super) fn new(script: &'a [u8]) -> Self {
         let options_length =
             if script.starts_with(b"#!") { length_until(script, |byte| byte == b'\n') } else { 0 };
         let (options, program) = script.split_at(options_length);
+        Self { options, program }
+    }
+
+    /// Returns true if the first line is like `#!lua flags=no-writes`.
+    pub(super) fn is_read_only(&self) -> bool {
         // Unknown flags are ignored, because libraries send those of other servers too.
         let flags =
-            options.split(u8::is_ascii_whitespace).filter_map(|option| option.strip_prefix(b"flags="));
-        let read_only =
-            flags.flat_map(|flags| flags.split(|&byte| byte == b',')).any(|flag| flag == b"no-writes");
-        Self { text: translate(program), read_only }
+            self.options.split(u8::is_ascii_whitespace).filter_map(|option| option.strip_prefix(b"flags="));
+        flags.flat_map(|flags| flags.split(|&byte| byte == b',')).any(|flag| flag == b"no-writes")
+    }
+
+    /// Returns a program that Luau can compile.
+    pub(super) fn to_luau(&self) -> Vec<u8> {
+        translate(self.program)
     }
 }
 

@@ -4,6 +4,7 @@
 //! - After `withdraw`, no changes of the script are sent any more.
 //! - The engine learns of the end of a connection only when `is_committing` is false. Otherwise a
 //!   batch could change keys after the shard has released the locks that protect them.
+//!   docs/reference/order.md has the one exception.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -76,7 +76,7 @@ impl Admission {
     pub(super) fn check(
         &mut self,
         cx: &mut Context<'_>,
-        down: &Downstream<'_>,
+        down: &mut Downstream<'_>,
         (conn, rejection_epoch): (ConnKey, u64),
         request: &ForwardedRequest,
     ) -> Result<(), Reply> {
@@ -87,6 +87,7 @@ impl Admission {
             .and_then(|()| cx.resources.check_disk_space(cx.config, work));
         if let Err(reply) = &checked {
             self.rejected.insert(conn, rejection_epoch);
+            self.reservations.end(conn, down.reads);
             cx.counters.refused_busy += u64::from(reply.failure().is_some_and(|f| f.code == Code::Busy));
         }
         checked
@@ -141,7 +142,7 @@ impl Admission {
         let write = match request {
             Request::Write(write) => write,
             Request::Read(read) => {
-                self.reservations.read(cx.now, conn, read, down.reads);
+                self.reservations.read(cx, conn, read, down.reads);
                 return Flow::Left;
             }
         };

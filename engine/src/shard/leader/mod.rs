@@ -156,8 +156,8 @@ impl Leader {
         request: ForwardedRequest,
     ) {
         let requester = Requester { conn, request: request.request, client: request.client };
-        let (admission, down) = self.admission();
-        if let Err(reply) = admission.check(cx, &down, (conn.into(), rejection_epoch), &request) {
+        let (admission, mut down) = self.admission();
+        if let Err(reply) = admission.check(cx, &mut down, (conn.into(), rejection_epoch), &request) {
             return cx.output.reject(&requester, request.attempt, Response::Reply(reply));
         }
         let ForwardedRequest { attempt, principal, is_logged, cache, work, .. } = request;

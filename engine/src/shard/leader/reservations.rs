@@ -6,7 +6,8 @@
 //! 1. The reservation waits until the earlier reservations of its keys have ended.
 //! 2. It becomes active: from now on, new writes of its keys wait.
 //! 3. When the writes in progress are applied, the keys are read.
-//! 4. The next write of its connection ends it, and goes before the writes that have waited.
+//! 4. The next write of its connection ends it, and goes before the writes that have waited. A
+//!    rejected request ends it too.
 //!
 //! Invariants:
 //! - No result depends on a reservation, because the transaction still compares the versions. So a
@@ -22,9 +23,11 @@ use quorate_protocol::limits::{RESERVATION_HOLD, RESERVATION_WAIT, RESERVED_KEYS
 use quorate_protocol::op::Op;
 use quorate_protocol::peer::Work;
 
+use super::context::Context;
 use super::invalidation::Invalidations;
 use super::reads::Reads;
 use super::request::{ConnKey, Read, Request, Write};
+use crate::deliberate_bugs::Bug;
 use crate::shard::output::PendingOutput;
 
 struct Reservation {
@@ -50,9 +53,10 @@ pub(super) struct Reservations {
 
 impl Reservations {
     /// Passes a read on to `reads`, at once unless it reserves keys.
-    pub(super) fn read(&mut self, now: u64, conn: ConnKey, read: Read, reads: &mut Reads) {
+    pub(super) fn read(&mut self, cx: &Context<'_>, conn: ConnKey, read: Read, reads: &mut Reads) {
+        let would_overtake = self.by_conn.get(&conn).is_some_and(|reservation| reservation.read.is_some());
         if matches!(read.work, Work::Op(Op::Reserve(_) | Op::EndReservation(_)))
-            || self.by_conn.get(&conn).is_some_and(|reservation| reservation.read.is_some())
+            || (would_overtake && !cx.config.bug.is(Bug::ReservationReadOvertaken))
         {
             self.end(conn, reads);
         }
@@ -64,7 +68,7 @@ impl Reservations {
         };
         self.keys += keys.len();
         keys.iter().for_each(|key| self.queues.entry(key.clone()).or_default().push_back(conn));
-        let until_us = now + RESERVATION_WAIT * 1000;
+        let until_us = cx.now + RESERVATION_WAIT * 1000;
         let reservation =
             Reservation { keys, read: Some(read), is_active: false, until_us, delayed: Vec::new() };
         self.by_conn.insert(conn, reservation);
@@ -89,7 +93,7 @@ impl Reservations {
         false
     }
 
-    fn end(&mut self, conn: ConnKey, reads: &mut Reads) {
+    pub(super) fn end(&mut self, conn: ConnKey, reads: &mut Reads) {
         let Some(Reservation { keys, read, delayed, .. }) = self.by_conn.remove(&conn) else { return };
         self.keys -= keys.len();
         for key in keys {
