@@ -301,17 +301,18 @@ report() {
     local client="${BENCH_CLIENT:-target/release/bench-client}" own=(set lock queue-cycle --connections 64)
     "$client" help compare >/dev/null 2>&1 ||
         fail "$client has no 'compare': run 'cargo build --release -p quorate-bench-client --features compare'"
+    # This setup comes first, because only it needs the program `quorate`.
+    measure tls set-alone set get lock queue-cycle --tls "$@"
+    measure tls-own-connections "${own[@]}" --tls "$@"
+    measure three-nodes "$@"
+    measure three-nodes-own-connections "${own[@]}" "$@"
+    measure one-node set-alone set get lock lock-contended queue-flow queue-cycle get-cold live script --nodes 1 "$@"
+    measure one-node-own-connections "${own[@]}" --nodes 1 "$@"
     if [ -n "${BENCH_BASELINE:-}" ]; then
         measure baseline set-alone set get get-large lock lock-contended publish queue-flow queue-cycle \
             --baseline "$BENCH_BASELINE" "$@"
         measure baseline-own-connections "${own[@]}" --baseline "$BENCH_BASELINE" "$@"
     fi
-    measure three-nodes "$@"
-    measure three-nodes-own-connections "${own[@]}" "$@"
-    measure one-node set-alone set lock queue-cycle get-cold live script --nodes 1 "$@"
-    measure one-node-own-connections "${own[@]}" --nodes 1 "$@"
-    measure tls set-alone set get lock queue-cycle --tls "$@"
-    measure tls-own-connections "${own[@]}" --tls "$@"
 }
 
 command="${1:-}"

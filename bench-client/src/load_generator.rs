@@ -58,6 +58,19 @@ pub(crate) struct Load {
     pub(crate) probes: bool,
 }
 
+impl Load {
+    /// Threads cannot share a connection. If the number is a multiple, then no two threads have
+    /// clients of the same connection, because both are assigned by the number of the client.
+    pub(crate) fn check_connections(&self, connections: Option<usize>) -> Result<(), String> {
+        if connections.is_some_and(|connections| !connections.is_multiple_of(self.threads)) {
+            return Err(
+                "threads cannot share connections: give a multiple of --threads as --connections".to_owned()
+            );
+        }
+        Ok(())
+    }
+}
+
 /// Runs the workload with one client, which connects again if its connection is lost.
 async fn run_client<T: Target>(mut client: Client, target: T, workload: Rc<Workload>) {
     loop {

@@ -230,13 +230,7 @@ fn run(workload: &Workload, options: &LoadOptions) -> Result<(), String> {
             .to_owned());
     }
     let (target, load, output) = (options.target()?, options.load(workload)?, &options.runs);
-    // Threads cannot share a connection. If the number is a multiple, then no two threads have
-    // clients of the same connection, because both are assigned by the number of the client.
-    if options.connections.is_some_and(|connections| !connections.is_multiple_of(load.threads)) {
-        return Err(
-            "threads cannot share connections: give a multiple of --threads as --connections".to_owned()
-        );
-    }
+    load.check_connections(options.connections)?;
     let mut runs = Vec::new();
     for number in 1..=output.runs {
         let name = format!("run {number} of {}", output.runs);

@@ -68,25 +68,30 @@ impl Contender {
         Ok(Self { system, runs: Vec::new(), running, dialer, data, _echo: echo })
     }
 
-    /// Returns the address of the leader, or all addresses if the system has no leader.
-    fn leader(&self) -> Result<Vec<String>, String> {
-        let servers = self.running.servers.clone();
+    /// Returns the addresses of the servers. The leader comes first, so that no result depends on
+    /// which node has won the election.
+    fn servers(&self, access: Access) -> Result<Vec<String>, String> {
+        let mut servers = self.running.servers.clone();
         let runtime = new_runtime()?;
         let leader = match self.system {
-            System::Etcd => runtime.block_on(Etcd::new(servers, 1).leader()),
-            system if system.is_quorate() => {
-                runtime.block_on(Quorate::new(servers, self.dialer.clone(), Protocol::Binary, None).leader())
-            }
+            System::Etcd => runtime.block_on(Etcd::new(servers.clone(), 1).leader()),
+            system if system.is_quorate() => runtime.block_on(
+                Quorate::new(servers.clone(), self.dialer.clone(), Protocol::Binary, None).leader(),
+            ),
             _ => return Ok(servers),
         };
         let leader = leader.map_err(|Disconnected(reason)| reason)?;
-        let address = leader.and_then(|leader| self.running.servers.get(leader));
-        Ok(vec![address.ok_or_else(|| format!("{} has no leader", self.system.name()))?.clone()])
+        let leader = leader.filter(|leader| *leader < servers.len());
+        servers.rotate_left(leader.ok_or_else(|| format!("{} has no leader", self.system.name()))?);
+        if access.uses_leader {
+            servers.truncate(1);
+        }
+        Ok(servers)
     }
 
     /// Measures a workload once.
     pub(super) fn measure(&self, access: Access, workload: &Workload, load: &Load) -> Result<Run, String> {
-        let servers = if access.uses_leader { self.leader()? } else { self.running.servers.clone() };
+        let servers = self.servers(access)?;
         let load = &Load { pids: self.running.pids.clone(), ..load.clone() };
         let (name, dialer, connections) = (self.system.name(), self.dialer.clone(), access.connections);
         let of_library = connections.unwrap_or(load.clients);

@@ -1,13 +1,14 @@
 //! The floors of a comparison: what the disk and the network cost without a database.
 
 use std::fs::File;
-use std::io::{self, Write};
-use std::os::unix::fs::FileExt;
+use std::io;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_security::{Secret, client_port_config};
+use rustix::fs::OFlags;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
@@ -18,8 +19,14 @@ use crate::system_under_test::{Disconnected, KeyRequest, Outcome, Session, Targe
 const PAGE_BYTES: usize = 4096;
 const FILE_PAGES: usize = 1024;
 
-/// A file whose blocks exist already, so that a sync writes no metadata. For one client only,
-/// because a sync blocks its thread.
+/// Direct writes need an aligned buffer.
+#[repr(align(4096))]
+struct Page([u8; PAGE_BYTES]);
+
+static PAGE: Page = Page([1; PAGE_BYTES]);
+
+/// A file whose blocks exist already, so that a sync writes no metadata. It is written as Quorate's
+/// journal is. For one client only, because a write blocks its thread.
 #[derive(Debug, Clone)]
 pub(super) struct Disk {
     file: Arc<File>,
@@ -28,15 +35,22 @@ pub(super) struct Disk {
 
 impl Disk {
     pub(super) fn create(path: &Path) -> Result<Self, String> {
-        let create = || -> io::Result<File> {
-            let mut file = File::create(path)?;
-            // One large write could get large pages in the kernel's cache, which make syncs slower.
-            (0..FILE_PAGES).try_for_each(|_| file.write_all(&[0; PAGE_BYTES]))?;
-            file.sync_all().map(|()| file)
+        let create = |flags: OFlags| -> io::Result<File> {
+            let mut options = File::options();
+            let file =
+                options.write(true).create(true).custom_flags(flags.bits().cast_signed()).open(path)?;
+            (0..FILE_PAGES).try_for_each(|page| write_page(&file, page))?;
+            Ok(file)
         };
-        let file = create().map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+        // Not every file system has direct writes.
+        let file = create(OFlags::DIRECT | OFlags::DSYNC).or_else(|_| create(OFlags::DSYNC));
+        let file = file.map_err(|error| format!("cannot write {}: {error}", path.display()))?;
         Ok(Self { file: Arc::new(file), next_page: 0 })
     }
+}
+
+fn write_page(file: &File, page: usize) -> io::Result<()> {
+    file.write_all_at(&PAGE.0, (page * PAGE_BYTES) as u64)
 }
 
 impl Target for Disk {
@@ -51,13 +65,12 @@ impl Session for Disk {
     async fn access_keys(
         &mut self,
         requests: &[KeyRequest],
-        value: &Bytes,
+        _: &Bytes,
         mut done: impl FnMut(usize, Outcome),
     ) -> Result<(), Disconnected> {
         for index in 0..requests.len() {
-            let offset = (self.next_page * PAGE_BYTES) as u64;
             self.next_page = (self.next_page + 1) % FILE_PAGES;
-            let synced = self.file.write_all_at(value, offset).and_then(|()| self.file.sync_data());
+            let synced = write_page(&self.file, self.next_page);
             done(
                 index,
                 synced.map_or_else(|error| Outcome::Refused(format!("DISK {error}")), |()| Outcome::Done),

@@ -56,7 +56,7 @@ pub(crate) struct CompareOptions {
     #[arg(long, value_enum, default_value_t = Protocol::Resp)]
     protocol: Protocol,
     /// Operations per second, the same for all systems, to compare their latency. By default, each
-    /// system gets as many as it can process
+    /// system gets as many as it can process. Not for live messages
     #[arg(long, value_parser = rate)]
     rate: Option<f64>,
     /// Connections that the clients of a cluster share, as the tasks of so many programs do. With
@@ -164,7 +164,14 @@ fn compare(
     let plan = comparison.plan(&setup);
     let access = options.access(&plan);
     let load = options.runs.load(plan.clients, &plan.workload)?;
-    let load = Load { rate: options.rate, probes: load.probes || plan.probes, ..load };
+    let load = Load {
+        // One burst of live messages has up to a million deliveries.
+        rate: options.rate.filter(|_| !matches!(plan.workload, Workload::Live(_))),
+        probes: load.probes || plan.probes,
+        warmup: load.warmup.max(plan.warmup_min),
+        ..load
+    };
+    load.check_connections(access.connections)?;
     let contenders = measure_in_turn(&plan, &setup, access, &load, options.runs.runs)?;
 
     let protocol = value_name(access.protocol);

@@ -1,5 +1,7 @@
 //! The comparisons: the load of each, and the systems that get it.
 
+use std::time::Duration;
+
 use clap::ValueEnum;
 
 use super::system::System;
@@ -13,6 +15,8 @@ use crate::workload::{LockPattern, Workload};
 const KEYS: usize = 1000;
 /// So many values of 256 bytes do not fit into the default cache of a node.
 const COLD_KEYS: usize = 1_000_000;
+/// The time in which reads of these keys fill the caches of three nodes.
+const COLD_WARMUP: Duration = Duration::from_secs(10);
 const VALUE_BYTES: usize = 128;
 
 /// A workload that several systems have in common.
@@ -55,12 +59,12 @@ pub(super) struct Plan {
     /// The workload that shows whether a system serves. It is quick to prepare.
     pub(super) trial: Workload,
     pub(super) clients: usize,
+    pub(super) warmup_min: Duration,
     /// The first one is compared with each of the others.
     pub(super) systems: Vec<System>,
     /// True if the clients share `--connections`, as the libraries of etcd and NATS do.
     pub(super) shares_connections: bool,
-    /// True if all clients connect to the leader. Otherwise a comparison with etcd would depend on
-    /// which node won the election.
+    /// True if all clients connect to the leader. Otherwise they are spread over the nodes.
     pub(super) uses_leader: bool,
     /// True if the longest PING is measured also without `--probe`.
     pub(super) probes: bool,
@@ -93,7 +97,7 @@ impl Comparison {
         match self {
             Self::SetAlone => (set, 1, &[Etcd, Redis, Valkey, Disk, Network]),
             Self::Set => (set, 64, &[Etcd, Redis, Valkey, Network]),
-            Self::Get => (keys(1.0, 16, 64, KEYS), 64, &[RedisCache, ValkeyCache, Network]),
+            Self::Get => (keys(1.0, 16, 64, KEYS), 64, &[RedisCache, ValkeyCache]),
             Self::GetLarge => (keys(1.0, 1, 1024, KEYS), 64, &[Memcached, RedisCache, ValkeyCache]),
             Self::Lock => (lock(LockPattern::Distinct), 64, &[Etcd, Redis, Valkey]),
             Self::LockContended => (lock(LockPattern::Waiting), 8, &[Etcd, Redis, Valkey]),
@@ -122,15 +126,16 @@ impl Comparison {
             _ => vec![System::Quorate],
         };
         systems.extend(peers.iter().filter(|peer| peer.is_peer_in(setup)));
-        let probes = matches!(self, Self::GetCold | Self::Live | Self::LivePatterns | Self::Script);
+        let is_large = matches!(self, Self::GetCold | Self::Live | Self::LivePatterns);
         Plan {
-            trial: if probes { keys(0.0, 1, VALUE_BYTES, KEYS) } else { workload.clone() },
+            trial: if is_large { keys(0.0, 1, VALUE_BYTES, KEYS) } else { workload.clone() },
             workload,
             clients,
+            warmup_min: if self == Self::GetCold { COLD_WARMUP } else { Duration::ZERO },
             systems,
             shares_connections: peers.iter().any(|peer| matches!(peer, System::Etcd | System::Nats)),
             uses_leader: peers.contains(&System::Etcd),
-            probes,
+            probes: is_large || self == Self::Script,
         }
     }
 }

@@ -94,7 +94,7 @@ impl System {
             Self::Redis | Self::Valkey => ONE_DISK,
             Self::RedisCache | Self::ValkeyCache => "1 process; everything is lost when it ends",
             Self::Memcached => "1 process with one thread, like redis; everything is lost when it ends",
-            Self::Disk => "the floor: no server; each value is written into an existing file, and synced",
+            Self::Disk => "the floor: no server; a direct, synced write of 4 KiB into an existing file",
             Self::Network => {
                 "the floor: a thread of the load generator sends each request back; its CPU time is the client's"
             }
