@@ -52,17 +52,13 @@ impl<S: StateMachine> Script<S> {
     /// Sends a command on the connection with the number `counter`. Returns the reply as text. The
     /// text is empty if the command must wait, for example for a lock.
     pub(crate) fn send(&mut self, counter: u64, line: &str) -> String {
-        let reply = self.apply(counter, line);
+        let reply = self.send_unchecked(counter, line);
         self.state.check();
         reply
     }
 
     /// Sends a command without `StateMachine::check`, which is slow if there are many rows.
-    pub(crate) fn send_unchecked(&mut self, counter: u64, line: &str) {
-        self.apply(counter, line);
-    }
-
-    fn apply(&mut self, counter: u64, line: &str) -> String {
+    pub(crate) fn send_unchecked(&mut self, counter: u64, line: &str) -> String {
         let words: Vec<Bytes> = line.split(' ').map(|word| Bytes::from(word.to_string())).collect();
         let Ok(Command::Op(op)) = parse(&words) else { panic!("{line} is not a command for the shard") };
         self.requests += 1;

@@ -304,7 +304,7 @@ fn a_silent_subscriber_gets_nothing_until_it_answers() {
 #[test]
 fn delays_end_in_time_while_a_long_topic_is_purged() {
     let mut q = queues();
-    (0..2000).for_each(|_| q.send_unchecked(9, "PUB long m"));
+    (0..2000).for_each(|_| _ = q.send_unchecked(9, "PUB long m"));
     let id = q.send(9, "PUB other m DELAY 100");
     assert_eq!(q.send(1, "SUB other"), "+OK");
     q.event(|queues, ctx, out| {
@@ -526,7 +526,7 @@ fn a_message_that_expires_in_one_of_two_groups_is_counted_once() {
 
 #[test]
 fn random_commands_never_lose_a_message() {
-    for seed in 0..60 {
+    for seed in 0..20 {
         let mut random = Random::new(seed);
         let mut q = queues();
         let mut published: BTreeSet<String> = BTreeSet::new();

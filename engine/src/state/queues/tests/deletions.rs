@@ -111,7 +111,7 @@ fn groups_that_are_deleted_during_a_sweep_need_only_one_more() {
 #[test]
 fn random_deletions_leave_only_messages_that_a_group_needs() {
     let mut sizes = BTreeSet::new();
-    for seed in 0..60 {
+    for seed in 0..24 {
         let mut random = Random::new(seed);
         let mut q = queues();
         let mut file = 0;

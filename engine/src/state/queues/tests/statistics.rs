@@ -30,8 +30,8 @@ fn the_deepest_and_the_oldest_topic_are_found_among_many() {
     let mut q = queues();
     q.send(1, "PUB t777 old");
     q.advance(60_000);
-    (0..1000).for_each(|n| q.send_unchecked(1, &format!("PUB t{n} m")));
-    (0..5).for_each(|_| q.send_unchecked(1, "PUB t999 m"));
+    (0..1000).for_each(|n| _ = q.send_unchecked(1, &format!("PUB t{n} m")));
+    (0..5).for_each(|_| _ = q.send_unchecked(1, "PUB t999 m"));
     q.state = q.state.reloaded();
     // The ticks of 10 s.
     (0..500).for_each(|_| q.state.update_census());

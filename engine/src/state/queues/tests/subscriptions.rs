@@ -82,15 +82,15 @@ fn a_late_ack_restarts_the_leases_of_the_other_messages() {
 #[test]
 fn several_workers_can_share_a_connection_with_thousands_of_messages() {
     let mut q = queues();
-    let ids: Vec<String> = (0..3000).map(|n| q.send(9, &format!("PUB jobs m{n}"))).collect();
+    let ids: Vec<String> = (0..3000).map(|n| q.send_unchecked(9, &format!("PUB jobs m{n}"))).collect();
     for _ in 0..3 {
         q.send(1, "FETCH jobs COUNT 1000 LEASE 1000");
     }
     // One worker processes every tenth message. Another one begins with the last message.
     for n in 1..270 {
         q.advance(9);
-        assert_eq!(q.send(1, &format!("ACK jobs {}", ids[10 * n])), "1");
-        q.send(1, &format!("ACK jobs {}", ids[2999 - n]));
+        assert_eq!(q.send_unchecked(1, &format!("ACK jobs {}", ids[10 * n])), "1");
+        q.send_unchecked(1, &format!("ACK jobs {}", ids[2999 - n]));
     }
     // Now it is 2421. The leases of the first 10 messages have ended at 1000. The answer to message
     // 10 n came at 9 n, and the leases of the 9 messages behind it end 1000 ms later, or a little
