@@ -6,25 +6,22 @@
 use std::fmt::Write;
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use quorate_tests::support::releases::{copy_directory, restore_recorded, start_recorded};
-use quorate_tests::support::{Client, Cluster, Scratch, run};
+use quorate_tests::support::{Client, Cluster, Scratch, binary, quorate_command, run};
 
 /// 30 days, in milliseconds. Shard time stands still while the files lie in the repository.
 const LONG: u64 = 2_592_000_000;
 
-pub(crate) fn record(programs: &Path, out: &Path) {
-    let server = programs.join("quorate-server");
-    let mut cluster = start_recorded(&server, &out.join("directory"), &["--shards", "4"]);
+pub(crate) fn record(out: &Path) {
+    let server = binary();
+    let mut cluster = start_recorded(server, &out.join("directory"), &["--shards", "4"]);
     let mut client = cluster.client(1);
     let mut questions = fill(&mut client, "early");
     let body = "x".repeat(32 << 10);
     (0..1100).for_each(|n| drop(ask(&mut client, &format!("PUB large {n}{body}"))));
     questions.extend(["QINFO large", "FETCH large COUNT 2"].map(str::to_owned));
-    let mut save = Command::new(programs.join("quorate"));
-    save.args(["--server", &cluster.address(1).to_string(), "snapshot", "save"]).arg(out.join("backup"));
-    assert_eq!(run(&mut save, "").code, Some(0));
+    save_backup(&cluster, out);
     let backup_questions = questions.clone();
     questions.extend(fill(&mut client, "late"));
     cluster.stop(1);
@@ -32,9 +29,16 @@ pub(crate) fn record(programs: &Path, out: &Path) {
     let scratch = Scratch::new();
     let (copy, restored) = (scratch.path().join("copy"), scratch.path().join("restored"));
     copy_directory(&out.join("directory"), &copy);
-    write_replies(&start_recorded(&server, &copy, &[]), &questions, &out.join("directory.txt"));
-    assert_eq!(restore_recorded(&server, &out.join("backup"), &restored).code, Some(0));
-    write_replies(&start_recorded(&server, &restored, &[]), &backup_questions, &out.join("backup.txt"));
+    write_replies(&start_recorded(server, &copy, &[]), &questions, &out.join("directory.txt"));
+    assert_eq!(restore_recorded(server, &out.join("backup"), &restored).code, Some(0));
+    write_replies(&start_recorded(server, &restored, &[]), &backup_questions, &out.join("backup.txt"));
+}
+
+pub(crate) fn save_backup(cluster: &Cluster, out: &Path) {
+    let mut save = quorate_command(cluster, 1, &[]);
+    save.envs(cluster.secret.as_ref().map(|secret| ("QUORATE_SECRET_FILE", secret.path())));
+    let output = run(save.args(["snapshot", "save"]).arg(out.join("backup")), "");
+    assert_eq!(output.code, Some(0), "{output:?}");
 }
 
 fn ask(client: &mut Client, line: &str) -> String {
@@ -93,11 +97,16 @@ fn fill(client: &mut Client, p: &str) -> Vec<String> {
     questions
 }
 
-/// Writes each command in a line that begins with `> `, and its reply in the lines after it.
+/// Writes each command in a line that begins with `> `, and its reply in the lines after it. Ages
+/// are left out, because they grow.
 fn write_replies(cluster: &Cluster, questions: &[String], file: &Path) {
     let (mut client, mut text) = (cluster.client(1), String::new());
     for question in questions {
-        writeln!(text, "> {question}\n{}", ask(&mut client, question)).expect("a string grows");
+        writeln!(text, "> {question}").expect("a string grows");
+        let reply = ask(&mut client, question);
+        for line in reply.lines().filter(|line| !line.trim_start().starts_with("age: ")) {
+            writeln!(text, "{line}").expect("a string grows");
+        }
     }
     fs::write(file, text).expect("the directory is writable");
 }

@@ -17,14 +17,17 @@ use quorate_protocol::command::{Command, parse};
 use quorate_protocol::frame::{Frame, RequestFrame};
 use quorate_protocol::id::{ClientId, ClientSeq};
 use quorate_protocol::reply::Reply;
+use quorate_tests::support::file_corruption::files;
 use quorate_tests::support::raw_connection::Socket;
-use quorate_tests::support::releases::{copy_directory, transcript_text};
+use quorate_tests::support::releases::{copy_directory, start_recorded_with_secret, transcript_text};
+use quorate_tests::support::users::{PASSWORD, add_user};
 use quorate_tests::support::{Client, Cluster, poll};
 
 use crate::random_commands::{RandomCommands, exec};
 
 const CONNECTIONS: usize = 4;
-const RANDOM_COMMANDS: usize = 6000;
+/// After about 3,500 entries, a snapshot would replace the log.
+const RANDOM_COMMANDS: usize = 2700;
 
 /// A connection with the binary protocol. Every request reaches the engine, so the number of a
 /// request in the log is its correlation ID.
@@ -37,8 +40,14 @@ struct Connection {
 }
 
 impl Connection {
-    fn open(cluster: &Cluster) -> Self {
+    /// The first connection is root's, and the others are a user's.
+    fn open(cluster: &Cluster, at: usize) -> Self {
         let mut socket = Socket::new(cluster.address(1));
+        let login = match at {
+            0 => format!("AUTH root {}", cluster.secret_file().password()),
+            _ => format!("AUTH app {PASSWORD}"),
+        };
+        assert_eq!(socket.ask(frame(1, &login)), Reply::OK);
         let id = socket.ask(frame(1, "CLIENT ID"));
         let (Reply::Int(number), Reply::Array(opened)) = (id, socket.ask(frame(1, "SESSION OPEN"))) else {
             panic!("the node does not open a session")
@@ -75,7 +84,7 @@ impl Recorder {
         let request = RequestFrame { client, ..frame(connection.requests, line) };
         let may_wait = match parse(&request.args) {
             Ok(Command::Op(op)) if !op.is_read() => op.wait_ms() > 0,
-            _ if line.starts_with("EXEC ") => false,
+            _ if line.starts_with("EXEC ") || line.starts_with("SESSION CLOSE ") => false,
             other => panic!("{line} would not be logged: {other:?}"),
         };
         connection.socket.send_frame(request);
@@ -116,22 +125,37 @@ impl Recorder {
     }
 }
 
-pub(crate) fn record(programs: &Path, out: &Path) {
-    let mut cluster = Cluster::plan(1);
+pub(crate) fn record(out: &Path) {
+    let mut cluster = Cluster::plan_secured(1);
     let (_, _) = (cluster.plan_node(), cluster.plan_node());
-    (1..=3).for_each(|id| cluster.set_program(id, &programs.join("quorate-server")));
     cluster.flags = vec!["--store-max-memory", "64k", "--store-eviction", "lru"];
-    cluster.spawn(1);
-    cluster.wait_ready(1);
-    let connections = (0..CONNECTIONS).map(|_| Connection::open(&cluster)).collect();
-    let mut recorder = Recorder { connections, status: cluster.client(1), transcript: String::new() };
+    start_and_move(&mut cluster);
+    add_user(&cluster, "app", "+@all ~* &*");
+    let connections = (0..CONNECTIONS).map(|at| Connection::open(&cluster, at)).collect();
+    let mut recorder = Recorder { connections, status: cluster.root(1), transcript: String::new() };
     long_work(&mut recorder, &cluster);
     random_commands(&mut recorder, &cluster);
     text_commands(&mut recorder, &cluster);
     membership(&mut recorder, &mut cluster);
+    let snapshots = files(&cluster.data_dir(1).join("snapshots"), "");
+    assert!(snapshots.is_empty(), "the log is not whole: {snapshots:?}");
     cluster.stop(1);
     copy_directory(&cluster.data_dir(1), &out.join("directory"));
     fs::write(out.join("transcript.txt"), recorder.transcript).expect("the directory is writable");
+}
+
+/// Node 1 stops while a client has a delivery, and starts again with another peer address. This
+/// comes before all recorded replies, because a restart repeats the numbers of connections.
+fn start_and_move(cluster: &mut Cluster) {
+    let mut before = start_recorded_with_secret(&cluster.data_dir(1), &cluster.flags);
+    let mut worker = before.root(1);
+    worker.ask_all("PUB interrupted m");
+    worker.ask_all("FETCH interrupted");
+    before.stop(1);
+    cluster.spawn(1);
+    cluster.wait_ready(1);
+    let address = cluster.peer_address(1).to_string();
+    poll("the new address", || cluster.root(1).ask_all("MEMBERS").contains(&address).then_some(()));
 }
 
 /// Commands whose work continues in later entries, so that the log shows the work budgets.
@@ -156,7 +180,7 @@ fn long_work(recorder: &mut Recorder, cluster: &Cluster) {
     recorder.ask(&many("SET short# v PX 1"));
     recorder.ask(&many("LOCK short# OWNER o TTL 1"));
     recorder.send(1, &many("LOCK owned#"), None);
-    recorder.connections[1] = Connection::open(cluster);
+    recorder.connections[1] = Connection::open(cluster, 1);
     // These values exceed the memory limit, so keys are evicted.
     (0..40).for_each(|n| drop(recorder.ask(&format!("SETRANGE large{n} 3000 x"))));
     recorder.ask("FLUSHALL");
@@ -167,7 +191,10 @@ fn random_commands(recorder: &mut Recorder, cluster: &Cluster) {
     for seq in 1..=RANDOM_COMMANDS as u64 {
         let at = commands.rng.index(CONNECTIONS);
         if commands.rng.chance(10) {
-            recorder.connections[at] = Connection::open(cluster);
+            if commands.rng.chance(500) {
+                recorder.send(at, &format!("SESSION CLOSE {}", recorder.connections[at].session.0), None);
+            }
+            recorder.connections[at] = Connection::open(cluster, at);
         }
         let line = commands.next();
         let seq = commands.rng.chance(300).then_some(seq);
@@ -181,15 +208,19 @@ fn random_commands(recorder: &mut Recorder, cluster: &Cluster) {
 
 /// Commands that the binary protocol lacks, and reads that are logged because they follow a write.
 fn text_commands(recorder: &mut Recorder, cluster: &Cluster) {
-    let mut client = cluster.client(1);
+    let mut client = cluster.root(1);
     for lines in [
         "SCRIPT LOAD \"return redis.call('incr', KEYS[1])\"",
         "EVAL \"return redis.call('incr', KEYS[1])\" 1 scripted",
         "SCRIPT FLUSH",
         "SET watched 1\nGET watched\nWATCH watched\nMULTI\nINCR watched\nPUBLISH channel m\nEXEC",
-        "LOCK reset\nSUB reset\nRESET",
+        "ACL SETUSER other on >0123456789abcdef +@read +lock -get %R~a* &news",
+        "ACL SETUSER other off resetkeys <0123456789abcdef",
+        "ACL DELUSER other missing",
+        &format!("LOCK reset\nSUB reset\nRESET\nAUTH root {}", cluster.secret_file().password()),
     ] {
-        client.ask_all(lines);
+        let reply = client.ask_all(lines);
+        assert!(!reply.starts_with('-'), "{lines}: {reply}");
         recorder.record_digest();
     }
 }
@@ -205,13 +236,13 @@ fn membership(recorder: &mut Recorder, cluster: &mut Cluster) {
         cluster.wait_ready(id);
     }
     wait_for(recorder, "MEMBERS", "holds: 1", 3);
-    let is_voter = |cluster: &Cluster, id| !cluster.client(id).ask_all("STATUS").contains("role: learner");
+    let is_voter = |cluster: &Cluster, id| !cluster.root(id).ask_all("STATUS").contains("role: learner");
     poll("three voters", || (is_voter(cluster, 2) && is_voter(cluster, 3)).then_some(()));
     cluster.kill(3);
     fs::remove_file(cluster.data_dir(3).join("hardstate")).expect("the node has a manifest");
     cluster.spawn(3);
-    poll("the new replica", || cluster.client(3).ask_all("STATUS").contains("role: follower").then_some(()));
-    let mut holder = cluster.client(3);
+    poll("the new replica", || cluster.root(3).ask_all("STATUS").contains("role: follower").then_some(()));
+    let mut holder = cluster.root(3);
     poll("the lock", || holder.ask("LOCK orphan").parse::<u64>().ok());
     cluster.kill(3);
     let address = cluster.peer_address(2);

@@ -1,35 +1,35 @@
-//! `record`: records what the programs of a release store and reply, for the tests in
+//! `record`: records what the present programs store and reply, for the tests in
 //! `suites/recorded_releases.rs`. docs/internals/releases.md says when to run it.
 //!
 //! ```text
-//! cargo run -p quorate-tests --bin record -- COMMIT
+//! cargo run -p quorate-tests --bin record -- VERSION
 //! ```
 
 mod directory;
 mod log;
 mod random_commands;
+mod users;
 
 use std::path::Path;
 use std::process::Command;
 
 use clap::Parser;
 use quorate_tests::support::Scratch;
-use quorate_tests::support::releases::{programs, recorded};
+use quorate_tests::support::releases::recorded;
 
-/// Writes a log, a data directory and a backup of a release to tests/data/COMMIT.
+/// Writes a log, data directories and backups of a release to tests/data/VERSION.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// The commit of the release.
-    commit: String,
+    /// The version of the release.
+    release: String,
 }
 
 fn main() {
-    let release = Arguments::parse().commit;
-    let programs = programs(&release);
-    let archive = |name: &str, record: fn(&Path, &Path)| {
+    let release = Arguments::parse().release;
+    let archive = |name: &str, record: fn(&Path)| {
         let (scratch, file) = (Scratch::new(), recorded(&release, &format!("{name}.tar.gz")));
         assert!(!file.exists(), "{} exists; recorded files are never replaced", file.display());
-        record(&programs, scratch.path());
+        record(scratch.path());
         std::fs::create_dir_all(file.parent().expect("a directory")).expect("the checkout is writable");
         let mut tar = Command::new("tar");
         tar.args(["--owner=0", "--group=0", "--numeric-owner", "--sort=name", "--exclude=LOCK", "-czf"]);
@@ -38,4 +38,5 @@ fn main() {
     };
     archive("log", log::record);
     archive("directory", directory::record);
+    archive("users", users::record);
 }

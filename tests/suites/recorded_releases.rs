@@ -22,12 +22,14 @@ use quorate_protocol::wire::{Malformed, Wire};
 use quorate_server::storage::ReadOnlyDir;
 use quorate_tests::sim::history::commands_of;
 use quorate_tests::support::releases::{
-    LEVEL_1, levels, restore_recorded, start_recorded, transcript_text, unpack, wait_for_level,
+    LEVEL_1, LEVEL_2, levels, restore_recorded, start_recorded, start_recorded_with_secret, transcript_text,
+    unpack, wait_for_level,
 };
+use quorate_tests::support::users::{PASSWORD, log_in};
 use quorate_tests::support::{Cluster, binary};
 
 /// Each released feature level, with the release that has recorded it.
-const RELEASES: [(&str, FeatureLevel); 1] = [(LEVEL_1, FeatureLevel(1))];
+const RELEASES: [(&str, FeatureLevel); 2] = [(LEVEL_1, FeatureLevel(1)), (LEVEL_2, FeatureLevel(2))];
 
 fn read(directory: &Path) -> Recovered {
     let directory = ReadOnlyDir::open(directory).expect("the directory is readable");
@@ -78,7 +80,7 @@ fn replay(release: &str, bug: Option<Bug>) -> Result<(usize, usize), String> {
 fn a_recorded_log_gives_the_recorded_replies_and_digests() {
     for (release, _) in RELEASES {
         let (replies, digests) = replay(release, None).unwrap_or_else(|difference| panic!("{difference}"));
-        assert!(replies > 5000 && digests > 5000, "{replies} replies and {digests} digests");
+        assert!(replies > 2000 && digests > 2000, "{replies} replies and {digests} digests");
     }
 }
 
@@ -196,4 +198,22 @@ fn a_recorded_backup_is_restored_whole() {
         assert_eq!(output.code, Some(0), "{output:?}");
         files.join("restored")
     });
+}
+
+#[test]
+fn recorded_users_keep_their_passwords_and_rights() {
+    let files = unpack(LEVEL_2, "users");
+    let output = restore_recorded(binary(), &files.path().join("backup"), &files.path().join("restored"));
+    assert_eq!(output.code, Some(0), "{output:?}");
+    for (directory, users) in [("directory", &["early", "late"][..]), ("restored", &["early"])] {
+        let cluster = start_recorded_with_secret(&files.path().join(directory), &[]);
+        for user in users {
+            let mut client = log_in(&cluster, 1, user);
+            assert_eq!(client.ask(["SET", &format!("{user}:key"), "v"]).text(), "OK");
+            assert_eq!(client.ask(["EXISTS", "shared:key"]).text(), "0");
+            assert!(client.ask(["SET", "shared:key", "v"]).text().starts_with("-NOPERM"));
+        }
+        assert!(cluster.root(1).ask_all("ACL USERS").contains("disabled"));
+        assert!(cluster.client(1).ask(&format!("AUTH disabled {PASSWORD}")).starts_with("-WRONGPASS"));
+    }
 }

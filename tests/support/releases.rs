@@ -13,14 +13,18 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::file_corruption::files;
 use super::process::{RunOutput, run};
+use super::programs::binary;
 use super::real_cluster::Cluster;
 use super::scratch::Scratch;
+use super::secret::SecretFile;
 use super::wait::poll;
 
 /// The first release. Its data moves to later ones by its backup.
 pub const FIRST: &str = "04eefe0";
 /// The release with feature level 1.
 pub const LEVEL_1: &str = "5ed6bab";
+/// The release with feature level 2.
+pub const LEVEL_2: &str = "0.2.0";
 
 /// Returns the path of a file that was recorded with a release.
 #[must_use]
@@ -75,6 +79,16 @@ pub fn plan_recorded(server: &Path, directory: &Path) -> (Cluster, Command) {
 pub fn start_recorded(server: &Path, directory: &Path, flags: &[&str]) -> Cluster {
     let (mut cluster, mut command) = plan_recorded(server, directory);
     command.args(flags);
+    cluster.spawn_with(1, command);
+    cluster.wait_ready(1);
+    cluster
+}
+
+/// Like `start_recorded`, with the present server and a new secret.
+#[must_use]
+pub fn start_recorded_with_secret(directory: &Path, flags: &[&str]) -> Cluster {
+    let (mut cluster, mut command) = plan_recorded(binary(), directory);
+    command.args(flags).arg("--secret-file").arg(cluster.secret.insert(SecretFile::generate()).path());
     cluster.spawn_with(1, command);
     cluster.wait_ready(1);
     cluster

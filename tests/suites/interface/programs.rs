@@ -124,7 +124,10 @@ impl Shell {
         for line in body.lines().filter(|line| status == "200" && !line.starts_with("# HELP")) {
             // The value of a metric, and a reason behind a colon, change between runs.
             let sample = line.rsplit_once(' ').filter(|(_, value)| value.parse::<f64>().is_ok());
-            facts.push(format!("body {}", sample.or(line.split_once(':')).map_or(line, |(name, _)| name)));
+            let name = sample.or(line.split_once(':')).map_or(line, |(name, _)| name);
+            // So do the values of the labels of these metrics, such as the version.
+            let step = if name.contains("_info{") { 2 } else { 1 };
+            facts.push(format!("body {}", name.split('"').step_by(step).collect::<Vec<_>>().join("\"")));
         }
         Outcome { facts, failure: (status != "200").then(|| status.to_owned()) }
     }
