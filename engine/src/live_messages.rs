@@ -300,7 +300,8 @@ impl LiveMessages {
     }
 
     /// Returns the requests and replies that must be sent to other nodes, and removes them here.
-    pub(crate) fn take_outgoing(&mut self) -> (Requests, Replies) {
-        (take(&mut self.requests), take(&mut self.replies))
+    pub(crate) fn take_outgoing(&mut self) -> Option<(Requests, Replies)> {
+        let is_empty = self.requests.is_empty() && self.replies.is_empty();
+        (!is_empty).then(|| (take(&mut self.requests), take(&mut self.replies)))
     }
 }

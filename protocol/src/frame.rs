@@ -14,10 +14,7 @@
 //! - Memory for a frame is allocated only after its bytes have arrived.
 //! - A header that announces too long a body is rejected before the body is read.
 
-use bytes::{Bytes, BytesMut};
-use nom::bytes::streaming::take;
-use nom::number::streaming::{le_u8, le_u16, le_u32, le_u64};
-use nom::{IResult, Parser};
+use bytes::{Buf, Bytes, BytesMut, TryGetError};
 
 use crate::id::{ClientId, ClientSeq};
 use crate::limits::{ARGS_MAX, REQUEST_MAX};
@@ -146,11 +143,12 @@ struct Header {
 
 /// Splits the header of a frame into its fields, including the reserved one. `Header::read` checks
 /// their values.
-fn fixed_fields(input: &[u8]) -> IResult<&[u8], (Header, u16)> {
-    let (input, (_magic, _version, kind, flags)) = (le_u8, le_u8, le_u8, le_u8).parse(input)?;
-    let (input, (length, correlation)) = (le_u32, le_u64).parse(input)?;
-    let (input, (opcode, reserved, crc)) = (le_u16, le_u16, le_u32).parse(input)?;
-    Ok((input, (Header { kind, flags, length, correlation, opcode, crc }, reserved)))
+fn fixed_fields(mut input: &[u8]) -> Option<(Header, u16)> {
+    input = input.get(2..HEADER)?;
+    let (kind, flags) = (input.get_u8(), input.get_u8());
+    let (length, correlation) = (input.get_u32_le(), input.get_u64_le());
+    let (opcode, reserved, crc) = (input.get_u16_le(), input.get_u16_le(), input.get_u32_le());
+    Some((Header { kind, flags, length, correlation, opcode, crc }, reserved))
 }
 
 impl Header {
@@ -163,7 +161,7 @@ impl Header {
             [_, version, ..] if *version != VERSION => return Err(FrameError::Version(*version)),
             _ => {}
         }
-        let Ok((_, (header, reserved))) = fixed_fields(input) else { return Ok(None) };
+        let Some((header, reserved)) = fixed_fields(input) else { return Ok(None) };
         if reserved != 0 {
             return Err(FrameError::Reserved(reserved));
         }
@@ -223,30 +221,23 @@ fn crc_of(frame: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-fn session(input: &[u8]) -> IResult<&[u8], ClientSeq> {
-    let (input, (client, seq, lowest)) = (le_u64, le_u64, le_u64).parse(input)?;
-    Ok((input, ClientSeq { client: ClientId(client), seq, lowest }))
+fn session(input: &mut &[u8]) -> Result<ClientSeq, TryGetError> {
+    let client = ClientId(input.try_get_u64_le()?);
+    Ok(ClientSeq { client, seq: input.try_get_u64_le()?, lowest: input.try_get_u64_le()? })
 }
 
-fn argument(input: &[u8]) -> IResult<&[u8], &[u8]> {
-    let (input, length) = le_u32(input)?;
-    take(length)(input)
+fn argument<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = input.try_get_u32_le().ok()?;
+    input.split_off(..length as usize)
 }
 
 fn request(header: &Header, body: &Bytes) -> Result<RequestFrame, FrameError> {
-    let short = |_| FrameError::Body("ends before the last argument");
+    const SHORT: FrameError = FrameError::Body("ends before the last argument");
     let mut rest: &[u8] = body;
-    let mut client = None;
-    if header.flags & FLAG_SESSION != 0 {
-        let (input, value) = session(rest).map_err(short)?;
-        (rest, client) = (input, Some(value));
-    }
-    let mut after = None;
-    if header.flags & FLAG_AFTER != 0 {
-        let (input, value) = le_u64::<_, nom::error::Error<_>>(rest).map_err(short)?;
-        (rest, after) = (input, Some(value));
-    }
-    let (mut rest, count) = le_u32::<_, nom::error::Error<_>>(rest).map_err(short)?;
+    let has = |flag: u8| header.flags & flag != 0;
+    let client = has(FLAG_SESSION).then(|| session(&mut rest)).transpose().or(Err(SHORT))?;
+    let after = has(FLAG_AFTER).then(|| rest.try_get_u64_le()).transpose().or(Err(SHORT))?;
+    let count = rest.try_get_u32_le().or(Err(SHORT))?;
     // Each argument takes at least four bytes. So if the received bytes are too few for the
     // announced number of arguments, the frame is rejected before memory is allocated for them.
     if count as usize > ARGS_MAX || count as usize * 4 > rest.len() {
@@ -254,9 +245,7 @@ fn request(header: &Header, body: &Bytes) -> Result<RequestFrame, FrameError> {
     }
     let mut args = Vec::with_capacity(count as usize);
     for _ in 0..count {
-        let (input, arg) = argument(rest).map_err(short)?;
-        rest = input;
-        args.push(body.slice_ref(arg));
+        args.push(body.slice_ref(argument(&mut rest).ok_or(SHORT)?));
     }
     if !rest.is_empty() {
         return Err(FrameError::Body("goes on after the last argument"));

@@ -65,9 +65,11 @@ pub trait Wire: Sized {
 macro_rules! wire_int {
     ($($t:ty)*) => {$(
         impl Wire for $t {
+            #[inline]
             fn put(&self, out: &mut Vec<u8>) {
                 out.extend_from_slice(&self.to_le_bytes());
             }
+            #[inline]
             fn take(input: &mut Bytes) -> Result<Self, Malformed> {
                 const N: usize = size_of::<$t>();
                 let Some(head) = input.first_chunk::<N>() else { return Err(Malformed("integer cut short")) };
@@ -81,9 +83,11 @@ macro_rules! wire_int {
 wire_int!(u8 u16 u32 u64 u128 i64);
 
 impl Wire for bool {
+    #[inline]
     fn put(&self, out: &mut Vec<u8>) {
         out.push(u8::from(*self));
     }
+    #[inline]
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {
         match u8::take(input)? {
             0 => Ok(false),
@@ -100,15 +104,18 @@ impl Wire for () {
     }
 }
 
+#[inline]
 fn put_len(len: usize, out: &mut Vec<u8>) {
     u32::try_from(len).expect("the limits keep every length below 4 GiB").put(out);
 }
 
 impl Wire for Bytes {
+    #[inline]
     fn put(&self, out: &mut Vec<u8>) {
         put_len(self.len(), out);
         out.extend_from_slice(self);
     }
+    #[inline]
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {
         let len = u32::take(input)? as usize;
         if len > input.len() {

@@ -66,7 +66,7 @@ impl OutgoingMessages {
             // are sent first.
             self.send_answers(fx);
         }
-        for (peer, pushes) in pushes {
+        while let Some((peer, pushes)) = pushes.pop_first() {
             for pushes in in_frames(pushes, |(_, delivery)| delivery.weight()) {
                 fx.push(Effect::Link { peer, side: Side::Reached, frame: LinkFrame::Pushes(pushes) });
             }
@@ -80,7 +80,7 @@ impl OutgoingMessages {
     }
 
     pub(super) fn send_answers(&mut self, fx: &mut Effects) {
-        for (peer, answers) in core::mem::take(&mut self.answers) {
+        while let Some((peer, answers)) = self.answers.pop_first() {
             for answers in in_frames(answers, Answer::weight) {
                 fx.push(Effect::Link { peer, side: Side::Reached, frame: LinkFrame::Answers(answers) });
             }
@@ -88,7 +88,7 @@ impl OutgoingMessages {
     }
 
     pub(super) fn send_cache_messages(&mut self, fx: &mut Effects) {
-        for (to, messages) in core::mem::take(&mut self.cache_messages) {
+        while let Some((to, messages)) = self.cache_messages.pop_first() {
             for cache in in_frames(messages, CacheMessage::weight) {
                 fx.push(Effect::Raft { to, frame: RaftFrame { cache, ..RaftFrame::default() } });
             }
@@ -110,6 +110,9 @@ impl OutgoingMessages {
 /// Sends Raft messages with this node's wall clock. So with each vote, a candidate gets a clock to
 /// compare its own with.
 pub(super) fn send_raft_messages(messages: Vec<RaftMessage>, unix_ms: u64, fx: &mut Effects) {
+    if messages.is_empty() {
+        return;
+    }
     let mut by_peer: BTreeMap<NodeId, Vec<RaftMessage>> = BTreeMap::new();
     for message in messages {
         by_peer.entry(message.to.node).or_default().push(message);
@@ -124,7 +127,7 @@ pub(super) fn send_raft_messages(messages: Vec<RaftMessage>, unix_ms: u64, fx: &
 /// Sends Pub/Sub requests to other nodes, and the replies to requests that other nodes have
 /// sent.
 pub(super) fn send_live_messages(live: &mut LiveMessages, fx: &mut Effects) {
-    let (requests, replies) = live.take_outgoing();
+    let Some((requests, replies)) = live.take_outgoing() else { return };
     for (peer, requests) in requests {
         for requests in in_frames(requests, |(_, request)| request.weight()) {
             fx.push(Effect::Link { peer, side: Side::Opener, frame: LinkFrame::LiveRequests(requests) });

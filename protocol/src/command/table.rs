@@ -4,6 +4,8 @@
 //! - The numbers are part of the binary protocol. They are unique and never reused.
 //! - The names are unique, and the table is sorted by name for binary search.
 
+use std::sync::LazyLock;
+
 use super::argument_reader::Words;
 use super::parsed::Parsed;
 use super::{cluster, connection, keys, live_messages, locks, queues, scripts, users};
@@ -586,7 +588,11 @@ pub fn find(verb: &[u8]) -> Option<&'static Spec> {
 /// Finds a command by number.
 #[must_use]
 pub fn find_number(number: u16) -> Option<&'static Spec> {
-    TABLE.iter().find(|spec| spec.number == number)
+    static BY_NUMBER: LazyLock<Vec<Option<&Spec>>> = LazyLock::new(|| {
+        let last = TABLE.iter().map(|spec| spec.number).max().unwrap_or(0);
+        (0..=last).map(|number| TABLE.iter().find(|spec| spec.number == number)).collect()
+    });
+    *BY_NUMBER.get(usize::from(number))?
 }
 
 /// Says what to use instead of a planned command that is not implemented yet. Returns `None` for

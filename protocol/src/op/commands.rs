@@ -329,7 +329,7 @@ commands! {
     }
 }
 
-#[inline]
+#[inline(always)]
 fn set(op: &Set) -> Description<'_, Op> {
     change(Key(&op.key), Change::Set(&op.value))
         .blind(!op.get && op.when.value().is_none())
@@ -352,14 +352,14 @@ fn page(op: &ListPage) -> Description<'_, Op> {
 }
 
 /// A command on a lock that is held. Without an owner or a token, the connection must hold it.
-#[inline]
+#[inline(always)]
 fn held_lock<'a>(name: &'a Bytes, owner: Option<&Bytes>, token: Option<u64>) -> Description<'a, Op> {
     let description = write(Names::Lock(name), Frees).in_multi();
     description.needs_session(token.is_none() && owner.is_none()).passes_waiting(token.is_some())
 }
 
 /// A command on a delivered message. Without an attempt, the connection must have received it.
-#[inline]
+#[inline(always)]
 fn delivery<'a>(topic: &'a Bytes, receipt: &Receipt) -> Description<'a, Op> {
     let has_attempt = receipt.attempt.is_some();
     write(Topic(topic), Frees).in_multi().needs_session(!has_attempt).passes_waiting(has_attempt)

@@ -146,81 +146,97 @@ pub(super) fn write<Op>(names: Names<'_, Op>, demand: Demand) -> Description<'_,
 
 impl<'a, Op> Description<'a, Op> {
     /// The command may be part of a transaction, unless it waits.
+    #[inline]
     pub(super) fn in_multi(self) -> Self {
         Self { in_multi: true, ..self }
     }
 
     /// If true, the reply does not show the old content, so the right to write is enough.
+    #[inline]
     pub(super) fn blind(self, is_blind: bool) -> Self {
         if is_blind { Self { access: Some(Access::Write), ..self } } else { self }
     }
 
     /// The command is a read, but it can make other clients wait. So it needs both rights.
+    #[inline]
     pub(super) fn delays_others(self) -> Self {
         Self { access: Some(Access::ReadWrite), ..self }
     }
 
     /// The command needs no right to any name.
+    #[inline]
     pub(super) fn for_all_users(self) -> Self {
         Self { access: None, ..self }
     }
 
     /// Of all keys, locks or topics, the reply shows only those that match this glob pattern.
+    #[inline]
     pub(super) fn matching(self, pattern: Option<&'a Bytes>) -> Self {
         Self { pattern, ..self }
     }
 
     /// This reply proves that the command has written all its keys.
+    #[inline]
     pub(super) fn done(self, done: Done) -> Self {
         Self { done, ..self }
     }
 
     /// The command takes effect only while a lock is held with a fencing token.
+    #[inline]
     pub(super) fn fence(self, fence: Option<&'a Fence>) -> Self {
         Self { fence, ..self }
     }
 
     /// The command may wait in its shard.
+    #[inline]
     pub(super) fn wait_ms(self, wait_ms: u64) -> Self {
         Self { wait_ms, ..self }
     }
 
     /// The command holds this much memory in addition to its topics, its keys and their new values.
+    #[inline]
     pub(super) fn holds(self, bytes: usize) -> Self {
         Self { extra_bytes: self.extra_bytes + bytes, ..self }
     }
 
     /// The reply may contain values, messages or lists.
+    #[inline]
     pub(super) fn large_reply(self, large_reply: bool) -> Self {
         Self { large_reply, ..self }
     }
 
     /// The command reads all that it names, even if its reply is short.
+    #[inline]
     pub(super) fn examines_all(self) -> Self {
         Self { examines_all: true, ..self }
     }
 
     /// The reply depends on what only the leader knows.
+    #[inline]
     pub(super) fn needs_leader(self) -> Self {
         Self { needs_leader: true, ..self }
     }
 
     /// The command works on something that the client's connection owns.
+    #[inline]
     pub(super) fn needs_session(self, needs_session: bool) -> Self {
         Self { needs_session, ..self }
     }
 
     /// The client's connection may own a lock, a message or a subscription after the command.
+    #[inline]
     pub(super) fn acquires(self) -> Self {
         Self { acquires: true, needs_session: true, ..self }
     }
 
     /// The command's effect cannot depend on the result of an earlier command that still waits.
+    #[inline]
     pub(super) fn passes_waiting(self, passes_waiting: bool) -> Self {
         Self { passes_waiting, ..self }
     }
 
     /// The command may move or delete any number of messages, or depends on all of them.
+    #[inline]
     pub(super) fn whole_topic(self, whole_topic: bool) -> Self {
         Self { whole_topic, ..self }
     }

@@ -75,7 +75,7 @@ impl Pub {
     /// The total length of the body, the UNIQUE text and the key, which the topic stores, in bytes.
     #[must_use]
     pub fn stored_bytes(&self) -> usize {
-        [&self.unique, &self.key].into_iter().flatten().map(Bytes::len).sum::<usize>() + self.body.len()
+        self.body.len() + self.unique.as_ref().map_or(0, Bytes::len) + self.key.as_ref().map_or(0, Bytes::len)
     }
 }
 

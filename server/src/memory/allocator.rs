@@ -81,13 +81,12 @@ mod system {
 
 #[inline]
 fn count(bytes: isize) {
-    let uncounted = UNCOUNTED_BYTES.get().wrapping_add(bytes);
-    if uncounted.unsigned_abs() < COUNT_STEP_BYTES {
-        UNCOUNTED_BYTES.set(uncounted);
-    } else {
-        UNCOUNTED_BYTES.set(0);
-        LIVE_BYTES.fetch_add(uncounted, Ordering::Relaxed);
-    }
+    UNCOUNTED_BYTES.with(|uncounted| {
+        uncounted.set(uncounted.get().wrapping_add(bytes));
+        if uncounted.get().unsigned_abs() >= COUNT_STEP_BYTES {
+            LIVE_BYTES.fetch_add(uncounted.take(), Ordering::Relaxed);
+        }
+    });
 }
 
 #[inline]

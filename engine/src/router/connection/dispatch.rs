@@ -263,12 +263,15 @@ impl Connection {
             let cache =
                 match part.work.cacheable_key().filter(|_| !access.is_logged() && !request.skips_cache) {
                     Some(_) => CacheClaim::Lease(ctx.cache.lease_claim(now, part.shard)),
-                    None if part.work.writes().is_empty() => CacheClaim::None,
-                    None => {
-                        ctx.cache.writing(self.number, &part.work.writes());
-                        let grant = ctx.cache.give_up(part.shard, &part.work.writes());
-                        grant.map_or(CacheClaim::None, CacheClaim::ReleasedGrant)
-                    }
+                    None => match &*part.work.writes() {
+                        [] => CacheClaim::None,
+                        keys => {
+                            ctx.cache.writing(self.number, keys);
+                            ctx.cache
+                                .give_up(part.shard, keys)
+                                .map_or(CacheClaim::None, CacheClaim::ReleasedGrant)
+                        }
+                    },
                 };
             let forwarded = ForwardedRequest {
                 cache,

@@ -71,6 +71,8 @@ pub(super) struct Leader {
     logged_origin_ms: Option<i64>,
     /// No other node can become leader before this time.
     lease_until: u64,
+    /// `State::next_deadline` after the entry with this index. Each turn needs it several times.
+    next_deadline: (Index, Option<u64>),
     admission: Admission,
     proposals: Proposals,
     reads: Reads,
@@ -98,6 +100,7 @@ impl Leader {
             clock: ShardClock::new(now, applied.time_ms.max(newest_ms)),
             logged_origin_ms: None,
             lease_until: 0,
+            next_deadline: (applied.index, applied.state.next_deadline()),
             admission: Admission::new(config, term),
             proposals: Proposals::default(),
             reads: Reads::default(),
@@ -213,7 +216,11 @@ impl Leader {
     fn propose(&mut self, cx: &mut Context<'_>, cluster_level: FeatureLevel, wall_offset_ms: Option<i64>) {
         let log_level = cx.applied.log_level(cx.consensus);
         let level = cluster_level.max(log_level);
-        let is_time_due = self.clock.is_due(cx.now, cx.applied.state.next_deadline());
+        if self.next_deadline.0 != cx.applied.index {
+            self.next_deadline = (cx.applied.index, cx.applied.state.next_deadline());
+        }
+        debug_assert_eq!(self.next_deadline.1, cx.applied.state.next_deadline(), "only entries change it");
+        let is_time_due = self.clock.is_due(cx.now, self.next_deadline.1);
         self.proposals.update_delay(is_time_due);
         if let Some(wall_offset_ms) = wall_offset_ms {
             self.log_wall_clock(cx, wall_offset_ms);

@@ -18,7 +18,7 @@ use crate::compact_bytes::{INLINE_VALUE_MAX, compact_value};
 use crate::state::ordered_table::Table;
 
 /// A name and a value up to this total length are joined on the stack.
-const JOINED_ON_STACK_MAX: usize = 128;
+const JOINED_ON_STACK_MAX: usize = 384;
 
 #[derive(Debug, Clone, Copy)]
 enum DeadlineKind {

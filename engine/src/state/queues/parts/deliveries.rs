@@ -28,7 +28,7 @@ pub(crate) struct GroupDeliveries {
     /// The unleased messages that a lower MAXDELIVER could make dead letters: (failures, ID).
     retried: BTreeSet<(u32, u64)>,
     delayed: usize,
-    leased: BTreeSet<u64>,
+    leased: DequeSet<u64>,
     /// The times in `MessageState::ReadySince`. They are rounded, so that many share an entry.
     ready_times: Multiset,
     /// The number of rows in the state `MessageState::Ready`, which has no time.
@@ -311,7 +311,7 @@ impl Deliveries {
 
     pub(crate) fn discard_index(self, deferred: &mut DeferredDrop) {
         let ids = |group: GroupDeliveries| {
-            let ids = group.queue.into_ids().chain(group.unleased).chain(group.leased);
+            let ids = group.queue.into_ids().chain(group.unleased).chain(group.leased.into_keys());
             ids.chain(group.retried.into_iter().map(|(_, id)| id)).chain(group.ready_times.into_distinct())
         };
         discard(self.groups.into_values().flat_map(ids), deferred);
