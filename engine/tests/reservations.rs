@@ -38,7 +38,10 @@ fn call(cluster: &mut SimulatedCluster, node: u64, op: Op) -> Option<Reply> {
 
 /// Returns a cluster in which node 1 has reserved `KEY`, and the version of the key.
 fn reserved() -> (SimulatedCluster, u64) {
-    let mut cluster = SimulatedCluster::new(3);
+    reserved_in(SimulatedCluster::new(3))
+}
+
+fn reserved_in(mut cluster: SimulatedCluster) -> (SimulatedCluster, u64) {
     cluster.in_flight_max = Some(IN_FLIGHT_MAX);
     (1..=3).for_each(|node| cluster.start(node));
     (1..=3).for_each(|node| assert_eq!(call(&mut cluster, node, set(KEY, "old")), Some(Reply::OK)));
@@ -96,4 +99,24 @@ fn a_rejected_transaction_ends_the_reservation() {
     assert_eq!(reply.failure().map(|failure| failure.code), Some(Code::Busy));
     cluster.run(1);
     assert_eq!(cluster.answer(2, write), Some(Reply::OK));
+}
+
+#[cfg(feature = "bugs")]
+#[test]
+fn a_later_read_of_the_connection_returns_no_older_value_than_the_reservation() {
+    use quorate_engine::deliberate_bugs::{ActiveBug, Bug};
+
+    let values_read = |bug| {
+        let mut cluster = SimulatedCluster::new(3);
+        cluster.bug = ActiveBug(bug);
+        let (mut cluster, _) = reserved_in(cluster);
+        cluster.submit_next(2, vec![set(KEY, "new")]);
+        let reads = cluster.submit_next(3, vec![reserve(), get(KEY)]);
+        cluster.run(1);
+        assert_eq!(call(&mut cluster, 1, Op::EndReservation(KEY.into())), Some(Reply::OK));
+        cluster.run_until("both reads", |cluster| cluster.answer(3, reads + 1).is_some());
+        [value_and_version(cluster.answer(3, reads)).0, cluster.answer(3, reads + 1).unwrap()]
+    };
+    assert_eq!(values_read(None), ["old", "old"].map(Reply::text));
+    assert_eq!(values_read(Some(Bug::ReservationReadOvertaken)), ["new", "old"].map(Reply::text));
 }

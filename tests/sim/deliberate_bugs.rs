@@ -86,7 +86,6 @@ impl Plan {
             Bug::LostPushesCounted => self.focus_on_lost_messages(),
             Bug::ValuesNotCompared => self.only_profile = Some(Profile::Keys),
             Bug::PublishOvertakesWrites | Bug::InterruptedMessageRepeated => self.live_messages = true,
-            Bug::ReservationReadOvertaken => (self.only_profile, self.pipeline) = (Some(Profile::Keys), 16),
             Bug::PartialExec | Bug::ExecUnchecked => self.only_profile = Some(Profile::Workers),
             Bug::CloseOvertakesRequests => self.focus_on_disconnects(1),
             Bug::ExpiredByClock => self.focus_on_expiry(),

@@ -348,13 +348,18 @@ fn run_faults(cluster: &mut Cluster, network: Option<&Network>, traffic: &Traffi
     if network.is_some() {
         faults.push(Fault::CutOff);
     }
-    for _ in 0..2 {
-        for fault in &faults {
-            for role in [Role::Sharer, Role::Writer, Role::Home] {
-                if !traffic.is_done() {
-                    inject(cluster, network, traffic, role, *fault);
-                }
+    for fault in faults {
+        for role in [Role::Sharer, Role::Writer, Role::Home] {
+            if !traffic.is_done() {
+                inject(cluster, network, traffic, role, fault);
             }
+        }
+    }
+    // On a busy machine, cache leases may expire too early. Then too few reads come from a cache
+    // while the leader of a key is frozen, and the test tries again.
+    for _ in 0..100 {
+        if !traffic.is_done() && local_reads(traffic) <= 50 {
+            inject(cluster, network, traffic, Role::Home, Fault::Stopped(300));
         }
     }
 }
@@ -392,14 +397,7 @@ fn no_read_returns_an_older_value_while_caching_writing_and_home_nodes_fail() {
             }
         }
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            // On a busy machine, cache leases may expire too early. Then too few reads come from a
-            // cache while the leader of a key is frozen, and the test tries again.
-            for _ in 0..6 {
-                run_faults(&mut cluster, network.as_ref(), traffic);
-                if local_reads(traffic) > 50 {
-                    break;
-                }
-            }
+            run_faults(&mut cluster, network.as_ref(), traffic);
         }));
         traffic.done.store(true, Ordering::Relaxed);
         result

@@ -10,20 +10,25 @@ use quorate_tests::sim::{Bug, Report, Settings, run};
 /// find the bug.
 const SEEDS_MAX: u64 = 200;
 /// Deliberate bugs that the simulator finds too rarely. So they are not tested here, but in
-/// `leader_leases.rs` and `rejected_requests.rs` of `engine/tests`.
-const RARE_BUGS: [Bug; 3] = [Bug::LeaseFromResponse, Bug::VoteLockoutForgotten, Bug::ForwardedLevelIgnored];
+/// `leader_leases.rs`, `rejected_requests.rs` and `reservations.rs` of `engine/tests`.
+const RARE_BUGS: [Bug; 4] = [
+    Bug::LeaseFromResponse,
+    Bug::VoteLockoutForgotten,
+    Bug::ForwardedLevelIgnored,
+    Bug::ReservationReadOvertaken,
+];
 
 /// A seed that finds the bug, for each bug that seed 1 does not find. The table only saves time: if
 /// a seed no longer finds its bug, the test searches for another one and prints its row.
 const KNOWN_SEEDS: &[(Bug, u64)] = &[
-    (Bug::RecycledRecord, 44),
+    (Bug::RecycledRecord, 9),
     (Bug::CommitSharesBlock, 9),
     (Bug::ElectionIgnoresDisk, 2),
     (Bug::LeaseReadsKept, 132),
     (Bug::StaleReads, 11),
     (Bug::RetryAppliedTwice, 2),
     (Bug::ReadOvertakesWrites, 4),
-    (Bug::CloseOvertakesRequests, 19),
+    (Bug::CloseOvertakesRequests, 3),
     (Bug::MessageFileUnsynced, 2),
     (Bug::DeletedEntriesExpected, 4),
     (Bug::LostReplicaActs, 28),
@@ -38,17 +43,18 @@ const KNOWN_SEEDS: &[(Bug, u64)] = &[
     (Bug::LostFlush, 3),
     (Bug::ExecUnchecked, 3),
     (Bug::LeasesNotRestarted, 12),
-    (Bug::LostPushesCounted, 17),
+    (Bug::LostPushesCounted, 24),
     (Bug::ReturnedKeyGoesFirst, 5),
+    (Bug::GroupDelRepliesFirst, 2),
     (Bug::PurgedUniqueAwaited, 2),
     (Bug::SessionEndIsFailure, 5),
     (Bug::ExpiredLeaseRenewed, 5),
     (Bug::LeaseBeyondHome, 14),
-    (Bug::OwnWriteAssumedDone, 12),
+    (Bug::OwnWriteAssumedDone, 11),
     (Bug::AppliedAfterRejection, 9),
     (Bug::StaleAckAccepted, 3),
     (Bug::InvalidationPushMissed, 3),
-    (Bug::OvertakenFillKept, 14),
+    (Bug::OvertakenFillKept, 11),
     (Bug::AllClientsFill, 3),
     (Bug::DedupeIgnored, 2),
     (Bug::WatchIgnored, 3),
