@@ -121,7 +121,7 @@ fn five_thousand_clients_reconnect_without_an_election() {
 #[test]
 #[allow(clippy::print_stderr, reason = "the figure is in the manual")]
 fn an_idle_connection_needs_little_memory() {
-    const COUNT: usize = 800;
+    const COUNT: usize = 2000;
     allow_many_sockets();
     let cluster = Cluster::start_secured(1);
     let bytes_for_each = |connect: &dyn Fn() -> Client| {
