@@ -5,6 +5,8 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use quorate_engine::placement::Ring;
+use quorate_protocol::id::{NodeId, ShardId};
 use quorate_protocol::op::shard_of;
 use quorate_tests::support::{Client, Cluster, millis, poll};
 use rustix::process::Signal;
@@ -28,7 +30,7 @@ fn keys_led_by(cluster: &Cluster, leader: usize, seen_by: usize) -> Vec<String> 
     })
 }
 
-fn terms(cluster: &Cluster) -> Vec<String> {
+fn field_of_shards(cluster: &Cluster, field: &str) -> Vec<String> {
     let status = cluster.client(1).ask_all("STATUS");
     status
         .split_whitespace()
@@ -36,7 +38,7 @@ fn terms(cluster: &Cluster) -> Vec<String> {
         .take_while(|word| *word != "groups:")
         .collect::<Vec<_>>()
         .windows(2)
-        .filter(|pair| pair[0] == "term:")
+        .filter(|pair| pair[0] == field)
         .map(|pair| pair[1].to_owned())
         .collect()
 }
@@ -145,13 +147,11 @@ fn clients_of_other_nodes_do_not_notice_a_stopping_leader() {
 #[test]
 fn high_load_causes_no_election() {
     let cluster = Cluster::start_sharded(3);
-    // After the start of a cluster, leadership of some shards moves to other nodes. The test waits
-    // until this is complete.
-    let before = poll("stable terms", || {
-        let before = terms(&cluster);
-        std::thread::park_timeout(std::time::Duration::from_millis(1500));
-        (before == terms(&cluster)).then_some(before)
-    });
+    // After the start of a cluster, each shard moves to its preferred leader.
+    let ring = Ring::new((1..=3).map(NodeId));
+    let preferred: Vec<_> = (0..16).map(|shard| ring.voters(ShardId(shard))[0].0.to_string()).collect();
+    poll("the preferred leaders", || (field_of_shards(&cluster, "leader:") == preferred).then_some(()));
+    let before = field_of_shards(&cluster, "term:");
     assert_eq!(before.len(), 16);
     std::thread::scope(|scope| {
         for n in 0..16 {
@@ -165,7 +165,7 @@ fn high_load_causes_no_election() {
             });
         }
     });
-    assert_eq!(terms(&cluster), before, "the leaders have changed");
+    assert_eq!(field_of_shards(&cluster, "term:"), before, "the leaders have changed");
 }
 
 /// Before an operator stops a node, a script can read in STATUS of this node whether the other
