@@ -44,7 +44,7 @@ fn test_redis_py(name: &str, package: &str, version: &str, hiredis: &str) {
     let query = "import redis; from redis.utils import HIREDIS_AVAILABLE as h; print(redis.__version__, h)";
     let installed = run(python().args(["-c", query]), "");
     assert!(installed.out.starts_with(version) && installed.out.trim().ends_with(hiredis), "{installed:?}");
-    let output = run(python().arg(source("suites/redis_py.py")).args(ports(&cluster)), "");
+    let output = run(python().arg(source("slow/redis_py.py")).args(ports(&cluster)), "");
     assert_eq!(
         (output.code, output.err.as_str(), output.out.as_str()),
         (Some(0), "", "all checks passed\n"),

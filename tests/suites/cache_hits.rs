@@ -16,10 +16,10 @@ fn writes_in_one_shard_keep_the_lines_of_other_shards() {
     // shard share a table of 256 numbers. These writes change most numbers in the table of one
     // shard. The keys of the other shards must stay cached nevertheless.
     poll("600 received invalidations", || {
-        for n in 0..300 {
-            reader.ask(&format!("GET {{cart}}{n}"));
-            assert_eq!(writer.ask(&format!("SET {{cart}}{n} x")), "+OK");
-        }
+        (0..300).for_each(|n| reader.send(&format!("GET {{cart}}{n}")));
+        (0..300).for_each(|_| drop(reader.line()));
+        (0..300).for_each(|n| writer.send(&format!("SET {{cart}}{n} x")));
+        (0..300).for_each(|_| assert_eq!(writer.line(), "+OK"));
         (received() > 600).then_some(())
     });
     let mut hits_of_a_round = || {

@@ -47,7 +47,6 @@ mod old_kernel;
 mod output_failures;
 mod peer_port;
 mod protocol_test_vectors;
-mod python_client;
 mod queues;
 mod recorded_releases;
 mod redis_comparison;

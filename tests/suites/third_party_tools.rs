@@ -1,11 +1,9 @@
-//! Tests Quorate with programs that its users already have: redis-cli, redis-benchmark, nc and
-//! redis-py.
+//! Tests Quorate with programs that its users already have: redis-cli, redis-benchmark and nc.
 //!
 //! If a program is not installed, its test is skipped, or fails if `CI` is set.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -129,18 +127,6 @@ fn redis_benchmark_runs_without_errors() {
         assert!(!out.to_lowercase().contains("warning") && !out.to_lowercase().contains("error"), "{out}");
     }
     assert_eq!(cluster.client(1).ask("GET counter:__rand_int__"), "4000");
-}
-
-#[test]
-fn redis_py_connects_without_a_warning() {
-    if !is_installed("redis-py (pip install redis)", Command::new("python3").args(["-c", "import redis"])) {
-        return;
-    }
-    let cluster = Cluster::start(3);
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("suites/redis_py.py");
-    let ports = (1..=3).map(|node| cluster.port(node).to_string());
-    let output = run(Command::new("python3").args(["-W", "error"]).arg(script).args(ports), "");
-    assert_eq!(stdout(output), "all checks passed\n");
 }
 
 /// Runs the commands in the README. The replies must equal those in the README, except for numbers

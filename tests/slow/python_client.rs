@@ -9,9 +9,6 @@ use std::process::Command;
 use quorate_tests::support::external_programs::is_installed;
 use quorate_tests::support::{binary, run};
 
-const SLOW_TESTS: &str = "skipped: the Python client's tests with Celery, with pip and with failing nodes, \
-                          because they are slow; client/python/README.md has their commands";
-
 #[test]
 fn the_python_client_passes_its_tests() {
     let probe = "import ssl, sys; sys.exit(sys.version_info < (3, 10))";
@@ -26,7 +23,7 @@ fn the_python_client_passes_its_tests() {
     let output = run(&mut python, "");
     assert_eq!(output.code, Some(0), "{}{}", output.out, output.err);
     assert!(!output.err.contains("Ran 0 tests"), "{}", output.err);
-    for line in output.err.lines().filter(|line| line.starts_with("skipped: ")).chain([SLOW_TESTS]) {
+    for line in output.err.lines().filter(|line| line.starts_with("skipped: ")) {
         // The test framework shows the output of `println!` only for failed tests.
         let _ = writeln!(std::io::stdout(), "{line}");
     }
