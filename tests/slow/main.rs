@@ -1,24 +1,36 @@
-//! The tests that take long or need PostgreSQL. `cargo test` skips them, and `.ci/run` runs them.
+//! The tests of what operators do, and those that take long or need PostgreSQL. `cargo test` skips
+//! them, and `.ci/run` runs them.
 
+mod backup_and_restore;
+mod bench_client;
 mod cache_coherence;
 mod checked_load;
+mod cli;
 mod client_libraries;
 mod client_memory;
 mod connections;
 mod crashes_under_load;
+mod dev_subcommand;
 mod disk_failures;
+mod feature_levels;
+mod founding;
 mod health;
 mod helm_chart;
 mod key_file_reloads;
 mod large_values;
+mod log_floods;
 mod logins;
+mod memory_limit;
 mod message_files;
 mod monitoring;
 mod network_partition;
 mod node_replacement;
 mod node_sessions;
+mod output_failures;
+mod peer_port;
 mod postgres_relay;
 mod python_client;
+mod recorded_releases;
 mod rolling_upgrade;
 mod script_limits;
 mod secured_clients;

@@ -2,7 +2,7 @@
 //! of them back, while faults happen.
 //!
 //! A node of the old release is this engine with the limit of level 1. The recorded log of the
-//! real release (`tests/suites/recorded_releases.rs`) shows that both apply entries alike. As the
+//! real release (`tests/slow/recorded_releases.rs`) shows that both apply entries alike. As the
 //! server does, a node that knows a higher level exchanges no frames with an old one.
 //!
 //! Checks:
