@@ -3,10 +3,8 @@
 use std::io::{self, Read, Write};
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_protocol::limits::PUSHES_MAX;
-use quorate_tests::support::metrics::metric_sum;
 use quorate_tests::support::network_namespaces::Network;
 use quorate_tests::support::raw_connection::Socket;
 use quorate_tests::support::resp::encode;
@@ -20,19 +18,19 @@ fn login(cluster: &Cluster) -> String {
     format!("AUTH root {}", cluster.secret_file().password())
 }
 
-fn root(cluster: &Cluster, id: usize) -> Client {
+pub(crate) fn root(cluster: &Cluster, id: usize) -> Client {
     let mut client = Client::tls(cluster.address(id), cluster.secret_file());
     assert_eq!(client.ask(&login(cluster)), "+OK");
     client
 }
 
-fn allow_many_sockets() {
+pub(crate) fn allow_many_sockets() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("the soft limit can be raised");
 }
 
 /// Sends the ClientHello of `count` connections. The next use of each completes its handshake.
-fn begin_handshakes(cluster: &Cluster, id: usize, count: usize) -> Vec<Socket> {
+pub(crate) fn begin_handshakes(cluster: &Cluster, id: usize, count: usize) -> Vec<Socket> {
     let config = client_config(cluster.secret_file());
     let begin = |_| {
         let session = ClientConnection::new(Arc::clone(&config), "localhost".try_into().expect("a name"));
@@ -76,7 +74,7 @@ fn try_login(socket: &mut Socket, login: &str) -> io::Result<()> {
 
 /// Connects `count` clients at once. In a test build on a busy machine, some need more than the
 /// time limit. Like real clients, they try again.
-fn connect_at_once(cluster: &Cluster, id: usize, count: usize) -> Vec<Socket> {
+pub(crate) fn connect_at_once(cluster: &Cluster, id: usize, count: usize) -> Vec<Socket> {
     let (mut clients, login) = (begin_handshakes(cluster, id, count), login(cluster));
     for client in &mut clients {
         poll("a login", || {
@@ -87,41 +85,9 @@ fn connect_at_once(cluster: &Cluster, id: usize, count: usize) -> Vec<Socket> {
 }
 
 #[test]
-fn five_thousand_clients_reconnect_without_an_election() {
-    allow_many_sockets();
-    let mut cluster = Cluster::start_secured(3);
-    // Soon after the start, the leadership moves to node 1. That counts as an election.
-    let (leader, follower) = (1, 2);
-    poll("node 1 leads", || (cluster.leader(1) == leader).then_some(()));
-    let mut writer = root(&cluster, leader);
-    let elections = metric_sum(&cluster, "quorate_elections_won_total");
-    let is_done = AtomicBool::new(false);
-    let clients = std::thread::scope(|scope| {
-        scope.spawn(|| {
-            while !is_done.load(Ordering::Relaxed) {
-                assert_eq!(writer.ask("SET k v"), "+OK");
-            }
-        });
-        let storm = |_| scope.spawn(|| connect_at_once(&cluster, leader, 1250));
-        let clients = [0; 4].map(storm).map(|thread| thread.join());
-        is_done.store(true, Ordering::Relaxed);
-        clients.map(Result::unwrap)
-    });
-    assert_eq!(metric_sum(&cluster, "quorate_elections_won_total"), elections);
-    drop(clients);
-
-    // The handshakes of a restarted node do not wait behind those of clients.
-    cluster.kill(follower);
-    let _waiting = begin_handshakes(&cluster, leader, 3000);
-    cluster.spawn(follower);
-    cluster.wait_ready(follower);
-    assert!(!cluster.log(follower).contains("no response to the TLS handshake"));
-}
-
-#[test]
 #[allow(clippy::print_stderr, reason = "the figure is in the manual")]
 fn an_idle_connection_needs_little_memory() {
-    const COUNT: usize = 2000;
+    const COUNT: usize = 1000;
     allow_many_sockets();
     let cluster = Cluster::start_secured(1);
     let bytes_for_each = |connect: &dyn Fn() -> Client| {

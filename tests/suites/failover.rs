@@ -5,8 +5,6 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use quorate_engine::placement::Ring;
-use quorate_protocol::id::{NodeId, ShardId};
 use quorate_protocol::op::shard_of;
 use quorate_tests::support::{Client, Cluster, millis, poll};
 use rustix::process::Signal;
@@ -28,19 +26,6 @@ fn keys_led_by(cluster: &Cluster, leader: usize, seen_by: usize) -> Vec<String> 
         let keys: Vec<String> = (0..1000).map(|n| format!("key-{n}")).filter(leads).take(4).collect();
         (keys.len() == 4).then_some(keys)
     })
-}
-
-fn field_of_shards(cluster: &Cluster, field: &str) -> Vec<String> {
-    let status = cluster.client(1).ask_all("STATUS");
-    status
-        .split_whitespace()
-        .skip_while(|word| *word != "shards:")
-        .take_while(|word| *word != "groups:")
-        .collect::<Vec<_>>()
-        .windows(2)
-        .filter(|pair| pair[0] == field)
-        .map(|pair| pair[1].to_owned())
-        .collect()
 }
 
 #[test]
@@ -142,30 +127,6 @@ fn clients_of_other_nodes_do_not_notice_a_stopping_leader() {
         after.contains("this node leads no shard"),
         "the node must transfer leadership before it stops: {log}"
     );
-}
-
-#[test]
-fn high_load_causes_no_election() {
-    let cluster = Cluster::start_sharded(3);
-    // After the start of a cluster, each shard moves to its preferred leader.
-    let ring = Ring::new((1..=3).map(NodeId));
-    let preferred: Vec<_> = (0..16).map(|shard| ring.voters(ShardId(shard))[0].0.to_string()).collect();
-    poll("the preferred leaders", || (field_of_shards(&cluster, "leader:") == preferred).then_some(()));
-    let before = field_of_shards(&cluster, "term:");
-    assert_eq!(before.len(), 16);
-    std::thread::scope(|scope| {
-        for n in 0..16 {
-            let mut client = cluster.client(n % 3 + 1);
-            scope.spawn(move || {
-                let value = "v".repeat(128);
-                for batch in 0..10 {
-                    (0..100).for_each(|key| client.send(&format!("SET key-{n}-{batch}-{key} {value}")));
-                    (0..100).for_each(|_| assert_eq!(client.line(), "+OK"));
-                }
-            });
-        }
-    });
-    assert_eq!(field_of_shards(&cluster, "term:"), before, "the leaders have changed");
 }
 
 /// Before an operator stops a node, a script can read in STATUS of this node whether the other

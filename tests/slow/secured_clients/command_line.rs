@@ -8,6 +8,8 @@ use quorate_tests::support::secret::SecretFile;
 use quorate_tests::support::{Cluster, Scratch, cli, free_ports, poll, quorate_command, run};
 use serde_json::{Value, json};
 
+use super::as_root;
+
 fn quorate(words: &str) -> Command {
     let mut command = Command::new(cli());
     command.env_clear().args(words.split(' '));
@@ -209,4 +211,20 @@ fn a_program_runs_under_the_lock_of_a_user_without_getting_the_login() {
     assert!(!text.contains(&app.password) && !text.contains("ca.pem"), "{text}");
     let info = stdout(&mut app.quorate("--output json LOCKINFO app:job"));
     assert!(info.contains(r#""holders":[]"#), "{info}");
+}
+
+#[test]
+fn users_are_added_while_a_node_is_dead_and_root_sees_a_cluster_without_majority() {
+    let mut cluster = Cluster::start_secured(3);
+    cluster.kill(3);
+    let monitor = AddedUser::add(&cluster, "monitor --monitor");
+    let output = run(&mut monitor.quorate("status"), "");
+    assert!(output.code == Some(0) && output.out.contains("no answer from 3"), "{output:?}");
+    cluster.kill(2);
+    let output = poll("node 1 loses its session", || {
+        let output = run(&mut monitor.quorate(&format!("can-stop --server {}", cluster.address(1))), "");
+        output.err.contains("LOADING").then_some(output)
+    });
+    assert_eq!(output.code, Some(69));
+    assert!(as_root(&cluster, "status").contains("no answer"));
 }

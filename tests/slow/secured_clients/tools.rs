@@ -7,7 +7,7 @@ use std::process::Command;
 
 use quorate_tests::support::added_users::AddedUser;
 use quorate_tests::support::external_programs::is_installed;
-use quorate_tests::support::{Cluster, bench_client, run};
+use quorate_tests::support::{Cluster, Scratch, bench_client, binary, next_ports, poll, run};
 use serde_json::Value;
 
 fn start() -> (Cluster, AddedUser) {
@@ -36,7 +36,7 @@ fn redis_py_connects_with_the_url_and_the_ca_file() {
         return;
     }
     let (_cluster, app) = start();
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("suites/secured_clients/redis_py.py");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("slow/secured_clients/redis_py.py");
     let mut python = Command::new("python3");
     let output = run(python.args(["-W", "error"]).arg(script).arg(&app.redis_url).arg(&app.ca_file), "");
     assert_eq!((output.code, output.err.as_str(), output.out.as_str()), (Some(0), "", "all checks passed\n"));
@@ -105,4 +105,22 @@ fn bench_client_runs_its_workloads_as_a_user() {
     let output =
         run(wrong.args(["set", "--url", &format!("quorates://app:wrong@{}", cluster.address(1))]), "");
     assert!(output.code == Some(1) && output.err.contains("refuses the login"), "{output:?}");
+}
+
+#[test]
+fn the_script_of_the_benchmarks_starts_a_secured_cluster() {
+    let scratch = Scratch::new();
+    let base = poll("a range of free ports", || next_ports(21).first().copied());
+    let lines = r#"
+        "$0" start "$1" quorate-secure || exit
+        trap '"$0" stop "$1"' EXIT
+        . "$1/data/quorate-secure.env"
+        read -r _ servers pids <"$1/running"
+        "$2" connect --clients 2 --seconds 0.5 --runs 1 && "$2" failover --servers "$servers" --pids "$pids"
+    "#;
+    let mut bash = Command::new("bash");
+    bash.args(["-c", lines, concat!(env!("CARGO_MANIFEST_DIR"), "/../bench-client/systems.sh")]);
+    bash.arg(scratch.path()).arg(bench_client()).env("QUORATE_SERVER_BINARY", binary());
+    let output = run(bash.env("BASE_PORT", base.to_string()), "");
+    assert!(output.code == Some(0) && !output.err.contains("DISCONNECTED"), "{output:?}");
 }
