@@ -12,8 +12,12 @@ use tokio::task::JoinHandle;
 /// The number of rounds that a client has completed, and its task.
 type Worker = (Arc<AtomicU64>, JoinHandle<Result<(), Error>>);
 
-/// Clients that use keys, locks, queues and transactions without a pause. Each of them checks its
-/// own data in every round, and ends at the first error.
+/// The time between the rounds of all clients but the first, which always has a request in flight.
+/// Without it, a load takes all processors from the other tests.
+const PACE: Duration = Duration::from_millis(100);
+
+/// Clients that use keys, locks, queues and transactions. Each of them checks its own data in every
+/// round, and ends at the first error.
 pub(crate) struct Load {
     runtime: Runtime,
     workers: Vec<Worker>,
@@ -29,7 +33,8 @@ impl Load {
             let client =
                 runtime.block_on(secure(Connector::new(addresses)).connect()).expect("the client connects");
             let (rounds, prefix) = (Arc::default(), format!("{prefix}{{worker{number}}}"));
-            (Arc::clone(&rounds), runtime.spawn(work(client, prefix, rounds, Arc::clone(&stopping))))
+            let pace = (number > 0).then_some(PACE);
+            (Arc::clone(&rounds), runtime.spawn(work(client, prefix, pace, rounds, Arc::clone(&stopping))))
         };
         Self { workers: (0..6).map(worker).collect(), runtime, stopping }
     }
@@ -37,7 +42,7 @@ impl Load {
     /// Waits until every client has completed some more rounds.
     pub(crate) fn wait_for_progress(&mut self) {
         let goals: Vec<u64> =
-            self.workers.iter().map(|(rounds, _)| rounds.load(Ordering::Relaxed) + 10).collect();
+            self.workers.iter().map(|(rounds, _)| rounds.load(Ordering::Relaxed) + 5).collect();
         for ((rounds, task), goal) in self.workers.iter_mut().zip(goals) {
             poll("progress", || (task.is_finished() || rounds.load(Ordering::Relaxed) >= goal).then_some(()));
             assert!(!task.is_finished(), "a client has failed: {:?}", self.runtime.block_on(task));
@@ -56,6 +61,7 @@ impl Load {
 async fn work(
     client: Client,
     prefix: String,
+    pace: Option<Duration>,
     rounds: Arc<AtomicU64>,
     stopping: Arc<AtomicBool>,
 ) -> Result<(), Error> {
@@ -82,6 +88,9 @@ async fn work(
         assert_eq!(client.get(name("count")).await?, Some(round.to_string().into()));
         assert!(lock.unlock().await?, "the lock was held all the time");
         rounds.store(round, Ordering::Relaxed);
+        if let Some(pace) = pace {
+            tokio::time::sleep(pace).await;
+        }
     }
     for first in (1..=round).step_by(1000) {
         let keys: Vec<String> =

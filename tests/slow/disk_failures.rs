@@ -61,9 +61,8 @@ fn write_all(client: &mut RespClient, values: impl Iterator<Item = (String, Stri
 
 /// Returns a value of this size that begins with the number `n`.
 fn value(n: usize, size: usize) -> String {
-    let mut value = format!("{n}-");
-    value.extend(std::iter::repeat_n('v', size - value.len()));
-    value
+    let head = format!("{n}-");
+    format!("{head}{}", "v".repeat(size - head.len()))
 }
 
 /// Writes to a few large keys until every shard has taken a snapshot.

@@ -25,9 +25,8 @@ const SMALL_MIB: usize = 144;
 const WINDOW: usize = 32;
 
 fn payload(n: usize) -> String {
-    let mut payload = format!("message-{n}-");
-    payload.extend(std::iter::repeat_n('v', SIZE - payload.len()));
-    payload
+    let head = format!("message-{n}-");
+    format!("{head}{}", "v".repeat(SIZE - head.len()))
 }
 
 /// Makes a node take a snapshot of every shard.
