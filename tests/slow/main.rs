@@ -1,5 +1,5 @@
 //! The tests of what operators do, and those that take long or need PostgreSQL. `cargo test` skips
-//! them, and `.ci/run` runs them.
+//! them, and `.ci/run --all` runs them.
 
 mod backup_and_restore;
 mod bench_client;
