@@ -1,9 +1,11 @@
 //! The tests of what operators do, and those that take long or need PostgreSQL. `cargo test` skips
 //! them, and `.ci/run --all` runs them.
 
+mod admin_port;
 mod backup_and_restore;
 mod bench_client;
 mod cache_coherence;
+mod cache_hits;
 mod checked_load;
 mod cli;
 mod client_libraries;
@@ -17,9 +19,11 @@ mod founding;
 mod full_load;
 mod health;
 mod helm_chart;
+mod hot_scripts;
 mod key_file_reloads;
 mod log_floods;
 mod logins;
+mod loom_read_cache;
 mod memory_limit;
 mod message_files;
 mod monitoring;
@@ -30,15 +34,18 @@ mod peer_port;
 mod postgres_relay;
 mod python_client;
 mod recorded_releases;
+mod redis_comparison;
 mod rolling_upgrade;
 mod rust_client;
 mod script_limits;
+mod secret_file;
 mod secured_clients;
 mod simulation;
 mod slow_services;
 mod status;
 mod status_page;
 mod systemd_unit;
+mod third_party_tools;
 mod tls;
 mod troubleshooting;
 mod vanished_clients;

@@ -1,11 +1,9 @@
 //! Tests with real clusters, clients and files, and tests of the source text itself. Each module
 //! tests one subject.
 
-mod admin_port;
 mod ages;
 mod aliases;
 mod bursts;
-mod cache_hits;
 mod check_subcommand;
 mod client_protocols;
 mod client_tracking;
@@ -23,7 +21,6 @@ mod functional;
 mod getv_fill;
 mod handshake_fuzzing;
 mod health_checks;
-mod hot_scripts;
 mod info;
 mod init_subcommand;
 mod interface;
@@ -33,21 +30,17 @@ mod live_messages;
 mod lock_holder_failures;
 mod locks;
 mod logins;
-mod loom_read_cache;
 mod metrics;
 mod old_kernel;
 mod protocol_test_vectors;
 mod queues;
-mod redis_comparison;
 mod rights;
 mod rust_client_retries;
 mod scripts;
-mod secret_file;
 mod service_manager;
 mod slow_log;
 mod startup;
 mod system_limits;
-mod third_party_tools;
 mod tidy;
 mod tls_clients;
 mod tls_peers;

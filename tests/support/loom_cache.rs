@@ -3,7 +3,7 @@
 //! This module includes `server/src/cache/read_cache.rs` and `server/src/cache/client_tracking.rs`
 //! unchanged, with loom's locks and atomics instead of those in
 //! `server/src/cache/sync_primitives.rs`. It also includes copies with one deliberate bug each
-//! (`build.rs`). `suites/loom_read_cache.rs` tests all of them in every order in which their
+//! (`build.rs`). `slow/loom_read_cache.rs` tests all of them in every order in which their
 //! threads can run.
 //!
 //! `mod.rs` excludes this module when the library's own unit tests are built. Otherwise the unit
