@@ -63,7 +63,8 @@ fn a_majority_of_directories_has_every_write_and_one_directory_says_that_it_may_
     ask_each(&mut client, 0..20, |n| format!("SET k{n} {n}"));
     assert_eq!(old.client(3).ask("SNAPSHOT"), "+OK");
     assert_eq!(old.stop(3), Some(0));
-    assert_eq!(client.ask("SNAPSHOT"), "+OK");
+    // On a slow disk, the shards of node 3 may still lack a leader.
+    poll("a snapshot of every shard", || (client.ask("SNAPSHOT") == "+OK").then_some(()));
     ask_each(&mut client, 20..40, |n| format!("SET k{n} {n}"));
     let highest_id = number(&client.ask("PUB t late"));
     let highest_token = number(&client.ask("LOCK held OWNER me"));
