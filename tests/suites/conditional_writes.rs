@@ -84,7 +84,7 @@ fn a_comparison_is_refused_until_every_node_allows_level_2() {
 
     cluster.stop(1);
     cluster.spawn(1);
-    wait_for_level(&cluster, 2, 2);
+    wait_for_level(&cluster, 2, 3);
     poll("the write", || (client.ask("SET k b IFEQ a") == "+OK" || client.ask("GET k") == "b").then_some(()));
     assert_eq!(client.ask("DELEX k IFEQ b"), "1");
 }

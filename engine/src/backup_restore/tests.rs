@@ -82,7 +82,8 @@ impl Old {
 
     fn open(&mut self, node: u64) -> SessionId {
         let (identity, boot, client_address) = (Identity(node.into()), Boot(1), String::from("there:7411"));
-        let open = OpenSession { node: NodeId(node), identity, boot, level: FeatureLevel(2), client_address };
+        let open =
+            OpenSession { node: NodeId(node), identity, boot, level: FeatureLevel::NEWEST, client_address };
         match self.apply(None, Work::OpenSession(open)) {
             Reply::Array(with_users) => SessionId(number(&with_users[0])),
             reply => SessionId(number(&reply)),

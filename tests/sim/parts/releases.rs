@@ -10,33 +10,19 @@ use crate::sim::run_plan::Plan;
 /// The program and the setting with which a node starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Release {
-    /// A release that supports only level 1.
+    /// A release that supports only `Upgrades::old_level`.
     Old,
-    /// This release with `--max-feature-level 1`.
+    /// This release with `--max-feature-level` set to that level.
     Limited,
     /// This release.
     New,
 }
 
-impl Release {
-    /// The highest level that a node with this release allows.
-    #[must_use]
-    pub fn allowed(self) -> FeatureLevel {
-        if self == Self::New { FeatureLevel::NEWEST } else { FeatureLevel::FIRST }
-    }
-
-    /// Changes the configuration of an engine, so that it behaves as this release.
-    #[must_use]
-    pub fn configure(self, config: Config) -> Config {
-        // The old release does not contain the code of later levels, so it cannot have this bug.
-        let bug = config.bug.0.filter(|bug| self != Self::Old || *bug != Bug::LevelIgnored);
-        Config { max_level: self.allowed(), bug: ActiveBug(bug), ..config }
-    }
-}
-
 /// The releases of the nodes, and what the nodes know of each other's levels.
 #[derive(Debug)]
 pub struct Upgrades {
+    /// The highest level of the old release.
+    pub old_level: FeatureLevel,
     /// The release of each node.
     pub releases: Vec<Release>,
     /// The cluster's level as the server of each node knows it.
@@ -48,7 +34,7 @@ pub struct Upgrades {
     pub is_old_cluster: bool,
     /// From this time on, the operator moves no node back.
     pub finish_at: u64,
-    /// True if any node has learned of a higher level than 1.
+    /// True if any node has learned of a higher level than the old one.
     pub has_risen: bool,
     /// How often a node went back to the old release.
     pub downgrades: u64,
@@ -67,6 +53,7 @@ impl Upgrades {
             (true, false) => rng.pick(&[Release::Old, Release::Limited, Release::New, Release::New]),
         };
         Self {
+            old_level: Rng::new(plan.seed, 46).pick(&[FeatureLevel(1), FeatureLevel(2)]),
             releases: (0..nodes).map(|_| first()).collect(),
             levels: vec![FeatureLevel::FIRST; nodes],
             greetings: vec![vec![(0, 0); nodes]; nodes],
@@ -78,11 +65,25 @@ impl Upgrades {
         }
     }
 
+    /// The highest level that a node allows.
+    #[must_use]
+    pub fn allowed(&self, at: usize) -> FeatureLevel {
+        if self.releases[at] == Release::New { FeatureLevel::NEWEST } else { self.old_level }
+    }
+
+    /// Changes the configuration of a node's engine, so that it behaves as the node's release.
+    #[must_use]
+    pub fn configure(&self, at: usize, config: Config) -> Config {
+        // The old release does not contain the code of later levels, so it cannot have this bug.
+        let bug = config.bug.0.filter(|bug| self.releases[at] != Release::Old || *bug != Bug::LevelIgnored);
+        Config { max_level: self.allowed(at), bug: ActiveBug(bug), ..config }
+    }
+
     /// Returns true if one of two nodes knows a level that the release of the other one lacks.
     #[must_use]
     pub fn refuse_each_other(&self, a: usize, b: usize) -> bool {
         let refuses =
-            |a: usize, b: usize| self.levels[a] > FeatureLevel::FIRST && self.releases[b] == Release::Old;
+            |a: usize, b: usize| self.levels[a] > self.old_level && self.releases[b] == Release::Old;
         refuses(a, b) || refuses(b, a)
     }
 }

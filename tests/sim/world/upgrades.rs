@@ -1,7 +1,7 @@
-//! Simulated upgrades: an operator moves the nodes from a release of level 1 to this one, and some
+//! Simulated upgrades: an operator moves the nodes from an earlier release to this one, and some
 //! of them back, while faults happen.
 //!
-//! A node of the old release is this engine with the limit of level 1. The recorded log of the
+//! A node of the old release is this engine with the limit of its level. The recorded log of the
 //! real release (`tests/slow/recorded_releases.rs`) shows that both apply entries alike. As the
 //! server does, a node that knows a higher level exchanges no frames with an old one.
 //!
@@ -47,7 +47,7 @@ impl World {
         let next = match upgrades.releases[at] {
             Release::Old | Release::New if may_go_back => Release::Limited,
             Release::Limited
-                if may_go_back && reported == Some(FeatureLevel::FIRST) && !upgrades.has_risen =>
+                if may_go_back && reported == Some(upgrades.old_level) && !upgrades.has_risen =>
             {
                 upgrades.downgrades += 1;
                 Release::Old
@@ -77,7 +77,7 @@ impl World {
         let lives = (self.nodes[from].life, self.nodes[to].life);
         if self.nodes[to].is_up() && std::mem::replace(&mut self.upgrades.greetings[to][from], lives) != lives
         {
-            let (peer, allowed) = (self.nodes[from].id, self.upgrades.releases[from].allowed());
+            let (peer, allowed) = (self.nodes[from].id, self.upgrades.allowed(from));
             self.post(to, Input::Greeted { peer, allowed });
         }
     }
@@ -85,7 +85,7 @@ impl World {
     /// Called when a node starts, and when its engine announces a higher level.
     pub fn set_known_level(&mut self, at: usize, level: FeatureLevel) {
         self.upgrades.levels[at] = level;
-        if level == FeatureLevel::FIRST {
+        if level <= self.upgrades.old_level {
             return;
         }
         if self.upgrades.releases[at] == Release::Old {
@@ -117,11 +117,11 @@ impl World {
     /// Checks the levels of the entries that a node is about to write.
     pub fn check_written_levels(&mut self, at: usize, batch: &Persist) {
         let commands = batch.entries.iter().filter(|entry| entry.kind == COMMANDS);
-        let old = commands.clone().filter(|entry| Batch::level_of(&entry.data) == Some(FeatureLevel::FIRST));
-        let mut logged =
-            old.filter_map(|entry| Batch::read(entry.data.clone()).ok()).flat_map(|batch| batch.commands);
-        if let Some(new) = logged.find(|logged| logged.work.level() > FeatureLevel::FIRST) {
-            self.fail(PROPERTY, format!("an entry of level 1 contains {:?}", new.work));
+        let old = commands.clone().filter(|entry| Batch::level_of(&entry.data) < Some(FeatureLevel::NEWEST));
+        for entry in old.filter_map(|entry| Batch::read(entry.data.clone()).ok()) {
+            if let Some(new) = entry.commands.iter().find(|logged| logged.work.level() > entry.level) {
+                self.fail(PROPERTY, format!("an entry of level {} contains {:?}", entry.level, new.work));
+            }
         }
         if let Some(level) = commands.filter_map(|entry| Batch::level_of(&entry.data)).max()
             && level > batch.level.min(self.upgrades.levels[at])
