@@ -2,6 +2,7 @@
 
 import atexit
 import os
+import threading
 import weakref
 from collections.abc import Callable
 
@@ -17,6 +18,8 @@ _DEFAULT_URL = "quorate://127.0.0.1"
 _CLOSE_WITHIN = 3.0
 
 _cores: "weakref.WeakSet[Core]" = weakref.WeakSet()
+# By process id, because a mutex of the parent may be held for ever.
+_fork_mutexes: "dict[int, threading.RLock]" = {}
 
 
 class Core:
@@ -32,24 +35,38 @@ class Core:
         ca_file = ca_file or os.environ.get("QUORATE_CA_FILE")
         self._dialer = Dialer(self._url.is_tls, os.fspath(ca_file) if ca_file else None)
         self._new_runtime = runtime
+        self._is_closed = False
         self._begin()
         _cores.add(self)
 
     def __repr__(self) -> str:
         return ",".join(map(str, self._url.addresses))
 
+    @property
+    def transport(self) -> Transport:
+        return self.keeper.transport
+
+    @property
+    def keeper(self) -> LeaseKeeper:
+        if self._keeper.transport.runtime.is_inherited:
+            self.after_fork()
+        return self._keeper
+
     def _begin(self) -> None:
-        self.transport = Transport(self._url, self._new_runtime(self._dialer))
-        self.keeper = LeaseKeeper(self.transport)
-        self._finalizer = weakref.finalize(self, self.transport.runtime.call_soon, self.transport.close)
+        transport = Transport(self._url, self._new_runtime(self._dialer))
+        self._finalizer = weakref.finalize(self, transport.runtime.call_soon, transport.close)
         self._finalizer.atexit = False
+        self._keeper = LeaseKeeper(transport)
 
     def after_fork(self) -> None:
-        was_closed = self.transport.is_closed
-        self._finalizer.detach()
-        self.transport.forget_after_fork()
-        if not was_closed:
-            self._begin()
+        """After a fork without hooks, several threads may come here with their first calls."""
+        with _fork_mutexes.setdefault(os.getpid(), threading.RLock()):
+            runtime = self._keeper.transport.runtime
+            if runtime.is_inherited:
+                self._finalizer.detach()
+                runtime.forget_after_fork()
+                if not self._is_closed:
+                    self._begin()
 
     async def close(self) -> None:
         transport = self.transport
@@ -63,11 +80,13 @@ class Core:
             with transport.runtime.mutex:
                 self.keeper.end_all()
                 transport.close()
+                self._is_closed = True
             # It would keep the transport alive, and so a client to which its callbacks refer.
             self._finalizer.detach()
 
 
 def _after_fork() -> None:
+    """A child that never calls would otherwise keep the connections of its parent open."""
     for core in list(_cores):
         core.after_fork()
 

@@ -95,12 +95,16 @@ class LeaseKeeper:
 
     def keep(self, lease: Lease) -> None:
         self._leases[lease] = None
+        self.transport.runtime.background_users += 1
+        self.transport.runtime.attend()
         self._alarm.set(lease.renew_at)
 
     def end(self, lease: Lease, reason: str) -> None:
         if lease.loss is None:
             lease.loss = reason
-            self._leases.pop(lease, None)
+            if lease in self._leases:
+                del self._leases[lease]
+                self.transport.runtime.background_users -= 1
             for bell in lease.watchers:
                 bell.ring()
             if lease.request:

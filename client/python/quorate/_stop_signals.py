@@ -14,10 +14,13 @@ _DEFAULTS: dict[signal.Signals, Any] = {
 
 _stops: list[Callable[[], None]] = []
 _in_main_thread: list[Callable[[], None]] = []
+_pid = os.getpid()
 
 
 @contextmanager
 def stopping_on_signals(stop: Callable[[], None]) -> Iterator[None]:
+    if _pid != os.getpid():
+        _after_fork()
     # Only the main thread may set handlers.
     is_main = threading.current_thread() is threading.main_thread()
     lists = [_stops, _in_main_thread] if is_main else [_stops]
@@ -37,6 +40,10 @@ def stopping_on_signals(stop: Callable[[], None]) -> Iterator[None]:
 
 
 def _on_signal(number: int, frame: object) -> None:
+    if _pid != os.getpid():
+        _after_fork()
+        signal.raise_signal(number)
+        return
     # A second signal has its usual effect.
     _restore()
     for stop in list(_stops):
@@ -51,9 +58,12 @@ def _restore() -> None:
 
 def _after_fork() -> None:
     """A process that a handler forks, as `multiprocessing` does, must still end on SIGTERM."""
+    global _pid
+    _pid = os.getpid()
     _stops.clear()
     _in_main_thread.clear()
-    _restore()
+    if threading.current_thread() is threading.main_thread():
+        _restore()
 
 
 if hasattr(os, "register_at_fork"):

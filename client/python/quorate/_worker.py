@@ -128,6 +128,7 @@ class _Run:
         self._cancels: list[Callable[[], object]] = []
         self._tickers = [Ticker(self._transport, s, self._timeout) for s in worker._schedules.values()]
         with self.runtime.mutex:
+            self.runtime.background_users += 1
             self.runtime.attend()
             self._supply = JobSupply(
                 worker._core.keeper,
@@ -152,6 +153,7 @@ class _Run:
             await self._drain()
         finally:
             with self.runtime.mutex:
+                self.runtime.background_users -= 1
                 supply.abort()
                 for ticker in self._tickers:
                     ticker.stop()

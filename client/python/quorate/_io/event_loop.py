@@ -78,7 +78,7 @@ class LoopRuntime(Runtime):
         return task.cancel
 
     def call_soon(self, callback: Callable[[], None]) -> bool:
-        if self._loop is None or self._is_closed:
+        if self._loop is None or self._is_closed or self.is_inherited:
             return False
         try:
             self._loop.call_soon_threadsafe(self._run, callback)
@@ -93,10 +93,12 @@ class LoopRuntime(Runtime):
 
     def forget_after_fork(self) -> None:
         # The selector of the loop is shared with the parent, so nothing is removed from it.
-        super().forget_after_fork()
         self._is_closed = True
+        super().forget_after_fork()
 
     def _run(self, callback: Callable[[], None]) -> None:
+        if self.is_inherited:
+            return
         with self.mutex:
             try:
                 callback()

@@ -5,8 +5,12 @@ these waits block and never suspend, so a blocking call runs its coroutine in a 
 
 Invariant: the state of a client is changed only under `Runtime.mutex`, and no coroutine waits
 while it holds the mutex. Alarms, wires and `call_soon` run their callbacks under it.
+
+Invariant: a forked child never uses the sockets of its parent. Servers such as uWSGI fork without
+Python's hooks, so each use of the mutex compares the process id.
 """
 
+import os
 import socket
 import threading
 from abc import ABC, abstractmethod
@@ -31,13 +35,28 @@ class Bell(Protocol):
 
 class Runtime(ABC):
     def __init__(self, dialer: Dialer) -> None:
-        self.mutex = threading.RLock()
         self.background_requests = 0
         """The number of requests whose replies no caller waits for."""
+        self.background_users = 0
+        """The number of leases, workers and consumers. They need I/O while nobody calls."""
         self.on_interrupt: Callable[[], None] = lambda: None
         """Called after an exception, such as KeyboardInterrupt, has ended a callback halfway."""
+        self.on_fork: Callable[[], None] = lambda: None
+        """Called in a forked child, before it gets the mutex."""
         self._dialer = dialer
         self._wires: dict[SocketWire, None] = {}
+        self._mutex = threading.RLock()
+        self._creator_pid = self._mutex_pid = os.getpid()
+
+    @property
+    def is_inherited(self) -> bool:
+        return self._creator_pid != os.getpid()
+
+    @property
+    def mutex(self) -> threading.RLock:
+        if self._mutex_pid != os.getpid():
+            self.forget_after_fork()
+        return self._mutex
 
     def dial(self, address: Address, turn: int, receiver: Receiver) -> SocketWire:
         wire = SocketWire(receiver, self._wire_changed)
@@ -58,10 +77,12 @@ class Runtime(ABC):
 
     def forget_after_fork(self) -> None:
         """Closes the child's copies of the sockets, and tells the nodes nothing."""
-        # A thread that did not survive the fork may hold the old mutex.
-        self.mutex = threading.RLock()
         for wire in self._wires:
             wire.close_descriptor()
+        self.on_fork()
+        # A thread that did not survive the fork may hold the old mutex.
+        self._mutex = threading.RLock()
+        self._mutex_pid = os.getpid()
 
     @abstractmethod
     def attend(self) -> None:

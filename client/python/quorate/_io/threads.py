@@ -3,7 +3,7 @@
 One thread at a time, the *driver*, waits for the sockets and handles their events. A caller becomes
 the driver if there is none, so its reply needs no switch to another thread. Other callers sleep
 until the driver has their reply or leaves. A background thread drives while nobody calls, for
-renewals, pushes and PING.
+renewals, pushes and PING. In the master of uWSGI, it exists only while something depends on it.
 
 Subtlety: sockets are read only under the mutex, and never block. So a second driver, as in a
 signal handler that makes a call, does no harm.
@@ -80,6 +80,12 @@ else:
         return [fd for fd, events in poll.poll(timeout * 1000) if events != select.POLLOUT]
 
 
+def _is_uwsgi_master() -> bool:
+    """Its workers hang if a thread holds the GIL at their fork, or has asked for it."""
+    uwsgi = sys.modules.get("uwsgi")
+    return uwsgi is not None and hasattr(uwsgi, "worker_id") and uwsgi.worker_id() == 0
+
+
 class ThreadRuntime(Runtime):
     def __init__(self, dialer: Dialer) -> None:
         super().__init__(dialer)
@@ -95,6 +101,7 @@ class ThreadRuntime(Runtime):
         self._is_dozing = False
         """The background thread sleeps until the driver, a caller with a long wait, leaves."""
         self._waker: tuple[socket.socket, socket.socket] | None = None
+        self._has_thread = False
         self._is_closed = False
 
     def attend(self) -> None:
@@ -102,9 +109,16 @@ class ThreadRuntime(Runtime):
             self._waker = socket.socketpair()
             for end in self._waker:
                 end.setblocking(False)
+        if not self._needs_thread():
+            self._background_bell.ring()
+        elif not self._has_thread and not self._is_closed:
             threading.Thread(target=self._drive_in_background, name="quorate-io", daemon=True).start()
+            self._has_thread = True
         if self.background_requests and self._driver is None:
             self._background_bell.ring()
+
+    def _needs_thread(self) -> bool:
+        return bool(self.background_requests or self.background_users) or not _is_uwsgi_master()
 
     def alarm(self, callback: Callable[[], None]) -> Alarm:
         alarm = Alarm(callback, self._alarm_changed)
@@ -151,7 +165,7 @@ class ThreadRuntime(Runtime):
         return lambda: None
 
     def call_soon(self, callback: Callable[[], None]) -> bool:
-        if self._is_closed:
+        if self._is_closed or self.is_inherited:
             return False
         self._soon.append(callback)
         self._send_wake_up()
@@ -162,11 +176,13 @@ class ThreadRuntime(Runtime):
         self._is_closed = True
         self._send_wake_up()
         self._background_bell.ring()
+        if not self._has_thread:
+            self._close_waker()
 
     def forget_after_fork(self) -> None:
-        super().forget_after_fork()
         self._is_closed = True
         self._close_waker()
+        super().forget_after_fork()
 
     def _close_waker(self) -> None:
         for end in self._waker or ():
@@ -211,6 +227,10 @@ class ThreadRuntime(Runtime):
         me = threading.get_ident()
         while not self._is_closed:
             with self.mutex:
+                if not self._needs_thread():
+                    self._has_thread = False
+                    self._step_down(me)
+                    return
                 now = clock()
                 is_needed = self.background_requests or now >= self._called_at + _CALLERS_FIRST
                 # KeyboardInterrupt can hit a caller just before it steps down.

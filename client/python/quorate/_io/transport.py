@@ -18,6 +18,7 @@ class Transport:
     def __init__(self, url: Url, runtime: Runtime) -> None:
         self.runtime = runtime
         self.is_closed = False
+        """It needs the mutex, because only then is it true in a forked child."""
         self.on_push: Callable[[Any], None] = lambda _: None
         self.on_disconnect: list[Callable[[], None]] = []
         self._url = url
@@ -26,11 +27,12 @@ class Transport:
         self._closers: list[Bell] = []
         self._add_channel()
         runtime.on_interrupt = self._reset
+        runtime.on_fork = self._forget_after_fork
 
     @property
     def shards(self) -> int:
         """The number of shards; 1 before the first write."""
-        return self._channels[0].shards
+        return self._channels[0].shards if self._channels else 1
 
     async def send(self, request: Request, timeout: float) -> Any:
         """Returns the reply. The time that the command may wait is added to `timeout`."""
@@ -111,11 +113,10 @@ class Transport:
                 channel.close()
             self.runtime.close()
 
-    def forget_after_fork(self) -> None:
+    def _forget_after_fork(self) -> None:
         """In the child: makes later requests fail, without a word to the parent's connections."""
         self.is_closed = True
         self._channels = []
-        self.runtime.forget_after_fork()
 
     def _submit(self, request: Request, timeout: float) -> None:
         if request.is_done:

@@ -30,7 +30,8 @@ log = logging.getLogger("quorate")
 
 
 def backoff(failures: int) -> float:
-    return min(0.02 * 2.0 ** min(failures, 6), 0.5) * random.uniform(0.5, 1)
+    # Children of a fork without hooks would get equal numbers from the global generator.
+    return min(0.02 * 2.0 ** min(failures, 6), 0.5) * random.SystemRandom().uniform(0.5, 1)
 
 
 class User(Protocol):

@@ -5,6 +5,7 @@ These exchanges are those of the type fanout, and that for the replies to contro
 """
 
 import logging
+import os
 from collections.abc import Callable
 from typing import Any
 
@@ -36,6 +37,7 @@ class Channel(virtual.Channel):
         self._deliveries: Deliveries | None = None
         self._live_queues: dict[str, tuple[LiveQueue, Subscriptions]] = {}
         self._live_consumers: dict[str, LiveQueue] = {}
+        self._pid = os.getpid()
 
     @property
     def qos(self) -> Prefetch:
@@ -48,6 +50,14 @@ class Channel(virtual.Channel):
         if deliveries:
             deliveries.close()
         super().close()
+
+    def _forget_inherited(self) -> None:
+        """A forked child begins without the consumers and the messages of its parent."""
+        if self._pid != os.getpid():
+            self._pid, self._deliveries = os.getpid(), None
+            self._prefetch.unanswered.clear()
+            self._live_queues.clear()
+            self._live_consumers.clear()
 
     # Publishing
 
@@ -118,6 +128,7 @@ class Channel(virtual.Channel):
         if not exchange.endswith(".pidbox"):
             # The publisher of a broadcast task does not declare the exchange.
             self._bindings.add(exchange, kind)
+        self._forget_inherited()
         if queue not in self._live_queues:
             self._live_queues[queue] = LiveQueue(queue), self.connection.subscriptions
         live_queue, subscriptions = self._live_queues[queue]
@@ -202,6 +213,7 @@ class Channel(virtual.Channel):
             self._deliveries.return_all()
 
     def _stored(self) -> Deliveries:
+        self._forget_inherited()
         if self._deliveries is None:
             order = self.connection.client.transport_options.get("queue_order_strategy")
             self._deliveries = Deliveries(self.connection.inbox, self._prefetch, order)

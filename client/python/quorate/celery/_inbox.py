@@ -38,6 +38,7 @@ class Inbox:
         """An event loop calls `refill` before each of its waits."""
         self._client = settings.new_client()
         self.transport = self._client._inner._core.transport
+        self.transport.runtime.background_users += 1
         self.keeper = self._client._inner._core.keeper
         self._error: Error | None = None
         self._is_ringing = False
@@ -46,6 +47,11 @@ class Inbox:
     @property
     def mutex(self) -> threading.RLock:
         return self.transport.runtime.mutex
+
+    @property
+    def is_inherited(self) -> bool:
+        """True in a forked child. The messages and the socket then belong to the parent."""
+        return self.transport.runtime.is_inherited
 
     def fileno(self) -> int:
         return self._reader.fileno()
@@ -74,6 +80,8 @@ class Inbox:
         The solo pool runs the task in this call. Its answer, and a request to stop, come before
         the next message.
         """
+        if self.is_inherited:
+            return False
         with self.mutex:
             error, self._error = self._error, None
             if error:

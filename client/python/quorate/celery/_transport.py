@@ -73,10 +73,20 @@ class Transport(virtual.Transport):
 
     def _receivers(self) -> tuple[Inbox, Subscriptions]:
         """A connection that only publishes needs none."""
+        self._forget_inherited()
         if self._receiving is None:
             inbox = Inbox(self.settings)
             self._receiving = inbox, Subscriptions(inbox)
         return self._receiving
+
+    def _forget_inherited(self) -> None:
+        """A forked child leaves the consumers, and the poller that it shares, to its parent.
+
+        The connection stays usable, because the pools of Celery keep its channels.
+        """
+        if self._receiving and self._receiving[0].is_inherited:
+            self._receiving[0].close()
+            self._receiving = self._hub = None
 
     def driver_version(self) -> str:
         return __version__
@@ -85,18 +95,12 @@ class Transport(virtual.Transport):
         return str(self._url) if include_password else masked(str(self._url), mask)
 
     def establish_connection(self) -> Any:
-        if not self.verify_connection(self):
-            self.close_connection(self)
         shared_client(self.settings).connect()
         return super().establish_connection()
 
-    def verify_connection(self, connection: Any) -> bool:
-        """A forked child must not use the consumers of its parent."""
-        return self._receiving is None or not self.inbox.transport.is_closed
-
     def close_connection(self, connection: Any) -> None:
-        # A forked child shares the poller with its parent.
-        if self._hub and self.verify_connection(self):
+        self._forget_inherited()
+        if self._hub:
             self._hub.on_tick.discard(self.inbox.refill)
             self._hub.remove(self.inbox.fileno())
         super().close_connection(connection)

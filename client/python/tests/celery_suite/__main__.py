@@ -10,7 +10,8 @@ if not importlib.util.find_spec("celery"):
 if not os.environ.get("QUORATE_SERVER"):
     sys.exit("These tests need a node. Set QUORATE_SERVER to the program quorate-server.")
 
-modules = [f"{__package__}.{name}" for name in ("connections", "features", "pools", "faults", "full")]
+names = ("connections", "features", "pools", "faults", "full", "web_server")
+modules = [f"{__package__}.{name}" for name in names]
 # The modules wait much, so each gets a process, unless arguments select tests.
 groups = [modules] if sys.argv[1:] else [[module] for module in modules]
 runs = [subprocess.Popen([sys.executable, "-m", "unittest", *sys.argv[1:], *group]) for group in groups]
