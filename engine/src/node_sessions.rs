@@ -77,6 +77,9 @@ pub(crate) struct NodeSessions {
     /// The highest feature level that the cluster is known to have.
     cluster_level: FeatureLevel,
     sessions: BTreeMap<ShardId, Session>,
+    /// The earliest time of the next `RenewClients` request in each shard. It is `u64::MAX`
+    /// while one is unanswered, so that many clients that resume together share a log entry.
+    renew_clients_at_us: BTreeMap<ShardId, u64>,
     /// Closed connections that could not be reported to a shard. The node reports them again at the
     /// time `report_at_us`.
     unreported: Vec<(ShardId, ConnId, EndedBy)>,
@@ -98,6 +101,7 @@ impl NodeSessions {
             open_request: OpenSession { node, identity, boot, level, client_address },
             cluster_level: FeatureLevel::FIRST,
             sessions: [(ShardId::FIRST, Session::None { open_at: 0 })].into(),
+            renew_clients_at_us: BTreeMap::new(),
             unreported: Vec::new(),
             report_at_us: 0,
             renunciation: Renunciation::None,
@@ -132,10 +136,12 @@ impl NodeSessions {
     }
 
     /// Processes the replies to the node's own requests. Then opens a session in each shard where
-    /// requests of clients wait for one. Returns true if a request for the copy of the users must
-    /// leave in this turn, because a change of users may wait for it.
+    /// requests of clients wait for one. Returns true if a request must leave in this turn, because
+    /// a change of users or a SESSION RESUME may wait for it.
     pub(crate) fn run(&mut self, now: u64, router: &mut Router, fx: &mut Effects) -> bool {
+        let mut is_urgent = false;
         for (request, sent_us, reply) in router.take_internal_replies() {
+            is_urgent |= matches!(request, InternalRequest::RenewClients(..));
             self.receive(now, request, sent_us, &reply, router, fx);
         }
         for shard in router.take_wanted_sessions().iter() {
@@ -145,7 +151,26 @@ impl NodeSessions {
             }
         }
         self.users.announce_validity(fx);
-        self.cluster_level.has(LevelChange::Users) && self.users.send_request(now, router)
+        is_urgent |= router.has_resumed_clients() && self.renew_resumed_clients(now, router);
+        is_urgent |= self.cluster_level.has(LevelChange::Users) && self.users.send_request(now, router);
+        is_urgent
+    }
+
+    /// Returns true if it has sent a request.
+    fn renew_resumed_clients(&mut self, now: u64, router: &mut Router) -> bool {
+        let mut has_sent = false;
+        for (&shard, session) in &self.sessions {
+            let Session::Live { id, .. } = *session else { continue };
+            let at_us = self.renew_clients_at_us.entry(shard).or_default();
+            let clients = if now >= *at_us { router.resumed_clients(shard) } else { continue };
+            if !clients.is_empty() {
+                (*at_us, has_sent) = (u64::MAX, true);
+                let request = InternalRequest::RenewClients(shard, clients.clone());
+                let renewal = Renewal { node: self.open_request.node, session: id, clients };
+                router.request_internally(now, shard, Work::Renew(renewal), request);
+            }
+        }
+        has_sent
     }
 
     /// Opens missing sessions, renews open ones, and handles sessions that have expired.
@@ -253,6 +278,15 @@ impl NodeSessions {
             InternalRequest::RenewSession(shard, session) => {
                 self.renewed(now, (shard, session), sent_us, RenewOutcome::of(reply), router);
             }
+            InternalRequest::RenewClients(shard, clients) => match RenewOutcome::of(reply) {
+                RenewOutcome::Renewed => {
+                    self.renew_clients_at_us.remove(&shard);
+                    router.clients_renewed(&clients);
+                }
+                RenewOutcome::Ended | RenewOutcome::Unknown => {
+                    self.renew_clients_at_us.insert(shard, now + RETRY_US);
+                }
+            },
             // Even after an error, the node need not repeat this request: the leader of shard 0
             // regularly checks if the record of a removed member can be deleted.
             InternalRequest::ForgetMember(_) => {}
@@ -285,7 +319,8 @@ impl NodeSessions {
     ) {
         let until = sent_us + COUNTED_LEASE_US;
         if let Some((id, users_version)) = opened_session(reply).filter(|_| now < until) {
-            let renew_at = now + RENEW_EVERY_US;
+            // The sessions of connected clients were not renewed while the node had no session.
+            let renew_at = if router.clients(shard).is_empty() { now + RENEW_EVERY_US } else { now };
             self.sessions.insert(shard, Session::Live { id, until, renew_at, renewing: false });
             if shard == ShardId::FIRST {
                 self.users.session_opened(id, until, users_version);

@@ -11,6 +11,8 @@ use quorate_protocol::reply::{Code, Reply};
 
 use crate::simulated_cluster::SimulatedCluster;
 
+const LEASE_TICKS: u64 = CLIENT_LEASE * 1000 / TICK;
+
 fn op(line: &str) -> Op {
     let words: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
     let Ok(Command::Op(op)) = parse(&words) else { panic!("{line} is not a command for a shard") };
@@ -100,7 +102,11 @@ impl Conn {
 
     /// Opens a client session in shard 0, and returns the number of its first request.
     fn open_session(&mut self, cluster: &mut SimulatedCluster) -> ClientSeq {
-        let reply = self.call(cluster, RequestKind::OpenClient(ShardId::FIRST), None);
+        self.open_session_in(cluster, ShardId::FIRST)
+    }
+
+    fn open_session_in(&mut self, cluster: &mut SimulatedCluster, shard: ShardId) -> ClientSeq {
+        let reply = self.call(cluster, RequestKind::OpenClient(shard), None);
         let Reply::Array(values) = &reply else { panic!("{reply:?}") };
         let Reply::Int(id) = values[0] else { panic!("{reply:?}") };
         ClientSeq { client: ClientId(id.unsigned_abs()), seq: 1, lowest: 1 }
@@ -315,7 +321,41 @@ fn another_user_cannot_keep_a_client_session_alive() {
     let mut alice = Conn::new(&mut cluster, 1, 2, Some("alice"));
     let client = alice.open_session(&mut cluster).client;
     cluster.post(1, Input::Disconnected { conn: 2 });
+    cluster.run(LEASE_TICKS / 2);
     let ended = Conn::new(&mut cluster, 1, 3, Some("bob")).resume(&mut cluster, client);
-    cluster.run(CLIENT_LEASE * 1000 / TICK + 5);
+    cluster.run(LEASE_TICKS / 2 + 5);
     assert_eq!(Conn::new(&mut cluster, 1, 4, Some("alice")).resume(&mut cluster, client), ended);
+}
+
+#[test]
+fn a_resume_renews_a_session_in_every_shard() {
+    let mut cluster = started(1);
+    let mut first = Conn::new(&mut cluster, 1, 2, Some("alice"));
+    let clients = [0, 1].map(|shard| first.open_session_in(&mut cluster, ShardId(shard)).client);
+    for (number, absent_ticks) in [(3, LEASE_TICKS - 20), (4, 200)] {
+        cluster.post(1, Input::Disconnected { conn: number - 1 });
+        cluster.run(absent_ticks);
+        let mut conn = Conn::new(&mut cluster, 1, number, Some("alice"));
+        for client in clients {
+            assert_eq!(conn.resume(&mut cluster, client), Reply::int(client.0));
+        }
+    }
+}
+
+#[test]
+fn a_resume_needs_no_timer_and_is_refused_if_it_loses_the_leader_halfway() {
+    let mut cluster = started(3);
+    let node = followers(&cluster)[0];
+    let mut conn = Conn::new(&mut cluster, node, 2, None);
+    let client = conn.open_session(&mut cluster).client;
+    conn.send(&mut cluster, RequestKind::ResumeClient(client), None);
+    let inputs = (1..1000).find(|_| {
+        cluster.run_some(1);
+        conn.reply(&cluster) == Some(Reply::int(client.0))
+    });
+    cluster.run_some(usize::MAX);
+    conn.send(&mut cluster, RequestKind::ResumeClient(client), None);
+    cluster.run_some(inputs.expect("a reply without a tick") / 2);
+    cluster.cut_off.insert(NodeId(node));
+    assert_eq!(conn.wait(&mut cluster).failure().map(|failure| failure.code), Some(Code::ClusterDown));
 }

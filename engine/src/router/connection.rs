@@ -29,6 +29,9 @@
 //! - A request can name only a client session that its connection has opened or resumed, and only
 //!   such sessions are kept alive. A connection cannot resume the session of another user: it looks
 //!   ended. So only the opening of a session must tell the shard about the user.
+//! - A session that SESSION RESUME confirms has a new lease. RESUME reads the session to check its
+//!   user, waits until the node has renewed it, and reads it again, because it may have ended
+//!   before the renewal.
 //!
 //! Subtlety: if a node is no longer leader, it answers requests that it has not proposed with
 //! `Moved`. Such a request becomes pending again and is sent to the next leader. Pending requests
@@ -57,7 +60,7 @@ use super::pending_request::{
 };
 use crate::cache::client::{CacheClient, Fill};
 use crate::compact_bytes::compact_bytes;
-use crate::deliberate_bugs::Bug;
+use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::deque_map::{DequeMap, DequeSet};
 use crate::effect::{Effect, Request, RequestKind};
 
@@ -239,7 +242,16 @@ impl Connection {
                     }
                 }
                 let is_in_doubt = is_refusal && part.maybe_applied && request.access == Access::Write;
-                part.state = PartState::Done(if is_in_doubt { in_doubt() } else { reply });
+                part.state = match request.kind {
+                    Kind::FindClientSession(client)
+                        if is_own_session(&reply, self.user.as_deref(), ctx.bug) =>
+                    {
+                        request.kind = Kind::ResumeClientSession(client);
+                        ctx.resumed.insert((client.shard(), client));
+                        PartState::Pending
+                    }
+                    _ => PartState::Done(if is_in_doubt { in_doubt() } else { reply }),
+                };
             }
         }
         usage.waiting_reads -= u32::from(part.work.is_waiting_read());
@@ -307,13 +319,9 @@ impl Connection {
                 let sent_us = self.requests.remove(&id).and_then(|request| request.first_sent_us);
                 return output.internal_replies.push((internal, sent_us.unwrap_or(0), reply));
             }
-            (Kind::ResumeClientSession, reply) => {
-                let is_checked = !ctx.bug.is(Bug::ForeignSessionResumed);
-                let (reply, owner) = split_owner(reply);
-                let is_foreign = matches!(reply, Reply::Int(_))
-                    && owner.as_deref() != self.user.as_deref().map(str::as_bytes);
-                adopt_client(&mut self.clients, if is_foreign && is_checked { Reply::Nil } else { reply })
-            }
+            (Kind::FindClientSession(_) | Kind::ResumeClientSession(_), error @ Reply::Error(_)) => error,
+            (Kind::FindClientSession(_), _) | (Kind::ResumeClientSession(_), Reply::Nil) => session_ended(),
+            (Kind::ResumeClientSession(client), _) => adopt_client(&mut self.clients, Reply::int(client.0)),
             (Kind::OpenClientSession, reply) => match adopt_client(&mut self.clients, reply) {
                 id @ Reply::Int(_) => Reply::Array([id, Reply::int(ctx.shard_count.into())].into()),
                 refusal => refusal,
@@ -338,14 +346,17 @@ impl Connection {
     }
 }
 
-/// Separates the name of the session's user from the reply to `Work::SeeClient`.
-fn split_owner(reply: Reply) -> (Reply, Option<Bytes>) {
-    if let Reply::Array(values) = &reply
-        && let [id, Reply::Bulk(owner)] = &values[..]
-    {
-        return (id.clone(), Some(owner.clone()));
-    }
-    (reply, None)
+/// Returns true if the reply to `Work::SeeClient` shows an open session of `user`.
+fn is_own_session(reply: &Reply, user: Option<&str>, bug: ActiveBug) -> bool {
+    let owner = match reply {
+        Reply::Int(_) => None,
+        Reply::Array(values) => {
+            let [_, Reply::Bulk(owner)] = &values[..] else { return false };
+            Some(&owner[..])
+        }
+        _ => return false,
+    };
+    owner == user.map(str::as_bytes) || bug.is(Bug::ForeignSessionResumed)
 }
 
 /// Processes the reply to a request that opens or resumes a client session, and returns the reply

@@ -1,8 +1,9 @@
 //! What all connections of the router share: the routes, the cache, and the output.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use quorate_protocol::id::{Boot, ConnId, NodeId, SessionId, ShardId, Term};
+use quorate_protocol::id::{Boot, ClientId, ConnId, NodeId, SessionId, ShardId, Term};
 use quorate_protocol::peer::{Forward, ForwardedRequest};
 use quorate_protocol::reply::Reply;
 
@@ -19,6 +20,8 @@ pub(super) struct Context {
     pub(super) bug: ActiveBug,
     pub(super) routes: Routes,
     pub(super) cache: CacheClient,
+    /// The client sessions whose SESSION RESUME waits for a renewal.
+    pub(super) resumed: BTreeSet<(ShardId, ClientId)>,
     pub(super) output: Output,
 }
 

@@ -67,7 +67,16 @@ impl Router {
         cache.set_bug(bug);
         let routes = Routes::new(me, shard_count);
         Self {
-            ctx: Context { me, boot, shard_count, bug, routes, cache, output: Output::default() },
+            ctx: Context {
+                me,
+                boot,
+                shard_count,
+                bug,
+                routes,
+                cache,
+                resumed: BTreeSet::new(),
+                output: Output::default(),
+            },
             connections: [(NODE_CONNECTION, Box::new(Connection::new(NODE_CONNECTION, false, None)))].into(),
             busy: BTreeSet::new(),
             next_checked: 0,
@@ -186,6 +195,23 @@ impl Router {
     pub fn clients(&self, shard: ShardId) -> BTreeSet<ClientId> {
         let all = self.connections.values().flat_map(|conn| conn.clients()).copied();
         all.filter(|client| client.shard() == shard).collect()
+    }
+
+    /// Returns the client sessions of a shard whose SESSION RESUME waits for a renewal.
+    pub(crate) fn resumed_clients(&self, shard: ShardId) -> Vec<ClientId> {
+        let of_shard = (shard, ClientId(0))..=(shard, ClientId(u64::MAX));
+        self.ctx.resumed.range(of_shard).map(|(_, client)| *client).collect()
+    }
+
+    pub(crate) fn has_resumed_clients(&self) -> bool {
+        !self.ctx.resumed.is_empty()
+    }
+
+    /// Lets the SESSION RESUME of these sessions continue.
+    pub(crate) fn clients_renewed(&mut self, clients: &[ClientId]) {
+        for client in clients {
+            self.must_dispatch |= self.ctx.resumed.remove(&(client.shard(), *client));
+        }
     }
 
     /// Adds a client connection. If it is `ordered`, the client gets the replies in the order of

@@ -5,7 +5,7 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
 
-use quorate_protocol::id::{ClientSeq, ConnId, Index, NodeId, SessionId, ShardId, Term};
+use quorate_protocol::id::{ClientId, ClientSeq, ConnId, Index, NodeId, SessionId, ShardId, Term};
 use quorate_protocol::limits::{REDRIVE_TIMEOUT, VALUES_MAX};
 use quorate_protocol::live_messages::{LiveCommand, LiveMessage};
 use quorate_protocol::op::{Cursor, Home, ListCursor, Merge, Op, shard_of, shard_of_topic};
@@ -23,6 +23,8 @@ pub enum InternalRequest {
     OpenSession(ShardId),
     /// Renews the node session in a shard.
     RenewSession(ShardId, SessionId),
+    /// Renews the client sessions for which a SESSION RESUME waits.
+    RenewClients(ShardId, Vec<ClientId>),
     /// Reports that a connection has closed.
     CloseConnection(ShardId, ConnId, EndedBy),
     /// Removes a leaving member from the member list, because it holds no replica any more.
@@ -134,7 +136,10 @@ pub(super) enum Kind {
     /// SNAPSHOT READ: the client reads a piece of a snapshot file.
     ReadSnapshot(SnapshotAt),
     OpenClientSession,
-    ResumeClientSession,
+    /// The first read of SESSION RESUME, which finds the user of the session.
+    FindClientSession(ClientId),
+    /// Its second read, which follows the renewal.
+    ResumeClientSession(ClientId),
     Internal(InternalRequest),
 }
 
@@ -267,7 +272,7 @@ impl PendingRequest {
             RequestKind::ResumeClient(id) => {
                 let parts = [Part::new(id.shard(), Work::SeeClient(id))].into();
                 Self {
-                    kind: Kind::ResumeClientSession,
+                    kind: Kind::FindClientSession(id),
                     parts,
                     access: Access::Read,
                     needs_session: true,

@@ -135,7 +135,8 @@ impl Connection {
             return Dispatch::MustWait;
         }
         request.unreachable_since_us = None;
-        if !self.may_follow_earlier_requests(&self.requests[&id], ctx) {
+        let awaits_renewal = matches!(request.kind, Kind::ResumeClientSession(client) if ctx.resumed.contains(&(client.shard(), client)));
+        if awaits_renewal || !self.may_follow_earlier_requests(&self.requests[&id], ctx) {
             return Dispatch::MustWait;
         }
         self.send(now, id, ctx);

@@ -136,7 +136,9 @@ impl Connection {
                 }
             }
         }
-        if !late.is_empty() {
+        // A RESUME that waits for its renewal must notice when the shard loses its leader.
+        let is_resume = |id: &u64| matches!(self.requests[id].kind, Kind::ResumeClientSession(_));
+        if !late.is_empty() || self.pending.range(..).any(is_resume) {
             self.dispatch(now, ctx);
         }
     }
