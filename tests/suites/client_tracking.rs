@@ -394,3 +394,68 @@ fn the_client_side_cache_of_redis_py_works_with_every_node() {
     let output = run(Command::new("python3").args(["-W", "error"]).arg(script).args(ports), "");
     assert_eq!((output.code, output.out.as_str(), output.err.as_str()), (Some(0), "all checks passed\n", ""));
 }
+
+/// Sends commands, which `;` separates, and returns the invalidations up to the next PING.
+fn pushes_after(client: &mut CachingClient, lines: &str) -> Vec<Message> {
+    let ask = |line| {
+        let (reply, pushes) = client.ask_with_pushes(line);
+        assert!(reply == "-1" || !reply.starts_with('-'), "{line}: {reply}");
+        pushes
+    };
+    lines.split(';').chain(["PING"]).flat_map(ask).collect()
+}
+
+#[test]
+fn every_way_to_read_a_key_is_tracked() {
+    let cluster = Cluster::start(1);
+    let mut writer = cluster.client(1);
+    let reads = [
+        "GET k",
+        "GETEX k",
+        "MGET k {k}2",
+        "GETV k",
+        "GETV k FILL 1000",
+        "GETV k AFTER 1 WAIT 1",
+        "GETRANGE k 0 1",
+        "GETBIT k 1",
+        "BITCOUNT k",
+        "EXISTS k",
+        "TYPE k",
+        "PTTL k",
+        "MULTI;GET k;EXEC",
+        "MULTI;GET k;PUBLISH c 1;EXEC",
+        "MULTI;PING;SPUBLISH c 1;SET {k}2 1;STRLEN k;EXEC",
+        "EVAL return(redis.call('get','k')) 0",
+        "EVAL_RO return(redis.call('get','k')) 1 k",
+        "EVAL redis.call('set','{k}2',1)return(redis.call('get','k')) 1 k",
+        "EVAL redis.call('publish','c',1)return(redis.call('get','k')) 1 k",
+    ];
+    let mut untracked = Vec::new();
+    assert_eq!(writer.ask("INCR k"), "1");
+    for (options, first) in
+        [("", "PING"), ("NOLOOP", "PING"), ("OPTOUT", "PING"), ("OPTIN", "CLIENT CACHING YES")]
+    {
+        for read in reads {
+            let mut client = CachingClient::tracking(cluster.address(1), options);
+            let mut pushes = pushes_after(&mut client, &format!("{first};{read}"));
+            writer.ask("INCR k");
+            pushes.extend(client.pushes());
+            if !pushes.contains(&invalidation(&["k"])) {
+                untracked.push((options, read));
+            }
+        }
+    }
+    assert_eq!(untracked, []);
+}
+
+#[test]
+fn with_noloop_each_write_of_a_transaction_is_judged_by_its_own_reply() {
+    let cluster = Cluster::start(1);
+    let mut client = CachingClient::tracking(cluster.address(1), "NOLOOP");
+    for others in ["SELECT 0", "PUBLISH c 1", "PING;PUBLISH c 1;SELECT 0"] {
+        assert_eq!(pushes_after(&mut client, &format!("MULTI;{others};SET k 1;EXEC")), [], "{others}");
+        client.read_cacheable("k");
+        let pushes = pushes_after(&mut client, &format!("MULTI;{others};SET k 2 NX;EXEC"));
+        assert_eq!(pushes, [invalidation(&["k"])], "{others}");
+    }
+}

@@ -160,7 +160,7 @@ impl Session for TextSession {
         };
         let is_deferred = matches!(action, Action::Defer);
         let response = self.perform(action, request_bytes(&request.args), pipeline, node);
-        if !keeps_caching && !self.transaction.is_open() {
+        if !keeps_caching && !self.transaction.is_open() && self.script.is_none() {
             self.tracking.reset_caching();
         }
         let admission = match is_parsed {
@@ -460,8 +460,7 @@ impl TextSession {
         }
         let change = self.subscriptions.request_sent(&kind);
         let handler = handler.or_else(|| Some(ReplyHandler::Subscription(change?).into()));
-        let tracked_reply =
-            if let RequestKind::Op(op) = &kind { self.tracking.tracked_reply(op) } else { None };
+        let tracked_reply = self.tracking.tracked_request(&kind);
         pipeline.push(kind, None, None, bytes, ReplyContext { handler, ..self.context(tracked_reply) });
     }
 
@@ -493,6 +492,9 @@ impl TextSession {
             ReplyHandler::Watch(keys) => self.transaction.watch_replied(&keys, reply),
             ReplyHandler::Exec(local_replies) => {
                 context.format = ReplyFormat::Exec;
+                if let Some(tracked_reply) = &mut context.tracked_reply {
+                    tracked_reply.insert_replies(local_replies.positions());
+                }
                 local_replies.add_to(reply)
             }
             ReplyHandler::Script => {
@@ -563,9 +565,12 @@ impl TextSession {
         // This reply proves nothing about the keys that the script has read, or about those of its
         // transaction. A client with its own cache must drop them.
         let mut tracked_reply = self.script.take()?.tracked_reply;
-        if self.tracking.is_on() && !read_keys.is_empty() {
-            tracked_reply = self.tracking.tracked_reply(&Op::Exists(read_keys.into_iter().collect()));
+        if self.tracking.is_on()
+            && let Some(reads) = self.tracking.tracked_reply(&Op::Exists(read_keys.into_iter().collect()))
+        {
+            tracked_reply.get_or_insert_default().add_reads_of(*reads);
         }
+        self.tracking.reset_caching();
         Some(Response {
             reply,
             class: RequestClass::Write,

@@ -37,6 +37,10 @@ impl LocalReplies {
         self.0.iter().map(|(_, reply)| 64 + reply.weight()).sum()
     }
 
+    pub(super) fn positions(&self) -> impl Iterator<Item = usize> {
+        self.0.iter().map(|(at, _)| *at)
+    }
+
     /// Adds these replies to the engine's reply to EXEC. Each is inserted at the position of its
     /// command in the transaction.
     pub(super) fn add_to(self, mut reply: Reply) -> Reply {

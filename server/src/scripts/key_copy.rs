@@ -36,6 +36,8 @@ pub(super) struct KeyCopy {
     read_only: bool,
     /// The keys that the script has used, up to the first command with a key that was not read.
     pub(super) used: BTreeSet<Bytes>,
+    /// Those of `used` that a command has only read.
+    pub(super) read_keys: BTreeSet<Bytes>,
     /// `None` while all used keys were read. After that, the results of the script are useless. It
     /// continues as if such keys did not exist, to show which further keys it probably needs.
     pub(super) guessed: Option<BTreeSet<Bytes>>,
@@ -68,6 +70,7 @@ impl KeyCopy {
             caller,
             read_only: false,
             used: BTreeSet::new(),
+            read_keys: BTreeSet::new(),
             guessed: None,
             commands: Vec::new(),
             messages: Vec::new(),
@@ -155,6 +158,9 @@ impl KeyCopy {
             Some(guessed) => guessed.extend(keys.take(MANY_MAX.saturating_sub(guessed.len()))),
             None => {
                 self.guessed = keys.clone().any(|key| !self.versions.contains_key(&key)).then(BTreeSet::new);
+                if op.is_read() {
+                    self.read_keys.extend(keys.clone());
+                }
                 self.used.extend(keys);
             }
         }

@@ -12,7 +12,7 @@
 //! Subtlety: after a script that needs further keys, the others run only as a rehearsal. It shows
 //! which keys they will need, whose names may depend on the changes of that script.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_engine::effect::RequestKind;
@@ -37,6 +37,7 @@ pub(super) struct Participant {
     pub(super) script: Evaluation,
     pub(super) result: ScriptResult,
     pub(super) has_changes: bool,
+    pub(super) read_keys: BTreeSet<Bytes>,
 }
 
 /// The changes of the scripts of a round.
@@ -143,6 +144,6 @@ impl Round {
         self.transaction
             .messages
             .extend(copy.messages.into_iter().map(|(at, message)| (earlier + at, message)));
-        self.participants.push(Participant { script, result, has_changes });
+        self.participants.push(Participant { script, result, has_changes, read_keys: copy.read_keys });
     }
 }

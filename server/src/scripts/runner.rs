@@ -228,7 +228,7 @@ impl Runner {
 
     /// Ends a script by the reply to its transaction, or returns it if it must begin again.
     fn conclude(&self, participant: Participant, reply: &Reply) -> Option<Evaluation> {
-        let Participant { mut script, result, has_changes } = participant;
+        let Participant { mut script, result, has_changes, read_keys } = participant;
         let is_in_doubt = has_code(reply, Code::InDoubt);
         script.ticket.end_commit(has_changes && (is_in_doubt || matches!(reply, Reply::Array(_))));
         let result = match reply {
@@ -252,7 +252,7 @@ impl Runner {
             }
         };
         if has_changes {
-            script.ticket.end(result, BTreeSet::new())
+            script.ticket.end(result, read_keys)
         } else {
             script.end_unchanged(result)
         }

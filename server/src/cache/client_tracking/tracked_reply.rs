@@ -56,6 +56,21 @@ impl TrackedReply {
         (!is_empty).then(|| Box::new(tracked))
     }
 
+    /// Notes that the reply to a transaction gets further elements at these ascending positions,
+    /// for commands such as PUBLISH and PING.
+    pub fn insert_replies(&mut self, positions: impl Iterator<Item = usize>) {
+        for at in positions {
+            if at < self.writes.len() {
+                self.writes.insert(at, TrackedWrite { keys: Vec::new(), done: Done::Always });
+            }
+        }
+    }
+
+    /// Adds the keys that `other` has read without their values.
+    pub fn add_reads_of(&mut self, other: Self) {
+        self.other_reads.extend(other.other_reads);
+    }
+
     /// Returns the keys that the client must not cache after `reply`. `may_cache` decides for each
     /// key whose value is in the reply.
     pub(crate) fn stale_keys(

@@ -4,7 +4,7 @@
 //! cannot be added, because its value may be outdated, the invalidation of the key follows the
 //! reply directly. `cache/client_tracking.rs` explains why this order is necessary.
 
-use quorate_engine::effect::{Input, Tracked};
+use quorate_engine::effect::{Input, RequestKind, Tracked};
 use quorate_protocol::command::{Command, ConnectionCommand, Track, Tracks};
 use quorate_protocol::op::Op;
 use quorate_protocol::reply::{Code, Failure, Reply};
@@ -74,6 +74,16 @@ impl ClientTracking {
     /// Returns the keys of a command that `track_reply` needs, if any.
     pub(super) fn tracked_reply(&self, op: &Op) -> Option<Box<TrackedReply>> {
         TrackedReply::of(op, self.tracks.as_ref()?, self.has_caching)
+    }
+
+    /// Like `tracked_reply`, for any request to the engine.
+    pub(super) fn tracked_request(&self, kind: &RequestKind) -> Option<Box<TrackedReply>> {
+        let (RequestKind::Op(op) | RequestKind::Exec(op, _)) = kind else { return None };
+        let mut tracked_reply = self.tracked_reply(op)?;
+        if let RequestKind::Exec(_, messages) = kind {
+            tracked_reply.insert_replies(messages.iter().map(|(at, _)| *at));
+        }
+        Some(tracked_reply)
     }
 
     /// Records which keys of a reply the client now caches, and invalidates the others. The reply
