@@ -3,6 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
+use quorate_tests::support::resp::RespClient;
 use quorate_tests::support::{Cluster, poll};
 use rustix::process::Signal;
 
@@ -53,4 +54,58 @@ fn a_pause_of_the_node_changes_no_result() {
     thread::sleep(Duration::from_millis(3500));
     cluster.signal(1, Signal::CONT);
     assert_eq!(client.line(), "1000000");
+}
+
+/// Runs `body` for each of the keys `{k}1` to `{k}count`, and returns the sum of its results.
+fn sum_over_keys(client: &mut RespClient, count: usize, body: &str) -> String {
+    let script = format!("local n = 0 for _, key in ipairs(KEYS) do n = n + {body} end return n");
+    let keys = (1..=count).map(|n| format!("{{k}}{n}"));
+    client.ask(["EVAL".to_owned(), script, count.to_string()].into_iter().chain(keys)).text()
+}
+
+#[test]
+fn the_values_of_a_script_may_have_64_mib() {
+    let cluster = Cluster::start(1);
+    let client = &mut cluster.resp_client(1);
+    for n in 1..=8 {
+        assert_eq!(client.ask(["SETRANGE", &format!("{{k}}{n}"), "8388607", "x"]).text(), "8388608");
+    }
+    assert_eq!(sum_over_keys(client, 1024, "redis.call('strlen', key)"), "67108864");
+    assert_eq!(sum_over_keys(client, 8, "redis.call('setnx', key, 1)"), "0");
+    client.ask(["SET", "{k}9", "x"]);
+    assert!(
+        sum_over_keys(client, 9, "1").starts_with("-TOOBIG the keys of a script can have at most 67108864")
+    );
+
+    for (words, check, result) in [
+        ("'getex', key, 'ex', 1000", "math.ceil(redis.call('ttl', key) / 1000)", "3"),
+        ("'getex', key, 'exat', 9000000000", "redis.call('expiretime', key)", "27000000000"),
+        ("'getex', key, 'persist'", "redis.call('ttl', key)", "-3"),
+        ("'getset', key, 'ab'", "redis.call('strlen', key)", "6"),
+    ] {
+        assert_eq!(sum_over_keys(client, 3, &format!("#redis.call({words})")), "25165824", "{words}");
+        assert_eq!(sum_over_keys(client, 3, check), result, "{words}");
+    }
+    assert_eq!(sum_over_keys(client, 6, "#redis.call('getdel', key)"), "25165830");
+    assert_eq!(client.ask(["DBSIZE"]).text(), "3");
+}
+
+#[test]
+fn a_script_that_reads_in_parts_sees_one_moment() {
+    let cluster = Cluster::start(1);
+    let (mut reader, mut writer) = (cluster.resp_client(1), cluster.resp_client(1));
+    let mut write = move |digit: u32| {
+        let writes = (1..=3).map(|n| format!("SETRANGE {{k}}{n} 6000000 {digit}"));
+        let lines: Vec<_> =
+            ["MULTI".to_owned()].into_iter().chain(writes).chain(["EXEC".to_owned()]).collect();
+        assert_eq!(writer.pipeline(lines.iter().map(|line| line.split(' ')))[4].elements().len(), 3);
+    };
+    write(0);
+    let writing = thread::spawn(move || (1..=9).for_each(write));
+    poll("the last write", || {
+        let sum = sum_over_keys(&mut reader, 3, "9 * n + redis.call('getrange', key, -1, -1)");
+        assert!(sum.parse().is_ok_and(|digits: u32| digits.is_multiple_of(111)), "{sum}");
+        (sum == "999").then_some(())
+    });
+    writing.join().unwrap();
 }

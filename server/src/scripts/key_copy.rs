@@ -9,16 +9,17 @@ use quorate_engine::state::outcome::Ctx;
 use quorate_protocol::command::{Command, ConnectionCommand};
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::LogPos;
-use quorate_protocol::limits::{MANY_MAX, MULTI_MAX, REQUEST_MAX};
+use quorate_protocol::limits::{MANY_MAX, MULTI_MAX, NAME_MAX, REQUEST_MAX, STORE_ROW};
 use quorate_protocol::live_messages::{LiveCommand, LiveMessage};
-use quorate_protocol::op::{Expire, ExpireAt, ExpireTime, Expiry, GetEx, Moment, Op, Set, When};
+use quorate_protocol::op::{Expire, ExpireAt, ExpireTime, Expiry, GetEx, Moment, Only, Op, Set, When};
 use quorate_protocol::reply::{Code, Reply};
 
-use super::key_values::{KeyValue, KeyValues};
+use super::key_values::{KeyValue, KeyValues, VALUES_BYTES_MAX, too_large};
 use crate::access::{Caller, CommandName};
 
-/// A script can change no further key when all keys of its copy have more than this size.
-const COPY_BYTES_MAX: u64 = 64 << 20;
+/// A script can change no further key when all keys of its copy have more than this size, which
+/// includes their names.
+const COPY_BYTES_MAX: u64 = VALUES_BYTES_MAX as u64 + MANY_MAX as u64 * (NAME_MAX as u64 + STORE_ROW);
 
 /// The keys of a script, and what the script has done with them.
 pub(super) struct KeyCopy {
@@ -173,7 +174,7 @@ impl KeyCopy {
         self.depends_on_commit_time |= self.has_racing_deadline(&op);
         let reply = self.apply(op.clone());
         if reply.failure().is_none() {
-            self.commands.push(op);
+            self.commands.push(without_value_in_reply(op));
         }
         reply
     }
@@ -201,9 +202,7 @@ impl KeyCopy {
             return Some(Reply::error(Code::Err, "Write commands are not allowed from read-only scripts."));
         }
         if self.keys.bytes() > COPY_BYTES_MAX {
-            let text =
-                format!("the keys of a script can have at most {COPY_BYTES_MAX} bytes; divide its work");
-            return Some(Reply::error(Code::TooBig, text));
+            return Some(too_large());
         }
         self.bytes += bytes;
         let is_too_large = self.changes() >= MULTI_MAX || self.bytes > REQUEST_MAX;
@@ -216,6 +215,22 @@ impl KeyCopy {
     fn apply(&mut self, op: Op) -> Reply {
         let (time, level) = (self.command_time_ms, self.level);
         self.keys.apply(&Ctx { at: LogPos { index: 1, offset: 1 }, time, level }, op)
+    }
+}
+
+/// Returns a command with the same effect. The script has got the value from its copy, and values
+/// in the reply to its transaction could exceed the limit of EXEC.
+fn without_value_in_reply(op: Op) -> Op {
+    let only = Only::Always;
+    match op {
+        Op::Set(set) => Op::Set(Set { get: false, ..set }),
+        Op::GetDel(key) => Op::Del(vec![key]),
+        Op::GetEx(GetEx { key, expiry: Expiry::Never }) => Op::Persist(key),
+        Op::GetEx(GetEx { key, expiry: Expiry::At(at) }) => Op::ExpireAt(ExpireAt { key, at, only }),
+        Op::GetEx(GetEx { key, expiry: Expiry::After(ms) }) => {
+            Op::Expire(Expire { key, ms: i64::try_from(ms).unwrap_or(i64::MAX), only })
+        }
+        op => op,
     }
 }
 

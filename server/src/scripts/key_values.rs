@@ -3,9 +3,17 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_protocol::reply::Reply;
+use quorate_protocol::reply::{Code, Reply};
 
 use crate::clock;
+
+/// The maximum total size of the values of a script's keys.
+pub(super) const VALUES_BYTES_MAX: usize = 64 << 20;
+
+pub(super) fn too_large() -> Reply {
+    let text = format!("the keys of a script can have at most {VALUES_BYTES_MAX} bytes; divide its work");
+    Reply::error(Code::TooBig, text)
+}
 
 #[derive(Debug)]
 pub(super) struct KeyValue {
@@ -25,6 +33,10 @@ impl KeyValue {
         let value = if let Reply::Bulk(value) = value { Some(value.clone()) } else { None };
         Self { version, value, deadline_ms: number(deadline), read_deadline_ms: number(deadline) }
     }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.value.as_ref().map_or(0, Bytes::len)
+    }
 }
 
 #[derive(Debug)]
@@ -35,14 +47,15 @@ pub(super) struct KeyValues {
 }
 
 impl KeyValues {
-    /// `replies` are the elements of the reply to `Op::read_for_scripts`.
-    pub(super) fn new(keys: Vec<Bytes>, replies: &[Reply]) -> Self {
+    /// `replies` are the elements of the reply to `Op::read_for_scripts`. A key whose value did not
+    /// fit into it is left out.
+    pub(super) fn new(keys: &[Bytes], replies: &[Reply]) -> Self {
         let replies = replies.as_chunks::<3>().0;
         // The shard's time of the read gives each key both its exact deadline and its exact TTL.
         let read_times =
             replies.iter().filter_map(|[_, ttl, deadline]| number(deadline)?.checked_sub(number(ttl)?));
         let time_ms = read_times.max().unwrap_or_else(|| clock::now().wall);
-        let by_key = keys.into_iter().zip(replies).filter_map(|(key, [getv, _, deadline])| {
+        let by_key = keys.iter().cloned().zip(replies).filter_map(|(key, [getv, _, deadline])| {
             let Reply::Array(fields) = getv else { return None };
             let [value, version, ..] = &fields[..] else { return None };
             Some((key, KeyValue::new(number(version)?, value, deadline)))

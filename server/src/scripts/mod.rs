@@ -2,7 +2,8 @@
 //!
 //! The engine runs no scripts. The node of the client queues them by their first key (`queues.rs`),
 //! and runs the waiting scripts of a key as one batch (`runner.rs`):
-//! 1. It reads the keys of all these scripts, with their versions and their deadlines.
+//! 1. It reads the keys of all these scripts, with their versions and their deadlines
+//!    (`key_reader.rs`).
 //! 2. It runs the scripts one after another (`round.rs`), each on a copy of its own keys
 //!    (`key_copy.rs`, `interpreter.rs`). This collects the commands that change something.
 //! 3. It sends these commands as one transaction, like EXEC after WATCH. If one of the keys has
@@ -27,6 +28,7 @@ mod evaluation;
 mod interpreter;
 mod json;
 mod key_copy;
+mod key_reader;
 mod key_values;
 mod library;
 mod queues;

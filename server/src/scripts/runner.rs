@@ -17,7 +17,8 @@ use quorate_protocol::op::{Op, Reserve};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::evaluation::{Evaluation, ScriptTime};
-use super::key_values::KeyValues;
+use super::key_reader::{KeyReader, Progress};
+use super::key_values::{KeyValues, too_large};
 use super::library::ScriptLibrary;
 use super::queues::{QueueName, ScriptQueues};
 use super::round::{Participant, Round, Transaction};
@@ -114,19 +115,23 @@ impl Runner {
         self.connection.get_or_insert_with(open).request(kind).await
     }
 
-    /// Reads all keys in one request, so that the scripts see them as they were at one moment.
+    /// Reads all keys as they were at one moment.
     async fn read_keys(&mut self, scripts: &[Evaluation]) -> Result<KeyValues, Reply> {
         let keys = distinct(scripts.iter().flat_map(Evaluation::copied_keys));
         if keys.is_empty() {
-            return Ok(KeyValues::new(keys, &[]));
+            return Ok(KeyValues::new(&keys, &[]));
         }
-        let op = self.reserve(scripts, &keys).unwrap_or_else(|| Op::read_for_scripts(&keys));
-        let error = match self.request(RequestKind::Op(op), 0).await {
-            Reply::Array(replies) => match replies.iter().find(|reply| reply.failure().is_some()) {
-                None => return Ok(KeyValues::new(keys, &replies)),
-                Some(error) => error.clone(),
-            },
-            error => error,
+        let mut op = self.reserve(scripts, &keys).unwrap_or_else(|| Op::read_for_scripts(&keys));
+        let mut reader = KeyReader::new(keys);
+        let error = loop {
+            let reply = self.request(RequestKind::Op(op), reader.held_bytes()).await;
+            op = match reader.receive(reply) {
+                Ok(Progress::Complete(values)) => return Ok(values),
+                // The scripts begin again alone, so that the values count for their connections.
+                Ok(Progress::Next(_)) if self.is_shared() => break too_large(),
+                Ok(Progress::Next(op)) => op,
+                Err(error) => break error,
+            };
         };
         if has_code(&error, Code::ClusterDown) {
             self.reserved_key = None;
