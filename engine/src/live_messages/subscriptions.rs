@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use core::mem::take;
 
 use bytes::Bytes;
-use quorate_protocol::limits::CHANNELS_MAX;
+use quorate_protocol::limits::{CHANNELS_MAX, VALUES_MAX};
 use quorate_protocol::live_messages::{ChannelKind, ChannelNames, LiveDelivery, LiveMessage, LiveRequest};
 use quorate_protocol::peer::Push;
 use quorate_protocol::reply::{Code, Reply};
@@ -36,11 +36,13 @@ pub(super) struct Execution {
     next_name: Option<Bytes>,
     /// How often the present message was delivered.
     receivers: u64,
+    /// The size of the listed names. One name beyond `VALUES_MAX` shows that the list is too long.
+    listed_bytes: usize,
 }
 
 impl Execution {
     pub(super) fn new(request: LiveRequest) -> Self {
-        Self { request, replies: Vec::new(), next_name: None, receivers: 0 }
+        Self { request, replies: Vec::new(), next_name: None, receivers: 0, listed_bytes: 0 }
     }
 }
 
@@ -64,7 +66,7 @@ impl Subscriptions {
         router: &mut Router,
         budget: &mut TurnBudget,
     ) -> Option<Vec<Reply>> {
-        let Execution { request, replies, next_name, receivers } = execution;
+        let Execution { request, replies, next_name, receivers, listed_bytes } = execution;
         let (kind, pattern) = match request {
             LiveRequest::Publish(messages) => {
                 while let Some(message) = messages.get(replies.len()) {
@@ -83,7 +85,8 @@ impl Subscriptions {
             LiveRequest::Patterns => (ChannelKind::Pattern, None),
         };
         self.search(kind, next_name, budget, |name, _, budget| {
-            if pattern.is_none_or(|pattern| fits(pattern, name, budget)) {
+            if *listed_bytes <= VALUES_MAX && pattern.is_none_or(|pattern| fits(pattern, name, budget)) {
+                *listed_bytes += listed_bytes_of(name.len());
                 replies.push(Reply::Bulk(name.clone()));
             }
         })?;
@@ -233,6 +236,19 @@ pub(super) fn empty_replies(request: &LiveRequest) -> Vec<Reply> {
         LiveRequest::Channels(_) | LiveRequest::Patterns => 0,
     };
     alloc::vec![Reply::Int(0); numbers]
+}
+
+fn listed_bytes_of(name_bytes: usize) -> usize {
+    32 + name_bytes
+}
+
+/// Returns an error if a node may have left names out of this list.
+pub(super) fn list_refusal(names: &[Reply]) -> Option<Reply> {
+    let bytes: usize = names.iter().map(|name| listed_bytes_of(name.weight())).sum();
+    (bytes > VALUES_MAX).then(|| {
+        let text = format!("the names would exceed {VALUES_MAX} bytes; list fewer channels with a pattern");
+        Reply::error(Code::TooBig, text)
+    })
 }
 
 fn fits(pattern: &[u8], name: &[u8], budget: &mut TurnBudget) -> bool {

@@ -14,6 +14,7 @@ use quorate_protocol::id::NodeId;
 use quorate_protocol::live_messages::combine;
 use quorate_protocol::reply::Reply;
 
+use super::subscriptions::list_refusal;
 use crate::router::Router;
 
 /// After this time, the client gets a reply that leaves out the nodes that have not answered.
@@ -178,7 +179,7 @@ fn reply_of(form: ReplyForm, replies: Vec<Reply>) -> Reply {
             let pairs = names.into_iter().zip(replies);
             Reply::Array(pairs.flat_map(|(name, number)| [Reply::Bulk(name), number]).collect())
         }
-        ReplyForm::List => Reply::Array(replies),
-        ReplyForm::Length => Reply::int(replies.len() as u64),
+        ReplyForm::List => list_refusal(&replies).unwrap_or(Reply::Array(replies)),
+        ReplyForm::Length => list_refusal(&replies).unwrap_or(Reply::int(replies.len() as u64)),
     }
 }
