@@ -31,6 +31,11 @@ const LENGTH_LINE_MAX: usize = 32;
 /// the capacity of a `Vec` may be twice its length.
 const ELEMENT_BYTES: usize = 2 * size_of::<Bytes>();
 
+/// One call of `RequestDecoder::decode` skips about this many bytes of empty requests.
+const SKIPPED_BYTES_MAX: usize = 2 * INLINE_MAX;
+/// `copy_args` gives each argument its own memory, up to this number of them.
+const SEPARATE_ARGS_MAX: usize = 1024;
+
 /// The reason why a request is invalid. The connection is closed after such a request. If Redis has
 /// the same error, the text is the same.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -102,6 +107,17 @@ pub struct RequestDecoder {
     scanned: usize,
     /// The state of the Telnet decoder after it has processed the `scanned` bytes.
     telnet: Telnet,
+    is_interrupted: bool,
+}
+
+/// Replaces arguments by copies, which do not keep the read buffer in memory. Very many share
+/// one copy, because a million allocations would delay other clients.
+pub fn copy_args(args: &mut [Bytes]) {
+    if args.len() <= SEPARATE_ARGS_MAX {
+        return args.iter_mut().for_each(|arg| *arg = Bytes::copy_from_slice(arg));
+    }
+    let mut copy = Bytes::from(args.concat());
+    args.iter_mut().for_each(|arg| *arg = copy.split_to(arg.len()));
 }
 
 /// Recognizes a complete `GET key` in RESP at the front of a buffer. This is faster than
@@ -138,6 +154,13 @@ impl RequestDecoder {
         self.partial.is_none() && self.scanned == 0
     }
 
+    /// Returns true if the last `decode` stopped after many empty requests, such as blank lines.
+    /// The buffer may still contain a complete request.
+    #[must_use]
+    pub fn is_interrupted(&self) -> bool {
+        self.is_interrupted
+    }
+
     /// The memory that the arguments of an incomplete request take, as far as they have arrived, in
     /// bytes.
     #[must_use]
@@ -166,17 +189,22 @@ impl RequestDecoder {
         else {
             return;
         };
-        partial.args[partial.detached..].iter_mut().for_each(|arg| *arg = Bytes::copy_from_slice(arg));
+        copy_args(&mut partial.args[partial.detached..]);
         partial.detached = partial.args.len();
     }
 
     /// Removes the next request from the front of `buffer`. Returns `None` if not all its bytes
-    /// have arrived.
+    /// have arrived, or if it `is_interrupted`.
     ///
     /// # Errors
     /// When the request is invalid. The connection must then be closed.
     pub fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<TextRequest>, ProtocolError> {
+        let initial_bytes = buffer.len();
         loop {
+            self.is_interrupted = initial_bytes - buffer.len() > SKIPPED_BYTES_MAX;
+            if self.is_interrupted {
+                return Ok(None);
+            }
             if self.partial.is_some() {
                 return self.elements(buffer);
             }

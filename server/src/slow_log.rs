@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_protocol::command::{SlowLogCommand, Spec, Verb};
-use quorate_protocol::limits::{SLOW_LOG_WORD_BYTES_MAX, SLOW_LOG_WORDS_MAX};
+use quorate_protocol::limits::{SLOW_LOG_WORD_BYTES_MAX, SLOW_LOG_WORDS_MAX, VALUES_MAX};
 use quorate_protocol::reply::Reply;
 
 use crate::clock;
@@ -120,7 +120,14 @@ impl SlowLog {
     pub(crate) fn run(&self, command: SlowLogCommand) -> Reply {
         let replies = &mut self.entries.lock().replies;
         match command {
-            SlowLogCommand::Get(count) => Reply::Array(replies.iter().take(count).cloned().collect()),
+            SlowLogCommand::Get(count) => {
+                let mut bytes = 0;
+                let fits = |entry: &&Reply| {
+                    bytes += entry.weight();
+                    bytes <= VALUES_MAX
+                };
+                Reply::Array(replies.iter().take(count).take_while(fits).cloned().collect())
+            }
             SlowLogCommand::Len => Reply::int(replies.len() as u64),
             SlowLogCommand::Reset => {
                 replies.clear();

@@ -21,6 +21,7 @@ mod health;
 mod helm_chart;
 mod hot_scripts;
 mod key_file_reloads;
+mod local_commands;
 mod log_floods;
 mod logins;
 mod loom_read_cache;

@@ -13,6 +13,11 @@ use crate::reply::{Code, Failure};
 /// Words that people write behind a time.
 const TIME_UNITS: [&str; 9] = ["ms", "s", "sec", "seconds", "m", "min", "minutes", "h", "hours"];
 
+/// The maximum number of names in COMMAND DOCS and COMMAND INFO, and of patterns in CONFIG GET.
+pub(super) const LOOKUPS_MAX: usize = 10_000;
+/// The maximum number of arguments of INFO, CONFIG SET and CLIENT TRACKING, which may repeat them.
+pub(super) const REPEATED_ARGS_MAX: usize = 100_000;
+
 /// The arguments of one command, read from left to right.
 pub struct Words<'a> {
     /// The name and the syntax of the command, for errors.
@@ -77,7 +82,8 @@ impl Words<'_> {
         self.names_up_to(MANY_MAX, what)
     }
 
-    fn names_up_to(&mut self, max: usize, what: &str) -> Result<Vec<Bytes>, Failure> {
+    /// Returns an error if more than `max` arguments are left.
+    pub(super) fn limit_rest(&self, max: usize, what: &str) -> Result<(), Failure> {
         if self.rest.len() > max {
             let text = format!(
                 "{} {what}s in one command exceed the limit of {max}; send several commands",
@@ -85,7 +91,15 @@ impl Words<'_> {
             );
             return Err(failure(Code::TooBig, text));
         }
-        let names = self.take_rest();
+        Ok(())
+    }
+
+    pub(super) fn take_up_to(&mut self, max: usize, what: &str) -> Result<Vec<Bytes>, Failure> {
+        self.limit_rest(max, what).map(|()| self.take_rest())
+    }
+
+    fn names_up_to(&mut self, max: usize, what: &str) -> Result<Vec<Bytes>, Failure> {
+        let names = self.take_up_to(max, what)?;
         names.iter().try_for_each(|name| check_name(name, what))?;
         Ok(names)
     }
@@ -217,7 +231,7 @@ pub(super) fn subcommand(words: &mut Words<'_>) -> Result<String, Failure> {
 }
 
 pub(super) fn unknown_subcommand<T>(words: &mut Words<'_>, name: &str) -> Result<T, Failure> {
-    words.take_rest();
+    words.rest = &[];
     let verb = words.name;
     Err(failure(Code::Err, format!("unknown subcommand '{name}'. Try HELP {verb}.")))
 }

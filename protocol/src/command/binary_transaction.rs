@@ -14,6 +14,7 @@ use super::argument_reader::{failure, integer, shown};
 use super::parsed::{Command, ConnectionCommand};
 use super::request::parse_as;
 use super::table::find;
+use crate::limits::MULTI_MAX;
 use crate::reply::{Code, Failure};
 
 /// A transaction, decoded from the arguments of an EXEC request.
@@ -53,7 +54,8 @@ fn malformed(what: &str) -> Failure {
 }
 
 impl<'a> ExecArgs<'a> {
-    /// Decodes the arguments of EXEC. The commands are not parsed yet.
+    /// Decodes the arguments of EXEC. The commands are not parsed yet. It stops after the first
+    /// command beyond `MULTI_MAX`, at which the caller refuses the transaction.
     ///
     /// # Errors
     /// If the arguments do not have the format that the top of this file describes, or if a watched
@@ -74,7 +76,7 @@ impl<'a> ExecArgs<'a> {
             }
         }
         let mut commands = Vec::new();
-        while !args.is_empty() {
+        while !args.is_empty() && commands.len() <= MULTI_MAX {
             let what = format!("command {}", commands.len() + 1);
             let count = take_number(args, &format!("the number of words of {what}"))?;
             if count == 0 {

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use super::argument_reader::{Words, failure, shown};
+use super::argument_reader::{REPEATED_ARGS_MAX, Words, failure, shown};
 use crate::limits::{NAME_MAX, PREFIXES_MAX};
 use crate::reply::{Code, Failure};
 
@@ -166,6 +166,7 @@ fn argument(name: &str, words: &mut Words<'_>) -> Result<Bytes, Failure> {
 
 fn tracking(words: &mut Words<'_>) -> Result<Track, Failure> {
     let switch = argument("TRACKING", words)?;
+    words.limit_rest(REPEATED_ARGS_MAX, "option")?;
     let mut tracks = Tracks::default();
     while !words.rest.is_empty() {
         let option = words.next()?;

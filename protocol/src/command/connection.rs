@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 
-use super::argument_reader::{Words, failure, integer, shown, subcommand, unknown_subcommand};
+use super::argument_reader::{
+    LOOKUPS_MAX, REPEATED_ARGS_MAX, Words, failure, integer, shown, subcommand, unknown_subcommand,
+};
 use super::client_tracking::track;
 use super::parsed::{ClientKill, ConnectionCommand, Credentials, Parsed, SlowLogCommand, connection};
 use crate::acl::{DEFAULT_USER, PasswordHash};
@@ -45,7 +47,7 @@ pub(super) fn hello(words: &mut Words<'_>) -> Parsed {
 }
 
 pub(super) fn auth(words: &mut Words<'_>) -> Parsed {
-    connection(ConnectionCommand::Auth(match &words.take_rest()[..] {
+    connection(ConnectionCommand::Auth(match core::mem::take(&mut words.rest) {
         [password] => credentials(DEFAULT_USER.as_bytes(), password),
         [user, password] => credentials(user, password),
         _ => return Err(words.syntax("too many arguments")),
@@ -126,11 +128,12 @@ fn client_kill(words: &mut Words<'_>) -> Result<ClientKill, Failure> {
 pub(super) fn config(words: &mut Words<'_>) -> Parsed {
     match subcommand(words)?.as_str() {
         "GET" if words.rest.is_empty() => Err(words.syntax("CONFIG GET requires a parameter or pattern")),
-        "GET" => connection(ConnectionCommand::ConfigGet(words.take_rest())),
+        "GET" => connection(ConnectionCommand::ConfigGet(words.take_up_to(LOOKUPS_MAX, "pattern")?)),
         "SET" if words.rest.is_empty() || !words.rest.len().is_multiple_of(2) => {
             Err(words.syntax("CONFIG SET requires pairs of a name and a value"))
         }
         "SET" => {
+            words.limit_rest(REPEATED_ARGS_MAX, "argument")?;
             let pairs = words.take_rest().chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect();
             connection(ConnectionCommand::ConfigSet(pairs))
         }
@@ -161,7 +164,7 @@ pub(super) fn slow_log(words: &mut Words<'_>) -> Parsed {
 }
 
 pub(super) fn info(words: &mut Words<'_>) -> Parsed {
-    connection(ConnectionCommand::Info(words.take_rest()))
+    connection(ConnectionCommand::Info(words.take_up_to(REPEATED_ARGS_MAX, "section")?))
 }
 
 pub(super) fn command(words: &mut Words<'_>) -> Parsed {
@@ -171,8 +174,8 @@ pub(super) fn command(words: &mut Words<'_>) -> Parsed {
     match subcommand(words)?.as_str() {
         "COUNT" => connection(ConnectionCommand::CommandCount),
         "LIST" => connection(ConnectionCommand::CommandList),
-        "INFO" => connection(ConnectionCommand::CommandInfo(words.take_rest())),
-        "DOCS" => connection(ConnectionCommand::CommandDocs(words.take_rest())),
+        "INFO" => connection(ConnectionCommand::CommandInfo(words.take_up_to(LOOKUPS_MAX, "name")?)),
+        "DOCS" => connection(ConnectionCommand::CommandDocs(words.take_up_to(LOOKUPS_MAX, "name")?)),
         name => {
             let name = name.to_owned();
             unknown_subcommand(words, &name)

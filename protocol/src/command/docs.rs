@@ -72,7 +72,9 @@ fn docs_row(spec: &Spec) -> Reply {
         ("reply", spec.reply),
         ("resend", spec.resend.text()),
     ];
-    Reply::Map(fields.into_iter().map(|(name, text)| (Reply::text(name), Reply::text(text))).collect())
+    Reply::Map(
+        fields.into_iter().map(|(name, text)| (Reply::Bulk(name.into()), Reply::Bulk(text.into()))).collect(),
+    )
 }
 
 /// The reply to HELP: readable text, one line for each command. Returns `None` if there is no

@@ -13,7 +13,7 @@ const SHA_DIGITS: usize = 40;
 fn run(words: &mut Words<'_>, script: ScriptSource, read_only: bool) -> Parsed {
     let count = words.integer()?;
     let count = usize::try_from(count).map_err(|_| failure(Code::Err, "Number of keys can't be negative"))?;
-    let mut rest = words.take_rest();
+    let rest = core::mem::take(&mut words.rest);
     if count > rest.len() {
         return Err(failure(Code::Err, "Number of keys can't be greater than number of args"));
     }
@@ -22,9 +22,9 @@ fn run(words: &mut Words<'_>, script: ScriptSource, read_only: bool) -> Parsed {
             format!("{count} keys exceed the limit of {MANY_MAX} for one script; run it several times");
         return Err(failure(Code::TooBig, text));
     }
-    let args = rest.split_off(count);
-    rest.iter().filter(|key| !key.is_empty()).try_for_each(|key| check_name(key, "key"))?;
-    Ok(Command::Script(ScriptCommand::Run(Eval { script, keys: rest, args, read_only })))
+    let (keys, args) = (rest[..count].to_vec(), rest[count..].to_vec());
+    keys.iter().filter(|key| !key.is_empty()).try_for_each(|key| check_name(key, "key"))?;
+    Ok(Command::Script(ScriptCommand::Run(Eval { script, keys, args, read_only })))
 }
 
 fn text(words: &mut Words<'_>) -> Result<Bytes, Failure> {

@@ -11,6 +11,9 @@ use crate::access::Caller;
 use crate::cache::read_cache::ReadCache;
 use crate::clock;
 
+/// More than one read from a socket contains. Stored input can have millions.
+pub(super) const GETS_AT_ONCE_MAX: usize = 8192;
+
 /// Returns the keys of the GETs at the front of the input, each with the length of its request.
 /// Stops at the first other request, and at a key that `caller` may not read.
 pub(super) fn plain_gets<'a>(
@@ -47,7 +50,7 @@ pub(super) fn answer_gets(
     mut may_hold: impl FnMut(usize) -> bool,
 ) -> [u64; 2] {
     let (mut now, mut answered_bytes, mut answered) = (None, 0, [0; 2]);
-    for (key, request_bytes) in plain_gets(reader, caller) {
+    for (key, request_bytes) in plain_gets(reader, caller).take(GETS_AT_ONCE_MAX) {
         if socket.is_congested() {
             break;
         }

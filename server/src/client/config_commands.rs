@@ -16,6 +16,7 @@ pub(super) fn get(patterns: &[Bytes], shared: &Shared) -> Reply {
         (SLOW_LOG_LENGTH, shared.slow_log.entries_max().to_string()),
     ];
     let fixed = shared.description.settings.iter().map(|(name, value)| (name.as_str(), value.clone()));
+    let patterns: Vec<Vec<u8>> = patterns.iter().map(|pattern| with_single_stars(pattern)).collect();
     let is_requested = |name: &str| patterns.iter().any(|pattern| matches(pattern, name.as_bytes()));
     let requested = fixed.chain(further).filter(|(name, _)| is_requested(name));
     Reply::Map(requested.map(|(name, value)| (Reply::text(name), Reply::text(value))).collect())
@@ -50,6 +51,13 @@ pub(super) fn set(pairs: &[(Bytes, Bytes)], shared: &Shared) -> Reply {
     threshold_us.inspect(|&us| shared.slow_log.set_threshold_us(us));
     entries_max.inspect(|&max| shared.slow_log.set_entries_max(max));
     Reply::OK
+}
+
+/// Replaces each run of `*` by one. Then the length of a name limits the work of `matches`.
+fn with_single_stars(pattern: &[u8]) -> Vec<u8> {
+    let mut pattern = pattern.to_vec();
+    pattern.dedup_by(|next, last| (*last, *next) == (b'*', b'*'));
+    pattern
 }
 
 /// Returns true if a pattern with `*` and `?` matches a name, ignoring case.

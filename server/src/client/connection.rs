@@ -33,7 +33,7 @@ use quorate_protocol::resp::Dialect;
 use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep, timeout};
 
-use super::cached_reads::{Values, answer_gets};
+use super::cached_reads::{GETS_AT_ONCE_MAX, Values, answer_gets};
 use super::get_batch::GetBatch;
 use super::login::{Login, Penalty};
 use super::memory::{ConnectionMemory, Usage, Verdict, log_unread_output};
@@ -44,6 +44,7 @@ use super::request_reader::{InvalidRequest, RequestReader};
 use super::session::{Handled, Session, Unanswered};
 use super::socket::{ReadResult, Socket};
 use super::subscriber_check::{SubscriberCheck, client_failure};
+use super::time_slice::TimeSlice;
 use crate::client_memory::{Account, WaitsFor};
 use crate::engine_queue::Priority;
 use crate::memory::is_critical;
@@ -91,6 +92,7 @@ pub(super) struct Connection<S: Session> {
     reading: Reading,
     /// True if `reader` may contain complete requests.
     has_undecoded: bool,
+    time_slice: TimeSlice,
     /// The size of the push messages since the output was last empty.
     pushed_bytes: usize,
     close_deadline: Option<Pin<Box<Sleep>>>,
@@ -114,6 +116,7 @@ impl<S: Session> Connection<S> {
             subscriber_check: None,
             reading: Reading::OnDemand,
             has_undecoded: false,
+            time_slice: TimeSlice::default(),
             pushed_bytes: 0,
             close_deadline: None,
         })
@@ -169,10 +172,15 @@ impl<S: Session> Connection<S> {
             if self.pipeline.is_closed() && !has_output && !waits {
                 return Ok(());
             }
+            if self.time_slice.is_over() {
+                Box::pin(yield_now()).await;
+                self.time_slice = TimeSlice::default();
+            }
             if self.has_undecoded && self.may_decode() {
                 self.handle_output_and_input()?;
                 continue;
             }
+            self.time_slice = TimeSlice::default();
             let reads_ahead = self.reading == Reading::Ahead
                 && (has_output || self.reader.undecoded().len() < READ_AHEAD_BYTES_MAX);
             // A closing connection discards what it reads. It must read nevertheless, because many
@@ -292,15 +300,20 @@ impl<S: Session> Connection<S> {
         self.has_undecoded = false;
         self.meter.begin_batch();
         while !self.pipeline.is_closed() {
-            if !self.may_decode() || !self.memory.admit_request(self.usage()) {
+            if self.time_slice.is_over() || !self.may_decode() || !self.memory.admit_request(self.usage()) {
                 self.has_undecoded = true;
                 break;
             }
             self.handle_plain_gets();
-            if self.get_batch.is_some() {
+            if self.get_batch.is_some() || self.time_slice.is_over() {
                 continue;
             }
-            match self.session.handle_next(&mut self.reader, &mut self.pipeline, &self.node) {
+            let handled = self.session.handle_next(&mut self.reader, &mut self.pipeline, &self.node);
+            if let Ok(Handled::Pending(call) | Handled::Answered(call, _)) = &handled {
+                self.time_slice.count(call.spec);
+            }
+            match handled {
+                Ok(Handled::Incomplete) if self.reader.is_interrupted() => self.time_slice.end(),
                 Ok(Handled::Incomplete) => break,
                 Ok(Handled::Pending(mut call)) => {
                     self.meter.start(&mut call, self.pipeline.last_may_wait());
@@ -329,6 +342,9 @@ impl<S: Session> Connection<S> {
         {
             let gets = self.answer_gets(dialect, None);
             self.meter.count_gets(gets, 0);
+            if gets.iter().sum::<u64>() == GETS_AT_ONCE_MAX as u64 {
+                return self.time_slice.end();
+            }
             // The GETs of a batch stay in the input, for which a node with critical memory closes
             // the connection. A congested socket would take none of the values.
             if is_critical() || self.socket.is_congested() {

@@ -11,6 +11,7 @@
 //! | `Pipeline` | holds the unanswered requests, and sends them to the engine |
 //! | `GetBatch` | reads the keys of many pipelined GETs with one request |
 //! | `ConnectionMemory` | decides what happens when the memory for clients is full |
+//! | `TimeSlice` | pauses a long pipeline for other clients |
 //! | `Meter` | counts and times the commands |
 
 mod acl_commands;
@@ -36,6 +37,7 @@ mod session;
 mod socket;
 mod subscriber_check;
 mod text_session;
+mod time_slice;
 mod tls_acceptor;
 mod transaction;
 mod unix_times;

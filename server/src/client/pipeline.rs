@@ -194,6 +194,8 @@ impl<C> Pipeline<C> {
         let is_blocking = self.would_block(&kind, after);
         let is_held_back = self.totals.blocking_requests > 0 && self.reply_order == ReplyOrder::AsRequested;
         let expected_reply_bytes = match &kind {
+            // Each node lists all its names for these, and the router does not hold them back.
+            RequestKind::Live(LiveCommand::Channels(_) | LiveCommand::NumPat) => VALUE_MAX / 2,
             // Replies that may come late are not counted. Otherwise they could keep other requests,
             // such as UNLOCK, out of the pipeline for a long time.
             _ if is_blocking || after.is_some() || is_held_back => 0,

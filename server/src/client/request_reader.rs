@@ -13,7 +13,7 @@ use quorate_protocol::before_login::Missing;
 use quorate_protocol::frame::{self, Frame, RequestFrame};
 use quorate_protocol::limits::CLIENT_ALLOWANCE;
 use quorate_protocol::reply::{Code, Failure};
-use quorate_protocol::resp::{RequestDecoder, TextRequest};
+use quorate_protocol::resp::{RequestDecoder, TextRequest, copy_args};
 
 use super::socket::{READ_BYTES, ReadResult, Socket};
 
@@ -70,6 +70,11 @@ impl RequestReader {
         self.text_decoder.is_between()
     }
 
+    /// See `RequestDecoder::is_interrupted`.
+    pub(super) fn is_interrupted(&self) -> bool {
+        self.text_decoder.is_interrupted()
+    }
+
     /// Removes whole requests from the front of `undecoded`.
     pub(super) fn skip(&mut self, bytes: usize) {
         self.buffer.advance(bytes);
@@ -117,7 +122,7 @@ impl RequestReader {
         let is_small_part = self.peak_bytes > CLIENT_ALLOWANCE
             && self.peak_bytes >= 2 * args.iter().map(Bytes::len).sum::<usize>();
         if may_wait || is_small_part {
-            args.iter_mut().for_each(|arg| *arg = Bytes::copy_from_slice(arg));
+            copy_args(args);
         }
     }
 

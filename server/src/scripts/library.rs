@@ -6,6 +6,9 @@ use parking_lot::Mutex;
 use quorate_protocol::limits::SCRIPTS_BYTES_MAX;
 use sha1::{Digest as _, Sha1};
 
+/// Each text needs about 200 further bytes, so short ones need a limit too.
+const TEXTS_MAX: usize = 32_768;
+
 /// The known texts by their SHA-1. Those that were used least recently are dropped when all texts
 /// together have more than `SCRIPTS_BYTES_MAX` bytes.
 #[derive(Debug)]
@@ -46,7 +49,7 @@ impl ScriptLibrary {
         texts.bytes += text.len();
         // The text is copied. Without a copy, it would keep the whole read buffer in memory.
         texts.by_sha.put(sha, Bytes::copy_from_slice(text));
-        while texts.bytes > SCRIPTS_BYTES_MAX
+        while (texts.bytes > SCRIPTS_BYTES_MAX || texts.by_sha.len() > TEXTS_MAX)
             && let Some((_, oldest)) = texts.by_sha.pop_lru()
         {
             texts.bytes -= oldest.len();
