@@ -1,0 +1,51 @@
+"""Compares the public API with that of a release. `.ci/client-apis` passes the two directories."""
+
+import sys
+
+import griffe
+
+# Only the library creates these.
+INTERNAL = {f"{name}.__init__" for name in ("AsyncLock", "AsyncWorker", "Lock", "Worker")}
+
+
+def load(directory):
+    return griffe.load("quorate", search_paths=[directory], try_relative_path=False, resolve_aliases=True)
+
+
+def concerns_programs(breakage):
+    path = breakage.obj.path.split(".")
+    # Celery calls the methods of the transport and the backend, and its base classes have them too.
+    is_for_celery = path[-2] in ("Transport", "Backend")
+    # griffe takes the expression that initializes an attribute for its value.
+    is_value = breakage.kind is griffe.BreakageKind.ATTRIBUTE_CHANGED_VALUE
+    return not (is_for_celery or is_value or ".".join(path[-2:]) in INTERNAL)
+
+
+def ancestors(cls):
+    return {str(base) for one in (cls, *cls.mro()) for base in one.bases}
+
+
+def fields(cls):
+    return [name for name, member in cls.members.items() if member.is_attribute]
+
+
+def further_breaks(old, new):
+    """Yields what griffe does not look for."""
+    for name in map(str, old.exports):
+        if name not in map(str, new.exports) or name not in new.members:
+            yield f"{name} is no longer exported"
+        elif old[name].is_class and new[name].is_class:
+            for base in ancestors(old[name]) - ancestors(new[name]):
+                yield f"{name} is no longer a subclass of {base}"
+            if "NamedTuple" in ancestors(old[name]) and fields(old[name]) != fields(new[name]):
+                yield f"the tuple {name} has other fields"
+            for member in old[name].members.values():
+                present = new[name].all_members.get(member.name, member)
+                if member.is_public and "async" in member.labels ^ present.labels:
+                    yield f"{name}.{member.name} has changed between def and async def"
+
+
+if __name__ == "__main__":
+    old, new = map(load, sys.argv[1:])
+    breaks = [one.explain() for one in griffe.find_breaking_changes(old, new) if concerns_programs(one)]
+    sys.exit("\n".join([*breaks, *further_breaks(old, new)]) or 0)

@@ -1,0 +1,94 @@
+// Writes a program that uses each export, member, parameter and option of a release, and compiles it with
+// the present declarations. `.ci/client-apis` passes a directory that has both, in released/ and present/.
+//
+// To assign the new types to the old ones would not do: that accepts a removed option and a narrower
+// parameter, and refuses each class with private fields.
+
+import { writeFileSync } from "node:fs";
+import { join } from "node:path";
+import ts from "typescript";
+
+// Programs receive values of these types. They create those of all other interfaces and aliases.
+const RESULTS = new Set(["Data", "Member", "Reply", "Versioned"]);
+
+const directory = process.argv[2];
+const compile = (file) =>
+  ts.createProgram([file], {
+    strict: true,
+    skipLibCheck: true,
+    target: ts.ScriptTarget.ES2022,
+    module: ts.ModuleKind.Node16,
+    types: [],
+  });
+const index = join(directory, "released/index.d.ts");
+const released = compile(index);
+const checker = released.getTypeChecker();
+
+const text = (node) => node.getText();
+const nameOf = (node) => text(node.name);
+const generics = (node, show) => (node.typeParameters ? `<${node.typeParameters.map(show)}>` : "");
+const fieldsOf = (node) => checker.getTypeAtLocation(node).getNonNullableType().getProperties();
+
+/** Options become a literal, because only there is an unknown one an error. */
+function argument(parameter) {
+  if (nameOf(parameter) !== "options") return (parameter.dotDotDotToken ? "..." : "") + nameOf(parameter);
+  return `{ ${fieldsOf(parameter).map(({ name }) => `${name}: options!.${name}`)} }`;
+}
+
+/** Returns a call with all arguments, and one with those that are required. */
+function calls(callee, node, result) {
+  return [node.parameters, node.parameters.filter((parameter) => !parameter.questionToken)].map(
+    (used) =>
+      `${generics(node, text)}(${used.map(text)}): ${result} => ` +
+      `${callee}${generics(node, nameOf)}(${used.map(argument)})`,
+  );
+}
+
+function* usesOfClass(name, node, isValue) {
+  for (const base of node.heritageClauses?.flatMap((clause) => clause.types) ?? []) {
+    yield `(it: ${name}): ${text(base)} => it`;
+  }
+  const constructors = checker.getTypeOfSymbol(checker.getSymbolAtLocation(node.name));
+  for (const { declaration } of isValue ? constructors.getConstructSignatures() : []) {
+    yield* calls(`new ${name}`, declaration ?? { parameters: [] }, name);
+  }
+  for (const member of node.members.filter((member) => member.type)) {
+    const owner = ts.getCombinedModifierFlags(member) & ts.ModifierFlags.Static ? name : "it";
+    const access = owner + (ts.isComputedPropertyName(member.name) ? "" : ".") + nameOf(member);
+    const type = text(member.type).replace(/^this$/, name);
+    const uses = ts.isMethodDeclaration(member) ? calls(access, member, type) : [`(): ${type} => ${access}`];
+    yield* uses.map((use) => `(it: ${name}) => ${use}`);
+  }
+}
+
+function* usesOfType(name, node) {
+  yield text(node).replace(name, `Released${name}`);
+  // The only parameter of a type is `Binary`.
+  for (const type of node.typeParameters ? [name, `${name}<true>`] : [name]) {
+    yield RESULTS.has(name) ? `(it: ${type}): Released${type} => it` : `(it: Released${type}): ${type} => it`;
+  }
+  if (ts.isInterfaceDeclaration(node)) yield* fieldsOf(node).map((one) => `(it: ${name}) => it.${one.name}`);
+}
+
+function* uses() {
+  const module = checker.getSymbolAtLocation(released.getSourceFile(index));
+  for (const symbol of checker.getExportsOfModule(module)) {
+    const { name } = symbol;
+    const isValue = !symbol.declarations.some(ts.isTypeOnlyImportOrExportDeclaration);
+    yield `import { ${name} } from "./present/index.js"`;
+    if (isValue) yield `void ${name}`;
+    for (const node of checker.getAliasedSymbol(symbol).declarations) {
+      if (ts.isClassDeclaration(node)) yield* usesOfClass(name, node, isValue);
+      else if (ts.isFunctionDeclaration(node)) yield* calls(name, node, text(node.type));
+      else if (!ts.isVariableDeclaration(node)) yield* usesOfType(name, node);
+    }
+  }
+}
+
+const program = join(directory, "program.ts");
+writeFileSync(program, [...uses()].join(";\n"));
+for (const { file, start, messageText } of ts.getPreEmitDiagnostics(compile(program))) {
+  const line = file?.text.split("\n")[file.getLineAndCharacterOfPosition(start).line];
+  console.error(`${ts.flattenDiagnosticMessageText(messageText, "\n")}\n    in: ${line}`);
+  process.exitCode = 1;
+}
