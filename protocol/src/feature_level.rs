@@ -71,6 +71,10 @@ pub enum LevelChange {
     MoreClientSessions,
     /// A node reports that live messages of another node wait in its backlog.
     BacklogsReported,
+
+    /// A transaction is checked by a forecast of its replies, its memory and its work, which
+    /// follows its commands in order.
+    TransactionForecast,
 }
 
 impl LevelChange {
@@ -99,6 +103,7 @@ impl LevelChange {
             | Self::WaitingReads
             | Self::MoreClientSessions
             | Self::BacklogsReported => FeatureLevel(2),
+            Self::TransactionForecast => FeatureLevel(3),
         }
     }
 }

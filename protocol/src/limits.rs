@@ -20,6 +20,10 @@ pub const SLOW_LOG_WORD_BYTES_MAX: usize = 128;
 pub const CLIENT_ROW_MAX: usize = 208 + USER_NAME_MAX;
 /// The maximum length of a value or a message body.
 pub const VALUE_MAX: usize = 8 << 20;
+/// The length of the longest number that INCR reads or writes, with its minus sign.
+pub const INTEGER_BYTES_MAX: usize = 20;
+/// The numbers that INCRBYFLOAT reads and writes are shorter than this, as in Redis.
+pub const NUMBER_BYTES_MAX: usize = 5120;
 /// The maximum total length of the arguments of a request.
 pub const REQUEST_MAX: usize = VALUE_MAX + (64 << 10);
 /// The maximum number of arguments of a request.
@@ -37,6 +41,9 @@ pub const VALUES_MAX: usize = 16 << 20;
 /// The maximum number of keys that all commands between MULTI and EXEC name together. A command
 /// without a key, such as PUB, counts as one key.
 pub const MULTI_MAX: usize = 4096;
+/// The maximum work of a transaction, as the number of bytes that a node can examine in the same
+/// time. Beyond it, the node could be silent for long enough to cause an election.
+pub const MULTI_WORK_MAX: usize = 512 << 20;
 /// The number of positions that one log entry has for its commands. A transaction takes one for
 /// each of its commands, and the position 0 is not used for commands.
 pub const ENTRY_OFFSETS: u64 = 1 << 13;

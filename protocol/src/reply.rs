@@ -184,6 +184,23 @@ impl Reply {
         }
     }
 
+    /// The length of the binary encoding, without creating it.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn encoded_len(&self) -> usize {
+        1 + match self {
+            Self::Nil => 0,
+            Self::Status(_) => 1,
+            Self::Int(_) => 8,
+            Self::Bulk(bytes) => 4 + bytes.len(),
+            Self::Error(failure) => 5 + failure.text.len(),
+            Self::Array(values) => 4 + values.iter().map(Self::encoded_len).sum::<usize>(),
+            Self::Map(pairs) => {
+                4 + pairs.iter().map(|(name, value)| name.encoded_len() + value.encoded_len()).sum::<usize>()
+            }
+        }
+    }
+
     /// The error, if the reply is one.
     #[must_use]
     pub fn failure(&self) -> Option<&Failure> {

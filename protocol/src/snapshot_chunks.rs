@@ -27,7 +27,7 @@ use std::collections::VecDeque;
 use bytes::{Bytes, BytesMut};
 
 use crate::id::{Index, ShardId};
-use crate::limits::{REQUEST_MAX, SNAPSHOT_SLICE};
+use crate::limits::{REQUEST_MAX, SNAPSHOT_SLICE, STORED_REPLIES_MAX};
 use crate::wire::Malformed;
 
 /// The kind of the first chunk, which describes the file.
@@ -42,8 +42,9 @@ pub const MESSAGES: u8 = 4;
 /// The length of a chunk without its payload: length field, checksum and kind.
 pub const FRAME: usize = 9;
 /// The maximum length of a payload. A chunk ends when it has at least `SNAPSHOT_SLICE` bytes, but
-/// the last lock, message or key in it may be as long as a request.
-const PAYLOAD_MAX: usize = SNAPSHOT_SLICE + 2 * REQUEST_MAX;
+/// its last row may be long. The longest is a stored reply, which has only the limit of all stored
+/// replies before `LevelChange::TransactionForecast`.
+const PAYLOAD_MAX: usize = SNAPSHOT_SLICE + STORED_REPLIES_MAX + REQUEST_MAX;
 
 /// Identifies a chunk: the shard, the log index of the snapshot, and the offset of the chunk in the
 /// snapshot file.

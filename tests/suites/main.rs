@@ -14,6 +14,7 @@ mod crash;
 mod decoder_fuzzing;
 mod directory_lock;
 mod doc_links;
+mod extreme_requests;
 mod failover;
 mod fencing_tokens;
 mod first_release;

@@ -12,7 +12,9 @@
 //!   leader that proposed the entry sends them, so none is sent twice.
 
 use quorate_protocol::id::{Index, LogPos, NodeId};
+use quorate_protocol::limits::REPLY_MAX;
 use quorate_protocol::peer::{Push, Response};
+use quorate_protocol::reply::{Code, Reply};
 
 use super::applied_state::AppliedState;
 use super::leader::Leader;
@@ -176,7 +178,19 @@ impl Applier<'_> {
     fn respond(&mut self, audience: Audience, to: &Requester, response: Response) {
         let grant = self.leader.as_mut().and_then(|leader| leader.take_grant(to));
         if audience.includes(to) {
-            self.output.answer(to, response, grant);
+            self.output.answer(to, sendable(response), grant);
         }
+    }
+}
+
+/// Replaces a reply that no frame can carry. Transactions can have one before
+/// `LevelChange::TransactionForecast`.
+fn sendable(response: Response) -> Response {
+    match response {
+        Response::Reply(reply) if reply.encoded_len() > REPLY_MAX => {
+            let text = "the command took effect, but its reply is too long; do not repeat it, read the data";
+            Response::Reply(Reply::error(Code::InDoubt, text))
+        }
+        other => other,
     }
 }

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use quorate_protocol::id::{ClientId, ClientSeq};
 use quorate_protocol::limits::{CLIENT_WINDOW, REPLY_MAX, STORED_REPLIES_MAX};
 use quorate_protocol::reply::{Code, Reply};
-use quorate_protocol::wire::{Malformed, Wire};
+use quorate_protocol::wire::Malformed;
 use quorate_protocol::wire_struct;
 
 use crate::deferred_drop::DeferredDrop;
@@ -222,9 +222,8 @@ fn in_doubt(text: &str) -> Lookup {
 
 fn size_of_reply(reply: &Reply) -> usize {
     match reply {
-        Reply::Bulk(bytes) => bytes.len() + 5,
         Reply::Nil | Reply::Int(_) | Reply::Status(_) => 9,
-        other => other.to_wire().len(),
+        other => other.encoded_len(),
     }
 }
 

@@ -19,6 +19,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::LogPos;
 use quorate_protocol::limits::{STORE_MAX, VALUES_MAX};
 use quorate_protocol::op::{Multi, Op};
@@ -114,12 +115,22 @@ impl State {
                 _ => {}
             }
         }
-        if !self.keys_have_room(ctx, commands) {
+        self.check_limits(ctx, commands)
+    }
+
+    /// Checks the memory, the work and the replies. Returns what remains of `VALUES_MAX`.
+    fn check_limits(&self, ctx: &Ctx, commands: &[Op]) -> Result<usize, String> {
+        let (has_room, reply_bytes) = if ctx.level.has(LevelChange::TransactionForecast) {
+            let forecast = self.keys.forecast(commands, ctx.time);
+            (self.keys.bytes().saturating_add_signed(forecast.peak_bytes) <= STORE_MAX, forecast.reply_bytes)
+        } else {
+            (self.keys_have_room(ctx, commands), self.reply_bytes(ctx, commands))
+        };
+        if !has_room {
             return Err(format!(
                 "nothing was done: the keys of this shard would exceed {STORE_MAX} bytes; delete some first"
             ));
         }
-        let reply_bytes = self.reply_bytes(ctx, commands);
         VALUES_MAX.checked_sub(reply_bytes).ok_or_else(|| {
             format!("nothing was done: the replies would exceed {VALUES_MAX} bytes; request less at a time")
         })
@@ -145,7 +156,8 @@ impl State {
         for op in commands {
             if op.may_have_large_reply() {
                 let more = op.keys().into_iter().filter_map(|key| grown.get(key)).sum::<usize>();
-                bytes += self.keys.reply_bytes(op, ctx.time) + more;
+                let whole = op.key().map(|key| Op::Get(key.clone()));
+                bytes += self.keys.reply_bytes(whole.as_ref().unwrap_or(op), ctx.time) + more;
             }
             let (more, _) = op.needs();
             if more > 0 {

@@ -31,6 +31,13 @@ pub(super) fn may_be_long(text: &[u8], level: FeatureLevel) -> bool {
     level.has(LevelChange::LongFloats) && Decimal::parse(text, false).is_none()
 }
 
+/// Returns true unless a text may stand for a number with more than about 200 digits.
+pub(super) fn is_short(text: &[u8]) -> bool {
+    let mut exponents = text.split(|byte| b"eEpP".contains(byte)).skip(1);
+    text.len() <= 100
+        && exponents.all(|exponent| exponent.iter().filter(|byte| byte.is_ascii_digit()).count() <= 2)
+}
+
 /// A decimal number, as a multiple of 10^-17.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Decimal(i128);

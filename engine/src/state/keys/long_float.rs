@@ -10,9 +10,8 @@ use alloc::vec::Vec;
 use core::cmp::Ordering;
 
 use num_bigint::{BigInt, BigUint, Sign};
+use quorate_protocol::limits::NUMBER_BYTES_MAX;
 
-/// Redis reads only numbers whose text is shorter than this. Every sum is shorter too.
-pub(super) const TEXT_BYTES_MAX: usize = 5120;
 const MANTISSA_BITS: i64 = 64;
 /// The exponent of the lowest bit of the smallest number.
 const EXPONENT_MIN: i64 = -16_445;
@@ -52,7 +51,7 @@ pub(super) fn sum(a: &[u8], b: &[u8]) -> Result<String, SumError> {
 
 /// Reads a decimal or hexadecimal number, such as `-1.5e30` or `0x1.8p3`.
 fn parse(text: &[u8]) -> Result<Float, SumError> {
-    let text = core::str::from_utf8(text).ok().filter(|text| text.len() < TEXT_BYTES_MAX);
+    let text = core::str::from_utf8(text).ok().filter(|text| text.len() < NUMBER_BYTES_MAX);
     let text = text.ok_or(SumError::Invalid)?.to_ascii_lowercase();
     let sign = if text.starts_with('-') { Sign::Minus } else { Sign::Plus };
     match text.strip_prefix(['-', '+']).unwrap_or(&text) {

@@ -8,13 +8,13 @@ use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use quorate_protocol::limits::{STORE_ROW, VALUE_MAX};
+use quorate_protocol::limits::{NUMBER_BYTES_MAX, STORE_ROW, VALUE_MAX};
 use quorate_protocol::op::{Change, FencedSet, MSet, Op, When};
 use quorate_protocol::peer::Work;
 
+use super::decimal;
 use super::write::{bit_place, parse_integer};
 use super::{Keys, Row, cost};
-use super::{decimal, long_float};
 
 /// A key of a random sample, which the leader may evict.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,9 +67,7 @@ impl Keys {
                 // An INCR that fails needs no memory.
                 old.and_then(|old| old.checked_add(by)).map_or(0, |sum| growth_to(format!("{sum}").len()))
             }
-            Change::AddFloat(by) if decimal::may_be_long(by, self.level) => {
-                growth_to(long_float::TEXT_BYTES_MAX)
-            }
+            Change::AddFloat(by) if decimal::may_be_long(by, self.level) => growth_to(NUMBER_BYTES_MAX),
             // The sum has about as many digits as the longer of both numbers.
             Change::AddFloat(by) => growth_to(length(key).max(by.len()) + 1),
             Change::CopyFrom(from) => growth_to(length(from)),

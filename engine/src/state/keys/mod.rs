@@ -16,6 +16,7 @@
 //! of SCAN.
 
 mod decimal;
+pub mod forecast;
 mod long_float;
 pub mod memory;
 mod read;
@@ -29,7 +30,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::cell::Cell;
 use quorate_protocol::feature_level::FeatureLevel;
-use quorate_protocol::limits::{STORE_MAX, STORE_ROW, VALUES_MAX};
+use quorate_protocol::limits::{STORE_MAX, STORE_ROW};
 use quorate_protocol::op::{FencedSet, Moment, Op};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::{Malformed, Wire};
@@ -368,23 +369,6 @@ impl Part for Keys {
         let row = Row::take(input)?;
         self.store(row, 0);
         Ok(())
-    }
-}
-
-/// The replies that a read-only transaction has collected so far. All its replies together may have
-/// `VALUES_MAX` bytes.
-#[derive(Default)]
-struct Replies(Vec<Reply>);
-
-impl Replies {
-    /// Returns an error if the replies collected so far and the next one, of `more` bytes, together
-    /// exceed `VALUES_MAX`.
-    fn refusal(&self, more: usize) -> Option<Reply> {
-        if more == 0 || more + self.0.iter().map(Reply::weight).sum::<usize>() <= VALUES_MAX {
-            return None;
-        }
-        let text = format!("the replies would exceed {VALUES_MAX} bytes; request less at a time");
-        Some(Reply::error(Code::TooBig, text))
     }
 }
 

@@ -4,6 +4,7 @@
 use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::ops::Range;
 use quorate_protocol::limits::{VALUE_MAX, VALUES_MAX};
 use quorate_protocol::op::{
     BitCount, Change, ExpireTime, FillV, GetBit, GetRange, Home, Moment, Multi, Op, Ttl, WaitingRead,
@@ -12,10 +13,13 @@ use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::{key_write, other_read, other_write};
 
 use super::write::{bit_place, parse_integer};
-use super::{Keys, Replies, Row, cost};
+use super::{Keys, Row, cost};
 
 /// Redis stores longer texts in an allocation of their own (OBJECT ENCODING).
 const EMBEDDED_MAX: usize = 44;
+
+/// What each key of an MGET counts toward the limit for the replies of a transaction.
+pub(super) const MGET_ELEMENT_BYTES: usize = 32;
 
 /// KEYS compares each name with a pattern, which takes about as long as to read this many bytes.
 const KEY_BYTES: usize = 256;
@@ -86,21 +90,31 @@ impl Keys {
         if !self.is_unchanged(&multi.watched, time) {
             return Reply::Nil;
         }
-        let mut replies = Replies::default();
-        for op in &multi.commands.0 {
-            let refusal = replies.refusal(self.reply_bytes(op, time));
-            replies.0.push(refusal.unwrap_or_else(|| self.read(op, time)));
-        }
-        Reply::Array(replies.0)
+        let mut total_bytes = 0;
+        let read = |op| {
+            let bytes = self.reply_bytes(op, time);
+            if bytes > 0 && total_bytes + bytes > VALUES_MAX {
+                let text = format!("the replies would exceed {VALUES_MAX} bytes; request less at a time");
+                return Reply::error(Code::TooBig, text);
+            }
+            total_bytes += bytes;
+            self.read(op, time)
+        };
+        Reply::Array(multi.commands.0.iter().map(read).collect())
     }
 
     /// The size of the values that a command would return. Replies without values are small and
     /// count as 0.
     #[must_use]
     pub fn reply_bytes(&self, op: &Op, time: u64) -> usize {
+        if let Op::GetRange(op) = op {
+            return selected(op.start, op.end, self.length(&op.key, time)).len();
+        }
         match op.home() {
             _ if !op.may_have_large_reply() => 0,
-            Home::Each(_) => op.keys().into_iter().map(|key| 32 + self.length(key, time)).sum(),
+            Home::Each(_) => {
+                op.keys().into_iter().map(|key| MGET_ELEMENT_BYTES + self.length(key, time)).sum()
+            }
             _ => op.key().map_or(0, |key| self.length(key, time)),
         }
     }
@@ -148,31 +162,21 @@ impl Keys {
         Reply::Array(rows.into_iter().map(value_reply).collect())
     }
 
+    /// The reply is a copy. If it shared the value, the next change would copy all of that.
     fn range(&self, op: &GetRange, time: u64) -> Reply {
-        let value = self.live_row(&op.key, time).map(Row::to_value).unwrap_or_default();
-        let length = i64::try_from(value.len()).unwrap_or(i64::MAX);
-        let from_front = |at: i64| if at < 0 { (length.saturating_add(at)).max(0) } else { at };
-        let backwards = op.start < 0 && op.end < 0 && op.start > op.end;
-        let (start, end) = (from_front(op.start), from_front(op.end).min(length - 1));
-        if backwards || start > end {
-            return Reply::Bulk(Bytes::new());
-        }
-        let place = |at: i64| usize::try_from(at).unwrap_or(0);
-        Reply::Bulk(value.slice(place(start)..=place(end)))
+        let value = self.live_row(&op.key, time).map(Row::value).unwrap_or_default();
+        Reply::Bulk(Bytes::copy_from_slice(&value[selected(op.start, op.end, value.len())]))
     }
 
     fn bit_count(&self, op: &BitCount, time: u64) -> Reply {
         let Some(row) = self.live_row(&op.key, time) else { return Reply::Int(0) };
-        let bytes = i64::try_from(row.value().len()).unwrap_or(i64::MAX);
-        let length = if op.in_bits { 8 * bytes } else { bytes };
-        let from_front = |at: i64| if at < 0 { length.saturating_add(at).max(0) } else { at };
-        let backwards = op.start < 0 && op.end < 0 && op.start > op.end;
-        let (start, end) = (from_front(op.start), from_front(op.end).min(length - 1));
-        if backwards || start > end {
+        let bits_each = if op.in_bits { 1 } else { 8 };
+        let range = selected(op.start, op.end, 8 * row.value().len() / bits_each);
+        if range.is_empty() {
             return Reply::Int(0);
         }
-        let (first, last) = if op.in_bits { (start, end) } else { (8 * start, 8 * end + 7) };
-        let place = |bit: i64| usize::try_from(bit / 8).unwrap_or(0);
+        let (first, last) = (bits_each * range.start, bits_each * range.end - 1);
+        let place = |bit: usize| bit / 8;
         // Eight bytes at a time are several times faster.
         let (words, rest) = row.value()[place(first)..=place(last)].as_chunks();
         let words = words.iter().map(|&word| u64::from_ne_bytes(word).count_ones());
@@ -192,6 +196,16 @@ impl Keys {
             Some(Some(deadline)) => format(deadline),
         }
     }
+}
+
+/// The positions from `start` to `end` among `len` ones. A negative position counts from the end.
+pub(super) fn selected(start: i64, end: i64, len: usize) -> Range<usize> {
+    let len = i64::try_from(len).unwrap_or(i64::MAX);
+    let from_front = |at: i64| if at < 0 { len.saturating_add(at).max(0) } else { at };
+    let backwards = start < 0 && end < 0 && start > end;
+    let (start, end) = (from_front(start), from_front(end).min(len - 1));
+    let place = |at: i64| usize::try_from(at).unwrap_or(0);
+    if backwards || start > end { 0..0 } else { place(start)..place(end) + 1 }
 }
 
 fn value_reply(row: Option<&Row>) -> Reply {

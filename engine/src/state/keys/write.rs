@@ -5,7 +5,7 @@
 
 use alloc::vec::Vec;
 use bytes::Bytes;
-use quorate_protocol::limits::VALUE_MAX;
+use quorate_protocol::limits::{INTEGER_BYTES_MAX, VALUE_MAX};
 use quorate_protocol::op::{
     Append, Copy, DelEx, Expire, ExpireAt, Expiry, GetEx, Incr, IncrByFloat, MSet, Moment, Only, Rename, Set,
     SetBit, SetRange, When,
@@ -328,5 +328,6 @@ fn deadline(ctx: &Ctx, expiry: Expiry, old: Option<Moment>) -> Option<Moment> {
 /// are not allowed.
 pub(super) fn parse_integer(text: &[u8]) -> Option<i64> {
     let is_canonical = matches!(text, [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
-    core::str::from_utf8(text).ok().filter(|_| is_canonical)?.parse().ok()
+    (is_canonical && text.len() <= INTEGER_BYTES_MAX)
+        .then(|| core::str::from_utf8(text).ok()?.parse().ok())?
 }

@@ -1,0 +1,77 @@
+//! Tests that requests with extreme sizes and numbers work or are refused, and harm no node.
+//! `engine/tests/generated_requests` searches for further ones.
+
+use quorate_protocol::frame::RequestFrame;
+use quorate_protocol::id::{ClientId, ClientSeq};
+use quorate_protocol::reply::Reply;
+use quorate_tests::support::Cluster;
+use quorate_tests::support::raw_connection::{Socket, request};
+
+/// A binary connection with a client session.
+struct Session {
+    socket: Socket,
+    client: ClientId,
+}
+
+impl Session {
+    fn open(cluster: &Cluster, node: usize) -> Self {
+        let mut socket = Socket::new(cluster.address(node));
+        let Reply::Array(reply) = socket.ask(request(1, "SESSION OPEN")) else { panic!("no session") };
+        let Reply::Int(id) = reply[0] else { panic!("{reply:?}") };
+        Self { socket, client: ClientId(id.cast_unsigned()) }
+    }
+
+    fn ask(&mut self, seq: u64, line: &str) -> Reply {
+        let client = Some(ClientSeq { client: self.client, seq, lowest: seq });
+        self.socket.ask(RequestFrame { client, ..request(1, line) })
+    }
+}
+
+#[track_caller]
+fn assert_refused(reply: &Reply, why: &str) {
+    let text = reply.failure().map(ToString::to_string);
+    assert!(text.as_ref().is_some_and(|text| text.contains(why)), "{text:?}");
+}
+
+fn restart_from_snapshot(cluster: &mut Cluster) {
+    assert_eq!(cluster.client(1).ask("SNAPSHOT"), "+OK");
+    cluster.kill(1);
+    cluster.spawn(1);
+    cluster.wait_ready(1);
+}
+
+/// Returns the reply to EXEC as text.
+fn exec(cluster: &Cluster, lines: &[impl AsRef<str>]) -> String {
+    let lines = ["MULTI"].into_iter().chain(lines.iter().map(AsRef::as_ref)).chain(["EXEC"]);
+    cluster.resp_client(1).pipeline(lines.map(|line| line.split(' '))).pop().expect("a reply").text()
+}
+
+#[test]
+fn renamed_values_count_toward_the_replies_of_a_transaction() {
+    let mut cluster = Cluster::start(1);
+    let mut session = Session::open(&cluster, 1);
+    assert_eq!(session.ask(1, "SETRANGE a 5999999 x"), Reply::Int(6_000_000));
+    let reply = session.ask(2, "EXEC 0 3 RENAME a b 2 GET b 2 GET b 2 GET b");
+    assert_refused(&reply, "EXECABORT nothing was done: the replies would exceed");
+    let Reply::Array(replies) = session.ask(3, "EXEC 0 3 RENAME a b 2 GET b 2 GET b 2 GET a") else {
+        panic!("12 MB fit")
+    };
+    assert_eq!(Vec::from_iter(replies.iter().map(Reply::weight)), [0, 6_000_000, 6_000_000, 0]);
+    restart_from_snapshot(&mut cluster);
+    assert_eq!(cluster.client(1).ask("STRLEN b"), "6000000");
+}
+
+#[test]
+fn a_transaction_with_short_replies_is_not_refused_for_their_length() {
+    let cluster = Cluster::start(1);
+    assert_eq!(exec(&cluster, &["SETBIT b 1 1", "SETBIT b 2 1", "GET b"]), "0 0 `");
+    assert_eq!(exec(&cluster, &["COPY b c", "COPY c d", "MGET b c d"]), "1 1 ` ` `");
+    let value = "v".repeat(100);
+    let words = |tail: &str| (0..500).map(|n| format!(" key:{n}{tail}")).collect::<String>();
+    let lines = [format!("MSET{}", words(&format!(" {value}"))), format!("MGET{}", words(""))];
+    assert_eq!(exec(&cluster, &lines), format!("OK{}", format!(" {value}").repeat(500)));
+
+    let last = "GETRANGE large -1 -1";
+    assert_eq!(exec(&cluster, &["SETRANGE large 7999999 x", last, last, last]), "8000000 x x x");
+    assert_eq!(exec(&cluster, &["SET large y", "GET large", "GET large", "GET large"]), "OK y y y");
+}
