@@ -226,6 +226,9 @@ bugs! {
     /// The end of a node's session counts as a failure of the messages that its clients have.
     SessionEndIsFailure,
 
+    /// A snapshot does not load if a stored reply has outlasted its client session.
+    OrphanedReplyRefused,
+
     /// PUBLISH sends its message before the earlier writes of its connection are committed.
     PublishOvertakesWrites,
     /// A live message that continues in a later turn goes to the subscribers of its channel again.

@@ -75,6 +75,8 @@ pub enum LevelChange {
     /// A transaction is checked by a forecast of its replies, its memory and its work, which
     /// follows its commands in order.
     TransactionForecast,
+    /// The end of a client session also removes the reply with the highest sequence number.
+    LastSequenceRemoved,
 }
 
 impl LevelChange {
@@ -103,7 +105,7 @@ impl LevelChange {
             | Self::WaitingReads
             | Self::MoreClientSessions
             | Self::BacklogsReported => FeatureLevel(2),
-            Self::TransactionForecast => FeatureLevel(3),
+            Self::TransactionForecast | Self::LastSequenceRemoved => FeatureLevel(3),
         }
     }
 }

@@ -10,8 +10,10 @@ use quorate_tests::sim::{Bug, Report, Settings, run};
 /// find the bug.
 const SEEDS_MAX: u64 = 200;
 /// Deliberate bugs that the simulator finds too rarely. So they are not tested here, but in
-/// `leader_leases.rs`, `rejected_requests.rs` and `reservations.rs` of `engine/tests`.
-const RARE_BUGS: [Bug; 4] = [
+/// `leader_leases.rs`, `rejected_requests.rs`, `reservations.rs` and `generated_requests` of
+/// `engine/tests`.
+const RARE_BUGS: &[Bug] = &[
+    Bug::OrphanedReplyRefused,
     Bug::LeaseFromResponse,
     Bug::VoteLockoutForgotten,
     Bug::ForwardedLevelIgnored,

@@ -75,3 +75,14 @@ fn a_transaction_with_short_replies_is_not_refused_for_their_length() {
     assert_eq!(exec(&cluster, &["SETRANGE large 7999999 x", last, last, last]), "8000000 x x x");
     assert_eq!(exec(&cluster, &["SET large y", "GET large", "GET large", "GET large"]), "OK y y y");
 }
+
+#[test]
+fn the_highest_sequence_number_is_refused() {
+    let mut cluster = Cluster::start(1);
+    let mut session = Session::open(&cluster, 1);
+    assert_eq!(session.ask(u64::MAX - 1, "INCR n"), Reply::Int(1));
+    assert_refused(&session.ask(u64::MAX, "INCR n"), "ERR the sequence number is too high");
+    assert_eq!(session.socket.ask(request(1, &format!("SESSION CLOSE {}", session.client.0))), Reply::OK);
+    restart_from_snapshot(&mut cluster);
+    assert_eq!(cluster.client(1).ask("GET n"), "1");
+}

@@ -20,6 +20,9 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::ops::Bound::{Excluded, Included};
+use core::ops::RangeBounds;
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::{ClientId, ClientSeq};
 use quorate_protocol::limits::{CLIENT_WINDOW, REPLY_MAX, STORED_REPLIES_MAX};
 use quorate_protocol::reply::{Code, Reply};
@@ -27,6 +30,7 @@ use quorate_protocol::wire::Malformed;
 use quorate_protocol::wire_struct;
 
 use crate::deferred_drop::DeferredDrop;
+use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::state::ordered_table::{Table, discard, take_row};
 use crate::state::outcome::Requester;
 use crate::state::table_id::TableId;
@@ -74,6 +78,7 @@ tables! {
             /// then its new requests are refused.
             bytes: BTreeMap<ClientId, usize>,
             total_bytes: usize,
+            pub(super) bug: ActiveBug,
         }
     }
 }
@@ -113,16 +118,16 @@ impl Dedup {
     }
 
     /// Removes a client session that has ended, and its stored replies.
-    pub fn remove_session(&mut self, client: ClientId) {
+    pub fn remove_session(&mut self, client: ClientId, level: FeatureLevel) {
         if let Some(lowest) = self.clients.remove(&client) {
-            self.remove_requests(client, lowest, u64::MAX);
+            let last = if level.has(LevelChange::LastSequenceRemoved) { Included } else { Excluded };
+            self.remove_requests(client, (Included((client, lowest)), last((client, u64::MAX))));
             self.bytes.remove(&client);
         }
     }
 
-    fn remove_requests(&mut self, client: ClientId, from: u64, below: u64) {
-        let removed: Vec<u64> =
-            self.executed.range((client, from)..(client, below)).map(|(key, _)| key.1).collect();
+    fn remove_requests(&mut self, client: ClientId, range: impl RangeBounds<(ClientId, u64)>) {
+        let removed: Vec<u64> = self.executed.range(range).map(|(key, _)| key.1).collect();
         for seq in removed {
             let row = self.executed.remove(&(client, seq)).expect("the row was just seen");
             let size = row.reply.as_ref().map_or(0, size_of_reply);
@@ -144,7 +149,7 @@ impl Dedup {
             );
         }
         if lowest > known && lowest <= seq {
-            self.remove_requests(client, known, lowest);
+            self.remove_requests(client, (client, known)..(client, lowest));
             self.clients.insert(client, lowest);
         }
         let executed = self.executed.change(&(client, seq), |row| {
@@ -206,7 +211,12 @@ impl Part for Dedup {
             TableId::ExecutedRequests => {
                 let (key, row) = take_row::<(ClientId, u64), Executed>(input)?;
                 let size = row.reply.as_ref().map_or(0, size_of_reply);
-                *self.bytes.get_mut(&key.0).ok_or(Malformed("a reply without a session"))? += size;
+                // Before `LevelChange::LastSequenceRemoved`, a reply can outlast its session.
+                if let Some(bytes) = self.bytes.get_mut(&key.0) {
+                    *bytes += size;
+                } else if self.bug.is(Bug::OrphanedReplyRefused) {
+                    return Err(Malformed("a reply without a session"));
+                }
                 self.total_bytes += size;
                 self.executed.insert(key, row);
             }
@@ -255,7 +265,7 @@ mod tests {
             matches!(dedup.admit(&request(1, 1, 5)), Lookup::Answer(r) if r.failure().is_some_and(|f| f.code == Code::InDoubt)),
             "a confirmed request is not executed again"
         );
-        dedup.remove_session(ClientId(5));
+        dedup.remove_session(ClientId(5), FeatureLevel::NEWEST);
         assert_eq!(dedup.digest(), Dedup::default().digest(), "all rows of an ended session are removed");
     }
 
@@ -275,7 +285,7 @@ mod tests {
         };
         assert_eq!(retry(&mut dedup, 1).failure().map(|failure| failure.code), Some(Code::InDoubt));
         assert_eq!(retry(&mut dedup, 2), Reply::Int(7));
-        dedup.remove_session(ClientId(5));
+        dedup.remove_session(ClientId(5), FeatureLevel::NEWEST);
         assert_eq!(dedup.total_bytes, STORED_REPLIES_MAX - REPLY_MAX);
     }
 }

@@ -167,6 +167,7 @@ impl State {
         self.queues.set_bug(bug);
         self.keys.set_bug(bug);
         self.users.set_bug(bug);
+        self.dedup.bug = bug;
     }
 
     /// The feature level of the last applied entry.
@@ -278,7 +279,7 @@ impl State {
     }
 
     fn end_client(&mut self, ctx: &Ctx, client: ClientId, out: &mut Outcomes) {
-        self.dedup.remove_session(client);
+        self.dedup.remove_session(client, ctx.level);
         self.locks.end_client(ctx, client, out);
     }
 

@@ -158,6 +158,11 @@ impl Connection {
                 );
                 return Some(Reply::error(Code::CrossSlot, text));
             }
+            // A node of an earlier release could not load a snapshot after such a request.
+            if client.seq == u64::MAX {
+                let text = "the sequence number is too high; open a new client session, and begin with 1";
+                return Some(Reply::error(Code::Err, text));
+            }
             if client.seq.saturating_sub(client.lowest) >= CLIENT_WINDOW {
                 let text = format!(
                     "{CLIENT_WINDOW} requests of this client session are unanswered; wait for replies"
