@@ -86,3 +86,20 @@ fn the_highest_sequence_number_is_refused() {
     restart_from_snapshot(&mut cluster);
     assert_eq!(cluster.client(1).ask("GET n"), "1");
 }
+
+#[test]
+fn a_reused_sequence_number_gets_no_reply_of_another_shape() {
+    let cluster = Cluster::start(1);
+    let mut session = Session::open(&cluster, 1);
+    let first = Reply::Array(vec![Reply::Int(1)]);
+    assert_eq!(session.ask(1, "EXEC 0 2 INCR n"), first);
+    for other in ["EXEC 0 2 INCR n 2 INCR n 3 PUBLISH c m", "EXEC 0 2 INCR n 2 INCR n"] {
+        assert_refused(&session.ask(1, other), "ERR this sequence number belongs to another request");
+    }
+    assert_eq!(session.ask(1, "EXEC 0 2 INCR n"), first);
+    assert_eq!(session.ask(2, "SETRANGE large 999999 x"), Reply::Int(1_000_000));
+    assert_refused(&session.ask(2, "EXEC 0 2 INCR n 3 PUBLISH c m"), "belongs to another request");
+    assert_eq!(session.ask(3, "GETDEL large").weight(), 1_000_000);
+    assert_refused(&session.ask(3, "INCR n"), "belongs to another request");
+    assert_eq!(cluster.client(1).ask("GET n"), "1");
+}

@@ -60,6 +60,7 @@ use crate::compact_bytes::compact_bytes;
 use crate::deliberate_bugs::Bug;
 use crate::deque_map::{DequeMap, DequeSet};
 use crate::effect::{Effect, Request, RequestKind};
+use crate::state::dedup::checked_reply;
 
 /// The number of the connection on which the node sends requests for itself.
 pub(super) const NODE_CONNECTION: u64 = 0;
@@ -223,6 +224,9 @@ impl Connection {
             }
             Response::Moved => return,
             Response::Reply(reply) => {
+                // A leader of an earlier release sends a stored reply unchecked.
+                let may_be_stored = request.client.is_some() && request.access.is_logged();
+                let reply = if may_be_stored { checked_reply(reply, &part.work) } else { reply };
                 let is_refusal = reply.never_proposed() || reply.rejected_before_log();
                 if is_refusal && !is_present_attempt {
                     return;

@@ -22,7 +22,7 @@ use super::output::PendingOutput;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::journal::{CONFIGURATION, Entry};
 use crate::state::command_batch::{BatchReader, Logged, offsets_of};
-use crate::state::dedup::Lookup;
+use crate::state::dedup::{Lookup, checked_reply};
 use crate::state::outcome::{Audience, Ctx, Outcome, Outcomes, Requester};
 use crate::state::work_budget::WorkBudget;
 
@@ -133,7 +133,7 @@ impl Applier<'_> {
                 if stored.failure().is_none() {
                     state.apply_repeated(&requester, &work);
                 }
-                self.respond(out.audience, &requester, Response::Reply(stored));
+                self.respond(out.audience, &requester, Response::Reply(checked_reply(stored, &work)));
             }
             Lookup::Waits => {
                 state.apply_repeated(&requester, &work);

@@ -24,7 +24,9 @@ use core::ops::Bound::{Excluded, Included};
 use core::ops::RangeBounds;
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::{ClientId, ClientSeq};
-use quorate_protocol::limits::{CLIENT_WINDOW, REPLY_MAX, STORED_REPLIES_MAX};
+use quorate_protocol::limits::{CLIENT_ALLOWANCE, CLIENT_WINDOW, REPLY_MAX, STORED_REPLIES_MAX};
+use quorate_protocol::op::Op;
+use quorate_protocol::peer::Work;
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::Malformed;
 use quorate_protocol::wire_struct;
@@ -224,6 +226,31 @@ impl Part for Dedup {
         }
         Ok(())
     }
+}
+
+/// Replaces a stored reply by an error if it cannot belong to this request: the client has used the
+/// sequence number for another one.
+pub(crate) fn checked_reply(stored: Reply, work: &Work) -> Reply {
+    let text = "this sequence number belongs to another request of the client session; use a new one";
+    if can_answer(&stored, work) { stored } else { Reply::error(Code::Err, text) }
+}
+
+fn can_answer(stored: &Reply, work: &Work) -> bool {
+    match (work, stored) {
+        (_, Reply::Nil | Reply::Error(_)) => true,
+        (Work::Op(Op::Multi(multi)), Reply::Array(replies)) => {
+            replies.len() == multi.commands.0.len()
+                && replies.iter().zip(&multi.commands.0).all(|(reply, op)| has_expected_size(reply, op))
+        }
+        (Work::Op(Op::Multi(_)), _) => false,
+        (Work::Op(op), reply) => has_expected_size(reply, op),
+        _ => true,
+    }
+}
+
+/// The client's node reserves memory only for the replies that may be large.
+fn has_expected_size(reply: &Reply, op: &Op) -> bool {
+    op.may_have_large_reply() || reply.weight() <= CLIENT_ALLOWANCE
 }
 
 fn in_doubt(text: &str) -> Lookup {
