@@ -228,6 +228,8 @@ bugs! {
 
     /// A snapshot does not load if a stored reply has outlasted its client session.
     OrphanedReplyRefused,
+    /// The hash of a long value lacks the zeros with which SETRANGE fills a gap.
+    GapNotHashed,
 
     /// PUBLISH sends its message before the earlier writes of its connection are committed.
     PublishOvertakesWrites,

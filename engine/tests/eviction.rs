@@ -1,7 +1,7 @@
 //! Tests of the memory limit for keys: a write that would exceed the limit is rejected before it is
 //! proposed to Raft, or other keys are evicted for it.
 
-use crate::simulated_cluster::{SimulatedCluster, get, set};
+use crate::simulated_cluster::{SimulatedCluster, get, op, set};
 use bytes::Bytes;
 use quorate_engine::effect::{Input, Request, RequestKind, TICK};
 use quorate_protocol::id::NodeId;
@@ -320,4 +320,45 @@ fn memory_that_a_command_frees_is_used_only_once() {
     cluster.run_until("all replies", |cluster| cluster.answer(1, first + 5).is_some());
     let codes = (first..first + 6).map(|id| cluster.answer(1, id).and_then(|reply| code(&reply)));
     assert_eq!(Vec::from_iter(codes), [None, None, Some(Code::Oom), None, None, Some(Code::Oom)]);
+}
+
+/// Returns the number of rejected commands.
+fn pipeline(cluster: &mut SimulatedCluster, lines: &[&str]) -> usize {
+    let first = cluster.submit_next(1, lines.iter().map(|line| op(line)).collect());
+    let ids = first..first + lines.len() as u64;
+    cluster.run_until("all replies", |cluster| cluster.answer(1, ids.end - 1).is_some());
+    cluster.run(3);
+    ids.filter(|id| cluster.answer(1, *id).and_then(|reply| code(&reply)).is_some()).count()
+}
+
+#[test]
+fn pipelined_writes_that_fit_are_not_rejected_and_evict_nothing() {
+    for evicts in [false, true] {
+        let mut cluster = cluster(evicts);
+        assert_eq!(pipeline(&mut cluster, &["SETRANGE {a}kept 1999 x"]), 0);
+        let refused_set = format!("SET {{a}}kept {} NX", "v".repeat(5000));
+        for lines in [
+            &["SETBIT {a}x 8000 1"][..],
+            &["SETRANGE {a}x 1500 v"],
+            &["INCRBYFLOAT {a}x 0.5"],
+            &["SET {a}x v", "COPY {a}x {a}y REPLACE"],
+            &["SETRANGE {a}x 1500 v", "DEL {a}x", "SETRANGE {a}y 1500 v", "DEL {a}y"],
+            &["RENAME {a}kept {a}x", "RENAME {a}x {a}kept"],
+            &[&refused_set],
+        ] {
+            assert_eq!(pipeline(&mut cluster, &lines.repeat(20)), 0, "{lines:?}");
+            assert_eq!(cluster.engine(1).metrics().evicted, 0, "{lines:?}");
+            pipeline(&mut cluster, &["DEL {a}x {a}y"]);
+        }
+    }
+}
+
+#[test]
+fn pipelined_writes_cannot_exceed_the_limit_through_each_other() {
+    let mut cluster = cluster(false);
+    let copies = ["SETRANGE {a}x 1499 v", "COPY {a}x {a}y", "COPY {a}y {a}z"];
+    assert_eq!(pipeline(&mut cluster, &copies), 1);
+    let append = format!("APPEND {{a}}x {}", "v".repeat(100));
+    assert_eq!(pipeline(&mut cluster, &[&append[..]; 20]), 13);
+    assert_eq!(cluster.engine(1).metrics().store_bytes, 2 * (104 + 4 + 1500) + 700);
 }

@@ -77,6 +77,15 @@ pub enum LevelChange {
     TransactionForecast,
     /// The end of a client session also removes the reply with the highest sequence number.
     LastSequenceRemoved,
+    /// A long value that is written is hashed in blocks, so that a change hashes only its blocks.
+    BlockHashes,
+    /// INCRBYFLOAT refuses a text of `NUMBER_BYTES_MAX` bytes without reading it, as Redis does.
+    NumberLengthLimited,
+    /// A log entry delivers and moves messages of a limited total size. In a transaction, FETCH
+    /// returns no empty messages beyond the limit for the replies.
+    MessageBytesBudgeted,
+    /// The retry of an answered request leaves its stored row unchanged.
+    RetryChangesNoRow,
 }
 
 impl LevelChange {
@@ -105,7 +114,12 @@ impl LevelChange {
             | Self::WaitingReads
             | Self::MoreClientSessions
             | Self::BacklogsReported => FeatureLevel(2),
-            Self::TransactionForecast | Self::LastSequenceRemoved => FeatureLevel(3),
+            Self::TransactionForecast
+            | Self::LastSequenceRemoved
+            | Self::BlockHashes
+            | Self::NumberLengthLimited
+            | Self::MessageBytesBudgeted
+            | Self::RetryChangesNoRow => FeatureLevel(3),
         }
     }
 }

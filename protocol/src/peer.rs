@@ -691,13 +691,6 @@ impl Work {
         }
     }
 
-    /// The memory that the command may need at most: the bytes of the names and values that it may
-    /// add, and the number of keys that it may create.
-    #[must_use]
-    pub fn needs(&self) -> (usize, usize) {
-        if let Self::Op(op) = self { op.needs() } else { (0, 0) }
-    }
-
     /// Returns true if the command may change every key of its shard.
     #[must_use]
     pub fn writes_all(&self) -> bool {

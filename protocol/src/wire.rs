@@ -37,6 +37,12 @@ pub trait Wire: Sized {
     /// Appends the value to `out`.
     fn put(&self, out: &mut Vec<u8>);
 
+    /// Appends what stands for the value in a digest.
+    #[inline]
+    fn put_for_digest(&self, out: &mut Vec<u8>) {
+        self.put(out);
+    }
+
     /// Removes one value from the front of `input`. Byte strings in the value share the memory of
     /// `input`.
     ///

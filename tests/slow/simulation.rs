@@ -14,6 +14,7 @@ const SEEDS_MAX: u64 = 200;
 /// `engine/tests`.
 const RARE_BUGS: &[Bug] = &[
     Bug::OrphanedReplyRefused,
+    Bug::GapNotHashed,
     Bug::LeaseFromResponse,
     Bug::VoteLockoutForgotten,
     Bug::ForwardedLevelIgnored,

@@ -103,3 +103,36 @@ fn a_reused_sequence_number_gets_no_reply_of_another_shape() {
     assert_refused(&session.ask(3, "INCR n"), "belongs to another request");
     assert_eq!(cluster.client(1).ask("GET n"), "1");
 }
+
+#[test]
+fn thousands_of_small_changes_of_a_long_value_are_accepted() {
+    let mut cluster = Cluster::start(1);
+    assert_eq!(cluster.client(1).ask("SETBIT bits 64000000 1"), "0");
+    let lines: Vec<String> = (0..4000).map(|n| format!("SETBIT bits {} 1", n * 16_000)).collect();
+    assert_eq!(exec(&cluster, &lines), ["0"; 4000].join(" "));
+    let append = format!("APPEND log {}", "x".repeat(1000));
+    assert!(exec(&cluster, &vec![append; 4000]).ends_with(" 3999000 4000000"));
+    let moves = ["RENAME bits other", "EXPIRE other 1000", "COPY other bits"].repeat(800);
+    assert_eq!(exec(&cluster, &moves), ["OK 1 1"; 800].join(" "));
+    restart_from_snapshot(&mut cluster);
+    assert_eq!(exec(&cluster, &["BITCOUNT bits", "STRLEN log"]), "4001 4000000");
+}
+
+#[test]
+fn a_transaction_that_would_stall_the_node_is_refused() {
+    let cluster = Cluster::start(1);
+    assert_eq!(cluster.client(1).ask("SETBIT bits 64000000 1"), "0");
+    for lines in [
+        &["BITCOUNT bits"][..],
+        &["INCR n", "BITCOUNT bits"],
+        &["SETBIT n 64000000 1", "DEL n"],
+        &["COPY bits n REPLACE", "SETBIT n 0 1"],
+        &["INCRBYFLOAT n 1e4000"],
+    ] {
+        let reply = exec(&cluster, &lines.repeat(1000));
+        assert!(reply.starts_with("-EXECABORT") && reply.contains("divide it"), "{lines:?}: {reply:.200}");
+    }
+    let long_number = format!("INCRBYFLOAT n {}", "0".repeat(5 << 20));
+    assert!(exec(&cluster, &[&long_number, &long_number]).starts_with("-EXECABORT"));
+    assert_eq!(cluster.client(1).ask("EXISTS n"), "0");
+}

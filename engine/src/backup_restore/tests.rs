@@ -57,7 +57,7 @@ impl Old {
         let conn = ConnId { node: NodeId(1), session: self.session, conn_number: 1 << 36 | 7 };
         let requester = Requester { conn, request: self.index, client };
         let mut out = Outcomes::new();
-        if self.state.dedup.admit(&requester) == Lookup::Execute {
+        if self.state.dedup.admit(&requester, ctx.level) == Lookup::Execute {
             self.state.apply(&ctx, &requester, work, &mut out);
         }
         let mut own = Reply::Nil;

@@ -126,7 +126,7 @@ impl Applier<'_> {
     fn execute(&mut self, ctx: &Ctx, logged: Logged, out: &mut Outcomes) {
         let Logged { requester, work, .. } = logged;
         let state = &mut self.applied.state;
-        match state.dedup.admit(&requester) {
+        match state.dedup.admit(&requester, ctx.level) {
             _ if self.bug.is(Bug::RetryAppliedTwice) => state.apply(ctx, &requester, work, out),
             Lookup::Execute => state.apply(ctx, &requester, work, out),
             Lookup::Answer(stored) => {

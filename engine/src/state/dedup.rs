@@ -140,7 +140,7 @@ impl Dedup {
 
     /// Decides what to do with a request. A new request is recorded, so that a retry of it will be
     /// detected.
-    pub fn admit(&mut self, requester: &Requester) -> Lookup {
+    pub fn admit(&mut self, requester: &Requester, level: FeatureLevel) -> Lookup {
         let Some(ClientSeq { client, seq, lowest }) = requester.client else { return Lookup::Execute };
         let Some(&known) = self.clients.get(&client) else {
             return in_doubt("this client session is not known here, or has ended; open a new one");
@@ -154,15 +154,19 @@ impl Dedup {
             self.remove_requests(client, (client, known)..(client, lowest));
             self.clients.insert(client, lowest);
         }
+        match self.executed.get(&(client, seq)) {
+            None => return self.start(client, seq, requester),
+            // A change would hash the whole reply again.
+            Some(Executed { reply: Some(reply), .. }) if level.has(LevelChange::RetryChangesNoRow) => {
+                return Lookup::Answer(reply.clone());
+            }
+            Some(_) => {}
+        }
         let executed = self.executed.change(&(client, seq), |row| {
             row.requester = *requester;
             row.reply.clone()
         });
-        match executed {
-            Some(Some(reply)) => Lookup::Answer(reply),
-            Some(None) => Lookup::Waits,
-            None => self.start(client, seq, requester),
-        }
+        executed.flatten().map_or(Lookup::Waits, Lookup::Answer)
     }
 
     fn start(&mut self, client: ClientId, seq: u64, requester: &Requester) -> Lookup {
@@ -277,19 +281,21 @@ mod tests {
     #[test]
     fn a_request_takes_effect_once() {
         let mut dedup = Dedup::default();
-        assert!(matches!(dedup.admit(&request(1, 1, 1)), Lookup::Answer(r) if r.failure().is_some()));
+        assert!(
+            matches!(dedup.admit(&request(1, 1, 1), FeatureLevel::NEWEST), Lookup::Answer(r) if r.failure().is_some())
+        );
         dedup.add_session(ClientId(5));
-        assert_eq!(dedup.admit(&request(1, 1, 1)), Lookup::Execute);
-        assert_eq!(dedup.admit(&request(1, 1, 2)), Lookup::Waits);
+        assert_eq!(dedup.admit(&request(1, 1, 1), FeatureLevel::NEWEST), Lookup::Execute);
+        assert_eq!(dedup.admit(&request(1, 1, 2), FeatureLevel::NEWEST), Lookup::Waits);
         assert_eq!(
             dedup.settle(request(1, 1, 1), &Reply::Int(7)).request,
             2,
             "the latest retry gets the reply"
         );
-        assert_eq!(dedup.admit(&request(1, 1, 3)), Lookup::Answer(Reply::Int(7)));
-        assert_eq!(dedup.admit(&request(3, 3, 4)), Lookup::Execute);
+        assert_eq!(dedup.admit(&request(1, 1, 3), FeatureLevel::NEWEST), Lookup::Answer(Reply::Int(7)));
+        assert_eq!(dedup.admit(&request(3, 3, 4), FeatureLevel::NEWEST), Lookup::Execute);
         assert!(
-            matches!(dedup.admit(&request(1, 1, 5)), Lookup::Answer(r) if r.failure().is_some_and(|f| f.code == Code::InDoubt)),
+            matches!(dedup.admit(&request(1, 1, 5), FeatureLevel::NEWEST), Lookup::Answer(r) if r.failure().is_some_and(|f| f.code == Code::InDoubt)),
             "a confirmed request is not executed again"
         );
         dedup.remove_session(ClientId(5), FeatureLevel::NEWEST);
@@ -303,10 +309,10 @@ mod tests {
         let long = Reply::Bulk(Bytes::from(alloc::vec![0; REPLY_MAX]));
         dedup.total_bytes = STORED_REPLIES_MAX - REPLY_MAX;
         for (seq, reply) in [(1, &long), (2, &Reply::Int(7))] {
-            assert_eq!(dedup.admit(&request(seq, 1, seq)), Lookup::Execute);
+            assert_eq!(dedup.admit(&request(seq, 1, seq), FeatureLevel::NEWEST), Lookup::Execute);
             dedup.settle(request(seq, 1, seq), reply);
         }
-        let retry = |dedup: &mut Dedup, seq| match dedup.admit(&request(seq, 1, 9)) {
+        let retry = |dedup: &mut Dedup, seq| match dedup.admit(&request(seq, 1, 9), FeatureLevel::NEWEST) {
             Lookup::Answer(reply) => reply,
             other => panic!("{other:?}"),
         };

@@ -12,7 +12,7 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::limits::{MATCH_WORK, PAGE_BYTES};
-use quorate_protocol::op::{ListCursor, ListPage, Op};
+use quorate_protocol::op::{ListCursor, ListPage};
 use quorate_protocol::reply::Reply;
 
 use crate::state::pattern::{literal_prefix, matches_pattern};
@@ -49,13 +49,4 @@ pub(crate) fn page<'a, Row, Rows: Iterator<Item = (&'a [u8], u64, Row)>>(
         }
     }
     Reply::Array([Reply::text(next.to_string()), Reply::Array(list)].into())
-}
-
-/// The longest time that a page takes, as the number of bytes that can be read in this time. 0 for
-/// other commands.
-pub(crate) fn examined_bytes(op: &Op) -> usize {
-    match op {
-        Op::LocksPage(_) | Op::LockWaitsPage(_) | Op::TopicsPage(_) | Op::TopicStatsPage(_) => 2 * PAGE_BYTES,
-        _ => 0,
-    }
 }

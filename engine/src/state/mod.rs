@@ -540,7 +540,8 @@ impl State {
             Op::FindScripts(shas) => self.scripts.find(shas),
             Op::Reserve(reserve) => self.keys.read(&Op::read_for_scripts(&reserve.keys), time),
             Op::EndReservation(_) => Reply::OK,
-            key_read!() | Op::Multi(_) => self.keys.read(op, time),
+            key_read!() => self.keys.read(op, time),
+            Op::Multi(_) => self.exec_reads(op, time),
             // The leader answers CACHEINFO itself.
             Op::CacheInfo(_) | key_write!() | other_write!() => Reply::error(Code::Err, "this is not a read"),
         }

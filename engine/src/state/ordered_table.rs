@@ -407,7 +407,7 @@ fn subtract_excess<K: Wire, V: Wire>(
 /// Leaves the encoded row in `scratch`.
 fn hash_row<K: Wire, V: Wire>(table: TableId, scratch: &mut Vec<u8>, key: &K, value: &V) -> u64 {
     scratch.clear();
-    key.put(scratch);
+    key.put_for_digest(scratch);
     value.put(scratch);
     let hash = xxh3_64_with_seed(scratch, table.number());
     // The buffer is reused for the next row. If it has grown for a large value, most of its memory

@@ -13,20 +13,19 @@
 //! - Each command has its own log position. Message IDs are computed from log positions, so two
 //!   published messages get different IDs.
 
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use bytes::Bytes;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::LogPos;
-use quorate_protocol::limits::{STORE_MAX, VALUES_MAX};
+use quorate_protocol::limits::{MULTI_WORK_MAX, STORE_MAX, VALUES_MAX};
 use quorate_protocol::op::{Multi, Op};
 use quorate_protocol::reply::{Code, Reply};
 
 use crate::deliberate_bugs::Bug;
 use crate::state::State;
+use crate::state::keys::forecast::Forecast;
 use crate::state::locks::LockPlan;
 use crate::state::outcome::{Ctx, Outcome, Outcomes, Requester, push_reply};
 use crate::state::queues::QueuePlan;
@@ -88,6 +87,9 @@ impl State {
         if self.bug.is(Bug::ExecUnchecked) {
             return Ok(VALUES_MAX);
         }
+        // The work is checked first, because the other checks take a part of it.
+        let has_forecast = ctx.level.has(LevelChange::TransactionForecast);
+        let forecast = has_forecast.then(|| self.check_work(commands, ctx.time)).transpose()?;
         let (mut locks, mut queues) = (LockPlan::default(), QueuePlan::default());
         // If a client repeats a transaction that was successful, then its deliveries have ended,
         // and so may its locks. The client must learn that the job is done, so deliveries are
@@ -115,16 +117,11 @@ impl State {
                 _ => {}
             }
         }
-        self.check_limits(ctx, commands)
-    }
-
-    /// Checks the memory, the work and the replies. Returns what remains of `VALUES_MAX`.
-    fn check_limits(&self, ctx: &Ctx, commands: &[Op]) -> Result<usize, String> {
-        let (has_room, reply_bytes) = if ctx.level.has(LevelChange::TransactionForecast) {
-            let forecast = self.keys.forecast(commands, ctx.time);
-            (self.keys.bytes().saturating_add_signed(forecast.peak_bytes) <= STORE_MAX, forecast.reply_bytes)
-        } else {
-            (self.keys_have_room(ctx, commands), self.reply_bytes(ctx, commands))
+        let (has_room, reply_bytes) = match forecast {
+            Some(Forecast { peak_bytes, reply_bytes, .. }) => {
+                (self.keys.bytes().saturating_add_signed(peak_bytes) <= STORE_MAX, reply_bytes)
+            }
+            None => self.keys.level_2_estimates(commands, ctx.time),
         };
         if !has_room {
             return Err(format!(
@@ -136,35 +133,25 @@ impl State {
         })
     }
 
-    /// Returns true if the keys stay within `STORE_MAX` after each command, because a command that
-    /// exceeds it would fail.
-    fn keys_have_room(&self, ctx: &Ctx, commands: &[Op]) -> bool {
-        let mut room = STORE_MAX.cast_signed() - self.keys.bytes().cast_signed();
-        let growth: u64 = commands.iter().map(|op| self.keys.growth_by(op, ctx.time)).sum();
-        growth.cast_signed() <= room
-            || self.keys.memory_changes(commands, ctx.time, |_| true).into_iter().all(|change| {
-                room -= change;
-                room >= 0
-            })
+    /// Returns the forecast for a transaction, unless the transaction would stall the node.
+    fn check_work<'a>(&'a self, commands: &'a [Op], time: u64) -> Result<Forecast<'a>, String> {
+        let forecast = self.keys.forecast(commands, time);
+        let work = forecast.work + commands.iter().map(|op| self.queues.work_of(op)).sum::<usize>();
+        if work > MULTI_WORK_MAX {
+            return Err(format!(
+                "nothing was done: the transaction would delay other clients for too long; divide it into at least {}",
+                work.div_ceil(MULTI_WORK_MAX)
+            ));
+        }
+        Ok(forecast)
     }
 
-    /// The maximum total size of the values in the reply to a transaction. The messages that FETCH
-    /// returns are not included: they may use what remains of the limit `VALUES_MAX`.
-    fn reply_bytes(&self, ctx: &Ctx, commands: &[Op]) -> usize {
-        let mut grown: BTreeMap<&Bytes, usize> = BTreeMap::new();
-        let mut bytes = 0;
-        for op in commands {
-            if op.may_have_large_reply() {
-                let more = op.keys().into_iter().filter_map(|key| grown.get(key)).sum::<usize>();
-                let whole = op.key().map(|key| Op::Get(key.clone()));
-                bytes += self.keys.reply_bytes(whole.as_ref().unwrap_or(op), ctx.time) + more;
-            }
-            let (more, _) = op.needs();
-            if more > 0 {
-                op.keys().into_iter().for_each(|key| *grown.entry(key).or_default() += more);
-            }
+    /// Answers a transaction that only reads, without a log entry.
+    pub(super) fn exec_reads(&self, multi: &Op, time: u64) -> Reply {
+        match self.check_work(multi.commands(), time) {
+            Ok(_) => self.keys.read(multi, time),
+            Err(reason) => Reply::error(Code::ExecAbort, reason),
         }
-        bytes
     }
 }
 

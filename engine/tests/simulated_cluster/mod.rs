@@ -12,6 +12,7 @@ use quorate_engine::effect::{Effect, Input, NodeCommand, Now, Request, RequestKi
 use quorate_engine::engine::{Config, Counts, Engine};
 use quorate_engine::journal::{Entry, File, FilePart, Io, Meta, RESET, Recovered, ReplicaRecord};
 use quorate_protocol::acl::User;
+use quorate_protocol::command::{Command, parse};
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{Boot, ClusterId, Identity, NodeId, ShardId};
 use quorate_protocol::members::MemberList;
@@ -531,4 +532,11 @@ pub(crate) fn set(key: &str, value: &str) -> Op {
 
 pub(crate) fn get(key: &str) -> Op {
     Op::Get(Bytes::copy_from_slice(key.as_bytes()))
+}
+
+/// Parses a command such as `SETBIT k 7 1`.
+pub(crate) fn op(line: &str) -> Op {
+    let words: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
+    let Ok(Command::Op(op)) = parse(&words) else { panic!("{line} is no command for a shard") };
+    op
 }

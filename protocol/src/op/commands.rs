@@ -101,7 +101,7 @@ commands! {
         /// Reads a bit of a value.
         GetBit(op: GetBit) = 74, "GETBIT", FIRST => read(Key(&op.key)).in_multi();
         /// Counts the bits of a value that are 1.
-        BitCount(op: BitCount) = 75, "BITCOUNT", FIRST => read(Key(&op.key)).in_multi().examines_all();
+        BitCount(op: BitCount) = 75, "BITCOUNT", FIRST => read(Key(&op.key)).in_multi();
         /// Returns the length of a value.
         Strlen(key: Bytes) = 46, "STRLEN", FIRST => read(Key(key)).in_multi();
         /// Returns the type of a key.
@@ -121,7 +121,7 @@ commands! {
         /// Counts all keys.
         DbSize = 52, "DBSIZE", FIRST => read(AllKeys(Merge::Sum));
         /// Lists the keys that match a pattern.
-        Keys(pattern: Bytes) = 53, "KEYS", FIRST => list(AllKeys(Merge::Concatenate), Some(pattern)).examines_all();
+        Keys(pattern: Bytes) = 53, "KEYS", FIRST => list(AllKeys(Merge::Concatenate), Some(pattern));
         /// Lists keys page by page.
         Scan(op: Scan) = 54, "SCAN", FIRST => list(Names::KeysFrom(op.cursor), op.pattern.as_ref());
     }
@@ -155,7 +155,7 @@ commands! {
             change(Key(&op.key), Change::Add(op.by)).in_multi().done(Done::Always);
         /// Adds to the decimal number at a key.
         IncrByFloat(op: IncrByFloat) = 72, "INCRBYFLOAT", FIRST =>
-            change(Key(&op.key), Change::AddFloat(&op.by)).in_multi().done(Done::Always);
+            change(Key(&op.key), Change::AddFloat(&op.by)).in_multi().done(Done::Always).holds(op.by.len());
         /// Renames a key.
         Rename(op: Rename) = 70, "RENAME", FIRST => change(TwoKeys(&op.from, &op.to), Change::MoveFrom(&op.from))
             .blind(true)

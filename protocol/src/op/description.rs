@@ -94,7 +94,6 @@ pub(super) struct Description<'a, Op> {
     pub extra_bytes: usize,
     pub in_multi: bool,
     pub large_reply: bool,
-    pub examines_all: bool,
     pub needs_leader: bool,
     pub needs_session: bool,
     pub acquires: bool,
@@ -135,7 +134,6 @@ pub(super) fn write<Op>(names: Names<'_, Op>, demand: Demand) -> Description<'_,
         extra_bytes: 0,
         in_multi: false,
         large_reply: false,
-        examines_all: false,
         needs_leader: false,
         needs_session: false,
         acquires: false,
@@ -203,12 +201,6 @@ impl<'a, Op> Description<'a, Op> {
     #[inline]
     pub(super) fn large_reply(self, large_reply: bool) -> Self {
         Self { large_reply, ..self }
-    }
-
-    /// The command reads all that it names, even if its reply is short.
-    #[inline]
-    pub(super) fn examines_all(self) -> Self {
-        Self { examines_all: true, ..self }
     }
 
     /// The reply depends on what only the leader knows.

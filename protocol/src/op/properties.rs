@@ -10,11 +10,8 @@ use super::description::{Change, Names};
 use super::keys::Fence;
 use super::waiting_reads::WaitingRead;
 use super::write_proof::Done;
-use crate::limits::{REDRIVE_TIMEOUT, VALUE_MAX};
+use crate::limits::{INTEGER_BYTES_MAX, NUMBER_BYTES_MAX, REDRIVE_TIMEOUT, STORE_ROW, VALUE_MAX};
 use crate::resources::Demand;
-
-/// The length of the longest number that INCR can write, including the minus sign.
-const NUMBER_BYTES_MAX: usize = 20;
 
 impl Op {
     /// The commands of a transaction, or else the command itself.
@@ -42,10 +39,19 @@ impl Op {
         this.is_read && !this.needs_leader && matches!(this.names, Names::Key(_) | Names::Keys(..))
     }
 
-    /// Returns true if the command reads the whole of its keys, even if its reply is short.
+    /// Returns true if the command is a read that searches the keys, locks or topics of a shard.
     #[must_use]
-    pub fn examines_all(&self) -> bool {
-        self.describe().examines_all
+    pub fn is_search(&self) -> bool {
+        let this = self.describe();
+        this.is_read
+            && matches!(
+                this.names,
+                Names::AllKeys(_)
+                    | Names::AllLocks(_)
+                    | Names::AllTopics(_)
+                    | Names::KeysFrom(_)
+                    | Names::Page(_)
+            )
     }
 
     /// The key of a command that always names exactly one key, such as GET.
@@ -109,27 +115,26 @@ impl Op {
         }
     }
 
-    /// The memory that the command may need at most, whatever the keys contain: the bytes of the
-    /// names and values that it may add, and the number of keys that it may create.
+    /// The most by which the command increases the memory of the keys, whatever they contain.
+    /// `None` if it changes no key.
     #[must_use]
-    pub fn needs(&self) -> (usize, usize) {
-        let (mut bytes, mut keys) = (0, 0);
+    pub fn growth_bound_bytes(&self) -> Option<u64> {
+        let mut bound = self.writes_all().then_some(0);
         self.for_each_change(&mut |key, change| {
-            bytes += key.len()
-                + match change {
-                    Change::Set(value) | Change::Append(value) => value.len(),
-                    Change::Overwrite(offset, value) => {
-                        usize::try_from(offset).unwrap_or(VALUE_MAX).min(VALUE_MAX) + value.len()
-                    }
-                    Change::Add(_) => NUMBER_BYTES_MAX,
-                    Change::AddFloat(_) => 2 * NUMBER_BYTES_MAX,
-                    Change::Bit(_) | Change::CopyFrom(_) => VALUE_MAX,
-                    Change::MoveFrom(_) => 0,
-                    Change::Deadline | Change::Remove => return,
-                };
-            keys += 1;
+            let bound = bound.get_or_insert(0);
+            let (offset, bytes) = match change {
+                Change::Set(value) | Change::Append(value) => (0, value.len()),
+                Change::Overwrite(offset, value) => (offset, value.len()),
+                Change::Bit(offset) => (offset / 8, 1),
+                Change::Add(_) => (0, INTEGER_BYTES_MAX),
+                Change::AddFloat(_) => (0, NUMBER_BYTES_MAX),
+                Change::CopyFrom(_) => (0, VALUE_MAX),
+                Change::MoveFrom(_) => (0, 0),
+                Change::Deadline | Change::Remove => return,
+            };
+            *bound += STORE_ROW + offset.min(VALUE_MAX as u64) + (key.len() + bytes) as u64;
         });
-        (bytes, keys)
+        bound
     }
 
     /// How the command changes the need for disk space and memory.
@@ -170,6 +175,12 @@ impl Op {
     /// not held with its token, the command has no effect.
     pub fn fences(&self) -> impl Iterator<Item = &Fence> {
         self.commands().iter().filter_map(Self::fence)
+    }
+
+    /// Returns true if anything but the keys that the command writes can prevent its effect.
+    #[must_use]
+    pub fn may_be_aborted(&self) -> bool {
+        matches!(self, Self::Multi(_)) || self.fence().is_some()
     }
 
     fn fence(&self) -> Option<&Fence> {

@@ -56,6 +56,12 @@ wire_struct! {
 }
 
 impl Pub {
+    /// Returns true if the message needs a row in each consumer group from the beginning.
+    #[must_use]
+    pub fn needs_deliveries(&self) -> bool {
+        self.key.is_some() || self.priority != crate::limits::PRIORITY || self.start != Start::Now
+    }
+
     /// A message without options.
     #[must_use]
     pub fn new(topic: impl Into<Bytes>, body: impl Into<Bytes>) -> Self {

@@ -26,16 +26,19 @@ use quorate_protocol::reply::{Code, Reply};
 use super::blocked::{BlockedRequests, Step};
 use super::context::Context;
 use super::eviction::Eviction;
+use super::growth::Growth;
 use super::invalidation::Invalidations;
 use super::memory::{Fits, MemoryBudget};
-use super::proposals::{Admitted, HEAVY_WEIGHT, Proposals, weight_of};
+use super::proposals::{Admitted, HEAVY_WEIGHT, Proposals};
 use super::reads::Reads;
 use super::request::{ConnKey, Request, Write};
 use super::reservations::Reservations;
+use super::weights;
 use crate::deliberate_bugs::Bug;
 use crate::shard::config::ReplicaConfig;
 use crate::shard::output::PendingOutput;
 use crate::shard::shortage::ShardResources;
+use crate::state::keys::forecast::PendingValues;
 
 /// The parts of the leader to which admission passes requests.
 pub(super) struct Downstream<'a> {
@@ -57,6 +60,7 @@ pub(super) struct Admission {
     rejected: BTreeMap<ConnKey, u64>,
     blocked: BlockedRequests,
     reservations: Reservations,
+    pending_values: PendingValues,
     memory: MemoryBudget,
     eviction: Eviction,
 }
@@ -67,6 +71,7 @@ impl Admission {
             rejected: BTreeMap::new(),
             blocked: BlockedRequests::default(),
             reservations: Reservations::default(),
+            pending_values: PendingValues::default(),
             memory: MemoryBudget::new(config.memory_limit),
             eviction: Eviction::new(u64::from(config.shard.0) << 32 ^ term),
         }
@@ -139,7 +144,7 @@ impl Admission {
         request: Request,
         from: Step,
     ) -> Flow {
-        let write = match request {
+        let mut write = match request {
             Request::Write(write) => write,
             Request::Read(read) => {
                 self.reservations.read(cx, conn, read, down.reads);
@@ -150,18 +155,17 @@ impl Admission {
             self.blocked.block(conn, write, Step::AwaitScripts);
             return Flow::Blocked;
         }
-        let work = &write.logged.work;
         if from <= Step::Weigh
             && (self.blocked.has_heavy() || !down.proposals.has_room_for_heavy())
-            && weight_of(work, cx.applied) >= HEAVY_WEIGHT
+            && weights::of_write(&write.logged, cx.applied, &self.pending_values).0 >= HEAVY_WEIGHT
         {
             self.blocked.block(conn, write, Step::Weigh);
             return Flow::Blocked;
         }
         if from <= Step::FindMemory {
-            match self.memory.fits(cx, down.proposals.growth(), down.invalidations, &write.logged) {
-                Fits::Yes => {}
-                Fits::AfterEviction => {
+            match self.memory.fits(cx, down.proposals.growth(), down.invalidations, (conn, &write.logged)) {
+                Fits::Yes(growth) => claim(&mut write, growth, down),
+                Fits::Later(_) => {
                     self.memory.wait(conn);
                     self.blocked.block(conn, write, Step::FindMemory);
                     return Flow::Blocked;
@@ -180,16 +184,21 @@ impl Admission {
         Flow::Left
     }
 
-    fn queue_proposal(&mut self, cx: &mut Context<'_>, down: &mut Downstream<'_>, write: Write) {
-        if let Work::Evict(_) = write.logged.work {
+    fn queue_proposal(&mut self, cx: &mut Context<'_>, down: &mut Downstream<'_>, mut write: Write) {
+        if let Work::Evict(evicted) = &write.logged.work {
+            let bytes: u64 =
+                evicted.iter().map(|(key, version)| cx.applied.state.keys.cost_of(key, *version)).sum();
+            claim(&mut write, Growth::exactly(-bytes.cast_signed()), down);
             self.eviction.note_admitted(cx.me(), write.logged.requester.conn);
         }
         if cx.config.bug.is(Bug::FalseOom) && cx.consensus.last_index().is_multiple_of(7) {
             reject_for_memory(cx, &write, self.memory.limit_error(cx));
         }
-        let Write { attempt, logged, .. } = write;
-        let weight = weight_of(&logged.work, cx.applied);
-        let growth = self.memory.growth_of(cx, down.proposals.growth(), down.invalidations, &logged);
+        let Write { attempt, logged, growth, .. } = write;
+        let (weight, forecast) = weights::of_write(&logged, cx.applied, &self.pending_values);
+        if let (Work::Op(op), Some(forecast)) = (&logged.work, forecast) {
+            self.pending_values.record(op, forecast);
+        }
         down.proposals.push(Admitted { attempt, logged, growth, weight });
     }
 
@@ -234,24 +243,32 @@ impl Admission {
         }
     }
 
-    /// Resumes the writes for which there is memory now, and evicts keys for the others.
-    pub(super) fn evict_for_blocked(&mut self, cx: &mut Context<'_>, down: &mut Downstream<'_>) {
+    /// Resumes or rejects the writes that wait for memory, and evicts keys for them.
+    pub(super) fn find_memory(&mut self, cx: &mut Context<'_>, down: &mut Downstream<'_>) {
         while !self.blocked.is_over_budget() {
-            let first = self.memory.first_waiting();
-            let write = first.and_then(|conn| self.blocked.first_write(conn));
-            let needed = write.map_or(0, |write| self.memory.exact_growth(cx, down.invalidations, write));
-            let excess = self.memory.excess_bytes(cx, down.proposals.growth(), needed);
-            // A write needs no memory any more if another write has changed its key.
-            if (excess == 0 || needed == 0)
-                && let Some(conn) = self.memory.pop_waiting()
-            {
-                self.resume(cx, down, conn, Step::CloseKeys);
-                continue;
-            }
-            if !self.eviction.can_choose(excess) {
+            let pending = down.proposals.growth();
+            let first =
+                self.memory.first_waiting().and_then(|conn| Some((conn, self.blocked.first_write(conn)?)));
+            let needed = match first.map(|first| self.memory.fits(cx, pending, down.invalidations, first)) {
+                None => 0,
+                Some(Fits::Later(needed)) => needed,
+                Some(Fits::Yes(growth)) => {
+                    self.end_memory_wait(cx, down, Ok(growth));
+                    continue;
+                }
+                Some(Fits::No(error)) => {
+                    self.end_memory_wait(cx, down, Err(error));
+                    continue;
+                }
+            };
+            let excess = self.memory.excess_bytes(cx, pending, needed);
+            if !cx.config.memory_limit.evicts || !self.eviction.can_choose(excess) {
                 return;
             }
-            let spared = write.map_or(Vec::new(), |write| write.work.writes().into_owned());
+            let spared = match first.map(|(_, write)| &write.work) {
+                Some(Work::Op(op)) => op.keys().into_iter().cloned().collect(),
+                _ => Vec::new(),
+            };
             let evictions = self.eviction.choose(cx, down.invalidations, excess, spared);
             if evictions.is_empty() {
                 // A command in progress could still release memory, or create keys to evict.
@@ -259,20 +276,39 @@ impl Admission {
                     || down.proposals.len() > 0
                     || down.invalidations.has_waiting()
                     || self.blocked.has_ready();
-                if may_get_memory {
+                if may_get_memory || first.is_none() {
                     return;
                 }
-                let Some(conn) = self.memory.pop_waiting() else { return };
-                if let Request::Write(write) = self.blocked.pop_first(conn) {
-                    reject_for_memory(cx, &write, self.memory.limit_error(cx));
-                }
-                cx.counters.continued += 1;
-                self.resume_behind(cx, down, conn);
+                self.end_memory_wait(cx, down, Err(self.memory.limit_error(cx)));
             }
             for eviction in evictions {
                 self.admit(cx, down, eviction.logged.requester.conn.into(), Request::Write(eviction));
             }
         }
+    }
+
+    /// Lets the first write that waits for memory go on, or rejects it.
+    fn end_memory_wait(
+        &mut self,
+        cx: &mut Context<'_>,
+        down: &mut Downstream<'_>,
+        found: Result<Growth, Reply>,
+    ) {
+        let conn = self.memory.pop_waiting().expect("a write waits");
+        let Request::Write(mut write) = self.blocked.pop_first(conn) else {
+            unreachable!("only writes block")
+        };
+        cx.counters.continued += 1;
+        match found {
+            Ok(growth) => {
+                claim(&mut write, growth, down);
+                if self.advance(cx, down, conn, Request::Write(write), Step::CloseKeys) == Flow::Blocked {
+                    return;
+                }
+            }
+            Err(error) => reject_for_memory(cx, &write, error),
+        }
+        self.resume_behind(cx, down, conn);
     }
 
     /// Returns true if a blocked request can continue.
@@ -292,7 +328,7 @@ impl Admission {
 
     pub(super) fn end_turn(&mut self, invalidations: &Invalidations) {
         self.blocked.end_turn();
-        self.memory.end_turn(invalidations);
+        self.pending_values.retain(|key| !invalidations.is_open(key));
         self.eviction.end_turn();
     }
 
@@ -340,6 +376,11 @@ fn must_await_invalidation(
     }
     let keys = write.logged.work.writes();
     !keys.is_empty() && invalidations.close(now, conn, &keys, write.released_grant)
+}
+
+fn claim(write: &mut Write, growth: Growth, down: &mut Downstream<'_>) {
+    write.growth = growth;
+    down.proposals.claim(growth);
 }
 
 fn reject_for_memory(cx: &mut Context<'_>, write: &Write, error: Reply) {

@@ -20,7 +20,7 @@ pub(super) enum Step {
     AwaitScripts,
     /// A heavy write waits until there is room for it among the other heavy ones.
     Weigh,
-    /// The write waits until other keys are evicted.
+    /// The write waits until other keys are evicted, or until it is certain whether it fits.
     FindMemory,
     /// The write waits until no other node caches its keys.
     CloseKeys,

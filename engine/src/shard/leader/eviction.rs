@@ -23,7 +23,7 @@ use quorate_protocol::peer::Work;
 use super::context::Context;
 use super::invalidation::{CACHED_MAX_US, Invalidations};
 use super::request::{LeaderConn, Write};
-use crate::state::keys::memory::Sample;
+use crate::state::keys::eviction::Sample;
 
 /// The number of keys in a sample.
 const SAMPLES: usize = 16;

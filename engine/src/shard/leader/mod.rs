@@ -13,6 +13,7 @@ mod blocked;
 mod context;
 mod eviction;
 mod getv_fill;
+mod growth;
 mod invalidation;
 mod long_waits;
 mod memory;
@@ -22,6 +23,7 @@ mod request;
 mod reservations;
 mod transfer;
 mod waiting_reads;
+mod weights;
 
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -43,15 +45,14 @@ use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::shard_time::ShardClock;
 use crate::state::command_batch::{Batch, Logged};
-use crate::state::list_page;
 use crate::state::outcome::Requester;
 use crate::turn_budget::TurnBudget;
 use admission::{Admission, Downstream};
 pub(super) use context::Context;
 use getv_fill::Fills;
+use growth::Growth;
 use invalidation::{GrantTime, Invalidations};
 use long_waits::LongWaits;
-use memory::Growth;
 use proposals::{Admitted, Proposals};
 use quorate_protocol::cache::CacheClaim;
 use reads::Reads;
@@ -184,7 +185,7 @@ impl Leader {
             let logged = Logged { requester, principal, work };
             let released_grant =
                 if let CacheClaim::ReleasedGrant(grant) = cache { Some(grant) } else { None };
-            Request::Write(Write { attempt, logged, released_grant })
+            Request::Write(Write { attempt, logged, released_grant, growth: Growth::default() })
         };
         let (admission, mut down) = self.admission();
         admission.admit(cx, &mut down, ordered_with.into(), request);
@@ -201,11 +202,11 @@ impl Leader {
         self.answer_reads(cx);
         // A new leader knows how much memory the keys use only after it has applied all entries of
         // former leaders.
-        let may_evict = cx.config.memory_limit.evicts && cx.applied.term == self.term;
+        let knows_memory = cx.applied.term == self.term;
         let (admission, mut down) = self.admission();
         admission.resume_ready(cx, &mut down);
-        if may_evict {
-            admission.evict_for_blocked(cx, &mut down);
+        if knows_memory {
+            admission.find_memory(cx, &mut down);
         }
         let Some(cluster_level) = cluster_level else { return };
         self.propose(cx, cluster_level, wall_offset_ms);
@@ -281,11 +282,6 @@ impl Leader {
             {
                 continue;
             }
-            if let Work::Op(op) = &read.work {
-                self.reads.note_examined(
-                    applied.state.keys.examined_bytes(op, time_ms) + list_page::examined_bytes(op),
-                );
-            }
             let reply = match &read.work {
                 Work::SeeIndex => Reply::int(applied.index),
                 Work::Op(Op::CacheInfo(key)) => self.invalidations.cache_info(cx, key),
@@ -297,6 +293,7 @@ impl Leader {
                 }
                 work => applied.state.read(time_ms, work),
             };
+            self.reads.note_answered(&read, weights::of_read(&read.work, &reply, &applied.state, time_ms));
             let grant = self.invalidations.grant_for_read(cx, grant_time, &read);
             cx.output.answer(&read.requester, Response::Reply(reply), grant);
         }

@@ -15,29 +15,24 @@ use alloc::vec::Vec;
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::Index;
 use quorate_protocol::limits::{ENTRY_OFFSETS, ENTRY_TARGET, IN_FLIGHT_BYTES_MAX, MULTI_MAX};
-use quorate_protocol::op::{Fetch, Op, Sub};
+use quorate_protocol::op::Op;
 use quorate_protocol::peer::{Response, Work};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::Wire;
 
 use super::context::Context;
-use super::memory::Growth;
+use super::growth::Growth;
+use super::weights::TURN_WEIGHT;
 use crate::consensus::Consensus;
 use crate::deliberate_bugs::Bug;
 use crate::shard::applied_state::AppliedState;
 use crate::shard::output::PendingOutput;
-use crate::state::State;
 use crate::state::command_batch::{Batch, Logged, offsets_of};
 use crate::state::locks::Locks;
 
 /// The leader limits the data in progress so that an entry is applied about this long after its
 /// proposal.
 const TARGET_LATENCY_US: u64 = 100_000;
-/// The weight of each lock that a KEEPALIVE extends, in bytes. To extend a lock takes about as long
-/// as to store a value of this size.
-const KEPT_LOCK_WEIGHT: usize = 256;
-/// The weight of each message that a FETCH or SUB delivers, and of a PUB for each further group.
-const MESSAGE_WEIGHT: usize = 1024;
 /// A command with at least this weight is heavy. The leader accepts the heavy commands of different
 /// connections in turn (`Step::Weigh`), because many of them would delay all others.
 pub(super) const HEAVY_WEIGHT: usize = 256 << 10;
@@ -66,8 +61,7 @@ pub(super) struct Admitted {
     pub(super) attempt: u32,
     pub(super) logged: Logged,
     pub(super) growth: Growth,
-    /// The work of applying the command, as the size of a value that takes as long to store (see
-    /// `weight_of`).
+    /// The work of applying the command (`weights.rs`).
     pub(super) weight: usize,
 }
 
@@ -76,26 +70,6 @@ impl Admitted {
     fn heavy_weight(&self) -> usize {
         if self.weight >= HEAVY_WEIGHT { self.weight } else { 0 }
     }
-}
-
-/// Returns the weight of a command. It is the size of the command in bytes, and more if a short
-/// command takes long: a KEEPALIVE may extend thousands of locks, and a SETBIT may change a value
-/// of several MiB.
-pub(super) fn weight_of(work: &Work, applied: &AppliedState) -> usize {
-    fn extra(op: &Op, state: &State, time: u64) -> usize {
-        match op {
-            Op::KeepAlive(op) => state.locks.kept_alive_by(op) * KEPT_LOCK_WEIGHT,
-            Op::Pub(op) => state.queues.group_count(&op.topic).saturating_sub(1) * MESSAGE_WEIGHT,
-            // Consumers get copies of the bodies, so many of them at once could fill the memory.
-            Op::Fetch(Fetch { topic, count, .. }) | Op::Sub(Sub { topic, prefetch: count, .. }) => {
-                let (messages, bytes) = state.queues.deliverable(topic, *count);
-                bytes.max(messages * MESSAGE_WEIGHT)
-            }
-            Op::Multi(multi) => multi.commands.0.iter().map(|op| extra(op, state, time)).sum(),
-            _ => state.keys.rewritten_bytes(op, time) + state.keys.examined_bytes(op, time),
-        }
-    }
-    work.weight() + if let Work::Op(op) = work { extra(op, &applied.state, applied.time_ms) } else { 0 }
 }
 
 /// Splits off the commands that go into the next log entry. Returns them, the other commands, and
@@ -122,7 +96,7 @@ struct Proposal {
     commands: usize,
     /// The size of the entry in bytes.
     bytes: usize,
-    /// The sum of the weights of its commands (`weight_of`), at least its size.
+    /// The sum of the weights of its commands, at least its size.
     weight: usize,
     /// The weight of its heavy commands.
     heavy_weight: usize,
@@ -153,6 +127,8 @@ pub(in crate::shard) struct Proposals {
     is_delay_over: bool,
     /// The index of the last entry without commands.
     time_entry_index: Index,
+    /// By how much the entries after it weigh more than their size.
+    hidden_weight: usize,
 }
 
 impl Default for Proposals {
@@ -170,6 +146,7 @@ impl Default for Proposals {
             window_max: IN_FLIGHT_BYTES_MAX,
             is_delay_over: true,
             time_entry_index: 0,
+            hidden_weight: 0,
         }
     }
 }
@@ -204,6 +181,11 @@ impl Proposals {
     /// Returns the growth by all commands that are accepted and not applied.
     pub(super) fn growth(&self) -> Growth {
         self.growth
+    }
+
+    /// Counts the growth by a command that `push` gets now or later.
+    pub(super) fn claim(&mut self, growth: Growth) {
+        self.growth = self.growth.plus(growth);
     }
 
     /// Returns true if a command waits to be proposed.
@@ -253,7 +235,6 @@ impl Proposals {
 
     /// Adds an accepted command to those that wait to be proposed.
     pub(super) fn push(&mut self, command: Admitted) {
-        self.growth = self.growth.plus(command.growth);
         if matches!(command.logged.work, Work::Renew(_) | Work::OpenSession(_) | Work::SetClock(_)) {
             return self.urgent.push(command);
         }
@@ -277,6 +258,11 @@ impl Proposals {
             let (commands, bytes);
             (commands, rest, bytes) = split_for_entry(rest);
             self.propose_entry(cx, Batch::begin(level, stamp, bytes), commands);
+            // A replica knows only the sizes of entries, and would apply hundreds of short, heavy
+            // ones in a turn. An entry without commands ends its turn (`size_of_committed`).
+            if self.hidden_weight >= TURN_WEIGHT {
+                self.propose_time(cx, level, stamp);
+            }
         }
     }
 
@@ -284,7 +270,7 @@ impl Proposals {
     /// an entry with commands.
     pub(super) fn propose_time(&mut self, cx: &mut Context<'_>, level: FeatureLevel, stamp: u64) {
         self.propose_entry(cx, Batch::begin(level, stamp, 0), &[]);
-        self.time_entry_index = cx.consensus.last_index();
+        (self.time_entry_index, self.hidden_weight) = (cx.consensus.last_index(), 0);
     }
 
     /// Returns true if expired locks, keys or leases are left. An entry removes only a limited
@@ -300,6 +286,7 @@ impl Proposals {
         let (count, bytes) = (commands.len(), entry.len());
         Batch::finish(&mut entry, u32::try_from(count).expect("ENTRY_TARGET bounds the commands"));
         let weight: usize = commands.iter().map(|command| command.weight).sum();
+        self.hidden_weight += weight.saturating_sub(bytes);
         self.proposed(Proposal {
             index: cx.consensus.propose(entry),
             proposed_at: cx.now,

@@ -6,18 +6,20 @@
 //! is certain, unless its clock has stood still. Without a lease, or with `--lease-reads off`, it
 //! asks a quorum to confirm that it still leads (a read round).
 //!
-//! Invariant: no read overtakes an earlier one.
+//! Invariant: no read overtakes an earlier one of its connection.
 //!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", 2014, §6.4.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use core::mem::{replace, take};
+use core::ops::Bound::{Excluded, Unbounded};
 use quorate_protocol::id::Index;
 use quorate_protocol::peer::Work;
 
 use super::context::Context;
-use super::request::{Read, Request};
+use super::request::{ConnKey, Read, Request};
+use super::weights::TURN_WEIGHT;
 use crate::consensus::Consensus;
 use crate::deliberate_bugs::Bug;
 use crate::shard::output::PendingOutput;
@@ -25,9 +27,6 @@ use crate::shard_time::TICK;
 
 /// If no quorum has confirmed the newest read round after this time, the leader starts another one.
 const ROUND_RETRY_US: u64 = 5 * TICK;
-/// After reading this many bytes for short replies, such as that of BITCOUNT, the leader answers
-/// the other reads in the next turn. This takes a few milliseconds.
-const EXAMINED_BYTES_MAX: usize = 8 << 20;
 
 struct Round {
     started_us: u64,
@@ -43,7 +42,12 @@ pub(super) struct Reads {
     confirmed: BTreeMap<Index, VecDeque<Read>>,
     /// The index for which a read of an expired key has waited last. Later reads wait for it too.
     floor: Index,
-    examined_bytes: usize,
+    /// The reads that can be answered, of the connections that search or have used up a turn. These
+    /// connections alternate, after the reads of all others.
+    slow: BTreeMap<ConnKey, VecDeque<Read>>,
+    last_slow: Option<ConnKey>,
+    /// The weight of the reads that this turn has answered.
+    turn_weight: usize,
 }
 
 impl Reads {
@@ -107,21 +111,48 @@ impl Reads {
             return None;
         }
         let applied = cx.applied;
-        let mut first = self.confirmed.first_entry().filter(|first| *first.key() <= applied.index)?;
-        if let Work::Op(op) = &first.get().front()?.work
+        let read = self.pop_confirmed(applied.index).or_else(|| self.pop_slow())?;
+        if let Work::Op(op) = &read.work
             && applied.state.expires_between(op, applied.time_ms, time_ms)
             && !cx.config.bug.is(Bug::ExpiredByClock)
         {
+            let slow = take(&mut self.slow).into_values().flatten();
+            let waiting = self.confirmed.entry(0).or_default();
+            [read].into_iter().chain(slow).rev().for_each(|read| waiting.push_front(read));
             // The leader proposes an entry with the newer time in its next tick, unless such an
             // entry is in the log already.
             self.raise_floor(cx.consensus.last_index().max(applied.index + 1));
             return None;
         }
-        let read = first.get_mut().pop_front();
-        if first.get().is_empty() {
-            first.remove();
+        Some(read)
+    }
+
+    /// Returns the next read that need not take turns. Moves the others before it to `slow`.
+    fn pop_confirmed(&mut self, applied: Index) -> Option<Read> {
+        loop {
+            let mut first = self.confirmed.first_entry().filter(|first| *first.key() <= applied)?;
+            let read = first.get_mut().pop_front()?;
+            if first.get().is_empty() {
+                first.remove();
+            }
+            let conn = read.requester.conn.into();
+            if !self.slow.contains_key(&conn) && !matches!(&read.work, Work::Op(op) if op.is_search()) {
+                return Some(read);
+            }
+            self.slow.entry(conn).or_default().push_back(read);
         }
-        read
+    }
+
+    fn pop_slow(&mut self) -> Option<Read> {
+        loop {
+            let later = self.slow.range((self.last_slow.map_or(Unbounded, Excluded), Unbounded));
+            let conn = *later.chain(&self.slow).next()?.0;
+            self.last_slow = Some(conn);
+            if let Some(read) = self.slow.get_mut(&conn)?.pop_front() {
+                return Some(read);
+            }
+            self.slow.remove(&conn);
+        }
     }
 
     fn raise_floor(&mut self, floor: Index) {
@@ -131,21 +162,28 @@ impl Reads {
         self.confirmed.insert(floor, waiting);
     }
 
-    pub(super) fn note_examined(&mut self, bytes: usize) {
-        self.examined_bytes += bytes;
+    pub(super) fn note_answered(&mut self, read: &Read, weight: usize) {
+        self.turn_weight += weight;
+        if self.is_over_budget() {
+            self.slow.entry(read.requester.conn.into()).or_default();
+        }
     }
 
     pub(super) fn is_over_budget(&self) -> bool {
-        self.examined_bytes >= EXAMINED_BYTES_MAX
+        self.turn_weight >= TURN_WEIGHT
     }
 
     pub(super) fn end_turn(&mut self) {
-        self.examined_bytes = 0;
+        self.turn_weight = 0;
     }
 
     pub(super) fn redirect_all(self, output: &mut PendingOutput) {
         let in_rounds = self.rounds.into_values().flat_map(|round| round.reads);
-        let all = self.new.into_iter().chain(in_rounds).chain(self.confirmed.into_values().flatten());
+        let all = self
+            .new
+            .into_iter()
+            .chain(in_rounds)
+            .chain(self.slow.into_values().chain(self.confirmed.into_values()).flatten());
         all.for_each(|read| Request::Read(read).redirect(output));
     }
 }

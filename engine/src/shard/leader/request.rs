@@ -5,6 +5,7 @@ use core::ops::RangeInclusive;
 use quorate_protocol::id::{ConnId, NodeId, SessionId};
 use quorate_protocol::peer::{Principal, Response, Work};
 
+use super::growth::Growth;
 use crate::shard::output::PendingOutput;
 use crate::state::command_batch::Logged;
 use crate::state::outcome::Requester;
@@ -66,7 +67,7 @@ impl LeaderConn {
     pub(super) fn write(self, me: NodeId, work: Work) -> Write {
         let requester = Requester { conn: self.id(me), request: 0, client: None };
         let logged = Logged { requester, principal: Principal::Node(me), work };
-        Write { attempt: 0, logged, released_grant: None }
+        Write { attempt: 0, logged, released_grant: None, growth: Growth::default() }
     }
 }
 
@@ -86,6 +87,8 @@ pub(super) struct Write {
     /// Before a node forwards a write of a single key, it drops the key from its own cache. This is
     /// the number of the grant under which it had cached the key.
     pub released_grant: Option<NonZeroU64>,
+    /// The memory that the write has claimed.
+    pub growth: Growth,
 }
 
 pub(super) enum Request {

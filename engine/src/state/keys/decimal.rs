@@ -8,6 +8,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
+use quorate_protocol::limits::NUMBER_BYTES_MAX;
 
 use super::long_float::{self, SumError};
 
@@ -18,6 +19,9 @@ const MAX: i128 = ONE * 10_i128.pow(20);
 
 /// Returns the text of the sum of two numbers.
 pub(super) fn sum(a: &[u8], b: &[u8], level: FeatureLevel) -> Result<String, SumError> {
+    if a.len().max(b.len()) >= NUMBER_BYTES_MAX && level.has(LevelChange::NumberLengthLimited) {
+        return Err(SumError::Invalid);
+    }
     let has_long_floats = level.has(LevelChange::LongFloats);
     let parse = |text| Decimal::parse(text, has_long_floats).ok_or(SumError::Invalid);
     match parse(a).and_then(|a| a.plus(parse(b)?).ok_or(SumError::Infinite)) {

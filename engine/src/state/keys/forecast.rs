@@ -14,6 +14,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::ToString;
 use bytes::Bytes;
 use core::cmp::Ordering;
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::limits::{INTEGER_BYTES_MAX, NUMBER_BYTES_MAX, VALUE_MAX};
 use quorate_protocol::op::{Expiry, FencedSet, MSet, Moment, Only, Op, Set, When};
 use quorate_protocol::{key_read, other_read, other_write};
@@ -25,7 +26,7 @@ use super::{Keys, cost, decimal};
 /// The work of filling one byte of new memory. The unit of work is one examined byte.
 pub(crate) const NEW_BYTE_WORK: usize = 2;
 /// The work of INCRBYFLOAT with ordinary numbers, and with those of thousands of digits.
-const SUM_WORK: usize = 16 << 10;
+const SUM_WORK: usize = 4 << 10;
 const LONG_SUM_WORK: usize = 1 << 20;
 
 /// The result of a condition; `None` if it is unknown.
@@ -41,14 +42,22 @@ struct Key<'a> {
     version: Option<u64>,
     /// True if a reply or another key may share the memory of the value. A change then copies it.
     is_shared: bool,
+    /// True if the value has no hash of its own, so that each new row hashes all of it.
+    lacks_hash: bool,
 }
 
 impl<'a> Key<'a> {
-    const MISSING: Self =
-        Self { exists: Some(false), len: 0, value: None, version: Some(0), is_shared: false };
+    const MISSING: Self = Self {
+        exists: Some(false),
+        len: 0,
+        value: None,
+        version: Some(0),
+        is_shared: false,
+        lacks_hash: false,
+    };
 
     fn with_len(len: usize) -> Self {
-        Self { exists: Some(true), len, value: None, version: None, is_shared: true }
+        Self { exists: Some(true), len, value: None, version: None, is_shared: true, lacks_hash: false }
     }
 
     fn with_value(value: impl Into<Cow<'a, [u8]>>) -> Self {
@@ -128,8 +137,7 @@ impl Keys {
 }
 
 impl<'a> Forecast<'a> {
-    /// Adds the next command.
-    pub(crate) fn add(&mut self, op: &'a Op) {
+    fn add(&mut self, op: &'a Op) {
         match op {
             Op::Set(op) | Op::FencedSet(FencedSet { set: op, .. }) => self.set(op),
             Op::MSet(op) => self.mset(op),
@@ -202,6 +210,7 @@ impl<'a> Forecast<'a> {
             let row = self.keys.row(name).filter(|row| self.keys.is_live(row, self.time));
             row.map_or(Key::MISSING, |row| Key {
                 version: Some(row.version()),
+                lacks_hash: row.value_hash().is_none(),
                 ..Key::with_value(row.value())
             })
         })
@@ -221,8 +230,19 @@ impl<'a> Forecast<'a> {
             None => {
                 self.is_exact = false;
                 let exists = then.exists.filter(|_| then.exists == otherwise.exists);
-                Key { exists, ..Key::with_len(then.len.max(otherwise.len)) }
+                Key {
+                    exists,
+                    lacks_hash: then.lacks_hash || otherwise.lacks_hash,
+                    ..Key::with_len(then.len.max(otherwise.len))
+                }
             }
+        }
+    }
+
+    /// Counts the work of a new row with this value.
+    fn store_again(&mut self, key: &Key<'_>) {
+        if key.lacks_hash || !self.keys.level.has(LevelChange::BlockHashes) {
+            self.work += key.len;
         }
     }
 
@@ -276,6 +296,7 @@ impl<'a> Forecast<'a> {
             return;
         }
         let len = len.min(VALUE_MAX);
+        self.store_again(&old);
         // A value from before the commands is seldom shared, so its copy counts less.
         let copy_work = if self.changed.contains_key(name) { NEW_BYTE_WORK } else { 1 };
         self.work += NEW_BYTE_WORK * (len - old.len) + if old.is_shared { copy_work * old.len } else { 0 };
@@ -307,6 +328,7 @@ impl<'a> Forecast<'a> {
     /// Returns whether `to` gets the value.
     fn copy(&mut self, from: &Bytes, to: &'a Bytes, replaces: bool) -> Known {
         let source = self.get(from);
+        self.store_again(&source);
         let is_done = both(source.exists, if replaces { Some(true) } else { self.get(to).is_missing() });
         self.write(to, |_| is_done, Key { version: None, ..source });
         is_done
@@ -314,8 +336,56 @@ impl<'a> Forecast<'a> {
 
     fn set_deadline(&mut self, name: &'a Bytes, expires_now: Known, only: Only) {
         let old = self.get(name);
+        self.store_again(&old);
         let is_removed = both(expires_now, (only == Only::Always).then_some(true));
         let new = self.choose(is_removed, Key::MISSING, Key { version: None, ..old });
         self.write(name, |_| Some(true), new);
+    }
+}
+
+/// `PendingValues` ignores keys whose values are at most this long.
+const SHORT_VALUE_BYTES: usize = 1024;
+
+/// The long values that keys will have after the commands that a leader has accepted. Without them,
+/// a short command could create a long value, and the commands behind it would seem cheap.
+#[derive(Debug, Default)]
+pub(crate) struct PendingValues(BTreeMap<Bytes, Key<'static>>);
+
+impl PendingValues {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns what a command would do after the recorded ones.
+    pub(crate) fn forecast<'a>(&self, keys: &'a Keys, op: &'a Op, time: u64) -> Forecast<'a> {
+        let mut forecast = keys.forecast(&[], time);
+        if !self.is_empty() {
+            let pending = op.keys().into_iter().filter_map(|name| Some((name, self.0.get(name)?.clone())));
+            forecast.changed.extend(pending);
+        }
+        op.commands().iter().for_each(|op| forecast.add(op));
+        forecast
+    }
+
+    /// Records an accepted command with its forecast.
+    pub(crate) fn record(&mut self, op: &Op, forecast: Forecast<'_>) {
+        if op.writes_all() {
+            self.0.values_mut().for_each(|key| key.is_shared = true);
+        }
+        for (name, Key { len, is_shared, lacks_hash, .. }) in forecast.changed {
+            let old_len = self.0.get(name).map(|old| old.len);
+            if len > SHORT_VALUE_BYTES || old_len.is_some() {
+                let key = match old_len {
+                    Some(old_len) if old_len > len && op.may_be_aborted() => Key::with_len(old_len),
+                    _ => Key { is_shared, lacks_hash, ..Key::with_len(len) },
+                };
+                self.0.insert(name.clone(), Key { exists: None, ..key });
+            }
+        }
+    }
+
+    /// Forgets the keys whose writes are all applied.
+    pub(crate) fn retain(&mut self, is_being_written: impl Fn(&Bytes) -> bool) {
+        self.0.retain(|name, _| is_being_written(name));
     }
 }

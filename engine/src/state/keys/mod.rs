@@ -1,7 +1,7 @@
 //! The keys of a shard, with their values, versions and deadlines.
 //!
 //! `row.rs` stores one key, `write.rs` changes keys, `read.rs` reads them, `scan.rs` lists their
-//! names, and `memory.rs` computes how much memory a command needs and which keys can be evicted.
+//! names, `forecast.rs` says what commands would do, and `eviction.rs` finds keys to evict.
 //!
 //! Invariants:
 //! - The version of a key is the log position of its last write, as a number (`LogPos::serial`). It
@@ -16,12 +16,14 @@
 //! of SCAN.
 
 mod decimal;
+pub mod eviction;
 pub mod forecast;
+mod level_2_estimates;
 mod long_float;
-pub mod memory;
 mod read;
 mod row;
 mod scan;
+mod value;
 mod write;
 
 use alloc::collections::BTreeSet;
@@ -45,6 +47,7 @@ use crate::state::table_id::TableId;
 use crate::state::tables::{Part, Tables, tables};
 use crate::state::work_budget::WorkBudget;
 use row::{ByDeadline, Row};
+use value::Value;
 
 /// The shard time at which a command last used a key on this replica. Replicas may differ in this
 /// time, so it is not part of the replicated state: snapshots and digests do not contain it.
@@ -290,8 +293,8 @@ impl Keys {
     }
 
     /// A value from a log entry must pass `compact_value` first.
-    fn put(&mut self, ctx: &Ctx, key: &Bytes, value: Bytes, deadline: Option<Moment>) {
-        self.store(Row::new(key, value, ctx.at.serial(), deadline), ctx.time);
+    fn put(&mut self, ctx: &Ctx, key: &Bytes, value: impl Into<Value>, deadline: Option<Moment>) {
+        self.store(Row::new(key, value.into().stored_at(ctx.level), ctx.at.serial(), deadline), ctx.time);
     }
 
     /// Adds a row, in place of the one with the same name.

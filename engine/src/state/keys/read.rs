@@ -5,9 +5,9 @@ use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::Range;
-use quorate_protocol::limits::{VALUE_MAX, VALUES_MAX};
+use quorate_protocol::limits::VALUES_MAX;
 use quorate_protocol::op::{
-    BitCount, Change, ExpireTime, FillV, GetBit, GetRange, Home, Moment, Multi, Op, Ttl, WaitingRead,
+    BitCount, ExpireTime, FillV, GetBit, GetRange, Home, Moment, Multi, Op, Ttl, WaitingRead,
 };
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::{key_write, other_read, other_write};
@@ -20,9 +20,6 @@ const EMBEDDED_MAX: usize = 44;
 
 /// What each key of an MGET counts toward the limit for the replies of a transaction.
 pub(super) const MGET_ELEMENT_BYTES: usize = 32;
-
-/// KEYS compares each name with a pattern, which takes about as long as to read this many bytes.
-const KEY_BYTES: usize = 256;
 
 impl Keys {
     /// Answers a command that reads keys.
@@ -119,33 +116,7 @@ impl Keys {
         }
     }
 
-    /// Returns the size of the present value that a command changes or copies. Every replica then
-    /// writes the whole value again, so a short command can take long.
-    #[must_use]
-    pub fn rewritten_bytes(&self, op: &Op, time: u64) -> usize {
-        let mut bytes = 0;
-        op.for_each_change(&mut |key, change| {
-            let (key, end) = match change {
-                Change::Append(_) | Change::Deadline => (key, 0),
-                Change::CopyFrom(from) | Change::MoveFrom(from) => (from, 0),
-                // Even if the value is short now, a command before this one may make it long.
-                Change::Overwrite(offset, _) => (key, offset),
-                Change::Bit(offset) => (key, offset / 8),
-                Change::Set(_) | Change::Add(_) | Change::AddFloat(_) | Change::Remove => return,
-            };
-            bytes += self.length(key, time).max(usize::try_from(end).unwrap_or(VALUE_MAX).min(VALUE_MAX));
-        });
-        bytes
-    }
-
-    /// Returns the number of bytes that a command reads although its reply is short.
-    #[must_use]
-    pub fn examined_bytes(&self, op: &Op, time: u64) -> usize {
-        let bytes = |op: &Op| op.key().map_or(self.len() * KEY_BYTES, |key| self.length(key, time));
-        op.commands().iter().filter(|op| op.examines_all()).map(bytes).sum()
-    }
-
-    fn length(&self, key: &Bytes, time: u64) -> usize {
+    pub(super) fn length(&self, key: &Bytes, time: u64) -> usize {
         self.live_row(key, time).map_or(0, |row| row.value().len())
     }
 

@@ -14,11 +14,14 @@ use quorate_protocol::wire::{Malformed, Wire};
 use triomphe::ThinArc;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::value::Value;
 use crate::compact_bytes::{INLINE_VALUE_MAX, compact_value};
 use crate::state::ordered_table::Table;
 
 /// A name and a value up to this total length are joined on the stack.
 const JOINED_ON_STACK_MAX: usize = 384;
+/// This bit is set in the encoded length of a value that is hashed in blocks.
+const HAS_VALUE_HASH: u32 = 1 << 31;
 
 #[derive(Debug, Clone, Copy)]
 enum DeadlineKind {
@@ -35,7 +38,7 @@ struct Header {
     deadline_kind: DeadlineKind,
     name_len: u32,
     /// A value above `INLINE_VALUE_MAX`. A shorter one follows the name.
-    large_value: Option<Box<Bytes>>,
+    large_value: Option<Box<Value>>,
 }
 
 /// A row without its hash, sorted by deadline and name. This order decides which keys a log entry
@@ -49,7 +52,7 @@ impl ByDeadline {
     }
 
     pub(super) fn value(&self) -> &[u8] {
-        self.header().large_value.as_deref().map_or(&self.0.slice[self.name().len()..], |value| value)
+        self.header().large_value.as_deref().map_or(&self.0.slice[self.name().len()..], |value| &value.bytes)
     }
 
     pub(super) fn deadline_ms(&self) -> u64 {
@@ -75,9 +78,9 @@ fn length(bytes: &[u8]) -> u32 {
 
 impl Row {
     /// Copies a short value, and shares a large one. See `compact_value`.
-    pub(super) fn new(name: &[u8], value: Bytes, version: u64, deadline: Option<Moment>) -> Self {
-        if value.len() <= INLINE_VALUE_MAX {
-            Self::inline(name, &value, version, deadline)
+    pub(super) fn new(name: &[u8], value: Value, version: u64, deadline: Option<Moment>) -> Self {
+        if value.bytes.len() <= INLINE_VALUE_MAX {
+            Self::inline(name, &value.bytes, version, deadline)
         } else {
             Self::from_parts(name, name, Some(Box::new(value)), version, deadline)
         }
@@ -98,7 +101,7 @@ impl Row {
     fn from_parts(
         name: &[u8],
         bytes: &[u8],
-        large_value: Option<Box<Bytes>>,
+        large_value: Option<Box<Value>>,
         version: u64,
         deadline: Option<Moment>,
     ) -> Self {
@@ -145,8 +148,27 @@ impl Row {
 
     /// Returns a copy of a short value, and shares a large one.
     pub(super) fn to_value(&self) -> Bytes {
+        self.to_stored().bytes
+    }
+
+    /// Like `to_value`, for another row.
+    pub(super) fn to_stored(&self) -> Value {
         let large = self.by_deadline().header().large_value.as_deref();
-        large.map_or_else(|| Bytes::copy_from_slice(self.value()), Bytes::clone)
+        large.map_or_else(|| Bytes::copy_from_slice(self.value()).into(), Value::clone)
+    }
+
+    /// See `Value::hash`.
+    pub(super) fn value_hash(&self) -> Option<u64> {
+        self.by_deadline().header().large_value.as_ref()?.hash
+    }
+
+    fn put_with(&self, value: &[u8], out: &mut Vec<u8>) {
+        length(self.name()).put(out);
+        out.extend_from_slice(self.name());
+        (length(self.value()) | self.value_hash().map_or(0, |_| HAS_VALUE_HASH)).put(out);
+        out.extend_from_slice(value);
+        self.version().put(out);
+        self.deadline().put(out);
     }
 
     /// The log position of the last write, as a number (`LogPos::serial`).
@@ -169,20 +191,28 @@ impl Row {
     }
 }
 
-/// Snapshots and digests contain no hash, because it can be computed from the name.
+/// Snapshots contain no hashes, because they can be computed from the name and the value.
 impl Wire for Row {
     fn put(&self, out: &mut Vec<u8>) {
-        for bytes in [self.name(), self.value()] {
-            length(bytes).put(out);
-            out.extend_from_slice(bytes);
+        self.put_with(self.value(), out);
+    }
+
+    fn put_for_digest(&self, out: &mut Vec<u8>) {
+        match self.value_hash() {
+            Some(hash) => self.put_with(&hash.to_le_bytes(), out),
+            None => self.put(out),
         }
-        self.version().put(out);
-        self.deadline().put(out);
     }
 
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {
-        let (name, value) = (Bytes::take(input)?, Bytes::take(input)?);
-        Ok(Self::new(&name, compact_value(value), u64::take(input)?, Wire::take(input)?))
+        let (name, marked_len) = (Bytes::take(input)?, u32::take(input)?);
+        let len = (marked_len & !HAS_VALUE_HASH) as usize;
+        if len > input.len() {
+            return Err(Malformed("byte string cut short"));
+        }
+        let bytes = compact_value(input.split_to(len));
+        let value = if marked_len & HAS_VALUE_HASH == 0 { bytes.into() } else { Value::with_hash(bytes) };
+        Ok(Self::new(&name, value, u64::take(input)?, Wire::take(input)?))
     }
 }
 
@@ -234,7 +264,7 @@ mod tests {
             for deadline in [None, Some(Moment::Unix(0)), Some(Moment::Shard(u64::MAX))] {
                 let value = Bytes::from(alloc::vec![7; len]);
                 let encoded = ((Bytes::from("name"), value.clone()), (9u64, deadline)).to_wire();
-                assert_eq!(Row::new(b"name", value.clone(), 9, deadline).to_wire(), encoded);
+                assert_eq!(Row::new(b"name", value.clone().into(), 9, deadline).to_wire(), encoded);
                 let row = Row::take(&mut encoded.clone()).unwrap();
                 let fields = (row.name(), row.to_value(), row.version(), row.deadline());
                 assert_eq!(fields, (&b"name"[..], value, 9, deadline));
@@ -246,7 +276,8 @@ mod tests {
     #[test]
     fn keys_with_the_same_deadline_expire_in_the_order_of_their_names() {
         let keys = [("z", 1), ("a", 2), ("aa", 2), ("b", 2), ("c", 2), ("a", 3)];
-        let rows = keys.map(|(name, ms)| Row::new(name.as_bytes(), "v".into(), 1, Some(Moment::Shard(ms))));
+        let rows =
+            keys.map(|(name, ms)| Row::new(name.as_bytes(), Value::default(), 1, Some(Moment::Shard(ms))));
         assert!(rows.is_sorted_by(|a, b| a.by_deadline() < b.by_deadline()));
     }
 
@@ -264,7 +295,7 @@ mod tests {
     #[test]
     fn a_snapshot_scan_keeps_only_the_values_that_it_writes() {
         let values = [1, 2, 3].map(|byte| Bytes::from(alloc::vec![byte; INLINE_VALUE_MAX + 1]));
-        let row = |name: &str, at: usize| Row::new(name.as_bytes(), values[at].clone(), 1, None);
+        let row = |name: &str, at: usize| Row::new(name.as_bytes(), values[at].clone().into(), 1, None);
         let mut table = Table::with_rows(TableId::Keys, [(row("old", 0), 0u8)]);
         table.begin_snapshot_scan();
         for (name, at) in [("old", 1), ("new", 1), ("old", 2), ("new", 2)] {

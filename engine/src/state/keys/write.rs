@@ -3,7 +3,6 @@
 //! They follow the Redis 7.4 command reference. `tests/slow/third_party_tools.rs` compares the
 //! replies with those of Redis.
 
-use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::limits::{INTEGER_BYTES_MAX, VALUE_MAX};
 use quorate_protocol::op::{
@@ -14,7 +13,7 @@ use quorate_protocol::reply::{Code, Reply};
 
 use super::decimal;
 use super::long_float::SumError;
-use super::{Keys, Row, cost};
+use super::{Keys, Row, Value, cost};
 use crate::compact_bytes::compact_value;
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::Ctx;
@@ -138,7 +137,7 @@ impl Keys {
 
     /// Writes `part` into the value of a key, from the position `offset` on. Returns the length of
     /// the new value.
-    fn overwrite(&mut self, ctx: &Ctx, key: &Bytes, offset: usize, part: &Bytes) -> Reply {
+    fn overwrite(&mut self, ctx: &Ctx, key: &Bytes, offset: usize, part: &[u8]) -> Reply {
         self.remove_expired(ctx, key);
         let old = self.live_row(key, ctx.time);
         let end = offset.saturating_add(part.len());
@@ -150,13 +149,9 @@ impl Keys {
             return full;
         }
         let old = self.take(key);
-        let (value, deadline) = old.map(|row| (row.to_value(), row.deadline())).unwrap_or_default();
+        let (value, deadline) = old.map(|row| (row.to_stored(), row.deadline())).unwrap_or_default();
         // The old row is gone, so this copies a large value only if a reader still uses it.
-        let mut value = Vec::from(value);
-        value.reserve_exact(length - value.len());
-        value.resize(length, 0);
-        value[offset..end].copy_from_slice(part);
-        self.put(ctx, key, value.into(), deadline);
+        self.put(ctx, key, value.overwritten(offset, part, self.bug), deadline);
         Reply::int(length as u64)
     }
 
@@ -184,7 +179,7 @@ impl Keys {
         let (at, mask) = bit_place(op.offset);
         let old = self.live_row(&op.key, ctx.time).and_then(|row| row.value().get(at).copied()).unwrap_or(0);
         let new = if op.bit { old | mask } else { old & !mask };
-        let reply = self.overwrite(ctx, &op.key, at, &Bytes::copy_from_slice(&[new]));
+        let reply = self.overwrite(ctx, &op.key, at, &[new]);
         if reply.failure().is_some() { reply } else { Reply::Int(i64::from(old & mask != 0)) }
     }
 
@@ -193,7 +188,7 @@ impl Keys {
         let Some(row) = self.live_row(&op.from, ctx.time) else {
             return Reply::error(Code::Err, "no such key");
         };
-        let (value, deadline) = (row.to_value(), row.deadline());
+        let (value, deadline) = (row.to_stored(), row.deadline());
         if op.absent && self.live_row(&op.to, ctx.time).is_some() {
             return Reply::Int(0);
         }
@@ -208,8 +203,8 @@ impl Keys {
         let Some(row) = self.live_row(&op.from, ctx.time).filter(|_| op.replace || target.is_none()) else {
             return Reply::Int(0);
         };
-        let (value, deadline) = (row.to_value(), row.deadline());
-        if let Err(full) = self.check_capacity(growth(target, &op.to, value.len())) {
+        let (value, deadline) = (row.to_stored(), row.deadline());
+        if let Err(full) = self.check_capacity(growth(target, &op.to, value.bytes.len())) {
             return full;
         }
         self.put(ctx, &op.to, value, deadline);
@@ -227,7 +222,7 @@ impl Keys {
     /// Applies GETEX: returns the value and changes the deadline.
     pub(super) fn get_ex(&mut self, ctx: &Ctx, op: GetEx) -> Reply {
         let Some(row) = self.live_row(&op.key, ctx.time) else { return Reply::Nil };
-        let (value, old) = (row.to_value(), row.deadline());
+        let (value, old) = (row.to_stored(), row.deadline());
         let deadline = deadline(ctx, op.expiry, old);
         // As in Redis, GETEX PERSIST of a key without a deadline changes nothing, so the key keeps
         // its version. But if GETEX sets a deadline, then this is a change, even if the deadline
@@ -235,7 +230,7 @@ impl Keys {
         if deadline != old || op.expiry != Expiry::Never {
             self.put_until(ctx, &op.key, value.clone(), deadline, old);
         }
-        Reply::Bulk(value)
+        Reply::Bulk(value.bytes)
     }
 
     /// Applies EXPIRE and PEXPIRE, whose deadline is relative to the present shard time.
@@ -266,7 +261,7 @@ impl Keys {
         if !condition {
             return Reply::Int(0);
         }
-        let value = row.to_value();
+        let value = row.to_stored();
         self.put_until(ctx, key, value, Some(deadline), old);
         Reply::Int(1)
     }
@@ -277,7 +272,7 @@ impl Keys {
         let Some(row) = self.live_row(&key, ctx.time).filter(|row| row.deadline().is_some()) else {
             return Reply::Int(0);
         };
-        let value = row.to_value();
+        let value = row.to_stored();
         self.put(ctx, &key, value, None);
         Reply::Int(1)
     }
@@ -290,7 +285,7 @@ impl Keys {
         &mut self,
         ctx: &Ctx,
         key: &Bytes,
-        value: Bytes,
+        value: impl Into<Value>,
         deadline: Option<Moment>,
         old: Option<Moment>,
     ) {

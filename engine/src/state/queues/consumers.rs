@@ -3,6 +3,7 @@
 use alloc::format;
 
 use bytes::Bytes;
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::limits::{CONSUMERS_MAX, FETCH_BYTES_MAX};
 use quorate_protocol::op::{Fetch, Group, Sub};
 use quorate_protocol::reply::{Code, Reply};
@@ -50,6 +51,7 @@ impl Queues {
         let reply = match self.find_group(&op.topic, op.group.as_ref()) {
             Err(unknown) => unknown,
             Ok(None) => Reply::Nil,
+            Ok(_) if max_bytes == 0 && ctx.level.has(LevelChange::MessageBytesBudgeted) => Reply::Nil,
             Ok(Some(group)) => self
                 .fetch_ready(ctx, &waiter(ctx, requester, op, group), max_bytes, out.audience)
                 .unwrap_or(Reply::Nil),

@@ -21,6 +21,8 @@ use crate::state::work_budget::WorkBudget;
 
 /// The cost of moving a message to another topic, in units of `WorkBudget`.
 pub(super) const MOVE_COST: usize = 4;
+/// To move this many bytes of a body costs one unit of `WorkBudget`.
+pub(super) const MOVED_BYTES_PER_UNIT: usize = 4096;
 
 impl Queues {
     /// Moves a message from a group to the topic of dead letters, because it has failed too often
@@ -29,6 +31,7 @@ impl Queues {
     pub(super) fn dead_letter(&mut self, ctx: &Ctx, key: DeliveryKey, failures: u32) {
         let (group, id) = key;
         let message = self.messages.get(id).expect("the caller has seen it");
+        self.dispatch.count_moved(ctx, message.body.len());
         assert!(self.deliveries.contains(key), "a failed message has a row");
         self.remove_delivery(key);
         let row = self.groups.get(group);
@@ -51,11 +54,18 @@ impl Queues {
         self.dispatch.wake(group);
     }
 
+    /// The size of a message that `is_dead`, or dies by its next failure. Otherwise 0.
+    pub(super) fn moved_bytes(&self, key: DeliveryKey, is_dead: bool) -> usize {
+        let moves =
+            self.deliveries.get(key).is_some_and(|row| is_dead || self.has_failed(key, row.failures + 1));
+        if moves { self.messages.body_bytes(key.1).unwrap_or(0) as usize } else { 0 }
+    }
+
     /// Makes dead letters of the waiting messages of a group that have failed too often, because
     /// QSET has lowered MAXDELIVER. If `budget` is used up, the next log entry continues.
     pub(super) fn move_failed_messages(&mut self, ctx: &Ctx, group: GroupNumber, budget: &mut WorkBudget) {
         while let Some((failures, id)) = self.next_failed_message(group) {
-            if !budget.take(MOVE_COST) {
+            if !self.dispatch.may_move(ctx) || !budget.take(MOVE_COST) {
                 return self.groups.interrupt(group);
             }
             self.dead_letter(ctx, (group, id), failures);

@@ -81,7 +81,7 @@ impl Queues {
             self.end_delay(ctx, key);
         }
         while let Some((time, due)) = self.first_due() {
-            if !is_over(time, ctx.time) || !budget.take(2) {
+            if !is_over(time, ctx.time) || !self.dispatch.may_move(ctx) || !budget.take(2) {
                 break;
             }
             match due {

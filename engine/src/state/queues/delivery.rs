@@ -155,7 +155,7 @@ impl Queues {
             self.count(ctx, &topic, Event::Redelivered);
         }
         self.census.mark(key.0);
-        let (attempt, seq) = (self.groups.next_attempt(key, row.attempt), self.dispatch.next_seq(ctx));
+        let (attempt, seq) = (self.groups.next_attempt(key, row.attempt), self.dispatch.next_seq(ctx, size));
         let lease = MessageLease { until: ctx.time.saturating_add(length), length, conn, seq, receiver };
         (row.attempt, row.state) = (attempt, MessageState::Leased(lease));
         let at = if self.bug.is(Bug::TurnsIgnored) { 0 } else { ctx.at.serial() };
@@ -176,7 +176,7 @@ impl Queues {
             let (topic, is_interrupted) = (row.topic, row.is_interrupted);
             let max = if is_interrupted { SERVED_WHILE_INTERRUPTED_MAX } else { SERVED_MAX };
             while let Some(consumer) = self.next_consumer(group) {
-                if served >= max {
+                if served >= max || !self.dispatch.may_serve(ctx) {
                     self.groups.interrupt(group);
                     break;
                 }

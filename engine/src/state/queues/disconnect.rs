@@ -14,6 +14,7 @@ use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::{ConnId, NodeId, SessionId};
 
 use super::Queues;
+use super::dead_letters::MOVED_BYTES_PER_UNIT;
 use super::rows::{DeliveryKey, Disconnecting, GroupNumber};
 use super::settlement::Cause;
 use crate::deliberate_bugs::Bug;
@@ -75,7 +76,7 @@ impl Queues {
         let mut failed_groups: BTreeSet<GroupNumber> = progress.failed_groups.drain(..).collect();
         let mut failed_conn = ConnId { conn_number: progress.next, ..last };
         let mut leases = Vec::new();
-        let is_done = self.visit_conns(last, &mut progress, budget, &mut leases, out);
+        let is_done = self.visit_conns(ctx, last, &mut progress, budget, &mut leases, out);
         for (conn, key) in leases {
             if core::mem::replace(&mut failed_conn, conn) != conn {
                 failed_groups.clear();
@@ -99,6 +100,7 @@ impl Queues {
     /// false if `budget` does not suffice.
     fn visit_conns(
         &mut self,
+        ctx: &Ctx,
         last: ConnId,
         progress: &mut Disconnecting,
         budget: &mut WorkBudget,
@@ -112,7 +114,9 @@ impl Queues {
                     return false;
                 }
                 for key in self.deliveries.leased_to(conn).take_while(|_| progress.consumers_removed) {
-                    if !budget.take(RELEASE_COST) {
+                    let counts_bytes = ctx.level.has(LevelChange::MessageBytesBudgeted);
+                    let moved_bytes = if counts_bytes { self.moved_bytes(key, false) } else { 0 };
+                    if !budget.take(RELEASE_COST + moved_bytes / MOVED_BYTES_PER_UNIT) {
                         return false;
                     }
                     leases.push((conn, key));

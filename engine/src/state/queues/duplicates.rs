@@ -140,7 +140,9 @@ impl Queues {
     fn add_new_groups(&mut self, op: &Pub, id: u64) {
         let (Some(topic), Some(text)) = (self.topics.number(&op.topic), &op.unique) else { return };
         let next = self.uniques.get(topic, text).and_then(|row| row.next);
-        if next != Some(id) || id <= self.topics.get(topic).purged {
+        let is_in_all =
+            || self.groups.of_topic(topic).iter().all(|group| self.deliveries.contains((*group, id)));
+        if next != Some(id) || id <= self.topics.get(topic).purged || is_in_all() {
             return;
         }
         let message = self.messages.get(id).expect("a waiting message is stored");

@@ -13,7 +13,7 @@ use quorate_protocol::op::DEFAULT_GROUP;
 use quorate_protocol::reply::Reply;
 
 use super::Queues;
-use super::dead_letters::MOVE_COST;
+use super::dead_letters::{MOVE_COST, MOVED_BYTES_PER_UNIT};
 use super::messages::Recipients;
 use super::rows::{
     AnsweredRedrive, GroupNumber, Message, MessageOptions, MessageState, Redrive, Stage, TopicNumber,
@@ -21,9 +21,6 @@ use super::rows::{
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
 use crate::state::work_budget::WorkBudget;
-
-/// A move costs one unit of `WorkBudget`, and one more for each of these many bytes of its body.
-const MOVED_BYTES_PER_UNIT: usize = 4096;
 
 impl Queues {
     /// Begins a REDRIVE. Either replies, or returns the work that comes before the reply.

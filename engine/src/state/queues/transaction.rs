@@ -12,13 +12,31 @@ use quorate_protocol::reply::Reply;
 use super::Queues;
 use super::plan::QueuePlan;
 use super::rows::{DeliveryKey, MessageState};
+use crate::state::keys::forecast::NEW_BYTE_WORK;
 use crate::state::outcome::{Ctx, Outcomes, Requester};
 
 fn error_text(reply: &Reply) -> String {
     reply.failure().map_or_else(String::new, |failure| failure.text.clone())
 }
 
+/// The work of adding or settling a delivery, in examined bytes.
+const DELIVERY_WORK: usize = 4096;
+
 impl Queues {
+    /// The work of a command beyond that of its own bytes, in examined bytes. That of FETCH is
+    /// limited by its reply.
+    pub(crate) fn work_of(&self, op: &Op) -> usize {
+        match op {
+            Op::Ack(op) => op.receipts.len() * DELIVERY_WORK,
+            Op::Pub(op) if op.needs_deliveries() => self.group_count(&op.topic) * DELIVERY_WORK,
+            Op::Nack(op) => {
+                let group = self.find_group(&op.topic, op.group.as_ref()).ok().flatten();
+                group.map_or(0, |group| NEW_BYTE_WORK * self.moved_bytes((group, op.receipt.id), op.dead))
+            }
+            _ => 0,
+        }
+    }
+
     /// Checks that an ACK, NACK or EXTEND in a transaction can be applied: it names the newest
     /// delivery of each message, and the delivery is not settled yet. The consumer group of a FETCH
     /// must exist.

@@ -5,6 +5,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use alloc::{format, vec};
 
+use bytes::Bytes;
 use quorate_protocol::command::{Command, parse};
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{Boot, ClusterId, ConnId, Identity, NodeId, SessionId, ShardId};

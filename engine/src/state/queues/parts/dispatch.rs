@@ -2,12 +2,16 @@
 //! Snapshots contain whole entries, so they need none of this.
 
 use alloc::vec::Vec;
+use quorate_protocol::feature_level::LevelChange;
 
 use crate::state::outcome::Ctx;
 use crate::state::queues::rows::{DeliverySeq, GroupNumber};
 
 /// A log entry skips at most this many messages that have failed too often or have expired.
 const SKIPPED_MAX: usize = 1000;
+/// After a log entry has delivered this many bytes, later entries serve the waiting consumers.
+/// After it has made this many bytes dead letters, they continue with the failed messages.
+const BODY_BYTES_MAX: usize = 8 << 20;
 
 #[derive(Default)]
 pub(crate) struct Dispatch {
@@ -15,7 +19,9 @@ pub(crate) struct Dispatch {
     /// The index of the log entry to which the counts belong.
     entry: u64,
     delivered: u32,
+    delivered_bytes: usize,
     skipped: usize,
+    moved_bytes: usize,
 }
 
 impl Dispatch {
@@ -34,8 +40,9 @@ impl Dispatch {
         self.delivered
     }
 
-    pub(crate) fn next_seq(&mut self, ctx: &Ctx) -> DeliverySeq {
+    pub(crate) fn next_seq(&mut self, ctx: &Ctx, body_bytes: u32) -> DeliverySeq {
         self.delivered = self.delivered(ctx) + 1;
+        self.delivered_bytes += body_bytes as usize;
         DeliverySeq { entry: self.entry, number: self.delivered }
     }
 
@@ -43,12 +50,32 @@ impl Dispatch {
     pub(crate) fn try_skip(&mut self, ctx: &Ctx) -> bool {
         self.enter(ctx);
         self.skipped += 1;
-        self.skipped <= SKIPPED_MAX
+        self.skipped <= SKIPPED_MAX && self.may_move(ctx)
+    }
+
+    pub(crate) fn may_serve(&mut self, ctx: &Ctx) -> bool {
+        self.enter(ctx);
+        is_within_budget(ctx, self.delivered_bytes)
+    }
+
+    /// Counts a new dead letter.
+    pub(crate) fn count_moved(&mut self, ctx: &Ctx, body_bytes: usize) {
+        self.enter(ctx);
+        self.moved_bytes += body_bytes;
+    }
+
+    pub(crate) fn may_move(&self, ctx: &Ctx) -> bool {
+        self.entry != ctx.at.index || is_within_budget(ctx, self.moved_bytes)
     }
 
     fn enter(&mut self, ctx: &Ctx) {
         if self.entry != ctx.at.index {
-            (self.entry, self.delivered, self.skipped) = (ctx.at.index, 0, 0);
+            *self =
+                Self { pending: core::mem::take(&mut self.pending), entry: ctx.at.index, ..Self::default() };
         }
     }
+}
+
+fn is_within_budget(ctx: &Ctx, bytes: usize) -> bool {
+    bytes < BODY_BYTES_MAX || !ctx.level.has(LevelChange::MessageBytesBudgeted)
 }

@@ -1,47 +1,53 @@
-//! Computes how much memory commands need, and finds keys that can be evicted.
+//! The estimates by which a transaction is checked before `LevelChange::TransactionForecast`.
 //!
-//! Subtlety: keys are sorted by the hashes of their names, so any range of them is a random sample.
-//! To free memory, the leader takes such a sample and evicts keys that were not used for a long
-//! time.
+//! They can be far too high or too low. But they decide results of released levels, so they never
+//! change, and nothing else uses them.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use quorate_protocol::limits::{NUMBER_BYTES_MAX, STORE_ROW, VALUE_MAX};
+use quorate_protocol::limits::{INTEGER_BYTES_MAX, NUMBER_BYTES_MAX, STORE_MAX, VALUE_MAX};
 use quorate_protocol::op::{Change, FencedSet, MSet, Op, When};
-use quorate_protocol::peer::Work;
 
-use super::decimal;
 use super::write::{bit_place, parse_integer};
-use super::{Keys, Row, cost};
-
-/// A key of a random sample, which the leader may evict.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Sample {
-    /// The name of the key.
-    pub key: Bytes,
-    /// The version of the key when the sample was taken.
-    pub version: u64,
-    /// The memory that the key uses, in bytes.
-    pub cost: u64,
-    /// The shard time at which a command last used the key on this replica.
-    pub touched: u64,
-}
-
-/// An upper limit for the memory that a command may need for keys, in bytes. It is computed from
-/// the command alone, which is fast. `growth_by` also looks at the present keys, and is more exact.
-#[must_use]
-pub fn most(work: &Work) -> u64 {
-    let (bytes, rows) = work.needs();
-    bytes as u64 + rows as u64 * STORE_ROW
-}
+use super::{Keys, Row, cost, decimal};
 
 impl Keys {
+    /// Returns whether the keys stay within `STORE_MAX`, and the size of the values in the replies.
+    pub(crate) fn level_2_estimates(&self, commands: &[Op], time: u64) -> (bool, usize) {
+        (self.has_room(commands, time), self.estimated_reply_bytes(commands, time))
+    }
+
+    fn has_room(&self, commands: &[Op], time: u64) -> bool {
+        let mut room = STORE_MAX.cast_signed() - self.bytes.cast_signed();
+        let growth: u64 = commands.iter().map(|op| self.growth_by(op, time)).sum();
+        growth.cast_signed() <= room
+            || self.memory_changes(commands, time).into_iter().all(|change| {
+                room -= change;
+                room >= 0
+            })
+    }
+
+    fn estimated_reply_bytes(&self, commands: &[Op], time: u64) -> usize {
+        let mut grown: BTreeMap<&Bytes, usize> = BTreeMap::new();
+        let mut bytes = 0;
+        for op in commands {
+            if op.may_have_large_reply() {
+                bytes += op.keys().into_iter().filter_map(|key| grown.get(key)).sum::<usize>();
+                bytes += op.key().map_or_else(|| self.reply_bytes(op, time), |key| self.length(key, time));
+            }
+            let more = added_bytes(op);
+            if more > 0 {
+                op.keys().into_iter().for_each(|key| *grown.entry(key).or_default() += more);
+            }
+        }
+        bytes
+    }
+
     /// The number of bytes by which a command would increase the memory of all keys if it were
     /// applied now. Returns 0 if the memory would decrease.
-    #[must_use]
-    pub fn growth_by(&self, op: &Op, time: u64) -> u64 {
+    fn growth_by(&self, op: &Op, time: u64) -> u64 {
         // If two commands of a transaction write the same key, then the sum may be higher than the
         // real growth. `memory_changes` also counts the memory that the commands free.
         let mut growth = 0;
@@ -78,10 +84,8 @@ impl Keys {
 
     /// For each command of a transaction: the bytes by which it changes the memory of all keys.
     ///
-    /// The memory that DEL, GETDEL, SET or MSET frees counts only for the last write of a key, and
-    /// only if `may_count` returns true for the key.
-    #[must_use]
-    pub fn memory_changes(&self, commands: &[Op], time: u64, may_count: impl Fn(&Bytes) -> bool) -> Vec<i64> {
+    /// The memory that DEL, GETDEL, SET or MSET frees counts only for the last write of a key.
+    fn memory_changes(&self, commands: &[Op], time: u64) -> Vec<i64> {
         // `growth_by` has already counted the memory that RENAME frees.
         let renamed =
             commands.iter().filter_map(|op| if let Op::Rename(op) = op { Some(&op.from) } else { None });
@@ -89,7 +93,7 @@ impl Keys {
         let mut changes = Vec::new();
         for op in commands.iter().rev() {
             let mut freed = |key: &Bytes, new: Option<&[u8]>| {
-                let old = self.peek(key, time).filter(|_| seen.insert(key.clone()) && may_count(key));
+                let old = self.peek(key, time).filter(|_| seen.insert(key.clone()));
                 let cost_with = |value: Option<&[u8]>| value.map_or(0, |value| cost(key, value));
                 cost_with(old).saturating_sub(cost_with(new))
             };
@@ -116,43 +120,23 @@ impl Keys {
     fn peek(&self, key: &Bytes, time: u64) -> Option<&[u8]> {
         self.row(key).filter(|row| self.is_live(row, time)).map(Row::value)
     }
+}
 
-    /// The memory that the eviction of a key would free, in bytes. It is 0 if the key does not have
-    /// this version any more, because it was written or removed.
-    #[must_use]
-    pub fn cost_of(&self, key: &Bytes, version: u64) -> u64 {
-        let row = self.row(key).filter(|row| row.version() == version);
-        row.map_or(0, |row| cost(key, row.value()))
-    }
-
-    /// Returns up to `count` keys in the order of their hashes, from the hash `from` on. After the
-    /// key with the highest hash, it continues with the lowest one.
-    pub fn sample(&self, from: u64, count: usize) -> impl Iterator<Item = Sample> {
-        let from = Row::first_with(from);
-        let rows = self.rows.range(from.clone()..).chain(self.rows.range(..from));
-        rows.take(count).map(|(row, touched)| Sample {
-            key: Bytes::copy_from_slice(row.name()),
-            version: row.version(),
-            cost: cost(row.name(), row.value()),
-            touched: touched.0.get(),
-        })
-    }
-
-    /// Evicts keys to free memory. `keys` contains their names, and the versions that
-    /// they had when the leader selected them. If a key was written since then, it has a newer
-    /// version and is not removed.
-    pub fn evict(&mut self, keys: &[(Bytes, u64)]) {
-        for (key, version) in keys {
-            let same = self.row(key).is_some_and(|row| row.version() == *version);
-            if same && self.remove(key) {
-                self.evicted += 1;
-            }
-        }
-    }
-
-    /// The number of keys that were evicted since the node started.
-    #[must_use]
-    pub fn evicted(&self) -> u64 {
-        self.evicted
-    }
+fn added_bytes(op: &Op) -> usize {
+    let mut bytes = 0;
+    op.for_each_change(&mut |key, change| {
+        bytes += key.len()
+            + match change {
+                Change::Set(value) | Change::Append(value) => value.len(),
+                Change::Overwrite(offset, value) => {
+                    usize::try_from(offset).unwrap_or(VALUE_MAX).min(VALUE_MAX) + value.len()
+                }
+                Change::Add(_) => INTEGER_BYTES_MAX,
+                Change::AddFloat(_) => 2 * INTEGER_BYTES_MAX,
+                Change::Bit(_) | Change::CopyFrom(_) => VALUE_MAX,
+                Change::MoveFrom(_) => 0,
+                Change::Deadline | Change::Remove => return,
+            };
+    });
+    bytes
 }

@@ -1,0 +1,53 @@
+//! The memory that accepted commands will need when they are applied.
+
+/// The bytes by which commands increase the memory of a replica. They are negative if the commands
+/// release memory.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Growth {
+    /// The most by which the keys grow. It is exact if there are no `estimates`.
+    pub most: i64,
+    /// The growth of the keys if the commands only release memory.
+    released: i64,
+    /// The number of commands whose effect on the keys is not certain.
+    pub estimates: usize,
+    /// An estimate for locks, messages, topics and groups.
+    pub others: i64,
+}
+
+impl Growth {
+    pub(super) fn exactly(bytes: i64) -> Self {
+        Self { most: bytes, released: bytes.min(0), estimates: 0, others: 0 }
+    }
+
+    /// The growth by a command that may also have no effect.
+    pub(super) fn between(least: i64, most: i64) -> Self {
+        Self { most: most.max(0), released: least.min(0), estimates: 1, others: 0 }
+    }
+
+    pub(super) fn with_others(self, others: i64) -> Self {
+        Self { others, ..self }
+    }
+
+    /// The least by which the keys grow. An uncertain command may undo what others have added.
+    pub(super) fn least(self) -> i64 {
+        if self.estimates == 0 { self.most } else { self.released }
+    }
+
+    pub(super) fn plus(self, other: Self) -> Self {
+        Self {
+            most: self.most + other.most,
+            released: self.released + other.released,
+            estimates: self.estimates + other.estimates,
+            others: self.others + other.others,
+        }
+    }
+
+    pub(super) fn minus(self, other: Self) -> Self {
+        Self {
+            most: self.most - other.most,
+            released: self.released - other.released,
+            estimates: self.estimates - other.estimates,
+            others: self.others - other.others,
+        }
+    }
+}

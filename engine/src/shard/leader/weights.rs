@@ -1,0 +1,83 @@
+//! Estimates how long a request takes. The leader forms entries and turns by these weights, and
+//! never refuses a request because of them.
+//!
+//! The unit is one examined byte. A request weighs its own size, and more if it is short but takes
+//! long: a KEEPALIVE may extend thousands of locks, and a SETBIT may create a value of several MiB.
+
+use quorate_protocol::op::{Fetch, Op, Sub};
+use quorate_protocol::peer::Work;
+use quorate_protocol::reply::Reply;
+
+use crate::shard::applied_state::AppliedState;
+use crate::state::State;
+use crate::state::command_batch::Logged;
+use crate::state::keys::forecast::{Forecast, PendingValues};
+
+/// A turn answers reads of about this weight, and applies about as much. That takes a few
+/// milliseconds.
+pub(super) const TURN_WEIGHT: usize = 8 << 20;
+/// The weight of each lock that a KEEPALIVE extends.
+const KEPT_LOCK_WEIGHT: usize = 256;
+/// The weight of each message that a FETCH or SUB delivers, and of a PUB for each further group.
+const MESSAGE_WEIGHT: usize = 1024;
+/// The weight of each message that an ACK names.
+const RECEIPT_WEIGHT: usize = 128;
+/// A read weighs this many times its size, because it searches for each name.
+const READ_BYTE_WEIGHT: usize = 16;
+/// The weight of each key of a SCAN, and again for each byte of its pattern.
+const SCANNED_KEY_WEIGHT: usize = 512;
+/// A SET of a shorter value gets no forecast.
+const SHORT_SET_BYTES: usize = 16 << 10;
+
+/// Returns the weight of a logged command, and its forecast if it needs one.
+pub(super) fn of_write<'a>(
+    logged: &'a Logged,
+    applied: &'a AppliedState,
+    pending: &PendingValues,
+) -> (usize, Option<Forecast<'a>>) {
+    let (bytes, state) = (logged.work.weight(), &applied.state);
+    let Work::Op(op) = &logged.work else { return (bytes, None) };
+    let is_cheap = match op {
+        Op::Set(set) => !set.get && bytes < SHORT_SET_BYTES,
+        Op::MSet(op) => op.pairs.iter().all(|(_, value)| value.len() < SHORT_SET_BYTES),
+        op => matches!(op, Op::Incr(_) | Op::Del(_)),
+    };
+    if is_cheap && pending.is_empty() {
+        return (bytes, None);
+    }
+    let forecast = pending.forecast(&state.keys, op, applied.time_ms);
+    let others: usize = op.commands().iter().map(|op| of_locks_and_queues(op, state)).sum();
+    (bytes + forecast.work + forecast.reply_bytes + others, Some(forecast))
+}
+
+fn of_locks_and_queues(op: &Op, state: &State) -> usize {
+    match op {
+        Op::KeepAlive(op) => state.locks.kept_alive_by(op) * KEPT_LOCK_WEIGHT,
+        Op::Pub(op) => state.queues.group_count(&op.topic).saturating_sub(1) * MESSAGE_WEIGHT,
+        // Consumers get copies of the bodies, so many of them at once could fill the memory.
+        Op::Fetch(Fetch { topic, count, .. }) | Op::Sub(Sub { topic, prefetch: count, .. }) => {
+            let (messages, bytes) = state.queues.deliverable(topic, *count);
+            bytes.max(messages * MESSAGE_WEIGHT)
+        }
+        Op::Ack(op) => op.receipts.len() * RECEIPT_WEIGHT,
+        op => state.queues.work_of(op),
+    }
+}
+
+/// Returns the weight of a read that has got this reply.
+pub(super) fn of_read(work: &Work, reply: &Reply, state: &State, time: u64) -> usize {
+    let Work::Op(op) = work else { return reply.weight() };
+    let unseen = match op {
+        Op::BitCount(_) | Op::Multi(_) => state.keys.forecast(op.commands(), time).work,
+        Op::Scan(op) => {
+            op.count as usize
+                * SCANNED_KEY_WEIGHT
+                * (1 + op.pattern.as_ref().map_or(0, |pattern| pattern.len()))
+        }
+        Op::Peek(op) => op.count as usize * state.queues.group_count(&op.topic) * MESSAGE_WEIGHT,
+        Op::ListLeases(op) => op.count as usize * state.queues.group_count(&op.topic) * MESSAGE_WEIGHT,
+        op if op.is_search() => TURN_WEIGHT,
+        _ => 0,
+    };
+    READ_BYTE_WEIGHT * op.weight() + unseen + reply.weight()
+}
