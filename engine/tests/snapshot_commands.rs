@@ -148,3 +148,25 @@ fn a_rejected_snapshot_request_gets_the_reason() {
     let reply = call(&mut cluster, 1, NodeCommand::Snapshot);
     assert_eq!(code_of(Some(&reply)), Some(Code::ClusterDown), "{reply:?}");
 }
+
+#[cfg(feature = "bugs")]
+#[test]
+fn a_snapshot_that_would_not_load_is_refused_and_replaces_no_log() {
+    use crate::simulated_cluster::op;
+    use quorate_engine::deliberate_bugs::{ActiveBug, Bug};
+
+    let mut cluster = SimulatedCluster::new(1);
+    let run = |cluster: &mut SimulatedCluster, bug, lines: [&str; 2]| {
+        cluster.bug = ActiveBug(bug);
+        cluster.start(1);
+        cluster.run(30);
+        let last = cluster.submit_next(1, lines.map(op).into()) + 1;
+        cluster.run_until("the replies", |cluster| cluster.answer(1, last).is_some());
+        assert_eq!(cluster.answer(1, last), Some(Reply::Int(100_000)));
+        call(cluster, 1, NodeCommand::Snapshot)
+    };
+    let reply = run(&mut cluster, Some(Bug::GapNotHashed), ["SETRANGE k 9999 x", "SETRANGE k 99999 x"]);
+    assert!(reply.failure().is_some_and(|failure| failure.text.contains("would not load")), "{reply:?}");
+    cluster.run(30);
+    assert_eq!(run(&mut cluster, None, ["EXISTS k", "STRLEN k"]), Reply::OK);
+}

@@ -193,6 +193,9 @@ impl WaitingSnapshot {
                 shard.is_writing_postponed(now) || !disk.has_space_for_snapshot(shard)
             };
             let is_written = shard.snapshot_report().is_some_and(|report| report.at.0 >= *index);
+            if let Some(text) = shard.snapshot_defect(now).filter(|_| !is_written) {
+                return Some(Reply::error(Code::Err, text));
+            }
             if lacks_space && !is_written && !shard.is_writing() {
                 let text = "the disk of this node is full; free some space there and send SNAPSHOT again";
                 return Some(Reply::error(Code::Busy, text));

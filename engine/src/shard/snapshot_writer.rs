@@ -9,8 +9,7 @@ use crate::shard_time::TICK;
 use crate::snapshot::{Header, Writer};
 use crate::state::State;
 
-/// After a snapshot was given up for lack of disk space or memory, the next attempt waits this
-/// long.
+/// After a snapshot was given up, the next attempt waits this long.
 pub(super) const POSTPONEMENT_US: u64 = 500 * TICK;
 
 pub(super) struct OwnSnapshot {
@@ -31,10 +30,13 @@ impl OwnSnapshot {
 pub(super) struct SnapshotWriter {
     writing: Option<OwnSnapshot>,
     postponed_until: u64,
+    /// Why the last snapshot would not have loaded.
+    defect: Option<&'static str>,
 }
 
 impl SnapshotWriter {
     pub(super) fn begin(&mut self, header: Header, state: &mut State, log_counter: u64) {
+        self.defect = None;
         self.writing =
             Some(OwnSnapshot { writer: Writer::new(header, state), log_counter, is_syncing: false });
     }
@@ -64,6 +66,17 @@ impl SnapshotWriter {
     /// Called when the file is synced.
     pub(super) fn finish(&mut self) -> Option<OwnSnapshot> {
         self.writing.take_if(|writing| writing.is_syncing)
+    }
+
+    /// Returns true if the snapshot that is being written would not load.
+    pub(super) fn finds_defect(&mut self) -> bool {
+        let Some(writing) = &self.writing else { return false };
+        self.defect = writing.writer.defect();
+        self.defect.is_some()
+    }
+
+    pub(super) fn defect(&self) -> Option<&'static str> {
+        self.defect
     }
 
     /// Gives up the snapshot and removes its file. Returns false if none was being written.

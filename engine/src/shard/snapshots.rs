@@ -4,9 +4,9 @@
 //! `background` returns batches of file operations for the server, and the server confirms each
 //! with `background_done`. Messages to other nodes leave in `take_messages`.
 //!
-//! Invariant: a snapshot is used only when its file is synced to the disk. Before that, it is not
-//! named in the replica record, not offered to followers, and no log entries are deleted because of
-//! it.
+//! Invariant: a snapshot is used only when it was read back, and its file is synced to the disk.
+//! Before that, it is not named in the replica record, not offered to followers, and no log entries
+//! are deleted because of it.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -181,6 +181,17 @@ impl Shard {
         self.writer.is_postponed(now)
     }
 
+    /// Returns a text for the operator while no snapshot is written, because the last one would not
+    /// have loaded.
+    pub(crate) fn snapshot_defect(&self, now: u64) -> Option<String> {
+        let why = self.writer.defect().filter(|_| self.writer.is_postponed(now))?;
+        Some(format!(
+            "the snapshot of shard {} would not load ({why}), so this node keeps its log; restart the node, and \
+             report this as a bug",
+            self.config.shard.0
+        ))
+    }
+
     fn cancel_writing(&mut self) {
         if self.writer.cancel(&mut self.file_queue) {
             self.applied.state.cancel_snapshot_scan();
@@ -329,7 +340,12 @@ impl Shard {
 
     /// Called when the server has executed the oldest batch of file operations.
     pub(crate) fn background_done(&mut self, now: u64) {
-        match self.file_queue.done() {
+        let synced = self.file_queue.done();
+        if self.writer.finds_defect() {
+            self.postpone_writing(now);
+            self.snapshot_defect(now).into_iter().for_each(|line| self.output.notice(line));
+        }
+        match synced {
             Some(Synced::WrittenSnapshot) => self.adopt_written(),
             Some(Synced::FetchedSnapshot) => {
                 let applied = self.applied.index;

@@ -142,14 +142,8 @@ impl Loader {
         self.state.discard(deferred);
     }
 
-    fn finish(&mut self, mut payload: Bytes) -> Result<(), Malformed> {
-        let (rows, digest) = (u64::take(&mut payload)?, u64::take(&mut payload)?);
-        if rows != self.rows || digest != self.state.digest() {
-            return Err(Malformed("the rows of the snapshot do not match its footer"));
-        }
-        if !self.state.has_counters() {
-            return Err(Malformed("the snapshot lacks a counter"));
-        }
+    fn finish(&mut self, payload: Bytes) -> Result<(), Malformed> {
+        check_footer(payload, (self.rows, self.state.digest()), &mut self.state)?;
         self.complete = true;
         Ok(())
     }
@@ -163,6 +157,14 @@ impl Loader {
         assert!(self.complete, "the snapshot is complete");
         (self.header.expect("a complete snapshot has a header"), self.state)
     }
+}
+
+/// Compares the footer with the number and the digest of the rows that were read.
+pub(super) fn check_footer(mut payload: Bytes, read: (u64, u64), state: &mut State) -> Result<(), Malformed> {
+    if <(u64, u64)>::take(&mut payload)? != read {
+        return Err(Malformed("the rows of the snapshot do not match its footer"));
+    }
+    if state.has_counters() { Ok(()) } else { Err(Malformed("the snapshot lacks a counter")) }
 }
 
 /// Loads the sound chunks of message files that the snapshot in `state` names.

@@ -25,6 +25,7 @@
 mod check;
 mod header;
 mod loader;
+mod read_back;
 mod sections;
 mod writer;
 

@@ -4,9 +4,10 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::limits::SNAPSHOT_SLICE as SLICE;
 use quorate_protocol::snapshot_chunks::{self, FOOTER, FRAME, HEADER, Place, ROWS};
-use quorate_protocol::wire::Wire;
+use quorate_protocol::wire::{Malformed, Wire};
 
 use super::header::Header;
+use super::read_back::ReadBack;
 use crate::state::State;
 use crate::state::ordered_table::Rows;
 
@@ -19,6 +20,7 @@ pub struct Writer {
     rows: u64,
     digest: u64,
     is_complete: bool,
+    read_back: Result<ReadBack, Malformed>,
 }
 
 impl Writer {
@@ -26,7 +28,8 @@ impl Writer {
     pub fn new(header: Header, state: &mut State) -> Self {
         let header = header.with_level(state.level());
         state.tables(header.level()).into_iter().for_each(Rows::begin_snapshot_scan);
-        Self { header, offset: 0, table: 0, rows: 0, digest: state.digest(), is_complete: false }
+        let read_back = Ok(ReadBack::new(&header));
+        Self { header, offset: 0, table: 0, rows: 0, digest: state.digest(), is_complete: false, read_back }
     }
 
     #[must_use]
@@ -68,7 +71,19 @@ impl Writer {
             self.chunk(FOOTER, &footer, &mut out);
             self.is_complete = true;
         }
-        Some((start, out.into()))
+        let slice = Bytes::from(out);
+        if let Ok(read_back) = &mut self.read_back
+            && let Err(why) = read_back.feed(slice.clone(), state)
+        {
+            self.read_back = Err(why);
+        }
+        Some((start, slice))
+    }
+
+    /// Says why the slices so far would not load. Such a file must replace nothing.
+    #[must_use]
+    pub fn defect(&self) -> Option<&'static str> {
+        self.read_back.as_ref().err().map(|why| why.0)
     }
 
     /// Appends the next rows to `out`, until it holds `target` bytes. Returns true if more rows

@@ -316,6 +316,12 @@ pub trait Rows {
     /// # Errors
     /// If the bytes are malformed.
     fn load_row(&mut self, input: &mut Bytes) -> Result<(), Malformed>;
+
+    /// Decodes a row as `load_row` does, but only returns its part of the digest.
+    ///
+    /// # Errors
+    /// If the bytes are malformed.
+    fn check_row(&mut self, input: &mut Bytes) -> Result<u64, Malformed>;
 }
 
 impl<K: Ord + Clone + Wire + Send + 'static, V: Clone + Wire + Send + 'static> Rows for Table<K, V> {
@@ -367,6 +373,10 @@ impl<K: Ord + Clone + Wire + Send + 'static, V: Clone + Wire + Send + 'static> R
         let (key, value) = take_row(input)?;
         self.insert(key, value);
         Ok(())
+    }
+
+    fn check_row(&mut self, input: &mut Bytes) -> Result<u64, Malformed> {
+        take_row::<K, V>(input).map(|(key, value)| hash_row(self.id, &mut self.scratch, &key, &value))
     }
 }
 

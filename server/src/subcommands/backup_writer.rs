@@ -55,6 +55,12 @@ impl BackupWriter {
         while let Some((_, slice)) = snapshot.slice(state) {
             out.write_all(&slice)?;
         }
+        if let Some(why) = snapshot.defect() {
+            return Err(io::Error::other(format!(
+                "shard {} would not load ({why}), which is a bug",
+                shard.0
+            )));
+        }
         let mut bytes = snapshot.len();
         for chunk in state.queues.messages.chunks() {
             // The frame keeps the stored checksum. A new one would hide bytes that the disk returns

@@ -46,6 +46,7 @@ use crate::state::outcome::{Ctx, Outcome, Outcomes};
 use crate::state::table_id::TableId;
 use crate::state::tables::{Part, Tables, tables};
 use crate::state::work_budget::WorkBudget;
+pub(crate) use row::check_key_row;
 use row::{ByDeadline, Row};
 use value::Value;
 

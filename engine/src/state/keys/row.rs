@@ -12,11 +12,12 @@ use core::cmp::Ordering;
 use quorate_protocol::op::Moment;
 use quorate_protocol::wire::{Malformed, Wire};
 use triomphe::ThinArc;
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::value::Value;
 use crate::compact_bytes::{INLINE_VALUE_MAX, compact_value};
 use crate::state::ordered_table::Table;
+use crate::state::table_id::TableId;
 
 /// A name and a value up to this total length are joined on the stack.
 const JOINED_ON_STACK_MAX: usize = 384;
@@ -216,6 +217,24 @@ impl Wire for Row {
     }
 }
 
+/// Like `Rows::check_row`, without creating the row. Most rows of a snapshot are keys.
+pub(crate) fn check_key_row(input: &mut Bytes) -> Result<u64, Malformed> {
+    let seed = TableId::Keys.number();
+    let end_of_string =
+        |at: usize| Some(at + 4 + u32::from_le_bytes(*input.get(at..)?.first_chunk()?) as usize);
+    // `HAS_VALUE_HASH` puts the end beyond any chunk.
+    let Some(value_end) = end_of_string(0).and_then(end_of_string).filter(|end| *end <= input.len()) else {
+        let mut hashed = Vec::new();
+        Row::take(input)?.put_for_digest(&mut hashed);
+        return Ok(xxh3_64_with_seed(&hashed, seed));
+    };
+    let mut rest = input.slice(value_end..);
+    <(u64, Option<Moment>)>::take(&mut rest)?;
+    let hash = xxh3_64_with_seed(&input[..input.len() - rest.len()], seed);
+    *input = rest;
+    Ok(hash)
+}
+
 /// Implements the comparisons of a type with one function.
 macro_rules! sorted_by {
     ($type:ty, $compare:expr) => {
@@ -254,7 +273,6 @@ sorted_by!(ByDeadline, |a: &ByDeadline, b: &ByDeadline| {
 mod tests {
     use super::*;
     use crate::state::ordered_table::Rows;
-    use crate::state::table_id::TableId;
 
     #[test]
     fn a_row_is_encoded_as_its_name_value_version_and_deadline() {

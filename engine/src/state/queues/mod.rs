@@ -86,6 +86,7 @@ use parts::uniques::Uniques;
 use parts::waiters::Waiters;
 pub(crate) use plan::QueuePlan;
 use rows::{AnsweredRedrive, Sweep, TopicCommand, TopicNumber};
+pub(crate) use snapshots::References;
 
 /// The maximum number of messages in tests. It is so low that a test can reach it.
 #[cfg(test)]

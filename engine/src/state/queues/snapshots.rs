@@ -1,7 +1,8 @@
 //! Loads the rows of a snapshot and the messages of its files, and checks their references.
 
+use alloc::collections::BTreeSet;
 use bytes::Bytes;
-use quorate_protocol::wire::Malformed;
+use quorate_protocol::wire::{Malformed, Wire};
 
 use super::Queues;
 use super::parts::message_store::MappedChunk;
@@ -12,6 +13,43 @@ use crate::compact_bytes::compact_bytes;
 use crate::state::ordered_table::take_row;
 use crate::state::table_id::TableId;
 use crate::state::tables::{Part, Tables};
+
+const NO_TOPIC: Malformed = Malformed("a row without a topic");
+const NO_GROUP: Malformed = Malformed("a row without a group");
+
+/// Checks the references that `load_row` needs, for a snapshot that is being written.
+#[derive(Default)]
+pub(crate) struct References {
+    topics: BTreeSet<TopicNumber>,
+    groups: BTreeSet<GroupNumber>,
+}
+
+impl References {
+    /// Checks the row at the beginning of `rows`.
+    pub(crate) fn check(&mut self, table: TableId, rows: &Bytes) -> Result<(), Malformed> {
+        // A reference is the first field of the key, or of the value after a numeric key.
+        let in_key = || u64::take(&mut rows.clone());
+        let in_value = || take_row::<u64, u64>(&mut rows.clone()).map(|(_, number)| number);
+        let (known, number, error) = match table {
+            TableId::Topics => {
+                self.topics.insert(take_row::<Bytes, Topic>(&mut rows.clone())?.1.number);
+                return Ok(());
+            }
+            TableId::Groups => {
+                self.groups.insert(in_key()?);
+                (&self.topics, in_value()?, NO_TOPIC)
+            }
+            TableId::Messages => (&self.topics, in_value()?, NO_TOPIC),
+            TableId::PublisherIds => (&self.topics, in_key()?, NO_TOPIC),
+            TableId::LastServed | TableId::Deliveries | TableId::Subscriptions => {
+                (&self.groups, in_key()?, NO_GROUP)
+            }
+            TableId::Waiters => (&self.groups, in_value()?, NO_GROUP),
+            _ => return Ok(()),
+        };
+        if known.contains(&number) { Ok(()) } else { Err(error) }
+    }
+}
 
 impl Part for Queues {
     fn load_row(&mut self, table: TableId, input: &mut Bytes) -> Result<(), Malformed> {
@@ -107,10 +145,10 @@ impl Queues {
     }
 
     fn check_topic(&self, number: TopicNumber) -> Result<(), Malformed> {
-        if self.topics.contains(number) { Ok(()) } else { Err(Malformed("a row without a topic")) }
+        if self.topics.contains(number) { Ok(()) } else { Err(NO_TOPIC) }
     }
 
     fn check_group(&self, number: GroupNumber) -> Result<(), Malformed> {
-        self.groups.find(number).map(drop).ok_or(Malformed("a row without a group"))
+        self.groups.find(number).map(drop).ok_or(NO_GROUP)
     }
 }

@@ -667,6 +667,11 @@ impl Rows for Memory {
         take_row(input).map(|(id, message)| self.insert(id, message))
     }
 
+    fn check_row(&mut self, input: &mut Bytes) -> Result<u64, Malformed> {
+        let rows = input.clone();
+        take_row::<u64, Message>(input).map(|_| hash_of(&rows[..rows.len() - input.len()]))
+    }
+
     fn clear(&mut self) {
         *self = Self::default();
     }
@@ -729,6 +734,10 @@ impl Rows for Chunks {
         self.digest = self.digest.wrapping_add(record.digest);
         self.missing.insert(first, record);
         Ok(())
+    }
+
+    fn check_row(&mut self, input: &mut Bytes) -> Result<u64, Malformed> {
+        take_row::<u64, ChunkRecord>(input).map(|(_, record)| record.digest)
     }
 
     fn clear(&mut self) {
