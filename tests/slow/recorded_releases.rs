@@ -26,7 +26,7 @@ use quorate_tests::support::releases::{
     unpack, wait_for_level,
 };
 use quorate_tests::support::users::{PASSWORD, log_in};
-use quorate_tests::support::{Cluster, binary};
+use quorate_tests::support::{Cluster, binary, quorate};
 
 /// Each released feature level, with the release that has recorded it.
 const RELEASES: [(&str, FeatureLevel); 2] = [(LEVEL_1, FeatureLevel(1)), (LEVEL_2, FeatureLevel(2))];
@@ -215,5 +215,38 @@ fn recorded_users_keep_their_passwords_and_rights() {
         }
         assert!(cluster.root(1).ask_all("ACL USERS").contains("disabled"));
         assert!(cluster.client(1).ask(&format!("AUTH disabled {PASSWORD}")).starts_with("-WRONGPASS"));
+    }
+}
+
+/// `record-unreadable.py` beside the archives says how they came about.
+#[test]
+fn files_that_their_own_release_could_not_read_open_whole() {
+    let long_values =
+        [("GETRANGE b0 5999999 -1", "0"), ("GETRANGE b1 5999999 -1", "1"), ("STRLEN b2", "6000000")];
+    for (name, facts) in [("long-reply", &long_values[..]), ("last-sequence", &[("GET n", "1")])] {
+        let files = unpack(LEVEL_2, name);
+        let path = |name: &str| files.path().join(name);
+        let mut salvage = std::process::Command::new(binary());
+        let status = salvage.arg("salvage").args([path("directory"), path("salvaged")]).output();
+        assert!(status.as_ref().is_ok_and(|output| output.status.success()), "{status:?}");
+        let check = |directory: &str, late: &str| {
+            let cluster = start_recorded(binary(), &path(directory), &[]);
+            let mut client = cluster.client(1);
+            for (command, reply) in facts.iter().chain(&[("GET early", "1"), ("GET late", late)]) {
+                assert_eq!(client.ask(command), *reply, "{name}, {directory}: {command}");
+            }
+            assert!(client.ask_all("PEEK jobs").contains("work"));
+            cluster
+        };
+        let cluster = check("directory", "2");
+        wait_for_level(&cluster, 1, FeatureLevel::NEWEST.0.into());
+        let saved = quorate(&cluster, 1, &["snapshot", "save", path("saved").to_str().expect("a path")]);
+        assert_eq!(saved.code, Some(0), "{saved:?}");
+        for (backup, late) in [("backup", "(nil)"), ("salvaged", "2"), ("saved", "2")] {
+            let directory = format!("from-{backup}");
+            let output = restore_recorded(binary(), &path(backup), &path(&directory));
+            assert_eq!(output.code, Some(0), "{output:?}");
+            check(&directory, late);
+        }
     }
 }
