@@ -6,6 +6,8 @@ mod cluster;
 mod delayed_appends;
 mod elections;
 mod eviction;
+#[cfg(feature = "bugs")]
+mod generated_requests;
 mod getv_fill;
 mod health;
 #[cfg(feature = "bugs")]
@@ -13,6 +15,7 @@ mod key_expiry;
 #[cfg(feature = "bugs")]
 mod leader_leases;
 mod live_messages;
+mod long_pipelines;
 mod rejected_requests;
 mod reservations;
 mod router;

@@ -202,12 +202,15 @@ fn the_leader_limits_the_locks_that_pending_keepalives_extend() {
     assert!(extended.iter().all(|reply| *reply == Reply::int(KEEPALIVE_LOCKS_MAX as u64)), "{extended:?}");
 }
 
-/// Each replica needs milliseconds for a SETBIT on a value of several MiB, so a long pipeline of
-/// them must leave room for the writes of other connections.
+/// Each replica needs milliseconds for a SETBIT that creates a value of several MiB, so a long
+/// pipeline of them must leave room for the writes of other connections.
 #[test]
 fn heavy_writes_of_one_connection_hardly_delay_the_writes_of_others() {
     let mut leader = Leader::new();
-    let set_bit = |n| Op::SetBit(SetBit { key: Bytes::from_static(KEY), offset: 60_000_000 + n, bit: true });
+    let set_bit = |n| {
+        let key = format!("{{{}}}{n}", KEY.escape_ascii()).into();
+        Op::SetBit(SetBit { key, offset: 60_000_000, bit: true })
+    };
     (0..20).for_each(|n| leader.send(0, n, 0, set_bit(n)));
     let want = RequestKind::Op(set(Bytes::from_static(b"v")));
     let before = leader.own_replies;

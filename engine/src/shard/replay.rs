@@ -38,7 +38,8 @@ impl Replay {
     }
 
     /// Creates a replica that continues after a snapshot.
-    pub(crate) fn resume(header: &Header, state: State, meta: &Meta) -> Self {
+    #[must_use]
+    pub fn resume(header: &Header, state: State, meta: &Meta) -> Self {
         let bug = ActiveBug::default();
         Self {
             shard: header.shard,
@@ -81,6 +82,11 @@ impl Replay {
         Applier { now: 0, me, bug, replayed: 0, applied, leader: None, output }.apply(entry, &|_| true);
         let answer = |output| if let ShardOutput::Answer(answer) = output { Some(answer) } else { None };
         output.take().into_iter().filter_map(answer).collect()
+    }
+
+    /// The state after the last entry.
+    pub fn state(&mut self) -> &mut State {
+        &mut self.applied.state
     }
 
     /// The digest of the state after the last entry.

@@ -363,3 +363,31 @@ fn a_dead_letter_frees_no_place_in_a_full_shard() {
     assert!(shard.exec(1, &[&ack, &nack, "PUB t b"]).contains("this shard holds"));
     assert!(shard.exec(1, &[&nack, &ack, "PUB t b"]).contains("this shard holds"));
 }
+
+#[test]
+fn empty_messages_count_toward_the_replies() {
+    let mut shard = Shard::new();
+    (0..4).for_each(|_| drop(shard.send(1, "PUB t ")));
+    shard.send(1, &format!("SETRANGE big {} x", VALUE_MAX - 11));
+    let reply = shard.exec(1, &["GET big", "GET big", "FETCH t", "FETCH t"]);
+    assert!(reply.ends_with("4) (nil)") && !reply.contains("3) (nil)"));
+}
+
+#[test]
+fn an_entry_delivers_and_moves_few_long_messages() {
+    let mut shard = Shard::new();
+    shard.send(1, "QSET t MAXDELIVER 1");
+    let publish = format!("PUB t {}", "x".repeat(VALUE_MAX / 2));
+    (0..5).for_each(|_| drop(shard.send(1, &publish)));
+    let pushes = ["SUB t LEASE 100", "INCR n", "INCR n"].map(|line| {
+        shard.send(2, line);
+        shard.take_output().len()
+    });
+    assert_eq!(pushes, [2, 2, 1]);
+    shard.time += 101;
+    for dead in [2, 4, 5] {
+        shard.send(1, "INCR n");
+        let info = text(&shard.state.read(shard.time, &Work::Op(op("QINFO t.dlq"))));
+        assert!(info.contains(&format!("messages: {dead}\n")), "{info}");
+    }
+}
