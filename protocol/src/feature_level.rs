@@ -71,6 +71,21 @@ pub enum LevelChange {
     MoreClientSessions,
     /// A node reports that live messages of another node wait in its backlog.
     BacklogsReported,
+
+    /// A transaction is checked by a forecast of its replies, its memory and its work, which
+    /// follows its commands in order.
+    TransactionForecast,
+    /// The end of a client session also removes the reply with the highest sequence number.
+    LastSequenceRemoved,
+    /// A long value that is written is hashed in blocks, so that a change hashes only its blocks.
+    BlockHashes,
+    /// INCRBYFLOAT refuses a text of `NUMBER_BYTES_MAX` bytes without reading it, as Redis does.
+    NumberLengthLimited,
+    /// A log entry delivers and moves messages of a limited total size. In a transaction, FETCH
+    /// returns no empty messages beyond the limit for the replies.
+    MessageBytesBudgeted,
+    /// The retry of an answered request leaves its stored row unchanged.
+    RetryChangesNoRow,
 }
 
 impl LevelChange {
@@ -99,6 +114,12 @@ impl LevelChange {
             | Self::WaitingReads
             | Self::MoreClientSessions
             | Self::BacklogsReported => FeatureLevel(2),
+            Self::TransactionForecast
+            | Self::LastSequenceRemoved
+            | Self::BlockHashes
+            | Self::NumberLengthLimited
+            | Self::MessageBytesBudgeted
+            | Self::RetryChangesNoRow => FeatureLevel(3),
         }
     }
 }

@@ -12,7 +12,9 @@
 //!   leader that proposed the entry sends them, so none is sent twice.
 
 use quorate_protocol::id::{Index, LogPos, NodeId};
+use quorate_protocol::limits::REPLY_MAX;
 use quorate_protocol::peer::{Push, Response};
+use quorate_protocol::reply::{Code, Reply};
 
 use super::applied_state::AppliedState;
 use super::leader::Leader;
@@ -20,7 +22,7 @@ use super::output::PendingOutput;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::journal::{CONFIGURATION, Entry};
 use crate::state::command_batch::{BatchReader, Logged, offsets_of};
-use crate::state::dedup::Lookup;
+use crate::state::dedup::{Lookup, checked_reply};
 use crate::state::outcome::{Audience, Ctx, Outcome, Outcomes, Requester};
 use crate::state::work_budget::WorkBudget;
 
@@ -124,14 +126,14 @@ impl Applier<'_> {
     fn execute(&mut self, ctx: &Ctx, logged: Logged, out: &mut Outcomes) {
         let Logged { requester, work, .. } = logged;
         let state = &mut self.applied.state;
-        match state.dedup.admit(&requester) {
+        match state.dedup.admit(&requester, ctx.level) {
             _ if self.bug.is(Bug::RetryAppliedTwice) => state.apply(ctx, &requester, work, out),
             Lookup::Execute => state.apply(ctx, &requester, work, out),
             Lookup::Answer(stored) => {
                 if stored.failure().is_none() {
                     state.apply_repeated(&requester, &work);
                 }
-                self.respond(out.audience, &requester, Response::Reply(stored));
+                self.respond(out.audience, &requester, Response::Reply(checked_reply(stored, &work)));
             }
             Lookup::Waits => {
                 state.apply_repeated(&requester, &work);
@@ -176,7 +178,19 @@ impl Applier<'_> {
     fn respond(&mut self, audience: Audience, to: &Requester, response: Response) {
         let grant = self.leader.as_mut().and_then(|leader| leader.take_grant(to));
         if audience.includes(to) {
-            self.output.answer(to, response, grant);
+            self.output.answer(to, sendable(response), grant);
         }
+    }
+}
+
+/// Replaces a reply that no frame can carry. Transactions can have one before
+/// `LevelChange::TransactionForecast`.
+fn sendable(response: Response) -> Response {
+    match response {
+        Response::Reply(reply) if reply.encoded_len() > REPLY_MAX => {
+            let text = "the command took effect, but its reply is too long; do not repeat it, read the data";
+            Response::Reply(Reply::error(Code::InDoubt, text))
+        }
+        other => other,
     }
 }

@@ -20,13 +20,19 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::ops::Bound::{Excluded, Included};
+use core::ops::RangeBounds;
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::{ClientId, ClientSeq};
-use quorate_protocol::limits::{CLIENT_WINDOW, REPLY_MAX, STORED_REPLIES_MAX};
+use quorate_protocol::limits::{CLIENT_ALLOWANCE, CLIENT_WINDOW, REPLY_MAX, STORED_REPLIES_MAX};
+use quorate_protocol::op::Op;
+use quorate_protocol::peer::Work;
 use quorate_protocol::reply::{Code, Reply};
-use quorate_protocol::wire::{Malformed, Wire};
+use quorate_protocol::wire::Malformed;
 use quorate_protocol::wire_struct;
 
 use crate::deferred_drop::DeferredDrop;
+use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::state::ordered_table::{Table, discard, take_row};
 use crate::state::outcome::Requester;
 use crate::state::table_id::TableId;
@@ -74,6 +80,7 @@ tables! {
             /// then its new requests are refused.
             bytes: BTreeMap<ClientId, usize>,
             total_bytes: usize,
+            pub(super) bug: ActiveBug,
         }
     }
 }
@@ -113,16 +120,16 @@ impl Dedup {
     }
 
     /// Removes a client session that has ended, and its stored replies.
-    pub fn remove_session(&mut self, client: ClientId) {
+    pub fn remove_session(&mut self, client: ClientId, level: FeatureLevel) {
         if let Some(lowest) = self.clients.remove(&client) {
-            self.remove_requests(client, lowest, u64::MAX);
+            let last = if level.has(LevelChange::LastSequenceRemoved) { Included } else { Excluded };
+            self.remove_requests(client, (Included((client, lowest)), last((client, u64::MAX))));
             self.bytes.remove(&client);
         }
     }
 
-    fn remove_requests(&mut self, client: ClientId, from: u64, below: u64) {
-        let removed: Vec<u64> =
-            self.executed.range((client, from)..(client, below)).map(|(key, _)| key.1).collect();
+    fn remove_requests(&mut self, client: ClientId, range: impl RangeBounds<(ClientId, u64)>) {
+        let removed: Vec<u64> = self.executed.range(range).map(|(key, _)| key.1).collect();
         for seq in removed {
             let row = self.executed.remove(&(client, seq)).expect("the row was just seen");
             let size = row.reply.as_ref().map_or(0, size_of_reply);
@@ -133,7 +140,7 @@ impl Dedup {
 
     /// Decides what to do with a request. A new request is recorded, so that a retry of it will be
     /// detected.
-    pub fn admit(&mut self, requester: &Requester) -> Lookup {
+    pub fn admit(&mut self, requester: &Requester, level: FeatureLevel) -> Lookup {
         let Some(ClientSeq { client, seq, lowest }) = requester.client else { return Lookup::Execute };
         let Some(&known) = self.clients.get(&client) else {
             return in_doubt("this client session is not known here, or has ended; open a new one");
@@ -144,18 +151,22 @@ impl Dedup {
             );
         }
         if lowest > known && lowest <= seq {
-            self.remove_requests(client, known, lowest);
+            self.remove_requests(client, (client, known)..(client, lowest));
             self.clients.insert(client, lowest);
+        }
+        match self.executed.get(&(client, seq)) {
+            None => return self.start(client, seq, requester),
+            // A change would hash the whole reply again.
+            Some(Executed { reply: Some(reply), .. }) if level.has(LevelChange::RetryChangesNoRow) => {
+                return Lookup::Answer(reply.clone());
+            }
+            Some(_) => {}
         }
         let executed = self.executed.change(&(client, seq), |row| {
             row.requester = *requester;
             row.reply.clone()
         });
-        match executed {
-            Some(Some(reply)) => Lookup::Answer(reply),
-            Some(None) => Lookup::Waits,
-            None => self.start(client, seq, requester),
-        }
+        executed.flatten().map_or(Lookup::Waits, Lookup::Answer)
     }
 
     fn start(&mut self, client: ClientId, seq: u64, requester: &Requester) -> Lookup {
@@ -206,7 +217,12 @@ impl Part for Dedup {
             TableId::ExecutedRequests => {
                 let (key, row) = take_row::<(ClientId, u64), Executed>(input)?;
                 let size = row.reply.as_ref().map_or(0, size_of_reply);
-                *self.bytes.get_mut(&key.0).ok_or(Malformed("a reply without a session"))? += size;
+                // Before `LevelChange::LastSequenceRemoved`, a reply can outlast its session.
+                if let Some(bytes) = self.bytes.get_mut(&key.0) {
+                    *bytes += size;
+                } else if self.bug.is(Bug::OrphanedReplyRefused) {
+                    return Err(Malformed("a reply without a session"));
+                }
                 self.total_bytes += size;
                 self.executed.insert(key, row);
             }
@@ -216,15 +232,39 @@ impl Part for Dedup {
     }
 }
 
+/// Replaces a stored reply by an error if it cannot belong to this request: the client has used the
+/// sequence number for another one.
+pub(crate) fn checked_reply(stored: Reply, work: &Work) -> Reply {
+    let text = "this sequence number belongs to another request of the client session; use a new one";
+    if can_answer(&stored, work) { stored } else { Reply::error(Code::Err, text) }
+}
+
+fn can_answer(stored: &Reply, work: &Work) -> bool {
+    match (work, stored) {
+        (_, Reply::Nil | Reply::Error(_)) => true,
+        (Work::Op(Op::Multi(multi)), Reply::Array(replies)) => {
+            replies.len() == multi.commands.0.len()
+                && replies.iter().zip(&multi.commands.0).all(|(reply, op)| has_expected_size(reply, op))
+        }
+        (Work::Op(Op::Multi(_)), _) => false,
+        (Work::Op(op), reply) => has_expected_size(reply, op),
+        _ => true,
+    }
+}
+
+/// The client's node reserves memory only for the replies that may be large.
+fn has_expected_size(reply: &Reply, op: &Op) -> bool {
+    op.may_have_large_reply() || reply.weight() <= CLIENT_ALLOWANCE
+}
+
 fn in_doubt(text: &str) -> Lookup {
     Lookup::Answer(Reply::error(Code::InDoubt, text))
 }
 
 fn size_of_reply(reply: &Reply) -> usize {
     match reply {
-        Reply::Bulk(bytes) => bytes.len() + 5,
         Reply::Nil | Reply::Int(_) | Reply::Status(_) => 9,
-        other => other.to_wire().len(),
+        other => other.encoded_len(),
     }
 }
 
@@ -241,22 +281,24 @@ mod tests {
     #[test]
     fn a_request_takes_effect_once() {
         let mut dedup = Dedup::default();
-        assert!(matches!(dedup.admit(&request(1, 1, 1)), Lookup::Answer(r) if r.failure().is_some()));
+        assert!(
+            matches!(dedup.admit(&request(1, 1, 1), FeatureLevel::NEWEST), Lookup::Answer(r) if r.failure().is_some())
+        );
         dedup.add_session(ClientId(5));
-        assert_eq!(dedup.admit(&request(1, 1, 1)), Lookup::Execute);
-        assert_eq!(dedup.admit(&request(1, 1, 2)), Lookup::Waits);
+        assert_eq!(dedup.admit(&request(1, 1, 1), FeatureLevel::NEWEST), Lookup::Execute);
+        assert_eq!(dedup.admit(&request(1, 1, 2), FeatureLevel::NEWEST), Lookup::Waits);
         assert_eq!(
             dedup.settle(request(1, 1, 1), &Reply::Int(7)).request,
             2,
             "the latest retry gets the reply"
         );
-        assert_eq!(dedup.admit(&request(1, 1, 3)), Lookup::Answer(Reply::Int(7)));
-        assert_eq!(dedup.admit(&request(3, 3, 4)), Lookup::Execute);
+        assert_eq!(dedup.admit(&request(1, 1, 3), FeatureLevel::NEWEST), Lookup::Answer(Reply::Int(7)));
+        assert_eq!(dedup.admit(&request(3, 3, 4), FeatureLevel::NEWEST), Lookup::Execute);
         assert!(
-            matches!(dedup.admit(&request(1, 1, 5)), Lookup::Answer(r) if r.failure().is_some_and(|f| f.code == Code::InDoubt)),
+            matches!(dedup.admit(&request(1, 1, 5), FeatureLevel::NEWEST), Lookup::Answer(r) if r.failure().is_some_and(|f| f.code == Code::InDoubt)),
             "a confirmed request is not executed again"
         );
-        dedup.remove_session(ClientId(5));
+        dedup.remove_session(ClientId(5), FeatureLevel::NEWEST);
         assert_eq!(dedup.digest(), Dedup::default().digest(), "all rows of an ended session are removed");
     }
 
@@ -267,16 +309,16 @@ mod tests {
         let long = Reply::Bulk(Bytes::from(alloc::vec![0; REPLY_MAX]));
         dedup.total_bytes = STORED_REPLIES_MAX - REPLY_MAX;
         for (seq, reply) in [(1, &long), (2, &Reply::Int(7))] {
-            assert_eq!(dedup.admit(&request(seq, 1, seq)), Lookup::Execute);
+            assert_eq!(dedup.admit(&request(seq, 1, seq), FeatureLevel::NEWEST), Lookup::Execute);
             dedup.settle(request(seq, 1, seq), reply);
         }
-        let retry = |dedup: &mut Dedup, seq| match dedup.admit(&request(seq, 1, 9)) {
+        let retry = |dedup: &mut Dedup, seq| match dedup.admit(&request(seq, 1, 9), FeatureLevel::NEWEST) {
             Lookup::Answer(reply) => reply,
             other => panic!("{other:?}"),
         };
         assert_eq!(retry(&mut dedup, 1).failure().map(|failure| failure.code), Some(Code::InDoubt));
         assert_eq!(retry(&mut dedup, 2), Reply::Int(7));
-        dedup.remove_session(ClientId(5));
+        dedup.remove_session(ClientId(5), FeatureLevel::NEWEST);
         assert_eq!(dedup.total_bytes, STORED_REPLIES_MAX - REPLY_MAX);
     }
 }

@@ -167,6 +167,7 @@ impl State {
         self.queues.set_bug(bug);
         self.keys.set_bug(bug);
         self.users.set_bug(bug);
+        self.dedup.bug = bug;
     }
 
     /// The feature level of the last applied entry.
@@ -278,7 +279,7 @@ impl State {
     }
 
     fn end_client(&mut self, ctx: &Ctx, client: ClientId, out: &mut Outcomes) {
-        self.dedup.remove_session(client);
+        self.dedup.remove_session(client, ctx.level);
         self.locks.end_client(ctx, client, out);
     }
 
@@ -539,7 +540,8 @@ impl State {
             Op::FindScripts(shas) => self.scripts.find(shas),
             Op::Reserve(reserve) => self.keys.read(&Op::read_for_scripts(&reserve.keys), time),
             Op::EndReservation(_) => Reply::OK,
-            key_read!() | Op::Multi(_) => self.keys.read(op, time),
+            key_read!() => self.keys.read(op, time),
+            Op::Multi(_) => self.exec_reads(op, time),
             // The leader answers CACHEINFO itself.
             Op::CacheInfo(_) | key_write!() | other_write!() => Reply::error(Code::Err, "this is not a read"),
         }

@@ -316,6 +316,12 @@ pub trait Rows {
     /// # Errors
     /// If the bytes are malformed.
     fn load_row(&mut self, input: &mut Bytes) -> Result<(), Malformed>;
+
+    /// Decodes a row as `load_row` does, but only returns its part of the digest.
+    ///
+    /// # Errors
+    /// If the bytes are malformed.
+    fn check_row(&mut self, input: &mut Bytes) -> Result<u64, Malformed>;
 }
 
 impl<K: Ord + Clone + Wire + Send + 'static, V: Clone + Wire + Send + 'static> Rows for Table<K, V> {
@@ -368,6 +374,10 @@ impl<K: Ord + Clone + Wire + Send + 'static, V: Clone + Wire + Send + 'static> R
         self.insert(key, value);
         Ok(())
     }
+
+    fn check_row(&mut self, input: &mut Bytes) -> Result<u64, Malformed> {
+        take_row::<K, V>(input).map(|(key, value)| hash_row(self.id, &mut self.scratch, &key, &value))
+    }
 }
 
 /// Moves small items, such as the entries of an index, to `deferred`, which frees them in steps.
@@ -407,7 +417,7 @@ fn subtract_excess<K: Wire, V: Wire>(
 /// Leaves the encoded row in `scratch`.
 fn hash_row<K: Wire, V: Wire>(table: TableId, scratch: &mut Vec<u8>, key: &K, value: &V) -> u64 {
     scratch.clear();
-    key.put(scratch);
+    key.put_for_digest(scratch);
     value.put(scratch);
     let hash = xxh3_64_with_seed(scratch, table.number());
     // The buffer is reused for the next row. If it has grown for a large value, most of its memory

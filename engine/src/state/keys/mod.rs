@@ -1,7 +1,7 @@
 //! The keys of a shard, with their values, versions and deadlines.
 //!
 //! `row.rs` stores one key, `write.rs` changes keys, `read.rs` reads them, `scan.rs` lists their
-//! names, and `memory.rs` computes how much memory a command needs and which keys can be evicted.
+//! names, `forecast.rs` says what commands would do, and `eviction.rs` finds keys to evict.
 //!
 //! Invariants:
 //! - The version of a key is the log position of its last write, as a number (`LogPos::serial`). It
@@ -16,11 +16,14 @@
 //! of SCAN.
 
 mod decimal;
+pub mod eviction;
+pub mod forecast;
+mod level_2_estimates;
 mod long_float;
-pub mod memory;
 mod read;
 mod row;
 mod scan;
+mod value;
 mod write;
 
 use alloc::collections::BTreeSet;
@@ -29,7 +32,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::cell::Cell;
 use quorate_protocol::feature_level::FeatureLevel;
-use quorate_protocol::limits::{STORE_MAX, STORE_ROW, VALUES_MAX};
+use quorate_protocol::limits::{STORE_MAX, STORE_ROW};
 use quorate_protocol::op::{FencedSet, Moment, Op};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::{Malformed, Wire};
@@ -43,7 +46,9 @@ use crate::state::outcome::{Ctx, Outcome, Outcomes};
 use crate::state::table_id::TableId;
 use crate::state::tables::{Part, Tables, tables};
 use crate::state::work_budget::WorkBudget;
+pub(crate) use row::check_key_row;
 use row::{ByDeadline, Row};
+use value::Value;
 
 /// The shard time at which a command last used a key on this replica. Replicas may differ in this
 /// time, so it is not part of the replicated state: snapshots and digests do not contain it.
@@ -289,8 +294,8 @@ impl Keys {
     }
 
     /// A value from a log entry must pass `compact_value` first.
-    fn put(&mut self, ctx: &Ctx, key: &Bytes, value: Bytes, deadline: Option<Moment>) {
-        self.store(Row::new(key, value, ctx.at.serial(), deadline), ctx.time);
+    fn put(&mut self, ctx: &Ctx, key: &Bytes, value: impl Into<Value>, deadline: Option<Moment>) {
+        self.store(Row::new(key, value.into().stored_at(ctx.level), ctx.at.serial(), deadline), ctx.time);
     }
 
     /// Adds a row, in place of the one with the same name.
@@ -368,23 +373,6 @@ impl Part for Keys {
         let row = Row::take(input)?;
         self.store(row, 0);
         Ok(())
-    }
-}
-
-/// The replies that a read-only transaction has collected so far. All its replies together may have
-/// `VALUES_MAX` bytes.
-#[derive(Default)]
-struct Replies(Vec<Reply>);
-
-impl Replies {
-    /// Returns an error if the replies collected so far and the next one, of `more` bytes, together
-    /// exceed `VALUES_MAX`.
-    fn refusal(&self, more: usize) -> Option<Reply> {
-        if more == 0 || more + self.0.iter().map(Reply::weight).sum::<usize>() <= VALUES_MAX {
-            return None;
-        }
-        let text = format!("the replies would exceed {VALUES_MAX} bytes; request less at a time");
-        Some(Reply::error(Code::TooBig, text))
     }
 }
 
