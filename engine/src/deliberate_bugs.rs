@@ -51,6 +51,8 @@ bugs! {
     ElectionIgnoresDisk,
     /// A node may stop if the others answer heartbeats, even if they cannot store entries.
     StopReliesOnHeartbeats,
+    /// A node may stop because of the answers that another one gave before its restart.
+    StopReliesOnOldAnswers,
     /// A node with a new data directory votes before it has asked the other founders.
     NewDirectoryVotes,
     /// After a step of its wall clock, a node compares the clock with others only at the next tick.

@@ -20,5 +20,7 @@ mod shortages;
 mod simulated_cluster;
 mod snapshot_commands;
 mod snapshots_and_compaction;
+#[cfg(feature = "bugs")]
+mod stops_after_restarts;
 mod users;
 mod waiting_reads;

@@ -10,8 +10,9 @@ use quorate_tests::sim::{Bug, Report, Settings, run};
 /// find the bug.
 const SEEDS_MAX: u64 = 200;
 /// Deliberate bugs that the simulator finds too rarely. So they are not tested here, but in
-/// `leader_leases.rs`, `rejected_requests.rs` and `reservations.rs` of `engine/tests`.
-const RARE_BUGS: [Bug; 4] = [
+/// `engine/tests`.
+const RARE_BUGS: [Bug; 5] = [
+    Bug::StopReliesOnOldAnswers,
     Bug::LeaseFromResponse,
     Bug::VoteLockoutForgotten,
     Bug::ForwardedLevelIgnored,

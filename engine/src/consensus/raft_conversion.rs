@@ -74,6 +74,12 @@ pub(super) fn is_answer(kind: u8) -> bool {
     [2, 6].contains(&kind)
 }
 
+/// Returns true if a message of this kind responds to a heartbeat.
+#[must_use]
+pub fn is_heartbeat_answer(kind: u8) -> bool {
+    kind == 6
+}
+
 pub(super) fn to_raw(message: RaftMessage) -> Option<Message> {
     let (_, kind) = *KINDS.iter().find(|(number, _)| *number == message.kind)?;
     let mut raw = Message::default();

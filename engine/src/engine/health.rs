@@ -30,7 +30,7 @@ use super::led_shards::LedShards;
 use super::local_shards::LocalShards;
 use super::members::Members;
 use super::peer_reports::PeerReports;
-use crate::consensus::is_of_leader;
+use crate::consensus::{is_heartbeat_answer, is_of_leader};
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::effect::{Effect, Effects, Side, TICK};
 use crate::journal::Meta;
@@ -113,6 +113,9 @@ impl HealthWatch {
         for message in frame.messages.iter().filter(|message| is_of_leader(message.kind)) {
             self.leaders.note(self.awake_us, message.shard, from, message.term);
         }
+        for answer in frame.messages.iter().filter(|message| is_heartbeat_answer(message.kind)) {
+            self.contacts.note_heartbeat_answer(from, answer.shard, answer.sent);
+        }
     }
 
     /// Records the newest report of a shard's leader.
@@ -126,11 +129,14 @@ impl HealthWatch {
     }
 
     pub(super) fn set_link(&mut self, now: u64, peer: NodeId, side: Side, is_open: bool) {
-        self.contacts.set_link(peer, side, is_open);
+        // After a power cut, the new link can come before the end of the old one is noticed.
+        if side == Side::Opener && (!is_open || self.contacts.is_linked(peer)) {
+            self.stop_check.note_disconnect(now, peer);
+        }
+        self.contacts.set_link(now, peer, side, is_open);
         match side {
             Side::Reached => drop(self.reports.remove(&peer)),
-            Side::Opener if is_open => self.has_news = true,
-            Side::Opener => self.stop_check.note_disconnect(now, peer),
+            Side::Opener => self.has_news |= is_open,
         }
     }
 
@@ -195,6 +201,7 @@ impl HealthWatch {
             expects_reports,
             contacts: &self.contacts,
             peers: node.peers,
+            bug: self.bug,
         };
         let is_reliable = |replica: &&ReplicaHealth| match replica.impairment {
             None => true,

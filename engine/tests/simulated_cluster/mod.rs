@@ -180,6 +180,8 @@ pub(crate) struct SimulatedCluster {
     /// Nodes that neither send nor receive.
     pub(crate) cut_off: BTreeSet<NodeId>,
     pub(crate) log_floor: u64,
+    /// The number of shards. To change it, start all nodes again before the first `run`.
+    pub(crate) shards: u16,
     /// The deliberate bug of all nodes that start from now on. Tests use it to prove that they
     /// would find a real bug.
     pub(crate) bug: ActiveBug,
@@ -255,6 +257,7 @@ impl SimulatedCluster {
             disks: BTreeMap::new(),
             cut_off: BTreeSet::new(),
             log_floor,
+            shards: 16,
             bug: ActiveBug::default(),
             inbox: VecDeque::new(),
             replies: Vec::new(),
@@ -285,7 +288,7 @@ impl SimulatedCluster {
         let node = NodeId(id);
         self.boots += 1;
         self.inbox.retain(|(to, _)| *to != node);
-        let meta = Meta { boot: Boot(self.boots), ..meta(id, &self.founders) };
+        let meta = Meta { boot: Boot(self.boots), shards: self.shards, ..meta(id, &self.founders) };
         let recovered = self.disks.entry(node).or_default().recover(meta);
         let mut config = Config::new(7, format!("client{id}"));
         (config.log_floor, config.bug) = (self.log_floor, self.bug);

@@ -3,11 +3,11 @@
 //! Each node sends a frame to all others several times a second. So silence shows a fault even
 //! while the connections stay open, as those of a frozen process do.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 
-use quorate_protocol::id::NodeId;
+use quorate_protocol::id::{NodeId, ShardId};
 use quorate_protocol::members::MemberList;
 
 use super::alarm::{Alarm, Change};
@@ -45,6 +45,10 @@ struct Contact {
     heard_us: Option<u64>,
     has_outgoing_link: bool,
     has_incoming_link: bool,
+    /// When a link has last opened or closed, by the real clock. The node may have restarted then.
+    link_changed_us: u64,
+    /// The shards whose replicas have answered a heartbeat that was sent after that.
+    answering: BTreeSet<ShardId>,
     silence: Alarm,
     /// The other node cannot connect to this one.
     no_incoming: Alarm,
@@ -106,8 +110,22 @@ impl Contacts {
         self.others.entry(from).or_default().heard_us = Some(now);
     }
 
-    pub(super) fn set_link(&mut self, peer: NodeId, side: Side, is_open: bool) {
+    pub(super) fn note_heartbeat_answer(&mut self, from: NodeId, shard: ShardId, sent_us: u64) {
+        if let Some(contact) = self.others.get_mut(&from).filter(|contact| sent_us > contact.link_changed_us)
+        {
+            contact.answering.insert(shard);
+        }
+    }
+
+    /// Returns true if the replica in the present process of a node has answered a heartbeat.
+    pub(super) fn has_answered(&self, node: NodeId, shard: ShardId) -> bool {
+        self.others.get(&node).is_some_and(|contact| contact.answering.contains(&shard))
+    }
+
+    pub(super) fn set_link(&mut self, real_us: u64, peer: NodeId, side: Side, is_open: bool) {
         let contact = self.others.entry(peer).or_default();
+        contact.link_changed_us = real_us;
+        contact.answering.clear();
         match side {
             Side::Opener => contact.has_outgoing_link = is_open,
             Side::Reached => contact.has_incoming_link = is_open,

@@ -3,6 +3,10 @@
 //! A replica is behind if it lacks an entry that was committed more than `LAG_US` ago. The number
 //! of such entries says nothing: under load, a healthy replica lacks thousands for a moment, and a
 //! stalled one in a quiet shard lacks one for ever.
+//!
+//! Subtlety: a node can lose entries in a restart, so its earlier answers prove nothing. Nor does
+//! an answer to an append: only a heartbeat makes a replica check that it still has all entries
+//! (`consensus/lost_entries.rs`).
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -11,6 +15,7 @@ use quorate_protocol::health::{HealthReport, Impairment, ReplicaHealth};
 use quorate_protocol::id::{Index, NodeId, Replica, ShardId};
 
 use super::contacts::Contacts;
+use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::engine::local_shards::LocalShards;
 use crate::engine::peer_reports::PeerReports;
 use crate::shard::Shard;
@@ -65,6 +70,7 @@ pub(super) struct Evidence<'a> {
     pub(super) expects_reports: bool,
     pub(super) contacts: &'a Contacts,
     pub(super) peers: &'a PeerReports,
+    pub(super) bug: ActiveBug,
 }
 
 impl Evidence<'_> {
@@ -98,16 +104,21 @@ impl Evidence<'_> {
 
     fn delay(&self, id: ShardId, shard: &Shard, replica: Replica) -> Option<Impairment> {
         let (consensus, report) = (shard.consensus(), self.reports.get(&replica.node));
-        // Under load, an answer may take longer than an election timeout. But the links of a node
-        // that has ended close at once.
-        let is_linked = replica == consensus.me() || self.contacts.is_linked(replica.node);
-        let is_known = is_linked && (report.is_some() || !self.expects_reports);
+        let is_present = replica == consensus.me() || self.is_present(id, replica);
+        let is_known = is_present && (report.is_some() || !self.expects_reports);
         let matched = consensus.matched_within(self.now, replica, LAG_US).filter(|_| is_known);
         let Some(matched) = matched else { return Some(Impairment::Silent) };
         if matched < self.history.due(id).unwrap_or(consensus.last_index()) {
             return Some(Impairment::BehindInStoring);
         }
         report.is_some_and(|report| report.behind.contains(&id)).then_some(Impairment::BehindInApplying)
+    }
+
+    /// Under load, an answer may take longer than an election timeout. But the links of a node that
+    /// has ended close at once, and a node reports the replicas that it has lost.
+    fn is_present(&self, id: ShardId, replica: Replica) -> bool {
+        let is_whole = self.contacts.has_answered(replica.node, id) && !self.peers.is_lost(id, replica);
+        self.contacts.is_linked(replica.node) && (is_whole || self.bug.is(Bug::StopReliesOnOldAnswers))
     }
 
     /// Returns the nodes without which the shard would have no majority of reliable voters.
