@@ -8,7 +8,7 @@ use quorate_protocol::feature_level::FeatureLevel;
 use quorate_security::input;
 
 use crate::config::values::usage_error;
-use crate::config::{self, Config, NodeFlags};
+use crate::config::{self, Config, NodeFlags, SettingsError};
 use crate::os::output::STDERR;
 use crate::subcommands::Subcommand;
 
@@ -74,10 +74,12 @@ impl CommandLine {
     /// Reads the settings file, if `--config` is given, and checks all settings.
     ///
     /// # Errors
-    /// If a setting is wrong. The text is one line that says what to correct.
-    pub fn plan(self) -> Result<Plan, String> {
+    /// If a setting is wrong, or cannot be read or looked up now.
+    pub fn plan(self) -> Result<Plan, SettingsError> {
         let plan = match self.command {
-            Some(Verb::Run(subcommand)) => subcommand.check_flags().map(|()| Plan::Subcommand(subcommand)),
+            Some(Verb::Run(subcommand)) => {
+                subcommand.check_flags().map(|()| Plan::Subcommand(subcommand)).map_err(SettingsError::Wrong)
+            }
             Some(Verb::Completions { shell }) => {
                 let mut script = Vec::new();
                 clap_complete::generate(shell, &mut Self::command(), "quorate-server", &mut script);
@@ -122,7 +124,7 @@ mod tests {
 
     fn plan(args: &[&str]) -> Result<Config, String> {
         let line = CommandLine::read_from([&["quorate-server"], args].concat()).map_err(|e| one_line(&e))?;
-        match line.plan()? {
+        match line.plan().map_err(SettingsError::into_text)? {
             Plan::Node(config) => Ok(*config),
             Plan::Subcommand(_) | Plan::Print(_) => Err("a subcommand".into()),
         }

@@ -101,11 +101,22 @@ pub fn address(text: &str, default_port: u16) -> Result<String, Error> {
     Ok(endpoint.with_port(default_port))
 }
 
+/// Why a text gives no address to listen on.
+#[derive(Debug, PartialEq, Eq)]
+pub enum ListenError {
+    /// The text is no address.
+    Malformed(Error),
+    /// The name service gives no address for the host, or several. While a machine boots, each of
+    /// its answers can be temporary, also "no such name".
+    Unresolved(Error),
+}
+
 /// Parses an address of this machine. `:7411` and `*:7411` mean all its IPv4 addresses. A port
 /// alone, or a host alone, replaces that part of `default`. A host name is looked up.
-pub fn listen_address(text: &str, default: SocketAddr) -> Result<SocketAddr, Error> {
+pub fn listen_address(text: &str, default: SocketAddr) -> Result<SocketAddr, ListenError> {
     let text = without_scheme(text, &[]);
-    let invalid = |fault: &str| Error(format!("{} {fault}", quoted(text)));
+    let error = |fault: &str| Error(format!("{} {fault}", quoted(text)));
+    let invalid = |fault| ListenError::Malformed(error(fault));
     let without_star = text.strip_prefix('*').filter(|rest| rest.starts_with(':')).unwrap_or(text);
     let endpoint = Endpoint::parse(without_star).map_err(invalid)?;
     let port = endpoint.port.and_then(|port| port.parse().ok()).unwrap_or(default.port());
@@ -116,15 +127,23 @@ pub fn listen_address(text: &str, default: SocketAddr) -> Result<SocketAddr, Err
         host if is_ipv6(host) && endpoint.port.is_some() => {
             return Err(invalid("may or may not end with a port; write an IPv6 address in brackets"));
         }
-        _ => return only_address(&endpoint.with_port(port)).map_err(|fault| invalid(&fault)),
+        _ => {
+            return only_address(&endpoint.with_port(port))
+                .map_err(|fault| ListenError::Unresolved(error(&fault)));
+        }
     };
     Ok(SocketAddr::new(ip, port))
 }
 
 fn only_address(address: &str) -> Result<SocketAddr, String> {
     let found = address.to_socket_addrs();
-    let mut found: Vec<_> =
-        found.map_err(|error| format!("has no IP address ({error}); give one of this machine"))?.collect();
+    let mut found: Vec<_> = found
+        .map_err(|error| {
+            format!(
+                "has no IP address ({error}); check the name service, or give an IP address of this machine"
+            )
+        })?
+        .collect();
     found.sort();
     found.dedup();
     match found[..] {

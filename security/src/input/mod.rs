@@ -13,7 +13,7 @@ mod quantity;
 mod text;
 mod variables;
 
-pub use address::{ADMIN_PORT, CLIENT_PORT, PEER_PORT, address, listen_address, without_scheme};
+pub use address::{ADMIN_PORT, CLIENT_PORT, ListenError, PEER_PORT, address, listen_address, without_scheme};
 pub(crate) use address::{Endpoint, LOOPBACK};
 pub use path::{expand_path, path};
 pub use quantity::{duration, milliseconds, number, size};

@@ -7,9 +7,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use quorate_protocol::id::NodeId;
 use quorate_protocol::limits::ADDRESS_MAX;
-use quorate_security::input::{self, ADMIN_PORT, CLIENT_PORT, PEER_PORT};
+use quorate_security::input::{self, ADMIN_PORT, CLIENT_PORT, ListenError, PEER_PORT};
 
 use super::effective::Origin;
+use super::error::SettingsError;
 use super::flags::NodeFlags;
 use super::founders::{Founders, literal_address, literal_cluster, parse_address, parse_cluster};
 
@@ -36,7 +37,7 @@ pub(super) struct AddressCheck<'a> {
 }
 
 impl AddressCheck<'_> {
-    pub(super) fn run(mut self) -> Result<Addresses, String> {
+    pub(super) fn run(mut self) -> Result<Addresses, SettingsError> {
         let flags = self.flags;
         let listen = parse_listen("--listen", flags.listen.as_deref(), CLIENT_SCHEMES, CLIENT_PORT)?;
         let peer_listen = parse_listen("--peer-listen", flags.peer_listen.as_deref(), &[], PEER_PORT)?;
@@ -162,11 +163,18 @@ impl AddressCheck<'_> {
     }
 }
 
-fn parse_listen(flag: &str, text: Option<&str>, schemes: &[&str], port: u16) -> Result<SocketAddr, String> {
+fn parse_listen(
+    flag: &str,
+    text: Option<&str>,
+    schemes: &[&str],
+    port: u16,
+) -> Result<SocketAddr, SettingsError> {
     let default = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let Some(text) = text else { return Ok(default) };
-    input::listen_address(input::without_scheme(text, schemes), default)
-        .map_err(|error| format!("{flag}: {error}"))
+    input::listen_address(input::without_scheme(text, schemes), default).map_err(|error| match error {
+        ListenError::Malformed(why) => SettingsError::Wrong(format!("{flag}: {why}")),
+        ListenError::Unresolved(why) => SettingsError::Unavailable(format!("{flag}: {why}")),
+    })
 }
 
 /// Returns true for addresses such as 0.0.0.0:7412, which stand for all addresses of a machine.

@@ -11,6 +11,7 @@ use quorate_security::input;
 
 use super::addresses::{AddressCheck, Addresses};
 use super::effective::{Config, Origin};
+use super::error::SettingsError;
 use super::file;
 use super::flags::NodeFlags;
 use super::values::{Quorum, Switch, usage_error};
@@ -23,13 +24,19 @@ const CLIENT_THREADS_MAX: usize = 256;
 
 /// Reads the settings file, if `given` names one, and checks all settings. `matches` are the flags
 /// and variables that `given` was made of.
-pub(crate) fn read(given: &NodeFlags, matches: &ArgMatches) -> Result<Config, String> {
-    let mut flags = given.config.as_deref().map(file::read).transpose()?.unwrap_or_default();
-    flags.update_from_arg_matches(matches).map_err(|error| usage_error(&error))?;
-    check(&flags)
+pub(crate) fn read(given: &NodeFlags, matches: &ArgMatches) -> Result<Config, SettingsError> {
+    // `--print-config` starts no node, and scripts use its exit code to check settings.
+    let checked = combine(given, matches).and_then(|flags| check(&flags));
+    checked.map_err(|error| if given.print_config { SettingsError::Wrong(error.into_text()) } else { error })
 }
 
-fn check(flags: &NodeFlags) -> Result<Config, String> {
+fn combine(given: &NodeFlags, matches: &ArgMatches) -> Result<NodeFlags, SettingsError> {
+    let mut flags = given.config.as_deref().map(file::read).transpose()?.unwrap_or_default();
+    flags.update_from_arg_matches(matches).map_err(|error| usage_error(&error))?;
+    Ok(flags)
+}
+
+fn check(flags: &NodeFlags) -> Result<Config, SettingsError> {
     let mut warnings = input::unknown_variables();
     let security = security_flags(flags);
     let allowed = security.allowed()?;
@@ -44,7 +51,9 @@ fn check(flags: &NodeFlags) -> Result<Config, String> {
         AddressCheck { flags, node, stored, warnings: &mut warnings }.run()?;
     let client_threads = flags.client_threads.unwrap_or(1);
     if !(1..=CLIENT_THREADS_MAX).contains(&client_threads) {
-        return Err(format!("--client-threads {client_threads} is not between 1 and {CLIENT_THREADS_MAX}"));
+        return Err(
+            format!("--client-threads {client_threads} is not between 1 and {CLIENT_THREADS_MAX}").into()
+        );
     }
     let bytes = |size: Option<u64>| size.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
     bytes(flags.max_memory).map(|bytes| check_memory("max-memory", bytes, "a node")).transpose()?;

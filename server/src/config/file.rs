@@ -7,13 +7,16 @@ use clap::{Args as _, Command, FromArgMatches as _};
 use quorate_security::input;
 use toml::{Spanned, Value};
 
+use super::error::SettingsError;
 use super::flags::NodeFlags;
 use super::values::usage_error;
 
 /// Reads a settings file.
-pub(super) fn read(path: &Path) -> Result<NodeFlags, String> {
+pub(super) fn read(path: &Path) -> Result<NodeFlags, SettingsError> {
     let name = path.display();
-    let text = read_text(path).map_err(|fault| format!("--config {name}: {fault}"))?;
+    let bytes = std::fs::read(path)
+        .map_err(|error| SettingsError::Unavailable(format!("--config {name}: {error}; check the path")))?;
+    let text = decode(bytes).map_err(|fault| format!("--config {name}: {fault}"))?;
     let mut flags = parse(&text).map_err(|(offset, fault)| {
         let line = text.bytes().take(offset).filter(|&byte| byte == b'\n').count() + 1;
         format!("--config {name}, line {line}: {fault}")
@@ -29,8 +32,7 @@ pub(super) fn read(path: &Path) -> Result<NodeFlags, String> {
     Ok(flags)
 }
 
-fn read_text(path: &Path) -> Result<String, String> {
-    let bytes = std::fs::read(path).map_err(|error| format!("{error}; check the path"))?;
+fn decode(bytes: Vec<u8>) -> Result<String, String> {
     let text = match bytes.strip_prefix(b"\xff\xfe") {
         // Windows PowerShell writes UTF-16.
         Some(rest) => {

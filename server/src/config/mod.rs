@@ -7,6 +7,7 @@
 mod addresses;
 mod check;
 mod effective;
+mod error;
 mod file;
 mod flags;
 mod founders;
@@ -14,6 +15,7 @@ pub(crate) mod values;
 
 pub(crate) use check::{check_node_id, read};
 pub use effective::{Config, Origin};
+pub use error::SettingsError;
 pub use flags::NodeFlags;
 pub(crate) use founders::{founders_spec, parse_cluster};
 pub use values::{Eviction, LogFormat};
