@@ -7,7 +7,7 @@ use std::process::Command;
 
 use quorate_protocol::id::{ClusterId, NodeId};
 use quorate_server::storage::{DataDir, Founding};
-use quorate_tests::support::{Cluster, RunOutput, Scratch, bench_client, binary, free_ports, poll, run};
+use quorate_tests::support::{Cluster, RunOutput, Scratch, bench_client, binary, cli, free_ports, poll, run};
 
 /// A working directory for `quorate-server`, with the home directory `home` in it.
 struct Machine(Scratch);
@@ -280,5 +280,29 @@ fn a_unix_time_in_the_wrong_unit_is_logged_once_by_the_node_of_the_client() {
     {
         poll(text, || cluster.log(id).contains(text).then_some(()));
         assert_eq!(cluster.log(id).matches("at most once a minute").count(), 1, "{}", cluster.log(id));
+    }
+}
+
+#[test]
+fn files_may_have_any_line_end_and_utf_16() {
+    let forms = |text: &str| -> [Vec<u8>; 5] {
+        let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+        let utf16 = |bytes: fn(u16) -> [u8; 2]| windows.encode_utf16().flat_map(bytes).collect();
+        let [cr, joined] = ["\r", "\r\n\u{feff}"].map(|end| text.replace('\n', end).into_bytes());
+        [text.into(), cr, joined, utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)]
+    };
+    let machine = Machine::new();
+    for form in forms("# The settings\nshards = 7\nlog-level = 'warn'\n") {
+        let output = machine.print_file(&form);
+        assert!(output.out.contains("shards = 7\n") && output.out.contains("\"warn\""), "{output:?}");
+    }
+    for form in forms("# The settings\n\nport = 1\n") {
+        assert!(machine.print_file(&form).err.contains("line 3: unknown field"));
+    }
+    let (path, lines) = (machine.path().join("secret"), format!("{}\n{}\n", "1".repeat(64), "2".repeat(64)));
+    let expected = quorate_security::Secret::parse(&lines).unwrap().client_ca_pem();
+    for form in forms(&lines) {
+        fs::write(&path, form).unwrap();
+        assert_eq!(run(Command::new(cli()).args(["secret", "ca"]).arg(&path), "").out, expected);
     }
 }

@@ -17,5 +17,5 @@ pub use address::{ADMIN_PORT, CLIENT_PORT, ListenError, PEER_PORT, address, list
 pub(crate) use address::{Endpoint, LOOPBACK};
 pub use path::{expand_path, path};
 pub use quantity::{duration, milliseconds, number, size};
-pub use text::{list, nearest, quoted, trim};
+pub use text::{file_text, list, nearest, quoted, trim};
 pub use variables::{VARIABLES, is_blank_variable, misspelt_variables, unknown_variables};

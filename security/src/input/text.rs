@@ -1,4 +1,26 @@
-//! White space, quotes, lists and misspelt names.
+//! Text files, white space, quotes, lists and misspelt names.
+
+/// Decodes a file in UTF-8, or in UTF-16 as Windows PowerShell writes it. The result has LF for
+/// CR LF and CR, and no byte order marks. Invalid bytes give `Err`, with U+FFFD in their places.
+pub fn file_text(bytes: &[u8]) -> Result<String, String> {
+    let utf16 = |unit: fn([u8; 2]) -> u16| {
+        let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
+        String::from_utf16(&units).map_err(|_| String::from_utf16_lossy(&units))
+    };
+    let text = match bytes {
+        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
+        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
+        _ => String::from_utf8(bytes.to_vec()).map_err(|_| String::from_utf8_lossy(bytes).into_owned()),
+    };
+    // Files that were joined have a mark in the middle, too.
+    let clean = |text: String| {
+        text.trim_start_matches('\u{feff}')
+            .replace("\r\n", "\n")
+            .replace('\r', "\n")
+            .replace("\n\u{feff}", "\n")
+    };
+    text.map(clean).map_err(clean)
+}
 
 /// Removes a byte order mark, white space and one pair of quotes around a value. A file of
 /// variables leaves them there if it was written on Windows, or for a shell.

@@ -8,11 +8,12 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
 use crate::error::Error;
+use crate::input::file_text;
 
 /// Twenty times a system's bundle of CAs. A wrong path, such as a device, must not fill the memory.
 const MAX_FILE_BYTES: u64 = 4 << 20;
 
-/// Reads a text file without its byte order mark. `what` names the file in errors.
+/// Reads a text file. `what` names the file in errors.
 pub(crate) fn read(what: &str, path: &Path) -> Result<String, Error> {
     let mut bytes = Vec::new();
     File::open(path)
@@ -21,7 +22,8 @@ pub(crate) fn read(what: &str, path: &Path) -> Result<String, Error> {
     if bytes.len() as u64 > MAX_FILE_BYTES {
         return Err(Error(format!("the {what} {} is larger than 4 MiB; check the path", path.display())));
     }
-    Ok(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned())
+    // The comments in a bundle of CAs may have any encoding.
+    Ok(file_text(&bytes).unwrap_or_else(|lossy| lossy))
 }
 
 /// Reads one or more certificates in PEM format.

@@ -16,7 +16,8 @@ pub(super) fn read(path: &Path) -> Result<NodeFlags, SettingsError> {
     let name = path.display();
     let bytes = std::fs::read(path)
         .map_err(|error| SettingsError::Unavailable(format!("--config {name}: {error}; check the path")))?;
-    let text = decode(bytes).map_err(|fault| format!("--config {name}: {fault}"))?;
+    let text = input::file_text(&bytes)
+        .map_err(|_| format!("--config {name}: the file is not in UTF-8; save it with that encoding"))?;
     let mut flags = parse(&text).map_err(|(offset, fault)| {
         let line = text.bytes().take(offset).filter(|&byte| byte == b'\n').count() + 1;
         format!("--config {name}, line {line}: {fault}")
@@ -30,19 +31,6 @@ pub(super) fn read(path: &Path) -> Result<NodeFlags, SettingsError> {
         *file = path.with_file_name(&file);
     }
     Ok(flags)
-}
-
-fn decode(bytes: Vec<u8>) -> Result<String, String> {
-    let text = match bytes.strip_prefix(b"\xff\xfe") {
-        // Windows PowerShell writes UTF-16.
-        Some(rest) => {
-            let units: Vec<u16> = rest.as_chunks().0.iter().copied().map(u16::from_le_bytes).collect();
-            String::from_utf16(&units).ok()
-        }
-        None => String::from_utf8(bytes).ok(),
-    };
-    let text = text.ok_or("the file is not in UTF-8; save it with that encoding")?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
 /// An error has the offset of the fault in `text`.

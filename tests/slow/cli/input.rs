@@ -26,6 +26,24 @@ fn a_file_may_have_a_byte_order_mark_comments_and_crlf() {
 }
 
 #[test]
+fn lines_may_end_with_cr_alone() {
+    let cluster = Cluster::start(1);
+    for (input, code, out) in [
+        ("# it's first\rSET k 1\r\rGET k\r", 0, "OK\n1\n"),
+        ("DEL none\rGET k", 0, "0\n1\n"),
+        ("INCR k\n# joined\rINCR k\r\r\nINCR k\n\rINCR k", 0, "2\n3\n4\n5\n"),
+        ("SET k 'a\rb'\r\nAPPEND k \"\r\"\nSTRLEN k\n", 0, "OK\n4\n4\n"),
+        ("PING\rSET k 'a\rSTRLEN k\r", 2, "PONG\n4\n"),
+    ] {
+        let output = run(&mut quorate_command(&cluster, 1, &[]), input);
+        assert_eq!((output.code, output.out.as_str()), (Some(code), out), "{input:?}: {output:?}");
+    }
+    let mut dialog = Dialog::piped(quorate_command(&cluster, 1, &[]));
+    dialog.send("PING\r");
+    dialog.expect("PONG\n");
+}
+
+#[test]
 fn addresses_durations_and_variables_have_their_usual_forms() {
     let cluster = Cluster::start(1);
     let port = cluster.port(1);

@@ -1,15 +1,16 @@
 //! `quorate` without a command: reads commands from a file or a pipe.
 
-use std::io::{self, BufRead as _};
+use std::io::{self, BufRead};
 use std::process::ExitCode;
 
+use quorate_protocol::limits::INLINE_MAX;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 
 use crate::connection::Cluster;
 use crate::error::{CliError, INTERRUPTED};
 use crate::output::Screen;
-use crate::session::Session;
+use crate::session::{Session, words};
 
 /// How many lines are read before their turn.
 const READ_AHEAD_LINES: usize = 64;
@@ -63,7 +64,33 @@ async fn run_lines(
 /// Reads on another thread, so that pushes and Ctrl-C are handled while the input pauses.
 fn read_lines() -> Result<mpsc::Receiver<io::Result<Vec<u8>>>, CliError> {
     let (sender, lines) = mpsc::channel(READ_AHEAD_LINES);
-    let read = move || io::stdin().lock().split(b'\n').all(|line| sender.blocking_send(line).is_ok());
+    let read = move || split_lines(io::stdin().lock()).all(|line| sender.blocking_send(line).is_ok());
     std::thread::Builder::new().spawn(read).map_err(|error| CliError::no_thread(&error))?;
     Ok(lines)
+}
+
+/// Splits at LF, CR LF and CR, and never waits for the byte after a line.
+///
+/// A CR within quotes is data, unless the line before has ended with a CR alone. Otherwise one
+/// missing quote would join the lines of such a file.
+fn split_lines(input: impl BufRead) -> impl Iterator<Item = io::Result<Vec<u8>>> {
+    let (mut bytes, mut follows_cr) = (input.bytes(), false);
+    std::iter::from_fn(move || {
+        let mut line = Vec::new();
+        for byte in &mut bytes {
+            match byte {
+                Ok(b'\n') if follows_cr && line.is_empty() => follows_cr = false,
+                Ok(b'\r') if !follows_cr && (line.len() > INLINE_MAX || words(&line).is_err()) => {
+                    line.push(b'\r')
+                }
+                Ok(end @ (b'\r' | b'\n')) => {
+                    follows_cr = end == b'\r';
+                    return Some(Ok(line));
+                }
+                Ok(byte) => line.push(byte),
+                Err(error) => return Some(Err(error)),
+            }
+        }
+        (!line.is_empty()).then_some(Ok(line))
+    })
 }

@@ -141,7 +141,7 @@ impl<'a> Session<'a> {
 
 /// Splits a line into words. Quotes have the same meaning as in the inline text protocol. A comment
 /// has no words.
-fn words(line: &[u8]) -> Result<Vec<Bytes>, CliError> {
+pub(crate) fn words(line: &[u8]) -> Result<Vec<Bytes>, CliError> {
     // Files that were joined have a mark in the middle, too.
     let line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line).trim_ascii_start();
     if line.starts_with(b"#") {
