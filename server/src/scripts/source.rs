@@ -13,8 +13,11 @@ pub(super) struct Source<'a> {
 
 impl<'a> Source<'a> {
     pub(super) fn new(script: &'a [u8]) -> Self {
-        let options_length =
-            if script.starts_with(b"#!") { length_until(script, |byte| byte == b'\n') } else { 0 };
+        let options_length = if script.starts_with(b"#!") {
+            length_until(script, |byte| byte == b'\n' || byte == b'\r')
+        } else {
+            0
+        };
         let (options, program) = script.split_at(options_length);
         Self { options, program }
     }

@@ -33,6 +33,7 @@ fn lines_may_end_with_cr_alone() {
         ("DEL none\rGET k", 0, "0\n1\n"),
         ("INCR k\n# joined\rINCR k\r\r\nINCR k\n\rINCR k", 0, "2\n3\n4\n5\n"),
         ("SET k 'a\rb'\r\nAPPEND k \"\r\"\nSTRLEN k\n", 0, "OK\n4\n4\n"),
+        (r##"EVAL "#!lua\r-- seven\rreturn 7" 0"##, 0, "7\n"),
         ("PING\rSET k 'a\rSTRLEN k\r", 2, "PONG\n4\n"),
     ] {
         let output = run(&mut quorate_command(&cluster, 1, &[]), input);
