@@ -3,11 +3,11 @@
 use std::ffi::OsString;
 use std::sync::LazyLock;
 
-use clap::{ArgMatches, Command, CommandFactory as _, FromArgMatches as _, Parser};
+use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser};
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_security::input;
 
-use crate::config::values::usage_error;
+use crate::config::values::{usage_error, without_blank_variables};
 use crate::config::{self, Config, NodeFlags, SettingsError};
 use crate::os::output::STDERR;
 use crate::subcommands::Subcommand;
@@ -15,10 +15,6 @@ use crate::subcommands::Subcommand;
 /// The text of `--version`, after the name of the program.
 static VERSION: LazyLock<String> =
     LazyLock::new(|| format!("{} (feature level {})", env!("CARGO_PKG_VERSION"), FeatureLevel::NEWEST));
-
-/// These variables count also when they are empty, because the node would otherwise be less
-/// protected than its operator thinks. The first is then an error; the second overrides the file.
-const NEVER_UNSET: [&str; 2] = ["QUORATE_SECRET_FILE", "QUORATE_ALLOW"];
 
 /// The parsed command line.
 #[derive(Debug, Parser)]
@@ -100,14 +96,6 @@ impl CommandLine {
     }
 }
 
-fn without_blank_variables(command: Command) -> Command {
-    let command = command.mut_args(|arg| {
-        let name = arg.get_env().filter(|name| !NEVER_UNSET.iter().any(|kept| name == kept));
-        if name.is_some_and(input::is_blank_variable) { arg.env(None) } else { arg }
-    });
-    command.mut_subcommands(without_blank_variables)
-}
-
 /// Shortens a usage error to one line: the error and a reference to `--help`, without the usage
 /// text.
 #[must_use]
@@ -141,7 +129,7 @@ mod tests {
     #[test]
     fn no_variable_of_a_flag_is_reported_as_unknown() {
         let command = CommandLine::command();
-        let flags = command.get_subcommands().chain([&command]).flat_map(Command::get_arguments);
+        let flags = command.get_subcommands().chain([&command]).flat_map(clap::Command::get_arguments);
         for name in flags.filter_map(|flag| flag.get_env()?.to_str()?.strip_prefix("QUORATE_")) {
             assert!(input::VARIABLES.contains(&name), "add {name} to quorate_security::input::VARIABLES");
         }

@@ -3,6 +3,7 @@
 
 mod generations;
 mod salvage;
+mod settings_file;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

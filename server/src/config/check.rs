@@ -1,8 +1,9 @@
 //! Combines the sources of the settings, checks them, and fills in the defaults.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use clap::{ArgMatches, FromArgMatches as _};
+use clap::{ArgMatches, Args as _, Command, FromArgMatches as _};
 use quorate_engine::engine::InitialQuorum;
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::NodeId;
@@ -14,7 +15,7 @@ use super::effective::{Config, Origin};
 use super::error::SettingsError;
 use super::file;
 use super::flags::NodeFlags;
-use super::values::{Quorum, Switch, usage_error};
+use super::values::{Quorum, Switch, usage_error, without_blank_variables};
 use crate::founding_record::founding_meta;
 use crate::memory::Budgets;
 use crate::security::SecurityFlags;
@@ -28,6 +29,19 @@ pub(crate) fn read(given: &NodeFlags, matches: &ArgMatches) -> Result<Config, Se
     // `--print-config` starts no node, and scripts use its exit code to check settings.
     let checked = combine(given, matches).and_then(|flags| check(&flags));
     checked.map_err(|error| if given.print_config { SettingsError::Wrong(error.into_text()) } else { error })
+}
+
+/// Returns the settings of a node that is started with these flags, by their names. A subcommand
+/// thus finds the same directory and cluster as the node, also from variables and defaults.
+pub(crate) fn of_node(flags: &[(&str, Option<OsString>)]) -> Result<Config, String> {
+    let words = flags
+        .iter()
+        .filter_map(|(name, value)| Some(OsString::from_iter([format!("--{name}=").into(), value.clone()?])));
+    let command = NodeFlags::augment_args(Command::new("quorate-server").no_binary_name(true));
+    let matches = without_blank_variables(command).try_get_matches_from(words);
+    let matches = matches.map_err(|error| usage_error(&error))?;
+    let given = NodeFlags::from_arg_matches(&matches).map_err(|error| usage_error(&error))?;
+    read(&given, &matches).map_err(SettingsError::into_text)
 }
 
 fn combine(given: &NodeFlags, matches: &ArgMatches) -> Result<NodeFlags, SettingsError> {

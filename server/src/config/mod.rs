@@ -13,7 +13,7 @@ mod flags;
 mod founders;
 pub(crate) mod values;
 
-pub(crate) use check::{check_node_id, read};
+pub(crate) use check::{check_node_id, of_node, read};
 pub use effective::{Config, Origin};
 pub use error::SettingsError;
 pub use flags::NodeFlags;

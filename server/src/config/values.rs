@@ -7,6 +7,10 @@ use clap::builder::{EnumValueParser, PathBufValueParser, PossibleValue, TypedVal
 use clap::{Arg, Command, ValueEnum};
 use quorate_security::input;
 
+/// These variables count also when they are empty, because the node would otherwise be less
+/// protected than its operator thinks. The first is then an error; the second overrides the file.
+const NEVER_UNSET: [&str; 2] = ["QUORATE_SECRET_FILE", "QUORATE_ALLOW"];
+
 /// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub enum LogFormat {
@@ -75,6 +79,15 @@ pub(super) fn choice<T: ValueEnum + Send + Sync + 'static>() -> impl TypedValueP
 /// Parses a path, which may begin with `~`.
 pub(crate) fn path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(input::path)
+}
+
+/// Makes a parser treat empty variables as unset.
+pub(crate) fn without_blank_variables(command: Command) -> Command {
+    let command = command.mut_args(|arg| {
+        let name = arg.get_env().filter(|name| !NEVER_UNSET.iter().any(|kept| name == kept));
+        if name.is_some_and(input::is_blank_variable) { arg.env(None) } else { arg }
+    });
+    command.mut_subcommands(without_blank_variables)
 }
 
 /// Returns an error of the parser in one line, without the usage text.

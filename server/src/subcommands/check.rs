@@ -43,12 +43,13 @@ pub fn run(flags: &CheckFlags) -> Result<bool, String> {
 }
 
 pub(crate) fn report(flags: &CheckFlags, out: &mut Vec<u8>) -> Result<bool, String> {
-    let path = flags.dir.display();
+    let place = flags.path()?;
+    let path = place.display();
     let failed = |error: &dyn std::fmt::Display| format!("data directory {path}: {error}");
-    match flags.dir.metadata() {
+    match place.metadata() {
         Ok(found) if found.is_dir() => {}
         Ok(_) if flags.explain.is_some() => return Err(format!("{path}: --explain needs a data directory")),
-        Ok(found) if found.is_file() => return report_backup(&flags.dir, out).map(|()| true),
+        Ok(found) if found.is_file() => return report_backup(&place, out).map(|()| true),
         Ok(_) => return Err(format!("{path}: give a data directory, or a backup in a regular file")),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return Err(format!(
@@ -57,8 +58,8 @@ pub(crate) fn report(flags: &CheckFlags, out: &mut Vec<u8>) -> Result<bool, Stri
         }
         Err(error) => return Err(format!("{path}: {error}; check the path and its permissions")),
     }
-    let dir = ReadOnlyDir::open(&flags.dir).map_err(|error| failed(&error))?;
-    let refused = |refusal| OpenError::Refused(flags.dir.clone(), refusal).to_string();
+    let dir = ReadOnlyDir::open(&place).map_err(|error| failed(&error))?;
+    let refused = |refusal| OpenError::Refused(place.clone(), refusal).to_string();
     let founded = quorate_engine::journal::read_meta(&dir.contents).map_err(refused)?;
     if founded.is_none() {
         return Err(failed(&"no node has founded it; give the --data-dir of a node"));

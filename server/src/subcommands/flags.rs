@@ -7,7 +7,7 @@ use quorate_protocol::id::{Index, NodeId};
 use quorate_security::input;
 
 use crate::config::values::path;
-use crate::config::{check_node_id, parse_cluster};
+use crate::config::{self, Origin, check_node_id, parse_cluster};
 
 /// The flags of `quorate-server dev`.
 #[derive(Debug, Clone, Args)]
@@ -40,14 +40,27 @@ pub struct InitFlags {
 #[derive(Debug, Clone, Args)]
 pub struct CheckFlags {
     /// The data directory, or a backup file.
-    #[arg(value_name = "DIR|FILE", value_parser = path())]
-    pub dir: PathBuf,
+    #[arg(value_name = "DIR|FILE", value_parser = path(), required_unless_present = "config")]
+    pub dir: Option<PathBuf>,
+    /// The settings file of the node whose data directory is checked, if no DIR or FILE is given.
+    #[arg(long, env = "QUORATE_CONFIG", value_name = "FILE")]
+    pub config: Option<PathBuf>,
     /// Show the content of all journal entries with this index.
     #[arg(long, value_name = "INDEX")]
     pub explain: Option<Index>,
     /// Show only entries of this shard.
     #[arg(long, alias = crate::aliases::SHARD_FLAG, value_name = "N", requires = "explain")]
     pub shard: Option<u16>,
+}
+
+impl CheckFlags {
+    /// Returns the directory or the file to check.
+    pub(super) fn path(&self) -> Result<PathBuf, String> {
+        match &self.dir {
+            Some(dir) => Ok(dir.clone()),
+            None => Ok(config::of_node(&[("config", self.config.clone().map(Into::into))])?.data_dir),
+        }
+    }
 }
 
 /// The flags of `quorate-server salvage`.
@@ -68,15 +81,22 @@ pub struct RestoreFlags {
     /// The backup file, as written by `quorate snapshot save`.
     #[arg(value_name = "FILE", value_parser = path())]
     pub file: PathBuf,
+    /// The settings file of the new node, for those of --data-dir, --node-id and --initial-cluster
+    /// that are not given.
+    #[arg(long, env = "QUORATE_CONFIG", value_name = "FILE")]
+    pub config: Option<PathBuf>,
     /// The new data directory of the node. It must be empty, or must not exist.
     #[arg(long, env = "QUORATE_DATA_DIR", value_name = "DIR", value_parser = path())]
-    pub data_dir: PathBuf,
+    #[arg(required_unless_present = "config")]
+    pub data_dir: Option<PathBuf>,
     /// The id of the node in the new cluster.
     #[arg(long, env = "QUORATE_NODE_ID", value_name = "N", value_parser = input::number::<u64>)]
-    pub node_id: u64,
+    #[arg(required_unless_present = "config")]
+    pub node_id: Option<u64>,
     /// All nodes of the new cluster, as ID=HOST:PEERPORT,...; the same on all of them.
     #[arg(long, env = "QUORATE_INITIAL_CLUSTER", value_name = "SPEC")]
-    pub initial_cluster: String,
+    #[arg(required_unless_present = "config")]
+    pub initial_cluster: Option<String>,
     /// A word that makes the new cluster's id unique if one file is restored several times for the
     /// same nodes; the same on all of them.
     #[arg(long, env = "QUORATE_INITIAL_CLUSTER_TOKEN", value_name = "WORD", default_value = "")]
@@ -88,18 +108,42 @@ pub struct RestoreFlags {
     pub generation: u16,
 }
 
+/// The node whose data directory a restore creates.
+pub(super) struct NewNode {
+    pub(super) id: NodeId,
+    pub(super) data_dir: PathBuf,
+    pub(super) founders: Vec<(NodeId, String)>,
+    /// The number of shards, if the settings of the node demand one.
+    pub(super) shards: Option<u16>,
+}
+
 impl RestoreFlags {
-    /// Checks and returns the id of this node and the nodes of the new cluster.
-    ///
-    /// # Errors
-    /// Returns one line that says what to correct.
-    pub fn founders(&self) -> Result<(NodeId, Vec<(NodeId, String)>), String> {
-        let node = check_node_id(self.node_id)?;
-        let founders = parse_cluster(&self.initial_cluster, input::PEER_PORT)?;
-        if !founders.iter().any(|(id, _)| *id == node) {
-            let id = node.0;
+    /// An error is one line that says what to correct.
+    pub(super) fn new_node(&self) -> Result<NewNode, String> {
+        let (Some(data_dir), Some(id), Some(spec)) = (&self.data_dir, self.node_id, &self.initial_cluster)
+        else {
+            return self.configured_node();
+        };
+        let node = check_node_id(id)?;
+        let founders = parse_cluster(spec, input::PEER_PORT)?;
+        if !founders.iter().any(|(founder, _)| *founder == node) {
             return Err(format!("--initial-cluster does not name node {id}; add it, or correct --node-id"));
         }
-        Ok((node, founders))
+        Ok(NewNode { id: node, data_dir: data_dir.clone(), founders, shards: None })
+    }
+
+    fn configured_node(&self) -> Result<NewNode, String> {
+        let config = config::of_node(&[
+            ("config", self.config.clone().map(Into::into)),
+            ("data-dir", self.data_dir.clone().map(Into::into)),
+            ("node-id", self.node_id.map(|id| id.to_string().into())),
+            ("initial-cluster", self.initial_cluster.clone().map(Into::into)),
+        ])?;
+        let Origin::Founded(founders) = config.origin else {
+            return Err("a restore founds a cluster, but these settings have `join`; replace it by `initial-cluster`, or \
+                        let this node join with an empty directory when the restored nodes run"
+                .to_owned());
+        };
+        Ok(NewNode { id: config.node, data_dir: config.data_dir, founders, shards: config.shards })
     }
 }

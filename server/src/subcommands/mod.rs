@@ -32,15 +32,16 @@ pub enum Subcommand {
 }
 
 impl Subcommand {
-    /// Checks the flags, before anything is read or written.
+    /// Checks the flags, before any data is read or written.
     ///
     /// # Errors
     /// Returns one line that says what to correct.
     pub fn check_flags(&self) -> Result<(), String> {
         match self {
-            Self::Dev(_) | Self::Check(_) | Self::Salvage(_) => Ok(()),
+            Self::Dev(_) | Self::Salvage(_) => Ok(()),
+            Self::Check(flags) => flags.path().map(drop),
             Self::Init(flags) => NodeAddress::parse_list(&flags.nodes).map(drop),
-            Self::Restore(flags) => flags.founders().map(drop),
+            Self::Restore(flags) => flags.new_node().map(drop),
         }
     }
 

@@ -22,7 +22,7 @@ use quorate_protocol::id::{Boot, ClusterId, Identity, NodeId, ShardId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::backup_reader::{Backup, load};
-use super::flags::RestoreFlags;
+use super::flags::{NewNode, RestoreFlags};
 use super::progress;
 use crate::config::founders_spec;
 use crate::storage::{OpenError, RestoreTarget};
@@ -48,13 +48,14 @@ pub fn run(flags: &RestoreFlags) -> Result<(), String> {
 }
 
 fn restore(flags: &RestoreFlags, out: &mut Vec<u8>) -> Result<(), String> {
-    let (node, founders) = flags.founders()?;
+    let NewNode { id: node, data_dir, founders, shards } = flags.new_node()?;
     let backup = Backup::open(&flags.file)?;
+    check_shards(shards, backup.head.shards)?;
     let generation = flags.generation;
     let spec = founders_spec(&founders);
     let meta = new_meta(flags, &backup, node, founders)?;
-    let mut directory = RestoreTarget::begin(&flags.data_dir).map_err(|error| error.to_string())?;
-    let failed = |error| write_error(&flags.data_dir, error);
+    let mut directory = RestoreTarget::begin(&data_dir).map_err(|error| error.to_string())?;
+    let failed = |error| write_error(&data_dir, error);
     let write = |out: &mut Vec<u8>, line: String| out.extend(format!("{line}\n").bytes());
     backup.describe(&flags.file).into_iter().for_each(|line| write(out, line));
     let (mut records, mut bytes, mut has_large_ids) = (Vec::new(), 0, false);
@@ -106,7 +107,7 @@ fn restore(flags: &RestoreFlags, out: &mut Vec<u8>) -> Result<(), String> {
         write(out, LARGE_IDS.to_owned());
     }
     write(out, generation_warning(generation));
-    let (dir, id, cluster) = (flags.data_dir.display(), node.0, meta.cluster.0);
+    let (dir, id, cluster) = (data_dir.display(), node.0, meta.cluster.0);
     write(
         out,
         format!(
@@ -116,6 +117,15 @@ fn restore(flags: &RestoreFlags, out: &mut Vec<u8>) -> Result<(), String> {
         ),
     );
     Ok(())
+}
+
+fn check_shards(wanted: Option<u16>, saved: u16) -> Result<(), String> {
+    match wanted {
+        Some(wanted) if wanted != saved => Err(format!(
+            "the backup has {saved} shards, so the node would not start with `shards = {wanted}`; remove that setting"
+        )),
+        _ => Ok(()),
+    }
 }
 
 fn generation_warning(generation: u16) -> String {

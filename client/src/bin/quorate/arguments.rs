@@ -179,7 +179,8 @@ pub(crate) enum Snapshot {
     /// restore).
     #[command(disable_help_flag = true)]
     Restore {
-        /// FILE --data-dir DIR --node-id N --initial-cluster ID=HOST:PEERPORT,...; see --help.
+        /// FILE --config SETTINGS, or FILE --data-dir DIR --node-id N --initial-cluster SPEC; see
+        /// --help.
         #[arg(value_name = "ARGS", trailing_var_arg = true, allow_hyphen_values = true)]
         words: Vec<OsString>,
     },

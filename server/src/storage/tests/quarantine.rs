@@ -151,7 +151,12 @@ fn a_snapshot_that_cannot_be_loaded_is_refused_and_not_changed() {
     let scratch = scratch("unloadable");
     let name = create_unloadable_dir(&scratch, &founding(2));
     let before = files_of(&scratch.0);
-    let flags = crate::subcommands::flags::CheckFlags { dir: scratch.0.clone(), explain: None, shard: None };
+    let flags = crate::subcommands::flags::CheckFlags {
+        dir: Some(scratch.0.clone()),
+        config: None,
+        explain: None,
+        shard: None,
+    };
     let checked = crate::subcommands::check::report(&flags, &mut Vec::new()).unwrap_err();
     let started = crate::node::open(&scratch.0, &founding(2), settings).map(|_| ()).unwrap_err();
     for refused in [checked, started] {
