@@ -124,3 +124,23 @@ fn at_the_prompt_ctrl_c_ends_only_the_wait() {
     prompt.enter("quit");
     assert_eq!(prompt.exit_code(), Some(0));
 }
+
+#[test]
+fn redrive_of_a_topic_names_the_topic_of_its_dead_letters() {
+    let cluster = Cluster::start(1);
+    let mut client = cluster.client(1);
+    assert_eq!(client.ask("QSET mails DLQ failed"), "+OK");
+    for (topic, dlq) in [("jobs", "jobs.dlq"), ("mails", "failed")] {
+        let id = client.ask(&format!("PUB {topic} work"));
+        client.ask_all(&format!("FETCH {topic}\nNACK {topic} {id} DEAD"));
+        let piped = run(&mut quorate_command(&cluster, 1, &[]), &format!("redrive {topic}"));
+        for output in [piped, quorate(&cluster, 1, &["REDRIVE", topic])] {
+            assert_eq!((output.code, output.out.as_str()), (Some(0), "0\n"));
+            assert!(output.err.ends_with(&format!("holds 1; use REDRIVE {dlq}\n")), "{output:?}");
+        }
+        for (name, moved) in [(dlq, "1\n"), (dlq, "0\n"), (topic, "0\n")] {
+            let output = quorate(&cluster, 1, &["REDRIVE", name]);
+            assert_eq!((output.out.as_str(), output.err.as_str()), (moved, ""));
+        }
+    }
+}

@@ -11,10 +11,12 @@ use quorate_protocol::live_messages::{ChannelKind, ChannelNames, LiveCommand};
 use quorate_protocol::op::{Op, Sub};
 use quorate_protocol::reply::Reply;
 use quorate_security::Login;
+use tokio::time::timeout;
 
-use crate::connection::Cluster;
+use crate::connection::{Cluster, NODE_TIMEOUT};
 use crate::ctrl_c::CtrlC;
 use crate::error::{CliError, INTERRUPTED};
+use crate::fields::{bytes_in, number_in};
 use crate::output::Screen;
 use crate::waiting;
 
@@ -81,6 +83,17 @@ pub(crate) async fn send(
         Ok(Command::Connection(ConnectionCommand::Hello { auth: Some(_), .. })) => {
             return Err(CliError::usage("log in with AUTH user password, or start `quorate` with --url"));
         }
+        Ok(Command::Op(Op::Redrive(topic))) => {
+            let client = ctrl_c.run(cluster.client()).await?;
+            let moved = ctrl_c.run(client.call(words)).await?;
+            if moved == Reply::Int(0)
+                && let Some(Ok(Some(hint))) =
+                    ctrl_c.unless_pressed(timeout(NODE_TIMEOUT, redrive_hint(&client, topic))).await
+            {
+                screen.note(&hint);
+            }
+            moved
+        }
         Ok(Command::Op(_) | Command::Script(_)) => {
             ctrl_c.run(async { cluster.client().await?.call(words).await }).await?
         }
@@ -91,6 +104,19 @@ pub(crate) async fn send(
     };
     screen.reply(&reply);
     Ok(())
+}
+
+/// Returns a hint if the dead letters of `topic` wait in another topic.
+async fn redrive_hint(client: &Client, topic: Bytes) -> Option<String> {
+    let info = async |topic: Bytes| client.call(["QINFO".into(), topic]).await.ok();
+    let dlq = match info(topic.clone()).await? {
+        // A topic without messages and settings does not exist.
+        Reply::Nil => [&topic[..], b".dlq"].concat(),
+        info => bytes_in(&info, "dlq").to_vec(),
+    };
+    let count = number_in(&info(dlq.clone().into()).await?, "messages").filter(|count| *count > 0)?;
+    let dlq = String::from_utf8_lossy(&dlq).escape_debug().to_string();
+    Some(format!("REDRIVE takes the topic of the dead letters, and {dlq} holds {count}; use REDRIVE {dlq}"))
 }
 
 /// Reads the words of a valid `AUTH [user] password`.
