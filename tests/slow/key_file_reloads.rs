@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
-use quorate_security::{ROOT_NAME, Secret, Trust, trusting};
+use quorate_security::{Algorithm, ROOT_NAME, Secret, Trust, trusting};
 use quorate_tests::support::metrics::metric;
 use quorate_tests::support::own_certificate::CertificateFiles;
 use quorate_tests::support::raw_connection::Socket;
@@ -41,10 +41,12 @@ fn rotate(cluster: &mut Cluster, lines: &[&Secret]) {
 }
 
 #[test]
-fn the_secret_is_rotated_under_load() {
+fn the_secret_is_rotated_from_p256_to_p384_under_load() {
     const PASSWORD: &str = "the-password-of-the-application";
-    let mut cluster = Cluster::start_secured(3);
-    let (old, new) = (cluster.secret_file().secret().clone(), Secret::generate());
+    let mut cluster = Cluster::plan(3);
+    cluster.secret = Some(SecretFile::generate_for(Algorithm::P256));
+    let (old, new) = (cluster.secret_file().secret().clone(), Secret::generate_for(Algorithm::P384));
+    cluster.spawn_all();
     let (ca, secret) = (cluster.secret_file().ca_path(), cluster.secret_file().path());
     assert_eq!(cluster.root(1).ask(&format!("ACL SETUSER app on >{PASSWORD} ~app:* +@all")), "+OK");
     let mut loads = [
@@ -103,7 +105,7 @@ fn a_broken_secret_file_keeps_the_old_secret() {
     replace_file(&path, "");
     assert_logged("is not valid: it is empty");
     replace_file(&path, &(new.to_file_text() + &old.to_file_text()[..40]));
-    assert_logged("line 2 has 40 digits");
+    assert_logged("line 2 has 35 digits");
     fs::remove_file(&path).unwrap();
     assert_logged("No such file");
     let url = format!("quorate://root:{}@{}", old.root_password(), cluster.address(1));

@@ -5,7 +5,7 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use quorate_security::Secret;
+use quorate_security::{Algorithm, Secret};
 
 use super::scratch::Scratch;
 
@@ -20,8 +20,14 @@ impl SecretFile {
     /// Writes a random secret.
     #[must_use]
     pub fn generate() -> Self {
+        Self::generate_for(Algorithm::default())
+    }
+
+    /// Writes a random secret of this algorithm. Release 0.2.0 reads only `P256`.
+    #[must_use]
+    pub fn generate_for(algorithm: Algorithm) -> Self {
         let mut this = Self { scratch: Scratch::new(), secret: Secret::generate() };
-        this.replace(&[&Secret::generate()]);
+        this.replace(&[&Secret::generate_for(algorithm)]);
         this
     }
 

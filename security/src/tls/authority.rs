@@ -1,20 +1,21 @@
 //! A certificate authority (CA) that is derived from the secret.
 //!
-//! Its certificate has the same bytes wherever it is made, because p256 signs deterministically
+//! Its certificate has the same bytes wherever it is made, because it is signed deterministically
 //! (RFC 6979). All certificates are valid from 1970 to 9999, so a wrong clock refuses none.
 
 use aws_lc_rs::digest::{SHA256, digest};
 use p256::ecdsa::signature::Signer;
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SignatureAlgorithm, date_time_ymd,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PublicKeyData as _, SignatureAlgorithm,
+    date_time_ymd,
 };
 use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::CertifiedKey;
 
 use super::provider::provider;
 use super::random::hex;
-use super::seed::Seed;
+use super::seed::{Seed, SigningKey};
 use crate::error::Error;
 
 /// Who trusts a CA. The two have different keys, so neither's certificates pass for the other's.
@@ -64,7 +65,7 @@ impl Authority {
             Audience::Peers => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
             Audience::Clients => vec![ExtendedKeyUsagePurpose::ServerAuth],
         };
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+        let key = KeyPair::generate_for(self.key.algorithm())?;
         let certificate = params.signed_by(&key, &Issuer::from_params(&self.params, &self.key))?;
         let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
         Ok(CertifiedKey::from_der(vec![certificate.into()], key, &provider())?)
@@ -79,16 +80,19 @@ fn set_subject_and_validity(params: &mut CertificateParams, common_name: &str) {
     params.not_after = date_time_ymd(9999, 1, 1);
 }
 
-/// Lets rcgen sign with a key of p256. The signatures of AWS-LC are not deterministic.
+/// Lets rcgen sign with a key of p256 or p384. The signatures of AWS-LC are not deterministic.
 struct DerivedKey {
-    private: p256::ecdsa::SigningKey,
+    private: SigningKey,
     /// The uncompressed point.
     public: Vec<u8>,
 }
 
 impl DerivedKey {
-    fn new(private: p256::ecdsa::SigningKey) -> DerivedKey {
-        let public = private.verifying_key().to_sec1_point(false).as_bytes().to_vec();
+    fn new(private: SigningKey) -> DerivedKey {
+        let public = match &private {
+            SigningKey::P256(key) => key.verifying_key().to_sec1_point(false).as_bytes().to_vec(),
+            SigningKey::P384(key) => key.verifying_key().to_sec1_point(false).as_bytes().to_vec(),
+        };
         DerivedKey { private, public }
     }
 }
@@ -99,14 +103,23 @@ impl rcgen::PublicKeyData for DerivedKey {
     }
 
     fn algorithm(&self) -> &'static SignatureAlgorithm {
-        &PKCS_ECDSA_P256_SHA256
+        match self.private {
+            SigningKey::P256(_) => &PKCS_ECDSA_P256_SHA256,
+            SigningKey::P384(_) => &PKCS_ECDSA_P384_SHA384,
+        }
     }
 }
 
 impl rcgen::SigningKey for DerivedKey {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
-        let signature: p256::ecdsa::Signature =
-            self.private.try_sign(message).map_err(|_| rcgen::Error::RemoteKeyError)?;
-        Ok(signature.to_der().as_bytes().to_vec())
+        let der = match &self.private {
+            SigningKey::P256(key) => {
+                key.try_sign(message).map(|signature: p256::ecdsa::Signature| signature.to_der().to_bytes())
+            }
+            SigningKey::P384(key) => {
+                key.try_sign(message).map(|signature: p384::ecdsa::Signature| signature.to_der().to_bytes())
+            }
+        };
+        der.map(Vec::from).map_err(|_| rcgen::Error::RemoteKeyError)
     }
 }

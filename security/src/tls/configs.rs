@@ -1,7 +1,7 @@
 //! The TLS settings of nodes and clients.
 //!
 //! No session is resumed. A resumed session skips the certificates, so it could outlive the secret
-//! or the CA that admitted it. Connections are long-lived, and a signature with P-256 is cheap.
+//! or the CA that admitted it. Connections are long-lived, and a signature with ECDSA is cheap.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -3,6 +3,7 @@
 //! A [`Secret`] yields root's password and two certificate authorities (CAs): one that nodes trust,
 //! and one that clients trust. Each node signs its own certificates with them, in memory.
 
+mod algorithm;
 mod authority;
 mod configs;
 mod dialer;
@@ -15,6 +16,7 @@ mod secret;
 mod seed;
 mod stream;
 
+pub use algorithm::Algorithm;
 pub use configs::{Trust, client_port_config, peer_configs, peer_verifier, trusting};
 pub use dialer::Dialer;
 pub use names::{PEER_NAME, ROOT_NAME, certificate_name};

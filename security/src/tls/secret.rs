@@ -5,12 +5,13 @@ use std::path::Path;
 
 use aws_lc_rs::digest::{SHA256, digest};
 
+use super::algorithm::Algorithm;
 use super::authority::{Audience, Authority};
 use super::files;
 use super::seed::Seed;
 use crate::error::Error;
 
-/// One line of 64 hex digits, or two during a rotation. The first signs, and both are accepted.
+/// One line, or two during a rotation. The first signs, and both are accepted.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret {
     first: Seed,
@@ -20,7 +21,12 @@ pub struct Secret {
 impl Secret {
     /// Makes a random secret of one line.
     pub fn generate() -> Secret {
-        Secret { first: Seed::generate(), second: None }
+        Secret::generate_for(Algorithm::default())
+    }
+
+    /// Like `generate`, for the CAs of this algorithm.
+    pub fn generate_for(algorithm: Algorithm) -> Secret {
+        Secret { first: Seed::generate(algorithm), second: None }
     }
 
     /// Parses the content of a secret file. Empty lines and white space around a line are ignored.
@@ -57,7 +63,7 @@ impl Secret {
 
     /// Returns the content of a secret file with this secret.
     pub fn to_file_text(&self) -> String {
-        self.seeds().map(|seed| seed.to_hex() + "\n").collect()
+        self.seeds().map(|seed| seed.to_line() + "\n").collect()
     }
 
     /// Returns root's password by the first line.
@@ -97,8 +103,8 @@ impl Secret {
 
 fn invalid(what: &str, fault: &str) -> Error {
     Error(format!(
-        "{what} is not valid: {fault}. It must be a line of 64 hex digits, as from `quorate secret new`, \
-         or two such lines"
+        "{what} is not valid: {fault}. It must be a line of 64 hex digits, with or without `p384:` before them, \
+         as from `quorate secret new`, or two such lines"
     ))
 }
 
@@ -145,6 +151,20 @@ mod tests {
         assert_eq!(Secret::parse(LINE).unwrap().client_ca_pem(), include_str!("test_vector_ca.pem"));
     }
 
+    /// The fingerprints were computed with Python's `cryptography`.
+    #[test]
+    fn a_line_names_its_algorithm() {
+        let named = |name| Secret::parse(&format!("{name}{LINE}")).unwrap();
+        let secret = named("p384:");
+        assert_eq!(secret.signer(Audience::Peers).fingerprint, "2fbd7c2421ad43d8");
+        assert_eq!(secret.fingerprints(), ["9d5dd08a3ad59b5d"]);
+        assert_eq!(secret.client_ca_pem(), include_str!("test_vector_ca_p384.pem"));
+        assert_eq!(secret.root_password(), named("").root_password());
+        assert_eq!(named("P-384: ").to_file_text(), format!("p384:{LINE}\n"));
+        assert_eq!(named("p256:"), named(""));
+        assert!(Secret::is_given_as(Path::new(&format!("p384:{LINE}"))));
+    }
+
     #[test]
     fn editors_do_not_change_a_secret() {
         let upper = LINE.to_uppercase();
@@ -170,6 +190,8 @@ mod tests {
     fn errors_name_the_line_but_never_show_it() {
         for (text, fault) in [
             (" \n".to_owned(), "it is empty"),
+            (format!("p521:{LINE}"), "line 1 names an unknown algorithm"),
+            (format!("{LINE}:p384"), "line 1 names an unknown algorithm"),
             (LINE[1..].to_owned(), "line 1 has 63 digits"),
             (format!("{LINE}\n\n{LINE}0"), "line 3 has 65 digits"),
             (format!("+{}", &LINE[1..]), "line 1 has a character that is no hex digit"),

@@ -41,7 +41,9 @@ fn fails(command: &mut Command, code: i32, why: &str) -> String {
 #[test]
 fn a_secret_is_made_and_its_ca_and_password_are_printed() {
     let [first, second] = [(); 2].map(|()| stdout(quorate("secret new").env("QUORATE_URL", "stray")));
-    assert!(first.len() == 65 && first != second, "{first}");
+    assert!(first.starts_with("p384:") && first.len() == 70 && first != second, "{first}");
+    assert_eq!(stdout(&mut quorate("secret new --algorithm p256")).len(), 65);
+    fails(&mut quorate("secret new --algorithm rsa"), 2, "p256 and p384");
     let mut file = SecretFile::generate();
     let lines = [first, second].map(|line| Secret::parse(&line).expect("a valid secret"));
     file.replace(&[&lines[0], &lines[1]]);

@@ -11,7 +11,9 @@ use crate::output::Screen;
 
 pub(crate) fn run(screen: &Screen, verb: &SecretVerb) -> Result<ExitCode, CliError> {
     let (field, text) = match verb {
-        SecretVerb::New => ("secret", Secret::generate().to_file_text()),
+        SecretVerb::New { algorithm } => {
+            ("secret", Secret::generate_for(algorithm.unwrap_or_default()).to_file_text())
+        }
         SecretVerb::Ca { file } => ("ca", Secret::read(file)?.client_ca_pem()),
         SecretVerb::Password { file } => ("password", Secret::read(file)?.root_password()),
     };
