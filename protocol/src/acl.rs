@@ -10,6 +10,7 @@ use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
+use crate::feature_level::{FeatureLevel, LevelChange};
 use crate::limits::{USER_COMMAND_RULES_MAX, USER_PASSWORDS_MAX, USER_PATTERNS_MAX};
 use crate::reply::{Code, Failure};
 use crate::wire::{Malformed, Wire};
@@ -21,6 +22,37 @@ pub const ROOT: &str = "root";
 pub const DEFAULT_USER: &str = "default";
 /// The name of a `CommandRule` that covers every command.
 pub const ALL_COMMANDS: &str = "@all";
+
+/// The commands of `@connection` and `@transaction` need no rule. They concern only the own
+/// connection, and client libraries send them without being asked.
+pub(crate) const CONNECTION: &[&str] = &[
+    "AUTH",
+    "COMMAND",
+    "ECHO",
+    "HELLO",
+    "HELP",
+    "PING",
+    "QUIT",
+    "READY",
+    "RESET",
+    "SELECT",
+    "SESSION",
+    "TIME",
+    "ACL|CAT",
+    "ACL|GENPASS",
+    "ACL|WHOAMI",
+    "CLIENT|CACHING",
+    "CLIENT|GETNAME",
+    "CLIENT|GETREDIR",
+    "CLIENT|ID",
+    "CLIENT|INFO",
+    "CLIENT|SETINFO",
+    "CLIENT|SETNAME",
+    "CLIENT|TRACKING",
+    "CLIENT|TRACKINGINFO",
+    "SLOWLOG|HELP",
+];
+pub(crate) const TRANSACTION: &[&str] = &["DISCARD", "EXEC", "MULTI", "UNWATCH", "WATCH"];
 
 /// The SHA-256 of a password. A comparison takes constant time, and `Debug` shows nothing.
 #[derive(Clone, Copy)]
@@ -147,6 +179,28 @@ wire_struct! {
         pub allows: bool,
         /// `command`, `command|subcommand` or `@category`, in lower case.
         pub name: String,
+    }
+}
+
+impl CommandRule {
+    /// Returns true if the rule forbids even commands that need no rule. `-@all`, `-acl`, `-client`
+    /// and `-slowlog` do not, because stored users rely on that.
+    pub(crate) fn restricts_connections(&self) -> bool {
+        let name = self.name.as_str();
+        let command = name.split_once('|').map_or(name, |(command, _)| command);
+        let is_named =
+            |listed: &&str| listed.eq_ignore_ascii_case(name) || listed.eq_ignore_ascii_case(command);
+        !self.allows
+            && (["@connection", "@transaction", "@fast", "@slow"].contains(&name)
+                || CONNECTION.iter().chain(TRANSACTION).any(is_named))
+    }
+
+    /// The first level at which all nodes give the rule the same meaning. A name that covers no
+    /// command has no effect in any release.
+    pub(crate) fn level(&self) -> FeatureLevel {
+        let is_new =
+            self.restricts_connections() || ["@bitmap", "@fast", "@slow"].contains(&self.name.as_str());
+        if is_new { LevelChange::RedisRules } else { LevelChange::Users }.level()
     }
 }
 

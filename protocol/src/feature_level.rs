@@ -71,6 +71,9 @@ pub enum LevelChange {
     MoreClientSessions,
     /// A node reports that live messages of another node wait in its backlog.
     BacklogsReported,
+    /// Rules about commands can name `@fast`, `@slow` and `@bitmap`, and can forbid the commands
+    /// of connections and transactions.
+    RedisRules,
 }
 
 impl LevelChange {
@@ -99,6 +102,7 @@ impl LevelChange {
             | Self::WaitingReads
             | Self::MoreClientSessions
             | Self::BacklogsReported => FeatureLevel(2),
+            Self::RedisRules => FeatureLevel(3),
         }
     }
 }

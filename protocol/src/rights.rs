@@ -62,10 +62,7 @@ impl Rights {
     /// Evaluates the rules of a user for the commands of this release.
     #[must_use]
     pub fn of(user: &User) -> Self {
-        let allows = |verb: Verb| {
-            let last_rule = || user.commands.iter().rfind(|rule| verb.is_covered_by(&rule.name));
-            verb.is_always_allowed() || last_rule().is_some_and(|rule| rule.allows)
-        };
+        let allows = |verb: Verb| verb.is_allowed_by(&user.commands);
         let mut commands =
             vec![false; TABLE.iter().map(|spec| usize::from(spec.number) + 1).max().unwrap_or(0)];
         let mut exceptions = Vec::new();
@@ -134,10 +131,7 @@ impl Rights {
     pub fn permit(&self, spec: &'static Spec, args: &[Bytes], command: &mut Command) -> Result<(), Denial> {
         let argument = args.first().map(|word| &word[..]);
         let verb = || Verb::of(spec, argument).name();
-        if !self.may_run(spec, argument) {
-            let text = format!("User {} has no permissions to run the '{}' command", self.user, verb());
-            return Err(denial(Lack::Command, verb(), text));
-        }
+        self.check_verb(spec, argument)?;
         let administrator = || self.check_administrator(verb);
         match command {
             Command::Op(op) => {
@@ -175,6 +169,24 @@ impl Rights {
             ) => {}
         }
         Ok(())
+    }
+
+    /// Checks the commands that a binary EXEC stands for.
+    ///
+    /// # Errors
+    /// If the user lacks the right to one of them.
+    pub fn check_transaction(&self, watches: bool) -> Result<(), Denial> {
+        let names = ["MULTI", "EXEC"].into_iter().chain(watches.then_some("WATCH"));
+        names.filter_map(|name| find(name.as_bytes())).try_for_each(|spec| self.check_verb(spec, None))
+    }
+
+    fn check_verb(&self, spec: &'static Spec, argument: Option<&[u8]>) -> Result<(), Denial> {
+        if self.may_run(spec, argument) {
+            return Ok(());
+        }
+        let verb = Verb::of(spec, argument).name();
+        let text = format!("User {} has no permissions to run the '{verb}' command", self.user);
+        Err(denial(Lack::Command, verb, text))
     }
 
     fn check_connection(

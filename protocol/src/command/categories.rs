@@ -1,16 +1,17 @@
 //! The categories of commands, and the commands that a rule of ACL SETUSER covers.
 //!
-//! Invariant: a command is in `ALWAYS` only if it is listed there. So a new command is forbidden to
-//! each user whose rules do not cover it.
+//! Invariant: only the commands in `CONNECTION` and `TRANSACTION` need no rule. So a new command is
+//! forbidden to each user whose rules do not cover it.
 
 use bytes::Bytes;
 
 use super::argument_reader::failure;
+use super::redis_names;
 use super::table::{Family, Flags, Spec, TABLE};
-use crate::acl::{ALL_COMMANDS, CommandRule, UserRule};
+use crate::acl::{ALL_COMMANDS, CONNECTION, CommandRule, TRANSACTION, UserRule};
 use crate::reply::{Code, Failure};
 
-/// The categories, without `@`.
+/// The categories that have commands, without `@`.
 pub const CATEGORIES: &[&str] = &[
     "all",
     "read",
@@ -25,40 +26,19 @@ pub const CATEGORIES: &[&str] = &[
     "connection",
     "admin",
     "dangerous",
+    "bitmap",
+    "fast",
+    "slow",
 ];
 
-/// Every user may use the commands of these categories. They concern only the own connection, and
-/// client libraries send them without being asked.
-const ALWAYS: [&str; 2] = ["connection", "transaction"];
+/// All categories that a rule may name.
+pub fn category_names() -> impl Iterator<Item = &'static str> {
+    CATEGORIES.iter().copied().chain(redis_names::EMPTY_CATEGORIES.split(' '))
+}
 
-const CONNECTION: &[&str] = &[
-    "AUTH",
-    "COMMAND",
-    "ECHO",
-    "HELLO",
-    "HELP",
-    "PING",
-    "QUIT",
-    "READY",
-    "RESET",
-    "SELECT",
-    "SESSION",
-    "TIME",
-    "ACL|CAT",
-    "ACL|GENPASS",
-    "ACL|WHOAMI",
-    "CLIENT|CACHING",
-    "CLIENT|GETNAME",
-    "CLIENT|GETREDIR",
-    "CLIENT|ID",
-    "CLIENT|INFO",
-    "CLIENT|SETINFO",
-    "CLIENT|SETNAME",
-    "CLIENT|TRACKING",
-    "CLIENT|TRACKINGINFO",
-    "SLOWLOG|HELP",
-];
-const TRANSACTION: &[&str] = &["DISCARD", "EXEC", "MULTI", "UNWATCH", "WATCH"];
+/// No rule forbids these. Redis exempts those that it has, too.
+const ALWAYS: &[&str] = &["AUTH", "HELLO", "HELP", "QUIT", "READY", "RESET", "SESSION"];
+const BITMAP: &[&str] = &["BITCOUNT", "GETBIT", "SETBIT"];
 /// These commands on keys work on any type in Redis. All others are in `string`.
 const KEYSPACE: &[&str] = &[
     "CACHEINFO",
@@ -110,12 +90,14 @@ const SUBCOMMANDS: &[(&str, &[&str])] = &[
             "TRACKINGINFO",
         ],
     ),
+    ("COMMAND", &["COUNT", "DOCS", "INFO", "LIST"]),
     ("CONFIG", &["GET", "SET"]),
     ("MEMBER", &["ADD", "CANCEL", "DRAIN", "REMOVE"]),
     ("MEMORY", &["USAGE"]),
     ("OBJECT", &["ENCODING"]),
     ("PUBSUB", &["CHANNELS", "NUMPAT", "NUMSUB", "SHARDCHANNELS", "SHARDNUMSUB"]),
     ("SCRIPT", &["EXISTS", "FLUSH", "LOAD"]),
+    ("SELECT", &["0"]),
     ("SLOWLOG", &["GET", "HELP", "LEN", "RESET"]),
     ("SNAPSHOT", &["LIST", "READ"]),
 ];
@@ -164,10 +146,31 @@ impl Verb {
         self.subcommand.map_or(name.to_owned(), |subcommand| format!("{name}|{subcommand}")).to_lowercase()
     }
 
-    /// Returns true if every user may use it.
+    /// Returns true if a user with these rules may use it. The last rule about it decides.
     #[must_use]
-    pub fn is_always_allowed(self) -> bool {
-        ALWAYS.iter().any(|category| self.is_in(category))
+    pub fn is_allowed_by(self, rules: &[CommandRule]) -> bool {
+        let needs_no_rule = self.is_in("connection") || self.is_in("transaction");
+        let decides = |rule: &&CommandRule| match rule.allows {
+            true => self.is_covered_by(&rule.name),
+            false => self.is_forbidden_with(&rule.name) && (!needs_no_rule || rule.restricts_connections()),
+        };
+        self.is_always_allowed() || rules.iter().rfind(decides).map_or(needs_no_rule, |rule| rule.allows)
+    }
+
+    fn is_always_allowed(self) -> bool {
+        ALWAYS.contains(&self.spec.name)
+    }
+
+    /// `-@category` must leave no way to do what it forbids in Redis, so it can cover more than
+    /// `+@category`.
+    fn is_forbidden_with(self, rule: &str) -> bool {
+        self.is_covered_by(rule)
+            || match rule {
+                "@connection" => self.spec.name == "CLIENT",
+                "@fast" => self.spec.name == "GETV",
+                "@slow" => self.is_in("dangerous"),
+                _ => false,
+            }
     }
 
     /// Returns true if a rule with this name (`CommandRule::name`) is about this verb.
@@ -206,21 +209,27 @@ impl Verb {
             "connection" => is_listed(CONNECTION),
             "admin" => is_listed(ADMIN) && !is_listed(CONNECTION),
             "dangerous" => is_listed(DANGEROUS) || self.is_in("admin"),
+            "bitmap" => is_listed(BITMAP),
+            "fast" => redis_names::is_fast(self.spec.name),
+            "slow" => redis_names::is_slow(self.spec.name),
             _ => false,
         }
     }
 }
 
-/// Refuses a rule of ACL SETUSER that would have no effect on any command. The error does not show
-/// the rule, which may be a password without its `>`. `words` are the rules as they were sent.
+/// Refuses a rule of ACL SETUSER that has no effect here, unless Redis knows it. The error does not
+/// show the rule, which may be a password without its `>`. `words` are the rules as sent.
 pub(super) fn check_command_rules(rules: &[UserRule], words: &[Bytes]) -> Result<(), Failure> {
     for rule in rules {
         let UserRule::Commands(CommandRule { allows, name }) = rule else { continue };
+        if redis_names::is_known(name) {
+            continue;
+        }
         let mut covered = Verb::all().filter(|verb| verb.is_covered_by(name)).peekable();
         let why = if covered.peek().is_none() {
             "unknown command or category; HELP lists the commands, and ACL CAT lists the categories"
         } else if !allows && covered.all(Verb::is_always_allowed) {
-            "every user may use the commands in @connection and @transaction; leave this rule out"
+            "every user may use this command; leave this rule out"
         } else {
             continue;
         };

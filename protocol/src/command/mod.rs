@@ -22,6 +22,7 @@ mod live_messages;
 mod locks;
 mod parsed;
 mod queues;
+mod redis_names;
 mod redis_types;
 mod request;
 mod scripts;
@@ -31,7 +32,7 @@ mod waiting_reads;
 
 pub use argument_reader::Words;
 pub use binary_transaction::ExecArgs;
-pub use categories::{CATEGORIES, Verb};
+pub use categories::{CATEGORIES, Verb, category_names};
 pub use client_tracking::{Track, Tracks};
 pub use docs::{command_count, command_docs, command_info, command_list, help, markdown};
 pub use parsed::{

@@ -65,8 +65,19 @@ pub fn parse_as(spec: &'static Spec, rest: &[Bytes]) -> Result<Command, Failure>
 /// in Redis.
 const SHOWN_BYTES_MAX: usize = 128;
 
+/// Shows a word up to what may be a password or a hash: the request may be a misspelt ACL SETUSER,
+/// or a line of an ACL file.
+fn shown(word: &Bytes) -> String {
+    let word = &word[..word.len().min(SHOWN_BYTES_MAX)];
+    let begins_password =
+        |at: &usize| b"><#!".contains(&word[*at]) && word[..*at].last().is_none_or(u8::is_ascii_whitespace);
+    match (0..word.len()).find(begins_password) {
+        Some(at) if at + 1 < word.len() => format!("{}...", word[..=at].escape_ascii()),
+        _ => word.escape_ascii().to_string(),
+    }
+}
+
 fn unknown(verb: &Bytes, rest: &[Bytes]) -> Failure {
-    let shown = |bytes: &Bytes| bytes[..bytes.len().min(SHOWN_BYTES_MAX)].escape_ascii().to_string();
     let name = shown(verb);
     if let Some(alternative) = table::alternative(verb) {
         let text = format!("{} is not implemented yet; {alternative}", name.to_ascii_uppercase());

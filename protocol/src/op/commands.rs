@@ -319,7 +319,7 @@ commands! {
         DeleteScripts = 69, "SCRIPT", FIRST => write(Cluster, Frees).holds(256);
         /// Creates or changes a user. A node that is short of memory accepts this too, because it
         /// may take a right away.
-        SetUser(op: SetUser) = 79, "ACL", LevelChange::Users.level() =>
+        SetUser(op: SetUser) = 79, "ACL", op.level() =>
             write(Cluster, Frees).holds(256 + op.rules.len() * (64 + USER_PATTERN_BYTES_MAX))
                 .wait_ms(USER_CHANGE_TIMEOUT);
         /// Deletes users.

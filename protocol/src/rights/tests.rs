@@ -111,6 +111,35 @@ fn the_last_rule_about_a_command_decides() {
 }
 
 #[test]
+fn only_some_rules_forbid_the_commands_of_a_connection() {
+    check(
+        "-@all -client -acl -slowlog -auth",
+        "PING, MULTI, CLIENT ID, ACL WHOAMI, SLOWLOG HELP, AUTH x",
+        "INFO",
+    );
+    check(
+        "~* &* +@all -@connection +ping",
+        "PING, HELLO, SESSION OPEN, MULTI",
+        "ECHO x, CLIENT ID, CLIENT LIST",
+    );
+    check(
+        "~* &* +@connection -command|docs -select +select|0",
+        "COMMAND, SELECT 0",
+        "COMMAND DOCS, SELECT 1, CLIENT LIST",
+    );
+}
+
+#[test]
+fn the_categories_of_redis_open_no_command_of_quorate() {
+    check(
+        "~* &* +@fast +@slow +@blocking +@list +@stream",
+        "GET k, SET k v",
+        "LOCK l, FETCH t, PUB t m, SNAPSHOT",
+    );
+    check("~* &* +@all -@fast -@slow -@blocking", "LOCK l, FETCH t", "GETV k, SNAPSHOT, MEMBER DRAIN 1");
+}
+
+#[test]
 fn owners_belong_to_a_user_without_all_names() {
     for (line, qualified) in [
         ("LOCK l OWNER x", "LOCK l OWNER ann/x"),
@@ -165,9 +194,9 @@ fn wrong_rules_are_refused_without_showing_a_password() {
         ("~", "a prefix followed by *"),
         ("%X~a", "write %R~pattern"),
         ("%", "write %R~pattern"),
-        ("+@hash", "ACL CAT lists"),
+        ("+@hsah", "ACL CAT lists"),
         ("+client|nothing", "unknown command"),
-        ("-ping", "every user may"),
+        ("-session", "every user may"),
         ("(+get", "selectors"),
     ] {
         let text = try_user(rules).unwrap_err().text;
