@@ -34,6 +34,7 @@ mod metrics;
 mod old_kernel;
 mod protocol_test_vectors;
 mod queues;
+mod redis_rules;
 mod rights;
 mod rust_client_retries;
 mod scripts;

@@ -126,6 +126,14 @@ impl Caller {
         Ok(command)
     }
 
+    /// Checks the commands that a binary EXEC stands for.
+    pub(crate) fn check_transaction(&self, watches: bool) -> Result<(), Failure> {
+        let (Some(caller), Some(Identity::User(account, _))) = (&self.0, self.identity()) else {
+            return Ok(());
+        };
+        account.rights().check_transaction(watches).map_err(|denial| caller.refuse(denial))
+    }
+
     /// Checks a key that a transaction watches, or that the node copies for a script.
     pub(crate) fn check_read(&self, key: &[u8]) -> Result<(), Failure> {
         let Some(caller) = &self.0 else { return Ok(()) };

@@ -1,7 +1,7 @@
 //! The ACL commands that a node answers from its copy of the users, in the formats of Redis.
 
 use quorate_protocol::acl::{DEFAULT_USER, ROOT, User};
-use quorate_protocol::command::{AclCommand, CATEGORIES, Verb};
+use quorate_protocol::command::{AclCommand, Verb, category_names};
 use quorate_protocol::limits::REPLY_MAX;
 use quorate_protocol::reply::{Code, Failure, Reply};
 
@@ -25,8 +25,8 @@ pub(super) fn run(command: AclCommand, user: Option<&str>, logins: &Logins) -> R
                 .find(|account| name == account.user().name)
                 .map_or(Reply::Nil, |account| describe(account.user()))
         }),
-        AclCommand::Categories => Ok(texts(CATEGORIES.iter().copied())),
-        AclCommand::Category(name) if CATEGORIES.contains(&name.as_str()) => {
+        AclCommand::Categories => Ok(texts(category_names())),
+        AclCommand::Category(name) if category_names().any(|known| known == name) => {
             let rule = format!("@{name}");
             Ok(texts(Verb::all().filter(|verb| verb.is_covered_by(&rule)).map(Verb::name)))
         }

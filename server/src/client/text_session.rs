@@ -149,9 +149,9 @@ impl Session for TextSession {
         let command = self.login.parse(found);
         let (is_parsed, was_in_transaction) = (command.is_ok(), self.transaction.is_open());
         if matches!(command, Err(Failure { code: Code::NoPerm, .. }))
-            && request.args[0].eq_ignore_ascii_case(b"WATCH")
+            && let Some(spec) = spec
         {
-            self.transaction.refuse_watch();
+            self.transaction.note_denial(spec.name);
         }
         let keeps_caching = tracking::keeps_caching(&command);
         let action = match self.check_dialect(&request, &command) {

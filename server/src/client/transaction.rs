@@ -125,6 +125,7 @@ pub(super) fn exec_request(
     caller: &Caller,
 ) -> Result<(Op, Vec<(usize, LiveMessage)>), Reply> {
     let exec = ExecArgs::decode(args).map_err(|failure| Reply::Error(failure.into()))?;
+    caller.check_transaction(!exec.watched.is_empty()).map_err(|failure| Reply::Error(failure.into()))?;
     let mut watched = exec.watched.iter();
     watched
         .try_for_each(|(key, _)| caller.check_read(key))
@@ -199,9 +200,14 @@ impl Transaction {
         }
     }
 
-    /// Called after a WATCH of a key that the user may not read.
-    pub(super) fn refuse_watch(&mut self) {
-        self.has_invalid_watch = true;
+    /// Called after a command for which the user lacks a right.
+    pub(super) fn note_denial(&mut self, command: &str) {
+        match command {
+            "WATCH" => self.has_invalid_watch = true,
+            // As in Redis. Otherwise a pooled connection would stay in the transaction.
+            "EXEC" => *self = Self::default(),
+            _ => {}
+        }
     }
 
     fn watch(&mut self, keys: &[Bytes]) -> TransactionStep {
