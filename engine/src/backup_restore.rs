@@ -21,7 +21,8 @@
 //!   restored from the same backup with a lower generation.
 //! - No other data of the old cluster gets into the new one: each `restored` function starts with
 //!   an empty state, and copies only the items that are kept or advanced.
-//! - Shard time continues from the snapshot, so each deadline has the same time left.
+//! - Shard time continues from the snapshot, so each deadline has the same time left, unless
+//!   `count_elapsed_time` has tied it to the wall clock.
 
 pub mod first_release;
 pub mod salvage;
@@ -30,6 +31,7 @@ use quorate_protocol::id::{Index, LogPos, ShardId};
 
 use crate::engine::founding;
 use crate::journal::{HardState, Meta, ReplicaRecord, Standing};
+use crate::shard_time::is_over;
 use crate::snapshot::Header;
 use crate::state::State;
 
@@ -58,6 +60,26 @@ pub fn restore_shard(
     let index = index.ok_or("the shard has been restored so often that no log indexes are left")?;
     let (state, conf) = (state.restored(shard, meta, generation)?, founding(shard, meta));
     Ok((Header::new(shard, (index, header.term), header.time, conf), state))
+}
+
+/// Lets the time since the snapshot count for the TTLs of keys and the delays of messages: their
+/// deadlines become Unix times. No clock is read, because the nodes are restored at different times
+/// and must get equal states. Returns the Unix time of the snapshot.
+///
+/// `saved_ms` is the time in the head of the backup. It counts only if the shard has logged no wall
+/// clock, because it comes from an unchecked clock, and a salvage happens long after its states.
+pub fn count_elapsed_time(header: &Header, state: &mut State, saved_ms: u64) -> u64 {
+    let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
+    if state.keys.clock() == 0 {
+        state.keys.set_clock(signed(saved_ms) - signed(header.time));
+    }
+    let origin_ms = state.keys.clock();
+    let unix_ms = |time| u64::try_from(signed(time).saturating_add(origin_ms)).unwrap_or(0);
+    // A deadline that has passed must not return if the new cluster's clock is behind.
+    let to_unix = |deadline| (!is_over(deadline, header.time)).then(|| unix_ms(deadline));
+    state.keys.make_deadlines_absolute(to_unix);
+    state.queues.make_delays_absolute(to_unix);
+    unix_ms(header.time)
 }
 
 /// Returns true if the IDs, versions or tokens that follow a restored state reach 2^53. A program

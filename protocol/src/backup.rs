@@ -51,7 +51,7 @@ wire_struct! {
         pub cluster: ClusterId,
         /// The number of shards of the cluster. The file contains one snapshot for each of them.
         pub shards: u16,
-        /// When the backup was made, in milliseconds since 1970. For display only.
+        /// When the backup was made, in milliseconds since 1970, by the clock of that machine.
         pub saved: u64,
     }
 }

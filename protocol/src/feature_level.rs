@@ -74,6 +74,8 @@ pub enum LevelChange {
     /// Rules about commands can name `@fast`, `@slow` and `@bitmap`, and can forbid the commands
     /// of connections and transactions.
     RedisRules,
+    /// By default, a restore counts the time since the backup for TTLs of keys and for delays.
+    RestoreCountsTime,
 }
 
 impl LevelChange {
@@ -102,7 +104,7 @@ impl LevelChange {
             | Self::WaitingReads
             | Self::MoreClientSessions
             | Self::BacklogsReported => FeatureLevel(2),
-            Self::RedisRules => FeatureLevel(3),
+            Self::RedisRules | Self::RestoreCountsTime => FeatureLevel(3),
         }
     }
 }

@@ -259,3 +259,20 @@ fn a_generation_multiplies_every_gap() {
     }
     assert!(restore(7, 1024).is_err() && restore(u64::MAX, u16::MAX).is_err());
 }
+
+#[test]
+fn elapsed_time_counts_from_the_logged_clock_or_else_from_the_head_of_the_backup() {
+    for (logged_ms, saved_ms) in [(500_000, 9_000_000), (0, 501_234)] {
+        let mut old = Old::new(State::new(HERE, &meta(1, &[1])), 0);
+        old.state.keys.set_clock(logged_ms);
+        old.run("SET passed v PX 100");
+        old.run("SET k v PX 9000");
+        let (header, mut state) = restored(old.state, 60, &[1]);
+        assert_eq!(count_elapsed_time(&header, &mut state, saved_ms), 501_234);
+        let mut new = Old { time: header.time, ..Old::new(state, header.index) };
+        for (origin_ms, ttl_ms) in [(500_000, 8766), (508_000, 766), (400_000, 108_766), (509_000, -2)] {
+            new.apply(None, Work::SetClock(origin_ms));
+            assert_eq!([new.run("PTTL k"), new.run("GET passed")], [Reply::Int(ttl_ms), Reply::Nil]);
+        }
+    }
+}

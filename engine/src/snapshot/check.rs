@@ -17,7 +17,8 @@ pub(crate) fn chunk_at(file: &Bytes, (shard, index): (ShardId, Index), offset: u
 }
 
 /// Returns the header of a snapshot file if it is sound, even if the rest of the file is not.
-pub(crate) fn read_header(file: &Bytes, shard: ShardId, index: Index) -> Option<Header> {
+#[must_use]
+pub fn read_header(file: &Bytes, shard: ShardId, index: Index) -> Option<Header> {
     let (HEADER, payload) = chunk_at(file, (shard, index), 0)? else { return None };
     Header::decode(payload, (shard, index)).ok()
 }

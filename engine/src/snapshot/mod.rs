@@ -28,8 +28,8 @@ mod loader;
 mod sections;
 mod writer;
 
-pub use check::{check, check_until_damage, compare_version};
-pub(crate) use check::{chunk_at, read_header};
+pub(crate) use check::chunk_at;
+pub use check::{check, check_until_damage, compare_version, read_header};
 pub use header::Header;
 pub use loader::Loader;
 pub(crate) use loader::load_chunks;

@@ -72,7 +72,7 @@ impl<P: TypedValueParser> TypedValueParser for Cleaned<P> {
 }
 
 /// Parses one of the values of `T`.
-pub(super) fn choice<T: ValueEnum + Send + Sync + 'static>() -> impl TypedValueParser<Value = T> {
+pub(crate) fn choice<T: ValueEnum + Send + Sync + 'static>() -> impl TypedValueParser<Value = T> {
     Cleaned(EnumValueParser::new())
 }
 

@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use quorate_protocol::id::{Index, NodeId};
 use quorate_security::input;
 
-use crate::config::values::path;
+use crate::config::values::{choice, path};
 use crate::config::{self, Origin, check_node_id, parse_cluster};
 
 /// The flags of `quorate-server dev`.
@@ -106,6 +106,19 @@ pub struct RestoreFlags {
     // From 256 on, every message ID would exceed 2^53.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=255))]
     pub generation: u16,
+    /// Whether the time since the backup counts for the TTLs of keys and the delays of messages;
+    /// the same on all nodes [default: count, but ignore for backups below feature level 3].
+    #[arg(long, value_parser = choice::<ElapsedTime>())]
+    pub elapsed_time: Option<ElapsedTime>,
+}
+
+/// What a restore does with the time since the backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum ElapsedTime {
+    /// TTLs and delays end when they would have ended in the old cluster.
+    Count,
+    /// TTLs and delays have as much time left as in the backup.
+    Ignore,
 }
 
 /// The node whose data directory a restore creates.

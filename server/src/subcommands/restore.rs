@@ -2,8 +2,8 @@
 //!
 //! The command checks the whole file, converts the snapshot of every shard into the first snapshot
 //! of the new cluster (`quorate_engine::backup_restore`), and writes the directory. It must run
-//! once for each node of the new cluster, with the same file, `--initial-cluster` and
-//! `--generation`. Each run creates the same snapshots and the same id of the new cluster.
+//! once for each node of the new cluster, with the same file, `--initial-cluster`, `--generation`
+//! and `--elapsed-time`. Each run creates the same snapshots and the same id of the new cluster.
 //!
 //! Invariants:
 //! - Nothing is written before the whole file has been checked.
@@ -15,20 +15,25 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::path::Path;
 
 use bytes::Bytes;
-use quorate_engine::backup_restore::{exceeds_doubles, holds, record, restore_shard};
+use quorate_engine::backup_restore::{count_elapsed_time, exceeds_doubles, holds, record, restore_shard};
 use quorate_engine::journal::{File as Name, Meta};
 use quorate_engine::snapshot::Writer;
+use quorate_protocol::backup::format_utc;
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::{Boot, ClusterId, Identity, NodeId, ShardId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::backup_reader::{Backup, load};
-use super::flags::{NewNode, RestoreFlags};
+use super::flags::{ElapsedTime, NewNode, RestoreFlags};
 use super::progress;
+use crate::clock;
 use crate::config::founders_spec;
 use crate::storage::{OpenError, RestoreTarget};
 
 /// Queue messages are copied in pieces of this size.
 const PIECE_BYTES: usize = 1 << 20;
+/// The clocks of two machines may differ by this much without a warning.
+const CLOCK_TOLERANCE_MS: u64 = 1000;
 const LARGE_IDS: &str = "warning: some IDs will exceed 2^53; clients that store numbers as doubles, as in JavaScript, must keep them as text";
 const HAS_USERS: &str =
     "the backup has users, so the nodes start only with --secret-file; the secret may be a new one";
@@ -59,6 +64,7 @@ fn restore(flags: &RestoreFlags, out: &mut Vec<u8>) -> Result<(), String> {
     let write = |out: &mut Vec<u8>, line: String| out.extend(format!("{line}\n").bytes());
     backup.describe(&flags.file).into_iter().for_each(|line| write(out, line));
     let (mut records, mut bytes, mut has_large_ids) = (Vec::new(), 0, false);
+    let (counts_time, mut state_ms) = (counts_elapsed_time(flags, &backup), 0);
     // A node without a replica of shard 0 also needs to know whether there are users.
     let is_needed = |shard| shard == ShardId::FIRST || holds(shard, &meta);
     let parts: Vec<_> = backup.parts.into_iter().filter(|(part, _)| is_needed(part.shard)).collect();
@@ -79,6 +85,9 @@ fn restore(flags: &RestoreFlags, out: &mut Vec<u8>) -> Result<(), String> {
                 part.shard.0
             )
         })?;
+        if counts_time {
+            state_ms = state_ms.max(count_elapsed_time(&header, &mut state, backup.head.saved));
+        }
         has_large_ids |= exceeds_doubles(&header, &state);
         let token = state.locks.last_token();
         let mut writer = Writer::new(header.clone(), &mut state);
@@ -106,6 +115,7 @@ fn restore(flags: &RestoreFlags, out: &mut Vec<u8>) -> Result<(), String> {
     if has_large_ids {
         write(out, LARGE_IDS.to_owned());
     }
+    write(out, describe_elapsed_time(counts_time, state_ms));
     write(out, generation_warning(generation));
     let (dir, id, cluster) = (data_dir.display(), node.0, meta.cluster.0);
     write(
@@ -128,6 +138,34 @@ fn check_shards(wanted: Option<u16>, saved: u16) -> Result<(), String> {
     }
 }
 
+fn counts_elapsed_time(flags: &RestoreFlags, backup: &Backup) -> bool {
+    match flags.elapsed_time {
+        Some(chosen) => chosen == ElapsedTime::Count,
+        None => backup.level().has(LevelChange::RestoreCountsTime),
+    }
+}
+
+/// `state_ms` is the Unix time of the newest restored state.
+fn describe_elapsed_time(is_counted: bool, state_ms: u64) -> String {
+    let now_ms = clock::now().wall;
+    let now = format_utc(now_ms);
+    if !is_counted {
+        "TTLs of keys and delays have as much time left as in the backup; --elapsed-time count changes that"
+            .to_owned()
+    } else if now_ms + CLOCK_TOLERANCE_MS < state_ms {
+        format!(
+            "warning: this machine's clock shows {now}, but the data is of {}, so keys would expire late and delayed \
+             messages would come late; set the clock, or restore all nodes with --elapsed-time ignore",
+            format_utc(state_ms)
+        )
+    } else {
+        format!(
+            "the time since the backup counts for TTLs of keys and for delays, and it is now {now}; --elapsed-time \
+             ignore changes that"
+        )
+    }
+}
+
 fn generation_warning(generation: u16) -> String {
     format!(
         "this is generation {generation}: if a backup of the same cluster was restored before, and clients have used \
@@ -144,9 +182,11 @@ fn new_meta(
 ) -> Result<Meta, String> {
     let spec = founders_spec(&founders);
     let name = format!("{:016x} {spec} {}", backup.hash, flags.initial_cluster_token);
+    // Nodes with different states must refuse each other. With the seed 0, every release computes
+    // the same id.
+    let seed = u64::from(flags.generation - 1) | u64::from(counts_elapsed_time(flags, backup)) << 16;
     Ok(Meta {
-        // Generation 1 has the seed 0, with which every release computes the same id.
-        cluster: ClusterId(xxh3_64_with_seed(name.as_bytes(), u64::from(flags.generation - 1))),
+        cluster: ClusterId(xxh3_64_with_seed(name.as_bytes(), seed)),
         node,
         identity: random().map_err(|error| format!("cannot read /dev/urandom: {error}"))?,
         boot: Boot::before(0),

@@ -13,6 +13,7 @@
 //! - The restored cluster has no message that a consumer acknowledged before the backup began.
 //! - If a publisher has given an ID to a message (PUB … ID), and sends the message again, the
 //!   restored cluster recognizes the ID and does not store the message twice.
+//! - If the time since the backup counts, delayed messages are ready at once.
 //! - The restored cluster moves dead letters to another topic, as the first cluster did.
 //! - In the restored cluster, each key has a value that it had in the first cluster at some time
 //!   during the backup. To check this, `linearizable_keys.rs` treats the restored values as replies
@@ -28,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_engine::backup_restore::salvage::{Directory, salvage};
-use quorate_engine::backup_restore::{holds, record, restore_shard};
+use quorate_engine::backup_restore::{count_elapsed_time, holds, record, restore_shard};
 use quorate_engine::journal::{File, Io, found_with};
 use quorate_engine::snapshot::{Loader, Writer};
 use quorate_protocol::id::{Boot, Index, ShardId};
@@ -38,6 +39,7 @@ use quorate_protocol::op::{
 use quorate_protocol::reply::Reply;
 
 use super::World;
+use crate::sim::clock::START_UNIX_MS;
 use crate::sim::history::{Outcome, Record, message_of};
 use crate::sim::parts::backup::{Backup, Parts};
 use crate::sim::parts::event::Event;
@@ -49,6 +51,10 @@ use crate::sim::workload::redrives::REDRIVEN;
 /// The leases and delays of all messages in the backup are shorter than this. So after this time,
 /// the checks can fetch every message from the restored cluster.
 const DELAYS_END_US: u64 = 14_000_000;
+/// The restored cluster is ready after this time.
+const START_US: u64 = 2_000_000;
+/// In half of the runs, the backup is this old, and this time counts.
+const BACKUP_AGE_MS: u64 = 3_600_000;
 /// For at least this time, a shard remembers the ID that a publisher gave to a message (PUB … ID),
 /// so that it does not store the message twice. This is less than the real limit, to leave time for
 /// the checks.
@@ -140,6 +146,10 @@ impl World {
         Ok(())
     }
 
+    fn counts_elapsed_time(&self) -> bool {
+        self.plan.seed % 2 == 1
+    }
+
     fn restore_from(&self, parts: &Parts) -> Result<Self, String> {
         let mut other = Self::new(self.plan.for_restored_cluster(), 0);
         other.checks.is_restored = true;
@@ -164,6 +174,11 @@ impl World {
                     ));
                 }
                 let (header, mut state) = restore_shard(&header, state, &meta, generation).map_err(failed)?;
+                if self.counts_elapsed_time() {
+                    // The wall clocks of the first cluster have jumped by years.
+                    state.keys.set_clock(0);
+                    count_elapsed_time(&header, &mut state, START_UNIX_MS - BACKUP_AGE_MS);
+                }
                 let mut writer = Writer::new(header.clone(), &mut state);
                 let file = File::Snapshot(shard, header.index);
                 while let Some((offset, bytes)) = writer.slice(&mut state) {
@@ -186,7 +201,7 @@ impl World {
 /// Functions that send requests to the restored cluster, which is `self` here.
 impl World {
     fn read_restored_cluster(&mut self, published: &[(Pub, Reply)]) -> bool {
-        let delays_end = self.time + DELAYS_END_US;
+        let delays_end = self.time + if self.counts_elapsed_time() { START_US } else { DELAYS_END_US };
         if !self.run_until(delays_end) {
             return false;
         }

@@ -15,6 +15,7 @@
 //! Subtlety: keys are sorted by the hashes of their names, so one number can describe the progress
 //! of SCAN.
 
+mod backup_restore;
 mod decimal;
 mod long_float;
 pub mod memory;

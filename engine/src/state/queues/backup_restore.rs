@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use super::Queues;
 use super::parts::answers::Answers;
 use super::parts::waiters::Waiters;
-use super::rows::{DeliveryKey, MessageState, TopicNumber};
+use super::rows::{DeliveryKey, MessageState, NEVER, TopicNumber, Unique};
 use crate::state::ordered_table::Rows;
 use crate::state::outcome::Ctx;
 
@@ -37,6 +37,24 @@ impl Queues {
                     self.remove_unique(ctx, topic, Some(text.clone()), id);
                 }
             }
+        }
+    }
+
+    /// Replaces the end of each delay for which `to_unix` has a Unix time.
+    pub(crate) fn make_delays_absolute(&mut self, to_unix: impl Fn(u64) -> Option<u64>) {
+        let absolute = |state: &MessageState| match *state {
+            MessageState::Delayed(until) if until < NEVER => to_unix(until).map(MessageState::Scheduled),
+            _ => None,
+        };
+        let delayed = self.deliveries.iter().filter_map(|(key, row)| Some((key, absolute(&row.state)?)));
+        for (key, state) in delayed.collect::<Vec<_>>() {
+            self.change_delivery(key, |delivery| delivery.state = state);
+        }
+        let waiting = self.uniques.iter().filter_map(|(key, row)| {
+            Some((key.clone(), Unique { next_state: absolute(&row.next_state)?, ..row.clone() }))
+        });
+        for ((topic, text), row) in waiting.collect::<Vec<_>>() {
+            self.uniques.insert(topic, text, row);
         }
     }
 
