@@ -7,7 +7,8 @@
 use crate::simulated_cluster::{SimulatedCluster, get};
 use quorate_engine::consensus::Role;
 use quorate_engine::deliberate_bugs::{ActiveBug, Bug};
-use quorate_protocol::op::{Expiry, Op, Set, When, shard_of};
+use quorate_engine::effect::TICK;
+use quorate_protocol::op::{Expiry, Moment, Op, Set, When, shard_of};
 use quorate_protocol::reply::Reply;
 
 /// Lets a key expire on a leader that cannot commit log entries any more, but may still answer
@@ -39,4 +40,27 @@ fn read_expired_key(bug: ActiveBug) -> Option<Reply> {
 fn a_key_expires_by_the_time_of_the_log() {
     assert_eq!(read_expired_key(ActiveBug::default()), None, "the read waits for the log");
     assert_eq!(read_expired_key(ActiveBug(Some(Bug::ExpiredByClock))), Some(Reply::Nil));
+}
+
+/// A restored cluster starts in the same way: with the wall clock of long ago in its state.
+#[test]
+fn no_read_after_a_start_finds_a_key_whose_unix_time_has_passed() {
+    let mut cluster = SimulatedCluster::new(3);
+    let run = |cluster: &mut SimulatedCluster, ticks| {
+        for _ in 0..ticks {
+            cluster.now.wall += TICK / 1000;
+            cluster.run(1);
+        }
+    };
+    run(&mut cluster, 100);
+    let expiry = Expiry::At(Moment::Unix(60_000));
+    let set = Set { key: "k".into(), value: "v".into(), when: When::Always, expiry, get: false };
+    let set = cluster.submit_next(1, vec![Op::Set(set)]);
+    run(&mut cluster, 10);
+    assert_eq!(cluster.answer(1, set), Some(Reply::OK));
+    cluster.now.wall += 60_000;
+    (1..=3).for_each(|node| cluster.start(node));
+    let reads = [1, 2, 3].map(|node| (node, cluster.submit_next(node, vec![get("k")])));
+    run(&mut cluster, 100);
+    assert_eq!(reads.map(|(node, read)| cluster.answer(node, read)), [const { Some(Reply::Nil) }; 3]);
 }

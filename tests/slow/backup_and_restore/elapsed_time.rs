@@ -113,9 +113,9 @@ fn a_stop_before_the_backup_does_not_count() {
     old.stop(1);
     wait_until(millis() + 500);
     old.spawn_all();
+    let are_later =
+        |cluster: &Cluster| keys.iter().zip(before).all(|(key, ms)| deadline(cluster, key) > ms + 250);
+    poll("the wall clock in each shard", || are_later(&old).then_some(()));
     assert_eq!(save(&old, 1, &file).code, Some(0));
-    let new = start_from(&file, 1, &[]);
-    for (key, before) in keys.into_iter().zip(before) {
-        assert!(deadline(&new, key) > before + 250, "{key}");
-    }
+    assert!(are_later(&start_from(&file, 1, &[])));
 }

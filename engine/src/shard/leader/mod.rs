@@ -69,6 +69,9 @@ pub(super) struct Leader {
     clock: ShardClock,
     /// The Unix time at which shard time was 0, as this leader has logged it last.
     logged_origin_ms: Option<i64>,
+    has_wall_clock: bool,
+    /// The state has the wall clock of this leader when this entry is applied.
+    wall_clock_index: Option<Index>,
     /// No other node can become leader before this time.
     lease_until: u64,
     /// `State::next_deadline` after the entry with this index. Each turn needs it several times.
@@ -99,6 +102,8 @@ impl Leader {
             term,
             clock: ShardClock::new(now, applied.time_ms.max(newest_ms)),
             logged_origin_ms: None,
+            has_wall_clock: false,
+            wall_clock_index: None,
             lease_until: 0,
             next_deadline: (applied.index, applied.state.next_deadline()),
             admission: Admission::new(config, term),
@@ -198,6 +203,7 @@ impl Leader {
         cluster_level: Option<FeatureLevel>,
         wall_offset_ms: Option<i64>,
     ) {
+        self.has_wall_clock = wall_offset_ms.is_some();
         self.answer_reads(cx);
         // A new leader knows how much memory the keys use only after it has applied all entries of
         // former leaders.
@@ -234,18 +240,20 @@ impl Leader {
         }
         if self.proposals.can_propose(cx.consensus, cx.applied) {
             self.proposals.propose(cx, level, self.clock.stamp(cx.now));
+            if self.logged_origin_ms.is_some() {
+                self.wall_clock_index.get_or_insert_with(|| cx.consensus.last_index());
+            }
         }
     }
 
     /// Logs the Unix time at which shard time was 0, so that all replicas convert absolute
     /// deadlines in the same way. It changes when the shard has no leader for a while, and when an
-    /// operator sets the clock. A shard without other commands and absolute deadlines does not need
-    /// it.
+    /// operator sets the clock. A restore converts relative deadlines with it, so only a shard
+    /// without commands and deadlines does not need it.
     fn log_wall_clock(&mut self, cx: &Context<'_>, wall_offset_ms: i64) {
         let origin_ms = wall_offset_ms.saturating_add(self.clock.origin());
         if self.logged_origin_ms.is_none_or(|logged| logged.abs_diff(origin_ms) > CLOCK_TOLERANCE_MS)
-            && (self.proposals.can_propose(cx.consensus, cx.applied)
-                || cx.applied.state.has_absolute_deadlines())
+            && (self.proposals.can_propose(cx.consensus, cx.applied) || self.next_deadline.1.is_some())
         {
             let Write { attempt, logged, .. } =
                 LeaderConn::WallClock.write(cx.me(), Work::SetClock(origin_ms));
@@ -273,7 +281,17 @@ impl Leader {
         self.reads.round_confirmed(number, commit);
     }
 
+    /// After a stop or a restore, the state has an old wall clock, by which expired keys exist.
+    fn awaits_wall_clock(&self, applied: &AppliedState) -> bool {
+        self.wall_clock_index.is_none_or(|index| applied.index < index)
+            && self.has_wall_clock
+            && applied.state.has_absolute_deadlines()
+    }
+
     pub(super) fn answer_reads(&mut self, cx: &mut Context<'_>) {
+        if self.awaits_wall_clock(cx.applied) {
+            return;
+        }
         let (applied, grant_time) = (cx.applied, self.grant_time(cx.now));
         let time_ms = grant_time.shard_ms.max(applied.time_ms);
         while let Some(read) = self.reads.pop_ready(cx, time_ms) {
