@@ -86,6 +86,11 @@ pub enum LevelChange {
     MessageBytesBudgeted,
     /// The retry of an answered request leaves its stored row unchanged.
     RetryChangesNoRow,
+    /// Rules about commands can name `@fast`, `@slow` and `@bitmap`, and can forbid the commands
+    /// of connections and transactions.
+    RedisRules,
+    /// By default, a restore counts the time since the backup for TTLs of keys and for delays.
+    RestoreCountsTime,
 }
 
 impl LevelChange {
@@ -119,7 +124,9 @@ impl LevelChange {
             | Self::BlockHashes
             | Self::NumberLengthLimited
             | Self::MessageBytesBudgeted
-            | Self::RetryChangesNoRow => FeatureLevel(3),
+            | Self::RetryChangesNoRow
+            | Self::RedisRules
+            | Self::RestoreCountsTime => FeatureLevel(3),
         }
     }
 }

@@ -3,22 +3,18 @@
 use std::ffi::OsString;
 use std::sync::LazyLock;
 
-use clap::{ArgMatches, Command, CommandFactory as _, FromArgMatches as _, Parser};
+use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser};
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_security::input;
 
-use crate::config::values::usage_error;
-use crate::config::{self, Config, NodeFlags};
+use crate::config::values::{usage_error, without_blank_variables};
+use crate::config::{self, Config, NodeFlags, SettingsError};
 use crate::os::output::STDERR;
 use crate::subcommands::Subcommand;
 
 /// The text of `--version`, after the name of the program.
 static VERSION: LazyLock<String> =
     LazyLock::new(|| format!("{} (feature level {})", env!("CARGO_PKG_VERSION"), FeatureLevel::NEWEST));
-
-/// These variables count also when they are empty, because the node would otherwise be less
-/// protected than its operator thinks. The first is then an error; the second overrides the file.
-const NEVER_UNSET: [&str; 2] = ["QUORATE_SECRET_FILE", "QUORATE_ALLOW"];
 
 /// The parsed command line.
 #[derive(Debug, Parser)]
@@ -74,10 +70,12 @@ impl CommandLine {
     /// Reads the settings file, if `--config` is given, and checks all settings.
     ///
     /// # Errors
-    /// If a setting is wrong. The text is one line that says what to correct.
-    pub fn plan(self) -> Result<Plan, String> {
+    /// If a setting is wrong, or cannot be read or looked up now.
+    pub fn plan(self) -> Result<Plan, SettingsError> {
         let plan = match self.command {
-            Some(Verb::Run(subcommand)) => subcommand.check_flags().map(|()| Plan::Subcommand(subcommand)),
+            Some(Verb::Run(subcommand)) => {
+                subcommand.check_flags().map(|()| Plan::Subcommand(subcommand)).map_err(SettingsError::Wrong)
+            }
             Some(Verb::Completions { shell }) => {
                 let mut script = Vec::new();
                 clap_complete::generate(shell, &mut Self::command(), "quorate-server", &mut script);
@@ -98,14 +96,6 @@ impl CommandLine {
     }
 }
 
-fn without_blank_variables(command: Command) -> Command {
-    let command = command.mut_args(|arg| {
-        let name = arg.get_env().filter(|name| !NEVER_UNSET.iter().any(|kept| name == kept));
-        if name.is_some_and(input::is_blank_variable) { arg.env(None) } else { arg }
-    });
-    command.mut_subcommands(without_blank_variables)
-}
-
 /// Shortens a usage error to one line: the error and a reference to `--help`, without the usage
 /// text.
 #[must_use]
@@ -122,7 +112,7 @@ mod tests {
 
     fn plan(args: &[&str]) -> Result<Config, String> {
         let line = CommandLine::read_from([&["quorate-server"], args].concat()).map_err(|e| one_line(&e))?;
-        match line.plan()? {
+        match line.plan().map_err(SettingsError::into_text)? {
             Plan::Node(config) => Ok(*config),
             Plan::Subcommand(_) | Plan::Print(_) => Err("a subcommand".into()),
         }
@@ -139,7 +129,7 @@ mod tests {
     #[test]
     fn no_variable_of_a_flag_is_reported_as_unknown() {
         let command = CommandLine::command();
-        let flags = command.get_subcommands().chain([&command]).flat_map(Command::get_arguments);
+        let flags = command.get_subcommands().chain([&command]).flat_map(clap::Command::get_arguments);
         for name in flags.filter_map(|flag| flag.get_env()?.to_str()?.strip_prefix("QUORATE_")) {
             assert!(input::VARIABLES.contains(&name), "add {name} to quorate_security::input::VARIABLES");
         }

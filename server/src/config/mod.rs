@@ -7,13 +7,15 @@
 mod addresses;
 mod check;
 mod effective;
+mod error;
 mod file;
 mod flags;
 mod founders;
 pub(crate) mod values;
 
-pub(crate) use check::{check_node_id, read};
+pub(crate) use check::{check_node_id, of_node, read};
 pub use effective::{Config, Origin};
+pub use error::SettingsError;
 pub use flags::NodeFlags;
 pub(crate) use founders::{founders_spec, parse_cluster};
 pub use values::{Eviction, LogFormat};

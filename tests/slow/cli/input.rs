@@ -26,6 +26,25 @@ fn a_file_may_have_a_byte_order_mark_comments_and_crlf() {
 }
 
 #[test]
+fn lines_may_end_with_cr_alone() {
+    let cluster = Cluster::start(1);
+    for (input, code, out) in [
+        ("# it's first\rSET k 1\r\rGET k\r", 0, "OK\n1\n"),
+        ("DEL none\rGET k", 0, "0\n1\n"),
+        ("INCR k\n# joined\rINCR k\r\r\nINCR k\n\rINCR k", 0, "2\n3\n4\n5\n"),
+        ("SET k 'a\rb'\r\nAPPEND k \"\r\"\nSTRLEN k\n", 0, "OK\n4\n4\n"),
+        (r##"EVAL "#!lua\r-- seven\rreturn 7" 0"##, 0, "7\n"),
+        ("PING\rSET k 'a\rSTRLEN k\r", 2, "PONG\n4\n"),
+    ] {
+        let output = run(&mut quorate_command(&cluster, 1, &[]), input);
+        assert_eq!((output.code, output.out.as_str()), (Some(code), out), "{input:?}: {output:?}");
+    }
+    let mut dialog = Dialog::piped(quorate_command(&cluster, 1, &[]));
+    dialog.send("PING\r");
+    dialog.expect("PONG\n");
+}
+
+#[test]
 fn addresses_durations_and_variables_have_their_usual_forms() {
     let cluster = Cluster::start(1);
     let port = cluster.port(1);
@@ -104,4 +123,24 @@ fn at_the_prompt_ctrl_c_ends_only_the_wait() {
     prompt.expect("2) 2");
     prompt.enter("quit");
     assert_eq!(prompt.exit_code(), Some(0));
+}
+
+#[test]
+fn redrive_of_a_topic_names_the_topic_of_its_dead_letters() {
+    let cluster = Cluster::start(1);
+    let mut client = cluster.client(1);
+    assert_eq!(client.ask("QSET mails DLQ failed"), "+OK");
+    for (topic, dlq) in [("jobs", "jobs.dlq"), ("mails", "failed")] {
+        let id = client.ask(&format!("PUB {topic} work"));
+        client.ask_all(&format!("FETCH {topic}\nNACK {topic} {id} DEAD"));
+        let piped = run(&mut quorate_command(&cluster, 1, &[]), &format!("redrive {topic}"));
+        for output in [piped, quorate(&cluster, 1, &["REDRIVE", topic])] {
+            assert_eq!((output.code, output.out.as_str()), (Some(0), "0\n"));
+            assert!(output.err.ends_with(&format!("holds 1; use REDRIVE {dlq}\n")), "{output:?}");
+        }
+        for (name, moved) in [(dlq, "1\n"), (dlq, "0\n"), (topic, "0\n")] {
+            let output = quorate(&cluster, 1, &["REDRIVE", name]);
+            assert_eq!((output.out.as_str(), output.err.as_str()), (moved, ""));
+        }
+    }
 }

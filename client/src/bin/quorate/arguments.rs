@@ -179,7 +179,8 @@ pub(crate) enum Snapshot {
     /// restore).
     #[command(disable_help_flag = true)]
     Restore {
-        /// FILE --data-dir DIR --node-id N --initial-cluster ID=HOST:PEERPORT,...; see --help.
+        /// FILE --config SETTINGS, or FILE --data-dir DIR --node-id N --initial-cluster SPEC; see
+        /// --help.
         #[arg(value_name = "ARGS", trailing_var_arg = true, allow_hyphen_values = true)]
         words: Vec<OsString>,
     },
@@ -223,7 +224,12 @@ pub(crate) struct UserKind {
 #[derive(Debug, Subcommand)]
 pub(crate) enum SecretVerb {
     /// Print a new random secret: the line to add to a secret file for a rotation.
-    New,
+    New {
+        /// The algorithm of its certificates: p384, or p256, which release 0.2.0 can read too
+        /// [default: p384].
+        #[arg(long, value_name = "NAME")]
+        algorithm: Option<quorate_security::Algorithm>,
+    },
     /// Print the CA file for clients. It is not confidential.
     Ca {
         /// The secret file.
