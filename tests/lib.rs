@@ -1,6 +1,5 @@
-//! The simulator, and the support code of the tests. README.md says what lies where.
+//! The support code of the tests. README.md says what lies where.
 
-pub mod sim;
 pub mod support;
 
 /// Compiles the Rust example of the manual.

@@ -2,7 +2,7 @@
 //! `slow/recorded_releases.rs`. docs/internals/releases.md says when to run it.
 //!
 //! ```text
-//! cargo run -p quorate-tests --bin record -- VERSION
+//! cargo run -p quorate-record -- VERSION
 //! ```
 
 mod directory;

@@ -1,7 +1,7 @@
 //! Random commands that write, on few names and with short times, so that they meet each other.
 
 use quorate_protocol::reply::Reply;
-use quorate_tests::sim::rng::Rng;
+use quorate_tests::support::rng::Rng;
 
 /// In a command, each of these words is replaced by one of its values. `[…]` is left out in half of
 /// the commands.

@@ -9,8 +9,7 @@
 //! and restarts when the machine reboots. In some runs, it stands still while the node is frozen.
 
 use quorate_engine::effect::Now;
-
-use super::rng::Rng;
+use quorate_tests::support::rng::Rng;
 
 /// The maximum difference between the speed of a node's monotonic clock and the speed of simulated
 /// time, in millionths.

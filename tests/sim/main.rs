@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
-use quorate_tests::sim::{Bug, Report, Settings, deliberate_bugs, run};
+use quorate_sim::{Bug, Report, Settings, deliberate_bugs, run};
 
 /// Runs a simulated cluster with faults and checks its safety properties.
 #[derive(Debug, Parser)]
@@ -101,13 +101,13 @@ fn per_second(simulated: u64, wall: Duration) -> f64 {
     simulated as f64 / 1e6 / wall.as_secs_f64().max(1e-9)
 }
 
-fn describe(seed: u64, args: &Args, violation: &quorate_tests::sim::Violation) -> String {
+fn describe(seed: u64, args: &Args, violation: &quorate_sim::Violation) -> String {
     let nodes = args.nodes.map(|nodes| format!(" --nodes {nodes}")).unwrap_or_default();
     let bug = args.bug.map(|bug| format!(" --bug {}", deliberate_bugs::name(bug))).unwrap_or_default();
     format!(
-        "seed {seed}: violation of \"{}\" at {:.6} simulated seconds: {}. To replay it, run: cargo run --release -p quorate-tests --bin sim -- --seed {seed} --seconds {}{nodes}{bug} --trace 200",
+        "seed {seed}: violation of \"{}\" at {:.6} simulated seconds: {}. To replay it, run: cargo run --release -p quorate-sim -- --seed {seed} --seconds {}{nodes}{bug} --trace 200",
         violation.property,
-        quorate_tests::sim::trace::seconds(violation.time),
+        quorate_sim::trace::seconds(violation.time),
         violation.text,
         args.seconds
     )

@@ -8,8 +8,8 @@ use quorate_engine::engine::{Config, InitialQuorum};
 use quorate_engine::journal::{Meta, Options};
 use quorate_engine::placement::Ring;
 use quorate_protocol::id::{Boot, ClusterId, Identity, NodeId, ShardId};
+use quorate_tests::support::rng::Rng;
 
-use super::rng::Rng;
 use super::workload::profile::Profile;
 
 /// The settings of a simulation run.

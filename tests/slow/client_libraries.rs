@@ -44,7 +44,7 @@ fn test_redis_py(name: &str, package: &str, version: &str, hiredis: &str) {
     let query = "import redis; from redis.utils import HIREDIS_AVAILABLE as h; print(redis.__version__, h)";
     let installed = run(python().args(["-c", query]), "");
     assert!(installed.out.starts_with(version) && installed.out.trim().ends_with(hiredis), "{installed:?}");
-    let output = run(python().arg(source("slow/redis_py.py")).args(ports(&cluster)), "");
+    let output = run(python().arg(source("redis_py.py")).args(ports(&cluster)), "");
     assert_eq!(
         (output.code, output.err.as_str(), output.out.as_str()),
         (Some(0), "", "all checks passed\n"),
@@ -81,7 +81,7 @@ fn redis_py_8_with_hiredis_works_with_every_node() {
 fn hiredis_works_with_every_node() {
     let program = cache_dir("hiredis").join("connection");
     let mut compile = Command::new("cc");
-    compile.args(["-Wall", "-Werror", "-o"]).arg(&program).arg(source("slow/hiredis.c")).arg("-lhiredis");
+    compile.args(["-Wall", "-Werror", "-o"]).arg(&program).arg(source("hiredis.c")).arg("-lhiredis");
     if !is_installed("cc or hiredis (packages gcc and libhiredis-dev)", &mut compile) {
         return;
     }

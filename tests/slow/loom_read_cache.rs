@@ -12,12 +12,12 @@ use bytes::Bytes;
 use loom::sync::atomic::{AtomicBool, Ordering};
 use loom::sync::{Arc, Mutex};
 use loom::thread;
+use loom_cache::client_tracking::{Invalidations, Tracking};
+use loom_cache::{ReadCacheModel, TrackingModel, lookup_before_lock, table_first};
+use loom_cache::{end_first, generation_first, read_cache::ReadCache, unordered_end};
 use quorate_engine::cache::CacheEffect;
 use quorate_protocol::command::Tracks;
 use quorate_protocol::id::ShardId;
-use quorate_tests::support::loom_cache::client_tracking::{Invalidations, Tracking};
-use quorate_tests::support::loom_cache::{ReadCacheModel, TrackingModel, lookup_before_lock, table_first};
-use quorate_tests::support::loom_cache::{end_first, generation_first, read_cache::ReadCache, unordered_end};
 use xxhash_rust::xxh3::xxh3_64;
 
 const SHARD: ShardId = ShardId(0);
@@ -280,7 +280,7 @@ fn deliberate_bugs_of_the_tracking_table_are_found() {
     fn check<T: TrackingModel>(bug: &str) {
         assert!(
             T::AVAILABLE,
-            "{bug}: client_tracking.rs no longer contains the text that tests/build.rs replaces"
+            "{bug}: client_tracking.rs no longer contains the text that tests/slow/build.rs replaces"
         );
         assert!(fails(|| register_reader::<T>(purge_effect)), "{bug}: no missing push was found");
         assert!(fails(|| reply_and_push::<T>(1, true)), "{bug}: no stale value was found");
@@ -330,7 +330,7 @@ fn deliberate_bugs_of_the_read_cache_are_found() {
     fn check<V: ReadCacheModel>(bug: &str) {
         assert!(
             V::AVAILABLE,
-            "{bug}: read_cache.rs no longer contains the text that tests/build.rs replaces"
+            "{bug}: read_cache.rs no longer contains the text that tests/slow/build.rs replaces"
         );
         assert!(fails(|| next_lease::<V>(false)), "{bug}: this bug was not found");
     }

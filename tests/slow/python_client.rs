@@ -15,7 +15,7 @@ fn the_python_client_passes_its_tests() {
     if !is_installed("python3 (3.10 or later)", Command::new("python3").args(["-c", probe])) {
         return;
     }
-    let package = Path::new(env!("CARGO_MANIFEST_DIR")).join("../client/python");
+    let package = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../client/python");
     let mut python = Command::new("python3");
     // This finds the files `tests/test_*.py`. The slow tests have other names.
     python.args(["-B", "-m", "unittest", "discover", "tests", "-t", "."]);

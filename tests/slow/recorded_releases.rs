@@ -20,7 +20,7 @@ use quorate_protocol::op::Op;
 use quorate_protocol::peer::{Response, Work};
 use quorate_protocol::wire::{Malformed, Wire};
 use quorate_server::storage::ReadOnlyDir;
-use quorate_tests::sim::history::commands_of;
+use quorate_sim::history::commands_of;
 use quorate_tests::support::releases::{
     LEVEL_1, LEVEL_2, levels, restore_recorded, start_recorded, start_recorded_with_secret, transcript_text,
     unpack, wait_for_level,

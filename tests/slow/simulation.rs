@@ -4,7 +4,7 @@
 use std::io::Write;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use quorate_tests::sim::{Bug, Report, Settings, run};
+use quorate_sim::{Bug, Report, Settings, run};
 
 /// For each deliberate bug, the simulator runs with up to this many seeds. At least one run must
 /// find the bug.

@@ -1,7 +1,7 @@
 //! Sends damaged TLS handshakes to both ports of a node. `QUORATE_HANDSHAKES` sets their number.
 
-use quorate_tests::sim::rng::Rng;
 use quorate_tests::support::raw_connection::Socket;
+use quorate_tests::support::rng::Rng;
 use quorate_tests::support::tls::client_config;
 use quorate_tests::support::{Client, Cluster};
 use rustls::ClientConnection;

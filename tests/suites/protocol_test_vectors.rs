@@ -175,7 +175,8 @@ fn replies_match_the_vectors_in_every_dialect() {
     }
 }
 
-const BEGIN: &str = "<!-- numbers: written by QUORATE_BLESS=1 cargo test -p quorate-tests --test suites protocol_test_vectors -->\n";
+const BEGIN: &str =
+    "<!-- numbers: written by QUORATE_BLESS=1 cargo test --test suites protocol_test_vectors -->\n";
 const END: &str = "<!-- end of numbers -->\n";
 
 /// Generates the tables of docs/protocol.md from the code.
@@ -217,6 +218,6 @@ fn the_tables_in_the_protocol_document_match_the_code() {
     }
     assert!(
         document == whole || std::env::var_os("QUORATE_BLESS").is_some(),
-        "the tables are out of date; QUORATE_BLESS=1 cargo test -p quorate-tests --test suites protocol_test_vectors writes them"
+        "the tables are out of date; QUORATE_BLESS=1 cargo test --test suites protocol_test_vectors writes them"
     );
 }

@@ -53,7 +53,7 @@ impl Source {
 fn sources() -> Vec<Source> {
     let mut found = Vec::new();
     let mut waiting: Vec<PathBuf> =
-        ["protocol", "engine", "security", "server", "client", "bench-client", "tests"]
+        ["protocol", "engine", "security", "server", "client", "bench-client", "benches", "tests"]
             .map(|room| root().join(room))
             .into();
     while let Some(path) = waiting.pop() {

@@ -8,8 +8,6 @@ pub mod documented_examples;
 pub mod external_programs;
 pub mod file_corruption;
 mod inline_client;
-#[cfg(not(test))]
-pub mod loom_cache;
 pub mod metrics;
 pub mod network_namespaces;
 pub mod own_certificate;
@@ -21,6 +19,7 @@ pub mod raw_connection;
 mod real_cluster;
 pub mod releases;
 pub mod resp;
+pub mod rng;
 mod scratch;
 pub mod secret;
 pub mod small_disk;

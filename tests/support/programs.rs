@@ -1,16 +1,18 @@
 //! Builds the programs that the tests run: the server, the command line client and the load
 //! generator.
 //!
-//! Each test process runs `cargo build` once, for the whole workspace, as the tests themselves were
-//! built. So cargo only links crates that are already compiled. These programs contain the
-//! deliberate bugs with which the simulator is tested, but the bugs are disabled.
-//!
-//! Subtlety: the build names the running test program too. In a build without tests, cargo enables
-//! fewer features of the dependencies, and would have to compile most crates once more.
+//! They are built at the first use, with the same features as the running test. So cargo compiles
+//! no library a second time.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
+
+use quorate_engine::deliberate_bugs::ActiveBug;
+
+/// Whether this crate was built with `--workspace`. Then the engine contains the deliberate bugs of
+/// the simulator, which the programs never enable.
+const IS_WORKSPACE_BUILD: bool = size_of::<ActiveBug>() > 0;
 
 /// Returns the path of the server's program, and builds it first if necessary. The environment
 /// variable `QUORATE_SERVER` can name another program.
@@ -49,15 +51,13 @@ fn build(program: &str) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace");
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut build = Command::new(cargo);
-    build.args(["build", "--quiet", "--workspace"]).current_dir(root);
-    build.args(["--bin", "quorate-server", "--bin", "quorate", "--bin", "bench-client"]);
+    build.args(["build", "--quiet", "--bin", "quorate-server", "--bin", "quorate", "--bin", "bench-client"]);
+    build.args(IS_WORKSPACE_BUILD.then_some("--workspace")).current_dir(root);
     // `cargo build` writes the programs to target/PROFILE/. This program is also there, or it is a
     // test program, target/PROFILE/deps/TEST-HASH.
     let mut profile = directory;
     if directory.ends_with("deps") {
         profile = directory.parent().expect("the directory of the profile");
-        let name = this.file_name().and_then(|name| name.to_str()).and_then(|name| name.rsplit_once('-'));
-        build.args(["--test", name.expect("a test program has a name and a hash").0]);
     }
     if profile.ends_with("release") {
         build.arg("--release");

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_client::{Client, Error, Options, Set};
-use quorate_tests::sim::rng::Rng;
+use quorate_tests::support::rng::Rng;
 
 use super::clients::pause;
 use super::results::{Ledger, Phase, is_ended_session};

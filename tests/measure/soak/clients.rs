@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_client::{Client, Options};
-use quorate_tests::sim::rng::Rng;
+use quorate_tests::support::rng::Rng;
 
 use super::results::{Ledger, Phase, lock};
 

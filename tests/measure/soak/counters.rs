@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use quorate_client::Client;
 use quorate_protocol::op::shard_of;
-use quorate_tests::sim::rng::Rng;
 use quorate_tests::support::Client as Plain;
+use quorate_tests::support::rng::Rng;
 
 use super::clients::{Clients, pause};
 use super::results::{Ledger, Operation, Phase};

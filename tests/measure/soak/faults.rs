@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use quorate_tests::sim::rng::Rng;
 use quorate_tests::support::file_corruption::CORRUPTIONS;
 use quorate_tests::support::network_namespaces::Network;
+use quorate_tests::support::rng::Rng;
 use quorate_tests::support::small_disk::SmallDisk;
 use quorate_tests::support::{Cluster, millis};
 use rustix::process::Signal;

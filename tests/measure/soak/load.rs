@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use clap::ValueEnum;
-use quorate_tests::sim::rng::Rng;
+use quorate_tests::support::rng::Rng;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 

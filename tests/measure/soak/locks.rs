@@ -13,8 +13,8 @@ use std::time::Duration;
 use quorate_client::reply::Code;
 use quorate_client::{Client, Lock};
 use quorate_protocol::op::shard_of;
-use quorate_tests::sim::rng::Rng;
 use quorate_tests::support::millis;
+use quorate_tests::support::rng::Rng;
 
 use super::clients::{Clients, pause};
 use super::results::{Ledger, Operation, Phase, lock};

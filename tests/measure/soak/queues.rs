@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use quorate_client::{Client, Error, Fetch, Message, Publish, TopicSettings};
 use quorate_protocol::op::shard_of_topic;
-use quorate_tests::sim::rng::Rng;
 use quorate_tests::support::millis;
+use quorate_tests::support::rng::Rng;
 
 use super::clients::{Clients, pause};
 use super::message_audit::{GROUPS, Label, MAX_DELIVER, MessageAudit};

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_client::{Client, Options, Set};
-use quorate_tests::sim::rng::Rng;
+use quorate_tests::support::rng::Rng;
 
 use super::clients::{Clients, pause};
 use super::results::{Ledger, Operation, Phase, lock};

@@ -20,7 +20,7 @@ use quorate_protocol::id::{LogPos, ShardId};
 use quorate_protocol::reply::Code;
 
 use super::violation::CheckResult;
-use crate::sim::history::{History, Outcome, Place, Record};
+use crate::history::{History, Outcome, Place, Record};
 
 /// Checks the order of the commands on each ordered connection. `home` returns the shard of a
 /// command, or `None` if the command concerns several shards.

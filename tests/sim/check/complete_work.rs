@@ -20,8 +20,8 @@ use quorate_protocol::peer::{OpenSession, Work};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::violation::CheckResult;
-use crate::sim::history::{History, Record};
-use crate::sim::workload::redrives::{HELD, REDRIVEN, rejection};
+use crate::history::{History, Record};
+use crate::workload::redrives::{HELD, REDRIVEN, rejection};
 
 /// Checks each round in which the outcome of every command is known.
 pub fn check(history: &History) -> CheckResult {

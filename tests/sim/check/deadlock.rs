@@ -12,7 +12,7 @@ use quorate_protocol::reply::{Code, Reply};
 
 use super::locks::{Hold, Owner, earliest_end, owner_of};
 use super::violation::CheckResult;
-use crate::sim::history::{History, Outcome, Record};
+use crate::history::{History, Outcome, Record};
 
 /// Checks each `-DEADLOCK` reply, and searches for pairs of owners that waited for each other and
 /// got no such reply.

@@ -11,8 +11,8 @@ use quorate_protocol::op::{DEAD_LETTERS, Op};
 use quorate_protocol::reply::Reply;
 
 use super::violation::CheckResult;
-use crate::sim::history::{History, Record, commands_of, message_of};
-use crate::sim::workload::names::{DONE, JOBS, STEPS};
+use crate::history::{History, Record, commands_of, message_of};
+use crate::workload::names::{DONE, JOBS, STEPS};
 
 /// Checks every published job. At the end of the run, the client `auditor` has fetched the
 /// remaining jobs and all results.

@@ -16,7 +16,7 @@ use quorate_protocol::op::{FencedSet, LockMode, Op, Unlock};
 use quorate_protocol::reply::Reply;
 
 use super::violation::CheckResult;
-use crate::sim::history::{History, Record, commands_of};
+use crate::history::{History, Record, commands_of};
 
 /// The grant of a lock to an owner, as the replies to clients show it.
 struct Grant<'a> {

@@ -19,7 +19,7 @@ use quorate_protocol::op::Op;
 use quorate_protocol::reply::Reply;
 
 use super::violation::CheckResult;
-use crate::sim::history::{History, Record};
+use crate::history::{History, Record};
 
 /// Events after which the shard may ask another client to fill a missing key, that is, to write its
 /// value.

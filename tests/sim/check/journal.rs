@@ -15,7 +15,7 @@ use quorate_engine::journal::{Entry, Persist, RESET, Recovered, ReplicaRecord, S
 use quorate_protocol::id::{Index, ShardId, Term};
 
 use super::violation::CheckResult;
-use crate::sim::trace::hash_bytes;
+use crate::trace::hash_bytes;
 
 /// A hash over one entry of a log and all entries before it. If two logs have the same hash at an
 /// index, they are equal up to this index.

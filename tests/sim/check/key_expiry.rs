@@ -11,7 +11,7 @@ use quorate_protocol::reply::Reply;
 
 use super::locks::earliest_end;
 use super::violation::CheckResult;
-use crate::sim::history::{History, Record};
+use crate::history::{History, Record};
 
 /// Checks all reads of keys that have a time to live. Each of these keys was written only once.
 pub fn check(history: &History, auditor: usize) -> CheckResult {

@@ -21,8 +21,8 @@ use quorate_protocol::op::{DelEx, Expiry, FencedSet, GetEx, Multi, Op, Set, SetR
 use quorate_protocol::reply::{Code, Reply};
 
 use super::violation::CheckResult;
-use crate::sim::history::{History, Outcome, Record};
-use crate::sim::trace::hash_bytes;
+use crate::history::{History, Outcome, Record};
+use crate::trace::hash_bytes;
 
 /// The search for an order of the operations on a key gives up after it has visited this many
 /// states (`Config`). The check then reports no violation for this key.

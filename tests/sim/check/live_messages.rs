@@ -9,7 +9,7 @@ use quorate_protocol::live_messages::{ChannelKind, LiveCommand, LiveDelivery, Li
 use quorate_protocol::reply::Reply;
 
 use super::violation::CheckResult;
-use crate::sim::history::History;
+use crate::history::History;
 
 /// A subscription: the client's connection, and the channel or pattern.
 type Subscription = (u64, ChannelKind, Bytes);

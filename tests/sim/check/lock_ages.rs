@@ -13,7 +13,7 @@ use quorate_protocol::reply::Reply;
 
 use super::locks::earliest_end;
 use super::violation::CheckResult;
-use crate::sim::history::{History, Place, Record, commands_of};
+use crate::history::{History, Place, Record, commands_of};
 
 /// Checks `held` in each reply to LOCKINFO.
 pub fn check(history: &History) -> CheckResult {

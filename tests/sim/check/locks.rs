@@ -19,8 +19,8 @@ use quorate_protocol::op::{Lock, LockMode, Op, shard_of};
 use quorate_protocol::reply::Reply;
 
 use super::violation::CheckResult;
-use crate::sim::clock::MIN_REAL_PER_CLOCK_TIME;
-use crate::sim::history::{History, Outcome, Record, commands_of};
+use crate::clock::MIN_REAL_PER_CLOCK_TIME;
+use crate::history::{History, Outcome, Record, commands_of};
 
 /// The owner of a lock.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -142,7 +142,7 @@ pub fn exclusion(holds: &[Hold<'_>]) -> CheckResult {
                 "{} owners held {} at the same time, at {:.6} s, among them: {}; and {}",
                 owners.len() + 1,
                 String::from_utf8_lossy(newest.name),
-                crate::sim::trace::seconds(newest.from),
+                crate::trace::seconds(newest.from),
                 other.record.describe(),
                 newest.record.describe()
             ));

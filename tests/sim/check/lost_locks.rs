@@ -9,7 +9,7 @@ use quorate_protocol::peer::LostLock;
 use quorate_protocol::reply::Reply;
 
 use super::violation::CheckResult;
-use crate::sim::history::{History, Outcome, Record, commands_of};
+use crate::history::{History, Outcome, Record, commands_of};
 
 /// After the lease of a lock has ended, its owner must be told within this time that the lock is
 /// lost.

@@ -14,9 +14,9 @@ use quorate_protocol::reply::Reply;
 
 use super::message_order::{Push, observe};
 use super::violation::CheckResult;
-use crate::sim::clock::MIN_REAL_PER_CLOCK_TIME;
-use crate::sim::history::History;
-use crate::sim::workload::names::ORDERED;
+use crate::clock::MIN_REAL_PER_CLOCK_TIME;
+use crate::history::History;
+use crate::workload::names::ORDERED;
 
 /// Without faults, a message reaches its client within this time after the beginning of its lease.
 const DELIVERY_MAX_US: u64 = 60_000;

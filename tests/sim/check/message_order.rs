@@ -19,8 +19,8 @@ use quorate_protocol::op::{Op, Pub, Receipt};
 use quorate_protocol::reply::Reply;
 
 use super::violation::CheckResult;
-use crate::sim::history::{History, Record, message_of};
-use crate::sim::workload::names::{ORDERED, ORDERED_PREFETCH, SECOND_GROUP};
+use crate::history::{History, Record, message_of};
+use crate::workload::names::{ORDERED, ORDERED_PREFETCH, SECOND_GROUP};
 
 /// At this time, all nodes of a new cluster have connected to each other. Before that, a message
 /// can get lost on its way to its subscriber, as after a failure.

@@ -16,8 +16,8 @@ use quorate_protocol::op::{Fetch, Op, Receipt};
 use quorate_protocol::reply::Reply;
 
 use super::violation::CheckResult;
-use crate::sim::history::{History, Place, Record, message_of};
-use crate::sim::workload::names::{FAILURES_MAX, TURNS};
+use crate::history::{History, Place, Record, message_of};
+use crate::workload::names::{FAILURES_MAX, TURNS};
 
 /// If so many replies are missing that more states are possible, the rest of the log is skipped.
 const STATES_MAX: usize = 300;

@@ -9,8 +9,8 @@ use quorate_protocol::op::{DEAD_LETTERS, Op};
 use quorate_protocol::reply::Reply;
 
 use super::violation::CheckResult;
-use crate::sim::history::{History, Record, message_of};
-use crate::sim::workload::redrives::HELD;
+use crate::history::{History, Record, message_of};
+use crate::workload::redrives::HELD;
 
 /// After many deliveries of a job, the end of a node counts. The check then ends.
 const ATTEMPTS_MAX: u32 = 8;

@@ -7,7 +7,7 @@
 use quorate_protocol::op::Op;
 
 use super::violation::CheckResult;
-use crate::sim::history::History;
+use crate::history::History;
 
 /// If no node or link fails, a command must take effect within this time, in microseconds. If it
 /// takes longer, it has waited for an earlier command.

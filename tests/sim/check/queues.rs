@@ -15,9 +15,9 @@ use quorate_protocol::op::{DEAD_LETTERS, Op};
 use quorate_protocol::reply::Reply;
 
 use super::violation::CheckResult;
-use crate::sim::history::{History, Outcome, Record, message_of};
-use crate::sim::workload::names::{DEAD_TOPIC, DONE, JOBS, ORDERED, TURNS};
-use crate::sim::workload::redrives::REDRIVEN;
+use crate::history::{History, Outcome, Record, message_of};
+use crate::workload::names::{DEAD_TOPIC, DONE, JOBS, ORDERED, TURNS};
+use crate::workload::redrives::REDRIVEN;
 
 /// A message that a client received through a subscription: time, topic, message ID, attempt, body.
 pub type Pushed = (u64, Bytes, u64, u32, Bytes);

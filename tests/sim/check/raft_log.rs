@@ -17,7 +17,7 @@ use quorate_protocol::id::{Index, LogPos, Replica, ShardId, Term};
 
 use super::journal::{Chain, ExpectedJournal, chain};
 use super::violation::CheckResult;
-use crate::sim::history::{History, Place};
+use crate::history::{History, Place};
 
 #[derive(Debug, Clone)]
 struct Row {

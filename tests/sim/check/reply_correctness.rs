@@ -11,7 +11,7 @@
 use quorate_protocol::op::Op;
 
 use super::violation::CheckResult;
-use crate::sim::history::{History, Outcome};
+use crate::history::{History, Outcome};
 
 /// Checks each operation: if it was rejected, it must not be in a committed log. If it is a write
 /// and succeeded, it must be in one.

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use quorate_protocol::reply::Reply;
 
 use super::violation::CheckResult;
-use crate::sim::clock::MIN_REAL_PER_CLOCK_TIME;
+use crate::clock::MIN_REAL_PER_CLOCK_TIME;
 
 /// Without faults, a reply comes within this time after its cause.
 const DELAY_MAX_US: u64 = 1_000_000;

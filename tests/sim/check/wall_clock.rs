@@ -7,7 +7,7 @@ use quorate_engine::journal::Persist;
 use quorate_protocol::peer::Work;
 
 use super::violation::CheckResult;
-use crate::sim::clock::START_UNIX_MS;
+use crate::clock::START_UNIX_MS;
 
 /// Nodes use their own clocks within one second of the median. The rest is for their drift.
 const TOLERANCE_MS: u64 = 1200;

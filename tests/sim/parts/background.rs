@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 
 use quorate_engine::journal::Io;
 use quorate_protocol::peer::SnapshotAt;
+use quorate_tests::support::rng::Rng;
 
 use super::disk::Disk;
-use crate::sim::rng::Rng;
 
 /// The plans that the node has not completed yet. A plan is a list of disk operations, for example
 /// to write a snapshot.

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_protocol::id::{Index, ShardId};
-
-use crate::sim::rng::Rng;
+use quorate_tests::support::rng::Rng;
 
 /// The number of the backup client's first connection. All other clients have lower connection
 /// numbers, so the simulator recognizes the replies to the backup client.

@@ -9,8 +9,8 @@ use quorate_protocol::reply::Reply;
 use quorate_server::cache::client_tracking::{Invalidation, TrackedReply};
 
 use super::client_cache::ClientCache;
-use crate::sim::workload::knowledge::Knowledge;
-use crate::sim::workload::profile::Profile;
+use crate::workload::knowledge::Knowledge;
+use crate::workload::profile::Profile;
 
 /// A message from a client to its node, on their connection.
 pub enum ServerMessage {

@@ -9,7 +9,7 @@ use quorate_protocol::op::Op;
 use quorate_protocol::reply::Reply;
 use quorate_server::cache::client_tracking::{Invalidation, TrackedReply};
 
-use crate::sim::check::linearizable_keys::certainly_written;
+use crate::check::linearizable_keys::certainly_written;
 
 /// The values that a client has cached.
 #[derive(Debug)]

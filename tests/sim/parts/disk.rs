@@ -22,8 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorate_engine::journal::{Contents, File, Io, SECTOR};
 use quorate_protocol::id::ShardId;
-
-use crate::sim::rng::Rng;
+use quorate_tests::support::rng::Rng;
 
 /// The size of a sector in bytes, the same as `SECTOR` of the journal.
 const SECTOR_SIZE: usize = 512;

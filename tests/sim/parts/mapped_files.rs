@@ -14,10 +14,10 @@ use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
 use quorate_engine::journal::{File, Recovered};
+use quorate_tests::support::rng::Rng;
 use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::disk::Disk;
-use crate::sim::rng::Rng;
 
 /// The files with queue messages that a node has mapped into memory.
 #[derive(Debug, Default)]

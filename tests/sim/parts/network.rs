@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use quorate_protocol::peer::LinkFrame;
-
-use crate::sim::rng::Rng;
+use quorate_tests::support::rng::Rng;
 
 /// How well the network transports frames, which are messages between nodes.
 #[derive(Debug, Clone, Copy)]

@@ -10,13 +10,13 @@ use quorate_engine::journal::{Io, Journal, Persist, Recovered};
 use quorate_protocol::id::{NodeId, ShardId};
 use quorate_server::cache::client_tracking::Tracking;
 use quorate_server::cache::read_cache::ReadCache;
+use quorate_tests::support::rng::Rng;
 
 use super::background::Background;
 use super::disk::Disk;
 use super::mapped_files::MappedFiles;
-use crate::sim::check::journal::ExpectedJournal;
-use crate::sim::clock::Clock;
-use crate::sim::rng::Rng;
+use crate::check::journal::ExpectedJournal;
+use crate::clock::Clock;
 
 /// Why the journal writes to the disk.
 pub enum Purpose {

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_protocol::op::{Op, WaitingRead};
+use quorate_tests::support::rng::Rng;
 
-use crate::sim::check::waiting_reads::{Seen, SentRead, Sightings};
-use crate::sim::rng::Rng;
+use crate::check::waiting_reads::{Seen, SentRead, Sightings};
 
 /// The connections of observers have numbers from this one on, below those of the administrator.
 pub const FIRST_OBSERVER_CONN: u64 = 1 << 33;

@@ -3,9 +3,9 @@
 use quorate_engine::deliberate_bugs::{ActiveBug, Bug};
 use quorate_engine::engine::Config;
 use quorate_protocol::feature_level::FeatureLevel;
+use quorate_tests::support::rng::Rng;
 
-use crate::sim::rng::Rng;
-use crate::sim::run_plan::Plan;
+use crate::run_plan::Plan;
 
 /// The program and the setting with which a node starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

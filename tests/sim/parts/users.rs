@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use quorate_protocol::id::{ClientId, ShardId};
+use quorate_tests::support::rng::Rng;
 
-use crate::sim::check::user_copies::{Progress, Stage};
-use crate::sim::rng::Rng;
+use crate::check::user_copies::{Progress, Stage};
 
 /// The number of the administrator's first connection. Only the backup client has higher ones.
 pub const FIRST_ADMIN_CONN: u64 = 1 << 34;

@@ -7,10 +7,10 @@
 
 use bytes::Bytes;
 use quorate_protocol::op::{Ack, Extend, Fetch, GroupAdd, Nack, Op, Pub, QSet, Receipt, Sub};
+use quorate_tests::support::rng::Rng;
 
 use super::knowledge::Knowledge;
 use super::names::{ORDERED, ORDERED_PREFETCH, SECOND_GROUP, name};
-use crate::sim::rng::Rng;
 
 /// Chooses the next operation of a client that uses the topic `ORDERED`.
 pub(super) fn next_op(rng: &mut Rng, knowledge: &mut Knowledge, id: u64) -> Op {

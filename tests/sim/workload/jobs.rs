@@ -5,10 +5,10 @@ use quorate_protocol::op::{
     Ack, Commands, Expiry, Fence, FencedSet, Fetch, Incr, Lock, LockMode, Multi, Op, Pub, Receipt, Set,
     Unlock, When,
 };
+use quorate_tests::support::rng::Rng;
 
 use super::knowledge::{Held, Knowledge};
 use super::names::{DONE, JOBS, STEPS, WORK_LOCK, fenced_key, name};
-use crate::sim::rng::Rng;
 
 /// Chooses the next operation of a worker: it publishes, fetches or completes a job, or
 /// acquires a lock. If the outcome of a transaction is unknown, the worker may send the same

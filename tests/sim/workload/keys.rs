@@ -5,10 +5,10 @@ use quorate_protocol::op::{
     Append, Commands, DelEx, Expire, Expiry, FillV, GetEx, Incr, MSet, Multi, Only, Op, Reserve, Set,
     SetRange, Ttl, When,
 };
+use quorate_tests::support::rng::Rng;
 
 use super::names::{COUNTERS, FILLED, PAIR, REGISTERS, name};
-use crate::sim::history::History;
-use crate::sim::rng::Rng;
+use crate::history::History;
 
 /// A time to live in milliseconds that is longer than every run, so that the key never expires.
 const LONG_TTL_MS: u64 = 1 << 40;

@@ -6,7 +6,7 @@ use quorate_protocol::reply::Reply;
 
 use super::names::{JOBS, ORDERED, TURNS, WORK_LOCK};
 use super::redrives::Round;
-use crate::sim::history::{Record, message_of};
+use crate::history::{Record, message_of};
 
 /// A delivery: the consumer group (`None` for the default group), the message ID, and the number of
 /// the delivery (the attempt).

@@ -4,10 +4,10 @@ use quorate_protocol::limits::DURATION_MAX;
 use quorate_protocol::op::{
     Downgrade, Expiry, Fence, FencedSet, KeepAlive, Lock, LockMode, Op, Renew, Set, Unlock, When,
 };
+use quorate_tests::support::rng::Rng;
 
 use super::knowledge::Knowledge;
 use super::names::{LOCKS, fenced_key, name};
-use crate::sim::rng::Rng;
 
 /// The circumstances on which a client's use of locks depends.
 #[derive(Debug, Clone, Copy)]

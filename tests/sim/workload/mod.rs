@@ -24,9 +24,9 @@ pub mod redrives;
 mod turns;
 
 use quorate_protocol::op::{Expiry, Op, Set, When};
+use quorate_tests::support::rng::Rng;
 
-use crate::sim::history::History;
-use crate::sim::rng::Rng;
+use crate::history::History;
 use knowledge::Knowledge;
 use locks::Locking;
 use names::name;

@@ -1,6 +1,6 @@
 //! The kinds of clients.
 
-use crate::sim::rng::Rng;
+use quorate_tests::support::rng::Rng;
 
 /// The kind of operations that a client sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use quorate_protocol::op::{Ack, DEAD_LETTERS, Fetch, Group, Nack, Op, Pub, QSet, Receipt, Start, Sub};
+use quorate_tests::support::rng::Rng;
 
 use super::knowledge::Knowledge;
 use super::names::{DEAD_TOPIC, PREFETCH, TOPICS, name};
-use crate::sim::rng::Rng;
 
 pub(super) fn next_op(rng: &mut Rng, knowledge: &mut Knowledge, id: u64) -> Op {
     let topic = name("q", rng.below(TOPICS));

@@ -10,9 +10,9 @@ use bytes::Bytes;
 use quorate_protocol::command::{Command, parse};
 use quorate_protocol::op::{Commands, Multi, Op};
 use quorate_protocol::reply::Reply;
+use quorate_tests::support::rng::Rng;
 
-use crate::sim::history::{History, Outcome, message_of};
-use crate::sim::rng::Rng;
+use crate::history::{History, Outcome, message_of};
 
 /// The name of each topic of this workload begins with this text.
 pub const REDRIVEN: &str = "redriven";

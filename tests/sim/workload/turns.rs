@@ -3,10 +3,10 @@
 
 use bytes::Bytes;
 use quorate_protocol::op::{Ack, Fetch, Nack, Op, Pub, QSet, Receipt};
+use quorate_tests::support::rng::Rng;
 
 use super::knowledge::Knowledge;
 use super::names::{FAILURES_MAX, TURNS, name};
-use crate::sim::rng::Rng;
 
 /// Chooses the next operation of a client that uses the topic `TURNS`.
 pub(super) fn next_op(rng: &mut Rng, knowledge: &mut Knowledge, id: u64) -> Op {

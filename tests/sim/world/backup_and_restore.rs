@@ -38,13 +38,13 @@ use quorate_protocol::op::{
 use quorate_protocol::reply::Reply;
 
 use super::World;
-use crate::sim::history::{Outcome, Record, message_of};
-use crate::sim::parts::backup::{Backup, Parts};
-use crate::sim::parts::event::Event;
-use crate::sim::workload::names::{
+use crate::history::{Outcome, Record, message_of};
+use crate::parts::backup::{Backup, Parts};
+use crate::parts::event::Event;
+use crate::workload::names::{
     COUNTERS, DEAD_TOPIC, FILLED, LOCKS, ORDERED, PAIR, REGISTERS, TURNS, fenced_key, name,
 };
-use crate::sim::workload::redrives::REDRIVEN;
+use crate::workload::redrives::REDRIVEN;
 
 /// The leases and delays of all messages in the backup are shorter than this. So after this time,
 /// the checks can fetch every message from the restored cluster.

@@ -24,16 +24,16 @@ use quorate_protocol::peer::{Delivery, Push};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::World;
-use crate::sim::check::message_order;
-use crate::sim::history::Outcome;
-use crate::sim::parts::client::{Client, ClientMessage, Conn, PendingRequest, ServerMessage};
-use crate::sim::parts::client_cache::ClientCache;
-use crate::sim::parts::event::Event;
-use crate::sim::trace::hash_bytes;
-use crate::sim::workload;
-use crate::sim::workload::locks::Locking;
-use crate::sim::workload::names::ORDERED;
-use crate::sim::workload::profile::Profile;
+use crate::check::message_order;
+use crate::history::Outcome;
+use crate::parts::client::{Client, ClientMessage, Conn, PendingRequest, ServerMessage};
+use crate::parts::client_cache::ClientCache;
+use crate::parts::event::Event;
+use crate::trace::hash_bytes;
+use crate::workload;
+use crate::workload::locks::Locking;
+use crate::workload::names::ORDERED;
+use crate::workload::profile::Profile;
 
 impl World {
     /// Adds the clients that the plan of this run contains.

@@ -15,8 +15,8 @@ use quorate_protocol::reply::Reply;
 use quorate_server::cache::client_tracking::{Invalidation, Invalidations, TrackedReply};
 
 use super::World;
-use crate::sim::parts::client::ClientMessage;
-use crate::sim::workload::names::{COUNTERS, PAIR, REGISTERS, name};
+use crate::parts::client::ClientMessage;
+use crate::workload::names::{COUNTERS, PAIR, REGISTERS, name};
 
 /// After the last fault, every invalidation (the message that a cached key has changed) must reach
 /// its client within this time. By then, the nodes have repeated lost messages, and old cache

@@ -6,8 +6,8 @@
 use quorate_engine::effect::{Input, NodeMemory};
 
 use super::World;
-use crate::sim::parts::event::{Event, Fault};
-use crate::sim::parts::network::Quality;
+use crate::parts::event::{Event, Fault};
+use crate::parts::network::Quality;
 
 /// If a node is frozen for longer than this, the cluster may consider it dead, and release the
 /// locks of its clients.

@@ -11,9 +11,9 @@ use quorate_protocol::op::{Ack, DEAD_LETTERS, Expiry, Fetch, Op, Receipt};
 use quorate_protocol::reply::Reply;
 
 use super::World;
-use crate::sim::history::{Outcome, Record, message_of};
-use crate::sim::parts::client::Client;
-use crate::sim::workload::names::{
+use crate::history::{Outcome, Record, message_of};
+use crate::parts::client::Client;
+use crate::workload::names::{
     COUNTERS, DEAD_TOPIC, DONE, FILLED, JOBS, LOCKS, ORDERED, REGISTERS, SECOND_GROUP, STEPS, TOPICS,
     WORK_LOCK, name,
 };

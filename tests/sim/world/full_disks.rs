@@ -15,11 +15,11 @@ use quorate_engine::deliberate_bugs::Bug;
 use quorate_engine::effect::Input;
 use quorate_protocol::op::{Ack, Expiry, Fetch, Op, Pub, Receipt, Set, When};
 use quorate_protocol::reply::{Code, Reply};
+use quorate_tests::support::rng::Rng;
 
 use super::World;
-use crate::sim::history::{Outcome, message_of};
-use crate::sim::parts::event::Event;
-use crate::sim::rng::Rng;
+use crate::history::{Outcome, message_of};
+use crate::parts::event::Event;
 
 const PROPERTY: &str = "a full disk has a way out";
 const RESERVE_BYTES: u64 = 1 << 20;

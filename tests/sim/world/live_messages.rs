@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_protocol::live_messages::{ChannelKind, ChannelNames, LiveCommand, LiveMessage};
 
 use super::World;
-use crate::sim::workload::names::name;
+use crate::workload::names::name;
 
 /// The number of channels (`live0`, `live1`).
 const CHANNELS: u64 = 2;

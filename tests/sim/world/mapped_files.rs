@@ -5,7 +5,7 @@ use quorate_engine::effect::Input;
 use quorate_engine::journal::File;
 
 use super::World;
-use crate::sim::parts::event::Event;
+use crate::parts::event::Event;
 
 impl World {
     /// Starts to map a file into memory. `complete_map` does the mapping after a delay.

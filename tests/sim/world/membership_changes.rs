@@ -16,10 +16,10 @@ use quorate_protocol::op::{MemberAdd, MemberOp, Op};
 use quorate_protocol::reply::Reply;
 
 use super::World;
-use crate::sim::history::Outcome;
-use crate::sim::parts::event::Event;
-use crate::sim::parts::node::Node;
-use crate::sim::parts::operator::Step;
+use crate::history::Outcome;
+use crate::parts::event::Event;
+use crate::parts::node::Node;
+use crate::parts::operator::Step;
 
 /// The time between two actions of the operator.
 const OPERATOR_INTERVAL_US: u64 = 150_000;

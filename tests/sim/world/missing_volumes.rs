@@ -8,8 +8,8 @@
 use quorate_engine::effect::Input;
 
 use super::World;
-use crate::sim::parts::event::{Event, Fault};
-use crate::sim::parts::node::Volume;
+use crate::parts::event::{Event, Fault};
+use crate::parts::node::Volume;
 
 impl World {
     /// Restarts all nodes but `keeper` without their volumes. `keeper` may freeze meanwhile.

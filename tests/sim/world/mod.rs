@@ -35,21 +35,21 @@ use quorate_engine::journal::{Entry, Persist};
 use quorate_protocol::id::NodeId;
 use quorate_protocol::peer::LinkFrame;
 use quorate_protocol::wire::Wire;
+use quorate_tests::support::rng::Rng;
 
-use crate::sim::check::{Checks, durable_terms, wall_clock};
-use crate::sim::parts::background::PieceReceiver;
-use crate::sim::parts::backup::{Backup, BackupClient, FIRST_CONN};
-use crate::sim::parts::client::{Client, Conn};
-use crate::sim::parts::event::{Event, EventQueue};
-use crate::sim::parts::network::Network;
-use crate::sim::parts::node::Node;
-use crate::sim::parts::observers::{FIRST_OBSERVER_CONN, Observers};
-use crate::sim::parts::operator::{Operator, founder_life};
-use crate::sim::parts::releases::{Release, Upgrades};
-use crate::sim::parts::users::{Admin, FIRST_ADMIN_CONN};
-use crate::sim::rng::Rng;
-use crate::sim::run_plan::Plan;
-use crate::sim::trace::{Trace, hash_bytes};
+use crate::check::{Checks, durable_terms, wall_clock};
+use crate::parts::background::PieceReceiver;
+use crate::parts::backup::{Backup, BackupClient, FIRST_CONN};
+use crate::parts::client::{Client, Conn};
+use crate::parts::event::{Event, EventQueue};
+use crate::parts::network::Network;
+use crate::parts::node::Node;
+use crate::parts::observers::{FIRST_OBSERVER_CONN, Observers};
+use crate::parts::operator::{Operator, founder_life};
+use crate::parts::releases::{Release, Upgrades};
+use crate::parts::users::{Admin, FIRST_ADMIN_CONN};
+use crate::run_plan::Plan;
+use crate::trace::{Trace, hash_bytes};
 
 /// The whole state of a simulation.
 pub struct World {

@@ -17,8 +17,8 @@ use quorate_engine::effect::{Input, Side};
 use quorate_protocol::peer::{LinkFrame, RaftFrame, SnapshotFrame};
 
 use super::World;
-use crate::sim::parts::event::Event;
-use crate::sim::parts::network::Link;
+use crate::parts::event::Event;
+use crate::parts::network::Link;
 
 impl World {
     /// Sends a Raft frame to another node. The frame may get lost.

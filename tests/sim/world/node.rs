@@ -21,9 +21,9 @@ use quorate_server::cache::client_tracking::{Invalidations, Tracking};
 use quorate_server::cache::read_cache::ReadCache;
 
 use super::World;
-use crate::sim::parts::event::Event;
-use crate::sim::parts::node::{JournalThread, ProcessState, Purpose};
-use crate::sim::parts::users::ServedUsers;
+use crate::parts::event::Event;
+use crate::parts::node::{JournalThread, ProcessState, Purpose};
+use crate::parts::users::ServedUsers;
 
 /// If the journal is idle for this time after a commit, it writes a frontier record, which confirms
 /// that the commit was complete. The server does the same.

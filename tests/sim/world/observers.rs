@@ -11,9 +11,9 @@ use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::reply::{Code, Reply};
 
 use super::World;
-use crate::sim::check::waiting_reads::{Seen, SentRead};
-use crate::sim::parts::event::Event;
-use crate::sim::parts::observers::{OpenRead, Subject};
+use crate::check::waiting_reads::{Seen, SentRead};
+use crate::parts::event::Event;
+use crate::parts::observers::{OpenRead, Subject};
 
 const OBSERVERS: usize = 8;
 /// The last one is longer than any run.

@@ -7,9 +7,9 @@ use quorate_engine::deliberate_bugs::Bug;
 use quorate_engine::effect::Input;
 use quorate_engine::engine::ShardReport;
 use quorate_protocol::id::{Index, ShardId};
+use quorate_tests::support::rng::Rng;
 
 use super::World;
-use crate::sim::rng::Rng;
 
 /// Within this time, a node writes the renewal of a session, and notices that its disk has stalled.
 const NOTICE_US: u64 = 4_000_000;

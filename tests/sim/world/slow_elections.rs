@@ -8,8 +8,8 @@ use quorate_engine::consensus::Role;
 use quorate_protocol::id::ShardId;
 
 use super::World;
-use crate::sim::parts::event::Event;
-use crate::sim::parts::node::ProcessState;
+use crate::parts::event::Event;
+use crate::parts::node::ProcessState;
 
 /// After the last node has started, every shard must have a leader within this time.
 const ELECTION_TIMEOUT_US: u64 = 15_000_000;

@@ -22,8 +22,8 @@ use quorate_protocol::snapshot_chunks;
 use quorate_protocol::wire::Wire;
 
 use super::World;
-use crate::sim::parts::backup::BackupRequest;
-use crate::sim::parts::event::Event;
+use crate::parts::backup::BackupRequest;
+use crate::parts::event::Event;
 
 /// The name of the property that this file checks, for the report of a violation.
 const PROPERTY: &str = "completed snapshots are durable";

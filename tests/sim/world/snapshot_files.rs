@@ -13,8 +13,8 @@ use quorate_engine::journal::{File, FilePart, Io};
 use quorate_protocol::peer::{SnapshotFrame, SnapshotPiece};
 
 use super::World;
-use crate::sim::parts::background::PieceReceiver;
-use crate::sim::parts::event::Event;
+use crate::parts::background::PieceReceiver;
+use crate::parts::event::Event;
 
 impl World {
     /// Adds a plan (a list of disk operations) that the engine of node `at` has submitted. Checks
@@ -125,8 +125,8 @@ mod tests {
     use quorate_protocol::id::ShardId;
 
     use super::*;
-    use crate::sim::parts::node::ProcessState;
-    use crate::sim::run_plan::{Plan, Settings};
+    use crate::parts::node::ProcessState;
+    use crate::run_plan::{Plan, Settings};
 
     /// Returns a simulation in which the first node has a disk but no engine. So only the test uses
     /// this disk.

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use quorate_protocol::op::{Ack, Op, Pub, Receipt};
 
 use super::World;
-use crate::sim::workload::names::{ORDERED, PREFETCH, name};
+use crate::workload::names::{ORDERED, PREFETCH, name};
 
 /// If nothing fails, a message reaches a subscriber within this time.
 const DELIVERY_MAX_US: u64 = 2_000_000;

@@ -20,8 +20,8 @@ use quorate_engine::state::member_list::MemberStanding;
 use quorate_protocol::feature_level::FeatureLevel;
 
 use super::World;
-use crate::sim::parts::event::Event;
-use crate::sim::parts::releases::Release;
+use crate::parts::event::Event;
+use crate::parts::releases::Release;
 
 const PROPERTY: &str = "feature levels";
 /// The longest time between two actions of the operator.

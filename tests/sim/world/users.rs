@@ -18,9 +18,9 @@ use quorate_protocol::op::{Op, SetUser};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::World;
-use crate::sim::check::user_copies::{self, Stage, name};
-use crate::sim::parts::event::Event;
-use crate::sim::parts::users::AdminRequest;
+use crate::check::user_copies::{self, Stage, name};
+use crate::parts::event::Event;
+use crate::parts::users::AdminRequest;
 
 /// Longer than a node session lasts without a renewal.
 const ISOLATION_US: u64 = 12_000_000;

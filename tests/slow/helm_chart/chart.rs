@@ -6,7 +6,7 @@ use quorate_tests::support::external_programs::is_installed;
 use quorate_tests::support::{RunOutput, run};
 use serde_json::{Deserializer, Value};
 
-pub(super) const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/helm/quorate");
+pub(super) const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/helm/quorate");
 /// The values without a default.
 pub(super) const REQUIRED: &str = "--set=image=registry.example/quorate:1,existingSecret=quorate-secret";
 

@@ -21,7 +21,7 @@ fn test_node_library(package: &str, major: u32, script: &str) {
     }
     let cluster = Cluster::start_secured(3);
     let app = AddedUser::add(&cluster, "app --prefix app:");
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("slow/secured_clients").join(script);
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("secured_clients").join(script);
     let mut node = Command::new("timeout");
     node.args(["60", "node"]).arg(script).arg(&app.redis_url).arg(&app.ca_file).env("NODE_PATH", modules);
     let output = run(&mut node, "");

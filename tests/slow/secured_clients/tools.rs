@@ -36,7 +36,7 @@ fn redis_py_connects_with_the_url_and_the_ca_file() {
         return;
     }
     let (_cluster, app) = start();
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("slow/secured_clients/redis_py.py");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("secured_clients/redis_py.py");
     let mut python = Command::new("python3");
     let output = run(python.args(["-W", "error"]).arg(script).arg(&app.redis_url).arg(&app.ca_file), "");
     assert_eq!((output.code, output.err.as_str(), output.out.as_str()), (Some(0), "", "all checks passed\n"));
@@ -119,7 +119,7 @@ fn the_script_of_the_benchmarks_starts_a_secured_cluster() {
         "$2" connect --clients 2 --seconds 0.5 --runs 1 && "$2" failover --servers "$servers" --pids "$pids"
     "#;
     let mut bash = Command::new("bash");
-    bash.args(["-c", lines, concat!(env!("CARGO_MANIFEST_DIR"), "/../bench-client/systems.sh")]);
+    bash.args(["-c", lines, concat!(env!("CARGO_MANIFEST_DIR"), "/../../bench-client/systems.sh")]);
     bash.arg(scratch.path()).arg(bench_client()).env("QUORATE_SERVER_BINARY", binary());
     let output = run(bash.env("BASE_PORT", base.to_string()), "");
     assert!(output.code == Some(0) && !output.err.contains("DISCONNECTED"), "{output:?}");

@@ -10,7 +10,7 @@
 //! records the present programs as a release:
 //!
 //! ```sh
-//! QUORATE_RECORD=RELEASE cargo test --workspace --test suites interface::every_probe
+//! QUORATE_RECORD=RELEASE cargo test --test suites interface::every_probe
 //! ```
 //!
 //! `QUORATE_RECORD_PROGRAMS` can name a directory with other programs.

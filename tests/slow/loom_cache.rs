@@ -3,11 +3,12 @@
 //! This module includes `server/src/cache/read_cache.rs` and `server/src/cache/client_tracking.rs`
 //! unchanged, with loom's locks and atomics instead of those in
 //! `server/src/cache/sync_primitives.rs`. It also includes copies with one deliberate bug each
-//! (`build.rs`). `slow/loom_read_cache.rs` tests all of them in every order in which their
+//! (`build.rs`). `loom_read_cache.rs` tests all of them in every order in which their
 //! threads can run.
 //!
-//! `mod.rs` excludes this module when the library's own unit tests are built. Otherwise the unit
-//! tests in the included files would run outside of loom, where loom's types do not work.
+//! It is a library, and empty in a build for unit tests. Otherwise the unit tests in the included
+//! files would run outside of loom, where loom's types do not work.
+#![cfg(not(test))]
 
 use bytes::Bytes;
 use quorate_engine::cache::CacheEffect;

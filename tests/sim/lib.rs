@@ -12,7 +12,6 @@ pub mod clock;
 pub mod deliberate_bugs;
 pub mod history;
 pub mod parts;
-pub mod rng;
 pub mod run_plan;
 pub mod trace;
 pub mod workload;

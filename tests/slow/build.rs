@@ -99,7 +99,7 @@ fn copies(path: &Path, tests: &str, bugs: &[Bug]) -> String {
 
 fn main() {
     let root = env::var("CARGO_MANIFEST_DIR").expect("cargo sets CARGO_MANIFEST_DIR");
-    let server = Path::new(&root).join("../server/src");
+    let server = Path::new(&root).join("../../server/src");
     println!("cargo:rerun-if-changed=build.rs");
     let mut modules =
         copies(&server.join("cache/read_cache.rs"), "#[cfg(test)]\nmod tests {", &READ_CACHE_BUGS);

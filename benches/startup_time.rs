@@ -1,7 +1,7 @@
 //! Measures how long it takes to open a data directory whose journal has 1 GiB. The files are in
 //! the page cache, so the speed of the disk does not matter.
 //!
-//! `cargo bench -p quorate-server --bench startup_time`
+//! `cargo bench -p quorate-benches --bench startup_time`
 
 use std::io::Write;
 use std::path::Path;

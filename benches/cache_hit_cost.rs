@@ -4,7 +4,7 @@
 //! process, which depends less on other processes. BINARY is the path of the compiled benchmark,
 //! which the first command prints.
 //!
-//!     cargo bench -p quorate-server --bench cache_hit_cost
+//!     cargo bench -p quorate-benches --bench cache_hit_cost
 //!     time BINARY --count KIND 22400000 1000 16     (requests, keys, requests in a pipeline)
 //!
 //! The next command counts CPU instructions. Their number does not depend on the load of the

@@ -1,6 +1,6 @@
 //! Measures the hit ratio of the read cache when it has space for only a part of the keys.
 //!
-//! `cargo bench -p quorate-server --bench cache_hit_ratio`
+//! `cargo bench -p quorate-benches --bench cache_hit_ratio`
 //!
 //! The requests are random with a fixed seed, so every run gives the same result. The output also
 //! shows the hit ratio of a cache that always holds the most popular keys. If requests are random,

@@ -1,6 +1,6 @@
 //! Measures the time of a commit: from the submission of a write until it is on stable storage.
 //!
-//! `cargo bench -p quorate-server --bench commit_latency`
+//! `cargo bench -p quorate-benches --bench commit_latency`
 
 use std::sync::mpsc::{Sender, channel};
 

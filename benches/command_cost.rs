@@ -1,5 +1,5 @@
 //! Measures the cost of commands in the engine alone, on a single node without disk or sockets:
-//! `cargo bench -p quorate-engine --bench command_cost`.
+//! `cargo bench -p quorate-benches --bench command_cost`.
 //!
 //! One iteration consists of `TURNS` turns of the engine on a new node. In each turn, the engine
 //! gets a batch of commands and returns the replies. Each iteration needs a new node, because a

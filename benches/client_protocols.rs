@@ -1,5 +1,5 @@
 //! Measures how long it takes to decode requests, to encode replies, and to encode and decode
-//! messages between nodes: `cargo bench -p quorate-protocol`.
+//! messages between nodes: `cargo bench -p quorate-benches --bench client_protocols`.
 
 use std::hint::black_box;
 

@@ -1,5 +1,5 @@
 //! Measures the longest pauses that the engine causes on a node with 1 GiB of state: `cargo bench
-//! -p quorate-engine --bench longest_pauses [-- ROUNDS] [SCENARIO…]`.
+//! -p quorate-benches --bench longest_pauses [-- ROUNDS] [SCENARIO…]`.
 //!
 //! The engine works in turns. In one turn, it handles all inputs that wait for it, and new inputs
 //! must wait until the turn ends. No turn should take 10 ms.
@@ -12,7 +12,7 @@
 //! turns. So with several rounds, the benchmark reports the shortest time of each turn.
 #![allow(clippy::print_stdout, reason = "the program prints its results")]
 
-#[path = "../tests/simulated_cluster/mod.rs"]
+#[path = "../engine/tests/simulated_cluster/mod.rs"]
 mod simulated_cluster;
 
 use std::collections::BTreeMap;
