@@ -1,11 +1,13 @@
-//! Tests upgrades with real processes of this release and of the release with level 1, as
+//! Tests upgrades with real processes of this release and of each earlier one, as
 //! docs/operating/upgrades.md describes them.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_tests::support::releases::{
-    LEVEL_1, file_hashes, levels, programs, restore_recorded, status_field, wait_for_level,
+    LEVEL_1, LEVEL_2_COMMIT, file_hashes, levels, programs, restore_recorded, status_field, wait_for_level,
 };
 use quorate_tests::support::secret::SecretFile;
 use quorate_tests::support::{Cluster, Scratch, binary, poll, quorate, run};
@@ -13,16 +15,52 @@ use rustix::process::Signal;
 
 use crate::checked_load::Load;
 
-fn old_server() -> PathBuf {
-    static SERVER: std::sync::OnceLock<PathBuf> = std::sync::OnceLock::new();
-    SERVER.get_or_init(|| programs(LEVEL_1).join("quorate-server")).clone()
+const NEWEST: u64 = FeatureLevel::NEWEST.0 as u64;
+const PASSWORD: &str = "the-password-of-the-application";
+
+struct Release {
+    commit: &'static str,
+    level: u64,
+    server: OnceLock<PathBuf>,
 }
 
-fn start_old(shards: u16) -> Cluster {
+static RELEASE_1: Release = Release { commit: LEVEL_1, level: 1, server: OnceLock::new() };
+static RELEASE_2: Release = Release { commit: LEVEL_2_COMMIT, level: 2, server: OnceLock::new() };
+
+impl Release {
+    fn server(&self) -> &Path {
+        self.server.get_or_init(|| programs(self.commit).join("quorate-server"))
+    }
+}
+
+/// Makes a test of each of these functions for each release.
+macro_rules! test_each_release {
+    ($($name:ident),* $(,)?) => {
+        mod from_level_1 {
+            $(#[test] fn $name() { super::$name(&super::RELEASE_1) })*
+        }
+        mod from_level_2 {
+            $(#[test] fn $name() { super::$name(&super::RELEASE_2) })*
+        }
+    };
+}
+
+test_each_release!(
+    a_cluster_with_one_shard_is_upgraded_under_load,
+    a_cluster_with_four_shards_is_upgraded_under_load,
+    a_node_that_was_cut_off_during_the_rise_returns,
+    the_old_release_is_refused_after_the_rise,
+    nodes_of_both_releases_found_and_join_one_cluster,
+);
+
+fn start_old(old: &Release, shards: u16) -> Cluster {
     let mut cluster = Cluster::plan(3);
     cluster.shards = shards;
-    (1..=3).for_each(|node| cluster.set_program(node, &old_server()));
+    (1..=3).for_each(|node| cluster.set_program(node, old.server()));
     cluster.spawn_all();
+    if old.level > 1 {
+        (1..=3).for_each(|node| wait_for_level(&cluster, node, old.level));
+    }
     cluster
 }
 
@@ -31,7 +69,7 @@ fn stop_safely(cluster: &mut Cluster, node: usize) {
     assert_eq!(cluster.stop(node), Some(0));
 }
 
-fn start(cluster: &mut Cluster, node: usize, program: &std::path::Path, flags: &[&str]) {
+fn start(cluster: &mut Cluster, node: usize, program: &Path, flags: &[&str]) {
     cluster.set_program(node, program);
     let mut command = cluster.command(node);
     command.args(flags);
@@ -53,7 +91,7 @@ fn snapshot_indexes(cluster: &Cluster, node: usize) -> Vec<u64> {
 
 /// Stops node 3 until the others have dropped the log that it needs. Then starts it with this
 /// program, and waits until it has installed a snapshot of each shard.
-fn return_by_snapshot(cluster: &mut Cluster, load: &mut Load, program: &std::path::Path) {
+fn return_by_snapshot(cluster: &mut Cluster, load: &mut Load, program: &Path) {
     stop_safely(cluster, 3);
     load.wait_for_progress();
     let log_bytes =
@@ -76,29 +114,30 @@ fn return_by_snapshot(cluster: &mut Cluster, load: &mut Load, program: &std::pat
     load.wait_for_progress();
 }
 
-fn upgrade_under_load(shards: u16) {
-    let mut cluster = start_old(shards);
+fn upgrade_under_load(old: &Release, shards: u16) {
+    let mut cluster = start_old(old, shards);
     let mut load = Load::start(&cluster, "", |plain| plain);
     load.wait_for_progress();
     return_by_snapshot(&mut cluster, &mut load, binary());
 
     // The way back.
     stop_safely(&mut cluster, 3);
-    start(&mut cluster, 3, binary(), &["--max-feature-level", "1"]);
+    start(&mut cluster, 3, binary(), &["--max-feature-level", &old.level.to_string()]);
     let status = quorate(&cluster, 1, &["status"]).out;
-    assert!(status.ends_with("feature level 1 (node 1: 1, node 2: 1, node 3: 1)\n"), "{status}");
+    let expected = format!("feature level {0} (node 1: {0}, node 2: {0}, node 3: {0})\n", old.level);
+    assert!(status.ends_with(&expected), "{status}");
     stop_safely(&mut cluster, 3);
-    start(&mut cluster, 3, &old_server(), &[]);
+    start(&mut cluster, 3, old.server(), &[]);
 
     for node in [1, 2] {
         load.wait_for_progress();
         upgrade(&mut cluster, node);
     }
-    return_by_snapshot(&mut cluster, &mut load, &old_server());
-    (1..=3).for_each(|node| assert_eq!(levels(&cluster, node), [1].into(), "node {node}"));
+    return_by_snapshot(&mut cluster, &mut load, old.server());
+    (1..=3).for_each(|node| assert_eq!(levels(&cluster, node), [old.level].into(), "node {node}"));
 
     upgrade(&mut cluster, 3);
-    (1..=3).for_each(|node| wait_for_level(&cluster, node, 2));
+    (1..=3).for_each(|node| wait_for_level(&cluster, node, NEWEST));
     load.finish();
     poll("equal digests", || {
         let digests = |node| {
@@ -114,14 +153,12 @@ fn upgrade_under_load(shards: u16) {
     );
 }
 
-#[test]
-fn a_cluster_with_one_shard_is_upgraded_under_load() {
-    upgrade_under_load(1);
+fn a_cluster_with_one_shard_is_upgraded_under_load(old: &Release) {
+    upgrade_under_load(old, 1);
 }
 
-#[test]
-fn a_cluster_with_four_shards_is_upgraded_under_load() {
-    upgrade_under_load(4);
+fn a_cluster_with_four_shards_is_upgraded_under_load(old: &Release) {
+    upgrade_under_load(old, 4);
 }
 
 /// Restarts one node after the other with the present settings of the cluster.
@@ -137,11 +174,10 @@ fn restart_all(cluster: &mut Cluster, load: &mut Load, can_stop: &[&str]) {
 
 #[test]
 fn an_upgraded_cluster_is_secured_under_load() {
-    const PASSWORD: &str = "the-password-of-the-application";
-    let mut cluster = start_old(4);
+    let mut cluster = start_old(&RELEASE_1, 4);
     let mut anonymous = Load::start(&cluster, "old:", |plain| plain);
     restart_all(&mut cluster, &mut anonymous, &["can-stop"]);
-    (1..=3).for_each(|node| wait_for_level(&cluster, node, 2));
+    (1..=3).for_each(|node| wait_for_level(&cluster, node, NEWEST));
 
     cluster.secret = Some(SecretFile::generate());
     cluster.flags = vec!["--allow", "plain-peers,plain-clients,anonymous"];
@@ -176,71 +212,89 @@ fn an_upgraded_cluster_is_secured_under_load() {
     assert!(!logs.contains("differ after") && !logs.contains("ERROR"), "{logs}");
 }
 
+#[test]
+fn a_secured_cluster_is_upgraded_under_load() {
+    let mut cluster = Cluster::plan(3);
+    (cluster.shards, cluster.secret) = (4, Some(SecretFile::generate()));
+    (1..=3).for_each(|node| cluster.set_program(node, RELEASE_2.server()));
+    cluster.spawn_all();
+    let add_user = format!("ACL SETUSER app on >{PASSWORD} ~app:* +@all");
+    poll("the user", || (cluster.root(1).ask(&add_user) == "+OK").then_some(()));
+
+    let (ca, secret) = (cluster.secret_file().ca_path(), cluster.secret_file().path());
+    let mut load = Load::start(&cluster, "app:", |plain| plain.ca_file(&ca).login("app", PASSWORD));
+    restart_all(&mut cluster, &mut load, &["--secret-file", secret.to_str().expect("text"), "can-stop"]);
+    (1..=3).for_each(|node| wait_for_level(&cluster, node, NEWEST));
+    load.finish();
+    let logs = cluster.logs();
+    assert!(!logs.contains("differ after") && !logs.contains("ERROR"), "{logs}");
+}
+
 fn write(cluster: &Cluster, node: usize, command: &str) {
     poll(command, || (cluster.client(node).ask(command) == "+OK").then_some(()));
 }
 
-/// Upgrades the last old node while `absent` keeps node 3 away. Node 3 has reported level 2 before.
-fn rise_without_node_3(absent: impl FnOnce(&mut Cluster)) -> Cluster {
-    let mut cluster = start_old(4);
+/// Upgrades the last old node while `absent` keeps node 3 away. Node 3 has reported its level.
+fn rise_without_node_3(old: &Release, absent: impl FnOnce(&mut Cluster)) -> Cluster {
+    let mut cluster = start_old(old, 4);
     write(&cluster, 1, "SET before 1");
     upgrade(&mut cluster, 3);
     upgrade(&mut cluster, 2);
     stop_safely(&mut cluster, 1);
     absent(&mut cluster);
     start(&mut cluster, 1, binary(), &[]);
-    (1..=2).for_each(|node| wait_for_level(&cluster, node, 2));
+    (1..=2).for_each(|node| wait_for_level(&cluster, node, NEWEST));
     write(&cluster, 1, "SET after 2");
     cluster
 }
 
 fn assert_node_3_returns(cluster: &mut Cluster) {
-    wait_for_level(cluster, 3, 2);
+    wait_for_level(cluster, 3, NEWEST);
     cluster.wait_ready(3);
     stop_safely(cluster, 1);
     write(cluster, 3, "SET last 3");
     poll("the data", || (cluster.client(3).ask_all("MGET before after") == "1) 1\n2) 2\n").then_some(()));
 }
 
-#[test]
-fn a_node_that_was_cut_off_during_the_rise_returns() {
-    let mut cluster = rise_without_node_3(|cluster| cluster.signal(3, Signal::STOP));
+fn a_node_that_was_cut_off_during_the_rise_returns(old: &Release) {
+    let mut cluster = rise_without_node_3(old, |cluster| cluster.signal(3, Signal::STOP));
     cluster.signal(3, Signal::CONT);
     assert_node_3_returns(&mut cluster);
 }
 
-#[test]
-fn the_old_release_is_refused_after_the_rise() {
-    const SENTENCE: &str = "the cluster has feature level 2, but the release on node";
-    let mut cluster = rise_without_node_3(|cluster| cluster.kill(3));
+fn the_old_release_is_refused_after_the_rise(old: &Release) {
+    let sentence = format!("the cluster has feature level {NEWEST}, but the release on node");
+    let mut cluster = rise_without_node_3(old, |cluster| cluster.kill(3));
 
     // The directory of node 3 does not know of the rise, so the other nodes must refuse it.
-    cluster.set_program(3, &old_server());
+    cluster.set_program(3, old.server());
     cluster.spawn(3);
-    let refusal = format!("{SENTENCE} 3 supports only level 1; start node 3 with a newer release");
+    let refusal =
+        format!("{sentence} 3 supports only level {}; start node 3 with a newer release", old.level);
     poll("both refusals", || (cluster.log(3).matches(&refusal).count() >= 2).then_some(()));
-    assert_eq!([status_field(&cluster, 3, "level"), status_field(&cluster, 3, "commit")], ["1", "0"]);
+    assert_eq!(
+        [status_field(&cluster, 3, "level"), status_field(&cluster, 3, "commit")],
+        [&old.level.to_string(), "0"]
+    );
     assert_eq!(cluster.stop(3), Some(0));
     start(&mut cluster, 3, binary(), &[]);
 
     let joining = cluster.plan_node();
-    cluster.set_program(joining, &old_server());
+    cluster.set_program(joining, old.server());
     let output = run(&mut cluster.command(joining), "");
-    assert!(output.code == Some(1) && output.err.contains(SENTENCE), "{output:?}");
+    assert!(output.code == Some(1) && output.err.contains(&sentence), "{output:?}");
     assert!(!cluster.data_dir(joining).exists() && !cluster.client(1).ask_all("MEMBERS").contains("node: 4"));
 
     let scratch = Scratch::new();
     let (backup, restored) = (scratch.path().join("backup"), scratch.path().join("restored"));
     assert_eq!(quorate(&cluster, 1, &["snapshot", "save", backup.to_str().expect("text")]).code, Some(0));
-    let output = restore_recorded(&old_server(), &backup, &restored);
-    assert!(
-        output.code == Some(1) && output.err.contains("another release") && !restored.exists(),
-        "{output:?}"
-    );
+    let output = restore_recorded(old.server(), &backup, &restored);
+    let cause = if old.level == 1 { "another release" } else { "a newer release" };
+    assert!(output.code == Some(1) && output.err.contains(cause) && !restored.exists(), "{output:?}");
 
     assert_node_3_returns(&mut cluster);
     cluster.kill(3);
-    cluster.set_program(3, &old_server());
+    cluster.set_program(3, old.server());
     let before = file_hashes(&cluster.data_dir(3));
     let output = run(cluster.command(3).arg("--end-with-stdin"), "");
     assert!(
@@ -250,18 +304,17 @@ fn the_old_release_is_refused_after_the_rise() {
     assert_eq!(file_hashes(&cluster.data_dir(3)), before);
 }
 
-#[test]
-fn nodes_of_both_releases_found_and_join_one_cluster() {
+fn nodes_of_both_releases_found_and_join_one_cluster(old: &Release) {
     let mut cluster = Cluster::plan(3);
-    cluster.set_program(2, &old_server());
+    cluster.set_program(2, old.server());
     // Without the old node, the new one has no majority. So it must not raise the level.
     (1..=2).for_each(|node| cluster.spawn(node));
     (1..=2).for_each(|node| cluster.wait_ready(node));
     write(&cluster, 2, "SET k v");
-    assert_eq!(levels(&cluster, 1), [1].into());
+    assert_eq!(levels(&cluster, 1), [old.level].into());
 
     // The new node joins through the old one, and the old one through the new one.
-    for (program, member) in [(binary().to_owned(), 2), (old_server(), 1)] {
+    for (program, member) in [(binary(), 2), (old.server(), 1)] {
         let node = cluster.plan_node();
         let mut command = std::process::Command::new(program);
         command.args(["--node-id", &node.to_string(), "--join", &cluster.peer_address(member).to_string()]);
@@ -276,7 +329,7 @@ fn nodes_of_both_releases_found_and_join_one_cluster() {
 
 #[test]
 fn a_scan_continues_on_every_node_during_and_after_the_upgrade() {
-    let mut cluster = start_old(4);
+    let mut cluster = start_old(&RELEASE_1, 4);
     write(
         &cluster,
         1,
@@ -294,7 +347,7 @@ fn a_scan_continues_on_every_node_during_and_after_the_upgrade() {
         (1..=3).for_each(|node| assert!(next_page(&cluster, node) >= 1 << 56, "old nodes must read it"));
         upgrade(&mut cluster, upgraded);
     }
-    (1..=3).for_each(|node| wait_for_level(&cluster, node, 2));
+    (1..=3).for_each(|node| wait_for_level(&cluster, node, NEWEST));
     while let next @ 1.. = next_page(&cluster, 1) {
         assert!(next < 1 << 53);
     }

@@ -25,6 +25,8 @@ pub const FIRST: &str = "04eefe0";
 pub const LEVEL_1: &str = "5ed6bab";
 /// The release with feature level 2.
 pub const LEVEL_2: &str = "0.2.0";
+/// The commit of that release. A clone may lack the tags.
+pub const LEVEL_2_COMMIT: &str = "caae45e";
 
 /// Returns the path of a file that was recorded with a release.
 #[must_use]
@@ -51,11 +53,11 @@ pub fn unpack(release: &str, name: &str) -> Scratch {
 /// # Panics
 /// If the release cannot be built.
 #[must_use]
-pub fn programs(release: &str) -> PathBuf {
+pub fn programs(commit: &str) -> PathBuf {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../.ci/build-release");
     let output =
-        Command::new(script).arg(release).stderr(Stdio::inherit()).output().expect("the script starts");
-    assert!(output.status.success(), "the release {release} cannot be built");
+        Command::new(script).arg(commit).stderr(Stdio::inherit()).output().expect("the script starts");
+    assert!(output.status.success(), "the release {commit} cannot be built");
     String::from_utf8_lossy(&output.stdout).trim_end().into()
 }
 
@@ -151,7 +153,7 @@ pub fn status_field(cluster: &Cluster, node: usize, name: &str) -> String {
 /// replica.
 #[must_use]
 pub fn levels(cluster: &Cluster, node: usize) -> BTreeSet<u64> {
-    let status = cluster.client(node).ask_all("STATUS");
+    let status = cluster.root(node).ask_all("STATUS");
     status.lines().filter_map(|line| line.trim().strip_prefix("level: ")?.parse().ok()).collect()
 }
 
