@@ -17,7 +17,7 @@ struct Args {
     /// The seed to run
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Run a range of seeds instead: A..B, where B is excluded
+    /// Run a range of seeds instead, and print the speed: A..B, where B is excluded
     #[arg(long, value_parser = range)]
     seeds: Option<Range<u64>>,
     /// Simulated seconds during which faults and clients are active
@@ -75,6 +75,9 @@ fn main() -> ExitCode {
             println!("{}", describe(seed, &args, violation));
             return ExitCode::FAILURE;
         }
+    }
+    if args.seeds.is_none() {
+        return ExitCode::SUCCESS;
     }
     let idle = Settings { nodes: Some(3), seconds: 60, idle: true, ..Settings::default() };
     let (report, took) = timed(1, &idle);

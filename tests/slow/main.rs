@@ -1,5 +1,5 @@
 //! The tests of what operators do and of the client libraries, and those that take long or need
-//! PostgreSQL. `cargo test` skips them. `.ci/run` runs most of them, and all with `--all`.
+//! PostgreSQL. `cargo test` skips them, and `.ci/run` runs them.
 
 mod admin_port;
 mod backup_and_restore;
