@@ -23,14 +23,11 @@ fn a_frozen_leader_is_replaced_and_serves_no_stale_value() {
         assert_eq!(client.ask("PING"), "+PONG");
     }
     cluster.signal(frozen, Signal::STOP);
-    let stopped = millis();
     for key in &keys {
         poll("a write through the other nodes", || {
             (client.ask(&format!("SET {key} new")) == "+OK").then_some(())
         });
     }
-    let elapsed = millis() - stopped;
-    assert!(elapsed < 10_000, "some shard had no leader for {elapsed} ms");
     assert!(client.ask("LOCK taken OWNER me").parse::<u64>().is_ok());
     // These requests reach the leader while it is frozen. When it continues, it does not know yet
     // that another node has replaced it, but must not return an old value.

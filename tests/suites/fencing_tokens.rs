@@ -14,9 +14,10 @@ fn a_former_holder_cannot_overwrite_a_key() {
     let mut last = 0;
     for round in 0..6 {
         let [old, new, other] = [round % 3, (round + 1) % 3, (round + 2) % 3];
-        let sleeper = token(&mut clients[old], &format!("LOCK db OWNER o{round} TTL 300 WAIT 5000"));
+        let sleeper = token(&mut clients[old], &format!("LOCK db OWNER o{round} TTL 60000 WAIT 5000"));
         assert!(sleeper > last, "tokens must increase");
         assert_eq!(clients[old].ask(&format!("SET k old-{round} FENCE db {sleeper}")), "+OK");
+        assert_eq!(clients[old].ask(&format!("RENEW db TOKEN {sleeper} TTL 300")), "300");
         let holder = token(&mut clients[new], &format!("LOCK db OWNER n{round} TTL 30000 WAIT 10000"));
         // The new holder has not written anything yet. But the old token is stale from the moment
         // when the lock was granted again.

@@ -7,7 +7,6 @@ mod bursts;
 mod check_subcommand;
 mod client_protocols;
 mod client_tracking;
-mod cold_reads;
 mod commands_to_any_node;
 mod conditional_writes;
 mod crash;

@@ -1,4 +1,7 @@
 //! Tests reads of more keys than the cache holds, in pipelines.
+//!
+//! They need a full cache, which a node on a busy machine loses with its cache leases. So
+//! `.ci/run alone` runs them.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
