@@ -1,15 +1,17 @@
 //! The tests of what operators do and of the client libraries, and those that take long or need
-//! PostgreSQL. `cargo test` skips them. `.ci/run` runs most of them, and all with `--all`.
+//! PostgreSQL. `cargo test` skips them, and `.ci/run` runs them.
 
 mod admin_port;
 mod backup_and_restore;
 mod bench_client;
 mod cache_coherence;
 mod cache_hits;
+mod cache_leases;
 mod checked_load;
 mod cli;
 mod client_libraries;
 mod client_memory;
+mod cold_reads;
 mod connections;
 mod crashes_under_load;
 mod dev_subcommand;
