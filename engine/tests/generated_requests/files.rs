@@ -1,7 +1,7 @@
 //! Takes a state through a snapshot, a backup and a restore.
 
 use bytes::{Bytes, BytesMut};
-use quorate_engine::backup_restore::restore_shard;
+use quorate_engine::backup_restore::{count_elapsed_time, restore_shard};
 use quorate_engine::deliberate_bugs::ActiveBug;
 use quorate_engine::journal::Meta;
 use quorate_engine::snapshot::{Header, Loader, Writer};
@@ -63,6 +63,7 @@ pub(crate) fn back_up_and_restore(
     let saved = load(header, pieces.concat().into(), meta, ActiveBug::default())?;
     let key_bytes = saved.keys.bytes();
     let (header, mut state) = restore_shard(header, saved, meta, 1)?;
+    count_elapsed_time(&header, &mut state, 1_800_000_000_000);
     let snapshot = (Writer::new(header.clone(), &mut state), state.digest());
     let (_, restored) = write_and_load(snapshot, &mut state, meta, ActiveBug::default())?;
     assert_eq!(restored.keys.bytes(), key_bytes, "a restore keeps the keys");

@@ -282,6 +282,7 @@ impl Run<'_> {
         let (file, _) = write_and_load(snapshot, replica.state(), meta, self.bug)?;
         let (first, state) = back_up_and_restore(header, &file, meta)?;
         (*replica, *header) = (Replay::resume(&first, state, meta), first);
+        self.shard.wait(0);
         self.open_sessions();
         Ok(())
     }

@@ -94,6 +94,12 @@ fn restore(flags: &RestoreFlags, out: &mut Vec<u8>) -> Result<(), String> {
         let next = || writer.slice(&mut state).map(|(_, slice)| slice);
         let snapshot = Name::Snapshot(part.shard, header.index);
         let mut length = directory.write(snapshot, next).map_err(failed)?;
+        if let Some(why) = writer.defect() {
+            return Err(format!(
+                "the restored shard {} would not load ({why}); report this as a bug",
+                part.shard.0
+            ));
+        }
         if !messages.is_empty() {
             let mut messages = messages.chunks(PIECE_BYTES).map(Bytes::copy_from_slice);
             length += directory.write(Name::Messages(part.shard, 1), || messages.next()).map_err(failed)?;
