@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use quorate_protocol::command::{Command, Family, Spec, TABLE, parse};
 use quorate_protocol::limits::{DURATION_MAX, MANY_MAX, MULTI_MAX, NAME_MAX, REQUEST_MAX, VALUE_MAX};
-use quorate_protocol::op::{Append, Commands, Multi, Op};
+use quorate_protocol::op::{Commands, MSet, Multi, Op};
 use quorate_protocol::reply::Reply;
 
 const LENGTHS: [usize; 10] = [0, 512, 513, 4096, 4097, 5120, 20_000, 300_000, 6_000_000, VALUE_MAX];
@@ -57,6 +57,9 @@ static COMMANDS: LazyLock<Vec<(&Spec, Syntax)>> = LazyLock::new(|| {
         one_of(&mut text.split_whitespace().filter(|word| *word != spec.name))
     };
     let specs = TABLE.iter().filter(|spec| !matches!(spec.family, Family::Connection | Family::LiveMessages));
+    // Only commands with two keys carry a value from one to another, so they come more often.
+    let specs =
+        specs.flat_map(|spec| std::iter::repeat_n(spec, if spec.keys.1 > spec.keys.0 { 4 } else { 1 }));
     specs.map(|spec| (spec, arguments(spec))).collect()
 });
 
@@ -121,9 +124,10 @@ impl<'a> Generator<'a> {
     }
 
     /// Creates a long value, if the run is about keys. Few commands would do so by chance.
-    pub(crate) fn first_command(&mut self) -> Option<Op> {
+    pub(crate) fn long_value(&mut self) -> Option<Op> {
         let value = DIGITS.slice(..*self.pick(&LENGTHS[6..]));
-        (self.family == Family::Keys).then(|| Op::Append(Append { key: "a".into(), value }))
+        (self.family == Family::Keys)
+            .then(|| Op::MSet(MSet { pairs: vec![(self.name(), value)], absent: false }))
     }
 
     /// A few commands, repeated up to the limits that a connection checks.

@@ -20,9 +20,9 @@ fn input(seed: u64) -> Vec<u8> {
 }
 
 fn seeds() -> Range<u64> {
-    let text = std::env::var("QUORATE_SEEDS").unwrap_or_else(|_| "0..200".into());
+    let text = std::env::var("QUORATE_SEEDS").unwrap_or_else(|_| "0..500".into());
     let range = text.split_once("..").and_then(|(from, to)| Some(from.parse().ok()?..to.parse().ok()?));
-    range.expect("QUORATE_SEEDS has the form 0..200")
+    range.expect("QUORATE_SEEDS has the form 0..500")
 }
 
 #[test]
@@ -41,25 +41,19 @@ fn no_generated_request_harms_a_shard() {
     assert!(missing.is_empty() || seeds().count() < 200, "no valid form of {missing:?} was generated");
 }
 
-/// Level 2 still has the faults that level 3 repairs.
+/// Level 2 still has the faults that level 3 repairs. The first seeds only save time.
 #[test]
 fn known_faults_are_found() {
-    for (level, bug, words) in [
-        (2, None, ["the replies exceed their limit", "RENAME"]),
-        (2, None, ["a transaction with short replies is refused", "SETBIT"]),
-        (2, Some(Bug::OrphanedReplyRefused), ["a snapshot does not load", "without a session"]),
-        (3, Some(Bug::GapNotHashed), ["the writer refuses its snapshot", "footer"]),
+    for (first_seed, level, bug, words) in [
+        (150, 2, None, ["the replies exceed their limit", "RENAME"]),
+        (33, 2, None, ["a transaction with short replies is refused", "SETBIT"]),
+        (23, 2, Some(Bug::OrphanedReplyRefused), ["a snapshot does not load", "without a session"]),
+        (1342, 3, Some(Bug::GapNotHashed), ["the writer refuses its snapshot", "footer"]),
     ] {
         let finds = |seed| {
-            if seed % 200 == 0 {
-                eprintln!("at {seed}");
-            }
             let (found, _) = run::run(&input(seed), FeatureLevel(level), ActiveBug(bug));
-            found.iter().any(|line| words.iter().all(|word| line.contains(word))) && {
-                eprintln!("FOUND {seed} {found:?}");
-                true
-            }
+            found.iter().any(|line| words.iter().all(|word| line.contains(word)))
         };
-        assert!((0..20_000).any(finds), "{words:?}");
+        assert!((first_seed..20_000).any(finds), "{words:?}");
     }
 }

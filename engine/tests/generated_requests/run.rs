@@ -122,11 +122,13 @@ struct Run<'a> {
 impl Run<'_> {
     fn take_all_steps(&mut self) -> Result<(), String> {
         self.open_sessions();
-        self.generator.first_command().into_iter().for_each(|op| self.request(&op));
         while !self.generator.is_finished() && self.work < RUN_WORK {
             match self.generator.below(16) {
                 0..9 => self.generator.command(|_| true).into_iter().for_each(|op| self.request(&op)),
                 9..14 => {
+                    if self.generator.one_in(4) {
+                        self.generator.long_value().into_iter().for_each(|op| self.request(&op));
+                    }
                     let op = self.generator.transaction();
                     self.request(&op);
                 }
