@@ -348,7 +348,7 @@ fn run_faults(cluster: &mut Cluster, network: Option<&Network>, traffic: &Traffi
     if network.is_some() {
         faults.push(Fault::CutOff);
     }
-    for fault in faults {
+    for fault in faults.repeat(2) {
         for role in [Role::Sharer, Role::Writer, Role::Home] {
             if !traffic.is_done() {
                 inject(cluster, network, traffic, role, fault);

@@ -187,25 +187,25 @@ fn no_acknowledged_write_is_lost_when_nodes_are_killed_under_load() {
 }
 
 fn crash_nodes(cluster: &mut Cluster, progress: &AtomicU64) {
-    wait_for_rounds(progress, 36);
+    wait_for_rounds(progress, 60);
     let leader = cluster.leader(1);
     let follower = leader % 3 + 1;
     cluster.kill(follower);
-    wait_for_rounds(progress, 36);
+    wait_for_rounds(progress, 60);
     cluster.spawn(follower);
     cluster.wait_ready(follower);
-    wait_for_rounds(progress, 36);
+    wait_for_rounds(progress, 60);
     let leader = cluster.leader(follower);
     cluster.kill(leader);
-    wait_for_rounds(progress, 36);
+    wait_for_rounds(progress, 60);
     cluster.spawn(leader);
     cluster.wait_ready(leader);
-    wait_for_rounds(progress, 36);
+    wait_for_rounds(progress, 60);
     for _ in 0..2 {
         (1..=3).for_each(|id| cluster.signal(id, Signal::KILL));
         (1..=3).for_each(|id| assert_eq!(cluster.wait_exit(id), None));
         (1..=3).for_each(|id| cluster.spawn(id));
         (1..=3).for_each(|id| cluster.wait_ready(id));
-        wait_for_rounds(progress, 36);
+        wait_for_rounds(progress, 60);
     }
 }

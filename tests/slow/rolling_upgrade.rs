@@ -215,7 +215,7 @@ fn an_upgraded_cluster_is_secured_under_load() {
 #[test]
 fn a_secured_cluster_is_upgraded_under_load() {
     let mut cluster = Cluster::plan(3);
-    (cluster.shards, cluster.secret) = (4, Some(SecretFile::generate()));
+    (cluster.shards, cluster.secret) = (4, Some(SecretFile::generate_for(quorate_security::Algorithm::P256)));
     (1..=3).for_each(|node| cluster.set_program(node, RELEASE_2.server()));
     cluster.spawn_all();
     let add_user = format!("ACL SETUSER app on >{PASSWORD} ~app:* +@all");

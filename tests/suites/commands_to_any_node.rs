@@ -310,7 +310,7 @@ fn replicas_have_equal_digests_at_equal_indexes() {
             let cluster = &cluster;
             scope.spawn(move || {
                 let mut client = cluster.client(id);
-                for n in 0..50 {
+                for n in 0..150 {
                     client.ask(&format!("SET key-{} {id}-{n} PX {}", n % 40, 1 + n * 20));
                     client.ask(&format!("INCR number-{}", n % 7));
                     client.ask(&format!("LOCK lock-{} OWNER o{id} TTL 500", n % 5));

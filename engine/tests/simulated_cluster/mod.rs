@@ -438,7 +438,7 @@ impl SimulatedCluster {
             while let Some((node, input)) = self.inbox.pop_front() {
                 self.step(node, input);
             }
-            self.now.mono += TICK;
+            self.now = Now { mono: self.now.mono + TICK, wall: self.now.wall + TICK / 1000 };
             let ids: Vec<_> = self.nodes.keys().copied().collect();
             self.inbox.extend(ids.into_iter().map(|id| (id, Input::Tick)));
         }
