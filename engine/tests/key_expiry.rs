@@ -46,21 +46,15 @@ fn a_key_expires_by_the_time_of_the_log() {
 #[test]
 fn no_read_after_a_start_finds_a_key_whose_unix_time_has_passed() {
     let mut cluster = SimulatedCluster::new(3);
-    let run = |cluster: &mut SimulatedCluster, ticks| {
-        for _ in 0..ticks {
-            cluster.now.wall += TICK / 1000;
-            cluster.run(1);
-        }
-    };
-    run(&mut cluster, 100);
+    cluster.run(100);
     let expiry = Expiry::At(Moment::Unix(60_000));
     let set = Set { key: "k".into(), value: "v".into(), when: When::Always, expiry, get: false };
     let set = cluster.submit_next(1, vec![Op::Set(set)]);
-    run(&mut cluster, 10);
+    cluster.run(10);
     assert_eq!(cluster.answer(1, set), Some(Reply::OK));
     cluster.now.wall += 60_000;
     (1..=3).for_each(|node| cluster.start(node));
     let reads = [1, 2, 3].map(|node| (node, cluster.submit_next(node, vec![get("k")])));
-    run(&mut cluster, 100);
+    cluster.run(100);
     assert_eq!(reads.map(|(node, read)| cluster.answer(node, read)), [const { Some(Reply::Nil) }; 3]);
 }

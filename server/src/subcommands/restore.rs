@@ -17,7 +17,8 @@ use std::path::Path;
 use bytes::Bytes;
 use quorate_engine::backup_restore::{count_elapsed_time, exceeds_doubles, holds, record, restore_shard};
 use quorate_engine::journal::{File as Name, Meta};
-use quorate_engine::snapshot::Writer;
+use quorate_engine::snapshot::{Header, Writer};
+use quorate_engine::state::State;
 use quorate_protocol::backup::format_utc;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::{Boot, ClusterId, Identity, NodeId, ShardId};
@@ -90,20 +91,7 @@ fn restore(flags: &RestoreFlags, out: &mut Vec<u8>) -> Result<(), String> {
         }
         has_large_ids |= exceeds_doubles(&header, &state);
         let token = state.locks.last_token();
-        let mut writer = Writer::new(header.clone(), &mut state);
-        let next = || writer.slice(&mut state).map(|(_, slice)| slice);
-        let snapshot = Name::Snapshot(part.shard, header.index);
-        let mut length = directory.write(snapshot, next).map_err(failed)?;
-        if let Some(why) = writer.defect() {
-            return Err(format!(
-                "the restored shard {} would not load ({why}); report this as a bug",
-                part.shard.0
-            ));
-        }
-        if !messages.is_empty() {
-            let mut messages = messages.chunks(PIECE_BYTES).map(Bytes::copy_from_slice);
-            length += directory.write(Name::Messages(part.shard, 1), || messages.next()).map_err(failed)?;
-        }
+        let length = write_shard(&mut directory, &data_dir, &header, &mut state, &messages)?;
         let (shard, index, term, first) = (part.shard.0, part.index, part.term, header.index);
         write(
             out,
@@ -133,6 +121,28 @@ fn restore(flags: &RestoreFlags, out: &mut Vec<u8>) -> Result<(), String> {
         ),
     );
     Ok(())
+}
+
+/// Writes the snapshot and the messages of a shard. Returns their length.
+fn write_shard(
+    directory: &mut RestoreTarget,
+    path: &Path,
+    header: &Header,
+    state: &mut State,
+    messages: &Bytes,
+) -> Result<u64, String> {
+    let (shard, failed) = (header.shard, |error| write_error(path, error));
+    let mut writer = Writer::new(header.clone(), state);
+    let next = || writer.slice(state).map(|(_, slice)| slice);
+    let mut length = directory.write(Name::Snapshot(shard, header.index), next).map_err(failed)?;
+    if let Some(why) = writer.defect() {
+        return Err(format!("the restored shard {} would not load ({why}); report this as a bug", shard.0));
+    }
+    if !messages.is_empty() {
+        let mut messages = messages.chunks(PIECE_BYTES).map(Bytes::copy_from_slice);
+        length += directory.write(Name::Messages(shard, 1), || messages.next()).map_err(failed)?;
+    }
+    Ok(length)
 }
 
 fn check_shards(wanted: Option<u16>, saved: u16) -> Result<(), String> {
