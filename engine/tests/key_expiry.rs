@@ -7,7 +7,6 @@
 use crate::simulated_cluster::{SimulatedCluster, get};
 use quorate_engine::consensus::Role;
 use quorate_engine::deliberate_bugs::{ActiveBug, Bug};
-use quorate_engine::effect::TICK;
 use quorate_protocol::op::{Expiry, Moment, Op, Set, When, shard_of};
 use quorate_protocol::reply::Reply;
 

@@ -22,9 +22,8 @@ use quorate_protocol::{key_read, other_read, other_write};
 use super::read::{MGET_ELEMENT_BYTES, selected};
 use super::write::{bit_place, parse_integer};
 use super::{Keys, cost, decimal};
+use crate::state::work_budget::NEW_BYTE_WORK;
 
-/// The work of filling one byte of new memory. The unit of work is one examined byte.
-pub(crate) const NEW_BYTE_WORK: usize = 2;
 /// The work of INCRBYFLOAT with ordinary numbers, and with those of thousands of digits.
 const SUM_WORK: usize = 4 << 10;
 const LONG_SUM_WORK: usize = 1 << 20;

@@ -51,7 +51,7 @@ mod redrive;
 mod rows;
 mod settings;
 mod settlement;
-mod snapshots;
+pub(crate) mod snapshots;
 mod statistics;
 mod topic_commands;
 mod topics;
@@ -86,7 +86,6 @@ use parts::uniques::Uniques;
 use parts::waiters::Waiters;
 pub(crate) use plan::QueuePlan;
 use rows::{AnsweredRedrive, Sweep, TopicCommand, TopicNumber};
-pub(crate) use snapshots::References;
 
 /// The maximum number of messages in tests. It is so low that a test can reach it.
 #[cfg(test)]

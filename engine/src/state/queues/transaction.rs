@@ -12,8 +12,8 @@ use quorate_protocol::reply::Reply;
 use super::Queues;
 use super::plan::QueuePlan;
 use super::rows::{DeliveryKey, MessageState};
-use crate::state::keys::forecast::NEW_BYTE_WORK;
 use crate::state::outcome::{Ctx, Outcomes, Requester};
+use crate::state::work_budget::NEW_BYTE_WORK;
 
 fn error_text(reply: &Reply) -> String {
     reply.failure().map_or_else(String::new, |failure| failure.text.clone())
