@@ -437,8 +437,12 @@ fn unacknowledged_pushes_are_limited_in_bytes_too() {
     let body = "x".repeat(6 << 20);
     let ids: Vec<String> = (0..5).map(|_| q.send(9, &format!("PUB jobs {body}"))).collect();
     assert_eq!(q.send(1, "SUB jobs PREFETCH 64"), "+OK");
-    let pushed =
-        |q: &mut Script<Queues>| q.take_output().iter().filter(|line| line.starts_with("push 1")).count();
+    let pushed = |q: &mut Script<Queues>| {
+        // One entry delivers only a part of the limit.
+        q.next_entry();
+        q.advance(0);
+        q.take_output().iter().filter(|line| line.starts_with("push 1")).count()
+    };
     assert_eq!(pushed(&mut q), 3, "the third message reaches 16 MiB");
     q.send(1, &format!("ACK jobs {}", ids[0]));
     assert_eq!(pushed(&mut q), 1);

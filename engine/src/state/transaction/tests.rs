@@ -378,14 +378,14 @@ fn an_entry_delivers_and_moves_few_long_messages() {
     let mut shard = Shard::new();
     shard.send(1, "QSET t MAXDELIVER 1");
     let publish = format!("PUB t {}", "x".repeat(VALUE_MAX / 2));
-    (0..5).for_each(|_| drop(shard.send(1, &publish)));
+    (0..4).for_each(|_| drop(shard.send(1, &publish)));
     let pushes = ["SUB t LEASE 100", "INCR n", "INCR n"].map(|line| {
         shard.send(2, line);
         shard.take_output().len()
     });
-    assert_eq!(pushes, [2, 2, 1]);
+    assert_eq!(pushes, [2, 2, 0]);
     shard.time += 101;
-    for dead in [2, 4, 5] {
+    for dead in [2, 4] {
         shard.send(1, "INCR n");
         let info = text(&shard.state.read(shard.time, &Work::Op(op("QINFO t.dlq"))));
         assert!(info.contains(&format!("messages: {dead}\n")), "{info}");

@@ -26,7 +26,10 @@ fn the_unsettled_messages_of_all_subscriptions_of_a_connection_are_limited_toget
     let topics = ["a", "b", "c"];
     let body = "m".repeat(FETCH_BYTES_MAX / 2);
     let ids = topics.map(|topic| q.send(9, &format!("PUB {topic} {body}")));
-    topics.iter().for_each(|topic| assert_eq!(q.send(1, &format!("SUB {topic}")), "+OK"));
+    for topic in topics {
+        q.next_entry();
+        assert_eq!(q.send(1, &format!("SUB {topic}")), "+OK");
+    }
     assert_eq!(q.take_output().len(), 2, "the third message would exceed the limit");
     assert_eq!(q.send(1, &format!("ACK a {}", ids[0])), "1");
     assert_eq!(q.take_output(), [format!("push 1: {} 1 {body}", ids[2])]);
