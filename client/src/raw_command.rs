@@ -71,7 +71,7 @@ fn check_database_stays(command: &ConnectionCommand, database: u8) -> Result<(),
     let selected = match command {
         ConnectionCommand::Select(selected) => selected.slot(),
         ConnectionCommand::Reset => 0,
-        // The node would close the connection.
+        // The connection would be left without a database.
         ConnectionCommand::SelectOther => {
             return Err(Error::Refused(Failure {
                 code: Code::Err,

@@ -13,7 +13,7 @@ fn every_node_shows_its_settings_and_closes_sockets() {
         assert_eq!(client.ask("CONFIG GET appendonly"), "appendonly: yes");
         assert_eq!(client.ask("QUIT"), "+OK");
         assert!(other.ask("SELECT 16").starts_with("-ERR DB index is out of range"));
-        assert!(client.is_closed() && other.is_closed());
+        assert!(client.is_closed() && other.ask("GET k").starts_with("-ERR no database is selected"));
     }
 }
 

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use quorate_protocol::op::shard_of;
 use quorate_tests::support::{Client, Cluster, millis, poll};
+use quorate_thread_cluster::{Setup, ThreadCluster};
 use rustix::process::Signal;
 
 /// The maximum time that clients may wait for a new leader. The usual time is much shorter, and
@@ -144,4 +145,15 @@ fn a_node_says_whether_it_can_stop() {
     answer(&cluster, "stop: no: shard 0 would have no majority of up-to-date replicas");
     cluster.spawn(3);
     answer(&cluster, "stop: ok");
+}
+
+#[test]
+fn a_transaction_with_select_that_is_in_doubt_leaves_no_database() {
+    let mut cluster = ThreadCluster::start(Setup { shards: 1, ..Setup::default() });
+    let leader = cluster.leader(0).expect("no node has failed");
+    let client = cluster.connect(leader);
+    assert_eq!(cluster.ask(client, "SET k kept"), ["OK"]);
+    cluster.isolate(leader, false);
+    let replies = cluster.ask(client, "MULTI; SELECT 2; SET k v; EXEC; FLUSHDB");
+    assert!(replies[3].starts_with("-INDOUBT") && replies[4].starts_with("-ERR no database"), "{replies:?}");
 }

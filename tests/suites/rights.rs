@@ -194,6 +194,30 @@ fn a_refused_watch_stops_its_transaction() {
 }
 
 #[test]
+fn commands_do_not_run_as_if_a_forbidden_select_or_multi_had_not_been_sent() {
+    let cluster = Cluster::start_secured(1);
+    add_user(&cluster, "ann", "+@all ~* -select +select|1 -@transaction");
+    assert_eq!(cluster.root(1).ask("SET k kept"), "+OK");
+    for (lines, expected) in [
+        ("LOGIN;SELECT 2;GET k;FLUSHDB;SELECT 1;GET k", "OK -NOPERM -ERR -ERR OK nil"),
+        ("SELECT 1;LOGIN;FLUSHDB", "-NOAUTH OK -ERR"),
+        ("LOGIN;SELECT 1;SELECT 0;FLUSHDB", "OK OK -NOPERM -ERR"),
+        ("LOGIN;MULTI;DEL k;EXEC;GET k", "OK -NOPERM -ERR -NOPERM kept"),
+        // The connection is in the database that the client means.
+        ("SELECT 0;MULTI;LOGIN;SELECT 0;GET k", "-NOAUTH -NOAUTH OK -NOPERM kept"),
+    ] {
+        let lines = lines.replace("LOGIN", &format!("AUTH ann {PASSWORD}"));
+        let replies = cluster.resp_client(1).pipeline(lines.split(';').map(|line| line.split(' ')));
+        let codes: Vec<_> =
+            replies.iter().map(|reply| reply.text().split(' ').next().unwrap().to_owned()).collect();
+        assert_eq!(codes.join(" "), expected, "{lines}");
+    }
+    let mut frames = log_in_with_frames(&cluster, 1, "ann");
+    assert!(text(&frames.ask(request(1, "SELECT 2"))).starts_with("-NOPERM"));
+    assert!(text(&frames.ask(request(1, "FLUSHDB"))).starts_with("-ERR no database is selected"));
+}
+
+#[test]
 fn a_script_has_the_rights_of_its_caller() {
     let cluster = Cluster::start_secured(1);
     add_user(&cluster, "ann", "+@scripting +get +set +lockforce ~own %R~read %W~written");

@@ -90,7 +90,7 @@ pub enum ConnectionCommand {
     Help(Option<Bytes>),
     /// SELECT n: selects the database of the following commands.
     Select(Database),
-    /// SELECT with a number that is out of range: returns an error and closes the connection.
+    /// SELECT with a number that is out of range: returns an error.
     SelectOther,
     /// TIME: returns the time of the node's clock.
     Time,

@@ -44,7 +44,13 @@ pub fn parse_as(spec: &'static Spec, rest: &[Bytes]) -> Result<Command, Failure>
         let name = spec.name.to_ascii_lowercase();
         let last = spec.syntax.rsplit(' ').next().filter(|last| ["message", "value"].contains(last));
         let advice = last.filter(|_| words > spec.arity.unsigned_abs());
-        let advice = advice.map_or(String::new(), |last| format!("; quote the {last} if it has spaces"));
+        let advice = match (advice, spec.name) {
+            (Some(last), _) => format!("; quote the {last} if it has spaces"),
+            (_, "MULTI" | "EXEC") if rest.iter().any(|word| word.eq_ignore_ascii_case(b"STRICT")) => {
+                "; begin the transaction again, and send STRICT as a command after MULTI".to_owned()
+            }
+            _ => String::new(),
+        };
         let text = format!("wrong number of arguments for '{name}' command; usage: {}{advice}", spec.syntax);
         return Err(failure(Code::Err, text));
     }

@@ -590,7 +590,8 @@ pub static TABLE: &[Spec] = &[
         "Stores a script, so that EVALSHA can run it on every node. The oldest scripts are removed when they need too much memory.",
         "LOAD: the SHA-1 of the script; EXISTS: 1 or 0 for each; FLUSH: OK", "O(log n)"),
     row!(81 "SELECT" 2 FAST, NONE, Connection, Idempotent, connection::select, "SELECT database",
-        "Selects a database from 0 to 15 for the following commands on keys. With another number, the connection closes after the error.", "OK", "O(1)"),
+        "Selects a database from 0 to 15 for the following commands on keys. If that is refused, these commands fail until a \
+        SELECT succeeds.", "OK", "O(1)"),
     row!(82 "SESSION" -2 FAST, NONE, Connection, No, connection::session, "SESSION OPEN [shard] | RESUME id | CLOSE id",
         "Opens, resumes or closes a client session (binary protocol). A request in a session takes effect once, even if it is sent again.",
         "OPEN: `[id, number of shards]`; RESUME: the id; CLOSE: OK", "O(log n)"),

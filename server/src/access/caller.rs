@@ -1,6 +1,9 @@
 //! The client on whose behalf a command is parsed, with its rights and its database.
 //!
-//! Invariant: rights are checked on plain names, and each parsed command has qualified keys.
+//! Invariants:
+//! - Rights are checked on plain names, and each parsed command has qualified keys.
+//! - After a refused SELECT, no command on keys is parsed until a database is selected. Libraries
+//!   send their next commands without a look at the error, and mean another database.
 
 use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
@@ -8,7 +11,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_protocol::command::{
-    AclCommand, Command, Spec, find_number, find_request, no_such_database, parse_as,
+    AclCommand, Command, ConnectionCommand, Family, ScriptCommand, Spec, find_number, find_request,
+    no_such_database, parse_as,
 };
 use quorate_protocol::database::{Database, split};
 use quorate_protocol::op::Op;
@@ -45,7 +49,8 @@ impl CommandName {
 #[derive(Debug, Clone)]
 pub struct Caller {
     secured: Option<Arc<SecuredCaller>>,
-    pub(crate) database: Database,
+    /// `None` while it is unknown which database the client means.
+    pub(crate) database: Option<Database>,
 }
 
 #[derive(Debug)]
@@ -57,7 +62,7 @@ struct SecuredCaller {
 
 impl Caller {
     /// Any client of a node without a secret.
-    pub(crate) const OPEN: Self = Self { secured: None, database: Database::FIRST };
+    pub(crate) const OPEN: Self = Self { secured: None, database: Some(Database::FIRST) };
 
     pub(crate) fn new(identity: Identity, address: SocketAddr, refusals: Arc<Refusals>) -> Self {
         Self { secured: Some(Arc::new(SecuredCaller { identity, address, refusals })), ..Self::OPEN }
@@ -75,19 +80,44 @@ impl Caller {
 
     /// Like `parse`, for a request whose command was looked up already.
     pub(crate) fn parse_found(&self, found: Found<'_>) -> Result<Command, Failure> {
+        let spec = found.as_ref().ok().map(|(spec, _)| *spec);
         let mut command = self.parse_plain(found);
-        if let Ok(command) = &mut command {
-            self.complete(command)?;
+        if let (Some(spec), Ok(command)) = (spec, &mut command) {
+            self.complete(spec, command)?;
         }
         command
     }
 
     /// Adds what the words of a request do not say.
-    fn complete(&self, command: &mut Command) -> Result<(), Failure> {
+    fn complete(&self, spec: &Spec, command: &mut Command) -> Result<(), Failure> {
         if let Some(random) = command.random_fields_mut() {
             random.seed = RandomState::new().hash_one(());
         }
-        command.qualify(self.database)
+        match self.database {
+            Some(database) => command.qualify(database),
+            None if needs_database(spec, command) => Err(no_database()),
+            None => Ok(()),
+        }
+    }
+
+    /// Turns a name in the selected database into a qualified key.
+    pub(crate) fn qualify(&self, name: &mut Bytes) -> Result<(), Failure> {
+        self.database.map(|database| database.qualify(name)).ok_or_else(no_database)
+    }
+
+    /// Called after a refused request. Leaves the database if the request was meant to do so.
+    pub(crate) fn note_refusal(&mut self, spec: &'static Spec, args: &[Bytes]) {
+        let meant = match spec.name {
+            "SELECT" => match parse_as(spec, args) {
+                Ok(Command::Connection(ConnectionCommand::Select(database))) => Some(database),
+                _ => None,
+            },
+            "RESET" => Some(Database::FIRST),
+            _ => return,
+        };
+        if meant != self.database {
+            self.database = None;
+        }
     }
 
     fn parse_plain(&self, found: Found<'_>) -> Result<Command, Failure> {
@@ -149,7 +179,7 @@ impl Caller {
         let (spec, args) = find_request(words)?;
         let mut command = parse_as(spec, args)?;
         account.rights().permit(spec, args, &mut command).map_err(|denial| denial.failure)?;
-        self.complete(&mut command)?;
+        self.complete(spec, &mut command)?;
         Ok(command)
     }
 
@@ -200,6 +230,21 @@ impl SecuredCaller {
         }
         denial.failure
     }
+}
+
+fn needs_database(spec: &Spec, command: &Command) -> bool {
+    matches!(spec.family, Family::Keys | Family::Hashes)
+        || matches!(
+            command,
+            Command::Script(ScriptCommand::Run(_))
+                | Command::Connection(ConnectionCommand::Watch(_) | ConnectionCommand::CancelFill(_))
+        )
+}
+
+fn no_database() -> Failure {
+    let text = "no database is selected, because a SELECT has failed or its transaction has; send SELECT with a \
+                database from 0 to 15 that this user may use, or correct the database in the URL";
+    Failure { code: Code::Err, text: text.to_owned() }
 }
 
 fn manages_users(command: &Command) -> bool {

@@ -77,7 +77,7 @@ impl Session for BinarySession {
         let database = database.map(|number| self.login.caller().check_database(number)).transpose();
         let selected = self.login.caller().database;
         let found = database.and_then(|database| {
-            self.login.select(database.unwrap_or(selected));
+            self.login.select(database.or(selected));
             found
         });
         let mut local_replies = None;
@@ -101,6 +101,9 @@ impl Session for BinarySession {
         };
         let admission = if is_accepted { Admission::Accepted } else { Admission::Rejected };
         let call = Call::new(spec, admission, args, opcode == 0);
+        if let (Some(spec), RequestKind::Answered(Reply::Error(_))) = (spec, &kind) {
+            self.login.note_refusal(spec, call.args());
+        }
         let reply = match kind {
             _ if pipeline.blocking_requests() >= WAITS_MAX && pipeline.would_block(&kind, after) => {
                 too_many_blocking()

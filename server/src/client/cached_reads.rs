@@ -51,6 +51,7 @@ pub(super) fn answer_gets(
     socket: &mut impl Stream,
     mut may_hold: impl FnMut(usize) -> bool,
 ) -> [u64; 2] {
+    let Some(database) = caller.database else { return [0; 2] };
     let (mut now, mut answered_bytes, mut answered) = (None, 0, [0; 2]);
     let buffer = &mut Vec::new();
     for (name, request_bytes) in plain_gets(reader, caller).take(GETS_AT_ONCE_MAX) {
@@ -69,7 +70,7 @@ pub(super) fn answer_gets(
             // All these requests have arrived. So a cache lease that is valid now is valid for all.
             Values::Cached(cache) => {
                 _ = cache.with_value(
-                    caller.database.key_in(name, buffer),
+                    database.key_in(name, buffer),
                     *now.get_or_insert_with(clock::mono),
                     write_value,
                 )
@@ -98,6 +99,7 @@ pub(super) fn answer_hgets(
     socket: &mut impl Stream,
     mut may_hold: impl FnMut(usize) -> bool,
 ) -> usize {
+    let Some(database) = caller.database else { return 0 };
     let (mut now, mut answered, buffer) = (None, 0, &mut Vec::new());
     while reader.is_between_requests()
         && let Some((name, field, request_bytes)) = resp::peek_hget(reader.undecoded())
@@ -109,7 +111,7 @@ pub(super) fn answer_hgets(
             may_hold(socket.held_bytes() + value.map_or(0, <[u8]>::len))
                 .then(|| resp::encode_value(dialect, value, socket.output()))
         };
-        let (key, now) = (caller.database.key_in(name, buffer), *now.get_or_insert_with(clock::mono));
+        let (key, now) = (database.key_in(name, buffer), *now.get_or_insert_with(clock::mono));
         let Some(()) = cache.with_field(key, field, now, write_value) else { break };
         reader.skip(request_bytes);
         answered += 1;

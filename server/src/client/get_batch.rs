@@ -47,6 +47,7 @@ impl GetBatch {
         reader: &RequestReader,
         pipeline: &mut Pipeline<C>,
     ) -> Option<Box<Self>> {
+        let database = caller.database?;
         let gets = || plain_gets(reader, caller).take(MANY_MAX);
         if pipeline.reply_estimate_bytes() > REPLY_BYTES_MAX || gets().nth(KEYS_MIN - 1).is_none() {
             return None;
@@ -57,13 +58,13 @@ impl GetBatch {
         // keys are not examined again.
         if gets()
             .take(KEYS_MIN)
-            .filter(|(name, _)| read_cache.wants(caller.database.key_in(name, buffer), sent_us))
+            .filter(|(name, _)| read_cache.wants(database.key_in(name, buffer), sent_us))
             .count()
             > KEYS_MIN / 2
         {
             return None;
         }
-        let keys: Vec<Bytes> = gets().map(|(name, _)| caller.database.key(name)).collect();
+        let keys: Vec<Bytes> = gets().map(|(name, _)| database.key(name)).collect();
         for key in keys.iter().filter(|key| read_cache.note_miss(key, sent_us)) {
             pipeline.push_unawaited(RequestKind::Op(Op::Get(key.clone())), REPLY_BYTES_MAX);
         }

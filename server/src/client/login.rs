@@ -3,8 +3,9 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use quorate_protocol::before_login::Missing;
-use quorate_protocol::command::{Command, ConnectionCommand, Credentials};
+use quorate_protocol::command::{Command, ConnectionCommand, Credentials, Spec};
 use quorate_protocol::database::Database;
 use quorate_protocol::limits::LOGIN_FAILURES_MAX;
 use quorate_protocol::reply::{Code, Failure};
@@ -85,9 +86,21 @@ impl Login {
         &self.caller
     }
 
-    /// Sets the database for the next requests, and returns the former one.
-    pub(super) fn select(&mut self, database: Database) -> Database {
-        std::mem::replace(&mut self.caller.database, database)
+    /// Sets the database for the next requests.
+    pub(super) fn select(&mut self, database: Option<Database>) {
+        self.caller.database = database;
+    }
+
+    /// See `Caller::note_refusal`.
+    pub(super) fn note_refusal(&mut self, spec: &'static Spec, args: &[Bytes]) {
+        self.caller.note_refusal(spec, args);
+    }
+
+    /// Updates CLIENT LIST. For a connection without a database, it shows the last one.
+    pub(super) fn report_database(&self, node: &NodeHandle) {
+        if let Some(database) = self.caller.database {
+            node.client.set_database(database);
+        }
     }
 
     /// Returns what the client lacks to send any command.
@@ -133,15 +146,15 @@ impl Login {
     ) -> Result<(), Failure> {
         match (command.credentials(), command) {
             (Some(credentials), _) => self.log_in(credentials, may_change_user)?,
-            (_, ConnectionCommand::Select(database)) => self.caller.database = *database,
+            (_, ConnectionCommand::Select(database)) => self.select(Some(*database)),
             (_, ConnectionCommand::Reset) => {
-                self.caller.database = Database::FIRST;
+                self.select(Some(Database::FIRST));
                 self.log_out();
             }
             _ => return Ok(()),
         }
         node.client.set_user(self.name());
-        node.client.set_database(self.caller.database);
+        self.report_database(node);
         Ok(())
     }
 

@@ -10,6 +10,7 @@
 //!   until they are complete.
 
 mod long_delete;
+mod queued_select;
 mod script;
 mod subscriptions;
 mod successors;
@@ -21,7 +22,6 @@ use bytes::Bytes;
 use quorate_engine::effect::ReleaseOutcome;
 use quorate_engine::effect::RequestKind;
 use quorate_protocol::command::{ClientKill, Command, ConnectionCommand, ScriptCommand};
-use quorate_protocol::database::Database;
 use quorate_protocol::limits::KEYS_PER_COMMAND_MAX;
 use quorate_protocol::op::{Lock, Op, shard_of_key};
 use quorate_protocol::peer::Push;
@@ -43,6 +43,7 @@ use crate::scripts::{EvalRequest, ScriptClient, ScriptRequest, Ticket};
 use crate::task_queues::output_queue::Output;
 use crate::task_queues::script_step::{ScriptEnd, ScriptResult, ScriptStep};
 use long_delete::DeleteStep;
+use queued_select::QueuedSelect;
 use script::PendingScript;
 use subscriptions::{SubscriptionChange, Subscriptions};
 use successors::Lookahead;
@@ -102,9 +103,7 @@ pub(super) struct TextSession {
     /// The dialect of the last reply that was written, and so of push messages.
     output_dialect: Dialect,
     transaction: Transaction,
-    /// From a SELECT after MULTI until the outcome of the transaction: the database to which the
-    /// connection returns unless the transaction is executed.
-    former_database: Option<Database>,
+    queued_select: QueuedSelect,
     subscriptions: Subscriptions,
     tracking: ClientTracking,
     script: Option<Box<PendingScript>>,
@@ -130,7 +129,7 @@ impl Session for TextSession {
             request_dialect: Dialect::default(),
             output_dialect: Dialect::default(),
             transaction: Transaction::default(),
-            former_database: None,
+            queued_select: QueuedSelect::Absent,
             subscriptions: Subscriptions::default(),
             tracking: ClientTracking::default(),
             script: None,
@@ -159,20 +158,29 @@ impl Session for TextSession {
         let Some(request) = reader.next_text(pipeline.blocking_requests() > 0, self.login.missing())? else {
             return Ok(Handled::Incomplete);
         };
+        self.queued_select.begin_request(pipeline.follows_refusal(), &mut self.login);
         let found = CommandName::FirstArgument.find(&request.args);
         let spec = found.as_ref().ok().map(|(spec, _)| *spec);
         let command = self.login.parse(found);
         let (is_parsed, was_in_transaction) = (command.is_ok(), self.transaction.is_open());
-        if matches!(command, Err(Failure { code: Code::NoPerm, .. }))
-            && let Some(spec) = spec
-        {
-            self.transaction.note_denial(spec.name);
+        // Without a login, the next commands are refused anyway, and AUTH must get through.
+        if let Some(spec) = spec.filter(|_| !is_parsed && self.login.missing().is_none()) {
+            self.transaction.note_rejection(spec.name);
+        }
+        if was_in_transaction && spec.is_some_and(|spec| spec.name == "SELECT") {
+            self.queued_select.begin(&self.login);
         }
         let keeps_caching = tracking::keeps_caching(&command);
         let action = match self.check_dialect(&request, &command) {
             Some(reply) => Action::Reply(reply),
             None => self.dispatch(command, pipeline, node),
         };
+        if let (Some(spec), Action::Reply(reply)) = (spec, &action) {
+            if reply.failure().is_some() {
+                self.login.note_refusal(spec, &request.args[1..]);
+            }
+            self.settle_database(reply, node);
+        }
         let is_deferred = matches!(action, Action::Defer);
         if let Some(script) = &mut self.script {
             script.add_successors(self.lookahead, reader.undecoded(), node);
@@ -204,6 +212,10 @@ impl Session for TextSession {
         match out {
             Output::Reply(id, reply) => {
                 let response = self.complete(pipeline.finish(id, reply)?, pipeline, node, output);
+                // This finds the requests that were sent in the belief that the SELECT would last.
+                if self.queued_select == QueuedSelect::Undone {
+                    pipeline.refusals.add(id);
+                }
                 self.begin_deferred(pipeline, node);
                 return response;
             }
@@ -335,7 +347,7 @@ impl TextSession {
         if let Some(random) = command.as_mut().ok().and_then(Command::random_fields_mut) {
             random.in_pairs = self.request_dialect == Dialect::Resp3;
         }
-        match self.transaction_step(&command, node) {
+        match self.transaction_step(&command) {
             TransactionStep::PassOn => {}
             TransactionStep::Reply(reply) => return Action::Reply(reply),
             TransactionStep::Request(op, messages, local_replies) => {
@@ -380,27 +392,32 @@ impl TextSession {
         }
     }
 
-    fn transaction_step(&mut self, command: &Result<Command, Failure>, node: &NodeHandle) -> TransactionStep {
-        if let Ok(Command::Connection(ConnectionCommand::Select(database))) = command
-            && self.transaction.is_open()
-        {
-            self.former_database.get_or_insert(self.login.select(*database));
-        }
+    fn transaction_step(&mut self, command: &Result<Command, Failure>) -> TransactionStep {
         let step = self.transaction.handle(command);
-        if self.awaits_database() && !matches!(step, TransactionStep::Request(..)) {
-            self.settle_database(matches!(step, TransactionStep::Reply(Reply::Array(_))), node);
+        match (command, &step) {
+            (
+                Ok(Command::Connection(ConnectionCommand::Select(database))),
+                TransactionStep::Reply(Reply::Status(_)),
+            ) => {
+                self.login.select(Some(*database));
+            }
+            (Ok(Command::Connection(ConnectionCommand::Reset | ConnectionCommand::Quit)), _) => {
+                self.queued_select = QueuedSelect::Absent;
+            }
+            _ => {}
         }
         step
     }
 
     fn awaits_database(&self) -> bool {
-        self.former_database.is_some() && !self.transaction.is_open()
+        self.queued_select.is_pending() && !self.transaction.is_open()
     }
 
-    fn settle_database(&mut self, was_executed: bool, node: &NodeHandle) {
-        match self.former_database.take().filter(|_| !was_executed) {
-            Some(former) => _ = self.login.select(former),
-            None => node.client.set_database(self.login.caller().database),
+    /// If a transaction with SELECT has ended, `reply` must be its outcome.
+    fn settle_database(&mut self, reply: &Reply, node: &NodeHandle) {
+        if self.awaits_database() {
+            self.queued_select.settle(reply, &mut self.login);
+            self.login.report_database(node);
         }
     }
 
@@ -426,8 +443,7 @@ impl TextSession {
             ConnectionCommand::Track(command) => self.tracking.run(command, self.request_dialect, node),
             ConnectionCommand::ClientKill(kill) => kill_clients(&kill, pipeline, node),
             command => {
-                // After a refused SELECT, the client would go on in the wrong database.
-                if matches!(command, ConnectionCommand::Quit | ConnectionCommand::SelectOther) {
+                if command == ConnectionCommand::Quit {
                     pipeline.close();
                 }
                 let reply = local_commands::run(command, &mut self.request_dialect, node);
@@ -569,8 +585,8 @@ impl TextSession {
         let reply = match *handler {
             ReplyHandler::Watch(keys) => self.transaction.watch_replied(&keys, reply),
             ReplyHandler::Exec(local_replies) => {
-                if self.awaits_database() && pipeline.is_empty() {
-                    self.settle_database(matches!(reply, Reply::Array(_)), node);
+                if pipeline.is_empty() {
+                    self.settle_database(&reply, node);
                 }
                 context.format = ReplyFormat::Exec;
                 if let Some(tracked_reply) = &mut context.tracked_reply {

@@ -12,6 +12,8 @@
 //! - After a refused WATCH, the next EXEC is refused, unless a later WATCH of the same keys
 //!   succeeded. The reason is that the client may have sent EXEC before it read the error of WATCH.
 //!   Then the client expects that the keys are watched.
+//! - After a refused MULTI, no command runs until EXEC, DISCARD or another MULTI. The client may
+//!   have sent the commands of its transaction already, and they must not run one by one.
 //! - The size of the stored commands and keys is limited. The commands and keys are copied, because
 //!   otherwise they would keep the whole read buffer in memory.
 
@@ -80,6 +82,9 @@ struct Queue {
     bytes: usize,
     /// True if a command was refused. Then EXEC refuses the transaction.
     has_error: bool,
+    /// True if MULTI itself was refused. Commands then get an error instead of QUEUED, which a
+    /// client that sends no EXEC would take for their result.
+    has_refused_multi: bool,
 }
 
 /// The transaction of a connection with the text protocol.
@@ -131,17 +136,16 @@ pub(super) fn exec_request(args: &[Bytes], caller: &Caller) -> Result<ExecReques
     let mut caller = caller.clone();
     let mut exec = ExecArgs::decode(args).map_err(|failure| Reply::Error(failure.into()))?;
     caller.check_transaction(!exec.watched.is_empty()).map_err(|failure| Reply::Error(failure.into()))?;
-    exec.watched.iter_mut().for_each(|(key, _)| caller.database.qualify(key));
-    let mut watched = exec.watched.iter();
+    let mut watched = exec.watched.iter_mut();
     watched
-        .try_for_each(|(key, _)| caller.check_read(key))
+        .try_for_each(|(key, _)| caller.qualify(key).and_then(|()| caller.check_read(key)))
         .map_err(|failure| Reply::Error(failure.into()))?;
     let mut queue = Queue::default();
     for (at, words) in exec.commands.into_iter().enumerate() {
         let added = match caller.parse(CommandName::FirstArgument, words) {
             Ok(Command::Live(LiveCommand::Publish(message))) => queue.add_message(&message),
             Ok(Command::Connection(ConnectionCommand::Select(database))) => {
-                caller.database = database;
+                caller.database = Some(database);
                 queue.add_local_reply(Reply::OK)
             }
             command => queue.check(&command).map(|op| queue.commands.push(op)),
@@ -182,7 +186,11 @@ impl Transaction {
         let connection_command =
             if let Ok(Command::Connection(command)) = command { Some(command) } else { None };
         match connection_command {
-            Some(ConnectionCommand::Multi) if self.queue.is_some() => error("MULTI calls can not be nested"),
+            Some(ConnectionCommand::Multi)
+                if self.queue.as_ref().is_some_and(|queue| !queue.has_refused_multi) =>
+            {
+                error("MULTI calls can not be nested")
+            }
             Some(ConnectionCommand::Multi) => {
                 self.queue = Some(Box::default());
                 TransactionStep::Reply(Reply::OK)
@@ -212,12 +220,16 @@ impl Transaction {
         }
     }
 
-    /// Called after a command for which the user lacks a right.
-    pub(super) fn note_denial(&mut self, command: &str) {
-        match command {
-            "WATCH" => self.has_invalid_watch = true,
-            // As in Redis. Otherwise a pooled connection would stay in the transaction.
-            "EXEC" => *self = Self::default(),
+    /// Called before `handle` for a command with wrong arguments, or without a right or database.
+    pub(super) fn note_rejection(&mut self, command: &str) {
+        match (command, self.is_open()) {
+            ("WATCH", _) => self.has_invalid_watch = true,
+            ("MULTI", false) => {
+                self.queue =
+                    Some(Box::new(Queue { has_error: true, has_refused_multi: true, ..Queue::default() }));
+            }
+            // Otherwise a pooled connection would go on to queue commands that never run.
+            ("EXEC" | "DISCARD", true) => *self = Self::default(),
             _ => {}
         }
     }
@@ -287,6 +299,9 @@ impl Queue {
     }
 
     fn handle(&mut self, command: &Result<Command, Failure>) -> TransactionStep {
+        if self.has_refused_multi && command.is_ok() {
+            return error("this command was not run, because the MULTI before it was refused; send DISCARD");
+        }
         let local_reply = match command {
             // As in Redis, it changes nothing: EXEC checks the watched keys before it runs.
             Ok(Command::Connection(ConnectionCommand::Unwatch)) => Some(Reply::OK),

@@ -16,7 +16,7 @@ use lru::LruCache;
 use mlua::chunk::{ChunkMode, Compiler};
 use mlua::state::{GcIncParams, GcMode};
 use mlua::{AppDataRefMut, Error, Function, Lua, LuaOptions, LuaString, StdLib, Table, Value};
-use quorate_protocol::command::{Eval, REDIS_VERSION};
+use quorate_protocol::command::{Eval, REDIS_VERSION, find};
 use quorate_protocol::database::split;
 use quorate_protocol::reply::{Code, Reply};
 
@@ -201,7 +201,15 @@ fn command(lua: &Lua, (count, args): (usize, Table)) -> Result<Value, Error> {
     work_limit::spend(COMMAND_STEPS)?;
     let words = values::words(&args, count)?;
     let mut running = running(lua)?;
-    let reply = words.map_or_else(|text| Reply::error(Code::Err, text), |words| running.copy.run(&words));
+    let reply =
+        words.as_ref().map_or_else(|&text| Reply::error(Code::Err, text), |words| running.copy.run(words));
+    // There are no `words` if an argument is nil, as in `redis.pcall('select', ARGV[9])`.
+    if reply.failure().is_some()
+        && let Value::String(name) = args.raw_get(1)?
+        && let Some(spec) = find(&name.as_bytes())
+    {
+        running.copy.caller.note_refusal(spec, words.unwrap_or_default().get(1..).unwrap_or_default());
+    }
     values::to_lua(lua, reply, running.is_resp3)
 }
 

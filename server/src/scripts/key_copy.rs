@@ -135,7 +135,7 @@ impl KeyCopy {
                 Reply::Array([seconds, micros].map(|n| Reply::text(n.to_string())).into())
             }
             Ok(Command::Connection(ConnectionCommand::Select(database))) => {
-                self.caller.database = database;
+                self.caller.database = Some(database);
                 Reply::OK
             }
             Ok(Command::Connection(ConnectionCommand::SelectOther)) => {

@@ -47,7 +47,13 @@ fn select_applies_to_the_next_lines() {
         ("SELECT two;FLUSHDB;SELECT 1;GET k", 1, "one"),
         ("WATCH none;SELECT 2;MULTI;DEL k;EXEC;GET k", 1, "two"),
         ("HSET h f 1;WATCH h;MULTI;HINCRBY h f 1;EXEC;HGET h f", 0, "2"),
-        ("WATCH h;HSET h f 5;MULTI;SELECT 2;DEL k;EXEC;GET k", 0, "(nil) one"),
+        ("WATCH h;HSET h f 5;MULTI;SELECT 2;DEL k;SELECT 1;EXEC;GET k", 0, "(nil) one"),
+        ("WATCH h;HSET h f 6;MULTI;SELECT 2;EXEC;FLUSHDB;SELECT 1;GET k", 2, "(nil) OK one"),
+        ("MULTI;SELECT 16;EXEC;FLUSHDB;SELECT 1;GET k", 1, "one"),
+        ("MULTI;SELECT 2;FENCE l 99;EXEC;FLUSHDB;SELECT 1;GET k", 1, "one"),
+        ("SELECT2;FLUSHDB;SELECT 1;GET k", 1, "one"),
+        ("SELECT '2;FLUSHDB;SELECT 1;GET k", 2, "one"),
+        ("RESET;FLUSHDB;SELECT 1;GET k", 1, "one"),
     ] {
         let output = quorate(&cluster, 1, "", &input.replace(';', "\n"));
         assert!(
@@ -63,7 +69,13 @@ fn the_prompt_shows_the_database_and_keeps_it_after_a_reconnect() {
     let Some(mut dialog) = Dialog::on_terminal(&quorate_command(&cluster, 1, &[])) else { return };
     dialog.enter("SET k 100");
     dialog.expect("OK");
-    dialog.enter("SELECT 4");
+    dialog.enter("SELECT 40");
+    dialog.expect("quorate[?]> ");
+    dialog.send("FLUSHDB\r");
+    dialog.expect("send SELECT again");
+    assert_eq!(quorate(&cluster, 0, "GET k", "").out, "100\n");
+    dialog.expect("quorate[?]> ");
+    dialog.send("SELECT 4\r");
     dialog.expect("quorate[4]> ");
     dialog.send("INCRBY k 7000\r");
     poll("the write", || (quorate(&cluster, 4, "GET k", "").out == "7000\n").then_some(()));

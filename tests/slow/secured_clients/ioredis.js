@@ -15,6 +15,12 @@ async function main() {
   assert.deepEqual(await redis.multi().incr("app:n").get("app:n").exec(), [[null, 2], [null, "2"]]);
   await assert.rejects(redis.get("other:n"), /NOPERM/);
 
+  // ioredis only reports the error of its SELECT, and then sends the commands.
+  const misplaced = redis.duplicate({ db: 16 }).on("error", () => {});
+  await assert.rejects(misplaced.del("app:n"), /no database is selected/);
+  misplaced.disconnect();
+  assert.equal(await redis.get("app:n"), "2");
+
   const subscriber = redis.duplicate();
   await subscriber.subscribe("app:news");
   const message = once(subscriber, "message");

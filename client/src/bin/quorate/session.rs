@@ -4,10 +4,11 @@
 //! later commands can acknowledge fetched messages.
 
 use bytes::{Bytes, BytesMut};
-use quorate_protocol::command::{Command, ConnectionCommand, parse};
+use quorate_protocol::command::{Command, ConnectionCommand, TABLE, parse};
 use quorate_protocol::op::Op;
 use quorate_protocol::reply::Reply;
 use quorate_protocol::resp::RequestDecoder;
+use quorate_security::input;
 use tokio::time::timeout;
 
 use crate::connection::{Cluster, NODE_TIMEOUT};
@@ -29,7 +30,8 @@ pub(crate) struct Session<'a> {
     /// The number of the connection that may own locks or messages.
     owning_connection: Option<u64>,
     expects_pushes: bool,
-    /// True after a failed SELECT in a pipe, whose next lines are meant for another database.
+    /// True after a SELECT has failed, or its transaction. The next lines are meant for another
+    /// database. At the prompt, they may have been pasted.
     lacks_database: bool,
 }
 
@@ -51,6 +53,7 @@ impl<'a> Session<'a> {
     pub(crate) fn prompt(&self) -> String {
         let transaction = if self.transaction.is_open() { "(TX)" } else { "" };
         match self.cluster.database() {
+            _ if self.lacks_database => format!("quorate[?]{transaction}> "),
             0 => format!("quorate{transaction}> "),
             database => format!("quorate[{database}]{transaction}> "),
         }
@@ -65,8 +68,11 @@ impl<'a> Session<'a> {
             Err(error) => Err(error),
         };
         if result.is_err() {
-            let was_open = self.transaction.is_open();
-            self.transaction.note_failure(line);
+            let (was_open, meant) = (self.transaction.is_open(), meant_command(line));
+            let leaves_database =
+                meant == Some("SELECT") || (meant == Some("RESET") && self.cluster.database() > 0);
+            self.lacks_database |= leaves_database && !was_open;
+            self.transaction.note_failure(meant);
             if self.transaction.is_open() && !was_open {
                 self.screen
                     .note("a transaction has failed to begin, so no command runs until EXEC or DISCARD");
@@ -76,19 +82,19 @@ impl<'a> Session<'a> {
     }
 
     async fn run(&mut self, words: Vec<Bytes>) -> Result<(), CliError> {
-        let is_select = words[0].eq_ignore_ascii_case(b"SELECT");
+        let is = |name: &str| words[0].eq_ignore_ascii_case(name.as_bytes());
+        let may_help = is("SELECT") || (self.is_prompt && (is("AUTH") || is("HELP")));
         // A transaction fails as a whole, so its end must still be seen.
-        if self.lacks_database && !is_select && !self.transaction.is_open() {
-            return Err(CliError::usage("the command is not sent, because SELECT has failed"));
+        if self.lacks_database && !may_help && !self.transaction.is_open() {
+            return Err(CliError::usage(
+                "the command is not sent, because SELECT has failed or its transaction has; send SELECT again",
+            ));
         }
         let command = parse(&words);
         let result = match self.transaction.handle(&command, &words, self.cluster.database()) {
             Some(reply) => reply.map(|reply| self.screen.reply(&reply)),
             None => self.send(command.as_ref().ok(), words).await,
         };
-        if is_select && !self.is_prompt && !self.transaction.is_open() {
-            self.lacks_database = result.is_err();
-        }
         self.note_reconnect();
         let is_owned = match &command {
             Ok(Command::Op(Op::Lock(lock))) => {
@@ -119,15 +125,18 @@ impl<'a> Session<'a> {
                     screen.note("the watched keys are in another database, so EXEC will fail; send UNWATCH");
                 }
                 cluster.select(*database);
+                self.lacks_database = false;
                 reply
             }
             Some(Command::Connection(ConnectionCommand::Exec)) => {
+                self.lacks_database |= transaction.leaves(cluster.database());
                 let closed = transaction.close()?;
                 let selected = closed.selected();
                 let reply = ctrl_c.run(async { closed.exec(&cluster.client().await?).await }).await?;
                 if let Some(database) = selected.filter(|_| reply != Reply::Nil) {
                     cluster.select(database);
                 }
+                self.lacks_database &= reply == Reply::Nil;
                 screen.reply(&reply);
                 return check_replies(&reply);
             }
@@ -165,6 +174,16 @@ impl<'a> Session<'a> {
     pub(crate) async fn close(self) {
         self.cluster.close().await;
     }
+}
+
+/// Returns the command of a failed line, also if it is mistyped or cannot be split into words. The
+/// next lines are on their way, and may rely on it.
+fn meant_command(line: &[u8]) -> Option<&'static str> {
+    let name = line.split(|byte| !byte.is_ascii_alphabetic()).find(|word| !word.is_empty());
+    let name: String = name.into_iter().flatten().take(32).map(|&byte| char::from(byte)).collect();
+    // MULTIGET and MATCH are other words, not mistakes in typing.
+    input::nearest(&name, TABLE.iter().map(|spec| spec.name))
+        .filter(|meant| name.len().abs_diff(meant.len()) <= 2 && name.to_uppercase().starts_with(&meant[..1]))
 }
 
 /// Splits a line into words. Quotes have the same meaning as in the inline text protocol. A comment

@@ -10,12 +10,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_client::{Client, Code, Error};
-use quorate_protocol::command::{Command, ConnectionCommand, TABLE};
+use quorate_protocol::command::{Command, ConnectionCommand};
 use quorate_protocol::database::Database;
 use quorate_protocol::limits::{MULTI_MAX, REQUEST_MAX, WATCH_MAX};
 use quorate_protocol::live_messages::LiveCommand;
 use quorate_protocol::reply::{Failure, Reply};
-use quorate_security::input;
 
 use crate::error::{CliError, REFUSED};
 
@@ -26,6 +25,7 @@ const WORD_BYTES: usize = 16;
 pub(crate) struct Transaction {
     is_open: bool,
     has_failed: bool,
+    has_failed_select: bool,
     /// The watched keys and their versions.
     watched: BTreeMap<Bytes, u64>,
     commands: Vec<Vec<Bytes>>,
@@ -57,16 +57,14 @@ impl Transaction {
         !self.watched.is_empty()
     }
 
-    /// Must be called for each line that fails, also if it cannot be split into words. A mistyped
-    /// MULTI or WATCH counts, because the next lines are on their way and rely on it.
-    pub(crate) fn note_failure(&mut self, line: &[u8]) {
-        let name = line.split(|byte| !byte.is_ascii_alphabetic()).find(|word| !word.is_empty());
-        let name: String = name.into_iter().flatten().take(32).map(|&byte| char::from(byte)).collect();
-        let meant = input::nearest(&name, TABLE.iter().map(|spec| spec.name));
-        // MULTIGET and MATCH are other words, not mistakes in typing.
-        let meant = meant.filter(|meant| {
-            name.len().abs_diff(meant.len()) <= 2 && name.to_uppercase().starts_with(&meant[..1])
-        });
+    /// Returns true if the lines after EXEC may be meant for another database than this one.
+    pub(crate) fn leaves(&self, database: u8) -> bool {
+        self.has_failed_select || self.selected.is_some_and(|last| last.slot() != usize::from(database))
+    }
+
+    /// Must be called for each line that fails, with the command that it has `meant`.
+    pub(crate) fn note_failure(&mut self, meant: Option<&str>) {
+        self.has_failed_select |= self.is_open && meant == Some("SELECT");
         self.is_open |= meant == Some("MULTI");
         self.has_failed |= self.is_open || meant == Some("WATCH");
     }
