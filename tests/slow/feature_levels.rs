@@ -19,7 +19,9 @@ use quorate_protocol::op::{Append, Op};
 use quorate_protocol::snapshot_chunks::{self, Chunks, HEADER, ROWS};
 use quorate_server::storage::ReadOnlyDir;
 use quorate_tests::support::metrics::metric;
-use quorate_tests::support::releases::{copy_directory, file_hashes, levels, status_field, wait_for_level};
+use quorate_tests::support::releases::{
+    NEWEST, copy_directory, file_hashes, levels, status_field, wait_for_level,
+};
 use quorate_tests::support::{Client, Cluster, binary, poll, quorate, run};
 
 fn spawn_limited(cluster: &mut Cluster, node: usize) {
@@ -36,13 +38,13 @@ fn level_line(cluster: &Cluster, node: usize) -> String {
 #[test]
 fn the_version_names_the_feature_level() {
     let output = run(Command::new(binary()).arg("--version"), "");
-    assert_eq!(output.out, format!("quorate-server {} (feature level 3)\n", env!("CARGO_PKG_VERSION")));
+    assert_eq!(output.out, format!("quorate-server {} (feature level 4)\n", env!("CARGO_PKG_VERSION")));
     let output = run(Command::new(binary()).args(["--max-feature-level", "0"]), "");
     assert!(output.code == Some(2) && output.err.contains("the first level is 1"), "{output:?}");
 }
 
 #[test]
-fn a_new_cluster_logs_no_command_below_level_3_although_a_founder_is_absent() {
+fn a_new_cluster_logs_no_command_below_level_4_although_a_founder_is_absent() {
     let mut cluster = Cluster::plan(3);
     cluster.shards = 4;
     cluster.spawn(1);
@@ -53,14 +55,14 @@ fn a_new_cluster_logs_no_command_below_level_3_although_a_founder_is_absent() {
     }
     cluster.wait_ready(2);
     poll("the report of node 1", || {
-        (level_line(&cluster, 2) == "feature level 3 (node 1: 3, node 2: 3, node 3: -)").then_some(())
+        (level_line(&cluster, 2) == "feature level 4 (node 1: 4, node 2: 4, node 3: -)").then_some(())
     });
-    assert_eq!(metric(&cluster, 1, "quorate_feature_level"), 3);
+    assert_eq!(metric(&cluster, 1, "quorate_feature_level"), 4);
     cluster.stop(1);
     let logs = read(&cluster.data_dir(1)).0.entries;
     assert_eq!(logs.len(), 4);
     let commands = logs.values().flatten().filter(|entry| entry.kind == COMMANDS);
-    assert_eq!(commands.filter_map(|entry| Batch::level_of(&entry.data)).min(), Some(FeatureLevel(3)));
+    assert_eq!(commands.filter_map(|entry| Batch::level_of(&entry.data)).min(), Some(FeatureLevel(4)));
 }
 
 #[test]
@@ -73,27 +75,27 @@ fn the_level_rises_when_the_last_member_allows_it_and_never_falls() {
     cluster.wait_ready(2);
     cluster.spawn(3);
     (1..=3).for_each(|node| cluster.wait_ready(node));
-    assert_eq!(level_line(&cluster, 2), "feature level 1 (node 1: 1, node 2: 3, node 3: 3)");
+    assert_eq!(level_line(&cluster, 2), "feature level 1 (node 1: 1, node 2: 4, node 3: 4)");
 
     cluster.stop(1);
     poll("a write", || (cluster.client(2).ask("SET k v") == "+OK").then_some(()));
     assert_eq!(levels(&cluster, 2), [1].into());
     assert_eq!(
         level_line(&cluster, 2),
-        "feature level 1 (node 1: 1, node 2: 3, node 3: 3)",
+        "feature level 1 (node 1: 1, node 2: 4, node 3: 4)",
         "the report is stored"
     );
 
     cluster.spawn(1);
-    (1..=3).for_each(|node| wait_for_level(&cluster, node, 3));
+    (1..=3).for_each(|node| wait_for_level(&cluster, node, NEWEST));
     let status: serde_json::Value =
         serde_json::from_str(&quorate(&cluster, 1, &["--output", "json", "status"]).out).expect("JSON");
-    assert_eq!((&status["level"], &status["nodes"][2]["reported_level"]), (&3.into(), &3.into()));
+    assert_eq!((&status["level"], &status["nodes"][2]["reported_level"]), (&4.into(), &4.into()));
 
     cluster.stop(1);
     spawn_limited(&mut cluster, 1);
     cluster.wait_ready(1);
-    assert_eq!(status_field(&cluster, 1, "reported_level"), "3", "the operator must not see a way back");
+    assert_eq!(status_field(&cluster, 1, "reported_level"), "4", "the operator must not see a way back");
     assert!(cluster.log(1).contains("--max-feature-level 1 has no effect"), "{}", cluster.log(1));
     poll("a read", || (cluster.client(1).ask("GET k") == "v").then_some(()));
 }

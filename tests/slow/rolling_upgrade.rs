@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use quorate_protocol::feature_level::FeatureLevel;
 use quorate_tests::support::releases::{
-    LEVEL_1, LEVEL_2_COMMIT, file_hashes, levels, programs, restore_recorded, status_field, wait_for_level,
+    LEVEL_1, LEVEL_2_COMMIT, LEVEL_3_COMMIT, NEWEST, file_hashes, levels, programs, restore_recorded,
+    status_field, wait_for_level,
 };
 use quorate_tests::support::secret::SecretFile;
 use quorate_tests::support::{Cluster, Scratch, binary, poll, quorate, run};
@@ -15,7 +15,6 @@ use rustix::process::Signal;
 
 use crate::checked_load::Load;
 
-const NEWEST: u64 = FeatureLevel::NEWEST.0 as u64;
 const PASSWORD: &str = "the-password-of-the-application";
 
 struct Release {
@@ -26,6 +25,7 @@ struct Release {
 
 static RELEASE_1: Release = Release { commit: LEVEL_1, level: 1, server: OnceLock::new() };
 static RELEASE_2: Release = Release { commit: LEVEL_2_COMMIT, level: 2, server: OnceLock::new() };
+static RELEASE_3: Release = Release { commit: LEVEL_3_COMMIT, level: 3, server: OnceLock::new() };
 
 impl Release {
     fn server(&self) -> &Path {
@@ -41,6 +41,9 @@ macro_rules! test_each_release {
         }
         mod from_level_2 {
             $(#[test] fn $name() { super::$name(&super::RELEASE_2) })*
+        }
+        mod from_level_3 {
+            $(#[test] fn $name() { super::$name(&super::RELEASE_3) })*
         }
     };
 }
@@ -134,7 +137,7 @@ fn commands_on_all_keys_work_between_both_releases(old: &Release) {
 
 fn upgrade_under_load(old: &Release, shards: u16) {
     let mut cluster = start_old(old, shards);
-    let mut load = Load::start(&cluster, "", |plain| plain);
+    let mut load = Load::start_at_level(&cluster, old.level, "", |plain| plain);
     load.wait_for_progress();
     return_by_snapshot(&mut cluster, &mut load, binary());
 
@@ -231,18 +234,48 @@ fn an_upgraded_cluster_is_secured_under_load() {
 }
 
 #[test]
-fn a_secured_cluster_is_upgraded_under_load() {
+fn a_secured_cluster_is_upgraded_under_load_from_level_2() {
+    upgrade_secured_cluster(&RELEASE_2);
+}
+
+#[test]
+fn a_secured_cluster_is_upgraded_under_load_from_level_3() {
+    upgrade_secured_cluster(&RELEASE_3);
+}
+
+fn upgrade_secured_cluster(old: &Release) {
     let mut cluster = Cluster::plan(3);
     (cluster.shards, cluster.secret) = (4, Some(SecretFile::generate_for(quorate_security::Algorithm::P256)));
-    (1..=3).for_each(|node| cluster.set_program(node, RELEASE_2.server()));
+    (1..=3).for_each(|node| cluster.set_program(node, old.server()));
     cluster.spawn_all();
     let add_user = format!("ACL SETUSER app on >{PASSWORD} ~app:* +@all");
     poll("the user", || (cluster.root(1).ask(&add_user) == "+OK").then_some(()));
 
     let (ca, secret) = (cluster.secret_file().ca_path(), cluster.secret_file().path());
-    let mut load = Load::start(&cluster, "app:", |plain| plain.ca_file(&ca).login("app", PASSWORD));
+    let mut load =
+        Load::start_at_level(&cluster, old.level, "app:", |plain| plain.ca_file(&ca).login("app", PASSWORD));
     restart_all(&mut cluster, &mut load, &["--secret-file", secret.to_str().expect("text"), "can-stop"]);
     (1..=3).for_each(|node| wait_for_level(&cluster, node, NEWEST));
+    load.finish();
+    let logs = cluster.logs();
+    assert!(!logs.contains("differ after") && !logs.contains("ERROR"), "{logs}");
+}
+
+/// The old program must read the logs and snapshots that new leaders have written at its level.
+#[test]
+fn a_whole_cluster_from_level_3_tries_this_release_and_returns_under_load() {
+    let old = &RELEASE_3;
+    let mut cluster = start_old(old, 4);
+    let mut load = Load::start_at_level(&cluster, old.level, "", |plain| plain);
+    let limit = ["--max-feature-level", &old.level.to_string()];
+    for (program, flags) in [(binary(), &limit[..]), (old.server(), &[][..])] {
+        for node in 1..=3 {
+            poll("a snapshot", || (cluster.client(node).ask("SNAPSHOT") == "+OK").then_some(()));
+            load.wait_for_progress();
+            stop_safely(&mut cluster, node);
+            start(&mut cluster, node, program, flags);
+        }
+    }
     load.finish();
     let logs = cluster.logs();
     assert!(!logs.contains("differ after") && !logs.contains("ERROR"), "{logs}");

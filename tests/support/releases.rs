@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::reply::Reply;
 use quorate_protocol::resp::{Dialect, encode};
 use xxhash_rust::xxh3::xxh3_64;
@@ -29,6 +30,10 @@ pub const LEVEL_2: &str = "0.2.0";
 pub const LEVEL_2_COMMIT: &str = "caae45e";
 /// The release with feature level 3.
 pub const LEVEL_3: &str = "0.3.0";
+/// The commit of that release.
+pub const LEVEL_3_COMMIT: &str = "4163ea6a";
+/// The feature level of the present programs.
+pub const NEWEST: u64 = FeatureLevel::NEWEST.0 as u64;
 
 /// Returns the path of a file that was recorded with a release.
 #[must_use]

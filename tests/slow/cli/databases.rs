@@ -1,13 +1,13 @@
 //! Databases and hashes in `quorate`.
 
-use quorate_tests::support::releases::wait_for_level;
+use quorate_tests::support::releases::{NEWEST, wait_for_level};
 use quorate_tests::support::{Cluster, RunOutput, poll, quorate_command, run};
 
 use super::dialog::Dialog;
 
 fn start() -> Cluster {
     let cluster = Cluster::start(1);
-    wait_for_level(&cluster, 1, 3);
+    wait_for_level(&cluster, 1, NEWEST);
     cluster
 }
 

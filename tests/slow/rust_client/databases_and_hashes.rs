@@ -4,14 +4,14 @@ use quorate_client::reply::Reply;
 use quorate_client::{Code, Connector, Error, Options, Set, VersionedHash};
 use quorate_protocol::database::Database;
 use quorate_tests::support::Cluster;
-use quorate_tests::support::releases::wait_for_level;
+use quorate_tests::support::releases::{NEWEST, wait_for_level};
 
 use super::support::{MINUTE, connect, in_time};
 
 #[tokio::test]
 async fn each_connection_of_a_client_uses_its_database() -> Result<(), Error> {
     let mut cluster = Cluster::start(1);
-    wait_for_level(&cluster, 1, 3);
+    wait_for_level(&cluster, 1, NEWEST);
     let connector = Connector::from_url(&format!("quorate://{}/3", cluster.address(1)))?;
     let connector = connector.options(Options { retry: MINUTE, ..Options::default() });
     let (three, zero) = (connector.connect().await?, connector.clone().database(0).connect().await?);
@@ -45,7 +45,7 @@ async fn each_connection_of_a_client_uses_its_database() -> Result<(), Error> {
 #[tokio::test]
 async fn a_hash_is_read_written_watched_and_followed() -> Result<(), Error> {
     let cluster = Cluster::start_sharded(1);
-    wait_for_level(&cluster, 1, 3);
+    wait_for_level(&cluster, 1, NEWEST);
     let client = connect(&cluster, 1).await;
     for key in ["a", "b"] {
         let mut observer = client.follow_hash(key);
@@ -78,7 +78,7 @@ async fn a_hash_is_read_written_watched_and_followed() -> Result<(), Error> {
 #[tokio::test]
 async fn a_name_that_looks_like_a_qualified_key_finds_its_shard() -> Result<(), Error> {
     let cluster = Cluster::start_sharded(1);
-    wait_for_level(&cluster, 1, 3);
+    wait_for_level(&cluster, 1, NEWEST);
     let client = connect(&cluster, 1).await;
     for name in 0..8 {
         let key = Database::new(1).unwrap().key(&[name]);

@@ -31,7 +31,7 @@ async fn drop_when(wait: impl Future, condition: impl Future) {
 
 fn start() -> Cluster {
     let cluster = Cluster::start(1);
-    releases::wait_for_level(&cluster, 1, 3);
+    releases::wait_for_level(&cluster, 1, releases::NEWEST);
     cluster
 }
 

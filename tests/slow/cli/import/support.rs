@@ -5,7 +5,7 @@ use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 
 use quorate_tests::support::external_programs::RedisServer;
-use quorate_tests::support::releases::wait_for_level;
+use quorate_tests::support::releases::{NEWEST, wait_for_level};
 use quorate_tests::support::resp::{RespClient, Value, encode, read_value};
 use quorate_tests::support::{Cluster, RunOutput, quorate_command, run};
 
@@ -18,7 +18,7 @@ pub(super) fn redis(flags: &str) -> Option<(RedisServer, RespClient, String)> {
 
 pub(super) fn start(mut cluster: Cluster) -> Cluster {
     cluster.spawn_all();
-    (1..=cluster.size()).for_each(|node| wait_for_level(&cluster, node, 3));
+    (1..=cluster.size()).for_each(|node| wait_for_level(&cluster, node, NEWEST));
     cluster
 }
 
