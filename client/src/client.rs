@@ -20,12 +20,13 @@ use crate::transport::{DialerCache, Request, RetryPolicy, Transport, clean_addre
 #[derive(Debug, Clone)]
 pub struct Client {
     connections: Arc<Connections>,
+    pub(crate) is_strict: bool,
 }
 
 impl Client {
     /// Connects to the first node that replies, and opens a client session in shard 0, with default
     /// [`Options`]. Addresses are `host:port` of client ports. Must be called within a tokio
-    /// runtime. For TLS and a login, use a [`Connector`](crate::Connector).
+    /// runtime. For TLS, a login or strict transactions, use a [`Connector`](crate::Connector).
     ///
     /// # Errors
     /// `Unreachable` if no node serves clients within [`Options::connect`]; `Refused` with `NOAUTH`
@@ -64,7 +65,7 @@ impl Client {
         }
         let (connect_timeout, first_address) = (options.connect, target.addresses[0].clone());
         let transport = Transport::start(target, dialers, options).await?;
-        let client = Self { connections: Arc::new(Connections::new(transport)) };
+        let client = Self { connections: Arc::new(Connections::new(transport)), is_strict: false };
         match tokio::time::timeout(connect_timeout, client.transport().state.ready()).await {
             Ok(ready) => ready.map(|()| client),
             Err(_) => Err(Error::Unreachable(match client.transport().state.errors() {

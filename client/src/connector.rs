@@ -12,7 +12,7 @@ use crate::options::Options;
 use crate::single_node::Node;
 use crate::transport::DialerCache;
 
-/// Connects a [`Client`] or a [`Node`] to a cluster that needs TLS or a login. TLS needs the
+/// Connects a [`Client`] or a [`Node`] with TLS, a login or strict transactions. TLS needs the
 /// feature `tls` of this crate, which is on by default.
 ///
 /// ```no_run
@@ -20,10 +20,10 @@ use crate::transport::DialerCache;
 ///
 /// # async fn example() -> Result<(), quorate_client::Error> {
 /// let url = "quorates://app:password@node1,node2,node3";
-/// let client = Connector::from_url(url)?.ca_file("ca.pem").connect().await?;
+/// let client = Connector::from_url(url)?.ca_file("ca.pem").strict().connect().await?;
 ///
 /// // The same, from QUORATE_URL and QUORATE_CA_FILE.
-/// let client = Connector::from_env()?.connect().await?;
+/// let client = Connector::from_env()?.strict().connect().await?;
 /// # Ok(())
 /// # }
 /// ```
@@ -35,6 +35,7 @@ use crate::transport::DialerCache;
 pub struct Connector {
     target: Target,
     options: Options,
+    is_strict: bool,
     dialers: Arc<DialerCache>,
 }
 
@@ -69,7 +70,7 @@ impl Connector {
     }
 
     fn of(target: Target) -> Self {
-        Self { target, options: Options::default(), dialers: Arc::default() }
+        Self { target, options: Options::default(), is_strict: false, dialers: Arc::default() }
     }
 
     /// The clones of a connector share what they have read, as long as they have the same settings.
@@ -117,6 +118,14 @@ impl Connector {
         Self { options, ..self }
     }
 
+    /// Makes each [`Transaction`](crate::Transaction) of the client, also that of a job, do nothing
+    /// if one of its commands fails, such as an increment of a text. The job has then failed. By
+    /// default, the other commands take effect, as in Redis. Needs feature level 4. Below it, a job
+    /// that writes runs again each second, without a failure.
+    pub fn strict(self) -> Self {
+        Self { is_strict: true, ..self }
+    }
+
     /// Connects like [`Client::connect`].
     ///
     /// # Errors
@@ -124,7 +133,10 @@ impl Connector {
     /// the login is wrong or missing, and `Unreachable` if the certificates are refused. Otherwise
     /// `Unreachable` if no node serves clients within [`Options::connect`].
     pub async fn connect(&self) -> Result<Client, Error> {
-        Client::open(self.target.clone(), Arc::clone(&self.dialers), self.options.clone()).await
+        let mut client =
+            Client::open(self.target.clone(), Arc::clone(&self.dialers), self.options.clone()).await?;
+        client.is_strict = self.is_strict;
+        Ok(client)
     }
 
     /// Connects like [`Node::connect`]. The address need not be one of this connector.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_protocol::limits::MANY_MAX;
 use quorate_protocol::reply::Reply;
 
-use crate::arguments::{option, option_bytes};
+use crate::arguments::{flag, option, option_bytes};
 use crate::client::Client;
 use crate::decode::{Fields, bytes, duration, headers, list, number, optional, small_number, unexpected};
 use crate::error::Error;
@@ -144,6 +144,28 @@ impl ListJobs {
     }
 }
 
+/// Options of [`Client::remove_jobs_with`].
+#[derive(Debug, Clone, Default)]
+pub struct RemoveJobs {
+    forget_id: bool,
+}
+
+impl RemoveJobs {
+    /// FORGET: frees the [`Publish::id`](crate::Publish::id) of each removed job, so that the next
+    /// message with this id is stored. Needs feature level 4.
+    #[must_use]
+    pub fn forget_id(mut self) -> Self {
+        self.forget_id = true;
+        self
+    }
+
+    pub(crate) fn args(self, topic: Bytes, ids: &[u64]) -> Vec<Bytes> {
+        let mut args = id_args(topic, ids);
+        flag(&mut args, "FORGET", self.forget_id);
+        args
+    }
+}
+
 /// A page of [`Client::jobs`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -197,22 +219,43 @@ impl Client {
     /// # Errors
     /// See [`Error`]. Each 1024 ids are one request, and earlier requests keep their effect.
     pub async fn retry_jobs(&self, topic: impl Into<Bytes>, ids: &[u64]) -> Result<u64, Error> {
-        self.change_jobs("QRETRY", topic.into(), ids).await
+        let topic: Bytes = topic.into();
+        self.change_jobs("QRETRY", ids, |ids| id_args(topic.clone(), ids)).await
     }
 
     /// QREMOVE: removes jobs in any state, and returns their number. A handler that works on one
-    /// can no longer commit.
+    /// can no longer commit. Their [`Publish::id`](crate::Publish::id) stays in use; see
+    /// [`RemoveJobs::forget_id`].
     ///
     /// # Errors
     /// As [`Client::retry_jobs`].
     pub async fn remove_jobs(&self, topic: impl Into<Bytes>, ids: &[u64]) -> Result<u64, Error> {
-        self.change_jobs("QREMOVE", topic.into(), ids).await
+        self.remove_jobs_with(topic, ids, RemoveJobs::default()).await
     }
 
-    async fn change_jobs(&self, verb: &str, topic: Bytes, ids: &[u64]) -> Result<u64, Error> {
+    /// Like [`Client::remove_jobs`], with options.
+    ///
+    /// # Errors
+    /// As [`Client::retry_jobs`].
+    pub async fn remove_jobs_with(
+        &self,
+        topic: impl Into<Bytes>,
+        ids: &[u64],
+        options: RemoveJobs,
+    ) -> Result<u64, Error> {
+        let topic: Bytes = topic.into();
+        self.change_jobs("QREMOVE", ids, |ids| options.clone().args(topic.clone(), ids)).await
+    }
+
+    async fn change_jobs(
+        &self,
+        verb: &str,
+        ids: &[u64],
+        args: impl Fn(&[u64]) -> Vec<Bytes>,
+    ) -> Result<u64, Error> {
         let mut changed = 0;
         for ids in ids.chunks(MANY_MAX) {
-            changed += number(self.send(verb, id_args(topic.clone(), ids), RetryPolicy::InSession).await?)?;
+            changed += number(self.send(verb, args(ids), RetryPolicy::InSession).await?)?;
         }
         Ok(changed)
     }

@@ -2,10 +2,12 @@
 //!
 //! ```no_run
 //! use std::time::Duration;
-//! use quorate_client::{Client, Lock, Publish, Set, Subscribe};
+//! use quorate_client::{Connector, Lock, Publish, Set, Subscribe};
 //!
 //! # async fn example() -> Result<(), quorate_client::Error> {
-//! let client = Client::connect(["127.0.0.1:7411", "127.0.0.1:7421", "127.0.0.1:7431"]).await?;
+//! let nodes = ["127.0.0.1:7411", "127.0.0.1:7421", "127.0.0.1:7431"];
+//! // With `strict`, a transaction does nothing if one of its commands fails.
+//! let client = Connector::new(nodes).strict().connect().await?;
 //!
 //! // A lock with a named owner: it survives a lost connection.
 //! let lock = Lock::owned_by("worker-7").ttl(Duration::from_secs(10)).wait(Duration::from_secs(5));
@@ -136,16 +138,18 @@ pub use connector::Connector;
 pub use elections::Participant;
 pub use error::Error;
 pub use hashes::VersionedHash;
-pub use jobs::{JobInGroup, JobInfo, JobPage, JobState, ListJobs};
+pub use jobs::{JobInGroup, JobInfo, JobPage, JobState, ListJobs, RemoveJobs};
 pub use kept_lock::KeptLock;
 pub use keys::{Filled, Set, Ttl};
 pub use live_messages::{ChannelMessage, ChannelSubscription};
 pub use locks::{HeldLock, Holder, Lock, LockInfo, Waiter};
 pub use lost_locks::{LostLock, LostLocks};
-pub use message::{DeadLetter, FullMessage, Message};
+pub use message::{DeadLetter, FullMessage, Message, OnExpiry};
 pub use observer::Observer;
 pub use options::Options;
-pub use queues::{Fetch, GroupInfo, Nack, Origin, Publish, StoredMessage, TopicInfo, TopicSettings};
+pub use queues::{
+    Fetch, GroupInfo, Nack, Origin, Publication, Publish, StoredMessage, TopicInfo, TopicSettings,
+};
 pub use quorate_protocol::reply::{self, Code};
 pub use single_node::Node;
 pub use subscription::{Subscribe, Subscription};

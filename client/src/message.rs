@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_protocol::reply::Reply;
 
 use crate::arguments::{millis, option, option_bytes};
-use crate::decode::{Fields, bytes, duration, headers, number, optional, small_number};
+use crate::decode::{Fields, bytes, duration, headers, number, optional, small_number, unexpected};
 use crate::error::Error;
 
 /// A delivered message. If it is not acknowledged ([`Client::ack`](crate::Client::ack)) before its
@@ -77,6 +77,38 @@ pub struct FullMessage {
     pub headers: BTreeMap<String, Bytes>,
     /// Where and why it has died, if it is a dead letter.
     pub dead_letter: Option<DeadLetter>,
+    /// The time from this delivery to the end of [`Publish::ttl`](crate::Publish::ttl). `None`
+    /// without a TTL, and below feature level 4.
+    pub expires_in: Option<Duration>,
+    /// What the topic does with the message after `expires_in`, if that is known.
+    pub on_expiry: Option<OnExpiry>,
+}
+
+/// What happens to a message at the end of its [`Publish::ttl`](crate::Publish::ttl).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum OnExpiry {
+    /// It is deleted.
+    Drop,
+    /// It becomes a dead letter.
+    Dead,
+}
+
+impl OnExpiry {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Drop => "drop",
+            Self::Dead => "dead",
+        }
+    }
+
+    pub(crate) fn decode(reply: Reply) -> Result<Self, Error> {
+        let name = bytes(reply)?;
+        [Self::Drop, Self::Dead]
+            .into_iter()
+            .find(|one| name == one.name())
+            .ok_or_else(|| unexpected(Reply::Bulk(name)))
+    }
 }
 
 /// Where and why a message has died.
@@ -107,6 +139,8 @@ impl FullMessage {
                 let (topic, group) = (bytes(topic)?, bytes(fields.take("group"))?);
                 Ok(DeadLetter { topic, group, reason: optional(fields.take("reason"), bytes)? })
             })?,
+            expires_in: optional(fields.take("expires_in"), duration)?,
+            on_expiry: optional(fields.take("on_expiry"), OnExpiry::decode)?,
         })
     }
 }

@@ -13,7 +13,7 @@ use crate::arguments::{flag, group_option, millis, option, option_bytes};
 use crate::client::Client;
 use crate::decode::{Fields, boolean, bytes, duration, list, number, ok, optional, unexpected};
 use crate::error::Error;
-use crate::message::{FullMessage, Message};
+use crate::message::{FullMessage, Message, OnExpiry};
 use crate::transport::{Request, RetryPolicy};
 
 /// Options of [`Client::publish`].
@@ -34,6 +34,9 @@ impl Publish {
     /// Sets an id for deduplication: a second message with the same id within two minutes
     /// ([`TopicSettings::dedup`]) is not published. The client already resends requests safely. The
     /// id is useful if the publisher itself restarts and repeats its work.
+    ///
+    /// The id stays in use when its message is done or removed. [`Client::publish_full`] reports a
+    /// duplicate, and [`RemoveJobs::forget_id`](crate::RemoveJobs::forget_id) frees the id.
     #[must_use]
     pub fn id(mut self, id: impl Into<Bytes>) -> Self {
         self.id = Some(id.into());
@@ -79,8 +82,9 @@ impl Publish {
         self
     }
 
-    /// TTL: drops the message if no consumer has received it within this time. The time starts when
-    /// the message can first be delivered.
+    /// TTL: drops the message this long after it could first be delivered. A consumer that has it
+    /// may finish. But if the message fails or returns after this time, for example at a deploy, it
+    /// is dropped too. See [`TopicSettings::on_expiry`].
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
@@ -124,6 +128,16 @@ impl Publish {
         }
         args
     }
+}
+
+/// The result of [`Client::publish_full`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Publication {
+    /// The id of the message. For a duplicate, it is the id of the earlier one.
+    pub id: u64,
+    /// True if nothing was stored, because of [`Publish::id`] or [`Publish::unique`].
+    pub is_duplicate: bool,
 }
 
 /// Options of [`Client::fetch`].
@@ -234,6 +248,7 @@ pub struct TopicSettings {
     /// The words of the option RATE.
     rate: Vec<Bytes>,
     max_leased: Option<Bytes>,
+    on_expiry: Option<OnExpiry>,
 }
 
 impl TopicSettings {
@@ -322,6 +337,14 @@ impl TopicSettings {
         self
     }
 
+    /// ONEXPIRY: sets what happens to a message at the end of its [`Publish::ttl`]. Default:
+    /// [`OnExpiry::Drop`]. Needs feature level 4.
+    #[must_use]
+    pub fn on_expiry(mut self, action: OnExpiry) -> Self {
+        self.on_expiry = Some(action);
+        self
+    }
+
     fn args(self, topic: Bytes) -> Vec<Bytes> {
         let mut args = vec![topic];
         option(&mut args, "LEASE", self.lease.map(millis));
@@ -336,6 +359,7 @@ impl TopicSettings {
         option(&mut args, "KEYLIMIT", self.key_limit);
         args.extend(self.rate);
         option_bytes(&mut args, "MAXLEASED", self.max_leased);
+        option(&mut args, "ONEXPIRY", self.on_expiry.map(OnExpiry::name));
         args
     }
 }
@@ -422,6 +446,26 @@ impl Client {
         options: Publish,
     ) -> Result<u64, Error> {
         number(self.send("PUB", options.args(topic.into(), body.into()), RetryPolicy::InSession).await?)
+    }
+
+    /// PUB FULL: like [`Client::publish`], and also tells whether the message was a duplicate. With
+    /// [`Publish::id`] or [`Publish::unique`], it needs feature level 4.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn publish_full(
+        &self,
+        topic: impl Into<Bytes>,
+        body: impl Into<Bytes>,
+        options: Publish,
+    ) -> Result<Publication, Error> {
+        if options.id.is_none() && options.unique.is_none() {
+            return Ok(Publication { id: self.publish(topic, body, options).await?, is_duplicate: false });
+        }
+        let mut args = options.args(topic.into(), body.into());
+        args.push(Bytes::from_static(b"FULL"));
+        let mut fields = Fields::of(self.send("PUB", args, RetryPolicy::InSession).await?)?;
+        Ok(Publication { id: number(fields.take("id"))?, is_duplicate: boolean(fields.take("duplicate"))? })
     }
 
     /// FETCH: returns messages that are leased to this connection. The result is empty if no

@@ -29,14 +29,16 @@ pub(crate) struct RenewedSubscription<M> {
 }
 
 impl<M: Send + 'static> RenewedSubscription<M> {
+    /// `fallback` is sent if the cluster does not know an option of `subscribe`.
     pub(crate) fn start(
         transport: &Arc<Transport>,
         registration: Registration<M>,
         subscribe: Request,
+        fallback: Option<Request>,
         unsubscribe: Request,
     ) -> Self {
         let (transport, inbox) = (Arc::clone(transport), Arc::clone(&registration.inbox));
-        let renewal = tokio::spawn(renew(Arc::clone(&transport), subscribe, Arc::clone(&inbox)));
+        let renewal = tokio::spawn(renew(Arc::clone(&transport), subscribe, fallback, Arc::clone(&inbox)));
         Self { inbox, transport, renewal, unsubscribe, registration: Some(registration) }
     }
 
@@ -67,14 +69,25 @@ impl<M: Send + 'static> RenewedSubscription<M> {
 
 /// Subscribes on each new connection, until the cluster rejects the subscription or the login, or
 /// the client is closed.
-async fn renew<M>(transport: Arc<Transport>, subscribe: Request, inbox: Arc<Inbox<M>>) {
+async fn renew<M>(
+    transport: Arc<Transport>,
+    subscribe: Request,
+    fallback: Option<Request>,
+    inbox: Arc<Inbox<M>>,
+) {
     let mut subscribed_on = 0;
     loop {
         let connection = match transport.state.reconnected_or_refused(subscribed_on).await {
             Ok(connection) => connection,
             Err(refusal) => return inbox.end(refusal),
         };
-        match transport.send(subscribe.clone()).await {
+        let result = match (transport.send(subscribe.clone()).await, &fallback) {
+            (Err(error), Some(fallback)) if error.code() == Some(Code::Err) => {
+                transport.send(fallback.clone()).await
+            }
+            (result, _) => result,
+        };
+        match result {
             Ok(_) => {
                 subscribed_on = connection;
                 inbox.activate();

@@ -18,6 +18,7 @@ pub struct Subscribe {
     prefetch: Option<u32>,
     lease: Option<Duration>,
     is_full: bool,
+    may_be_plain: bool,
 }
 
 impl Subscribe {
@@ -52,6 +53,11 @@ impl Subscribe {
         self.is_full = true;
         self
     }
+
+    /// Asks for FULL, but accepts plain messages from a cluster below feature level 3.
+    pub(crate) fn full_if_possible(self) -> Self {
+        Self { may_be_plain: true, ..self.full() }
+    }
 }
 
 /// A subscription of one topic and consumer group. It is renewed after a reconnect.
@@ -85,6 +91,7 @@ impl Client {
         let unsubscribe = Request::new("UNSUB", args.clone(), RetryPolicy::Never);
         option(&mut args, "PREFETCH", options.prefetch);
         option(&mut args, "LEASE", options.lease.map(millis));
+        let plain = options.may_be_plain.then(|| Request::new("SUB", args.clone(), RetryPolicy::Never));
         flag(&mut args, "FULL", options.is_full);
         let subscribe = Request::new("SUB", args, RetryPolicy::Never);
         let sources = vec![Source::Topic { topic, group }];
@@ -92,7 +99,8 @@ impl Client {
             let text = "this client already has a subscription for the topic and group; use it, or create another client";
             return Err(Error::Usage(text.to_owned()));
         };
-        let renewed = RenewedSubscription::start(self.transport(), registration, subscribe, unsubscribe);
+        let renewed =
+            RenewedSubscription::start(self.transport(), registration, subscribe, plain, unsubscribe);
         Ok(Subscription { client: self.clone(), renewed, is_full: options.is_full })
     }
 }
@@ -108,7 +116,11 @@ impl Subscription {
     /// `Refused` if the cluster rejected the subscription; `Closed` if the client is closed. A lost
     /// connection is not an error.
     pub async fn next(&mut self) -> Result<Message, Error> {
-        self.renewed.inbox.next().await.map(|delivery| delivery.message)
+        self.next_delivery().await.map(|delivery| delivery.message)
+    }
+
+    pub(crate) async fn next_delivery(&mut self) -> Result<Delivery, Error> {
+        self.renewed.inbox.next().await
     }
 
     /// Like [`Subscription::next`], with the headers and the history of the message.
@@ -139,10 +151,16 @@ impl Subscription {
     /// # Errors
     /// See [`Error`]. After an error the remaining messages are delivered again when their leases
     /// end.
-    pub async fn close(mut self) -> Result<(), Error> {
+    pub async fn close(self) -> Result<(), Error> {
+        self.close_with(|_| ()).await
+    }
+
+    /// Calls `on_unread` for each message that returns to the topic.
+    pub(crate) async fn close_with(mut self, on_unread: impl Fn(&Delivery)) -> Result<(), Error> {
         let unsubscribed = self.renewed.unsubscribe().await;
         let unread = std::iter::from_fn(|| self.renewed.inbox.try_next()?.ok());
-        self.client.release_all(unread.map(|delivery| delivery.message).collect()).await?;
+        let unread = unread.inspect(on_unread).map(|delivery| delivery.message).collect();
+        self.client.release_all(unread).await?;
         unsubscribed
     }
 }

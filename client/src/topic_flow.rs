@@ -8,6 +8,7 @@ use quorate_protocol::reply::Reply;
 use crate::client::Client;
 use crate::decode::{Fields, boolean, bytes, duration, list, number, ok, optional, small_number, unexpected};
 use crate::error::Error;
+use crate::message::OnExpiry;
 use crate::transport::RetryPolicy;
 
 /// What limits the deliveries of a topic. [`TopicInfo`](crate::TopicInfo) has the rest of QINFO.
@@ -20,6 +21,8 @@ pub struct TopicFlow {
     pub max_leased: Option<u32>,
     /// The consumer groups.
     pub groups: Vec<GroupFlow>,
+    /// See [`TopicSettings::on_expiry`](crate::TopicSettings::on_expiry).
+    pub on_expiry: OnExpiry,
 }
 
 /// Whether a consumer group gets deliveries.
@@ -81,6 +84,7 @@ impl Client {
                 rate: optional(fields.take("rate"), rate)?,
                 max_leased: optional(fields.take("maxleased"), small_number)?,
                 groups: list(fields.take("groups"), group_flow)?,
+                on_expiry: optional(fields.take("on_expiry"), OnExpiry::decode)?.unwrap_or(OnExpiry::Drop),
             })
         })
     }

@@ -1,4 +1,4 @@
-//! Transactions: commands that take effect together or not at all.
+//! Transactions: commands that run as one step.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::client::Client;
 use crate::decode::{list, optional};
 use crate::error::Error;
 use crate::hashes::{field_args, pair_args};
-use crate::jobs::id_args;
+use crate::jobs::{RemoveJobs, id_args};
 use crate::keys::Set;
 use crate::locks::{Lock, token_args};
 use crate::message::Message;
@@ -22,15 +22,17 @@ use crate::queues::{Nack, Publish};
 use crate::raw_command::retry_policy;
 use crate::transport::{Request, RetryPolicy, first_shard};
 
-/// A transaction: commands that take effect together, or not at all. [`Client::transaction`] begins
-/// one, and [`Transaction::exec`] sends it.
+/// A transaction: commands that run as one step. With a [strict](crate::Connector::strict) client,
+/// they take effect together or not at all. [`Client::transaction`] begins one, and
+/// [`Transaction::exec`] sends it.
 ///
 /// All locks, topics and keys must belong to one shard. If the cluster has several shards, use the
 /// same `{tag}` in all their names.
 ///
 /// ```no_run
-/// # use quorate_client::{Client, Error, Message, Publish, Set};
-/// # async fn example(client: Client, job: Message, token: u64) -> Result<(), Error> {
+/// # use quorate_client::{Connector, Error, Message, Publish, Set};
+/// # async fn example(job: Message, token: u64) -> Result<(), Error> {
+/// let client = Connector::from_env()?.strict().connect().await?;
 /// let replies = client
 ///     .transaction()
 ///     .ack(&job)
@@ -50,12 +52,19 @@ pub struct Transaction {
     /// The name and the arguments of each command.
     commands: Vec<Vec<Bytes>>,
     pub(crate) is_of_job: bool,
+    pub(crate) is_strict: bool,
 }
 
 impl Client {
     /// Begins a transaction. Nothing is sent before [`Transaction::exec`].
     pub fn transaction(&self) -> Transaction {
-        Transaction { client: self.clone(), watched: Vec::new(), commands: Vec::new(), is_of_job: false }
+        Transaction {
+            client: self.clone(),
+            watched: Vec::new(),
+            commands: Vec::new(),
+            is_of_job: false,
+            is_strict: self.is_strict,
+        }
     }
 }
 
@@ -167,6 +176,11 @@ impl Transaction {
         self.add("QREMOVE", id_args(topic.into(), ids))
     }
 
+    /// Like [`Transaction::remove_jobs`], with the options of [`Client::remove_jobs_with`].
+    pub fn remove_jobs_with(self, topic: impl Into<Bytes>, ids: &[u64], options: RemoveJobs) -> Self {
+        self.add("QREMOVE", options.args(topic.into(), ids))
+    }
+
     /// EXTEND of one delivery. If its lease has ended, the transaction is aborted.
     pub fn extend(self, message: &Message, lease: Duration) -> Self {
         self.add("EXTEND", message.extend_args(lease))
@@ -193,9 +207,11 @@ impl Transaction {
     }
 
     /// Sends the transaction. Returns the replies in the order of the commands, or `None` if a
-    /// watched key has changed. If a command does not fit the stored value, for example INCR if the
-    /// value is a text, then only the reply of this command is an error, and the other commands
-    /// take effect.
+    /// watched key has changed.
+    ///
+    /// A command fails if it does not fit the stored value, for example INCR if the value is a
+    /// text. With a [strict](crate::Connector::strict) client, this aborts the transaction.
+    /// Otherwise only the reply of this command is an error, and the other commands take effect.
     ///
     /// The transaction is sent in the client session of its shard, so it takes effect once. If it
     /// contains FETCH without DETACHED, or a lock that belongs to the connection, then it is sent
@@ -209,10 +225,16 @@ impl Transaction {
     pub async fn exec(&self) -> Result<Option<Vec<Reply>>, Error> {
         let transport = self.client.transport();
         let (shard, retry_policy) = self.shard_and_policy(transport.shards());
-        let commands = self.commands.iter().map(Vec::as_slice).collect();
+        // STRICT comes last, so that errors have the numbers of the program's commands.
+        let strict = self.is_strict.then(|| vec![Bytes::from_static(b"STRICT")]);
+        let commands = self.commands.iter().chain(&strict).map(Vec::as_slice).collect();
         let args = ExecArgs { watched: self.watched.clone(), commands }.encode();
         let request = Request { shard, ..Request::new("EXEC", args, retry_policy) };
-        optional(transport.send(request).await?, |replies| list(replies, Ok))
+        optional(transport.send(request).await?, |replies| {
+            let mut replies = list(replies, Ok)?;
+            replies.truncate(self.commands.len());
+            Ok(replies)
+        })
     }
 
     /// Returns the shard of the first key, lock or topic in the transaction, and whether the

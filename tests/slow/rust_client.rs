@@ -3,6 +3,7 @@
 
 mod databases_and_hashes;
 mod jobs;
+mod level_4;
 mod observers;
 mod start_and_end;
 mod support;

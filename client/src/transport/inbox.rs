@@ -17,7 +17,9 @@ use quorate_protocol::limits::PUSHES_MAX;
 use quorate_protocol::live_messages::LiveDelivery;
 use quorate_protocol::reply::{Code, Failure};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
+use crate::clock::now;
 use crate::error::Error;
 use crate::message::{FullMessage, Message};
 
@@ -27,6 +29,13 @@ pub(crate) struct Delivery {
     pub(crate) message: Message,
     /// Only after SUB FULL.
     pub(crate) full: Option<Box<FullMessage>>,
+    pub(crate) received_at: Instant,
+}
+
+impl Delivery {
+    pub(super) fn new(message: Message, full: Option<Box<FullMessage>>) -> Self {
+        Self { message, full, received_at: now() }
+    }
 }
 
 /// A queue of messages from the connection to one task.
@@ -141,7 +150,7 @@ mod tests {
         let inbox = Inbox::<Delivery>::new();
         for (id, attempt) in [(1, 1), (2, 1), (1, 2), (3, 1)] {
             let message = Message { topic: "t".into(), group: None, id, attempt, body: "b".into() };
-            inbox.put(Delivery { message, full: None });
+            inbox.put(Delivery::new(message, None));
         }
         let taken: Vec<_> = std::iter::from_fn(|| inbox.try_next())
             .map(|m| m.map(|m| (m.message.id, m.message.attempt)))

@@ -30,6 +30,14 @@ pub(crate) const CONCURRENT_CALLS_MAX: usize = PIPELINE_MAX / 2 - 16;
 
 const _: () = assert!(CONCURRENT_CALLS_MAX <= WAITS_MAX, "a node accepts all waiting requests of a client");
 
+/// An older node refuses what level 4 adds with these words, also within a transaction.
+const UNKNOWN_AT_LEVEL_3: [&str; 4] = [
+    "unknown command 'STRICT'",
+    "'FORGET' is not a message id",
+    "unknown option 'FULL'; usage: PUB",
+    "unknown option 'ONEXPIRY'; usage: QSET",
+];
+
 /// Runs calls within the client's limits on their number and their time.
 #[derive(Debug)]
 pub(super) struct Retrier {
@@ -133,7 +141,9 @@ fn retryable_failure(reply: &Reply) -> Option<&Failure> {
 
 /// Adds what a node cannot say if it is too old to know a command or an option.
 fn with_needed_level(request: &Request, mut failure: Failure) -> Failure {
-    if ["unknown opcode", "syntax error"].iter().any(|start| failure.text.starts_with(start))
+    if UNKNOWN_AT_LEVEL_3.iter().any(|words| failure.text.contains(words)) {
+        failure.text += "; this command needs feature level 4, so upgrade all nodes";
+    } else if ["unknown opcode", "syntax error"].iter().any(|start| failure.text.starts_with(start))
         && let Ok(Command::Op(op)) = parse(&request.words())
         && op.level() > FeatureLevel::FIRST
     {

@@ -40,7 +40,7 @@ impl Subscribers {
             Push::Message(peer::Delivery { topic, group, id, attempt, body }) => {
                 let source = Source::Topic { topic: topic.clone(), group: group.clone() };
                 if let Some(inbox) = self.topics.get(&source) {
-                    inbox.put(Delivery { message: Message { topic, group, id, attempt, body }, full: None });
+                    inbox.put(Delivery::new(Message { topic, group, id, attempt, body }, None));
                 }
             }
             Push::FullMessage(FullDelivery { topic, group, fields }) => {
@@ -48,9 +48,7 @@ impl Subscribers {
                 let source = Source::Topic { topic: topic.clone(), group: group.clone() };
                 let Some(inbox) = self.topics.get(&source) else { return };
                 match FullMessage::decode(topic, group, fields) {
-                    Ok(full) => {
-                        inbox.put(Delivery { message: full.message.clone(), full: Some(full.into()) })
-                    }
+                    Ok(full) => inbox.put(Delivery::new(full.message.clone(), Some(full.into()))),
                     Err(error) => inbox.end(error),
                 }
             }

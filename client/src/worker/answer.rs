@@ -7,22 +7,25 @@ use std::time::Duration;
 
 use quorate_protocol::limits::DURATION_MAX;
 use quorate_protocol::reply::{Code, Reply};
+use tokio::time::Instant;
 use tracing::{error, warn};
 
 use super::job::JobError;
 use super::lease;
 use crate::client::Client;
+use crate::clock::now;
 use crate::error::Error;
 use crate::kept_lock::KeptLock;
-use crate::message::Message;
+use crate::message::{FullMessage, Message, OnExpiry};
 use crate::queues::Nack;
 use crate::transaction::Transaction;
-use crate::transport::{is_temporary, with_jitter};
+use crate::transport::{Delivery, is_temporary, with_jitter};
 
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
 const NO_FAULT_DELAY: Duration = Duration::from_secs(1);
 /// Identify an EXECABORT for lack of room, which has no code of its own.
-const NO_ROOM_TEXTS: [&str; 5] = [
+const NO_ROOM_TEXTS: [&str; 6] = [
+    "): OOM ",
     "(PUB): the topic holds ",
     "(PUB): the topic stores ",
     "(PUB): this shard holds ",
@@ -32,18 +35,26 @@ const NO_ROOM_TEXTS: [&str; 5] = [
 
 /// Answers one delivery. Each method outlasts outages, so its error ends the worker.
 pub(super) struct Answer<'a> {
-    pub(super) client: &'a Client,
+    client: &'a Client,
     pub(super) message: &'a Message,
+    /// `None` if the worker has subscribed below feature level 3.
+    full: Option<&'a FullMessage>,
+    received_at: Instant,
 }
 
-impl Answer<'_> {
+impl<'a> Answer<'a> {
+    pub(super) fn new(client: &'a Client, delivery: &'a Delivery) -> Self {
+        let Delivery { message, full, received_at } = delivery;
+        Self { client, message, full: full.as_deref(), received_at: *received_at }
+    }
+
     /// Answers with the result of the handler, and releases the locks of the job.
     pub(super) async fn finish(
         &self,
         result: Result<Transaction, JobError>,
         locks: Vec<KeptLock>,
     ) -> Result<(), Error> {
-        let Self { client, message } = self;
+        let Self { client, message, .. } = self;
         match result {
             Ok(transaction) if transaction.is_empty() && locks.is_empty() => {
                 self.send(|| client.ack(message)).await.map(drop)
@@ -62,7 +73,7 @@ impl Answer<'_> {
             Err(JobError::Retry(delay)) => {
                 let delay = delay.min(Duration::from_millis(DURATION_MAX));
                 let reason = format!("the handler has asked for a retry after {delay:?}");
-                self.nack(Nack::default().delay(delay), reason).await.map(drop)
+                self.retry(delay, reason).await.map(drop)
             }
             Err(JobError::Postpone(delay)) => self.postpone(delay).await,
             Err(JobError::Reject(reason)) => {
@@ -83,7 +94,23 @@ impl Answer<'_> {
 
     async fn postpone(&self, delay: Duration) -> Result<(), Error> {
         let delay = delay.min(Duration::from_millis(DURATION_MAX));
-        self.send(|| self.client.release(self.message, delay)).await.map(drop)
+        if self.send(|| self.client.release(self.message, delay)).await? {
+            self.warn_if_dropped(delay);
+        }
+        Ok(())
+    }
+
+    /// Logs the loss of a job that returns with this delay, if its TTL ends first.
+    pub(super) fn warn_if_dropped(&self, delay: Duration) {
+        if let Some(FullMessage { expires_in: Some(rest), on_expiry: Some(OnExpiry::Drop), .. }) = self.full
+            && *rest <= now() - self.received_at + delay
+        {
+            warn!(
+                "{} will be dropped, because its TTL ends before it can run again; to keep such jobs as \
+                 dead letters, use TopicSettings::on_expiry",
+                self.label()
+            );
+        }
     }
 
     /// Names the job in a log line.
@@ -93,6 +120,8 @@ impl Answer<'_> {
     }
 
     async fn commit(&self, mut transaction: Transaction, locks: Vec<KeptLock>) -> Result<(), Error> {
+        // The handler may have begun the transaction with another client.
+        transaction.is_strict |= self.client.is_strict;
         for lock in &locks {
             transaction = transaction.unlock(lock.held().name().clone(), lock.token());
         }
@@ -103,7 +132,12 @@ impl Answer<'_> {
                 }
                 for failure in replies.iter().filter_map(Reply::failure) {
                     let cause = failure.to_string();
-                    error!(?cause, "{} is committed, but one command has failed", self.label());
+                    error!(
+                        ?cause,
+                        "{} is committed, but one command has failed; use Connector::strict, so that such \
+                         a job fails and commits nothing",
+                        self.label()
+                    );
                 }
                 Ok(())
             }
@@ -114,7 +148,9 @@ impl Answer<'_> {
                 self.release().await
             }
             // That is no fault of the job.
-            Err(error) if lacks_room(&error) || self.has_lost_one(&locks).await => {
+            Err(error)
+                if lacks_room(&error) || self.lacks_level(&error) || self.has_lost_one(&locks).await =>
+            {
                 warn!(cause = ?error.to_string(), "{} will run again", self.label());
                 self.postpone(spread(NO_FAULT_DELAY)).await
             }
@@ -126,6 +162,11 @@ impl Answer<'_> {
                 Ok(())
             }
         }
+    }
+
+    fn lacks_level(&self, error: &Error) -> bool {
+        self.client.is_strict
+            && matches!(error, Error::Refused(failure) if failure.text.contains("needs feature level 4"))
     }
 
     async fn has_lost_one(&self, locks: &[KeptLock]) -> bool {
@@ -140,17 +181,31 @@ impl Answer<'_> {
     /// Reports a failure, with the backoff of the topic or a doubling delay. Returns false if the
     /// delivery is stale.
     async fn fail(&self, reason: String) -> Result<bool, Error> {
-        let Self { client, message } = self;
-        let info = client.topic_info(message.topic.clone()).await;
-        let has_backoff = matches!(info, Ok(Some(info)) if !info.backoff.is_empty());
-        let nack =
-            if has_backoff { Nack::default() } else { Nack::default().delay(self.doubling_delay().await) };
-        self.nack(nack, reason).await
+        let info = self.client.topic_info(self.message.topic.clone()).await;
+        let backoff = info.ok().flatten().map(|info| info.backoff).unwrap_or_default();
+        let delay = match (backoff.last(), self.full) {
+            (None, _) => self.doubling_delay().await,
+            (Some(last), Some(full)) => *backoff.get(full.failures as usize).unwrap_or(last),
+            // Only the cluster knows which of the delays is next.
+            (Some(_), None) => return self.nack(Nack::default(), reason).await,
+        };
+        self.retry(delay, reason).await
+    }
+
+    async fn retry(&self, delay: Duration, reason: String) -> Result<bool, Error> {
+        let is_current = self.nack(Nack::default().delay(delay), reason).await?;
+        // The last failure makes the job a dead letter, also after its TTL.
+        let is_last =
+            |full: &FullMessage| full.max_deliver.is_some_and(|max| full.failures.saturating_add(1) >= max);
+        if is_current && !self.full.is_some_and(is_last) {
+            self.warn_if_dropped(delay);
+        }
+        Ok(is_current)
     }
 
     /// The feature level can rise at any time, so each failure tries its reason first.
     async fn nack(&self, plain: Nack, reason: String) -> Result<bool, Error> {
-        let (Self { client, message }, explained) = (self, plain.clone().reason(reason));
+        let (Self { client, message, .. }, explained) = (self, plain.clone().reason(reason));
         match self.send(|| client.nack_with(message, explained.clone())).await {
             Err(error) if error.code() == Some(Code::Err) => {
                 self.send(|| client.nack_with(message, plain.clone())).await

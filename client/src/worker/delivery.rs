@@ -17,9 +17,9 @@ use super::lease;
 use crate::client::Client;
 use crate::clock::now;
 use crate::error::Error;
-use crate::message::Message;
 use crate::plain_locks;
 use crate::transaction::Transaction;
+use crate::transport::Delivery;
 
 /// What the deliveries of one run of a worker share.
 pub(super) struct Deliveries {
@@ -43,7 +43,7 @@ impl Deliveries {
     /// the worker.
     pub(super) fn start<H, F>(
         self: Arc<Self>,
-        message: Message,
+        delivery: Delivery,
         slot: OwnedSemaphorePermit,
         handler: Arc<H>,
     ) -> impl Future<Output = Result<(), Error>>
@@ -52,13 +52,18 @@ impl Deliveries {
         F: Future<Output = Result<Transaction, JobError>> + Send + 'static,
     {
         let (state, begun) = (Arc::new(SharedState::new(self.lease)), now());
-        let job = Job { client: self.client.clone(), message: message.clone(), state: Arc::clone(&state) };
+        let job = Job {
+            client: self.client.clone(),
+            message: delivery.message.clone(),
+            first_id: delivery.full.as_ref().map(|full| full.first_id),
+            state: Arc::clone(&state),
+        };
         // The handler has a task of its own, so that its panic cannot prevent the answer.
         let handling =
             tokio::spawn(Arc::clone(&self).handle(Arc::clone(&state), async move { handler(job).await }));
         let handling = AbortOnDropHandle::new(handling);
         async move {
-            let answer = Answer { client: &self.client, message: &message };
+            let answer = Answer::new(&self.client, &delivery);
             let result = self.supervise(&answer, &state, handling, begun).await;
             let locks = state.end();
             drop(slot);

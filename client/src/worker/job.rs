@@ -22,11 +22,14 @@ use crate::message::Message;
 use crate::transaction::Transaction;
 
 /// A message that a [`Worker`](crate::Worker) has given to its handler. It has the fields of
-/// [`Message`], such as `job.body` and `job.attempt`. The worker answers it.
+/// [`Message`], such as `job.body` and `job.attempt`. The worker answers it. To name a result, use
+/// [`Job::first_id`] instead of `job.id`.
 #[derive(Debug)]
 pub struct Job {
     pub(super) client: Client,
     pub(super) message: Message,
+    /// `None` if the worker has subscribed below feature level 3.
+    pub(super) first_id: Option<u64>,
     pub(super) state: Arc<SharedState>,
 }
 
@@ -128,8 +131,20 @@ impl Job {
         self.state.over.run_until_cancelled(locking).await.unwrap_or_else(|| Err(job_is_over()))
     }
 
+    /// Returns the id that the publisher got. Use it in names, such as the key of a result:
+    /// `job.id` changes when the job becomes a dead letter, and when it returns.
+    ///
+    /// # Errors
+    /// Only if the worker has subscribed below feature level 3. It then calls [`Job::info`].
+    pub async fn first_id(&self) -> Result<u64, Error> {
+        match self.first_id {
+            Some(id) => Ok(id),
+            None => Ok(self.info().await?.first_id),
+        }
+    }
+
     /// Asks the cluster for the first id, key, age and headers of this job, and for the reason of
-    /// its last failure. This is one read, so jobs that do not need them cost nothing more.
+    /// its last failure. This is one read.
     ///
     /// # Errors
     /// `Usage` if the job is gone. `Refused` below feature level 3.

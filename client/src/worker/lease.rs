@@ -1,4 +1,4 @@
-//! Asks the cluster about the lease of a job. SUB FULL would make each job pay for these counts.
+//! Asks the cluster about the lease of a job.
 
 use quorate_protocol::limits::GROUPS_MAX;
 use quorate_protocol::op::DEFAULT_GROUP;

@@ -30,16 +30,17 @@ const GRACE: Duration = Duration::from_secs(30);
 /// So the handler may run more than once, but its transaction takes effect exactly once.
 ///
 /// ```no_run
-/// # use quorate_client::{Client, Error, Publish, Set};
+/// # use quorate_client::{Connector, Error, Publish, Set};
 /// # async fn resize(image: &[u8]) -> std::io::Result<Vec<u8>> { Ok(image.to_vec()) }
-/// # async fn example(client: Client) -> Result<(), Error> {
+/// # async fn example() -> Result<(), Error> {
+/// let client = Connector::from_env()?.strict().connect().await?;
 /// let worker = client.worker("jobs").concurrency(8);
 /// worker
 ///     .run_until(tokio::signal::ctrl_c(), |job| async move {
 ///         let image = resize(&job.body).await?;
 ///         Ok(job
 ///             .transaction()
-///             .set(format!("result:{}", job.id), image, Set::default())
+///             .set(format!("result:{}", job.first_id().await?), image, Set::default())
 ///             .publish("emails", "done", Publish::default()))
 ///     })
 ///     .await?;
@@ -53,6 +54,10 @@ const GRACE: Duration = Duration::from_secs(30);
 /// - After an error or a panic of the handler, or if the cluster refuses its transaction, the job
 ///   has failed: see [`JobError`]. The worker logs the cause with [`tracing`], and stores it as
 ///   the reason of the job.
+/// - If one command of the transaction fails, a [strict](crate::Connector::strict) client commits
+///   nothing, and the job has failed. Otherwise the job is done, and the worker logs the error.
+/// - A job that fails or returns after its [TTL](crate::Publish::ttl) is dropped. From feature
+///   level 4 on, the worker logs a warning.
 /// - If a key that the transaction watches has changed, or a topic or the memory of the cluster is
 ///   full, the job runs again, without a failure.
 /// - To protect the transaction with a lock, use [`Job::lock`].
@@ -79,7 +84,7 @@ impl Client {
         Worker {
             client: self.clone(),
             topic: topic.into(),
-            subscribe: Subscribe::default(),
+            subscribe: Subscribe::default().full_if_possible(),
             concurrency: 1,
             prefetch: 0,
             lease: Duration::from_millis(MESSAGE_LEASE),

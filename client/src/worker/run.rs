@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::warn;
 
+use super::answer::Answer;
 use super::delivery::Deliveries;
 use super::job::{Job, JobError};
 use crate::error::Error;
@@ -50,21 +51,22 @@ impl Run {
         let Some(subscription) = &mut self.subscription else { return Error::Closed };
         let (handler, slots) = (Arc::new(handler), Arc::new(Semaphore::new(concurrency as usize)));
         loop {
-            let next = async { (Arc::clone(&slots).acquire_owned().await, subscription.next().await) };
-            let (slot, message) = tokio::select! {
+            let next =
+                async { (Arc::clone(&slots).acquire_owned().await, subscription.next_delivery().await) };
+            let (slot, delivery) = tokio::select! {
                 biased;
                 () = self.deliveries.client.transport().shutting_down() => return Error::Closed,
                 Some(ended) = self.tasks.join_next() => match ended {
                     Ok(Err(error)) => return error,
                     _ => continue,
                 },
-                (slot, message) = next => match message {
-                    Ok(message) => (slot, message),
+                (slot, delivery) = next => match delivery {
+                    Ok(delivery) => (slot, delivery),
                     Err(error) => return error,
                 },
             };
             let Ok(slot) = slot else { return Error::Closed };
-            self.tasks.spawn(Arc::clone(&self.deliveries).start(message, slot, Arc::clone(&handler)));
+            self.tasks.spawn(Arc::clone(&self.deliveries).start(delivery, slot, Arc::clone(&handler)));
         }
     }
 
@@ -80,7 +82,10 @@ impl Run {
         let deliveries = Arc::clone(&self.deliveries);
         Some(self.deliveries.client.transport().clean_up(async move {
             let finish = async {
-                let closed = timeout(LAST_CALLS_TIMEOUT, subscription.close()).await;
+                let closing = subscription.close_with(|unread| {
+                    Answer::new(&deliveries.client, unread).warn_if_dropped(Duration::ZERO)
+                });
+                let closed = timeout(LAST_CALLS_TIMEOUT, closing).await;
                 let mut result = closed.unwrap_or(Err(Error::Timeout));
                 deliveries.unsubscribed.cancel();
                 while let Some(ended) = tasks.join_next().await {
