@@ -2,7 +2,8 @@
 //
 // A [Client] changes to another node when its node fails, and each write still takes effect once.
 // It has keys, hashes, transactions ([Tx]), locks ([Lock]) and elections. A [Topic] has typed jobs,
-// and a [Task] also has their results. The cluster needs feature level 3.
+// and a [Task] also has their results. The cluster needs feature level 3. Calls and options that
+// need level 4 say so.
 //
 // Each pointer to options may be nil, and a zero field selects its default. Later versions add
 // fields to structs, so name the fields that you set.
@@ -40,6 +41,11 @@ type Options struct {
 	Logger *slog.Logger
 	// Hooks surround the publishing and handling of jobs. The first one is the outermost.
 	Hooks []Hook
+	// Strict makes each transaction, also that of a job, do nothing if one of its commands fails.
+	// The job has then failed. By default, the other commands take effect, as in Redis. It needs
+	// feature level 4. Below it, a job that writes or has a result runs again each second, without
+	// a failure.
+	Strict bool
 }
 
 // Client is the connection to a cluster. Create one for each process; goroutines share it.

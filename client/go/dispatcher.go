@@ -91,7 +91,7 @@ func dispatch(ctx context.Context, w *worker, drained func()) {
 			closing, stop, grace = nil, nil, time.After(0)
 		case <-grace:
 			for d := range p.running {
-				d.takeAway(errWorkerStopped, func() { d.nack("KEEP") })
+				d.takeAway(errWorkerStopped, func() { d.postpone(0) })
 			}
 			drained()
 		}
@@ -134,7 +134,7 @@ func (p *dispatcher) startJobs() {
 	for now := time.Now(); len(p.ready) > 0; {
 		switch m := p.ready[0]; {
 		case now.Sub(m.receivedAt) > min(time.Second, p.Lease/3), !p.Detached && !m.fetch.conn.isAlive():
-			p.client.giveBack(p.source, p.take().row, &p.answers)
+			p.giveBack(p.take())
 		case p.freePlaces() > 0:
 			p.running[p.begin(p.take())] = struct{}{}
 		default:
@@ -150,9 +150,13 @@ func (p *dispatcher) take() message {
 	return m
 }
 
+func (p *dispatcher) giveBack(m message) {
+	p.client.giveBack(p.source, m.row, m.receivedAt, &p.answers)
+}
+
 func (p *dispatcher) giveBackReady() {
 	for len(p.ready) > 0 {
-		p.client.giveBack(p.source, p.take().row, &p.answers)
+		p.giveBack(p.take())
 	}
 }
 

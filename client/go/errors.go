@@ -1,6 +1,7 @@
 package quorate
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -57,22 +58,31 @@ func (e *ServerError) Error() string { return "quorate: " + e.Code + " " + e.Mes
 var (
 	abortedAsFull  = regexp.MustCompile(`\(PUB\): (the topic|this shard) (holds|stores|has) |keys of this shard would exceed`)
 	abortedAsLarge = regexp.MustCompile(`\): ([\w ]+ bytes exceeds the limit|a transaction can have at most|a message has at most)`)
+	// A strict transaction also has the code of the command that has failed.
+	abortedByCommand = regexp.MustCompile(`^nothing was done: command \d+ \(\w+\): ([A-Z]+) `)
 )
+
+// A node of version 0.3 refuses what level 4 adds with these words.
+var unknownAtLevel3 = regexp.MustCompile(
+	`unknown command 'STRICT'|'FORGET' is not a message id|unknown option ('FULL'; usage: PUB|'ONEXPIRY'; usage: QSET)`)
+
+const level4Text = "needs feature level 4"
 
 // Is reports whether the reply is a case of target, such as [ErrFenced].
 func (e *ServerError) Is(target error) bool {
 	aborted := e.Code == "EXECABORT"
+	code := cmp.Or(codeOfFailedCommand(e), e.Code)
 	switch target {
 	case ErrAuth:
 		return e.Code == "NOAUTH" || e.Code == "NOPERM"
 	case ErrDeadlock:
 		return e.Code == "DEADLOCK"
 	case ErrFenced:
-		return e.Code == "FENCED" || aborted && strings.Contains(e.Message, "): stale token")
+		return code == "FENCED" || aborted && strings.Contains(e.Message, "): stale token")
 	case ErrTooLarge:
-		return e.Code == "TOOBIG" || aborted && abortedAsLarge.MatchString(e.Message)
+		return code == "TOOBIG" || aborted && abortedAsLarge.MatchString(e.Message)
 	case ErrFull:
-		return e.Code == "OOM" || e.Code == "QFULL" || aborted && abortedAsFull.MatchString(e.Message)
+		return code == "OOM" || code == "QFULL" || aborted && abortedAsFull.MatchString(e.Message)
 	}
 	return false
 }
@@ -80,9 +90,27 @@ func (e *ServerError) Is(target error) bool {
 // errorIn returns nil unless the reply is an error.
 func errorIn(reply any) error {
 	if refusal, ok := reply.(wire.Error); ok {
+		if unknownAtLevel3.MatchString(refusal.Message) {
+			refusal.Message += "; this command " + level4Text + ", so upgrade all nodes"
+		}
 		return &ServerError{refusal.Code, refusal.Message}
 	}
 	return nil
+}
+
+func needsLevel4(err error) bool {
+	return codeOf(err) != "" && strings.Contains(err.Error(), level4Text)
+}
+
+// codeOfFailedCommand returns "" unless a strict transaction was aborted because a command failed.
+func codeOfFailedCommand(err error) string {
+	var refusal *ServerError
+	if errors.As(err, &refusal) && refusal.Code == "EXECABORT" {
+		if match := abortedByCommand.FindStringSubmatch(refusal.Message); match != nil {
+			return match[1]
+		}
+	}
+	return ""
 }
 
 func codeOf(err error) string {

@@ -14,7 +14,7 @@ import (
 func ExampleConnect() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	q, err := quorate.Connect(ctx, "", nil) // Uses QUORATE_URL.
+	q, err := quorate.Connect(ctx, "", &quorate.Options{Strict: true}) // Uses QUORATE_URL.
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -99,6 +99,22 @@ func ExampleTask() {
 	}
 	fmt.Println(handle.Result(ctx))
 	// Output: 2 <nil>
+}
+
+func ExampleTopic_RemoveWith() {
+	reminders := quorate.NewTopic[string](q, "reminders")
+	options := &quorate.PublishOptions{ID: "order:7", Delay: time.Hour}
+	id, err := reminders.Publish(ctx, "pay", options)
+	if err != nil {
+		log.Fatal(err)
+	}
+	// Without ForgetID, the next job with this ID would be a duplicate, and not be stored.
+	if _, err := reminders.RemoveWith(ctx, &quorate.RemoveOptions{ForgetID: true}, id); err != nil {
+		log.Fatal(err)
+	}
+	again, err := reminders.PublishFull(ctx, "pay today", options)
+	fmt.Println(again.Duplicate, err)
+	// Output: false <nil>
 }
 
 func ExampleDelivery_Lock() {

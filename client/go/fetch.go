@@ -2,6 +2,7 @@ package quorate
 
 import (
 	"context"
+	"time"
 
 	"github.com/quorate/quorate/client/go/internal/wire"
 )
@@ -32,7 +33,7 @@ func (c *Client) fetch(ctx context.Context, r *request, from source, cleanups *g
 		cleanups.start(func() {
 			late, _ := r.lateReply()
 			for _, row := range wire.As[[]any](late) {
-				c.giveBack(from, row, cleanups)
+				c.giveBack(from, row, time.Now(), cleanups)
 			}
 		})
 	}
@@ -40,6 +41,18 @@ func (c *Client) fetch(ctx context.Context, r *request, from source, cleanups *g
 }
 
 // giveBack returns a message to its topic, without a failure.
-func (c *Client) giveBack(to source, row any, cleanups *group) {
-	cleanups.start(func() { c.send(context.Background(), cleanup(to.command("NACK", receiptOf(row), "KEEP")...)) })
+func (c *Client) giveBack(to source, row any, receivedAt time.Time, cleanups *group) {
+	cleanups.start(func() {
+		full := wire.As[wire.Map](row)
+		if isReturned, _ := c.nack(to, receiptOf(row), "KEEP"); isReturned {
+			expiryOf(full, receivedAt).warn(c.log().With("topic", to.topic, "job", full.Int("first_id")), 0)
+		}
+	})
+}
+
+// nack returns false if the delivery had ended before.
+func (c *Client) nack(to source, receipt string, options ...string) (bool, error) {
+	r := cleanup(append(to.command("NACK", receipt), options...)...)
+	isCurrent, err := asBool(c.send(context.Background(), r))
+	return isCurrent || r.mayHaveRun, err
 }

@@ -34,6 +34,7 @@ type Delivery struct {
 	worker       *worker
 	receipt      string
 	isDeadLetter bool
+	expiry       expiry
 	lease        lease
 	tx           Tx
 	stopWatching func() bool
@@ -55,6 +56,9 @@ func jobIn(ctx context.Context) *Delivery { return wire.As[*Delivery](ctx.Value(
 // Tx returns the transaction that commits with the job if the handler returns nil. The handler may
 // run twice, but the transaction takes effect once. After a conflict with a watched key, or at a
 // full topic, the job runs again without a failure. [Client.Commit] refuses it.
+//
+// If one of its commands fails, the job fails with [Options.Strict]. Otherwise the job is done, the
+// other commands take effect, and the worker logs the error.
 func (d *Delivery) Tx() *Tx { return &d.tx }
 
 // Lock waits for a lock that fences the job's transaction, and is released after the commit or the
@@ -133,7 +137,7 @@ func (d *Delivery) SetProgress(ctx context.Context, value any) error {
 	r, _ := new(Tx).request(set, d.renewal())
 	limited, cancel := context.WithTimeout(ctx, progressWithin)
 	defer cancel()
-	switch _, err = d.worker.client.send(limited, r.shared()); {
+	switch err = d.worker.client.execOwn(limited, r); {
 	case isStale(err, "EXTEND"):
 		d.lease.lose("it was removed, or its lease has ended")
 		return fmt.Errorf("%w: it was removed, or its lease has ended", ErrJobLost)

@@ -46,7 +46,7 @@ func decodeBody[T any](stored []byte, body *T) error {
 		*raw = stored
 		return nil
 	}
-	return json.Unmarshal(stored, body)
+	return fromJSON(stored, body)
 }
 
 func encodeResult[R any](result R) (string, error) {

@@ -36,6 +36,7 @@ func (w *worker) begin(m message) *Delivery {
 		tx:           Tx{isOfJob: true},
 		receipt:      receiptOf(m.row),
 		isDeadLetter: m.row.Get("max_deliver") == nil,
+		expiry:       expiryOf(m.row, m.receivedAt),
 		begunAt:      time.Now(),
 	}
 	d.LastAttempt = !d.isDeadLetter && int64(d.Failures+1) >= m.row.Int("max_deliver")
@@ -89,7 +90,7 @@ func (d *Delivery) answer(result string, err error, reason string) (needsAck boo
 	if loss := context.Cause(d.lease.ctx); loss != nil {
 		// The handler may have returned nil because it was told to stop.
 		d.log().Warn("quorate: a job is not committed", "error", loss)
-		d.nack("KEEP")
+		d.postpone(0)
 		return false
 	}
 	if err == nil && result == "" && d.tx.length() == 0 {
@@ -121,7 +122,7 @@ func (d *Delivery) commit(result string) error {
 		return err
 	}
 	r.lane, r.isCleanup = jobLane, true
-	replies, err := c.exec(context.Background(), r)
+	replies, err := c.execForProgram(context.Background(), r)
 	switch {
 	case err == ErrConflict:
 		return Postpone(0)
@@ -130,15 +131,20 @@ func (d *Delivery) commit(result string) error {
 			d.log().Warn("quorate: a job is not committed: it was removed, or its lease has ended")
 		}
 		return nil
-	case errors.Is(err, ErrTooLarge) && result != "":
+	case errors.Is(err, ErrTooLarge) && result != "" && codeOfFailedCommand(err) == "":
 		return Reject(fmt.Errorf("the result and the job's transaction are too large: %w", err))
+	case c.options.Strict && needsLevel4(err):
+		// That is no fault of the job, which can commit after the upgrade.
+		d.log().Warn("quorate: a job will run again", "error", err)
+		return Postpone(time.Second)
 	case isTransient(err), err == ErrClosed:
 		d.log().Warn("quorate: a job may run again", "error", err)
 		return Postpone(time.Second)
 	}
 	for _, reply := range replies {
 		if failure, ok := reply.(error); ok {
-			d.log().Error("quorate: a job is committed, but one of its commands has failed", "error", failure)
+			d.log().Error("quorate: a job is committed, but one of its commands has failed; "+
+				"set Options.Strict, so that such a job fails and commits nothing", "error", failure)
 		}
 	}
 	return err
@@ -148,16 +154,16 @@ func (d *Delivery) fail(err error, reason string) {
 	var v *verdict
 	errors.As(err, &v)
 	if v != nil && v.postpones {
-		d.nack("KEEP", "DELAY", millis(min(max(v.delay, 0), delayMax)))
+		d.postpone(min(max(v.delay, 0), delayMax))
 		return
 	}
 	if v == nil && d.worker.client.open.Err() != nil {
-		d.nack("KEEP") // Close has ended the calls of the handler.
+		d.postpone(0) // Close has ended the calls of the handler.
 		return
 	}
 	if v == nil && d.comesFromLocks(err) {
 		d.log().Warn("quorate: a job will run again", "error", err)
-		d.nack("KEEP", "DELAY", millis(jitter(time.Second)))
+		d.postpone(jitter(time.Second))
 		return
 	}
 	d.log().ErrorContext(d.lease.ctx, "quorate: a job has failed", "error", err)
@@ -166,14 +172,21 @@ func (d *Delivery) fail(err error, reason string) {
 	}
 	switch {
 	case v != nil && !v.isDead:
-		d.nack("DELAY", millis(min(max(v.delay, 0), delayMax)), "REASON", reason)
+		d.retry(min(max(v.delay, 0), delayMax), reason)
 	case v != nil && !d.isDeadLetter && wire.TopicName(d.Topic) == d.Topic:
 		d.nack("DEAD", "REASON", reason)
 	default:
-		info, _ := call[wire.Map](context.Background(), d.worker.client, cleanup("QINFO", d.Topic))
-		delay := min(jitter(time.Second<<min(d.Failures, 10)), backoffMax)
-		d.nack(with([]string{"REASON", reason}, len(wire.As[[]any](info.Get("backoff"))) == 0, "DELAY", millis(delay))...)
+		d.retry(d.retryDelay(), reason)
 	}
+}
+
+// retryDelay returns the backoff of the topic, or else a delay that doubles with each failure.
+func (d *Delivery) retryDelay() time.Duration {
+	info, _ := call[wire.Map](context.Background(), d.worker.client, cleanup("QINFO", d.Topic))
+	if delays := wire.As[[]any](info.Get("backoff")); len(delays) > 0 {
+		return fromMillis(wire.As[int64](delays[min(d.Failures, len(delays)-1)]))
+	}
+	return min(jitter(time.Second<<min(d.Failures, 10)), backoffMax)
 }
 
 // comesFromLocks reports a deadlock of the job's locks, or the loss of one. Neither is its fault.
@@ -192,11 +205,26 @@ func (d *Delivery) comesFromLocks(err error) bool {
 	return false
 }
 
-func (d *Delivery) nack(options ...string) {
-	r := cleanup(append(d.worker.command("NACK", d.receipt), options...)...)
-	if _, err := d.worker.client.send(context.Background(), r); err != nil {
+// postpone returns the job without a failure.
+func (d *Delivery) postpone(delay time.Duration) {
+	if d.nack("KEEP", "DELAY", millis(delay)) {
+		d.expiry.warn(d.log(), delay)
+	}
+}
+
+// retry reports a failure. The last one makes the job a dead letter, also after its TTL.
+func (d *Delivery) retry(delay time.Duration, reason string) {
+	if d.nack("DELAY", millis(delay), "REASON", reason) && !d.LastAttempt {
+		d.expiry.warn(d.log(), delay)
+	}
+}
+
+func (d *Delivery) nack(options ...string) bool {
+	isReturned, err := d.worker.client.nack(d.worker.source, d.receipt, options...)
+	if err != nil {
 		d.log().Warn("quorate: cannot return a job, so it waits for the end of its lease", "error", err)
 	}
+	return isReturned
 }
 
 func (d *Delivery) release() {

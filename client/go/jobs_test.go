@@ -2,6 +2,7 @@ package quorate_test
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -339,4 +340,28 @@ func TestANilTransactionOrFenceIsRefused(t *testing.T) {
 	tx.Increment("n", 1)
 	is(t, errOf(q.Commit(ctx, &tx)), quorate.ErrInvalid, "Fence")
 	equal(t, must(q.Exists(ctx, "n")), false)
+}
+
+func TestLargeIntegersStayExactInAnAny(t *testing.T) {
+	type owner struct{ User any }
+	type order struct {
+		owner
+		Owners map[string]*owner
+		Values []any
+		Typed  int64
+	}
+	const id = json.Number("1234567890123456789")
+	sent := order{owner{id}, map[string]*owner{"a": {id}, "b": nil}, []any{
+		map[string]any{"id": id, "none": nil}, json.Number("-9007199254740993"), json.Number("1152921504606846976"),
+		7.0, float64(1 << 53), 1e18, 1e300, 0.12345678901234568, id.String(),
+	}, math.MaxInt64}
+	task := quorate.NewTask[order, order](client(t), "jobs")
+	handle := must(task.Submit(ctx, sent, nil))
+	is(t, task.Work(ctx, func(ctx context.Context, j *quorate.Job[order]) (order, error) {
+		return j.Body, j.SetProgress(ctx, j.Body.User)
+	}, untilEmpty), nil)
+	equal(t, must(handle.Result(ctx)), sent)
+	var progress any
+	is(t, handle.Progress(ctx, &progress), nil)
+	equal[any](t, progress, id)
 }

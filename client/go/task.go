@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"time"
 )
@@ -25,25 +24,42 @@ func NewTask[T, R any](client *Client, topic string) *Task[T, R] {
 func (t *Task[T, R]) Submit(ctx context.Context, body T, options *PublishOptions) (*Handle[R], error) {
 	o := orZero(options)
 	o.ResultTTL = cmp.Or(o.ResultTTL, resultTTL)
-	id, err := t.Publish(ctx, body, &o)
+	h := t.Handle(0)
+	err := t.publish(ctx, body, o, func(ctx context.Context, words []string) error {
+		p, err := t.sendFull(ctx, words, o)
+		h.id, h.isDuplicate, h.isDuplicateKnown = p.ID, p.Duplicate, err == nil
+		if needsLevel4(err) {
+			h.id, err = call[int64](ctx, t.client, write(words...))
+		}
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}
-	return t.Handle(id), nil
+	return h, nil
 }
 
 // Handle returns the handle of a job that any process has submitted.
-func (t *Task[T, R]) Handle(id int64) *Handle[R] { return &Handle[R]{t.client, t.name, id} }
+func (t *Task[T, R]) Handle(id int64) *Handle[R] {
+	return &Handle[R]{client: t.client, topic: t.name, id: id}
+}
 
 // Handle follows one job. [Topic.Remove] cancels it.
 type Handle[R any] struct {
 	client *Client
 	topic  string
 	id     int64
+
+	isDuplicate, isDuplicateKnown bool
 }
 
 // ID names the job for life.
 func (h *Handle[R]) ID() int64 { return h.id }
+
+// Duplicate reports whether [Task.Submit] has stored nothing, because of the option ID or Unique.
+// The handle then follows the earlier job, which may be done or removed. This is not known with
+// these options below feature level 4, nor for a handle from [Task.Handle].
+func (h *Handle[R]) Duplicate() (isDuplicate, isKnown bool) { return h.isDuplicate, h.isDuplicateKnown }
 
 // Result waits for the value that the handler has returned, also through retries and outages. If
 // the context ends, the job goes on.
@@ -98,7 +114,7 @@ func (h *Handle[R]) Progress(ctx context.Context, into any) error {
 	if err != nil {
 		return err
 	}
-	if err := json.Unmarshal(bytes.TrimPrefix(stored, []byte("json:")), into); err != nil {
+	if err := fromJSON(bytes.TrimPrefix(stored, []byte("json:")), into); err != nil {
 		return invalid("%w", err)
 	}
 	return nil

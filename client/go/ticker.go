@@ -37,7 +37,7 @@ func (k *ticker) run(ctx context.Context, cleanups *group) error {
 			continue
 		}
 		if k.tick != nil {
-			k.client.giveBack(k.ticks, k.tick, cleanups)
+			k.client.giveBack(k.ticks, k.tick, time.Now(), cleanups)
 			k.tick = nil
 		}
 		// A schedule that has begun must not end its worker, whose other jobs may be fine.
@@ -114,8 +114,7 @@ func (k *ticker) advance(ctx context.Context, tx *Tx, r rule, after int64) error
 func (k *ticker) commitWithTick(ctx context.Context, tx *Tx, due int64) error {
 	at := decimal(due)
 	r, _ := tx.request(k.ticks.command("PUB", at, "AT", at, "UNIQUE", at, "TTL", "20000"))
-	_, err := k.client.exec(ctx, r.shared())
-	return err
+	return k.client.execOwn(ctx, r)
 }
 
 func (k *ticker) nodeTime(ctx context.Context) (unixMs int64, err error) {

@@ -12,7 +12,8 @@ import (
 )
 
 // Topic is a queue of jobs whose bodies have the type T. A []byte is stored as it is, and any other
-// type as JSON.
+// type as JSON. A number in an `any` is a float64, but an integer that a float64 would change, such
+// as an id with 19 digits, is an [encoding/json.Number].
 type Topic[T any] struct {
 	client *Client
 	name   string
@@ -23,7 +24,8 @@ func NewTopic[T any](client *Client, name string) *Topic[T] { return &Topic[T]{c
 
 // PublishOptions are the options of a job.
 type PublishOptions struct {
-	// ID makes a repetition within the topic's Dedup time return the first job.
+	// ID makes a repetition within the topic's Dedup time return the first job and store nothing, even
+	// if that job is done or removed. [Topic.PublishFull] and [Handle.Duplicate] tell the caller.
 	ID string
 	// Unique merges the job into one with the same text that has not begun.
 	Unique string
@@ -34,7 +36,9 @@ type PublishOptions struct {
 	// Delay or At makes the job ready later.
 	Delay time.Duration
 	At    time.Time
-	// TTL drops a job that has been ready for this time.
+	// TTL drops the job this long after it first became ready. A running job may finish. But if it
+	// fails or returns after this time, for example at a deploy, it is dropped too. See
+	// [TopicSettings.OnExpiry].
 	TTL     time.Duration
 	Headers map[string]string
 	// Fence makes the call fail with ErrFenced unless this lock is still held.
@@ -51,6 +55,33 @@ func (t *Topic[T]) Publish(ctx context.Context, body T, options *PublishOptions)
 		return err
 	})
 	return id, err
+}
+
+// Publication is the result of [Topic.PublishFull].
+type Publication struct {
+	ID int64
+	// Duplicate means that nothing was stored, because of the option ID or Unique. The id is then
+	// that of the earlier job.
+	Duplicate bool
+}
+
+// PublishFull is like [Topic.Publish], and also tells whether the job was a duplicate. With ID or
+// Unique, it needs feature level 4.
+func (t *Topic[T]) PublishFull(ctx context.Context, body T, options *PublishOptions) (p Publication, err error) {
+	o := orZero(options)
+	err = t.publish(ctx, body, o, func(ctx context.Context, words []string) (err error) {
+		p, err = t.sendFull(ctx, words, o)
+		return err
+	})
+	return p, err
+}
+
+func (t *Topic[T]) sendFull(ctx context.Context, words []string, o PublishOptions) (Publication, error) {
+	reply, err := t.client.send(ctx, write(with(words, o.ID != "" || o.Unique != "", "FULL")...))
+	if full, ok := reply.(wire.Map); ok {
+		return Publication{full.Int("id"), full.Int("duplicate") == 1}, err
+	}
+	return Publication{ID: wire.As[int64](reply)}, err
 }
 
 // PublishTx adds a job to a transaction. Its reply is the id. The context is for the hooks. An
@@ -120,12 +151,18 @@ type TopicSettings struct {
 	RatePer time.Duration
 	// MaxLeased limits the jobs that the workers of each group have together. -1 ends that.
 	MaxLeased int
+	// OnExpiry says what happens to a job at the end of its TTL. The default is [OnExpiryDrop]. It
+	// needs feature level 4.
+	OnExpiry OnExpiry
 }
 
 // Configure changes the settings of the topic.
 func (t *Topic[T]) Configure(ctx context.Context, s TopicSettings) error {
 	if s.RatePer != 0 && s.Rate == 0 {
 		return invalid("RatePer needs Rate")
+	}
+	if s.OnExpiry != "" && s.OnExpiry != OnExpiryDrop && s.OnExpiry != OnExpiryDead {
+		return invalid("OnExpiry is %q; use OnExpiryDrop or OnExpiryDead", s.OnExpiry)
 	}
 	words := with([]string{"QSET", t.name}, len(s.Backoff) > 0, "BACKOFF")
 	for _, delay := range s.Backoff {
@@ -140,6 +177,7 @@ func (t *Topic[T]) Configure(ctx context.Context, s TopicSettings) error {
 	words = with(words, s.Rate < 0, "RATE", "OFF")
 	words = with(words, s.MaxLeased > 0, "MAXLEASED", decimal(s.MaxLeased))
 	words = with(words, s.MaxLeased < 0, "MAXLEASED", "OFF")
+	words = with(words, s.OnExpiry != "", "ONEXPIRY", string(s.OnExpiry))
 	if len(words) == 2 {
 		return nil
 	}
@@ -216,9 +254,21 @@ func (t *Topic[T]) Jobs(ctx context.Context, state JobState) iter.Seq2[JobInfo, 
 }
 
 // Remove removes up to 1,024 jobs in any state, and returns how many it found. A handler that has
-// one cannot commit.
+// one cannot commit. Their [PublishOptions.ID] stays in use; [Topic.RemoveWith] can free it.
 func (t *Topic[T]) Remove(ctx context.Context, ids ...int64) (int, error) {
 	return t.changeJobs(ctx, "QREMOVE", ids)
+}
+
+// RemoveOptions are the options of [Topic.RemoveWith].
+type RemoveOptions struct {
+	// ForgetID frees the [PublishOptions.ID] of each removed job, so that the next job with this ID
+	// is stored. It needs feature level 4.
+	ForgetID bool
+}
+
+// RemoveWith is like [Topic.Remove], with options.
+func (t *Topic[T]) RemoveWith(ctx context.Context, options *RemoveOptions, ids ...int64) (int, error) {
+	return t.changeJobs(ctx, "QREMOVE", ids, with(nil, orZero(options).ForgetID, "FORGET")...)
 }
 
 // Retry makes up to 1,024 delayed jobs or dead letters ready, and returns how many it found.
@@ -226,7 +276,7 @@ func (t *Topic[T]) Retry(ctx context.Context, ids ...int64) (int, error) {
 	return t.changeJobs(ctx, "QRETRY", ids)
 }
 
-func (t *Topic[T]) changeJobs(ctx context.Context, command string, ids []int64) (int, error) {
+func (t *Topic[T]) changeJobs(ctx context.Context, command string, ids []int64, options ...string) (int, error) {
 	if len(ids) == 0 {
 		return 0, nil
 	}
@@ -234,5 +284,5 @@ func (t *Topic[T]) changeJobs(ctx context.Context, command string, ids []int64) 
 	for _, id := range ids {
 		words = append(words, decimal(id))
 	}
-	return asCount(t.client.send(ctx, write(words...)))
+	return asCount(t.client.send(ctx, write(append(words, options...)...)))
 }

@@ -10,8 +10,9 @@ import (
 	"github.com/quorate/quorate/client/go/internal/wire"
 )
 
-// Tx collects commands that take effect together or not at all. The zero value is empty. Nothing is
-// sent before [Client.Commit], which also reports wrong arguments. [Topic.PublishTx] adds a job.
+// Tx collects commands that run as one step. With [Options.Strict], they take effect together or
+// not at all. The zero value is empty. Nothing is sent before [Client.Commit], which also reports
+// wrong arguments. [Topic.PublishTx] adds a job.
 //
 // With several shards, all names need the same {tag}.
 type Tx struct {
@@ -121,8 +122,9 @@ func (tx *Tx) request(further ...[]string) (*request, error) {
 
 // Commit executes a transaction, and returns the reply to each command, as [Client.Do] does.
 //
-// As in Redis, a command that fails on its key's value, such as an increment of a text, does not
-// stop the others. Its reply is then a [*ServerError], and the error of Commit is nil.
+// A command can fail on its key's value, such as an increment of a text. With [Options.Strict],
+// nothing then takes effect, and the error is a [*ServerError] that names the command. Otherwise
+// the others take effect, as in Redis: its reply is the [*ServerError], and the error is nil.
 func (c *Client) Commit(ctx context.Context, tx *Tx) ([]any, error) {
 	if tx == nil {
 		return nil, errNilTx
@@ -137,7 +139,27 @@ func (c *Client) Commit(ctx context.Context, tx *Tx) ([]any, error) {
 	if r.resend = inSession; r.name == "" {
 		r.resend = never
 	}
-	return c.exec(ctx, r)
+	return c.execForProgram(ctx, r)
+}
+
+// execForProgram applies Options.Strict. STRICT comes last, so that errors have the numbers of the
+// program's commands.
+func (c *Client) execForProgram(ctx context.Context, r *request) ([]any, error) {
+	if !c.options.Strict {
+		return c.exec(ctx, r)
+	}
+	r.words = append(r.words, "1", "STRICT")
+	replies, err := c.exec(ctx, r)
+	return replies[:max(len(replies)-1, 0)], err
+}
+
+// execOwn sends a transaction of the library, and also returns the error of a single command.
+func (c *Client) execOwn(ctx context.Context, r *request) error {
+	replies, err := c.exec(ctx, r.shared())
+	for _, reply := range replies {
+		err = cmp.Or(err, wire.As[error](reply))
+	}
+	return err
 }
 
 func (c *Client) exec(ctx context.Context, r *request) ([]any, error) {

@@ -24,7 +24,8 @@ var started = regexp.MustCompile(`(?s)clients (127\.0\.0\.1:\d+).*the cluster ha
 // guard stops the node at the end of its input, which also comes if the test's process is killed.
 const guard = `exec 3<&0; "$@" & node=$!; (read -r line <&3; kill -9 $node) & wait $node; kill $! 2>/dev/null; wait`
 
-// Client starts an empty node, and returns a client for it. Both end with the test.
+// Client starts an empty node, and returns a client for it. Both end with the test. For a client
+// with options, such as Strict, connect to the URL of [Start].
 func Client(t testing.TB) *quorate.Client {
 	t.Helper()
 	client, err := quorate.Connect(context.Background(), Start(t), nil)

@@ -1,0 +1,177 @@
+package quorate_test
+
+// .ci/released-clients also runs the tests of this package with the server of version 0.3, except
+// those with AtLevel4 in their names.
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"log/slog"
+	"strings"
+	"testing"
+	"time"
+
+	quorate "github.com/quorate/quorate/client/go"
+	"github.com/quorate/quorate/client/go/quoratetest"
+)
+
+func clientWithLog(t *testing.T, isStrict bool, flags ...string) (*quorate.Client, *output) {
+	t.Parallel()
+	log := new(output)
+	options := &quorate.Options{Strict: isStrict, Logger: slog.New(slog.NewTextHandler(log, nil))}
+	return connect(t, quoratetest.Start(t, flags...), options), log
+}
+
+func says(t *testing.T, err error, text string) {
+	t.Helper()
+	if err == nil || !strings.Contains(err.Error(), text) {
+		t.Fatalf("the error %v lacks %q", err, text)
+	}
+}
+
+func addPayment(tx *quorate.Tx) *quorate.Tx {
+	tx.Do("PUB", "receipts", "paid")
+	tx.Increment("balance", 1)
+	return tx
+}
+
+func pay(_ context.Context, j *job) error {
+	addPayment(j.Tx())
+	return nil
+}
+
+func TestAStrictTransactionCommitsWholeAtLevel4(t *testing.T) {
+	q, _ := clientWithLog(t, true)
+	is(t, q.Set(ctx, "balance", []byte("10.50"), nil), nil)
+	says(t, errOf(q.Commit(ctx, addPayment(new(quorate.Tx)))), "nothing was done: command 2 (INCRBY): ERR ")
+	equal(t, field(q, "QINFO", "receipts", "messages"), 0)
+
+	var tx quorate.Tx
+	tx.Do("SET", "balance", 1, "NX")
+	tx.Increment("n", 2)
+	equal(t, must(q.Commit(ctx, &tx)), []any{nil, int64(2)})
+	tx.Watch("n", 0)
+	is(t, errOf(q.Commit(ctx, &tx)), quorate.ErrConflict)
+}
+
+func TestAStrictJobFailsWithItsCommandAtLevel4(t *testing.T) {
+	q, _ := clientWithLog(t, true)
+	task := quorate.NewTask[int, any](q, "jobs")
+	is(t, task.Configure(ctx, quorate.TopicSettings{MaxFailures: 2, Backoff: []time.Duration{time.Hour}}), nil)
+	is(t, q.Set(ctx, "balance", []byte("10.50"), nil), nil)
+	handle := must(task.Submit(ctx, 1, nil))
+	for _, state := range []string{"delayed 1", "dead 2"} {
+		must(task.Retry(ctx, handle.ID()))
+		is(t, task.Topic.Work(ctx, pay, untilEmpty), nil)
+		equal(t, stateOf(&task.Topic, handle.ID()), state)
+	}
+	is(t, errOf(handle.Result(ctx)), quorate.ErrJobFailed, "command 2 (INCRBY): ERR ")
+	equal(t, field(q, "QINFO", "receipts", "messages"), 0)
+
+	is(t, q.Set(ctx, "balance", []byte("10"), nil), nil)
+	must(task.Retry(ctx, handle.ID()))
+	is(t, task.Topic.Work(ctx, pay, untilEmpty), nil)
+	is(t, errOf(handle.Result(ctx)), nil)
+	equal(t, string(must(q.Get(ctx, "balance"))), "11")
+	equal(t, field(q, "QINFO", "receipts", "messages"), 1)
+}
+
+func TestAWorkerWithoutStrictAdvisesIt(t *testing.T) {
+	q, log := clientWithLog(t, false)
+	topic := quorate.NewTopic[int](q, "jobs")
+	is(t, q.Set(ctx, "balance", []byte("10.50"), nil), nil)
+	must(topic.Publish(ctx, 1, nil))
+	is(t, topic.Work(ctx, pay, untilEmpty), nil)
+	equal(t, field(q, "QINFO", "receipts", "messages"), 1)
+	equal(t, log.count("set Options.Strict"), 1)
+}
+
+func TestADuplicateIsReportedUntilItsIDIsForgottenAtLevel4(t *testing.T) {
+	task := quorate.NewTask[int, int](client(t), "jobs")
+	for _, forgets := range []bool{false, true} {
+		options := &quorate.PublishOptions{ID: fmt.Sprint(forgets)}
+		first := must(task.Submit(ctx, 1, options))
+		equal(t, fmt.Sprint(first.Duplicate()), "false true")
+		equal(t, must(task.RemoveWith(ctx, &quorate.RemoveOptions{ForgetID: forgets}, first.ID())), 1)
+		second := must(task.Submit(ctx, 2, options))
+		equal(t, fmt.Sprint(second.Duplicate()), fmt.Sprint(!forgets, true))
+		equal(t, must(second.State(ctx)) == quorate.JobReady, forgets)
+	}
+	unique := &quorate.PublishOptions{Unique: "report"}
+	id := must(task.Publish(ctx, 1, unique))
+	equal(t, must(task.PublishFull(ctx, 1, unique)), quorate.Publication{ID: id, Duplicate: true})
+	equal(t, fmt.Sprint(task.Handle(id).Duplicate()), "false false")
+}
+
+func TestAWorkerWarnsOnlyOfJobsThatTheirTTLDropsAtLevel4(t *testing.T) {
+	q, log := clientWithLog(t, false)
+	const late = 2 * time.Hour
+	for name, c := range map[string]struct {
+		settings quorate.TopicSettings
+		err      error
+		warnings int
+	}{
+		"postponed":    {err: quorate.Postpone(late), warnings: 1},
+		"retried":      {err: quorate.RetryAfter(late, nil), warnings: 1},
+		"long backoff": {quorate.TopicSettings{Backoff: []time.Duration{late}}, io.EOF, 1},
+		"in time":      {quorate.TopicSettings{Backoff: []time.Duration{time.Minute, late}}, io.EOF, 0},
+		"last failure": {quorate.TopicSettings{MaxFailures: 1}, quorate.RetryAfter(late, nil), 0},
+		"kept":         {quorate.TopicSettings{OnExpiry: quorate.OnExpiryDead}, quorate.Postpone(late), 0},
+	} {
+		topic, before := quorate.NewTopic[int](q, name), log.count("OnExpiryDead")
+		is(t, topic.Configure(ctx, c.settings), nil)
+		must(topic.Publish(ctx, 1, &quorate.PublishOptions{TTL: time.Hour}))
+		is(t, topic.Work(ctx, func(context.Context, *job) error { return c.err }, untilEmpty), nil)
+		if warnings := log.count("OnExpiryDead") - before; warnings != c.warnings {
+			t.Errorf("%s: %d warnings", name, warnings)
+		}
+	}
+	is(t, quorate.NewTopic[int](q, "jobs").Configure(ctx, quorate.TopicSettings{OnExpiry: "keep"}), quorate.ErrInvalid)
+}
+
+func TestAJobThatAStopReturnsAfterItsTTLIsLoggedOrKeptAtLevel4(t *testing.T) {
+	q, log := clientWithLog(t, false)
+	const ttl = 2 * time.Second
+	returnLate := func(action quorate.OnExpiry) (quorate.JobInfo, error) {
+		topic := quorate.NewTopic[int](q, string(action))
+		is(t, topic.Configure(ctx, quorate.TopicSettings{OnExpiry: action}), nil)
+		id := must(topic.Publish(ctx, 1, &quorate.PublishOptions{TTL: ttl}))
+		running, stop := context.WithTimeout(ctx, patience)
+		defer stop()
+		is(t, topic.Work(running, func(ctx context.Context, _ *job) error {
+			stop()
+			<-ctx.Done()
+			return nil
+		}, &quorate.WorkOptions{Grace: ttl + ttl/4}), nil)
+		return topic.Job(ctx, id)
+	}
+	equal(t, must(returnLate(quorate.OnExpiryDead)).State, quorate.JobDead)
+	is(t, errOf(returnLate(quorate.OnExpiryDrop)), quorate.ErrNotFound)
+	equal(t, log.count("will be dropped"), 1)
+}
+
+func TestAtLevel3NewCallsNameTheLevelAndNoJobDies(t *testing.T) {
+	q, log := clientWithLog(t, true, "--max-feature-level=3")
+	const level = "needs feature level 4"
+	task, options := quorate.NewTask[int, any](q, "jobs"), &quorate.PublishOptions{ID: "a"}
+	is(t, task.Configure(ctx, quorate.TopicSettings{MaxFailures: 1}), nil)
+	handle := must(task.Submit(ctx, 1, options))
+	equal(t, fmt.Sprint(handle.Duplicate()), "false false")
+	equal(t, must(task.Submit(ctx, 1, options)).ID(), handle.ID())
+
+	says(t, errOf(q.Commit(ctx, addPayment(new(quorate.Tx)))), level)
+	says(t, errOf(task.PublishFull(ctx, 1, options)), level)
+	says(t, errOf(task.RemoveWith(ctx, &quorate.RemoveOptions{ForgetID: true}, handle.ID())), level)
+	says(t, task.Configure(ctx, quorate.TopicSettings{OnExpiry: quorate.OnExpiryDead}), level)
+
+	is(t, task.Topic.Work(ctx, pay, untilEmpty), nil)
+	equal(t, must(task.Job(ctx, handle.ID())).Failures, 0)
+	equal(t, log.count(level) > 0, true)
+	equal(t, must(q.Exists(ctx, "balance")), false)
+
+	plain := quorate.NewTopic[int](q, "only-acknowledged")
+	id := must(plain.PublishFull(ctx, 1, nil)).ID
+	is(t, plain.Work(ctx, pass, untilEmpty), nil)
+	is(t, errOf(plain.Job(ctx, id)), quorate.ErrNotFound)
+}
