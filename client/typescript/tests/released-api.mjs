@@ -9,7 +9,17 @@ import { join } from "node:path";
 import ts from "typescript";
 
 // Programs receive values of these types. They create those of all other interfaces and aliases.
-const RESULTS = new Set(["Data", "Member", "Reply", "Versioned"]);
+const RESULTS = new Set([
+  "Data",
+  "JobGroupInfo",
+  "JobInfo",
+  "Member",
+  "OutgoingMessage",
+  "Reply",
+  "Schedule",
+  "Versioned",
+  "VersionedHash",
+]);
 
 const directory = process.argv[2];
 const compile = (file) =>
@@ -52,18 +62,19 @@ function* usesOfClass(name, node, isValue) {
   for (const { declaration } of isValue ? constructors.getConstructSignatures() : []) {
     yield* calls(`new ${name}`, declaration ?? { parameters: [] }, name);
   }
+  const instance = name + generics(node, nameOf);
   for (const member of node.members.filter((member) => member.type)) {
     const owner = ts.getCombinedModifierFlags(member) & ts.ModifierFlags.Static ? name : "it";
     const access = owner + (ts.isComputedPropertyName(member.name) ? "" : ".") + nameOf(member);
-    const type = text(member.type).replace(/^this$/, name);
+    const type = text(member.type).replace(/^this$/, instance);
     const uses = ts.isMethodDeclaration(member) ? calls(access, member, type) : [`(): ${type} => ${access}`];
-    yield* uses.map((use) => `(it: ${name}) => ${use}`);
+    yield* uses.map((use) => `${generics(node, text)}(it: ${instance}) => ${use}`);
   }
 }
 
 function* usesOfType(name, node) {
   yield text(node).replace(name, `Released${name}`);
-  // The only parameter of a type is `Binary`.
+  // `true` fits the first parameter of each type: `Binary`, or the type of a body.
   for (const type of node.typeParameters ? [name, `${name}<true>`] : [name]) {
     yield RESULTS.has(name) ? `(it: ${type}): Released${type} => it` : `(it: Released${type}): ${type} => it`;
   }
