@@ -128,6 +128,25 @@ def full_next_topic(stage: Stage, client: str) -> str:
     return count
 
 
+@for_each_client
+def strict_job(stage: Stage, client: str) -> str:
+    jobs, cluster = Jobs(stage, client, max_deliver=2), stage.cluster
+    counter = f"{jobs.topic}:done:forward-1"
+    cluster.call("SET", counter, "10.50")
+    jobs.publish("forward", "forward")
+    driver = jobs.handle(stage.connect(client, is_strict=True), 1)
+    poll(f"{jobs.topic} is empty", lambda: driver.events("failed", jobs.topic) or jobs.is_empty())
+    assert cluster.bodies(f"{jobs.topic}:next") == ["forward-2"], f"{client} has committed half of a job"
+    assert cluster.call("GETDEL", counter) == "10.50"
+    count = jobs.finish(driver, dead=("forward-1",))
+    runs = jobs.runs(driver, "forward-1")
+    assert runs == [(1, 0, 0), (2, 1, 1)], f"{jobs.topic}: {runs}"
+    _, (letter,) = cluster.call("PEEK", jobs.topic, "CURSOR", 0, "STATE", "dead")
+    reason = fields(letter)["reason"]
+    assert "nothing was done: command 1 (INCRBY): ERR " in reason, f"{jobs.topic}: {reason}"
+    return count
+
+
 ALL: list[Scenario] = [
     crashing_job,
     blocking_job,
@@ -135,4 +154,5 @@ ALL: list[Scenario] = [
     postponed_job,
     jobs_with_a_lock,
     full_next_topic,
+    strict_job,
 ]

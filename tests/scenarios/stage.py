@@ -36,7 +36,7 @@ class Stage:
         self._cleanup.callback(proxy.close)
         return proxy
 
-    def connect(self, client: str, nodes: Sequence[Node | Proxy] = ()) -> Driver:
+    def connect(self, client: str, nodes: Sequence[Node | Proxy] = (), *, is_strict: bool = False) -> Driver:
         """Starts a driver, which uses the first of `nodes`. By default, that is a follower."""
         hosts = ",".join(node.address for node in nodes or [*self.followers, self.leader])
         settings = {"QUORATE_URL": f"quorate://{hosts}"}
@@ -46,6 +46,8 @@ class Stage:
                 "QUORATE_URL": f"quorates://{login}{hosts}",
                 "QUORATE_CA_FILE": str(self.cluster.ca_file),
             }
+        if is_strict:
+            settings["DRIVER_STRICT"] = "1"
         driver = Driver(client, self.clients[client], settings, self.cluster.directory / f"{client}.log")
         self._cleanup.callback(driver.kill)
         self.drivers.append(driver)

@@ -10,7 +10,7 @@ from python_events import PAUSE, report, report_failure
 
 import quorate
 
-q = quorate.AsyncClient()
+q = quorate.AsyncClient(strict="DRIVER_STRICT" in os.environ)
 
 
 async def goes_on(stop: asyncio.Event) -> bool:

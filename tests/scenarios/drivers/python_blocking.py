@@ -10,7 +10,7 @@ from python_events import PAUSE, report, report_failure
 
 import quorate
 
-q = quorate.Client()
+q = quorate.Client(strict="DRIVER_STRICT" in os.environ)
 
 
 def count(stop: threading.Event, key: str) -> None:

@@ -202,7 +202,11 @@ fn number(digits: &[u8]) -> u64 {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Error> {
     let options = Options { retry: TIME_LIMIT, connect: TIME_LIMIT, ..Options::default() };
-    let client = Connector::from_env()?.options(options).connect().await?;
+    let mut connector = Connector::from_env()?.options(options);
+    if std::env::var_os("DRIVER_STRICT").is_some() {
+        connector = connector.strict();
+    }
+    let client = connector.connect().await?;
     let (sender, mut lines) = mpsc::channel(1);
     std::thread::spawn(move || {
         std::io::stdin().lines().map_while(Result::ok).all(|line| sender.blocking_send(line).is_ok())

@@ -5,7 +5,7 @@ import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import * as quorate from "../../../client/typescript/dist/index.js";
 
-const q = await quorate.connect();
+const q = await quorate.connect(undefined, { strict: "DRIVER_STRICT" in process.env });
 
 function report(...words) {
   process.stdout.write(`${words.join(" ")}\n`);
