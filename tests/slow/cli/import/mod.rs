@@ -32,8 +32,8 @@ fn keys_arrive_with_deadlines_and_databases_and_the_source_is_only_read() {
     ends(&mut import(&cluster, &url.replace("redis", "valkey"), ""), 0, "\n0 copied, 0 replaced, 4505 equal");
 
     let statistics = ask(&mut source, "INFO commandstats");
-    let reads =
-        "config|resetstat info select dbsize scan type strlen hlen memory|usage get hgetall pttl hpttl";
+    let reads = "config|resetstat info select dbsize scan type strlen hlen memory|usage get hgetall pttl hpttl \
+         client|no-touch";
     for (command, _) in statistics.lines().filter_map(|line| line.strip_prefix("cmdstat_")?.split_once(':')) {
         assert!(reads.split(' ').any(|read| read == command), "{command}");
     }

@@ -1,9 +1,10 @@
 //! Sources with logins, TLS and few rights, and sources that change or fail.
 
 use quorate_tests::support::own_certificate::CertificateFiles;
+use quorate_tests::support::resp::RespClient;
 use quorate_tests::support::{Cluster, Scratch, free_ports, poll};
 
-use super::support::{Step, ask, ends, import, redis, start, through_proxy};
+use super::support::{Step, ask, ends, fill, import, redis, start, through_proxy};
 
 #[test]
 fn a_user_needs_only_to_read_and_its_password_is_never_shown() {
@@ -173,4 +174,104 @@ fn a_hash_that_exceeds_a_transaction_is_named_and_stops_no_other_key() {
         ends(&mut import(&cluster, &url, flags), 1, "skipped a in database 0: with 64 bytes for each field");
     }
     assert_eq!(ask(&mut cluster.resp_client(1), "HLEN b"), "16384");
+}
+
+fn info_number(source: &mut RespClient, name: &str) -> u64 {
+    let info = ask(source, "INFO");
+    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.parse().ok()).expect("a number")
+}
+
+#[test]
+fn a_nearly_full_source_keeps_its_keys() {
+    let Some((server, mut source, url)) = redis("--maxmemory-policy allkeys-lru") else { return };
+    let cluster = start(Cluster::plan(1));
+    fill(&mut source, 1500, 2000);
+    ask(
+        &mut source,
+        "SETRANGE large 1500000 x; EXPIRE large 5000; ACL SETUSER app on >hunter2 ~* +@read +select",
+    );
+    let limit = info_number(&mut source, "used_memory") + (512 << 10);
+    ask(&mut source, &format!("CONFIG SET maxmemory {limit}"));
+    ends(&mut import(&cluster, &url, "--dry-run"), 0, "1501 to copy");
+    let output = ends(
+        &mut import(&cluster, &format!("redis://app:hunter2@{}", server.address), ""),
+        0,
+        "\n1501 copied",
+    );
+    assert!(output.err.contains("cannot notice keys that the source evicts"), "{output:?}");
+    assert_eq!(ask(&mut source, "DBSIZE"), "1501");
+}
+
+#[test]
+fn keys_that_the_source_evicts_are_counted_and_fail_the_import() {
+    let Some((server, mut source, _)) = redis("--maxmemory-policy volatile-lru") else { return };
+    let cluster = start(Cluster::plan(1));
+    for (flags, report) in [("--dry-run", "\n1 evicted by the source"), ("-o json", r#""source_evicted":1"#)]
+    {
+        ask(&mut source, "SET a 1; SET b 1 EX 5000");
+        let step = |command: &str| {
+            if command.starts_with("SCAN") {
+                ask(&mut source, "CONFIG SET maxmemory 1; PING; CONFIG SET maxmemory 0");
+            }
+            Step::Pass
+        };
+        through_proxy(server.address, step, |url| _ = ends(&mut import(&cluster, url, flags), 1, report));
+    }
+}
+
+#[test]
+fn a_replica_that_never_had_its_primary_is_refused_also_without_info() {
+    // This primary refuses the replica.
+    let Some(((primary, ..), (_redis, mut replica, url))) = redis("--requirepass x").zip(redis("")) else {
+        return;
+    };
+    let cluster = start(Cluster::plan(1));
+    ask(&mut replica, &format!("REPLICAOF 127.0.0.1 {}", primary.address.port()));
+    for (rule, why) in
+        [("+info", "without a link"), ("-info", "without a link"), ("-role", "a replica without keys")]
+    {
+        ask(&mut replica, &format!("ACL SETUSER default {rule}"));
+        ends(&mut import(&cluster, &url, ""), 1, why);
+    }
+}
+
+/// The proxy stands for the newer versions, because the installed Redis may be older.
+#[test]
+fn deadlines_of_fields_are_not_lost_if_hpttl_is_renamed() {
+    let Some((server, mut source, _)) = redis("") else { return };
+    let cluster = start(Cluster::plan(1));
+    ask(&mut source, "HSET h f 1");
+    let (unknown, hidden) =
+        ("return {err = 'ERR unknown command'}", "h in database 0: its fields may have deadlines");
+    for (info, httl, code, result) in [
+        ("return 'redis_version:7.4.0'", "return {5}", 1, "a field has a deadline"),
+        ("return 'redis_version:7.4.0'", "return {-1}", 0, "1 to copy"),
+        ("return 'redis_version:10.0.1'", unknown, 1, hidden),
+        (r"return 'redis_version:7.2.4\nvalkey_version:9.0.0'", unknown, 1, hidden),
+        (r"return 'redis_version:7.2.4\nvalkey_version:8.1.0'", unknown, 0, "1 to copy"),
+        (r"return 'redis_version:8.0.0\n# Keyspace\ndb0:keys=1,subexpiry=0'", unknown, 0, "1 to copy"),
+    ] {
+        let step = |command: &str| match command {
+            "INFO" => Step::Eval(info),
+            "HTTL h FIELDS 1 f" => Step::Eval(httl),
+            _ if command.contains("FIELDS") => Step::Eval(unknown),
+            _ => Step::Pass,
+        };
+        through_proxy(server.address, step, |url| {
+            _ = ends(&mut import(&cluster, url, "--dry-run"), code, result)
+        });
+    }
+}
+
+#[test]
+fn a_hyperloglog_is_named_and_not_copied() {
+    let Some((_redis, mut source, url)) = redis("") else { return };
+    let cluster = start(Cluster::plan(1));
+    ask(
+        &mut source,
+        "PFADD sparse a; CONFIG SET hll-sparse-max-bytes 0; PFADD dense a; SET text HYLL-is-only-its-beginning",
+    );
+    let output = ends(&mut import(&cluster, &url, ""), 1, "2 skipped (type: 2)");
+    assert!(output.out.contains("dense in database 0: its type is HyperLogLog"), "{output:?}");
+    assert_eq!(ask(&mut cluster.resp_client(1), "KEYS *"), "text");
 }

@@ -44,6 +44,12 @@ impl Value {
         }
     }
 
+    /// TYPE calls it a string, but only PFCOUNT and the like can use it. Its header has 16 bytes.
+    pub(super) fn is_hyperloglog(&self) -> bool {
+        let Self::String(value) = self else { return false };
+        matches!(value.get(..16), Some([b'H', b'Y', b'L', b'L', 0 | 1, 0, 0, 0, ..]))
+    }
+
     pub(super) fn fields(&self) -> &[(Bytes, Bytes)] {
         if let Self::Hash(fields) = self { fields } else { &[] }
     }
@@ -58,6 +64,7 @@ pub(super) enum Reason {
     TooManyFields,
     TooLargeWithFields,
     FieldDeadlines,
+    HiddenFieldDeadlines,
     Database,
     Unreadable(String),
     Changing,
@@ -73,7 +80,7 @@ impl Reason {
             Self::Type(_) => "type",
             Self::Name => "name",
             Self::TooLarge | Self::TooManyFields | Self::TooLargeWithFields => "size",
-            Self::FieldDeadlines => "field_deadlines",
+            Self::FieldDeadlines | Self::HiddenFieldDeadlines => "field_deadlines",
             Self::Database => "database",
             Self::Unreadable(_) => "unreadable",
             Self::Changing => "changing",
@@ -92,6 +99,9 @@ impl Reason {
                 "with {WORD_BYTES} bytes for each field, it exceeds a transaction; copy it with several HSETs"
             ),
             Self::FieldDeadlines => "a field has a deadline; in Quorate, only keys have one".into(),
+            Self::HiddenFieldDeadlines => {
+                "its fields may have deadlines; enable HPTTL in the source, which shows them".into()
+            }
             Self::Database => "Quorate has databases 0 to 15; import this one with --to-database".into(),
             Self::Unreadable(error) => format!("the source refuses to read it: {error}"),
             Self::Changing => "it changed during each attempt; repeat the import".into(),

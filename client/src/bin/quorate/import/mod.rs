@@ -4,8 +4,9 @@
 //! `writer` store earlier ones.
 //!
 //! Invariant: the source is only read. The exit code is 0 only if each listed key is in the
-//! cluster, or no longer in the source.
+//! cluster, or has expired or was deleted in the source.
 
+mod info;
 mod key;
 mod nodes;
 mod pipeline;
@@ -61,9 +62,7 @@ pub(crate) async fn run(
         None => source.databases().await?,
     };
     let nodes = Nodes::find(cluster).await?;
-    if !nodes.knows_evictions {
-        screen.note("no node answers INFO for this user, so the import cannot notice evicted keys");
-    }
+    note_missing_checks(&source, &nodes, screen);
     let options = Options { timeout: None, retry: OUTAGE_MAX, ..Options::default() };
     let mut import = Import {
         args,
@@ -79,12 +78,12 @@ pub(crate) async fn run(
     ctrl_c.catch();
     let result = ctrl_c.unless_pressed(import.copy(&databases, to_database)).await;
     let result = match result.unwrap_or_else(|| Err(CliError::new(INTERRUPTED, "interrupted"))) {
-        Ok(()) => check_complete(args, &nodes, import.report.skipped()).await,
+        Ok(()) => import.check_complete(&nodes).await,
         Err(error) => {
             Err(CliError { text: error.text + "; the import is incomplete, and can be repeated", ..error })
         }
     };
-    import.report.finish(result.is_ok());
+    import.report.finish(result.is_ok(), import.reader.source.evicted_keys);
     result.map(|()| ExitCode::SUCCESS)
 }
 
@@ -103,16 +102,20 @@ fn source_url(args: &ImportArgs, to_database: Option<u8>) -> Result<SourceUrl, C
     }
 }
 
-async fn check_complete(args: &ImportArgs, nodes: &Nodes, skipped: usize) -> Result<(), CliError> {
-    let text = if !args.dry_run && nodes.have_evicted().await {
-        "the cluster has evicted keys during the import, so copied keys may be missing; raise \
-         --store-max-memory, and repeat the import"
-    } else if skipped > 0 {
-        "some keys cannot be copied; the output names them and says why"
-    } else {
-        return Ok(());
-    };
-    Err(CliError::new(REFUSED, text))
+/// Says what the import cannot check.
+fn note_missing_checks(source: &Source, nodes: &Nodes, screen: &Screen) {
+    if source.info.evicted_keys().is_none() {
+        screen.note(
+            "the source does not show its memory, so the import reads in small batches, and cannot notice keys \
+             that the source evicts; give its user +info",
+        );
+    }
+    if source.info.hides_link() {
+        screen.note("the source is a replica, and may lack keys: only INFO shows the link to its primary");
+    }
+    if !nodes.knows_evictions {
+        screen.note("no node answers INFO for this user, so the import cannot notice evicted keys");
+    }
 }
 
 /// The end of a batch.
@@ -149,7 +152,27 @@ impl Import<'_> {
             }
             result?;
         }
-        Ok(())
+        self.reader.source.finish().await
+    }
+
+    async fn check_complete(&self, nodes: &Nodes) -> Result<(), CliError> {
+        let mut losses = Vec::new();
+        if self.reader.source.evicted_keys > 0 {
+            losses.push(
+                "the source has evicted keys during the import, so the copy may lack them; raise its maxmemory \
+                 before the next import",
+            );
+        }
+        if !self.args.dry_run && nodes.have_evicted().await {
+            losses.push(
+                "the cluster has evicted keys during the import, so copied keys may be missing; raise \
+                 --store-max-memory, and repeat the import",
+            );
+        }
+        if self.report.skipped() > 0 {
+            losses.push("some keys cannot be copied; the output names them and says why");
+        }
+        if losses.is_empty() { Ok(()) } else { Err(CliError::new(REFUSED, losses.join(". Also, "))) }
     }
 
     async fn copy_database(&mut self, from: u32, to: Option<u8>) -> Result<(), CliError> {

@@ -2,6 +2,8 @@
 //!
 //! Invariant: one command reads a whole value, so a hash is never a mix of two states.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use quorate_protocol::limits::{HASH_FIELDS_MAX, NAME_MAX, REQUEST_MAX, VALUE_MAX};
 
@@ -11,8 +13,10 @@ use super::source::{Source, refusal, texts};
 use crate::cells;
 use crate::error::CliError;
 
-/// The size of the values that are read together, unless one alone is larger.
-const GROUP_BYTES: usize = 2 << 20;
+/// Each shows whether fields have deadlines. The source may have renamed some of them.
+const FIELD_DEADLINE_COMMANDS: &[&str] = &["HPTTL", "HTTL", "HPEXPIRETIME", "HEXPIRETIME"];
+/// The source needs memory for each argument of a command.
+const FIELDS_PER_COMMAND_MAX: usize = 128;
 
 /// A key whose value is not read yet.
 #[derive(Debug)]
@@ -30,20 +34,23 @@ pub(super) struct Reader {
     /// The keys that have changed between two steps, and must be read again.
     pub(super) changed: Vec<Bytes>,
     has_memory_usage: bool,
-    has_field_deadlines: bool,
+    /// Those that the source has not refused yet.
+    field_deadline_commands: &'static [&'static str],
 }
 
 fn size(number: i64) -> usize {
     u32::try_from(number).unwrap_or(u32::MAX) as usize
 }
 
-/// Compares two replies to PTTL.
-fn is_same_deadline(before: &Answer, after: i64) -> bool {
+/// Compares two replies to PTTL, whose commands were sent with a `pause` between them.
+fn is_same_deadline(before: &Answer, after: i64, pause: Duration) -> bool {
     let &Answer::Int(before) = before else { return false };
-    before == after || (before.min(after) > 0 && before.abs_diff(after) <= DEADLINE_TOLERANCE_MS)
+    let expected = before.saturating_sub(pause.as_millis().try_into().unwrap_or(i64::MAX));
+    before == after || (before.min(after) > 0 && expected.abs_diff(after) <= DEADLINE_TOLERANCE_MS)
 }
 
-fn groups(keys: Vec<Listed>) -> Vec<Vec<Listed>> {
+/// A key that is larger than `batch_bytes` is alone in its group.
+fn groups(keys: Vec<Listed>, batch_bytes: usize) -> Vec<Vec<Listed>> {
     let (mut groups, mut room) = (Vec::<Vec<Listed>>::new(), 0);
     for key in keys {
         let bytes = key.name.len() + key.bytes + 2 * WORD_BYTES * (1 + key.fields);
@@ -51,7 +58,7 @@ fn groups(keys: Vec<Listed>) -> Vec<Vec<Listed>> {
             Some(group) if bytes <= room => group.push(key),
             _ => {
                 groups.push(vec![key]);
-                room = GROUP_BYTES;
+                room = batch_bytes;
             }
         }
         room = room.saturating_sub(bytes);
@@ -62,7 +69,13 @@ fn groups(keys: Vec<Listed>) -> Vec<Vec<Listed>> {
 impl Reader {
     pub(super) fn new(source: Source) -> Self {
         let (outcomes, changed) = Default::default();
-        Self { source, outcomes, changed, has_memory_usage: true, has_field_deadlines: true }
+        Self {
+            source,
+            outcomes,
+            changed,
+            has_memory_usage: true,
+            field_deadline_commands: FIELD_DEADLINE_COMMANDS,
+        }
     }
 
     pub(super) fn skip(&mut self, name: Bytes, reason: Reason) {
@@ -98,14 +111,14 @@ impl Reader {
                 other => self.set_aside(key.name.clone(), command(&key), other)?,
             }
         }
-        for group in groups(hashes) {
+        for group in groups(hashes, self.source.info.batch_bytes()) {
             let unknown = self.estimate_hashes(group, &mut measured).await?;
             self.measure_fields(unknown, &mut measured).await?;
         }
         for key in measured.extract_if(.., |key| key.bytes > VALUE_MAX) {
             self.skip(key.name, Reason::TooLarge);
         }
-        Ok(groups(measured))
+        Ok(groups(measured, self.source.info.batch_bytes()))
     }
 
     async fn read_types(&mut self, mut names: Vec<Bytes>) -> Result<Vec<Listed>, CliError> {
@@ -184,14 +197,20 @@ impl Reader {
     /// Reads values and deadlines. The user may lack MULTI, so two PTTLs enclose each read.
     pub(super) async fn read(&mut self, group: Vec<Listed>) -> Result<Vec<Key>, CliError> {
         let command = |is_hash| if is_hash { "HGETALL" } else { "GET" };
+        // The source executes the commands when they arrive, however long its replies then take.
+        let (mut read_at, mut answers, mut keys) = (now(), Vec::new(), Vec::new());
+        let (began_at, batch_bytes) = (read_at, self.source.info.batch_bytes());
         for key in &group {
             self.source.push(&[b"PTTL", &key.name]);
             self.source.push(&[command(key.is_hash).as_bytes(), &key.name]);
+            // Redis evicts keys before each command, so a large reply must have left it by then.
+            if key.bytes > batch_bytes {
+                answers.extend(self.source.exchange().await?);
+                read_at = now();
+            }
             self.source.push(&[b"PTTL", &key.name]);
         }
-        // The source executes the commands when they arrive, however long its replies then take.
-        let (read_at, mut keys) = (now(), Vec::new());
-        let mut answers = self.source.exchange().await?.into_iter();
+        let mut answers = answers.into_iter().chain(self.source.exchange().await?);
         let reads = std::iter::from_fn(|| Some([answers.next()?, answers.next()?, answers.next()?]));
         for (Listed { name, is_hash, .. }, [ttl_before, answer, ttl]) in group.into_iter().zip(reads) {
             let value = match (texts(&answer), answer) {
@@ -208,11 +227,16 @@ impl Reader {
             };
             match (value, ttl) {
                 (None, _) | (_, Answer::Int(-2 | 0)) => self.outcomes.gone += 1,
+                (Some(value), _) if value.is_hyperloglog() => {
+                    self.skip(name, Reason::Type("HyperLogLog".into()))
+                }
                 (Some(value), _) if value.bytes() > VALUE_MAX => self.skip(name, Reason::TooLarge),
                 (Some(value), _) if value.fields().len() > HASH_FIELDS_MAX => {
                     self.skip(name, Reason::TooManyFields)
                 }
-                (_, Answer::Int(ms)) if !is_same_deadline(&ttl_before, ms) => self.changed.push(name),
+                (_, Answer::Int(ms)) if !is_same_deadline(&ttl_before, ms, read_at - began_at) => {
+                    self.changed.push(name)
+                }
                 (Some(value), Answer::Int(ms)) => {
                     keys.push(Key { name, value, ttl_ms: (ms > 0).then_some(ms), read_at })
                 }
@@ -222,34 +246,60 @@ impl Reader {
         for key in keys.extract_if(.., |key| key.transaction_bytes() > REQUEST_MAX) {
             self.skip(key.name, Reason::TooLargeWithFields);
         }
-        if self.has_field_deadlines { self.skip_field_deadlines(keys).await } else { Ok(keys) }
+        self.skip_field_deadlines(keys).await
     }
 
     /// In a copy, such fields would never expire.
     async fn skip_field_deadlines(&mut self, mut keys: Vec<Key>) -> Result<Vec<Key>, CliError> {
-        let hashes: Vec<Key> = keys.extract_if(.., |key| matches!(key.value, Value::Hash(_))).collect();
-        for key in &hashes {
-            let count = key.value.fields().len().to_string();
-            let mut words: Vec<&[u8]> = vec![b"HPTTL", &key.name, b"FIELDS", count.as_bytes()];
-            words.extend(key.value.fields().iter().map(|(field, _)| &field[..]));
-            self.source.push(&words);
-        }
-        for (key, answer) in hashes.into_iter().zip(self.source.exchange().await?) {
-            match answer {
-                Answer::List(ttls) if ttls.iter().any(|ttl| matches!(ttl, Answer::Int(0..))) => {
-                    self.skip(key.name, Reason::FieldDeadlines);
+        let mut hashes: Vec<Key> = keys.extract_if(.., |key| matches!(key.value, Value::Hash(_))).collect();
+        while let [command, others @ ..] = self.field_deadline_commands
+            && !hashes.is_empty()
+        {
+            let answers = self.read_field_deadlines(command, &hashes).await?;
+            for (key, answer) in std::mem::take(&mut hashes).into_iter().zip(answers) {
+                match answer {
+                    Answer::List(ttls) if ttls.iter().any(|ttl| matches!(ttl, Answer::Int(0..))) => {
+                        self.skip(key.name, Reason::FieldDeadlines);
+                    }
+                    // The missing field may have expired.
+                    Answer::List(ttls) if ttls.contains(&Answer::Int(-2)) => self.changed.push(key.name),
+                    Answer::List(_) => keys.push(key),
+                    // The source does not know the command.
+                    Answer::Error(error) if error.starts_with("ERR") => {
+                        self.field_deadline_commands = others;
+                        hashes.push(key);
+                    }
+                    other => self.set_aside(key.name, command, other)?,
                 }
-                // The missing field may have expired.
-                Answer::List(ttls) if ttls.contains(&Answer::Int(-2)) => self.changed.push(key.name),
-                Answer::List(_) => keys.push(key),
-                // The source does not know the command.
-                Answer::Error(error) if error.starts_with("ERR") => {
-                    self.has_field_deadlines = false;
-                    keys.push(key);
-                }
-                other => self.set_aside(key.name, "HPTTL", other)?,
             }
         }
+        if !hashes.is_empty() && self.source.info.may_have_field_deadlines() {
+            hashes.into_iter().for_each(|key| self.skip(key.name, Reason::HiddenFieldDeadlines));
+        } else {
+            keys.extend(hashes);
+        }
         Ok(keys)
+    }
+
+    /// Returns one answer for each hash.
+    async fn read_field_deadlines(&mut self, command: &str, hashes: &[Key]) -> Result<Vec<Answer>, CliError> {
+        for key in hashes {
+            for fields in key.value.fields().chunks(FIELDS_PER_COMMAND_MAX) {
+                let count = fields.len().to_string();
+                let mut words: Vec<&[u8]> = vec![command.as_bytes(), &key.name, b"FIELDS", count.as_bytes()];
+                words.extend(fields.iter().map(|(field, _)| &field[..]));
+                self.source.push(&words);
+            }
+        }
+        let mut answers = self.source.exchange().await?.into_iter();
+        let join = |earlier, next| match (earlier, next) {
+            (Answer::List(mut ttls), Answer::List(more)) => {
+                ttls.extend(more);
+                Answer::List(ttls)
+            }
+            (Answer::List(_), failed) | (failed, _) => failed,
+        };
+        let commands = hashes.iter().map(|key| key.value.fields().len().div_ceil(FIELDS_PER_COMMAND_MAX));
+        Ok(commands.map(|count| answers.by_ref().take(count).fold(Answer::List(Vec::new()), join)).collect())
     }
 }

@@ -99,17 +99,20 @@ impl<'a> Report<'a> {
         )
     }
 
-    pub(super) fn finish(self, is_complete: bool) {
+    pub(super) fn finish(self, is_complete: bool, source_evicted: u64) {
         let (summary, skipped) = (self.summary(), self.skipped());
         drop(self.progress);
         let Outcomes { copied, replaced, equal, gone, .. } = self.totals;
         if self.screen.is_json() {
             return self.screen.value(&json!({
                 "copied": copied, "replaced": replaced, "equal": equal, "gone": gone, "skipped": skipped,
-                "dry_run": self.is_dry_run, "complete": is_complete,
+                "dry_run": self.is_dry_run, "complete": is_complete, "source_evicted": source_evicted,
             }));
         }
         self.screen.line(&format!("{}{summary}", if self.is_dry_run { "dry run: " } else { "" }));
+        if source_evicted > 0 {
+            self.screen.line(&format!("{source_evicted} evicted by the source"));
+        }
         if self.skipped.values().any(|&count| count > NAMED_KEYS_MAX) {
             self.screen.note("for a list of all skipped keys, add --output json");
         }

@@ -7,30 +7,39 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_security::{DialError, Dialer, Login, OwnCertificate, SourceUrl, Target};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
+use super::info::Info;
+use super::key::now;
 use super::pipeline::{Answer, Pipeline};
 use crate::arguments::ImportArgs;
 use crate::error::{CliError, REFUSED, UNAVAILABLE};
-use crate::fields::info_field;
 
 pub(super) const PASSWORD_VARIABLE: &str = "QUORATE_SOURCE_PASSWORD";
 /// Some proxies accept SELECT with any number.
 const PROBED_DATABASES_MAX: u32 = 4096;
+/// The source may fill up, or lose its primary, during the import.
+const INFO_INTERVAL: Duration = Duration::from_secs(1);
+const PAGE_KEYS_MAX: usize = 2000;
+/// What a listed key counts towards a batch.
+const LISTED_KEY_BYTES: usize = 128;
 
 #[derive(Debug)]
 pub(super) struct Source {
     pipeline: Pipeline,
     address: String,
     database: u32,
-    /// The reply to INFO. Empty if that is forbidden.
-    info: String,
+    pub(super) info: Info,
+    info_at: Instant,
+    /// The keys that the source has evicted between the first INFO and the last one.
+    pub(super) evicted_keys: u64,
+    has_shown_keys: bool,
 }
 
 pub(super) fn refusal(command: &str, answer: &Answer) -> CliError {
     let text = match answer {
         Answer::Error(error) if error.starts_with("NOPERM") => {
-            format!("the source refuses {command}: {error}; give its user +@read +select")
+            format!("the source refuses {command}: {error}; give its user +@read +select +info")
         }
         Answer::Error(error) => format!("the source refuses {command}: {error}"),
         _ => format!("the reply of the source to {command} is unexpected or too large"),
@@ -65,14 +74,29 @@ async fn dial(url: &SourceUrl, args: &ImportArgs) -> Result<Pipeline, CliError> 
 impl Source {
     pub(super) async fn open(url: &SourceUrl, args: &ImportArgs) -> Result<Self, CliError> {
         let pipeline = dial(url, args).await?;
-        let mut source = Self { pipeline, address: url.address.clone(), database: 0, info: String::new() };
+        let mut source = Self {
+            pipeline,
+            address: url.address.clone(),
+            database: 0,
+            info: Info::default(),
+            info_at: now(),
+            evicted_keys: 0,
+            has_shown_keys: false,
+        };
         source.greet(url.login.as_ref()).await.map_err(|mut error| {
             if error.exit == UNAVAILABLE {
                 error.text += "; check the port, and whether it needs rediss:// or --source-tls-cert";
             }
             error
         })?;
-        source.check_has_all_keys(args.one_node).await?;
+        source.complete_info().await?;
+        source.check_mode(args.one_node)?;
+        source.check_is_ready()?;
+        if source.info.has_no_touch() {
+            // Otherwise all keys look recently used, and the source later evicts the wrong ones. A
+            // user without this right may still import.
+            source.call(&[b"CLIENT", b"NO-TOUCH", b"ON"]).await?;
+        }
         Ok(source)
     }
 
@@ -112,7 +136,7 @@ impl Source {
             }
         }
         match self.call(&[b"INFO"]).await? {
-            Answer::Text(info) => self.info = String::from_utf8_lossy(&info).into_owned(),
+            Answer::Text(info) => self.info = Info(String::from_utf8_lossy(&info).into_owned()),
             Answer::Error(error) if error.starts_with("NOAUTH") => return refused("needs a login"),
             Answer::Error(error)
                 if error.starts_with("DENIED") || error.contains("max number of clients") =>
@@ -124,16 +148,54 @@ impl Source {
         Ok(())
     }
 
-    async fn check_has_all_keys(&mut self, one_node: bool) -> Result<(), CliError> {
-        let mode = self.mode().await?;
-        let text = if mode == "cluster" && !one_node {
-            "the source is a node of a Redis Cluster, and has only a part of the keys; import from each \
-             primary with --one-node"
-        } else if mode == "sentinel" {
-            "the source is a Sentinel, which has no keys; give the URL of its primary"
-        } else if info_field(&self.info, "loading") == Some("1") {
+    /// Asks other commands for what INFO has not told.
+    async fn complete_info(&mut self) -> Result<(), CliError> {
+        // Every user may send HELLO, and versions without HELLO have no users.
+        if self.info.mode().is_none()
+            && let Answer::List(fields) = self.call(&[b"HELLO", b"2"]).await?
+        {
+            let field = |wanted: &str| {
+                fields.chunks(2).find_map(|pair| match pair {
+                    [Answer::Text(name), Answer::Text(value)] if name == wanted => str::from_utf8(value).ok(),
+                    _ => None,
+                })
+            };
+            let version = if field("server") == Some("valkey") { "valkey_version" } else { "redis_version" };
+            for (in_hello, in_info) in [("mode", "redis_mode"), ("role", "role"), ("version", version)] {
+                if let Some(value) = field(in_hello) {
+                    self.info.add(in_info, value);
+                }
+            }
+        }
+        if self.info.mode().is_none() && matches!(self.call(&[b"CLUSTER", b"INFO"]).await?, Answer::Text(_)) {
+            self.info.add("redis_mode", "cluster");
+        }
+        // Only the reply of a replica has this form.
+        if (self.info.field("role").is_none() || self.info.hides_link())
+            && let Answer::List(role) = self.call(&[b"ROLE"]).await?
+            && let [_, _, _, Answer::Text(link), _] = &role[..]
+        {
+            self.info.add("master_link_status", if link == "connected" { "up" } else { "down" });
+        }
+        Ok(())
+    }
+
+    fn check_mode(&self, one_node: bool) -> Result<(), CliError> {
+        let text = match self.info.mode() {
+            Some("cluster") if !one_node => {
+                "the source is a node of a Redis Cluster, and has only a part of the keys; import from each \
+                 primary with --one-node"
+            }
+            Some("sentinel") => "the source is a Sentinel, which has no keys; give the URL of its primary",
+            _ => return Ok(()),
+        };
+        Err(CliError::new(REFUSED, text))
+    }
+
+    fn check_is_ready(&self) -> Result<(), CliError> {
+        let text = if self.info.field("loading") == Some("1") {
             "the source is loading its keys; repeat the import when it is ready"
-        } else if info_field(&self.info, "master_link_status") == Some("down") {
+        } else if self.info.field("master_link_status") == Some("down") {
             "the source is a replica without a link to its primary, so it may lack keys; wait for the link, \
              or import from a primary"
         } else {
@@ -142,27 +204,34 @@ impl Source {
         Err(CliError::new(REFUSED, text))
     }
 
-    async fn mode(&mut self) -> Result<Bytes, CliError> {
-        if let Some(mode) = info_field(&self.info, "redis_mode").or(info_field(&self.info, "server_mode")) {
-            return Ok(mode.to_owned().into());
+    async fn renew_info(&mut self) -> Result<(), CliError> {
+        let Some(before) = self.info.evicted_keys() else { return Ok(()) };
+        self.info = match self.call(&[b"INFO"]).await? {
+            Answer::Text(info) => Info(String::from_utf8_lossy(&info).into_owned()),
+            other => return Err(refusal("INFO", &other)),
+        };
+        self.info_at = now();
+        // After CONFIG RESETSTAT, the source counts from 0.
+        let after = self.info.evicted_keys().unwrap_or(before);
+        self.evicted_keys = self.evicted_keys.saturating_add(after.checked_sub(before).unwrap_or(after));
+        self.check_is_ready()
+    }
+
+    /// Called after the last key. Fails if the source may have lacked keys.
+    pub(super) async fn finish(&mut self) -> Result<(), CliError> {
+        if self.info.hides_link() && !self.has_shown_keys {
+            let text = "the source is a replica without keys, which may never have reached its primary; give its \
+                        user +info, or import from the primary";
+            return Err(CliError::new(REFUSED, text));
         }
-        // Every user may send HELLO, and versions without HELLO have no users.
-        if let Answer::List(fields) = self.call(&[b"HELLO", b"2"]).await?
-            && let Some([_, Answer::Text(mode)]) =
-                fields.chunks(2).find(|pair| pair[0] == Answer::Text("mode".into()))
-        {
-            return Ok(mode.clone());
-        }
-        let is_cluster = matches!(self.call(&[b"CLUSTER", b"INFO"]).await?, Answer::Text(_));
-        Ok(if is_cluster { "cluster" } else { "standalone" }.into())
+        self.renew_info().await
     }
 
     /// Returns the databases that may have keys.
     pub(super) async fn databases(&mut self) -> Result<Vec<u32>, CliError> {
         let mut databases = vec![0];
-        if self.info.contains("# Keyspace") {
-            let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse::<u32>().ok();
-            databases.extend(self.info.lines().filter_map(number).filter(|&database| database > 0));
+        if let Some(keyspace) = self.info.keyspace() {
+            databases.extend(keyspace.map(|(database, _)| database).filter(|&database| database > 0));
             return Ok(databases);
         }
         let ends = ["out of range", "invalid DB index", "in cluster mode"];
@@ -187,7 +256,9 @@ impl Source {
                 other => return Err(refusal(&format!("SELECT {database}"), &other)),
             }
         }
-        Ok(if let Answer::Int(keys) = self.call(&[b"DBSIZE"]).await? { keys.try_into().ok() } else { None })
+        let Answer::Int(keys) = self.call(&[b"DBSIZE"]).await? else { return Ok(None) };
+        self.has_shown_keys |= keys > 0;
+        Ok(keys.try_into().ok())
     }
 
     /// Returns the next cursor, and different names. A later page may have some of them again.
@@ -196,7 +267,11 @@ impl Source {
         cursor: &[u8],
         pattern: Option<&[u8]>,
     ) -> Result<(Bytes, Vec<Bytes>), CliError> {
-        let mut words: Vec<&[u8]> = vec![b"SCAN", cursor, b"COUNT", b"2000"];
+        if now() - self.info_at >= INFO_INTERVAL {
+            self.renew_info().await?;
+        }
+        let count = (self.info.batch_bytes() / LISTED_KEY_BYTES).min(PAGE_KEYS_MAX).to_string();
+        let mut words: Vec<&[u8]> = vec![b"SCAN", cursor, b"COUNT", count.as_bytes()];
         words.extend(pattern.into_iter().flat_map(|pattern| [b"MATCH", pattern]));
         let answer = self.call(&words).await?;
         if let Answer::List(page) = &answer
@@ -205,6 +280,7 @@ impl Source {
         {
             names.sort_unstable();
             names.dedup();
+            self.has_shown_keys |= !names.is_empty();
             return Ok((cursor.clone(), names));
         }
         Err(refusal("SCAN", &answer))
