@@ -288,6 +288,16 @@ fn a_program_ends_when_its_lock_is_lost() {
     holder.read_until("ended");
     assert_eq!(holder.end().0, Some(75));
 
+    // The loss also counts if the program ends before the next renewal.
+    let brief = ["lock", "db", "--owner", "job", "--ttl", "3600000", "--", "sh", "-c", script];
+    let mut holder = Running::start(quorate_command(&cluster, 1, &brief));
+    holder.read_until("up");
+    assert_eq!(stdout(&cluster, &["UNLOCK", "db", "OWNER", "job"]), "1\n");
+    signal(&holder.child, Signal::TERM);
+    holder.read_until("ended");
+    let (code, error) = holder.end();
+    assert!(code == Some(75) && error.contains("before the program ended (exit status: 3)"), "{error}");
+
     // `quorate` passes a signal on to the program, and returns the exit code of the program.
     let mut holder = Running::start(quorate_command(&cluster, 1, &words));
     holder.read_until("up");

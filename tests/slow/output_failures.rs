@@ -155,3 +155,11 @@ fn the_clients_ignore_an_ended_reader_and_report_a_lost_result() {
     poll("the subscriber", || (publisher.ask("PUBLISH news hello") == "1").then_some(()));
     assert_eq!(subscriber.exit_code(), Some(0));
 }
+
+#[test]
+fn settings_that_cannot_be_saved_are_an_error() {
+    for (output, code) in [(full_disk(), 1), (ended_reader(), 0)] {
+        let result = Command::new(binary()).arg("--print-config").stdout(output).output().expect("it runs");
+        assert_eq!(result.status.code(), Some(code), "{result:?}");
+    }
+}

@@ -69,8 +69,13 @@ pub(crate) async fn run(cluster: &mut Cluster, args: &LockArgs) -> Result<ExitCo
     let why = loop {
         tokio::select! {
             status = child.wait() => {
-                release(kept).await;
-                return status.map(exit_code).map_err(|error| CliError::internal(error.to_string()));
+                let was_lost = release(kept).await;
+                let status = status.map_err(|error| CliError::internal(error.to_string()))?;
+                if was_lost {
+                    let text = format!("lock {shown} was lost before the program ended ({status}); check its work");
+                    return Err(CliError::new(LOCK_LOST, text));
+                }
+                return Ok(exit_code(status));
             }
             why = kept.lost() => break why,
             signal = signals.next() => send_signal(&child, signal),
@@ -88,9 +93,14 @@ fn lost(name: &str, why: &str) -> CliError {
     CliError::new(LOCK_LOST, text)
 }
 
-/// Releases the lock. If this fails, the lock is released when its lease ends.
-async fn release(kept: KeptLock) {
-    let _ = timeout(SHUTDOWN_TIMEOUT, kept.unlock()).await;
+/// Releases the lock. If this fails, the lock is released when its lease ends. Returns true if it
+/// was lost before, which the next renewal would have shown.
+async fn release(kept: KeptLock) -> bool {
+    let is_known_lost = kept.is_lost();
+    match timeout(SHUTDOWN_TIMEOUT, kept.unlock()).await {
+        Ok(Ok(was_held)) => !was_held,
+        _ => is_known_lost,
+    }
 }
 
 /// Returns a unique owner name: host, process id and a random number.
