@@ -14,14 +14,18 @@ from nodes import PATIENCE, Cluster, ReplyError, clean_environment, poll
 
 HERE = Path(__file__).resolve().parent
 FLAGS = {"django": ["--store-max-memory=16m", "--store-eviction=lru", "--store-evict-databases=1"]}
+SHARDS = {"redisson3": 4}
 
 
 def programs(built):
-    class_path = os.pathsep.join(map(str, [HERE / "java", built / "classes", (built / "jars").read_text()]))
-    java = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", class_path]
+    def java(jars: str, *arguments: str) -> list[str]:
+        class_path = os.pathsep.join(map(str, [HERE / "java", built / "classes", (built / jars).read_text()]))
+        return ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", class_path, *arguments]
+
     return {
-        "redisson": [*java, "RedissonLocks"],
-        "spring": [*java, "SpringShop"],
+        "redisson": java("jars", "RedissonLocks"),
+        "redisson3": java("jars-redisson3", "-DlockWatchdogBatchSize=1", "RedissonLocks"),
+        "spring": java("jars", "SpringShop"),
         "redsync": [built / "redsync"],
         "rails": ["ruby", HERE / "rails_cache.rb"],
         "flask": [sys.executable, "-B", HERE / "flask_cache.py"],
@@ -84,7 +88,7 @@ def main():
     parser.add_argument("built", type=Path, help="the directory of the compiled programs")
     parser.add_argument("server")
     parser.add_argument("names", nargs="*", help="the programs to run; by default all")
-    parser.add_argument("--shards", type=int, default=1)
+    parser.add_argument("--shards", type=int)
     arguments = parser.parse_intermixed_args()
     commands = programs(arguments.built)
     if set(arguments.names) - set(commands):
@@ -93,7 +97,8 @@ def main():
         start = time.monotonic()
         # A starting JVM can keep a node from the processor.
         flags = ["--min-election-timeout=1s", *FLAGS.get(name, [])]
-        with contextlib.closing(Cluster(arguments.server, *flags, shards=arguments.shards)) as cluster:
+        shards = arguments.shards or SHARDS.get(name, 1)
+        with contextlib.closing(Cluster(arguments.server, *flags, shards=shards)) as cluster:
             repeats = run(commands[name], cluster)
         print(f"{name}: passed in {time.monotonic() - start:.0f} s; repeated calls: {repeats}", flush=True)
 

@@ -3,7 +3,7 @@
 
 use std::thread;
 
-use quorate_tests::support::Cluster;
+use quorate_tests::support::{Cluster, poll};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 
 /// Increments a number in two steps. Without the guarantees of scripts, other clients could change
@@ -105,4 +105,25 @@ fn a_script_is_refused_while_its_thread_cannot_start() {
     prlimit(pid, Resource::As, usual).expect("the limit can be restored");
     assert!(reply.starts_with("-BUSY the node cannot start its thread"), "{reply}");
     assert_eq!(client.ask("EVAL \"return 1\" 1 k"), "1");
+}
+
+#[test]
+fn the_node_warns_once_of_scripts_with_keys_in_several_shards() {
+    let mut cluster = Cluster::plan(1);
+    cluster.shards = 4;
+    cluster.spawn_all();
+    let mut client = cluster.resp_client(1);
+    for _ in 0..3 {
+        let reply =
+            client.ask(["EVAL", "return redis.call('del', unpack(KEYS))", "2", "{a}\n\x1b", "{b}"]).text();
+        assert!(reply.starts_with("-CROSSSLOT"), "{reply}");
+    }
+    // This causes a later line, which shows that the log is complete.
+    client.ask(["SET", "k", "v", "PXAT", "2000000000"]);
+    let log = poll("the last warning", || Some(cluster.log(1)).filter(|log| log.contains("lies in 1970")));
+    assert_eq!(
+        log.matches(r"got CROSSSLOT and did nothing; its first key is '{a}\n\x1b'.").count(),
+        1,
+        "{log}"
+    );
 }

@@ -39,7 +39,7 @@ use super::transaction::{LocalReplies, Transaction, TransactionStep, engine_requ
 use super::{acl_commands, local_commands};
 use crate::access::CommandName;
 use crate::cache::client_tracking::TrackedReply;
-use crate::scripts::{EvalRequest, ScriptClient, ScriptRequest, Ticket};
+use crate::scripts::{EvalRequest, ScriptClient, ScriptRequest, Ticket, warn_of_several_shards};
 use crate::task_queues::output_queue::Output;
 use crate::task_queues::script_step::{ScriptEnd, ScriptResult, ScriptStep};
 use long_delete::DeleteStep;
@@ -680,7 +680,10 @@ impl TextSession {
 
     fn script_response(&mut self, ScriptEnd { result, read_keys }: ScriptEnd) -> Option<Response> {
         let (reply, format) = match result {
-            ScriptResult::Reply(reply) => (reply, ReplyFormat::Plain),
+            ScriptResult::Reply(reply) => {
+                warn_of_several_shards(&reply, &self.script.as_ref()?.ticket);
+                (reply, ReplyFormat::Plain)
+            }
             ScriptResult::Encoded(bytes) => (Reply::Bulk(bytes), ReplyFormat::Encoded),
         };
         // This reply proves nothing about the keys that the script has read, or about those of its

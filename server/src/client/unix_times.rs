@@ -3,20 +3,18 @@
 //! Invariant: only the client's node warns, at most once a minute.
 
 use std::ops::RangeInclusive;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_engine::effect::RequestKind;
 use quorate_protocol::op::{ExpireAt, Expiry, FencedSet, GetEx, Moment, Op, Set, Start};
 
-use crate::os::clock;
+use crate::os::log_limit::OnceAMinute;
 
-const REPEAT_INTERVAL_US: u64 = 60_000_000;
 /// As milliseconds, these times lie in 1970. As seconds, they lie between 2001 and 2286.
 const LIKE_SECONDS: RangeInclusive<u64> = 1_000_000_000..=9_999_999_999;
 /// These times lie after the year 33,000, where a present time in a smaller unit ends up.
 const TOO_LATE: RangeInclusive<u64> = 1_000_000_000_000_000..=u64::MAX;
 
-static NEXT_WARNING_US: AtomicU64 = AtomicU64::new(0);
+static WARNING: OnceAMinute = OnceAMinute::new();
 
 pub(super) fn warn_of_wrong_unit(request: &RequestKind) {
     let (RequestKind::Op(op) | RequestKind::Exec(op, _)) = request else { return };
@@ -25,9 +23,7 @@ pub(super) fn warn_of_wrong_unit(request: &RequestKind) {
     else {
         return;
     };
-    let now = clock::mono();
-    let postpone = |next| (now >= next).then_some(now + REPEAT_INTERVAL_US);
-    if NEXT_WARNING_US.fetch_update(Ordering::Relaxed, Ordering::Relaxed, postpone).is_ok() {
+    if WARNING.is_due() {
         tracing::warn!("{} (this is logged at most once a minute)", warning(op, ms));
     }
 }

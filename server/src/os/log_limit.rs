@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use quorate_engine::effect;
@@ -55,6 +56,26 @@ impl Window {
         let lines_max = if self.lines > LINES_MAX { FLOOD_LINES_MAX } else { LINES_MAX };
         let next = Self { lines_max, last_us: self.last_us, ..Self::new(now, self.level) };
         std::mem::replace(self, next).omitted
+    }
+}
+
+/// The limit for advice that a program would cause with each of its requests. Nothing is counted.
+pub(crate) struct OnceAMinute {
+    next_us: AtomicU64,
+}
+
+impl OnceAMinute {
+    const INTERVAL_US: u64 = 60_000_000;
+
+    pub(crate) const fn new() -> Self {
+        Self { next_us: AtomicU64::new(0) }
+    }
+
+    /// Returns true if the caller may log its line now.
+    pub(crate) fn is_due(&self) -> bool {
+        let now = clock::mono();
+        let postpone = |next| (now >= next).then_some(now + Self::INTERVAL_US);
+        self.next_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, postpone).is_ok()
     }
 }
 

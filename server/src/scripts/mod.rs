@@ -26,6 +26,7 @@
 //! copy that contains them too. It gets the same time and the same random numbers again, because
 //! the names of these keys may depend on them.
 
+mod cross_shard;
 mod evaluation;
 mod interpreter;
 mod json;
@@ -47,6 +48,7 @@ mod ticket;
 mod values;
 mod work_limit;
 
+pub(crate) use cross_shard::warn_of_several_shards;
 pub(crate) use evaluation::ScriptClient;
 pub(crate) use request::{EvalRequest, ScriptRequest};
 pub use service::Scripts;

@@ -20,6 +20,7 @@ final class RedissonLocks {
         var holder = clients.get(0);
         var rival = clients.get(1);
         heldLocks(holder).forEach(RLock::lock);
+        long firstLeaseEndMillis = nowMillis() + holder.getConfig().getLockWatchdogTimeout();
 
         int[] rounds = Checks.acrossFailover(12, (thread, round) -> {
             var client = clients.get(thread % 2);
@@ -35,6 +36,7 @@ final class RedissonLocks {
         Checks.equal(count("shared", rival), Arrays.stream(rounds, 6, 9).sum());
 
         checkWatchdog(holder);
+        Checks.waitUntil(() -> nowMillis() > firstLeaseEndMillis + 2000);
         checkHeldLocks(holder, rival);
         checkEndOfLease(holder, rival);
         checkWakeUp(holder, rival);
@@ -43,6 +45,7 @@ final class RedissonLocks {
 
     private static RedissonClient connect(String address) {
         var config = new Config();
+        config.setLockWatchdogBatchSize(Integer.getInteger("lockWatchdogBatchSize", config.getLockWatchdogBatchSize()));
         config.useSingleServer().setAddress("redis://" + address);
         return Redisson.create(config);
     }
@@ -115,7 +118,11 @@ final class RedissonLocks {
     private static long deadlineMillis(RLock lock) {
         long left = lock.remainTimeToLive();
         Checks.equal(left > 0, true);
-        return System.nanoTime() / 1_000_000 + left;
+        return nowMillis() + left;
+    }
+
+    private static long nowMillis() {
+        return System.nanoTime() / 1_000_000;
     }
 
     private static void checkHeldLocks(RedissonClient holder, RedissonClient rival) {

@@ -11,11 +11,14 @@
   <groupId>quorate</groupId>
   <artifactId>packages</artifactId>
   <version>0</version>
+  <properties>
+    <redisson.version>4.8.0</redisson.version>
+  </properties>
   <dependencies>
     <dependency>
       <groupId>org.redisson</groupId>
       <artifactId>redisson</artifactId>
-      <version>4.8.0</version>
+      <version>${redisson.version}</version>
     </dependency>
     <dependency>
       <groupId>org.springframework.boot</groupId>
