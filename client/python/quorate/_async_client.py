@@ -29,7 +29,7 @@ from ._errors import Error, InDoubtError, RefusedError, UnavailableError, UsageE
 from ._hooks import Hook, publish_with_hooks
 from ._io.event_loop import LoopRuntime
 from ._io.runtime import Runtime
-from ._job_format import RESULT_HEADER, check_topic, job_id
+from ._job_format import RESULT_HEADER, check_topic, job_id, lifetime_header
 from ._job_handles import AsyncJobHandle
 from ._job_info import JobInfo, StoredState, job_info
 from ._jobs import Job
@@ -440,12 +440,11 @@ class AsyncClient:
         after `result_ttl`. It needs feature level 3.
         """
         check_topic(word(topic))
-        lifetime_ms = millis("result_ttl", positive_seconds("result_ttl", result_ttl))
         first_id = await self.publish(
             topic,
             body,
             json=json,
-            headers={**(headers or {}), RESULT_HEADER: lifetime_ms},
+            headers={**(headers or {}), RESULT_HEADER: lifetime_header(result_ttl)},
             id=id,
             unique=unique,
             key=key,

@@ -4,9 +4,10 @@ docs/coding/jobs.md describes it.
 """
 
 import json
+import math
 from typing import Any, NoReturn
 
-from ._arguments import word
+from ._arguments import Duration, millis, positive_seconds, word
 from ._errors import TooLargeError, UsageError
 from ._protocol.routing import prefix_beside, tag_of, topic_name
 
@@ -21,8 +22,14 @@ def _refuse_constant(name: str) -> NoReturn:
     raise ValueError(f"{name} is not allowed in JSON")
 
 
+def _finite_float(text: str) -> float:
+    if math.isinf(number := float(text)):
+        raise ValueError(f"the number {text:.40} is out of range; send it as a string")
+    return number
+
+
 _encoder = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
-_decoder = json.JSONDecoder(parse_constant=_refuse_constant)
+_decoder = json.JSONDecoder(parse_constant=_refuse_constant, parse_float=_finite_float)
 
 
 def to_json(value: object) -> bytes:
@@ -69,6 +76,12 @@ def check_topic(topic: bytes) -> None:
         raise UsageError("a topic with results needs a proper {tag}, or a name without braces")
     if len(key) > _KEY_BYTES_MAX:
         raise TooLargeError("TOOBIG the keys of the results would be too long; shorten the topic", "TOOBIG")
+
+
+def lifetime_header(result_ttl: Duration) -> int:
+    """A worker would take a longer number for invalid, and keep the result for only an hour."""
+    asked_ms = int(millis("result_ttl", positive_seconds("result_ttl", result_ttl)))
+    return min(asked_ms, int("9" * _LIFETIME_DIGITS_MAX))
 
 
 def lifetime_ms(headers: dict[str, bytes]) -> int:

@@ -329,8 +329,8 @@ export class Client {
   }
 
   /**
-   * Adds to the integer in a key, and returns the sum. A missing key counts as 0. For sums beyond
-   * 2^53, pass a `bigint`; the result then is one too.
+   * Adds to the integer in a key, and returns the sum. A missing key counts as 0. A sum beyond 2^53
+   * arrives as a `bigint`. If you expect that, pass a `bigint`; the result then is always one.
    */
   increment(key: Key, by?: number, options?: CallOptions): Promise<number>;
   /** Adds to the integer in a key, and returns the exact sum. A missing key counts as 0. */
@@ -338,7 +338,7 @@ export class Client {
   async increment(key: Key, by: number | bigint = 1, options: CallOptions = {}): Promise<number | bigint> {
     checkCall(options);
     const sum = (await this.#write(["INCRBY", word(key), word(by)], options)) as number | bigint;
-    return typeof by === "bigint" ? BigInt(sum) : Number(sum);
+    return typeof by === "bigint" ? BigInt(sum) : sum;
   }
 
   /** Lets a key expire after `ttl` milliseconds. Returns false if it does not exist. */
@@ -441,7 +441,7 @@ export class Client {
     checkCall(options);
     const words = ["HINCRBY", word(key), word(field), word(by)];
     const sum = (await this.#write(words, options)) as number | bigint;
-    return typeof by === "bigint" ? BigInt(sum) : Number(sum);
+    return typeof by === "bigint" ? BigInt(sum) : sum;
   }
 
   /**

@@ -4,10 +4,10 @@
 // - The keys are `BASE:result:ID` and `BASE:progress:ID`, with the first id of the job.
 // - A value is `json:` and JSON, or `bytes:` and bytes.
 
-import { isUtf8 } from "node:buffer";
 import { inspect, types } from "node:util";
 import { word } from "./arguments.js";
 import { UsageError } from "./errors.js";
+import { fromJson, toJson } from "./json.js";
 import type { Word } from "./protocol/frames.js";
 import { tagOf, topicName } from "./protocol/routing.js";
 
@@ -39,26 +39,6 @@ export function lifetimeOf(header: Buffer | undefined): string {
   return String((/^\d{1,15}$/.test(digits) && Number(digits)) || LIFETIME_MS);
 }
 
-export function toJson(value: unknown): string {
-  const json = JSON.stringify(value ?? null) as string | undefined;
-  if (json === undefined) throw new TypeError(`JSON cannot hold a ${typeof value}`);
-  // A replacer is slow, and each value that it refuses has left one of these marks.
-  return /null|\{\}/.test(json) ? JSON.stringify(value ?? null, refuseLoss) : json;
-}
-
-function refuseLoss(_: string, value: unknown): unknown {
-  if (typeof value === "number" && !Number.isFinite(value)) throw new TypeError(`JSON cannot hold ${value}`);
-  if (value instanceof Map || value instanceof Set || value instanceof Promise) {
-    throw new TypeError(`JSON cannot hold a ${value.constructor.name}`);
-  }
-  return value;
-}
-
-export function fromJson(bytes: Buffer): unknown {
-  if (!isUtf8(bytes)) throw new SyntaxError("the bytes are not UTF-8");
-  return JSON.parse(bytes.toString());
-}
-
 export function encodeValue(value: unknown): Word {
   if (!ArrayBuffer.isView(value)) return `json:${toJson(value)}`;
   return Buffer.concat([BYTES, word(value as Uint8Array) as Buffer]);
@@ -69,8 +49,9 @@ export function decodeValue(key: string, stored: Buffer): unknown {
   if (start === "bytes:") return stored.subarray(BYTES.length);
   try {
     if (start.startsWith("json:")) return fromJson(stored.subarray("json:".length));
-  } catch {
-    // The advice is below.
+  } catch (error) {
+    if (error instanceof RangeError)
+      throw new UsageError(`cannot read the key ${JSON.stringify(key)}: ${error.message}`);
   }
   throw new UsageError(`the key ${JSON.stringify(key)} has a value that no worker has written; delete it`);
 }

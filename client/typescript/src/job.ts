@@ -3,9 +3,9 @@
 import { millis, optionsCheck } from "./arguments.js";
 import { JobLostError, messageOf, UsageError } from "./errors.js";
 import { now } from "./io/time.js";
-import { fromJson } from "./job-format.js";
 import { JobLocks, LockCall } from "./job-locks.js";
 import { NO_LONGER_LEASED, writeProgress } from "./job-results.js";
+import { fromJson } from "./json.js";
 import { ENDED, Lease } from "./leases.js";
 import type { LockLease } from "./lock-table.js";
 import { type Delivery, extendWords, Message, type Row, type Source, textsOf } from "./messages.js";
@@ -107,7 +107,10 @@ export class Job<Body = unknown> extends Message {
     this.#lease = lease;
   }
 
-  /** The parsed body, in a worker with the option `json`. Nothing checks that it has this type. */
+  /**
+   * The parsed body, in a worker with the option `json`. Nothing checks that it has this type. An
+   * integer is a `bigint` if a `number` would change its digits.
+   */
   get data(): Body {
     if (this.#data === undefined) throw new UsageError("job.data needs a worker with the option json: true");
     return this.#data;

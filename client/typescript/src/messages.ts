@@ -3,7 +3,8 @@
 import { addOption, addTime, fenceWords, positiveMillis, text, word } from "./arguments.js";
 import { UsageError } from "./errors.js";
 import type { Transport } from "./io/transport.js";
-import { shorten, toJson } from "./job-format.js";
+import { shorten } from "./job-format.js";
+import { toJson } from "./json.js";
 import type { ConsumerOptions, NackOptions, PublishOptions, Value } from "./options.js";
 import type { RawReply, Word } from "./protocol/frames.js";
 import { Request } from "./protocol/request.js";

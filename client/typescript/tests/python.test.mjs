@@ -62,3 +62,19 @@ for (const [topic, database] of [
     assert.match(JSON.parse(stdout), /^TypeError: zu groß\n +at handle/);
   });
 }
+
+const CALLER_WITH_LARGE_INTEGERS = `
+for user in [1234567890123456789, 1234567890123456800, 2**53, 2**53 + 1, -(2**63), 10**21]:
+    job = q.submit(topic, {"user": user, "share": 0.1}, json=True)
+    assert job.result(60) == {"user": user, "share": 0.1}
+    assert q.get(f"user:{user}") == b"%d" % user`;
+
+nodeTest("a large integer from Python keeps its digits", async ({ q, url, name }) => {
+  const handle = ({ transaction, data }) => {
+    transaction.set(`user:${data.user}`, data.user);
+    return data;
+  };
+  q.worker(name, handle, { json: true }).run();
+  await run(...python(CALLER_WITH_LARGE_INTEGERS, url, name));
+  assert.equal(await q.get("user:1234567890123456789"), "1234567890123456789");
+});
