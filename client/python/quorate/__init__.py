@@ -36,7 +36,7 @@ from ._job_handles import AsyncJobHandle
 from ._job_info import JobGroupInfo, JobInfo
 from ._jobs import Job, Postpone, Reject, Retry
 from ._locks import AsyncLock
-from ._messages import Message
+from ._messages import Message, Published
 from ._observers import Member, Versioned, VersionedHash
 from ._schedules import Schedule
 from ._transaction import Transaction
@@ -74,6 +74,7 @@ __all__ = [
     "Name",
     "Postpone",
     "Publication",
+    "Published",
     "RefusedError",
     "Reject",
     "Retry",

@@ -25,7 +25,15 @@ from ._arguments import (
     word,
 )
 from ._core import Core
-from ._errors import Error, InDoubtError, RefusedError, UnavailableError, UsageError, needs_later_level
+from ._errors import (
+    Error,
+    InDoubtError,
+    RefusedError,
+    UnavailableError,
+    UsageError,
+    needs_later_level,
+    needs_level_4,
+)
 from ._hooks import Hook, publish_with_hooks
 from ._io.event_loop import LoopRuntime
 from ._io.runtime import Runtime
@@ -34,7 +42,7 @@ from ._job_handles import AsyncJobHandle
 from ._job_info import JobInfo, StoredState, job_info
 from ._jobs import Job
 from ._locks import AsyncLock
-from ._messages import ACK_IDS_MAX, Message, Source, ack_words, extend_words, nack_words
+from ._messages import ACK_IDS_MAX, Message, Published, Source, ack_words, extend_words, nack_words
 from ._observers import (
     WAIT_MAX,
     Member,
@@ -68,6 +76,9 @@ class AsyncClient:
 
     `timeout` limits each call, with all its retries. If a call has a `wait`, that is added.
 
+    With `strict`, a transaction or a job commits nothing if one of its commands fails. Without it,
+    the other commands take effect, as in Redis. It needs feature level 4.
+
     The client connects at its first call, to the nodes in their order, and changes to the next one
     when a node fails. Each write still takes effect once. A cancelled write may take effect.
 
@@ -84,9 +95,10 @@ class AsyncClient:
         ca_file: str | os.PathLike[str] | None = None,
         timeout: Duration = 30,
         database: int | None = None,
+        strict: bool = False,
     ) -> None:
         self._timeout = positive_seconds("timeout", timeout)
-        self._core = Core(url, ca_file, database, self._runtime)
+        self._core = Core(url, ca_file, database, self._runtime, strict)
 
     def __repr__(self) -> str:
         return f"<client of {self._core!r}>"
@@ -144,14 +156,19 @@ class AsyncClient:
     async def commit(self, transaction: Transaction) -> list[Any]:
         """Executes a transaction, and returns the reply to each command, as `call` does.
 
-        Nothing is done after `ConflictError`, `FencedError` or another `RefusedError`. If only a
-        command on a key fails, such as `increment` of a text, its reply is a `RefusedError`.
+        Nothing is done after `ConflictError`, `FencedError` or another `RefusedError`. If a command
+        on a key fails, such as `increment` of a text, a `strict` client raises `RefusedError`.
+        Without `strict`, the others take effect, and the reply to this one is a `RefusedError`.
         """
+        return await self._commit(transaction, strict=self._core.is_strict)
+
+    async def _commit(self, transaction: Transaction, *, strict: bool) -> list[Any]:
         if is_empty(transaction):
             return []
 
         async def send(commands: list[list[bytes]]) -> list[Any]:
-            return exec_replies(await self._send(exec_request(transaction, Resend.SESSION, commands)))
+            request = exec_request(transaction, Resend.SESSION, commands, strict=strict)
+            return exec_replies(await self._send(request), strict=strict)
 
         return await publish_with_hooks(self._core.hooks, transaction._commands, send)
 
@@ -391,12 +408,14 @@ class AsyncClient:
 
         - `json`: encodes the body as JSON. Otherwise it is text, bytes or a number.
         - `headers`: at most 32, with 8 KiB together. They need feature level 3.
-        - `id`: a further message with this id is dropped, by default for 2 minutes.
+        - `id`: a further message with this id is dropped, by default for 2 minutes, also if the
+          first one is done or removed. `publish_full` tells whether that has happened.
         - `unique`: only one message with this text waits for its first delivery.
         - `key`: messages with the same key are delivered in order, one at a time.
         - `priority`: from 0 to 9, by default 4. Higher ones come first.
         - `delay` or `at`: when the message becomes ready.
-        - `ttl`: it is dropped if no consumer gets it within this time.
+        - `ttl`: after this time it is dropped, unless a consumer has it. If it then fails or is
+          returned, it is dropped too. See `on_expiry` of `configure_topic`.
         - `fence`: raises `FencedError` unless this lock is still held.
         """
         single = Transaction().publish(
@@ -416,6 +435,46 @@ class AsyncClient:
         if hooks := self._core.hooks:
             return int((await publish_with_hooks(hooks, [words], self._write_each))[0])
         return int(await self._send(routing.request_for(words)))
+
+    async def publish_full(
+        self,
+        topic: Name,
+        body: Any,
+        *,
+        json: bool = False,
+        headers: Mapping[str, Value] | None = None,
+        id: Value | None = None,
+        unique: Value | None = None,
+        key: Value | None = None,
+        priority: int | None = None,
+        delay: Duration | None = None,
+        at: datetime | None = None,
+        ttl: Duration | None = None,
+        fence: Fence | None = None,
+    ) -> Published:
+        """Like `publish`, but also tells whether the message was a duplicate.
+
+        With `id` or `unique`, it needs feature level 4.
+        """
+        single = Transaction().publish(
+            topic,
+            body,
+            json=json,
+            headers=headers,
+            id=id,
+            unique=unique,
+            key=key,
+            priority=priority,
+            delay=delay,
+            at=at,
+            ttl=ttl,
+        )
+        is_full = id is not None or unique is not None
+        words = only_command(single) + fence_option(fence) + [b"FULL"] * is_full
+        (reply,) = await publish_with_hooks(self._core.hooks, [words], self._write_each)
+        if is_full:
+            return Published(id=reply["id"], duplicate=bool(reply["duplicate"]))
+        return Published(id=reply, duplicate=False)
 
     async def submit(
         self,
@@ -437,10 +496,11 @@ class AsyncClient:
         """Publishes a job whose result is kept, with the options of `publish`. Returns its handle.
 
         The handler returns a JSON value or bytes. This result commits with the job, and expires
-        after `result_ttl`. It needs feature level 3.
+        after `result_ttl`. It needs feature level 3. With `id` or `unique`, look at the handle's
+        `duplicate`.
         """
         check_topic(word(topic))
-        first_id = await self.publish(
+        single = Transaction().publish(
             topic,
             body,
             json=json,
@@ -452,9 +512,15 @@ class AsyncClient:
             delay=delay,
             at=at,
             ttl=ttl,
-            fence=fence,
         )
-        return self.job(topic, first_id)
+        is_full = id is not None or unique is not None
+        send = self._publish_full_if_known if is_full else self._write_each
+        words = only_command(single) + fence_option(fence)
+        (reply,) = await publish_with_hooks(self._core.hooks, [words], send)
+        duplicate = None if is_full else False
+        if isinstance(reply, dict):
+            reply, duplicate = reply["id"], bool(reply["duplicate"])
+        return AsyncJobHandle(self._core, self._timeout, word(topic), reply, duplicate)
 
     def job(self, topic: Name, id: int | str) -> AsyncJobHandle:
         """Returns the handle for an id from `submit` or `publish`. It sends nothing."""
@@ -475,9 +541,12 @@ class AsyncClient:
             if cursor == b"0":
                 return
 
-    async def remove_jobs(self, topic: Name, *ids: int | str) -> int:
-        """Removes jobs in any state, and returns their number. It needs feature level 3."""
-        return await self._change_jobs(b"QREMOVE", topic, ids)
+    async def remove_jobs(self, topic: Name, *ids: int | str, forget_id: bool = False) -> int:
+        """Removes jobs in any state, and returns their number. It needs feature level 3.
+
+        With `forget_id`, the option `id` of each can be used again at once. That needs level 4.
+        """
+        return await self._change_jobs(b"QREMOVE", topic, ids, *[b"FORGET"] * forget_id)
 
     async def retry_jobs(self, topic: Name, *ids: int | str) -> int:
         """Makes delayed and dead jobs ready, and returns their number. It needs feature level 3."""
@@ -499,7 +568,8 @@ class AsyncClient:
         transaction = Transaction()
         for body in _words("bodies", bodies):
             transaction.call("PUB", topic, body)
-        return await self.commit(transaction)
+        # The cluster checks each PUB beforehand, so STRICT would change nothing.
+        return await self._commit(transaction, strict=False)
 
     async def configure_topic(
         self,
@@ -514,6 +584,7 @@ class AsyncClient:
         lease: Duration | None = None,
         rate: tuple[int, Duration] | Literal[False] | None = None,
         max_leased: int | Literal[False] | None = None,
+        on_expiry: Literal["drop", "dead"] | None = None,
     ) -> None:
         """Changes the given settings of a topic, for all clients. A topic works without this call.
 
@@ -527,13 +598,17 @@ class AsyncClient:
         - `lease`: the default lease of `fetch` (30 s).
         - `rate`: with `(10, 60)`, each group gets at most 10 deliveries in any 60 s.
         - `max_leased`: each group has at most so many deliveries at a time.
+        - `on_expiry`: with `"dead"`, a message whose `ttl` is over becomes a dead letter. The
+          default is `"drop"`. It needs feature level 4.
 
-        The last two need feature level 3, and False switches them off.
+        `rate` and `max_leased` need feature level 3, and False switches them off.
         """
+        if on_expiry not in (None, "drop", "dead"):
+            raise UsageError(f"on_expiry must be 'drop' or 'dead', not {on_expiry!r}")
         words = option(b"MAXDELIVER", max_failures) + option(b"DLQ", dead_letters)
         words += option(b"MAXLEN", max_length) + option(b"KEYLIMIT", key_limit)
         words += time_option(b"DEDUP", "dedup", dedup) + time_option(b"LEASE", "lease", lease)
-        words += limit_option(b"MAXLEASED", max_leased) + rate_option(rate)
+        words += limit_option(b"MAXLEASED", max_leased) + rate_option(rate) + option(b"ONEXPIRY", on_expiry)
         if backoff is not None:
             # The cluster takes 0 for "not set", and a worker would then choose its own delays.
             delays = [millis("backoff", seconds("backoff", delay) or 0.001) for delay in backoff]
@@ -674,10 +749,20 @@ class AsyncClient:
     def _send_in_database_0(self, words: list[bytes]) -> Awaitable[Any]:
         return self._send(routing.request_for(words).in_database_0())
 
-    async def _change_jobs(self, command: bytes, topic: Name, ids: Iterable[int | str]) -> int:
+    async def _publish_full_if_known(self, commands: list[list[bytes]]) -> list[Any]:
+        """Sends one PUB with FULL or, below feature level 4, without it."""
+        (words,), until = commands, clock() + self._timeout
+        try:
+            return [await self._send(routing.request_for([*words, b"FULL"]))]
+        except RefusedError as error:
+            if not needs_level_4(error):
+                raise
+        return [await self._core.transport.send(routing.request_for(words), until - clock())]
+
+    async def _change_jobs(self, command: bytes, topic: Name, ids: Iterable[int | str], *flags: bytes) -> int:
         words = [word(job_id(id)) for id in ids]
         batches = (words[at : at + ACK_IDS_MAX] for at in range(0, len(words), ACK_IDS_MAX))
-        return sum(await self._write_each([[command, word(topic), *batch] for batch in batches]))
+        return sum(await self._write_each([[command, word(topic), *batch, *flags] for batch in batches]))
 
     async def _write_to_shards(self, words: list[bytes]) -> Any:
         """Sends a write as one request for each shard, because a session belongs to one."""

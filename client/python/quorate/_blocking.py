@@ -170,6 +170,14 @@ class JobHandle:
         """The topic to which the job was published."""
         return self._inner.topic
 
+    @property
+    def duplicate(self) -> bool | None:
+        """True if `submit` stored nothing because of `id` or `unique`: this is the earlier job.
+
+        It is None if that is unknown: for a handle from `job`, and below feature level 4.
+        """
+        return self._inner.duplicate
+
     result = _blocking(AsyncJobHandle.result)
     progress = _blocking(AsyncJobHandle.progress)
     state = _blocking(AsyncJobHandle.state)
@@ -249,8 +257,11 @@ class Client:
         ca_file: str | os.PathLike[str] | None = None,
         timeout: Duration = 30,
         database: int | None = None,
+        strict: bool = False,
     ) -> None:
-        self._inner: AsyncClient = _ThreadedClient(url, ca_file=ca_file, timeout=timeout, database=database)
+        self._inner: AsyncClient = _ThreadedClient(
+            url, ca_file=ca_file, timeout=timeout, database=database, strict=strict
+        )
 
     def __repr__(self) -> str:
         return repr(self._inner)
@@ -319,6 +330,7 @@ class Client:
     follow_members = _iterating(AsyncClient.follow_members)
 
     publish = _blocking(AsyncClient.publish)
+    publish_full = _blocking(AsyncClient.publish_full)
     publish_many = _blocking(AsyncClient.publish_many)
     submit = _adapted(AsyncClient.submit, _submitted)
     job = _adapted(AsyncClient.job, JobHandle)
@@ -347,6 +359,7 @@ def connect(
     ca_file: str | os.PathLike[str] | None = None,
     timeout: Duration = 30,
     database: int | None = None,
+    strict: bool = False,
 ) -> Client:
     """Returns a blocking client that is connected and logged in.
 
@@ -359,7 +372,10 @@ def connect(
 
     `timeout` limits each call, with all its retries. If a call has a `wait`, that is added.
 
+    With `strict`, a transaction or a job commits nothing if one of its commands fails. Without it,
+    the other commands take effect, as in Redis. It needs feature level 4.
+
     The client tries the nodes in their order, and changes to the next one when a node fails. Each
     write still takes effect once.
     """
-    return Client(url, ca_file=ca_file, timeout=timeout, database=database).__enter__()
+    return Client(url, ca_file=ca_file, timeout=timeout, database=database, strict=strict).__enter__()

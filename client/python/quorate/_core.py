@@ -32,7 +32,11 @@ class Core:
         ca_file: str | os.PathLike[str] | None,
         database: int | None,
         runtime: Callable[[Dialer], Runtime],
+        strict: bool,
     ) -> None:
+        if not isinstance(strict, bool):
+            raise TypeError(f"strict must be True or False, not {strict!r}")
+        self.is_strict = strict
         if url is None:
             self._url = parse_url(os.environ.get("QUORATE_URL") or _DEFAULT_URL, "QUORATE_URL")
         elif isinstance(url, str):

@@ -89,14 +89,20 @@ _TYPES: dict[str, type[RefusedError]] = {
     "DEADLOCK": DeadlockError,
 }
 _NO_ROOM = re.compile(r"\(PUB\): (the topic|this shard) (holds|stores|has) |keys of this shard would exceed")
+# A cause that begins with a code is a failed command of a strict transaction, whose size is fine.
 _TOO_LARGE = re.compile(
-    r"[\w ]+ bytes exceeds the limit|a transaction can have at most|a message has at most \d+ headers"
+    r"(?!ERR |TOOBIG )[\w ]+ bytes exceeds the limit"
+    r"|a transaction can have at most|a message has at most \d+ headers"
 )
 _OF_LEVEL_3 = re.compile(
     r"unknown command 'Q(GET|REMOVE|RETRY|PAUSE|RESUME)'"
     r"|unknown command 'H(GET|GETALL|GETV|SET|DEL|INCRBY)'"
     r"|unknown option '(HEADER'.*usage: PUB|REASON'.*usage: NACK|CURSOR'.*usage: PEEK)"
     r"|unknown option '(RATE|MAXLEASED)'.*usage: QSET"
+)
+_OF_LEVEL_4 = re.compile(
+    r"unknown command 'STRICT'|'FORGET' is not a message id"
+    r"|unknown option '(FULL'.*usage: PUB|ONEXPIRY'.*usage: QSET)"
 )
 
 
@@ -115,6 +121,10 @@ def may_be_too_new(error: Error | None) -> bool:
     return isinstance(error, RefusedError) and error.code == "ERR"
 
 
+def needs_level_4(error: RefusedError) -> bool:
+    return "needs feature level 4" in str(error)
+
+
 def needs_later_level(error: Error | None) -> bool:
     return isinstance(error, RefusedError) and "needs feature level" in str(error)
 
@@ -130,7 +140,8 @@ def refusal(code: str, text: str) -> RefusedError:
             kind = FencedError
         elif _TOO_LARGE.match(cause):
             kind = TooLargeError
-    if _OF_LEVEL_3.search(text):
-        # An older node cannot know that.
-        text = f"{text.rstrip()}; this call needs feature level 3, so upgrade the cluster"
+    for level, unknown in ((3, _OF_LEVEL_3), (4, _OF_LEVEL_4)):
+        if unknown.search(text):
+            # An older node cannot know that.
+            text = f"{text.rstrip()}; this call needs feature level {level}, so upgrade the cluster"
     return kind(f"{code} {text}", code)

@@ -11,6 +11,8 @@ from ._arguments import Value, header_options, shown
 from ._errors import RefusedError, TooLargeError, needs_later_level
 from ._jobs import Job
 
+_WORDS_OF_OPTION = {b"HEADER": 3, b"FENCE": 3, b"FULL": 1}
+
 
 @dataclass(kw_only=True)
 class Publication:
@@ -88,7 +90,7 @@ async def publish_with_hooks(
                 raise
             replies = await send(required)
         for at, (_, message) in parsed.items():
-            message.id = replies[at]
+            message.id = replies[at]["id"] if isinstance(replies[at], dict) else replies[at]
     return replies
 
 
@@ -101,7 +103,7 @@ def _parse(words: list[bytes]) -> tuple[list[bytes], Publication]:
     rest, message, at = words[:3], Publication(topic=words[1], body=words[2], headers={}), 3
     while at < len(words):
         name = words[at].upper()
-        option = words[at : at + (3 if name in (b"HEADER", b"FENCE") else 2)]
+        option = words[at : at + _WORDS_OF_OPTION.get(name, 2)]
         if name == b"HEADER" and len(option) == 3:
             message.headers[shown(option[1])] = option[2]
         else:

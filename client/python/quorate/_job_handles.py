@@ -32,11 +32,14 @@ log = logging.getLogger("quorate")
 class AsyncJobHandle:
     """A job as its caller sees it, from `AsyncClient.submit` or `AsyncClient.job`."""
 
-    def __init__(self, core: Core, timeout: float, topic: bytes, id: int) -> None:
+    def __init__(
+        self, core: Core, timeout: float, topic: bytes, id: int, duplicate: bool | None = None
+    ) -> None:
         self._core = core
         self._timeout = timeout
         self._topic = topic
         self._id = id
+        self._duplicate = duplicate
 
     def __repr__(self) -> str:
         return f"<{self._label()}>"
@@ -50,6 +53,14 @@ class AsyncJobHandle:
     def topic(self) -> bytes:
         """The topic to which the job was published."""
         return self._topic
+
+    @property
+    def duplicate(self) -> bool | None:
+        """True if `submit` stored nothing because of `id` or `unique`: this is the earlier job.
+
+        It is None if that is unknown: for a handle from `job`, and below feature level 4.
+        """
+        return self._duplicate
 
     async def result(self, timeout: Duration | None = None) -> Any:
         """Waits for the value that the handler has returned, also through retries and outages.
@@ -90,9 +101,12 @@ class AsyncJobHandle:
         row = await self._send([b"QGET", self._topic, word(self._id)])
         return job_info(row) if row else None
 
-    async def cancel(self) -> bool:
-        """Removes the job, so that no handler can commit it. Returns False if it is not there."""
-        return bool(await self._send([b"QREMOVE", self._topic, word(self._id)]))
+    async def cancel(self, *, forget_id: bool = False) -> bool:
+        """Removes the job, so that no handler can commit it. Returns False if it is not there.
+
+        With `forget_id`, its option `id` can be used again at once. That needs feature level 4.
+        """
+        return bool(await self._send([b"QREMOVE", self._topic, word(self._id), *[b"FORGET"] * forget_id]))
 
     async def retry(self) -> bool:
         """Makes a delayed job or a dead letter ready now. Returns False for any other job."""

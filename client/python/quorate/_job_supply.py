@@ -23,6 +23,7 @@ from ._io.runtime import Bell
 from ._jobs import Job, JobLease
 from ._leases import LeaseKeeper
 from ._messages import ACK_IDS_MAX, Message, Source, ack_words, nack_words
+from ._nacks import Nack
 from ._protocol.ports import clock
 from ._protocol.request import Request, Resend
 
@@ -105,6 +106,7 @@ class JobSupply:
         self._ready_bytes -= len(message.body)
         lease = JobLease(self._keeper, [], self._lease, received_at)
         lease.delivery, lease.row = message, row if isinstance(row, dict) else None
+        lease.received_at = received_at
         job = Job(message.topic, message.group, message.id, message.attempt, message.body, lease)
         self._running[lease] = job, clock()
         self._keeper.keep(lease)
@@ -116,7 +118,7 @@ class JobSupply:
     def has(self, job: Job) -> bool:
         return job._lease in self._running
 
-    def finish(self, job: Job, nack: list[bytes] | None = None, *, ack: bool = False) -> None:
+    def finish(self, job: Job, nack: Nack | None = None, *, ack: bool = False) -> None:
         """Ends a job with an ACK, with a NACK, or with nothing because it is committed."""
         entry = self._running.pop(job._lease, None)
         if entry is None:
@@ -125,7 +127,7 @@ class JobSupply:
         if (now := clock()) - entry[1] < _QUICK_JOB:
             self._finished_at.append(now)
         if nack:
-            self._answer(nack)
+            self._return(job._lease.delivery, job._lease.row, job._lease.received_at, nack)
         elif ack:
             delivery = job._lease.delivery
             self._acks.append(delivery if len(job.body) < _SMALL_BODY else replace(delivery, body=b""))
@@ -146,7 +148,7 @@ class JobSupply:
         """Gives all jobs back, without a failure. Their handlers can no longer commit."""
         self.stop()
         for job, _ in list(self._running.values()):
-            self.finish(job, nack_words(job._lease.delivery, keep=True))
+            self.finish(job, Nack(keep=True))
         if self._fetch:
             self._transport.abandon(self._fetch)
         self._transport.runtime.drop_alarm(self._alarm)
@@ -254,8 +256,12 @@ class JobSupply:
 
     def _return_unstarted(self) -> None:
         ready, self._ready, self._ready_bytes = self._ready, deque(), 0
-        for row, _ in ready:
-            self._answer(nack_words(self._source.message(row), keep=True))
+        for row, received_at in ready:
+            self._return(self._source.message(row), row, received_at, Nack(keep=True))
+
+    def _return(self, delivery: Message, row: Any, received_at: float, nack: Nack) -> None:
+        self._answer(nack.words(delivery))
+        nack.warn_of_drop(delivery, row, clock() - received_at)
 
     def _send_acks(self) -> None:
         """Only one ACK is on its way. The jobs that end meanwhile form the next batch."""

@@ -31,6 +31,7 @@ class JobLease(Lease):
     """A later one replaces it if the job comes to this worker again while it still runs."""
     row: Any = None
     """The map of FETCH FULL, or None below feature level 3."""
+    received_at: float
     countdown: Countdown | None = None
     runner: Runner
     data: Any = _NOT_PARSED

@@ -24,6 +24,16 @@ class Message:
     body: bytes
 
 
+@dataclass(frozen=True, kw_only=True)
+class Published:
+    """What a publication has done."""
+
+    id: int
+    """The id of the message. For a duplicate, it is that of the earlier message."""
+    duplicate: bool
+    """True if nothing was stored, because of `id` or `unique`."""
+
+
 def _receipt(message: Message) -> bytes:
     return b"%d@%d" % (message.id, message.attempt)
 

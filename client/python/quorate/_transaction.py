@@ -13,7 +13,9 @@ from ._protocol.routing import name_in
 
 
 class Transaction:
-    """Commands that take effect at one moment, all or none. Pass it to `commit` of a client.
+    """Commands that take effect at one moment. Pass it to `commit` of a client.
+
+    If a command on a key fails, a `strict` client commits nothing, and any other client the rest.
 
     Each method returns the transaction, so calls can be chained. In a cluster with several shards,
     all names need the same `{tag}`.
@@ -48,7 +50,7 @@ class Transaction:
         return self.call("DEL", key, *keys)
 
     def increment(self, key: Name, by: int = 1) -> "Transaction":
-        """Adds to the number in a key. If it holds no number, the other commands still commit."""
+        """Adds to the number in a key. The command fails if that is no integer."""
         return self.call("INCRBY", key, by)
 
     def set_fields(self, key: Name, fields: Mapping[AnyStr, Value]) -> "Transaction":
@@ -64,7 +66,7 @@ class Transaction:
         return self.call("HDEL", key, *fields) if fields else self
 
     def increment_field(self, key: Name, field: Name, by: int = 1) -> "Transaction":
-        """Adds to the number in a field. If it holds no number, the other commands still commit."""
+        """Adds to the number in a field. The command fails if that is no integer."""
         return self.call("HINCRBY", key, field, by)
 
     def publish(
@@ -93,9 +95,9 @@ class Transaction:
             options += header_options(headers)
         return self.call("PUB", topic, to_json(body) if json else body, *options)
 
-    def remove_jobs(self, topic: Name, *ids: int | str) -> "Transaction":
-        """Removes jobs in any state. Without ids, it adds no command."""
-        return self.call("QREMOVE", topic, *map(job_id, ids)) if ids else self
+    def remove_jobs(self, topic: Name, *ids: int | str, forget_id: bool = False) -> "Transaction":
+        """Removes jobs, as the client's `remove_jobs` does. Without ids, it adds no command."""
+        return self.call("QREMOVE", topic, *map(job_id, ids), *[b"FORGET"] * forget_id) if ids else self
 
     def retry_jobs(self, topic: Name, *ids: int | str) -> "Transaction":
         """Makes delayed jobs and dead letters ready. Without ids, it adds no command."""
@@ -128,17 +130,24 @@ def switch_to_database_0(transaction: Transaction, database: int) -> list[list[b
 
 
 def exec_request(
-    transaction: Transaction, resend: Resend, commands: list[list[bytes]] | None = None
+    transaction: Transaction,
+    resend: Resend,
+    commands: list[list[bytes]] | None = None,
+    *,
+    strict: bool = False,
 ) -> Request:
     """`commands` replace those of the transaction."""
     watched, commands = transaction._watched, commands or transaction._commands
     words = [b"EXEC", b"%d" % (len(watched) // 2), *watched]
     for command in commands:
         words += (b"%d" % len(command), *command)
+    if strict:
+        # STRICT comes last, so that the commands keep their numbers in an error.
+        words += (b"1", b"STRICT")
     return Request(words, resend, watched[0] if watched else next(filter(None, map(name_in, commands)), b""))
 
 
-def exec_replies(reply: list[Any] | None) -> list[Any]:
+def exec_replies(reply: list[Any] | None, *, strict: bool) -> list[Any]:
     if reply is None:
         raise ConflictError("nothing was done: a watched key has changed", "CONFLICT")
-    return reply
+    return reply[:-1] if strict else reply

@@ -23,6 +23,7 @@ from ._errors import (
     TooLargeError,
     UsageError,
     lacks_room,
+    needs_level_4,
 )
 from ._hooks import handle_with_hooks, publish_with_hooks
 from ._job_context import current_job, in_context
@@ -31,7 +32,8 @@ from ._job_supply import JobSupply
 from ._job_values import handle_with_values, store_progress
 from ._jobs import Job, JobLease, Postpone, Reject, Retry
 from ._locks import AsyncLock
-from ._messages import Source, ack_words, nack_words
+from ._messages import Source, ack_words
+from ._nacks import Nack
 from ._protocol.ports import clock
 from ._protocol.request import Request, Resend
 from ._protocol.routing import shard_of, tag_of, topic_name
@@ -60,8 +62,10 @@ def _label(job: Job) -> str:
     return f"job {job.id} of {shown(job.topic)!r}"
 
 
-def _nack(job: Job, reason: str, *, delay: Duration | None = None, dead: bool = False) -> list[bytes]:
-    return nack_words(job._lease.delivery, delay=delay, dead=dead, reason=reason if job._lease.row else None)
+def _nack(
+    job: Job, reason: str, *, delay: Duration | None = None, dead: bool = False, backoff: float = 0
+) -> Nack:
+    return Nack(delay=delay, dead=dead, reason=reason if job._lease.row else None, backoff=backoff)
 
 
 class AsyncWorker:
@@ -342,7 +346,7 @@ class _Run:
             self._finish(job, await self._failure(job, reason))
             self.bell.ring()
 
-    def _finish(self, job: Job, nack: list[bytes] | None, ack: bool = False) -> None:
+    def _finish(self, job: Job, nack: Nack | None, ack: bool = False) -> None:
         with self.runtime.mutex:
             self._supply.finish(job, nack, ack=ack)
             if self._locks:
@@ -462,13 +466,13 @@ class _Run:
             if not needs_ack and self._supply.has(job):
                 nack = await self._commit(job)
         except WrongHandlerError as error:
-            nack = nack_words(job._lease.delivery, keep=True)
+            nack = Nack(keep=True)
             self._error = self._error or UsageError(*error.args)
             self.bell.ring()
         except _OverrunError:
             pass
         except Postpone as postpone:
-            nack = nack_words(job._lease.delivery, delay=postpone.delay, keep=True)
+            nack = Nack(delay=postpone.delay, keep=True)
         except Retry as retry:
             nack = _nack(job, reason_of(retry.__cause__ or retry), delay=retry.delay)
         except Reject as reject:
@@ -480,7 +484,7 @@ class _Run:
         except (Exception, asyncio.CancelledError) as error:
             # A handler also gets CancelledError if it awaits a task that was cancelled.
             if isinstance(error, asyncio.CancelledError) and self._supply.is_stopping:
-                nack = nack_words(job._lease.delivery, keep=True)
+                nack = Nack(keep=True)
                 raise
             nack = await self._answer_to(error, job)
         except BaseException as error:
@@ -490,10 +494,10 @@ class _Run:
             if place in self._places:
                 self._finish(job, nack, needs_ack)
 
-    async def _answer_to(self, error: BaseException, job: Job) -> list[bytes]:
+    async def _answer_to(self, error: BaseException, job: Job) -> Nack:
         if await self._comes_from_locks(error, job):
             log.warning("%s will run again: %s", _label(job), error)
-            return nack_words(job._lease.delivery, delay=random.SystemRandom().uniform(1, 1.25), keep=True)
+            return Nack(delay=random.SystemRandom().uniform(1, 1.25), keep=True)
         log.error("%s failed in attempt %d", _label(job), job.attempt, exc_info=error)
         return await self._failure(job, reason_of(error))
 
@@ -511,25 +515,27 @@ class _Run:
                     return True
         return False
 
-    async def _commit(self, job: Job) -> list[bytes] | None:
+    async def _commit(self, job: Job) -> Nack | None:
         """Returns the NACK to send, if any. It changes nothing if the commit has taken effect."""
         # The ACK aborts a repetition, so this needs no session.
         delivery, result, requests = job._lease.delivery, job._lease.result, []
+        strict = self._worker._core.is_strict
 
         async def send(commands: list[list[bytes]]) -> list[Any]:
-            requests.append(exec_request(job.transaction, Resend.REPEAT, commands))
-            return exec_replies(await self._transport.send(requests[-1], self._timeout))
+            requests.append(exec_request(job.transaction, Resend.REPEAT, commands, strict=strict))
+            return exec_replies(await self._transport.send(requests[-1], self._timeout), strict=strict)
 
         storing = [*switch_to_database_0(job.transaction, self._transport.database), result] if result else []
         commands = [*job.transaction._commands, *storing, ack_words([delivery])]
         try:
             replies = await publish_with_hooks(self._worker._core.hooks, commands, send, job._lease.context)
         except ConflictError:
-            return nack_words(job._lease.delivery, keep=True)
+            return Nack(keep=True)
         except RefusedError as error:
-            if lacks_room(error):
+            # Neither is the fault of the job, so it must not become a dead letter.
+            if lacks_room(error) or (strict and needs_level_4(error)):
                 log.warning("%s will run again: %s", _label(job), error)
-                return nack_words(job._lease.delivery, delay=1, keep=True)
+                return Nack(delay=1, keep=True)
             if result and isinstance(error, TooLargeError):
                 raise Reject(f"the result and the job's transaction are too large: {error}") from None
             if "(ACK): the delivery" not in str(error):
@@ -545,20 +551,21 @@ class _Run:
             if not requests:
                 raise  # It comes from a hook, and would come in each attempt.
             log.warning("%s may run again: %s", _label(job), error)
-            return nack_words(job._lease.delivery, keep=True)
+            return Nack(keep=True)
         for reply in replies:
             if isinstance(reply, RefusedError):
-                log.error("%s is committed, but one command failed: %s", _label(job), reply)
+                advice = "connect with strict=True, so that such a job commits nothing and fails"
+                log.error("%s is committed, but one command failed: %s; %s", _label(job), reply, advice)
         return None
 
-    async def _failure(self, job: Job, reason: str) -> list[bytes]:
+    async def _failure(self, job: Job, reason: str) -> Nack:
         """Returns a NACK with the topic's backoff or, if it has none, with a doubling delay."""
         try:
             info = await self._transport.send(Request([b"QINFO", job.topic], Resend.READ), self._timeout)
         except Error:
             info = None
-        if info and info["backoff"]:
-            return _nack(job, reason)
         failures = job.failures if job._lease.row else job.attempt - 1
+        if info and (backoff_ms := info["backoff"]):
+            return _nack(job, reason, backoff=backoff_ms[min(failures, len(backoff_ms) - 1)] / 1000)
         delay = 2 ** min(failures, 10) * random.SystemRandom().uniform(1, 1.25)
         return _nack(job, reason, delay=min(delay, _BACKOFF_MAX))

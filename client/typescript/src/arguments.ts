@@ -33,6 +33,11 @@ export function text(what: string, value: string): string {
   return value;
 }
 
+export function flag(what: string, value = false): boolean {
+  if (typeof value !== "boolean") throw new TypeError(`${what} must be true or false, not ${kindOf(value)}`);
+  return value;
+}
+
 export function checkFunction(what: string, value: unknown): void {
   if (typeof value !== "function") throw new TypeError(`${what} must be a function, not ${kindOf(value)}`);
   // A call would return at once without running it, and its work would count as done.

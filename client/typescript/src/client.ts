@@ -8,6 +8,7 @@ import {
   count,
   duration,
   fenceWords,
+  flag,
   idWords,
   millis,
   optionsCheck,
@@ -16,7 +17,7 @@ import {
   word,
   wordsOf,
 } from "./arguments.js";
-import { explainLevel, hasCode, InDoubtError, messageOf, UsageError } from "./errors.js";
+import { explainLevel, hasCode, InDoubtError, messageOf, needsLevel4, UsageError } from "./errors.js";
 import { Fills } from "./fills.js";
 import { type Hook, Hooks } from "./hooks.js";
 import { SocketHost } from "./io/sockets.js";
@@ -35,11 +36,15 @@ import {
   countHeaders,
   type Delivery,
   extendWords,
+  mayBeDuplicate,
   type Message,
   MESSAGE_OPTIONS,
   nackWords,
+  type Published,
+  published,
   publishWords,
   receipt,
+  removalFlags,
   Source,
 } from "./messages.js";
 import {
@@ -70,6 +75,7 @@ import type {
   NackOptions,
   PublishOptions,
   ReadOptions,
+  RemoveOptions,
   SetOptions,
   SubmitOptions,
   TopicOptions,
@@ -85,7 +91,10 @@ import { listSchedules, removeSchedule, type Schedule } from "./schedules.js";
 import { entryWords, execReplies, keyWords, Transaction } from "./transaction.js";
 import { type Handler, Worker } from "./worker.js";
 
-const CLIENT = ["ca", "caFile", "database", "timeout", "onWarning"] as const;
+/** When a PUB gets the option FULL, which a cluster knows from feature level 4 on. */
+type Full = "always" | "if known" | "never";
+
+const CLIENT = ["ca", "caFile", "database", "strict", "timeout", "onWarning"] as const;
 const checkClient = optionsCheck<ClientOptions>(...CLIENT);
 const checkConnect = optionsCheck<ClientOptions & CallOptions>(...CLIENT, "signal");
 const checkCall = optionsCheck<CallOptions>(...CALL);
@@ -106,6 +115,7 @@ const checkJoin = optionsCheck<JoinOptions>("ttl", ...CALL);
 const checkPublish = optionsCheck<PublishOptions>(...MESSAGE_OPTIONS, "fence", ...CALL);
 const checkSubmit = optionsCheck<SubmitOptions>(...MESSAGE_OPTIONS, "resultTtl", "fence", ...CALL);
 const checkJobs = optionsCheck<JobsOptions>("state", "group", "maxBody", ...CALL);
+const checkRemove = optionsCheck<RemoveOptions>("forgetId", ...CALL);
 const checkGroup = optionsCheck<GroupOptions>("group", ...CALL);
 const checkTopic = optionsCheck<TopicOptions>(
   "maxFailures",
@@ -117,6 +127,7 @@ const checkTopic = optionsCheck<TopicOptions>(
   "lease",
   "rate",
   "maxLeased",
+  "onExpiry",
   ...CALL,
 );
 const checkFetch = optionsCheck<FetchOptions>("count", "wait", "group", "lease", "detached", ...CALL);
@@ -159,6 +170,7 @@ export class Client {
   readonly #fills: Fills;
   readonly #workers = new Set<Worker<unknown>>();
   readonly #hooks = new Hooks();
+  readonly #isStrict: boolean;
   #closing: Promise<void> | undefined;
 
   /** Creates a client that connects at its first call. The function `connect` describes `url`. */
@@ -167,6 +179,7 @@ export class Client {
     checkClient(options);
     const { ca, database = parsed.database, timeout = 30_000, onWarning = warnOnConsole } = options;
     checkFunction("onWarning", onWarning);
+    this.#isStrict = flag("strict", options.strict);
     if (!Number.isInteger(database) || database < 0 || database >= DATABASES) {
       throw new UsageError("database must be an integer from 0 to 15");
     }
@@ -221,8 +234,9 @@ export class Client {
   /**
    * Executes a transaction, and returns the reply to each command.
    *
-   * Nothing is done after `ConflictError`, `FencedError` or another `RefusedError`. If only a
-   * command on a key fails, such as `increment` of a text, its reply is a `RefusedError`.
+   * Nothing is done after `ConflictError`, `FencedError` or another `RefusedError`. If a command on
+   * a key fails, such as `increment` of a text, a `strict` client throws `RefusedError`. Without
+   * `strict`, the others take effect, and the reply to this one is a `RefusedError`.
    */
   async commit<Binary extends boolean = false>(
     transaction: Transaction,
@@ -232,10 +246,7 @@ export class Client {
     if (!(transaction instanceof Transaction)) throw new TypeError("commit needs a Transaction");
     if (transaction.belongsToJob)
       throw new UsageError("the worker commits job.transaction when the handler returns");
-    if (transaction.isEmpty) return [];
-    const replies = await this.#hooks.around(transaction.publications, async (rewrite) =>
-      execReplies(await this.#send(transaction.request("session", undefined, rewrite), options)),
-    );
+    const replies = await this.#commit(transaction, this.#isStrict, options);
     return replies.map((reply) => decoded(reply, options.binary));
   }
 
@@ -566,6 +577,21 @@ export class Client {
     )) as number;
   }
 
+  /** Like `publish` with `json`, but it also tells whether the message was a duplicate. */
+  publishFull<Body>(topic: string, body: Body, options: PublishOptions & { json: true }): Promise<Published>;
+  /**
+   * Like `publish`, but it also tells whether the message was a duplicate. With `id` or `unique`,
+   * it needs feature level 4.
+   */
+  publishFull(topic: string, body: Value, options?: PublishOptions): Promise<Published>;
+  async publishFull(topic: string, body: unknown, options: PublishOptions = {}): Promise<Published> {
+    checkPublish(options);
+    const words = publishWords(topic, body, options);
+    const full = mayBeDuplicate(options) ? "always" : "never";
+    const { id, duplicate } = published(await this.#publish(words, countHeaders(options), options, full));
+    return { id, duplicate: duplicate ?? false };
+  }
+
   /** Like `publish` with `json`, but the worker stores what its handler returns. */
   submit<Result = unknown, Progress = unknown>(
     topic: string,
@@ -586,10 +612,10 @@ export class Client {
     // A handler may pass on the headers of its own job.
     const isGiven = options.headers?.[RESULT_HEADER] !== undefined;
     if (!isGiven) words.push("HEADER", RESULT_HEADER, String(lifetime));
-    return this.job(
-      topic,
-      (await this.#publish(words, countHeaders(options) + Number(!isGiven), options)) as number,
-    );
+    const headers = countHeaders(options) + Number(!isGiven);
+    const full = mayBeDuplicate(options) ? "if known" : "never";
+    const { id, duplicate } = published(await this.#publish(words, headers, options, full));
+    return new JobHandle(this.#transport, topic, id, full === "never" ? false : duplicate);
   }
 
   /** Returns the handle for the id from `submit` or `publish`. It sends nothing. */
@@ -614,13 +640,19 @@ export class Client {
   }
 
   /** Removes jobs in any state, and returns their number. A running handler cannot commit. */
-  removeJobs(topic: string, ids: JobId | Iterable<JobId>, options: CallOptions = {}): Promise<number> {
-    return this.#changeJobs("QREMOVE", topic, ids, options);
+  async removeJobs(
+    topic: string,
+    ids: JobId | Iterable<JobId>,
+    options: RemoveOptions = {},
+  ): Promise<number> {
+    checkRemove(options);
+    return await this.#changeJobs("QREMOVE", topic, ids, options, removalFlags(options));
   }
 
   /** Makes dead and delayed jobs ready, and returns their number. */
-  retryJobs(topic: string, ids: JobId | Iterable<JobId>, options: CallOptions = {}): Promise<number> {
-    return this.#changeJobs("QRETRY", topic, ids, options);
+  async retryJobs(topic: string, ids: JobId | Iterable<JobId>, options: CallOptions = {}): Promise<number> {
+    checkCall(options);
+    return await this.#changeJobs("QRETRY", topic, ids, options);
   }
 
   /** Stops the deliveries of a topic. Publishing goes on, and so do the jobs that workers have. */
@@ -641,7 +673,8 @@ export class Client {
     checkCall(options);
     const transaction = new Transaction();
     for (const body of wordsOf("bodies", bodies)) transaction.publish(topic, body);
-    return (await this.commit(transaction, options)) as number[];
+    // The cluster checks each PUB beforehand, so STRICT would change nothing.
+    return (await this.#commit(transaction, false, options)) as number[];
   }
 
   /** Changes settings of a topic, for all clients. A topic works without this call. */
@@ -667,6 +700,10 @@ export class Client {
     else if (rate !== undefined) throw new TypeError("rate must be [deliveries, milliseconds] or false");
     if (maxLeased !== undefined)
       addOption(words, "MAXLEASED", maxLeased === false ? "OFF" : count("maxLeased", maxLeased));
+    if (![undefined, "drop", "dead"].includes(options.onExpiry)) {
+      throw new UsageError('onExpiry must be "drop" or "dead"');
+    }
+    addOption(words, "ONEXPIRY", options.onExpiry);
     if (words.length > 2) await this.#send(requestFor(words), options).catch(explainLevel);
   }
 
@@ -690,6 +727,7 @@ export class Client {
       keeper: this.#keeper,
       locks: this.#locks,
       hooks: this.#hooks,
+      isStrict: this.#isStrict,
       workers: this.#workers,
     };
     return new Worker(crew, topic, handler, options);
@@ -770,11 +808,33 @@ export class Client {
     await this.#transport.close();
   }
 
-  #publish(words: Word[], headers: number, options: CallOptions): Promise<RawReply> {
+  async #commit(transaction: Transaction, isStrict: boolean, options: CallOptions): Promise<RawReply[]> {
+    if (transaction.isEmpty) return [];
+    return await this.#hooks.around(transaction.publications, async (rewrite) => {
+      const request = transaction.request("session", undefined, rewrite, isStrict);
+      return execReplies(await this.#send(request, options), isStrict);
+    });
+  }
+
+  #publish(words: Word[], headers: number, options: CallOptions, full: Full = "never"): Promise<RawReply> {
     const sent = this.#hooks.around([{ words, headers }], (rewrite) =>
-      this.#send(new Request(rewrite?.(words) ?? words, "session", topicName(words[1]!)), options),
+      this.#sendMessage(rewrite?.(words) ?? words, full, options),
     );
     return headers > 0 ? sent.catch(explainLevel) : sent;
+  }
+
+  #sendMessage(words: Word[], full: Full, options: CallOptions): Promise<RawReply> {
+    const request = new Request(
+      full === "never" ? words : [...words, "FULL"],
+      "session",
+      topicName(words[1]!),
+    );
+    if (full !== "if known") return this.#send(request, options);
+    const until = now() + (options.timeout ?? this.#transport.timeout);
+    return this.#send(request, options).catch((error: unknown) => {
+      if (!needsLevel4(error)) throw error;
+      return this.#sendMessage(words, "never", { ...options, timeout: until - now() });
+    });
   }
 
   async #changeJobs(
@@ -782,11 +842,11 @@ export class Client {
     topic: string,
     ids: JobId | Iterable<JobId>,
     options: CallOptions,
+    flags: string[] = [],
   ): Promise<number> {
-    checkCall(options);
     const writes: Word[][] = [];
     for (const rest = idWords(ids); rest.length > 0;)
-      writes.push([command, text("topic", topic), ...rest.splice(0, ACK_IDS_MAX)]);
+      writes.push([command, text("topic", topic), ...rest.splice(0, ACK_IDS_MAX), ...flags]);
     return sumOf(await this.#sendEach(writes, options).catch(explainLevel));
   }
 

@@ -88,7 +88,14 @@ const CLASSES: Record<string, typeof RefusedError> = {
   DEADLOCK: DeadlockError,
 };
 const UNKNOWN_HASH_COMMAND = /unknown command 'H(GET|GETALL|GETV|SET|DEL|INCRBY)'/;
-const UPGRADE = "; this call needs feature level 3, so upgrade the cluster";
+const UNKNOWN_OF_LEVEL_4 =
+  /unknown command 'STRICT'|'FORGET' is not a message id|unknown option '(FULL'.*usage: PUB|ONEXPIRY')/;
+// A cause that begins with a code is a failed command of a strict transaction, whose size is fine.
+const TOO_LARGE = /^((?!ERR |TOOBIG )[\w ]+ bytes exceeds the limit|a transaction can have at most)/;
+
+function withUpgrade(text: string, level: number): string {
+  return `${text.trimEnd()}; this call needs feature level ${level}, so upgrade the cluster`;
+}
 
 /** Returns the error for an error reply. */
 export function refusal(code: string, text: string): RefusedError {
@@ -98,9 +105,14 @@ export function refusal(code: string, text: string): RefusedError {
     // "nothing was done: command 1 (FENCE): stale token ...".
     const cause = text.slice(text.indexOf("): ") + 3);
     if (cause.startsWith("stale token")) Class = FencedError;
-    if (/^([\w ]+ bytes exceeds the limit|a transaction can have at most)/.test(cause)) Class = TooLargeError;
+    if (TOO_LARGE.test(cause)) Class = TooLargeError;
   }
-  return new Class(`${code} ${UNKNOWN_HASH_COMMAND.test(text) ? text.trimEnd() + UPGRADE : text}`, code);
+  const level = UNKNOWN_HASH_COMMAND.test(text) ? 3 : UNKNOWN_OF_LEVEL_4.test(text) ? 4 : undefined;
+  return new Class(`${code} ${level ? withUpgrade(text, level) : text}`, code);
+}
+
+export function needsLevel4(error: unknown): boolean {
+  return error instanceof RefusedError && error.message.includes("needs feature level 4");
 }
 
 export function hasCode(error: unknown, code: string): boolean {
@@ -109,8 +121,12 @@ export function hasCode(error: unknown, code: string): boolean {
 
 /** Throws the error of a command of level 3. An older node says only that it does not know it. */
 export function explainLevel(error: unknown): never {
-  if (error instanceof RefusedError && /unknown (command|option)/.test(error.message)) {
-    error.message += UPGRADE;
+  if (
+    error instanceof RefusedError &&
+    /unknown (command|option)/.test(error.message) &&
+    !needsLevel4(error)
+  ) {
+    error.message = withUpgrade(error.message, 3);
   }
   throw error;
 }

@@ -31,7 +31,7 @@ export type { JobHandle } from "./job-handle.js";
 export type { JobGroupInfo, JobInfo, JobState } from "./job-info.js";
 export { type Job, type JobLock, Postpone, Reject, Retry } from "./job.js";
 export type { Lock } from "./lock.js";
-export type { Delivery, Message } from "./messages.js";
+export type { Delivery, Message, Published } from "./messages.js";
 export type { Member, Versioned, VersionedHash } from "./observers.js";
 export type {
   CallOptions,
@@ -55,6 +55,7 @@ export type {
   NackOptions,
   PublishOptions,
   ReadOptions,
+  RemoveOptions,
   ScheduleOptions,
   SetOptions,
   SubmitOptions,

@@ -7,7 +7,8 @@ import type { Transport } from "./io/transport.js";
 import { decodeValue, keyOf } from "./job-format.js";
 import { type JobInfo, jobInfo, type JobState } from "./job-info.js";
 import { labelOf } from "./job.js";
-import type { CallOptions, JobId, JobInfoOptions } from "./options.js";
+import { removalFlags } from "./messages.js";
+import type { CallOptions, JobId, JobInfoOptions, RemoveOptions } from "./options.js";
 import type { RawReply, Word } from "./protocol/frames.js";
 import { Request } from "./protocol/request.js";
 import { requestFor } from "./protocol/routing.js";
@@ -21,6 +22,7 @@ const GAP_PER_LAG = 30;
 const GONE = "it was removed, has expired or never existed, or its result has expired or was not stored";
 
 const checkCall = optionsCheck<CallOptions>(...CALL);
+const checkRemove = optionsCheck<RemoveOptions>("forgetId", ...CALL);
 const checkInfo = optionsCheck<JobInfoOptions>("maxBody", ...CALL);
 
 /** The calls of `result` that wait in each client. */
@@ -39,12 +41,22 @@ export class JobHandle<Result = unknown, Progress = unknown> {
   /** Names the job for life. Another process passes it to `Client.job`. */
   readonly id: number;
   readonly #transport: Transport;
+  readonly #duplicate: boolean | null;
 
   /** @internal */
-  constructor(transport: Transport, topic: string, id: JobId) {
+  constructor(transport: Transport, topic: string, id: JobId, duplicate: boolean | null = null) {
     this.#transport = transport;
     this.topic = text("topic", topic);
     this.id = jobId(id);
+    this.#duplicate = duplicate;
+  }
+
+  /**
+   * True if `submit` stored nothing because of `id` or `unique`: this is the earlier job. It is
+   * null if that is unknown: for a handle from `Client.job`, and below feature level 4.
+   */
+  get duplicate(): boolean | null {
+    return this.#duplicate;
   }
 
   /**
@@ -111,9 +123,11 @@ export class JobHandle<Result = unknown, Progress = unknown> {
   }
 
   /** Removes the job, so that a running handler cannot commit. False if it is done or gone. */
-  async cancel(options: CallOptions = {}): Promise<boolean> {
-    checkCall(options);
-    return Boolean(await this.#send(["QREMOVE", this.topic, String(this.id)], options));
+  async cancel(options: RemoveOptions = {}): Promise<boolean> {
+    checkRemove(options);
+    return Boolean(
+      await this.#send(["QREMOVE", this.topic, String(this.id), ...removalFlags(options)], options),
+    );
   }
 
   /** Makes a dead or delayed job ready. Returns false for any other state. */

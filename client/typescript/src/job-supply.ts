@@ -8,6 +8,7 @@
 import { ClosedError, hasCode, isTransient, messageOf } from "./errors.js";
 import { now, TimerAlarm } from "./io/time.js";
 import { type Transport, WITHDRAWN } from "./io/transport.js";
+import { type Nack, warnOfDrop } from "./job-expiry.js";
 import { JobLease } from "./job.js";
 import type { LeaseKeeper } from "./leases.js";
 import { ACK_IDS_MAX, answerWords, nackWords, receipt, type Row, rowsOf, type Source } from "./messages.js";
@@ -41,7 +42,7 @@ export const TOO_LATE =
   "the connection broke, or a blocked event loop let the lease end";
 
 /** How a job ends: with an ACK, with this NACK, or with nothing because it is committed. */
-export type Outcome = "ack" | Word[] | undefined;
+export type Outcome = "ack" | Nack | undefined;
 
 export interface Consumer {
   readonly source: Source;
@@ -121,7 +122,7 @@ export class JobSupply {
       this.#acks.push(receipt(lease.job));
       if (!this.#isAcking) void this.#sendAcks();
     } else if (outcome) {
-      void this.#answer(outcome);
+      this.#return(lease, outcome);
     }
     this.#advance(time);
   }
@@ -134,7 +135,7 @@ export class JobSupply {
   /** Gives all jobs back, without a failure. Their handlers can no longer commit. */
   abort(): void {
     for (const lease of this.#running) {
-      this.finish(lease, nackWords(lease.job, { keep: true }));
+      this.finish(lease, { keep: true });
       this.#keeper.end(lease, "the worker has stopped");
     }
     if (this.#fetch) this.#transport.abandon(this.#fetch);
@@ -275,7 +276,12 @@ export class JobSupply {
 
   #returnUnstarted(): void {
     this.#readyBytes = 0;
-    for (const { job } of this.#ready.drain()) void this.#answer(nackWords(job, { keep: true }));
+    for (const lease of this.#ready.drain()) this.#return(lease, { keep: true });
+  }
+
+  #return(lease: JobLease, nack: Nack): void {
+    void this.#answer(nackWords(lease.job, nack));
+    warnOfDrop(lease, nack);
   }
 
   /** Only one ACK is on its way. The jobs that end meanwhile form the next batch. */

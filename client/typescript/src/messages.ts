@@ -1,11 +1,11 @@
 // Messages of topics, and the commands that fetch and answer them.
 
-import { addOption, addTime, fenceWords, positiveMillis, text, word } from "./arguments.js";
+import { addOption, addTime, fenceWords, flag, positiveMillis, text, word } from "./arguments.js";
 import { UsageError } from "./errors.js";
 import type { Transport } from "./io/transport.js";
 import { shorten } from "./job-format.js";
 import { toJson } from "./json.js";
-import type { ConsumerOptions, NackOptions, PublishOptions, Value } from "./options.js";
+import type { ConsumerOptions, NackOptions, PublishOptions, RemoveOptions, Value } from "./options.js";
 import type { RawReply, Word } from "./protocol/frames.js";
 import { Request } from "./protocol/request.js";
 
@@ -62,6 +62,14 @@ export class Message implements Delivery {
   }
 }
 
+/** What a publication has done. */
+export interface Published {
+  /** The id of the message. For a duplicate, it is that of the earlier message. */
+  readonly id: number;
+  /** True if nothing was stored, because of `id` or `unique`. */
+  readonly duplicate: boolean;
+}
+
 /** A message in the reply to FETCH. Only with FULL does it have all fields. */
 export interface Row {
   id: number;
@@ -73,6 +81,9 @@ export interface Row {
   age?: number | null;
   key?: Buffer | null;
   headers?: Record<string, Buffer>;
+  /** Only a message with a TTL has these two, from feature level 4 on. */
+  expires_in?: number;
+  on_expiry?: Buffer;
   /** Only a dead letter has it. */
   topic?: Buffer | null;
 }
@@ -117,6 +128,21 @@ export function publishWords(topic: string, body: unknown, options: PublishOptio
   addTime(words, "TTL", "ttl", options.ttl);
   if (options.fence !== undefined) words.push(...fenceWords(options.fence));
   return options.headers === undefined ? words : addHeaders(words, options.headers);
+}
+
+export function mayBeDuplicate({ id, unique }: PublishOptions): boolean {
+  return id !== undefined || unique !== undefined;
+}
+
+/** Reads the reply to PUB. Only that to PUB FULL tells of a duplicate. */
+export function published(reply: RawReply): { id: number; duplicate: boolean | null } {
+  if (typeof reply !== "object") return { id: reply as number, duplicate: null };
+  const { id, duplicate } = reply as { id: number; duplicate: number };
+  return { id, duplicate: duplicate === 1 };
+}
+
+export function removalFlags({ forgetId }: RemoveOptions): string[] {
+  return flag("forgetId", forgetId) ? ["FORGET"] : [];
 }
 
 export function receipt({ id, attempt }: Delivery): string {

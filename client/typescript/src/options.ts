@@ -36,6 +36,11 @@ export interface ClientOptions {
    * topics, with their results and schedules, belong to no database.
    */
   database?: number | undefined;
+  /**
+   * A transaction or a job commits nothing if one of its commands fails. By default, the other
+   * commands take effect, as in Redis. It needs feature level 4.
+   */
+  strict?: boolean | undefined;
   /** The time limit of each call, with all its retries, in milliseconds. The default is 30 s. */
   timeout?: number | undefined;
   /**
@@ -123,7 +128,10 @@ export type JobLockOptions = Omit<LockOptions, "owner" | "signal">;
 
 /** The options of a message. */
 export interface MessageOptions {
-  /** A further message with this id is dropped, by default for 2 minutes. */
+  /**
+   * A further message with this id is dropped, by default for 2 minutes, also if the first one is
+   * done or removed. `publishFull` and `submit` tell whether that has happened.
+   */
   id?: Value | undefined;
   /** Only one message with this text waits for its first delivery. */
   unique?: Value | undefined;
@@ -135,7 +143,10 @@ export interface MessageOptions {
   delay?: number | undefined;
   /** The message becomes ready at this time. A number means milliseconds since 1970. */
   at?: Date | number | undefined;
-  /** The message is dropped if no consumer gets it within so many milliseconds. */
+  /**
+   * After so many milliseconds the message is dropped, unless a consumer has it. If it then fails
+   * or is returned, it is dropped too. See `onExpiry` of `configureTopic`.
+   */
   ttl?: number | undefined;
   /** The body is any value, and is stored as JSON. */
   json?: boolean | undefined;
@@ -153,6 +164,12 @@ export interface PublishOptions extends MessageOptions, CallOptions {
 export interface SubmitOptions extends PublishOptions {
   /** The result and the progress expire after so many milliseconds. The default is 1 hour. */
   resultTtl?: number | undefined;
+}
+
+/** The options of `removeJobs` and `JobHandle.cancel`. */
+export interface RemoveOptions extends CallOptions {
+  /** The option `id` of a removed job can be used again at once. It needs feature level 4. */
+  forgetId?: boolean | undefined;
 }
 
 /** The options of `JobHandle.info`. */
@@ -196,6 +213,11 @@ export interface TopicOptions extends CallOptions {
   rate?: readonly [deliveries: number, milliseconds: number] | false | undefined;
   /** Each group runs at most so many jobs at a time, over all workers. False ends the limit. */
   maxLeased?: number | false | undefined;
+  /**
+   * With `"dead"`, a message whose `ttl` is over becomes a dead letter. The default is `"drop"`. It
+   * needs feature level 4.
+   */
+  onExpiry?: "drop" | "dead" | undefined;
 }
 
 /** How a worker or `fetch` takes messages. */

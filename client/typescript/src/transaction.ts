@@ -4,17 +4,36 @@ import { AsyncResource } from "node:async_hooks";
 import { addTime, fenceWords, idWords, optionsCheck, text, word, wordsOf } from "./arguments.js";
 import { ConflictError, UsageError } from "./errors.js";
 import type { Publication, Rewrite } from "./hooks.js";
-import { ackWords, countHeaders, type Delivery, MESSAGE_OPTIONS, publishWords } from "./messages.js";
-import type { Entries, Fence, JobId, Key, MessageOptions, SetOptions, Value } from "./options.js";
+import {
+  ackWords,
+  countHeaders,
+  type Delivery,
+  MESSAGE_OPTIONS,
+  publishWords,
+  removalFlags,
+} from "./messages.js";
+import type {
+  Entries,
+  Fence,
+  JobId,
+  Key,
+  MessageOptions,
+  RemoveOptions,
+  SetOptions,
+  Value,
+} from "./options.js";
 import type { RawReply, Word } from "./protocol/frames.js";
 import { Request, type Resend } from "./protocol/request.js";
 import { isSelect, nameIn } from "./protocol/routing.js";
 
 const checkSet = optionsCheck<SetOptions>("ttl");
+const checkRemove = optionsCheck<RemoveOptions>("forgetId");
 const checkMessage = optionsCheck<MessageOptions>(...MESSAGE_OPTIONS);
 
 /**
- * Commands that take effect at one moment, all or none. Pass it to `commit` of a client.
+ * Commands that take effect at one moment. Pass it to `commit` of a client.
+ *
+ * If a command on a key fails, a `strict` client commits nothing, and any other client the rest.
  *
  * Each method returns the transaction, so calls can be chained. In a cluster with several shards,
  * all names need the same `{tag}`.
@@ -66,7 +85,7 @@ export class Transaction {
     return this.#add(names.length > 0 ? ["DEL", ...names] : undefined);
   }
 
-  /** Adds to the number in a key. If it holds no number, the other commands still commit. */
+  /** Adds to the number in a key. The command fails if that is no integer. */
   increment(key: Key, by: number | bigint = 1): this {
     return this.#add(["INCRBY", word(key), word(by)]);
   }
@@ -86,7 +105,7 @@ export class Transaction {
     return this.#add(names.length > 0 ? ["HDEL", word(key), ...names] : undefined);
   }
 
-  /** Adds to the number in a field. If it holds no number, the other commands still commit. */
+  /** Adds to the number in a field. The command fails if that is no integer. */
   incrementField(key: Key, field: Key, by: number | bigint = 1): this {
     return this.#add(["HINCRBY", word(key), word(field), word(by)]);
   }
@@ -105,8 +124,13 @@ export class Transaction {
   }
 
   /** Removes one job or several, as `Client.removeJobs` does. */
-  removeJobs(topic: string, ids: JobId | Iterable<JobId>): this {
-    return this.#addForJobs("QREMOVE", topic, idWords(ids));
+  removeJobs(
+    topic: string,
+    ids: JobId | Iterable<JobId>,
+    options: Pick<RemoveOptions, "forgetId"> = {},
+  ): this {
+    checkRemove(options);
+    return this.#addForJobs("QREMOVE", topic, idWords(ids), removalFlags(options));
   }
 
   /** Makes dead and delayed jobs ready, as `Client.retryJobs` does. */
@@ -143,7 +167,7 @@ export class Transaction {
   }
 
   /** @internal */
-  request(resend: Resend, last?: Word[][], rewrite?: Rewrite): Request {
+  request(resend: Resend, last?: Word[][], rewrite?: Rewrite, isStrict = false): Request {
     const words: Word[] = ["EXEC", String(this.#watched.length / 2), ...this.#watched];
     let name = this.#watched[0] ?? "";
     const own = rewrite ? this.#commands.map(rewrite) : this.#commands;
@@ -152,11 +176,13 @@ export class Transaction {
       for (const part of command) words.push(part);
       if (name.length === 0) name = nameIn(command);
     }
+    // STRICT comes last, so that the commands keep their numbers in an error.
+    if (isStrict) words.push("1", "STRICT");
     return new Request(words, resend, name);
   }
 
-  #addForJobs(command: string, topic: string, ids: string[]): this {
-    return this.#add(ids.length > 0 ? [command, text("topic", topic), ...ids] : undefined);
+  #addForJobs(command: string, topic: string, ids: string[], flags: string[] = []): this {
+    return this.#add(ids.length > 0 ? [command, text("topic", topic), ...ids, ...flags] : undefined);
   }
 
   #add(command: Word[] | undefined): this {
@@ -187,7 +213,8 @@ export function entryWords(call: string, entries: Entries): Word[] {
   return words;
 }
 
-export function execReplies(reply: RawReply): RawReply[] {
+export function execReplies(reply: RawReply, isStrict: boolean): RawReply[] {
   if (reply === null) throw new ConflictError("nothing was done: a watched key has changed", "CONFLICT");
-  return reply as RawReply[];
+  const replies = reply as RawReply[];
+  return isStrict ? replies.slice(0, -1) : replies;
 }

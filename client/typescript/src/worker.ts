@@ -8,6 +8,7 @@ import {
   FencedError,
   lacksRoom,
   messageOf,
+  needsLevel4,
   RefusedError,
   TooLargeError,
   UsageError,
@@ -21,7 +22,7 @@ import { JobSupply, type Outcome, TOO_LATE } from "./job-supply.js";
 import { type Job, type JobLease, labelOf, Postpone, Reject, Retry } from "./job.js";
 import type { LeaseKeeper } from "./leases.js";
 import { type LockTable, RELEASED } from "./lock-table.js";
-import { ackWords, nackWords, Source } from "./messages.js";
+import { ackWords, Source } from "./messages.js";
 import type { ScheduleOptions, Value, WorkerOptions } from "./options.js";
 import type { Word } from "./protocol/frames.js";
 import { Request } from "./protocol/request.js";
@@ -72,6 +73,7 @@ export interface Crew {
   readonly keeper: LeaseKeeper;
   readonly locks: LockTable;
   readonly hooks: Hooks;
+  readonly isStrict: boolean;
   /** The workers that run. */
   readonly workers: Set<Worker<unknown>>;
 }
@@ -320,7 +322,7 @@ export class Worker<Body = Value> {
 
   /** Returns the NACK to send, if any. It changes nothing if the commit has taken effect. */
   async #commit(lease: JobLease, transaction: Transaction, store?: Word[]): Promise<Outcome> {
-    const { transport, hooks } = this.#crew;
+    const { transport, hooks, isStrict } = this.#crew;
     const { job, locks } = lease;
     const ofLocks = locks?.commands() ?? [];
     const storing = store ? [...transaction.switchToDatabase0(transport.database), store] : [];
@@ -329,13 +331,14 @@ export class Worker<Body = Value> {
     try {
       const replies = await hooks.around(transaction.publications, async (rewrite) => {
         // The ACK aborts a repetition, so this needs no session.
-        request = transaction.request("repeat", last, rewrite);
-        return execReplies(await transport.send(request));
+        request = transaction.request("repeat", last, rewrite, isStrict);
+        return execReplies(await transport.send(request), isStrict);
       });
       locks?.onCommit(ofLocks.length);
       for (const reply of replies) {
         if (reply instanceof RefusedError) {
-          transport.warn(`${labelOf(job)} is committed, but one command failed: ${reply.message}`);
+          const advice = "connect with { strict: true }, so that such a job commits nothing and fails";
+          transport.warn(`${labelOf(job)} is committed, but one command failed: ${reply.message}; ${advice}`);
         }
       }
       return undefined;
@@ -344,13 +347,13 @@ export class Worker<Body = Value> {
         throw new Reject(`the result, together with job.transaction, is too large: ${error.message}`);
       }
       if (!request) throw error;
-      if (error instanceof ConflictError) return nackWords(job, { keep: true });
+      if (error instanceof ConflictError) return { keep: true };
       const isLockLost =
         error instanceof FencedError && Number(/command (\d+)/.exec(error.message)?.[1]) > transaction.length;
-      if (lacksRoom(error) || isLockLost) {
+      if (lacksRoom(error) || isLockLost || (isStrict && needsLevel4(error))) {
         // A refusal that passes must not turn healthy jobs into dead letters.
         transport.warn(`${labelOf(job)} will run again: ${messageOf(error)}`);
-        return nackWords(job, { delay: withJitter(REFUSED_PAUSE_MS), keep: true });
+        return { delay: withJitter(REFUSED_PAUSE_MS), keep: true };
       }
       if (error instanceof RefusedError) {
         if (!error.message.includes("(ACK): the delivery")) throw error;
@@ -359,11 +362,11 @@ export class Worker<Body = Value> {
         return undefined;
       }
       transport.warn(`${labelOf(job)} may run again: ${messageOf(error)}`);
-      return nackWords(job, { keep: true });
+      return { keep: true };
     }
   }
 
-  async #onFailure(lease: JobLease, error: unknown): Promise<Word[] | undefined> {
+  async #onFailure(lease: JobLease, error: unknown): Promise<Outcome> {
     const { transport } = this.#crew;
     const { job } = lease;
     // The handler has probably given up because of the job's signal.
@@ -371,13 +374,13 @@ export class Worker<Body = Value> {
       if (this.#supply.has(lease)) transport.warn(`${labelOf(job)} ${TOO_LATE}`);
       return undefined;
     }
-    if (error instanceof Postpone) return nackWords(job, { delay: error.delay, keep: true });
+    if (error instanceof Postpone) return { delay: error.delay, keep: true };
     if (lease.locks?.explains(error)) {
       transport.warn(`${labelOf(job)} will run again: ${messageOf(error)}`);
-      return nackWords(job, { delay: withJitter(REFUSED_PAUSE_MS), keep: true });
+      return { delay: withJitter(REFUSED_PAUSE_MS), keep: true };
     }
     const reason = lease.row.first_id === undefined ? undefined : this.#reasonOf(lease, error);
-    if (error instanceof Retry) return nackWords(job, { delay: error.delay, reason });
+    if (error instanceof Retry) return { delay: error.delay, reason };
     const isRejected = error instanceof Reject;
     transport.warn(
       `${labelOf(job)} ${isRejected ? "is rejected" : "failed"} in attempt ${job.attempt}`,
@@ -385,11 +388,12 @@ export class Worker<Body = Value> {
     );
     // A dead letter cannot become one again.
     const isDead = job.topic.endsWith(".dlq") || lease.row.topic !== undefined;
-    if (isRejected && !isDead) return nackWords(job, { dead: true, reason });
+    if (isRejected && !isDead) return { dead: true, reason };
     const info = await transport.send(new Request(["QINFO", job.topic], "read")).catch(() => null);
-    if ((info as { backoff?: unknown[] } | null)?.backoff?.length) return nackWords(job, { reason });
+    const backoff = (info as { backoff?: number[] } | null)?.backoff;
+    if (backoff?.length) return { reason, backoff: backoff[job.assumedFailures] ?? backoff.at(-1) };
     const delay = Math.min(withJitter(1000 * 2 ** job.assumedFailures), BACKOFF_MAX_MS);
-    return nackWords(job, { delay, reason });
+    return { delay, reason };
   }
 
   #reasonOf(lease: JobLease, error: unknown): string {

@@ -1,0 +1,60 @@
+// The calls of level 4 with a node of version 0.3, which QUORATE_RELEASED_SERVER names, and with a
+// present node that is held at level 3.
+
+import assert from "node:assert/strict";
+import { Transaction } from "quorate";
+import { ask, poll, startCluster } from "./nodes.mjs";
+import { nodeTest, server } from "./support.mjs";
+
+async function startAtLevel3(program, settings) {
+  const { url, ports } = await startCluster(program, { settings });
+  await poll("level 3", async () => (await ask(ports[0], "QRESUME probe")) === "+OK");
+  return url;
+}
+
+for (const [kind, url] of [
+  ["released", await startAtLevel3(process.env.QUORATE_RELEASED_SERVER)],
+  ["held", await startAtLevel3(server(), ["--max-feature-level=3"])],
+]) {
+  nodeTest(`each call of level 4 names it, and does nothing: ${kind}`, async ({ open, name }) => {
+    const [q, plain] = [await open(url, { strict: true }), await open(url)];
+    const job = await q.submit(name, "");
+    for (const call of [
+      () => q.commit(new Transaction().set(name, 1)),
+      () => q.publishFull(name, "", { id: "a", headers: { a: "b" } }),
+      () => q.configureTopic(name, { onExpiry: "dead" }),
+      () => q.removeJobs(name, job.id, { forgetId: true }),
+      () => job.cancel({ forgetId: true }),
+      () => plain.commit(new Transaction().removeJobs(name, job.id, { forgetId: true })),
+    ]) {
+      await assert.rejects(call, /^RefusedError: (?!.*needs feature level 3).*needs feature level 4/);
+    }
+    const { messages } = await q.call("QINFO", [name]);
+    assert.deepEqual([await q.get(name), await job.state(), messages], [null, "ready", 1]);
+  });
+
+  nodeTest(`submit with an id works: ${kind}`, async ({ open, name }) => {
+    const q = await open(url);
+    const submit = () => q.submit(name, "a", { id: "a", ttl: 600_000 });
+    const [first, second] = [await submit(), await submit()];
+    assert.deepEqual([first.duplicate, second.duplicate, second.id], [null, null, first.id]);
+    await q.worker(name, (job) => job.text()).runUntilEmpty();
+    assert.equal(await second.result(), "a");
+  });
+
+  nodeTest(
+    `a strict worker keeps the jobs that it cannot commit: ${kind}`,
+    async ({ open, name, warnings }) => {
+      const q = await open(url, { strict: true });
+      await q.configureTopic(name, { maxFailures: 1 });
+      const [plain, writing] = (await q.publishMany(name, ["", "write"])).map((id) => q.job(name, id));
+      q.worker(name, (job) => job.text() && job.transaction.set(name, 1)).run();
+      const [warning] = await poll("a second attempt", () => warnings[1]);
+      assert.match(warning, /will run again: .*needs feature level 4/);
+      assert.deepEqual(
+        [await plain.state(), (await writing.info()).failures, await q.get(name)],
+        ["gone", 0, null],
+      );
+    },
+  );
+}
