@@ -6,6 +6,7 @@ import math
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from datetime import datetime
+from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any, AnyStr, Literal
 
 from ._arguments import (
@@ -651,7 +652,15 @@ class AsyncClient:
             async def handle(job: Job) -> object:
                 if not inspect.isawaitable(result := handler(job)):
                     raise WrongHandlerError("the handler of an AsyncClient must be an async function")
-                return await result
+                value = await result
+                # Otherwise the job would be acknowledged although this part has not run.
+                if isinstance(value, (CoroutineType, GeneratorType, AsyncGeneratorType)):
+                    if isinstance(value, CoroutineType):
+                        value.close()
+                    raise UsageError(
+                        f"the handler has returned {value.__name__}() without running it; is await missing?"
+                    )
+                return value
 
             return AsyncWorker(
                 self._core,

@@ -1,5 +1,6 @@
 """What the handler of a worker gets, and the exceptions with which it steers a retry."""
 
+from collections.abc import Coroutine
 from contextvars import Context
 from dataclasses import dataclass, field
 from typing import Any, Protocol
@@ -34,6 +35,7 @@ class JobLease(Lease):
     received_at: float
     countdown: Countdown | None = None
     runner: Runner
+    lock_calls: tuple[Coroutine[Any, Any, object], ...] = ()
     data: Any = _NOT_PARSED
     result: list[bytes] | None = None
     """The command that stores the result."""

@@ -21,6 +21,8 @@ class Transaction:
     all names need the same `{tag}`.
     """
 
+    _is_sealed = False
+
     def __init__(self) -> None:
         self._watched: list[bytes] = []
         self._commands: list[list[bytes]] = []
@@ -34,6 +36,7 @@ class Transaction:
 
         This is no command, so it has no reply.
         """
+        self._check_open()
         self._watched += (word(key), word(version))
         return self
 
@@ -105,13 +108,19 @@ class Transaction:
 
     def ack(self, message: Message) -> "Transaction":
         """Acknowledges a message, and commits only if this delivery is still current."""
+        self._check_open()
         self._commands.append(ack_words([message]))
         return self
 
     def call(self, command: str, *arguments: Value) -> "Transaction":
         """Adds any command that a transaction may contain."""
+        self._check_open()
         self._commands.append([word(command), *map(word, arguments)])
         return self
+
+    def _check_open(self) -> None:
+        if self._is_sealed:
+            raise UsageError("the handler of this job has ended; let it wait for its tasks and threads")
 
 
 def is_empty(transaction: Transaction) -> bool:

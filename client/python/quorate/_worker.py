@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import contextvars
 import functools
+import inspect
 import logging
 import math
 import random
@@ -360,7 +361,9 @@ class _Run:
         return self._worker._present(store_progress(job, value, self._timeout))
 
     def take_lock(self, job: Job, name: Name) -> object:
-        return self._worker._present_lock(self._lock(job, word(name)))
+        taking = self._lock(job, word(name))
+        job._lease.lock_calls += (taking,)
+        return self._worker._present_lock(taking)
 
     async def _lock(self, job: Job, name: bytes) -> AsyncLock:
         held, worker = self._locks.get(job._lease, {}), self._worker
@@ -433,12 +436,19 @@ class _Run:
             else:
                 await in_context(context, worker._handler(job))
         finally:
+            job.transaction._is_sealed = True
             if countdown:
                 with self.runtime.mutex:
                     if not self._deadlines.pop(place, None):
                         raise _OverrunError
         if countdown and clock() > countdown.deadline:
             raise TimeoutError("the handler has returned after its time limit")
+        for taking in job._lease.lock_calls:
+            if inspect.getcoroutinestate(taking) == inspect.CORO_CREATED:
+                taking.close()
+                raise UsageError(
+                    "the handler has returned without waiting for job.lock; await each call of it"
+                )
         if job._lease.is_overdue():
             # The loop was blocked. A new delivery to this worker arrives before this reply.
             with contextlib.suppress(Error):

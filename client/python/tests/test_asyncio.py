@@ -105,6 +105,27 @@ class AsyncioTest(NodeTest, unittest.IsolatedAsyncioTestCase):
             await self.aq.worker(self.name)(lambda job: None).run()  # type: ignore[arg-type, return-value]
         self.assertEqual(self.stored_messages(self.name), 1)
 
+    async def test_a_job_with_a_missing_await_fails(self) -> None:
+        jobs = []
+
+        @self.aq.worker(self.name)
+        async def worker(job: quorate.Job) -> object:
+            jobs.append(job)
+            job.transaction.set(self.name, "done")
+            if job.body == b"lock":
+                job.lock(self.name)
+                return None
+            return self.aq.increment(self.name)
+
+        await self.aq.configure_topic(self.name, max_failures=1)
+        await self.aq.publish_many(self.name, ["lock", "call"])
+        await worker.run_until_empty()
+        lock, call = [info.reason async for info in self.aq.jobs(self.name, state="dead")]
+        self.assertIn("without waiting for job.lock", lock)
+        self.assertIn("increment() without running it", call)
+        self.assertIsNone(await self.aq.get(self.name))
+        self.assertRaisesRegex(quorate.UsageError, "has ended", jobs[0].transaction.set, self.name, "late")
+
     async def test_a_worker_runs_its_schedule_until_it_is_stopped(self) -> None:
         @self.aq.worker(self.name)
         async def worker(job: quorate.Job) -> None:

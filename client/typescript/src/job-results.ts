@@ -36,7 +36,12 @@ export async function writeProgress(lease: JobLease, value: unknown): Promise<vo
   try {
     await transport.send(request.inDatabase0(), Math.min(PROGRESS_WITHIN_MS, transport.timeout));
   } catch (error) {
-    if (error instanceof UnavailableError || lacksRoom(error)) return;
+    if (error instanceof UnavailableError || lacksRoom(error)) {
+      const { id, topic } = lease.job;
+      return transport.warn(
+        `the progress of job ${id} of ${JSON.stringify(topic)} is not stored: ${messageOf(error)}`,
+      );
+    }
     if (!(error instanceof RefusedError && messageOf(error).includes("(EXTEND)"))) throw error;
     if (wasLate || lease.isLate(now()) || lease.job.isSealed) return;
     keeper.end(lease, NO_LONGER_LEASED);

@@ -157,7 +157,7 @@ export class Job<Body = unknown> extends Message {
 
   /**
    * Stores a JSON value for `JobHandle.progress`. It throws `JobLostError` if the job was removed
-   * or lost. During an outage, it drops the value after 3 s.
+   * or lost. During an outage, it drops the value after 3 s, with a warning.
    */
   setProgress(value: unknown): Promise<void> {
     const written = writeProgress(this.#lease, value);

@@ -1,6 +1,7 @@
 // Runs a handler for each job of a topic.
 
 import { AsyncResource } from "node:async_hooks";
+import { types } from "node:util";
 import { checkFunction, count, duration, optionsCheck, positiveMillis, text } from "./arguments.js";
 import {
   ClosedError,
@@ -271,6 +272,11 @@ export class Worker<Body = Value> {
       const transaction = job.seal();
       if (lease.ignoredLocks?.size || lease.locks?.isWaiting) {
         throw new UsageError("the handler has returned without waiting for job.lock; await each call of it");
+      }
+      if (value && types.isGeneratorObject(value)) {
+        throw new UsageError(
+          "the handler has returned a generator, which nothing would run; iterate over it",
+        );
       }
       if (lease.plainLocks) this.#checkPlainLocks(lease);
       const store = isSubmitted(lease) ? storing(lease, value) : undefined;

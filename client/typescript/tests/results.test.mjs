@@ -311,3 +311,26 @@ nodeTest("the transfer of a result may outlast the client's timeout", async ({ t
   t.after(() => caller.close());
   assert.equal((await caller.job(name, handle.id).result()).length, 2_000_000);
 });
+
+nodeTest("a job whose handler returns a generator has not run", async ({ q, name }) => {
+  async function* work(job) {
+    yield job.transaction.set(name, "done");
+  }
+  await q.configureTopic(name, { maxFailures: 1 });
+  q.worker(name, (job) => work(job)).run();
+  assert.match(await reasonOf(q.job(name, await q.publish(name, ""))), /returned a generator/);
+});
+
+nodeTest("progress that is not stored gives a warning", async ({ q, name, open, proxy, warnings }) => {
+  const link = await proxy();
+  const handler = async (job) => {
+    if (job.attempt > 1) return;
+    link.mode = "silent";
+    await job.setProgress(1);
+    link.mode = "pass";
+    link.cut();
+  };
+  (await open(link.url)).worker(name, handler).run();
+  await (await q.submit(name, "")).result();
+  assert.match(warnings.join(), /the progress of job .* is not stored/);
+});

@@ -148,7 +148,7 @@ class Channel(virtual.Channel):
     def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any) -> None:
         if queue in self._live_queues:
             self._delete_live_queue(queue)
-        elif not (if_empty and self._size(queue)):
+        elif not (if_empty and self._has_messages(queue)):
             for exchange, key, _arguments in list(self.state.queue_bindings(queue)):
                 self.queue_unbind(queue, exchange, key)
             self._client.call("QDEL", self._prefix + queue)
@@ -164,9 +164,16 @@ class Channel(virtual.Channel):
         if client := self.connection.client:
             client.declared_entities.clear()
 
-    def _size(self, queue: str) -> int:
+    def _info(self, queue: str) -> Any:
         with self._time_limit() as limit:
-            info = limit.client.call("QINFO", self._prefix + queue)
+            return limit.client.call("QINFO", self._prefix + queue)
+
+    def _has_messages(self, queue: str) -> bool:
+        """Unlike `_size`, it counts the tasks that wait for their ETA or are running."""
+        return bool((info := self._info(queue)) and info["messages"])
+
+    def _size(self, queue: str) -> int:
+        info = self._info(queue)
         return sum(group["ready"] for group in info["groups"] if group["group"] == b"default") if info else 0
 
     def _purge(self, queue: str) -> int:

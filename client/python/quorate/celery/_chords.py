@@ -8,6 +8,7 @@ import json
 import math
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from typing import Any
 
 from .._arguments import millis
 from .._blocking import Client
@@ -18,6 +19,14 @@ _PARTS_PER_DELETE = 4096
 _LOCK_TTL = 10
 # For this time, a part that runs again cannot begin a new count.
 _DONE_TTL = 86_400
+
+
+def _checked(replies: list[Any]) -> list[Any]:
+    """After a count has failed, the callback would come too early or never."""
+    for reply in replies:
+        if isinstance(reply, RefusedError):
+            raise RefusedError(f"cannot count the parts of a chord: {reply}", reply.code)
+    return replies
 
 
 class Chord:
@@ -43,7 +52,7 @@ class Chord:
         self._client.set(self._size, size, ttl=self._ttl)
 
     def grow(self) -> None:
-        self._client.commit(self._with_expiry(Transaction().increment(self._added), self._added))
+        _checked(self._client.commit(self._with_expiry(Transaction().increment(self._added), self._added)))
 
     def add(self, task_id: str, index: int | None, outcome: bytes | str) -> int | None:
         """Stores the outcome of a part, unless it has one. Returns the count if it is complete."""
@@ -53,7 +62,9 @@ class Chord:
         counts = (self._count, self._size, self._added)
         self._with_expiry(transaction, self._order, *counts)
         try:
-            count, size, added = self._client.commit(transaction.call("MGET", *counts))[-1]
+            # If APPEND fails, the order lacks this part, and the last part then fails the chord.
+            stored, _appended, *counted = self._client.commit(transaction.call("MGET", *counts))
+            count, size, added = _checked([stored, *counted])[-1]
         except ConflictError:
             count, size, added = self._client.get_many(counts)
         return int(count) if count and size and int(count) >= int(size) + int(added or 0) else None

@@ -121,6 +121,11 @@ class KombuTest(SiteTest):
             message.ack()
         self.assertEqual(sorted(message.payload for message in self.received), list("aabb"))
 
+    def test_a_queue_with_a_delayed_task_is_not_deleted_as_empty(self):
+        self.here.task("add", 1, 2).apply_async(countdown=600)
+        Queue("celery")(self.connection).delete(if_empty=True)
+        self.assertEqual(self.here.count("delayed"), 1)
+
     def test_queues_can_have_a_fixed_order(self):
         for strategy, expected in (("priority", "bbbbbaaaaa"), ("sorted", "aaaaabbbbb")):
             options = {"queue_order_strategy": strategy}
@@ -303,6 +308,15 @@ class ChordTest(SiteTest):
             self.here.app.backend.set_chord_size("group", 1)
             self.finish("a", 0, run)
         self.assertEqual(self.callbacks(), [[0], [1]])
+
+    def test_a_count_that_fails_is_reported(self):
+        for key in ("added", "count"):
+            self.here.client.set_fields(f"{self.here.prefix}celery-chord-{{group}}.{key}", {"a": 1})
+        for call in (
+            lambda: self.here.app.backend.add_to_chord("group", None),
+            lambda: self.finish("a", 0, 1),
+        ):
+            self.assertRaisesRegex(quorate.RefusedError, "cannot count .*WRONGTYPE", call)
 
     def test_a_chord_with_too_many_parts_fails(self):
         self.here.client.set(f"{self.here.prefix}celery-chord-{{group}}.order", '[0, "a"]'.ljust(8 << 20))
