@@ -11,7 +11,7 @@ from fastapi.responses import JSONResponse
 import quorate
 from quorate.opentelemetry import instrument
 
-q = quorate.AsyncClient()
+q = quorate.AsyncClient(strict=True)
 instrument(q)
 
 

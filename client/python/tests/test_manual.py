@@ -27,7 +27,7 @@ class ManualTest(NodeTest):
         self.cluster = Cluster(server(), size=nodes)
         self.addCleanup(self.cluster.close)
         self.url = f"quorate://{self.cluster.nodes[0].address}"
-        self.q = self.connect(self.url)
+        self.q = self.connect(self.url, strict=True)
         self.examples = {}
         for section in (ROOT / page).read_text().split("\n## ")[1:]:
             if blocks := re.findall(r"```python\n(.*?)```", section, re.DOTALL):
@@ -127,6 +127,10 @@ class ManualTest(NodeTest):
             [self.bodies("mails"), self.bodies("jobs")], [["password", "code"], ["rebuild index"]]
         )
 
+        self.execute("Keep jobs that expire")
+        self.q.publish("mails", "late", ttl=0.001)
+        self.assertEqual(poll("the dead letter", lambda: self.bodies("mails.dlq")), ["late"])
+
         def is_audited():
             self.q.publish("orders", "pay 8")
             return b"pay 8" in seen
@@ -147,6 +151,9 @@ class ManualTest(NodeTest):
         worker = self.execute("Get a result", print=seen.append)["worker"]
         self.execute("Find, retry and remove jobs", print=lambda id, reason: seen.append(id))
         self.assertEqual((seen, bad.state()), ([{"words": 2}, bad.id], "ready"))
+        duplicates = []
+        self.execute("Cancel a job and submit it again", print=duplicates.append)
+        self.assertEqual((duplicates, self.bodies("mails")), ([True, False], ["pay tomorrow"]))
         self.execute("Pause and limit a topic")
         self.execute("Traces and hooks", print=seen.append)
         with Node(server=server()) as node:
@@ -156,10 +163,19 @@ class ManualTest(NodeTest):
     def test_exactly_once(self):
         self.open("docs/coding/exactly-once.md")
         job = self.q.publish("jobs", "42.png")
+        self.q.nack(*self.q.fetch("jobs"), dead=True)
+        self.q.retry_jobs("jobs", job)
         self.work("In a worker", lambda: self.stored_messages("jobs") == 0, resize=bytes.upper)
         self.assertEqual(
             (self.q.get(f"result:{job}"), self.bodies("emails")), (b"42.PNG", [f"job {job} is done"])
         )
+
+        self.q.set("balance", "10.50")
+        deposit = self.q.submit("deposits", "")
+        self.work("If a command fails", lambda: deposit.info().failures)
+        shown = re.search("(?m)^EXECABORT .*", (ROOT / "docs/coding/exactly-once.md").read_text())[0]
+        self.assertIn(shown, deposit.info().reason)
+        self.assertEqual(self.bodies("emails"), [])
 
         job, tokens = self.q.publish("jobs", "43.png"), []
         self.work(

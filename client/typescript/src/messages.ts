@@ -28,7 +28,7 @@ export interface Delivery {
   readonly topic: string;
   /** The consumer group, unless it is the default one. */
   readonly group?: string | undefined;
-  /** The id that `publish` has returned. */
+  /** The id of the message. It changes when it becomes a dead letter, and when that is retried. */
   readonly id: number;
   /** The number of this delivery, from 1. Deliveries that ended without a failure count too. */
   readonly attempt: number;
@@ -40,7 +40,7 @@ export class Message implements Delivery {
   readonly topic: string;
   /** The consumer group, unless it is the default one. */
   readonly group: string | undefined;
-  /** The id that `publish` has returned. */
+  /** The id of the message. It changes when it becomes a dead letter, and when that is retried. */
   readonly id: number;
   /** The number of this delivery, from 1. Deliveries that ended without a failure count too. */
   readonly attempt: number;

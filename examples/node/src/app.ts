@@ -15,7 +15,7 @@ async function countWords(job: Job<Order>): Promise<Report> {
 }
 
 export const app = Fastify({ bodyLimit: 8 * 2 ** 20 });
-export const q = instrument(new Client());
+export const q = instrument(new Client(undefined, { strict: true }));
 export const worker = q.worker("reports", countWords, { json: true, concurrency: 8 });
 worker.schedule("hourly", { every: 3_600_000, body: { text: "the hourly report" } });
 app.addHook("onReady", () => q.configureTopic("reports", { rate: [10, 1000] }));
