@@ -7,6 +7,7 @@ use quorate_engine::journal::File;
 use quorate_protocol::id::{NodeId, ShardId};
 use quorate_protocol::op::{Fetch, Op, Pub, shard_of};
 use quorate_protocol::reply::{Code, Reply};
+use quorate_protocol::wire::Added;
 
 const LITTLE_SPACE_BYTES: u64 = 16 << 20;
 const CAPACITY_BYTES: u64 = 4 << 20;
@@ -47,9 +48,13 @@ fn code(cluster: &mut SimulatedCluster, node: u64, op: Op) -> Option<Code> {
 }
 
 fn set_memory(cluster: &mut SimulatedCluster, node: u64, free_bytes: u64, is_exhausted: bool) {
-    cluster
-        .post(node, Input::Memory(NodeMemory { capacity_bytes: CAPACITY_BYTES, free_bytes, is_exhausted }));
+    cluster.post(node, Input::Memory(NodeMemory { free_bytes, is_exhausted, ..full_by(0) }));
     cluster.run(3);
+}
+
+fn full_by(excess_bytes: u64) -> NodeMemory {
+    let excess_bytes = Added(Some(excess_bytes));
+    NodeMemory { capacity_bytes: CAPACITY_BYTES, free_bytes: 0, excess_bytes, is_exhausted: false }
 }
 
 /// Writes up to `count` values of 50,000 bytes, and returns how many are accepted.
@@ -119,6 +124,34 @@ fn after_a_refusal_keys_are_evicted_until_the_full_node_has_memory() {
         cluster.run(200);
         assert!(evicted(&cluster) < 8, "{}", evicted(&cluster));
     }
+}
+
+#[test]
+fn no_key_is_evicted_if_all_of_them_could_not_end_the_shortage() {
+    for (keys, excess_bytes, is_leader_full) in [(4, 0, false), (20, 900_000, false), (20, 900_000, true)] {
+        let (mut cluster, leader, [follower, _]) = cluster(true);
+        assert_eq!(write(&mut cluster, leader, keys), keys);
+        cluster.post(if is_leader_full { leader } else { follower }, Input::Memory(full_by(excess_bytes)));
+        for _ in 0..10 {
+            cluster.run(20);
+            assert_eq!(code(&mut cluster, leader, publish()), Some(Code::Oom));
+            assert_eq!(code(&mut cluster, leader, set("{a}new", "v")), Some(Code::Oom));
+        }
+        assert_eq!(cluster.engine(leader).metrics().evicted, 0);
+    }
+}
+
+#[test]
+fn a_refusal_in_a_shard_without_keys_lets_other_leaders_evict() {
+    let (mut cluster, leader, [small, _]) = cluster(true);
+    assert_eq!(write(&mut cluster, leader, 20), 20);
+    let reports = cluster.engine(1).report();
+    let is_elsewhere =
+        |name: &String| reports[shard_of(name.as_bytes(), 16).slot()].leader != Some(NodeId(leader));
+    let topic = (0..1000).map(|n| n.to_string()).find(is_elsewhere).expect("another node leads a shard");
+    set_memory(&mut cluster, small, 0, false);
+    assert_eq!(code(&mut cluster, small, op(&format!("PUB {topic} x"))), Some(Code::Oom));
+    cluster.run_until("evictions", |cluster| cluster.engine(leader).metrics().evicted >= 5);
 }
 
 #[test]

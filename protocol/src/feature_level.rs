@@ -116,6 +116,10 @@ pub enum LevelChange {
     Databases,
     /// The value of a key can be a hash.
     Hashes,
+
+    /// Nodes report how much memory they lack, how much eviction can free, and that they have
+    /// refused a write.
+    ShortagesMeasured,
 }
 
 impl LevelChange {
@@ -163,6 +167,7 @@ impl LevelChange {
             | Self::Databases
             | Self::Hashes
             | Self::RestoreCountsTime => FeatureLevel(3),
+            Self::ShortagesMeasured => FeatureLevel(4),
         }
     }
 }

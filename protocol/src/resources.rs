@@ -4,6 +4,7 @@
 //! and the leader admits only what all of them can store (`LevelChange::ResourcesReported`).
 
 use crate::id::ShardId;
+use crate::wire::Added;
 use crate::wire_struct;
 
 wire_struct! {
@@ -14,6 +15,9 @@ wire_struct! {
         pub capacity_bytes: u64,
         /// The memory that it may still fill.
         pub free_bytes: u64,
+        /// The memory that a full node must release before any is free. Below
+        /// `LevelChange::ShortagesMeasured`, a node knows only its own.
+        pub excess_bytes: Added<u64>,
         /// True if the node has also used much of its reserve.
         pub is_exhausted: bool,
     }
@@ -21,13 +25,20 @@ wire_struct! {
 
 impl NodeMemory {
     /// The memory of a node that knows no limit.
-    pub const UNLIMITED: Self = Self { capacity_bytes: u64::MAX, free_bytes: u64::MAX, is_exhausted: false };
+    pub const UNLIMITED: Self = Self {
+        capacity_bytes: u64::MAX,
+        free_bytes: u64::MAX,
+        excess_bytes: Added(None),
+        is_exhausted: false,
+    };
 }
 
 wire_struct! {
     /// What a node reports to the other replicas of its shards.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct ResourceReport {
+        /// Present from `LevelChange::ShortagesMeasured` on.
+        pub eviction: Added<EvictionReport>,
         /// True if the disk has no space for new data.
         pub is_disk_full: bool,
         /// The node's memory.
@@ -35,6 +46,17 @@ wire_struct! {
         /// The estimated memory of each replica on the node. With it, a leader computes what the
         /// node will have left when it has caught up.
         pub replica_bytes: Vec<(ShardId, u64)>,
+    }
+}
+
+wire_struct! {
+    /// What the leaders of all shards need to decide whether they evict keys for a full node.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+    pub struct EvictionReport {
+        /// The memory of the evictable keys in all replicas on the node.
+        pub evictable_bytes: u64,
+        /// True if the node has lately refused a write because a node is full.
+        pub wants_relief: bool,
     }
 }
 

@@ -12,15 +12,18 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 
+use quorate_protocol::database::DatabaseSet;
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::{NodeId, Replica, ShardId};
 use quorate_protocol::live_messages::LiveCommand;
 use quorate_protocol::members::MemberList;
 use quorate_protocol::peer::{LinkFrame, RaftMessage};
 use quorate_protocol::reply::{Code, Reply};
-use quorate_protocol::resources::{NodeMemory, ResourceReport};
+use quorate_protocol::resources::{EvictionReport, NodeMemory, ResourceReport};
+use quorate_protocol::wire::Added;
 
 use super::disk_space::DiskSpace;
+use super::eviction_outlook::{EvictionOutlook, eviction_helps};
 use super::local_shards::{LocalShards, nodes_of};
 use super::peer_reports::PeerReports;
 use crate::consensus::SNAPSHOT;
@@ -44,20 +47,24 @@ pub(super) struct Resources {
     memory: NodeMemory,
     /// If the log says that the memory is full: the last time at which it was.
     memory_full_at_us: Option<u64>,
-    /// What this node has reported last: whether its disk is full, and its memory.
-    reported: (bool, NodeMemory),
+    evictable: DatabaseSet,
+    outlook: EvictionOutlook,
+    /// What this node has reported last: whether its disk is full, its memory, and its evictions.
+    reported: (bool, NodeMemory, EvictionReport),
     /// The newest report of each node, with the time of its arrival.
     reports: BTreeMap<NodeId, (u64, ResourceReport)>,
 }
 
 impl Resources {
-    pub(super) fn new(me: NodeId, disk_reserve_bytes: u64) -> Self {
+    pub(super) fn new(me: NodeId, disk_reserve_bytes: u64, evictable: DatabaseSet) -> Self {
         Self {
             me,
             disk: DiskSpace::new(disk_reserve_bytes),
             memory: NodeMemory::UNLIMITED,
             memory_full_at_us: None,
-            reported: (false, NodeMemory::UNLIMITED),
+            evictable,
+            outlook: EvictionOutlook::default(),
+            reported: (false, NodeMemory::UNLIMITED, EvictionReport::default()),
             reports: BTreeMap::new(),
         }
     }
@@ -84,8 +91,9 @@ impl Resources {
 
     /// Returns true if the other nodes must not wait for the next regular report.
     pub(super) fn has_news(&self) -> bool {
-        let ((was_full, old), new) = (self.reported, self.memory);
+        let ((was_full, old, eviction), new) = (self.reported, self.memory);
         was_full != self.disk.is_full()
+            || eviction.wants_relief != self.outlook.report().wants_relief
             || old.is_exhausted != new.is_exhausted
             || old.free_bytes.abs_diff(new.free_bytes) > old.free_bytes / 8
     }
@@ -129,6 +137,7 @@ impl Resources {
         fx: &mut Effects,
     ) {
         self.disk.update(shards, fx);
+        self.outlook.update(now, shards, self.evictable);
         let others = self
             .reports
             .iter()
@@ -146,6 +155,12 @@ impl Resources {
         }
         let (at, report) = self.reports.get(&node)?;
         (now < at + REPORT_VALID_US).then_some(report.is_disk_full)
+    }
+
+    /// Returns what a node reports about eviction. If it reports nothing, it counts as this node.
+    fn eviction_of(&self, now: u64, node: NodeId) -> EvictionReport {
+        let valid = self.reports.get(&node).filter(|(at_us, _)| now < at_us + REPORT_VALID_US);
+        valid.and_then(|(_, report)| *report.eviction).unwrap_or(self.outlook.report())
     }
 
     fn resources_of(
@@ -171,14 +186,19 @@ impl Resources {
             // A leader with a full disk keeps its role only if no other node can take it.
             leader.is_some_and(|leader| peers.avoids_leadership(leader))
         };
-        let known = nodes().filter_map(|node| Some((node, *memory.get(&node)?)));
-        let tightest = known.min_by_key(|(_, memory)| (!memory.is_exhausted, memory.free_bytes));
+        let known = || nodes().filter_map(|node| Some((node, *memory.get(&node)?)));
+        let fullest = known().min_by_key(|(_, memory)| (!memory.is_exhausted, memory.free_bytes));
+        let (fullest_node, least_memory) = fullest.unwrap_or((self.me, self.memory));
         ShardResources {
             full_disk: leader.filter(is_full).or(full_replica.filter(|_| needs_full_replicas)),
             has_full_replica: full_replica.is_some(),
             needs_full_replicas,
             is_disk_exhausted: !self.disk.has_space_for(0),
-            tightest: tightest.unwrap_or((self.me, self.memory)),
+            fullest_node,
+            memory: least_memory,
+            eviction_helps: known()
+                .all(|(node, memory)| eviction_helps(memory, self.eviction_of(now, node).evictable_bytes)),
+            is_relief_wanted: memory.keys().any(|node| self.eviction_of(now, *node).wants_relief),
         }
     }
 
@@ -222,10 +242,20 @@ impl Resources {
     }
 
     /// Reports the resources of this node to the nodes with which it shares a shard.
-    pub(super) fn send_report(&mut self, shards: &LocalShards, members: &MemberList, fx: &mut Effects) {
+    pub(super) fn send_report(
+        &mut self,
+        level: FeatureLevel,
+        shards: &LocalShards,
+        members: &MemberList,
+        fx: &mut Effects,
+    ) {
         let replica_bytes = shards.iter().map(|(id, shard)| (id, shard.footprint().memory_bytes)).collect();
-        let report = ResourceReport { is_disk_full: self.disk.is_full(), memory: self.memory, replica_bytes };
-        self.reported = (report.is_disk_full, report.memory);
+        self.reported = (self.disk.is_full(), self.memory, self.outlook.report());
+        let (is_disk_full, mut memory, eviction) = self.reported;
+        let is_measured = level.has(LevelChange::ShortagesMeasured);
+        memory.excess_bytes.0.take_if(|_| !is_measured);
+        let eviction = Added(is_measured.then_some(eviction));
+        let report = ResourceReport { eviction, is_disk_full, memory, replica_bytes };
         self.reports.retain(|node, _| members.get(*node).is_some());
         // A new replica learns of the others only from its snapshot, but it knows its leader.
         let nodes = shards.values().flat_map(|shard| nodes_of(shard).chain(shard.consensus().leader()));
@@ -250,7 +280,9 @@ fn memory_of(report: &ResourceReport, age_us: u64, shards: &LocalShards) -> Node
         return NodeMemory { free_bytes, ..memory };
     }
     let free_bytes = free_bytes.max(memory.capacity_bytes.saturating_sub(now));
-    NodeMemory { free_bytes, is_exhausted: false, ..memory }
+    let excess_bytes =
+        Added(Some(if free_bytes == 0 { now.saturating_sub(memory.capacity_bytes) } else { 0 }));
+    NodeMemory { free_bytes, excess_bytes, is_exhausted: false, ..memory }
 }
 
 /// Returns the warning that a snapshot was given up. `what` names the resource and the work.

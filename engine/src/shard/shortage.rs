@@ -22,6 +22,11 @@ use crate::deliberate_bugs::Bug;
 /// take the last memory from writes.
 const CACHING_FREE_PARTS: u64 = 32;
 
+/// The memory that eviction keeps free on a node, for locks and messages.
+pub(crate) fn margin_bytes(memory: NodeMemory) -> u64 {
+    memory.capacity_bytes / 16
+}
+
 /// Why a shard refuses writes that add data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shortage {
@@ -52,8 +57,14 @@ pub(crate) struct ShardResources {
     pub needs_full_replicas: bool,
     /// True if the local disk has space only for commands that free more.
     pub is_disk_exhausted: bool,
-    /// The node with the least free memory, and its memory.
-    pub tightest: (NodeId, NodeMemory),
+    /// The node with the least free memory.
+    pub fullest_node: NodeId,
+    /// The memory of this node.
+    pub memory: NodeMemory,
+    /// True if the eviction of all evictable keys would give each replica's node its margin.
+    pub eviction_helps: bool,
+    /// True if a leader of any shard has lately refused a write because a node is full.
+    pub is_relief_wanted: bool,
 }
 
 impl ShardResources {
@@ -63,13 +74,21 @@ impl ShardResources {
             has_full_replica: false,
             needs_full_replicas: false,
             is_disk_exhausted: false,
-            tightest: (node, NodeMemory::UNLIMITED),
+            fullest_node: node,
+            memory: NodeMemory::UNLIMITED,
+            eviction_helps: false,
+            is_relief_wanted: false,
         }
     }
 
     pub(crate) fn shortage(&self) -> Option<Shortage> {
-        let (node, memory) = self.tightest;
-        self.full_disk.map(Shortage::Disk).or((memory.free_bytes == 0).then_some(Shortage::Memory(node)))
+        let full_memory = (self.memory.free_bytes == 0).then_some(Shortage::Memory(self.fullest_node));
+        self.full_disk.map(Shortage::Disk).or(full_memory)
+    }
+
+    /// Returns true if a node that was full has too little memory for its shortage to count as over.
+    pub(crate) fn lacks_room(&self) -> bool {
+        self.memory.free_bytes <= margin_bytes(self.memory) / 4
     }
 
     /// Returns an error if the disks have no space for a request.
@@ -90,7 +109,6 @@ impl ShardResources {
 
     /// Returns true if nodes may cache further keys.
     pub(super) fn has_memory_for_caching(&self) -> bool {
-        let memory = self.tightest.1;
-        memory.free_bytes > memory.capacity_bytes / CACHING_FREE_PARTS
+        self.memory.free_bytes > self.memory.capacity_bytes / CACHING_FREE_PARTS
     }
 }

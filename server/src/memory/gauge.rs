@@ -12,6 +12,7 @@
 //! it, the process grows until it is exhausted.
 
 use quorate_engine::effect::NodeMemory;
+use quorate_protocol::wire::Added;
 
 /// The part of a limit that stays free for work in progress: requests, replies, log entries,
 /// snapshots and scripts.
@@ -37,6 +38,7 @@ impl Headroom {
         let memory = NodeMemory {
             capacity_bytes: self.memory.capacity_bytes.min(other.memory.capacity_bytes),
             free_bytes: self.memory.free_bytes.min(other.memory.free_bytes),
+            excess_bytes: Added(self.memory.excess_bytes.0.max(other.memory.excess_bytes.0)),
             is_exhausted: self.memory.is_exhausted || other.memory.is_exhausted,
         };
         let growth_bytes = self.growth_bytes.min(other.growth_bytes);
@@ -76,8 +78,15 @@ impl Gauge {
         let size = self.size_bytes - self.reusable_bytes / 8;
         let until_exhausted = (full + reserve / 2).saturating_sub(size);
         let free_bytes = full.saturating_sub(self.size_bytes - self.reusable_bytes).min(until_exhausted);
+        let beyond_full = (self.size_bytes - self.reusable_bytes).saturating_sub(full);
+        let excess_bytes = Added(Some(beyond_full.max(size.saturating_sub(full + reserve / 2))));
         Headroom {
-            memory: NodeMemory { capacity_bytes, free_bytes, is_exhausted: until_exhausted == 0 },
+            memory: NodeMemory {
+                capacity_bytes,
+                free_bytes,
+                excess_bytes,
+                is_exhausted: until_exhausted == 0,
+            },
             growth_bytes: full.saturating_sub(self.size_bytes),
             until_critical_bytes: (full + reserve / 4 * 3).saturating_sub(size),
         }
@@ -100,6 +109,7 @@ mod tests {
         let gauge = &mut Gauge::default();
         assert_eq!(after(gauge, 100, 80, 0), (200, false));
         assert_eq!(after(gauge, 304, 250, 0), (0, false));
+        assert_eq!(*gauge.headroom(400 << 20, 0).memory.excess_bytes, Some(4 << 20));
         assert_eq!(after(gauge, 304, 210, 0), (36, false), "40 MiB were deleted");
         assert_eq!(after(gauge, 304, 250, 0), (0, false), "new data has taken their place");
         assert_eq!(after(gauge, 304, 10, 0).0, 76, "all was deleted");

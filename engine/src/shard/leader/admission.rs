@@ -266,9 +266,8 @@ impl Admission {
                     continue;
                 }
             };
-            let excess =
-                self.memory.excess_bytes(cx, pending, needed).max(self.memory.relief_bytes(cx, pending));
-            if !cx.config.memory_limit.evicts || !self.eviction.can_choose(excess) {
+            let excess = self.memory.bytes_to_evict(cx, pending, needed);
+            if !self.eviction.can_choose(excess) {
                 return;
             }
             let spared = match first.map(|(_, write)| &write.work) {

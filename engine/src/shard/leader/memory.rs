@@ -24,11 +24,9 @@ use super::relief::Relief;
 use super::request::ConnKey;
 use crate::shard::config::MemoryLimit;
 use crate::shard::footprint::ROW_MEMORY_BYTES;
-use crate::shard::shortage::{ShardResources, Shortage};
+use crate::shard::shortage::{ShardResources, Shortage, margin_bytes};
 use crate::state::command_batch::Logged;
 
-/// Eviction keeps one part in this many of each node's memory free, for locks and messages.
-const MARGIN_PARTS: u64 = 16;
 /// The worst case may exceed the limit by one part in this many, if eviction would correct that or
 /// a write seems to need nothing. Otherwise a full shard would take the writes of a key one by one.
 const TOLERANCE_PARTS: i64 = 64;
@@ -90,9 +88,6 @@ impl MemoryBudget {
         let evicts_for_nodes = has_waited && self.is_lowered();
         if spare_bytes <= bounded.most && !evicts_for_nodes && !self.fits_nodes(cx, pending, op, bytes.max(0))
         {
-            if self.configured.evicts && cx.resources.tightest.1.free_bytes == 0 {
-                self.relief.get_or_insert_with(|| Relief::begin(cx));
-            }
             return Fits::No(full_node_error(cx));
         }
         if is_settled && bytes <= 0 {
@@ -117,7 +112,7 @@ impl MemoryBudget {
 
     /// Returns true if the shard and its nodes are far from their limits even in the worst case.
     fn has_plenty(&self, cx: &Context<'_>, pending: Growth) -> bool {
-        let spare_bytes = signed(cx.resources.tightest.1.free_bytes) - self.margin_bytes(cx.resources);
+        let spare_bytes = signed(cx.resources.memory.free_bytes) - self.margin_bytes(cx.resources);
         self.waiting.is_empty()
             && used_bytes(cx) + pending.most <= self.limit_bytes / 4 * 3
             && pending.most.max(0) + pending.others < spare_bytes / 8
@@ -126,29 +121,30 @@ impl MemoryBudget {
     fn fits_at_worst(&self, cx: &Context<'_>, pending: Growth, is_tolerant: bool) -> bool {
         let tolerance_bytes = if is_tolerant { self.limit_bytes / TOLERANCE_PARTS } else { 0 };
         used_bytes(cx) + pending.most - tolerance_bytes <= self.limit_bytes
-            && pending.most <= signed(cx.resources.tightest.1.free_bytes).max(NODE_TOLERANCE_BYTES)
+            && pending.most <= signed(cx.resources.memory.free_bytes).max(NODE_TOLERANCE_BYTES)
     }
 
     fn margin_bytes(&self, resources: &ShardResources) -> i64 {
-        if self.configured.evicts { signed(resources.tightest.1.capacity_bytes / MARGIN_PARTS) } else { 0 }
+        if self.configured.evicts { signed(margin_bytes(resources.memory)) } else { 0 }
     }
 
     /// Returns true if all replicas have memory for a write that adds `bytes` to the keys, or can
     /// get it by eviction. In the second case, lowers the limit for keys. The write then evicts
-    /// twice as much as it adds, so the shortage ends.
+    /// twice as much as it adds, so the shortage ends. If all keys together could not end it, such
+    /// writes would only empty the cache.
     fn fits_nodes(&mut self, cx: &Context<'_>, pending: Growth, op: &Op, bytes: i64) -> bool {
         let (demand, free) = (op.demand(), free_bytes(cx.resources, pending));
         if demand == Demand::Frees {
             return true;
         }
-        if cx.resources.tightest.1.is_exhausted || (demand == Demand::Adds && free == 0) {
+        if cx.resources.memory.is_exhausted || (demand == Demand::Adds && free == 0) {
             return false;
         }
         let claimed = used_bytes(cx) + if pending.estimates == 0 { pending.most } else { 0 };
         let kept = claimed.min(self.limit_bytes) - bytes;
         let must_evict =
             self.configured.evicts && bytes > 0 && bytes + self.margin_bytes(cx.resources) > free;
-        if must_evict && kept >= self.durable_bytes(cx, pending) + bytes {
+        if must_evict && cx.resources.eviction_helps && kept >= self.durable_bytes(cx, pending) + bytes {
             self.limit_bytes = kept;
             return true;
         }
@@ -178,17 +174,33 @@ impl MemoryBudget {
     }
 
     /// Returns the least by which the keys exceed the limit after a write of `needed_bytes`.
-    pub(super) fn excess_bytes(&self, cx: &Context<'_>, pending: Growth, needed_bytes: i64) -> u64 {
+    fn excess_bytes(&self, cx: &Context<'_>, pending: Growth, needed_bytes: i64) -> u64 {
         let bytes = (used_bytes(cx) + pending.least()).max(0) + needed_bytes;
         u64::try_from(bytes - self.limit_bytes).unwrap_or(0)
     }
 
-    /// Returns the bytes to evict now although no write waits for them.
-    pub(super) fn relief_bytes(&mut self, cx: &Context<'_>, pending: Growth) -> u64 {
-        let has_room = signed(cx.resources.tightest.1.free_bytes) > self.margin_bytes(cx.resources) / 4;
-        self.relief.take_if(|_| has_room);
-        let relief = self.relief.as_mut().filter(|_| self.waiting.is_empty());
-        relief.map_or(0, |relief| relief.excess_bytes(cx).saturating_add_signed(pending.least().min(0)))
+    /// Returns the bytes to evict now, if the first waiting write needs `needed_bytes`.
+    pub(super) fn bytes_to_evict(&mut self, cx: &Context<'_>, pending: Growth, needed_bytes: i64) -> u64 {
+        if !self.configured.evicts {
+            return 0;
+        }
+        // After a start with a lower limit, the durable keys alone may exceed it.
+        let can_reach_limit = self.durable_bytes(cx, pending) <= self.limit_bytes;
+        let for_limit = if can_reach_limit { self.excess_bytes(cx, pending, needed_bytes) } else { 0 };
+        for_limit.max(self.relief_bytes(cx, pending))
+    }
+
+    /// Returns the bytes to evict for a full node, although no write waits for them.
+    fn relief_bytes(&mut self, cx: &Context<'_>, pending: Growth) -> u64 {
+        if !(cx.resources.is_relief_wanted && cx.resources.eviction_helps && cx.resources.lacks_room()) {
+            self.relief = None;
+            return 0;
+        }
+        if !self.waiting.is_empty() {
+            return 0;
+        }
+        let relief = self.relief.get_or_insert_with(|| Relief::begin(cx));
+        relief.excess_bytes(cx).saturating_add_signed(pending.least().min(0))
     }
 
     /// Returns the error for a write that does not fit under the limit.
@@ -249,7 +261,7 @@ fn used_bytes(cx: &Context<'_>) -> i64 {
 
 /// Returns the most memory that every replica has left when all accepted commands are applied.
 fn free_bytes(resources: &ShardResources, pending: Growth) -> i64 {
-    (signed(resources.tightest.1.free_bytes) - pending.least().max(0) - pending.others).max(0)
+    (signed(resources.memory.free_bytes) - pending.least().max(0) - pending.others).max(0)
 }
 
 fn full_node_error(cx: &Context<'_>) -> Reply {
@@ -257,7 +269,7 @@ fn full_node_error(cx: &Context<'_>) -> Reply {
         "command not allowed when used memory > 'maxmemory'. Shard {} takes no more data, because {}: delete \
          data, or give the node more memory",
         cx.config.shard.0,
-        Shortage::Memory(cx.resources.tightest.0)
+        Shortage::Memory(cx.resources.fullest_node)
     );
     Reply::error(Code::Oom, text)
 }

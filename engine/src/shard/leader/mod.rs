@@ -435,7 +435,7 @@ impl Leader {
     }
 
     pub(super) fn set_resources(&mut self, resources: &ShardResources) {
-        self.proposals.limit_window(resources.tightest.1.free_bytes);
+        self.proposals.limit_window(resources.memory.free_bytes);
         self.admission.set_resources(resources, &self.proposals);
     }
 

@@ -4,8 +4,8 @@
 //! example with messages, or with freed memory that longer values cannot use. A cache would then
 //! keep out all locks and messages for ever.
 //!
-//! Invariant: this begins only after a write was refused. The memory of nodes is reported late, so
-//! it goes on in small steps.
+//! `engine/eviction_outlook.rs` decides whether this happens. The memory of nodes is reported late,
+//! so it goes on in small steps.
 
 use super::context::Context;
 

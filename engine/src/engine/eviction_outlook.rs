@@ -1,0 +1,58 @@
+//! Decides whether keys are evicted for a full node. All shards share the memory of a node, so no
+//! leader can decide this from its own keys.
+//!
+//! Invariants:
+//! - Keys are evicted for a node only while that can free its margin. A node that is full of
+//!   messages or locks would otherwise lose all its keys, and still be full.
+//! - Without a write that waits for memory, they are evicted only after a refusal.
+
+use quorate_protocol::database::DatabaseSet;
+use quorate_protocol::resources::{EvictionReport, NodeMemory};
+
+use super::local_shards::LocalShards;
+use crate::shard::{Shard, margin_bytes};
+
+/// A refusal lets leaders evict for this time, which is enough for all steps of a `Relief`.
+const RELIEF_US: u64 = 5_000_000;
+
+#[derive(Debug, Default)]
+pub(super) struct EvictionOutlook {
+    report: EvictionReport,
+    /// The number of writes that the local replicas have refused with -OOM.
+    refusals: u64,
+    relief_until_us: u64,
+}
+
+impl EvictionOutlook {
+    pub(super) fn report(&self) -> EvictionReport {
+        self.report
+    }
+
+    pub(super) fn update(&mut self, now: u64, shards: &LocalShards, evictable: DatabaseSet) {
+        let refusals = shards.values().map(|shard| shard.counters().refused_for_room).sum();
+        let has_refused = core::mem::replace(&mut self.refusals, refusals) < refusals;
+        if !shards.values().any(|shard| shard.resources().lacks_room()) {
+            self.relief_until_us = 0;
+        } else if has_refused {
+            self.relief_until_us = now + RELIEF_US;
+        }
+        let bytes = |shard: &Shard| shard.store().bytes() - shard.store().bytes_outside(evictable);
+        self.report = EvictionReport {
+            evictable_bytes: shards.values().map(bytes).sum(),
+            wants_relief: now < self.relief_until_us,
+        };
+    }
+}
+
+/// Returns true if a node would have its margin without its evictable keys.
+pub(super) fn eviction_helps(memory: NodeMemory, evictable_bytes: u64) -> bool {
+    // A node that does not report its excess may have used its reserve, or else half of it. The
+    // reserve is at most a third of the capacity.
+    let worst_excess_bytes = match memory {
+        NodeMemory { is_exhausted: true, .. } => memory.capacity_bytes / 3,
+        NodeMemory { free_bytes: 0, .. } => memory.capacity_bytes / 6,
+        _ => 0,
+    };
+    let needed_bytes = memory.excess_bytes.unwrap_or(worst_excess_bytes).saturating_add(margin_bytes(memory));
+    memory.free_bytes.saturating_add(evictable_bytes) >= needed_bytes
+}
