@@ -456,3 +456,18 @@ tests:
         expr: count by (instance) (ALERTS{alertname="QuorateClockSkew", alertstate="firing"})
         exp_samples:
           - { labels: '{instance="bad"}', value: 1 }
+
+  - name: QuorateSettingsDiffer
+    interval: 1m
+    input_series:
+      - series: quorate_differing_settings{job="any", instance="bad"}
+        values: 1x35
+      - series: quorate_differing_settings{job="any", instance="well"}
+        values: 1x10 0x25
+    alert_rule_test:
+      - { eval_time: 29m, alertname: QuorateSettingsDiffer, exp_alerts: [] }
+    promql_expr_test:
+      - eval_time: 30m
+        expr: count by (instance) (ALERTS{alertname="QuorateSettingsDiffer", alertstate="firing"})
+        exp_samples:
+          - { labels: '{instance="bad"}', value: 1 }

@@ -212,3 +212,11 @@ groups:
         annotations:
           summary: 'The clock of {{ $labels.instance }} is {{ $value | humanizeDuration }} off the clocks of the other nodes.'
           runbook_url: https://github.com/quorate/quorate/blob/main/docs/operating/alerts.md#quorateclockskew
+
+      - alert: QuorateSettingsDiffer
+        expr: quorate_differing_settings > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.instance }} finds settings that are not the same on all members.'
+          runbook_url: https://github.com/quorate/quorate/blob/main/docs/operating/alerts.md#quoratesettingsdiffer

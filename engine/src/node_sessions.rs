@@ -24,7 +24,6 @@ use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::{ConnId, SessionId, ShardId};
 use quorate_protocol::limits::SESSION_LEASE;
 use quorate_protocol::peer::{OpenSession, Renewal, Work};
-use quorate_protocol::placement::Zone;
 use quorate_protocol::reply::Reply;
 
 use crate::deliberate_bugs::ActiveBug;
@@ -86,7 +85,7 @@ pub(crate) struct NodeSessions {
     unreported: Vec<(ShardId, ConnId, EndedBy)>,
     report_at_us: u64,
     renunciation: Renunciation,
-    is_announcing_zone: bool,
+    is_announcing: bool,
     /// The last logged reason why a session could not be opened. The same reason is not logged
     /// again.
     logged: String,
@@ -107,7 +106,7 @@ impl NodeSessions {
             unreported: Vec::new(),
             report_at_us: 0,
             renunciation: Renunciation::None,
-            is_announcing_zone: false,
+            is_announcing: false,
             logged: String::new(),
             users: UserCopy::new(node, bug),
         }
@@ -267,12 +266,11 @@ impl NodeSessions {
         }
     }
 
-    /// Asks shard 0 to store the zone of this node, unless such a request is on its way. It waits
-    /// for the session, because a process that shard 0 refuses must not move replicas.
-    pub(crate) fn announce_zone(&mut self, now: u64, zone: Option<&Zone>, router: &mut Router) {
-        if self.reported_level().is_some() && !core::mem::replace(&mut self.is_announcing_zone, true) {
-            let work = Work::SetZone((self.open_request.node, zone.cloned()));
-            router.request_internally(now, ShardId::FIRST, work, InternalRequest::SetZone);
+    /// Asks shard 0 to store the zone or the settings of this node, unless such a request is on its
+    /// way. It waits for the session, because a process that shard 0 refuses must not move replicas.
+    pub(crate) fn announce(&mut self, now: u64, work: Work, router: &mut Router) {
+        if self.reported_level().is_some() && !core::mem::replace(&mut self.is_announcing, true) {
+            router.request_internally(now, ShardId::FIRST, work, InternalRequest::Announce);
         }
     }
 
@@ -304,7 +302,7 @@ impl NodeSessions {
             InternalRequest::ForgetMember(_) => {}
             // The node repeats this request until the member list shows the result.
             InternalRequest::Move => {}
-            InternalRequest::SetZone => self.is_announcing_zone = false,
+            InternalRequest::Announce => self.is_announcing = false,
             InternalRequest::ReadUsers => self.users.receive_page(now, reply, fx),
             InternalRequest::ConfirmUsers(sent) => self.users.receive_confirmation(now, sent, reply),
             InternalRequest::Renounce => {

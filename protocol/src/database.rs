@@ -132,6 +132,18 @@ impl DatabaseSet {
         self.0 >> database.0 & 1 == 1
     }
 
+    /// Returns the databases that both sets have.
+    #[must_use]
+    pub fn intersection(self, other: Self) -> Self {
+        Self(self.0 & other.0)
+    }
+
+    /// Returns true if the set has no database.
+    #[must_use]
+    pub fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+
     /// The databases in ascending order.
     #[inline]
     pub fn iter(mut self) -> impl Iterator<Item = Database> {
@@ -140,6 +152,16 @@ impl DatabaseSet {
             self.0 &= self.0 - 1;
             Some(lowest)
         })
+    }
+}
+
+impl Wire for DatabaseSet {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.put(out);
+    }
+
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        u16::take(input).map(Self)
     }
 }
 

@@ -120,6 +120,9 @@ pub enum LevelChange {
     /// Nodes report how much memory they lack, how much eviction can free, and that they have
     /// refused a write.
     ShortagesMeasured,
+    /// Shard 0 and the member list have the settings that must be equal on all members
+    /// (`Work::SetSettings`).
+    SettingsCompared,
 }
 
 impl LevelChange {
@@ -167,7 +170,7 @@ impl LevelChange {
             | Self::Databases
             | Self::Hashes
             | Self::RestoreCountsTime => FeatureLevel(3),
-            Self::ShortagesMeasured => FeatureLevel(4),
+            Self::ShortagesMeasured | Self::SettingsCompared => FeatureLevel(4),
         }
     }
 }

@@ -1,10 +1,13 @@
 //! The list of the cluster's members. Every node has a copy.
 //!
 //! Shard 0 decides who is a member. Nodes use their copies of the list only to find each other, to
-//! route requests and to place replicas.
+//! route requests, to place replicas and to compare their settings.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use crate::database::DatabaseSet;
 use crate::feature_level::{FeatureLevel, LevelChange};
 use crate::id::{Identity, Index, NodeId};
 use crate::limits::{ADDRESS_MAX, NODES_EVER_MAX, NODES_MAX, RETIRED_MAX};
@@ -74,6 +77,21 @@ wire_struct! {
     }
 }
 
+wire_struct! {
+    /// The settings of a node that should be the same on all members.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+    pub struct SharedSettings {
+        /// `--store-max-memory`.
+        pub store_max_bytes: u64,
+        /// `--store-evict-databases`; empty with `--store-eviction none`.
+        pub evictable: DatabaseSet,
+        /// `--lease-reads`.
+        pub lease_reads: bool,
+        /// `--min-election-timeout`.
+        pub election_timeout_min_us: u64,
+    }
+}
+
 /// The members of the cluster, as they are after a certain entry of shard 0's log.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MemberList {
@@ -94,6 +112,8 @@ pub struct MemberList {
     pub retired: Vec<Identity>,
     /// The zones and the chosen leaders.
     pub placement: PlacementRules,
+    /// The settings with which each member has last run, if it has reported them.
+    pub settings: BTreeMap<NodeId, SharedSettings>,
 }
 
 /// A list has the form of its level.
@@ -101,7 +121,13 @@ impl Wire for MemberList {
     fn put(&self, out: &mut Vec<u8>) {
         (self.version, self.level).put(out);
         self.members.put(out);
-        if self.level.has(LevelChange::Zones) {
+        if self.level.has(LevelChange::SettingsCompared) {
+            // A life is below `LIVES_MAX`. With four bytes for it, the longest list would not fit its file.
+            let short = |&(node, life)| (node, u16::try_from(life).unwrap_or(u16::MAX));
+            put_by_node(self.removed.iter().map(short), out);
+            put_by_node(self.settings.clone(), out);
+            self.placement.put(out);
+        } else if self.level.has(LevelChange::Zones) {
             put_by_node(self.removed.iter().copied(), out);
             self.placement.put(out);
         } else {
@@ -112,17 +138,26 @@ impl Wire for MemberList {
 
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {
         let (version, level, members) = (Wire::take(input)?, FeatureLevel::take(input)?, Wire::take(input)?);
-        let (removed, placement) = if level.has(LevelChange::Zones) {
+        let mut settings = Vec::new();
+        let (removed, placement) = if level.has(LevelChange::SettingsCompared) {
+            let removed = take_by_node::<u16>(input)?.into_iter().map(|(node, life)| (node, life.into()));
+            settings = take_by_node(input)?;
+            (removed.collect(), Wire::take(input)?)
+        } else if level.has(LevelChange::Zones) {
             (take_by_node(input)?, Wire::take(input)?)
         } else {
             (Wire::take(input)?, PlacementRules::default())
         };
-        Ok(Self { version, level, members, removed, retired: Wire::take(input)?, placement })
+        if !settings.is_sorted_by(|a, b| a.0 < b.0) {
+            return Err(Malformed("settings of members out of order"));
+        }
+        let settings = settings.into_iter().collect();
+        Ok(Self { version, level, members, removed, retired: Wire::take(input)?, placement, settings })
     }
 }
 
 impl MemberList {
-    /// The maximum length of an encoded list, in bytes.
+    /// The maximum length of an encoded list, in bytes. The form of level 3 is the longest.
     pub const BYTES_MAX: usize = {
         let member = 8 + (1 + 16) + 4 + 1 + 2 * (4 + ADDRESS_MAX);
         8 + 2
@@ -167,6 +202,7 @@ impl MemberList {
         64 + self.members.iter().map(|member| 64 + addresses(member)).sum::<usize>()
             + 16 * (self.removed.len() + self.retired.len() + self.placement.chosen_leaders.len())
             + 96 * self.placement.zones.len()
+            + 32 * self.settings.len()
     }
 }
 
@@ -201,7 +237,10 @@ mod tests {
             leader_zone: Some(zone),
             chosen_leaders: (0..SHARDS_MAX).map(|id| (ShardId(id), node)).collect(),
         };
-        for list in [old.clone(), MemberList { level: FeatureLevel::NEWEST, placement, ..old }] {
+        let with_zones = MemberList { level: LevelChange::Zones.level(), placement, ..old.clone() };
+        let settings = (1..).take(NODES_MAX).map(|id| (NodeId(id), SharedSettings::default())).collect();
+        let newest = MemberList { level: FeatureLevel::NEWEST, settings, ..with_zones.clone() };
+        for list in [old, with_zones, newest] {
             assert!(list.to_wire().len() <= MemberList::BYTES_MAX);
             assert_eq!(MemberList::from_wire(list.to_wire()), Ok(list));
         }

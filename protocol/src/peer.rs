@@ -37,7 +37,7 @@ use crate::id::{
 };
 use crate::limits::{MESSAGE_OVERHEAD_BYTES, URGENT_FRAME_MAX};
 use crate::live_messages::{LiveDelivery, LiveRequest};
-use crate::members::MemberList;
+use crate::members::{MemberList, SharedSettings};
 use crate::op::{MemberAdd, Op};
 use crate::placement::Zone;
 use crate::reply::Reply;
@@ -454,6 +454,8 @@ wire_enum! {
         CancelFill(key: Bytes) = 22,
         /// Only in shard 0: stores the zone of a member, or that it has none. Returns OK.
         SetZone(member: (NodeId, Option<Zone>)) = 23,
+        /// Only in shard 0: stores the settings with which a member runs. Returns OK.
+        SetSettings(member: (NodeId, SharedSettings)) = 24,
     }
 }
 
@@ -705,6 +707,7 @@ impl Work {
         match self {
             Self::Op(op) => op.level(),
             Self::SetZone(_) => LevelChange::Zones.level(),
+            Self::SetSettings(_) => LevelChange::SettingsCompared.level(),
             Self::Move(_) => LevelChange::SoleMemberMoves.level(),
             Self::AbortConn(_) => LevelChange::ClusterFaultsNotCounted.level(),
             Self::OpenUserClient(_) | Self::SeeUsers(_) | Self::ConfirmUsers(_) => LevelChange::Users.level(),

@@ -15,6 +15,7 @@ mod cold_reads;
 mod connections;
 mod crashes_under_load;
 mod dev_subcommand;
+mod differing_settings;
 mod disk_failures;
 mod feature_levels;
 mod founding;

@@ -25,7 +25,7 @@ use quorate_protocol::health::{HealthReport, Impairment, ReplicaHealth};
 use quorate_protocol::id::{
     Boot, ClientId, ClientSeq, ClusterId, ConnId, Identity, NodeId, Replica, SessionId, ShardId,
 };
-use quorate_protocol::members::{Member, MemberList, MemberStanding};
+use quorate_protocol::members::{Member, MemberList, MemberStanding, SharedSettings};
 use quorate_protocol::op::{
     Ack, Append, Commands, ExpireAt, Expiry, Fetch, GetEx, GetRange, Lock, LockMode, MSet, Moment, Multi,
     Only, Op, Pub, Receipt, Scan, Start,
@@ -284,6 +284,7 @@ fn members() -> MemberList {
         members,
         removed: vec![(NodeId(6), 7)],
         retired: vec![Identity(8)],
+        settings: [(NodeId(1), SharedSettings::default())].into(),
         placement: PlacementRules {
             zones: [(NodeId(9), zone.clone())].into(),
             uses_zones: true,

@@ -5,7 +5,8 @@ use alloc::string::String;
 use quorate_protocol::database::DatabaseSet;
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::ShardId;
-use quorate_protocol::limits::{IN_FLIGHT_MAX, STORE_MAX};
+use quorate_protocol::limits::IN_FLIGHT_MAX;
+use quorate_protocol::members::SharedSettings;
 use quorate_protocol::placement::Zone;
 
 use super::founding_check::InitialQuorum;
@@ -98,15 +99,23 @@ impl Config {
         }
     }
 
+    pub(super) fn shared_settings(&self) -> SharedSettings {
+        SharedSettings {
+            store_max_bytes: self.store_memory,
+            evictable: if self.store_evicts { self.store_evictable } else { DatabaseSet::default() },
+            lease_reads: !self.quorum_reads,
+            election_timeout_min_us: self.election_timeout_min_us,
+        }
+    }
+
     /// The settings that all replicas of this node share, in a cluster with this number of shards.
     pub(super) fn for_replicas(&self, shards: u16) -> ReplicaConfig {
-        let max = (self.store_memory / u64::from(shards.max(1))).min(STORE_MAX);
         ReplicaConfig {
             seed: self.seed,
             shard: ShardId::FIRST,
             rank: usize::MAX,
             message_memory: self.message_memory,
-            memory_limit: MemoryLimit { max, evicts: self.store_evicts, evictable: self.store_evictable },
+            memory_limit: MemoryLimit::of_shard(self.shared_settings(), shards),
             log_memory: self.log_memory,
             in_flight_max: self.in_flight_max,
             window_bytes: self.window_bytes,

@@ -7,8 +7,9 @@
 //! Invariants:
 //! - The version of the list never decreases, also not after a restart, because the journal stores
 //!   each new list.
-//! - The list may be out of date. So it only helps to find nodes, to route requests and to place
-//!   replicas. All other decisions about members are commands in the log of shard 0.
+//! - The list may be out of date. So it only helps to find nodes, to route requests, to place
+//!   replicas and to compare settings. All other decisions about members are commands
+//!   in the log of shard 0.
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;
@@ -21,6 +22,7 @@ use quorate_protocol::peer::{RaftFrame, Work};
 use quorate_protocol::placement::Zone;
 
 use super::config::Config;
+use super::shared_settings::MemberSettings;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::effect::{Effect, Effects};
 use crate::journal::Meta;
@@ -32,6 +34,7 @@ pub(super) struct Members {
     list: MemberList,
     is_unwritten: bool,
     placement: Placement,
+    settings: MemberSettings,
     shard_count: u16,
     own_zone: Option<Zone>,
     bug: ActiveBug,
@@ -50,6 +53,7 @@ impl Members {
             me: meta.node,
             is_unwritten: false,
             placement: placement(&list, meta.shards, config.bug),
+            settings: MemberSettings::new(meta.node, meta.shards, config.shared_settings(), &list),
             shard_count: meta.shards,
             own_zone: config.zone.clone(),
             bug: config.bug,
@@ -77,11 +81,17 @@ impl Members {
         self.list.placement.zones.get(&node)
     }
 
-    /// Returns true if shard 0 must be told the zone of this node.
-    pub(super) fn is_own_zone_outdated(&self) -> bool {
-        self.list.level.has(LevelChange::Zones)
+    pub(super) fn settings(&self) -> &MemberSettings {
+        &self.settings
+    }
+
+    /// Returns the request for shard 0, if it must be told the zone or the settings of this node.
+    pub(super) fn announcement(&self) -> Option<Work> {
+        let is_zone_outdated = self.list.level.has(LevelChange::Zones)
             && self.list.get(self.me).is_some()
-            && self.zone_of(self.me) != self.own_zone()
+            && self.zone_of(self.me) != self.own_zone();
+        let zone = is_zone_outdated.then(|| Work::SetZone((self.me, self.own_zone.clone())));
+        zone.or_else(|| self.settings.announcement(&self.list))
     }
 
     /// Returns the nodes that get the regular reports of this node.
@@ -109,6 +119,7 @@ impl Members {
             return;
         }
         let before = core::mem::replace(&mut self.list, list);
+        self.settings.update(&self.list, fx);
         if (MemberList { version: self.list.version, ..before }) == self.list {
             return;
         }

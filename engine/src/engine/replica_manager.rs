@@ -68,10 +68,6 @@ impl ReplicaManager {
         }
     }
 
-    pub(super) fn config(&self) -> &ReplicaConfig {
-        &self.config
-    }
-
     pub(super) fn unreadable(&self) -> &BTreeMap<ShardId, Damage> {
         &self.unreadable
     }

@@ -12,7 +12,6 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 
-use quorate_protocol::database::DatabaseSet;
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::{NodeId, Replica, ShardId};
 use quorate_protocol::live_messages::LiveCommand;
@@ -26,6 +25,7 @@ use super::disk_space::DiskSpace;
 use super::eviction_outlook::{EvictionOutlook, eviction_helps};
 use super::local_shards::{LocalShards, nodes_of};
 use super::peer_reports::PeerReports;
+use super::shared_settings::MemberSettings;
 use crate::consensus::SNAPSHOT;
 use crate::effect::{Effect, Effects, Level, Side};
 use crate::journal::Meta;
@@ -47,7 +47,6 @@ pub(super) struct Resources {
     memory: NodeMemory,
     /// If the log says that the memory is full: the last time at which it was.
     memory_full_at_us: Option<u64>,
-    evictable: DatabaseSet,
     outlook: EvictionOutlook,
     /// What this node has reported last: whether its disk is full, its memory, and its evictions.
     reported: (bool, NodeMemory, EvictionReport),
@@ -56,13 +55,12 @@ pub(super) struct Resources {
 }
 
 impl Resources {
-    pub(super) fn new(me: NodeId, disk_reserve_bytes: u64, evictable: DatabaseSet) -> Self {
+    pub(super) fn new(me: NodeId, disk_reserve_bytes: u64) -> Self {
         Self {
             me,
             disk: DiskSpace::new(disk_reserve_bytes),
             memory: NodeMemory::UNLIMITED,
             memory_full_at_us: None,
-            evictable,
             outlook: EvictionOutlook::default(),
             reported: (false, NodeMemory::UNLIMITED, EvictionReport::default()),
             reports: BTreeMap::new(),
@@ -133,18 +131,19 @@ impl Resources {
         now: u64,
         level: FeatureLevel,
         peers: &PeerReports,
+        settings: &MemberSettings,
         shards: &mut LocalShards,
         fx: &mut Effects,
     ) {
         self.disk.update(shards, fx);
-        self.outlook.update(now, shards, self.evictable);
+        self.outlook.update(now, shards, settings.key_limit().evictable);
         let others = self
             .reports
             .iter()
             .map(|(&node, (at_us, report))| (node, memory_of(report, now - at_us, shards)));
         let memory: BTreeMap<NodeId, NodeMemory> = others.chain([(self.me, self.memory)]).collect();
         for (_, shard) in shards.iter_mut() {
-            shard.set_resources(self.resources_of(now, level, peers, shard, &memory));
+            shard.set_resources(self.resources_of(now, level, peers, settings, shard, &memory));
         }
     }
 
@@ -168,6 +167,7 @@ impl Resources {
         now: u64,
         level: FeatureLevel,
         peers: &PeerReports,
+        settings: &MemberSettings,
         shard: &Shard,
         memory: &BTreeMap<NodeId, NodeMemory>,
     ) -> ShardResources {
@@ -198,6 +198,8 @@ impl Resources {
             memory: least_memory,
             eviction_helps: known()
                 .all(|(node, memory)| eviction_helps(memory, self.eviction_of(now, node).evictable_bytes)),
+            key_limit: settings.key_limit(),
+            awaits_settings: settings.are_awaited(level, &conf.voters),
             is_relief_wanted: memory.keys().any(|node| self.eviction_of(now, *node).wants_relief),
         }
     }

@@ -124,6 +124,10 @@ pub(super) fn status(
             "survives_zone_loss",
             health.survives_zone_loss.clone().map_or(Reply::Nil, |result| ok_unless(result.err())),
         ),
+        (
+            "differing_settings",
+            Reply::Array(members.settings().differences().into_iter().map(Reply::text).collect()),
+        ),
     ])
 }
 

@@ -38,8 +38,8 @@ pub enum InternalRequest {
     Renounce,
     /// Stores the new address of this node.
     Move,
-    /// Stores the zone of this node.
-    SetZone,
+    /// Stores the zone or the settings of this node.
+    Announce,
     /// Reads changed users for this node's copy.
     ReadUsers,
     ConfirmUsers(UsersConfirmation),

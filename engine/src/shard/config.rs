@@ -3,6 +3,7 @@
 use quorate_protocol::database::DatabaseSet;
 use quorate_protocol::id::ShardId;
 use quorate_protocol::limits::STORE_MAX;
+use quorate_protocol::members::SharedSettings;
 
 use crate::deliberate_bugs::ActiveBug;
 
@@ -17,6 +18,7 @@ pub(crate) struct ReplicaConfig {
     /// The queue messages of the shard may use this much memory, in bytes. Above that, they move to
     /// a file.
     pub message_memory: usize,
+    /// The limit by the settings of this node alone. Leaders use `ShardResources::key_limit`.
     pub memory_limit: MemoryLimit,
     /// The shard keeps about this many bytes of applied log entries in memory. Older entries are
     /// read from the journal if a follower needs them.
@@ -34,14 +36,23 @@ pub(crate) struct ReplicaConfig {
 pub(crate) struct MemoryLimit {
     /// The limit in bytes.
     pub max: u64,
-    /// True if the least recently used keys are evicted when the limit is reached.
-    pub evicts: bool,
-    /// The databases from which they are evicted.
+    /// The databases whose least recently used keys are evicted when the limit is reached.
     pub evictable: DatabaseSet,
+}
+
+impl MemoryLimit {
+    pub(crate) fn of_shard(settings: SharedSettings, shard_count: u16) -> Self {
+        let max = (settings.store_max_bytes / u64::from(shard_count.max(1))).min(STORE_MAX);
+        Self { max, evictable: settings.evictable }
+    }
+
+    pub(crate) fn evicts(self) -> bool {
+        !self.evictable.is_empty()
+    }
 }
 
 impl Default for MemoryLimit {
     fn default() -> Self {
-        Self { max: STORE_MAX, evicts: false, evictable: DatabaseSet::ALL }
+        Self { max: STORE_MAX, evictable: DatabaseSet::default() }
     }
 }

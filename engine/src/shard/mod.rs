@@ -200,7 +200,7 @@ impl Shard {
             message_files: MessageFiles::new(&config),
             file_queue: FileQueue::default(),
             reading_log: None,
-            resources: ShardResources::unlimited(meta.node),
+            resources: ShardResources::unknown(meta.node, config.memory_limit),
             wall_offset_ms: None,
             may_have_lost_pushes: false,
             full_links: Vec::new(),

@@ -15,7 +15,7 @@ use quorate_protocol::peer::Work;
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::resources::{Demand, NodeMemory};
 
-use super::config::ReplicaConfig;
+use super::config::{MemoryLimit, ReplicaConfig};
 use crate::deliberate_bugs::Bug;
 
 /// Nodes may cache further keys while one part in this many of the memory is free. So caches never
@@ -65,10 +65,15 @@ pub(crate) struct ShardResources {
     pub eviction_helps: bool,
     /// True if a leader of any shard has lately refused a write because a node is full.
     pub is_relief_wanted: bool,
+    /// The limit for the keys by the settings of all members.
+    pub key_limit: MemoryLimit,
+    /// True while too few of these settings are known to evict anything.
+    pub awaits_settings: bool,
 }
 
 impl ShardResources {
-    pub(crate) fn unlimited(node: NodeId) -> Self {
+    /// The resources of a new replica, until the next tick.
+    pub(crate) fn unknown(node: NodeId, key_limit: MemoryLimit) -> Self {
         Self {
             full_disk: None,
             has_full_replica: false,
@@ -78,6 +83,8 @@ impl ShardResources {
             memory: NodeMemory::UNLIMITED,
             eviction_helps: false,
             is_relief_wanted: false,
+            key_limit,
+            awaits_settings: true,
         }
     }
 

@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{Identity, Index, NodeId, ShardId};
-use quorate_protocol::members::{Member, MemberList};
+use quorate_protocol::members::{Member, MemberList, SharedSettings};
 use quorate_protocol::op::{MemberAdd, MemberOp};
 use quorate_protocol::peer::{OpenSession, Work};
 use quorate_protocol::placement::{LeaderChoice, PlacementRules, Zone};
@@ -49,6 +49,7 @@ tables! {
             level: Table<u8, FeatureLevel> = Table::with_rows(TableId::ClusterLevel, [(0, FeatureLevel::FIRST)]),
             /// Has no row while the rules are the default ones.
             placement: Table<u8, PlacementRules> = Table::new(TableId::PlacementRules),
+            settings: Table<NodeId, SharedSettings> = Table::new(TableId::MemberSettings),
         }
         local {
             changed: bool,
@@ -158,6 +159,14 @@ impl Membership {
         self.changed |= self.members.set_address(member);
     }
 
+    /// Stores the settings with which a member runs, unless it was removed meanwhile.
+    pub fn set_settings(&mut self, node: NodeId, settings: SharedSettings) {
+        if self.nodes.contains(&node) {
+            self.settings.insert(node, settings);
+            self.changed = true;
+        }
+    }
+
     /// Prevents further renewals of a leaving member's session. The member can be removed when the
     /// session has ended.
     pub fn close(&mut self, node: NodeId) {
@@ -171,6 +180,7 @@ impl Membership {
         let was_leaving = self.members.forget(serial, node, identity);
         if was_leaving {
             self.nodes.remove(&node);
+            self.settings.remove(&node);
             self.store_placement(self.placement());
             self.changed = true;
             self.raise_level();
@@ -230,6 +240,7 @@ impl Membership {
             removed: removed.map(|(node, row)| (node, row.life)).collect(),
             retired: self.members.retired().collect(),
             placement: self.placement(),
+            settings: self.settings.iter().map(|(node, settings)| (*node, *settings)).collect(),
         })
     }
 

@@ -343,6 +343,10 @@ impl State {
                 self.membership.iter_mut().for_each(|membership| membership.set_zone(node, zone.clone()));
                 Reply::OK
             }
+            Work::SetSettings((node, settings)) => {
+                self.membership.iter_mut().for_each(|membership| membership.set_settings(node, settings));
+                Reply::OK
+            }
             Work::Renounce(node) => {
                 let life = self.membership.as_mut().and_then(|membership| membership.renounce(node));
                 life.map_or(Reply::Nil, |life| Reply::int(u64::from(life)))

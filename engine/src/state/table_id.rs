@@ -55,6 +55,7 @@ table_ids! {
     Nodes = 201,
     ClusterLevel = 207,
     PlacementRules = 209 since Zones,
+    MemberSettings = 210 since SettingsCompared,
 
     NodeSessions = 301,
     ClientSessions = 302,

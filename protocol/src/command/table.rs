@@ -632,6 +632,7 @@ pub static TABLE: &[Spec] = &[
         cluster has stored it), session, stop (ok, or no and the reason), lost (shards whose replica on this node must be replaced), disk and memory (ok or \
         full), election_timeout_ms, links (node and round_trip_us for each node that answers), \
         zone and leader_zone (or nil), survives_zone_loss (ok, or no and the reason; nil without zones), \
+        differing_settings (a text for each setting that is not the same on all members), \
         and shards: for each its role, term, leader, commit and applied index, digest, snapshot index, level, \
         differs_from (nodes whose replica differs), writes (ok, or why new data is refused), and lag (as in SHARDS; nil if unknown)",
         "O(shards)"),

@@ -32,6 +32,8 @@ pub(super) fn health(shared: &Shared, counts: &Counts, health: &Health) -> Vec<F
             .by("zone", health.zone.iter().map(|zone| (zone.as_str(), true))),
         Family::gauge("zone_loss_risk", "1 if the cluster has zones, and the loss of one might stop a shard")
             .of(matches!(health.survives_zone_loss, Some(Err(_)))),
+        Family::gauge("differing_settings", "Settings that should be the same on all members, and are not")
+            .of(health.differing_settings),
         Family::gauge("lost_shards", "Replicas on this node that have lost acknowledged data")
             .of(health.lost_shards),
         Family::gauge("digest_differs", "Replicas on other nodes whose state differs from that on this node")

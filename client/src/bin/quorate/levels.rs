@@ -1,4 +1,4 @@
-//! The feature levels, differing replicas and shortages that `quorate status` shows.
+//! The feature levels, differing replicas and settings, and shortages that `quorate status` shows.
 //!
 //! A node of a release with level 1 does not send these fields of STATUS and MEMBERS.
 
@@ -20,6 +20,8 @@ pub(crate) struct LevelReport {
     pub(crate) members: BTreeMap<u64, u64>,
     /// The shards and the nodes whose replicas differ from those of this node.
     pub(crate) differing: BTreeSet<(u64, u64)>,
+    /// A text for each setting that is not the same on all members.
+    pub(crate) differing_settings: Vec<String>,
     /// The resource of the node that is full: `disk` or `memory`.
     pub(crate) full: Option<&'static str>,
     /// For the shards that refuse writes: the reason.
@@ -49,12 +51,17 @@ impl LevelReport {
             own,
             members: items(Some(members)).iter().filter_map(level).collect(),
             differing,
+            differing_settings: items(field(status, "differing_settings")).iter().filter_map(text).collect(),
             full: ["disk", "memory"]
                 .into_iter()
                 .find(|name| field(status, name) == Some(&Reply::text("full"))),
             refusals,
         }
     }
+}
+
+fn text(reply: &Reply) -> Option<String> {
+    if let Reply::Bulk(bytes) = reply { Some(bytes.escape_ascii().to_string()) } else { None }
 }
 
 /// The level that the cluster has stored for a node. A node that answers knows this best.

@@ -190,6 +190,8 @@ pub(crate) async fn status(cluster: &mut Cluster, screen: &Screen) -> Result<Exi
     let Survey { reports, exposures, .. } = &survey;
     let shards = shards(&view.shards, &survey);
     let level = reports.values().map(|report| report.cluster).max();
+    let differing_settings: BTreeSet<_> =
+        reports.values().flat_map(|report| &report.differing_settings).collect();
     let or_dash = |level: Option<u64>| level.map_or_else(|| "-".to_owned(), |level| level.to_string());
     let health = |member: &Member| node_health(member, &survey, &shards);
     if screen.is_json() {
@@ -210,6 +212,7 @@ pub(crate) async fn status(cluster: &mut Cluster, screen: &Screen) -> Result<Exi
         });
         let (nodes, rows) = (nodes.collect::<Vec<_>>(), rows.collect::<Vec<_>>());
         screen.value(&with_groups(json!({ "nodes": nodes, "shards": rows, "level": level,
+            "differing_settings": differing_settings,
             "leader_zone": view.placement.leader_zone, "survives_zone_loss": view.placement.survives_zone_loss })));
         return Ok(ExitCode::SUCCESS);
     }
@@ -242,6 +245,7 @@ pub(crate) async fn status(cluster: &mut Cluster, screen: &Screen) -> Result<Exi
     let reported: Vec<String> = view.members.iter().map(reported).collect();
     screen.line(&format!("feature level {} ({})", or_dash(level), reported.join(", ")));
     view.placement.summary().iter().for_each(|line| screen.line(line));
+    differing_settings.iter().for_each(|text| screen.line(&format!("settings differ: {text}")));
     for warning in exposures.iter().filter_map(|(&node, exposure)| exposure.warning(node)) {
         screen.line(&warning);
     }

@@ -35,6 +35,8 @@ pub struct Health {
     pub clock_skew_ms: i64,
     /// `None` until the server has measured it.
     pub disk_free_bytes: Option<u64>,
+    /// The number of settings in which the members differ.
+    pub differing_settings: usize,
     pub zone: Option<Zone>,
     /// `None` in a cluster without zones.
     pub survives_zone_loss: Option<Result<(), ZoneRisk>>,

@@ -72,7 +72,7 @@ impl Admission {
             blocked: BlockedRequests::default(),
             reservations: Reservations::default(),
             pending_values: PendingValues::default(),
-            memory: MemoryBudget::new(config.memory_limit),
+            memory: MemoryBudget::default(),
             eviction: Eviction::new(u64::from(config.shard.0) << 32 ^ term),
         }
     }

@@ -115,7 +115,7 @@ impl Eviction {
         is_candidate: impl Fn(&Bytes) -> bool,
     ) -> Option<Victim> {
         let mut examined = 0;
-        let keys = cx.applied.state.keys.sample(cx.config.memory_limit.evictable, self.next_random());
+        let keys = cx.applied.state.keys.sample(cx.resources.key_limit.evictable, self.next_random());
         let keys = keys.take(EXAMINED_MAX).inspect(|_| examined += 1);
         let samples = keys.filter(|sample| is_candidate(&sample.key)).take(SAMPLES);
         let victims =

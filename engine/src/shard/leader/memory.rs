@@ -22,7 +22,6 @@ use super::growth::Growth;
 use super::invalidation::Invalidations;
 use super::relief::Relief;
 use super::request::ConnKey;
-use crate::shard::config::MemoryLimit;
 use crate::shard::footprint::ROW_MEMORY_BYTES;
 use crate::shard::shortage::{ShardResources, Shortage, margin_bytes};
 use crate::state::command_batch::Logged;
@@ -40,21 +39,16 @@ pub(super) enum Fits {
     No(Reply),
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct MemoryBudget {
-    configured: MemoryLimit,
-    /// The limit for the keys. It is below the configured one while a node lacks memory.
-    limit_bytes: i64,
+    /// The limit for the keys while a node lacks memory. It is below the configured one.
+    lowered_limit_bytes: Option<i64>,
     /// The connections whose first write waits for memory, in the order of arrival.
     waiting: VecDeque<ConnKey>,
     relief: Option<Relief>,
 }
 
 impl MemoryBudget {
-    pub(super) fn new(configured: MemoryLimit) -> Self {
-        Self { configured, limit_bytes: signed(configured.max), waiting: VecDeque::new(), relief: None }
-    }
-
     /// Judges a write of `conn`: a new one, or the first that waits.
     pub(super) fn fits(
         &mut self,
@@ -81,7 +75,7 @@ impl MemoryBudget {
             if is_settled { growth } else { Growth::between(bytes, bounded.most) }.with_others(others);
 
         let has_waited = self.first_waiting() == Some(conn);
-        let spare_bytes = free_bytes(cx.resources, pending) - self.margin_bytes(cx.resources);
+        let spare_bytes = free_bytes(cx.resources, pending) - kept_free_bytes(cx.resources);
         if !is_settled && bytes > spare_bytes.max(NODE_TOLERANCE_BYTES) {
             return Fits::Later(0);
         }
@@ -98,11 +92,11 @@ impl MemoryBudget {
         }
         if is_settled && self.excess_bytes(cx, pending, bytes) > 0 {
             let can_evict =
-                self.configured.evicts && self.durable_bytes(cx, pending) + bytes <= self.limit_bytes;
+                cx.resources.key_limit.evicts() && durable_bytes(cx, pending) + bytes <= self.limit_bytes(cx);
             return if can_evict { Fits::Later(bytes) } else { Fits::No(self.limit_error(cx)) };
         }
         let is_certain = is_settled && pending.estimates == 0;
-        let is_tolerant = self.configured.evicts || bytes <= 0;
+        let is_tolerant = cx.resources.key_limit.evicts() || bytes <= 0;
         if is_certain || growth.most == 0 || self.fits_at_worst(cx, pending.plus(growth), is_tolerant) {
             Fits::Yes(growth)
         } else {
@@ -112,20 +106,16 @@ impl MemoryBudget {
 
     /// Returns true if the shard and its nodes are far from their limits even in the worst case.
     fn has_plenty(&self, cx: &Context<'_>, pending: Growth) -> bool {
-        let spare_bytes = signed(cx.resources.memory.free_bytes) - self.margin_bytes(cx.resources);
+        let spare_bytes = signed(cx.resources.memory.free_bytes) - kept_free_bytes(cx.resources);
         self.waiting.is_empty()
-            && used_bytes(cx) + pending.most <= self.limit_bytes / 4 * 3
+            && used_bytes(cx) + pending.most <= self.limit_bytes(cx) / 4 * 3
             && pending.most.max(0) + pending.others < spare_bytes / 8
     }
 
     fn fits_at_worst(&self, cx: &Context<'_>, pending: Growth, is_tolerant: bool) -> bool {
-        let tolerance_bytes = if is_tolerant { self.limit_bytes / TOLERANCE_PARTS } else { 0 };
-        used_bytes(cx) + pending.most - tolerance_bytes <= self.limit_bytes
+        let tolerance_bytes = if is_tolerant { self.limit_bytes(cx) / TOLERANCE_PARTS } else { 0 };
+        used_bytes(cx) + pending.most - tolerance_bytes <= self.limit_bytes(cx)
             && pending.most <= signed(cx.resources.memory.free_bytes).max(NODE_TOLERANCE_BYTES)
-    }
-
-    fn margin_bytes(&self, resources: &ShardResources) -> i64 {
-        if self.configured.evicts { signed(margin_bytes(resources.memory)) } else { 0 }
     }
 
     /// Returns true if all replicas have memory for a write that adds `bytes` to the keys, or can
@@ -141,51 +131,49 @@ impl MemoryBudget {
             return false;
         }
         let claimed = used_bytes(cx) + if pending.estimates == 0 { pending.most } else { 0 };
-        let kept = claimed.min(self.limit_bytes) - bytes;
+        let kept = claimed.min(self.limit_bytes(cx)) - bytes;
         let must_evict =
-            self.configured.evicts && bytes > 0 && bytes + self.margin_bytes(cx.resources) > free;
-        if must_evict && cx.resources.eviction_helps && kept >= self.durable_bytes(cx, pending) + bytes {
-            self.limit_bytes = kept;
+            cx.resources.key_limit.evicts() && bytes > 0 && bytes + kept_free_bytes(cx.resources) > free;
+        if must_evict && cx.resources.eviction_helps && kept >= durable_bytes(cx, pending) + bytes {
+            self.lowered_limit_bytes = Some(kept);
             return true;
         }
         // A snapshot in progress keeps the old values. It keeps evicted ones too, so with eviction
         // a small change needs no more memory than a new key, which is accepted above.
         let written_bytes = signed(op.weight() as u64);
-        let is_tolerated = self.configured.evicts && written_bytes <= NODE_TOLERANCE_BYTES;
+        let is_tolerated = cx.resources.key_limit.evicts() && written_bytes <= NODE_TOLERANCE_BYTES;
         let keeps_old = cx.is_writing_snapshot && demand >= Demand::Keys && !is_tolerated;
         (if keeps_old { bytes.max(written_bytes) } else { bytes }) <= free
     }
 
-    /// The least memory that no eviction can release.
-    fn durable_bytes(&self, cx: &Context<'_>, pending: Growth) -> i64 {
-        (signed(cx.applied.state.keys.bytes_outside(self.configured.evictable)) + pending.least().min(0))
-            .max(0)
+    fn is_lowered(&self) -> bool {
+        self.lowered_limit_bytes.is_some()
     }
 
-    fn is_lowered(&self) -> bool {
-        self.limit_bytes != signed(self.configured.max)
+    fn limit_bytes(&self, cx: &Context<'_>) -> i64 {
+        self.lowered_limit_bytes.unwrap_or(signed(cx.resources.key_limit.max))
     }
 
     /// Gives the keys their configured limit again, if the nodes have enough memory.
     pub(super) fn restore_limit(&mut self, resources: &ShardResources, pending: Growth) {
-        if free_bytes(resources, pending) > self.margin_bytes(resources) || self.waiting.is_empty() {
-            self.limit_bytes = signed(self.configured.max);
+        if free_bytes(resources, pending) > kept_free_bytes(resources) || self.waiting.is_empty() {
+            self.lowered_limit_bytes = None;
         }
     }
 
     /// Returns the least by which the keys exceed the limit after a write of `needed_bytes`.
     fn excess_bytes(&self, cx: &Context<'_>, pending: Growth, needed_bytes: i64) -> u64 {
         let bytes = (used_bytes(cx) + pending.least()).max(0) + needed_bytes;
-        u64::try_from(bytes - self.limit_bytes).unwrap_or(0)
+        u64::try_from(bytes - self.limit_bytes(cx)).unwrap_or(0)
     }
 
     /// Returns the bytes to evict now, if the first waiting write needs `needed_bytes`.
     pub(super) fn bytes_to_evict(&mut self, cx: &Context<'_>, pending: Growth, needed_bytes: i64) -> u64 {
-        if !self.configured.evicts {
+        if !cx.resources.key_limit.evicts() || cx.resources.awaits_settings {
             return 0;
         }
         // After a start with a lower limit, the durable keys alone may exceed it.
-        let can_reach_limit = self.durable_bytes(cx, pending) <= self.limit_bytes;
+        let can_reach_limit = durable_bytes(cx, pending) <= self.limit_bytes(cx);
         let for_limit = if can_reach_limit { self.excess_bytes(cx, pending, needed_bytes) } else { 0 };
         for_limit.max(self.relief_bytes(cx, pending))
     }
@@ -211,7 +199,8 @@ impl MemoryBudget {
         let text = format!(
             "command not allowed when used memory > 'maxmemory'. The keys of shard {} use all {} bytes: delete \
              keys, or raise store-max-memory",
-            cx.config.shard.0, self.limit_bytes
+            cx.config.shard.0,
+            self.limit_bytes(cx)
         );
         Reply::error(Code::Oom, text)
     }
@@ -253,6 +242,17 @@ fn other_bytes(cx: &Context<'_>, op: &Op) -> i64 {
     };
     let adding = op.commands().iter().filter(|op| op.demand() == Demand::Adds);
     signed(adding.map(|op| op.weight() as u64 + rows(op) * ROW_MEMORY_BYTES).sum())
+}
+
+/// The memory of the fullest node that keys do not take.
+fn kept_free_bytes(resources: &ShardResources) -> i64 {
+    if resources.key_limit.evicts() { signed(margin_bytes(resources.memory)) } else { 0 }
+}
+
+/// The least memory that no eviction can release.
+fn durable_bytes(cx: &Context<'_>, pending: Growth) -> i64 {
+    let bytes = cx.applied.state.keys.bytes_outside(cx.resources.key_limit.evictable);
+    (signed(bytes) + pending.least().min(0)).max(0)
 }
 
 fn used_bytes(cx: &Context<'_>) -> i64 {

@@ -23,7 +23,7 @@ pub(super) struct Relief {
 
 fn evictable_bytes(cx: &Context<'_>) -> u64 {
     let keys = &cx.applied.state.keys;
-    keys.bytes() - keys.bytes_outside(cx.config.memory_limit.evictable)
+    keys.bytes() - keys.bytes_outside(cx.resources.key_limit.evictable)
 }
 
 impl Relief {
