@@ -15,16 +15,15 @@
 
 use alloc::collections::BTreeMap;
 use alloc::format;
-use alloc::string::{String, ToString};
-use alloc::vec::Vec;
 
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::{NodeId, ShardId};
 use quorate_protocol::members::MemberList;
 use quorate_protocol::peer::Work;
-use quorate_protocol::reply::{Code, Reply};
+use quorate_protocol::reply::Reply;
 
 use crate::effect::{Effect, Effects, Level, RequestKind};
+use crate::router::{MemberLevels, level_error};
 use crate::shard::Shard;
 
 /// What this node knows about feature levels.
@@ -70,24 +69,19 @@ impl FeatureLevels {
         }
     }
 
-    /// Adapts a request of a client to the cluster's level as far as that is possible, and returns
-    /// the level that it then needs. `None` if the cluster certainly has it.
-    pub(super) fn needed_by(&self, kind: &mut RequestKind) -> Option<FeatureLevel> {
-        Some(match kind {
-            _ if self.known >= FeatureLevel::NEWEST => return None,
-            RequestKind::Op(op)
-            | RequestKind::Exec(op, _)
-            | RequestKind::ReadShard(_, op)
-            | RequestKind::Uncached(op) => {
-                if !self.known.has(LevelChange::Databases) {
-                    op.simplify_for_one_database();
-                }
-                op.qualified_level()
-            }
+    /// Returns the error for a request that is no command of a shard, if it needs a higher level.
+    /// The router checks the commands.
+    pub(super) fn refusal(
+        &self,
+        kind: &RequestKind,
+        members: impl FnOnce() -> MemberLevels,
+    ) -> Option<Reply> {
+        let needed = match kind {
             RequestKind::Cancel(_) | RequestKind::CancelFill(_) => LevelChange::CancelledWaits.level(),
             RequestKind::CloseClient(_) => LevelChange::MoreClientSessions.level(),
             _ => return None,
-        })
+        };
+        (needed > self.known).then(|| level_error(needed, self.known, &members()))
     }
 
     pub(super) fn greeted(&mut self, peer: NodeId, allowed: FeatureLevel) {
@@ -129,65 +123,13 @@ impl FeatureLevels {
         true
     }
 
-    /// Returns the error for a request that needs a higher level than the cluster has. `first` is
-    /// the local replica of shard 0, which knows the levels that the members have reported.
-    pub(super) fn refusal(
-        &self,
-        needed: FeatureLevel,
-        me: NodeId,
-        members: &MemberList,
-        first: Option<&Shard>,
-    ) -> Option<Reply> {
+    /// Returns the level that each member allows. `first` is the local replica of shard 0, which
+    /// knows the levels that the members have reported.
+    pub(super) fn of_members(&self, me: NodeId, members: &MemberList, first: Option<&Shard>) -> MemberLevels {
         let level = |node| {
             let greeted = if node == me { Some(self.allowed) } else { self.peers.get(&node).copied() };
             (node, first.and_then(|shard| shard.reported_level(node)).or(greeted).unwrap_or_default())
         };
-        refusal(needed, self.known, members.members.iter().map(|member| level(member.node)))
-    }
-}
-
-/// Returns the error for a command of the level `needed`, unless the cluster has this level.
-fn refusal(
-    needed: FeatureLevel,
-    known: FeatureLevel,
-    members: impl Iterator<Item = (NodeId, FeatureLevel)>,
-) -> Option<Reply> {
-    if needed <= known {
-        return None;
-    }
-    let behind = members.filter(|(_, level)| *level < needed);
-    let behind: Vec<String> = behind.map(|(node, _)| node.0.to_string()).collect();
-    let advice = match &behind[..] {
-        [] => "it is about to rise, so retry".into(),
-        [node] => format!("upgrade node {node}, and start it without --max-feature-level"),
-        nodes => format!("upgrade nodes {}, and start them without --max-feature-level", nodes.join(", ")),
-    };
-    let text =
-        format!("this command needs feature level {needed}, but the cluster has level {known}; {advice}");
-    Some(Reply::error(Code::Err, text))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn refused(needed: u16, known: u16, reports: [u16; 3]) -> Option<String> {
-        let members = (1..).map(NodeId).zip(reports.map(FeatureLevel));
-        let reply = refusal(FeatureLevel(needed), FeatureLevel(known), members)?;
-        reply.failure().map(ToString::to_string)
-    }
-
-    #[test]
-    fn a_command_above_the_level_of_the_cluster_names_the_nodes_to_upgrade() {
-        assert_eq!(refused(1, 1, [1, 1, 1]), None);
-        assert_eq!(refused(2, 2, [2, 2, 2]), None);
-        let begin = "ERR this command needs feature level 2, but the cluster has level 1;";
-        for (reports, advice) in [
-            ([2, 1, 2], "upgrade node 2, and start it without --max-feature-level"),
-            ([1, 3, 1], "upgrade nodes 1, 3, and start them without --max-feature-level"),
-            ([2, 2, 2], "it is about to rise, so retry"),
-        ] {
-            assert_eq!(refused(2, 1, reports), Some(format!("{begin} {advice}")));
-        }
+        members.members.iter().map(|member| level(member.node)).collect()
     }
 }

@@ -33,6 +33,8 @@ pub(super) struct Members {
     me: NodeId,
     list: MemberList,
     is_unwritten: bool,
+    /// The version that the leader of shard 0 has last reported.
+    leader_version: Option<Index>,
     placement: Placement,
     settings: MemberSettings,
     shard_count: u16,
@@ -52,6 +54,7 @@ impl Members {
         Self {
             me: meta.node,
             is_unwritten: false,
+            leader_version: None,
             placement: placement(&list, meta.shards, config.bug),
             settings: MemberSettings::new(meta.node, meta.shards, config.shared_settings(), &list),
             shard_count: meta.shards,
@@ -111,6 +114,15 @@ impl Members {
     pub(super) fn client_address_of(&self, node: NodeId) -> &str {
         let listed = self.list.get(node).map(|member| member.client_address.as_str()).unwrap_or_default();
         if listed.is_empty() && node == self.me { &self.client_address } else { listed }
+    }
+
+    pub(super) fn note_version_of_leader(&mut self, version: Index) {
+        self.leader_version = Some(version);
+    }
+
+    /// Returns true if the list is as new as that of the leader of shard 0, by its last report.
+    pub(super) fn has_list_of_leader(&self) -> bool {
+        self.leader_version.is_some_and(|version| version <= self.list.version)
     }
 
     /// Replaces the list, unless `list` is older.

@@ -7,6 +7,7 @@ use quorate_protocol::id::{Boot, ClientId, ConnId, NodeId, SessionId, ShardId, T
 use quorate_protocol::peer::{Forward, ForwardedRequest, Work};
 use quorate_protocol::reply::Reply;
 
+use super::level_gate::LevelGate;
 use super::pending_request::{InternalRequest, LiveTask, SnapshotTask};
 use super::routes::Routes;
 use super::write_windows::WriteWindows;
@@ -21,6 +22,7 @@ pub(super) struct Context {
     pub(super) shard_count: u16,
     pub(super) bug: ActiveBug,
     pub(super) routes: Routes,
+    pub(super) level_gate: LevelGate,
     pub(super) cache: CacheClient,
     /// The client sessions whose SESSION RESUME waits for a renewal.
     pub(super) resumed: BTreeSet<(ShardId, ClientId)>,

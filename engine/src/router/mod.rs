@@ -10,6 +10,7 @@ mod connection_shards;
 mod context;
 mod granted_reply;
 mod key_listing;
+mod level_gate;
 mod pending_request;
 mod routes;
 mod standstill;
@@ -36,6 +37,7 @@ use crate::shard_set::ShardSet;
 use crate::timing::Timing;
 use connection::{Connection, NODE_CONNECTION};
 use context::{Context, Output};
+pub(crate) use level_gate::{LevelGate, MemberLevels, level_error};
 use pending_request::PendingRequest;
 pub use pending_request::{InternalRequest, LiveTask, SnapshotTask};
 use routes::Routes;
@@ -88,6 +90,7 @@ impl Router {
                 shard_count,
                 bug,
                 routes,
+                level_gate: LevelGate::OPEN,
                 cache,
                 resumed: BTreeSet::new(),
                 windows: WriteWindows::new(WINDOW_BYTES_MIN),
@@ -113,6 +116,11 @@ impl Router {
 
     pub(crate) fn cache_mut(&mut self) -> &mut CacheClient {
         &mut self.ctx.cache
+    }
+
+    pub(crate) fn set_level_gate(&mut self, gate: LevelGate) {
+        self.must_dispatch |= self.ctx.level_gate != gate;
+        self.ctx.level_gate = gate;
     }
 
     /// Sets `Config::window_bytes`, before the first request.

@@ -6,6 +6,7 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use quorate_protocol::cache::CacheClaim;
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::ShardId;
 use quorate_protocol::limits::CLIENT_WINDOW;
 use quorate_protocol::live_messages::LiveCommand;
@@ -16,6 +17,7 @@ use quorate_protocol::reply::{Code, Reply};
 use super::{Blocking, Connection, NODE_CONNECTION};
 use crate::deliberate_bugs::Bug;
 use crate::router::context::Context;
+use crate::router::level_gate::Verdict;
 use crate::router::pending_request::{
     Access, Kind, Part, PartState, PendingRequest, Sent, session_not_adopted,
 };
@@ -141,6 +143,19 @@ impl Connection {
         self.log_read_after_writes(id, ctx);
         let request = self.requests.get_mut(&id).expect("the request is pending");
         request.update_wait(now);
+        if ctx.level_gate.known < FeatureLevel::NEWEST {
+            match ctx.level_gate.check(&mut request.parts) {
+                Verdict::Send => {}
+                Verdict::Wait => {
+                    request.unreachable_since_us.get_or_insert(now);
+                    return Dispatch::MustWait;
+                }
+                Verdict::Refuse(reply) => {
+                    request.ready = Some(reply);
+                    return Dispatch::Answered;
+                }
+            }
+        }
         let mut pending = request.parts.iter().filter(|part| part.is_pending());
         if !pending.all(|part| ctx.routes.check_reachable(part.shard, request.needs_session)) {
             request.unreachable_since_us.get_or_insert(now);

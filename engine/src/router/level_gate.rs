@@ -1,0 +1,100 @@
+//! Holds back the commands that need a higher feature level than this node knows of.
+//!
+//! Invariant: such a command is refused, or gets the form for a lower level, only if the node has
+//! the present member list. A node that starts late or was cut off may have missed a rise. It would
+//! then take FLUSHALL for a flush of database 0, and confirm it.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
+use quorate_protocol::id::NodeId;
+use quorate_protocol::peer::Work;
+use quorate_protocol::reply::{Code, Reply};
+
+use super::pending_request::Part;
+
+/// The highest level that each member allows.
+pub(crate) type MemberLevels = Vec<(NodeId, FeatureLevel)>;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct LevelGate {
+    pub known: FeatureLevel,
+    /// `None` while the cluster may have a higher level than `known`.
+    pub members: Option<MemberLevels>,
+}
+
+pub(super) enum Verdict {
+    Send,
+    Wait,
+    Refuse(Reply),
+}
+
+impl LevelGate {
+    pub(crate) const OPEN: Self = Self { known: FeatureLevel::NEWEST, members: None };
+
+    /// Adapts the parts of a request to the cluster's level, as far as that is possible.
+    pub(super) fn check(&self, parts: &mut [Part]) -> Verdict {
+        for part in parts {
+            let Work::Op(op) = &mut part.work else { continue };
+            if op.qualified_level() <= self.known {
+                continue;
+            }
+            let Some(members) = &self.members else { return Verdict::Wait };
+            if !self.known.has(LevelChange::Databases) {
+                op.simplify_for_one_database();
+            }
+            if op.qualified_level() > self.known {
+                return Verdict::Refuse(level_error(op.qualified_level(), self.known, members));
+            }
+        }
+        Verdict::Send
+    }
+}
+
+/// Returns the error for a command that needs a higher level than the cluster has.
+pub(crate) fn level_error(needed: FeatureLevel, known: FeatureLevel, members: &MemberLevels) -> Reply {
+    let behind = members.iter().filter(|(_, level)| *level < needed);
+    let behind: Vec<String> = behind.map(|(node, _)| node.0.to_string()).collect();
+    let advice = match &behind[..] {
+        [] => "it is about to rise, so retry".into(),
+        [node] => format!("upgrade node {node}, and start it without --max-feature-level"),
+        nodes => format!("upgrade nodes {}, and start them without --max-feature-level", nodes.join(", ")),
+    };
+    let text =
+        format!("this command needs feature level {needed}, but the cluster has level {known}; {advice}");
+    Reply::error(Code::Err, text)
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_protocol::id::ShardId;
+    use quorate_protocol::op::Op;
+
+    use super::*;
+
+    fn refused(needed: u16, known: u16, reports: [u16; 3]) -> Option<String> {
+        let members = (1..).map(NodeId).zip(reports.map(FeatureLevel)).collect();
+        let gate = LevelGate { known: FeatureLevel(known), members: Some(members) };
+        let op = if needed == 1 { Op::DbSize } else { Op::DeleteUsers(Vec::new()) };
+        let Verdict::Refuse(reply) = gate.check(&mut [Part::new(ShardId::FIRST, Work::Op(op))]) else {
+            return None;
+        };
+        reply.failure().map(ToString::to_string)
+    }
+
+    #[test]
+    fn a_command_above_the_level_of_the_cluster_names_the_nodes_to_upgrade() {
+        assert_eq!(refused(1, 1, [1, 1, 1]), None);
+        assert_eq!(refused(2, 2, [2, 2, 2]), None);
+        let begin = "ERR this command needs feature level 2, but the cluster has level 1;";
+        for (reports, advice) in [
+            ([2, 1, 2], "upgrade node 2, and start it without --max-feature-level"),
+            ([1, 3, 1], "upgrade nodes 1, 3, and start them without --max-feature-level"),
+            ([2, 2, 2], "it is about to rise, so retry"),
+        ] {
+            assert_eq!(refused(2, 1, reports), Some(format!("{begin} {advice}")));
+        }
+    }
+}
