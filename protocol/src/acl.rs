@@ -53,7 +53,7 @@ pub(crate) const CONNECTION: &[&str] = &[
     "CLIENT|TRACKINGINFO",
     "SLOWLOG|HELP",
 ];
-pub(crate) const TRANSACTION: &[&str] = &["DISCARD", "EXEC", "MULTI", "UNWATCH", "WATCH"];
+pub(crate) const TRANSACTION: &[&str] = &["DISCARD", "EXEC", "MULTI", "STRICT", "UNWATCH", "WATCH"];
 
 /// The SHA-256 of a password. A comparison takes constant time, and `Debug` shows nothing.
 #[derive(Clone, Copy)]

@@ -123,6 +123,8 @@ pub enum LevelChange {
     /// Shard 0 and the member list have the settings that must be equal on all members
     /// (`Work::SetSettings`).
     SettingsCompared,
+    /// A transaction can contain STRICT.
+    StrictTransactions,
 }
 
 impl LevelChange {
@@ -170,7 +172,7 @@ impl LevelChange {
             | Self::Databases
             | Self::Hashes
             | Self::RestoreCountsTime => FeatureLevel(3),
-            Self::ShortagesMeasured | Self::SettingsCompared => FeatureLevel(4),
+            Self::ShortagesMeasured | Self::SettingsCompared | Self::StrictTransactions => FeatureLevel(4),
         }
     }
 }

@@ -9,6 +9,7 @@
 //! the default TTL of 30 s to a LOCK without a TTL. So a later release with another default still
 //! gets the same result from an old log.
 
+mod aborts;
 mod commands;
 mod databases;
 mod description;
@@ -28,6 +29,7 @@ mod users;
 mod waiting_reads;
 mod write_proof;
 
+pub use aborts::{abort_text, count_unseen_commands};
 pub use commands::{Commands, Multi, Op};
 pub use description::{Change, Merge};
 pub use hash_slots::{DEAD_LETTERS, shard_of, shard_of_key, shard_of_topic, slot_of};

@@ -51,6 +51,7 @@ use core::ops::Range;
 
 use quorate_protocol::id::{ClientId, ConnId, SessionId, ShardId};
 use quorate_protocol::op::Group;
+use quorate_protocol::op::count_unseen_commands;
 use quorate_protocol::peer::{Answer, Response, Work};
 use quorate_protocol::reply::{Code, Reply};
 
@@ -419,6 +420,7 @@ impl Connection {
             (Kind::Exec(messages), Reply::Array(replies)) => {
                 return output.live_tasks.push((conn, id, LiveTask::Committed(replies, messages)));
             }
+            (Kind::Exec(messages), reply) => count_unseen_commands(reply, messages.iter().map(|(at, _)| *at)),
             (Kind::Keys(listing), outcome) => listing.finish(outcome),
             (Kind::Cleanup, _) => return drop(self.requests.remove(&id)),
             (Kind::Internal(internal), reply) => {
@@ -432,9 +434,7 @@ impl Connection {
                 id @ Reply::Int(_) => Reply::Array([id, Reply::int(ctx.shard_count.into())].into()),
                 refusal => refusal,
             },
-            (Kind::Plain | Kind::Exec(_) | Kind::Live(_) | Kind::Snapshot | Kind::ReadSnapshot(_), reply) => {
-                reply
-            }
+            (Kind::Plain | Kind::Live(_) | Kind::Snapshot | Kind::ReadSnapshot(_), reply) => reply,
         };
         if !self.is_ordered {
             self.cancelled.remove(&id);

@@ -562,6 +562,9 @@ impl State {
             Op::FindScripts(shas) => self.scripts.find(shas),
             Op::Reserve(reserve) => self.keys.read(&Op::read_for_scripts(&reserve.keys, self.level), time),
             Op::EndReservation(_) => Reply::OK,
+            Op::Strict => {
+                Reply::error(Code::Err, "STRICT without MULTI; send it in each transaction, before EXEC")
+            }
             key_read!() => self.keys.read(op, time),
             Op::Multi(_) => self.exec_reads(op, time),
             // The leader answers CACHEINFO itself.

@@ -7,9 +7,11 @@
 //! clients get released locks and new messages only at the end of the transaction.
 //!
 //! Invariants:
-//! - After the checks, no command can fail in a way that leaves the transaction half done. As in
-//!   Redis, a command may still get an error (INCR of a value that is not a number) or change
-//!   nothing (SET NX of an existing key). The other commands take effect nevertheless.
+//! - After the checks, only a command on a key can get an error (INCR of a value that is not a
+//!   number). As in Redis, the other commands take effect nevertheless, unless the transaction
+//!   contains STRICT.
+//! - Keys do not affect locks or queues, nor the other way round. So all commands on keys run before
+//!   the others, and a strict transaction has only keys to undo.
 //! - Each command has its own log position. Message IDs are computed from log positions, so two
 //!   published messages get different IDs.
 
@@ -20,8 +22,9 @@ use alloc::vec::Vec;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::LogPos;
 use quorate_protocol::limits::{MULTI_WORK_MAX, STORE_MAX, VALUES_MAX};
-use quorate_protocol::op::{Multi, Op};
+use quorate_protocol::op::{Multi, Op, abort_text};
 use quorate_protocol::reply::{Code, Reply};
+use quorate_protocol::{key_read, key_write};
 
 use crate::deliberate_bugs::Bug;
 use crate::state::State;
@@ -35,7 +38,17 @@ const COUNTED_WORK_MAX: usize = 3 * MULTI_WORK_MAX;
 
 /// The error text of an aborted transaction. It names the command that failed a check.
 fn abort_reason(at: usize, op: &Op, reason: impl core::fmt::Display) -> String {
-    format!("nothing was done: command {} ({}): {reason}", at + 1, op.name())
+    abort_text(at, Some(op.name_in_errors()), reason)
+}
+
+fn is_strict(commands: &[Op]) -> bool {
+    commands.iter().any(|op| matches!(op, Op::Strict))
+}
+
+/// The context of the command at this position of a transaction.
+fn context_of(ctx: &Ctx, at: usize) -> Ctx {
+    let offset = ctx.at.offset + u32::try_from(at).expect("a transaction has few commands");
+    Ctx { at: LogPos { offset, ..ctx.at }, ..*ctx }
 }
 
 impl State {
@@ -45,25 +58,28 @@ impl State {
         if !self.keys.is_unchanged(&watched, ctx.time) {
             return push_reply(out, *requester, Reply::Nil);
         }
-        let mut fetch_budget = match self.check_exec(ctx, requester, &commands.0) {
+        let checked = self.check_exec(ctx, requester, &commands.0);
+        let mut replies = alloc::vec![Reply::OK; commands.0.len()];
+        let mut commands = commands.0;
+        let applied =
+            checked.and_then(|budget| self.apply_to_keys(ctx, &mut commands, &mut replies).map(|()| budget));
+        let mut fetch_budget = match applied {
             Ok(fetch_budget) => fetch_budget,
             Err(reason) => {
                 push_reply(out, *requester, Reply::error(Code::ExecAbort, reason));
-                return self.queues.record_answers(ctx, requester, &commands.0, out);
+                return self.queues.record_answers(ctx, requester, &commands, out);
             }
         };
         self.locks.defer_grants();
         self.queues.defer_deliveries();
-        let mut replies = alloc::vec![Reply::Nil; commands.0.len()];
         let is_settlement = |(_, op): &(usize, Op)| matches!(op, Op::Ack(_) | Op::Nack(_) | Op::Extend(_));
-        let (first, rest): (Vec<_>, Vec<_>) = commands.0.into_iter().enumerate().partition(is_settlement);
+        let remaining = commands.into_iter().enumerate().filter(|(_, op)| !matches!(op, Op::Strict));
+        let (first, rest): (Vec<_>, Vec<_>) = remaining.partition(is_settlement);
         for (at, op) in first.into_iter().chain(rest) {
-            if self.bug.is(Bug::PartialExec) && at > 0 && !op.is_read() {
-                replies[at] = Reply::OK;
+            if self.is_skipped_by_bug(at, &op) {
                 continue;
             }
-            let offset = ctx.at.offset + u32::try_from(at).expect("a transaction has few commands");
-            let ctx = Ctx { at: LogPos { offset, ..ctx.at }, ..*ctx };
+            let ctx = context_of(ctx, at);
             let mut outcomes = Outcomes::new();
             match op {
                 Op::Fetch(fetch) => {
@@ -81,6 +97,34 @@ impl State {
         push_reply(out, *requester, Reply::Array(replies));
         self.locks.grant_deferred(ctx, out);
         self.queues.deliver_deferred(ctx, out);
+    }
+
+    /// Applies the commands on keys. Each leaves STRICT in its place, which has nothing to apply.
+    ///
+    /// # Errors
+    /// If a command of a strict transaction fails. All keys are then as they were before.
+    fn apply_to_keys(&mut self, ctx: &Ctx, commands: &mut [Op], replies: &mut [Reply]) -> Result<(), String> {
+        let is_strict = is_strict(commands);
+        if is_strict {
+            self.keys.record_changes(ctx.at.serial()..ctx.at.serial() + commands.len() as u64);
+        }
+        for (at, op) in commands.iter_mut().enumerate() {
+            if !matches!(op, key_read!() | key_write!()) || self.is_skipped_by_bug(at, op) {
+                continue;
+            }
+            let name = op.name_in_errors();
+            replies[at] = self.keys.apply(&context_of(ctx, at), core::mem::replace(op, Op::Strict));
+            if let Some(failure) = replies[at].failure().filter(|_| is_strict) {
+                self.keys.undo_changes(ctx.time);
+                return Err(abort_text(at, Some(name), failure));
+            }
+        }
+        self.keys.keep_changes();
+        Ok(())
+    }
+
+    fn is_skipped_by_bug(&self, at: usize, op: &Op) -> bool {
+        self.bug.is(Bug::PartialExec) && at > 0 && !op.is_read()
     }
 
     /// Checks that all commands of a transaction can be applied. Returns what the limits for its
@@ -157,10 +201,19 @@ impl State {
 
     /// Answers a transaction that only reads, without a log entry.
     pub(super) fn exec_reads(&self, multi: &Op, time: u64) -> Reply {
-        match self.check_work(multi.commands(), time) {
-            Ok(_) => self.keys.read(multi, time),
-            Err(reason) => Reply::error(Code::ExecAbort, reason),
+        let commands = multi.commands();
+        if let Err(reason) = self.check_work(commands, time) {
+            return Reply::error(Code::ExecAbort, reason);
         }
+        let reply = self.keys.read(multi, time);
+        if let Reply::Array(replies) = &reply
+            && is_strict(commands)
+            && let Some((at, failure)) =
+                replies.iter().enumerate().find_map(|(at, reply)| Some((at, reply.failure()?)))
+        {
+            return Reply::error(Code::ExecAbort, abort_reason(at, &commands[at], failure));
+        }
+        reply
     }
 }
 

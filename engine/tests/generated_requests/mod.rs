@@ -6,6 +6,7 @@
 mod files;
 mod generator;
 mod run;
+mod strict;
 
 use std::collections::BTreeSet;
 use std::ops::Range;

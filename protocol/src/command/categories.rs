@@ -38,7 +38,7 @@ pub fn category_names() -> impl Iterator<Item = &'static str> {
 }
 
 /// No rule forbids these. Redis exempts those that it has, too.
-const ALWAYS: &[&str] = &["AUTH", "CANCEL", "HELLO", "HELP", "QUIT", "READY", "RESET", "SESSION"];
+const ALWAYS: &[&str] = &["AUTH", "CANCEL", "HELLO", "HELP", "QUIT", "READY", "RESET", "SESSION", "STRICT"];
 const BITMAP: &[&str] = &["BITCOUNT", "GETBIT", "SETBIT"];
 /// These commands on keys work on any type in Redis. All others are in `string`.
 const KEYSPACE: &[&str] = &[

@@ -489,6 +489,10 @@ pub(super) fn exec(_: &mut Words<'_>) -> Parsed {
     connection(ConnectionCommand::Exec)
 }
 
+pub(super) fn strict(_: &mut Words<'_>) -> Parsed {
+    op(Op::Strict)
+}
+
 pub(super) fn discard(_: &mut Words<'_>) -> Parsed {
     connection(ConnectionCommand::Discard)
 }

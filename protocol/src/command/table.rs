@@ -294,7 +294,8 @@ pub static TABLE: &[Spec] = &[
     row!(117 "EVAL_RO" -3 READ, NONE, Scripts, Read, scripts::eval_ro, "EVAL_RO script number-of-keys [key ...] [argument ...]",
         "The same as EVAL, for a script that changes nothing.", "what the script returns", "that of its commands"),
     row!(85 "EXEC" 1 WRITE, NONE, Connection, No, keys::exec, "EXEC",
-        "Executes the queued commands atomically, unless a watched key has changed.",
+        "Executes the queued commands atomically, unless a watched key has changed. Without STRICT, a command on a key \
+        can fail while the others take effect.",
         "the replies in order, or nil if a watched key has changed; -CROSSSLOT if the names belong to different shards",
         "O(commands)"),
     row!(35 "EXISTS" -2 READ, ALL, Keys, Read, keys::exists, "EXISTS key [key ...]", "Counts the keys that exist.",
@@ -636,6 +637,9 @@ pub static TABLE: &[Spec] = &[
         and shards: for each its role, term, leader, commit and applied index, digest, snapshot index, level, \
         differs_from (nodes whose replica differs), writes (ok, or why new data is refused), and lag (as in SHARDS; nil if unknown)",
         "O(shards)"),
+    row!(159 "STRICT" 1 FAST, NONE, Connection, Never, keys::strict, "STRICT",
+        "Anywhere between MULTI and EXEC: if any command of this transaction fails, none takes effect, and EXEC returns \
+        -EXECABORT with that command and its error. It needs feature level 4.", "OK, among the replies of EXEC", "O(1)"),
     row!(101 "STRLEN" 2 READ, ONE, Keys, Read, keys::strlen, "STRLEN key", "Returns the length of a value.",
         "bytes; 0 if the key does not exist", "O(log n)"),
     row!(20 "SUB" -2 WRITE.union(Flags::PUBSUB), ONE, Queues, Idempotent, queues::subscribe, "SUB topic [GROUP g] [PREFETCH n] [LEASE ms] [FULL]",

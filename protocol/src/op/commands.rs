@@ -239,6 +239,9 @@ commands! {
         /// Checks whether a lock is held with a certain fencing token.
         CheckFence(fence: Fence) = 7, "FENCE", FIRST =>
             read(Names::Lock(&fence.lock)).in_multi().fence(Some(fence));
+        /// Lets its transaction take effect only if no command fails.
+        Strict = 109, "STRICT", LevelChange::StrictTransactions.level() =>
+            read(Names::Transaction).for_all_users().in_multi();
         /// Lists the locks that are held.
         ListLocks(op: ListLocks) = 8, "LOCKS", FIRST => list(AllLocks(Merge::Concatenate), op.pattern.as_ref());
         /// Lists the owners that wait for locks.

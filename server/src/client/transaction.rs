@@ -22,7 +22,7 @@ use quorate_engine::effect::RequestKind;
 use quorate_protocol::command::{Command, ConnectionCommand, ExecArgs, find, no_such_database};
 use quorate_protocol::limits::{MULTI_MAX, REQUEST_MAX, WATCH_MAX};
 use quorate_protocol::live_messages::{LiveCommand, LiveMessage};
-use quorate_protocol::op::{Commands, Multi, Op};
+use quorate_protocol::op::{Commands, Multi, Op, abort_text, count_unseen_commands};
 use quorate_protocol::reply::{Code, Failure, Reply};
 use quorate_protocol::wire::Wire;
 
@@ -48,9 +48,8 @@ impl LocalReplies {
     pub(super) fn add_to(self, mut reply: Reply) -> Reply {
         // The shard replies with an array only if the transaction took effect. Otherwise it replies
         // with Nil (a watched key was changed) or with an error, and nothing is added.
-        if let Reply::Array(replies) = &mut reply {
-            self.0.into_iter().for_each(|(at, local)| replies.insert(at, local));
-        }
+        let Reply::Array(replies) = &mut reply else { return count_unseen_commands(reply, self.positions()) };
+        self.0.into_iter().for_each(|(at, local)| replies.insert(at, local));
         reply
     }
 }
@@ -151,8 +150,7 @@ pub(super) fn exec_request(args: &[Bytes], caller: &Caller) -> Result<ExecReques
             command => queue.check(&command).map(|op| queue.commands.push(op)),
         };
         added.map_err(|failure| {
-            let name = find(&words[0]).map_or(String::new(), |spec| format!(" ({})", spec.name));
-            let text = format!("nothing was done: command {}{name}: {}", at + 1, failure.text);
+            let text = abort_text(at, find(&words[0]).map(|spec| spec.name), &failure.text);
             Reply::error(if failure.code == Code::NoPerm { Code::NoPerm } else { Code::ExecAbort }, text)
         })?;
     }

@@ -38,6 +38,7 @@ transcripts! {
     queues
     scripts
     scripts_as_in_redis
+    strict
     tracking
     waiting_reads
 }

@@ -67,19 +67,20 @@ impl Keyspace {
         self.absolute.len() + self.relative.len()
     }
 
-    /// Adds a row, in place of the one with the same name.
-    pub(super) fn store(&mut self, row: Row, touched: u64) {
+    /// Adds a row, in place of the one with the same name. Returns that one.
+    pub(super) fn store(&mut self, row: Row, touched: u64) -> Option<Row> {
         self.bytes += row.cost();
         self.hashes += usize::from(row.is_hash());
         let indexed = row.deadline().map(|deadline| (deadline, row.by_deadline().clone()));
         let old = self.rows.replace(row, Touched(Cell::new(touched)), |row| Row::named(row.name()));
         // The old row leaves the index first, because it may have the same place there.
-        if let Some((old, _)) = old {
-            self.unindex(&old);
+        if let Some((old, _)) = &old {
+            self.unindex(old);
         }
         if let Some((deadline, row)) = indexed {
             self.deadlines_like(deadline).insert(row);
         }
+        old.map(|(old, _)| old)
     }
 
     /// Removes and returns the row of a key.
@@ -158,7 +159,7 @@ impl Keyspaces {
         self.bytes
     }
 
-    /// At least those that have keys.
+    /// Returns every database that has keys, and perhaps some empty ones.
     pub(super) fn iter(&self) -> impl Iterator<Item = (Database, &Keyspace)> {
         self.used.iter().map(|database| (database, &self[database]))
     }

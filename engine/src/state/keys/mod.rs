@@ -2,7 +2,8 @@
 //!
 //! `row.rs` stores one key, and `keyspace.rs` those of a database. `write.rs`, `read.rs` and
 //! `hashes.rs` execute commands, `scan.rs` lists names, `forecast.rs` says what commands would do,
-//! and `eviction.rs` finds keys to evict. All functions here take qualified keys.
+//! `undo.rs` takes them back, and `eviction.rs` finds keys to evict. All functions here take
+//! qualified keys.
 //!
 //! Invariants:
 //! - The version of a key is the log position of its last write, as a number (`LogPos::serial`). It
@@ -25,6 +26,7 @@ mod level_2_estimates;
 mod read;
 mod row;
 mod scan;
+mod undo;
 mod value;
 mod write;
 
@@ -50,6 +52,7 @@ use crate::state::work_budget::WorkBudget;
 use keyspace::{Deadlines, Keyspace, Keyspaces, Touched};
 pub(crate) use row::check_key_row;
 use row::{ByDeadline, Row};
+use undo::UndoLog;
 use value::Value;
 
 tables! {
@@ -66,6 +69,7 @@ tables! {
             evicted: u64,
             /// The feature level of the latest log entry.
             level: FeatureLevel = FeatureLevel::FIRST,
+            undo: UndoLog,
             bug: ActiveBug,
         }
     }
@@ -322,13 +326,18 @@ impl Keys {
     /// `row` gets the plain name of the key.
     fn store(&mut self, ctx: &Ctx, key: &[u8], row: impl FnOnce(&[u8]) -> Row) {
         let (database, name) = self.split(key);
-        self.spaces.change(database, |space| space.store(row(name), ctx.time));
+        let row = row(name);
+        self.undo.note_written(database, &row);
+        let old = self.spaces.change(database, |space| space.store(row, ctx.time));
+        self.undo.note_removed(database, old.as_ref());
     }
 
     /// Removes and returns the row of a key.
     fn take(&mut self, key: &[u8]) -> Option<Row> {
         let (database, name) = self.split(key);
-        self.spaces.change(database, |space| space.take(name))
+        let row = self.spaces.change(database, |space| space.take(name));
+        self.undo.note_removed(database, row.as_ref());
+        row
     }
 
     fn remove(&mut self, key: &[u8]) -> bool {

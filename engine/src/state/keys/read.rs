@@ -96,6 +96,7 @@ impl Keys {
             Op::Keys(scan) => self.keys_at_once(scan, time),
             Op::KeysAtOnce(pattern) => self.keys_at_once(&Scan::of_keys(pattern.clone()), time),
             Op::Scan(scan) => self.scan(scan, time, self.level),
+            Op::Strict => Reply::OK,
             Op::Multi(multi) => self.exec_reads(multi, time),
             key_write!() | other_read!() | other_write!() => {
                 Reply::error(Code::Err, "this command does not read keys")
