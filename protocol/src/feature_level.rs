@@ -125,6 +125,10 @@ pub enum LevelChange {
     SettingsCompared,
     /// A transaction can contain STRICT.
     StrictTransactions,
+    /// PUB has the option FULL, and QREMOVE the option FORGET.
+    DuplicatesShown,
+    /// QSET has the option ONEXPIRY, and a delivery with FULL shows the rest of its TTL.
+    ExpiryShown,
 }
 
 impl LevelChange {
@@ -172,7 +176,11 @@ impl LevelChange {
             | Self::Databases
             | Self::Hashes
             | Self::RestoreCountsTime => FeatureLevel(3),
-            Self::ShortagesMeasured | Self::SettingsCompared | Self::StrictTransactions => FeatureLevel(4),
+            Self::ShortagesMeasured
+            | Self::SettingsCompared
+            | Self::StrictTransactions
+            | Self::DuplicatesShown
+            | Self::ExpiryShown => FeatureLevel(4),
         }
     }
 }

@@ -35,7 +35,8 @@ pub use description::{Change, Merge};
 pub use hash_slots::{DEAD_LETTERS, shard_of, shard_of_key, shard_of_topic, slot_of};
 pub use hashes::{HashChange, HashQuery, HashRead, HashScan, HashWrite, RandomFields};
 pub use jobs::{
-    DeadLetterRights, GetJob, Headers, JobIds, JobState, JobsPage, Pause, Rate, ThrottleChange, cut_text,
+    DeadLetterRights, GetJob, Headers, JobIds, JobState, JobsPage, OnExpiry, Pause, Rate, ThrottleChange,
+    cut_text,
 };
 pub use keys::{
     Append, BitCount, Copy, Cursor, DelEx, Expire, ExpireAt, ExpireTime, Expiry, Fence, FencedSet, FillV,

@@ -409,20 +409,22 @@ impl State {
         if let Op::Multi(multi) = op {
             return self.exec(ctx, requester, *multi, out);
         }
-        match self.check_fences(ctx, &op) {
+        match self.check_fences(ctx, &op, false) {
             Err(refusal) => push_reply(out, *requester, refusal),
             Ok(()) => self.apply_command(ctx, requester, op, out),
         }
     }
 
     /// Checks the fencing tokens of a command. A repeated PUB with the same ID changes nothing, so
-    /// it gets its reply even if the lock was released since.
+    /// it gets its reply even if the lock was released since, unless its transaction `frees_id`.
     ///
     /// # Errors
     /// If a token is stale. Returns the reply for the client.
-    fn check_fences(&self, ctx: &Ctx, op: &Op) -> Result<(), Reply> {
+    fn check_fences(&self, ctx: &Ctx, op: &Op, frees_id: bool) -> Result<(), Reply> {
         match op {
-            Op::Pub(publish) if publish.fence.is_some() && self.queues.has_known_id(publish) => Ok(()),
+            Op::Pub(publish) if publish.fence.is_some() && !frees_id && self.queues.has_known_id(publish) => {
+                Ok(())
+            }
             _ => op.fences().try_for_each(|fence| self.locks.check_fence(ctx.time, fence).map(drop)),
         }
     }

@@ -148,7 +148,10 @@ impl State {
             self.locks
                 .check_exec(ctx, requester, op, &mut locks)
                 .map_err(|reason| abort_reason(at, op, reason))?;
-            if let Some(failure) = self.check_fences(ctx, op).err().as_ref().and_then(Reply::failure) {
+            let frees_id = matches!(op, Op::Pub(publish) if queues.frees_id_of(publish));
+            if let Some(failure) =
+                self.check_fences(ctx, op, frees_id).err().as_ref().and_then(Reply::failure)
+            {
                 return Err(abort_reason(at, op, &failure.text));
             }
         }

@@ -7,8 +7,11 @@ use super::parsed::{Parsed, op};
 use crate::limits::{
     FETCH_MAX, HEADER_NAME_MAX, HEADERS_BYTES_MAX, HEADERS_MAX, JOBS_COUNT, MANY_MAX, THROTTLE_MAX,
 };
-use crate::op::{DeadLetterRights, GetJob, Headers, JobIds, JobState, JobsPage, Op, Pause, Peek, Rate};
+use crate::op::{
+    DeadLetterRights, GetJob, Headers, JobIds, JobState, JobsPage, OnExpiry, Op, Pause, Peek, Rate,
+};
 use crate::reply::{Code, Failure};
+use crate::wire::Added;
 
 const NUMBER_MAX: u64 = i64::MAX.cast_unsigned();
 
@@ -54,6 +57,14 @@ pub(super) fn rate(words: &mut Words<'_>) -> Result<Option<Rate>, Failure> {
     Ok(Some(Rate { count, window_ms: words.millis("the time of RATE", 1).map_err(advise)? }))
 }
 
+pub(super) fn on_expiry(words: &mut Words<'_>) -> Result<OnExpiry, Failure> {
+    let word = words.next()?;
+    let known = [OnExpiry::Drop, OnExpiry::Dead]
+        .into_iter()
+        .find(|rule| word.eq_ignore_ascii_case(rule.name().as_bytes()));
+    known.ok_or_else(|| words.syntax("ONEXPIRY needs DROP or DEAD"))
+}
+
 fn id(word: &Bytes) -> Result<u64, Failure> {
     integer(word).and_then(|id| u64::try_from(id).ok()).ok_or_else(|| {
         failure(
@@ -75,11 +86,17 @@ pub(super) fn get(words: &mut Words<'_>) -> Parsed {
 fn ids(words: &mut Words<'_>) -> Result<JobIds, Failure> {
     let topic = words.topic()?;
     let ids = words.take_up_to(MANY_MAX, "id")?.iter().map(id).collect::<Result<_, _>>()?;
-    Ok(JobIds { topic, ids, rights: DeadLetterRights(None) })
+    Ok(JobIds { topic, ids, forget: Added(None), rights: DeadLetterRights(None) })
 }
 
 pub(super) fn remove(words: &mut Words<'_>) -> Parsed {
-    op(Op::RemoveJobs(ids(words)?))
+    // The first two words are the topic and an ID.
+    let option = words
+        .rest
+        .split_last()
+        .filter(|(last, rest)| rest.len() >= 2 && last.eq_ignore_ascii_case(b"FORGET"));
+    let forget = Added(option.map(|(_, rest)| words.rest = rest));
+    op(Op::RemoveJobs(JobIds { forget, ..ids(words)? }))
 }
 
 pub(super) fn retry(words: &mut Words<'_>) -> Parsed {

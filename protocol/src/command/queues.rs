@@ -27,7 +27,7 @@ fn group(words: &mut Words<'_>) -> Result<Option<Bytes>, Failure> {
 pub(super) fn publish(words: &mut Words<'_>) -> Parsed {
     let topic = words.topic()?;
     let mut publish = Pub::new(topic, words.value("message")?);
-    let known = &["ID", "UNIQUE", "KEY", "PRIORITY", "DELAY", "AT", "TTL", "FENCE", "HEADER"];
+    let known = &["ID", "UNIQUE", "KEY", "PRIORITY", "DELAY", "AT", "TTL", "FENCE", "FULL", "HEADER"];
     let mut seen = 0;
     while let Some(option) = words.option(known, &mut seen)? {
         match option {
@@ -43,6 +43,7 @@ pub(super) fn publish(words: &mut Words<'_>) -> Parsed {
                 // This option may be repeated.
                 seen &= !(1 << (known.len() - 1));
             }
+            "FULL" => publish.full.0 = Some(()),
             "TTL" => publish.ttl = Some(words.millis("TTL", 1)?),
             "FENCE" => publish.fence = Some(Fence { lock: words.name("lock name")?, token: words.token()? }),
             _ if publish.start != Start::Now => return Err(words.syntax("DELAY and AT exclude each other")),
@@ -200,8 +201,18 @@ pub(super) fn group_del(words: &mut Words<'_>) -> Parsed {
 
 pub(super) fn queue_set(words: &mut Words<'_>) -> Parsed {
     let mut set = QSet { topic: words.topic()?, ..QSet::default() };
-    let known =
-        &["LEASE", "MAXDELIVER", "BACKOFF", "DLQ", "DEDUP", "MAXLEN", "KEYLIMIT", "RATE", "MAXLEASED"];
+    let known = &[
+        "LEASE",
+        "MAXDELIVER",
+        "BACKOFF",
+        "DLQ",
+        "DEDUP",
+        "MAXLEN",
+        "KEYLIMIT",
+        "RATE",
+        "MAXLEASED",
+        "ONEXPIRY",
+    ];
     let mut seen = 0;
     while let Some(option) = words.option(known, &mut seen)? {
         match option {
@@ -214,6 +225,7 @@ pub(super) fn queue_set(words: &mut Words<'_>) -> Parsed {
             "MAXLEASED" => {
                 set.throttle.0.get_or_insert_default().max_leased = Some(jobs::limit(words, option)?)
             }
+            "ONEXPIRY" => set.on_expiry.0 = Some(jobs::on_expiry(words)?),
             "KEYLIMIT" => set.key_limit = Some(words.count("KEYLIMIT", PREFETCH_MAX)?),
             _ => set.max_deliver = Some(words.count("MAXDELIVER", MAX_DELIVER * 1024)?),
         }

@@ -320,7 +320,7 @@ pub static TABLE: &[Spec] = &[
         closes. With DETACHED, the messages stay leased when the connection closes. FULL needs feature level 3.",
         "`[[id, attempt, body], ...]`, or nil if no message arrives within BLOCK (default 0); -NOGROUP if the group does not exist. \
         With FULL, each delivery is a map: id, attempt, failures, max_deliver (nil for a dead letter), first_id, age, key, headers, \
-        body; for a dead letter also topic, group and reason",
+        body; for a dead letter also topic, group and reason; from level 4 on, for a message with TTL also expires_in and on_expiry",
         "O(log n) per message"),
     row!(50 "FLUSHALL" -1 WRITE, NONE, Keys, SoleWriter, keys::flush_all, "FLUSHALL [ASYNC | SYNC]",
         "Deletes the keys of all databases, atomically within each shard. Locks and queues stay.", "OK", "O(1) per shard"),
@@ -505,12 +505,12 @@ pub static TABLE: &[Spec] = &[
         "milliseconds; -1 if the key has no deadline, -2 if it does not exist", "O(log n)"),
     row!(16 "PUB" -3 WRITE, ONE, Queues, Id, queues::publish,
         "PUB topic message [ID id] [UNIQUE text] [KEY key] [PRIORITY 0-9] [DELAY ms | AT unix-ms] [TTL ms] [FENCE lock token] \
-        [HEADER name value]",
+        [HEADER name value] [FULL]",
         "Publishes a message. The reply comes after a majority has written it to stable storage. Messages with the same KEY are \
-        delivered in order. A message with TTL is dropped if no consumer has received it by then. HEADER can be repeated, and \
-        needs feature level 3.",
+        delivered in order. After its TTL, a message is not delivered any more, not even to retry it: it is dropped, or becomes \
+        a dead letter (QSET ONEXPIRY). HEADER can be repeated, and needs feature level 3. FULL needs level 4.",
         "the message id; if the same ID was used within the last 2 minutes, or a message with the same UNIQUE text waits for its \
-        first delivery, the id of that message", "O(log n)"),
+        first delivery, the id of that message. With FULL, a map: id, duplicate (1 in these two cases, otherwise 0)", "O(log n)"),
     row!(106 "PUBLISH" 3 Flags::PUBSUB.union(FAST), NONE, LiveMessages, Never, live_messages::publish_live, "PUBLISH channel message",
         "Sends a message to all clients that are subscribed now, on all nodes. It is not stored; use PUB for messages that must not be lost.",
         "the number of receivers", "O(subscribers + patterns)"),
@@ -542,9 +542,10 @@ pub static TABLE: &[Spec] = &[
     row!(138 "QPAUSE" -2 WRITE, ONE, Queues, SoleWriter, jobs::pause, "QPAUSE topic [GROUP g]",
         "Stops the deliveries to all groups of a topic, or to one. PUB and running jobs go on. It needs feature level 3.",
         "OK; -NOGROUP if the group does not exist", "O(groups)"),
-    row!(136 "QREMOVE" -3 WRITE, ONE, Queues, SoleWriter, jobs::remove, "QREMOVE topic id [id ...]",
+    row!(136 "QREMOVE" -3 WRITE, ONE, Queues, SoleWriter, jobs::remove, "QREMOVE topic id [id ...] [FORGET]",
         "Removes jobs in any state from all groups, with their dead letters. A consumer that has one can no longer \
-        acknowledge it. It needs feature level 3.", "the number of removed jobs", "O(groups * log n) per job"),
+        acknowledge it. It needs feature level 3. With FORGET (level 4), the ID of their PUB can be used again at once.",
+        "the number of removed jobs", "O(groups * log n) per job"),
     row!(139 "QRESUME" -2 WRITE, ONE, Queues, SoleWriter, jobs::resume, "QRESUME topic [GROUP g]",
         "Ends the pause of all groups of a topic, or of one. It needs feature level 3.",
         "OK; -NOGROUP if the group does not exist", "O(groups)"),
@@ -553,12 +554,13 @@ pub static TABLE: &[Spec] = &[
         "the number of jobs that have become ready", "O(groups * log n) per job"),
     row!(22 "QSET" -2 WRITE, ONE, Queues, SoleWriter, queues::queue_set,
         "QSET topic [LEASE ms] [MAXDELIVER n] [BACKOFF ms ...] [DLQ topic] [DEDUP ms] [MAXLEN n] [KEYLIMIT n] \
-        [RATE n ms | RATE OFF] [MAXLEASED n | MAXLEASED OFF]",
+        [RATE n ms | RATE OFF] [MAXLEASED n | MAXLEASED OFF] [ONEXPIRY DROP|DEAD]",
         "Changes the settings of a topic: the lease of a delivery (default 30 s), the number of failures that make a message a dead \
         letter (16), the delays before the next deliveries of a failed message (none), the topic for dead letters (topic.dlq), the \
         time for which the ID of a PUB is remembered (2 minutes), the maximum number of messages, and how many messages with the \
         same KEY are processed at a time (1). From feature level 3 on, RATE limits the deliveries to each group in any time \
-        of ms, and MAXLEASED the messages that its consumers have at a time.",
+        of ms, and MAXLEASED the messages that its consumers have at a time. From level 4 on, ONEXPIRY says whether a message \
+        whose TTL is over is dropped (the default) or becomes a dead letter.",
         "OK; -CROSSSLOT if the DLQ belongs to another shard", "O(log n)"),
     row!(132 "QSTATS" -1 READ, NONE, Queues, Read, queues::queue_stats, "QSTATS [CURSOR cursor] [MATCH pattern] [COUNT n]",
         "Describes the topics with the most messages, and counts what has happened to their messages. It needs feature level 2.",

@@ -311,7 +311,7 @@ commands! {
         ForceUnlock(name: Bytes) = 10, "LOCKFORCE", FIRST => write(Names::Lock(name), Frees);
 
         /// Publishes a message.
-        Pub(op: Box<Pub>) = 16, "PUB", option_level(op.headers.is_some(), LevelChange::Jobs) => write(Topic(&op.topic), Adds)
+        Pub(op: Box<Pub>) = 16, "PUB", publish_level(op) => write(Topic(&op.topic), Adds)
             .blind(true)
             .in_multi()
             .fence(op.fence.as_ref())
@@ -335,12 +335,12 @@ commands! {
         /// Ends a subscription.
         Unsub(op: Group) = 21, "UNSUB", FIRST => write(Topic(&op.topic), Frees).needs_session(true);
         /// Changes the settings of a topic.
-        QSet(op: Box<QSet>) = 22, "QSET", option_level(op.throttle.is_some(), LevelChange::Throttles) =>
+        QSet(op: Box<QSet>) = 22, "QSET", settings_level(op) =>
             write(op.dlq.as_ref().map_or(Topic(&op.topic), |dlq| Names::TwoTopics(&op.topic, dlq)), Adds)
                 .whole_topic(op.max_deliver.is_some() || op.dlq.is_some())
                 .holds(256);
         /// Removes jobs in any state.
-        RemoveJobs(op: JobIds) = 94, "QREMOVE", LevelChange::Jobs.level() => jobs(op, Frees);
+        RemoveJobs(op: JobIds) = 94, "QREMOVE", removal_level(op) => jobs(op, Frees);
         /// Makes delayed jobs and dead letters ready.
         RetryJobs(op: JobIds) = 95, "QRETRY", LevelChange::Jobs.level() => jobs(op, Adds);
         /// Stops the deliveries of a topic or a group.
@@ -447,6 +447,20 @@ fn jobs(op: &JobIds, demand: Demand) -> Description<'_, Op> {
 
 fn option_level(is_used: bool, change: LevelChange) -> FeatureLevel {
     if is_used { change.level() } else { FIRST }
+}
+
+fn publish_level(op: &Pub) -> FeatureLevel {
+    option_level(op.headers.is_some(), LevelChange::Jobs)
+        .max(option_level(op.full.is_some(), LevelChange::DuplicatesShown))
+}
+
+fn settings_level(op: &QSet) -> FeatureLevel {
+    option_level(op.throttle.is_some(), LevelChange::Throttles)
+        .max(option_level(op.on_expiry.is_some(), LevelChange::ExpiryShown))
+}
+
+fn removal_level(op: &JobIds) -> FeatureLevel {
+    if op.forget.is_some() { LevelChange::DuplicatesShown } else { LevelChange::Jobs }.level()
 }
 
 fn length(bytes: Option<&Bytes>) -> usize {

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 
 use crate::acl::NamePattern;
+use crate::wire::Added;
 use crate::{wire_enum, wire_newtype, wire_struct};
 
 /// The memory of a header or a pattern besides its text.
@@ -98,6 +99,8 @@ wire_struct! {
         pub topic: Bytes,
         /// First or present IDs; 1 to `MANY_MAX`.
         pub ids: Vec<u64>,
+        /// `FORGET` of QREMOVE: the topic forgets the publisher IDs of the removed jobs.
+        pub forget: Added<()>,
         /// Where the user may read and write.
         pub rights: DeadLetterRights,
     }
@@ -156,6 +159,29 @@ wire_struct! {
         pub rate: Option<Option<Rate>>,
         /// MAXLEASED.
         pub max_leased: Option<Option<u32>>,
+    }
+}
+
+wire_enum! {
+    /// QSET ONEXPIRY: what happens to a message whose TTL is over.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+    pub enum OnExpiry {
+        /// It is deleted.
+        #[default]
+        Drop = 0,
+        /// It becomes a dead letter.
+        Dead = 1,
+    }
+}
+
+impl OnExpiry {
+    /// The word in commands and replies.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Drop => "drop",
+            Self::Dead => "dead",
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::hash_slots::DEAD_LETTERS;
-use super::jobs::{Headers, ThrottleChange};
+use super::jobs::{Headers, OnExpiry, ThrottleChange};
 use super::keys::Fence;
 use crate::limits::PRIORITY;
 use crate::wire::{Added, Malformed, Wire};
@@ -29,13 +29,15 @@ wire_enum! {
 
 wire_struct! {
     /// `PUB topic body [ID id] [UNIQUE u] [KEY k] [PRIORITY n] [DELAY ms | AT unix-ms] [TTL ms]
-    /// [FENCE lock token] [HEADER name value …]`: publishes a message.
+    /// [FENCE lock token] [HEADER name value …] [FULL]`: publishes a message.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct Pub {
         /// The topic.
         pub topic: Bytes,
         /// The body of the message.
         pub body: Bytes,
+        /// `FULL`: the reply is a map, which also says whether the message is a duplicate.
+        pub full: Added<()>,
         /// An id that the publisher has chosen. If a second message with the same id is sent within
         /// a certain time (QSET DEDUP), it is not published.
         pub id: Option<Bytes>,
@@ -49,8 +51,8 @@ wire_struct! {
         pub priority: u8,
         /// The time of the first delivery.
         pub start: Start,
-        /// The time in milliseconds that a consumer has to receive the message, counted from
-        /// `start`. After that, the message is dropped.
+        /// The time in milliseconds after which the message is not delivered any more, counted from
+        /// `start`.
         pub ttl: Option<u64>,
         /// The headers, if there are any.
         pub headers: Added<Headers>,
@@ -72,6 +74,7 @@ impl Pub {
         Self {
             topic: topic.into(),
             body: body.into(),
+            full: Added(None),
             id: None,
             unique: None,
             key: None,
@@ -268,8 +271,8 @@ wire_struct! {
 
 wire_struct! {
     /// `QSET topic [LEASE ms] [MAXDELIVER n] [BACKOFF ms …] [DLQ t] [DEDUP ms] [MAXLEN n]
-    /// [KEYLIMIT n] [RATE n ms] [MAXLEASED n]`: changes the settings of a topic. A setting whose
-    /// field is `None` does not change.
+    /// [KEYLIMIT n] [RATE n ms] [MAXLEASED n] [ONEXPIRY DROP|DEAD]`: changes the settings of a
+    /// topic. A setting whose field is `None` does not change.
     #[derive(Debug, Clone, PartialEq, Eq, Default)]
     pub struct QSet {
         /// The topic.
@@ -287,6 +290,8 @@ wire_struct! {
         /// The time for which the topic remembers the ID of a PUB, in milliseconds. Within this
         /// time, a second PUB with the same ID publishes nothing.
         pub dedup: Option<u64>,
+        /// What happens to a message whose TTL is over.
+        pub on_expiry: Added<OnExpiry>,
         /// The maximum number of messages in the topic.
         pub max_len: Option<u64>,
         /// RATE and MAXLEASED.

@@ -12,6 +12,7 @@ use alloc::boxed::Box;
 
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::limits::MAX_DELIVER;
+use quorate_protocol::op::OnExpiry;
 use quorate_protocol::wire::Added;
 
 use super::Queues;
@@ -33,11 +34,25 @@ impl Queues {
     /// or was rejected with NACK DEAD. The limits for PUB do not apply: the message is not new, and
     /// must not be lost. `failures` is the number of its failures, including the last one.
     pub(super) fn dead_letter(&mut self, ctx: &Ctx, key: DeliveryKey, failures: u32, reason: Option<Reason>) {
+        assert!(self.deliveries.contains(key), "a failed message has a row");
+        self.add_dead_letter(ctx, key, failures, reason);
+        self.delete_if_settled(ctx, self.groups.get(key.0).topic, key.1);
+        self.dispatch.wake(key.0);
+    }
+
+    /// Stores a dead letter in place of the row that a message may have in a group. The caller must
+    /// delete the message itself when no group needs it.
+    pub(super) fn add_dead_letter(
+        &mut self,
+        ctx: &Ctx,
+        key: DeliveryKey,
+        failures: u32,
+        reason: Option<Reason>,
+    ) {
         let (group, id) = key;
         let message = self.messages.get(id).expect("the caller has seen it");
         self.dispatch.count_moved(ctx, message.payload_bytes() as usize);
         let details = self.moved_details(ctx, id, &message, reason.as_ref().or(self.reasons.get(key)));
-        assert!(self.deliveries.contains(key), "a failed message has a row");
         self.remove_delivery(key);
         let row = self.groups.get(group);
         let (topic, group_name) = (row.topic, row.name.clone());
@@ -55,8 +70,6 @@ impl Queues {
         let new_id = self.counters.next_moved_id(ctx);
         let moved = Message { topic: target, options: Some(Box::new(options)), body: message.body };
         self.add_message(ctx, new_id, moved, (&MessageState::Ready, Recipients::All));
-        self.delete_if_settled(ctx, topic, id);
-        self.dispatch.wake(group);
     }
 
     /// What the message `id` takes along to another topic. `reason` replaces an earlier one.
@@ -77,11 +90,15 @@ impl Queues {
         }))
     }
 
-    /// The size of a message that `is_dead`, or dies by its next failure. Otherwise 0.
+    /// The size of a message that `is_dead`, or may die by its next failure. Otherwise 0.
     pub(super) fn moved_bytes(&self, key: DeliveryKey, is_dead: bool) -> usize {
         let moves =
             self.deliveries.get(key).is_some_and(|row| is_dead || self.has_failed(key, row.failures + 1));
-        if moves { self.messages.payload_bytes(key.1).unwrap_or(0) as usize } else { 0 }
+        if moves || self.on_expiry(key) == OnExpiry::Dead {
+            self.messages.payload_bytes(key.1).unwrap_or(0) as usize
+        } else {
+            0
+        }
     }
 
     /// Makes dead letters of the waiting messages of a group that have failed too often, because

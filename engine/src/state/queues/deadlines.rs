@@ -5,6 +5,7 @@ use bytes::Bytes;
 use quorate_protocol::id::ConnId;
 
 use super::Queues;
+use super::dead_letters::MOVE_COST;
 use super::rows::{DeliveryKey, GroupNumber, TopicNumber};
 use crate::shard_time::{is_over, over_at};
 use crate::state::outcome::{Ctx, Outcomes};
@@ -96,7 +97,7 @@ impl Queues {
             }
             match due {
                 Due::LeaseOrDelay(key) => self.end_lease_or_delay(ctx, key, &is_live, out),
-                Due::Ttl(id) => self.expire_message(ctx, id),
+                Due::Ttl(id) => _ = budget.take(MOVE_COST * self.expire_message(ctx, id)),
                 Due::Rate(group) => self.change_throttle(ctx, group, |_| {}),
                 Due::Waiter(position) => self.end_wait(position, out),
                 Due::Topic(topic) => {

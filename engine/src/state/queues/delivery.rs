@@ -90,7 +90,7 @@ impl Queues {
                     message.compact_details();
                 }
                 messages.push(if fetch.is_full {
-                    self.full_delivery(ctx.time, (group, id), &message)
+                    self.full_delivery(ctx, (group, id), &message)
                 } else {
                     Reply::Array(
                         [Reply::int(id), Reply::int(attempt.into()), Reply::Bulk(message.body)].into(),
@@ -136,7 +136,7 @@ impl Queues {
             if new == Some(id) {
                 self.groups.advance((group, id));
             }
-            self.drop_expired(ctx, (group, id));
+            self.expire_in_group(ctx, (group, id), failures, None);
         }
     }
 
@@ -268,7 +268,7 @@ impl Queues {
             let topic = self.topics.name(self.groups.get(group).topic).clone();
             let message = self.leased_message(id);
             let push = if row.full.is_some() {
-                let fields = self.full_delivery(ctx.time, (group, id), &message);
+                let fields = self.full_delivery(ctx, (group, id), &message);
                 Push::FullMessage(FullDelivery { topic, group: self.groups.get(group).name.clone(), fields })
             } else {
                 let group = self.groups.name_unless_default(group).cloned();

@@ -13,6 +13,14 @@ use super::plan::QueuePlan;
 use super::rows::{Delivery, MessageState, NEVER, PublisherId, TopicNumber, Unique};
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcomes};
+use crate::state::read_context::map;
+
+pub(super) fn publish_reply(op: &Pub, id: u64, is_duplicate: bool) -> Reply {
+    match *op.full {
+        None => Reply::int(id),
+        Some(()) => map([("id", Reply::int(id)), ("duplicate", Reply::Int(is_duplicate.into()))]),
+    }
+}
 
 impl Queues {
     /// If an earlier message stands for this PUB, returns the reply. No message is stored then.
@@ -27,7 +35,7 @@ impl Queues {
         if !is_repeated || self.asks_for_longer_ttl(op, first) {
             self.extend_ttl(ctx, first, op, clock);
         }
-        Some(Reply::int(first))
+        Some(publish_reply(op, first, true))
     }
 
     /// Removes the messages with the UNIQUE text of a PUB that are purged or expired, but still

@@ -55,6 +55,7 @@ impl Queues {
             ("age", self.age(cx, groups)),
             ("rate", rate.map_or(Reply::Nil, Reply::Array)),
             ("maxleased", job_replies::number(throttle.max_leased.map(u64::from))),
+            ("on_expiry", Reply::text(settings.on_expiry.unwrap_or_default().name())),
         ])
     }
 

@@ -4,6 +4,7 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::limits::{PAGE_BYTES, VALUES_MAX};
 use quorate_protocol::op::{GetJob, JobState, JobsPage};
 use quorate_protocol::reply::Reply;
@@ -12,6 +13,7 @@ use super::Queues;
 use super::deadlines::shard_time;
 use super::jobs::Located;
 use super::rows::{Delivery, DeliveryKey, GroupNumber, Message, MessageState, NEVER, Reason, TopicNumber};
+use crate::state::outcome::Ctx;
 use crate::state::read_context::{Field, ReadContext, count, map};
 
 /// A page examines at most this many pairs of a message and a group.
@@ -63,7 +65,7 @@ fn headers(message: &Message) -> Reply {
 
 impl Queues {
     /// Describes a delivery for FETCH FULL and SUB FULL. Client sessions store this reply.
-    pub(super) fn full_delivery(&self, time: u64, key @ (_, id): DeliveryKey, message: &Message) -> Reply {
+    pub(super) fn full_delivery(&self, ctx: &Ctx, key @ (_, id): DeliveryKey, message: &Message) -> Reply {
         let row = self.deliveries.get(key).expect("a leased message has a row");
         let fields = [
             ("id", Reply::int(id)),
@@ -71,11 +73,20 @@ impl Queues {
             ("failures", Reply::int(row.failures.into())),
             ("max_deliver", self.shown_max_deliver(key)),
             ("first_id", Reply::int(message.first_id().unwrap_or(id))),
-            ("age", number(self.published(id, message).map(|published| time.saturating_sub(published)))),
+            ("age", number(self.published(id, message).map(|published| ctx.time.saturating_sub(published)))),
             ("key", message.first_order().key.map_or(Reply::Nil, Reply::Bulk)),
             ("headers", headers(message)),
             ("body", Reply::Bulk(message.body.clone())),
         ];
+        if let Some(end) =
+            self.ttls.end(id).filter(|end| *end < NEVER && ctx.level.has(LevelChange::ExpiryShown))
+        {
+            return map(fields.into_iter().chain([
+                ("expires_in", Reply::int(end.saturating_sub(ctx.time))),
+                ("on_expiry", Reply::text(self.on_expiry(key).name())),
+            ]));
+        }
+        // A dead letter has no TTL.
         let Some(origin) = message.origin() else { return map(fields) };
         map(fields.into_iter().chain([
             ("topic", Reply::Bulk(origin.topic.clone())),

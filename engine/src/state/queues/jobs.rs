@@ -67,7 +67,13 @@ impl Queues {
     /// The messages that a QREMOVE or QRETRY names, if the user may change them all.
     pub(super) fn check_jobs(&self, op: &JobIds) -> Result<Vec<Located>, Reply> {
         let found = op.ids.iter().flat_map(|id| self.find_job(&op.topic, *id));
-        found.map(|message| self.check_rights(&op.rights, message.topic).map(|()| message)).collect()
+        let check = |message: Located| {
+            // The publisher IDs of a dead letter belong to its first topic.
+            let first_topic = self.forgotten_ids(op, message).next().map(|(topic, _)| *topic);
+            let mut topics = iter::once(message.topic).chain(first_topic);
+            topics.try_for_each(|topic| self.check_rights(&op.rights, topic)).map(|()| message)
+        };
+        found.map(check).collect()
     }
 
     /// Applies QREMOVE or QRETRY.
@@ -95,6 +101,7 @@ impl Queues {
             let messages: Vec<Located> = self.find_job(&op.topic, id).filter(is_permitted).collect();
             let mut has_changed = false;
             for message in messages {
+                self.forget_publisher_ids(op, message);
                 has_changed |= match action {
                     JobAction::Remove => self.remove(ctx, message),
                     JobAction::Retry => self.retry(ctx, message),
@@ -104,6 +111,26 @@ impl Queues {
         }
         push_reply(out, *requester, Reply::int(jobs));
         self.deliver(ctx, out);
+    }
+
+    /// The publisher IDs that a QREMOVE frees together with this message.
+    pub(super) fn forgotten_ids(
+        &self,
+        op: &JobIds,
+        Located { id, .. }: Located,
+    ) -> impl Iterator<Item = &(TopicNumber, Bytes)> {
+        let first_id = op
+            .forget
+            .map(|()| self.backlogs.options(id).and_then(|options| options.first_id()).unwrap_or(id));
+        first_id.into_iter().flat_map(|id| self.publisher_ids.of_message(id))
+    }
+
+    fn forget_publisher_ids(&mut self, op: &JobIds, message: Located) {
+        for (topic, id) in self.forgotten_ids(op, message).cloned().collect::<Vec<_>>() {
+            self.publisher_ids.remove(self.topics.get(topic), id);
+            // `deliver` then removes the topic if it is empty.
+            self.groups.of_topic(topic).first().into_iter().for_each(|group| self.dispatch.wake(*group));
+        }
     }
 
     fn remove(&mut self, ctx: &Ctx, Located { topic, id }: Located) -> bool {

@@ -19,6 +19,8 @@ pub(crate) struct QueuePlan {
     /// The deliveries that ACK removes, and those that NACK removes because the message becomes a
     /// dead letter.
     pub(super) removed: BTreeSet<DeliveryKey>,
+    /// The publisher IDs that QREMOVE FORGET frees. A PUB with one of them may store a message.
+    pub(super) forgotten_ids: BTreeSet<Bytes>,
     /// The number of messages that ACK and NACK remove from the shard.
     pub(super) removed_items: u64,
     /// The number of messages and publisher IDs that PUBs add to the shard, and of the dead letters
@@ -54,6 +56,10 @@ impl QueuePlan {
     pub(super) fn of_topic(&self, topic: &Bytes) -> (usize, usize, usize) {
         let (messages, ids) = self.added.get(topic).map_or((0, 0), |added| (added.messages, added.ids.len()));
         (messages, ids, self.freed.get(topic).copied().unwrap_or(0))
+    }
+
+    pub(crate) fn frees_id_of(&self, op: &Pub) -> bool {
+        op.id.as_ref().is_some_and(|id| self.forgotten_ids.contains(id))
     }
 
     pub(super) fn has_id_of(&self, op: &Pub) -> bool {

@@ -11,6 +11,7 @@ use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::Added;
 
 use super::Queues;
+use super::duplicates::publish_reply;
 use super::messages::Recipients;
 use super::plan::QueuePlan;
 use super::rows::{JobDetails, Message, MessageOptions, MessageState, TopicNumber};
@@ -39,7 +40,7 @@ impl Queues {
         }
         let topic = self.open_topic(&op.topic);
         let id = self.counters.next_published_id(ctx);
-        push_reply(out, *requester, Reply::int(id));
+        push_reply(out, *requester, publish_reply(&op, id, false));
         self.count(ctx, &op.topic, Event::Published);
         if let Some(publisher_id) = op.id.take() {
             self.store_publisher_id(ctx, topic, publisher_id, id);

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::ConnId;
 use quorate_protocol::limits::PRIORITY;
-use quorate_protocol::op::{Headers, Op, Rate, Receipt};
+use quorate_protocol::op::{Headers, OnExpiry, Op, Rate, Receipt};
 use quorate_protocol::wire::{Added, Malformed, Wire};
 use quorate_protocol::{wire_enum, wire_struct};
 
@@ -95,9 +95,11 @@ wire_struct! {
         /// How long a publisher ID is stored, in milliseconds. During this time, a repeated PUB
         /// with the same ID stores no second message.
         pub dedup: Option<u64>,
+        /// What happens to a message whose TTL is over.
+        pub on_expiry: Added<OnExpiry>,
         /// The maximum number of messages in the topic.
         pub max_len: Option<u64>,
-        /// What each new group gets.
+        /// The rate, lease limit and pause with which a new group begins.
         pub throttle: Added<ThrottleRules>,
         /// The maximum number of messages with the same key that are processed at a time.
         pub key_limit: Option<u32>,

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::limits::{DEDUPE_WINDOW, KEY_LIMIT, MAX_DELIVER, MESSAGE_LEASE, TOPIC_MESSAGES_MAX};
-use quorate_protocol::op::{DEAD_LETTERS, QSet};
+use quorate_protocol::op::{DEAD_LETTERS, OnExpiry, QSet};
 use quorate_protocol::reply::{Code, Reply};
 
 use bytes::Bytes;
@@ -31,6 +31,7 @@ impl Settings {
         self.dedup = changed(self.dedup.take(), op.dedup, DEDUPE_WINDOW);
         self.max_len = changed(self.max_len.take(), op.max_len, TOPIC_MESSAGES_MAX as u64);
         self.key_limit = changed(self.key_limit.take(), op.key_limit, KEY_LIMIT);
+        self.on_expiry.0 = changed(*self.on_expiry, *op.on_expiry, OnExpiry::Drop);
         if let Some(backoff) = op.backoff {
             self.backoff = if backoff.iter().all(|delay| *delay == 0) { Vec::new() } else { backoff };
         }

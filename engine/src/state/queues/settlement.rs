@@ -271,7 +271,7 @@ impl Queues {
     }
 
     /// Ends a delivery that was not successful. The message becomes ready, delayed, or a dead
-    /// letter. If its TTL is over, it is dropped.
+    /// letter. If its TTL is over, it expires.
     pub(super) fn return_message(
         &mut self,
         ctx: &Ctx,
@@ -301,7 +301,7 @@ impl Queues {
             return self.dead_letter(ctx, key, failures, reason);
         }
         if self.ttls.is_over(key.1, ctx.time) {
-            return self.drop_expired(ctx, key);
+            return self.expire_in_group(ctx, key, failures, reason.as_ref());
         }
         let delay = match cause {
             Cause::Rejected(Some(delay)) | Cause::Kept(delay) => delay,

@@ -79,7 +79,11 @@ impl Queues {
             Op::RemoveJobs(jobs) | Op::RetryJobs(jobs) => {
                 let messages = self.check_jobs(jobs).map_err(|reply| error_text(&reply))?;
                 if matches!(op, Op::RemoveJobs(_)) {
-                    messages.into_iter().for_each(|message| self.plan_job_removal(message, plan));
+                    for message in messages {
+                        plan.forgotten_ids
+                            .extend(self.forgotten_ids(jobs, message).map(|(_, id)| id.clone()));
+                        self.plan_job_removal(message, plan);
+                    }
                 }
             }
             _ => {}
@@ -167,7 +171,7 @@ impl Queues {
         op: &Pub,
         plan: &mut QueuePlan,
     ) -> Result<(), String> {
-        if self.has_known_id(op) || plan.has_id_of(op) {
+        if (self.has_known_id(op) && !plan.frees_id_of(op)) || plan.has_id_of(op) {
             return Ok(());
         }
         if plan.has_unique_of(op) || (!plan.fetches(&op.topic) && self.has_waiting_duplicate(ctx, op)) {

@@ -1,19 +1,25 @@
-//! The option TTL of PUB: drops a message that no consumer has when its time is over.
+//! The option TTL of PUB: a message that no consumer has when its time is over is dropped, or
+//! becomes a dead letter (QSET ONEXPIRY).
 //!
 //! Invariant: a message lives as long as each PUB that it stands for has asked.
 
+use alloc::vec::Vec;
+
 use quorate_protocol::feature_level::LevelChange;
-use quorate_protocol::op::{Pub, Start};
+use quorate_protocol::limits::REASON_BYTES_MAX;
+use quorate_protocol::op::{OnExpiry, Pub, Start, cut_text};
 
 use super::Queues;
 use super::deadlines::shard_time;
-use super::rows::{DeliveryKey, LongerTtl, NEVER, TopicNumber};
+use super::rows::{DeliveryKey, LongerTtl, NEVER, Reason, TopicNumber};
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::Ctx;
 
 /// After a message has expired, its topic stays for this time even if it is empty, in milliseconds.
 /// So QINFO can show where missing messages are.
 const EXPIRED_COUNT_MS: u64 = 3_600_000;
+/// The reason of a dead letter that has expired. Digests depend on this text.
+const EXPIRED: &[u8] = b"the TTL of the message has ended";
 
 impl Queues {
     /// Starts the TTL of a message that can be delivered now. Does nothing if it has started
@@ -49,19 +55,57 @@ impl Queues {
         self.ttls.extend(id, options, LongerTtl { length_ms, until });
     }
 
-    /// Deletes a message whose TTL is over. No consumer has it.
-    pub(super) fn expire_message(&mut self, ctx: &Ctx, id: u64) {
-        let topic = self.backlogs.options(id).expect("a message with a TTL is indexed").topic;
-        self.count_expired(ctx, topic, id);
-        self.delete_in_all_groups(ctx, topic, id);
+    /// What happens to a message in a group if it has a TTL, and that is over.
+    pub(super) fn on_expiry(&self, key @ (group, id): DeliveryKey) -> OnExpiry {
+        let can_move =
+            || self.ttls.end(id).is_some() && !self.groups.get(group).is_deleted && !self.is_dead_letter(key);
+        self.settings(group).on_expiry.filter(|_| can_move()).unwrap_or_default()
     }
 
-    /// Drops a message for one group, because its TTL is over.
-    pub(super) fn drop_expired(&mut self, ctx: &Ctx, key @ (group, id): DeliveryKey) {
-        self.count_expired(ctx, self.groups.get(group).topic, id);
+    /// Removes a message whose TTL is over from all groups. No consumer has it. Returns the number
+    /// of new dead letters.
+    pub(super) fn expire_message(&mut self, ctx: &Ctx, id: u64) -> usize {
+        let topic = self.backlogs.options(id).expect("a message with a TTL is indexed").topic;
+        let keys = self.groups.of_topic(topic).iter().map(|group| (*group, id));
+        let dying: Vec<_> =
+            keys.filter(|key| self.on_expiry(*key) == OnExpiry::Dead && self.is_unsettled(*key)).collect();
+        for &key in &dying {
+            let failures = self.deliveries.get(key).map_or(0, |row| row.failures);
+            self.add_expired_dead_letter(ctx, key, failures, None);
+        }
+        if dying.is_empty() {
+            self.count_expired(ctx, topic, id);
+        }
+        self.delete_in_all_groups(ctx, topic, id);
+        dying.len()
+    }
+
+    /// Removes a message whose TTL is over from one group. `failures` and `reason` include the
+    /// delivery that has just ended, if there is one.
+    pub(super) fn expire_in_group(
+        &mut self,
+        ctx: &Ctx,
+        key @ (group, id): DeliveryKey,
+        failures: u32,
+        reason: Option<&Reason>,
+    ) {
+        match self.on_expiry(key) {
+            OnExpiry::Drop => self.count_expired(ctx, self.groups.get(group).topic, id),
+            OnExpiry::Dead => self.add_expired_dead_letter(ctx, key, failures, reason),
+        }
         self.settle(ctx, key);
         // `deliver` then removes the topic if it is empty.
         self.dispatch.wake(group);
+    }
+
+    fn add_expired_dead_letter(&mut self, ctx: &Ctx, key: DeliveryKey, failures: u32, last: Option<&Reason>) {
+        let text = match last.or(self.reasons.get(key)) {
+            Some(last) => {
+                cut_text(&[EXPIRED, b"; the last failure: ", &last.text].concat(), REASON_BYTES_MAX)
+            }
+            None => EXPIRED.into(),
+        };
+        self.add_dead_letter(ctx, key, failures, Some(Reason { text, time: ctx.time }));
     }
 
     fn count_expired(&mut self, ctx: &Ctx, topic: TopicNumber, id: u64) {

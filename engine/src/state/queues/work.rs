@@ -52,6 +52,7 @@ impl Queues {
             let mut keys = self.groups.of_topic(message.topic).iter().map(|group| (*group, message.id));
             work += keys.clone().map(|key| ROW_WORK + self.key_work(key)).sum::<usize>();
             if action == JobAction::Remove {
+                work += ROW_WORK * self.forgotten_ids(op, message).take(MULTI_WORK_MAX / ROW_WORK).count();
                 work += keys.len() * keys.next().and_then(|key| self.successor_work(key)).unwrap_or(0);
             } else if self.backlogs.origin(message.id).is_some() {
                 work += 8 * ROW_WORK

@@ -128,6 +128,11 @@ impl IndexedOptions {
         self.origin.as_deref()
     }
 
+    /// The ID that PUB has returned, if the message has moved since.
+    pub(crate) fn first_id(&self) -> Option<u64> {
+        self.first_id.map(NonZeroU64::get)
+    }
+
     pub(crate) fn is_leased(&self) -> bool {
         self.leases > 0
     }

@@ -28,6 +28,8 @@ tables! {
         local {
             counts: BTreeMap<TopicNumber, Counts>,
             deadlines: DequeSet<(u64, (TopicNumber, Bytes))>,
+            /// By the ID of the message, for QREMOVE FORGET.
+            by_message: DequeSet<(u64, (TopicNumber, Bytes))>,
         }
     }
 }
@@ -50,6 +52,12 @@ impl PublisherIds {
         self.rows.get(&(topic, id.clone()))
     }
 
+    /// The IDs that stand for a message. There are several if UNIQUE has merged their PUBs.
+    pub(crate) fn of_message(&self, message: u64) -> impl Iterator<Item = &(TopicNumber, Bytes)> {
+        let entries = self.by_message.range((message, (0, Bytes::new()))..);
+        entries.take_while(move |(other, _)| *other == message).map(|(_, key)| key)
+    }
+
     pub(crate) fn first_deadline(&self) -> Option<&(u64, (TopicNumber, Bytes))> {
         self.deadlines.first()
     }
@@ -60,6 +68,7 @@ impl PublisherIds {
         counts.known += usize::from(row.message > topic.forgotten);
         let key = (topic.number, compact_bytes(id));
         self.deadlines.insert((row.until, key.clone()));
+        self.by_message.insert((row.message, key.clone()));
         self.rows.insert(key, row);
     }
 
@@ -72,7 +81,9 @@ impl PublisherIds {
         if counts.stored == 0 {
             self.counts.remove(&topic.number);
         }
-        self.deadlines.remove(&(row.until, key));
+        let entry = (row.until, key);
+        self.deadlines.remove(&entry);
+        self.by_message.remove(&(row.message, entry.1));
         Some(row)
     }
 
@@ -84,5 +95,6 @@ impl PublisherIds {
     pub(crate) fn discard_index(self, deferred: &mut DeferredDrop) {
         discard(self.counts, deferred);
         discard(self.deadlines.into_keys(), deferred);
+        discard(self.by_message.into_keys(), deferred);
     }
 }

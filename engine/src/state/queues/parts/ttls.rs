@@ -30,6 +30,11 @@ impl Ttls {
         self.started.get(&id).is_some_and(|ttl| is_over(ttl.ends, time))
     }
 
+    /// The shard time at which the TTL of a message ends, if it has started.
+    pub(crate) fn end(&self, id: u64) -> Option<u64> {
+        self.started.get(&id).map(|ttl| ttl.ends)
+    }
+
     pub(crate) fn first_deadline(&self) -> Option<(u64, u64)> {
         self.deadlines.first().copied()
     }
