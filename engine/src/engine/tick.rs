@@ -1,0 +1,114 @@
+//! The regular work of a tick: timers, reports to other nodes, and the placement of replicas.
+
+use quorate_protocol::feature_level::LevelChange;
+
+use super::balancer::{Candidates, TRANSFER_TICKS, balance, forget_drained_members};
+use super::health::{DIGEST_TICKS, Fitness, Observed};
+use super::peer_reports::REPORT_TICKS;
+use super::resources::RESOURCE_REPORT_TICKS;
+use super::{Engine, Phase, warning};
+use crate::consensus::HEARTBEAT_TICKS;
+use crate::effect::{Effect, Effects, Level};
+use crate::timing::{ELECTION_TIMEOUT, Timing};
+
+impl Engine {
+    pub(super) fn tick(&mut self, now: u64, fx: &mut Effects) {
+        self.ticks += 1;
+        let warnings = [self.wall_clocks.tick(now), self.founding_check.tick(now)];
+        fx.extend(warnings.into_iter().flatten().map(warning));
+        let timing = self.choose_timing(now, fx);
+        let is_heartbeat_due = self.ticks.is_multiple_of(HEARTBEAT_TICKS as u64);
+        self.shards.iter_mut().for_each(|(_, shard)| shard.tick(now, is_heartbeat_due, timing));
+        // All shards must check their deadlines.
+        self.shards.wake_all(self.shards.ids());
+        self.snapshot_scheduler.request_check();
+        self.watch_resources(now, fx);
+        self.health.set_timing(timing);
+        self.health.tick(now, self.writes.oldest_start(), &self.led_shards, &mut self.notices);
+        if self.ticks.is_multiple_of(REPORT_TICKS) {
+            self.check_health(now, fx);
+            self.manage_replicas(now);
+        }
+        self.members.announce_move(now, self.levels.known(), &mut self.router);
+        self.announce_level(fx);
+        self.update_level_gate();
+        if self.ticks.is_multiple_of(DIGEST_TICKS) && self.levels.known().has(LevelChange::DigestsCompared) {
+            self.health.divergence.send_digests(self.meta.node, &self.shards, fx);
+        }
+        self.sessions.tick(now, &mut self.router, fx);
+        self.router.set_timing(timing);
+        self.router.tick(now);
+        self.live.tick(now, self.levels.known(), &mut self.router);
+    }
+
+    fn choose_timing(&mut self, now: u64, fx: &mut Effects) -> Timing {
+        fx.extend(self.round_trips.tick(now).map(|line| Effect::Log(Level::Info, line)));
+        let election_timeout_us = self.round_trips.election_timeout_us();
+        let promised_lockout_us = if self.levels.known().has(LevelChange::TimesFollowNetwork) {
+            self.lockout.promise(now, election_timeout_us, &mut self.writes)
+        } else {
+            ELECTION_TIMEOUT
+        };
+        Timing { round_trip_us: self.round_trips.longest_us(), election_timeout_us, promised_lockout_us }
+    }
+
+    fn watch_resources(&mut self, now: u64, fx: &mut Effects) {
+        let (level, oldest_write) = (self.levels.known(), self.writes.oldest_start());
+        self.resources.update(now, level, &self.peer_reports, self.members.settings(), &mut self.shards, fx);
+        self.resources.log_memory_shortage(now, fx);
+        self.resources.make_room(now, &self.meta, &mut self.shards, fx);
+        let is_report_due = self.ticks.is_multiple_of(RESOURCE_REPORT_TICKS);
+        if is_report_due {
+            self.resources.disk_mut().renew_credit(&self.shards, oldest_write.is_some());
+        }
+        if (is_report_due || self.resources.has_news()) && level.has(LevelChange::ResourcesReported) {
+            self.resources.send_report(level, &self.shards, self.members.list(), fx);
+        }
+    }
+
+    fn check_health(&mut self, now: u64, fx: &mut Effects) {
+        if self.founding_check.is_refused() {
+            // The node has logged why it has no contact and no leaders.
+            return;
+        }
+        let node = Observed {
+            level: self.levels.known(),
+            is_stopping: self.phase == Phase::Resigning,
+            is_disk_full: self.resources.disk().is_full(),
+            shards: &self.shards,
+            led_shards: &self.led_shards,
+            members: &self.members,
+            peers: &self.peer_reports,
+        };
+        self.health.check(now, &node, fx);
+        if node.level.has(LevelChange::HealthReported) {
+            self.health.send_report(self.router.linked_nodes(), fx);
+        }
+    }
+
+    fn manage_replicas(&mut self, now: u64) {
+        let (fitness, leads_first_shard) = (self.fitness(), self.leads_first_shard());
+        let Self { meta, shards, members, peer_reports, router, .. } = self;
+        let may_transfer = self.ticks.is_multiple_of(TRANSFER_TICKS);
+        if may_transfer {
+            if leads_first_shard {
+                forget_drained_members(now, meta, shards, members, peer_reports, router);
+            }
+            self.notices.extend(self.lost_majorities.update(shards, members, peer_reports).map(warning));
+        }
+        if self.replicas.needs_new_life()
+            && let Some(life) = self.sessions.renounce(now, router)
+        {
+            self.replicas.begin_life(life);
+        }
+        if let Some(work) = members.announcement() {
+            self.sessions.announce(now, work, router);
+        }
+        let candidates = Candidates { me: meta.node, fitness, reports: peer_reports, health: &self.health };
+        balance(now, may_transfer, shards, members, &candidates);
+    }
+
+    pub(super) fn fitness(&self) -> Fitness {
+        self.health.fitness(self.phase == Phase::Resigning, self.resources.disk().is_full())
+    }
+}
