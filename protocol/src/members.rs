@@ -122,7 +122,8 @@ impl Wire for MemberList {
         (self.version, self.level).put(out);
         self.members.put(out);
         if self.level.has(LevelChange::SettingsCompared) {
-            // A life is below `LIVES_MAX`. With four bytes for it, the longest list would not fit its file.
+            // A life is below `LIVES_MAX`. With four bytes for it, the longest list would not fit
+            // its file.
             let short = |&(node, life)| (node, u16::try_from(life).unwrap_or(u16::MAX));
             put_by_node(self.removed.iter().map(short), out);
             put_by_node(self.settings.clone(), out);

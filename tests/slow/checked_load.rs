@@ -31,7 +31,8 @@ impl Load {
         Self::start_at_level(cluster, 1, prefix, secure)
     }
 
-    /// Like `start`. From level 3 on, the clients also use databases, hashes and the history of jobs.
+    /// Like `start`. From level 3 on, the clients also use databases, hashes and the history of
+    /// jobs.
     pub(crate) fn start_at_level(
         cluster: &Cluster,
         level: u64,

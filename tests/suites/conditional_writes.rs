@@ -1,5 +1,6 @@
 //! Tests DELEX, and SET with IFEQ or IFNE, during an upgrade. `replies/keys.txt` has their replies.
 
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_tests::support::releases::wait_for_level;
 use quorate_tests::support::{Cluster, poll};
 
@@ -27,7 +28,7 @@ fn a_comparison_is_refused_until_every_node_allows_level_2() {
 
     cluster.stop(1);
     cluster.spawn(1);
-    wait_for_level(&cluster, 2, 3);
+    wait_for_level(&cluster, 2, FeatureLevel::NEWEST.0.into());
     poll("the write", || (client.ask("SET k b IFEQ a") == "+OK" || client.ask("GET k") == "b").then_some(()));
     assert_eq!(client.ask("DELEX k IFEQ b"), "1");
 }

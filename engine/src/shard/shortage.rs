@@ -93,7 +93,8 @@ impl ShardResources {
         self.full_disk.map(Shortage::Disk).or(full_memory)
     }
 
-    /// Returns true if a node that was full has too little memory for its shortage to count as over.
+    /// Returns true if a node that was full has too little memory for its shortage to count as
+    /// over.
     pub(crate) fn lacks_room(&self) -> bool {
         self.memory.free_bytes <= margin_bytes(self.memory) / 4
     }

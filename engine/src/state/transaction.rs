@@ -10,8 +10,8 @@
 //! - After the checks, only a command on a key can get an error (INCR of a value that is not a
 //!   number). As in Redis, the other commands take effect nevertheless, unless the transaction
 //!   contains STRICT.
-//! - Keys do not affect locks or queues, nor the other way round. So all commands on keys run before
-//!   the others, and a strict transaction has only keys to undo.
+//! - Keys do not affect locks or queues, nor the other way round. So all commands on keys run
+//!   before the others, and a strict transaction has only keys to undo.
 //! - Each command has its own log position. Message IDs are computed from log positions, so two
 //!   published messages get different IDs.
 

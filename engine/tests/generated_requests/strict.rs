@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use quorate_engine::journal::Meta;
 use quorate_engine::state::State;
 use quorate_engine::state::outcome::{Ctx, Outcome, Outcomes, Requester};
+use quorate_engine::state::work_budget::WorkBudget;
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{Boot, ClusterId, ConnId, Identity, LogPos, NodeId, SessionId, ShardId};
 use quorate_protocol::op::{Commands, Multi, Op, abort_text};
@@ -74,6 +75,15 @@ impl Twins {
         self.apply(1, work).0
     }
 
+    /// Expired keys and messages stay stored, as in a shard that has too many of them for one
+    /// entry.
+    fn wait(&mut self, ms: u64) {
+        self.ctx.time += ms;
+        for state in &mut self.states {
+            state.locks.expire(&self.ctx, &mut WorkBudget::of_command(), &mut Outcomes::new());
+        }
+    }
+
     /// The digest, and the sums and indexes that it does not cover.
     fn summary(&self, twin: usize) -> (u64, u64, usize, Option<u64>) {
         let state = &self.states[twin];
@@ -123,8 +133,7 @@ fn a_refused_strict_transaction_changes_nothing_and_wakes_nobody() {
         let input = input(seed);
         let (mut generator, mut twins) = (Generator::new(&input), Twins::new());
         while !generator.is_finished() {
-            // Nothing removes what expires, as in a shard that has too much of it for one entry.
-            twins.ctx.time += generator.pick(&[0, 0, 5]);
+            twins.wait(*generator.pick(&[0, 0, 5]));
             let prepared = if generator.one_in(4) {
                 vec![op("PUB a m"), op("FETCH a")]
             } else {

@@ -32,6 +32,7 @@ mod write;
 
 use alloc::format;
 use bytes::Bytes;
+use core::ops::Range;
 use quorate_protocol::database::{self, Database};
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::limits::{STORE_MAX, STORE_ROW};
@@ -237,6 +238,21 @@ impl Keys {
             key_read!() => self.read(&op, ctx.time),
             other_read!() | other_write!() => Reply::error(Code::Err, "this is not a command on keys"),
         }
+    }
+
+    /// Records the changes of the commands with these log positions, until `keep_changes` or
+    /// `undo_changes`.
+    pub(crate) fn record_changes(&mut self, versions: Range<u64>) {
+        self.undo.begin(versions);
+    }
+
+    pub(crate) fn keep_changes(&mut self) {
+        self.undo.clear();
+    }
+
+    /// Gives each changed key its former value, version and deadline.
+    pub(crate) fn undo_changes(&mut self, time: u64) {
+        self.undo.undo(&mut self.spaces, time);
     }
 
     /// Returns true if no key of a WATCH has changed since the WATCH: all of them still have the

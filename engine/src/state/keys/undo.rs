@@ -8,7 +8,8 @@ use alloc::vec::Vec;
 use core::ops::Range;
 use quorate_protocol::database::Database;
 
-use super::{Keys, Row};
+use super::keyspace::Keyspaces;
+use super::row::Row;
 
 /// The vectors keep their memory from one transaction to the next.
 #[derive(Default)]
@@ -37,36 +38,31 @@ impl UndoLog {
             self.removed.push((database, row.clone()));
         }
     }
-}
 
-impl Keys {
-    /// Records the changes of the commands with these log positions, until `keep_changes` or
-    /// `undo_changes`.
-    pub(crate) fn record_changes(&mut self, versions: Range<u64>) {
-        self.undo.versions = versions;
+    pub(super) fn begin(&mut self, versions: Range<u64>) {
+        self.versions = versions;
     }
 
-    pub(crate) fn keep_changes(&mut self) {
-        self.undo.versions = 0..0;
-        self.undo.written.clear();
-        self.undo.removed.clear();
+    pub(super) fn clear(&mut self) {
+        self.versions = 0..0;
+        self.written.clear();
+        self.removed.clear();
     }
 
-    /// Gives each changed key its former value, version and deadline.
-    pub(crate) fn undo_changes(&mut self, time: u64) {
-        let UndoLog { versions, written, removed } = core::mem::take(&mut self.undo);
+    pub(super) fn undo(&mut self, spaces: &mut Keyspaces, time: u64) {
+        let Self { versions, written, removed } = core::mem::take(self);
         for (database, hash) in written {
-            let rows = self.spaces[database].rows.range(Row::first_with(hash)..).map(|(row, _)| row);
+            let rows = spaces[database].rows.range(Row::first_with(hash)..).map(|(row, _)| row);
             let new = rows
                 .take_while(|row| row.hash() == hash)
                 .find(|row| versions.contains(&row.version()))
                 .cloned();
             if let Some(row) = new {
-                self.spaces.change(database, |space| space.take(row.name()));
+                spaces.change(database, |space| space.take(row.name()));
             }
         }
         for (database, row) in removed {
-            self.spaces.change(database, |space| space.store(row, time));
+            spaces.change(database, |space| space.store(row, time));
         }
     }
 }
