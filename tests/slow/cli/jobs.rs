@@ -144,3 +144,31 @@ fn jobs_need_rights_and_hints_show_no_password() {
     let output = run(app.quorate("job list app:jobs --url").arg(&app.url), "");
     assert_eq!(output.err, format!("quorate: to see one job: quorate --url URL job show app:jobs {id}\n"));
 }
+
+#[test]
+fn a_removal_frees_the_id_of_the_publisher_only_on_request() {
+    let cluster = Cluster::start(1);
+    let mut client = cluster.client(1);
+    for (topic, flags, stored) in [("kept", &[][..], 0), ("freed", &["--forget-id"], 1)] {
+        let publish = format!("PUB {topic} x ID reminder");
+        let id = client.ask(&publish);
+        assert_eq!(
+            stdout(&cluster, &[&["job", "remove", topic, &id], flags].concat()),
+            format!("removed job {id}\n")
+        );
+        client.ask(&publish);
+        assert_eq!(json(&cluster, &["job", "list", topic])["jobs"].as_array().map(Vec::len), Some(stored));
+    }
+}
+
+#[test]
+fn a_full_delivery_shows_its_expiry() {
+    let cluster = Cluster::start(1);
+    stdout(&cluster, &["QSET", "jobs", "ONEXPIRY", "DEAD"]);
+    stdout(&cluster, &["PUB", "jobs", "x", "TTL", "3600000"]);
+    let mut subscriber = Running::start(quorate_command(&cluster, 1, &["SUB", "jobs", "FULL"]));
+    let line = subscriber.read_until("");
+    signal(&subscriber.child, Signal::INT);
+    assert_eq!(subscriber.end().0, Some(130));
+    assert!(line.contains(r#""expires_in":3"#) && line.contains(r#""on_expiry":"dead""#), "{line}");
+}

@@ -126,3 +126,27 @@ fn a_script_without_a_reply_is_in_doubt_and_not_sent_again() {
     assert_eq!(dialog.exit_code(), Some(3));
     dialog.expect("INDOUBT");
 }
+
+#[test]
+fn a_strict_transaction_does_nothing_if_a_command_fails() {
+    let mut cluster = Cluster::plan(1);
+    cluster.shards = 4;
+    cluster.spawn_all();
+    assert_eq!(cluster.client(1).ask("SET {a}text x"), "+OK");
+    for (start, why) in [
+        ("MULTI\nSTRICT\nPING", "nothing was done: command 4 (INCR"),
+        ("MULTI STRICT", "send STRICT as a command after MULTI"),
+        ("STRICT\nMULTI", "nothing was sent"),
+    ] {
+        let output = piped(&cluster, &[start, "INCR {a}n\nINCR {a}text\nEXEC\nGET {a}n\n"].join("\n"));
+        assert!(
+            output.code == Some(1) && output.err.contains(why) && output.out.ends_with("(nil)\n"),
+            "{output:?}"
+        );
+    }
+    assert_eq!(
+        piped(&cluster, "MULTI\nSTRICT\nINCR {a}n\nEXEC\n").out,
+        "OK\nQUEUED\nQUEUED\n1) OK\r\n2) 1\n"
+    );
+    assert_eq!(quorate(&cluster, 1, &["STRICT"]).code, Some(2));
+}

@@ -212,7 +212,13 @@ pub(crate) enum JobVerb {
     /// Make dead letters and delayed jobs ready.
     Retry(JobIds),
     /// Remove jobs in any state. A handler that works on one can no longer commit.
-    Remove(JobIds),
+    Remove {
+        #[command(flatten)]
+        jobs: JobIds,
+        /// Also free the ID of PUB, so that a new job with this ID is stored and is no duplicate.
+        #[arg(long)]
+        forget_id: bool,
+    },
 }
 
 #[derive(Debug, clap::Args)]

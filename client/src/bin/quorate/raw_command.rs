@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_client::{Client, FullMessage, Subscribe};
+use quorate_client::{Client, FullMessage, OnExpiry, Subscribe};
 use quorate_protocol::acl::DEFAULT_USER;
 use quorate_protocol::command::{Command, ConnectionCommand, parse};
 use quorate_protocol::live_messages::{ChannelKind, ChannelNames, LiveCommand};
@@ -36,10 +36,10 @@ pub(crate) async fn once(
                  run a program while the lock is held: quorate lock NAME -- PROGRAM",
             ));
         }
-        Ok(Command::Connection(Multi | Exec | Discard | Watch(_) | Unwatch)) => {
+        Ok(Command::Connection(Multi | Exec | Discard | Watch(_) | Unwatch) | Command::Op(Op::Strict)) => {
             return Err(CliError::usage(
                 "a transaction needs all its commands in one run; give them as lines of input: \
-                 printf 'MULTI\\nINCR a\\nINCR b\\nEXEC\\n' | quorate",
+                 printf 'MULTI\\nSTRICT\\nINCR a\\nINCR b\\nEXEC\\n' | quorate",
             ));
         }
         Ok(Command::Connection(Select(database))) if database.slot() != usize::from(cluster.database()) => {
@@ -180,6 +180,10 @@ fn full_push(full: FullMessage) -> Vec<Reply> {
         ("headers", Reply::Map(headers.collect())),
         ("body", Reply::Bulk(full.message.body)),
     ];
+    if let Some((rest, action)) = full.expires_in.zip(full.on_expiry) {
+        fields.push(("expires_in", number(rest.as_millis().try_into().ok())));
+        fields.push(("on_expiry", Reply::text(if action == OnExpiry::Dead { "dead" } else { "drop" })));
+    }
     if let Some(dead) = full.dead_letter {
         fields.extend([("topic", Reply::Bulk(dead.topic)), ("group", Reply::Bulk(dead.group))]);
         fields.push(("reason", dead.reason.map_or(Reply::Nil, Reply::Bulk)));

@@ -4,7 +4,8 @@
 //! divide a transaction, and the locks and messages of the connection can be used in it.
 //!
 //! Invariant: after a line that was meant to begin a transaction, no command runs alone until EXEC
-//! or DISCARD. If any line in between has failed, or a WATCH before it, then EXEC sends nothing.
+//! or DISCARD. If any line in between has failed, or a WATCH or STRICT before it, then EXEC sends
+//! nothing.
 
 use std::collections::BTreeMap;
 
@@ -14,6 +15,7 @@ use quorate_protocol::command::{Command, ConnectionCommand};
 use quorate_protocol::database::Database;
 use quorate_protocol::limits::{MULTI_MAX, REQUEST_MAX, WATCH_MAX};
 use quorate_protocol::live_messages::LiveCommand;
+use quorate_protocol::op::count_unseen_commands;
 use quorate_protocol::reply::{Failure, Reply};
 
 use crate::error::{CliError, REFUSED};
@@ -66,7 +68,7 @@ impl Transaction {
     pub(crate) fn note_failure(&mut self, meant: Option<&str>) {
         self.has_failed_select |= self.is_open && meant == Some("SELECT");
         self.is_open |= meant == Some("MULTI");
-        self.has_failed |= self.is_open || meant == Some("WATCH");
+        self.has_failed |= self.is_open || matches!(meant, Some("WATCH" | "STRICT"));
     }
 
     /// Handles a command that needs no connection. Returns `None` for WATCH, for the EXEC of an
@@ -170,7 +172,16 @@ impl Transaction {
         let request =
             self.watched.into_iter().fold(request, |request, (key, version)| request.watch(key, version));
         let request = self.commands.into_iter().fold(request, quorate_client::Transaction::command);
-        let Some(mut replies) = request.exec().await? else { return Ok(Reply::Nil) };
+        let mut replies = match request.exec().await {
+            Ok(Some(replies)) => replies,
+            Ok(None) => return Ok(Reply::Nil),
+            Err(Error::Refused(failure)) => {
+                let positions = self.local_replies.iter().map(|(position, _)| *position);
+                let counted = count_unseen_commands(Reply::Error(failure.clone().into()), positions);
+                return Err(Error::Refused(counted.failure().cloned().unwrap_or(failure)));
+            }
+            Err(error) => return Err(error),
+        };
         for (position, reply) in self.local_replies {
             replies.insert(position.min(replies.len()), reply);
         }
@@ -185,6 +196,9 @@ pub(crate) fn check_replies(exec: &Reply) -> Result<(), CliError> {
     else {
         return Ok(());
     };
-    let text = format!("{} (command {number} of the transaction; the others took effect)", failure.text);
+    let text = format!(
+        "{} (command {number} of the transaction; the others took effect, which STRICT after MULTI prevents)",
+        failure.text
+    );
     Err(CliError { exit: REFUSED, code: failure.code.word(), text })
 }

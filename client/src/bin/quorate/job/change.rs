@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_client::reply::Reply;
-use quorate_client::{Client, Error};
+use quorate_client::{Client, Error, RemoveJobs};
 use serde_json::json;
 
 use super::show::{self, no_job};
@@ -16,7 +16,7 @@ use crate::output::Screen;
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Action {
     Retry,
-    Remove,
+    Remove { forget_id: bool },
 }
 
 enum Outcome {
@@ -65,7 +65,10 @@ pub(super) async fn run(
 async fn change(client: &Client, action: Action, topic: &Bytes, id: u64) -> Result<Outcome, Error> {
     let changed = match action {
         Action::Retry => client.retry_jobs(topic.clone(), &[id]).await?,
-        Action::Remove => client.remove_jobs(topic.clone(), &[id]).await?,
+        Action::Remove { forget_id: true } => {
+            client.remove_jobs_with(topic.clone(), &[id], RemoveJobs::default().forget_id()).await?
+        }
+        Action::Remove { forget_id: false } => client.remove_jobs(topic.clone(), &[id]).await?,
     };
     if changed > 0 {
         return Ok(Outcome::Changed);

@@ -27,7 +27,9 @@ pub(crate) async fn run(
         JobVerb::List(args) => list::run(&client, screen, hints, &args).await?,
         JobVerb::Show(args) => show::run(&client, screen, hints, &args).await?,
         JobVerb::Retry(args) => change::run(&client, screen, Action::Retry, &args).await?,
-        JobVerb::Remove(args) => change::run(&client, screen, Action::Remove, &args).await?,
+        JobVerb::Remove { jobs, forget_id } => {
+            change::run(&client, screen, Action::Remove { forget_id }, &jobs).await?
+        }
     }
     Ok(ExitCode::SUCCESS)
 }
