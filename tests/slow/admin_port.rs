@@ -5,6 +5,7 @@ use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use quorate_tests::support::external_programs::or_skip;
 use quorate_tests::support::metrics::metric;
 use quorate_tests::support::network_namespaces::Network;
 use quorate_tests::support::tls::{Tls, client_config};
@@ -57,8 +58,7 @@ fn login(user: &str, password: &str) -> String {
 
 /// Returns a node that the tests reach from beyond loopback, if this machine allows namespaces.
 fn remote_node(is_secured: bool) -> Option<(Cluster, Network)> {
-    let network =
-        Network::new(1).inspect_err(|why| _ = writeln!(std::io::stdout(), "skipped: {why}")).ok()?;
+    let network = or_skip(Network::new(1))?;
     let mut cluster = Cluster::plan_at(network.places());
     cluster.secret = is_secured.then(quorate_tests::support::secret::SecretFile::generate);
     Some((cluster, network))

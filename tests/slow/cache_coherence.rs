@@ -24,6 +24,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use quorate_tests::support::external_programs::or_skip;
 use quorate_tests::support::network_namespaces::Network;
 use quorate_tests::support::resp::RespClient;
 use quorate_tests::support::{Client, Cluster, millis, poll};
@@ -366,14 +367,10 @@ fn run_faults(cluster: &mut Cluster, network: Option<&Network>, traffic: &Traffi
 
 /// Starts a cluster in which each node has its own network. If this machine does not support that,
 /// the nodes use the loopback interface, and the test disconnects no node.
-#[allow(clippy::print_stderr, reason = "a skipped part of the test must be visible")]
 fn cluster() -> (Cluster, Option<Network>) {
-    match Network::new(3) {
-        Ok(network) => (Cluster::start_at(network.places()), Some(network)),
-        Err(why) => {
-            eprintln!("SKIPPED: no node is cut off: {why}");
-            (Cluster::start(3), None)
-        }
+    match or_skip(Network::new(3).map_err(|why| format!("no node is cut off: {why}"))) {
+        Some(network) => (Cluster::start_at(network.places()), Some(network)),
+        None => (Cluster::start(3), None),
     }
 }
 

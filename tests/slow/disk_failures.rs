@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_protocol::op::shard_of;
+use quorate_tests::support::external_programs::or_skip;
 use quorate_tests::support::file_corruption::{CORRUPTIONS, corrupt_last_segment, edit, files, segments};
 use quorate_tests::support::resp::RespClient;
 use quorate_tests::support::small_disk::SmallDisk;
@@ -255,13 +256,7 @@ fn every_kind_of_damage_is_logged_and_repaired_while_the_cluster_serves() {
 /// Moves the data of a node to a small file system, so that the test can fill the disk. Returns
 /// `None` if the user may not mount a file system. Then the test is skipped.
 fn move_to_small_disk(cluster: &mut Cluster, id: usize) -> Option<SmallDisk> {
-    match SmallDisk::move_node(cluster, id, 320) {
-        Ok(disk) => Some(disk),
-        Err(why) => {
-            note(&format!("SKIPPED: {why}: full disks are not tested"));
-            None
-        }
-    }
+    or_skip(SmallDisk::move_node(cluster, id, 320))
 }
 
 /// Waits until the node's log contains `text` at least this many times.

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_protocol::op::shard_of;
+use quorate_tests::support::external_programs::or_skip;
 use quorate_tests::support::network_namespaces::Network;
 use quorate_tests::support::{Client, Cluster, millis, poll};
 
@@ -26,15 +27,8 @@ type Link = (usize, usize);
 
 /// Starts a cluster in which each node has its own network. Returns `None` if this machine does not
 /// support that. Then the test is skipped.
-#[allow(clippy::print_stderr, reason = "a skipped test must be visible")]
 fn cluster() -> Option<(Cluster, Network)> {
-    match Network::new(3) {
-        Ok(network) => Some((Cluster::start_at(network.places()), network)),
-        Err(why) => {
-            eprintln!("SKIPPED: {why}");
-            None
-        }
-    }
+    or_skip(Network::new(3)).map(|network| (Cluster::start_at(network.places()), network))
 }
 
 /// Returns three keys, one for the writing client of each node. Node `leader` leads the shards of

@@ -5,6 +5,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use quorate_protocol::limits::PUSHES_MAX;
+use quorate_tests::support::external_programs::or_skip;
 use quorate_tests::support::network_namespaces::Network;
 use quorate_tests::support::raw_connection::Socket;
 use quorate_tests::support::resp::encode;
@@ -145,12 +146,8 @@ fn at_the_connection_limit_a_handshake_makes_room_and_a_refusal_is_encrypted() {
 }
 
 #[test]
-#[allow(clippy::print_stderr, reason = "a skipped test must be visible")]
 fn plain_text_from_beyond_loopback_needs_plain_clients() {
-    let network = match Network::new(1) {
-        Ok(network) => network,
-        Err(why) => return eprintln!("SKIPPED: {why}"),
-    };
+    let Some(network) = or_skip(Network::new(1)) else { return };
     let mut cluster = Cluster::plan_at(network.places());
     cluster.secret = Some(SecretFile::generate());
     cluster.spawn(1);

@@ -5,7 +5,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use quorate_tests::support::browser::Browser;
-use quorate_tests::support::external_programs::compile_library;
+use quorate_tests::support::external_programs::{compile_library, or_skip};
 use quorate_tests::support::prometheus::{Prometheus, instance};
 use quorate_tests::support::small_disk::SmallDisk;
 use quorate_tests::support::{Cluster, Scratch, millis};
@@ -107,10 +107,7 @@ fn the_page_an_alert_and_the_log_lead_to_each_cause() {
     let Some(library) = compile_library("slow/slow_services.c", &scratch) else { return };
     let [lock, queue, command, mut full, mut frozen, mut slow, mut minority] =
         [1, 1, 1, 1, 3, 3, 3].map(Cluster::start);
-    let disk = match SmallDisk::move_node(&mut full, 1, 320) {
-        Ok(disk) => disk,
-        Err(why) => return drop(writeln!(std::io::stdout(), "skipped: {why}")),
-    };
+    let Some(disk) = or_skip(SmallDisk::move_node(&mut full, 1, 320)) else { return };
     let all = [&lock, &queue, &command, &full, &frozen, &slow, &minority];
     let Some(prometheus) = Prometheus::start(&all, 10) else { return };
 

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use quorate_tests::support::external_programs::or_skip;
 use quorate_tests::support::network_namespaces::Network;
 use quorate_tests::support::{Cluster, millis, poll};
 
@@ -17,12 +18,8 @@ const RELEASE_MAX_MS: u64 = 60_000;
 const LATE_OUTPUT_MS: u64 = 24_000;
 
 #[test]
-#[allow(clippy::print_stderr, reason = "a skipped test must be visible")]
 fn a_client_that_vanishes_loses_its_locks_within_a_minute() {
-    let network = match Network::new(2) {
-        Ok(network) => network,
-        Err(why) => return eprintln!("SKIPPED: {why}"),
-    };
+    let Some(network) = or_skip(Network::new(2)) else { return };
     let cluster = Cluster::start_at(network.places());
     let mut other = cluster.client(2);
     assert_ne!(other.ask("LOCK promised"), "(nil)");

@@ -1,4 +1,4 @@
-//! Programs and libraries that a machine may lack. If one of them is missing, its tests are
+//! Programs, libraries and rights that a machine may lack. If one of them is missing, its tests are
 //! skipped, or fail if the environment variable `CI` is set.
 
 use std::io::Write;
@@ -16,12 +16,20 @@ use super::scratch::Scratch;
 /// If the program is not installed and `CI` is set.
 pub fn is_installed(name: &str, probe: &mut Command) -> bool {
     let installed = probe.output().is_ok_and(|output| output.status.success());
-    if !installed {
-        assert!(std::env::var_os("CI").is_none(), "{name} is not installed, and CI must not skip its tests");
+    or_skip(installed.then_some(()).ok_or_else(|| format!("{name} is not installed"))).is_some()
+}
+
+/// Returns what a test needs. If this machine cannot provide it, prints that the test is skipped.
+///
+/// # Panics
+/// If `needed` is an error and `CI` is set.
+pub fn or_skip<T>(needed: Result<T, String>) -> Option<T> {
+    if let Err(why) = &needed {
+        assert!(std::env::var_os("CI").is_none(), "this test cannot run, and CI must not skip it: {why}");
         // The test framework shows the output of `println!` only for failed tests.
-        let _ = writeln!(std::io::stdout(), "skipped: {name} is not installed");
+        let _ = writeln!(std::io::stdout(), "skipped: {why}");
     }
-    installed
+    needed.ok()
 }
 
 /// Returns a directory for downloaded or compiled files. Later runs of the tests use these files

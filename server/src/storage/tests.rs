@@ -466,7 +466,7 @@ struct SmallDisk(PathBuf);
 
 impl SmallDisk {
     /// Mounts a file system of this size. Returns `None` if this process may not do that. Then the
-    /// test is skipped.
+    /// test is skipped, or fails if `CI` is set.
     fn mount(name: &str, mebibytes: u64) -> Option<Self> {
         let path = scratch(name).0.clone();
         fs::create_dir_all(&path).unwrap();
@@ -476,7 +476,12 @@ impl SmallDisk {
         if mount("tmpfs", &path, "tmpfs", MountFlags::empty(), Some(size.as_c_str())).is_ok() {
             return Some(Self(path));
         }
-        tracing::warn!("cannot mount a file system: the tests of a full disk are skipped");
+        assert!(
+            std::env::var_os("CI").is_none(),
+            "no file system can be mounted, and CI must not skip this test"
+        );
+        let _ =
+            std::io::Write::write_all(&mut std::io::stdout(), b"skipped: no file system can be mounted\n");
         None
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use quorate_tests::support::external_programs::or_skip;
 use quorate_tests::support::resp::RespClient;
 use quorate_tests::support::small_disk::SmallDisk;
 use quorate_tests::support::{Cluster, Scratch, millis, poll, quorate};
@@ -149,7 +150,7 @@ fn a_disk_that_locks_with_long_names_have_filled_has_space_for_a_snapshot() {
 #[test]
 fn a_disk_that_is_little_larger_than_the_reserve_accepts_writes_after_flushall() {
     let mut cluster = Cluster::start(1);
-    let Ok(_disk) = SmallDisk::move_node(&mut cluster, 1, 140) else { return };
+    let Some(_disk) = or_skip(SmallDisk::move_node(&mut cluster, 1, 140)) else { return };
     let (mut writer, mut count) = (cluster.resp_client(1), 0);
     while write(&mut writer, &format!("SET k{count}")) == "+OK" {
         count += 1;

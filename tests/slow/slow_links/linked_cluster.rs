@@ -1,8 +1,8 @@
 //! A cluster of three nodes and one shard, together with its network.
 
-use std::io::Write;
 use std::time::Duration;
 
+use quorate_tests::support::external_programs::or_skip;
 use quorate_tests::support::metrics::metric;
 use quorate_tests::support::network_namespaces::{Link, Network};
 use quorate_tests::support::resp::{RespClient, Value};
@@ -25,7 +25,7 @@ pub(super) enum Transport {
 
 /// Returns `None`, and says so, if the test must be skipped on this machine.
 pub(super) fn network(nodes: u8) -> Option<Network> {
-    Network::new(nodes).inspect_err(|why| _ = writeln!(std::io::stdout(), "skipped: {why}")).ok()
+    or_skip(Network::new(nodes))
 }
 
 /// Returns true as soon as `check` does, or false after 30 s. Unlike with `poll`, a test can still
