@@ -109,6 +109,31 @@ fn the_sum_over_all_nodes_counts_each_lock_and_message_once() {
 }
 
 #[test]
+fn what_is_dropped_without_a_command_is_counted_once() {
+    let cluster = Cluster::start(3);
+    let mut client = cluster.client(1);
+    let lines = "PUB brief m TTL 1; QSET unread LEASE 5000; GROUPDEL unread default; PUB unread m; PUB unread m; \
+                 PUB once m ID a UNIQUE u; PUB once m ID a; PUB once m UNIQUE u; PUB once m ID a; \
+                 QSET window DEDUP 1000; PUB window m ID a; PUB idle m; PURGE idle; LOCK a; LOCK b";
+    lines.split("; ").for_each(|line| assert!(!client.ask(line).starts_with('-'), "{line}"));
+    drop(client);
+    for (cause, sum) in [
+        ("dedup_window", 1),
+        ("message_ttl", 1),
+        ("no_group", 2),
+        ("duplicate", 3),
+        ("idle_topic", 1),
+        ("lock_disconnect", 2),
+        ("script_limit", 0),
+    ] {
+        let name = format!("quorate_dropped_total{{cause=\"{cause}\"}}");
+        poll(&format!("a sum of {sum} for {name}"), || {
+            ((1..=3).map(|node| metric(&cluster, node, &name)).sum::<u64>() == sum).then_some(())
+        });
+    }
+}
+
+#[test]
 fn a_node_reports_its_resources_and_its_security() {
     let Some(files) = CertificateFiles::generate("ed25519") else { return };
     // The CA in the chain ends before the certificate of the node, which is valid for 30 days.

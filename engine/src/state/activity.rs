@@ -3,6 +3,40 @@
 /// The upper bounds of the buckets of `Activity::lock_waits`. A last bucket takes longer waits.
 pub const LOCK_WAIT_BOUNDS_MS: [u64; 10] = [0, 5, 25, 100, 500, 1000, 5000, 15_000, 60_000, 300_000];
 
+/// Why a shard has dropped something although no client asked for it (docs/concepts/deletions.md).
+/// Expired keys, evicted keys and expired locks have counters of their own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DropCause {
+    MessageTtl,
+    NoGroup,
+    Duplicate,
+    DedupWindow,
+    ReasonLimit,
+    IdleTopic,
+    LockDisconnect,
+    ScriptLimit,
+    SessionTimeout,
+    SessionLimit,
+    ReplyLimit,
+}
+
+impl DropCause {
+    /// Each cause with its label in the metrics.
+    pub const LABELS: [(Self, &str); 11] = [
+        (Self::MessageTtl, "message_ttl"),
+        (Self::NoGroup, "no_group"),
+        (Self::Duplicate, "duplicate"),
+        (Self::DedupWindow, "dedup_window"),
+        (Self::ReasonLimit, "reason_limit"),
+        (Self::IdleTopic, "idle_topic"),
+        (Self::LockDisconnect, "lock_disconnect"),
+        (Self::ScriptLimit, "script_limit"),
+        (Self::SessionTimeout, "session_timeout"),
+        (Self::SessionLimit, "session_limit"),
+        (Self::ReplyLimit, "reply_limit"),
+    ];
+}
+
 /// A node counts only the shards that it leads, so the sum over all nodes counts everything once.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Activity {
@@ -35,6 +69,8 @@ pub struct Activity {
     pub redelivered: u64,
     pub dead_letters: u64,
     pub expired_keys: u64,
+    /// The count for each `DropCause`.
+    pub dropped: [u64; DropCause::LABELS.len()],
 }
 
 impl Activity {
@@ -65,6 +101,7 @@ impl Activity {
         self.redelivered += other.redelivered;
         self.dead_letters += other.dead_letters;
         self.expired_keys += other.expired_keys;
+        self.dropped.iter_mut().zip(other.dropped).for_each(|(sum, count)| *sum += count);
     }
 
     pub(crate) fn count_grant(&mut self, waited_ms: u64) {
@@ -92,6 +129,10 @@ impl Tally {
         if let Some(counters) = self.counters() {
             count(counters);
         }
+    }
+
+    pub(crate) fn count_drop(&mut self, cause: DropCause) {
+        self.count(|counters| counters.dropped[cause as usize] += 1);
     }
 
     pub(crate) fn take(&mut self) -> Activity {

@@ -34,6 +34,7 @@ use quorate_protocol::wire_struct;
 
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
+use crate::state::activity::{DropCause, Tally};
 use crate::state::ordered_table::{Table, discard, take_row};
 use crate::state::outcome::Requester;
 use crate::state::table_id::TableId;
@@ -82,6 +83,7 @@ tables! {
             /// then its new requests are refused.
             bytes: BTreeMap<ClientId, usize>,
             total_bytes: usize,
+            pub(super) tally: Tally,
             pub(super) bug: ActiveBug,
         }
     }
@@ -197,6 +199,7 @@ impl Dedup {
                         read the data";
             stored = Reply::error(Code::InDoubt, text);
             size = size_of_reply(&stored);
+            self.tally.count_drop(DropCause::ReplyLimit);
         }
         let changed = self.executed.change(&(client, seq), |row| {
             let replaced = row.reply.replace(stored);

@@ -53,7 +53,7 @@ use quorate_protocol::{key_read, key_write, other_read, other_write};
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::persistent_types::Meta;
-use crate::state::activity::{Activity, Tally};
+use crate::state::activity::{Activity, DropCause, Tally};
 use crate::state::dedup::Dedup;
 use crate::state::keys::Keys;
 use crate::state::locks::Locks;
@@ -234,7 +234,10 @@ impl State {
             self.end_session(ctx, node, session, out);
             out.push(session_end_notice(node, session.0));
         }
-        clients.into_iter().for_each(|client| self.end_client(ctx, client, out));
+        for client in clients {
+            self.tally.count_drop(DropCause::SessionTimeout);
+            self.end_client(ctx, client, out);
+        }
         self.locks.expire(ctx, budget, out);
         self.queues.expire(ctx, self.keys.clock(), |conn| self.sessions.is_live(conn), budget, out);
         let before = self.keys.len();
@@ -247,6 +250,8 @@ impl State {
     pub(crate) fn set_counting(&mut self, is_counting: bool) {
         self.tally.is_counting = is_counting;
         self.locks.tally.is_counting = is_counting;
+        self.dedup.tally.is_counting = is_counting;
+        self.scripts.tally.is_counting = is_counting;
         self.queues.set_counting(is_counting);
     }
 
@@ -256,8 +261,11 @@ impl State {
         // Followers do this too, so a new leader has right figures at once.
         self.queues.update_census();
         let mut activity = self.tally.take();
-        activity.add_counters(&self.locks.tally.take());
-        activity.add_counters(&self.queues.tally.take());
+        for tally in
+            [&mut self.locks.tally, &mut self.queues.tally, &mut self.dedup.tally, &mut self.scripts.tally]
+        {
+            activity.add_counters(&tally.take());
+        }
         if let Some(time) = time {
             self.locks.measure(time, &mut activity);
             self.queues.measure(time, &mut activity);
@@ -363,7 +371,10 @@ impl State {
             Ok(opened) => opened,
             Err(full) => return full,
         };
-        ended.into_iter().for_each(|client| self.end_client(ctx, client, out));
+        if let Some(ended) = ended {
+            self.tally.count_drop(DropCause::SessionLimit);
+            self.end_client(ctx, ended, out);
+        }
         user.into_iter().for_each(|user| self.sessions.set_client_user(client, user));
         self.dedup.add_session(client);
         Reply::int(client.0)

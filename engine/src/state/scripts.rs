@@ -14,6 +14,7 @@ use quorate_protocol::wire::Malformed;
 use quorate_protocol::wire_struct;
 
 use crate::compact_bytes::compact_bytes;
+use crate::state::activity::{DropCause, Tally};
 use crate::state::ordered_table::{Table, take_row};
 use crate::state::outcome::Ctx;
 use crate::state::table_id::TableId;
@@ -41,6 +42,7 @@ tables! {
             by_age: BTreeMap<u64, Bytes>,
             /// The total length of the texts.
             bytes: usize,
+            pub(super) tally: Tally,
         }
     }
 }
@@ -56,6 +58,7 @@ impl Scripts {
         {
             let oldest = oldest.clone();
             self.remove(&oldest);
+            self.tally.count_drop(DropCause::ScriptLimit);
         }
         Reply::Bulk(sha)
     }

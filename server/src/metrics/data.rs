@@ -4,7 +4,7 @@
 //! of them once.
 
 use quorate_engine::engine::Counts;
-use quorate_engine::state::activity::{Activity, LOCK_WAIT_BOUNDS_MS};
+use quorate_engine::state::activity::{Activity, DropCause, LOCK_WAIT_BOUNDS_MS};
 
 use super::family::{Family, Value};
 use crate::cache::read_cache::ReadCache;
@@ -55,6 +55,14 @@ pub(super) fn queues(counts: &Counts) -> Vec<Family> {
         .of(activity.dead_letters),
         Family::gauge("queue_memory_bytes", "Queue messages in memory, without those in files, in bytes")
             .of(counts.message_bytes),
+    ]
+}
+
+pub(super) fn dropped(activity: &Activity) -> Vec<Family> {
+    let causes = DropCause::LABELS.map(|(cause, label)| (label, activity.dropped[cause as usize]));
+    vec![
+        Family::counter("dropped", "Items dropped without a command while this node led their shard")
+            .by("cause", causes),
     ]
 }
 

@@ -39,6 +39,7 @@ pub fn text(shared: &Shared, client_registry: &ClientRegistry) -> String {
         clients::commands(shared, &counts),
         data::locks(&counts.activity),
         data::queues(&counts),
+        data::dropped(&counts.activity),
         data::keys(&counts),
         data::cache(&shared.read_cache, &counts),
         aliases::counters().map(|(name, help, n)| Family::counter(name, help).of(n)).into(),

@@ -22,6 +22,7 @@ use super::Locks;
 use super::name::Name;
 use super::rows::{Hold, Key, Owner, Wait};
 use crate::shard_time::is_over;
+use crate::state::activity::DropCause;
 use crate::state::outcome::{Ctx, Outcomes, push_reply};
 use crate::state::work_budget::WorkBudget;
 
@@ -144,6 +145,8 @@ impl Locks {
                 let hold = self.lose_hold(key, out);
                 if is_over(hold.deadline, ctx.time) {
                     self.report_expiry(name, &hold.owner, out);
+                } else {
+                    self.tally.count_drop(DropCause::LockDisconnect);
                 }
             }
             self.grant(ctx, name, out);
@@ -205,6 +208,7 @@ impl Locks {
             // this (NOTIFY). The client receives it if it has renewed the lock on another
             // connection, which is still open.
             self.lose_hold(&key, out);
+            self.tally.count_drop(DropCause::LockDisconnect);
             names.insert(key.0);
         }
         // A request is not withdrawn if it has a named owner and belongs to a client session,

@@ -8,6 +8,7 @@ use super::Queues;
 use super::dead_letters::MOVE_COST;
 use super::rows::{DeliveryKey, GroupNumber, TopicNumber};
 use crate::shard_time::{is_over, over_at};
+use crate::state::activity::DropCause;
 use crate::state::outcome::{Ctx, Outcomes};
 use crate::state::work_budget::WorkBudget;
 
@@ -109,6 +110,7 @@ impl Queues {
                     self.publisher_ids
                         .remove(self.topics.get(topic), id)
                         .expect("every index entry has a row");
+                    self.tally.count_drop(DropCause::DedupWindow);
                     self.remove_topic_if_idle(topic);
                 }
             }

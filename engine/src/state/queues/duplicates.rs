@@ -12,6 +12,7 @@ use super::Queues;
 use super::plan::QueuePlan;
 use super::rows::{Delivery, MessageState, NEVER, PublisherId, TopicNumber, Unique};
 use crate::deliberate_bugs::Bug;
+use crate::state::activity::DropCause;
 use crate::state::outcome::{Ctx, Outcomes};
 use crate::state::read_context::map;
 
@@ -35,6 +36,7 @@ impl Queues {
         if !is_repeated || self.asks_for_longer_ttl(op, first) {
             self.extend_ttl(ctx, first, op, clock);
         }
+        self.tally.count_drop(DropCause::Duplicate);
         Some(publish_reply(op, first, true))
     }
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::Queues;
 use super::rows::{Delivery, DeliveryKey, GroupNumber, Message, MessageState, NEVER, Receiver, TopicNumber};
+use crate::state::activity::DropCause;
 use crate::state::outcome::Ctx;
 
 /// The consumer groups that get a new message.
@@ -28,6 +29,7 @@ impl Queues {
         let topic = message.topic;
         if self.groups.of_topic(topic).is_empty() {
             // Nobody will ever receive the message, so it is not stored.
+            self.tally.count_drop(DropCause::NoGroup);
             return self.remove_unique(ctx, topic, message.unique().cloned(), id);
         }
         let state = if recipients == Recipients::Later { &MessageState::Delayed(NEVER) } else { state };

@@ -23,6 +23,7 @@ use super::statistics::Event;
 use super::suspects::Evidence;
 use crate::deliberate_bugs::Bug;
 use crate::shard_time::is_over;
+use crate::state::activity::DropCause;
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
 
 /// See `Cause::ClusterFault`.
@@ -317,7 +318,12 @@ impl Queues {
         } else {
             MessageState::Delayed(ctx.time.saturating_add(delay))
         };
-        reason.iter().for_each(|reason| self.reasons.insert(key, reason, self.max_reasons_bytes));
+        if let Some(reason) = reason {
+            self.reasons.insert(key, &reason, self.max_reasons_bytes);
+            if self.reasons.get(key).is_some_and(|stored| stored.text.len() < reason.text.len()) {
+                self.tally.count_drop(DropCause::ReasonLimit);
+            }
+        }
         let is_retried = failures > 0 && !self.is_dead_letter(key);
         self.change_delivery(key, |delivery| {
             (delivery.failures, delivery.is_retried, delivery.state) = (failures, is_retried, state);

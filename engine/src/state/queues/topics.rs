@@ -14,6 +14,7 @@ use quorate_protocol::reply::{Code, Reply};
 
 use super::Queues;
 use super::rows::{Group, GroupNumber, Settings, Topic, TopicNumber};
+use crate::state::activity::DropCause;
 use crate::state::outcome::Ctx;
 
 impl Queues {
@@ -155,6 +156,7 @@ impl Queues {
             self.backlogs.remove_topic(topic);
             self.topics.remove(topic);
             self.census.remove(topic);
+            self.tally.count_drop(DropCause::IdleTopic);
         }
     }
 

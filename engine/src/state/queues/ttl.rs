@@ -13,6 +13,7 @@ use super::Queues;
 use super::deadlines::shard_time;
 use super::rows::{DeliveryKey, LongerTtl, NEVER, Reason, TopicNumber};
 use crate::deliberate_bugs::Bug;
+use crate::state::activity::DropCause;
 use crate::state::outcome::Ctx;
 
 /// After a message has expired, its topic stays for this time even if it is empty, in milliseconds.
@@ -110,6 +111,7 @@ impl Queues {
 
     fn count_expired(&mut self, ctx: &Ctx, topic: TopicNumber, id: u64) {
         if self.ttls.count_once(id) && id > self.topics.get(topic).purged {
+            self.tally.count_drop(DropCause::MessageTtl);
             self.topics.change(topic, |topic| {
                 topic.expired += 1;
                 topic.stays_until = ctx.time.saturating_add(EXPIRED_COUNT_MS);
