@@ -39,6 +39,13 @@ impl Run {
         Self { cluster, rng, has_busy_leaders, change_at_us, has_outage: false }
     }
 
+    /// Begins an outage of one node, instead of the next random change.
+    pub(crate) fn cut_off(&mut self, node: u64, time_us: u64) {
+        self.cluster.repair();
+        self.cluster.isolate(node, self.rng.chance(500));
+        (self.has_outage, self.change_at_us) = (true, self.cluster.now_us() + time_us);
+    }
+
     pub(crate) fn any_node(&mut self) -> u64 {
         self.rng.between(1..4)
     }

@@ -3,14 +3,23 @@
 //! One client sends random pipelines. Each write appends its number to the key of its shard, so the
 //! final values show what took effect, and in which order. An observer on each node receives the
 //! messages and reads the keys.
+//!
+//! FETCH ties the connection to the session of its node. If the node loses this session, it closes
+//! the connection, and the commands without a reply are in doubt. No other connection may close.
 
 use quorate_engine::deliberate_bugs::Bug;
+use quorate_protocol::limits::SESSION_LEASE;
 use quorate_tests::support::resp::{Value, encode};
 use quorate_thread_cluster::Client;
 
 use crate::seeded::{Run, SHARDS, is_refusal, numbers, seeds};
 
 const RUN_US: u64 = 4_000_000;
+const LONG_OUTAGE_US: u64 = 1000 * SESSION_LEASE + 2_000_000;
+/// The error with which a node closes a connection that has sent FETCH.
+const SESSION_LOST: &str = "the node lost its session";
+/// Stands for the replies that a closed connection has not received.
+const CLOSED: &str = "-INDOUBT the connection was closed";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -71,6 +80,8 @@ struct Reader {
 struct History {
     keys: Vec<String>,
     has_busy_leaders: bool,
+    /// The number of the first command of the present connection.
+    connected_at: usize,
     commands: Vec<Command>,
     /// The last PUBLISH or EXEC whose effect an observer has seen.
     seen: usize,
@@ -121,7 +132,13 @@ fn random_commands(run: &mut Run, key: &str, n: usize) -> Vec<(Kind, String)> {
         12 => (0..10).map(|at| (Kind::Other, format!("GET {key}{}", n + at))).collect(),
         13 => vec![(Kind::Other, format!("WATCH {key}")), local("UNWATCH")],
         14 => {
-            let lines = ["LOCKINFO _", "PURGE _", "GETV _absent AFTER 0 WAIT 5", "GET _absent"];
+            let lines = [
+                "LOCKINFO _",
+                "PURGE _",
+                "FETCH _ BLOCK 5 DETACHED",
+                "GETV _absent AFTER 0 WAIT 5",
+                "GET _absent",
+            ];
             vec![(Kind::Other, run.rng.pick(&lines).replace('_', key))]
         }
         15 => vec![(Kind::Echo, format!("ECHO {n}"))],
@@ -166,12 +183,26 @@ impl History {
             let received =
                 first + self.commands[first..].partition_point(|one| one.end <= bytes - unsent.len());
             while let Some(reply) = run.cluster.try_read(client) {
+                if reply.text().contains(SESSION_LOST) {
+                    return self.close(run, client, answered, received);
+                }
                 let command = &mut self.commands[answered];
                 (command.reply, command.received) = (reply.text(), received);
                 answered += 1;
             }
             observers.iter_mut().for_each(|observer| observer.observe(run, self));
         }
+    }
+
+    /// Called when the node has announced that it closes the connection.
+    fn close(&mut self, run: &mut Run, client: Client, answered: usize, received: usize) {
+        let has_fetched =
+            self.commands[self.connected_at..received].iter().any(|one| one.line.starts_with("FETCH"));
+        assert!(has_fetched, "a connection without FETCH is closed at {:?}", self.commands.get(answered));
+        self.commands.truncate(received.max(answered));
+        self.commands[answered..].iter_mut().for_each(|command| command.reply = CLOSED.into());
+        run.cluster
+            .run_until("the end of the connection", |cluster| (!cluster.is_open(client)).then_some(()));
     }
 
     /// `writes` are those that have taken effect in the shard of command `n`.
@@ -227,6 +258,11 @@ impl History {
 }
 
 fn check(seed: u64, bug: Option<Bug>) -> Result<History, String> {
+    check_with(seed, bug, false)
+}
+
+/// With `loses_session`, the client's node is cut off at the end until its session is over.
+fn check_with(seed: u64, bug: Option<Bug>, loses_session: bool) -> Result<History, String> {
     let mut run = Run::new(seed, true, bug);
     let keys = (0..SHARDS).map(|shard| run.cluster.tag(shard) + "writes").collect();
     let mut history = History { keys, has_busy_leaders: run.has_busy_leaders, ..History::default() };
@@ -235,10 +271,17 @@ fn check(seed: u64, bug: Option<Bug>) -> Result<History, String> {
     let mut client = run.cluster.connect(node);
     while run.cluster.now_us() < until_us {
         // A new connection expects large values, so it holds more of its input back.
-        if run.rng.chance(200) {
-            client = run.cluster.connect(node);
+        if run.rng.chance(200) || !run.cluster.is_open(client) {
+            (client, history.connected_at) = (run.cluster.connect(node), history.commands.len());
         }
         history.run_pipeline(&mut run, client, &mut observers);
+    }
+    if loses_session {
+        run.cut_off(node, LONG_OUTAGE_US);
+        let until_us = run.cluster.now_us() + LONG_OUTAGE_US + RUN_US;
+        while run.cluster.now_us() < until_us && run.cluster.is_open(client) {
+            history.run_pipeline(&mut run, client, &mut observers);
+        }
     }
     let writes: Vec<_> = history.keys.iter().map(|key| numbers(&run.final_value(key))).collect();
     for (n, command) in history.commands.iter().enumerate() {
@@ -267,6 +310,15 @@ fn pipelines_keep_their_order_during_outages() {
 }
 
 #[test]
+fn a_lost_session_closes_only_connections_that_have_fetched() {
+    let is_closed = |seed: &u64| {
+        let history = check_with(*seed, None, true).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+        history.commands.iter().any(|command| command.reply == CLOSED)
+    };
+    assert!(seeds(12).filter(is_closed).count() > 0, "no run has closed a connection");
+}
+
+#[test]
 fn a_seed_repeats_its_run() {
     let replies = || format!("{:?}", check(1, None).map(|history| history.commands));
     assert!(replies() == replies());
@@ -281,9 +333,8 @@ fn deliberate_bugs_are_found() {
         (Bug::LockOrderIgnored, "passed by PUBLISH or EXEC"),
         (Bug::PublishOvertakesWrites, "passed by PUBLISH or EXEC"),
     ] {
-        assert!(
-            (1..=300).any(|seed| check(seed, Some(bug)).is_err_and(|why| why.starts_with(rule))),
-            "{bug:?}"
-        );
+        let finds = |seed: &u64| check(*seed, Some(bug)).is_err_and(|why| why.starts_with(rule));
+        let seed = (1..=300).find(finds).unwrap_or_else(|| panic!("no seed finds {bug:?}"));
+        assert_eq!(check(seed, None).err(), None, "seed {seed} without {bug:?}");
     }
 }

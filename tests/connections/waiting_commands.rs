@@ -22,6 +22,7 @@ const PASSING: [(&str, &str); 6] = [
     ("NACK jobs <job> DELAY 0", "FETCH jobs"),
     ("EXTEND jobs <job> LEASE 100", "FETCH jobs"),
 ];
+const PASSES: &str = "exactly the documented commands pass";
 
 fn check(seed: u64, bug: Option<Bug>) -> Result<(), String> {
     let mut run = Run::new(seed, false, bug);
@@ -54,7 +55,7 @@ fn check(seed: u64, bug: Option<Bug>) -> Result<(), String> {
     require(seen[0] == "nil", "SET has passed")?;
     require(
         !seen[1].starts_with('-') && (seen[1] != "nil") == passes,
-        &format!("{probe} returns {}", seen[1]),
+        &format!("{PASSES}: {probe} returns {}", seen[1]),
     )?;
 
     run.cluster.ask(other, end);
@@ -68,7 +69,9 @@ fn check(seed: u64, bug: Option<Bug>) -> Result<(), String> {
 #[test]
 fn only_the_documented_commands_pass_a_waiting_one() {
     seeds(100).for_each(|seed| assert_eq!(check(seed, None), Ok(()), "seed {seed}"));
-    assert!((1..=20).any(|seed| check(seed, Some(Bug::PassingCommandWaits)).is_err()));
+    let finds =
+        |seed: &u64| check(*seed, Some(Bug::PassingCommandWaits)).is_err_and(|why| why.starts_with(PASSES));
+    assert_eq!((1..=20).find(finds).map(|seed| check(seed, None)), Some(Ok(())));
 }
 
 /// The client releases a lock behind a write, and the next holder must see this write.

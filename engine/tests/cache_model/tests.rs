@@ -97,6 +97,7 @@ fn bounds_from_the_environment() {
 #[test]
 fn every_broken_rule_is_seen() {
     let bounds = Bounds { writes: 1, ..ONE_KEY };
+    check(bounds);
     for bug in [
         Bug::InvalidatedLineKept,
         Bug::OvertakenFillKept,
@@ -109,6 +110,7 @@ fn every_broken_rule_is_seen() {
     ] {
         let outcome = explore(bounds, ActiveBug(Some(bug)));
         println!("{bug:?}: violation after {} states", outcome.states);
-        assert!(outcome.violation.is_some(), "{bug:?}: no violation in {} states", outcome.states);
+        let is_stale = outcome.violation.is_some_and(|text| text.contains("was acknowledged"));
+        assert!(is_stale, "{bug:?}: no outdated value in {} states", outcome.states);
     }
 }

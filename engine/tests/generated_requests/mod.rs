@@ -52,10 +52,13 @@ fn known_faults_are_found() {
         (9, 2, Some(Bug::OrphanedReplyRefused), ["a snapshot does not load", "without a session"]),
         (229, 3, Some(Bug::GapNotHashed), ["the writer refuses its snapshot", "footer"]),
     ] {
-        let finds = |seed| {
+        let finds = |&seed: &_| {
             let (found, _) = run::run(&input(seed), FeatureLevel(level), ActiveBug(bug));
             found.iter().any(|line| words.iter().all(|word| line.contains(word)))
         };
-        assert!((first_seed..20_000).any(finds), "{words:?}");
+        let seed = (first_seed..20_000).find(finds).unwrap_or_else(|| panic!("no seed finds {words:?}"));
+        let repaired = if bug.is_some() { FeatureLevel(level) } else { FeatureLevel::NEWEST };
+        let (found, _) = run::run(&input(seed), repaired, ActiveBug::default());
+        assert!(found.is_empty(), "seed {seed} without the fault: {found:?}");
     }
 }
