@@ -64,6 +64,16 @@ impl Place {
     }
 }
 
+/// The reply that the replicas have computed for a command, whether or not its client got it.
+#[derive(Debug, Clone)]
+pub struct LoggedReply {
+    pub reply: Reply,
+    /// The step that has produced the reply. If the command had to wait, this follows its place.
+    pub pos: LogPos,
+    /// The simulated time at which a replica first applied this step.
+    pub time: u64,
+}
+
 /// An operation that a client has sent, and what happened to it.
 #[derive(Debug, Clone)]
 pub struct Record {
@@ -169,6 +179,8 @@ pub struct History {
     /// For each key, the version that its latest write in the log has probably given it. Clients
     /// use these versions in conditions (IFVER).
     pub versions: BTreeMap<Bytes, u64>,
+    /// The replies to the executed commands, by the positions of these commands.
+    pub logged_replies: BTreeMap<(ShardId, LogPos), LoggedReply>,
 }
 
 impl History {
@@ -176,6 +188,17 @@ impl History {
     #[must_use]
     pub fn records(&self) -> &[Record] {
         &self.records
+    }
+
+    /// Returns each place at which an operation was executed, with its reply there.
+    pub fn executions<'a>(
+        &'a self,
+        record: &'a Record,
+    ) -> impl Iterator<Item = (&'a Place, &'a LoggedReply)> {
+        record
+            .places
+            .iter()
+            .filter_map(|place| Some((place, self.logged_replies.get(&(place.shard, place.pos))?)))
     }
 
     /// Returns the number of evicted keys, and the number of writes that were rejected with `-OOM`.

@@ -10,7 +10,9 @@
 pub mod check;
 pub mod clock;
 pub mod deliberate_bugs;
+pub mod expected_checks;
 pub mod history;
+pub mod log_replay;
 pub mod parts;
 mod programs;
 pub mod run_plan;
@@ -18,10 +20,13 @@ pub mod trace;
 pub mod workload;
 pub mod world;
 
+pub use check::verdicts::Verdicts;
 pub use check::violation::Violation;
 pub use quorate_engine::deliberate_bugs::Bug;
 pub use run_plan::{Plan, Settings};
 
+use parts::programs::Attempts;
+use quorate_protocol::feature_level::FeatureLevel;
 use world::World;
 
 /// The result of a simulation with one seed.
@@ -48,9 +53,9 @@ pub struct Report {
     /// 1 if a second cluster was restored from a backup at the end of the run, to check the backup.
     /// Otherwise 0.
     pub restored: u64,
-    /// 1 if the cluster began with a node of level 1, and rose to a higher level. Otherwise 0.
-    pub upgraded: u64,
-    /// How often a node went back to the release of level 1.
+    /// The level of the old release, if the cluster has risen above it.
+    pub upgraded_from: Option<FeatureLevel>,
+    /// How often a node went back to the old release.
     pub downgrades: u64,
     /// The number of changes of users that were acknowledged while a running node served no users.
     pub user_changes_without_node: u64,
@@ -60,6 +65,10 @@ pub struct Report {
     pub simulated: u64,
     /// The first violation of a safety property, if there was one.
     pub violation: Option<Violation>,
+    /// What the checks at the end of the run have concluded.
+    pub verdicts: Verdicts,
+    /// How often each of the programs has run.
+    pub attempts: Vec<Attempts>,
     /// The last events of the run as text, one line for each. `Settings::keep` limits their number.
     pub lines: Vec<String>,
 }
@@ -78,10 +87,12 @@ pub fn run(seed: u64, settings: &Settings) -> Report {
         let auditor = world.clients.len() - 1;
         let reliable = world.plan.fault_interval_us == 0;
         world.checks.conclude(world.time, world.plan.shards, auditor, reliable);
-        if world.plan.zones {
-            world.check_zones();
-        } else {
-            world.check_permitted_stop();
+        if world.conclude_programs(auditor) {
+            if world.plan.zones {
+                world.check_zones();
+            } else {
+                world.check_permitted_stop();
+            }
         }
     }
     Report {
@@ -94,12 +105,14 @@ pub fn run(seed: u64, settings: &Settings) -> Report {
         log_reads: world.checks.log_reads,
         mapped: world.checks.mapped,
         restored: world.checks.restored,
-        upgraded: u64::from(world.plan.upgrade && world.upgrades.has_risen),
+        upgraded_from: (world.plan.upgrade && world.upgrades.has_risen).then_some(world.upgrades.old_level),
         downgrades: world.upgrades.downgrades,
         user_changes_without_node: world.admin.changes_without_node,
         observed_changes: world.observers.changes,
         simulated: world.time,
         violation: world.checks.violation.clone(),
+        verdicts: world.checks.verdicts.clone(),
+        attempts: world.attempts.values().copied().collect(),
         lines: world.trace.lines(),
     }
 }

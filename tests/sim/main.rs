@@ -1,15 +1,18 @@
 //! The command line of the simulator: runs seeds, and stops at the first violation of a safety
-//! property.
+//! property. It also fails if a check is undecided too often.
 //!
 //! docs/internals/simulation.md describes the simulator.
 #![allow(clippy::print_stdout, reason = "this program's output is its purpose")]
 
 use std::ops::Range;
+use std::panic::catch_unwind;
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use clap::Parser;
-use quorate_sim::{Bug, Report, Settings, deliberate_bugs, run};
+use quorate_sim::check::verdicts::UNDECIDED_MAX_PERCENT;
+use quorate_sim::{Bug, Report, Settings, Verdicts, deliberate_bugs, run};
 
 /// Runs a simulated cluster with faults and checks its safety properties.
 #[derive(Debug, Parser)]
@@ -17,7 +20,7 @@ struct Args {
     /// The seed to run
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Run a range of seeds instead, and print the speed: A..B, where B is excluded
+    /// Run a range of seeds instead, on all processors: A..B, where B is excluded
     #[arg(long, value_parser = range)]
     seeds: Option<Range<u64>>,
     /// Simulated seconds during which faults and clients are active
@@ -32,6 +35,9 @@ struct Args {
     /// Enable a deliberate bug
     #[arg(long, value_parser = deliberate_bugs::parse)]
     bug: Option<Bug>,
+    /// Keep the faults and the clients for --bug, but not the bug itself
+    #[arg(long, requires = "bug")]
+    without_bug: bool,
     /// Print the last N lines of the trace
     #[arg(long, default_value_t = 0)]
     trace: usize,
@@ -49,32 +55,26 @@ fn main() -> ExitCode {
         nodes: args.nodes,
         seconds: args.seconds,
         bug: args.bug,
+        without_bug: args.without_bug,
         keep: args.trace,
         idle: false,
         rot: args.rot,
     };
     let seeds = args.seeds.clone().unwrap_or(args.seed..args.seed + 1);
-    let (mut wall, mut simulated, mut operations, mut played) = (Duration::ZERO, 0, 0, 0u64);
-    for seed in seeds {
-        let (report, took) = timed(seed, &settings);
-        wall += took;
-        simulated += report.simulated;
-        operations += report.operations;
-        played += 1;
-        println!(
-            "seed {seed}: trace {:016x}, {} operations, {} cache hits, {} evictions, {} writes refused for lack of memory, {} simulated seconds",
-            report.hash,
-            report.operations,
-            report.hits,
-            report.room[0],
-            report.room[1],
-            report.simulated / 1_000_000
-        );
-        report.lines.iter().for_each(|line| println!("{line}"));
-        if let Some(violation) = &report.violation {
-            println!("{}", describe(seed, &args, violation));
-            return ExitCode::FAILURE;
-        }
+    let Some(runs) = run_all(seeds, &args, &settings) else { return ExitCode::FAILURE };
+    let sum = |count: fn(&Report) -> u64| runs.iter().map(|(report, _)| count(report)).sum::<u64>();
+    let mut verdicts = Verdicts::default();
+    runs.iter().for_each(|(report, _)| verdicts.add(&report.verdicts));
+    println!(
+        "{verdicts}
+attempts of programs: {} complete, {} interrupted by faults",
+        sum(|report| report.attempts.iter().map(|of| of.complete).sum()),
+        sum(|report| report.attempts.iter().map(|of| of.interrupted).sum())
+    );
+    let undecided = verdicts.too_often_undecided();
+    if !undecided.is_empty() {
+        println!("undecided in more than {UNDECIDED_MAX_PERCENT} % of their runs: {undecided:?}");
+        return ExitCode::FAILURE;
     }
     if args.seeds.is_none() {
         return ExitCode::SUCCESS;
@@ -82,11 +82,51 @@ fn main() -> ExitCode {
     let idle = Settings { nodes: Some(3), seconds: 60, idle: true, ..Settings::default() };
     let (report, took) = timed(1, &idle);
     println!(
-        "{played} seeds, {operations} operations, no violation; simulated seconds per second: {:.0} under load, {:.0} idle (3 nodes, 16 shards)",
-        per_second(simulated, wall),
+        "{} seeds, {} operations, no violation; simulated seconds per second: {:.0} under load, {:.0} idle (3 nodes, 16 shards)",
+        runs.len(),
+        sum(|report| report.operations),
+        per_second(sum(|report| report.simulated), runs.iter().map(|(_, took)| took).sum()),
         per_second(report.simulated, took)
     );
     ExitCode::SUCCESS
+}
+
+/// Runs the seeds on all processors. Returns `None` after a violation or a panic.
+fn run_all(seeds: Range<u64>, args: &Args, settings: &Settings) -> Option<Vec<(Report, Duration)>> {
+    let next = AtomicU64::new(seeds.start);
+    let run_seed = |seed| {
+        let run = catch_unwind(|| timed(seed, settings)).ok().inspect(|(report, _)| print(report, args));
+        run.filter(|(report, _)| report.violation.is_none()).or_else(|| {
+            println!("seed {seed} has failed");
+            next.store(seeds.end, Ordering::Relaxed);
+            None
+        })
+    };
+    let work = || {
+        let own = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+        own.take_while(|seed| *seed < seeds.end).map(run_seed).collect::<Vec<_>>()
+    };
+    std::thread::scope(|scope| {
+        let processors = std::thread::available_parallelism().map_or(1, usize::from);
+        let threads: Vec<_> = (0..processors).map(|_| scope.spawn(work)).collect();
+        threads.into_iter().flat_map(|thread| thread.join().expect("panics are caught")).collect()
+    })
+}
+
+fn print(report: &Report, args: &Args) {
+    let Report { seed, hash, operations, hits, room: [evictions, refusals], .. } = *report;
+    let _one_seed_at_a_time = std::io::stdout().lock();
+    println!(
+        "seed {seed}: trace {hash:016x}, {operations} operations, {hits} cache hits, {evictions} evictions, {refusals} writes refused for lack of memory, {} simulated seconds",
+        report.simulated / 1_000_000
+    );
+    report.lines.iter().for_each(|line| println!("{line}"));
+    for property in report.verdicts.too_often_undecided() {
+        println!("seed {seed}: \"{property}\" is undecided");
+    }
+    if let Some(violation) = &report.violation {
+        println!("{}", describe(seed, args, violation));
+    }
 }
 
 #[allow(
@@ -107,8 +147,9 @@ fn per_second(simulated: u64, wall: Duration) -> f64 {
 fn describe(seed: u64, args: &Args, violation: &quorate_sim::Violation) -> String {
     let nodes = args.nodes.map(|nodes| format!(" --nodes {nodes}")).unwrap_or_default();
     let bug = args.bug.map(|bug| format!(" --bug {}", deliberate_bugs::name(bug))).unwrap_or_default();
+    let without = if args.without_bug { " --without-bug" } else { "" };
     format!(
-        "seed {seed}: violation of \"{}\" at {:.6} simulated seconds: {}. To replay it, run: cargo run --release -p quorate-sim -- --seed {seed} --seconds {}{nodes}{bug} --trace 200",
+        "seed {seed}: violation of \"{}\" at {:.6} simulated seconds: {}. To replay it, run: cargo run --release -p quorate-sim -- --seed {seed} --seconds {}{nodes}{bug}{without} --trace 200",
         violation.property,
         quorate_sim::trace::seconds(violation.time),
         violation.text,

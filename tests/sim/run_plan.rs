@@ -22,6 +22,8 @@ pub struct Settings {
     pub seconds: u64,
     /// A bug that the run enables in the engine on purpose, to show that the checks find it.
     pub bug: Option<Bug>,
+    /// True if the run has the faults and the clients for `bug`, but not the bug itself.
+    pub without_bug: bool,
     /// True if nearly all faults are bits that flip in files with queue messages, which nodes have
     /// mapped into memory.
     pub rot: bool,
@@ -87,7 +89,7 @@ pub struct Plan {
     /// The time at which a backup of the cluster begins, if the run has one. At the end of the run,
     /// a second cluster is restored from this backup, to check it.
     pub backup: Option<u64>,
-    /// If true, nodes begin with a release of feature level 1, and an operator upgrades them.
+    /// If true, nodes begin with a release of an earlier level, and an operator upgrades them.
     pub upgrade: bool,
     /// If true, one more client returns dead letters (`workload/redrives.rs`).
     pub redrives: bool,
@@ -143,8 +145,10 @@ pub struct Plan {
     /// If set, a shard answers `-BUSY` when more commands than this are in progress. The limit is
     /// low, so that clients often get this reply.
     small_in_flight: Option<usize>,
-    /// A bug that the run enables in the engine on purpose, to show that the checks find it.
+    /// The deliberate bug for which the faults and the clients are chosen.
     pub bug: Option<Bug>,
+    /// The same bug, unless `Settings::without_bug` is set.
+    pub active_bug: ActiveBug,
 }
 
 impl Plan {
@@ -181,6 +185,7 @@ impl Plan {
             message_memory: 200,
             small_in_flight: rng.chance(300).then(|| rng.index(10) + 1),
             bug,
+            active_bug: ActiveBug(bug.filter(|_| !settings.without_bug)),
             ..Self::default()
         };
         if !settings.idle {
@@ -412,7 +417,7 @@ impl Plan {
     /// this run has a deliberate bug, the options enable it.
     #[must_use]
     pub fn journal_options(&self) -> Options {
-        Options { bug: ActiveBug(self.bug), ..Options::new(self.segment) }
+        Options { bug: self.active_bug, ..Options::new(self.segment) }
     }
 
     /// Returns the configuration of a node's engine. If this run has a deliberate bug, the
@@ -443,7 +448,7 @@ impl Plan {
             config.initial_quorum = InitialQuorum::All;
         }
         config.disk_reserve = self.disk_reserve.unwrap_or(config.disk_reserve);
-        config.bug = ActiveBug(self.bug);
+        config.bug = self.active_bug;
         config
     }
 

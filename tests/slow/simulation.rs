@@ -4,24 +4,13 @@
 use std::io::Write;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use quorate_protocol::feature_level::FeatureLevel;
+use quorate_sim::expected_checks::{ExpectedCheck, expected_check};
 use quorate_sim::{Bug, Report, Settings, run};
 
 /// For each deliberate bug, the simulator runs with up to this many seeds. At least one run must
 /// find the bug.
 const SEEDS_MAX: u64 = 200;
-/// Deliberate bugs that the simulator finds too rarely. So they are not tested here, but in
-/// `engine/tests` or `tests/connections`.
-const RARE_BUGS: &[Bug] = &[
-    Bug::RefusalEndsAtRouter,
-    Bug::OrphanedReplyRefused,
-    Bug::GapNotHashed,
-    Bug::StopReliesOnOldAnswers,
-    Bug::LeaseFromResponse,
-    Bug::VoteLockoutForgotten,
-    Bug::ForwardedLevelIgnored,
-    Bug::ReservationReadOvertaken,
-    Bug::EarlierInvalidationIgnored,
-];
 
 /// A seed that finds the bug, for each bug that seed 1 does not find. The table only saves time: if
 /// a seed no longer finds its bug, the test searches for another one and prints its row.
@@ -82,11 +71,14 @@ fn settings(seconds: u64) -> Settings {
 fn correct_runs_report_no_violation_and_reach_rare_situations() {
     /// A situation, its number in a run, and the number that all runs together must exceed.
     type Situation = (&'static str, fn(&Report) -> u64, u64);
-    const SITUATIONS: [Situation; 8] = [
+    const SITUATIONS: &[Situation] = &[
         ("evictions", |report| report.room[0] as u64, 10),
         ("writes rejected for lack of memory", |report| report.room[1] as u64, 10),
         ("restored backups", |report| report.restored, 5),
-        ("upgraded clusters", |report| report.upgraded, 3),
+        ("upgraded clusters", |report| report.upgraded_from.is_some().into(), 3),
+        ("upgrades from level 1", |report| (report.upgraded_from == Some(FeatureLevel(1))).into(), 0),
+        ("upgrades from level 2", |report| (report.upgraded_from == Some(FeatureLevel(2))).into(), 0),
+        ("upgrades from level 3", |report| (report.upgraded_from == Some(FeatureLevel(3))).into(), 0),
         ("downgraded nodes", |report| report.downgrades, 0),
         ("log entries read from a journal for followers", |report| report.log_reads, 500),
         ("changes of users without a running node", |report| report.user_changes_without_node, 20),
@@ -103,7 +95,7 @@ fn correct_runs_report_no_violation_and_reach_rare_situations() {
         );
         reports.push(report);
         too_rare.clear();
-        for (name, count, floor) in SITUATIONS {
+        for &(name, count, floor) in SITUATIONS {
             let total: u64 = reports.iter().map(count).sum();
             too_rare.extend((total <= floor).then_some((name, total)));
         }
@@ -123,37 +115,58 @@ fn equal_seeds_give_equal_runs_and_other_seeds_do_not() {
     assert_eq!(run(5, &traced).hash, first.hash, "recording a trace must not change the run");
 }
 
-fn is_found(bug: Bug) -> bool {
+/// Searches for a run that violates `property` with the bug, and passes without it.
+fn find_in_simulation(bug: Bug, property: &str) -> Result<(), String> {
     let settings = Settings { bug: Some(bug), ..settings(5) };
     let known = KNOWN_SEEDS.iter().find(|row| row.0 == bug).map_or(1, |row| row.1);
     let mut seeds = [known].into_iter().chain((1..=SEEDS_MAX).filter(|seed| *seed != known));
-    let found = seeds.find(|seed| run(*seed, &settings).violation.is_some());
-    if let Some(seed) = found.filter(|seed| *seed != known) {
+    let seed = seeds
+        .find(|seed| run(*seed, &settings).violation.is_some_and(|found| found.property == property))
+        .ok_or_else(|| format!("none of {SEEDS_MAX} seeds violates {property:?}"))?;
+    if seed != known {
         // The test framework shows the output of `println!` only for failed tests.
         let _ = writeln!(std::io::stdout(), "update KNOWN_SEEDS in {}: (Bug::{bug:?}, {seed}),", file!());
     }
-    found.is_some()
+    let correct = run(seed, &Settings { without_bug: true, ..settings });
+    match correct.violation {
+        Some(violation) => Err(format!("seed {seed} also fails without the bug: {violation:?}")),
+        None if correct.verdicts.too_often_undecided().contains(&property) => {
+            Err(format!("seed {seed} is undecided without the bug"))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Checks that another test exists and uses the bug. That test runs with and without it.
+fn find_in_test(bug: Bug, file: &str, test: &str) -> Result<(), String> {
+    let path = format!("{}/../../{file}", env!("CARGO_MANIFEST_DIR"));
+    let source = std::fs::read_to_string(path).map_err(|why| format!("{file}: {why}"))?;
+    let body =
+        source.split_once(&format!("#[test]\nfn {test}()")).and_then(|(_, rest)| rest.split("\n}").next());
+    let uses_bug = body.is_some_and(|body| body.contains(&format!("Bug::{bug:?}")));
+    uses_bug.then_some(()).ok_or_else(|| format!("{file} has no test {test} with this bug"))
 }
 
 #[test]
 fn every_deliberate_bug_is_found() {
-    let bugs: Vec<Bug> = Bug::ALL.iter().copied().filter(|bug| !RARE_BUGS.contains(bug)).collect();
     let next = AtomicUsize::new(0);
     let search = || {
         let mut missed = Vec::new();
-        while let Some(&bug) = bugs.get(next.fetch_add(1, Ordering::Relaxed)) {
-            if !is_found(bug) {
-                missed.push(bug);
-            }
+        while let Some(&bug) = Bug::ALL.get(next.fetch_add(1, Ordering::Relaxed)) {
+            let found = match expected_check(bug) {
+                ExpectedCheck::Property(property) => find_in_simulation(bug, property),
+                ExpectedCheck::Test(file, test) => find_in_test(bug, file, test),
+            };
+            missed.extend(found.err().map(|why| format!("{bug:?}: {why}")));
         }
         missed
     };
-    let missed: Vec<Bug> = std::thread::scope(|scope| {
+    let missed: Vec<String> = std::thread::scope(|scope| {
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
         let searches: Vec<_> = (0..processors).map(|_| scope.spawn(search)).collect();
         searches.into_iter().flat_map(|search| search.join().expect("the simulator does not panic")).collect()
     });
-    assert!(missed.is_empty(), "no checker finds these bugs within {SEEDS_MAX} seeds: {missed:?}");
+    assert!(missed.is_empty(), "{}", missed.join("\n"));
 }
 
 #[test]

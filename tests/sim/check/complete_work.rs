@@ -19,20 +19,19 @@ use quorate_protocol::op::{DEAD_LETTERS, Home, Op};
 use quorate_protocol::peer::{OpenSession, Work};
 use quorate_protocol::reply::{Code, Reply};
 
-use super::violation::CheckResult;
-use crate::history::{History, Record};
+use super::verdicts::Verdict;
+use crate::history::{History, LoggedReply, Place, Record};
 use crate::workload::redrives::{HELD, REDRIVEN, rejection};
 
-/// Checks each round in which the outcome of every command is known.
-pub fn check(history: &History) -> CheckResult {
+/// Checks each round.
+pub fn check(history: &History) -> Verdict {
     let mut rounds: BTreeMap<&[u8], Vec<&Record>> = BTreeMap::new();
     for record in history.records() {
         if let Some(topic) = round_of(&record.op) {
             rounds.entry(topic).or_default().push(record);
         }
     }
-    rounds.retain(|_, records| records.iter().all(|record| is_certain(record)));
-    rounds.into_iter().try_for_each(|(topic, records)| check_round(topic, records))
+    rounds.into_iter().map(|(topic, records)| check_round(history, topic, &records)).collect()
 }
 
 /// The topic of the round to which a command belongs.
@@ -43,36 +42,73 @@ fn round_of(op: &Op) -> Option<&[u8]> {
     (topic.starts_with(REDRIVEN.as_bytes()) && topic != HELD.as_bytes()).then_some(topic)
 }
 
-/// Returns true if a command took effect exactly once, by the rules that the model has.
-fn is_certain(record: &Record) -> bool {
-    // `Code::Err` means that a session had ended.
-    let is_answered =
-        record.reply().is_some_and(|reply| reply.failure().is_none_or(|failure| failure.code != Code::Err));
-    let has_level = record.places.iter().all(|place| place.level.has(LevelChange::TopicCommandsReplyLast));
-    is_answered && has_level && (record.places.len() <= 1 || record.session.is_some())
+/// An execution of a command that writes.
+struct Write<'a> {
+    record: &'a Record,
+    place: &'a Place,
+    logged: &'a LoggedReply,
 }
 
-fn check_round(topic: &[u8], mut records: Vec<&Record>) -> CheckResult {
-    // A read is sent when all earlier commands are answered. The writes between two reads may reach
-    // the log in another order.
-    for writes in records.split_mut(|record| record.op.is_read()) {
-        writes.sort_by_key(|record| record.places.first().map(|place| place.pos));
+/// Returns the writes that took effect, in the order of the log.
+fn writes<'a>(history: &'a History, records: &[&'a Record]) -> Vec<Write<'a>> {
+    let of = |&record: &&'a Record| {
+        history.executions(record).map(move |(place, logged)| Write { record, place, logged })
+    };
+    let mut writes: Vec<_> = records.iter().flat_map(of).collect();
+    // `Code::Err` means that a session had ended.
+    writes.retain(|write| write.logged.reply.failure().is_none_or(|failure| failure.code != Code::Err));
+    writes.sort_by_key(|write| write.place.pos);
+    writes
+}
+
+fn check_round(history: &History, topic: &[u8], records: &[&Record]) -> Verdict {
+    let writes = writes(history, records);
+    if writes.iter().any(|write| !write.place.level.has(LevelChange::TopicCommandsReplyLast)) {
+        return Verdict::NotApplicable;
     }
-    let mut model = Model::new();
-    let mut last_reply = Reply::Nil;
-    for record in records {
+    // After a lost reply, a read can overlap a write. It may then see any part of the work.
+    let is_alone = |read: &Record| {
+        writes.iter().all(|write| write.logged.time < read.invoked || write.place.time > read.ended)
+    };
+    let reads = records.iter().filter(|record| record.op.is_read() && record.succeeded() && is_alone(record));
+    let mut commands: Vec<_> = reads.filter_map(|read| Some((read.invoked, *read, read.reply()?))).collect();
+    let mut verdict = Verdict::Passed;
+    for (at, Write { record, place, logged }) in writes.iter().enumerate() {
+        // Such a command does not wait for the work in progress, so the model cannot follow it.
+        if record.op.whole_topic().is_none()
+            && writes[..at].iter().any(|earlier| earlier.logged.pos > place.pos)
+        {
+            commands.retain(|(time, ..)| *time < place.time);
+            verdict = Verdict::Undecided;
+            break;
+        }
+        commands.push((
+            place.time,
+            record,
+            record.reply().filter(|_| record.succeeded()).unwrap_or(&logged.reply),
+        ));
+    }
+    commands.sort_by_key(|(time, ..)| *time);
+    let (mut model, mut fetched) = (Model::new(), Reply::Nil);
+    for (_, record, reply) in commands {
         let op = match &record.op {
             // The messages have other IDs in the model.
-            Op::Multi(multi) if matches!(multi.commands.0[0], Op::Nack(_)) => rejection(topic, &last_reply),
+            Op::Multi(multi) if matches!(multi.commands.0[0], Op::Nack(_)) => rejection(topic, &fetched),
             op => Some(op.clone()),
         };
-        last_reply = op.map_or(Reply::Nil, |op| model.apply(Work::Op(op)));
-        let expected = comparable(&record.op, &last_reply);
-        if record.reply().map(|reply| comparable(&record.op, reply)).as_ref() != Some(&expected) {
-            return Err(format!("{}, but after complete work the reply is {expected:?}", record.describe()));
+        let modelled = op.map_or(Reply::Nil, |op| model.apply(Work::Op(op)));
+        let expected = comparable(&record.op, &modelled);
+        if comparable(&record.op, reply) != expected {
+            return Verdict::Failed(format!(
+                "{}, but after complete work the reply is {expected:?}",
+                record.describe()
+            ));
+        }
+        if matches!(record.op, Op::Fetch(_)) {
+            fetched = modelled;
         }
     }
-    Ok(())
+    verdict
 }
 
 /// Removes the IDs and the ages of messages from a reply, and the number of connections.

@@ -11,7 +11,7 @@ use quorate_protocol::op::{DEAD_LETTERS, Op};
 use quorate_protocol::reply::Reply;
 
 use super::violation::CheckResult;
-use crate::history::{History, Record, commands_of, message_of};
+use crate::history::{History, Place, Record, commands_of, message_of};
 use crate::workload::names::{DONE, JOBS, STEPS};
 
 /// Checks every published job. At the end of the run, the client `auditor` has fetched the
@@ -58,19 +58,30 @@ pub fn check(history: &History, auditor: usize) -> CheckResult {
             _ => {}
         }
     }
-    // The counter of completed jobs must equal the number of results, unless FLUSHDB or an
-    // eviction has deleted the counter.
-    let is_gone =
-        |record: &Record| record.op == Op::FlushDb || record.op.keys().iter().any(|key| *key == STEPS);
-    let is_whole = !history.evictions.iter().any(is_gone)
-        && !history.records().iter().any(|record| record.op == Op::FlushDb);
-    let sum = if done.is_empty() { Reply::Nil } else { Reply::Bulk(done.len().to_string().into()) };
+    let steps = done.len().saturating_sub(deleted_steps(history));
+    let sum = if steps == 0 { Reply::Nil } else { Reply::Bulk(steps.to_string().into()) };
     match counted {
-        Some(counted) if is_whole && *counted != sum => {
-            Err(format!("{} jobs have results, but the counter is {counted:?}", done.len()))
+        Some(counted) if *counted != sum => {
+            Err(format!("{steps} jobs have got results since the counter began, but it is {counted:?}"))
         }
         _ => Ok(()),
     }
+}
+
+/// Returns the number of jobs that were complete when FLUSHDB or an eviction last deleted the counter.
+fn deleted_steps(history: &History) -> usize {
+    let counts = |record: &&Record| record.op.writes().iter().any(|key| key == STEPS);
+    let executions = history.records().iter().filter(counts).flat_map(|record| history.executions(record));
+    let steps: Vec<&Place> =
+        executions.filter(|(_, logged)| logged.reply.failure().is_none()).map(|(place, _)| place).collect();
+    let before = |end: Place| steps.iter().filter(move |step| step.shard == end.shard && step.pos < end.pos);
+    let flushes = history.records().iter().filter(|record| record.op == Op::FlushDb);
+    let flushes = flushes.flat_map(|record| history.executions(record)).map(|(place, _)| *place);
+    let evictions = history.evictions.iter().filter(counts).filter_map(|record| {
+        let version = before(record.places[0]).map(|step| step.of_command(0)).max()?;
+        matches!(&record.op, Op::Multi(multi) if multi.watched[0].1 == version).then_some(record.places[0])
+    });
+    flushes.chain(evictions).map(|place| before(place).count()).max().unwrap_or(0)
 }
 
 /// Checks that the results that a successful transaction published are in the topic of results.

@@ -21,12 +21,12 @@ use bytes::Bytes;
 use quorate_protocol::op::{DelEx, Expiry, FencedSet, GetEx, Multi, Op, Set, SetRange, When};
 use quorate_protocol::reply::{Code, Reply};
 
-use super::violation::CheckResult;
+use super::verdicts::Verdict;
 use crate::history::{History, Outcome, Record};
 use crate::trace::hash_bytes;
 
 /// The search for an order of the operations on a key gives up after it has visited this many
-/// states (`Config`). The check then reports no violation for this key.
+/// states (`Config`). The run is then undecided.
 const CONFIGURATIONS_MAX: usize = 1_000_000;
 
 /// The contents of a key: its value, whether it has a time to live, and its version.
@@ -57,7 +57,7 @@ struct Step<'a> {
 }
 
 /// Checks all keys whose names begin with `r` (registers) or `n` (counters).
-pub fn check(history: &History) -> CheckResult {
+pub fn check(history: &History) -> Verdict {
     let mut by_key: BTreeMap<&Bytes, Vec<Step<'_>>> = BTreeMap::new();
     for record in history.records() {
         for key in keys_of(&record.op) {
@@ -77,12 +77,12 @@ pub fn check(history: &History) -> CheckResult {
         let step = || Step { record, call, ret, reply: None, optional: false, before: None };
         keys_of(&record.op).into_iter().for_each(|key| by_key.entry(key).or_default().push(step()));
     }
-    for (key, mut steps) in by_key {
+    let verdicts = by_key.into_iter().map(|(key, mut steps)| {
         steps.sort_by_key(|step| (step.call, step.record.id));
         link(&mut steps);
-        search(key, &steps)?;
-    }
-    Ok(())
+        search(key, &steps)
+    });
+    verdicts.collect()
 }
 
 fn keys_of(op: &Op) -> Vec<&Bytes> {
@@ -180,7 +180,7 @@ impl Config {
     }
 }
 
-fn search(key: &Bytes, steps: &[Step<'_>]) -> CheckResult {
+fn search(key: &Bytes, steps: &[Step<'_>]) -> Verdict {
     let mut seen = BTreeSet::new();
     let mut furthest = Rc::new(Config { base: 0, done: BTreeSet::new(), cell: None });
     // Each has a configuration and its next step. All successors at once could need gigabytes.
@@ -190,13 +190,13 @@ fn search(key: &Bytes, steps: &[Step<'_>]) -> CheckResult {
             config = Rc::new(config.with(at, cell));
         }
         if config.base == steps.len() {
-            return Ok(());
+            return Verdict::Passed;
         }
         if !seen.insert(config.fingerprint()) {
             continue;
         }
         if seen.len() > CONFIGURATIONS_MAX {
-            return Ok(());
+            return Verdict::Undecided;
         }
         if config.base + config.done.len() > furthest.base + furthest.done.len() {
             furthest = Rc::clone(&config);
@@ -220,7 +220,7 @@ fn search(key: &Bytes, steps: &[Step<'_>]) -> CheckResult {
         .map_or("nothing".into(), |cell| String::from_utf8_lossy(&cell.value).into_owned());
     let stuck: Vec<String> =
         candidates(&furthest, steps).into_iter().map(|at| steps[at].record.describe()).collect();
-    Err(format!(
+    Verdict::Failed(format!(
         "no order of the operations on {} explains the replies; the longest partial order has {} of {} operations, then the key holds {holds}, and none of these can follow: {}",
         String::from_utf8_lossy(key),
         furthest.base + furthest.done.len(),

@@ -32,7 +32,8 @@ pub fn check(history: &History) -> CheckResult {
         for holder in holders {
             let Some(Reply::Bulk(owner)) = field(holder, "owner") else { continue };
             let Some([lock]) = requests.get(&(name, owner)).map(Vec::as_slice) else { continue };
-            if lock.reply() == field(holder, "token") && !is_right(lock, info, field(holder, "held"), &places)
+            if lock.reply() == field(holder, "token")
+                && !is_right(history, lock, info, field(holder, "held"), &places)
             {
                 return Err(format!("{}, but `held` is wrong in {}", lock.describe(), info.describe()));
             }
@@ -41,8 +42,14 @@ pub fn check(history: &History) -> CheckResult {
     Ok(())
 }
 
-fn is_right(lock: &Record, info: &Record, held: Option<&Reply>, places: &[&Place]) -> bool {
-    let ([place], Op::Lock(op)) = (&lock.places[..], &lock.op) else { return true };
+fn is_right(
+    history: &History,
+    lock: &Record,
+    info: &Record,
+    held: Option<&Reply>,
+    places: &[&Place],
+) -> bool {
+    let (Some((place, _)), Op::Lock(op)) = (history.executions(lock).next(), &lock.op) else { return true };
     let Some(Reply::Int(held_ms)) = held else { return !place.level.has(LevelChange::Ages) };
     let held_ms = held_ms.cast_unsigned();
     // The read sees each entry that was applied before it was sent.

@@ -6,8 +6,8 @@
 //!   and the end of a lease are failures, but NACK KEEP is not, nor a lease whose node has failed.
 //!
 //! The check applies the commands of the topic `TURNS` to a model, in the order of the log. It does
-//! not know the effect of a command without a reply, or in which entry a lease has ended. So it
-//! follows all possible states, and drops those that contradict a reply. One must remain.
+//! not know in which entry a lease has ended. So it follows all possible states, and drops those
+//! that contradict a reply. One must remain.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,11 +17,11 @@ use quorate_protocol::id::NodeId;
 use quorate_protocol::op::{Fetch, Op, Receipt};
 use quorate_protocol::reply::Reply;
 
-use super::violation::CheckResult;
+use super::verdicts::Verdict;
 use crate::history::{History, Place, Record, message_of};
 use crate::workload::names::{FAILURES_MAX, TURNS};
 
-/// If so many replies are missing that more states are possible, the rest of the log is skipped.
+/// If more states are possible, the run is undecided.
 const STATES_MAX: usize = 300;
 
 /// Messages that share their turns: those with one key, or those without a key and one priority.
@@ -58,15 +58,19 @@ struct Topic<'a> {
 type Bodies = BTreeMap<u64, Bytes>;
 
 /// Checks the replies to all FETCH, ACK and NACK commands of the topic `TURNS`.
-pub fn check(history: &History) -> CheckResult {
+pub fn check(history: &History) -> Verdict {
     let mut log = Vec::new();
     let mut bodies = Bodies::new();
     for record in history.records().iter().filter(|record| uses_topic(&record.op)) {
-        // In a client session, a repeated command has no further effect.
-        let count = if record.session.is_some() { 1 } else { record.places.len() };
-        let reply = record.reply().filter(|_| record.succeeded() && count == 1);
-        log.extend(record.places.iter().take(count).map(|place| (place, record, reply)));
-        bodies.extend(record.reply().into_iter().flat_map(fetched).map(|(id, _, body)| (id, body)));
+        for (place, logged) in history.executions(record) {
+            let is_only = record.session.is_some() || record.places.len() == 1;
+            let reply = record.reply().filter(|_| record.succeeded() && is_only).unwrap_or(&logged.reply);
+            log.extend(reply.failure().is_none().then_some((place, record, reply)));
+            bodies.extend(fetched(reply).into_iter().map(|(id, _, body)| (id, body)));
+        }
+    }
+    if log.is_empty() {
+        return Verdict::NotApplicable;
     }
     log.sort_by_key(|(place, ..)| place.pos);
     let mut states = BTreeSet::from([Topic { messages: Vec::new(), key_limit: 1 }]);
@@ -74,24 +78,28 @@ pub fn check(history: &History) -> CheckResult {
         let before: BTreeSet<_> =
             states.into_iter().flat_map(|state| state.end_leases(place, history)).collect();
         if before.len() > 10 * STATES_MAX {
-            return Ok(());
+            return Verdict::Undecided;
         }
         states = BTreeSet::new();
         let mut reasons = BTreeSet::new();
         for state in before {
             match state.apply(place, record, reply, &bodies) {
-                Ok(next) => states.extend(next),
+                Ok(next) => _ = states.insert(next),
                 Err(reason) => _ = reasons.insert(reason),
             }
             if states.len() > STATES_MAX {
-                return Ok(());
+                return Verdict::Undecided;
             }
         }
         if states.is_empty() {
-            return Err(format!("{}, but {}", record.describe(), Vec::from_iter(reasons).join(", or ")));
+            return Verdict::Failed(format!(
+                "{}, but {}",
+                record.describe(),
+                Vec::from_iter(reasons).join(", or ")
+            ));
         }
     }
-    Ok(())
+    Verdict::Passed
 }
 
 fn uses_topic(op: &Op) -> bool {
@@ -110,26 +118,25 @@ fn fetched(reply: &Reply) -> Vec<(u64, u32, Bytes)> {
 }
 
 impl<'a> Topic<'a> {
-    /// Returns the states that are possible after a command, or why its reply is impossible.
+    /// Returns the state after a command, or why its reply is impossible.
     fn apply(
         mut self,
         place: &Place,
         record: &'a Record,
-        reply: Option<&Reply>,
+        reply: &Reply,
         bodies: &Bodies,
-    ) -> Result<Vec<Self>, &'static str> {
-        let mut states = if reply.is_none() { vec![self.clone()] } else { Vec::new() };
+    ) -> Result<Self, &'static str> {
         let find = |receipt: &Receipt, needs_lease: bool| {
             let found = self.messages.iter().position(|message| {
                 (Some(message.body), Some(message.attempt)) == (bodies.get(&receipt.id), receipt.attempt)
                     && (message.leased_until.is_some() || !needs_lease)
             });
-            let is_right = reply.is_none_or(|reply| *reply == Reply::Int(found.is_some().into()));
+            let is_right = *reply == Reply::Int(found.is_some().into());
             is_right.then_some(found).ok_or("the delivery is in another state")
         };
-        match (&record.op, reply) {
-            (Op::QSet(op), _) => self.key_limit = op.key_limit.expect("the workload sets it") as usize,
-            (Op::Pub(op), _) => self.messages.push(Message {
+        match &record.op {
+            Op::QSet(op) => self.key_limit = op.key_limit.expect("the workload sets it") as usize,
+            Op::Pub(op) => self.messages.push(Message {
                 body: &op.body,
                 lane: op.key.as_ref().map_or(Lane::Priority(op.priority), Lane::Key),
                 priority: op.priority,
@@ -140,23 +147,19 @@ impl<'a> Topic<'a> {
                 fetched: None,
                 passed_by: BTreeSet::new(),
             }),
-            (Op::Ack(op), _) => {
+            Op::Ack(op) => {
                 find(&op.receipts[0], false)?.into_iter().for_each(|at| _ = self.messages.remove(at))
             }
-            (Op::Nack(op), _) => {
-                find(&op.receipt, true)?.into_iter().for_each(|at| self.end_lease(at, !op.keep))
-            }
-            (Op::Fetch(op), Some(reply)) => self.fetch(place, op, reply)?,
-            (Op::Fetch(op), None) => self.clone().fetch_any(place, op, op.count, &mut states),
+            Op::Nack(op) => find(&op.receipt, true)?.into_iter().for_each(|at| self.end_lease(at, !op.keep)),
+            Op::Fetch(op) => self.fetch(place, op, reply)?,
             _ => unreachable!("`uses_topic` has selected the commands"),
         }
-        states.push(self);
-        Ok(states)
+        Ok(self)
     }
 
     /// Returns this state, and the states after each lease that may have ended by this time.
-    fn end_leases(mut self, now: &Place, history: &History) -> Vec<Self> {
-        let mut states = Vec::new();
+    fn end_leases(mut self, now: &Place, history: &History) -> BTreeSet<Self> {
+        let mut states = BTreeSet::new();
         loop {
             let ends = self
                 .messages
@@ -164,7 +167,7 @@ impl<'a> Topic<'a> {
                 .enumerate()
                 .filter_map(|(at, message)| Some((message.leased_until?, at)));
             let Some((_, at)) = ends.min().filter(|(until, _)| *until < now.stamp) else { break };
-            states.push(self.clone());
+            states.insert(self.clone());
             if states.len() > 10 * STATES_MAX {
                 break;
             }
@@ -176,7 +179,7 @@ impl<'a> Topic<'a> {
             }
             self.end_lease(at, true);
         }
-        states.push(self);
+        states.insert(self);
         states
     }
 
@@ -234,19 +237,5 @@ impl<'a> Topic<'a> {
         }
         let is_complete = messages.len() == op.count as usize || self.deliverable().is_empty();
         if is_complete { Ok(()) } else { Err("another message is ready") }
-    }
-
-    /// Adds the states that are possible after `count` more deliveries of a FETCH without a reply.
-    fn fetch_any(self, place: &Place, op: &Fetch, count: u32, states: &mut Vec<Self>) {
-        let deliverable = self.deliverable();
-        if count == 0 || deliverable.is_empty() {
-            return states.push(self);
-        }
-        for at in deliverable {
-            let mut next = self.clone();
-            if next.deliver(at, place, op).is_ok() {
-                next.fetch_any(place, op, count - 1, states);
-            }
-        }
     }
 }

@@ -31,30 +31,35 @@ pub mod repeated_entries;
 pub mod replica_digests;
 pub mod reply_correctness;
 pub mod user_copies;
+pub mod verdicts;
 pub mod violation;
 pub mod waiting_reads;
 pub mod wall_clock;
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use quorate_engine::engine::ShardReport;
 use quorate_engine::journal::{Persist, Recovered};
-use quorate_protocol::id::ShardId;
+use quorate_protocol::id::{Index, NodeId, ShardId};
 use quorate_protocol::live_messages::LiveDelivery;
 use quorate_protocol::op::shard_of_topic;
 use quorate_protocol::peer::LostLock;
 
-use super::history::{History, Record};
+use super::history::{History, LoggedReply, Place, Record};
+use super::log_replay::LogReplay;
+use super::run_plan::Plan;
 use super::workload::names::ORDERED;
+use verdicts::{Verdict, Verdicts};
 use violation::{CheckResult, Violation};
 
 /// All checks, and the data that they need.
-#[derive(Debug)]
 pub struct Checks {
     /// All operations that clients have sent, with their outcomes.
     pub history: History,
     /// The first violation. It ends the run.
     pub violation: Option<Violation>,
+    pub verdicts: Verdicts,
     /// Messages that clients received through subscriptions: time, topic, message ID, attempt,
     /// body.
     pub deliveries: Vec<queues::Pushed>,
@@ -91,6 +96,7 @@ pub struct Checks {
     leaders: election_safety::Leaders,
     leases: leader_leases::Leases,
     log: raft_log::Logs,
+    replays: BTreeMap<ShardId, LogReplay>,
     digests: replica_digests::Digests,
     /// For each node, what it must read from its journal after a restart.
     pub journal: Vec<journal::ExpectedJournal>,
@@ -100,12 +106,14 @@ pub struct Checks {
 }
 
 impl Checks {
-    /// Returns the checks for a new cluster. `voters` contains the initial voters of each shard.
+    /// Returns the checks for a new cluster.
     #[must_use]
-    pub fn new(nodes: usize, voters: BTreeMap<ShardId, Vec<usize>>) -> Self {
+    pub fn new(nodes: usize, plan: &Plan) -> Self {
+        let replay = |shard| (shard, LogReplay::new(shard, &plan.meta(NodeId(1), 0), plan.active_bug));
         Self {
             history: History::default(),
             violation: None,
+            verdicts: Verdicts::default(),
             deliveries: Vec::new(),
             ordered_pushes: Vec::new(),
             lost_locks: Vec::new(),
@@ -121,7 +129,8 @@ impl Checks {
             repeated_entries: repeated_entries::RepeatedEntries::default(),
             leaders: election_safety::Leaders::default(),
             leases: leader_leases::Leases::default(),
-            log: raft_log::Logs::new(nodes, voters),
+            log: raft_log::Logs::new(nodes, plan.voters().collect()),
+            replays: (0..plan.shards).map(ShardId).map(replay).collect(),
             digests: replica_digests::Digests::default(),
             journal: (0..nodes).map(|_| journal::ExpectedJournal::default()).collect(),
             damaged: vec![false; nodes],
@@ -138,6 +147,14 @@ impl Checks {
     /// Records a violation if a check has found one.
     pub fn record_result(&mut self, property: &'static str, time: u64, verdict: CheckResult) {
         if let Err(text) = verdict {
+            self.fail(property, time, text);
+        }
+    }
+
+    /// Records the result of a check that runs once in a run.
+    pub fn record_verdict(&mut self, property: &'static str, time: u64, verdict: Verdict) {
+        self.verdicts.count(property, &verdict);
+        if let Verdict::Failed(text) = verdict {
             self.fail(property, time, text);
         }
     }
@@ -226,22 +243,44 @@ impl Checks {
             self.record_result("one leader within a lease", time, verdict);
             let verdict = self.leaders.observe(time, node, report);
             self.record_result("one leader per term", time, verdict);
+            if !self.is_restored {
+                self.observe_log(time, node, report);
+            }
             let verdict = self.digests.observe(node, report);
             self.record_result("equal digests", time, verdict);
-            if self.is_restored {
-                continue;
-            }
-            let verdict = self.log.leads(node, report);
-            self.record_result("one leader per term", time, verdict);
-            let journal = &self.journal;
-            let history = &mut self.history;
-            let verdict = self.log.applied(time, node, report, journal, history);
-            self.record_result("committed entries are never lost", time, verdict);
         }
     }
 
+    fn observe_log(&mut self, time: u64, node: usize, report: &ShardReport) {
+        let verdict = self.log.leads(node, report);
+        self.record_result("one leader per term", time, verdict);
+        let mut first_applied = Vec::new();
+        let verdict = self.log.applied(node, report, &self.journal, &mut first_applied);
+        self.record_result("committed entries are never lost", time, verdict);
+        for (index, commands) in first_applied {
+            if let Some(commands) = commands {
+                self.replay(time, report.shard, index, &commands);
+            }
+            self.digests.replayed(report.shard, index, self.replays[&report.shard].state().digest());
+        }
+    }
+
+    /// Adds the places and the replies of an entry's commands to the history.
+    fn replay(&mut self, time: u64, shard: ShardId, index: Index, commands: &Bytes) {
+        self.replays.get_mut(&shard).expect("each shard has a replay").apply(index, commands, |step| {
+            let (pos, stamp, level) = (step.ctx.at, step.ctx.time, step.ctx.level);
+            if let Some(logged) = step.command {
+                let node = logged.requester.conn.node;
+                self.history.applied(logged, Place { shard, pos, stamp, level, time, node });
+            }
+            for (command, reply) in step.replies {
+                self.history.logged_replies.insert((shard, command), LoggedReply { reply, pos, time });
+            }
+        });
+    }
+
     /// Returns the digest (a hash of the state) that the replicas of a shard had after this log
-    /// entry, or `None` if the checks have not seen a replica right after this entry.
+    /// entry, or `None` if no replica has applied it.
     #[must_use]
     pub fn digest_at(&self, shard: ShardId, index: u64) -> Option<u64> {
         self.digests.at(shard, index)
@@ -266,49 +305,44 @@ impl Checks {
         let history = &self.history;
         let holds = locks::holds(history, &self.conn_ends);
         let ends = getv_fill::Ends { conns: &self.conn_ends, cuts: &self.cuts };
+        let if_reliable =
+            |check: &dyn Fn() -> CheckResult| if reliable { check().into() } else { Verdict::NotApplicable };
         let verdicts = [
-            ("outcome", reply_correctness::check(history)),
-            ("connection order", command_order::check(history, home)),
+            ("outcome", reply_correctness::check(history).into()),
+            ("connection order", command_order::check(history, home).into()),
             ("linearizable registers", linearizable_keys::check(history)),
             (
                 "one client fills a key at a time",
-                getv_fill::check(history, &ends, &self.leaders.changes, home),
+                getv_fill::check(history, &ends, &self.leaders.changes, home).into(),
             ),
-            ("expiry", key_expiry::check(history, auditor)),
-            ("lock exclusion", locks::exclusion(&holds)),
-            ("rising tokens", locks::tokens(history, shards)),
+            ("expiry", key_expiry::check(history, auditor).into()),
+            ("lock exclusion", locks::exclusion(&holds).into()),
+            ("rising tokens", locks::tokens(history, shards).into()),
             (
                 "lost locks are reported",
-                lost_locks::check(history, &self.lost_locks, &self.conn_ends, reliable),
+                lost_locks::check(history, &self.lost_locks, &self.conn_ends, reliable).into(),
             ),
-            (
-                "UNLOCK passes waiting commands",
-                if reliable { passing_commands::check(history) } else { Ok(()) },
-            ),
-            ("fenced writes", fencing_tokens::check(history)),
-            ("lock fairness", locks::fairness(history)),
-            ("ages of locks", lock_ages::check(history)),
-            ("no orphaned locks", locks::lock_info(history, auditor)),
-            ("deadlock", deadlock::check(history, &holds, &self.conn_ends, shards)),
-            ("queues", queues::check(history, &self.deliveries)),
-            ("message order and groups", self.check_message_order(shards, reliable)),
+            ("UNLOCK passes waiting commands", if_reliable(&|| passing_commands::check(history))),
+            ("fenced writes", fencing_tokens::check(history).into()),
+            ("lock fairness", locks::fairness(history).into()),
+            ("ages of locks", lock_ages::check(history).into()),
+            ("no orphaned locks", locks::lock_info(history, auditor).into()),
+            ("deadlock", deadlock::check(history, &holds, &self.conn_ends, shards).into()),
+            ("queues", queues::check(history, &self.deliveries).into()),
+            ("message order and groups", self.check_message_order(shards, reliable).into()),
             (
                 "messages stay leased",
-                if reliable {
-                    message_leases::check(history, &self.ordered_pushes, &self.conn_ends)
-                } else {
-                    Ok(())
-                },
+                if_reliable(&|| message_leases::check(history, &self.ordered_pushes, &self.conn_ends)),
             ),
-            ("live messages follow earlier writes", self.live_messages.follow_writes(history)),
+            ("live messages follow earlier writes", self.live_messages.follow_writes(history).into()),
             ("turns, priorities, key limits and failures", message_turns::check(history)),
             ("work in steps looks complete", complete_work::check(history)),
             ("the end of a node fails no job", node_faults::check(history)),
-            ("exactly-once steps", exactly_once::check(history, auditor)),
+            ("exactly-once steps", exactly_once::check(history, auditor).into()),
         ];
         drop(holds);
         for (property, verdict) in verdicts {
-            self.record_result(property, time, verdict);
+            self.record_verdict(property, time, verdict);
         }
     }
 

@@ -8,19 +8,28 @@ use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::op::{DEAD_LETTERS, Op};
 use quorate_protocol::reply::Reply;
 
-use super::violation::CheckResult;
-use crate::history::{History, Record, message_of};
+use super::verdicts::Verdict;
+use crate::history::{History, message_of};
 use crate::workload::redrives::HELD;
 
-/// After many deliveries of a job, the end of a node counts. The check then ends.
-const ATTEMPTS_MAX: u32 = 8;
+/// After many deliveries of a job, the end of a node counts. The check then gives up.
+const ATTEMPTS_MAX: u32 = 16;
 
 /// Checks each reply that shows the number of dead letters.
-pub fn check(history: &History) -> CheckResult {
+pub fn check(history: &History) -> Verdict {
     let closed = history.closed_consumers(HELD.as_bytes());
+    let mut verdict = Verdict::NotApplicable;
     for record in history.records() {
         match (&record.op, record.reply()) {
-            (Op::Fetch(op), _) if op.topic == HELD && may_count_node_faults(record) => break,
+            (Op::Fetch(op), _) if op.topic == HELD => {
+                if record.places.iter().any(|place| !place.level.has(LevelChange::ClusterFaultsNotCounted)) {
+                    return Verdict::NotApplicable;
+                }
+                if history.executions(record).any(|(_, logged)| has_many_attempts(&logged.reply)) {
+                    return Verdict::Undecided;
+                }
+                verdict = Verdict::Passed;
+            }
             (Op::QInfo(topic), Some(Reply::Map(fields)))
                 if topic.strip_suffix(DEAD_LETTERS) == Some(HELD.as_bytes()) =>
             {
@@ -28,17 +37,19 @@ pub fn check(history: &History) -> CheckResult {
                     *name == Reply::text("messages") && matches!(value, Reply::Int(count) if *count > closed)
                 };
                 if fields.iter().any(is_too_many) {
-                    return Err(format!("{}, but only {closed} consumers have closed", record.describe()));
+                    return Verdict::Failed(format!(
+                        "{}, but only {closed} consumers have closed",
+                        record.describe()
+                    ));
                 }
             }
             _ => {}
         }
     }
-    Ok(())
+    verdict
 }
 
-fn may_count_node_faults(fetch: &Record) -> bool {
-    let messages = if let Some(Reply::Array(messages)) = fetch.reply() { &messages[..] } else { &[] };
+fn has_many_attempts(fetched: &Reply) -> bool {
+    let Reply::Array(messages) = fetched else { return false };
     messages.iter().filter_map(message_of).any(|(_, attempt, _)| attempt > ATTEMPTS_MAX)
-        || fetch.places.iter().any(|place| !place.level.has(LevelChange::ClusterFaultsNotCounted))
 }

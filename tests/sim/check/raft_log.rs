@@ -3,27 +3,30 @@
 //!   matching, Raft §5.3);
 //! - an entry that a replica has applied is the same on all nodes, is durable on a majority, and is
 //!   in the log of every later leader (leader completeness, Raft §5.4).
-//!
-//! This file also adds the log positions of applied commands to the history of client operations.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_engine::command_batch::Batch;
 use quorate_engine::consensus::Role;
 use quorate_engine::engine::ShardReport;
-use quorate_engine::journal::{Persist, RESET, Recovered, Standing};
-use quorate_protocol::id::{Index, LogPos, Replica, ShardId, Term};
+use quorate_engine::journal::{CONFIGURATION, Entry, Persist, RESET, Recovered, Standing};
+use quorate_protocol::id::{Index, Replica, ShardId, Term};
 
 use super::journal::{Chain, ExpectedJournal, chain};
 use super::violation::CheckResult;
-use crate::history::{History, Place};
 
 #[derive(Debug, Clone)]
 struct Row {
     term: Term,
     chain: Chain,
-    data: Bytes,
+    /// `None` for a change of the configuration, and for an entry that a snapshot has replaced.
+    commands: Option<Bytes>,
+}
+
+impl Row {
+    fn new(entry: &Entry, chain: Chain) -> Self {
+        Self { term: entry.term, chain, commands: (entry.kind != CONFIGURATION).then(|| entry.data.clone()) }
+    }
 }
 
 /// One node's log of one shard.
@@ -98,7 +101,7 @@ impl Logs {
             let log = self.logs[node].entry(entry.shard).or_default();
             log.rows.truncate(position_of(entry.index));
             let chain = chain(log.rows.last().map_or(0, |row| row.chain), entry);
-            log.rows.push(Row { term: entry.term, chain, data: entry.data.clone() });
+            log.rows.push(Row::new(entry, chain));
             let (known, first) =
                 *self.known.entry((entry.shard, entry.index, entry.term)).or_insert((chain, node));
             // In a shard with a single voter, the leader writes entries before its vote is durable.
@@ -143,7 +146,7 @@ impl Logs {
             ));
         }
         let rows = committed[..snapshot].iter();
-        log.rows = rows.map(|&(term, chain)| Row { term, chain, data: Bytes::new() }).collect();
+        log.rows = rows.map(|&(term, chain)| Row { term, chain, commands: None }).collect();
         Ok(())
     }
 
@@ -163,7 +166,7 @@ impl Logs {
             let log = self.logs[node].entry(shard).or_default();
             for entry in recovered.entries.get(&shard).into_iter().flatten() {
                 let chain = chain(log.rows.last().map_or(0, |row| row.chain), entry);
-                log.rows.push(Row { term: entry.term, chain, data: entry.data.clone() });
+                log.rows.push(Row::new(entry, chain));
             }
         }
         Ok(())
@@ -191,14 +194,14 @@ impl Logs {
     }
 
     /// Checks the entries that a replica has applied since the last call: they must be equal on all
-    /// nodes, and durable on a majority.
+    /// nodes, and durable on a majority. Adds those that no replica has applied before to
+    /// `first_applied`, each with its `Row::commands`.
     pub fn applied(
         &mut self,
-        time: u64,
         node: usize,
         report: &ShardReport,
         disks: &[ExpectedJournal],
-        history: &mut History,
+        first_applied: &mut Vec<(Index, Option<Bytes>)>,
     ) -> CheckResult {
         let shard = report.shard;
         let log = self.logs[node].entry(shard).or_default();
@@ -240,7 +243,7 @@ impl Logs {
                     self.confs[&shard].range(..=index).next_back()
                 ));
             }
-            note_commands(shard, index, &row.data, time, history);
+            first_applied.push((index, row.commands.clone()));
         }
         Ok(())
     }
@@ -249,15 +252,6 @@ impl Logs {
     #[must_use]
     pub fn committed(&self) -> BTreeMap<ShardId, u64> {
         self.committed.iter().map(|(&shard, log)| (shard, log.len() as u64)).collect()
-    }
-}
-
-fn note_commands(shard: ShardId, index: Index, data: &Bytes, time: u64, history: &mut History) {
-    let Ok(batch) = Batch::read(data.clone()) else { return };
-    let (stamp, level) = (batch.stamp, batch.level);
-    for (offset, logged) in batch.placed() {
-        let pos = LogPos { index, offset };
-        history.applied(&logged, Place { shard, pos, stamp, level, time, node: logged.requester.conn.node });
     }
 }
 

@@ -10,32 +10,32 @@ use quorate_protocol::id::{Index, ShardId};
 
 use super::violation::CheckResult;
 
-/// For each shard and log index: the hash of the state after that entry, as the first replica
-/// reported it, and that replica's node. The hashes of the other replicas must be equal to it.
+/// For each shard and log index: the hash of the state after that entry, as it was first reported.
 #[derive(Debug, Default)]
-pub struct Digests(BTreeMap<ShardId, BTreeMap<Index, (u64, usize)>>);
+pub struct Digests(BTreeMap<(ShardId, Index), u64>);
 
 impl Digests {
-    /// Returns the digest (a hash of the state) that the replicas of a shard had after this log
-    /// entry, or `None` if the checks have not seen a replica right after this entry.
+    /// Returns the digest of a shard after this log entry, or `None` if no replica has applied it.
     #[must_use]
     pub fn at(&self, shard: ShardId, index: Index) -> Option<u64> {
-        self.0.get(&shard)?.get(&index).map(|(digest, _)| *digest)
+        self.0.get(&(shard, index)).copied()
     }
 
-    /// Checks that the state of a replica has the same hash as the state of the first replica that
-    /// was observed after the same log entry.
+    /// Records the digest that `log_replay.rs` has computed. All replicas are compared with it.
+    pub fn replayed(&mut self, shard: ShardId, index: Index, digest: u64) {
+        self.0.insert((shard, index), digest);
+    }
+
+    /// Checks that a replica has the digest that is known for its last applied entry.
     pub fn observe(&mut self, node: usize, report: &ShardReport) -> CheckResult {
-        let shard = self.0.entry(report.shard).or_default();
-        let (digest, first) = *shard.entry(report.applied).or_insert((report.digest, node));
+        let digest = *self.0.entry((report.shard, report.applied)).or_insert(report.digest);
         if digest == report.digest {
             return Ok(());
         }
         Err(format!(
-            "at index {} of shard {}, node {} has digest {digest:016x} and node {} has {:016x}",
+            "at index {} of shard {}, node {} has digest {:016x} instead of {digest:016x}",
             report.applied,
             report.shard.0,
-            first + 1,
             node + 1,
             report.digest
         ))

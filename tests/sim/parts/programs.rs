@@ -30,6 +30,14 @@ pub enum Stop {
     Violation(String),
 }
 
+/// How often a program has run.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Attempts {
+    pub complete: u64,
+    /// These have ended with `Stop::Fault`.
+    pub interrupted: u64,
+}
+
 pub type Program = Pin<Box<dyn Future<Output = Result<(), Stop>>>>;
 
 /// The index of a node, and its `Node::life`.

@@ -53,7 +53,8 @@ impl Upgrades {
             (true, false) => rng.pick(&[Release::Old, Release::Limited, Release::New, Release::New]),
         };
         Self {
-            old_level: Rng::new(plan.seed, 46).pick(&[FeatureLevel(1), FeatureLevel(2)]),
+            old_level: Rng::new(plan.seed, 46)
+                .pick(&Vec::from_iter((1..FeatureLevel::NEWEST.0).map(FeatureLevel))),
             releases: (0..nodes).map(|_| first()).collect(),
             levels: vec![FeatureLevel::FIRST; nodes],
             greetings: vec![vec![(0, 0); nodes]; nodes],

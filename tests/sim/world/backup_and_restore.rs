@@ -39,6 +39,7 @@ use quorate_protocol::op::{
 use quorate_protocol::reply::Reply;
 
 use super::World;
+use crate::check::verdicts::Verdict;
 use crate::clock::START_UNIX_MS;
 use crate::history::{Outcome, Record, message_of};
 use crate::parts::backup::{Backup, Parts};
@@ -53,6 +54,8 @@ use crate::workload::redrives::REDRIVEN;
 const DELAYS_END_US: u64 = 14_000_000;
 /// The restored cluster is ready after this time.
 const START_US: u64 = 2_000_000;
+/// Without faults, an entry is applied within this time after a node has stored it.
+const COMMIT_US: u64 = 2_000_000;
 /// In half of the runs, the backup is this old, and this time counts.
 const BACKUP_AGE_MS: u64 = 3_600_000;
 /// For at least this time, a shard remembers the ID that a publisher gave to a message (PUB … ID),
@@ -79,7 +82,7 @@ impl World {
         let missing = || (0..shards).map(ShardId).collect();
         let begin = || Backup { began, missing: missing(), parts: Parts::new(), ended: None };
         let backup = self.backup.get_or_insert_with(begin);
-        if !self.load_stopped && backup.ended.is_none() {
+        if backup.ended.is_none() {
             self.request_random_snapshot(true);
             let next = self.time + self.backup_client.rng.between(20_000..400_000);
             self.schedule(next, Event::Backup);
@@ -107,10 +110,10 @@ impl World {
     }
 
     /// At the end of the run, starts a second cluster from the backup and checks its contents.
-    /// Returns false if a check fails. Does nothing if the backup is missing or incomplete.
+    /// Returns false if a check fails. Does nothing if the run has no backup.
     pub fn restore(&mut self) -> bool {
         let Some(backup) = self.backup.take() else { return true };
-        let Some(ended) = backup.ended else { return true };
+        let Some(ended) = backup.ended else { return self.record_verdict(PROPERTY, Verdict::Undecided) };
         self.checks.restored += 1;
         let published = self.published_with_ids(backup.began);
         let verdict = self.restore_from(&backup.parts).and_then(|mut other| {
@@ -119,31 +122,36 @@ impl World {
             violation
                 .map_or(Ok(()), |violation| Err(format!("{}: {}", violation.property, violation.text)))?;
             assert!(complete, "an incomplete audit has a violation");
-            self.compare(&other, (backup.began, ended))?;
-            self.check_salvage(&backup.parts)
+            self.compare(&other, (backup.began, ended))
         });
-        if let Err(text) = verdict {
-            self.fail(PROPERTY, text);
+        self.record_verdict(PROPERTY, verdict.into()) && {
+            let verdict = self.check_salvage(&backup.parts).unwrap_or_else(Verdict::Failed);
+            self.record_verdict("salvage keeps all entries", verdict)
         }
-        self.checks.violation.is_none()
     }
 
     /// Salvages each shard from the disks of all nodes. The result must be at least as new as the
     /// backup, and equal to the replicas at its index.
-    fn check_salvage(&self, parts: &Parts) -> Result<(), String> {
+    fn check_salvage(&mut self, parts: &Parts) -> Result<Verdict, String> {
         let contents: Vec<_> = self.nodes.iter().map(|node| node.disk.contents()).collect();
         let directories: Vec<_> =
             contents.iter().filter_map(|one| Directory::read(one, false).ok()).collect();
+        // Salvage also applies the entries that the replicas have not applied yet.
+        self.run_until(self.time + COMMIT_US);
+        let mut verdict = Verdict::Passed;
         for (&shard, (saved, ..)) in parts {
             let salvaged = salvage(&directories, shard).map_err(|(_, why)| why.to_string())?;
             let salvaged = salvaged.ok_or_else(|| format!("salvage finds nothing of shard {}", shard.0))?;
             let (index, digest) = (salvaged.header.index, salvaged.state.digest());
-            let differs = self.checks.digest_at(shard, index).is_some_and(|had| had != digest);
-            if index < *saved || differs && salvaged.losses.is_empty() {
+            let had = self.checks.digest_at(shard, index).filter(|_| salvaged.losses.is_empty());
+            if had.is_none() {
+                verdict = Verdict::Undecided;
+            }
+            if index < *saved || had.is_some_and(|had| had != digest) {
                 return Err(format!("salvage gives a wrong state of shard {} at entry {index}", shard.0));
             }
         }
-        Ok(())
+        Ok(verdict)
     }
 
     fn counts_elapsed_time(&self) -> bool {
@@ -166,8 +174,7 @@ impl World {
                 }
                 loader.load_messages(messages).map_err(|why| failed(why.0))?;
                 let (header, state) = loader.into_state();
-                let had = self.checks.digest_at(shard, *index);
-                if had.is_some_and(|had| had != state.digest()) {
+                if self.checks.digest_at(shard, *index) != Some(state.digest()) {
                     return Err(format!(
                         "the snapshot of shard {} differs from the replicas at entry {index}",
                         shard.0

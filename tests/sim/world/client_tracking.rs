@@ -49,7 +49,7 @@ impl World {
         let mut pushes = Invalidations::new();
         let node = &mut self.nodes[at];
         node.tracking.apply(&node.read_cache, effect, &mut node.evicted, &mut pushes);
-        if self.plan.bug != Some(Bug::InvalidationPushMissed) {
+        if self.plan.active_bug.0 != Some(Bug::InvalidationPushMissed) {
             self.send_invalidations(at, pushes);
         }
     }
@@ -92,7 +92,7 @@ impl World {
     ) {
         let client = &self.clients[self.conns[&conn].client];
         let (Some(tracked_reply), Some(cache)) = (tracked_reply, &client.cache) else { return };
-        if self.plan.bug == Some(Bug::CachedReplyUnchecked) {
+        if self.plan.active_bug.0 == Some(Bug::CachedReplyUnchecked) {
             return;
         }
         let counter = self.conns[&conn].counter.expect("a connection with a reply has a counter");
@@ -101,7 +101,7 @@ impl World {
         let connection = (counter, cache.tracks());
         let mut stale =
             node.tracking.track_reply(&node.read_cache, connection, *tracked_reply, reply, now, &mut pushes);
-        if self.plan.bug == Some(Bug::OwnWriteAssumedDone) && !may_have_no_effect(reply) {
+        if self.plan.active_bug.0 == Some(Bug::OwnWriteAssumedDone) && !may_have_no_effect(reply) {
             let written = self.pending_operation(conn, request).map(Op::writes).unwrap_or_default();
             stale.retain(|key| !written.contains(key));
         }

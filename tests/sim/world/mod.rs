@@ -40,6 +40,7 @@ use quorate_protocol::peer::LinkFrame;
 use quorate_protocol::wire::Wire;
 use quorate_tests::support::rng::Rng;
 
+use crate::check::verdicts::Verdict;
 use crate::check::{Checks, durable_terms, wall_clock};
 use crate::parts::background::PieceReceiver;
 use crate::parts::backup::{Backup, BackupClient, FIRST_CONN};
@@ -49,7 +50,7 @@ use crate::parts::network::Network;
 use crate::parts::node::Node;
 use crate::parts::observers::{FIRST_OBSERVER_CONN, Observers};
 use crate::parts::operator::{Operator, founder_life};
-use crate::parts::programs::{FIRST_PROGRAM_CONN, Host, Program};
+use crate::parts::programs::{Attempts, FIRST_PROGRAM_CONN, Host, Program};
 use crate::parts::releases::{Release, Upgrades};
 use crate::parts::users::{Admin, FIRST_ADMIN_CONN};
 use crate::parts::zones::Zones;
@@ -96,6 +97,8 @@ pub struct World {
     pub load_stopped: bool,
     /// The running programs, by the properties that they check.
     programs: BTreeMap<&'static str, Program>,
+    /// How often each program has ended in either way.
+    pub attempts: BTreeMap<&'static str, Attempts>,
     host: Host,
     events: EventQueue,
 }
@@ -115,7 +118,7 @@ impl World {
             clients: Vec::new(),
             conns: BTreeMap::new(),
             zones: Zones::new(seed),
-            checks: Checks::new(count, plan.voters().collect()),
+            checks: Checks::new(count, &plan),
             trace: Trace::new(keep),
             fault_rng: Rng::new(seed, 4),
             client_rng: Rng::new(seed, 5),
@@ -125,6 +128,7 @@ impl World {
             observers: Observers::new(Rng::new(seed, 31)),
             backup_client: BackupClient::new(Rng::new(seed, 6)),
             programs: BTreeMap::new(),
+            attempts: BTreeMap::new(),
             host: Host::new(Rng::new(seed, 81)),
             backup: None,
             load_stopped: false,
@@ -213,6 +217,12 @@ impl World {
     /// Records a violation of a safety property, which ends the run.
     pub fn fail(&mut self, property: &'static str, text: String) {
         self.checks.fail(property, self.time, text);
+    }
+
+    /// Records the result of a check that runs once in a run. Returns false if any check has failed.
+    pub fn record_verdict(&mut self, property: &'static str, verdict: Verdict) -> bool {
+        self.checks.record_verdict(property, self.time, verdict);
+        self.checks.violation.is_none()
     }
 
     /// Runs code of the engine. If the code panics, for example because an assertion fails, this is

@@ -10,7 +10,9 @@ use quorate_protocol::id::{Index, ShardId};
 use quorate_tests::support::rng::Rng;
 
 use super::World;
+use crate::check::verdicts::Verdict;
 
+const PROPERTY: &str = "writes go on after a permitted stop";
 /// Within this time, a node writes the renewal of a session, and notices that its disk has stalled.
 const NOTICE_US: u64 = 4_000_000;
 const RECOVERY_TIMEOUT_US: u64 = 10_000_000;
@@ -29,7 +31,7 @@ impl World {
         let holders: Vec<usize> = (0..self.nodes.len())
             .filter(|at| self.reports_of(*at).any(|of| of.shard == ShardId::FIRST))
             .collect();
-        let Some(&faulty) = holders.get(rng.index(holders.len().max(1))) else { return };
+        let faulty = holders[rng.index(holders.len())];
         match rng.below(4) {
             0 => self.post(faulty, Input::DiskSpace(0)),
             1 => self.nodes[faulty].paused_until = self.time + STALLED_SYNC_US,
@@ -46,7 +48,9 @@ impl World {
                 && self.nodes[*at].engine.as_ref().is_some_and(|engine| engine.metrics().stop_risk.is_none())
         };
         let permitted: Vec<usize> = (0..self.nodes.len()).filter(can_stop).collect();
-        if !permitted.is_empty() {
+        if permitted.is_empty() {
+            self.record_verdict(PROPERTY, Verdict::NotApplicable);
+        } else {
             self.check_stop(permitted[rng.index(permitted.len())], faulty);
         }
     }
@@ -61,11 +65,12 @@ impl World {
         while is_running {
             let has_leaders = (0..self.plan.shards).all(|id| self.leader_commit(ShardId(id)).is_some());
             if has_leaders && self.leader_commit(ShardId::FIRST) > Some(settled) {
+                self.record_verdict(PROPERTY, Verdict::Passed);
                 return;
             }
             if self.time > deadline {
                 let text = format!("node {} could stop although node {} was faulty", stopped + 1, faulty + 1);
-                self.fail("writes go on after a permitted stop", text);
+                self.fail(PROPERTY, text);
             }
             is_running = self.run_until(self.time + STEP_US);
         }

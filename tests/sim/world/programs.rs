@@ -1,12 +1,17 @@
 //! Runs each of the `programs` again and again, until the load stops.
+//!
+//! A fault may interrupt a program. One that was never complete runs again after the last fault. If
+//! it does not reach its end then either, the run is undecided.
 
 use std::task::{Context, Poll, Waker};
 
 use quorate_engine::effect::{Input, Request, RequestKind};
 use quorate_protocol::feature_level::FeatureLevel;
+use quorate_protocol::op::Op;
 use quorate_protocol::reply::Reply;
 
 use super::World;
+use crate::check::verdicts::Verdict;
 use crate::parts::event::Event;
 use crate::parts::programs::{Host, NodeLife, Program, Stop};
 use crate::programs::{cancelled_wait, crashing_worker, durable_hash, steered_jobs, throttles};
@@ -24,6 +29,7 @@ const PROPERTIES: [(&str, Start); 6] = [
 ];
 /// After the last fault, the programs have this time to end.
 const END_TIMEOUT_US: u64 = 60_000_000;
+const LAST_ATTEMPTS: usize = 5;
 
 impl World {
     pub fn schedule_programs(&mut self) {
@@ -56,7 +62,8 @@ impl World {
             match program.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
                 Poll::Pending => _ = self.programs.insert(property, program),
                 Poll::Ready(Err(Stop::Violation(text))) => self.fail(property, text),
-                Poll::Ready(Ok(()) | Err(Stop::Fault)) => {}
+                Poll::Ready(Ok(())) => self.attempts.entry(property).or_default().complete += 1,
+                Poll::Ready(Err(Stop::Fault)) => self.attempts.entry(property).or_default().interrupted += 1,
             }
         }
         let inputs = std::mem::take(&mut self.host.0.borrow_mut().inputs);
@@ -83,6 +90,36 @@ impl World {
     pub fn reply_to_program(&mut self, at: usize, conn: u64, request: u64, reply: Reply) {
         self.note(at, &[96, conn, request], || format!("replies to {request} on {conn}: {reply:?}"));
         self.host.0.borrow_mut().replies.insert((conn, request), reply);
+    }
+
+    /// Repeats the programs that were never complete, and records the verdicts of all. This deletes
+    /// the keys, so it follows the checks of the history. Returns false if a check fails.
+    pub fn conclude_programs(&mut self, auditor: usize) -> bool {
+        !self.plan.programs
+            || PROPERTIES.into_iter().all(|(property, start)| {
+                let verdict = self.repeat_until_complete(property, start, auditor);
+                self.record_verdict(property, verdict)
+            })
+    }
+
+    fn repeat_until_complete(&mut self, property: &'static str, start: Start, auditor: usize) -> Verdict {
+        let mut remaining = LAST_ATTEMPTS;
+        while self.attempts.get(property).is_none_or(|attempts| attempts.complete == 0) {
+            self.update_host();
+            if self.host.0.borrow().nodes.is_empty() {
+                // The upgrade is not finished.
+                return Verdict::NotApplicable;
+            }
+            // The keys of other clients may fill the memory.
+            if remaining == 0 || self.request_until_reply(auditor, Op::FlushAll).is_none() {
+                return Verdict::Undecided;
+            }
+            remaining -= 1;
+            self.programs.insert(property, start(self.host.clone(), self.plan.shards));
+            self.programs_step();
+            self.programs_end();
+        }
+        Verdict::Passed
     }
 
     /// Called after the last fault. Returns false if a check fails.

@@ -5,8 +5,10 @@ use bytes::Bytes;
 use quorate_protocol::op::{Ack, Op, Pub, Receipt};
 
 use super::World;
+use crate::check::verdicts::Verdict;
 use crate::workload::names::{ORDERED, PREFETCH, name};
 
+const PROPERTY: &str = "subscribers receive messages";
 /// If nothing fails, a message reaches a subscriber within this time.
 const DELIVERY_MAX_US: u64 = 2_000_000;
 /// After the last fault, nodes may still be connecting to each other, and a shard may still reject
@@ -19,7 +21,7 @@ impl World {
         for attempt in 1..=ATTEMPTS_MAX {
             let subscriptions = self.subscriptions();
             if subscriptions.is_empty() {
-                break;
+                return self.record_verdict(PROPERTY, Verdict::NotApplicable);
             }
             let pushed: Vec<usize> =
                 self.clients.iter().map(|client| client.knowledge.pushes.len()).collect();
@@ -42,16 +44,17 @@ impl World {
                 self.clients[*at].conn.is_none()
                     || pushes.is_none_or(|pushes| pushes.iter().any(|(of, ..)| of == topic))
             };
-            let Some((client, topic)) = subscriptions.iter().find(|of| !is_served(of)) else { return true };
+            let Some((client, topic)) = subscriptions.iter().find(|of| !is_served(of)) else {
+                return self.record_verdict(PROPERTY, Verdict::Passed);
+            };
             let has_succeeded = |id: &u64| self.checks.history.get(*id).succeeded();
             if attempt == ATTEMPTS_MAX && sent.iter().all(has_succeeded) {
                 let text = format!("client {client} receives no message from topic {topic:?}");
-                self.fail("subscribers receive messages", text);
-                return false;
+                return self.record_verdict(PROPERTY, Verdict::Failed(text));
             }
         }
-        // No client has subscribed, or a shard has rejected some of the commands until now.
-        true
+        // A shard has rejected some of the commands until now.
+        self.record_verdict(PROPERTY, Verdict::Undecided)
     }
 
     /// Returns the subscriptions of all connected clients, as client and topic. A message of the

@@ -20,6 +20,7 @@ use quorate_engine::state::member_list::MemberStanding;
 use quorate_protocol::feature_level::FeatureLevel;
 
 use super::World;
+use crate::check::verdicts::Verdict;
 use crate::parts::event::Event;
 use crate::parts::releases::Release;
 
@@ -139,15 +140,16 @@ impl World {
         // A member that was added or has lost its disk may never have reported a level.
         let have_all_reported =
             !self.plan.membership && !self.plan.disk_losses && self.nodes.iter().all(|node| node.is_up());
-        if have_all_reported && self.upgrades.releases.iter().all(|release| *release == Release::New) {
-            let reports = self.nodes.iter().filter_map(|node| node.engine.as_ref()).flat_map(Engine::report);
-            if let Some(behind) = reports.into_iter().find(|report| report.level != FeatureLevel::NEWEST) {
-                self.fail(
-                    PROPERTY,
-                    format!("all nodes are upgraded, but a replica stays behind: {behind:?}"),
-                );
+        let mut reports = self.nodes.iter().filter_map(|node| node.engine.as_ref()).flat_map(Engine::report);
+        let is_upgraded =
+            have_all_reported && self.upgrades.releases.iter().all(|release| *release == Release::New);
+        let verdict = match reports.find(|report| report.level != FeatureLevel::NEWEST) {
+            None => Verdict::Passed,
+            Some(behind) if is_upgraded => {
+                Verdict::Failed(format!("all nodes are upgraded, but a replica stays behind: {behind:?}"))
             }
-        }
-        self.checks.violation.is_none()
+            Some(_) => Verdict::NotApplicable,
+        };
+        self.record_verdict(PROPERTY, verdict)
     }
 }

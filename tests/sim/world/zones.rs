@@ -14,8 +14,10 @@ use quorate_protocol::op::Op;
 use quorate_protocol::placement::LeaderChoice;
 
 use super::World;
+use crate::check::verdicts::Verdict;
 use crate::parts::event::Event;
 
+const PROPERTY: &str = "leaders and replicas follow the zones";
 /// Within this time, all nodes know of a change.
 const NOTICE_US: u64 = 3_000_000;
 const TIMEOUT_US: u64 = 60_000_000;
@@ -31,9 +33,10 @@ impl World {
         let active: Vec<usize> = (0..self.nodes.len()).filter(is_active).collect();
         // The operator may have left an unfinished upgrade, or a member that never starts.
         let has_level = engines().all(|engine| engine.feature_level().has(LevelChange::Zones));
-        if has_level && active.len() >= 3 && active.iter().all(|at| self.nodes[*at].is_up()) {
-            let _ =
-                self.correct_zones(&active) && self.leaders_move(&active) && self.survives_a_zone(&active);
+        if !has_level || active.len() < 3 || !active.iter().all(|at| self.nodes[*at].is_up()) {
+            self.record_verdict(PROPERTY, Verdict::NotApplicable);
+        } else if self.correct_zones(&active) && self.leaders_move(&active) && self.survives_a_zone(&active) {
+            self.record_verdict(PROPERTY, Verdict::Passed);
         }
     }
 

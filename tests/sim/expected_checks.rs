@@ -1,0 +1,145 @@
+//! The check that must find each deliberate bug. A new bug does not compile without a line here.
+
+use quorate_engine::deliberate_bugs::Bug;
+
+/// What must find a bug, and must pass without it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ExpectedCheck {
+    /// The first violation of a simulated run must have this `Violation::property`.
+    Property(&'static str),
+    /// The file and the name of a test, for a bug that the simulator finds too rarely.
+    Test(&'static str, &'static str),
+}
+
+#[must_use]
+#[allow(clippy::too_many_lines, reason = "only a single match proves that no bug is missing")]
+pub fn expected_check(bug: Bug) -> ExpectedCheck {
+    use ExpectedCheck::{Property, Test};
+    match bug {
+        Bug::ReplyBeforeDurable | Bug::TermSentUnsynced => Property("terms are durable"),
+        Bug::RecycledRecord | Bug::CommitSharesBlock | Bug::VoteForgotten | Bug::SnapshotUnsynced => {
+            Property("journal recovery")
+        }
+        Bug::ElectionIgnoresDisk | Bug::MessageFileUnsynced | Bug::DeletedEntriesExpected => {
+            Property("service recovers")
+        }
+        Bug::StopReliesOnHeartbeats => Property("writes go on after a permitted stop"),
+        Bug::ZonesIgnored => Property("replicas spread over the zones"),
+        Bug::ZoneLossNeedsNoMajority => Property("shards survive the loss of a zone"),
+        Bug::ReachIgnored => Property("the leader reaches all members"),
+        Bug::NewDirectoryVotes => Property("one leader per term"),
+        Bug::ClockCheckedLate => Property("one wrong clock"),
+        Bug::LeaseReadsKept
+        | Bug::StaleReads
+        | Bug::RetryAppliedTwice
+        | Bug::ReadOvertakesWrites
+        | Bug::LostFlush
+        | Bug::ConditionsIgnored
+        | Bug::ValuesNotCompared
+        | Bug::LostDelete
+        | Bug::WatchIgnored
+        | Bug::InvalidatedLineKept
+        | Bug::ExpiredLeaseRenewed
+        | Bug::WriterLineKept
+        | Bug::RenewalAnswersInvalidation => Property("linearizable registers"),
+        Bug::LongLockoutForgotten
+        | Bug::LeaseBeyondPromise
+        | Bug::LeaseTooLong
+        | Bug::LeaseKeptInTransfer
+        | Bug::LeaseBeyondHome => Property("one leader within a lease"),
+        Bug::LongProbesRepeated => Property("entries are sent once"),
+        Bug::ExpiredByClock | Bug::EarlyExpiry => Property("expiry"),
+        Bug::AppliedAfterRejection | Bug::LockOrderIgnored => Property("connection order"),
+        Bug::CloseOvertakesRequests => Property("no orphaned locks"),
+        Bug::FalseTryAgain | Bug::FalseOom => Property("outcome"),
+        Bug::SnapshotAnsweredEarly => Property("completed snapshots are durable"),
+        Bug::LostReplicaActs => Property("log matching"),
+        Bug::FullDiskRefusesDeletes | Bug::DeletedDataKept => Property("a full disk has a way out"),
+        Bug::ConfigurationForgotten => Property("engine assertions hold"),
+        Bug::MemberSessionEndsEarly | Bug::DoubleGrant | Bug::SlotOverbooked => Property("lock exclusion"),
+        Bug::LevelIgnored | Bug::PayloadsUnchecked => Property("equal digests"),
+        Bug::LevelRisesEarly => Property("feature levels"),
+        Bug::UserChangeUnconfirmed | Bug::UsersOutliveSession | Bug::OldUsersServed => {
+            Property("changes of users hold on all nodes")
+        }
+        Bug::ForeignSessionResumed => Property("client sessions belong to their users"),
+        Bug::ClosedSessionStays => Property("a closed client session has ended"),
+        Bug::TokenReused => Property("rising tokens"),
+        Bug::WaiterOvertaken => Property("lock fairness"),
+        Bug::GrantTimesForgotten => Property("ages of locks"),
+        Bug::LostLockUnreported => Property("lost locks are reported"),
+        Bug::PassingCommandWaits => Property("UNLOCK passes waiting commands"),
+        Bug::DeadlockIgnored => Property("deadlock"),
+        Bug::FenceIgnored => Property("fenced writes"),
+        Bug::FlushCrossesDatabases
+        | Bug::DurableKeysEvicted
+        | Bug::OtherFieldsLost
+        | Bug::HashCachedAsString => Property("a hash in a durable database stays whole"),
+        Bug::PartialExec | Bug::ExecUnchecked => Property("exactly-once steps"),
+        Bug::LostMessage | Bug::LostAck | Bug::DedupeIgnored | Bug::StaleAckAccepted | Bug::NoRedelivery => {
+            Property("queues")
+        }
+        Bug::SilentClientServed | Bug::KeyOrderIgnored | Bug::GroupOverlooked | Bug::UniqueOverlaps => {
+            Property("message order and groups")
+        }
+        Bug::LeasesNotRestarted => Property("messages stay leased"),
+        Bug::LostPushesCounted => Property("subscribers receive messages"),
+        Bug::TurnsIgnored
+        | Bug::ReturnedKeyGoesFirst
+        | Bug::PriorityIgnored
+        | Bug::KeyLimitExceeded
+        | Bug::KeepCountsAsFailure
+        | Bug::ExpiryIsNoFailure => Property("turns, priorities, key limits and failures"),
+        Bug::RedriveRepliesFirst
+        | Bug::GroupDelRepliesFirst
+        | Bug::DeletionOvertakesRedrive
+        | Bug::PurgedUniqueAwaited
+        | Bug::FirstTtlWins => Property("work in steps looks complete"),
+        Bug::RemovedJobCommits => Property("a removed job never commits"),
+        Bug::RetriedJobLost | Bug::RetriedJobDoubled => Property("a retried job is neither lost nor doubled"),
+        Bug::RateLostWithLeader | Bug::PauseLostWithLeader | Bug::MaxLeasedExceeded => {
+            Property("rates and pauses hold")
+        }
+        Bug::SessionEndIsFailure => Property("the end of a node fails no job"),
+        Bug::SuspectsShareConnection => Property("only the guilty job dies"),
+        Bug::CancelMissesRequest | Bug::DisplacedAttemptUnanswered => Property("a cancelled wait ends"),
+        Bug::PublishOvertakesWrites => Property("live messages follow earlier writes"),
+        Bug::InterruptedMessageRepeated => Property("live messages"),
+        Bug::MissedInvalidation
+        | Bug::OvertakenFillKept
+        | Bug::CachedDuringWrite
+        | Bug::WriteNoticeMissed
+        | Bug::InvalidationPushMissed
+        | Bug::CachedReplyUnchecked
+        | Bug::OwnWriteAssumedDone => Property("cached values are current"),
+        Bug::AllClientsFill => Property("one client fills a key at a time"),
+        Bug::ExpiryWakesNoReader | Bug::ReleaseWakesNoReader => Property("a waiting read misses no change"),
+
+        Bug::RefusalEndsAtRouter => Test("tests/connections/text_order.rs", "deliberate_bugs_are_found"),
+        Bug::OrphanedReplyRefused | Bug::GapNotHashed => {
+            Test("engine/tests/generated_requests/mod.rs", "known_faults_are_found")
+        }
+        Bug::StopReliesOnOldAnswers => Test(
+            "engine/tests/stops_after_restarts.rs",
+            "a_restarted_node_counts_only_after_its_replica_has_answered_again",
+        ),
+        Bug::LeaseFromResponse => Test(
+            "engine/tests/leader_leases.rs",
+            "a_delayed_reply_extends_the_lease_only_from_the_time_of_its_request",
+        ),
+        Bug::VoteLockoutForgotten => {
+            Test("engine/tests/leader_leases.rs", "a_restarted_voter_still_respects_a_possible_lease")
+        }
+        Bug::ForwardedLevelIgnored => Test(
+            "engine/tests/rejected_requests.rs",
+            "a_forwarded_command_of_a_higher_level_gets_an_entry_of_that_level",
+        ),
+        Bug::ReservationReadOvertaken => Test(
+            "engine/tests/reservations.rs",
+            "a_later_read_of_the_connection_returns_no_older_value_than_the_reservation",
+        ),
+        Bug::EarlierInvalidationIgnored => {
+            Test("engine/tests/cache_model/tests.rs", "every_broken_rule_is_seen")
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! A further replica of a shard, which applies the committed log in single steps for the checks.
+//!
+//! It shows what no client can know: the reply that a fault has lost, and the state between two
+//! commands. Its digest must equal that of the real replicas after each entry, so it stands for
+//! them.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_engine::command_batch::{Batch, Logged};
+use quorate_engine::deliberate_bugs::{ActiveBug, Bug};
+use quorate_engine::journal::Meta;
+use quorate_engine::state::State;
+use quorate_engine::state::dedup::Lookup;
+use quorate_engine::state::outcome::{Ctx, Outcome, Outcomes, Requester};
+use quorate_engine::state::work_budget::WorkBudget;
+use quorate_protocol::id::{ClientId, Index, LogPos, ShardId};
+use quorate_protocol::reply::Reply;
+
+/// One command, or the work with which an entry begins.
+pub struct Step<'a> {
+    pub ctx: Ctx,
+    pub command: Option<&'a Logged>,
+    /// False if there is no command, or if it only repeats a request of a client session.
+    pub is_executed: bool,
+    /// The replies of this step, by the positions of their commands.
+    pub replies: BTreeMap<LogPos, Reply>,
+    /// The state after the step.
+    pub state: &'a State,
+}
+
+/// Identifies a request, also after its client session has moved to another connection.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum RequestId {
+    OfSession(ClientId, u64),
+    OfConnection(Requester),
+}
+
+impl From<Requester> for RequestId {
+    fn from(requester: Requester) -> Self {
+        requester.client.map_or(Self::OfConnection(requester), |of| Self::OfSession(of.client, of.seq))
+    }
+}
+
+pub struct LogReplay {
+    state: State,
+    bug: ActiveBug,
+    unanswered: BTreeMap<RequestId, LogPos>,
+}
+
+impl LogReplay {
+    #[must_use]
+    pub fn new(shard: ShardId, meta: &Meta, bug: ActiveBug) -> Self {
+        let mut state = State::new(shard, meta);
+        state.set_bug(bug);
+        Self { state, bug, unanswered: BTreeMap::new() }
+    }
+
+    #[must_use]
+    pub fn state(&self) -> &State {
+        &self.state
+    }
+
+    /// Applies an entry with commands, or the empty entry of a new leader.
+    pub fn apply(&mut self, index: Index, data: &Bytes, mut visit: impl FnMut(Step<'_>)) {
+        if data.is_empty() {
+            return self.state.queues.note_lost_pushes(index);
+        }
+        let batch = Batch::read(data.clone()).expect("a replica has applied the entry");
+        let (time, level, mut out) = (batch.stamp, batch.level, Outcomes::new());
+        let ctx = |offset| Ctx { at: LogPos { index, offset }, time, level };
+        self.state.begin_entry(level);
+        self.state.expire(&ctx(0), &mut WorkBudget::of_entry(data.len(), batch.commands.len()), &mut out);
+        let replies = self.settle(&mut out);
+        visit(Step { ctx: ctx(0), command: None, is_executed: false, replies, state: &self.state });
+        for (offset, logged) in batch.placed() {
+            let is_executed = self.execute(&ctx(offset), &logged, &mut out);
+            let replies = self.settle(&mut out);
+            visit(Step {
+                ctx: ctx(offset),
+                command: Some(&logged),
+                is_executed,
+                replies,
+                state: &self.state,
+            });
+        }
+    }
+
+    /// Returns `Step::is_executed`.
+    fn execute(&mut self, ctx: &Ctx, Logged { requester, work, .. }: &Logged, out: &mut Outcomes) -> bool {
+        let lookup = self.state.dedup.admit(requester, ctx.level);
+        let is_executed = lookup == Lookup::Execute || self.bug.0 == Some(Bug::RetryAppliedTwice);
+        if is_executed {
+            self.unanswered.insert((*requester).into(), ctx.at);
+            self.state.apply(ctx, requester, work.clone(), out);
+        } else if !matches!(lookup, Lookup::Answer(Reply::Error(_))) {
+            self.state.apply_repeated(requester, work);
+        }
+        is_executed
+    }
+
+    fn settle(&mut self, out: &mut Outcomes) -> BTreeMap<LogPos, Reply> {
+        let replies = out.drain(..).filter_map(|outcome| {
+            let Outcome::Reply { to, reply } = outcome else { return None };
+            self.state.dedup.settle(to, &reply);
+            Some((self.unanswered.remove(&to.into())?, reply))
+        });
+        replies.collect()
+    }
+}
