@@ -269,6 +269,65 @@ bugs! {
     /// After a refusal, only those commands fail too that have reached the router already.
     RefusalEndsAtRouter,
 
+    /// DEL also deletes the keys of the same name in other databases.
+    DeleteCrossesDatabases,
+    /// SET deletes the keys of the same name in other databases.
+    OverwriteCrossesDatabases,
+    /// When a key expires, so do the keys of the same name in other databases.
+    ExpiryCrossesDatabases,
+    /// When a key is evicted, so are the keys of the same name in other databases.
+    EvictionCrossesDatabases,
+    /// RENAMENX and MOVE replace an existing key.
+    MoveOverwrites,
+    /// HDEL deletes all fields.
+    FieldDeleteTakesHash,
+    /// FLUSHALL and SCRIPT FLUSH each delete both keys and scripts.
+    FlushesConfused,
+    /// The end of a client session also deletes the stored replies of the newest one.
+    SessionEndTakesOtherReplies,
+    /// A script is removed although all scripts just fit.
+    ScriptEvictedEarly,
+    /// When a client confirms a reply, all its stored replies are deleted.
+    UnconfirmedRepliesDeleted,
+    /// A long reply is not stored although there is room for it.
+    LongRepliesDropped,
+    /// ACL DELUSER deletes all users.
+    UserDeleteTakesAll,
+    /// UNLOCK removes a further holder.
+    UnlockTakesNextHolder,
+    /// LOCKFORCE also removes a holder of another lock.
+    ForceTakesNextLock,
+    /// The end of a lock's lease removes a further holder.
+    LeaseEndTakesNextHolder,
+    /// The end of a connection also releases a lock of another owner.
+    DisconnectTakesNextHolder,
+    /// A topic without the default group drops messages, although it has other groups.
+    PubNeedsDefaultGroup,
+    /// When a message expires, so does the next one.
+    TtlTakesNextMessage,
+    /// QREMOVE also deletes the next message.
+    RemoveTakesNextMessage,
+    /// ACK settles a message in all groups.
+    AckCrossesGroups,
+    /// A reason is cut although there is room for it.
+    ReasonCutEarly,
+    /// GROUPDEL deletes the messages of all groups.
+    GroupDelPurgesTopic,
+    /// PURGE and QDEL also delete the topic's dead letters.
+    PurgeTakesDeadLetters,
+    /// A message loses its headers when it becomes a dead letter.
+    MoveDropsHeaders,
+    /// A PUB is a duplicate if its ID or UNIQUE text only begins like an earlier one.
+    SimilarIsDuplicate,
+    /// When one publisher ID ends, the topic forgets all of them.
+    DedupWindowEndsForAll,
+    /// An empty topic is removed although it has settings.
+    IdleTopicLosesSettings,
+    /// A restore drops the messages that consumers had.
+    RestoreDropsLeasedMessages,
+    /// Salvage skips the commands of the last entry.
+    SalvageSkipsEntry,
+
     /// A snapshot does not load if a stored reply has outlasted its client session.
     OrphanedReplyRefused,
     /// The hash of a long value lacks the zeros with which SETRANGE fills a gap.

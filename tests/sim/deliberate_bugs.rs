@@ -6,6 +6,8 @@
 
 use quorate_engine::deliberate_bugs::Bug;
 
+use super::check::deletions;
+use super::expected_checks::{ExpectedCheck, expected_check};
 use super::run_plan::Plan;
 use super::workload::profile::Profile;
 
@@ -100,6 +102,12 @@ impl Plan {
                 (self.partitions, self.pauses, self.lossy) = (true, true, true);
                 self.fault_interval_us = self.fault_interval_us.min(100_000);
             }
+            Bug::RestoreDropsLeasedMessages | Bug::SalvageSkipsEntry => {
+                (self.backup, self.only_profile) = (Some(self.end / 2), Some(Profile::Queues));
+            }
+            _ if expected_check(bug) == ExpectedCheck::Property(deletions::PROPERTY) => {
+                self.focus_on_deletions(bug)
+            }
             _ => self.provoke_by_surroundings(bug),
         }
     }
@@ -192,6 +200,22 @@ impl Plan {
             }
             _ => {}
         }
+    }
+
+    /// Changes the plan of a run, to find bugs that delete too much.
+    fn focus_on_deletions(&mut self, bug: Bug) {
+        self.disable_faults();
+        (self.deletions, self.shards, self.clients) = (true, 1, 0);
+        (self.store_max, self.store_evicts) = ((bug == Bug::EvictionCrossesDatabases).then_some(400), true);
+        self.users = bug == Bug::UserDeleteTakesAll;
+        self.floods = matches!(
+            bug,
+            Bug::FlushesConfused
+                | Bug::ScriptEvictedEarly
+                | Bug::LongRepliesDropped
+                | Bug::UnconfirmedRepliesDeleted
+                | Bug::SessionEndTakesOtherReplies
+        );
     }
 
     /// Changes the plan of a run, to find bugs in the order of messages. Nodes and links fail only

@@ -114,6 +114,35 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         | Bug::OwnWriteAssumedDone => Property("cached values are current"),
         Bug::AllClientsFill => Property("one client fills a key at a time"),
         Bug::ExpiryWakesNoReader | Bug::ReleaseWakesNoReader => Property("a waiting read misses no change"),
+        Bug::DeleteCrossesDatabases
+        | Bug::OverwriteCrossesDatabases
+        | Bug::ExpiryCrossesDatabases
+        | Bug::EvictionCrossesDatabases
+        | Bug::MoveOverwrites
+        | Bug::FieldDeleteTakesHash
+        | Bug::FlushesConfused
+        | Bug::SessionEndTakesOtherReplies
+        | Bug::ScriptEvictedEarly
+        | Bug::UnconfirmedRepliesDeleted
+        | Bug::LongRepliesDropped
+        | Bug::UserDeleteTakesAll
+        | Bug::UnlockTakesNextHolder
+        | Bug::ForceTakesNextLock
+        | Bug::LeaseEndTakesNextHolder
+        | Bug::DisconnectTakesNextHolder
+        | Bug::PubNeedsDefaultGroup
+        | Bug::TtlTakesNextMessage
+        | Bug::RemoveTakesNextMessage
+        | Bug::AckCrossesGroups
+        | Bug::ReasonCutEarly
+        | Bug::GroupDelPurgesTopic
+        | Bug::PurgeTakesDeadLetters
+        | Bug::MoveDropsHeaders
+        | Bug::SimilarIsDuplicate
+        | Bug::DedupWindowEndsForAll
+        | Bug::IdleTopicLosesSettings => Property("deletions take nothing else"),
+        Bug::RestoreDropsLeasedMessages => Property("a restore keeps all data"),
+        Bug::SalvageSkipsEntry => Property("salvage keeps all entries"),
 
         Bug::RefusalEndsAtRouter => Test("tests/connections/text_order.rs", "deliberate_bugs_are_found"),
         Bug::OrphanedReplyRefused | Bug::GapNotHashed => {

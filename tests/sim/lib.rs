@@ -11,6 +11,7 @@ pub mod check;
 pub mod clock;
 pub mod deliberate_bugs;
 pub mod expected_checks;
+mod floods;
 pub mod history;
 pub mod log_replay;
 pub mod parts;
@@ -25,6 +26,9 @@ pub use check::violation::Violation;
 pub use quorate_engine::deliberate_bugs::Bug;
 pub use run_plan::{Plan, Settings};
 
+use std::collections::BTreeSet;
+
+use check::deletions;
 use parts::programs::Attempts;
 use quorate_protocol::feature_level::FeatureLevel;
 use world::World;
@@ -69,6 +73,8 @@ pub struct Report {
     pub verdicts: Verdicts,
     /// How often each of the programs has run.
     pub attempts: Vec<Attempts>,
+    /// The ways in which data has gone.
+    pub deletion_paths: BTreeSet<deletions::Path>,
     /// The last events of the run as text, one line for each. `Settings::keep` limits their number.
     pub lines: Vec<String>,
 }
@@ -95,6 +101,10 @@ pub fn run(seed: u64, settings: &Settings) -> Report {
             }
         }
     }
+    if world.plan.floods {
+        let result = floods::run(&world.plan, &mut world.checks.deletion_paths);
+        world.checks.record_result(deletions::PROPERTY, world.time, result);
+    }
     Report {
         seed,
         hash: world.trace.hash(),
@@ -111,6 +121,7 @@ pub fn run(seed: u64, settings: &Settings) -> Report {
         observed_changes: world.observers.changes,
         simulated: world.time,
         violation: world.checks.violation.clone(),
+        deletion_paths: world.checks.deletion_paths.clone(),
         verdicts: world.checks.verdicts.clone(),
         attempts: world.attempts.values().copied().collect(),
         lines: world.trace.lines(),

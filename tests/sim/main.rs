@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use clap::Parser;
+use quorate_sim::check::deletions::Path;
 use quorate_sim::check::verdicts::UNDECIDED_MAX_PERCENT;
 use quorate_sim::{Bug, Report, Settings, Verdicts, deliberate_bugs, run};
 
@@ -70,6 +71,11 @@ fn main() -> ExitCode {
 attempts of programs: {} complete, {} interrupted by faults",
         sum(|report| report.attempts.iter().map(|of| of.complete).sum()),
         sum(|report| report.attempts.iter().map(|of| of.interrupted).sum())
+    );
+    let is_taken = |path: &Path| runs.iter().any(|(report, _)| report.deletion_paths.contains(path));
+    println!(
+        "paths of deletion that no run has checked: {:?}",
+        Vec::from_iter(Path::ALL.iter().filter(|path| !is_taken(path)))
     );
     let undecided = verdicts.too_often_undecided();
     if !undecided.is_empty() {

@@ -101,6 +101,10 @@ pub struct Plan {
     pub zones: bool,
     /// If true, the clients of `programs/` run.
     pub programs: bool,
+    /// If true, `programs/deleter.rs` runs, and `check/deletions` examines each command of the run.
+    pub deletions: bool,
+    /// If true, the run ends with `floods.rs`.
+    pub floods: bool,
     /// If true, the run ends with a restart of all nodes on slow disks (`slow_elections.rs`).
     pub slow_elections: bool,
     /// If true, nodes start without their data directories for a while (`missing_volumes.rs`).
@@ -229,6 +233,8 @@ impl Plan {
         self.observers = is_ordinary && Rng::new(self.seed, 30).chance(500);
         self.zones = is_ordinary && Rng::new(self.seed, 70).chance(if self.nodes > 3 { 600 } else { 200 });
         self.programs = is_ordinary && Rng::new(self.seed, 80).chance(500);
+        let mut rng = Rng::new(self.seed, 82);
+        (self.deletions, self.floods) = (is_ordinary && rng.chance(400), is_ordinary && rng.chance(100));
     }
 
     /// Chooses the faults of volumes, clocks and small clusters.
@@ -330,7 +336,7 @@ impl Plan {
         plan.disable_faults();
         (plan.clients, plan.redrives, plan.snapshot_requests, plan.backup) = (0, false, false, None);
         (plan.store_max, plan.small_in_flight, plan.wrong_clock) = (None, None, None);
-        (plan.users, plan.observers, plan.programs) = (false, false, false);
+        (plan.users, plan.observers, plan.programs, plan.deletions) = (false, false, false, false);
         plan
     }
 
@@ -432,7 +438,7 @@ impl Plan {
             config.store_memory = max * u64::from(self.shards);
         }
         config.store_evicts = self.store_evicts;
-        config.store_evictable = "0,2".parse().expect("a list of databases");
+        config.store_evictable = "0,2,4".parse().expect("a list of databases");
         config.in_flight_max = self.small_in_flight.unwrap_or(config.in_flight_max);
         let has_short_turns = self.bug.is_none() && Rng::new(self.seed, 35).chance(500);
         if has_short_turns || self.bug == Some(Bug::InterruptedMessageRepeated) {

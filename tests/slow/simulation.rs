@@ -5,6 +5,7 @@ use std::io::Write;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quorate_protocol::feature_level::FeatureLevel;
+use quorate_sim::check::deletions::Path;
 use quorate_sim::expected_checks::{ExpectedCheck, expected_check};
 use quorate_sim::{Bug, Report, Settings, run};
 
@@ -97,8 +98,10 @@ fn correct_runs_report_no_violation_and_reach_rare_situations() {
         too_rare.clear();
         for &(name, count, floor) in SITUATIONS {
             let total: u64 = reports.iter().map(count).sum();
-            too_rare.extend((total <= floor).then_some((name, total)));
+            too_rare.extend((total <= floor).then(|| format!("{name}: {total}")));
         }
+        let is_missing = |path: &&Path| reports.iter().all(|report| !report.deletion_paths.contains(path));
+        too_rare.extend(Path::ALL.iter().filter(is_missing).map(|path| format!("the deletion {path:?}")));
         if seed >= 6 && too_rare.is_empty() {
             return;
         }

@@ -35,6 +35,7 @@ use quorate_protocol::wire_struct;
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::state::activity::{DropCause, Tally};
+use crate::state::inventory::{Item, Listed};
 use crate::state::ordered_table::{Table, discard, take_row};
 use crate::state::outcome::Requester;
 use crate::state::table_id::TableId;
@@ -155,7 +156,8 @@ impl Dedup {
             );
         }
         if lowest > known && lowest <= seq {
-            self.remove_requests(client, (client, known)..(client, lowest));
+            let end = if self.bug.is(Bug::UnconfirmedRepliesDeleted) { seq } else { lowest };
+            self.remove_requests(client, (client, known)..(client, end));
             self.clients.insert(client, lowest);
         }
         match self.executed.get(&(client, seq)) {
@@ -194,7 +196,8 @@ impl Dedup {
         let Some(ClientSeq { client, seq, .. }) = requester.client else { return requester };
         let mut size = size_of_reply(reply);
         let mut stored = reply.clone();
-        if size > SHORT_REPLY_BYTES && self.total_bytes + size > STORED_REPLIES_MAX {
+        let is_full = self.total_bytes + size > STORED_REPLIES_MAX || self.bug.is(Bug::LongRepliesDropped);
+        if size > SHORT_REPLY_BYTES && is_full {
             let text = "the command took effect, but the shard had no memory to store its reply; do not repeat it, \
                         read the data";
             stored = Reply::error(Code::InDoubt, text);
@@ -214,6 +217,16 @@ impl Dedup {
 }
 
 impl Part for Dedup {
+    fn list_items(&self, items: &mut Vec<Listed>) {
+        for (&(client, seq), row) in self.executed.iter() {
+            items.extend(
+                row.reply
+                    .as_ref()
+                    .map(|reply| Item::Reply { client, seq, bytes: reply.encoded_len() }.lasting()),
+            );
+        }
+    }
+
     fn load_row(&mut self, table: TableId, input: &mut Bytes) -> Result<(), Malformed> {
         match table {
             TableId::ConfirmedReplies => {

@@ -14,6 +14,7 @@
 pub mod activity;
 pub mod command_batch;
 pub mod dedup;
+pub mod inventory;
 pub mod keys;
 pub(crate) mod list_page;
 pub mod locks;
@@ -55,6 +56,7 @@ use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::persistent_types::Meta;
 use crate::state::activity::{Activity, DropCause, Tally};
 use crate::state::dedup::Dedup;
+use crate::state::inventory::Inventory;
 use crate::state::keys::Keys;
 use crate::state::locks::Locks;
 use crate::state::member_list::MemberStanding;
@@ -169,6 +171,7 @@ impl State {
         self.keys.set_bug(bug);
         self.users.set_bug(bug);
         self.dedup.bug = bug;
+        self.scripts.bug = bug;
     }
 
     /// The feature level of the last applied entry.
@@ -224,6 +227,22 @@ impl State {
             self.membership().map_or(0, Tables::digest),
         ];
         parts.into_iter().fold(0, u64::wrapping_add)
+    }
+
+    /// Lists all that clients have stored. The parts that have not changed come from `earlier`.
+    #[must_use]
+    pub fn inventory(&self, earlier: &Inventory) -> Inventory {
+        let parts: [&dyn Part; 7] =
+            [&self.keys, &self.queues, &self.locks, &self.dedup, &self.sessions, &self.scripts, &self.users];
+        let lists = parts.into_iter().enumerate().map(|(at, part)| {
+            earlier.0.get(at).filter(|(digest, _)| *digest == part.digest()).cloned().unwrap_or_else(|| {
+                let mut items = Vec::new();
+                part.list_items(&mut items);
+                items.sort_by(|a, b| a.0.cmp(&b.0));
+                (part.digest(), items.into())
+            })
+        });
+        Inventory(lists.collect())
     }
 
     /// Removes expired sessions, leases and keys. This happens at the beginning of each log entry.
@@ -289,6 +308,9 @@ impl State {
 
     fn end_client(&mut self, ctx: &Ctx, client: ClientId, out: &mut Outcomes) {
         self.dedup.remove_session(client, ctx.level);
+        if self.bug.is(Bug::SessionEndTakesOtherReplies) {
+            self.dedup.remove_session(ClientId(self.last_client_id()), ctx.level);
+        }
         self.locks.end_client(ctx, client, out);
     }
 
@@ -477,6 +499,10 @@ impl State {
             Op::DeleteUsers(names) => {
                 let result = self.users.delete(&names);
                 self.users.reply_when_confirmed(ctx, *requester, result, &self.sessions, out);
+            }
+            Op::DeleteScripts | Op::FlushAll if self.bug.is(Bug::FlushesConfused) => {
+                self.scripts.delete_all();
+                push_reply(out, *requester, self.keys.apply(ctx, Op::FlushAll));
             }
             Op::DeleteScripts => push_reply(out, *requester, self.scripts.delete_all()),
             key_write!() | key_read!() => push_reply(out, *requester, self.keys.apply(ctx, op)),

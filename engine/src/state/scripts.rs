@@ -14,7 +14,9 @@ use quorate_protocol::wire::Malformed;
 use quorate_protocol::wire_struct;
 
 use crate::compact_bytes::compact_bytes;
+use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::state::activity::{DropCause, Tally};
+use crate::state::inventory::{Item, Listed};
 use crate::state::ordered_table::{Table, take_row};
 use crate::state::outcome::Ctx;
 use crate::state::table_id::TableId;
@@ -43,6 +45,7 @@ tables! {
             /// The total length of the texts.
             bytes: usize,
             pub(super) tally: Tally,
+            pub(super) bug: ActiveBug,
         }
     }
 }
@@ -53,7 +56,7 @@ impl Scripts {
         let sha = compact_bytes(op.sha);
         self.remove(&sha);
         self.add(sha.clone(), Script { text: compact_bytes(op.text), loaded: ctx.at.serial() });
-        while self.bytes > SCRIPTS_BYTES_MAX
+        while self.bytes + usize::from(self.bug.is(Bug::ScriptEvictedEarly)) > SCRIPTS_BYTES_MAX
             && let Some((_, oldest)) = self.by_age.first_key_value()
         {
             let oldest = oldest.clone();
@@ -99,6 +102,12 @@ impl Scripts {
 }
 
 impl Part for Scripts {
+    fn list_items(&self, items: &mut Vec<Listed>) {
+        for (sha, Script { text, loaded }) in self.rows.iter() {
+            items.push(Item::Script { loaded: *loaded, sha: sha.clone(), bytes: text.len() }.lasting());
+        }
+    }
+
     fn load_row(&mut self, _: TableId, input: &mut Bytes) -> Result<(), Malformed> {
         let (sha, Script { text, loaded }) = take_row::<Bytes, Script>(input)?;
         self.add(compact_bytes(sha), Script { text: compact_bytes(text), loaded });

@@ -23,6 +23,7 @@ use quorate_protocol::wire::Malformed;
 use quorate_protocol::wire_struct;
 
 use crate::shard_time::{is_over, over_at};
+use crate::state::inventory::{Item, Listed};
 use crate::state::ordered_table::{Table, take_row};
 use crate::state::outcome::Ctx;
 use crate::state::table_id::TableId;
@@ -274,6 +275,15 @@ impl Sessions {
 }
 
 impl Part for Sessions {
+    fn list_items(&self, items: &mut Vec<Listed>) {
+        for (node, row) in self.nodes.iter() {
+            items.extend(row.live().map(|session| Item::NodeSession(*node, session).until(row.deadline)));
+        }
+        items.extend(
+            self.clients.iter().map(|(client, deadline)| Item::ClientSession(*client).until(*deadline)),
+        );
+    }
+
     fn load_row(&mut self, table: TableId, input: &mut Bytes) -> Result<(), Malformed> {
         match table {
             TableId::NodeSessions => {

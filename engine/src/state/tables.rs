@@ -4,10 +4,12 @@
 //! A new table needs an entry in `table_id.rs` and a field in `tables!`. If an index refers to its
 //! rows, it also needs an arm in `Part::load_row`.
 
+use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::wire::Malformed;
 
 use crate::deferred_drop::DeferredDrop;
+use crate::state::inventory::Listed;
 use crate::state::ordered_table::Rows;
 use crate::state::table_id::TableId;
 
@@ -58,6 +60,9 @@ pub(crate) trait Part: Tables {
     /// # Errors
     /// If the row is malformed, or refers to a missing row.
     fn load_row(&mut self, table: TableId, input: &mut Bytes) -> Result<(), Malformed>;
+
+    /// Adds what clients have stored in this part, for an `Inventory`.
+    fn list_items(&self, _: &mut Vec<Listed>) {}
 
     /// Returns true if the rows exist that the part has from its beginning.
     fn has_counters(&self) -> bool {

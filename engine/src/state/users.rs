@@ -24,6 +24,7 @@ use quorate_protocol::wire::{Malformed, Wire};
 use quorate_protocol::wire_struct;
 
 use crate::deliberate_bugs::{ActiveBug, Bug};
+use crate::state::inventory::{Item, Listed};
 use crate::state::ordered_table::{Table, take_row};
 use crate::state::outcome::{Ctx, Outcome, Outcomes, Requester, push_reply};
 use crate::state::sessions::Sessions;
@@ -116,6 +117,9 @@ impl Users {
     pub(super) fn delete(&mut self, names: &[String]) -> Result<Reply, Failure> {
         self.check_room()?;
         let deleted = names.iter().filter_map(|name| self.by_name.remove(name)).count();
+        if self.bug.is(Bug::UserDeleteTakesAll) {
+            self.by_name.remove_all();
+        }
         if deleted > 0 {
             self.next_version();
         }
@@ -218,6 +222,10 @@ impl Users {
 }
 
 impl Part for Users {
+    fn list_items(&self, items: &mut Vec<Listed>) {
+        items.extend(self.by_name.iter().map(|(name, _)| Item::User(name.clone()).lasting()));
+    }
+
     fn load_row(&mut self, table: TableId, input: &mut Bytes) -> Result<(), Malformed> {
         if table != TableId::Users {
             return self.load_unindexed(table, input);

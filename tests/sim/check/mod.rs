@@ -7,6 +7,7 @@
 pub mod command_order;
 pub mod complete_work;
 pub mod deadlock;
+pub mod deletions;
 pub mod durable_terms;
 pub mod election_safety;
 pub mod exactly_once;
@@ -36,7 +37,7 @@ pub mod violation;
 pub mod waiting_reads;
 pub mod wall_clock;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_engine::engine::ShardReport;
@@ -97,6 +98,10 @@ pub struct Checks {
     leases: leader_leases::Leases,
     log: raft_log::Logs,
     replays: BTreeMap<ShardId, LogReplay>,
+    /// Empty without `Plan::deletions`.
+    deletions: BTreeMap<ShardId, deletions::Deletions>,
+    /// The ways in which data has gone in this run.
+    pub deletion_paths: BTreeSet<deletions::Path>,
     digests: replica_digests::Digests,
     /// For each node, what it must read from its journal after a restart.
     pub journal: Vec<journal::ExpectedJournal>,
@@ -131,6 +136,11 @@ impl Checks {
             leases: leader_leases::Leases::default(),
             log: raft_log::Logs::new(nodes, plan.voters().collect()),
             replays: (0..plan.shards).map(ShardId).map(replay).collect(),
+            deletions: (0..plan.shards)
+                .filter(|_| plan.deletions)
+                .map(|id| (ShardId(id), deletions::Deletions::new(plan.shards)))
+                .collect(),
+            deletion_paths: BTreeSet::new(),
             digests: replica_digests::Digests::default(),
             journal: (0..nodes).map(|_| journal::ExpectedJournal::default()).collect(),
             damaged: vec![false; nodes],
@@ -265,9 +275,14 @@ impl Checks {
         }
     }
 
-    /// Adds the places and the replies of an entry's commands to the history.
+    /// Adds the places and the replies of an entry's commands to the history, and checks what they
+    /// delete.
     fn replay(&mut self, time: u64, shard: ShardId, index: Index, commands: &Bytes) {
+        let mut verdict = Ok(());
         self.replays.get_mut(&shard).expect("each shard has a replay").apply(index, commands, |step| {
+            if let Some(deletions) = self.deletions.get_mut(&shard).filter(|_| verdict.is_ok()) {
+                verdict = deletions.check(&step, &mut self.deletion_paths);
+            }
             let (pos, stamp, level) = (step.ctx.at, step.ctx.time, step.ctx.level);
             if let Some(logged) = step.command {
                 let node = logged.requester.conn.node;
@@ -277,6 +292,7 @@ impl Checks {
                 self.history.logged_replies.insert((shard, command), LoggedReply { reply, pos, time });
             }
         });
+        self.record_result(deletions::PROPERTY, time, verdict);
     }
 
     /// Returns the digest (a hash of the state) that the replicas of a shard had after this log

@@ -80,6 +80,10 @@ impl Host {
         self.0.borrow_mut().rng.below(end)
     }
 
+    pub(crate) fn pick<T: Copy>(&self, choices: &[T]) -> T {
+        self.0.borrow_mut().rng.pick(choices)
+    }
+
     #[must_use]
     pub fn time_us(&self) -> u64 {
         self.0.borrow().time_us

@@ -2,6 +2,7 @@
 
 pub(crate) mod cancelled_wait;
 pub(crate) mod crashing_worker;
+pub(crate) mod deleter;
 pub(crate) mod durable_hash;
 pub(crate) mod steered_jobs;
 pub(crate) mod throttles;

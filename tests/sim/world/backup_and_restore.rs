@@ -32,6 +32,7 @@ use quorate_engine::backup_restore::salvage::{Directory, salvage};
 use quorate_engine::backup_restore::{count_elapsed_time, holds, record, restore_shard};
 use quorate_engine::journal::{File, Io, found_with};
 use quorate_engine::snapshot::{Loader, Writer};
+use quorate_engine::state::inventory::Inventory;
 use quorate_protocol::id::{Boot, Index, ShardId};
 use quorate_protocol::op::{
     Ack, Expiry, Fetch, FillV, Lock, LockMode, Nack, Op, Pub, QSet, Receipt, Set, When,
@@ -39,6 +40,7 @@ use quorate_protocol::op::{
 use quorate_protocol::reply::Reply;
 
 use super::World;
+use crate::check::deletions::check_restore;
 use crate::check::verdicts::Verdict;
 use crate::clock::START_UNIX_MS;
 use crate::history::{Outcome, Record, message_of};
@@ -134,8 +136,9 @@ impl World {
     /// backup, and equal to the replicas at its index.
     fn check_salvage(&mut self, parts: &Parts) -> Result<Verdict, String> {
         let contents: Vec<_> = self.nodes.iter().map(|node| node.disk.contents()).collect();
-        let directories: Vec<_> =
+        let mut directories: Vec<_> =
             contents.iter().filter_map(|one| Directory::read(one, false).ok()).collect();
+        directories.iter_mut().for_each(|directory| directory.bug = self.plan.active_bug);
         // Salvage also applies the entries that the replicas have not applied yet.
         self.run_until(self.time + COMMIT_US);
         let mut verdict = Verdict::Passed;
@@ -158,7 +161,7 @@ impl World {
         self.plan.seed % 2 == 1
     }
 
-    fn restore_from(&self, parts: &Parts) -> Result<Self, String> {
+    fn restore_from(&mut self, parts: &Parts) -> Result<Self, String> {
         let mut other = Self::new(self.plan.for_restored_cluster(), 0);
         other.checks.is_restored = true;
         let generation = [1, 2, 255][(self.plan.seed % 3) as usize];
@@ -173,19 +176,26 @@ impl World {
                     return Err(failed("the file ends early"));
                 }
                 loader.load_messages(messages).map_err(|why| failed(why.0))?;
-                let (header, state) = loader.into_state();
+                let (header, mut state) = loader.into_state();
                 if self.checks.digest_at(shard, *index) != Some(state.digest()) {
                     return Err(format!(
                         "the snapshot of shard {} differs from the replicas at entry {index}",
                         shard.0
                     ));
                 }
+                state.set_bug(self.plan.active_bug);
+                let saved = state.inventory(&Inventory::default());
                 let (header, mut state) = restore_shard(&header, state, &meta, generation).map_err(failed)?;
                 if self.counts_elapsed_time() {
                     // The wall clocks of the first cluster have jumped by years.
                     state.keys.set_clock(0);
                     count_elapsed_time(&header, &mut state, START_UNIX_MS - BACKUP_AGE_MS);
                 }
+                self.checks.record_result(
+                    "a restore keeps all data",
+                    self.time,
+                    check_restore(&saved, &state.inventory(&saved)),
+                );
                 let mut writer = Writer::new(header.clone(), &mut state);
                 let file = File::Snapshot(shard, header.index);
                 while let Some((offset, bytes)) = writer.slice(&mut state) {

@@ -11,10 +11,11 @@ use quorate_protocol::op::Op;
 use quorate_protocol::reply::Reply;
 
 use super::World;
+use crate::check::deletions;
 use crate::check::verdicts::Verdict;
 use crate::parts::event::Event;
 use crate::parts::programs::{Host, NodeLife, Program, Stop};
-use crate::programs::{cancelled_wait, crashing_worker, durable_hash, steered_jobs, throttles};
+use crate::programs::{cancelled_wait, crashing_worker, deleter, durable_hash, steered_jobs, throttles};
 
 /// Starts a program for a cluster with this number of shards.
 type Start = fn(Host, u16) -> Program;
@@ -27,15 +28,23 @@ const PROPERTIES: [(&str, Start); 6] = [
     ("only the guilty job dies", |host, _| Box::pin(crashing_worker::run(host))),
     ("a cancelled wait ends", |host, shards| Box::pin(cancelled_wait::run(host, shards))),
 ];
+/// The programs for `Plan::deletions`.
+const DELETIONS: [(&str, Start); 1] = [(deletions::PROPERTY, |host, _| Box::pin(deleter::run(host)))];
 /// After the last fault, the programs have this time to end.
 const END_TIMEOUT_US: u64 = 60_000_000;
 const LAST_ATTEMPTS: usize = 5;
 
 impl World {
     pub fn schedule_programs(&mut self) {
-        if self.plan.programs {
+        if self.planned_programs().next().is_some() {
             self.schedule(1_000_000, Event::Programs);
         }
+    }
+
+    fn planned_programs(&self) -> impl Iterator<Item = (&'static str, Start)> + use<> {
+        let lists =
+            [self.plan.programs.then_some(&PROPERTIES[..]), self.plan.deletions.then_some(&DELETIONS[..])];
+        lists.into_iter().flatten().flatten().copied()
     }
 
     fn still_runs(&self, (at, life): NodeLife) -> bool {
@@ -54,7 +63,7 @@ impl World {
     /// Lets each program continue, and schedules the next step.
     pub fn programs_step(&mut self) {
         self.update_host();
-        for (property, start) in PROPERTIES {
+        for (property, start) in self.planned_programs() {
             if !self.load_stopped && self.host.random_below(10) == 0 {
                 self.programs.entry(property).or_insert_with(|| start(self.host.clone(), self.plan.shards));
             }
@@ -95,11 +104,10 @@ impl World {
     /// Repeats the programs that were never complete, and records the verdicts of all. This deletes
     /// the keys, so it follows the checks of the history. Returns false if a check fails.
     pub fn conclude_programs(&mut self, auditor: usize) -> bool {
-        !self.plan.programs
-            || PROPERTIES.into_iter().all(|(property, start)| {
-                let verdict = self.repeat_until_complete(property, start, auditor);
-                self.record_verdict(property, verdict)
-            })
+        self.planned_programs().all(|(property, start)| {
+            let verdict = self.repeat_until_complete(property, start, auditor);
+            self.record_verdict(property, verdict)
+        })
     }
 
     fn repeat_until_complete(&mut self, property: &'static str, start: Start, auditor: usize) -> Verdict {

@@ -20,6 +20,7 @@ use bytes::Bytes;
 use core::cmp::Reverse;
 use quorate_protocol::id::{Index, LogPos, Replica, ShardId, Term};
 
+use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::engine::founding;
 use crate::journal::{Configuration, Contents, Continuation, Damage, File, Meta, Refusal, Remains};
 use crate::replay::Replay;
@@ -35,6 +36,7 @@ pub struct Directory<'a> {
     remains: Remains,
     /// True for the files that a start after damage has preserved. The node has run since then.
     is_outdated: bool,
+    pub bug: ActiveBug,
 }
 
 /// The salvaged state of a shard.
@@ -90,7 +92,7 @@ impl<'a> Directory<'a> {
     /// # Errors
     /// If the identity of the directory is lost, or another release has written a part of it.
     pub fn read(contents: &'a Contents, is_outdated: bool) -> Result<Self, Refusal> {
-        Ok(Self { contents, remains: Remains::read(contents)?, is_outdated })
+        Ok(Self { contents, remains: Remains::read(contents)?, is_outdated, bug: ActiveBug::default() })
     }
 
     #[must_use]
@@ -203,8 +205,11 @@ pub fn salvage(directories: &[Directory<'_>], shard: ShardId) -> Result<Option<S
 
     let mut replay = Replay::resume(&candidate.header, state, directory.meta());
     let applied = candidate.log.entries.len();
-    for entry in candidate.log.entries {
+    for mut entry in candidate.log.entries {
         let index = entry.index;
+        if directory.bug.is(Bug::SalvageSkipsEntry) && index == end.1 {
+            entry.data.clear();
+        }
         replay.try_apply(entry).map_err(|why| {
             (candidate.directory, Refusal::Undecodable(format!("entry {index} of shard {} ({why})", shard.0)))
         })?;

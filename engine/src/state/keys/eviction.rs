@@ -75,6 +75,7 @@ impl Keys {
             let same = self.row(key).is_some_and(|row| row.version() == *version);
             if same && self.remove(key) {
                 self.evicted += 1;
+                self.cross_databases(Bug::EvictionCrossesDatabases, key);
             }
         }
     }

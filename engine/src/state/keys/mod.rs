@@ -31,20 +31,22 @@ mod value;
 mod write;
 
 use alloc::format;
+use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::Range;
 use quorate_protocol::database::{self, Database};
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::limits::{STORE_MAX, STORE_ROW};
-use quorate_protocol::op::{FencedSet, Moment, Op};
+use quorate_protocol::op::{FencedSet, HashChange, Moment, Op};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::{Malformed, Wire};
 use quorate_protocol::{key_read, other_read, other_write};
 
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
-use crate::hash::wrong_type;
+use crate::hash::{Fields, wrong_type};
 use crate::shard_time::{is_over, over_at};
+use crate::state::inventory::{Item, Listed};
 use crate::state::ordered_table::Table;
 use crate::state::outcome::{Ctx, Outcome, Outcomes};
 use crate::state::table_id::TableId;
@@ -202,6 +204,7 @@ impl Keys {
             let Some((_, database, row)) = expired.filter(|_| budget.take(1)) else { break };
             let key = self.key_of(database, row.name());
             self.remove(&key);
+            self.cross_databases(Bug::ExpiryCrossesDatabases, &key);
             out.push(Outcome::Expired(key));
         }
     }
@@ -231,6 +234,11 @@ impl Keys {
             Op::IncrByFloat(op) => self.incr_by_float(ctx, &op),
             Op::SetBit(op) => self.set_bit(ctx, &op),
             Op::Move(op) => self.move_key(ctx, op),
+            Op::HashWrite(op)
+                if self.bug.is(Bug::FieldDeleteTakesHash) && matches!(op.change, HashChange::Remove(_)) =>
+            {
+                self.del(ctx, &[op.key])
+            }
             Op::HashWrite(op) => self.write_hash(ctx, &op),
             Op::FlushDb => self.flush(Some(Database::FIRST)),
             Op::FlushDbOf(database) => self.flush(Some(database)),
@@ -360,6 +368,16 @@ impl Keys {
         self.take(key).is_some()
     }
 
+    /// With this deliberate bug, removes the keys of the same name from the other databases.
+    fn cross_databases(&mut self, bug: Bug, key: &[u8]) {
+        if self.bug.is(bug) {
+            let (own, name) = self.split(key);
+            for other in database::DatabaseSet::ALL.iter().filter(|other| *other != own) {
+                self.remove(&other.key(name));
+            }
+        }
+    }
+
     /// Removes the keys of one database, or of all.
     fn flush(&mut self, only: Option<Database>) -> Reply {
         match only.filter(|_| !self.bug.is(Bug::FlushCrossesDatabases)) {
@@ -383,6 +401,22 @@ impl Keys {
 }
 
 impl Part for Keys {
+    fn list_items(&self, items: &mut Vec<Listed>) {
+        for (database, space) in self.spaces.iter() {
+            for (row, _) in space.rows.iter() {
+                let (key, deadline) =
+                    (self.key_of(database, row.name()), row.deadline().map(|at| self.shard_time(at)));
+                for (field, value) in Fields::of(if row.is_hash() { row.value() } else { &[] }) {
+                    items.push(
+                        Item::Field { key: key.clone(), field: field.into(), value: value.into() }
+                            .until(deadline),
+                    );
+                }
+                items.push(Item::Key { key, version: row.version(), value: row.to_value() }.until(deadline));
+            }
+        }
+    }
+
     fn load_row(&mut self, table: TableId, input: &mut Bytes) -> Result<(), Malformed> {
         let Some(database) = table.database() else { return self.load_unindexed(table, input) };
         let row = Row::take(input)?;

@@ -47,6 +47,7 @@ impl Keys {
             return full;
         }
         self.put_until(ctx, &op.key, compact_value(op.value), deadline, old);
+        self.cross_databases(Bug::OverwriteCrossesDatabases, &op.key);
         old_value.unwrap_or(Reply::OK)
     }
 
@@ -99,6 +100,7 @@ impl Keys {
         for key in keys {
             self.remove_expired(ctx, key);
             removed += u64::from(self.remove(key));
+            self.cross_databases(Bug::DeleteCrossesDatabases, key);
         }
         Reply::int(removed)
     }
@@ -192,7 +194,7 @@ impl Keys {
             return Reply::error(Code::Err, "no such key");
         };
         let (value, deadline) = (row.to_stored(), row.deadline());
-        if op.absent && self.live_row(&op.to, ctx.time).is_some() {
+        if op.absent && self.live_row(&op.to, ctx.time).is_some() && !self.bug.is(Bug::MoveOverwrites) {
             return Reply::Int(0);
         }
         self.remove(&op.from);

@@ -21,6 +21,7 @@ use quorate_protocol::reply::Reply;
 use super::Locks;
 use super::name::Name;
 use super::rows::{Hold, Key, Owner, Wait};
+use crate::deliberate_bugs::Bug;
 use crate::shard_time::is_over;
 use crate::state::activity::DropCause;
 use crate::state::outcome::{Ctx, Outcomes, push_reply};
@@ -208,6 +209,7 @@ impl Locks {
             // this (NOTIFY). The client receives it if it has renewed the lock on another
             // connection, which is still open.
             self.lose_hold(&key, out);
+            self.take_next_hold(Bug::DisconnectTakesNextHolder, &key);
             self.tally.count_drop(DropCause::LockDisconnect);
             names.insert(key.0);
         }

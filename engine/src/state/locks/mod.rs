@@ -52,6 +52,7 @@ use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::shard_time::{is_over, over_at};
 use crate::state::activity::Tally;
+use crate::state::inventory::{Item, Lifetime, Listed};
 use crate::state::ordered_table::{Table, take_row};
 use crate::state::outcome::{Ctx, LostLock, Outcome, Outcomes, Push, Requester, push_reply};
 use crate::state::table_id::TableId;
@@ -266,12 +267,21 @@ impl Locks {
         self.grant(ctx, &key.0, out);
     }
 
+    /// With this deliberate bug, removes the holder that follows `key` in the table.
+    fn take_next_hold(&mut self, bug: Bug, key: &Key) {
+        if self.bug.is(bug) {
+            let next = self.holds.range(key.clone()..).next().map(|(next, _)| next.clone());
+            next.iter().for_each(|next| drop(self.remove_hold(next)));
+        }
+    }
+
     /// Applies UNLOCK: releases a lock, and grants it to waiting requests.
     pub fn unlock(&mut self, ctx: &Ctx, requester: &Requester, op: Unlock, out: &mut Outcomes) {
         let name = Name::from(&op.name);
         match self.requested_hold(requester, op.owner.as_ref(), &name, op.token) {
             Some((key, hold)) if !is_over(hold.deadline, ctx.time) => {
                 self.remove_hold(&key);
+                self.take_next_hold(Bug::UnlockTakesNextHolder, &key);
                 push_reply(out, *requester, Reply::Int(1));
                 self.grant(ctx, &name, out);
             }
@@ -387,6 +397,7 @@ impl Locks {
         for key in &held {
             self.lose_hold(key, out);
         }
+        self.take_next_hold(Bug::ForceTakesNextLock, &(name.clone(), 0));
         if !held.is_empty() {
             let (name, count) = (name.escape_ascii(), held.len());
             out.push(Outcome::Notice(format!("LOCKFORCE took lock {name} away from its holders ({count})")));
@@ -477,6 +488,7 @@ impl Locks {
             match due {
                 Due::Lease => {
                     let hold = self.lose_hold(&key, out);
+                    self.take_next_hold(Bug::LeaseEndTakesNextHolder, &key);
                     self.report_expiry(&key.0, &hold.owner, out);
                 }
                 Due::Wait => {
@@ -681,6 +693,17 @@ impl Locks {
 }
 
 impl Part for Locks {
+    fn list_items(&self, items: &mut Vec<Listed>) {
+        for ((name, token), hold) in self.holds.iter() {
+            let (owner, holder) = match &hold.owner {
+                Owner::Named(owner) => (Some(owner.to_bytes()), None),
+                Owner::Conn(conn) => (None, Some(**conn)),
+            };
+            let lifetime = Lifetime { deadline: Some(hold.deadline), holder, leased_until: None };
+            items.push((Item::Lock { name: name.to_bytes(), token: *token, owner }, lifetime));
+        }
+    }
+
     fn load_row(&mut self, table: TableId, input: &mut Bytes) -> Result<(), Malformed> {
         match table {
             TableId::LockHolds => take_row(input).map(|(key, hold)| self.insert_hold(key, hold)),

@@ -7,6 +7,7 @@ use super::Queues;
 use super::parts::answers::Answers;
 use super::parts::waiters::Waiters;
 use super::rows::{DeliveryKey, MessageState, NEVER, TopicNumber, Unique};
+use crate::deliberate_bugs::Bug;
 use crate::state::ordered_table::Rows;
 use crate::state::outcome::Ctx;
 
@@ -69,6 +70,9 @@ impl Queues {
         let leased: Vec<DeliveryKey> = leased.map(|(key, _)| key).collect();
         for key in leased {
             self.change_delivery(key, |delivery| delivery.state = MessageState::Ready);
+            if self.bug.is(Bug::RestoreDropsLeasedMessages) {
+                self.remove_delivery(key);
+            }
         }
         let topics: Vec<TopicNumber> = self.backlogs.iter().map(|(topic, _)| topic).collect();
         topics.into_iter().for_each(|topic| self.remove_topic_if_idle(topic));

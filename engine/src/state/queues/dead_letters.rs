@@ -21,6 +21,7 @@ use super::rows::{
     DeliveryKey, GroupNumber, JobDetails, Message, MessageOptions, MessageState, Origin, Reason, TopicNumber,
 };
 use super::statistics::Event;
+use crate::deliberate_bugs::Bug;
 use crate::state::outcome::Ctx;
 use crate::state::work_budget::WorkBudget;
 
@@ -82,7 +83,11 @@ impl Queues {
     ) -> Added<Box<JobDetails>> {
         Added(ctx.level.has(LevelChange::Jobs).then(|| {
             Box::new(JobDetails {
-                headers: message.details().map(|details| details.headers.clone()).unwrap_or_default(),
+                headers: message
+                    .details()
+                    .filter(|_| !self.bug.is(Bug::MoveDropsHeaders))
+                    .map(|details| details.headers.clone())
+                    .unwrap_or_default(),
                 first_id: message.first_id().or(Some(id)),
                 published: self.published(id, message),
                 reason: reason.or(message.reason()).cloned(),

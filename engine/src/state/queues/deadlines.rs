@@ -7,6 +7,7 @@ use quorate_protocol::id::ConnId;
 use super::Queues;
 use super::dead_letters::MOVE_COST;
 use super::rows::{DeliveryKey, GroupNumber, TopicNumber};
+use crate::deliberate_bugs::Bug;
 use crate::shard_time::{is_over, over_at};
 use crate::state::activity::DropCause;
 use crate::state::outcome::{Ctx, Outcomes};
@@ -111,6 +112,10 @@ impl Queues {
                         .remove(self.topics.get(topic), id)
                         .expect("every index entry has a row");
                     self.tally.count_drop(DropCause::DedupWindow);
+                    if self.bug.is(Bug::DedupWindowEndsForAll) {
+                        self.topics.change(topic, |topic| topic.forgotten = ctx.at.serial());
+                        self.publisher_ids.forget_all(topic);
+                    }
                     self.remove_topic_if_idle(topic);
                 }
             }

@@ -59,6 +59,9 @@ impl Queues {
         self.record_used_attempts(ctx, group);
         self.throughput.remove_group(&op.topic, &self.groups.get(group).name);
         self.delete_group(group);
+        if self.bug.is(Bug::GroupDelPurgesTopic) {
+            self.delete_messages(ctx, topic);
+        }
         if needs_sweep {
             self.start_sweep(topic, cursor);
         } else {
@@ -170,6 +173,11 @@ impl Queues {
     /// `continue_deletions`, which frees the memory in small steps. `continue_deletions` also
     /// removes the topic if nothing needs it any more.
     fn delete_messages(&mut self, ctx: &Ctx, topic: TopicNumber) -> u64 {
+        if self.bug.is(Bug::PurgeTakesDeadLetters)
+            && let Some(dead) = self.topics.number(&self.topics.dead_letter_topic(topic))
+        {
+            self.delete_messages(ctx, dead);
+        }
         let (count, last) = self.discard_messages(ctx, topic);
         for old in self.groups.of_topic(topic).to_vec() {
             if self.deliveries.first_id(old).is_none() {

@@ -138,6 +138,7 @@ impl Queues {
             |group: &u64| self.deliveries.get((*group, id)).is_some_and(|row| row.lease().is_some());
         if !(self.bug.is(Bug::RemovedJobCommits) && self.groups.of_topic(topic).iter().any(is_leased)) {
             self.delete_in_all_groups(ctx, topic, id);
+            self.take_next_message(Bug::RemoveTakesNextMessage, ctx, topic, id);
         }
         true
     }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::Queues;
 use super::rows::{Delivery, DeliveryKey, GroupNumber, Message, MessageState, NEVER, Receiver, TopicNumber};
+use crate::deliberate_bugs::Bug;
 use crate::state::activity::DropCause;
 use crate::state::outcome::Ctx;
 
@@ -27,7 +28,9 @@ impl Queues {
         (state, recipients): (&MessageState, Recipients),
     ) {
         let topic = message.topic;
-        if self.groups.of_topic(topic).is_empty() {
+        let is_overlooked =
+            self.bug.is(Bug::PubNeedsDefaultGroup) && self.find_group(self.topics.name(topic), None).is_err();
+        if self.groups.of_topic(topic).is_empty() || is_overlooked {
             // Nobody will ever receive the message, so it is not stored.
             self.tally.count_drop(DropCause::NoGroup);
             return self.remove_unique(ctx, topic, message.unique().cloned(), id);
@@ -86,6 +89,14 @@ impl Queues {
             self.dispatch.wake(group);
         }
         self.delete_message(ctx, topic, id);
+    }
+
+    /// With this deliberate bug, deletes the message that follows `id` in its topic.
+    pub(super) fn take_next_message(&mut self, bug: Bug, ctx: &Ctx, topic: TopicNumber, id: u64) {
+        if self.bug.is(bug) {
+            let next = self.backlogs.of(topic).main().range(id + 1..).next().copied();
+            next.into_iter().for_each(|next| self.delete_in_all_groups(ctx, topic, next));
+        }
     }
 
     pub(super) fn delete_message(&mut self, ctx: &Ctx, topic: TopicNumber, id: u64) {

@@ -23,6 +23,7 @@
 //! | `groups.rs`, `deletions.rs` | GROUPADD; GROUPDEL, PURGE and QDEL |
 //! | `settings.rs`, `inspect.rs` | QSET; QINFO, QLIST, QLEASES and PEEK |
 //! | `ages.rs`, `statistics.rs` | how long messages have waited; QSTATS and metrics |
+//! | `inventory.rs` | a list of all contents, for the simulator |
 //! | `disconnect.rs` | the end of connections |
 //! | `transaction.rs`, `plan.rs` | the checks before EXEC |
 //! | `snapshots.rs`, `backup_restore.rs` | the loading of rows; their changes for a new cluster |
@@ -46,6 +47,7 @@ mod disconnect;
 mod duplicates;
 mod groups;
 mod inspect;
+mod inventory;
 mod job_replies;
 pub(crate) mod jobs;
 mod messages;

@@ -110,7 +110,9 @@ impl Queues {
         // connection restart.
         let answered =
             delivery.lease().map_or((conn, DeliverySeq::default()), |lease| (lease.conn, lease.seq));
-        if !self.bug.is(Bug::LostAck) {
+        if self.bug.is(Bug::AckCrossesGroups) {
+            self.delete_in_all_groups(ctx, self.groups.get(group).topic, receipt.id);
+        } else if !self.bug.is(Bug::LostAck) {
             self.settle(ctx, key);
         }
         Some(answered)
@@ -319,7 +321,8 @@ impl Queues {
             MessageState::Delayed(ctx.time.saturating_add(delay))
         };
         if let Some(reason) = reason {
-            self.reasons.insert(key, &reason, self.max_reasons_bytes);
+            let max_bytes = if self.bug.is(Bug::ReasonCutEarly) { 0 } else { self.max_reasons_bytes };
+            self.reasons.insert(key, &reason, max_bytes);
             if self.reasons.get(key).is_some_and(|stored| stored.text.len() < reason.text.len()) {
                 self.tally.count_drop(DropCause::ReasonLimit);
             }

@@ -1,6 +1,7 @@
 //! Loads the rows of a snapshot and the messages of its files, and checks their references.
 
 use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::wire::{Malformed, Wire};
 
@@ -10,6 +11,7 @@ use super::rows::{
     Delivery, DeliveryKey, Group, GroupNumber, Message, Subqueue, SubscriptionKey, Topic, TopicNumber, Waiter,
 };
 use crate::compact_bytes::compact_bytes;
+use crate::state::inventory::Listed;
 use crate::state::ordered_table::take_row;
 use crate::state::table_id::TableId;
 use crate::state::tables::{Part, Tables};
@@ -52,6 +54,10 @@ impl References {
 }
 
 impl Part for Queues {
+    fn list_items(&self, items: &mut Vec<Listed>) {
+        self.list_topics(items);
+    }
+
     fn load_row(&mut self, table: TableId, input: &mut Bytes) -> Result<(), Malformed> {
         match table {
             TableId::Topics => {

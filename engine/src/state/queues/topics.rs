@@ -14,6 +14,7 @@ use quorate_protocol::reply::{Code, Reply};
 
 use super::Queues;
 use super::rows::{Group, GroupNumber, Settings, Topic, TopicNumber};
+use crate::deliberate_bugs::Bug;
 use crate::state::activity::DropCause;
 use crate::state::outcome::Ctx;
 
@@ -135,7 +136,8 @@ impl Queues {
         let is_unused = self.consumers(group) == 0
             && self.throttles.get(group).is_none()
             && self.groups.get(group).name == DEFAULT_GROUP
-            && self.topics.get(topic).settings == Settings::default();
+            && (self.topics.get(topic).settings == Settings::default()
+                || self.bug.is(Bug::IdleTopicLosesSettings));
         is_unused.then_some(group)
     }
 

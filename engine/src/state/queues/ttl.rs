@@ -78,6 +78,7 @@ impl Queues {
             self.count_expired(ctx, topic, id);
         }
         self.delete_in_all_groups(ctx, topic, id);
+        self.take_next_message(Bug::TtlTakesNextMessage, ctx, topic, id);
         dying.len()
     }
 

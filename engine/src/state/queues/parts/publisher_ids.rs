@@ -58,6 +58,10 @@ impl PublisherIds {
         entries.take_while(move |(other, _)| *other == message).map(|(_, key)| key)
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&(TopicNumber, Bytes), &PublisherId)> {
+        self.rows.iter()
+    }
+
     pub(crate) fn first_deadline(&self) -> Option<&(u64, (TopicNumber, Bytes))> {
         self.deadlines.first()
     }

@@ -1,0 +1,69 @@
+//! Lists the contents of all topics for an `Inventory`, without those that are marked as deleted.
+
+use alloc::rc::Rc;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use quorate_protocol::wire::Wire;
+
+use super::Queues;
+use super::rows::{Delivery, DeliveryKey, GroupNumber, Settings};
+use crate::state::inventory::{GroupName, Item, Lifetime, Listed, ListedMessage, content_hash};
+
+impl Queues {
+    pub(super) fn list_topics(&self, items: &mut Vec<Listed>) {
+        for (name, topic) in self.topics.starting_at(Bytes::new()) {
+            if topic.settings != Settings::default() {
+                items.push(
+                    Item::Settings { topic: name.clone(), encoded: topic.settings.to_wire() }.lasting(),
+                );
+            }
+            self.groups.of_topic(topic.number).iter().for_each(|group| self.list_group(name, *group, items));
+        }
+        for ((topic, id), row) in self.publisher_ids.iter() {
+            if row.message > self.topics.get(*topic).forgotten {
+                let topic = self.topics.name(*topic).clone();
+                items
+                    .push(Item::PublisherId { topic, id: id.clone(), message: row.message }.until(row.until));
+            }
+        }
+    }
+
+    fn list_group(&self, topic: &Bytes, group: GroupNumber, items: &mut Vec<Listed>) {
+        let row = self.groups.get(group);
+        let place = Rc::new(GroupName { topic: topic.clone(), group: row.name.clone() });
+        items.push(Item::Group(place.clone()).lasting());
+        if let Some(throttle) = self.throttles.get(group) {
+            items.push(Item::Throttle { place: place.clone(), encoded: throttle.rules.to_wire() }.lasting());
+        }
+        for (id, delivery) in self.deliveries.rows_from(group, 0) {
+            items.extend(self.listed_message(&place, (group, id), Some(delivery)));
+            if let Some(reason) = self.reasons.get((group, id)) {
+                items.push(Item::Reason { id, place: place.clone(), text: reason.text.clone() }.lasting());
+            }
+        }
+        let new = self.backlogs.of(row.topic).main().range(self.groups.cursor(group) + 1..);
+        items.extend(new.filter_map(|id| self.listed_message(&place, (group, *id), None)));
+    }
+
+    fn listed_message(
+        &self,
+        place: &Rc<GroupName>,
+        (_, id): DeliveryKey,
+        delivery: Option<&Delivery>,
+    ) -> Option<Listed> {
+        let (message, lease) = (self.messages.get(id)?, delivery.and_then(Delivery::lease));
+        let listed = ListedMessage {
+            id,
+            place: place.clone(),
+            content: content_hash(&message.body, message.details().map(|details| &details.headers)),
+            first_id: message.first_id(),
+            origin: message
+                .origin()
+                .map(|of| Rc::new(GroupName { topic: of.topic.clone(), group: of.group.clone() })),
+            unique: message.unique().cloned(),
+        };
+        let (holder, leased_until) = lease.map(|lease| (lease.conn, lease.until)).unzip();
+        Some((Item::Message(listed), Lifetime { deadline: self.ttls.end(id), holder, leased_until }))
+    }
+}

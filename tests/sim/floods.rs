@@ -1,0 +1,126 @@
+//! Takes a shard to the limits at which it drops scripts, reasons, replies and client sessions.
+//!
+//! A simulated cluster would need minutes for so much data. So these commands go straight to a
+//! `LogReplay`, under the check of deletions.
+
+use std::collections::BTreeSet;
+
+use quorate_engine::command_batch::{Batch, Logged};
+use quorate_engine::journal::Meta;
+use quorate_engine::state::outcome::Requester;
+use quorate_protocol::feature_level::FeatureLevel;
+use quorate_protocol::id::{ClientId, ClientSeq, ConnId, Index, NodeId, SessionId, ShardId};
+use quorate_protocol::limits::{
+    CLIENT_LEASE, CLIENTS_MAX, REASON_BYTES_MAX, REASONS_BYTES_MAX, SCRIPT_BYTES_MAX, SCRIPTS_BYTES_MAX,
+    SHARDS_MAX, STORED_REPLIES_MAX, VALUE_MAX,
+};
+use quorate_protocol::op::{Op, SaveScript};
+use quorate_protocol::peer::{OpenSession, Principal, Work};
+use quorate_protocol::reply::Reply;
+use quorate_protocol::wire::Wire;
+
+use crate::check::deletions::{Deletions, Path};
+use crate::check::violation::CheckResult;
+use crate::log_replay::LogReplay;
+use crate::parts::programs::number;
+use crate::run_plan::Plan;
+use crate::workload::redrives::command;
+
+struct Shard<'a> {
+    replay: LogReplay,
+    /// `None` while thousands of sessions open, because the check would list them all each time.
+    check: Option<Deletions>,
+    taken: &'a mut BTreeSet<Path>,
+    conn: ConnId,
+    index: Index,
+    time_ms: u64,
+}
+
+/// Adds the paths that the floods have taken to `taken`.
+pub(crate) fn run(plan: &Plan, taken: &mut BTreeSet<Path>) -> CheckResult {
+    let meta @ Meta { node, identity, boot, .. } = Meta { shards: SHARDS_MAX, ..plan.meta(NodeId(1), 0) };
+    let (replay, check) =
+        (LogReplay::new(ShardId(1), &meta, plan.active_bug), Some(Deletions::new(SHARDS_MAX)));
+    let mut shard = Shard { replay, check, taken, conn: ConnId::default(), index: 0, time_ms: 0 };
+    let open =
+        OpenSession { node, identity, boot, level: FeatureLevel::NEWEST, client_address: String::new() };
+    shard.conn = ConnId::new(node, SessionId(shard.apply(Work::OpenSession(open), None)?), boot, 1);
+    shard.ask("SET kept v;PUB kept m;LOCK kept OWNER kept TTL 3600000")?;
+    shard.flood_scripts()?;
+    shard.flood_reasons()?;
+    shard.flood_replies()?;
+    shard.ask("FLUSHALL")?;
+    shard.ask("SET kept v")?;
+    shard.apply(Work::Op(Op::DeleteScripts), None)?;
+    shard.flood_sessions()
+}
+
+impl Shard<'_> {
+    /// Applies an entry with one command, and returns the reply if it is a number.
+    fn apply(&mut self, work: Work, client: Option<ClientSeq>) -> Result<u64, String> {
+        self.index += 1;
+        let requester = Requester { conn: self.conn, request: self.index, client };
+        let mut entry = Batch::begin(FeatureLevel::NEWEST, self.time_ms, 0);
+        Logged { requester, principal: Principal::Anonymous, work }.put(&mut entry);
+        Batch::finish(&mut entry, 1);
+        let (mut result, mut reply) = (Ok(()), Reply::Nil);
+        self.replay.apply(self.index, &entry.into(), |mut step| {
+            if let Some(check) = self.check.as_mut().filter(|_| result.is_ok()) {
+                result = check.check(&step, self.taken);
+            }
+            reply = step.replies.remove(&step.ctx.at).unwrap_or(Reply::Nil);
+        });
+        assert_eq!(reply.failure(), None, "the commands of a flood are valid");
+        result.map(|()| number(&reply))
+    }
+
+    fn ask(&mut self, line: &str) -> Result<u64, String> {
+        self.apply(Work::Op(command(line)), None)
+    }
+
+    fn flood_scripts(&mut self) -> CheckResult {
+        (0..SCRIPTS_BYTES_MAX / SCRIPT_BYTES_MAX + 2).try_for_each(|n| {
+            let script =
+                SaveScript { sha: format!("{n:040}").into(), text: vec![b' '; SCRIPT_BYTES_MAX].into() };
+            self.apply(Work::Op(Op::SaveScript(script)), None).map(drop)
+        })
+    }
+
+    fn flood_reasons(&mut self) -> CheckResult {
+        let reason = "r".repeat(REASON_BYTES_MAX);
+        for _ in 0..REASONS_BYTES_MAX / usize::from(SHARDS_MAX) / REASON_BYTES_MAX + 2 {
+            let id = self.ask("PUB failing m")?;
+            self.ask("FETCH failing")?;
+            self.ask(&format!("NACK failing {id} DELAY 3600000 REASON {reason}"))?;
+        }
+        Ok(())
+    }
+
+    fn flood_replies(&mut self) -> CheckResult {
+        self.ask(&format!("SETRANGE large {} x", VALUE_MAX - 1))?;
+        let mut clients = Vec::new();
+        for _ in 0..=STORED_REPLIES_MAX / VALUE_MAX {
+            let client = ClientId(self.apply(Work::OpenClient, None)?);
+            for (seq, lowest, line) in
+                [(1, 1, "DEL absent"), (2, 1, "GETEX large PERSIST"), (3, 2, "DEL absent")]
+            {
+                self.apply(Work::Op(command(line)), Some(ClientSeq { client, seq, lowest }))?;
+            }
+            clients.push(client);
+        }
+        self.apply(Work::CloseClient(clients[0]), None).map(drop)
+    }
+
+    /// The sessions of `flood_replies` are the oldest. Some make room, and others time out.
+    fn flood_sessions(&mut self) -> CheckResult {
+        self.time_ms += CLIENT_LEASE / 2;
+        let check = self.check.take();
+        for _ in STORED_REPLIES_MAX / VALUE_MAX..CLIENTS_MAX {
+            self.apply(Work::OpenClient, None)?;
+        }
+        self.check = check;
+        self.apply(Work::OpenClient, None)?;
+        self.time_ms += CLIENT_LEASE / 2 + 1;
+        self.apply(Work::OpenClient, None).map(drop)
+    }
+}

@@ -1,0 +1,95 @@
+//! Stores and deletes data in many ways, under similar names in several databases, topics and
+//! groups.
+//!
+//! It examines no reply. `check/deletions` finds out whether a command has taken too much.
+
+use crate::parts::programs::{Host, Stop, elements, field, number};
+
+/// In all lines, `$` stands for one of a few names, `#` for a number, and `%` for a group.
+const KEYS: &[&str] = &[
+    "SET $ #",
+    "SET $ #",
+    "SET $ # NX",
+    "SET $ # PX #0",
+    "MSET $ # $ #",
+    "MSETNX $ # $ #",
+    "HSET $ f# # f# #",
+    "HSET $ f1 # f2 #",
+    "HDEL $ f#",
+    "DEL $",
+    "GETDEL $",
+    "DELEX $ IFEQ #",
+    "PEXPIRE $ 0",
+    "PEXPIRE $ #0",
+    "RENAME $ $",
+    "RENAMENX $ $",
+    "COPY {d}a {d}ab",
+    "COPY {d}ab {d}a REPLACE",
+    "FLUSHDB",
+];
+const LOCKS: &[&str] = &[
+    "LOCK $ SHARED",
+    "LOCK $ SHARED OWNER d# TTL #00",
+    "LOCK $ SHARED OWNER d# TTL 3000",
+    "UNLOCK $",
+    "UNLOCK $ OWNER d#",
+    "LOCKFORCE $",
+];
+const PUBLICATIONS: &[&str] = &[
+    "PUB $ m# HEADER h #",
+    "PUB $ m# TTL #0",
+    "PUB $ m# ID i#",
+    "PUB $ m# UNIQUE u# TTL #00",
+    "PUB $ m# KEY k DELAY #0",
+];
+const TOPICS: &[&str] = &[
+    "GROUPADD $ %",
+    "GROUPADD $ % FROM START",
+    "GROUPDEL $ %",
+    "PURGE $",
+    "QDEL $",
+    "QDEL $.dlq",
+    "REDRIVE $.dlq",
+    "QSET $ DEDUP 1000",
+    "QSET $ MAXDELIVER #",
+    "QSET $ MAXLEASED #0",
+    "/2 MOVE $ 4",
+];
+/// Here, `@` stands for the ID of a fetched message, and `*` for a long text.
+const ANSWERS: &[&str] =
+    &["ACK $ @ GROUP %", "NACK $ @ GROUP % REASON #*", "NACK $ @ GROUP % DEAD", "QREMOVE $ @", "QRETRY $ @"];
+const NAMES: &[&str] = &["{d}a", "{d}ab"];
+const GROUPS: &[&str] = &["default", "defaults"];
+const COMMANDS: usize = 40;
+
+pub(crate) async fn run(host: Host) -> Result<(), Stop> {
+    let (mut client, mut successes) = (host.connect()?, 0);
+    for _ in 0..COMMANDS {
+        let line = match host.random_below(10) {
+            0..=2 => format!("/{} {}", host.pick(&[2, 4]), host.pick(KEYS)),
+            3 | 4 => host.pick(LOCKS).to_owned(),
+            5 | 6 => host.pick(PUBLICATIONS).to_owned(),
+            7 => host.pick(TOPICS).to_owned(),
+            _ => {
+                let (topic, group) = (host.pick(NAMES), host.pick(GROUPS));
+                let fetched = client.ask(&format!("FETCH {topic} GROUP {group} FULL LEASE 200")).await;
+                let Some(job) = fetched.iter().flat_map(elements).next() else { continue };
+                let id = number(field(job, "id")).to_string();
+                host.pick(ANSWERS).replace('$', topic).replace('%', group).replace('@', &id)
+            }
+        };
+        successes += usize::from(client.ask(&fill(&host, &line)).await.is_ok());
+    }
+    if successes > 0 { Ok(()) } else { Err(Stop::Fault) }
+}
+
+fn fill(host: &Host, line: &str) -> String {
+    let parts = line.chars().map(|letter| match letter {
+        '$' => host.pick(NAMES).to_owned(),
+        '%' => host.pick(GROUPS).to_owned(),
+        '#' => (1 + host.random_below(3)).to_string(),
+        '*' => "long".repeat(50),
+        _ => letter.to_string(),
+    });
+    parts.collect()
+}
