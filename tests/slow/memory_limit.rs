@@ -101,11 +101,20 @@ fn a_small_node_keeps_a_connection_that_overwrites_a_large_value() {
     cluster.flags = vec!["--max-memory", "128m"];
     cluster.spawn_all();
     let (mut client, value) = (cluster.resp_client(1), "v".repeat(8_000_000));
+    let mut is_stored = || {
+        let reply = client.ask(["SET", "large", &value]).text();
+        assert!(reply == "OK" || reply.starts_with("-OOM"), "{reply}");
+        reply == "OK"
+    };
+    let mut stored_at_once = 0;
     for _ in 0..30 {
-        client.send(["SET", "large", &value]);
-        let reply = client.read();
-        // A snapshot that keeps an old value can fill the node for a moment.
-        assert!(reply.text() == "OK" || reply.text().starts_with("-OOM"), "{}", reply.text());
+        if is_stored() {
+            stored_at_once += 1;
+        } else {
+            // A snapshot that keeps an old value can fill the node for a moment.
+            poll("a refused write succeeds", || is_stored().then_some(()));
+        }
     }
+    assert!(stored_at_once >= 20, "only {stored_at_once} of 30 writes succeed at the first attempt");
     assert_eq!(cluster.client(1).ask("STRLEN large"), "8000000");
 }
