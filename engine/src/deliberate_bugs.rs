@@ -328,6 +328,27 @@ bugs! {
     /// Salvage skips the commands of the last entry.
     SalvageSkipsEntry,
 
+    /// A refused strict transaction keeps its earlier changes of keys.
+    StrictNotUndone,
+    /// A strict transaction is refused if a condition such as NX does not hold.
+    StrictRefusesConditions,
+    /// QREMOVE FORGET frees no publisher ID.
+    ForgetIgnored,
+    /// QREMOVE frees publisher IDs without FORGET.
+    RemoveAlwaysForgets,
+    /// PUB FULL says that a duplicate was stored.
+    DuplicateHidden,
+    /// Despite ONEXPIRY DEAD, a job that is returned after its TTL is dropped.
+    ReturnedExpiredJobDropped,
+    /// Keys are evicted for a full node however much memory it lacks.
+    FutileEviction,
+    /// No key is evicted for a full node, although that would end its shortage.
+    EvictionWithheld,
+    /// A node that has not learned the cluster's level takes FLUSHALL for a flush of database 0.
+    LevelAssumed,
+    /// A leader evicts by its own settings, although another member protects the database.
+    OwnEvictionSettingsUsed,
+
     /// A snapshot does not load if a stored reply has outlasted its client session.
     OrphanedReplyRefused,
     /// The hash of a long value lacks the zeros with which SETRANGE fills a gap.

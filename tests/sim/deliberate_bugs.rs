@@ -54,6 +54,7 @@ impl Plan {
             | Bug::LostLockUnreported
             | Bug::PassingCommandWaits => self.focus_on_locks(),
             Bug::RetryAppliedTwice => {
+                self.only_profile = Some(Profile::Keys);
                 self.disconnects = true;
                 self.crashes = true;
                 self.fault_interval_us = self.fault_interval_us.min(400_000);
@@ -122,6 +123,7 @@ impl Plan {
             Bug::UserChangeUnconfirmed
             | Bug::UsersOutliveSession
             | Bug::OldUsersServed
+            | Bug::UserDeleteTakesAll
             | Bug::ForeignSessionResumed
             | Bug::ClosedSessionStays => (self.users, self.clients) = (true, 1),
             Bug::ExpiryWakesNoReader => (self.observers, self.only_profile) = (true, Some(Profile::Expiring)),
@@ -130,6 +132,11 @@ impl Plan {
                 (self.programs, self.clients, self.crashes) = (true, 1, true);
             }
             Bug::RemovedJobCommits
+            | Bug::StrictNotUndone
+            | Bug::StrictRefusesConditions
+            | Bug::ForgetIgnored
+            | Bug::DuplicateHidden
+            | Bug::ReturnedExpiredJobDropped
             | Bug::RetriedJobLost
             | Bug::RetriedJobDoubled
             | Bug::MaxLeasedExceeded
@@ -155,6 +162,10 @@ impl Plan {
                 (self.zones, self.clients) = (true, 1);
                 (self.nodes, self.shards) = if bug == Bug::ZonesIgnored { (5, 4) } else { (3, 1) };
             }
+            Bug::FutileEviction
+            | Bug::EvictionWithheld
+            | Bug::LevelAssumed
+            | Bug::OwnEvictionSettingsUsed => (self.scenarios, self.clients) = (true, 0),
             Bug::StopReliesOnHeartbeats => self.clients = 1,
             Bug::NewDirectoryVotes => {
                 self.focus_on_missing_volumes();
@@ -207,7 +218,6 @@ impl Plan {
         self.disable_faults();
         (self.deletions, self.shards, self.clients) = (true, 1, 0);
         (self.store_max, self.store_evicts) = ((bug == Bug::EvictionCrossesDatabases).then_some(400), true);
-        self.users = bug == Bug::UserDeleteTakesAll;
         self.floods = matches!(
             bug,
             Bug::FlushesConfused

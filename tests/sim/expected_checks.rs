@@ -59,9 +59,10 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::MemberSessionEndsEarly | Bug::DoubleGrant | Bug::SlotOverbooked => Property("lock exclusion"),
         Bug::LevelIgnored | Bug::PayloadsUnchecked => Property("equal digests"),
         Bug::LevelRisesEarly => Property("feature levels"),
-        Bug::UserChangeUnconfirmed | Bug::UsersOutliveSession | Bug::OldUsersServed => {
-            Property("changes of users hold on all nodes")
-        }
+        Bug::UserChangeUnconfirmed
+        | Bug::UsersOutliveSession
+        | Bug::OldUsersServed
+        | Bug::UserDeleteTakesAll => Property("changes of users hold on all nodes"),
         Bug::ForeignSessionResumed => Property("client sessions belong to their users"),
         Bug::ClosedSessionStays => Property("a closed client session has ended"),
         Bug::TokenReused => Property("rising tokens"),
@@ -125,7 +126,7 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         | Bug::ScriptEvictedEarly
         | Bug::UnconfirmedRepliesDeleted
         | Bug::LongRepliesDropped
-        | Bug::UserDeleteTakesAll
+        | Bug::RemoveAlwaysForgets
         | Bug::UnlockTakesNextHolder
         | Bug::ForceTakesNextLock
         | Bug::LeaseEndTakesNextHolder
@@ -143,6 +144,16 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         | Bug::IdleTopicLosesSettings => Property("deletions take nothing else"),
         Bug::RestoreDropsLeasedMessages => Property("a restore keeps all data"),
         Bug::SalvageSkipsEntry => Property("salvage keeps all entries"),
+        Bug::StrictNotUndone | Bug::StrictRefusesConditions => {
+            Property("a strict transaction is whole or has no effect")
+        }
+        Bug::ForgetIgnored | Bug::DuplicateHidden => {
+            Property("a duplicate is shown, and FORGET frees its ID")
+        }
+        Bug::ReturnedExpiredJobDropped => Property("an expired job becomes a dead letter"),
+        Bug::FutileEviction | Bug::EvictionWithheld => Property("keys are evicted only to end a shortage"),
+        Bug::OwnEvictionSettingsUsed => Property("a database that any member protects is kept"),
+        Bug::LevelAssumed => Property("FLUSHALL leaves no key"),
 
         Bug::RefusalEndsAtRouter => Test("tests/connections/text_order.rs", "deliberate_bugs_are_found"),
         Bug::OrphanedReplyRefused | Bug::GapNotHashed => {

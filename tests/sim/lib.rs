@@ -17,6 +17,7 @@ pub mod log_replay;
 pub mod parts;
 mod programs;
 pub mod run_plan;
+mod scenarios;
 pub mod trace;
 pub mod workload;
 pub mod world;
@@ -93,13 +94,16 @@ pub fn run(seed: u64, settings: &Settings) -> Report {
         let auditor = world.clients.len() - 1;
         let reliable = world.plan.fault_interval_us == 0;
         world.checks.conclude(world.time, world.plan.shards, auditor, reliable);
-        if world.conclude_programs(auditor) {
+        if world.conclude_programs() {
             if world.plan.zones {
                 world.check_zones();
             } else {
                 world.check_permitted_stop();
             }
         }
+    }
+    if world.plan.scenarios {
+        scenarios::run(&mut world);
     }
     if world.plan.floods {
         let result = floods::run(&world.plan, &mut world.checks.deletion_paths);

@@ -105,6 +105,10 @@ pub struct Plan {
     pub deletions: bool,
     /// If true, the run ends with `floods.rs`.
     pub floods: bool,
+    /// If true, the run ends with `scenarios/`.
+    pub scenarios: bool,
+    /// The nodes that lack `--store-evict-databases`, and so would evict from all databases.
+    pub evicting_everywhere: Vec<NodeId>,
     /// If true, the run ends with a restart of all nodes on slow disks (`slow_elections.rs`).
     pub slow_elections: bool,
     /// If true, nodes start without their data directories for a while (`missing_volumes.rs`).
@@ -235,6 +239,7 @@ impl Plan {
         self.programs = is_ordinary && Rng::new(self.seed, 80).chance(500);
         let mut rng = Rng::new(self.seed, 82);
         (self.deletions, self.floods) = (is_ordinary && rng.chance(400), is_ordinary && rng.chance(100));
+        self.scenarios = is_ordinary && rng.chance(300);
     }
 
     /// Chooses the faults of volumes, clocks and small clusters.
@@ -353,6 +358,19 @@ impl Plan {
         }
     }
 
+    /// Returns the plan of a second cluster for `scenarios/`, which evicts keys.
+    #[must_use]
+    pub fn for_scenario(&self) -> Self {
+        Self {
+            nodes: self.nodes.clamp(3, 5),
+            shards: self.shards.min(4),
+            store_evicts: true,
+            deletions: true,
+            missing_volumes: false,
+            ..self.for_restored_cluster()
+        }
+    }
+
     /// Changes the plan: machines often lose power, and nodes often take snapshots. If `bit_flips`
     /// is true, bits on the disks of these machines flip too.
     pub fn focus_on_data_loss(&mut self, bit_flips: bool) {
@@ -414,6 +432,11 @@ impl Plan {
         self.cache_memory = 1 << 20;
     }
 
+    /// Removes the limits for keys and for commands in progress. Returns false if there were none.
+    pub fn lift_limits(&mut self) -> bool {
+        (self.store_max.take(), self.small_in_flight.take()) != (None, None)
+    }
+
     /// Limits the number of commands in progress, so that shards often answer `-BUSY`.
     pub fn limit_in_flight(&mut self, in_flight: usize) {
         self.small_in_flight = Some(in_flight);
@@ -438,7 +461,9 @@ impl Plan {
             config.store_memory = max * u64::from(self.shards);
         }
         config.store_evicts = self.store_evicts;
-        config.store_evictable = "0,2,4".parse().expect("a list of databases");
+        if !self.evicting_everywhere.contains(&node) {
+            config.store_evictable = "0,2,4".parse().expect("a list of databases");
+        }
         config.in_flight_max = self.small_in_flight.unwrap_or(config.in_flight_max);
         let has_short_turns = self.bug.is_none() && Rng::new(self.seed, 35).chance(500);
         if has_short_turns || self.bug == Some(Bug::InterruptedMessageRepeated) {

@@ -27,6 +27,7 @@ use super::local_shards::{LocalShards, nodes_of};
 use super::peer_reports::PeerReports;
 use super::shared_settings::MemberSettings;
 use crate::consensus::SNAPSHOT;
+use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::effect::{Effect, Effects, Level, Side};
 use crate::journal::Meta;
 use crate::shard::{Shard, ShardResources, Shortage};
@@ -79,8 +80,13 @@ impl Resources {
         self.memory.free_bytes
     }
 
-    pub(super) fn set_memory(&mut self, memory: NodeMemory) {
+    pub(super) fn set_memory(&mut self, memory: NodeMemory, bug: ActiveBug) {
         self.memory = memory;
+        if bug.is(Bug::FutileEviction) {
+            self.memory.excess_bytes.0 = Some(0);
+        } else if bug.is(Bug::EvictionWithheld) {
+            self.memory.excess_bytes.0 = Some(memory.capacity_bytes);
+        }
     }
 
     pub(super) fn receive(&mut self, now: u64, peer: NodeId, report: ResourceReport) {

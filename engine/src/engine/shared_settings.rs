@@ -14,6 +14,7 @@ use quorate_protocol::id::{NodeId, Replica};
 use quorate_protocol::members::{MemberList, SharedSettings};
 use quorate_protocol::peer::Work;
 
+use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::effect::{Effect, Effects, Level};
 use crate::shard::MemoryLimit;
 
@@ -42,13 +43,20 @@ pub(super) struct MemberSettings {
     by_node: BTreeMap<NodeId, SharedSettings>,
     /// The differences that the log has named.
     logged: Vec<String>,
+    bug: ActiveBug,
 }
 
 impl MemberSettings {
-    pub(super) fn new(me: NodeId, shard_count: u16, own: SharedSettings, list: &MemberList) -> Self {
+    pub(super) fn new(
+        me: NodeId,
+        shard_count: u16,
+        own: SharedSettings,
+        list: &MemberList,
+        bug: ActiveBug,
+    ) -> Self {
         let mut by_node = list.settings.clone();
         by_node.insert(me, own);
-        Self { me, shard_count, by_node, logged: Vec::new() }
+        Self { me, shard_count, by_node, logged: Vec::new(), bug }
     }
 
     fn own(&self) -> SharedSettings {
@@ -57,7 +65,7 @@ impl MemberSettings {
 
     /// Takes the settings of a new member list, and logs each new difference.
     pub(super) fn update(&mut self, list: &MemberList, fx: &mut Effects) {
-        let old = core::mem::replace(self, Self::new(self.me, self.shard_count, self.own(), list));
+        let old = core::mem::replace(self, Self::new(self.me, self.shard_count, self.own(), list, self.bug));
         self.logged = self.differences();
         for difference in self.logged.iter().filter(|difference| !old.logged.contains(difference)) {
             let line =
@@ -78,7 +86,8 @@ impl MemberSettings {
 
     /// Returns the highest limit of any member, and the databases that no member protects.
     pub(super) fn key_limit(&self) -> MemoryLimit {
-        let combined = self.by_node.values().fold(self.own(), |all, one| SharedSettings {
+        let members = self.by_node.values().filter(|_| !self.bug.is(Bug::OwnEvictionSettingsUsed));
+        let combined = members.fold(self.own(), |all, one| SharedSettings {
             store_max_bytes: all.store_max_bytes.max(one.store_max_bytes),
             evictable: all.evictable.intersection(one.evictable),
             ..all

@@ -47,6 +47,7 @@ pub enum Item {
     /// The encoded settings of a topic, unless they are the defaults.
     Settings {
         topic: Bytes,
+        keeps_expired: bool,
         encoded: Bytes,
     },
     /// The encoded pause and limits of a group.

@@ -114,8 +114,15 @@ impl State {
             }
             let name = op.name_in_errors();
             replies[at] = self.keys.apply(&context_of(ctx, at), core::mem::replace(op, Op::Strict));
+            if self.bug.is(Bug::StrictRefusesConditions) && is_strict && replies[at] == Reply::Nil {
+                replies[at] = Reply::error(Code::Err, "the condition does not hold");
+            }
             if let Some(failure) = replies[at].failure().filter(|_| is_strict) {
-                self.keys.undo_changes(ctx.time);
+                if self.bug.is(Bug::StrictNotUndone) {
+                    self.keys.keep_changes();
+                } else {
+                    self.keys.undo_changes(ctx.time);
+                }
                 return Err(abort_text(at, Some(name), failure));
             }
         }

@@ -68,7 +68,7 @@ pub fn check(history: &History, auditor: usize) -> CheckResult {
     }
 }
 
-/// Returns the number of jobs that were complete when FLUSHDB or an eviction last deleted the counter.
+/// Returns how many jobs were complete when FLUSHDB or an eviction last deleted the counter.
 fn deleted_steps(history: &History) -> usize {
     let counts = |record: &&Record| record.op.writes().iter().any(|key| key == STEPS);
     let executions = history.records().iter().filter(counts).flat_map(|record| history.executions(record));

@@ -75,7 +75,7 @@ impl Verdicts {
         }
     }
 
-    /// Returns the properties that are undecided in more than `UNDECIDED_MAX_PERCENT` of their runs.
+    /// Returns the checks that are undecided in more than `UNDECIDED_MAX_PERCENT` of their runs.
     #[must_use]
     pub fn too_often_undecided(&self) -> Vec<&'static str> {
         let is_above =

@@ -12,7 +12,8 @@ use std::task::Poll;
 use quorate_engine::effect::{Input, Request, RequestKind};
 use quorate_protocol::database::Database;
 use quorate_protocol::id::ClientSeq;
-use quorate_protocol::reply::Reply;
+use quorate_protocol::op::Op;
+use quorate_protocol::reply::{Code, Reply};
 use quorate_tests::support::rng::Rng;
 
 use crate::workload::redrives;
@@ -22,6 +23,7 @@ pub const FIRST_PROGRAM_CONN: u64 = 1 << 32;
 
 /// `Host::ask_until_reply` gives up after this time.
 const REPEATED_US: u64 = 10_000_000;
+const REFUSALS_MAX: usize = 8;
 
 /// Why a program ends early.
 pub enum Stop {
@@ -126,7 +128,14 @@ pub(crate) fn command(line: &str) -> RequestKind {
         return RequestKind::Op(redrives::command(line));
     };
     let (mut op, database) = (redrives::command(line), number.parse::<u8>().ok().and_then(Database::new));
-    op.qualify(database.expect("a database")).expect("the command is valid");
+    let commands = if let Op::Multi(multi) = &mut op {
+        &mut multi.commands.0[..]
+    } else {
+        std::slice::from_mut(&mut op)
+    };
+    for command in commands {
+        command.qualify(database.expect("a database")).expect("the command is valid");
+    }
     RequestKind::Op(op)
 }
 
@@ -160,26 +169,48 @@ impl Connection {
         self.last_request
     }
 
-    pub(crate) async fn reply(&self, request: u64) -> Result<Reply, Stop> {
+    async fn reply_or_error(&self, request: u64) -> Result<Reply, Stop> {
         poll_fn(|_| {
             let mut state = self.host.0.borrow_mut();
             match state.replies.remove(&(self.conn, request)) {
                 None if state.open.contains_key(&self.conn) => Poll::Pending,
-                None | Some(Reply::Error(_)) => Poll::Ready(Err(Stop::Fault)),
-                Some(reply) => Poll::Ready(Ok(reply)),
+                reply => Poll::Ready(reply.ok_or(Stop::Fault)),
             }
         })
         .await
     }
 
+    pub(crate) async fn reply(&self, request: u64) -> Result<Reply, Stop> {
+        self.reply_or_error(request).await.and_then(unless_error)
+    }
+
+    /// Sends a request, and repeats it for a while if it is refused without an effect.
+    pub(crate) async fn request_or_error(&mut self, kind: RequestKind) -> Result<Reply, Stop> {
+        for _ in 0..REFUSALS_MAX {
+            let request = self.send(kind.clone(), None);
+            match self.reply_or_error(request).await? {
+                Reply::Error(failure)
+                    if matches!(failure.code, Code::Busy | Code::TryAgain | Code::ClusterDown) =>
+                {
+                    self.host.sleep(20_000).await
+                }
+                reply => return Ok(reply),
+            }
+        }
+        Err(Stop::Fault)
+    }
+
     pub(crate) async fn request(&mut self, kind: RequestKind) -> Result<Reply, Stop> {
-        let request = self.send(kind, None);
-        self.reply(request).await
+        self.request_or_error(kind).await.and_then(unless_error)
     }
 
     pub(crate) async fn ask(&mut self, line: &str) -> Result<Reply, Stop> {
         self.request(command(line)).await
     }
+}
+
+fn unless_error(reply: Reply) -> Result<Reply, Stop> {
+    if reply.failure().is_some() { Err(Stop::Fault) } else { Ok(reply) }
 }
 
 impl Drop for Connection {

@@ -6,6 +6,7 @@
 use crate::parts::programs::{Host, Stop, elements, field, number};
 
 /// In all lines, `$` stands for one of a few names, `#` for a number, and `%` for a group.
+/// Commands that are joined by `|` follow each other.
 const KEYS: &[&str] = &[
     "SET $ #",
     "SET $ #",
@@ -26,6 +27,7 @@ const KEYS: &[&str] = &[
     "COPY {d}a {d}ab",
     "COPY {d}ab {d}a REPLACE",
     "FLUSHDB",
+    "DEL $;RENAME $ $;INCR $;STRICT",
 ];
 const LOCKS: &[&str] = &[
     "LOCK $ SHARED",
@@ -54,10 +56,20 @@ const TOPICS: &[&str] = &[
     "QSET $ MAXDELIVER #",
     "QSET $ MAXLEASED #0",
     "/2 MOVE $ 4",
+    "QSET $ ONEXPIRY DEAD",
+    "QSET $ ONEXPIRY DROP",
+    "PUB idle m|QSET idle LEASE #000|PURGE idle",
 ];
 /// Here, `@` stands for the ID of a fetched message, and `*` for a long text.
-const ANSWERS: &[&str] =
-    &["ACK $ @ GROUP %", "NACK $ @ GROUP % REASON #*", "NACK $ @ GROUP % DEAD", "QREMOVE $ @", "QRETRY $ @"];
+const ANSWERS: &[&str] = &[
+    "ACK $ @ GROUP %",
+    "NACK $ @ GROUP % REASON #*",
+    "NACK $ @ GROUP % DEAD",
+    "QREMOVE $ @",
+    "QREMOVE $ @ FORGET",
+    "ACK $ @ GROUP %;RENAME {d}absent $;STRICT",
+    "QRETRY $ @",
+];
 const NAMES: &[&str] = &["{d}a", "{d}ab"];
 const GROUPS: &[&str] = &["default", "defaults"];
 const COMMANDS: usize = 40;
@@ -78,7 +90,9 @@ pub(crate) async fn run(host: Host) -> Result<(), Stop> {
                 host.pick(ANSWERS).replace('$', topic).replace('%', group).replace('@', &id)
             }
         };
-        successes += usize::from(client.ask(&fill(&host, &line)).await.is_ok());
+        for command in fill(&host, &line).split('|') {
+            successes += usize::from(client.ask(command).await.is_ok());
+        }
     }
     if successes > 0 { Ok(()) } else { Err(Stop::Fault) }
 }

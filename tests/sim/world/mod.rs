@@ -99,7 +99,8 @@ pub struct World {
     programs: BTreeMap<&'static str, Program>,
     /// How often each program has ended in either way.
     pub attempts: BTreeMap<&'static str, Attempts>,
-    host: Host,
+    /// The connections of the programs, and their replies.
+    pub host: Host,
     events: EventQueue,
 }
 
@@ -219,7 +220,7 @@ impl World {
         self.checks.fail(property, self.time, text);
     }
 
-    /// Records the result of a check that runs once in a run. Returns false if any check has failed.
+    /// Records the result of a check that runs once in a run. Returns false after a violation.
     pub fn record_verdict(&mut self, property: &'static str, verdict: Verdict) -> bool {
         self.checks.record_verdict(property, self.time, verdict);
         self.checks.violation.is_none()

@@ -7,7 +7,6 @@ use std::task::{Context, Poll, Waker};
 
 use quorate_engine::effect::{Input, Request, RequestKind};
 use quorate_protocol::feature_level::FeatureLevel;
-use quorate_protocol::op::Op;
 use quorate_protocol::reply::Reply;
 
 use super::World;
@@ -15,12 +14,18 @@ use crate::check::deletions;
 use crate::check::verdicts::Verdict;
 use crate::parts::event::Event;
 use crate::parts::programs::{Host, NodeLife, Program, Stop};
-use crate::programs::{cancelled_wait, crashing_worker, deleter, durable_hash, steered_jobs, throttles};
+use crate::programs::{
+    cancelled_wait, crashing_worker, deleter, durable_hash, expired_job, resubmitted_job, steered_jobs,
+    strict_job, throttles,
+};
 
 /// Starts a program for a cluster with this number of shards.
 type Start = fn(Host, u16) -> Program;
 
-const PROPERTIES: [(&str, Start); 6] = [
+const PROPERTIES: [(&str, Start); 9] = [
+    ("a strict transaction is whole or has no effect", |host, _| Box::pin(strict_job::run(host))),
+    ("a duplicate is shown, and FORGET frees its ID", |host, _| Box::pin(resubmitted_job::run(host))),
+    ("an expired job becomes a dead letter", |host, _| Box::pin(expired_job::run(host))),
     ("a hash in a durable database stays whole", |host, _| Box::pin(durable_hash::run(host))),
     ("a removed job never commits", |host, _| Box::pin(steered_jobs::remove(host))),
     ("a retried job is neither lost nor doubled", |host, _| Box::pin(steered_jobs::retry(host))),
@@ -32,7 +37,9 @@ const PROPERTIES: [(&str, Start); 6] = [
 const DELETIONS: [(&str, Start); 1] = [(deletions::PROPERTY, |host, _| Box::pin(deleter::run(host)))];
 /// After the last fault, the programs have this time to end.
 const END_TIMEOUT_US: u64 = 60_000_000;
-const LAST_ATTEMPTS: usize = 5;
+const LAST_ATTEMPTS: usize = 10;
+/// A cluster that restarts serves clients again within this time.
+const RESTART_US: u64 = 5_000_000;
 
 impl World {
     pub fn schedule_programs(&mut self) {
@@ -63,8 +70,9 @@ impl World {
     /// Lets each program continue, and schedules the next step.
     pub fn programs_step(&mut self) {
         self.update_host();
+        let may_start = !self.load_stopped && !self.host.0.borrow().nodes.is_empty();
         for (property, start) in self.planned_programs() {
-            if !self.load_stopped && self.host.random_below(10) == 0 {
+            if may_start && self.host.random_below(10) == 0 {
                 self.programs.entry(property).or_insert_with(|| start(self.host.clone(), self.plan.shards));
             }
             let Some(mut program) = self.programs.remove(property) else { continue };
@@ -101,16 +109,16 @@ impl World {
         self.host.0.borrow_mut().replies.insert((conn, request), reply);
     }
 
-    /// Repeats the programs that were never complete, and records the verdicts of all. This deletes
-    /// the keys, so it follows the checks of the history. Returns false if a check fails.
-    pub fn conclude_programs(&mut self, auditor: usize) -> bool {
+    /// Repeats the programs that were never complete, and records the verdicts of all. Returns
+    /// false if a check fails.
+    pub fn conclude_programs(&mut self) -> bool {
         self.planned_programs().all(|(property, start)| {
-            let verdict = self.repeat_until_complete(property, start, auditor);
+            let verdict = self.repeat_until_complete(property, start);
             self.record_verdict(property, verdict)
         })
     }
 
-    fn repeat_until_complete(&mut self, property: &'static str, start: Start, auditor: usize) -> Verdict {
+    fn repeat_until_complete(&mut self, property: &'static str, start: Start) -> Verdict {
         let mut remaining = LAST_ATTEMPTS;
         while self.attempts.get(property).is_none_or(|attempts| attempts.complete == 0) {
             self.update_host();
@@ -118,8 +126,7 @@ impl World {
                 // The upgrade is not finished.
                 return Verdict::NotApplicable;
             }
-            // The keys of other clients may fill the memory.
-            if remaining == 0 || self.request_until_reply(auditor, Op::FlushAll).is_none() {
+            if remaining == 0 || !self.lift_limits() {
                 return Verdict::Undecided;
             }
             remaining -= 1;
@@ -128,6 +135,19 @@ impl World {
             self.programs_end();
         }
         Verdict::Passed
+    }
+
+    /// Restarts the nodes without the low limits under which some programs can never be complete.
+    /// Returns false if a check fails.
+    fn lift_limits(&mut self) -> bool {
+        if !self.plan.lift_limits() {
+            return self.checks.violation.is_none();
+        }
+        for at in 0..self.nodes.len() {
+            self.crash(at, false, false);
+            self.schedule(self.time + 1000, Event::Start { node: at });
+        }
+        self.run_until(self.time + RESTART_US)
     }
 
     /// Called after the last fault. Returns false if a check fails.

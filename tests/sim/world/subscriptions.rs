@@ -6,6 +6,7 @@ use quorate_protocol::op::{Ack, Op, Pub, Receipt};
 
 use super::World;
 use crate::check::verdicts::Verdict;
+use crate::history::Outcome;
 use crate::workload::names::{ORDERED, PREFETCH, name};
 
 const PROPERTY: &str = "subscribers receive messages";
@@ -27,11 +28,15 @@ impl World {
                 self.clients.iter().map(|client| client.knowledge.pushes.len()).collect();
             let mut sent = Vec::new();
             for (at, topic) in &subscriptions {
-                self.acknowledge_pushes(*at, topic, &mut sent);
+                // A shard with a low limit of commands in progress refuses a pipeline.
+                let waits = attempt > 1;
+                for ack in self.acks_of_pushes(*at, topic) {
+                    sent.push(self.send_operation(*at, ack, waits));
+                }
                 // A subscriber gets at most PREFETCH messages, so the others get the rest.
                 for _ in 0..PREFETCH {
                     let body = name("m", self.checks.history.next_id());
-                    sent.push(self.send_operation(*at, Op::Pub(Pub::new(topic.clone(), body).into())));
+                    sent.push(self.send_operation(*at, Op::Pub(Pub::new(topic.clone(), body).into()), waits));
                 }
             }
             let later = self.time + DELIVERY_MAX_US;
@@ -47,7 +52,8 @@ impl World {
             let Some((client, topic)) = subscriptions.iter().find(|of| !is_served(of)) else {
                 return self.record_verdict(PROPERTY, Verdict::Passed);
             };
-            let has_succeeded = |id: &u64| self.checks.history.get(*id).succeeded();
+            let has_succeeded =
+                |id: &Option<u64>| id.is_some_and(|id| self.checks.history.get(id).succeeded());
             if attempt == ATTEMPTS_MAX && sent.iter().all(has_succeeded) {
                 let text = format!("client {client} receives no message from topic {topic:?}");
                 return self.record_verdict(PROPERTY, Verdict::Failed(text));
@@ -82,21 +88,27 @@ impl World {
         subscriptions
     }
 
-    /// Acknowledges all messages that the client has received through this subscription, also those
-    /// that it has answered before. Adds the numbers of the ACKs to `sent`.
-    fn acknowledge_pushes(&mut self, at: usize, topic: &Bytes, sent: &mut Vec<u64>) {
+    /// Returns ACKs for all messages that the client has received through this subscription, also
+    /// those that it has answered before.
+    fn acks_of_pushes(&self, at: usize, topic: &Bytes) -> Vec<Op> {
         let pushes = self.clients[at].knowledge.pushes.iter().filter(|(of, ..)| of == topic);
-        for (topic, id, attempt) in pushes.cloned().collect::<Vec<_>>() {
-            // Each message has an ACK of its own, because the reply only counts the messages.
-            let receipts = vec![Receipt { id, attempt: Some(attempt) }];
-            sent.push(self.send_operation(at, Op::Ack(Ack { topic, group: None, receipts })));
-        }
+        // Each message has an ACK of its own, because the reply only counts the messages.
+        let ack = |(topic, id, attempt)| {
+            Op::Ack(Ack { topic, group: None, receipts: vec![Receipt { id, attempt: Some(attempt) }] })
+        };
+        pushes.cloned().map(ack).collect()
     }
 
-    /// Sends an operation on the client's current connection, and returns its number.
-    fn send_operation(&mut self, at: usize, op: Op) -> u64 {
+    /// Sends an operation if the client is connected, and returns its number. With `waits`, time
+    /// passes until the reply.
+    fn send_operation(&mut self, at: usize, op: Op, waits: bool) -> Option<u64> {
+        self.clients[at].conn?;
         let id = self.checks.history.invoke(at, op, self.clients[at].ordered, self.time);
         self.send_operations(at, &[id]);
-        id
+        let deadline = self.time + DELIVERY_MAX_US;
+        while waits && self.time < deadline && self.checks.history.get(id).outcome == Outcome::Open {
+            self.run_until(self.time + 1000).then_some(())?;
+        }
+        Some(id)
     }
 }

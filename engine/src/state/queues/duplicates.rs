@@ -37,7 +37,7 @@ impl Queues {
             self.extend_ttl(ctx, first, op, clock);
         }
         self.tally.count_drop(DropCause::Duplicate);
-        Some(publish_reply(op, first, true))
+        Some(publish_reply(op, first, !self.bug.is(Bug::DuplicateHidden)))
     }
 
     /// Removes the messages with the UNIQUE text of a PUB that are purged or expired, but still

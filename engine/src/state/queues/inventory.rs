@@ -4,18 +4,21 @@ use alloc::rc::Rc;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use quorate_protocol::op::OnExpiry;
 use quorate_protocol::wire::Wire;
 
 use super::Queues;
-use super::rows::{Delivery, DeliveryKey, GroupNumber, Settings};
+use super::rows::{Delivery, GroupNumber, Settings};
 use crate::state::inventory::{GroupName, Item, Lifetime, Listed, ListedMessage, content_hash};
 
 impl Queues {
     pub(super) fn list_topics(&self, items: &mut Vec<Listed>) {
         for (name, topic) in self.topics.starting_at(Bytes::new()) {
             if topic.settings != Settings::default() {
+                let keeps_expired = *topic.settings.on_expiry == Some(OnExpiry::Dead);
                 items.push(
-                    Item::Settings { topic: name.clone(), encoded: topic.settings.to_wire() }.lasting(),
+                    Item::Settings { topic: name.clone(), keeps_expired, encoded: topic.settings.to_wire() }
+                        .lasting(),
                 );
             }
             self.groups.of_topic(topic.number).iter().for_each(|group| self.list_group(name, *group, items));
@@ -37,21 +40,16 @@ impl Queues {
             items.push(Item::Throttle { place: place.clone(), encoded: throttle.rules.to_wire() }.lasting());
         }
         for (id, delivery) in self.deliveries.rows_from(group, 0) {
-            items.extend(self.listed_message(&place, (group, id), Some(delivery)));
+            items.extend(self.listed_message(&place, id, Some(delivery)));
             if let Some(reason) = self.reasons.get((group, id)) {
                 items.push(Item::Reason { id, place: place.clone(), text: reason.text.clone() }.lasting());
             }
         }
         let new = self.backlogs.of(row.topic).main().range(self.groups.cursor(group) + 1..);
-        items.extend(new.filter_map(|id| self.listed_message(&place, (group, *id), None)));
+        items.extend(new.filter_map(|id| self.listed_message(&place, *id, None)));
     }
 
-    fn listed_message(
-        &self,
-        place: &Rc<GroupName>,
-        (_, id): DeliveryKey,
-        delivery: Option<&Delivery>,
-    ) -> Option<Listed> {
+    fn listed_message(&self, place: &Rc<GroupName>, id: u64, delivery: Option<&Delivery>) -> Option<Listed> {
         let (message, lease) = (self.messages.get(id)?, delivery.and_then(Delivery::lease));
         let listed = ListedMessage {
             id,

@@ -119,9 +119,12 @@ impl Queues {
         op: &JobIds,
         Located { id, .. }: Located,
     ) -> impl Iterator<Item = &(TopicNumber, Bytes)> {
-        let first_id = op
+        let forget = op
             .forget
-            .map(|()| self.backlogs.options(id).and_then(|options| options.first_id()).unwrap_or(id));
+            .filter(|()| !self.bug.is(Bug::ForgetIgnored))
+            .or(self.bug.is(Bug::RemoveAlwaysForgets).then_some(()));
+        let first_id =
+            forget.map(|()| self.backlogs.options(id).and_then(|options| options.first_id()).unwrap_or(id));
         first_id.into_iter().flat_map(|id| self.publisher_ids.of_message(id))
     }
 

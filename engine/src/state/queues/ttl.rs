@@ -92,6 +92,7 @@ impl Queues {
         reason: Option<&Reason>,
     ) {
         match self.on_expiry(key) {
+            _ if self.bug.is(Bug::ReturnedExpiredJobDropped) => {}
             OnExpiry::Drop => self.count_expired(ctx, self.groups.get(group).topic, id),
             OnExpiry::Dead => self.add_expired_dead_letter(ctx, key, failures, reason),
         }

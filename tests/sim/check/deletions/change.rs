@@ -24,7 +24,7 @@ macro_rules! paths {
 
 paths! {
     Overwrite, Delete, Rename, FieldDelete, FlushDb, FlushAll, KeyExpiry, Eviction,
-    Ack, Remove, Purge, QDel, GroupDel, DeadLetter, Redrive, MessageTtl,
+    Ack, Remove, Forget, Purge, QDel, GroupDel, DeadLetter, Redrive, MessageTtl,
     NoGroup, DuplicateId, DuplicateUnique, DedupWindow, NewReason, ReasonLimit, NewSettings, IdleTopic,
     Unlock, ForceUnlock, ModeChange, LockLease, LockDisconnect, NodeSessionEnd,
     SessionClose, SessionTimeout, SessionLimit, ReplyConfirmed, ReplyLimit,

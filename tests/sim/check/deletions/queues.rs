@@ -55,7 +55,11 @@ pub(super) fn explain_message(
         _ => empties_group(op, &message.place),
     });
     let is_returned = |op: &Op| matches!(op, Op::Nack(op) if op.receipt.id == message.id && is_named(&message.place, &op.topic, op.group.as_ref()));
+    let keeps_expired = |inventory: &Inventory| {
+        inventory.items().any(|item| matches!(item, Item::Settings { topic, keeps_expired: true, .. } if message.place.topic == topic))
+    };
     let has_expired = change.is_over(lifetime.deadline)
+        && !(keeps_expired(change.before) && keeps_expired(change.after))
         && lifetime.holder.is_none_or(|conn| {
             change.is_over(lifetime.leased_until)
                 || change.has_ended(conn)
@@ -127,11 +131,15 @@ pub(super) fn explain_reason(change: &Change<'_>, id: u64, place: &GroupName) ->
 pub(super) fn explain_id(
     change: &Change<'_>,
     topic: &Bytes,
-    _message: u64,
+    message: u64,
     lifetime: &Lifetime,
 ) -> Option<Path> {
     let by_command = change.by_command(|op| match op {
         Op::QDel(deleted) if deleted == topic => Some(Path::QDel),
+        Op::RemoveJobs(op) if op.forget.is_some() => {
+            let mut removed = change.gone.iter().filter_map(|(item, _)| message_of(item));
+            removed.any(|job| names_job(op, job) && first_id(job) == message).then_some(Path::Forget)
+        }
         _ => None,
     });
     by_command.or(change.is_over(lifetime.deadline).then_some(Path::DedupWindow))
@@ -143,7 +151,8 @@ pub(super) fn check_publication(
     op: &Pub,
     reply: &Reply,
 ) -> Result<Option<Path>, String> {
-    let Reply::Int(message) = reply else { return Err(format!("PUB returns {reply:?}")) };
+    let id = if let Reply::Map(fields) = reply { &fields[0].1 } else { reply };
+    let Reply::Int(message) = id else { return Err(format!("PUB returns {reply:?}")) };
     let (message, content) = (message.cast_unsigned(), content_hash(&op.body, op.headers.0.as_ref()));
     let groups =
         change.after.items().filter(|item| matches!(item, Item::Group(of) if of.topic == op.topic)).count();

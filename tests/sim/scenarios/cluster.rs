@@ -1,0 +1,114 @@
+//! The cluster of a scenario, which has no clients and no faults but those of the scenario.
+
+use quorate_engine::effect::{Input, NodeMemory, Request};
+use quorate_protocol::reply::Reply;
+use quorate_protocol::wire::Added;
+use quorate_tests::support::rng::Rng;
+
+use crate::check::violation::CheckResult;
+use crate::parts::event::Event;
+use crate::parts::programs::{FIRST_PROGRAM_CONN, command, number};
+use crate::run_plan::Plan;
+use crate::world::World;
+
+/// The memory that `Cluster::small_node` has for data.
+pub(super) const CAPACITY_BYTES: u64 = 1 << 20;
+const STEP_US: u64 = 5000;
+const TIMEOUT_US: u64 = 30_000_000;
+
+pub(super) struct Cluster {
+    pub world: World,
+    pub rng: Rng,
+    /// A node with `CAPACITY_BYTES`, and the bytes that it needs for other data than keys.
+    pub small_node: Option<(usize, u64)>,
+    last_conn: u64,
+}
+
+impl Cluster {
+    /// The nodes start when time first passes. Until then, the plan can change their settings.
+    pub(super) fn new(plan: Plan, rng: Rng) -> Self {
+        let mut world = World::new(plan, 0);
+        world.load_stopped = true;
+        Self { world, rng, small_node: None, last_conn: FIRST_PROGRAM_CONN }
+    }
+
+    pub(super) fn any_node(&mut self) -> usize {
+        self.rng.index(self.world.nodes.len())
+    }
+
+    /// Returns the memory of the keys on a node, or 0 if it is down.
+    pub(super) fn key_bytes(&self, at: usize) -> u64 {
+        self.world.nodes[at].engine.as_ref().map_or(0, |engine| engine.metrics().store_bytes)
+    }
+
+    pub(super) fn run_for(&mut self, time_us: u64) -> CheckResult {
+        for _ in 0..time_us.div_ceil(STEP_US) {
+            if let Some((at, other_bytes)) = self.small_node {
+                let used_bytes = other_bytes + self.key_bytes(at);
+                let memory = NodeMemory {
+                    capacity_bytes: CAPACITY_BYTES,
+                    free_bytes: CAPACITY_BYTES.saturating_sub(used_bytes),
+                    excess_bytes: Added(Some(used_bytes.saturating_sub(CAPACITY_BYTES))),
+                    is_exhausted: false,
+                };
+                self.world.post(at, Input::Memory(memory));
+            }
+            if !self.world.run_until(self.world.time + STEP_US) {
+                return Err("another check has failed".into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Crashes a node, which starts again within `down_max_us`.
+    pub(super) fn restart(&mut self, at: usize, down_max_us: u64) {
+        self.world.crash(at, self.rng.chance(500), false);
+        self.world.schedule(self.world.time + self.rng.below(down_max_us), Event::Start { node: at });
+    }
+
+    /// Sends a command once. Returns `None` if the node is down, or replies with an error.
+    pub(super) fn try_at(&mut self, at: usize, line: &str) -> Result<Option<Reply>, String> {
+        if !self.world.nodes[at].is_up() {
+            return self.run_for(STEP_US).map(|()| None);
+        }
+        self.last_conn += 1;
+        let (conn, deadline) = (self.last_conn, self.world.time + TIMEOUT_US);
+        let requests = vec![Request { id: 1, kind: command(line), client: None, after: None }];
+        self.world.post(at, Input::Connected { conn, ordered: true, user: None });
+        self.world.post(at, Input::Requests { conn, requests });
+        while self.world.time < deadline {
+            self.run_for(STEP_US)?;
+            let Some(reply) = self.world.host.0.borrow_mut().replies.remove(&(conn, 1)) else { continue };
+            self.world.post(at, Input::Disconnected { conn });
+            return Ok(reply.failure().is_none().then_some(reply));
+        }
+        Err(format!("{line} gets no reply"))
+    }
+
+    /// Repeats a command until it succeeds, at one node or else at random ones.
+    pub(super) fn ask_at(&mut self, node: Option<usize>, line: &str) -> Result<Reply, String> {
+        let deadline = self.world.time + TIMEOUT_US;
+        while self.world.time < deadline {
+            let at = node.unwrap_or_else(|| self.any_node());
+            if let Some(reply) = self.try_at(at, line)? {
+                return Ok(reply);
+            }
+        }
+        Err(format!("{line} fails for half a minute"))
+    }
+
+    pub(super) fn ask(&mut self, line: &str) -> Result<Reply, String> {
+        self.ask_at(None, line)
+    }
+
+    /// Writes new keys, whose values have about this size.
+    pub(super) fn fill(&mut self, database: u8, keys: u64, bytes: u64) -> CheckResult {
+        (0..keys).try_for_each(|_| {
+            self.ask(&format!("/{database} SETRANGE k{} {bytes} x", self.last_conn)).map(drop)
+        })
+    }
+
+    pub(super) fn count_keys(&mut self, database: u8) -> Result<u64, String> {
+        self.ask(&format!("/{database} DBSIZE")).map(|reply| number(&reply))
+    }
+}

@@ -1,0 +1,36 @@
+//! Situations that the random faults of a run do not create. Each has a new cluster, in which the
+//! checks of consensus and of deletions run too.
+
+mod cluster;
+mod differing_settings;
+mod full_node;
+mod late_founder;
+
+use quorate_tests::support::rng::Rng;
+
+use crate::check::violation::CheckResult;
+use crate::world::World;
+use cluster::Cluster;
+
+type Scenario = fn(&mut Cluster) -> CheckResult;
+
+const PROPERTIES: [(&str, Scenario); 3] = [
+    ("keys are evicted only to end a shortage", full_node::run),
+    ("a database that any member protects is kept", differing_settings::run),
+    ("FLUSHALL leaves no key", late_founder::run),
+];
+
+/// Runs all scenarios, and records their verdicts in `world`.
+pub(crate) fn run(world: &mut World) {
+    for ((property, scenario), stream) in PROPERTIES.into_iter().zip(83..) {
+        let mut cluster = Cluster::new(world.plan.for_scenario(), Rng::new(world.plan.seed, stream));
+        let result = scenario(&mut cluster);
+        world.checks.deletion_paths.append(&mut cluster.world.checks.deletion_paths);
+        if let Some(violation) = cluster.world.checks.violation {
+            world.fail(violation.property, format!("in the scenario {property:?}: {}", violation.text));
+        }
+        if !world.record_verdict(property, result.into()) {
+            return;
+        }
+    }
+}
