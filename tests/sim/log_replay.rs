@@ -89,7 +89,10 @@ impl LogReplay {
     /// Returns `Step::is_executed`.
     fn execute(&mut self, ctx: &Ctx, Logged { requester, work, .. }: &Logged, out: &mut Outcomes) -> bool {
         let lookup = self.state.dedup.admit(requester, ctx.level);
-        let is_executed = lookup == Lookup::Execute || self.bug.0 == Some(Bug::RetryAppliedTwice);
+        if self.bug.0 == Some(Bug::RetryAppliedTwice) && matches!(lookup, Lookup::Answer(_)) {
+            self.state.apply(ctx, requester, work.clone(), &mut Outcomes::new());
+        }
+        let is_executed = lookup == Lookup::Execute;
         if is_executed {
             self.unanswered.insert((*requester).into(), ctx.at);
             self.state.apply(ctx, requester, work.clone(), out);

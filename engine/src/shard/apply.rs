@@ -130,9 +130,11 @@ impl Applier<'_> {
         let Logged { requester, work, .. } = logged;
         let state = &mut self.applied.state;
         match state.dedup.admit(&requester, ctx.level) {
-            _ if self.bug.is(Bug::RetryAppliedTwice) => state.apply(ctx, &requester, work, out),
             Lookup::Execute => state.apply(ctx, &requester, work, out),
             Lookup::Answer(stored) => {
+                if self.bug.is(Bug::RetryAppliedTwice) {
+                    state.apply(ctx, &requester, work.clone(), &mut Outcomes::new());
+                }
                 if stored.failure().is_none() {
                     state.apply_repeated(&requester, &work);
                 }
