@@ -169,7 +169,8 @@ async fn running_and_prefetched_jobs_that_return_after_their_ttl_are_logged_or_k
     for (topic, action, state, warnings) in
         [("kept", OnExpiry::Dead, Some(JobState::Dead), 0), ("dropped", OnExpiry::Drop, None, 2)]
     {
-        client.set_topic(topic, TopicSettings::default().on_expiry(action)).await?;
+        // An empty topic exists only if it has a setting that is not the default.
+        client.set_topic(topic, TopicSettings::default().lease(HOUR).on_expiry(action)).await?;
         assert_eq!(client.topic_flow(topic).await?.map(|flow| flow.on_expiry), Some(action));
         let mut ids = Vec::new();
         let ttl_is_over = async {
