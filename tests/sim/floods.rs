@@ -22,7 +22,7 @@ use quorate_protocol::wire::Wire;
 use crate::check::deletions::{Deletions, Path};
 use crate::check::violation::CheckResult;
 use crate::log_replay::LogReplay;
-use crate::parts::programs::number;
+use crate::replies::number;
 use crate::run_plan::Plan;
 use crate::workload::redrives::command;
 

@@ -16,6 +16,7 @@ pub mod history;
 pub mod log_replay;
 pub mod parts;
 mod programs;
+mod replies;
 pub mod run_plan;
 mod scenarios;
 pub mod trace;

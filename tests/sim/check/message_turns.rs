@@ -7,18 +7,21 @@
 //!
 //! The check applies the commands of the topic `TURNS` to a model, in the order of the log. It does
 //! not know in which entry a lease has ended. So it follows all possible states, and drops those
-//! that contradict a reply. One must remain.
+//! that contradict a reply, or the numbers of messages and leases in the shard. One must remain.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_protocol::feature_level::LevelChange;
-use quorate_protocol::id::NodeId;
+use quorate_protocol::id::{LogPos, NodeId};
 use quorate_protocol::op::{Fetch, Op, Receipt};
+use quorate_protocol::peer::Work;
 use quorate_protocol::reply::Reply;
 
 use super::verdicts::Verdict;
 use crate::history::{History, Place, Record, message_of};
+use crate::log_replay::Step;
+use crate::replies::{elements, field, number};
 use crate::workload::names::{FAILURES_MAX, TURNS};
 
 /// If more states are possible, the run is undecided.
@@ -40,6 +43,8 @@ struct Message<'a> {
     published: u64,
     attempt: u32,
     failures: u32,
+    /// Further failures that may not have counted, because a node may have lost its session.
+    possible_failures: u32,
     leased_until: Option<u64>,
     /// The node and the stamp of the FETCH that has leased it.
     fetched: Option<(NodeId, u64)>,
@@ -57,8 +62,23 @@ struct Topic<'a> {
 /// The bodies of the messages that clients have received, by their IDs.
 type Bodies = BTreeMap<u64, Bytes>;
 
+/// The numbers of messages and of leases in the topic, after each of its commands.
+#[derive(Default)]
+pub struct Sizes(BTreeMap<LogPos, (u64, u64)>);
+
+impl Sizes {
+    pub fn observe(&mut self, step: &Step<'_>) {
+        if step.command.is_some_and(|logged| matches!(&logged.work, Work::Op(op) if uses_topic(op))) {
+            let info = step.state.read(step.ctx.time, &Work::Op(Op::QInfo(TURNS.into())));
+            let leased =
+                elements(field(&info, "groups")).iter().map(|group| number(field(group, "unacknowledged")));
+            self.0.insert(step.ctx.at, (number(field(&info, "messages")), leased.sum()));
+        }
+    }
+}
+
 /// Checks the replies to all FETCH, ACK and NACK commands of the topic `TURNS`.
-pub fn check(history: &History) -> Verdict {
+pub fn check(history: &History, sizes: &Sizes) -> Verdict {
     let mut log = Vec::new();
     let mut bodies = Bodies::new();
     for record in history.records().iter().filter(|record| uses_topic(&record.op)) {
@@ -84,7 +104,15 @@ pub fn check(history: &History) -> Verdict {
         let mut reasons = BTreeSet::new();
         for state in before {
             match state.apply(place, record, reply, &bodies) {
-                Ok(next) => _ = states.insert(next),
+                Ok(next) => {
+                    for next in next.with_dead_letters() {
+                        if next.size() == sizes.0[&place.pos] {
+                            states.insert(next);
+                        } else {
+                            reasons.insert("the topic has another number of messages or leases");
+                        }
+                    }
+                }
                 Err(reason) => _ = reasons.insert(reason),
             }
             if states.len() > STATES_MAX {
@@ -143,6 +171,7 @@ impl<'a> Topic<'a> {
                 published: place.pos.index,
                 attempt: 0,
                 failures: 0,
+                possible_failures: 0,
                 leased_until: None,
                 fetched: None,
                 passed_by: BTreeSet::new(),
@@ -158,29 +187,42 @@ impl<'a> Topic<'a> {
     }
 
     /// Returns this state, and the states after each lease that may have ended by this time.
-    fn end_leases(mut self, now: &Place, history: &History) -> BTreeSet<Self> {
-        let mut states = BTreeSet::new();
-        loop {
-            let ends = self
+    fn end_leases(self, now: &Place, history: &History) -> BTreeSet<Self> {
+        let (mut states, mut open) = (BTreeSet::new(), vec![self]);
+        while let Some(mut state) = open.pop().filter(|_| states.len() <= 10 * STATES_MAX) {
+            states.insert(state.clone());
+            let ends = state
                 .messages
                 .iter()
                 .enumerate()
                 .filter_map(|(at, message)| Some((message.leased_until?, at)));
-            let Some((_, at)) = ends.min().filter(|(until, _)| *until < now.stamp) else { break };
-            states.insert(self.clone());
-            if states.len() > 10 * STATES_MAX {
-                break;
-            }
-            let is_excused = |(node, since)| history.may_have_lost_session(node, since, now);
-            if now.level.has(LevelChange::Suspects) && self.messages[at].fetched.is_some_and(is_excused) {
-                let mut excused = self.clone();
-                excused.end_lease(at, false);
-                states.extend(excused.end_leases(now, history));
-            }
-            self.end_lease(at, true);
+            let Some((_, at)) = ends.min().filter(|(until, _)| *until < now.stamp) else { continue };
+            let may_be_excused = now.level.has(LevelChange::Suspects)
+                && state.messages[at]
+                    .fetched
+                    .is_some_and(|(node, since)| history.may_have_lost_session(node, since, now));
+            state.messages[at].possible_failures += u32::from(may_be_excused);
+            state.end_lease(at, !may_be_excused);
+            open.extend(state.with_dead_letters());
         }
-        states.insert(self);
         states
+    }
+
+    /// Returns two states if the last failure may have made a dead letter, and otherwise this one.
+    fn with_dead_letters(mut self) -> Vec<Self> {
+        let may_be_dead =
+            |message: &Message<'_>| message.failures + message.possible_failures == FAILURES_MAX;
+        let Some(at) = self.messages.iter().position(may_be_dead) else { return vec![self] };
+        let mut without = self.clone();
+        without.messages.remove(at);
+        self.messages[at].possible_failures -= 1;
+        vec![self, without]
+    }
+
+    /// Returns the numbers of messages and of leases.
+    fn size(&self) -> (u64, u64) {
+        let leased = self.messages.iter().filter(|message| message.leased_until.is_some());
+        (self.messages.len() as u64, leased.count() as u64)
     }
 
     fn end_lease(&mut self, at: usize, is_failure: bool) {

@@ -103,6 +103,7 @@ pub struct Checks {
     /// The ways in which data has gone in this run.
     pub deletion_paths: BTreeSet<deletions::Path>,
     digests: replica_digests::Digests,
+    turn_sizes: message_turns::Sizes,
     /// For each node, what it must read from its journal after a restart.
     pub journal: Vec<journal::ExpectedJournal>,
     /// For each node, true if the simulator has damaged its disk. If any other node reports damage,
@@ -142,6 +143,7 @@ impl Checks {
                 .collect(),
             deletion_paths: BTreeSet::new(),
             digests: replica_digests::Digests::default(),
+            turn_sizes: message_turns::Sizes::default(),
             journal: (0..nodes).map(|_| journal::ExpectedJournal::default()).collect(),
             damaged: vec![false; nodes],
         }
@@ -283,6 +285,7 @@ impl Checks {
             if let Some(deletions) = self.deletions.get_mut(&shard).filter(|_| verdict.is_ok()) {
                 verdict = deletions.check(&step, &mut self.deletion_paths);
             }
+            self.turn_sizes.observe(&step);
             let (pos, stamp, level) = (step.ctx.at, step.ctx.time, step.ctx.level);
             if let Some(logged) = step.command {
                 let node = logged.requester.conn.node;
@@ -351,7 +354,7 @@ impl Checks {
                 if_reliable(&|| message_leases::check(history, &self.ordered_pushes, &self.conn_ends)),
             ),
             ("live messages follow earlier writes", self.live_messages.follow_writes(history).into()),
-            ("turns, priorities, key limits and failures", message_turns::check(history)),
+            ("turns, priorities, key limits and failures", message_turns::check(history, &self.turn_sizes)),
             ("work in steps looks complete", complete_work::check(history)),
             ("the end of a node fails no job", node_faults::check(history)),
             ("exactly-once steps", exactly_once::check(history, auditor).into()),

@@ -6,7 +6,8 @@ use quorate_protocol::id::{ClientId, ClientSeq};
 use quorate_protocol::op::shard_of;
 use quorate_protocol::reply::Reply;
 
-use crate::parts::programs::{Host, Stop, command, elements, field, number};
+use crate::parts::programs::{Host, Stop, command};
+use crate::replies::{elements, field, number};
 
 /// Longer than any run.
 const LONG_MS: u64 = 3_600_000;

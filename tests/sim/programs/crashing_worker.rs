@@ -3,7 +3,8 @@
 
 use quorate_protocol::reply::Reply;
 
-use crate::parts::programs::{Host, Stop, elements, field, number};
+use crate::parts::programs::{Host, Stop};
+use crate::replies::{elements, field, number};
 
 const JOBS: u64 = 6;
 const STARTS_MAX: usize = 30;

@@ -3,7 +3,8 @@
 //!
 //! It examines no reply. `check/deletions` finds out whether a command has taken too much.
 
-use crate::parts::programs::{Host, Stop, elements, field, number};
+use crate::parts::programs::{Host, Stop};
+use crate::replies::{elements, field, number};
 
 /// In all lines, `$` stands for one of a few names, `#` for a number, and `%` for a group.
 /// Commands that are joined by `|` follow each other.

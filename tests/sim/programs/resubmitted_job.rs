@@ -3,7 +3,8 @@
 
 use quorate_protocol::reply::Reply;
 
-use crate::parts::programs::{Host, Stop, field, number};
+use crate::parts::programs::{Host, Stop};
+use crate::replies::{field, number};
 
 pub(crate) async fn run(host: Host) -> Result<(), Stop> {
     let (topic, mut publisher) = (format!("resubmitted{}", host.time_us()), host.connect()?);

@@ -2,7 +2,8 @@
 
 use quorate_protocol::reply::Reply;
 
-use crate::parts::programs::{Host, Stop, command, elements, field, number};
+use crate::parts::programs::{Host, Stop, command};
+use crate::replies::{elements, field, number};
 
 const LONG_LEASE: &str = "DETACHED LEASE 3600000";
 

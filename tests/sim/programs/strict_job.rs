@@ -3,7 +3,8 @@
 
 use quorate_protocol::reply::{Code, Reply};
 
-use crate::parts::programs::{Host, Stop, command, elements, field, number};
+use crate::parts::programs::{Host, Stop, command};
+use crate::replies::{elements, field, number};
 
 pub(crate) async fn run(host: Host) -> Result<(), Stop> {
     let tag = format!("{{strict{}}}", host.time_us());

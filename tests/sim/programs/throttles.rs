@@ -1,6 +1,7 @@
 //! A consumer asks a throttled topic for jobs through random nodes, also while leaders change.
 
-use crate::parts::programs::{Host, Stop, elements, field, number};
+use crate::parts::programs::{Host, Stop};
+use crate::replies::{elements, field, number};
 
 const LIMIT: usize = 2;
 /// Longer than a failover.

@@ -7,7 +7,8 @@ use quorate_tests::support::rng::Rng;
 
 use crate::check::violation::CheckResult;
 use crate::parts::event::Event;
-use crate::parts::programs::{FIRST_PROGRAM_CONN, command, number};
+use crate::parts::programs::{FIRST_PROGRAM_CONN, command};
+use crate::replies::number;
 use crate::run_plan::Plan;
 use crate::world::World;
 
