@@ -111,9 +111,15 @@ def is_transient(error: Error) -> bool:
     return isinstance(error, UnavailableError) or (isinstance(error, RefusedError) and error.code == "OOM")
 
 
+def is_full_disk(error: RefusedError) -> bool:
+    return error.code == "BUSY" and "rejects writes: the disk of node" in str(error)
+
+
 def lacks_room(error: RefusedError) -> bool:
-    """Returns whether a topic or the memory of the cluster is full."""
-    return error.code in ("OOM", "QFULL") or (error.code == "EXECABORT" and bool(_NO_ROOM.search(str(error))))
+    """Returns whether a topic, the memory or a disk of the cluster is full."""
+    if error.code == "EXECABORT":
+        return bool(_NO_ROOM.search(str(error)))
+    return error.code in ("OOM", "QFULL") or is_full_disk(error)
 
 
 def may_be_too_new(error: Error | None) -> bool:
@@ -121,7 +127,7 @@ def may_be_too_new(error: Error | None) -> bool:
     return isinstance(error, RefusedError) and error.code == "ERR"
 
 
-def needs_level_4(error: RefusedError) -> bool:
+def needs_level_4(error: Error) -> bool:
     return "needs feature level 4" in str(error)
 
 

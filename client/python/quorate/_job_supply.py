@@ -7,6 +7,8 @@ does not wait behind a slow one while other workers are idle.
 It does not fetch ahead from a topic with RATE or MAXLEASED. These count deliveries, so jobs that
 wait here would later begin faster than the rate, or would use the places of idle workers.
 
+A strict worker fetches nothing until the cluster accepts STRICT, because no job could commit.
+
 All methods need the mutex, and none waits.
 """
 
@@ -18,7 +20,7 @@ from dataclasses import replace
 from typing import Any
 
 from ._arguments import shown
-from ._errors import ClosedError, Error, is_transient, may_be_too_new
+from ._errors import ClosedError, Error, is_transient, may_be_too_new, needs_level_4
 from ._io.runtime import Bell
 from ._jobs import Job, JobLease
 from ._leases import LeaseKeeper
@@ -26,6 +28,7 @@ from ._messages import ACK_IDS_MAX, Message, Source, ack_words, nack_words
 from ._nacks import Nack
 from ._protocol.ports import clock
 from ._protocol.request import Request, Resend
+from ._transaction import strict_probe
 
 _RECENT = 0.1
 _QUICK_JOB = 0.05
@@ -39,6 +42,7 @@ _BLOCK, _BLOCK_WITHOUT_CANCEL = 90.0, 2.0
 _ASK_LEVEL_AFTER = 30.0
 _ASK_LIMITS_AFTER = 1.0
 _ERROR_PAUSE = 1.0
+_WARN_OF_LEVEL_AFTER = 60.0
 
 log = logging.getLogger("quorate")
 
@@ -52,6 +56,8 @@ class JobSupply:
         concurrency: int,
         timeout: float,
         on_progress: Callable[[], None],
+        *,
+        needs_strict: bool,
     ) -> None:
         """`on_progress` is called when `error` is set, and when `is_drained` may have changed."""
         self.error: Error | None = None
@@ -74,6 +80,8 @@ class JobSupply:
         self._fetch: Request | None = None
         self._fetch_at = 0.0
         self._is_old_until = 0.0
+        self._awaits_strict = needs_strict
+        self._warn_of_level_at = 0.0
         self._may_prefetch = False
         self._ask_limits_at = 0.0
         self._acks: list[Message] = []
@@ -138,7 +146,9 @@ class JobSupply:
 
     def stop(self) -> None:
         self.is_stopping = True
-        if self._fetch:
+        if self._fetch and self._awaits_strict:
+            self._transport.abandon(self._fetch)
+        elif self._fetch:
             self._transport.end_wait(self._fetch)
         self._return_unstarted()
         while self._idle:
@@ -166,6 +176,10 @@ class JobSupply:
         if now < self._fetch_at:
             self._alarm.set(self._fetch_at)
             return
+        if self._awaits_strict:
+            self._fetch = strict_probe()
+            self._transport.start(self._fetch, self._timeout, self._on_strict_probe)
+            return
         while self._finished_at and self._finished_at[0] < now - _RECENT:
             self._finished_at.popleft()
         if now >= self._ask_limits_at and self._finished_at:
@@ -182,6 +196,22 @@ class JobSupply:
             block = _BLOCK if full else _BLOCK_WITHOUT_CANCEL
             self._fetch = self._source.fetch(self._transport, count, block, self._timeout, full=full)
             self._transport.start(self._fetch, self._timeout, self._on_fetched)
+
+    def _on_strict_probe(self, probe: Request) -> None:
+        self._fetch, now = None, clock()
+        if not probe.error:
+            self._awaits_strict = False
+        elif needs_level_4(probe.error):
+            self._fetch_at = now + _ERROR_PAUSE
+            if now >= self._warn_of_level_at:
+                self._warn_of_level_at = now + _WARN_OF_LEVEL_AFTER
+                log.warning(
+                    "the strict worker of %r takes no job yet: %s", shown(self._source.topic), probe.error
+                )
+        elif not self.is_stopping:
+            self._on_fetch_error(probe.error)
+        self._fill()
+        self._note_progress()
 
     def _on_limits(self, request: Request) -> None:
         self._ask_limits_at = clock() + _ASK_LIMITS_AFTER

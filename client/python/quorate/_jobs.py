@@ -1,5 +1,6 @@
 """What the handler of a worker gets, and the exceptions with which it steers a retry."""
 
+import math
 from collections.abc import Coroutine
 from contextvars import Context
 from dataclasses import dataclass, field
@@ -33,6 +34,8 @@ class JobLease(Lease):
     row: Any = None
     """The map of FETCH FULL, or None below feature level 3."""
     received_at: float
+    refused_since = math.inf
+    """When its commit first found no room."""
     countdown: Countdown | None = None
     runner: Runner
     lock_calls: tuple[Coroutine[Any, Any, object], ...] = ()

@@ -156,6 +156,11 @@ def exec_request(
     return Request(words, resend, watched[0] if watched else next(filter(None, map(name_in, commands)), b""))
 
 
+def strict_probe() -> Request:
+    """Returns a read that the cluster refuses unless it has strict transactions."""
+    return exec_request(Transaction(), Resend.READ, strict=True)
+
+
 def exec_replies(reply: list[Any] | None, *, strict: bool) -> list[Any]:
     if reply is None:
         raise ConflictError("nothing was done: a watched key has changed", "CONFLICT")

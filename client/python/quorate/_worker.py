@@ -35,13 +35,15 @@ from ._jobs import Job, JobLease, Postpone, Reject, Retry
 from ._locks import AsyncLock
 from ._messages import Source, ack_words
 from ._nacks import Nack
+from ._protocol.connection import backoff
 from ._protocol.ports import clock
 from ._protocol.request import Request, Resend
 from ._protocol.routing import shard_of, tag_of, topic_name
 from ._reasons import message_of, reason_of
+from ._room import RoomWait
 from ._schedules import Plan, Ticker, make_rule
 from ._stop_signals import stopping_on_signals
-from ._transaction import exec_replies, exec_request, is_empty, switch_to_database_0
+from ._transaction import exec_replies, exec_request, is_empty, strict_probe, switch_to_database_0
 
 _BACKOFF_MAX = 300
 # With more handlers that still run after their time limit, a worker replaces no further one.
@@ -67,6 +69,10 @@ def _nack(
     job: Job, reason: str, *, delay: Duration | None = None, dead: bool = False, backoff: float = 0
 ) -> Nack:
     return Nack(delay=delay, dead=dead, reason=reason if job._lease.row else None, backoff=backoff)
+
+
+def _doubled_delay(times: int) -> float:
+    return min(2.0 ** min(times, 10) * random.SystemRandom().uniform(1, 1.25), _BACKOFF_MAX)
 
 
 class AsyncWorker:
@@ -143,6 +149,8 @@ class AsyncWorker:
         In the main thread, SIGTERM and Ctrl-C stop all workers of the process, unless another
         handler is set for the signal. A cancellation returns the running jobs at once, without a
         failure. An error that needs a person, such as `AuthError`, stops the worker and is raised.
+
+        Below feature level 4, a strict worker logs a warning, and takes no job until the upgrade.
         """
         with self._new_run() as run, stopping_on_signals(self.stop):
             await run.until_stopped()
@@ -151,8 +159,11 @@ class AsyncWorker:
         """Handles jobs until the worker's group has none that is ready or leased. It is for tests.
 
         It runs no schedule. It does not wait for delayed jobs, such as one that has just failed,
-        nor for the end of a pause. It raises `UnavailableError` after an outage.
+        nor for room or the end of a pause. It raises `UnavailableError` after an outage, and with
+        `strict`, `RefusedError` below feature level 4.
         """
+        if self._core.is_strict:
+            await self._core.transport.send(strict_probe(), self._timeout)
         with self._new_run(until_empty=True) as run:
             await run.until_stopped()
 
@@ -229,6 +240,7 @@ class _Run:
         self._deadlines: dict[object, tuple[Countdown, Job]] = {}
         self._places: set[object] = set()
         self._overruns: set[object] = set()
+        self._room = RoomWait(0 if until_empty else worker._lease)
         self._has_warned = False
         self._shards: int | None = None
         plans = () if until_empty else worker._schedules.values()
@@ -243,6 +255,7 @@ class _Run:
                 worker._concurrency,
                 self._timeout,
                 self.bell.ring,
+                needs_strict=worker._core.is_strict,
             )
 
     def stop(self, grace: float) -> None:
@@ -532,8 +545,17 @@ class _Run:
         strict = self._worker._core.is_strict
 
         async def send(commands: list[list[bytes]]) -> list[Any]:
-            requests.append(exec_request(job.transaction, Resend.REPEAT, commands, strict=strict))
-            return exec_replies(await self._transport.send(requests[-1], self._timeout), strict=strict)
+            while True:
+                requests.append(exec_request(job.transaction, Resend.REPEAT, commands, strict=strict))
+                requests[-1].reports_full_disk = True
+                try:
+                    return exec_replies(
+                        await self._transport.send(requests[-1], self._timeout), strict=strict
+                    )
+                except RefusedError as error:
+                    if not self._may_repeat_commit(job, error):
+                        raise
+                await self.runtime.bell().wait(clock() + backoff(len(requests)))
 
         storing = [*switch_to_database_0(job.transaction, self._transport.database), result] if result else []
         commands = [*job.transaction._commands, *storing, ack_words([delivery])]
@@ -542,10 +564,10 @@ class _Run:
         except ConflictError:
             return Nack(keep=True)
         except RefusedError as error:
-            # Neither is the fault of the job, so it must not become a dead letter.
-            if lacks_room(error) or (strict and needs_level_4(error)):
+            if self._may_commit_later(error):
                 log.warning("%s will run again: %s", _label(job), error)
-                return Nack(delay=1, keep=True)
+                reason = str(error) if job._lease.row else None
+                return Nack(delay=_doubled_delay(job.attempt - 1), keep=True, reason=reason)
             if result and isinstance(error, TooLargeError):
                 raise Reject(f"the result and the job's transaction are too large: {error}") from None
             if "(ACK): the delivery" not in str(error):
@@ -562,11 +584,23 @@ class _Run:
                 raise  # It comes from a hook, and would come in each attempt.
             log.warning("%s may run again: %s", _label(job), error)
             return Nack(keep=True)
+        if job._lease.refused_since < math.inf:
+            self._room.note_success()
         for reply in replies:
             if isinstance(reply, RefusedError):
                 advice = "connect with strict=True, so that such a job commits nothing and fails"
                 log.error("%s is committed, but one command failed: %s; %s", _label(job), reply, advice)
         return None
+
+    def _may_commit_later(self, error: RefusedError) -> bool:
+        # After a failover, the next node may not know the new level yet.
+        return lacks_room(error) or (self._worker._core.is_strict and needs_level_4(error))
+
+    def _may_repeat_commit(self, job: Job, error: RefusedError) -> bool:
+        if not self._may_commit_later(error) or self._supply.is_stopping or job.lost:
+            return False
+        job._lease.refused_since = min(job._lease.refused_since, clock())
+        return self._room.may_wait(error, job._lease.refused_since)
 
     async def _failure(self, job: Job, reason: str) -> Nack:
         """Returns a NACK with the topic's backoff or, if it has none, with a doubling delay."""
@@ -577,5 +611,4 @@ class _Run:
         failures = job.failures if job._lease.row else job.attempt - 1
         if info and (backoff_ms := info["backoff"]):
             return _nack(job, reason, backoff=backoff_ms[min(failures, len(backoff_ms) - 1)] / 1000)
-        delay = 2 ** min(failures, 10) * random.SystemRandom().uniform(1, 1.25)
-        return _nack(job, reason, delay=min(delay, _BACKOFF_MAX))
+        return _nack(job, reason, delay=_doubled_delay(failures))

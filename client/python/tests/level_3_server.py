@@ -42,14 +42,14 @@ class ReleasedServerTest(NodeTest):
         self.connect(self.url).worker("jobs")(lambda job: job.body).run_until_empty()
         self.assertEqual(second.result(PATIENCE), b"a")
 
-    def test_a_strict_worker_keeps_the_jobs_that_it_cannot_commit(self) -> None:
-        self.q.configure_topic("jobs", max_failures=1)
-        plain, writing = (self.q.job("jobs", id) for id in self.q.publish_many("jobs", ["", "write"]))
-        worker = self.q.worker("jobs")(lambda job: job.body and job.transaction.set("key", 1))
+    def test_a_strict_worker_takes_no_job(self) -> None:
+        self.q.publish("jobs", "")
+        worker = self.q.worker("jobs")(lambda job: None)
+        self.assertRaisesRegex(quorate.RefusedError, "needs feature level 4", worker.run_until_empty)
         with self.assertLogs("quorate", "WARNING") as logs, worker.running():
-            poll("a second attempt", lambda: len(logs.output) >= 2)
-        self.assertRegex(logs.output[1], "will run again: .*needs feature level 4")
-        self.assertEqual((plain.state(), writing.info().failures, self.q.get("key")), ("gone", 0, None))
+            poll("a warning", lambda: logs.output)
+        self.assertRegex(logs.output[0], "takes no job yet: .*needs feature level 4")
+        self.assertEqual([message.attempt for message in self.q.fetch("jobs")], [1])
 
 
 class HeldServerTest(ReleasedServerTest):

@@ -9,9 +9,10 @@ from zlib import crc32
 
 import quorate
 from quorate._protocol import frames
+from quorate._protocol.brake import Brake
 from quorate._protocol.channel import Channel
 from quorate._protocol.ports import Alarm, Receiver
-from quorate._protocol.request import Request, waiting
+from quorate._protocol.request import Request, Resend, waiting
 from quorate._protocol.routing import request_for
 from quorate._protocol.url import Address, parse_url
 
@@ -47,7 +48,7 @@ class ChannelTest(unittest.TestCase):
         self.alarms: list[Alarm] = []
         self.sent: list[Sent] = []
         self.hosts: list[str] = []
-        self.channel = Channel(parse_url("quorate://a,b"), self, lambda _: None, lambda: None)
+        self.channel = Channel(parse_url("quorate://a,b"), self, lambda _: None, lambda: None, Brake())
         self.first = self.submit("INCR n")
         self.accept()
         self.answer("SESSION OPEN 0", [64, 1])
@@ -107,6 +108,46 @@ class ChannelTest(unittest.TestCase):
         self.receiver.wire_failed(quorate.UnavailableError("cut"))
         self.advance(0.5)
         self.accept()
+
+    def start_waits(self, count: int) -> list[Request]:
+        requests = [waiting([b"LOCK", b"%d" % number], b"WAIT", 600) for number in range(count)]
+        for request in requests:
+            self.channel.submit(request)
+        self.channel.flush()
+        return requests
+
+    def sent_locks(self) -> list[int]:
+        return [int(sent.line.split()[1]) for sent in self.sent if sent.line.startswith("LOCK")]
+
+    def test_a_wait_goes_on_after_the_session_of_its_node_has_ended(self) -> None:
+        (request,) = self.start_waits(1)
+        self.answer("LOCK", "ERR the session of this connection's node has ended; reconnect and retry")
+        self.advance(0.5)
+        self.answer("LOCK", 7)
+        self.assertEqual(request.result(), 7)
+
+    def test_a_crowd_is_resent_in_batches_and_in_order_but_a_renewal_at_once(self) -> None:
+        def refuse_all() -> None:
+            for command in ["LOCK"] * 400 + ["RENEW"]:
+                self.answer(command, "TRYAGAIN")
+            self.advance(0.5)
+
+        self.start_waits(400)
+        renewal = Request([b"RENEW"], Resend.READ)
+        renewal.is_urgent = True
+        self.channel.submit(renewal)
+        for fault in (self.reconnect, refuse_all):
+            fault()
+            self.assertEqual((self.sent_locks(), renewal.is_sent), (list(range(64)), True))
+            self.advance(0.2)
+            self.assertEqual(self.sent_locks(), list(range(400)))
+
+    def test_a_full_disk_ends_only_a_request_that_asks_for_it(self) -> None:
+        commit = self.submit("SET k v")
+        commit.reports_full_disk = True
+        for command in ("INCR", "SET"):
+            self.answer(command, "BUSY shard 0 rejects writes: the disk of node 1 is full")
+        self.assertEqual((self.first.is_done, commit.error.code), (False, "BUSY"))
 
     def test_after_the_end_of_a_session_only_sent_writes_are_in_doubt(self) -> None:
         self.reconnect()

@@ -9,7 +9,7 @@ from datetime import datetime, timedelta, timezone
 import quorate
 from nodes import PATIENCE, Cluster, poll
 
-from .support import NodeTest, next_line, server
+from .support import NodeTest, in_thread, next_line, server
 
 
 class MessagesTest(NodeTest):
@@ -76,7 +76,7 @@ class WorkersTest(NodeTest):
         q.configure_topic(self.name, max_failures=1)
         q.publish(self.name, "large")
 
-        @q.worker(self.name)
+        @q.worker(self.name, lease=3)
         def worker(job: quorate.Job) -> None:
             job.transaction.set("result", bytes(2 << 20) if job.attempt == 1 else "small")
 
@@ -84,6 +84,15 @@ class WorkersTest(NodeTest):
             self.start_worker(worker)
             self.wait_until_empty()
         self.assertEqual(q.get("result"), b"small")
+
+    def test_run_until_empty_does_not_wait_for_room(self) -> None:
+        self.q.configure_topic(full := f"{self.name}:next", max_length=1)
+        self.q.publish(full, "")
+        job = self.q.job(self.name, self.q.publish(self.name, ""))
+        worker = self.q.worker(self.name, lease=3600)(lambda job: job.transaction.publish(full, ""))
+        with self.assertLogs("quorate", "WARNING"):
+            in_thread(worker.run_until_empty).result(PATIENCE)
+        self.assertEqual(job.info().failures, 0)
 
     def test_handlers_run_concurrently_in_a_group(self) -> None:
         together = threading.Barrier(4, timeout=PATIENCE)

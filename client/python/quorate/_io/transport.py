@@ -5,6 +5,7 @@ from collections.abc import Callable
 from typing import Any
 
 from .._errors import ClosedError, Error, UnavailableError
+from .._protocol.brake import Brake
 from .._protocol.channel import WAITS_MAX, Channel
 from .._protocol.ports import clock
 from .._protocol.request import Request
@@ -24,6 +25,7 @@ class Transport:
         self.on_disconnect: list[Callable[[], None]] = []
         self._url = url
         self._channels: list[Channel] = []
+        self._wait_brake = Brake()
         self._cleanups: set[Request] = set()
         self._closers: list[Bell] = []
         self._add_channel()
@@ -158,7 +160,9 @@ class Transport:
             raise
 
     def _add_channel(self) -> Channel:
-        channel = Channel(self._url, self.runtime, lambda push: self.on_push(push), self._disconnected)
+        channel = Channel(
+            self._url, self.runtime, lambda push: self.on_push(push), self._disconnected, self._wait_brake
+        )
         self._channels.append(channel)
         return channel
 

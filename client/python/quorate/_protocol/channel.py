@@ -14,8 +14,9 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from .._errors import ClosedError, Error, RefusedError, UnavailableError
+from .._errors import ClosedError, Error, RefusedError, UnavailableError, is_full_disk
 from . import frames
+from .brake import Brake
 from .connection import NOT_EXECUTED, Connection, backoff
 from .ports import Host, clock
 from .request import Request, Resend
@@ -36,14 +37,22 @@ _SLOW_LINK_BYTES_PER_SECOND = 64 << 10
 _SWEEP_INTERVAL = 0.5
 # A full shard has no error code of its own.
 _SHARD_IS_FULL = "client sessions are open"
+# The text of an ERR that passes: the node gets a new session, or closes the connection.
+_NODE_SESSION_ENDED = "ERR the session of this connection's node has ended"
 # These say only that the last attempt had no effect. Rights and memory may have changed.
 _DEPENDS_ON_TIME = frozenset({"OOM", "NOAUTH", "NOPERM"})
 
 
 class Channel:
     def __init__(
-        self, url: Url, host: Host, on_push: Callable[[Any], None], on_disconnect: Callable[[], None]
+        self,
+        url: Url,
+        host: Host,
+        on_push: Callable[[Any], None],
+        on_disconnect: Callable[[], None],
+        wait_brake: Brake,
     ) -> None:
+        """All channels of a client share `wait_brake`. Only one has requests that do not wait."""
         self.shards = 1
         """The number of shards, which the first session reveals."""
         self.waits: set[Request] = set()
@@ -55,6 +64,8 @@ class Channel:
         self._on_push = on_push
         self._on_disconnect = on_disconnect
         self._open: dict[Request, None] = {}
+        self._wait_brake, self._call_brake = wait_brake, Brake()
+        self._urgent: deque[Request] = deque()
         self._queue: deque[Request] = deque()
         self._paused: dict[Request, float] = {}
         self._sent: dict[int, Request] = {}
@@ -73,10 +84,7 @@ class Channel:
         self._open[request] = None
         if request.wait:
             self.waits.add(request)
-        if request.is_urgent:
-            self._queue.appendleft(request)
-        else:
-            self._queue.append(request)
+        self._queue_of(request).append(request)
         if request.on_done:
             self._alarm.set(clock() + _SWEEP_INTERVAL)
         if not self._connection.is_ready:
@@ -147,10 +155,10 @@ class Channel:
         return bool(self.waits)
 
     def flush(self) -> None:
-        while self._queue and self._connection.has_room:
+        while (self._urgent or self._queue) and self._connection.has_room:
             batch, size, now = [], 0, clock()
-            while self._queue and size < _BATCH_BYTES and len(self._sent) < _OTHERS_MAX + len(self.waits):
-                if frame := self._encode(self._queue.popleft(), now):
+            while size < _BATCH_BYTES and (request := self._take_next()):
+                if frame := self._encode(request, now):
                     batch.append(frame)
                     size += len(frame)
             if not batch:
@@ -187,9 +195,12 @@ class Channel:
             session.suspend([request for request in self._open if request.shard == shard])
         for request in self._open:
             request.maybe_applied |= request.is_sent
+            # `_OTHERS_MAX` limits the other requests.
+            request.needs_brake = bool(request.wait)
             request.is_sent, request.first_sent_at = False, None
         self.waits = {request for request in self._open if request.wait}
-        self._queue = deque(sorted(self._open, key=lambda request: not request.is_urgent))
+        self._queue = deque(request for request in self._open if not request.is_urgent)
+        self._urgent = deque(request for request in self._open if request.is_urgent)
         for request in list(self._open):
             if request.maybe_applied and request.resend is Resend.NEVER:
                 self._fail(request, UnavailableError(f"the connection ended ({why})"))
@@ -201,9 +212,25 @@ class Channel:
         for request in [request for request in self._open if request.is_probe]:
             self._fail(request, UnavailableError(f"no node can be reached ({self._connection.trouble()})"))
 
+    def _queue_of(self, request: Request) -> deque[Request]:
+        return self._urgent if request.is_urgent else self._queue
+
+    def _take_next(self) -> Request | None:
+        queue = self._urgent or self._queue
+        return queue.popleft() if queue and len(self._sent) < _OTHERS_MAX + len(self.waits) else None
+
+    def _brake(self, request: Request, now: float) -> bool:
+        """Returns whether it has paused the request."""
+        request.needs_brake = False
+        until = (self._wait_brake if request.wait else self._call_brake).next_time(now)
+        if until > now:
+            self._paused[request] = until
+            self._alarm.set(until)
+        return until > now
+
     def _encode(self, request: Request, now: float) -> bytes | None:
         """Returns the frame of the next attempt, or None if the request is not sent now."""
-        if request.is_done:
+        if request.is_done or (request.needs_brake and self._brake(request, now)):
             return None
         stamp = None
         if request.resend is Resend.SESSION:
@@ -264,6 +291,7 @@ class Channel:
 
     def _pause(self, request: Request, refusal: Error, until: float) -> None:
         request.refusals += 1
+        request.needs_brake = not request.is_urgent
         request.last_refusal = str(refusal)
         self._paused[request] = until
         self._alarm.set(until)
@@ -272,11 +300,14 @@ class Channel:
         is_in_doubt = error.code == "INDOUBT"
         request.maybe_applied |= is_in_doubt
         request.is_sent = False
-        if not is_in_doubt and error.code not in NOT_EXECUTED:
+        # A client session would only repeat its stored refusal.
+        may_pass = request.resend is not Resend.SESSION and str(error).startswith(_NODE_SESSION_ENDED)
+        if not (is_in_doubt or may_pass or error.code in NOT_EXECUTED):
             request.error = request.failure(error) if error.code in _DEPENDS_ON_TIME else error
             self._finish(request)
             return
-        if request.maybe_applied and request.resend is Resend.NEVER:
+        is_reported = request.reports_full_disk and is_full_disk(error)
+        if is_reported or (request.maybe_applied and request.resend is Resend.NEVER):
             self._fail(request, error)
             return
         if is_in_doubt and request.session_id is not None:
@@ -311,7 +342,8 @@ class Channel:
 
     def _drop_done(self) -> None:
         """Keeps the queue from growing while no node can be reached."""
-        if len(self._queue) > 2 * len(self._open):
+        if len(self._urgent) + len(self._queue) > 2 * len(self._open):
+            self._urgent = deque(request for request in self._urgent if not request.is_done)
             self._queue = deque(request for request in self._queue if not request.is_done)
 
     def _finish(self, request: Request) -> None:
@@ -345,12 +377,12 @@ class Channel:
         """Ends pauses, and watches the time for requests that have no waiting caller."""
         now = clock()
         self._repeat_waits(now)
-        for request, until in list(self._paused.items()):
+        for request, until in reversed(list(self._paused.items())):
             if until > now:
                 self._alarm.set(until)
             else:
                 del self._paused[request]
-                self._queue.appendleft(request)
+                self._queue_of(request).appendleft(request)
         for request in [request for request in self._open if request.on_done]:
             self._alarm.set(now + _SWEEP_INTERVAL)
             if now >= request.deadline:

@@ -35,6 +35,8 @@ class Request:
     is_probe = False
     """It fails as soon as each node was tried in vain."""
     uses_database_0 = False
+    reports_full_disk = False
+    """The BUSY of a full disk is final, because the sender decides how long it waits for room."""
     on_done: "Callable[[Request], None] | None" = None
     undo: Callable[[Any], None] | None = None
     """Gets a successful reply that the caller no longer takes."""
@@ -51,6 +53,8 @@ class Request:
     """The time of the last attempt."""
     first_sent_at: float | None = None
     """The time of the first attempt on the present connection."""
+    needs_brake = False
+    """Its next attempt may be one of many repetitions."""
     refusals = 0
     last_refusal = ""
     """The reason why it has to be tried again."""
