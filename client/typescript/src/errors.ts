@@ -145,10 +145,14 @@ const NO_ROOM_TEXTS = [
   "done: the keys of this shard would exceed ",
 ];
 
-/** Returns whether a topic or the memory of the cluster is full. */
+export function isFullDisk(error: unknown): boolean {
+  return hasCode(error, "BUSY") && messageOf(error).includes("rejects writes: the disk of node");
+}
+
+/** Returns whether a topic, the memory or a disk of the cluster is full. */
 export function lacksRoom(error: unknown): boolean {
   if (hasCode(error, "EXECABORT")) return NO_ROOM_TEXTS.some((text) => messageOf(error).includes(text));
-  return hasCode(error, "OOM") || hasCode(error, "QFULL");
+  return hasCode(error, "OOM") || hasCode(error, "QFULL") || isFullDisk(error);
 }
 
 export function copyOf(error: QuorateError): QuorateError {

@@ -39,6 +39,8 @@ export class JobLease extends Lease {
   readonly crew: Crew;
   readonly row: Row;
   startedAt = 0;
+  /** When its commit first found no room. */
+  refusedSince: number | undefined;
   shard: TopicShard | undefined;
   locks: JobLocks | undefined;
   /** The calls of `job.lock` that nothing has awaited. */

@@ -7,6 +7,7 @@ import {
   ClosedError,
   ConflictError,
   FencedError,
+  isTransient,
   lacksRoom,
   messageOf,
   needsLevel4,
@@ -25,14 +26,17 @@ import type { LeaseKeeper } from "./leases.js";
 import { type LockTable, RELEASED } from "./lock-table.js";
 import { ackWords, Source } from "./messages.js";
 import type { ScheduleOptions, Value, WorkerOptions } from "./options.js";
-import type { Word } from "./protocol/frames.js";
+import { backoff } from "./protocol/connection.js";
+import type { RawReply, Word } from "./protocol/frames.js";
 import { Request } from "./protocol/request.js";
+import { RoomWait } from "./room.js";
 import { Ticker } from "./schedules.js";
 import { TopicShard } from "./topic-shard.js";
 import { execReplies, Transaction } from "./transaction.js";
 
 const BACKOFF_MAX_MS = 300_000;
 const REFUSED_PAUSE_MS = 1000;
+const LEVEL_WARNING_PAUSE_MS = 60_000;
 const LIMIT_CHECK_MIN_MS = 100;
 const EMPTY_CHECK_MS = 20;
 const OVER_LIMIT = "it has run for longer than its timeLimit";
@@ -54,6 +58,15 @@ const checkStop = optionsCheck<{ grace?: unknown }>("grace");
 /** Adds up to a quarter, so that jobs that end together do not return together. */
 function withJitter(delay: number): number {
   return delay * (1 + Math.random() / 4);
+}
+
+function doubledDelay(times: number): number {
+  return Math.min(withJitter(1000 * 2 ** times), BACKOFF_MAX_MS);
+}
+
+/** Returns a read that the cluster refuses unless it has strict transactions. */
+function strictProbe(): Request {
+  return new Request(["EXEC", "0", "1", "STRICT"], "read");
 }
 
 /** Returns the command that stores a result. Another attempt would not repair a wrong one. */
@@ -94,6 +107,7 @@ export class Worker<Body = Value> {
   readonly #bell = new Bell();
   /** The asynchronous context of the call of `run`. Each job gets a copy. */
   #context: AsyncResource | undefined;
+  #room: RoomWait;
   #hasWarnedOfLock = false;
   #graceEndsAt = Infinity;
   #errors: unknown[] = [];
@@ -119,6 +133,7 @@ export class Worker<Body = Value> {
       onError: (error) => this.#fail(error),
       onProgress: () => this.#bell.ring(),
     });
+    this.#room = new RoomWait(lease);
     this.#shard = new TopicShard(crew.transport, topic);
   }
 
@@ -156,7 +171,7 @@ export class Worker<Body = Value> {
    *
    * It resolves when the worker has stopped: after `stop`, after `signal` has aborted, or when the
    * client closes. An error that needs a person, such as `AuthError`, stops the worker and is
-   * thrown.
+   * thrown. Below feature level 4, a strict worker warns, and takes no job until the upgrade.
    */
   async run(options: { signal?: AbortSignal | undefined } = {}): Promise<void> {
     checkRun(options);
@@ -176,13 +191,16 @@ export class Worker<Body = Value> {
   /**
    * For tests: handles jobs until its group has none that is ready or leased. Delayed jobs stay,
    * also those that wait after a failure, and so do those of a paused group. Schedules do not run.
+   * No commit waits for room. Below feature level 4, a strict worker throws `RefusedError`.
    * It can be called again.
    */
   async runUntilEmpty(options: { signal?: AbortSignal | undefined } = {}): Promise<void> {
     checkRun(options);
     const copy = new Worker(this.#crew, this.#topic, this.#handler, this.#options);
+    copy.#room = new RoomWait(0);
     const { signal } = copy.#stopper;
     const watch = async (): Promise<void> => {
+      if (this.#crew.isStrict) await this.#crew.transport.send(strictProbe(), undefined, signal);
       while (!this.#stopper.signal.aborted && !(await this.#isEmpty(signal))) {
         await copy.#bell.until(() => signal.aborted, after(EMPTY_CHECK_MS));
       }
@@ -241,6 +259,7 @@ export class Worker<Body = Value> {
     const tickers = [...this.#tickers.values()].map((ticker) =>
       ticker.run().catch((error) => this.#fail(error)),
     );
+    if (this.#crew.isStrict) await this.#waitForLevel();
     supply.begin();
     await this.#bell.until(
       () => this.#stopper.signal.aborted && supply.isDrained,
@@ -249,6 +268,31 @@ export class Worker<Body = Value> {
     supply.abort();
     await Promise.all(tickers);
     await this.#bell.until(() => supply.isDrained, after(SETTLE_WITHIN_MS));
+  }
+
+  /** Waits until the cluster accepts STRICT, or the worker stops. No job could commit before. */
+  async #waitForLevel(): Promise<void> {
+    const { transport } = this.#crew;
+    const { signal } = this.#stopper;
+    for (let warnAt = 0; !signal.aborted; await this.#pause(REFUSED_PAUSE_MS)) {
+      try {
+        await transport.send(strictProbe(), undefined, signal);
+        return;
+      } catch (error) {
+        if (signal.aborted) return;
+        if (!needsLevel4(error) && !isTransient(error)) return this.#fail(error);
+        if (now() < warnAt) continue;
+        warnAt = now() + LEVEL_WARNING_PAUSE_MS;
+        transport.warn(
+          `the strict worker of ${JSON.stringify(this.#topic)} takes no job yet: ${messageOf(error)}`,
+        );
+      }
+    }
+  }
+
+  /** A stop ends the pause. */
+  async #pause(duration: number): Promise<void> {
+    await this.#bell.until(() => this.#stopper.signal.aborted, after(duration));
   }
 
   readonly #callHandler = (job: Job): unknown =>
@@ -337,8 +381,8 @@ export class Worker<Body = Value> {
     try {
       const replies = await hooks.around(transaction.publications, async (rewrite) => {
         // The ACK aborts a repetition, so this needs no session.
-        request = transaction.request("repeat", last, rewrite, isStrict);
-        return execReplies(await transport.send(request), isStrict);
+        const next = (): Request => (request = transaction.request("repeat", last, rewrite, isStrict));
+        return execReplies(await this.#sendUntilRoom(lease, next), isStrict);
       });
       locks?.onCommit(ofLocks.length);
       for (const reply of replies) {
@@ -356,10 +400,12 @@ export class Worker<Body = Value> {
       if (error instanceof ConflictError) return { keep: true };
       const isLockLost =
         error instanceof FencedError && Number(/command (\d+)/.exec(error.message)?.[1]) > transaction.length;
-      if (lacksRoom(error) || isLockLost || (isStrict && needsLevel4(error))) {
+      if (isLockLost || this.#mayCommitLater(error)) {
         // A refusal that passes must not turn healthy jobs into dead letters.
         transport.warn(`${labelOf(job)} will run again: ${messageOf(error)}`);
-        return { delay: withJitter(REFUSED_PAUSE_MS), keep: true };
+        if (isLockLost) return { delay: withJitter(REFUSED_PAUSE_MS), keep: true };
+        const reason = lease.row.first_id === undefined ? undefined : messageOf(error);
+        return { delay: doubledDelay(job.attempt - 1), keep: true, reason };
       }
       if (error instanceof RefusedError) {
         if (!error.message.includes("(ACK): the delivery")) throw error;
@@ -370,6 +416,27 @@ export class Worker<Body = Value> {
       transport.warn(`${labelOf(job)} may run again: ${messageOf(error)}`);
       return { keep: true };
     }
+  }
+
+  async #sendUntilRoom(lease: JobLease, nextRequest: () => Request): Promise<RawReply> {
+    for (let refusals = 0; ; await this.#pause(backoff(refusals++))) {
+      const request = nextRequest();
+      request.reportsFullDisk = true;
+      try {
+        const reply = await this.#crew.transport.send(request);
+        if (refusals > 0) this.#room.noteSuccess();
+        return reply;
+      } catch (error) {
+        if (!this.#mayCommitLater(error) || this.#stopper.signal.aborted || lease.loss !== undefined)
+          throw error;
+        if (!this.#room.mayWait(error, (lease.refusedSince ??= now()))) throw error;
+      }
+    }
+  }
+
+  #mayCommitLater(error: unknown): boolean {
+    // After a failover, the next node may not know the new level yet.
+    return lacksRoom(error) || (this.#crew.isStrict && needsLevel4(error));
   }
 
   async #onFailure(lease: JobLease, error: unknown): Promise<Outcome> {
@@ -396,10 +463,9 @@ export class Worker<Body = Value> {
     const isDead = job.topic.endsWith(".dlq") || lease.row.topic !== undefined;
     if (isRejected && !isDead) return { dead: true, reason };
     const info = await transport.send(new Request(["QINFO", job.topic], "read")).catch(() => null);
-    const backoff = (info as { backoff?: number[] } | null)?.backoff;
-    if (backoff?.length) return { reason, backoff: backoff[job.assumedFailures] ?? backoff.at(-1) };
-    const delay = Math.min(withJitter(1000 * 2 ** job.assumedFailures), BACKOFF_MAX_MS);
-    return { delay, reason };
+    const delays = (info as { backoff?: number[] } | null)?.backoff;
+    if (delays?.length) return { reason, backoff: delays[job.assumedFailures] ?? delays.at(-1) };
+    return { delay: doubledDelay(job.assumedFailures), reason };
   }
 
   #reasonOf(lease: JobLease, error: unknown): string {

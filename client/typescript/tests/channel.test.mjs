@@ -3,9 +3,11 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { UnavailableError } from "quorate";
+import { Brake } from "../dist/protocol/brake.js";
 import { Channel } from "../dist/protocol/channel.js";
 import { crc32 } from "../dist/protocol/checksums.js";
 import { CODES } from "../dist/protocol/frames.js";
+import { Request } from "../dist/protocol/request.js";
 import { requestFor } from "../dist/protocol/routing.js";
 import { parseUrl } from "../dist/protocol/url.js";
 
@@ -31,7 +33,12 @@ class Script {
   hosts = [];
 
   constructor() {
-    this.channel = new Channel(parseUrl("quorate://a,b"), this, { onPush() {}, onDisconnect() {} });
+    this.channel = new Channel(
+      parseUrl("quorate://a,b"),
+      this,
+      { onPush() {}, onDisconnect() {} },
+      new Brake(),
+    );
     this.first = this.submit("INCR n");
     this.accept();
     this.answer("SESSION OPEN 0", [64, 1]);
@@ -269,4 +276,47 @@ scripted("a slow upload is no silence of the node", (node) => {
   for (let step = 0; step < 20; step++) node.advance(500);
   node.answer("SET", 1);
   assert.deepEqual([node.hosts, write.reply], [["a"], 1]);
+});
+
+function startWait(script, name) {
+  const request = Request.waiting(["LOCK", name], "WAIT", 600_000);
+  script.channel.submit(request);
+  script.settle();
+  return request;
+}
+
+test("a wait goes on after the session of its node has ended", () => {
+  const script = new Script();
+  const request = startWait(script, "a");
+  script.answer("LOCK", "ERR the session of this connection's node has ended; reconnect and retry");
+  script.advance(500);
+  script.answer("LOCK", 7);
+  assert.equal(request.reply, 7);
+});
+
+test("a crowd is resent in batches and in order, but a renewal at once", () => {
+  const script = new Script();
+  const names = Array.from({ length: 400 }, (_, number) => String(number));
+  for (const name of names) startWait(script, name);
+  const renewal = Object.assign(new Request(["RENEW"], "read"), { isUrgent: true });
+  script.channel.submit(renewal);
+  const sent = () => script.sent.flatMap(({ line }) => /^LOCK (\d+)/.exec(line)?.[1] ?? []);
+  const refuseAll = () => {
+    for (const command of [...Array(400).fill("LOCK"), "RENEW"]) script.answer(command, "TRYAGAIN");
+    script.advance(500);
+  };
+  for (const fault of [() => script.reconnect(), refuseAll]) {
+    fault();
+    assert.deepEqual([sent(), renewal.isSent], [names.slice(0, 64), true]);
+    script.advance(200);
+    assert.deepEqual(sent(), names);
+  }
+});
+
+test("a full disk ends only a request that asks for it", () => {
+  const script = new Script();
+  const commit = Object.assign(script.submit("SET k v"), { reportsFullDisk: true });
+  for (const command of ["INCR", "SET"])
+    script.answer(command, "BUSY shard 0 rejects writes: the disk of node 1 is full");
+  assert.deepEqual([script.first.isDone, commit.error.code], [false, "BUSY"]);
 });

@@ -150,8 +150,11 @@ nodeTest(
     await q.configureTopic(name, { maxFailures: 1 });
     await q.configureTopic(`${name}:next`, { maxLength: 1 });
     await q.publishMany(name, [1, 2, 3]);
-    q.worker(name, (job) => job.transaction.publish(`${name}:next`, job.body)).run();
+    const forward = (job) => job.transaction.publish(`${name}:next`, job.body);
+    const worker = q.worker(name, forward, { lease: 3_600_000 });
+    await worker.runUntilEmpty();
     await poll("two refusals", () => warnings.length >= 2);
+    worker.run();
     await q.configureTopic(`${name}:next`, { maxLength: 3 });
     await untilDone(stored);
     assert.equal(await stored(`${name}:next`), 3);

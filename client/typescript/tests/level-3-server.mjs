@@ -42,19 +42,15 @@ for (const [kind, url] of [
     assert.equal(await second.result(), "a");
   });
 
-  nodeTest(
-    `a strict worker keeps the jobs that it cannot commit: ${kind}`,
-    async ({ open, name, warnings }) => {
-      const q = await open(url, { strict: true });
-      await q.configureTopic(name, { maxFailures: 1 });
-      const [plain, writing] = (await q.publishMany(name, ["", "write"])).map((id) => q.job(name, id));
-      q.worker(name, (job) => job.text() && job.transaction.set(name, 1)).run();
-      const [warning] = await poll("a second attempt", () => warnings[1]);
-      assert.match(warning, /will run again: .*needs feature level 4/);
-      assert.deepEqual(
-        [await plain.state(), (await writing.info()).failures, await q.get(name)],
-        ["gone", 0, null],
-      );
-    },
-  );
+  nodeTest(`a strict worker takes no job: ${kind}`, async ({ open, name, warnings }) => {
+    const q = await open(url, { strict: true });
+    await q.publish(name, "");
+    const worker = q.worker(name, () => {});
+    worker.run();
+    const [warning] = await poll("a warning", () => warnings[0]);
+    assert.match(warning, /takes no job yet: .*needs feature level 4/);
+    await assert.rejects(worker.runUntilEmpty(), /^RefusedError: .*needs feature level 4/);
+    await worker.stop();
+    assert.equal((await q.fetch(name))[0].attempt, 1);
+  });
 }

@@ -224,9 +224,9 @@ nodeTest("a full cluster makes no dead letter", async ({ name, open, warnings })
   const q = await open((await startCluster(server(), { settings: ["--store-max-memory=1m"] })).url);
   await q.configureTopic(name, { maxFailures: 1 });
   await q.publish(name, "m");
-  q.worker(name, (job) =>
-    job.transaction.set(name, job.attempt === 1 ? Buffer.alloc(2 << 20) : "fits"),
-  ).run();
+  q.worker(name, (job) => job.transaction.set(name, job.attempt === 1 ? Buffer.alloc(2 << 20) : "fits"), {
+    lease: 3000,
+  }).run();
   await poll("the second attempt commits", () => q.get(name));
   assert.match(warnings[0][0], /will run again: OOM/);
 });

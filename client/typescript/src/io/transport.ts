@@ -4,6 +4,7 @@
 // process alive.
 
 import { ClosedError, type QuorateError, UnavailableError } from "../errors.js";
+import { Brake } from "../protocol/brake.js";
 import { Channel, type Listener } from "../protocol/channel.js";
 import type { RawReply } from "../protocol/frames.js";
 import type { Host } from "../protocol/ports.js";
@@ -35,6 +36,7 @@ export class Transport {
   readonly #url: Url;
   readonly #host: Host;
   readonly #onWarning: (message: string, cause?: unknown) => void;
+  readonly #waitBrake = new Brake();
   readonly #channels: Channel[] = [];
   readonly #idle = new Bell();
   #keepAlive: NodeJS.Timeout | undefined;
@@ -159,10 +161,11 @@ export class Transport {
   #channelFor(request: Request): Channel {
     const found = request.wait ? this.#channels.find((each) => each.hasRoomForWait) : this.#channels[0];
     if (found) return found;
-    const channel = new Channel(this.#url, this.#host, {
+    const toAll: Listener = {
       onPush: (push) => this.listeners.forEach((listener) => listener.onPush?.(push)),
       onDisconnect: () => this.listeners.forEach((listener) => listener.onDisconnect?.()),
-    });
+    };
+    const channel = new Channel(this.#url, this.#host, toAll, this.#waitBrake);
     this.#channels.push(channel);
     if (inUse.size === 0) process.on("exit", closeSessionsAtExit);
     inUse.add(channel);

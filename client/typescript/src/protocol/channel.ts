@@ -6,8 +6,9 @@
 // - A write that may have taken effect never ends with an error that promises the opposite.
 // - `#open` has all requests that are not done. Each is queued, parked, paused or sent.
 
-import { ClosedError, copyOf, hasCode, RefusedError, UnavailableError } from "../errors.js";
+import { ClosedError, copyOf, hasCode, isFullDisk, RefusedError, UnavailableError } from "../errors.js";
 import type { QuorateError } from "../errors.js";
+import { Brake } from "./brake.js";
 import { backoff, Connection, isNotExecuted, type User } from "./connection.js";
 import { Fifo } from "./fifo.js";
 import { type Frame, FrameWriter, PUSH, type RawReply, type Stamp } from "./frames.js";
@@ -31,6 +32,8 @@ const UPLOAD_MAX_MS = 15_000;
 const SWEEP_PAUSE_MS = 10;
 // A full shard has no error code of its own.
 const SHARD_IS_FULL = "client sessions are open";
+// The text of an ERR that passes: the node gets a new session, or closes the connection.
+const NODE_SESSION_ENDED = "ERR the session of this connection's node has ended";
 // These say only that the last attempt had no effect. Rights and memory may have changed.
 const DEPENDS_ON_TIME = new Set(["OOM", "NOAUTH", "NOPERM"]);
 
@@ -47,6 +50,8 @@ export class Channel implements User {
   readonly #listener: Listener;
   readonly #connection: Connection;
   readonly #alarm: Alarm;
+  readonly #waitBrake: Brake;
+  readonly #callBrake = new Brake();
   readonly #writer = new FrameWriter();
   readonly #open = new Set<Request>();
   /** Also has the waits whose callers have left, because the node still counts them. */
@@ -64,7 +69,9 @@ export class Channel implements User {
   #lastRefusal = "";
   #isFlushDue = false;
 
-  constructor(url: Url, host: Host, listener: Listener) {
+  /** All channels of a client share `waitBrake`. Only one has requests that do not wait. */
+  constructor(url: Url, host: Host, listener: Listener, waitBrake: Brake) {
+    this.#waitBrake = waitBrake;
     this.#host = host;
     this.#database = url.database;
     this.#listener = listener;
@@ -205,6 +212,8 @@ export class Channel implements User {
       request.maybeApplied ||= request.isSent;
       request.isSent = false;
       request.firstSentAt = Infinity;
+      // `OTHERS_MAX` limits the other requests.
+      request.needsBrake = request.wait > 0;
       if (request.wait) this.#waits.add(request);
       this.#requeue(request);
     }
@@ -239,13 +248,24 @@ export class Channel implements User {
       while (this.#writer.length < BATCH_BYTES && this.#sent.size < OTHERS_MAX + this.#waits.size) {
         const request = this.#urgent.shift() ?? this.#again.shift() ?? this.#fresh.shift();
         if (!request) break;
-        if (!request.isDone) this.#attempt(request, now);
+        if (!request.isDone && !this.#brake(request, now)) this.#attempt(request, now);
       }
       if (this.#writer.length === 0) break;
       this.#connection.write(this.#writer.take());
     }
     this.#isFlushDue = false;
   };
+
+  /** Returns whether it has paused the request. */
+  #brake(request: Request, now: number): boolean {
+    if (!request.needsBrake) return false;
+    request.needsBrake = false;
+    const until = (request.wait ? this.#waitBrake : this.#callBrake).nextTime(now);
+    if (until <= now) return false;
+    this.#paused.set(request, until);
+    this.#alarm.set(until);
+    return true;
+  }
 
   #attempt(request: Request, now: number): void {
     const stamp = request.resend === "session" ? this.#stamp(request) : undefined;
@@ -312,6 +332,7 @@ export class Channel implements User {
 
   #pause(request: Request, refusal: QuorateError, until: number): void {
     request.refusals++;
+    request.needsBrake = !request.isUrgent;
     request.lastRefusal = refusal.message;
     this.#paused.set(request, until);
     this.#alarm.set(until);
@@ -320,7 +341,10 @@ export class Channel implements User {
   #onRefusal(request: Request, error: RefusedError): void {
     const isInDoubt = error.code === "INDOUBT";
     request.maybeApplied ||= isInDoubt;
-    if (!isInDoubt && !isNotExecuted(error)) {
+    if (request.reportsFullDisk && isFullDisk(error)) return this.#fail(request, error);
+    // A client session would only repeat its stored refusal.
+    const mayPass = request.resend !== "session" && error.message.startsWith(NODE_SESSION_ENDED);
+    if (!isInDoubt && !mayPass && !isNotExecuted(error)) {
       request.error = DEPENDS_ON_TIME.has(error.code) ? request.failure(error) : error;
       return this.#finish(request);
     }
@@ -367,7 +391,7 @@ export class Channel implements User {
   #finish(request: Request): void {
     request.isDone = true;
     this.#open.delete(request);
-    if (request.refusals) this.#paused.delete(request);
+    if (this.#paused.size > 0) this.#paused.delete(request);
     if (request.wait && !request.isSent) this.#waits.delete(request);
     const session = request.resend === "session" ? this.#sessions.get(request.shard) : undefined;
     if (session?.release(request)) this.#unpark(session);

@@ -36,6 +36,8 @@ export class Request {
   /** It fails as soon as each node was tried in vain. */
   isProbe = false;
   usesDatabase0 = false;
+  /** The BUSY of a full disk is final, because the sender decides how long it waits for room. */
+  reportsFullDisk = false;
   onDone: ((request: Request) => void) | undefined;
   /** Gets a successful reply that the caller no longer takes. */
   undo: ((reply: RawReply) => void) | undefined;
@@ -58,6 +60,8 @@ export class Request {
   sentAt = 0;
   /** The time of the first attempt on the present connection. */
   firstSentAt = Infinity;
+  /** Its next attempt may be one of many repetitions. */
+  needsBrake = false;
   refusals = 0;
   /** The reason why it has to be tried again. */
   lastRefusal = "";

@@ -1,0 +1,29 @@
+// Decides how long a worker repeats a commit that finds no room, instead of running the job again.
+//
+// The jobs that would drain a full topic may need the places or locks of those that wait. So all
+// jobs of a worker share one lease of waiting for full topics, and none waits during the next.
+
+import { messageOf } from "./errors.js";
+import { now } from "./io/time.js";
+
+export class RoomWait {
+  readonly #lease: number;
+  #topicFullSince = -Infinity;
+
+  constructor(lease: number) {
+    this.#lease = lease;
+  }
+
+  /** `since` is the time of the first refusal of this commit. */
+  mayWait(refusal: unknown, since: number): boolean {
+    const time = now();
+    if (!messageOf(refusal).includes("(PUB): the topic ")) return time - since < this.#lease;
+    if (time - this.#topicFullSince > 2 * this.#lease) this.#topicFullSince = time;
+    return time - Math.min(since, this.#topicFullSince) < this.#lease;
+  }
+
+  /** A commit has found room after a wait. */
+  noteSuccess(): void {
+    this.#topicFullSince = -Infinity;
+  }
+}
