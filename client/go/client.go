@@ -43,8 +43,7 @@ type Options struct {
 	Hooks []Hook
 	// Strict makes each transaction, also that of a job, do nothing if one of its commands fails.
 	// The job has then failed. By default, the other commands take effect, as in Redis. It needs
-	// feature level 4. Below it, a job that writes or has a result runs again each second, without
-	// a failure.
+	// feature level 4. Below it, a worker takes no job.
 	Strict bool
 }
 
@@ -63,6 +62,7 @@ type Client struct {
 	io                    group
 
 	pool          pool
+	brake         brake // For waiting requests. The places of a link limit the others.
 	sessions      sessions
 	locks         lockTable
 	resultWaiters atomic.Int64 // The callers that wait for the result of a job.

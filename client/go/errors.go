@@ -125,6 +125,16 @@ func isPassing(code string) bool {
 	return code == "CLUSTERDOWN" || code == "TRYAGAIN" || code == "BUSY" || code == "LOADING"
 }
 
+// isEndedNodeSession reports an ERR that passes: the node gets a new session, or closes the
+// connection.
+func isEndedNodeSession(err error) bool {
+	return codeOf(err) == "ERR" && strings.HasPrefix(detail(err), "ERR the session of this connection's node has ended")
+}
+
+func isFullDisk(err error) bool {
+	return codeOf(err) == "BUSY" && strings.Contains(err.Error(), "rejects writes: the disk of node")
+}
+
 // isTransient reports whether the same call may succeed later without the help of a person.
 func isTransient(err error) bool { return errors.Is(err, ErrUnavailable) || errors.Is(err, ErrFull) }
 

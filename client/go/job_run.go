@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"time"
 
@@ -121,8 +122,8 @@ func (d *Delivery) commit(result string) error {
 	if err != nil {
 		return err
 	}
-	r.lane, r.isCleanup = jobLane, true
-	replies, err := c.execForProgram(context.Background(), r)
+	r.lane, r.isCleanup, r.reportsFullDisk = jobLane, true, true
+	replies, err := d.execUntilRoom(r)
 	switch {
 	case err == ErrConflict:
 		return Postpone(0)
@@ -133,10 +134,10 @@ func (d *Delivery) commit(result string) error {
 		return nil
 	case errors.Is(err, ErrTooLarge) && result != "" && codeOfFailedCommand(err) == "":
 		return Reject(fmt.Errorf("the result and the job's transaction are too large: %w", err))
-	case c.options.Strict && needsLevel4(err):
-		// That is no fault of the job, which can commit after the upgrade.
+	case d.worker.mayCommitLater(err):
 		d.log().Warn("quorate: a job will run again", "error", err)
-		return Postpone(time.Second)
+		d.postpone(doubledDelay(d.Attempt-1), "REASON", detail(err))
+		return nil
 	case isTransient(err), err == ErrClosed:
 		d.log().Warn("quorate: a job may run again", "error", err)
 		return Postpone(time.Second)
@@ -148,6 +149,31 @@ func (d *Delivery) commit(result string) error {
 		}
 	}
 	return err
+}
+
+func (d *Delivery) execUntilRoom(r *request) ([]any, error) {
+	w := d.worker
+	var refusedSince time.Time
+	for refusals := 0; ; refusals++ {
+		attempt := *r
+		replies, err := w.client.execForProgram(context.Background(), &attempt)
+		r.mayHaveRun = attempt.mayHaveRun
+		if refusals == 0 {
+			// Later attempts must not append to words that an old connection may still read.
+			refusedSince, r.words = time.Now(), slices.Clip(r.words)
+		} else if err == nil {
+			w.room.noteSuccess()
+		}
+		if err == nil || !w.mayCommitLater(err) || isClosed(w.stopping) ||
+			!w.room.mayWait(err, refusedSince) || !sleep(d.lease.ctx, backoff(refusals)) {
+			return replies, err
+		}
+	}
+}
+
+func (w *worker) mayCommitLater(err error) bool {
+	// After a failover, the next node may not know the new level yet.
+	return errors.Is(err, ErrFull) || isFullDisk(err) || w.client.options.Strict && needsLevel4(err)
 }
 
 func (d *Delivery) fail(err error, reason string) {
@@ -186,7 +212,11 @@ func (d *Delivery) retryDelay() time.Duration {
 	if delays := wire.As[[]any](info.Get("backoff")); len(delays) > 0 {
 		return fromMillis(wire.As[int64](delays[min(d.Failures, len(delays)-1)]))
 	}
-	return min(jitter(time.Second<<min(d.Failures, 10)), backoffMax)
+	return doubledDelay(d.Failures)
+}
+
+func doubledDelay(times int) time.Duration {
+	return min(jitter(time.Second<<min(max(times, 0), 10)), backoffMax)
 }
 
 // comesFromLocks reports a deadlock of the job's locks, or the loss of one. Neither is its fault.
@@ -206,8 +236,8 @@ func (d *Delivery) comesFromLocks(err error) bool {
 }
 
 // postpone returns the job without a failure.
-func (d *Delivery) postpone(delay time.Duration) {
-	if d.nack("KEEP", "DELAY", millis(delay)) {
+func (d *Delivery) postpone(delay time.Duration, options ...string) {
+	if d.nack(append(options, "KEEP", "DELAY", millis(delay))...) {
 		d.expiry.warn(d.log(), delay)
 	}
 }

@@ -47,7 +47,7 @@ func (l *lease) renew() {
 	ctx, cancel := context.WithDeadline(l.ctx, l.deadline())
 	defer cancel()
 	for {
-		r := &request{words: l.renewal(), lane: leaseLane}
+		r := &request{words: l.renewal(), lane: leaseLane, isRenewal: true}
 		switch isHeld, err := asBool(c.send(ctx, r)); {
 		case err == ErrClosed: // Close ends the lease.
 		case isHeld:

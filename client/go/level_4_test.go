@@ -165,13 +165,11 @@ func TestAtLevel3NewCallsNameTheLevelAndNoJobDies(t *testing.T) {
 	says(t, errOf(task.RemoveWith(ctx, &quorate.RemoveOptions{ForgetID: true}, handle.ID())), level)
 	says(t, task.Configure(ctx, quorate.TopicSettings{OnExpiry: quorate.OnExpiryDead}), level)
 
-	is(t, task.Topic.Work(ctx, pay, untilEmpty), nil)
-	equal(t, must(task.Job(ctx, handle.ID())).Failures, 0)
-	equal(t, log.count(level) > 0, true)
+	says(t, task.Topic.Work(ctx, pass, untilEmpty), level)
+	stop := background(t, func(ctx context.Context) error { return task.Topic.Work(ctx, pass, nil) })
+	eventually(t, func() bool { return log.count(level) > 0 })
+	is(t, stop(), nil)
+	equal(t, stateOf(&task.Topic, handle.ID()), "ready 0")
 	equal(t, must(q.Exists(ctx, "balance")), false)
-
-	plain := quorate.NewTopic[int](q, "only-acknowledged")
-	id := must(plain.PublishFull(ctx, 1, nil)).ID
-	is(t, plain.Work(ctx, pass, untilEmpty), nil)
-	is(t, errOf(plain.Job(ctx, id)), quorate.ErrNotFound)
+	is(t, errOf(task.PublishFull(ctx, 1, nil)), nil)
 }

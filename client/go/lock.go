@@ -210,7 +210,7 @@ func (c *Client) acquire(ctx context.Context, q *lockRequest) (int64, time.Time,
 		mayHold = mayHold || isHeld || r.mayHaveRun
 		if isHeld && time.Since(begunAt) > q.TTL/3 {
 			// The grant came at some time during the wait, so the end of its lease is unknown.
-			renewal := &request{words: q.renewal(token), lane: leaseLane}
+			renewal := &request{words: q.renewal(token), lane: leaseLane, isRenewal: true}
 			isHeld, err = asBool(c.send(ctx, renewal))
 			begunAt = renewal.sentAt
 		}

@@ -13,6 +13,9 @@ import (
 // A node executes 1,024 requests of a connection at a time, of which 512 may wait.
 const waitsMax, othersMax = 448, 448
 
+// Renewals have these further places, so that refused calls cannot make a lease end.
+const spareRenewalsMax = 64
+
 // A lane is a kind of traffic with connections of its own, which are opened at their first use.
 type lane int
 
@@ -63,6 +66,7 @@ func (p *pool) reserveWait(c *Client, lane lane) *link {
 func (p *pool) at(c *Client, lane lane, index int) *link {
 	if index == len(p.links[lane]) {
 		l := &link{client: c, lane: lane, isSpare: index > 0 && lane != jobLane, places: make(chan struct{}, othersMax)}
+		l.renewalPlaces = make(chan struct{}, spareRenewalsMax)
 		p.links[lane] = append(p.links[lane], l)
 	}
 	return p.links[lane][index]
@@ -90,12 +94,13 @@ func (c *Client) hasOtherNodes() bool {
 
 // A link has one connection at a time, and finds the next node.
 type link struct {
-	client  *Client
-	lane    lane
-	isSpare bool // Its connection ends when it is idle.
-	waits   atomic.Int64
-	places  chan struct{} // For the requests that do not wait.
-	conn    atomic.Pointer[conn]
+	client        *Client
+	lane          lane
+	isSpare       bool // Its connection ends when it is idle.
+	waits         atomic.Int64
+	places        chan struct{} // For the requests that do not wait.
+	renewalPlaces chan struct{}
+	conn          atomic.Pointer[conn]
 
 	mu       sync.Mutex
 	round    *round

@@ -44,6 +44,9 @@ type request struct {
 	inDatabase0 bool
 	isCleanup   bool // It may run during Close.
 	isProbe     bool // It fails when no node can be reached.
+	isRenewal   bool
+	// The BUSY of a full disk is final, because the sender decides how long it waits for room.
+	reportsFullDisk bool
 
 	// These are set by send.
 	mayHaveRun bool // An attempt has an unknown outcome.
@@ -100,34 +103,43 @@ func (c *Client) send(ctx context.Context, r *request) (any, error) {
 		return c.retry(ctx, r, l)
 	}
 	l := c.pool.first(c, r.lane)
-	select {
-	case l.places <- struct{}{}:
-	default:
-		if err := c.queue(ctx, r, l); err != nil {
-			return nil, err
-		}
+	places, err := c.takePlace(ctx, r, l)
+	if err != nil {
+		return nil, err
 	}
 	reply, err := c.retry(ctx, r, l)
 	if r.session != nil {
 		c.sessions.finish(r.session, r.sequence)
 	}
-	<-l.places
+	<-places
 	return reply, err
 }
 
-func (c *Client) queue(ctx context.Context, r *request, l *link) error {
+// takePlace returns the channel from which the caller must receive to free its place.
+func (c *Client) takePlace(ctx context.Context, r *request, l *link) (chan struct{}, error) {
+	select {
+	case l.places <- struct{}{}:
+		return l.places, nil
+	default:
+	}
+	var spare chan struct{}
+	if r.isRenewal {
+		spare = l.renewalPlaces
+	}
 	begunAt := time.Now()
 	select {
 	case l.places <- struct{}{}:
 		r.queuedFor = time.Since(begunAt)
-		return nil
+		return l.places, nil
+	case spare <- struct{}{}:
+		return spare, nil
 	case <-ctx.Done():
 	case <-c.lifeOf(r).Done():
 	}
 	if !l.conn.Load().isAlive() {
-		return r.failure(c.interruption(ctx, r), l.trouble())
+		return nil, r.failure(c.interruption(ctx, r), l.trouble())
 	}
-	return c.interruption(ctx, r)
+	return nil, c.interruption(ctx, r)
 }
 
 func (c *Client) retry(ctx context.Context, r *request, l *link) (any, error) {
@@ -137,6 +149,12 @@ func (c *Client) retry(ctx context.Context, r *request, l *link) (any, error) {
 		cn, err := c.connection(ctx, r, l)
 		if err != nil {
 			return nil, err
+		}
+		if r.waits && trouble != nil {
+			c.wait(ctx, r, nil, time.After(c.brake.nextDelay(time.Now())))
+			if stop := c.interruption(ctx, r); stop != nil {
+				return nil, r.failure(stop, trouble)
+			}
 		}
 		if r.sentAt = time.Now(); cn != r.conn {
 			r.conn, triedSince = cn, r.sentAt
@@ -149,11 +167,13 @@ func (c *Client) retry(ctx context.Context, r *request, l *link) (any, error) {
 			failures, trouble, r.giveUpAt = 0, nil, time.Time{}
 		}
 		code := codeOf(err)
+		// A client session would only repeat its stored refusal.
+		mayPass := isPassing(code) || r.resend != inSession && isEndedNodeSession(err)
 		switch stop := c.interruption(ctx, r); {
-		case code == "OOM", code == "NOAUTH", code == "NOPERM":
+		case code == "OOM", code == "NOAUTH", code == "NOPERM", r.reportsFullDisk && isFullDisk(err):
 			// These say nothing about an earlier attempt.
 			return nil, r.failure(err, nil)
-		case code != "" && code != "INDOUBT" && !isPassing(code):
+		case code != "" && code != "INDOUBT" && !mayPass:
 			return nil, err
 		case stop != nil && r.waits && (trouble == nil || time.Since(r.sentAt) > patience/2):
 			// It is normal that a wait has no reply, and an earlier failure may be long over.

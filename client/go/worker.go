@@ -33,7 +33,7 @@ type WorkOptions struct {
 	Schedules []Schedule
 	// UntilEmpty is for tests: the worker stops when its group has no ready or leased job. It runs
 	// no schedule, and waits neither for a pause nor for delayed jobs, such as one that has just
-	// failed.
+	// failed. No commit waits for room. Below feature level 4, a strict worker returns an error.
 	UntilEmpty bool
 }
 
@@ -44,6 +44,10 @@ type WorkOptions struct {
 // If the handler returns nil, the job commits with [Delivery.Tx]. An error or a panic is a failure,
 // and its text is stored as the reason. [Postpone], [RetryAfter] and [Reject] choose other
 // outcomes. A body that is no T makes the job a dead letter at once.
+//
+// If a topic, the memory or a disk is full, the worker repeats the commit for up to a lease. Then
+// the job runs again after a growing delay, without a failure. Below feature level 4, a strict
+// worker logs a warning, and takes no job until the upgrade.
 //
 // The handler's context has the values of ctx. It ends with the cause [ErrJobLost] if the job can
 // no longer commit: it was removed, or its lease, connection, lock, time limit or grace has ended.
@@ -102,10 +106,12 @@ type worker struct {
 	answers  group // All that talks to the cluster.
 	outcomes chan outcome
 	warning  sync.Once
+	room     roomWait
 
-	stop    context.CancelFunc
-	failure chan error // Has the first error that has stopped the worker.
-	ended   chan struct{}
+	stop     context.CancelFunc
+	stopping <-chan struct{}
+	failure  chan error // Has the first error that has stopped the worker.
+	ended    chan struct{}
 }
 
 // outcome tells the dispatcher that a job is over, or that a handler has returned after its job.
@@ -119,15 +125,22 @@ func (w *worker) run(ctx context.Context, tickers []*ticker) error {
 	c := w.client
 	ctx, w.stop = context.WithCancel(ctx)
 	defer w.stop()
+	w.stopping = ctx.Done()
 	w.outcomes, w.failure, w.ended = make(chan outcome, prefetchMax), make(chan error, 1), make(chan struct{})
 	overdue, answered := make(chan struct{}), make(chan struct{})
 	started := c.work.start(func() {
 		if w.UntilEmpty {
 			tickers = nil
-			w.answers.start(func() { w.end(ctx, w.waitUntilEmpty(ctx)) })
+		} else {
+			w.room.lease = w.Lease
 		}
 		for _, ticker := range tickers {
 			w.answers.start(func() { w.end(ctx, ticker.run(ctx, &w.answers)) })
+		}
+		if err := w.waitForLevel(ctx); err != nil {
+			w.end(ctx, err)
+		} else if w.UntilEmpty {
+			w.answers.start(func() { w.end(ctx, w.waitUntilEmpty(ctx)) })
 		}
 		dispatch(ctx, w, sync.OnceFunc(func() { close(overdue) }))
 		close(w.ended)
@@ -166,6 +179,27 @@ func (w *worker) report(o outcome) {
 	select {
 	case w.outcomes <- o:
 	case <-w.ended:
+	}
+}
+
+// waitForLevel keeps a strict worker from running handlers whose commits the cluster would refuse.
+func (w *worker) waitForLevel(ctx context.Context) error {
+	c := w.client
+	if !c.options.Strict {
+		return nil
+	}
+	var warnedAt time.Time
+	for {
+		probe := read("EXEC", "0", "1", "STRICT")
+		_, err := c.send(ctx, probe)
+		if w.UntilEmpty || ctx.Err() != nil || !needsLevel4(err) && !isTransient(err) {
+			return err
+		}
+		if time.Since(warnedAt) > time.Minute {
+			warnedAt = time.Now()
+			c.log().Warn("quorate: a strict worker takes no job yet", "topic", w.topic, "error", err)
+		}
+		c.wait(ctx, probe, nil, time.After(time.Second))
 	}
 }
 
