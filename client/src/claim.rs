@@ -79,7 +79,12 @@ impl Claim {
             };
             match result {
                 Ok(Some(kept)) => return Ok(kept),
-                Err(error) if !cancel.is_cancelled() => self.client.transport().outlast(error).await?,
+                Err(error) if !cancel.is_cancelled() => {
+                    self.client.transport().outlast(error).await?;
+                    cancel
+                        .run_until_cancelled(sleep_until(now() + self.client.transport().brake.next_delay()))
+                        .await;
+                }
                 _ => {}
             }
             self.is_standby = wants_standby;

@@ -120,8 +120,8 @@ impl Connector {
 
     /// Makes each [`Transaction`](crate::Transaction) of the client, also that of a job, do nothing
     /// if one of its commands fails, such as an increment of a text. The job has then failed. By
-    /// default, the other commands take effect, as in Redis. Needs feature level 4. Below it, a job
-    /// that writes runs again each second, without a failure.
+    /// default, the other commands take effect, as in Redis. Needs feature level 4. Below it, a
+    /// worker takes no job.
     pub fn strict(self) -> Self {
         Self { is_strict: true, ..self }
     }

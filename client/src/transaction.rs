@@ -53,6 +53,7 @@ pub struct Transaction {
     commands: Vec<Vec<Bytes>>,
     pub(crate) is_of_job: bool,
     pub(crate) is_strict: bool,
+    pub(crate) reports_full_disk: bool,
 }
 
 impl Client {
@@ -64,6 +65,7 @@ impl Client {
             commands: Vec::new(),
             is_of_job: false,
             is_strict: self.is_strict,
+            reports_full_disk: false,
         }
     }
 }
@@ -229,7 +231,11 @@ impl Transaction {
         let strict = self.is_strict.then(|| vec![Bytes::from_static(b"STRICT")]);
         let commands = self.commands.iter().chain(&strict).map(Vec::as_slice).collect();
         let args = ExecArgs { watched: self.watched.clone(), commands }.encode();
-        let request = Request { shard, ..Request::new("EXEC", args, retry_policy) };
+        let request = Request {
+            shard,
+            reports_full_disk: self.reports_full_disk,
+            ..Request::new("EXEC", args, retry_policy)
+        };
         optional(transport.send(request).await?, |replies| {
             let mut replies = list(replies, Ok)?;
             replies.truncate(self.commands.len());

@@ -11,13 +11,13 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Growing pauses between retries. They are partly random, so that many clients do not reconnect at
 /// the same time.
 #[derive(Debug, Default)]
-pub(super) struct Backoff {
+pub(crate) struct Backoff {
     doublings: u32,
 }
 
 impl Backoff {
     /// Returns the next pause: 20 ms, doubling up to 1 s, minus a random part of up to one half.
-    pub(super) fn next(&mut self) -> Duration {
+    pub(crate) fn next(&mut self) -> Duration {
         let full = RETRY_PAUSE_MIN.saturating_mul(1 << self.doublings).min(RETRY_PAUSE_MAX);
         self.doublings = (self.doublings + 1).min(6);
         with_jitter(full)

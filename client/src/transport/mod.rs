@@ -13,6 +13,7 @@
 //! `scripts` bypass these layers, on a connection of their own.
 
 mod backoff;
+mod brake;
 mod connection;
 mod connection_error;
 mod connection_state;
@@ -48,7 +49,8 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::error::Error;
 use crate::options::Options;
-pub(crate) use backoff::with_jitter;
+pub(crate) use backoff::{Backoff, with_jitter};
+use brake::Brake;
 use connection::Connection;
 pub(crate) use connection_error::ConnectionError;
 use connection_state::ConnectionState;
@@ -58,8 +60,8 @@ pub(crate) use multi_shard_writes::first_shard;
 use multiplexer::Multiplexer;
 use per_shard::PerShard;
 pub(crate) use request::{Request, RetryPolicy};
-pub(crate) use retries::CONCURRENT_CALLS_MAX;
 use retries::Retrier;
+pub(crate) use retries::{CONCURRENT_CALLS_MAX, is_full_disk};
 use scripts::Scripts;
 use subscribers::Subscribers;
 pub(crate) use subscribers::{Registration, Source};
@@ -75,6 +77,8 @@ pub(crate) struct Transport {
     pub(crate) options: Options,
     pub(crate) state: ConnectionState,
     pub(crate) subscribers: Subscribers,
+    /// For the waiting requests of all connections of a client.
+    pub(crate) brake: Arc<Brake>,
     route: Route,
     retrier: Retrier,
     multiplexer: Multiplexer,
@@ -103,14 +107,19 @@ impl Transport {
     ) -> Result<Arc<Self>, Error> {
         let dialer = dialers.refresh(&target).await?;
         let route = Route { target, dialers, first_dialer: dialer.clone() };
-        let transport = Self::new(route, options, Handle::current());
+        let transport = Self::new(route, options, Handle::current(), Arc::default());
         tokio::spawn(Arc::clone(&transport).run(dialer));
         Ok(transport)
     }
 
     /// Starts an independent transport to the same cluster.
     pub(crate) fn start_another(&self) -> Arc<Self> {
-        let transport = Self::new(self.route.clone(), self.options.clone(), self.runtime.clone());
+        let transport = Self::new(
+            self.route.clone(),
+            self.options.clone(),
+            self.runtime.clone(),
+            Arc::clone(&self.brake),
+        );
         let running = Arc::clone(&transport);
         self.runtime.spawn(async move {
             let Route { target, dialers, first_dialer } = &running.route;
@@ -120,12 +129,13 @@ impl Transport {
         transport
     }
 
-    fn new(route: Route, options: Options, runtime: Handle) -> Arc<Self> {
+    fn new(route: Route, options: Options, runtime: Handle, brake: Arc<Brake>) -> Arc<Self> {
         let clean_ups = TaskTracker::new();
         // A closed tracker still accepts tasks, and its `wait` returns whenever none is left.
         clean_ups.close();
         Arc::new(Self {
-            retrier: Retrier::new(&options),
+            retrier: Retrier::new(&options, Arc::clone(&brake)),
+            brake,
             multiplexer: Multiplexer::new(options.retry),
             options,
             state: ConnectionState::new(route.target.database),
@@ -217,7 +227,7 @@ impl Transport {
             // The node alone may be cut off. If it cannot resume the session, the client leaves it.
             self.multiplexer.suspend_session(ShardId(0));
         }
-        tokio::time::sleep(OUTAGE_PAUSE).await;
+        tokio::time::sleep(with_jitter(OUTAGE_PAUSE)).await;
         Ok(())
     }
 

@@ -40,6 +40,8 @@ pub(crate) struct Request {
     pub(crate) wait: Duration,
     /// Ends the wait. The reply is then nil, unless the request took effect first.
     pub(crate) cancel: Option<CancellationToken>,
+    /// The BUSY of a full disk is final, because the sender decides how long it waits for room.
+    pub(crate) reports_full_disk: bool,
 }
 
 /// The arguments are left out, because those of ACL SETUSER may contain a password.
@@ -53,13 +55,29 @@ impl Request {
     /// Creates a request for a command of the command table.
     pub(crate) fn new(verb: &str, args: Vec<Bytes>, retry_policy: RetryPolicy) -> Self {
         let opcode = find(verb.as_bytes()).expect("the command table has this command").number;
-        Self { opcode, args, retry_policy, shard: ShardId(0), wait: Duration::ZERO, cancel: None }
+        Self {
+            opcode,
+            args,
+            retry_policy,
+            shard: ShardId(0),
+            wait: Duration::ZERO,
+            cancel: None,
+            reports_full_disk: false,
+        }
     }
 
     /// Creates a request from the name of any command and its arguments.
     pub(crate) fn of_words(mut args: Vec<Bytes>, retry_policy: RetryPolicy) -> Self {
         let opcode = take_opcode(&mut args);
-        Self { opcode, args, retry_policy, shard: ShardId(0), wait: Duration::ZERO, cancel: None }
+        Self {
+            opcode,
+            args,
+            retry_policy,
+            shard: ShardId(0),
+            wait: Duration::ZERO,
+            cancel: None,
+            reports_full_disk: false,
+        }
     }
 
     pub(crate) fn cancel(args: Vec<Bytes>) -> Self {
@@ -83,6 +101,10 @@ impl Request {
     /// Returns whether CANCEL can end the request.
     pub(super) fn is_wait(&self) -> bool {
         self.cancel.is_some() && !self.wait.is_zero()
+    }
+
+    pub(super) fn is_renewal(&self) -> bool {
+        find_number(self.opcode).is_some_and(|spec| matches!(spec.name, "RENEW" | "KEEPALIVE" | "EXTEND"))
     }
 
     pub(crate) fn is_waiting_lock(&self) -> bool {

@@ -12,10 +12,11 @@ use quorate_protocol::command::{Command, parse};
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::limits::{PIPELINE_MAX, WAITS_MAX};
 use quorate_protocol::reply::{Code, Failure, Reply};
-use tokio::sync::Semaphore;
+use tokio::sync::{AcquireError, Semaphore, SemaphorePermit};
 use tokio::time::{Sleep, sleep, timeout};
 
 use super::backoff::Backoff;
+use super::brake::Brake;
 use super::multiplexer::Multiplexer;
 use super::pending_requests::{Call, EarlierAttempts};
 use super::request::{Request, RetryPolicy};
@@ -27,6 +28,10 @@ use crate::options::Options;
 /// Both together stay below `PIPELINE_MAX`, because a node stops reading from a connection that has
 /// so many pending requests.
 pub(crate) const CONCURRENT_CALLS_MAX: usize = PIPELINE_MAX / 2 - 16;
+/// Renewals have these further places, so that refused calls cannot make a lease end.
+const SPARE_RENEWALS_MAX: usize = 16;
+/// The text of an ERR that passes: the node gets a new session, or closes the connection.
+const NODE_SESSION_ENDED: &str = "the session of this connection's node has ended";
 
 const _: () = assert!(CONCURRENT_CALLS_MAX <= WAITS_MAX, "a node accepts all waiting requests of a client");
 
@@ -45,15 +50,19 @@ pub(super) struct Retrier {
     retry_for: Duration,
     call_permits: Semaphore,
     waiting_call_permits: Semaphore,
+    renewal_permits: Semaphore,
+    brake: Arc<Brake>,
 }
 
 impl Retrier {
-    pub(super) fn new(options: &Options) -> Self {
+    pub(super) fn new(options: &Options, brake: Arc<Brake>) -> Self {
         Self {
             timeout: options.timeout,
             retry_for: options.retry,
             call_permits: Semaphore::new(CONCURRENT_CALLS_MAX),
             waiting_call_permits: Semaphore::new(CONCURRENT_CALLS_MAX),
+            renewal_permits: Semaphore::new(SPARE_RENEWALS_MAX),
+            brake,
         }
     }
 
@@ -78,15 +87,23 @@ impl Retrier {
         }
     }
 
+    async fn permit(&self, request: &Request) -> Result<SemaphorePermit<'_>, AcquireError> {
+        let permits = if request.wait.is_zero() { &self.call_permits } else { &self.waiting_call_permits };
+        tokio::select! {
+            biased;
+            permit = permits.acquire() => permit,
+            permit = self.renewal_permits.acquire(), if request.is_renewal() => permit,
+        }
+    }
+
     async fn send_with_retries(&self, multiplexer: &Multiplexer, call: &Arc<Call>) -> Result<Reply, Error> {
         let request = &call.request;
-        let permits = if request.wait.is_zero() { &self.call_permits } else { &self.waiting_call_permits };
         let permit = match &request.cancel {
-            Some(cancel) => cancel.run_until_cancelled(permits.acquire()).await,
-            None => Some(permits.acquire().await),
+            Some(cancel) => cancel.run_until_cancelled(self.permit(request)).await,
+            None => Some(self.permit(request).await),
         };
         let Some(_permit) = permit.transpose().map_err(|_| Error::Closed)? else { return Ok(Reply::Nil) };
-        let seq = match request.retry_policy {
+        let mut seq = match request.retry_policy {
             RetryPolicy::InSession => Some(multiplexer.take_seq(request.shard).await),
             _ => None,
         };
@@ -96,7 +113,17 @@ impl Retrier {
         loop {
             let outcome = multiplexer.attempt(call, seq.as_ref(), earlier).await?;
             earlier = outcome.earlier;
-            let reply = outcome.result?;
+            let mut reply = outcome.result?;
+            if let Reply::Error(failure) = &mut reply
+                && failure.text.starts_with(NODE_SESSION_ENDED)
+            {
+                failure.code = Code::TryAgain;
+                // The client session has stored this refusal as the result of the old number.
+                if seq.take().is_some() {
+                    (seq, earlier) =
+                        (Some(multiplexer.take_seq(request.shard).await), EarlierAttempts::default());
+                }
+            }
             let Some(failure) = retryable_failure(&reply) else {
                 return match reply {
                     // These errors say only that this attempt had no effect. The memory or the
@@ -118,20 +145,28 @@ impl Retrier {
                 RetryPolicy::IfRefused => earlier.maybe_applied,
                 RetryPolicy::Repeatable => in_doubt && request.is_cancelled(),
                 _ => false,
-            };
+            } || (request.reports_full_disk && is_full_disk(failure));
             if is_final || retry_deadline.is_elapsed() || self.retry_for.is_zero() {
                 return Err(final_error(request, earlier, failure));
             }
             if in_doubt && request.retry_policy == RetryPolicy::InSession {
                 multiplexer.suspend_session(request.shard);
             }
-            let pause = backoff.next();
+            let mut pause = backoff.next();
+            // The permits limit the other calls, but waits have any number of connections.
+            if !request.wait.is_zero() {
+                pause += self.brake.next_delay();
+            }
             tokio::select! {
                 () = retry_deadline.as_mut() => return Err(final_error(request, earlier, failure)),
                 () = sleep(pause) => {}
             }
         }
     }
+}
+
+pub(crate) fn is_full_disk(failure: &Failure) -> bool {
+    failure.code == Code::Busy && failure.text.contains("rejects writes: the disk of node")
 }
 
 /// If the reply is an error after which a retry may succeed, returns this error.

@@ -12,6 +12,7 @@ use tracing::{error, warn};
 
 use super::job::JobError;
 use super::lease;
+use super::room::{RoomWait, may_commit_later};
 use crate::client::Client;
 use crate::clock::now;
 use crate::error::Error;
@@ -23,15 +24,6 @@ use crate::transport::{Delivery, is_temporary, with_jitter};
 
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
 const NO_FAULT_DELAY: Duration = Duration::from_secs(1);
-/// Identify an EXECABORT for lack of room, which has no code of its own.
-const NO_ROOM_TEXTS: [&str; 6] = [
-    "): OOM ",
-    "(PUB): the topic holds ",
-    "(PUB): the topic stores ",
-    "(PUB): this shard holds ",
-    "(PUB): this shard has ",
-    "done: the keys of this shard would exceed ",
-];
 
 /// Answers one delivery. Each method outlasts outages, so its error ends the worker.
 pub(super) struct Answer<'a> {
@@ -53,13 +45,14 @@ impl<'a> Answer<'a> {
         &self,
         result: Result<Transaction, JobError>,
         locks: Vec<KeptLock>,
+        room: &RoomWait,
     ) -> Result<(), Error> {
         let Self { client, message, .. } = self;
         match result {
             Ok(transaction) if transaction.is_empty() && locks.is_empty() => {
                 self.send(|| client.ack(message)).await.map(drop)
             }
-            Ok(transaction) => self.commit(transaction, locks).await,
+            Ok(transaction) => self.commit(transaction, locks, room).await,
             // The other job of the cycle goes on when this one releases its locks.
             Err(JobError::Failed(cause)) if !locks.is_empty() && is_deadlock(&*cause) => {
                 warn!(cause = ?with_sources(&*cause), "{} will run again", self.label());
@@ -119,13 +112,18 @@ impl<'a> Answer<'a> {
         format!("attempt {attempt} of job {id} of \"{}\"", topic.escape_ascii())
     }
 
-    async fn commit(&self, mut transaction: Transaction, locks: Vec<KeptLock>) -> Result<(), Error> {
+    async fn commit(
+        &self,
+        mut transaction: Transaction,
+        locks: Vec<KeptLock>,
+        room: &RoomWait,
+    ) -> Result<(), Error> {
         // The handler may have begun the transaction with another client.
         transaction.is_strict |= self.client.is_strict;
         for lock in &locks {
             transaction = transaction.unlock(lock.held().name().clone(), lock.token());
         }
-        match transaction.ack(self.message).exec().await {
+        match room.commit(self.client, self.message, transaction).await {
             Ok(Some(replies)) => {
                 for mut lock in locks {
                     lock.leave_release_to_caller();
@@ -142,15 +140,14 @@ impl<'a> Answer<'a> {
                 Ok(())
             }
             Ok(None) => self.release().await,
+            Err(error) if may_commit_later(self.client, &error) => self.return_for_lack_of_room(&error).await,
             // If the commit has taken effect, the release changes nothing.
             Err(error) if is_temporary(&error) => {
                 warn!(cause = ?error.to_string(), "{} may run again", self.label());
                 self.release().await
             }
             // That is no fault of the job.
-            Err(error)
-                if lacks_room(&error) || self.lacks_level(&error) || self.has_lost_one(&locks).await =>
-            {
+            Err(error) if self.has_lost_one(&locks).await => {
                 warn!(cause = ?error.to_string(), "{} will run again", self.label());
                 self.postpone(spread(NO_FAULT_DELAY)).await
             }
@@ -164,9 +161,14 @@ impl<'a> Answer<'a> {
         }
     }
 
-    fn lacks_level(&self, error: &Error) -> bool {
-        self.client.is_strict
-            && matches!(error, Error::Refused(failure) if failure.text.contains("needs feature level 4"))
+    /// Returns a job whose commit has found no room, without a failure.
+    async fn return_for_lack_of_room(&self, refusal: &Error) -> Result<(), Error> {
+        warn!(cause = ?refusal.to_string(), "{} will run again", self.label());
+        let delay = doubled(self.message.attempt.saturating_sub(1));
+        if self.nack(Nack::default().keep().delay(delay), refusal.to_string()).await? {
+            self.warn_if_dropped(delay);
+        }
+        Ok(())
     }
 
     async fn has_lost_one(&self, locks: &[KeptLock]) -> bool {
@@ -222,8 +224,7 @@ impl<'a> Answer<'a> {
         {
             failures = lease.failures.unwrap_or(failures);
         }
-        let doubled = Duration::from_secs(2_u64.saturating_pow(failures));
-        spread(doubled.min(BACKOFF_MAX * 4 / 5))
+        doubled(failures)
     }
 
     /// Repeats a call about this delivery until the cluster has replied.
@@ -240,15 +241,14 @@ impl<'a> Answer<'a> {
     }
 }
 
+/// Returns a delay of about 1 s that is doubled so many times.
+fn doubled(times: u32) -> Duration {
+    spread(Duration::from_secs(2_u64.saturating_pow(times)).min(BACKOFF_MAX * 4 / 5))
+}
+
 /// Adds a random part of up to a quarter, so that jobs that end together do not return together.
 fn spread(delay: Duration) -> Duration {
     delay * 3 / 4 + with_jitter(delay / 2)
-}
-
-fn lacks_room(error: &Error) -> bool {
-    let Error::Refused(failure) = error else { return false };
-    matches!(failure.code, Code::Oom | Code::QFull)
-        || (failure.code == Code::ExecAbort && NO_ROOM_TEXTS.iter().any(|text| failure.text.contains(text)))
 }
 
 fn is_deadlock(error: &(dyn std::error::Error + 'static)) -> bool {

@@ -14,6 +14,7 @@ use tracing::warn;
 use super::answer::Answer;
 use super::job::{Job, JobError, SharedState};
 use super::lease;
+use super::room::RoomWait;
 use crate::client::Client;
 use crate::clock::now;
 use crate::error::Error;
@@ -30,13 +31,15 @@ pub(super) struct Deliveries {
     pub(super) cancelled: CancellationToken,
     /// A job that is released from now on does not come back to this worker.
     pub(super) unsubscribed: CancellationToken,
+    room: RoomWait,
     plain_lock_warning: Once,
 }
 
 impl Deliveries {
     pub(super) fn new(client: Client, lease: Duration, time_limit: Option<Duration>) -> Self {
         let (cancelled, unsubscribed) = (CancellationToken::new(), CancellationToken::new());
-        Self { client, lease, time_limit, cancelled, unsubscribed, plain_lock_warning: Once::new() }
+        let room = RoomWait::new(lease, unsubscribed.clone());
+        Self { client, lease, time_limit, cancelled, unsubscribed, room, plain_lock_warning: Once::new() }
     }
 
     /// Starts a handler. The returned future waits for it, and answers its message. An error ends
@@ -68,7 +71,7 @@ impl Deliveries {
             let locks = state.end();
             drop(slot);
             if let Some(result) = result? {
-                return answer.finish(result, locks).await;
+                return answer.finish(result, locks, &self.room).await;
             }
             drop(locks);
             if self.cancelled.is_cancelled() {

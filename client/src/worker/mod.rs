@@ -7,8 +7,11 @@ mod answer;
 mod delivery;
 mod job;
 mod lease;
+mod room;
 mod run;
+mod strict;
 
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -58,8 +61,10 @@ const GRACE: Duration = Duration::from_secs(30);
 ///   nothing, and the job has failed. Otherwise the job is done, and the worker logs the error.
 /// - A job that fails or returns after its [TTL](crate::Publish::ttl) is dropped. From feature
 ///   level 4 on, the worker logs a warning.
-/// - If a key that the transaction watches has changed, or a topic or the memory of the cluster is
-///   full, the job runs again, without a failure.
+/// - If a key that the transaction watches has changed, the job runs again, without a failure.
+/// - If a topic, the memory or a disk is full, the worker repeats the commit for up to a
+///   [lease](Worker::lease). Then the job runs again after a growing delay, without a failure.
+/// - Below feature level 4, a strict worker logs a warning, and takes no job until the upgrade.
 /// - To protect the transaction with a lock, use [`Job::lock`].
 /// - With several shards, the topic and all names in the transaction need the same `{tag}`.
 /// - Each handler is a task. Move work that blocks to [`tokio::task::spawn_blocking`], so that the
@@ -166,6 +171,14 @@ impl Worker {
         }
         if time_limit == Some(Duration::ZERO) {
             return Err(Error::Usage("time_limit must be above 0; for no limit, do not set it".to_owned()));
+        }
+        let mut stop = pin!(stop);
+        if client.is_strict {
+            tokio::select! {
+                biased;
+                _ = &mut stop => return Ok(()),
+                result = client.transport().until_shutdown(strict::wait_for_level(&client, &topic)) => result?,
+            }
         }
         let subscription = client.subscribe(topic, subscribe.prefetch(window).lease(lease)).await?;
         let mut run = Run::new(Deliveries::new(client, lease, time_limit), subscription);

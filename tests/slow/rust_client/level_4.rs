@@ -215,18 +215,13 @@ async fn at_level_3_new_calls_name_the_level_and_no_job_dies() -> Result<(), Err
         ] {
             assert!(format!("{error:?}").contains(LEVEL), "{error:?}");
         }
-        client.worker("jobs").run_until(until(async || log.count(LEVEL) > 0), pay).await?;
+        let fail = |_| async { Err("the worker has taken a job".into()) };
+        client.worker("jobs").run_until(until(async || log.count(LEVEL) > 0), fail).await?;
         assert_eq!(client.job_info("jobs", id).await?.map(|job| job.failures), Some(0));
         assert_eq!(client.get("balance").await?, None);
 
         connect(&cluster, 1).await.worker("jobs").run_until(reaches(&client, "jobs", id, None), pay).await?;
         assert_eq!(client.get(format!("result:{id}")).await?, Some("paid".into()));
-
-        let id = client.publish("jobs", "only acknowledged", Publish::default()).await?;
-        client
-            .worker("jobs")
-            .run_until(reaches(&client, "jobs", id, None), |job| async move { Ok(job.transaction()) })
-            .await?;
     }
     Ok(())
 }

@@ -225,7 +225,7 @@ async fn full_memory_is_no_failure_of_a_job() {
     let client = connect(&cluster, 1).await;
     client.set_topic("jobs", TopicSettings::default().max_deliver(1)).await.expect("OK");
     publish(&client, "jobs", &["large"]).await;
-    let mut worker = Steered::start(client.worker("jobs"));
+    let mut worker = Steered::start(client.worker("jobs").lease(Duration::from_secs(3)));
     worker.finish("large", 1, |step| Ok(step.set("result", vec![0; 2 << 20], Set::default()))).await;
     worker.finish("large", 2, |step| Ok(step.set("result", "small", Set::default()))).await;
     assert_eq!(worker.stop().await, Ok(()));

@@ -1,0 +1,37 @@
+//! Keeps a strict worker from running handlers whose transactions the cluster would refuse.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+use tracing::warn;
+
+use crate::client::Client;
+use crate::clock::now;
+use crate::error::Error;
+use crate::transport::RetryPolicy;
+
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Returns when the cluster accepts a transaction that has only STRICT.
+pub(super) async fn wait_for_level(client: &Client, topic: &[u8]) -> Result<(), Error> {
+    let mut warn_at = now();
+    while let Err(error) =
+        client.send("EXEC", vec!["0".into(), "1".into(), "STRICT".into()], RetryPolicy::Read).await
+    {
+        if !needs_level_4(&error) {
+            client.transport().outlast(error).await?;
+            continue;
+        }
+        if now() >= warn_at {
+            warn_at = now() + WARNING_INTERVAL;
+            warn!(cause = ?error.to_string(), "the strict worker of \"{}\" takes no job yet", topic.escape_ascii());
+        }
+        sleep(PROBE_INTERVAL).await;
+    }
+    Ok(())
+}
+
+pub(super) fn needs_level_4(error: &Error) -> bool {
+    matches!(error, Error::Refused(failure) if failure.text.contains("needs feature level 4"))
+}
