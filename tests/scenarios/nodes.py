@@ -28,6 +28,7 @@ PATIENCE = 60.0
 # Below the ports of outgoing connections, which could take the port of a node while it restarts.
 # The tests in Rust take lower ones.
 _PORTS = range(32_000, 32_768)
+_PASSING_ERRORS = ("CLUSTERDOWN", "TRYAGAIN", "LOADING", "BUSY", "INDOUBT", "ERR the session of this")
 _reservations: list[socket.socket] = []
 
 
@@ -234,7 +235,7 @@ class Cluster:
             try:
                 return [random.choice(self.nodes).call(*words)]
             except ReplyError as error:
-                if not str(error).startswith(("CLUSTERDOWN", "TRYAGAIN", "LOADING", "BUSY", "INDOUBT")):
+                if not str(error).startswith(_PASSING_ERRORS):
                     raise
             except OSError:
                 pass

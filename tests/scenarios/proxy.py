@@ -3,8 +3,10 @@
 import contextlib
 import selectors
 import socket
+import struct
 import threading
 import time
+import zlib
 
 
 class Proxy:
@@ -76,6 +78,10 @@ class Proxy:
             source.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             self._selector.register(source, selectors.EVENT_READ, (source, target, source is node))
 
+    def _filter_requests(self, client: socket.socket, data: bytes) -> bytes:
+        """Returns the bytes that the node gets."""
+        return data
+
     def _forward(self, source: socket.socket, target: socket.socket, is_reply: bool) -> None:
         if source.fileno() < 0:
             return
@@ -87,10 +93,40 @@ class Proxy:
                 self._with_gap.add(source)
                 return
             elif data and source not in self._with_gap:
-                target.sendall(data)
+                target.sendall(data if is_reply else self._filter_requests(source, data))
                 if self.seconds_per_byte:
                     time.sleep(len(data) * self.seconds_per_byte)
                 return
         for end in (source, target):
             self._selector.unregister(end)
             end.close()
+
+
+_HEADER_BYTES = 24
+_ERROR_CODES = {"ERR": 0, "BUSY": 3}
+
+
+class RefusingProxy(Proxy):
+    """Answers the binary requests that contain `marker` with an error that is hard to provoke."""
+
+    def __init__(self, node_port: int, marker: str, code: str, text: str) -> None:
+        self.is_refusing = True
+        self.refusals = 0
+        self._marker = marker.encode()
+        self._error = struct.pack("<BBI", 4, _ERROR_CODES[code], len(text)) + text.encode()
+        self._incomplete: dict[socket.socket, bytes] = {}
+        super().__init__(node_port)
+
+    def _filter_requests(self, client: socket.socket, data: bytes) -> bytes:
+        data, passed = self._incomplete.get(client, b"") + data, b""
+        while len(data) >= (size := _HEADER_BYTES + int.from_bytes(data[4:8], "little")):
+            frame, data = data[:size], data[size:]
+            if self.is_refusing and self._marker in frame:
+                header = struct.pack("<BBBBI8s4x", 0xB5, 1, 2, 0, len(self._error), frame[8:16])
+                checksum = zlib.crc32(header + bytes(4) + self._error)
+                client.sendall(header + struct.pack("<I", checksum) + self._error)
+                self.refusals += 1
+            else:
+                passed += frame
+        self._incomplete[client] = data
+        return passed

@@ -4,6 +4,7 @@ import signal
 import time
 
 import job_scenarios
+import refusal_scenarios
 import wait_scenarios
 from load import Load
 from nodes import Node, at_once, fields, poll
@@ -142,5 +143,9 @@ FOR_ALL_CLUSTERS: list[Scenario] = [
     wait_scenarios.members_return,
 ]
 FOR_SECURE_CLUSTERS: list[Scenario] = [revoked_user]
-FOR_THE_EXTRA_CLUSTER: list[Scenario] = [wait_scenarios.observer_cut_off, frozen_client]
-"""These need proxies between the nodes, or would delay the others for long."""
+FOR_THE_EXTRA_CLUSTER: list[Scenario] = [
+    *refusal_scenarios.ALL,
+    wait_scenarios.observer_cut_off,
+    frozen_client,
+]
+"""These need proxies or nodes of their own, or would delay the others for long."""

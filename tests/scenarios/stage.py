@@ -6,7 +6,7 @@ from contextlib import ExitStack
 from driver import Driver
 from load import Load
 from nodes import Cluster, Node, at_once
-from proxy import Proxy
+from proxy import Proxy, RefusingProxy
 
 
 class Stage:
@@ -35,6 +35,19 @@ class Stage:
         proxy = Proxy(node.port)
         self._cleanup.callback(proxy.close)
         return proxy
+
+    def refusing_proxy(self, marker: str, code: str, text: str) -> RefusingProxy:
+        proxy = RefusingProxy(self.leader.port, marker, code, text)
+        self._cleanup.callback(proxy.close)
+        return proxy
+
+    def with_own_node(self, *flags: str) -> "Stage":
+        """Returns a stage with a new cluster of one node, which has these settings."""
+        cluster = Cluster(self.leader.command[0], *flags, size=1)
+        self._cleanup.callback(cluster.close)
+        stage = Stage(cluster, self.clients, self._name, self._cleanup)
+        stage.drivers = self.drivers
+        return stage
 
     def connect(self, client: str, nodes: Sequence[Node | Proxy] = (), *, is_strict: bool = False) -> Driver:
         """Starts a driver, which uses the first of `nodes`. By default, that is a follower."""
