@@ -11,6 +11,7 @@ from dataclasses import replace
 from ._errors import UsageError
 from ._hooks import Hook
 from ._io.dial import Dialer
+from ._io.mutex import new_mutex
 from ._io.runtime import Runtime
 from ._io.transport import Transport
 from ._leases import LeaseKeeper
@@ -108,7 +109,7 @@ class Core:
 
     def after_fork(self) -> None:
         """After a fork without hooks, several threads may come here with their first calls."""
-        with _fork_mutexes.setdefault(os.getpid(), threading.RLock()):
+        with _fork_mutexes.setdefault(os.getpid(), new_mutex()):
             runtime = self._keeper.transport.runtime
             if runtime.is_inherited:
                 self._finalizer.detach()

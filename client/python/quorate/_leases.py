@@ -146,8 +146,8 @@ class LeaseKeeper:
 
     def is_returning(self, name: bytes, owner: bytes) -> bool:
         with self.transport.runtime.mutex:
-            entries = self._returning.items()
-            return any(lock == (name, owner) and self.transport.has(request) for request, lock in entries)
+            requests = (request for request, lock in self._returning.items() if lock == (name, owner))
+            return any(map(self.transport.has, requests))
 
     def withdraw(self, claim: Claim, timeout: float) -> None:
         # CANCEL reaches no attempt of an earlier connection, and needs level 3. A newer request of

@@ -19,6 +19,7 @@ from ._errors import (
     UsageError,
     may_be_too_new,
 )
+from ._io.runtime import Bell
 from ._io.transport import Transport
 from ._job_context import current_job
 from ._leases import Claim, LeaseKeeper, LockLease, Rejoining, unlock_words
@@ -111,10 +112,9 @@ class AsyncLock:
                 self._job_commands = len(job[0])
             if self._is_member:
                 self._replace_lost_member()
-            while not await self._attempt(min(max(until - clock(), 0), _WAIT_MAX)):
-                if clock() >= until:
-                    self._user_pid = None
-                    return False
+            if not await self._attempt_until(until):
+                self._user_pid = None
+                return False
         except BaseException:
             self._user_pid = None
             if self._lease:
@@ -165,9 +165,7 @@ class AsyncLock:
         with runtime.mutex:
             lease.watchers.append(bell)
         try:
-            while not (is_lost := lease.reason_of_loss() is not None) and clock() < until:
-                await bell.wait(min(until, lease.valid_until))
-            return is_lost
+            return await _wait_for_loss(lease, bell, until)
         finally:
             with runtime.mutex:
                 lease.watchers.remove(bell)
@@ -237,12 +235,18 @@ class AsyncLock:
         keeper, claim = self._core.keeper, (word(self._name), owner)
         runtime, until = keeper.transport.runtime, clock() + self._timeout
         with runtime.mutex:
-            if any((lease.name, lease.owner) == claim for lease in keeper.locks()):
+            if claim in ((lease.name, lease.owner) for lease in keeper.locks()):
                 raise UsageError(f"this owner holds the lock {self._name!r} already")
         while keeper.is_returning(*claim):
             if clock() >= until:
                 raise UnavailableError(f"the last request of this owner for {self._name!r} has no reply yet")
             await runtime.bell().wait(clock() + 0.01)
+
+    async def _attempt_until(self, until: float) -> bool:
+        while not await self._attempt(min(max(until - clock(), 0), _WAIT_MAX)):
+            if clock() >= until:
+                return False
+        return True
 
     async def _attempt(self, wait: float) -> bool:
         if self._is_candidate and wait:
@@ -305,6 +309,12 @@ class AsyncLock:
             with transport.runtime.mutex:
                 keeper.claims.pop(request, None)
         return True
+
+
+async def _wait_for_loss(lease: LockLease, bell: Bell, until: float) -> bool:
+    while not (is_lost := lease.reason_of_loss() is not None) and clock() < until:
+        await bell.wait(min(until, lease.valid_until))
+    return is_lost
 
 
 def _check_open(keeper: LeaseKeeper) -> None:

@@ -28,9 +28,8 @@ def stopping_on_signals(stop: Callable[[], None]) -> Iterator[None]:
     for stops in lists:
         stops.append(stop)
     try:
-        for number, default in _DEFAULTS.items():
-            if is_main and signal.getsignal(number) == default:
-                signal.signal(number, _on_signal)
+        if is_main:
+            _install()
         yield
     finally:
         for stops in lists:
@@ -49,6 +48,12 @@ def _on_signal(number: int, frame: object) -> None:
     _restore()
     for stop in list(_stops):
         stop()
+
+
+def _install() -> None:
+    for number, default in _DEFAULTS.items():
+        if signal.getsignal(number) == default:
+            signal.signal(number, _on_signal)
 
 
 def _restore() -> None:

@@ -186,6 +186,10 @@ class AsyncWorker:
                 errors.append(error)
             ended.ring()
 
+        async def until_ended() -> None:
+            while not errors:
+                await ended.wait(math.inf)
+
         with self._new_run() as run:
             ended = run.runtime.bell()
             run.runtime.spawn(work(), "quorate-worker")
@@ -194,8 +198,7 @@ class AsyncWorker:
             finally:
                 run.stop(self._grace)
                 try:
-                    while not errors:
-                        await ended.wait(math.inf)
+                    await until_ended()
                 finally:
                     run.stop(0)
         if errors[0]:
@@ -290,9 +293,7 @@ class _Run:
                 supply.start()
             if self._until_empty:
                 self._spawn(self._stop_when_empty, "quorate-until-empty", self)
-            while not (self._worker._is_stop_requested or supply.is_stopping or self._error or supply.error):
-                await self.bell.wait(await self._end_late_jobs())
-                self._fill_places()
+            await self._supervise()
             await self._drain()
         finally:
             with self.runtime.mutex:
@@ -307,6 +308,12 @@ class _Run:
         await self._transport.settle(clock() + min(self._timeout, 3))
         if error := self._error or supply.error:
             raise error
+
+    async def _supervise(self) -> None:
+        supply = self._supply
+        while not (self._worker._is_stop_requested or supply.is_stopping or self._error or supply.error):
+            await self.bell.wait(await self._end_late_jobs())
+            self._fill_places()
 
     async def _drain(self) -> None:
         begun_at = clock()

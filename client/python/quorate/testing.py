@@ -19,6 +19,7 @@ import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from typing import TextIO
 
 from ._async_client import AsyncClient
 from ._blocking import Client, inner_of
@@ -87,12 +88,16 @@ class Node:
             )
             # A forked child may keep the pipe open.
             self._cleanups.callback(guard.communicate, b"\n")
-            text, until = "", time.monotonic() + _START_WITHIN
-            while not (started := _STARTED.search(text := text + log.read())):
-                if guard.poll() is not None or time.monotonic() > until:
-                    raise UnavailableError(f"{program} has not started:\n{(text + log.read())[-2000:]}")
-                time.sleep(0.005)
-        return started[1]
+            return _wait_for_start(program, guard, log)
+
+
+def _wait_for_start(program: str, guard: "subprocess.Popen[bytes]", log: TextIO) -> str:
+    text, until = "", time.monotonic() + _START_WITHIN
+    while not (started := _STARTED.search(text := text + log.read())):
+        if guard.poll() is not None or time.monotonic() > until:
+            raise UnavailableError(f"{program} has not started:\n{(text + log.read())[-2000:]}")
+        time.sleep(0.005)
+    return started[1]
 
 
 if "pytest" in sys.modules:

@@ -96,17 +96,20 @@ class _EventletHub:
         except BlockingIOError:
             pass  # The buffer is full of wake-ups.
 
-    def _serve(self) -> None:
+    def _run_posted(self) -> None:
         wait = import_module("eventlet.hubs").trampoline
+        # Greenlets survive a fork, and the wake-ups belong to the parent.
+        while self.pid == os.getpid():
+            while self._posted:
+                self._posted.popleft()()
+            try:
+                self._reader.recv(4096)
+            except BlockingIOError:
+                wait(self._reader.fileno(), read=True)
+
+    def _serve(self) -> None:
         try:
-            # Greenlets survive a fork, and the wake-ups belong to the parent.
-            while self.pid == os.getpid():
-                while self._posted:
-                    self._posted.popleft()()
-                try:
-                    self._reader.recv(4096)
-                except BlockingIOError:
-                    wait(self._reader.fileno(), read=True)
+            self._run_posted()
         except (KeyboardInterrupt, SystemExit):
             # A signal handler raises in any greenlet, and the program's last calls need this one.
             self.spawn(self._serve)

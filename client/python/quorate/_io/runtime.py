@@ -23,6 +23,7 @@ from .._protocol.request import Request
 from .._protocol.url import Address
 from . import green
 from .dial import Dialer
+from .mutex import new_mutex
 from .wire import SocketWire
 
 
@@ -49,7 +50,7 @@ class Runtime(ABC):
         """Called in a forked child, before it gets the mutex."""
         self._dialer = dialer
         self._wires: dict[SocketWire, None] = {}
-        self._mutex = green.native_rlock()
+        self._mutex = new_mutex()
         self._creator_pid = self._mutex_pid = os.getpid()
 
     @property
@@ -86,7 +87,7 @@ class Runtime(ABC):
             wire.close_descriptor()
         self.on_fork()
         # A thread that did not survive the fork may hold the old mutex.
-        self._mutex = green.native_rlock()
+        self._mutex = new_mutex()
         self._mutex_pid = os.getpid()
 
     @abstractmethod

@@ -172,9 +172,12 @@ class ThreadRuntime(Runtime):
             bell.block(request.deadline)
 
     def _wait_in_thread(self, request: Request) -> None:
-        me, bell = threading.get_ident(), None
+        me = threading.get_ident()
+        bell: ThreadBell | None = None
         is_nested = self._driver == me
-        try:
+
+        def drive_or_sleep() -> None:
+            nonlocal bell
             while not request.is_done and clock() < request.deadline:
                 with self.mutex:
                     if self._driver is None:
@@ -191,6 +194,9 @@ class ThreadRuntime(Runtime):
                     self._turn(request)
                 elif bell and not request.is_done:
                     bell.block(request.deadline)
+
+        try:
+            drive_or_sleep()
         finally:
             with self.mutex:
                 self._called_at = clock()
@@ -303,7 +309,7 @@ class ThreadRuntime(Runtime):
                 return
             reads = [wire.fd for wire in self._wires]
             reads.append(self._waker[0].fileno())
-            writes = [wire.fd for wire in self._wires if wire.backlog]
+            writes = self._descriptors_with_backlog()
             until = min(self._next_alarm, request.deadline) if request else self._next_alarm
             self._is_polling = True
         readable = _readable(reads, writes, 0 if self._soon else min(max(until - clock(), 0), _SLEEP_MAX))
@@ -319,6 +325,9 @@ class ThreadRuntime(Runtime):
                     alarm.when = self._next_alarm = 0
                 self.on_interrupt()
                 raise
+
+    def _descriptors_with_backlog(self) -> list[int]:
+        return [wire.fd for wire in self._wires if wire.backlog]
 
     @staticmethod
     def _drain_waker(end: socket.socket) -> None:

@@ -43,7 +43,7 @@ class Transport:
 
     def has(self, request: Request) -> bool:
         """True while it is under way. A signal handler that raises can cut its `on_done` short."""
-        return any(request in channel for channel in self._channels)
+        return self._channel_of(request) is not None
 
     async def send(self, request: Request, timeout: float) -> Any:
         """Returns the reply. The time that the command may wait is added to `timeout`."""
@@ -94,17 +94,15 @@ class Transport:
     def abandon(self, request: Request, error: Error | None = None) -> None:
         """Ends a request at once, also before it is sent. A late reply goes to its `undo`."""
         with self.runtime.mutex:
-            for channel in self._channels:
-                if request in channel:
-                    channel.expire(request, error)
+            if channel := self._channel_of(request):
+                channel.expire(request, error)
             if not request.is_done:
                 request.end_unsent(error or UnavailableError("the request was withdrawn"))
 
     def end_wait(self, request: Request) -> None:
         with self.runtime.mutex:
-            for channel in self._channels:
-                if request in channel:
-                    channel.end_wait(request)
+            if channel := self._channel_of(request):
+                channel.end_wait(request)
 
     async def settle(self, deadline: float) -> None:
         """Waits for the requests of `clean_up`."""
@@ -112,8 +110,7 @@ class Transport:
         with self.runtime.mutex:
             self._closers.append(bell)
         try:
-            while self._is_cleaning_up() and clock() < deadline:
-                await bell.wait(deadline)
+            await self._wait_for_cleanups(bell, deadline)
         finally:
             with self.runtime.mutex:
                 self._closers.remove(bell)
@@ -129,6 +126,16 @@ class Transport:
             for channel in self._channels:
                 channel.close()
             self.runtime.close()
+
+    def _channel_of(self, request: Request) -> Channel | None:
+        for channel in self._channels:
+            if request in channel:
+                return channel
+        return None
+
+    async def _wait_for_cleanups(self, bell: Bell, deadline: float) -> None:
+        while self._is_cleaning_up() and clock() < deadline:
+            await bell.wait(deadline)
 
     def _is_cleaning_up(self) -> bool:
         with self.runtime.mutex:

@@ -160,9 +160,8 @@ class Deliveries:
     def return_all(self) -> None:
         """Gives the unanswered messages back, without a failure."""
         with self._inbox.mutex:
-            for tag in list(self._prefetch.unanswered):
-                if message := self._release(tag):
-                    self._answer(nack_words(message, keep=True))
+            for message in filter(None, map(self._release, list(self._prefetch.unanswered))):
+                self._answer(nack_words(message, keep=True))
 
     def close(self) -> None:
         with self._inbox.mutex:

@@ -89,8 +89,11 @@ class Inbox:
         with self.mutex:
             for source in self.sources:
                 source.refill()
-                if source.is_ready():
-                    self.ring()
+            if self._has_message():
+                self.ring()
+
+    def _has_message(self) -> bool:
+        return any(source.is_ready() for source in self.sources)
 
     def dispatch(self) -> bool:
         """Gives one message to its consumer. Returns False if there was none.
@@ -105,7 +108,7 @@ class Inbox:
             if error:
                 raise error
             deliver = self._take()
-            if self._is_ringing and not any(source.is_ready() for source in self.sources):
+            if self._is_ringing and not self._has_message():
                 self._is_ringing = False
                 self._reader.recv(1)
         if deliver:

@@ -1,0 +1,77 @@
+"""A signal handler may raise at any moment. The gate also runs this with Python 3.13 and 3.14."""
+
+import dis
+import sys
+import unittest
+from collections.abc import Iterator
+from pathlib import Path
+from types import CodeType
+
+import quorate
+
+from .support import NodeTest, next_line
+
+
+class SignalTest(NodeTest):
+    def test_other_threads_and_a_held_lock_go_on(self) -> None:
+        program = self.start_program("""
+import random, threading
+def interrupt(*_):
+    if is_armed:
+        raise KeyboardInterrupt
+def repeat(call):
+    for _ in range(1000):
+        call()
+signal.signal(signal.SIGALRM, interrupt)
+with q.lock(name) as lock:
+    for call in (lambda: q.get(name), lambda: lock.lost):
+        for _ in range(1200):
+            try:
+                is_armed = True
+                signal.setitimer(signal.ITIMER_REAL, random.uniform(0.00001, 0.0005))
+                repeat(call)
+                is_armed = False
+            except KeyboardInterrupt:
+                is_armed = False
+            q.get(name)
+        other = threading.Thread(target=q.increment, args=(name,), daemon=True)
+        other.start()
+        other.join(20)
+        print(int(q.get(name) or 0), lock.lost)
+""")
+        self.assertEqual(next_line(program), "1 False")
+        self.assertEqual(next_line(program), "2 False")
+
+
+def unguarded_loops(code: CodeType) -> Iterator[str]:
+    """Finds the jumps at which the exception of a signal handler would skip a `with` or `try`."""
+    bytecode = dis.Bytecode(code)
+    steps = list(bytecode)
+    # An `except` for a particular error does not concern signals.
+    clean_ups = {
+        first.offset
+        for first, second, third in zip(steps, steps[1:], steps[2:], strict=False)
+        if first.opname == "PUSH_EXC_INFO"
+        and not any(str(step.argval).endswith("Error") for step in (second, third))
+    }
+
+    def is_guarded(offset: int) -> bool:
+        targets = (entry.target for entry in bytecode.exception_entries if entry.start <= offset < entry.end)
+        return any(target in clean_ups or is_guarded(target) for target in targets)
+
+    for step in steps:
+        if step.opname == "JUMP_BACKWARD" and is_guarded(step.argval) and not is_guarded(step.offset):
+            yield f"{code.co_filename}:{step.positions.lineno}"
+    for inner in code.co_consts:
+        if isinstance(inner, CodeType):
+            yield from unguarded_loops(inner)
+
+
+if sys.version_info >= (3, 13):
+
+    class BytecodeTest(unittest.TestCase):
+        def test_no_loop_lets_an_exception_skip_its_clean_up(self) -> None:
+            files = Path(quorate.__file__).parent.rglob("*.py")
+            modules = [compile(file.read_bytes(), file, "exec") for file in files]
+            places = [place for module in modules for place in unguarded_loops(module)]
+            self.assertFalse(places, "move each of these loops into a function of its own")
