@@ -103,8 +103,8 @@ pub fn run(seed: u64, settings: &Settings) -> Report {
             }
         }
     }
-    if world.plan.scenarios {
-        scenarios::run(&mut world);
+    if world.plan.scenarios && world.checks.violation.is_none() {
+        scenarios::run(&mut world, settings.keep);
     }
     if world.plan.floods {
         let result = floods::run(&world.plan, &mut world.checks.deletion_paths);

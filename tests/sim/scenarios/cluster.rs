@@ -27,8 +27,8 @@ pub(super) struct Cluster {
 
 impl Cluster {
     /// The nodes start when time first passes. Until then, the plan can change their settings.
-    pub(super) fn new(plan: Plan, rng: Rng) -> Self {
-        let mut world = World::new(plan, 0);
+    pub(super) fn new(plan: Plan, rng: Rng, keep: usize) -> Self {
+        let mut world = World::new(plan, keep);
         world.load_stopped = true;
         Self { world, rng, small_node: None, last_conn: FIRST_PROGRAM_CONN }
     }

@@ -20,16 +20,18 @@ const PROPERTIES: [(&str, Scenario); 3] = [
     ("FLUSHALL leaves no key", late_founder::run),
 ];
 
-/// Runs all scenarios, and records their verdicts in `world`.
-pub(crate) fn run(world: &mut World) {
+/// Runs all scenarios, and records their verdicts in `world`. One that fails also leaves its trace
+/// there, with the last `keep` events.
+pub(crate) fn run(world: &mut World, keep: usize) {
     for ((property, scenario), stream) in PROPERTIES.into_iter().zip(83..) {
-        let mut cluster = Cluster::new(world.plan.for_scenario(), Rng::new(world.plan.seed, stream));
+        let mut cluster = Cluster::new(world.plan.for_scenario(), Rng::new(world.plan.seed, stream), keep);
         let result = scenario(&mut cluster);
         world.checks.deletion_paths.append(&mut cluster.world.checks.deletion_paths);
         if let Some(violation) = cluster.world.checks.violation {
             world.fail(violation.property, format!("in the scenario {property:?}: {}", violation.text));
         }
         if !world.record_verdict(property, result.into()) {
+            world.trace = cluster.world.trace;
             return;
         }
     }
