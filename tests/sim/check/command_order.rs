@@ -38,7 +38,7 @@ pub fn check(history: &History, home: impl Fn(&Record) -> Option<ShardId>) -> Ch
         let mut waits_until = 0;
         records.retain(|record| {
             let passes = record.op.passes_waiting() && record.invoked < waits_until;
-            if record.op.wait_ms() > 0 {
+            if record.op.wait_ms() > 0 || record.op.whole_topic().is_some() {
                 waits_until = waits_until.max(record.ended);
             }
             !passes
