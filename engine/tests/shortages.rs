@@ -142,6 +142,22 @@ fn no_key_is_evicted_if_all_of_them_could_not_end_the_shortage() {
 }
 
 #[test]
+fn keys_that_a_node_replays_after_a_measurement_do_not_make_its_shortage_curable() {
+    let (mut cluster, leader, [small, _]) = cluster(true);
+    assert_eq!(write(&mut cluster, leader, 20), 20);
+    cluster.start(small);
+    assert_eq!(cluster.engine(small).metrics().store_keys, 0);
+    cluster.post(small, Input::Memory(full_by(1000)));
+    for _ in 0..3 {
+        cluster.run(10);
+        assert_eq!(code(&mut cluster, leader, publish()), Some(Code::Oom));
+    }
+    assert_eq!(cluster.engine(leader).metrics().evicted, 0);
+    // Without a new measurement, the old one also holds with these keys.
+    cluster.run_until("evictions", |cluster| cluster.engine(leader).metrics().evicted > 0);
+}
+
+#[test]
 fn a_refusal_in_a_shard_without_keys_lets_other_leaders_evict() {
     let (mut cluster, leader, [small, _]) = cluster(true);
     assert_eq!(write(&mut cluster, leader, 20), 20);

@@ -14,10 +14,17 @@ use crate::shard::{Shard, margin_bytes};
 
 /// A refusal lets leaders evict for this time, which is enough for all steps of a `Relief`.
 const RELIEF_US: u64 = 5_000_000;
+/// The server reports each change of the memory within this time.
+const MEASUREMENT_US: u64 = 1_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct EvictionOutlook {
     report: EvictionReport,
+    /// The memory of the evictable keys at the last update.
+    evictable_bytes: u64,
+    /// The same when the node's memory was last measured, if it was full then.
+    measured_bytes: Option<u64>,
+    measured_at_us: u64,
     /// The number of writes that the local replicas have refused with -OOM.
     refusals: u64,
     relief_until_us: u64,
@@ -26,6 +33,13 @@ pub(super) struct EvictionOutlook {
 impl EvictionOutlook {
     pub(super) fn report(&self) -> EvictionReport {
         self.report
+    }
+
+    /// Keys that arrive after a measurement, as in the replay after a restart, are missing in its
+    /// excess. If they counted as evictable, a shortage would seem curable that is not.
+    pub(super) fn note_measurement(&mut self, now: u64, memory: NodeMemory) {
+        self.measured_at_us = now;
+        self.measured_bytes = (memory.free_bytes == 0).then_some(self.evictable_bytes);
     }
 
     pub(super) fn update(&mut self, now: u64, shards: &LocalShards, evictable: DatabaseSet) {
@@ -37,8 +51,10 @@ impl EvictionOutlook {
             self.relief_until_us = now + RELIEF_US;
         }
         let bytes = |shard: &Shard| shard.store().bytes() - shard.store().bytes_outside(evictable);
+        self.evictable_bytes = shards.values().map(bytes).sum();
+        self.measured_bytes.take_if(|_| now > self.measured_at_us + MEASUREMENT_US);
         self.report = EvictionReport {
-            evictable_bytes: shards.values().map(bytes).sum(),
+            evictable_bytes: self.evictable_bytes.min(self.measured_bytes.unwrap_or(u64::MAX)),
             wants_relief: now < self.relief_until_us,
         };
     }

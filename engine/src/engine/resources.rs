@@ -80,8 +80,9 @@ impl Resources {
         self.memory.free_bytes
     }
 
-    pub(super) fn set_memory(&mut self, memory: NodeMemory, bug: ActiveBug) {
+    pub(super) fn set_memory(&mut self, now: u64, memory: NodeMemory, bug: ActiveBug) {
         self.memory = memory;
+        self.outlook.note_measurement(now, memory);
         if bug.is(Bug::FutileEviction) {
             self.memory.excess_bytes.0 = Some(0);
         } else if bug.is(Bug::EvictionWithheld) {
