@@ -129,6 +129,8 @@ pub enum LevelChange {
     DuplicatesShown,
     /// QSET has the option ONEXPIRY, and a delivery with FULL shows the rest of its TTL.
     ExpiryShown,
+    /// A LOCK that replaces a waiting one of the same mode is not searched for a deadlock.
+    RepeatedWaitsNotSearched,
 }
 
 impl LevelChange {
@@ -180,7 +182,8 @@ impl LevelChange {
             | Self::SettingsCompared
             | Self::StrictTransactions
             | Self::DuplicatesShown
-            | Self::ExpiryShown => FeatureLevel(4),
+            | Self::ExpiryShown
+            | Self::RepeatedWaitsNotSearched => FeatureLevel(4),
         }
     }
 }

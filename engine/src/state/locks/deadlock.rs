@@ -104,6 +104,7 @@ impl Locks {
         let mut blockers = Search::new(owner, self.blockers_of(owner));
         let mut blocked = Search::new(owner, self.blocked_by(owner));
         let candidates = loop {
+            self.search_steps.update(|steps| steps + 1);
             if !blockers.step(|owner| self.blockers_of(owner)) {
                 break blockers.candidates()?;
             }

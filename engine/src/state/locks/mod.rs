@@ -41,6 +41,7 @@ use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::cell::Cell;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::ConnId;
 use quorate_protocol::limits::{KEEPALIVE_LOCKS_MAX, LOCK_HOLDERS_MAX, LOCK_WAITERS_MAX, LOCKS_MAX};
@@ -103,6 +104,8 @@ tables! {
             refused: BTreeMap<Name, Owner>,
             /// The locks whose holders the present entry has changed, if the leader needs them.
             changed: Option<BTreeSet<Name>>,
+            /// The steps of all searches for deadlocks, with which tests count work.
+            search_steps: Cell<u64>,
             pub(crate) tally: Tally,
             bug: ActiveBug,
         }
@@ -263,7 +266,16 @@ impl Locks {
         let text = "a newer LOCK of the same owner has replaced this one; use the reply to the newer one";
         push_reply(out, old.requester, Reply::error(Code::InDoubt, text));
         let wait = new_wait(ctx, requester, old.owner, op);
-        self.wait(ctx, Wait { since: old.since.or(wait.since), ..wait }, key.clone(), out);
+        let wait = Wait { since: old.since.or(wait.since), ..wait };
+        // Nobody waits for another owner than before, so there is no new deadlock. A search would
+        // follow the queue, for each of the thousands of clients that resend after a node has
+        // failed.
+        if wait.mode == old.mode && ctx.level.has(LevelChange::RepeatedWaitsNotSearched) {
+            self.insert_wait(key.clone(), wait);
+            out.push(Outcome::Waits { to: *requester });
+        } else {
+            self.wait(ctx, wait, key.clone(), out);
+        }
         self.grant(ctx, &key.0, out);
     }
 

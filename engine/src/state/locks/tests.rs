@@ -373,6 +373,26 @@ fn a_full_shared_lock_can_be_part_of_a_deadlock() {
 }
 
 #[test]
+fn a_crowd_that_repeats_its_waits_costs_no_more_than_at_first() {
+    // Level 3 shows that the count finds the fault.
+    for (level, waiters) in
+        [(FeatureLevel::NEWEST, 100), (FeatureLevel::NEWEST, 1000), (FeatureLevel(3), 100)]
+    {
+        let mut l = locks();
+        l.ctx.level = level;
+        l.send(1, "LOCK l");
+        let [first, repeated] = [2, 3].map(|conn| {
+            (0..waiters)
+                .for_each(|n| drop(l.send_unchecked(conn, &alloc::format!("LOCK l OWNER o{n} WAIT 9000"))));
+            l.state.search_steps.take()
+        });
+        assert!(first <= 3 * waiters, "{first} steps for {waiters} waiters");
+        assert_eq!(repeated <= first, level == FeatureLevel::NEWEST, "{first}, then {repeated} steps");
+        assert_eq!(l.state.waits.len() as u64, waiters);
+    }
+}
+
+#[test]
 fn keepalive_extends_all_locks_of_an_owner_and_shortens_none() {
     let mut l = locks();
     for (lock, ttl) in [("a", 100), ("b", 100), ("c", 5000)] {
