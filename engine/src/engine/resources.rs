@@ -11,6 +11,7 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
+use core::cmp::Reverse;
 
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::{NodeId, Replica, ShardId};
@@ -194,7 +195,9 @@ impl Resources {
             leader.is_some_and(|leader| peers.avoids_leadership(leader))
         };
         let known = || nodes().filter_map(|node| Some((node, *memory.get(&node)?)));
-        let fullest = known().min_by_key(|(_, memory)| (!memory.is_exhausted, memory.free_bytes));
+        let fullest = known().min_by_key(|(_, memory)| {
+            (!memory.is_exhausted, memory.free_bytes, Reverse(memory.excess_bytes.unwrap_or(u64::MAX)))
+        });
         let (fullest_node, least_memory) = fullest.unwrap_or((self.me, self.memory));
         ShardResources {
             full_disk: leader.filter(is_full).or(full_replica.filter(|_| needs_full_replicas)),
@@ -286,7 +289,9 @@ fn memory_of(report: &ResourceReport, age_us: u64, shards: &LocalShards) -> Node
     let memory = report.memory;
     let free_bytes = memory.free_bytes.saturating_sub(now.saturating_sub(then));
     if age_us < REPORT_VALID_US {
-        return NodeMemory { free_bytes, ..memory };
+        let beyond_free = now.saturating_sub(then).saturating_sub(memory.free_bytes);
+        let excess_bytes = Added(memory.excess_bytes.map(|bytes| bytes.saturating_add(beyond_free)));
+        return NodeMemory { free_bytes, excess_bytes, ..memory };
     }
     let free_bytes = free_bytes.max(memory.capacity_bytes.saturating_sub(now));
     let excess_bytes =

@@ -6,6 +6,8 @@
 //! | `Little` | accepted, until the leader's reserve is used up | accepted | -OOM |
 //! | `Keys` | -BUSY | -OOM if the keys grow, unless others are evicted | -OOM |
 //! | `Adds` | -BUSY | -OOM | -OOM |
+//!
+//! For a transaction with an ACK, memory is full only `results_reserve_bytes` later.
 
 use alloc::format;
 use core::fmt;
@@ -25,6 +27,12 @@ const CACHING_FREE_PARTS: u64 = 32;
 /// The memory that eviction keeps free on a node, for locks and messages.
 pub(crate) fn margin_bytes(memory: NodeMemory) -> u64 {
     memory.capacity_bytes / 16
+}
+
+/// A quarter of a node's reserve, which is a third of its capacity unless that is large. FETCH
+/// works until half of the reserve is used.
+pub(super) fn results_reserve_bytes(memory: NodeMemory) -> u64 {
+    (memory.capacity_bytes / 12).min((64 << 20) + memory.capacity_bytes / 60)
 }
 
 /// Why a shard refuses writes that add data.

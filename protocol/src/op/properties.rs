@@ -149,6 +149,12 @@ impl Op {
         multi.commands.0.iter().map(Self::demand).fold(least, Demand::max)
     }
 
+    /// Returns true if the command is an ACK, or a transaction with one.
+    #[must_use]
+    pub fn completes_job(&self) -> bool {
+        self.commands().iter().any(|op| matches!(op, Self::Ack(_)))
+    }
+
     /// The reply that proves that the command has written all its keys. For a transaction, call
     /// this function for each of its commands.
     #[must_use]

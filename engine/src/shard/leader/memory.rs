@@ -23,7 +23,7 @@ use super::invalidation::Invalidations;
 use super::relief::Relief;
 use super::request::ConnKey;
 use crate::shard::footprint::ROW_MEMORY_BYTES;
-use crate::shard::shortage::{ShardResources, Shortage, margin_bytes};
+use crate::shard::shortage::{ShardResources, Shortage, margin_bytes, results_reserve_bytes};
 use crate::state::command_batch::Logged;
 
 /// The worst case may exceed the limit by one part in this many, if eviction would correct that or
@@ -127,7 +127,8 @@ impl MemoryBudget {
         if demand == Demand::Frees {
             return true;
         }
-        if cx.resources.memory.is_exhausted || (demand == Demand::Adds && free == 0) {
+        let room = if op.completes_job() { room_for_results(cx.resources, pending).max(free) } else { free };
+        if cx.resources.memory.is_exhausted || (demand == Demand::Adds && room == 0) {
             return false;
         }
         let claimed = used_bytes(cx) + if pending.estimates == 0 { pending.most } else { 0 };
@@ -143,7 +144,7 @@ impl MemoryBudget {
         let written_bytes = signed(op.weight() as u64);
         let is_tolerated = cx.resources.key_limit.evicts() && written_bytes <= NODE_TOLERANCE_BYTES;
         let keeps_old = cx.is_writing_snapshot && demand >= Demand::Keys && !is_tolerated;
-        (if keeps_old { bytes.max(written_bytes) } else { bytes }) <= free
+        (if keeps_old { bytes.max(written_bytes) } else { bytes }) <= room
     }
 
     fn is_lowered(&self) -> bool {
@@ -262,6 +263,16 @@ fn used_bytes(cx: &Context<'_>) -> i64 {
 /// Returns the most memory that every replica has left when all accepted commands are applied.
 fn free_bytes(resources: &ShardResources, pending: Growth) -> i64 {
     (signed(resources.memory.free_bytes) - pending.least().max(0) - pending.others).max(0)
+}
+
+/// Like `free_bytes`, for a transaction that completes a job. A node that is full of jobs gets its
+/// memory back only through such transactions, so they may use a part of the reserve.
+fn room_for_results(resources: &ShardResources, pending: Growth) -> i64 {
+    let memory = resources.memory;
+    // Without the excess, nothing would stop them before FETCH stops too.
+    let Some(excess_bytes) = *memory.excess_bytes else { return 0 };
+    let room = memory.free_bytes.saturating_add(results_reserve_bytes(memory)).saturating_sub(excess_bytes);
+    signed(room) - pending.least().max(0) - pending.others
 }
 
 fn full_node_error(cx: &Context<'_>) -> Reply {
