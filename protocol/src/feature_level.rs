@@ -131,6 +131,8 @@ pub enum LevelChange {
     ExpiryShown,
     /// A LOCK that replaces a waiting one of the same mode is not searched for a deadlock.
     RepeatedWaitsNotSearched,
+    /// A suspect holds back the other messages of its connection only for `SUSPECT_HOLD`.
+    SuspectsLinger,
 }
 
 impl LevelChange {
@@ -183,7 +185,8 @@ impl LevelChange {
             | Self::StrictTransactions
             | Self::DuplicatesShown
             | Self::ExpiryShown
-            | Self::RepeatedWaitsNotSearched => FeatureLevel(4),
+            | Self::RepeatedWaitsNotSearched
+            | Self::SuspectsLinger => FeatureLevel(4),
         }
     }
 }

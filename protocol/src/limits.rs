@@ -202,6 +202,8 @@ pub const DURATION_MAX: u64 = 30 * 24 * 3600 * 1000;
 pub const MESSAGE_LEASE: u64 = 30_000;
 /// The default number of failures after which a message becomes a dead letter.
 pub const MAX_DELIVER: u32 = 16;
+/// The time after its delivery for which a suspect keeps other messages from its connection.
+pub const SUSPECT_HOLD: u64 = 10_000;
 /// The default priority of a message.
 pub const PRIORITY: u8 = 4;
 /// The highest priority of a message.

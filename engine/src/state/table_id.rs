@@ -113,6 +113,7 @@ table_ids! {
     MessageTimes = 621 since Ages,
     Reasons = 622 since Jobs,
     Throttles = 623 since Throttles,
+    SuspectHolds = 624 since SuspectsLinger,
 
     Scripts = 701,
 }

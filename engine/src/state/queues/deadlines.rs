@@ -21,6 +21,7 @@ enum Due<'a> {
     LeaseOrDelay(DeliveryKey),
     Ttl(u64),
     Rate(GroupNumber),
+    SuspectHold(DeliveryKey),
     Waiter(u64),
     /// See `Topic::stays_until`.
     Topic(TopicNumber),
@@ -52,6 +53,7 @@ impl Queues {
             self.deliveries.first_deadline().map(|(time, key)| (time, Due::LeaseOrDelay(key))),
             self.ttls.first_deadline().map(|(time, id)| (time, Due::Ttl(id))),
             self.throttles.first_deadline().map(|(time, group)| (time, Due::Rate(group))),
+            self.suspect_holds.first().map(|(&(time, key), _)| (time, Due::SuspectHold(key))),
             self.waiters.first_deadline().map(|(time, position)| (time, Due::Waiter(position))),
             self.topics.first_deadline().map(|(time, topic)| (time, Due::Topic(topic))),
             self.publisher_ids.first_deadline().map(|(time, key)| (*time, Due::PublisherId(key))),
@@ -101,6 +103,7 @@ impl Queues {
                 Due::LeaseOrDelay(key) => self.end_lease_or_delay(ctx, key, &is_live, out),
                 Due::Ttl(id) => _ = budget.take(MOVE_COST * self.expire_message(ctx, id)),
                 Due::Rate(group) => self.change_throttle(ctx, group, |_| {}),
+                Due::SuspectHold(key) => self.end_suspect_hold(time, key),
                 Due::Waiter(position) => self.end_wait(position, out),
                 Due::Topic(topic) => {
                     self.topics.change(topic, |topic| topic.stays_until = 0);

@@ -77,7 +77,7 @@ impl Queues {
         let mut failed_conn = ConnId { conn_number: progress.next, ..last };
         let mut leases = Vec::new();
         let is_done = self.visit_conns(ctx, last, &mut progress, budget, &mut leases, out);
-        let suspect_of = |conn| self.deliveries.suspect_of(conn).map(|(key, _)| key);
+        let suspect_of = |conn| self.deliveries.first_suspect_of(conn);
         let leases: Vec<_> = leases.into_iter().map(|(conn, key)| (conn, key, suspect_of(conn))).collect();
         for (conn, key, suspect) in leases {
             if core::mem::replace(&mut failed_conn, conn) != conn {

@@ -98,7 +98,7 @@ use parts::ttls::Ttls;
 use parts::uniques::Uniques;
 use parts::waiters::Waiters;
 pub(crate) use plan::{FetchBudget, QueuePlan};
-use rows::{AnsweredRedrive, Sweep, TopicCommand, TopicNumber};
+use rows::{AnsweredRedrive, DeliveryKey, Sweep, TopicCommand, TopicNumber};
 
 /// The maximum number of messages in tests. It is so low that a test can reach it.
 #[cfg(test)]
@@ -126,6 +126,9 @@ tables! {
             message_times: Timeline = Timeline::new(TableId::MessageTimes),
             reasons: Reasons,
             throttles: Throttles,
+            /// When delivered suspects begin to linger, each with its attempt. A row stays until
+            /// that time, also if the delivery ends earlier.
+            suspect_holds: Table<(u64, DeliveryKey), u32> = Table::new(TableId::SuspectHolds),
         }
         local {
             backlogs: Backlogs,

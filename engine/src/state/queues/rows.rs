@@ -264,13 +264,20 @@ pub(crate) struct Delivery {
     pub order: Order,
     pub state: MessageState,
     pub suspicion: Suspicion,
+    /// True if the latest delivery, of a suspect, has lasted longer than `SUSPECT_HOLD`.
+    pub lingers: bool,
 }
+
+/// This bit of the encoded suspicion stands for `Delivery::lingers`.
+const LINGERS: u8 = 0x80;
 
 impl Wire for Delivery {
     fn put(&self, out: &mut Vec<u8>) {
         (self.attempt, self.failures).put(out);
         // Before `LevelChange::Suspects`, this byte is a `bool`.
-        out.push(u8::from(self.is_retried) | (self.suspicion as u8) << 1);
+        out.push(
+            u8::from(self.is_retried) | (self.suspicion as u8) << 1 | if self.lingers { LINGERS } else { 0 },
+        );
         self.size.put(out);
         self.order.put(out);
         self.state.put(out);
@@ -278,9 +285,19 @@ impl Wire for Delivery {
 
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {
         let ((attempt, failures), byte) = (<(u32, u32)>::take(input)?, u8::take(input)?);
-        let suspicion = *Suspicion::ALL.get(usize::from(byte >> 1)).ok_or(Malformed("unknown suspicion"))?;
+        let suspicion =
+            *Suspicion::ALL.get(usize::from((byte & !LINGERS) >> 1)).ok_or(Malformed("unknown suspicion"))?;
         let (size, order, state) = (Wire::take(input)?, Wire::take(input)?, Wire::take(input)?);
-        Ok(Self { attempt, failures, is_retried: byte & 1 == 1, size, order, state, suspicion })
+        Ok(Self {
+            attempt,
+            failures,
+            is_retried: byte & 1 == 1,
+            size,
+            order,
+            state,
+            suspicion,
+            lingers: byte & LINGERS != 0,
+        })
     }
 }
 
@@ -333,7 +350,16 @@ impl Subqueue {
 impl Delivery {
     /// The row of a message that the group has not received yet.
     pub(crate) fn new(size: u32, order: Order, state: MessageState) -> Self {
-        Self { attempt: 0, failures: 0, is_retried: false, size, order, state, suspicion: Suspicion::None }
+        Self {
+            attempt: 0,
+            failures: 0,
+            is_retried: false,
+            size,
+            order,
+            state,
+            suspicion: Suspicion::None,
+            lingers: false,
+        }
     }
 
     pub(crate) fn lease(&self) -> Option<&MessageLease> {

@@ -315,6 +315,7 @@ impl Queues {
                 backoff.get((failures as usize).saturating_sub(1)).or(backoff.last()).copied().unwrap_or(0)
             }
         };
+        let delay = delay.max(self.delay_of_suspect(key, evidence));
         let state = if delay == 0 {
             MessageState::Ready.beginning(ctx)
         } else {

@@ -10,11 +10,14 @@
 //! - A message that the connection got after the suspect may be the guilty one. So the last failure
 //!   of such a suspect does not count. It is *isolated* instead: its next connection gets nothing
 //!   more until it has answered.
+//! - Both rules end `SUSPECT_HOLD` after the delivery, because the handler may wait for one of the
+//!   other jobs. The suspect then *lingers*, and the end of the connection still counts against it.
 
 use alloc::collections::BTreeSet;
 
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::ConnId;
+use quorate_protocol::limits::SUSPECT_HOLD;
 
 use super::Queues;
 use super::parts::deliveries::Accepts;
@@ -24,6 +27,8 @@ use crate::state::outcome::Ctx;
 
 /// With a lower MAXDELIVER, the user prefers a dead letter to a further attempt.
 const MAX_DELIVER_MIN: u32 = 3;
+/// See `delay_of_suspect`. A worker has usually started again within this time.
+const DELAY_FOR_OTHERS_MS: u64 = 30_000;
 
 /// What the end of a delivery shows about the message.
 #[derive(Clone, Copy)]
@@ -35,7 +40,7 @@ pub(super) enum Evidence {
 
 impl Queues {
     pub(super) fn accepts(&self, conn: ConnId) -> Accepts {
-        match self.deliveries.suspect_of(conn) {
+        match self.deliveries.suspects_of(conn).find(|(_, row)| !row.lingers) {
             _ if self.bug.is(Bug::SuspectsShareConnection) => Accepts::All,
             None => Accepts::All,
             Some((_, row)) if row.suspicion == Suspicion::Isolated => Accepts::Nothing,
@@ -45,12 +50,44 @@ impl Queues {
 
     /// Called before a message is leased to a connection.
     pub(super) fn accompany_suspect(&mut self, conn: ConnId) {
-        if let Some((key, row)) = self.deliveries.suspect_of(conn)
-            && row.suspicion == Suspicion::Suspect
-        {
+        let alone = self.deliveries.suspects_of(conn).find(|(_, row)| row.suspicion == Suspicion::Suspect);
+        if let Some((key, row)) = alone {
             let row = Delivery { suspicion: Suspicion::Accompanied, ..row.clone() };
             self.deliveries.replace(key, row, self.bug);
         }
+    }
+
+    /// Called before `row` is stored with a new lease of this connection.
+    pub(super) fn begin_suspect_hold(
+        &mut self,
+        ctx: &Ctx,
+        conn: ConnId,
+        key: DeliveryKey,
+        row: &mut Delivery,
+    ) {
+        row.lingers = false;
+        if row.suspicion.is_suspect() && ctx.level.has(LevelChange::SuspectsLinger) {
+            self.suspect_holds.insert((ctx.time.saturating_add(SUSPECT_HOLD), key), row.attempt);
+            if self.deliveries.first_suspect_of(conn).is_some() {
+                row.suspicion = Suspicion::Accompanied;
+            }
+        }
+    }
+
+    pub(super) fn end_suspect_hold(&mut self, time: u64, key: DeliveryKey) {
+        let attempt = self.suspect_holds.remove(&(time, key));
+        if self.deliveries.get(key).is_some_and(|row| Some(row.attempt) == attempt && row.lease().is_some()) {
+            self.change_delivery(key, |row| row.lingers = true);
+        }
+    }
+
+    /// The least delay after the present delivery. If a consumer vanishes with several suspects,
+    /// the later one may be guilty. It goes first now, or the one that lingered would die in its
+    /// place.
+    pub(super) fn delay_of_suspect(&self, key: DeliveryKey, evidence: Evidence) -> u64 {
+        let lease = self.deliveries.get(key).filter(|row| row.lingers).and_then(Delivery::lease);
+        let has_company = lease.is_some_and(|lease| self.deliveries.suspects_of(lease.conn).nth(1).is_some());
+        if has_company && matches!(evidence, Evidence::ConsumerVanished) { DELAY_FOR_OTHERS_MS } else { 0 }
     }
 
     /// Returns the failures and the suspicion of a message after its present delivery.

@@ -218,9 +218,14 @@ impl Deliveries {
         !self.suspects.is_empty()
     }
 
-    pub(crate) fn suspect_of(&self, conn: ConnId) -> Option<(DeliveryKey, &Delivery)> {
-        let (_, key) = self.suspects.range((conn, (0, 0))..).next().filter(|(holder, _)| *holder == conn)?;
-        Some((*key, self.get(*key)?))
+    pub(crate) fn suspects_of(&self, conn: ConnId) -> impl Iterator<Item = (DeliveryKey, &Delivery)> {
+        let held = self.suspects.range((conn, (0, 0))..).take_while(move |(holder, _)| *holder == conn);
+        held.filter_map(|(_, key)| Some((*key, self.get(*key)?)))
+    }
+
+    /// The suspect that a connection has had for the longest time.
+    pub(crate) fn first_suspect_of(&self, conn: ConnId) -> Option<DeliveryKey> {
+        self.suspects_of(conn).min_by_key(|(_, row)| row.lease().map(|lease| lease.seq)).map(|(key, _)| key)
     }
 
     pub(crate) fn leased_to(&self, conn: ConnId) -> impl Iterator<Item = DeliveryKey> {
