@@ -133,6 +133,9 @@ pub enum LevelChange {
     RepeatedWaitsNotSearched,
     /// A suspect holds back the other messages of its connection only for `SUSPECT_HOLD`.
     SuspectsLinger,
+    /// If an entry without commands cannot end all that is due, it also ends some of the deadlines
+    /// that have passed last.
+    LateDeadlinesPassed,
 }
 
 impl LevelChange {
@@ -186,7 +189,8 @@ impl LevelChange {
             | Self::DuplicatesShown
             | Self::ExpiryShown
             | Self::RepeatedWaitsNotSearched
-            | Self::SuspectsLinger => FeatureLevel(4),
+            | Self::SuspectsLinger
+            | Self::LateDeadlinesPassed => FeatureLevel(4),
         }
     }
 }

@@ -71,6 +71,9 @@ impl LogReplay {
         let ctx = |offset| Ctx { at: LogPos { index, offset }, time, level };
         self.state.begin_entry(level);
         self.state.expire(&ctx(0), &mut WorkBudget::of_entry(data.len(), batch.commands.len()), &mut out);
+        if batch.commands.is_empty() {
+            self.state.expire_newest(&ctx(0), &mut out);
+        }
         let replies = self.settle(&mut out);
         visit(Step { ctx: ctx(0), command: None, is_executed: false, replies, state: &self.state });
         for (offset, logged) in batch.placed() {

@@ -68,6 +68,9 @@ impl Applier<'_> {
         let mut budget = WorkBudget::of_entry(bytes, batch.remaining);
         out.audience = self.audience(|| None);
         self.applied.state.expire(&ctx(0), &mut budget, &mut out);
+        if batch.remaining == 0 {
+            self.applied.state.expire_newest(&ctx(0), &mut out);
+        }
         self.send_outcomes(&mut out);
         // See `Batch::placed` for the offsets.
         let mut next_offset = 1;

@@ -264,6 +264,20 @@ impl State {
         self.tally.count(|counters| counters.expired_keys += (before - self.keys.len()) as u64);
     }
 
+    /// Follows `expire` in an entry without commands. If a crowd of deadlines has used up its
+    /// budget, this ends some that have passed since.
+    pub fn expire_newest(&mut self, ctx: &Ctx, out: &mut Outcomes) {
+        let is_behind = self.next_deadline().is_some_and(|deadline| deadline <= ctx.time);
+        if !is_behind || !ctx.level.has(LevelChange::LateDeadlinesPassed) {
+            return;
+        }
+        self.locks.expire_newest(ctx, out);
+        self.queues.expire_newest(ctx, self.keys.clock(), |conn| self.sessions.is_live(conn), out);
+        let before = self.keys.len();
+        self.keys.expire_newest(ctx, out);
+        self.tally.count(|counters| counters.expired_keys += (before - self.keys.len()) as u64);
+    }
+
     /// Says whether the next entry counts for metrics. Only the leader that has proposed an entry
     /// counts it, so nothing counts twice: neither on two nodes, nor after a restart.
     pub(crate) fn set_counting(&mut self, is_counting: bool) {

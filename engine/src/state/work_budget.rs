@@ -5,6 +5,9 @@
 //! Later entries remove the rest. While items remain, the leader proposes entries without commands,
 //! which only remove items (`Shard::flush`).
 //!
+//! Such an entry also takes a few items from the other end, whose deadlines have only just passed
+//! (`State::expire_newest`). So the timers of others do not wait for the whole million.
+//!
 //! Invariant: the budget depends on the entry alone, so every replica removes the same state at the
 //! same log position.
 //!
@@ -20,6 +23,8 @@ const ENTRY_BYTES_PER_UNIT: usize = 64;
 /// The units of work that a command may spend if it releases much state itself, such as the end of
 /// a connection. Later log entries release the rest.
 const COMMAND_UNITS: usize = 32;
+/// How many of the newest deadlines of each kind pass the older ones in one log entry.
+pub(crate) const NEWEST_DEADLINES: usize = 16;
 /// What one byte of new memory counts toward `MULTI_WORK_MAX`, whose unit is one examined byte.
 pub(crate) const NEW_BYTE_WORK: usize = 4;
 
@@ -65,7 +70,7 @@ impl WorkBudget {
     }
 
     /// A budget with this number of units.
-    #[cfg(test)]
+    #[must_use]
     pub fn of_units(units: usize) -> Self {
         Self(units)
     }

@@ -22,6 +22,7 @@ mod reads;
 mod relief;
 mod request;
 mod reservations;
+mod time_entries;
 mod transfer;
 mod waiting_reads;
 mod weights;
@@ -236,10 +237,8 @@ impl Leader {
             self.log_wall_clock(cx, wall_offset_ms);
         }
         // A shard without commands needs an entry to reach a new level.
-        if level > log_level
-            || self.proposals.has_expired_left(cx.applied)
-            || (is_time_due && !self.proposals.has_waiting())
-        {
+        let needs_entry = level > log_level || (is_time_due && !self.proposals.has_waiting());
+        for _ in 0..self.proposals.entries_for_overdue(cx, self.next_deadline.1).max(needs_entry.into()) {
             self.proposals.propose_time(cx, level, self.clock.stamp(cx.now));
         }
         if self.proposals.can_propose(cx.consensus, cx.applied) {

@@ -22,6 +22,7 @@ use quorate_protocol::wire::Wire;
 
 use super::context::Context;
 use super::growth::Growth;
+use super::time_entries::TimeEntries;
 use super::weights::TURN_WEIGHT;
 use crate::consensus::Consensus;
 use crate::deliberate_bugs::Bug;
@@ -128,9 +129,8 @@ pub(in crate::shard) struct Proposals {
     /// True if a LOCK that must wait is not delayed any longer: a tick has come, or a lease or a
     /// key expires.
     is_delay_over: bool,
-    /// The index of the last entry without commands.
-    time_entry_index: Index,
-    /// By how much the entries after it weigh more than their size.
+    time_entries: TimeEntries,
+    /// By how much the entries after the last one without commands weigh more than their size.
     hidden_weight: usize,
 }
 
@@ -147,7 +147,7 @@ impl Default for Proposals {
             window: Window::new(WINDOW_BYTES_MIN, 4 * WINDOW_BYTES_MIN, IN_FLIGHT_BYTES_MAX),
             target_latency_us: TARGET_LATENCY_US,
             is_delay_over: true,
-            time_entry_index: 0,
+            time_entries: TimeEntries::default(),
             hidden_weight: 0,
         }
     }
@@ -276,15 +276,19 @@ impl Proposals {
     /// an entry with commands.
     pub(super) fn propose_time(&mut self, cx: &mut Context<'_>, level: FeatureLevel, stamp: u64) {
         self.propose_entry(cx, Batch::begin(level, stamp, 0), &[]);
-        (self.time_entry_index, self.hidden_weight) = (cx.consensus.last_index(), 0);
+        self.time_entries.note_proposed(cx.consensus.last_index(), stamp);
+        self.hidden_weight = 0;
     }
 
-    /// Returns true if expired locks, keys or leases are left. An entry removes only a limited
-    /// number of them. So the leader proposes another entry, but only after the previous one was
-    /// applied.
+    /// Returns true if expired locks, keys or leases are left after all entries without commands.
     pub(super) fn has_expired_left(&self, applied: &AppliedState) -> bool {
-        applied.index >= self.time_entry_index
+        self.time_entries.are_applied(applied)
             && applied.state.next_deadline().is_some_and(|deadline| deadline <= applied.time_ms)
+    }
+
+    /// Returns the number of entries without commands that these need now.
+    pub(super) fn entries_for_overdue(&mut self, cx: &Context<'_>, deadline: Option<u64>) -> u64 {
+        self.time_entries.next_burst(cx.applied, deadline, cx.consensus.last_index() + 1)
     }
 
     fn propose_entry(&mut self, cx: &mut Context<'_>, mut entry: Vec<u8>, commands: &[Admitted]) {
@@ -329,6 +333,7 @@ impl Proposals {
     /// weight of unapplied entries: it shrinks if the entries took too long, and grows if they were
     /// fast.
     pub(super) fn applied(&mut self, now: u64, index: Index) {
+        self.time_entries.note_applied(now, index);
         while self.in_flight.front().is_some_and(|proposal| proposal.index <= index) {
             let Some(proposal) = self.in_flight.pop_front() else { return };
             self.commands -= proposal.commands;

@@ -51,7 +51,7 @@ use crate::state::ordered_table::Table;
 use crate::state::outcome::{Ctx, Outcome, Outcomes};
 use crate::state::table_id::TableId;
 use crate::state::tables::{Part, Tables, tables};
-use crate::state::work_budget::WorkBudget;
+use crate::state::work_budget::{NEWEST_DEADLINES, WorkBudget};
 use keyspace::{Deadlines, Keyspace, Keyspaces, Touched};
 pub(crate) use row::check_key_row;
 use row::{ByDeadline, Row};
@@ -205,6 +205,26 @@ impl Keys {
             let key = self.key_of(database, row.name());
             self.remove(&key);
             self.cross_databases(Bug::ExpiryCrossesDatabases, &key);
+            out.push(Outcome::Expired(key));
+        }
+    }
+
+    /// Removes the keys that have expired last. Waiting reads and client caches learn of an expiry
+    /// only by the removal.
+    pub(crate) fn expire_newest(&mut self, ctx: &Ctx, out: &mut Outcomes) {
+        let mut expired = Vec::new();
+        for (database, space) in self.spaces.iter() {
+            for ((rows, kind), now) in
+                space.deadlines().into_iter().zip([ctx.time.saturating_add_signed(self.clock()), ctx.time])
+            {
+                let bound = Row::inline(b"", b"", false, 0, Some(kind(now)));
+                let due = rows.range(..bound.by_deadline()).rev().take(NEWEST_DEADLINES);
+                let due = due.filter(|row| is_over(self.shard_time(kind(row.deadline_ms())), ctx.time));
+                expired.extend(due.map(|row| self.key_of(database, row.name())));
+            }
+        }
+        for key in expired {
+            self.remove(&key);
             out.push(Outcome::Expired(key));
         }
     }

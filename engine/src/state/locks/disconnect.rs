@@ -133,7 +133,7 @@ impl Locks {
         (is_overdue || self.has_deferred_work()) && ctx.level.has(LevelChange::LeftoversIgnored)
     }
 
-    fn catch_up_on(&mut self, ctx: &Ctx, name: &Name, out: &mut Outcomes) {
+    pub(super) fn catch_up_on(&mut self, ctx: &Ctx, name: &Name, out: &mut Outcomes) {
         // A grant may go to another closed connection. The limit suffices to fill any lock.
         for _ in 0..=LOCK_HOLDERS_MAX / GRANTS_AT_ONCE {
             let has_ended = |hold: &Hold| is_over(hold.deadline, ctx.time) || self.is_closed(&hold.owner);

@@ -59,7 +59,7 @@ use crate::state::outcome::{Ctx, LostLock, Outcome, Outcomes, Push, Requester, p
 use crate::state::table_id::TableId;
 use crate::state::tables::{Part, Tables, tables};
 use crate::state::timeline::Timeline;
-use crate::state::work_budget::WorkBudget;
+use crate::state::work_budget::{NEWEST_DEADLINES, WorkBudget};
 use name::Name;
 pub(crate) use plan::LockPlan;
 use rows::{Hold, Key, Owner, Terms, Wait, owner_of};
@@ -496,23 +496,42 @@ impl Locks {
             if !is_over(deadline, ctx.time) || !budget.take(2) {
                 break;
             }
-            let key = key.clone();
-            match due {
-                Due::Lease => {
-                    let hold = self.lose_hold(&key, out);
-                    self.take_next_hold(Bug::LeaseEndTakesNextHolder, &key);
-                    self.report_expiry(&key.0, &hold.owner, out);
+            self.end_due(ctx, due, &key.clone(), out);
+        }
+    }
+
+    /// Ends the leases and waits whose deadlines have passed last.
+    pub(crate) fn expire_newest(&mut self, ctx: &Ctx, out: &mut Outcomes) {
+        for due in [Due::Lease, Due::Wait] {
+            for _ in 0..NEWEST_DEADLINES {
+                let Some(key) = self.index.newest_due(due, ctx.time).cloned() else { break };
+                // The lease of the holder may have ended before the wait.
+                if due == Due::Wait {
+                    self.catch_up_on(ctx, &key.0, out);
                 }
-                Due::Wait => {
-                    let wait = self.remove_wait(&key);
-                    if !wait.standby {
-                        self.record_refusal(&key.0, wait.owner);
-                    }
-                    push_reply(out, wait.requester, Reply::Nil);
+                if due == Due::Lease || self.waits.contains(&key) {
+                    self.end_due(ctx, due, &key, out);
                 }
             }
-            self.grant(ctx, &key.0, out);
         }
+    }
+
+    fn end_due(&mut self, ctx: &Ctx, due: Due, key: &Key, out: &mut Outcomes) {
+        match due {
+            Due::Lease => {
+                let hold = self.lose_hold(key, out);
+                self.take_next_hold(Bug::LeaseEndTakesNextHolder, key);
+                self.report_expiry(&key.0, &hold.owner, out);
+            }
+            Due::Wait => {
+                let wait = self.remove_wait(key);
+                if !wait.standby {
+                    self.record_refusal(&key.0, wait.owner);
+                }
+                push_reply(out, wait.requester, Reply::Nil);
+            }
+        }
+        self.grant(ctx, &key.0, out);
     }
 
     /// Counts an expired lease. Writes a warning to the log file if another owner waited for the

@@ -99,6 +99,12 @@ impl Index {
         lease.into_iter().chain(wait).min()
     }
 
+    /// The lease or wait that has ended last before the shard time `time`.
+    pub(super) fn newest_due(&self, due: Due, time: u64) -> Option<&Key> {
+        let deadlines = if due == Due::Lease { &self.lease_deadlines } else { &self.wait_deadlines };
+        deadlines.range(..(time, Key::default())).next_back().map(|(_, key)| key)
+    }
+
     /// The shard time since which the oldest request waits.
     pub(super) fn first_wait_start(&self) -> Option<u64> {
         self.wait_starts.first().map(|(since, _)| *since)

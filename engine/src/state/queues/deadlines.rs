@@ -1,23 +1,29 @@
 //! The work that begins each log entry: deadlines that have passed, and work that earlier entries
 //! have left.
 
-use bytes::Bytes;
 use quorate_protocol::id::ConnId;
+use quorate_protocol::limits::GROUPS_MAX;
 
 use super::Queues;
 use super::dead_letters::MOVE_COST;
+use super::parts::deliveries::Timers;
 use super::rows::{DeliveryKey, GroupNumber, TopicNumber};
 use crate::deliberate_bugs::Bug;
 use crate::shard_time::{is_over, over_at};
 use crate::state::activity::DropCause;
 use crate::state::outcome::{Ctx, Outcomes};
-use crate::state::work_budget::WorkBudget;
+use crate::state::work_budget::{NEWEST_DEADLINES, WorkBudget};
+
+/// Messages become ready in the order of their times, unless they are later than this.
+const LATE_MS: u64 = 100;
+/// The search for another topic's message passes at most this many pairs of a time and a group.
+const PASSED_RUNS_MAX: usize = 2 * GROUPS_MAX;
 
 /// An item with a deadline. Items with equal deadlines are processed in the order of these
 /// variants. So a waiting FETCH can still get a message that becomes ready at the moment when the
 /// wait ends.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Due<'a> {
+enum Due {
     LeaseOrDelay(DeliveryKey),
     Ttl(u64),
     Rate(GroupNumber),
@@ -25,8 +31,12 @@ enum Due<'a> {
     Waiter(u64),
     /// See `Topic::stays_until`.
     Topic(TopicNumber),
-    PublisherId(&'a (TopicNumber, Bytes)),
+    /// The publisher ID with the first deadline.
+    PublisherId,
 }
+
+/// Finds a deadline of one kind, with its time.
+type FindDue<'a> = dyn Fn(&Queues) -> Option<(u64, Due)> + 'a;
 
 impl Queues {
     /// The earliest shard time at which a lease, a delay, the wait of a FETCH or a publisher ID
@@ -48,7 +58,7 @@ impl Queues {
         due.into_iter().chain(scheduled).min().map(over_at)
     }
 
-    fn first_due(&self) -> Option<(u64, Due<'_>)> {
+    fn first_due(&self) -> Option<(u64, Due)> {
         let firsts = [
             self.deliveries.first_deadline().map(|(time, key)| (time, Due::LeaseOrDelay(key))),
             self.ttls.first_deadline().map(|(time, id)| (time, Due::Ttl(id))),
@@ -56,7 +66,7 @@ impl Queues {
             self.suspect_holds.first().map(|(&(time, key), _)| (time, Due::SuspectHold(key))),
             self.waiters.first_deadline().map(|(time, position)| (time, Due::Waiter(position))),
             self.topics.first_deadline().map(|(time, topic)| (time, Due::Topic(topic))),
-            self.publisher_ids.first_deadline().map(|(time, key)| (*time, Due::PublisherId(key))),
+            self.publisher_ids.first_deadline().map(|(time, _)| (*time, Due::PublisherId)),
         ];
         firsts.into_iter().flatten().min()
     }
@@ -99,34 +109,81 @@ impl Queues {
             if !is_over(time, ctx.time) || !self.dispatch.may_move(ctx) || !budget.take(2) {
                 break;
             }
-            match due {
-                Due::LeaseOrDelay(key) => self.end_lease_or_delay(ctx, key, &is_live, out),
-                Due::Ttl(id) => _ = budget.take(MOVE_COST * self.expire_message(ctx, id)),
-                Due::Rate(group) => self.change_throttle(ctx, group, |_| {}),
-                Due::SuspectHold(key) => self.end_suspect_hold(time, key),
-                Due::Waiter(position) => self.end_wait(position, out),
-                Due::Topic(topic) => {
-                    self.topics.change(topic, |topic| topic.stays_until = 0);
-                    self.remove_topic_if_idle(topic);
-                }
-                Due::PublisherId(key) => {
-                    let (topic, id) = key.clone();
-                    self.publisher_ids
-                        .remove(self.topics.get(topic), id)
-                        .expect("every index entry has a row");
-                    self.tally.count_drop(DropCause::DedupWindow);
-                    if self.bug.is(Bug::DedupWindowEndsForAll) {
-                        self.topics.change(topic, |topic| topic.forgotten = ctx.at.serial());
-                        self.publisher_ids.forget_all(topic);
-                    }
-                    self.remove_topic_if_idle(topic);
-                }
-            }
-            // A message may become ready at the same time as the wait of a FETCH ends. Then the
-            // FETCH must still get the message. So the message is delivered before the next
-            // deadline is handled.
-            self.deliver(ctx, out);
+            self.end_due(ctx, (time, due), &is_live, budget, out);
         }
+        self.deliver(ctx, out);
+    }
+
+    /// Ends some deadlines of each kind for which a client waits, ahead of a crowd of older ones.
+    pub(crate) fn expire_newest(
+        &mut self,
+        ctx: &Ctx,
+        clock: i64,
+        is_live: impl Fn(&ConnId) -> bool,
+        out: &mut Outcomes,
+    ) {
+        let (time, unix_ms) = (ctx.time, ctx.time.saturating_add_signed(clock));
+        let kinds: [&FindDue<'_>; 5] = [
+            &|it| it.passing_message(it.deliveries.scheduled(), unix_ms),
+            &|it| it.passing_message(it.deliveries.deadlines(), time),
+            &|it| it.ttls.newest_due(time).map(|(time, id)| (time, Due::Ttl(id))),
+            &|it| it.throttles.newest_due(time).map(|(time, group)| (time, Due::Rate(group))),
+            &|it| it.waiters.newest_due(time).map(|(time, position)| (time, Due::Waiter(position))),
+        ];
+        for find in kinds {
+            let mut budget = WorkBudget::of_units(NEWEST_DEADLINES);
+            while let Some(due) = find(self).filter(|_| self.dispatch.may_move(ctx) && budget.take(1)) {
+                self.end_due(ctx, due, &is_live, &mut budget, out);
+            }
+        }
+    }
+
+    /// If the oldest timer is late, returns the newest one of another topic that is due at `now`,
+    /// and among equals its first message. Otherwise the oldest, so a topic alone keeps its order.
+    fn passing_message(&self, timers: &Timers, now: u64) -> Option<(u64, Due)> {
+        let oldest @ &(since, (group, _)) = timers.first().filter(|(time, _)| is_over(*time, now))?;
+        let before =
+            |time, group| timers.range(..(time, (group, 0))).next_back().map(|(time, key)| (*time, key.0));
+        let runs = core::iter::successors(before(now, 0), |&(time, group)| before(time, group));
+        let mut runs = runs.take(if now - since > LATE_MS { PASSED_RUNS_MAX } else { 0 });
+        let other = runs.find(|(_, other)| self.groups.get(*other).topic != self.groups.get(group).topic);
+        let first = other.and_then(|(time, group)| timers.range((time, (group, 0))..).next());
+        let &(time, key) = first.unwrap_or(oldest);
+        Some((time, Due::LeaseOrDelay(key)))
+    }
+
+    fn end_due(
+        &mut self,
+        ctx: &Ctx,
+        (time, due): (u64, Due),
+        is_live: impl Fn(&ConnId) -> bool,
+        budget: &mut WorkBudget,
+        out: &mut Outcomes,
+    ) {
+        match due {
+            Due::LeaseOrDelay(key) => self.end_lease_or_delay(ctx, key, is_live, out),
+            Due::Ttl(id) => _ = budget.take(MOVE_COST * self.expire_message(ctx, id)),
+            Due::Rate(group) => self.change_throttle(ctx, group, |_| {}),
+            Due::SuspectHold(key) => self.end_suspect_hold(time, key),
+            Due::Waiter(position) => self.end_wait(position, out),
+            Due::Topic(topic) => {
+                self.topics.change(topic, |topic| topic.stays_until = 0);
+                self.remove_topic_if_idle(topic);
+            }
+            Due::PublisherId => {
+                let (_, (topic, id)) = self.publisher_ids.first_deadline().expect("it is due").clone();
+                self.publisher_ids.remove(self.topics.get(topic), id).expect("every index entry has a row");
+                self.tally.count_drop(DropCause::DedupWindow);
+                if self.bug.is(Bug::DedupWindowEndsForAll) {
+                    self.topics.change(topic, |topic| topic.forgotten = ctx.at.serial());
+                    self.publisher_ids.forget_all(topic);
+                }
+                self.remove_topic_if_idle(topic);
+            }
+        }
+        // A message may become ready at the same time as the wait of a FETCH ends. Then the
+        // FETCH must still get the message. So the message is delivered before the next
+        // deadline is handled.
         self.deliver(ctx, out);
     }
 }

@@ -20,6 +20,9 @@ use crate::state::table_id::TableId;
 use crate::state::tables::tables;
 use crate::state::timeline::RESOLUTION_MS;
 
+/// Deliveries by the time at which their state ends.
+pub(crate) type Timers = DequeSet<(u64, DeliveryKey)>;
+
 /// The messages that have a row in a group.
 #[derive(Default, PartialEq)]
 pub(crate) struct GroupDeliveries {
@@ -160,9 +163,9 @@ tables! {
         local {
             groups: BTreeMap<GroupNumber, GroupDeliveries>,
             /// The ends of leases and delays, in shard time.
-            deadlines: DequeSet<(u64, DeliveryKey)>,
+            deadlines: Timers,
             /// The times of PUB AT, in milliseconds since 1970.
-            scheduled: BTreeSet<(u64, DeliveryKey)>,
+            scheduled: Timers,
             /// The leases that end with their connection, in the order in which it received them.
             by_conn: BTreeMap<ConnId, DequeSet<(DeliverySeq, DeliveryKey)>>,
             /// The leased suspects, also those with a detached lease.
@@ -204,6 +207,14 @@ impl Deliveries {
 
     pub(crate) fn first_deadline(&self) -> Option<(u64, DeliveryKey)> {
         self.deadlines.first().copied()
+    }
+
+    pub(crate) fn deadlines(&self) -> &Timers {
+        &self.deadlines
+    }
+
+    pub(crate) fn scheduled(&self) -> &Timers {
+        &self.scheduled
     }
 
     pub(crate) fn first_scheduled(&self) -> Option<(u64, DeliveryKey)> {
@@ -354,7 +365,7 @@ impl Deliveries {
         discard(self.groups.into_values().flat_map(ids), deferred);
         discard(self.deadlines.into_keys(), deferred);
         discard(self.suspects, deferred);
-        discard(self.scheduled, deferred);
+        discard(self.scheduled.into_keys(), deferred);
         discard(self.by_conn.into_values().flat_map(DequeSet::into_keys), deferred);
     }
 }

@@ -62,6 +62,11 @@ impl Throttles {
         })
     }
 
+    /// The deadline that has passed last before the shard time `time`.
+    pub(crate) fn newest_due(&self, time: u64) -> Option<(u64, GroupNumber)> {
+        self.deadlines.range(..(time, 0)).next_back().copied()
+    }
+
     pub(crate) fn first_deadline(&self) -> Option<(u64, GroupNumber)> {
         self.deadlines.first().copied()
     }

@@ -35,6 +35,11 @@ impl Ttls {
         self.started.get(&id).map(|ttl| ttl.ends)
     }
 
+    /// The deadline that has passed last before the shard time `time`.
+    pub(crate) fn newest_due(&self, time: u64) -> Option<(u64, u64)> {
+        self.deadlines.range(..(time, 0)).next_back().copied()
+    }
+
     pub(crate) fn first_deadline(&self) -> Option<(u64, u64)> {
         self.deadlines.first().copied()
     }

@@ -63,6 +63,11 @@ impl Waiters {
         self.by_conn.range((*conns.start(), 0)..=(*conns.end(), u64::MAX)).next().copied()
     }
 
+    /// The deadline that has passed last before the shard time `time`.
+    pub(crate) fn newest_due(&self, time: u64) -> Option<(u64, u64)> {
+        self.deadlines.range(..(time, 0)).next_back().copied()
+    }
+
     pub(crate) fn first_deadline(&self) -> Option<(u64, u64)> {
         self.deadlines.first().copied()
     }
