@@ -2,6 +2,7 @@
 
 mod binary_order;
 mod caches;
+mod progress;
 mod refusals;
 mod round_trips;
 mod scripts;

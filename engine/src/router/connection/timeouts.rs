@@ -58,7 +58,13 @@ impl Cause {
             Self::LinkDown(peer) => needs_leader && sent.to == peer,
             Self::Timeout => {
                 let is_former_leader = route.leader.is_none() || route.term > sent.term;
-                let is_late = now > route.since_us.max(sent.at_us) + ctx.timing.scale(FORMER_LEADER_US);
+                let mut wait_us = ctx.timing.scale(FORMER_LEADER_US);
+                // After the election, only round trips matter. With a long election timeout, the
+                // renewal of a session would come too late.
+                if route.leader.is_some() {
+                    wait_us = wait_us.min(ctx.timing.with_round_trips(FORMER_LEADER_US, 3));
+                }
+                let is_late = now > route.since_us.max(sent.at_us) + wait_us;
                 (needs_leader && is_former_leader && is_late) || now > reply_due_us
             }
             Self::NewerTerm => !part.may_miss_outcome && !part.waits && sent.term < route.applied_term,

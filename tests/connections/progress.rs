@@ -1,0 +1,27 @@
+//! Tests that work goes on in time, by the simulated clock.
+
+use quorate_thread_cluster::{Setup, ThreadCluster};
+
+#[test]
+fn a_frozen_node_costs_the_clients_of_the_others_no_lock() {
+    for frozen in 1..=5 {
+        let setup = Setup { nodes: 5, shards: 8, round_trip_us: 150_000, seed: frozen };
+        let mut cluster =
+            ThreadCluster::start_with(setup, |config| config.election_timeout_min_us = 3_000_000);
+        cluster.run_for(20_000_000);
+        let mut holders = Vec::new();
+        for node in (1..=5).filter(|node| *node != frozen) {
+            for shard in 0..8 {
+                let (client, name) = (cluster.connect(node), format!("{}{node}", cluster.tag(shard)));
+                let token = cluster.ask(client, &format!("LOCK {name}")).remove(0);
+                holders.push((client, format!("FENCE {name} {token}")));
+            }
+        }
+        cluster.isolate(frozen, false);
+        cluster.run_for(20_000_000);
+        for (client, check) in holders {
+            assert!(cluster.is_open(client), "node {frozen} is frozen: {check}");
+            assert_eq!(cluster.ask(client, &check), ["1"]);
+        }
+    }
+}
