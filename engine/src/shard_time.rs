@@ -57,6 +57,12 @@ impl ShardClock {
         self.base_ms + mono.saturating_sub(self.start_us) / 1000
     }
 
+    /// Returns the time of the node, in microseconds, at which shard time reaches `time`.
+    #[must_use]
+    pub(crate) fn mono_at(&self, time: u64) -> u64 {
+        self.start_us.saturating_add(time.saturating_sub(self.base_ms).saturating_mul(1000))
+    }
+
     /// Returns the time on the leader's own clock at which shard time was 0, in milliseconds. With
     /// it, deadlines in Unix time can be converted to shard time. It is negative if shard time was
     /// 0 before the leader's clock started.

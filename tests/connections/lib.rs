@@ -281,6 +281,22 @@ impl ThreadCluster {
         }
     }
 
+    /// Like `run_for`, but the nodes also learn their round trips, which elections need on slow
+    /// links.
+    pub fn run_with_pings(&mut self, seconds: u64) {
+        for _ in 0..seconds {
+            for (&from, node) in &self.nodes {
+                for &to in
+                    self.nodes.keys().filter(|to| **to != from && !self.cut_links.contains(&(from, **to)))
+                {
+                    let sample = Input::RoundTrip { peer: NodeId(to), sample_us: self.setup.round_trip_us };
+                    node.shared.engine_queue.post_urgent(sample, 0);
+                }
+            }
+            self.run_for(1_000_000);
+        }
+    }
+
     /// Runs the connections, and a turn of each node that has work. If nothing has happened,
     /// advances the time to the next event, but not beyond `until_us`.
     pub fn step(&mut self, until_us: u64) {

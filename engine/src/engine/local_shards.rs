@@ -36,6 +36,8 @@ pub(super) struct LocalShards {
     in_background: ShardSet,
     /// The last outputs of stopped replicas, such as rejections of the requests that waited there.
     final_outputs: Vec<ShardOutput>,
+    /// The earliest time for which a shard has asked for a turn, and all shards that have asked.
+    alarm: Option<(u64, ShardSet)>,
     garbage: DeferredDrop,
     /// What stopped replicas have counted. Without it, the counters of the node would fall.
     pub(super) past_activity: Activity,
@@ -51,6 +53,7 @@ impl LocalShards {
             touched: ShardSet::default(),
             in_background: all,
             final_outputs: Vec::new(),
+            alarm: None,
             garbage: DeferredDrop::default(),
             past_activity: Activity::default(),
         }
@@ -116,7 +119,20 @@ impl LocalShards {
         self.in_background.extend(ids);
     }
 
-    pub(super) fn begin_turn(&mut self) {
+    pub(super) fn wake_at(&mut self, id: ShardId, at_us: u64) {
+        let (first_us, ids) = self.alarm.get_or_insert((at_us, ShardSet::default()));
+        *first_us = at_us.min(*first_us);
+        ids.insert(id);
+    }
+
+    pub(super) fn alarm_us(&self) -> Option<u64> {
+        self.alarm.map(|(at_us, _)| at_us)
+    }
+
+    pub(super) fn begin_turn(&mut self, now: u64) {
+        if let Some((_, ids)) = self.alarm.take_if(|(at_us, _)| now >= *at_us) {
+            self.ready.extend(ids);
+        }
         self.ready.extend(core::mem::take(&mut self.deferred));
     }
 

@@ -105,6 +105,11 @@ impl Shard {
         self.leader.as_ref().map_or(0, |leader| leader.proposals().bytes() as u64)
     }
 
+    /// See `Leader::alarm_us`.
+    pub(crate) fn alarm_us(&self) -> Option<u64> {
+        self.leader.as_ref()?.alarm_us(&self.applied)
+    }
+
     pub(crate) fn resources(&self) -> &ShardResources {
         &self.resources
     }

@@ -271,6 +271,12 @@ impl Leader {
         self.lease_until = if applied.term == self.term { consensus.take_lease(now) } else { 0 };
     }
 
+    /// Returns the time at which the leader needs a turn, even between two ticks. Other deadlines
+    /// can wait for a tick, but a rate loses each lateness for good.
+    pub(super) fn alarm_us(&self, applied: &AppliedState) -> Option<u64> {
+        applied.state.queues.next_rate_deadline().map(|time| self.clock.mono_at(time))
+    }
+
     /// Returns the time at which the leader lease and all cache leases have ended.
     pub(super) fn leases_until(&self) -> u64 {
         self.lease_until.max(self.directory().relied_on_until())

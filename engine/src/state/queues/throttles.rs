@@ -8,6 +8,7 @@ use quorate_protocol::reply::{Code, Reply};
 use super::Queues;
 use super::rows::{GroupNumber, ThrottleRules, TopicNumber};
 use crate::deliberate_bugs::Bug;
+use crate::shard_time::over_at;
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
 
 impl Queues {
@@ -71,6 +72,11 @@ impl Queues {
         });
         self.census.mark(group);
         self.dispatch.wake(group);
+    }
+
+    /// The first shard time at which a rate that is used up permits another delivery.
+    pub(crate) fn next_rate_deadline(&self) -> Option<u64> {
+        self.throttles.first_deadline().map(|(time, _)| over_at(time))
     }
 
     pub(super) fn is_throttled(&self, group: GroupNumber) -> bool {
