@@ -536,3 +536,13 @@ impl Drop for StopOnDrop<'_> {
 fn note(text: &str) {
     eprintln!("{text}");
 }
+
+#[test]
+fn a_file_system_without_a_size_is_not_full() {
+    let mut cluster = Cluster::start(1);
+    let Some(_disk) = or_skip(SmallDisk::move_node_to_ramfs(&mut cluster, 1)) else { return };
+    assert_eq!(cluster.client(1).ask("SET k v"), "+OK");
+    let metrics = cluster.http(1, "GET /metrics").expect("the metrics");
+    assert!(metrics.contains("\nquorate_disk_full 0") && !metrics.contains("\nquorate_disk_free_bytes "));
+    cluster.kill(1);
+}

@@ -25,12 +25,24 @@ impl SmallDisk {
     /// # Panics
     /// If the node does not stop or start.
     pub fn move_node(cluster: &mut Cluster, id: usize, mebibytes: u64) -> Result<Self, String> {
+        Self::mount(cluster, id, &format!("-t tmpfs -o mode=700,size={mebibytes}m"))
+    }
+
+    /// Like `move_node`, with a file system that reports no size.
+    ///
+    /// # Errors
+    /// If no file system can be mounted.
+    pub fn move_node_to_ramfs(cluster: &mut Cluster, id: usize) -> Result<Self, String> {
+        Self::mount(cluster, id, "-t ramfs -o mode=700")
+    }
+
+    fn mount(cluster: &mut Cluster, id: usize, options: &str) -> Result<Self, String> {
         let data = cluster.data_dir(id);
         assert_eq!(cluster.stop(id), Some(0));
         let script = "rm -f \"$0\"/journal/reserve \"$0\"/journal/*.next && cp -a \"$0\" \"$0.aside\" && \
-             { mount -t tmpfs -o mode=700,size=\"$1\"m tmpfs \"$0\" || { rm -r \"$0.aside\"; false; }; } && \
+             { mount $1 none \"$0\" || { rm -r \"$0.aside\"; false; }; } && \
              cp -a \"$0.aside\"/. \"$0\" && rm -r \"$0.aside\"";
-        let moved = Command::new("sh").args(["-c", script]).arg(&data).arg(mebibytes.to_string()).status();
+        let moved = Command::new("sh").args(["-c", script]).arg(&data).arg(options).status();
         if !moved.is_ok_and(|status| status.success()) {
             return Err("no file system can be mounted here (that needs root)".to_owned());
         }

@@ -87,7 +87,7 @@ impl<L: Listener> DiskSpace<L> {
         let reserve = fs::metadata(reserve_path(&self.path)).map_or(0, |meta| meta.len());
         let free = if state.is_short { free.min(2 * SEGMENT_SIZE) } else { free };
         let free = if state.waits.contains(&true) { 0 } else { free.saturating_add(reserve) };
-        let free = free / STEP_BYTES * STEP_BYTES;
+        let free = if free == u64::MAX { free } else { free / STEP_BYTES * STEP_BYTES };
         if state.reported.replace(free) != Some(free) {
             self.listener.free_space_changed(free);
         }

@@ -320,10 +320,11 @@ pub(super) fn remove_if_exists(path: &Path) -> io::Result<()> {
     if_exists(fs::remove_file(path)).map(drop)
 }
 
-/// Returns the free space of the file system that contains `path`, in bytes.
+/// Returns the free space of the file system that contains `path`, in bytes. It is `u64::MAX` if it
+/// is unknown: ramfs and some FUSE file systems report no blocks at all.
 pub(super) fn free_bytes(path: &Path) -> io::Result<u64> {
     let stat = statvfs(path)?;
-    Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+    Ok(if stat.f_blocks == 0 { u64::MAX } else { stat.f_bavail.saturating_mul(stat.f_frsize) })
 }
 
 /// Returns the used and the free space together. As in `df`, that of root alone does not count.
