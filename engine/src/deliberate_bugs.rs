@@ -261,6 +261,10 @@ bugs! {
     SessionEndIsFailure,
     /// A connection gets several suspects at a time.
     SuspectsShareConnection,
+    /// A suspect holds back other messages for as long as its handler runs.
+    SuspectHoldsForever,
+    /// Every deadline waits until all older ones have taken effect.
+    TimersWaitForCrowd,
     /// CANCEL ends the wait of the next request of the connection.
     CancelMissesRequest,
     /// A waiting request of a client session gets no reply after it has arrived on another
@@ -344,6 +348,10 @@ bugs! {
     FutileEviction,
     /// No key is evicted for a full node, although that would end its shortage.
     EvictionWithheld,
+    /// A full node refuses the transaction that completes a job with a result.
+    FullNodeRefusesResults,
+    /// Such transactions may use the whole reserve of a node.
+    ResultsExhaustReserve,
     /// A node that has not learned the cluster's level takes FLUSHALL for a flush of database 0.
     LevelAssumed,
     /// A leader evicts by its own settings, although another member protects the database.

@@ -3,6 +3,8 @@
 
 mod activity;
 mod cluster;
+#[cfg(feature = "bugs")]
+mod crowds;
 mod delayed_appends;
 mod elections;
 mod eviction;

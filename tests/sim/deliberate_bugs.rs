@@ -164,6 +164,9 @@ impl Plan {
             }
             Bug::FutileEviction
             | Bug::EvictionWithheld
+            | Bug::FullNodeRefusesResults
+            | Bug::ResultsExhaustReserve
+            | Bug::SuspectHoldsForever
             | Bug::LevelAssumed
             | Bug::OwnEvictionSettingsUsed => (self.scenarios, self.clients) = (true, 0),
             Bug::StopReliesOnHeartbeats => self.clients = 1,

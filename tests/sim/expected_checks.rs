@@ -152,9 +152,14 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         }
         Bug::ReturnedExpiredJobDropped => Property("an expired job becomes a dead letter"),
         Bug::FutileEviction | Bug::EvictionWithheld => Property("keys are evicted only to end a shortage"),
+        Bug::FullNodeRefusesResults | Bug::ResultsExhaustReserve => Property("workers drain a full node"),
+        Bug::SuspectHoldsForever => Property("a suspect can wait for another job"),
         Bug::OwnEvictionSettingsUsed => Property("a database that any member protects is kept"),
         Bug::LevelAssumed => Property("FLUSHALL leaves no key"),
 
+        Bug::TimersWaitForCrowd => {
+            Test("engine/tests/crowds.rs", "the_timers_of_a_bystander_pass_every_crowd")
+        }
         Bug::RefusalEndsAtRouter => Test("tests/connections/text_order.rs", "deliberate_bugs_are_found"),
         Bug::OrphanedReplyRefused | Bug::GapNotHashed => {
             Test("engine/tests/generated_requests/mod.rs", "known_faults_are_found")

@@ -268,7 +268,10 @@ impl State {
     /// budget, this ends some that have passed since.
     pub fn expire_newest(&mut self, ctx: &Ctx, out: &mut Outcomes) {
         let is_behind = self.next_deadline().is_some_and(|deadline| deadline <= ctx.time);
-        if !is_behind || !ctx.level.has(LevelChange::LateDeadlinesPassed) {
+        if !is_behind
+            || !ctx.level.has(LevelChange::LateDeadlinesPassed)
+            || self.bug.is(Bug::TimersWaitForCrowd)
+        {
             return;
         }
         self.locks.expire_newest(ctx, out);

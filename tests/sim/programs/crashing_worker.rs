@@ -1,6 +1,7 @@
 //! A worker of two topics dies whenever it gets a certain job. No other job may become a dead
 //! letter, and no FETCH may return two suspects.
 
+use quorate_protocol::limits::SUSPECT_HOLD;
 use quorate_protocol::reply::Reply;
 
 use crate::parts::programs::{Host, Stop};
@@ -62,6 +63,7 @@ async fn work(host: &Host, topics: &[String], is_detached: bool) -> Result<u64, 
     for (topic, job) in &jobs {
         done += number(&worker.ask(&format!("ACK {topic} {}", number(field(job, "id")))).await?);
     }
-    // If the cluster was so slow that a lease has ended, then any job may fail.
-    if host.time_us() - start_us > lease_ms * 900 { Err(Stop::Fault) } else { Ok(done) }
+    // If the cluster was so slow that a lease or the hold of a suspect has ended, then any job may
+    // fail.
+    if host.time_us() - start_us > lease_ms.min(SUSPECT_HOLD) * 900 { Err(Stop::Fault) } else { Ok(done) }
 }

@@ -14,6 +14,8 @@ use crate::world::World;
 
 /// The memory that `Cluster::small_node` has for data.
 pub(super) const CAPACITY_BYTES: u64 = 1 << 20;
+/// Within this time, all leaders know the memory of a node.
+pub(super) const REPORT_US: u64 = 1_000_000;
 const STEP_US: u64 = 5000;
 const TIMEOUT_US: u64 = 30_000_000;
 
@@ -23,6 +25,12 @@ pub(super) struct Cluster {
     /// A node with `CAPACITY_BYTES`, and the bytes that it needs for other data than keys.
     pub small_node: Option<(usize, u64)>,
     last_conn: u64,
+}
+
+pub(super) struct Connection {
+    at: usize,
+    conn: u64,
+    last_request: u64,
 }
 
 impl Cluster {
@@ -40,6 +48,10 @@ impl Cluster {
     /// Returns the memory of the keys on a node, or 0 if it is down.
     pub(super) fn key_bytes(&self, at: usize) -> u64 {
         self.world.nodes[at].engine.as_ref().map_or(0, |engine| engine.metrics().store_bytes)
+    }
+
+    pub(super) fn node_with_most_keys(&self) -> usize {
+        (0..self.world.nodes.len()).max_by_key(|at| self.key_bytes(*at)).expect("there are nodes")
     }
 
     pub(super) fn run_for(&mut self, time_us: u64) -> CheckResult {
@@ -72,16 +84,33 @@ impl Cluster {
         if !self.world.nodes[at].is_up() {
             return self.run_for(STEP_US).map(|()| None);
         }
+        let mut connection = self.connect(at);
+        let reply = self.send(&mut connection, line)?;
+        self.close(&connection);
+        Ok(reply.failure().is_none().then_some(reply))
+    }
+
+    pub(super) fn connect(&mut self, at: usize) -> Connection {
         self.last_conn += 1;
-        let (conn, deadline) = (self.last_conn, self.world.time + TIMEOUT_US);
-        let requests = vec![Request { id: 1, kind: command(line), client: None, after: None }];
-        self.world.post(at, Input::Connected { conn, ordered: true, user: None });
-        self.world.post(at, Input::Requests { conn, requests });
+        self.world.post(at, Input::Connected { conn: self.last_conn, ordered: true, user: None });
+        Connection { at, conn: self.last_conn, last_request: 0 }
+    }
+
+    pub(super) fn close(&mut self, connection: &Connection) {
+        self.world.post(connection.at, Input::Disconnected { conn: connection.conn });
+    }
+
+    /// Sends a command once, and returns its reply or error.
+    pub(super) fn send(&mut self, connection: &mut Connection, line: &str) -> Result<Reply, String> {
+        connection.last_request += 1;
+        let (conn, id, deadline) = (connection.conn, connection.last_request, self.world.time + TIMEOUT_US);
+        let requests = vec![Request { id, kind: command(line), client: None, after: None }];
+        self.world.post(connection.at, Input::Requests { conn, requests });
         while self.world.time < deadline {
             self.run_for(STEP_US)?;
-            let Some(reply) = self.world.host.0.borrow_mut().replies.remove(&(conn, 1)) else { continue };
-            self.world.post(at, Input::Disconnected { conn });
-            return Ok(reply.failure().is_none().then_some(reply));
+            if let Some(reply) = self.world.host.0.borrow_mut().replies.remove(&(conn, id)) {
+                return Ok(reply);
+            }
         }
         Err(format!("{line} gets no reply"))
     }

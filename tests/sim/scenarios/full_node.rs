@@ -1,20 +1,17 @@
 //! Other data than keys fills a node. If the node would be full without its keys too, they must all
 //! stay. Otherwise some must be evicted, and the shortage must end.
 
-use super::cluster::{CAPACITY_BYTES, Cluster};
+use super::cluster::{CAPACITY_BYTES, Cluster, REPORT_US};
 use crate::check::violation::CheckResult;
 
 const KEYS: u64 = 80;
 const VALUE_BYTES: u64 = 5000;
-/// Within this time, all leaders know the memory of a node.
-const REPORT_US: u64 = 1_000_000;
 const WRITES: [&str; 3] = ["PUB t# m", "LOCK l# OWNER o", "/2 SET new# v"];
 
 pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
     cluster.fill(2, KEYS, VALUE_BYTES)?;
     cluster.run_for(REPORT_US)?;
-    let full =
-        (0..cluster.world.nodes.len()).max_by_key(|at| cluster.key_bytes(*at)).expect("there are nodes");
+    let full = cluster.node_with_most_keys();
     let key_bytes = cluster.key_bytes(full);
 
     cluster.small_node = Some((full, CAPACITY_BYTES + cluster.rng.below(CAPACITY_BYTES / 8)));

@@ -3,8 +3,10 @@
 
 mod cluster;
 mod differing_settings;
+mod full_backlog;
 mod full_node;
 mod late_founder;
+mod waiting_suspect;
 
 use quorate_tests::support::rng::Rng;
 
@@ -14,10 +16,12 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 3] = [
+const PROPERTIES: [(&str, Scenario); 5] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     ("FLUSHALL leaves no key", late_founder::run),
+    ("workers drain a full node", full_backlog::run),
+    ("a suspect can wait for another job", waiting_suspect::run),
 ];
 
 /// Runs all scenarios, and records their verdicts in `world`. One that fails also leaves its trace

@@ -22,6 +22,7 @@ use super::growth::Growth;
 use super::invalidation::Invalidations;
 use super::relief::Relief;
 use super::request::ConnKey;
+use crate::deliberate_bugs::Bug;
 use crate::shard::footprint::ROW_MEMORY_BYTES;
 use crate::shard::shortage::{ShardResources, Shortage, margin_bytes, results_reserve_bytes};
 use crate::state::command_batch::Logged;
@@ -127,7 +128,7 @@ impl MemoryBudget {
         if demand == Demand::Frees {
             return true;
         }
-        let room = if op.completes_job() { room_for_results(cx.resources, pending).max(free) } else { free };
+        let room = if op.completes_job() { room_for_results(cx, pending).max(free) } else { free };
         if cx.resources.memory.is_exhausted || (demand == Demand::Adds && room == 0) {
             return false;
         }
@@ -267,10 +268,13 @@ fn free_bytes(resources: &ShardResources, pending: Growth) -> i64 {
 
 /// Like `free_bytes`, for a transaction that completes a job. A node that is full of jobs gets its
 /// memory back only through such transactions, so they may use a part of the reserve.
-fn room_for_results(resources: &ShardResources, pending: Growth) -> i64 {
-    let memory = resources.memory;
+fn room_for_results(cx: &Context<'_>, pending: Growth) -> i64 {
+    let (memory, bug) = (cx.resources.memory, cx.config.bug);
     // Without the excess, nothing would stop them before FETCH stops too.
-    let Some(excess_bytes) = *memory.excess_bytes else { return 0 };
+    let Some(excess_bytes) = memory.excess_bytes.filter(|_| !bug.is(Bug::FullNodeRefusesResults)) else {
+        return 0;
+    };
+    let excess_bytes = if bug.is(Bug::ResultsExhaustReserve) { 0 } else { excess_bytes };
     let room = memory.free_bytes.saturating_add(results_reserve_bytes(memory)).saturating_sub(excess_bytes);
     signed(room) - pending.least().max(0) - pending.others
 }

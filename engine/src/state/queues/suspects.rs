@@ -75,7 +75,8 @@ impl Queues {
     }
 
     pub(super) fn end_suspect_hold(&mut self, time: u64, key: DeliveryKey) {
-        let attempt = self.suspect_holds.remove(&(time, key));
+        let attempt =
+            self.suspect_holds.remove(&(time, key)).filter(|_| !self.bug.is(Bug::SuspectHoldsForever));
         if self.deliveries.get(key).is_some_and(|row| Some(row.attempt) == attempt && row.lease().is_some()) {
             self.change_delivery(key, |row| row.lingers = true);
         }
