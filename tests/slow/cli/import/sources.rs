@@ -220,6 +220,19 @@ fn keys_that_the_source_evicts_are_counted_and_fail_the_import() {
 }
 
 #[test]
+fn a_source_that_evicts_at_its_limit_causes_a_warning() {
+    let Some((_server, mut source, url)) = redis("--maxmemory-policy volatile-lru") else { return };
+    let cluster = start(Cluster::plan(1));
+    ask(&mut source, "SET a 1; SET b 1 EX 5000; CONFIG SET maxmemory 1; PING");
+    for (free_bytes, warns) in [(1 << 20, true), (16 << 20, false)] {
+        let limit = info_number(&mut source, "used_memory") + free_bytes;
+        ask(&mut source, &format!("CONFIG SET maxmemory {limit}"));
+        let output = ends(&mut import(&cluster, &url, "--dry-run"), 0, "1 to copy");
+        assert_eq!(output.err.contains("is at its maxmemory"), warns, "{output:?}");
+    }
+}
+
+#[test]
 fn a_replica_that_never_had_its_primary_is_refused_also_without_info() {
     // This primary refuses the replica.
     let Some(((primary, ..), (_redis, mut replica, url))) = redis("--requirepass x").zip(redis("")) else {

@@ -35,14 +35,23 @@ impl Info {
         self.number("evicted_keys")
     }
 
-    /// The size of the replies that may wait in the source. One that hides its memory may be full.
-    pub(super) fn batch_bytes(&self) -> usize {
-        let free_bytes = match (self.number("maxmemory"), self.number("used_memory")) {
+    /// A source that hides its memory may be full.
+    fn free_bytes(&self) -> u64 {
+        match (self.number("maxmemory"), self.number("used_memory")) {
             (Some(0), _) => u64::MAX,
             (Some(max), Some(used)) => max.saturating_sub(used),
             _ => 0,
-        };
-        usize::try_from(free_bytes / FREE_MEMORY_PARTS)
+        }
+    }
+
+    /// Returns true if the connection of the import may have cost keys before the first INFO.
+    pub(super) fn is_evicting(&self) -> bool {
+        self.evicted_keys().is_some_and(|count| count > 0) && self.free_bytes() < BATCH_BYTES_MAX as u64
+    }
+
+    /// The size of the replies that may wait in the source.
+    pub(super) fn batch_bytes(&self) -> usize {
+        usize::try_from(self.free_bytes() / FREE_MEMORY_PARTS)
             .unwrap_or(usize::MAX)
             .clamp(BATCH_BYTES_MIN, BATCH_BYTES_MAX)
     }

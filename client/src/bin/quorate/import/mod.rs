@@ -110,6 +110,12 @@ fn note_missing_checks(source: &Source, nodes: &Nodes, screen: &Screen) {
              that the source evicts; give its user +info",
         );
     }
+    if source.info.is_evicting() {
+        screen.note(
+            "the source is at its maxmemory and evicts keys, maybe also for this connection, which the import \
+             cannot count; raise its maxmemory",
+        );
+    }
     if source.info.hides_link() {
         screen.note("the source is a replica, and may lack keys: only INFO shows the link to its primary");
     }
