@@ -12,7 +12,8 @@ pub(crate) async fn run(host: Host) -> Result<(), Stop> {
     publisher.ask(&format!("PUB {topic} job ID other")).await?;
     if host.random_below(2) == 0 {
         publisher.ask(&format!("FETCH {topic} DETACHED LEASE 3600000")).await?;
-        publisher.ask(&format!("NACK {topic} {id}@1 DEAD")).await?;
+        let answer = host.pick(&["NACK # DEAD", "ACK #"]);
+        publisher.ask(&answer.replace('#', &format!("{topic} {id}@1"))).await?;
     }
     let option = host.pick(&["", "FORGET"]);
     host.sleep(host.random_below(300_000)).await;

@@ -66,14 +66,12 @@ impl Queues {
 
     /// The messages that a QREMOVE or QRETRY names, if the user may change them all.
     pub(super) fn check_jobs(&self, op: &JobIds) -> Result<Vec<Located>, Reply> {
-        let found = op.ids.iter().flat_map(|id| self.find_job(&op.topic, *id));
-        let check = |message: Located| {
-            // The publisher IDs of a dead letter belong to its first topic.
-            let first_topic = self.forgotten_ids(op, message).next().map(|(topic, _)| *topic);
-            let mut topics = iter::once(message.topic).chain(first_topic);
-            topics.try_for_each(|topic| self.check_rights(&op.rights, topic)).map(|()| message)
-        };
-        found.map(check).collect()
+        let found: Vec<Located> = op.ids.iter().flat_map(|id| self.find_job(&op.topic, *id)).collect();
+        // The publisher IDs of a dead letter belong to its first topic.
+        let first_topics = op.ids.iter().filter_map(|id| Some(self.forgotten_ids(op, *id).next()?.0));
+        let mut topics = found.iter().map(|message| message.topic).chain(first_topics);
+        topics.try_for_each(|topic| self.check_rights(&op.rights, topic))?;
+        Ok(found)
     }
 
     /// Applies QREMOVE or QRETRY.
@@ -100,8 +98,8 @@ impl Queues {
             let is_permitted = |message: &Located| op.rights.cover(self.topics.name(message.topic));
             let messages: Vec<Located> = self.find_job(&op.topic, id).filter(is_permitted).collect();
             let mut has_changed = false;
+            self.forget_publisher_ids(op, id);
             for message in messages {
-                self.forget_publisher_ids(op, message);
                 has_changed |= match action {
                     JobAction::Remove => self.remove(ctx, message),
                     JobAction::Retry => self.retry(ctx, message),
@@ -113,23 +111,25 @@ impl Queues {
         self.deliver(ctx, out);
     }
 
-    /// The publisher IDs that a QREMOVE frees together with this message.
-    pub(super) fn forgotten_ids(
-        &self,
-        op: &JobIds,
-        Located { id, .. }: Located,
-    ) -> impl Iterator<Item = &(TopicNumber, Bytes)> {
-        let forget = op
-            .forget
-            .filter(|()| !self.bug.is(Bug::ForgetIgnored))
-            .or(self.bug.is(Bug::RemoveAlwaysForgets).then_some(()));
-        let first_id =
-            forget.map(|()| self.backlogs.options(id).and_then(|options| options.first_id()).unwrap_or(id));
+    /// The publisher IDs that a QREMOVE frees for one of its ids, also if that job is gone.
+    pub(super) fn forgotten_ids(&self, op: &JobIds, id: u64) -> impl Iterator<Item = &(TopicNumber, Bytes)> {
+        let forgets = (op.forget.is_some() && !self.bug.is(Bug::ForgetIgnored))
+            || self.bug.is(Bug::RemoveAlwaysForgets);
+        let first_id = forgets.then(|| self.first_id_of_job(&op.topic, id)).flatten();
         first_id.into_iter().flat_map(|id| self.publisher_ids.of_message(id))
     }
 
-    fn forget_publisher_ids(&mut self, op: &JobIds, message: Located) {
-        for (topic, id) in self.forgotten_ids(op, message).cloned().collect::<Vec<_>>() {
+    /// A job that is gone is known only by the publisher IDs in its topic.
+    fn first_id_of_job(&self, name: &Bytes, id: u64) -> Option<u64> {
+        if let Some(Located { id, .. }) = self.find_job(name, id).next() {
+            return Some(self.backlogs.options(id).and_then(|options| options.first_id()).unwrap_or(id));
+        }
+        let (topic, _) = self.publisher_ids.of_message(id).next()?;
+        (self.topics.name(*topic) == name).then_some(id)
+    }
+
+    fn forget_publisher_ids(&mut self, op: &JobIds, id: u64) {
+        for (topic, id) in self.forgotten_ids(op, id).cloned().collect::<Vec<_>>() {
             self.publisher_ids.remove(self.topics.get(topic), id);
             // `deliver` then removes the topic if it is empty.
             self.groups.of_topic(topic).first().into_iter().for_each(|group| self.dispatch.wake(*group));

@@ -79,9 +79,9 @@ impl Queues {
             Op::RemoveJobs(jobs) | Op::RetryJobs(jobs) => {
                 let messages = self.check_jobs(jobs).map_err(|reply| error_text(&reply))?;
                 if matches!(op, Op::RemoveJobs(_)) {
+                    let forgotten = jobs.ids.iter().flat_map(|id| self.forgotten_ids(jobs, *id));
+                    plan.forgotten_ids.extend(forgotten.map(|(_, id)| id.clone()));
                     for message in messages {
-                        plan.forgotten_ids
-                            .extend(self.forgotten_ids(jobs, message).map(|(_, id)| id.clone()));
                         self.plan_job_removal(message, plan);
                     }
                 }

@@ -48,11 +48,12 @@ impl Queues {
     /// Stops counting above `MULTI_WORK_MAX`.
     pub(super) fn jobs_work(&self, op: &JobIds, action: JobAction) -> usize {
         let mut work = op.ids.len() * (ROW_WORK + self.group_count(&op.topic) * 4 * GROUP_WORK);
+        let forgotten = op.ids.iter().flat_map(|id| self.forgotten_ids(op, *id));
+        work += ROW_WORK * forgotten.take(MULTI_WORK_MAX / ROW_WORK).count();
         for message in op.ids.iter().flat_map(|id| self.find_job(&op.topic, *id)) {
             let mut keys = self.groups.of_topic(message.topic).iter().map(|group| (*group, message.id));
             work += keys.clone().map(|key| ROW_WORK + self.key_work(key)).sum::<usize>();
             if action == JobAction::Remove {
-                work += ROW_WORK * self.forgotten_ids(op, message).take(MULTI_WORK_MAX / ROW_WORK).count();
                 work += keys.len() * keys.next().and_then(|key| self.successor_work(key)).unwrap_or(0);
             } else if self.backlogs.origin(message.id).is_some() {
                 work += 8 * ROW_WORK

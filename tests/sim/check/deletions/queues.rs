@@ -138,7 +138,9 @@ pub(super) fn explain_id(
         Op::QDel(deleted) if deleted == topic => Some(Path::QDel),
         Op::RemoveJobs(op) if op.forget.is_some() => {
             let mut removed = change.gone.iter().filter_map(|(item, _)| message_of(item));
-            removed.any(|job| names_job(op, job) && first_id(job) == message).then_some(Path::Forget)
+            let is_named = op.topic == topic && op.ids.contains(&message);
+            (is_named || removed.any(|job| names_job(op, job) && first_id(job) == message))
+                .then_some(Path::Forget)
         }
         _ => None,
     });
