@@ -55,13 +55,11 @@ impl Plan {
             | Bug::PassingCommandWaits => self.focus_on_locks(),
             Bug::RetryAppliedTwice => {
                 self.only_profile = Some(Profile::Keys);
-                self.disconnects = true;
-                self.crashes = true;
+                (self.disconnects, self.crashes) = (true, true);
                 self.fault_interval_us = self.fault_interval_us.min(400_000);
             }
-            Bug::SnapshotUnsynced | Bug::LostReplicaActs => {
-                self.focus_on_data_loss(bug == Bug::LostReplicaActs)
-            }
+            Bug::SnapshotUnsynced => self.focus_on_data_loss(false),
+            Bug::LostReplicaActs => self.focus_on_data_loss(true),
             Bug::MessageFileUnsynced => {
                 self.focus_on_data_loss(false);
                 self.only_profile = Some(Profile::Queues);
@@ -95,8 +93,7 @@ impl Plan {
             Bug::LockOrderIgnored => self.focus_on_disconnects(4),
             Bug::SnapshotAnsweredEarly => self.snapshot_requests = true,
             Bug::StaleReads => {
-                self.partitions = true;
-                self.pauses = true;
+                (self.partitions, self.pauses) = (true, true);
                 self.fault_interval_us = self.fault_interval_us.min(400_000);
             }
             Bug::LeaseTooLong => {

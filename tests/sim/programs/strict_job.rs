@@ -30,7 +30,8 @@ async fn commit(host: &Host, tag: &str) -> Result<(), Stop> {
     let reply = worker.request_or_error(command(&line.replace('$', tag))).await;
     match reply {
         Ok(Reply::Error(failure)) if failure.code == Code::ExecAbort => {
-            if is_valid || !failure.text.contains("command 6 (INCRBY)") {
+            let names_command = failure.text.contains("command 6 (INCRBY)");
+            if is_valid || !names_command {
                 return Err(Stop::Violation(format!("with the sum {sum}, the reply is {failure}")));
             }
         }

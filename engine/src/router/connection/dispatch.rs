@@ -124,12 +124,7 @@ impl Connection {
         if self.is_ordered && self.blocking.is_some() && !may_pass && !continues_listing {
             return Dispatch::MustWait;
         }
-        let unanswered = || self.shards.iter().map(|(_, usage)| usage.reads + usage.writes).sum::<u32>();
-        if self.is_ordered
-            && id <= self.held_back_upto
-            && request.may_have_large_reply
-            && unanswered() >= HELD_BACK_READS_MAX
-        {
+        if request.may_have_large_reply && self.holds_back(id) {
             return Dispatch::MustWait;
         }
         if let Some(reply) = self.refusal(id) {
@@ -174,6 +169,11 @@ impl Connection {
         }
         self.send(now, id, ctx);
         Dispatch::Sent
+    }
+
+    fn holds_back(&self, id: u64) -> bool {
+        let unanswered = || self.shards.iter().map(|(_, usage)| usage.reads + usage.writes).sum::<u32>();
+        self.is_ordered && id <= self.held_back_upto && unanswered() >= HELD_BACK_READS_MAX
     }
 
     /// Counts a write in the window of its leader. Returns false if it must wait for a turn.
