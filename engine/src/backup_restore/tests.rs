@@ -13,6 +13,7 @@ use quorate_protocol::id::{
     Boot, ClientId, ClientSeq, ClusterId, ConnId, Identity, LogPos, NodeId, SessionId,
 };
 use quorate_protocol::limits::SESSION_LEASE;
+use quorate_protocol::members::SharedSettings;
 use quorate_protocol::op::{HashChange, HashWrite, Op, SaveScript};
 use quorate_protocol::peer::{OpenSession, UsersConfirmation, Work};
 use quorate_protocol::reply::Reply;
@@ -130,6 +131,13 @@ fn full() -> (Old, Vec<u64>) {
     old.run("SET k v PX 90000");
     old.run("QSET jobs DLQ dead");
     old.run("MEMBER LEAD 1");
+    let settings = SharedSettings {
+        store_max_bytes: 1,
+        evictable: DatabaseSet::ALL,
+        lease_reads: true,
+        election_timeout_min_us: 0,
+    };
+    old.apply(None, Work::SetSettings((NodeId(1), settings)));
     let lines = [" a", " b TTL 90000", " c ID once", " d DELAY 70000", " e KEY k UNIQUE u"];
     let ids = lines.iter().map(|line| number(&old.run(&format!("PUB jobs{line}")))).collect();
     let script = SaveScript { sha: "sha".into(), text: "return 1".into() };
@@ -178,9 +186,9 @@ fn only_keys_topics_scripts_users_and_numbers_are_kept() {
     let mut fresh = table_rows(&mut State::new(HERE, &meta(2, &[1])));
     // Some tables have no rows in this test: tables 504, 505, 608, 613, 617 and 620 have rows only
     // while a large task is in progress, table 609 only if there are message files, table 616 only
-    // if a consumer has not answered in time, and table 619 only if a waiting message has a
-    // duplicate.
-    let temporary = [504, 505, 608, 609, 613, 616, 617, 619, 620];
+    // if a consumer has not answered in time, table 619 only if a waiting message has a duplicate,
+    // and table 624 only just after the delivery of a suspect.
+    let temporary = [504, 505, 608, 609, 613, 616, 617, 619, 620, 624];
     for (table, rows) in &before {
         assert!(rows != &fresh[table] || temporary.contains(table), "the test has no rows in table {table}");
     }
