@@ -12,7 +12,7 @@
 //!   renewal, and considers it ended 1 % early. So the node stops using a session before the shard
 //!   ends it.
 //! - If a session is lost, the node closes the connections that held locks or messages in that
-//!   shard. It reports the closed connections to the other shards that hold something for them.
+//!   shard. It reports the closed connections to the shards that still hold something for them.
 
 use alloc::collections::BTreeMap;
 use alloc::collections::btree_map::Entry;
@@ -221,8 +221,8 @@ impl NodeSessions {
         // The shard itself releases the locks and messages of these connections when the session
         // ends. So the node need not report that they were closed.
         self.unreported.retain(|(other, ..)| *other != shard);
-        let elsewhere = router.set_session(shard, None);
-        self.report_closed(now, elsewhere, EndedBy::Node, router);
+        let closed = router.set_session(shard, None);
+        self.report_closed(now, closed, EndedBy::Node, router);
     }
 
     /// Reports closed connections to the shards that may still hold locks or messages for them.

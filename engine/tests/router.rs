@@ -332,6 +332,14 @@ fn a_node_session_is_opened_on_demand_and_its_loss_closes_connections_with_locks
 }
 
 #[test]
+fn a_connection_with_a_waiting_read_is_also_reported_to_the_shard_of_its_lost_session() {
+    let (mut router, shard) = (with_sessions(false), shard_of(b"a", 16));
+    submit(&mut router, 1, &["LOCK a", "GETV a AFTER 0 WAIT 60000"]);
+    assert_eq!(sent(&mut router), [1, 2]);
+    assert_eq!(router.set_session(shard, None), [(shard, ConnId::new(NODES[0], SessionId(7), Boot(1), 1))]);
+}
+
+#[test]
 fn a_client_session_belongs_to_one_shard() {
     let (a, b) = (shard_of(b"a", 16), shard_of(b"b", 16));
     let mut router = with_sessions(false);

@@ -160,6 +160,10 @@ impl Connection {
         self.requests.range(..).filter_map(|(id, request)| Some((*id, request.detached_source()?)))
     }
 
+    pub(super) fn may_wait_to_read(&self, shard: ShardId) -> bool {
+        self.shards.get(shard).is_some_and(|usage| usage.may_fill || usage.waiting_reads > 0)
+    }
+
     /// Returns the shards that must be told of the end of the connection, with its name there.
     pub(super) fn close(mut self, ctx: &mut Context) -> Vec<(ShardId, ConnId)> {
         let writes = self.requests.iter_mut().filter_map(|(_, request)| request.in_flight);

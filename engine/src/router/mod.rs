@@ -211,7 +211,7 @@ impl Router {
 
     /// Sets the node session in a shard. When the former session ended, the shard released the
     /// locks, messages and subscriptions of this node's connections. These connections are closed,
-    /// so that their clients notice the loss. Returns the other shards that must be notified of the
+    /// so that their clients notice the loss. Returns the shards that must be notified of the
     /// closed connections, as `(shard, connection)`.
     pub fn set_session(&mut self, shard: ShardId, session: Option<SessionId>) -> Vec<(ShardId, ConnId)> {
         self.ctx.routes.get_mut(shard).session = session;
@@ -229,9 +229,10 @@ impl Router {
         for conn in losers {
             let reason = "the node lost its session, and with it the locks of this connection; connect again";
             self.ctx.output.effects.push(Effect::Close { conn, reason: reason.into() });
-            to_notify.extend(self.disconnected(conn));
+            // Only the leader knows waiting reads, so they do not end with the session.
+            let has_reads = self.connections.get(&conn).is_some_and(|it| it.may_wait_to_read(shard));
+            to_notify.extend(self.disconnected(conn).into_iter().filter(|(to, _)| *to != shard || has_reads));
         }
-        to_notify.retain(|(other, _)| *other != shard);
         to_notify
     }
 
