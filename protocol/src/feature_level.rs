@@ -136,6 +136,17 @@ pub enum LevelChange {
     /// If an entry without commands cannot end all that is due, it also ends some of the deadlines
     /// that have passed last.
     LateDeadlinesPassed,
+    /// A shard holds more topics and IDs of publishers, a DELAY may be longer, and a new group may
+    /// begin with any number of jobs.
+    QueueLimitsRaised,
+    /// A key may have `KEY_MAX` bytes.
+    LongKeys,
+    /// A shard holds the client sessions of more programs than at level 3.
+    ClientSessionsRaised,
+    /// The cost of a command on one field does not follow the size of the hash.
+    CheapHashWrites,
+    /// A cluster without work appends fewer log entries.
+    FewerIdleWrites,
 }
 
 impl LevelChange {
@@ -190,7 +201,12 @@ impl LevelChange {
             | Self::ExpiryShown
             | Self::RepeatedWaitsNotSearched
             | Self::SuspectsLinger
-            | Self::LateDeadlinesPassed => FeatureLevel(4),
+            | Self::LateDeadlinesPassed
+            | Self::QueueLimitsRaised
+            | Self::LongKeys
+            | Self::ClientSessionsRaised
+            | Self::CheapHashWrites
+            | Self::FewerIdleWrites => FeatureLevel(4),
         }
     }
 }

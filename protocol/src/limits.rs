@@ -7,6 +7,8 @@
 /// The maximum length of a name: of a lock, key or topic, of an owner, or of a message id chosen by
 /// the client.
 pub const NAME_MAX: usize = 1024;
+/// The maximum length of a key, from feature level 4 on.
+pub const KEY_MAX: usize = 16 << 10;
 /// The maximum length of a client's name, of its library's name, and of its library's version.
 pub const CLIENT_NAME_MAX: usize = 128;
 /// The highest value of `slowlog-max-len`.
