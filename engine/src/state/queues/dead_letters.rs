@@ -61,8 +61,13 @@ impl Queues {
         self.count(ctx, &name, Event::DeadLetter);
         let target = self.topics.dead_letter_topic(topic);
         let order = message.order();
-        let origin =
-            Origin { topic: name, group: group_name, failures, priority: order.priority, key: order.key };
+        let origin = Origin {
+            topic: name,
+            group: group_name,
+            failures,
+            priority: order.priority,
+            key: order.copy_of_key(),
+        };
         let options = MessageOptions { origin: Some(Box::new(origin)), details, ..MessageOptions::default() };
         let target = self.open_topic(&target);
         if self.groups.of_topic(target).is_empty() {

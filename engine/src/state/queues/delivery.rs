@@ -174,7 +174,7 @@ impl Queues {
         self.census.mark(key.0);
         let (attempt, seq) = (self.groups.next_attempt(key, row.attempt), self.dispatch.next_seq(ctx, size));
         let lease = MessageLease { until: ctx.time.saturating_add(length), length, conn, seq, receiver };
-        (row.attempt, row.state) = (attempt, MessageState::Leased(lease));
+        (row.attempt, row.state) = (attempt, MessageState::Leased(lease.into()));
         self.begin_suspect_hold(ctx, conn, key, &mut row);
         let at = if self.bug.is(Bug::TurnsIgnored) { 0 } else { ctx.at.serial() };
         self.count_lease(key, &row);

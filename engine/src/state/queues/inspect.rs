@@ -201,7 +201,7 @@ fn describe(id: u64, message: &Message) -> Reply {
     let mut fields = Vec::from([
         ("id", Reply::int(id)),
         ("body", Reply::Bulk(message.body.clone())),
-        ("key", optional(order.key)),
+        ("key", optional(order.copy_of_key())),
         ("priority", Reply::int(u64::from(order.priority))),
     ]);
     if let Some(origin) = origin {

@@ -74,7 +74,7 @@ impl Queues {
             ("max_deliver", self.shown_max_deliver(key)),
             ("first_id", Reply::int(message.first_id().unwrap_or(id))),
             ("age", number(self.published(id, message).map(|published| ctx.time.saturating_sub(published)))),
-            ("key", message.first_order().key.map_or(Reply::Nil, Reply::Bulk)),
+            ("key", message.first_order().copy_of_key().map_or(Reply::Nil, Reply::Bulk)),
             ("headers", headers(message)),
             ("body", Reply::Bulk(message.body.clone())),
         ];
@@ -247,7 +247,7 @@ impl Queues {
         let ids = [("id", Reply::int(id)), ("first_id", Reply::int(message.first_id().unwrap_or(id)))];
         Some(map(ids.into_iter().chain(groups[first].summary(cx)).chain([
             ("age", cx.since(self.published(id, &message))),
-            ("key", order.key.map_or(Reply::Nil, |key| Reply::Bulk(Bytes::copy_from_slice(&key)))),
+            ("key", order.copy_of_key().map_or(Reply::Nil, Reply::Bulk)),
             ("priority", Reply::int(order.priority.into())),
             ("headers", headers(&message)),
             ("size", count(size)),

@@ -16,6 +16,7 @@
 //! A message is deleted when it is settled in all groups.
 
 use alloc::boxed::Box;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::feature_level::LevelChange;
@@ -25,7 +26,6 @@ use quorate_protocol::op::{Headers, OnExpiry, Op, Rate, Receipt};
 use quorate_protocol::wire::{Added, Malformed, Wire};
 use quorate_protocol::{wire_enum, wire_struct};
 
-use crate::compact_bytes::compact_bytes;
 use crate::state::outcome::{Ctx, Requester};
 
 /// The number of a topic within its shard. Numbers rise with every new topic and are never reused.
@@ -322,13 +322,43 @@ impl Suspicion {
     }
 }
 
+/// The option KEY in rows and indexes. It is encoded like `Bytes`, but needs less memory, and never
+/// keeps a larger buffer in use.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct MessageKey(Arc<[u8]>);
+
+impl MessageKey {
+    fn new(key: &[u8]) -> Self {
+        Self(key.into())
+    }
+}
+
+impl core::ops::Deref for MessageKey {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Wire for MessageKey {
+    fn put(&self, out: &mut Vec<u8>) {
+        u32::try_from(self.len()).expect("a key is short").put(out);
+        out.extend_from_slice(self);
+    }
+
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        Bytes::take(input).map(|key| Self::new(&key))
+    }
+}
+
 wire_struct! {
     /// The options of a message that decide when it is delivered.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct Order {
         pub priority: u8,
         /// The option KEY: messages with the same key are delivered one after another.
-        pub key: Option<Bytes>,
+        pub key: Option<MessageKey>,
     }
 }
 
@@ -339,7 +369,7 @@ wire_enum! {
         /// All messages without a key that have this priority.
         Plain(priority: u8) = 0,
         /// All messages with this key.
-        Keyed(key: Bytes) = 1,
+        Keyed(key: MessageKey) = 1,
     }
 }
 
@@ -375,19 +405,22 @@ impl Delivery {
 impl Order {
     pub(crate) const MAIN: Self = Self { priority: PRIORITY, key: None };
 
+    pub(crate) fn copy_of_key(&self) -> Option<Bytes> {
+        self.key.as_deref().map(Bytes::copy_from_slice)
+    }
+
     pub(crate) fn subqueue(&self) -> Subqueue {
         self.key.clone().map_or(Subqueue::Plain(self.priority), Subqueue::Keyed)
     }
 }
 
 impl Message {
-    /// The priority and the key of the message. The key is copied. Otherwise it would keep the
-    /// memory of the whole message in use.
+    /// The priority and the key of the message.
     pub(crate) fn order(&self) -> Order {
         match self.options.as_deref() {
             None => Order::MAIN,
             Some(options) => {
-                Order { priority: options.priority, key: options.key.clone().map(compact_bytes) }
+                Order { priority: options.priority, key: options.key.as_deref().map(MessageKey::new) }
             }
         }
     }
@@ -433,7 +466,7 @@ impl Message {
     pub(crate) fn first_order(&self) -> Order {
         self.origin().map_or_else(
             || self.order(),
-            |origin| Order { priority: origin.priority, key: origin.key.clone() },
+            |origin| Order { priority: origin.priority, key: origin.key.as_deref().map(MessageKey::new) },
         )
     }
 
@@ -454,8 +487,8 @@ wire_enum! {
         Ready = 0,
         /// The message becomes ready after this shard time.
         Delayed(until: u64) = 1,
-        /// A consumer has the message.
-        Leased(lease: MessageLease) = 2,
+        /// A consumer has the message. The box keeps the rows of waiting messages small.
+        Leased(lease: Box<MessageLease>) = 2,
         /// The message becomes ready at this time, in milliseconds since 1970 (PUB AT).
         Scheduled(unix_ms: u64) = 3,
         /// `Ready` since this shard time. The rows of deliveries get this state instead from

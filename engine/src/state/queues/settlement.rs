@@ -209,7 +209,7 @@ impl Queues {
                 let text = "another connection received this message; name the delivery as id@attempt";
                 Err(Reply::error(Code::Err, text))
             }
-            _ => Ok((key, lease.clone())),
+            _ => Ok((key, MessageLease::clone(lease))),
         }
     }
 
@@ -224,7 +224,7 @@ impl Queues {
     ) {
         let delivery = self.deliveries.get(key).expect("every index entry has a row");
         let attempt = delivery.attempt;
-        let MessageState::Leased(lease) = delivery.state.clone() else {
+        let Some(lease) = delivery.lease().cloned() else {
             return self.end_delay(ctx, key);
         };
         let until = self.answers.lease_end(&lease);
@@ -233,7 +233,7 @@ impl Queues {
             // answered soon, this lease need not last so long. So it is examined again.
             let until = until.min(ctx.time.saturating_add(lease.length.max(1)));
             return self.change_delivery(key, |delivery| {
-                delivery.state = MessageState::Leased(MessageLease { until, ..lease });
+                delivery.state = MessageState::Leased(MessageLease { until, ..lease }.into());
             });
         }
         if self.bug.is(Bug::NoRedelivery) {

@@ -8,7 +8,7 @@ use quorate_protocol::wire::{Malformed, Wire};
 use super::Queues;
 use super::parts::message_store::MappedChunk;
 use super::rows::{
-    Delivery, DeliveryKey, Group, GroupNumber, Message, Subqueue, SubscriptionKey, Topic, TopicNumber, Waiter,
+    Delivery, DeliveryKey, Group, GroupNumber, Message, SubscriptionKey, Topic, TopicNumber, Waiter,
 };
 use crate::compact_bytes::compact_bytes;
 use crate::state::inventory::Listed;
@@ -70,11 +70,8 @@ impl Part for Queues {
                 self.insert_group(number, Group { name: compact_bytes(group.name), ..group });
             }
             TableId::LastServed => {
-                let ((group, mut subqueue), served_at) = take_row(input)?;
+                let ((group, subqueue), served_at) = take_row(input)?;
                 self.check_group(group)?;
-                if let Subqueue::Keyed(key) = subqueue {
-                    subqueue = Subqueue::Keyed(compact_bytes(key));
-                }
                 self.deliveries.load_last_served(group, subqueue, served_at);
             }
             TableId::Messages => {
@@ -86,9 +83,8 @@ impl Part for Queues {
                 self.messages.insert(id, message);
             }
             TableId::Deliveries => {
-                let (key, mut delivery) = take_row::<DeliveryKey, Delivery>(input)?;
+                let (key, delivery) = take_row::<DeliveryKey, Delivery>(input)?;
                 self.check_group(key.0)?;
-                delivery.order.key = delivery.order.key.map(compact_bytes);
                 self.count_lease(key, &delivery);
                 self.deliveries.insert(key, delivery);
             }

@@ -23,7 +23,7 @@ const GROUP_WORK: usize = 384;
 const KEY_WORK: usize = 4 << 10;
 const KEY_BYTE_WORK: usize = 8;
 
-fn key_work(key: Option<&Bytes>) -> usize {
+fn key_work(key: Option<&[u8]>) -> usize {
     key.map_or(0, |key| KEY_WORK + KEY_BYTE_WORK * key.len())
 }
 
@@ -32,7 +32,7 @@ impl Queues {
     pub(crate) fn work_of(&self, op: &Op) -> usize {
         match op {
             Op::Pub(op) if op.needs_deliveries() => {
-                self.group_count(&op.topic) * (ROW_WORK + key_work(op.key.as_ref()))
+                self.group_count(&op.topic) * (ROW_WORK + key_work(op.key.as_deref()))
             }
             Op::Ack(op) => self.settlement_work(&op.topic, op.group.as_ref(), &op.receipts),
             Op::Nack(op) => {
@@ -94,6 +94,6 @@ impl Queues {
     }
 
     fn key_work(&self, key: DeliveryKey) -> usize {
-        key_work(self.deliveries.get(key).and_then(|row| row.order.key.as_ref()))
+        key_work(self.deliveries.get(key).and_then(|row| row.order.key.as_deref()))
     }
 }

@@ -1,5 +1,6 @@
 //! The state of each message in each group, indexed by readiness, deadline and connection.
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::ops::Bound::{Excluded, Unbounded};
 use core::ops::RangeInclusive;
@@ -28,7 +29,7 @@ pub(crate) type Timers = DequeSet<(u64, DeliveryKey)>;
 pub(crate) struct GroupDeliveries {
     queue: FairQueue,
     /// Without this set, PEEK would have to search among tens of thousands of leased messages.
-    unleased: BTreeSet<u64>,
+    unleased: DequeSet<u64>,
     /// The unleased messages that a lower MAXDELIVER could make dead letters: (failures, ID).
     retried: BTreeSet<(u32, u64)>,
     delayed: usize,
@@ -70,7 +71,7 @@ impl GroupDeliveries {
     }
 
     pub(crate) fn unleased(&self) -> impl Iterator<Item = u64> {
-        self.unleased.iter().copied()
+        self.unleased.range(..).copied()
     }
 
     /// The ID of the next message to deliver. `new` is the next one that has no row yet.
@@ -157,11 +158,12 @@ tables! {
     #[cfg_attr(test, derive(PartialEq))]
     pub(crate) struct Deliveries {
         replicated {
-            rows: Table<DeliveryKey, Delivery> = Table::new(TableId::Deliveries),
+            /// Rising keys leave the nodes of a tree half empty, so large values are in boxes.
+            rows: Table<DeliveryKey, Box<Delivery>> = Table::new(TableId::Deliveries),
             last_served: Table<(GroupNumber, Subqueue), ServedAt> = Table::new(TableId::LastServed),
         }
         local {
-            groups: BTreeMap<GroupNumber, GroupDeliveries>,
+            groups: BTreeMap<GroupNumber, Box<GroupDeliveries>>,
             /// The ends of leases and delays, in shard time.
             deadlines: Timers,
             /// The times of PUB AT, in milliseconds since 1970.
@@ -176,7 +178,7 @@ tables! {
 
 impl Deliveries {
     pub(crate) fn get(&self, key: DeliveryKey) -> Option<&Delivery> {
-        self.rows.get(&key)
+        self.rows.get(&key).map(Box::as_ref)
     }
 
     pub(crate) fn contains(&self, key: DeliveryKey) -> bool {
@@ -184,12 +186,12 @@ impl Deliveries {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (DeliveryKey, &Delivery)> {
-        self.rows.iter().map(|(key, row)| (*key, row))
+        self.rows.iter().map(|(key, row)| (*key, &**row))
     }
 
     /// The rows of a group, beginning with the message `first`.
     pub(crate) fn rows_from(&self, group: GroupNumber, first: u64) -> impl Iterator<Item = (u64, &Delivery)> {
-        self.rows.range((group, first)..=(group, u64::MAX)).map(|((_, id), row)| (*id, row))
+        self.rows.range((group, first)..=(group, u64::MAX)).map(|((_, id), row)| (*id, &**row))
     }
 
     pub(crate) fn first_id(&self, group: GroupNumber) -> Option<u64> {
@@ -252,7 +254,7 @@ impl Deliveries {
     pub(crate) fn add_group(&mut self, group: GroupNumber, key_limit: u32) {
         self.groups.insert(
             group,
-            GroupDeliveries { queue: FairQueue::new(key_limit), ..GroupDeliveries::default() },
+            GroupDeliveries { queue: FairQueue::new(key_limit), ..GroupDeliveries::default() }.into(),
         );
     }
 
@@ -273,14 +275,14 @@ impl Deliveries {
 
     pub(crate) fn insert(&mut self, key: DeliveryKey, delivery: Delivery) {
         self.index(key, &delivery);
-        self.rows.insert(key, delivery);
+        self.rows.insert(key, delivery.into());
     }
 
     /// Stores the lease of a ready message, which may have no row yet.
     pub(crate) fn lease(&mut self, key: DeliveryKey, leased: Delivery, served_at: ServedAt) {
         let order = leased.order.clone();
         self.index(key, &leased);
-        let ready = self.rows.insert(key, leased);
+        let ready = self.rows.insert(key, leased.into());
         let group = self.group(key.0);
         ready.iter().for_each(|ready| group.remove_ready_time(ready));
         let change = group.queue.serve(key.1, &order, served_at);
@@ -289,7 +291,7 @@ impl Deliveries {
 
     /// Replaces a row. Its subqueue keeps its rank, even if this is its only message.
     pub(crate) fn replace(&mut self, key: DeliveryKey, delivery: Delivery, bug: ActiveBug) {
-        let old = self.rows.insert(key, delivery.clone()).expect("the caller has seen it");
+        let old = self.rows.insert(key, delivery.clone().into()).expect("the caller has seen it");
         let change = self.unindex(key, &old);
         self.index(key, &delivery);
         if bug.is(Bug::ReturnedKeyGoesFirst) {
@@ -305,7 +307,7 @@ impl Deliveries {
         let delivery = self.rows.remove(&key)?;
         let change = self.unindex(key, &delivery);
         self.store_last_served(key.0, &delivery.order, change);
-        Some(delivery)
+        Some(*delivery)
     }
 
     fn group(&mut self, group: GroupNumber) -> &mut GroupDeliveries {
@@ -358,8 +360,9 @@ impl Deliveries {
     }
 
     pub(crate) fn discard_index(self, deferred: &mut DeferredDrop) {
-        let ids = |group: GroupDeliveries| {
-            let ids = group.queue.into_ids().chain(group.unleased).chain(group.leased.into_keys());
+        let ids = |group: Box<GroupDeliveries>| {
+            let ids =
+                group.queue.into_ids().chain(group.unleased.into_keys()).chain(group.leased.into_keys());
             ids.chain(group.retried.into_iter().map(|(_, id)| id)).chain(group.ready_times.into_distinct())
         };
         discard(self.groups.into_values().flat_map(ids), deferred);

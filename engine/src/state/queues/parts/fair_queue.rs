@@ -13,29 +13,72 @@
 //! Invariants:
 //! - Consumers process at most KEYLIMIT messages of a key at a time. A message that waits for its
 //!   next attempt counts too, so that later messages of the key do not overtake it.
+//! - Between two calls, each subqueue that fits into a `Single` is stored as one.
 //! - All data here is computed from replicated rows. So every replica chooses the same message.
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use quorate_protocol::limits::{PRIORITY, PRIORITY_MAX};
 
+use crate::deque_map::DequeSet;
 use crate::state::queues::rows::{Order, ServedAt, Subqueue};
 
 /// The subqueue with the lowest rank is served next.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     /// `PRIORITY_MAX` minus the priority of the next message.
     priority: u8,
-    /// When the subqueue was last served, or when its next message was published if that was later.
-    /// So the time in which a subqueue was empty does not count.
-    waits_since: ServedAt,
-    subqueue: Subqueue,
+    /// With `number`, the `ServedAt` of the last delivery, or of the PUB of the next message if
+    /// that was later. So the time in which a subqueue was empty does not count. No two subqueues
+    /// have the same pair.
+    waits_since: u64,
+    number: u32,
+    /// The ID of the next message.
+    id: u64,
 }
 
 impl Rank {
-    fn new(subqueue: &Subqueue, (id, priority): (u64, u8), last_served: ServedAt) -> Self {
-        let waits_since = last_served.max(ServedAt { at: id, number: 0 });
-        Self { priority: PRIORITY_MAX - priority, waits_since, subqueue: subqueue.clone() }
+    fn new((id, priority): (u64, u8), last_served: ServedAt) -> Self {
+        let ServedAt { at, number } = last_served.max(ServedAt { at: id, number: 0 });
+        Self { priority: PRIORITY_MAX - priority, waits_since: at, number, id }
+    }
+}
+
+/// The short form of `Messages`, for a key that has one message and was not served yet. A backlog
+/// may have millions of such keys.
+#[derive(Clone, Copy, PartialEq)]
+struct Single {
+    id: u64,
+    priority: u8,
+    is_ready: bool,
+}
+
+impl Single {
+    fn of(messages: &Messages) -> Option<Self> {
+        let Messages { ready, delayed, priorities, leased, last_served, .. } = messages;
+        if ready.len() + delayed.len() > 1 || *leased > 0 || *last_served != ServedAt::default() {
+            return None;
+        }
+        let id = *ready.first().or(delayed.first())?;
+        Some(Self {
+            id,
+            priority: priorities.get(&id).copied().unwrap_or(PRIORITY),
+            is_ready: !ready.is_empty(),
+        })
+    }
+
+    fn expand(self) -> Messages {
+        let Self { id, priority, is_ready } = self;
+        let mut messages = Messages::default();
+        messages.priorities.extend((priority != PRIORITY).then_some((id, priority)));
+        if is_ready {
+            messages.ready.insert(id);
+            messages.rank = Some(Rank::new((id, priority), ServedAt::default()));
+        } else {
+            messages.delayed.insert(id);
+        }
+        messages
     }
 }
 
@@ -95,12 +138,14 @@ pub(crate) enum Accepts {
     Nothing,
 }
 
-fn set_rank(ranks: &mut BTreeSet<Rank>, stored: &mut Option<Rank>, rank: Option<Rank>) {
+fn set_rank(ranks: &mut DequeSet<Rank>, stored: &mut Option<Rank>, rank: Option<Rank>) {
     if *stored != rank {
         if let Some(old) = stored {
             ranks.remove(old);
         }
-        ranks.extend(rank.clone());
+        if let Some(new) = rank {
+            ranks.insert(new);
+        }
         *stored = rank;
     }
 }
@@ -119,10 +164,11 @@ pub(super) enum RowChange {
 pub(super) struct FairQueue {
     main: BTreeSet<u64>,
     main_last_served: ServedAt,
-    others: BTreeMap<Subqueue, Messages>,
-    ranks: BTreeSet<Rank>,
+    singles: BTreeMap<Subqueue, Single>,
+    others: BTreeMap<Subqueue, Box<Messages>>,
+    ranks: DequeSet<Rank>,
     suspects: BTreeMap<Subqueue, Suspects>,
-    suspect_ranks: BTreeSet<Rank>,
+    suspect_ranks: DequeSet<Rank>,
     ready: usize,
     key_limit: u32,
 }
@@ -146,12 +192,15 @@ impl FairQueue {
         }
         let main =
             main.into_iter().chain(self.first_suspect(&Subqueue::MAIN).filter(|_| with_suspects)).min();
-        let main = main.map(|id| (Rank::new(&Subqueue::MAIN, (id, PRIORITY), self.main_last_served), id));
-        let other =
-            self.ranks.first().and_then(|rank| Some((rank, *self.others[&rank.subqueue].ready.first()?)));
+        let main = main.map(|id| Rank::new((id, PRIORITY), self.main_last_served));
         let suspect = self.suspect_ranks.first().filter(|_| with_suspects);
-        let suspect = suspect.and_then(|rank| Some((rank, self.first_suspect(&rank.subqueue)?)));
-        main.iter().map(|(rank, id)| (rank, *id)).chain(other).chain(suspect).min().map(|(_, id)| id)
+        main.iter().chain(self.ranks.first()).chain(suspect).min().map(|rank| rank.id)
+    }
+
+    /// Returns a subqueue in its long form, and creates it if necessary. `update_rank` must follow.
+    fn open(&mut self, subqueue: &Subqueue) -> &mut Messages {
+        let expand = || Box::new(self.singles.remove(subqueue).map(Single::expand).unwrap_or_default());
+        self.others.entry(subqueue.clone()).or_insert_with(expand)
     }
 
     fn first_suspect(&self, subqueue: &Subqueue) -> Option<u64> {
@@ -197,7 +246,7 @@ impl FairQueue {
 
     fn add_to_other(&mut self, id: u64, order: &Order, set: fn(&mut Messages) -> &mut BTreeSet<u64>) {
         let subqueue = order.subqueue();
-        let messages = self.others.entry(subqueue.clone()).or_default();
+        let messages = self.open(&subqueue);
         set(messages).insert(id);
         if order.key.is_some() && order.priority != PRIORITY {
             messages.priorities.insert(id, order.priority);
@@ -217,7 +266,7 @@ impl FairQueue {
         let was_ready = if *subqueue == Subqueue::MAIN {
             self.main.remove(&id)
         } else {
-            let messages = self.others.get_mut(subqueue).expect("the message is in its subqueue");
+            let messages = self.open(subqueue);
             messages.priorities.remove(&id);
             let (was_ready, was_delayed) = (messages.ready.remove(&id), messages.delayed.remove(&id));
             assert!(was_ready || was_delayed, "the message is in its subqueue");
@@ -230,7 +279,7 @@ impl FairQueue {
     pub(super) fn serve(&mut self, id: u64, order: &Order, served_at: ServedAt) -> RowChange {
         let subqueue = order.subqueue();
         self.take_out(id, &subqueue);
-        if subqueue == Subqueue::MAIN && self.others.is_empty() {
+        if subqueue == Subqueue::MAIN && self.others.is_empty() && self.singles.is_empty() {
             return RowChange::None;
         }
         self.set_last_served(&subqueue, served_at);
@@ -240,7 +289,7 @@ impl FairQueue {
     pub(super) fn begin_lease(&mut self, order: &Order) {
         let subqueue = order.subqueue();
         if subqueue != Subqueue::MAIN {
-            self.others.entry(subqueue.clone()).or_default().leased += 1;
+            self.open(&subqueue).leased += 1;
             self.update_rank(&subqueue);
         }
     }
@@ -263,7 +312,7 @@ impl FairQueue {
         if *subqueue == Subqueue::MAIN {
             self.main_last_served = served_at;
         } else {
-            self.others.entry(subqueue.clone()).or_default().last_served = served_at;
+            self.open(subqueue).last_served = served_at;
         }
     }
 
@@ -280,12 +329,12 @@ impl FairQueue {
         }
     }
 
-    /// Also removes the subqueue if it is empty.
+    /// Also removes the subqueue if it is empty, or gives it the short form.
     fn update_rank(&mut self, subqueue: &Subqueue) -> RowChange {
         let Some(messages) = self.others.get_mut(subqueue) else { return RowChange::None };
         let rank = |id, other| {
             let next = messages.next(subqueue, self.key_limit, id, other)?;
-            Some(Rank::new(subqueue, next, messages.last_served))
+            Some(Rank::new(next, messages.last_served))
         };
         let (ready, mut suspect) = (messages.ready.first().copied(), None);
         if let Some(suspects) = self.suspects.get_mut(subqueue) {
@@ -298,13 +347,24 @@ impl FairQueue {
             self.others.remove(subqueue);
             return RowChange::Remove;
         }
+        if let (Subqueue::Keyed(_), None, Some(single)) = (subqueue, suspect, Single::of(messages)) {
+            self.others.remove(subqueue);
+            self.singles.insert(subqueue.clone(), single);
+        }
         RowChange::None
     }
 
     /// Moves all data out, so that its memory can be freed in small steps.
     pub(super) fn into_ids(self) -> impl Iterator<Item = u64> + Send + 'static {
-        let ids = |messages: Messages| messages.ready.into_iter().chain(messages.delayed);
+        let ids = |messages: Box<Messages>| messages.ready.into_iter().chain(messages.delayed);
         let suspects = self.suspects.into_values().flat_map(|suspects| suspects.ids);
-        self.main.into_iter().chain(suspects).chain(self.others.into_values().flat_map(ids))
+        let ranks = self.ranks.into_keys().chain(self.suspect_ranks.into_keys()).map(|rank| rank.id);
+        let singles = self.singles.into_values().map(|single| single.id);
+        self.main
+            .into_iter()
+            .chain(suspects)
+            .chain(ranks)
+            .chain(singles)
+            .chain(self.others.into_values().flat_map(ids))
     }
 }
