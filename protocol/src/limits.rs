@@ -273,8 +273,10 @@ pub const TOPIC_MESSAGES_MAX: usize = 64 << 20;
 /// PUBs to recognize a repeated PUB, and each of these IDs also counts as a message. Each shard has
 /// an equal share of this limit. If a shard has reached its share, PUB gets the error `-QFULL`.
 pub const MESSAGES_MAX: u64 = 256 << 20;
-/// The maximum number of topics of a shard.
-pub const TOPICS_MAX: usize = 65_536;
+/// The maximum number of topics of a shard. Dead letters and consumers may create further ones.
+pub const TOPICS_MAX: usize = 1 << 20;
+/// `TOPICS_MAX` before `LevelChange::QueueLimitsRaised`.
+pub const LEVEL_3_TOPICS_MAX: usize = 65_536;
 /// The maximum number of subscriptions and waiting FETCH commands of a consumer group. Further ones
 /// get the error `-ERR`. The error `-BUSY` would be wrong, because it promises that the command was
 /// not written to the log. But the shard checks this limit when it applies the command, which is
@@ -287,9 +289,9 @@ pub const REDRIVE_TIMEOUT: u64 = 600_000;
 /// The default time for which a shard remembers the ID of a PUB. If a client sends a PUB with the
 /// same ID within this time, the message is not published again.
 pub const DEDUPE_WINDOW: u64 = 120_000;
-/// The maximum number of PUB IDs that a topic remembers. At this limit a PUB with an ID gets the
-/// error `-QFULL` until old IDs expire.
-pub const DEDUPE_MAX: usize = 1 << 20;
+/// The maximum number of PUB IDs that a topic remembers before `LevelChange::QueueLimitsRaised`.
+/// At this limit a PUB with an ID gets the error `-QFULL` until old IDs expire.
+pub const LEVEL_3_DEDUPE_MAX: usize = 1 << 20;
 
 /// The maximum memory for the keys of one shard. If it is used up, writes get the error `-OOM`. The
 /// option `store-max-memory` can set a lower limit.

@@ -16,6 +16,8 @@ const KEY_MEMORY_BYTES: u64 = 16;
 const KEY_SNAPSHOT_BYTES: u64 = 32;
 /// The memory of a message whose body is in a file.
 const MESSAGE_MEMORY_BYTES: u64 = 48;
+/// The memory of the indexes of a topic, beyond that of its two rows.
+const TOPIC_MEMORY_BYTES: u64 = 1536;
 /// The memory of any other row with its indexes, for example of a lock.
 pub(super) const ROW_MEMORY_BYTES: u64 = 256;
 
@@ -62,6 +64,7 @@ impl Footprint {
                 + keys * KEY_MEMORY_BYTES
                 + other_rows * ROW_MEMORY_BYTES
                 + excess_bytes
+                + state.queues.len() as u64 * TOPIC_MEMORY_BYTES
                 + state.queues.items() * MESSAGE_MEMORY_BYTES;
             let snapshot_bytes = key_bytes - keys * (STORE_ROW - KEY_SNAPSHOT_BYTES)
                 + other_rows * ORDINARY_ROW_BYTES

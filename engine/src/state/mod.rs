@@ -131,7 +131,7 @@ impl State {
     /// If the cluster was restored so often that no fencing tokens or client session IDs are left.
     pub fn restored(self, shard: ShardId, meta: &Meta, generation: u16) -> Result<Self, &'static str> {
         let Self { level, keys, mut queues, locks, sessions, scripts, users, membership, .. } = self;
-        queues.restore();
+        queues.restore(level);
         Ok(Self {
             level,
             keys,

@@ -114,6 +114,7 @@ table_ids! {
     Reasons = 622 since Jobs,
     Throttles = 623 since Throttles,
     SuspectHolds = 624 since SuspectsLinger,
+    PublisherIdSweeps = 625 since QueueLimitsRaised,
 
     Scripts = 701,
 }

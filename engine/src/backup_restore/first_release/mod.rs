@@ -63,7 +63,7 @@ pub fn convert(parts: &[(Part, Bytes)]) -> Result<Converted, Malformed> {
     if shard.topics.len() >= TOPICS_MAX {
         warnings.push(format!(
             "the backup has {} topics, and all are restored; the new cluster creates further topics only \
-             while it has fewer than {TOPICS_MAX}",
+             while it has fewer than {TOPICS_MAX}, until it has feature level 4",
             shard.topics.len()
         ));
     }

@@ -94,7 +94,7 @@ pub(super) fn load(header: &Header, file: &Bytes, meta: &Meta) -> Result<Option<
         }
         let State { keys, mut queues, users, .. } =
             core::mem::replace(&mut state, state_without_data(header, meta)?);
-        queues.restore();
+        queues.restore(header.level());
         (state.keys, state.queues, state.users) = (keys, queues, users.restored());
         losses.push(format!(
             "writes after entry {} that needed a session or a lock of that time",

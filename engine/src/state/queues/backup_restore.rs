@@ -3,6 +3,8 @@
 
 use alloc::vec::Vec;
 
+use quorate_protocol::feature_level::FeatureLevel;
+
 use super::Queues;
 use super::parts::answers::Answers;
 use super::parts::waiters::Waiters;
@@ -61,7 +63,7 @@ impl Queues {
 
     /// Removes all subscriptions, waiting FETCHes and unanswered commands, and makes leased
     /// messages ready for their next delivery.
-    pub fn restore(&mut self) {
+    pub fn restore(&mut self, level: FeatureLevel) {
         self.topic_commands.clear();
         self.waiters = Waiters::default();
         self.subscriptions.remove_all();
@@ -75,6 +77,6 @@ impl Queues {
             }
         }
         let topics: Vec<TopicNumber> = self.backlogs.iter().map(|(topic, _)| topic).collect();
-        topics.into_iter().for_each(|topic| self.remove_topic_if_idle(topic));
+        topics.into_iter().for_each(|topic| self.remove_topic_if_idle(level, topic));
     }
 }

@@ -125,7 +125,10 @@ impl Queues {
         topic: &Bytes,
         group: Option<GroupNumber>,
     ) -> Result<GroupNumber, Reply> {
-        self.check_topic_limit(ctx, topic).map_err(|full| Reply::error(Code::Err, full))?;
+        // A worker must not end because others have many topics. Its empty topic goes with it.
+        if !ctx.level.has(LevelChange::QueueLimitsRaised) {
+            self.check_topic_limit(ctx, topic).map_err(|full| Reply::error(Code::Err, full))?;
+        }
         if group.is_some_and(|group| self.consumers(group) >= CONSUMERS_MAX) {
             let text =
                 format!("the group has {CONSUMERS_MAX} consumers, which is the limit; end some of them");

@@ -47,6 +47,7 @@ impl Queues {
     pub fn next_deadline(&self, clock: i64) -> Option<u64> {
         let has_deferred_work = self.disconnects.first().is_some()
             || self.groups.has_deferred_work()
+            || self.publisher_ids.first_swept().is_some()
             || !(self.topic_commands.is_empty()
                 && self.answered_redrives.is_empty()
                 && self.sweeps.is_empty());
@@ -168,7 +169,7 @@ impl Queues {
             Due::Waiter(position) => self.end_wait(position, out),
             Due::Topic(topic) => {
                 self.topics.change(topic, |topic| topic.stays_until = 0);
-                self.remove_topic_if_idle(topic);
+                self.remove_topic_if_idle(ctx.level, topic);
             }
             Due::PublisherId => {
                 let (_, (topic, id)) = self.publisher_ids.first_deadline().expect("it is due").clone();
@@ -178,7 +179,7 @@ impl Queues {
                     self.topics.change(topic, |topic| topic.forgotten = ctx.at.serial());
                     self.publisher_ids.forget_all(topic);
                 }
-                self.remove_topic_if_idle(topic);
+                self.remove_topic_if_idle(ctx.level, topic);
             }
         }
         // A message may become ready at the same time as the wait of a FETCH ends. Then the

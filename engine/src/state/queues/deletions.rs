@@ -23,6 +23,9 @@ use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, EndedSubscription, Outcome, Outcomes, Push, Requester, push_reply};
 use crate::state::work_budget::WorkBudget;
 
+/// To examine this many publisher IDs after QDEL costs one unit of `WorkBudget`.
+const SWEPT_IDS_PER_UNIT: usize = 4;
+
 impl Queues {
     /// Begins a GROUPDEL: deletes a consumer group. Either replies, or returns the work that comes
     /// before the reply.
@@ -68,7 +71,7 @@ impl Queues {
             self.discard_messages(ctx, topic);
         }
         self.continue_deletions(ctx, &mut WorkBudget::of_command());
-        self.remove_topic_if_idle(topic);
+        self.remove_topic_if_idle(ctx.level, topic);
         self.deliver(ctx, out);
         rest
     }
@@ -151,10 +154,14 @@ impl Queues {
         });
         self.groups.of_topic(number).iter().for_each(|group| drop(self.throttles.remove(*group)));
         self.publisher_ids.forget_all(number);
+        if ctx.level.has(LevelChange::QueueLimitsRaised) {
+            // The IDs may have filled the node, and their deadlines may be days away.
+            self.publisher_ids.start_sweep(number);
+        }
         self.apply_key_limit(number);
         self.continue_deletions(ctx, &mut WorkBudget::of_command());
         self.deliver(ctx, out);
-        self.remove_topic_if_idle(number);
+        self.remove_topic_if_idle(ctx.level, number);
     }
 
     /// Marks all messages of a topic as deleted, so that no later group gets them. Returns their
@@ -233,11 +240,15 @@ impl Queues {
         }
     }
 
-    /// Removes the rows of deleted groups, and the messages that no group needs any more, but only
-    /// as many as `budget` permits for one log entry.
+    /// Removes the rows of deleted groups, the messages that no group needs any more, and forgotten
+    /// publisher IDs, but only as many as `budget` permits for one log entry.
     pub(super) fn continue_deletions(&mut self, ctx: &Ctx, budget: &mut WorkBudget) {
         if self.groups.has_deferred_work() || !self.sweeps.is_empty() {
             self.continue_deletions_in(ctx, 0..=TopicNumber::MAX, budget);
+        }
+        while let Some(topic) = self.publisher_ids.first_swept().filter(|_| budget.take(1)) {
+            self.publisher_ids.sweep(self.topics.get(topic), SWEPT_IDS_PER_UNIT);
+            self.remove_topic_if_idle(ctx.level, topic);
         }
     }
 
@@ -275,7 +286,7 @@ impl Queues {
                 self.subscriptions.forget_unanswered((group, conn));
             } else {
                 self.remove_group(group);
-                self.remove_topic_if_idle(topic);
+                self.remove_topic_if_idle(ctx.level, topic);
             }
         }
     }
@@ -285,11 +296,15 @@ impl Queues {
             let Some((&topic, &sweep)) = self.sweeps.range(topics.clone()).next() else { return true };
             let next = self.backlogs.of(topic).main().range(sweep.next..).next().copied();
             let Some(id) = next.filter(|id| *id <= sweep.last) else {
+                // Any number of empty topics may have waited behind a long sweep.
+                if ctx.level.has(LevelChange::QueueLimitsRaised) && !budget.take(1) {
+                    return false;
+                }
                 self.sweeps.remove(&topic);
                 if let Some(cursor) = sweep.repeat_after {
                     self.start_sweep(topic, cursor);
                 }
-                self.remove_topic_if_idle(topic);
+                self.remove_topic_if_idle(ctx.level, topic);
                 continue;
             };
             if !budget.take(1) {

@@ -210,7 +210,7 @@ impl Queues {
                 }
             }
             self.groups.save_cursor(group);
-            self.remove_topic_if_idle(topic);
+            self.remove_topic_if_idle(ctx.level, topic);
         }
     }
 

@@ -70,7 +70,7 @@ mod work;
 
 #[cfg(not(test))]
 use quorate_protocol::limits::MESSAGES_MAX;
-use quorate_protocol::limits::REASONS_BYTES_MAX;
+use quorate_protocol::limits::{REASONS_BYTES_MAX, TOPICS_MAX};
 
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::ActiveBug;
@@ -138,6 +138,7 @@ tables! {
             pub(crate) tally: Tally,
             /// The limit for `items`.
             max_items: u64 = MESSAGES_MAX,
+            max_topics: usize = TOPICS_MAX,
             max_reasons_bytes: usize = REASONS_BYTES_MAX,
             /// True while a transaction is applied. Messages are delivered only when it ends.
             in_transaction: bool,
@@ -185,6 +186,7 @@ impl Queues {
     /// Moves removed rows to `deferred`, which frees their memory in small steps.
     pub fn take_deferred_drops(&mut self, deferred: &mut DeferredDrop) {
         self.subscriptions.take_deferred_drops(deferred);
+        self.backlogs.take_deferred_drops(deferred);
         self.throughput.take_deferred_drops(deferred);
     }
 

@@ -5,7 +5,7 @@ use alloc::format;
 use alloc::string::String;
 
 use quorate_protocol::feature_level::LevelChange;
-use quorate_protocol::limits::{DEDUPE_MAX, PRIORITY, TOPIC_MESSAGES_MAX};
+use quorate_protocol::limits::{LEVEL_3_DEDUPE_MAX, PRIORITY, TOPIC_MESSAGES_MAX};
 use quorate_protocol::op::{Pub, Start};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::Added;
@@ -49,7 +49,7 @@ impl Queues {
             self.store_publisher_id(ctx, topic, publisher_id, id);
         }
         if self.bug.is(Bug::LostMessage) {
-            return self.remove_topic_if_idle(topic);
+            return self.remove_topic_if_idle(ctx.level, topic);
         }
         let state = match op.start {
             Start::Now => MessageState::Ready,
@@ -130,9 +130,12 @@ impl Queues {
             let ignores_forgotten = ctx.level.has(LevelChange::LeftoversIgnored);
             if ignores_forgotten { self.publisher_ids.known(topic) } else { self.publisher_ids.stored(topic) }
         };
-        if op.id.is_some() && known_ids() + ids >= DEDUPE_MAX {
+        if op.id.is_some()
+            && !ctx.level.has(LevelChange::QueueLimitsRaised)
+            && known_ids() + ids >= LEVEL_3_DEDUPE_MAX
+        {
             return Err(format!(
-                "the topic stores {DEDUPE_MAX} publisher IDs; retry later, or publish without ID"
+                "the topic stores {LEVEL_3_DEDUPE_MAX} publisher IDs; retry later, or publish without ID"
             ));
         }
         let max = self.max_items;

@@ -57,7 +57,7 @@ impl Queues {
             redrive.next = id + 1;
             redrive.moved += u64::from(self.return_dead_letter(ctx, redrive.topic, id));
         }
-        self.remove_topic_if_idle(redrive.topic);
+        self.remove_topic_if_idle(ctx.level, redrive.topic);
         Some(Reply::int(redrive.moved))
     }
 
@@ -94,7 +94,7 @@ impl Queues {
             let id = self.backlogs.of(topic).main().range(next..=last.max(next)).next().copied();
             let Some(id) = id.filter(|id| *id <= last) else {
                 self.answered_redrives.remove(&topic);
-                self.remove_topic_if_idle(topic);
+                self.remove_topic_if_idle(ctx.level, topic);
                 continue;
             };
             if !budget.take(MOVE_COST) {

@@ -77,7 +77,7 @@ impl Queues {
         // With a higher KEYLIMIT, messages that had to wait can be delivered.
         self.groups.of_topic(topic).iter().for_each(|group| self.dispatch.wake(*group));
         self.deliver(ctx, out);
-        self.remove_topic_if_idle(topic);
+        self.remove_topic_if_idle(ctx.level, topic);
         rest
     }
 

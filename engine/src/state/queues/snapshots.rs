@@ -1,6 +1,6 @@
 //! Loads the rows of a snapshot and the messages of its files, and checks their references.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::wire::{Malformed, Wire};
@@ -19,11 +19,25 @@ use crate::state::tables::{Part, Tables};
 const NO_TOPIC: Malformed = Malformed("a row without a topic");
 const NO_GROUP: Malformed = Malformed("a row without a group");
 
+/// A set with one bit for each number, so that a million topics are freed in a moment.
+#[derive(Default)]
+struct Numbers(BTreeMap<u64, u128>);
+
+impl Numbers {
+    fn insert(&mut self, number: u64) {
+        *self.0.entry(number / 128).or_default() |= 1 << (number % 128);
+    }
+
+    fn contains(&self, number: u64) -> bool {
+        self.0.get(&(number / 128)).is_some_and(|bits| bits & (1 << (number % 128)) != 0)
+    }
+}
+
 /// Checks the references that `load_row` needs, for a snapshot that is being written.
 #[derive(Default)]
 pub(crate) struct References {
-    topics: BTreeSet<TopicNumber>,
-    groups: BTreeSet<GroupNumber>,
+    topics: Numbers,
+    groups: Numbers,
 }
 
 impl References {
@@ -49,7 +63,7 @@ impl References {
             TableId::Waiters => (&self.groups, in_value()?, NO_GROUP),
             _ => return Ok(()),
         };
-        if known.contains(&number) { Ok(()) } else { Err(error) }
+        if known.contains(number) { Ok(()) } else { Err(error) }
     }
 }
 

@@ -18,8 +18,10 @@ use crate::state::outcome::Ctx;
 use crate::state::read_context::{ReadContext, bounded_list, count, map};
 
 /// A tick summarizes this many changed topics, and one more for each `TOPICS_PER_SUMMARY` topics.
-/// So a summary is at most 10 s old, even if all topics change.
+/// So a summary is at most 10 s old, even if 125,000 topics change. With more, the limit for a tick
+/// counts.
 const SUMMARIES_PER_TICK: usize = 4;
+const SUMMARIES_PER_TICK_MAX: usize = 256;
 const TOPICS_PER_SUMMARY: usize = 500;
 /// QSTATS examines COUNT and this many topics in the order of their names. If more topics may
 /// match, it relies on the summaries.
@@ -64,7 +66,7 @@ impl Queues {
 
     /// Summarizes some of the topics that have changed. Each tick calls this.
     pub(crate) fn update_census(&mut self) {
-        for _ in 0..SUMMARIES_PER_TICK + self.topics.len() / TOPICS_PER_SUMMARY {
+        for _ in 0..SUMMARIES_PER_TICK_MAX.min(SUMMARIES_PER_TICK + self.topics.len() / TOPICS_PER_SUMMARY) {
             let Some(marked) = self.census.take_marked() else { return };
             let topic = self.groups.find(marked).map_or(marked, |group| group.topic);
             self.groups.of_topic(topic).iter().for_each(|group| self.census.unmark(*group));
@@ -144,22 +146,33 @@ impl Queues {
     }
 
     /// The matching names among which QSTATS chooses. `None` if the comparisons take too long.
-    fn candidates(&self, op: &ListTopics) -> Option<BTreeSet<&Bytes>> {
+    fn candidates<'a>(&'a self, op: &ListTopics) -> Option<BTreeSet<&'a Bytes>> {
         let prefix = op.pattern.as_ref().map(literal_prefix).unwrap_or_default();
-        let has_prefix = |name: &&Bytes| name.starts_with(&prefix);
+        let is_one_name = op.pattern.as_ref() == Some(&prefix);
+        let may_match =
+            |name: &&Bytes| if is_one_name { **name == prefix } else { name.starts_with(&prefix) };
         let (wanted, mut work) = (op.count as usize, MATCH_WORK);
-        let mut matches = |name: &&Bytes| {
-            work > 0 && op.pattern.as_ref().is_none_or(|pattern| matches_pattern(pattern, name, &mut work))
+        let mut names = BTreeSet::new();
+        let mut add_matching = |from: &mut dyn Iterator<Item = &'a Bytes>, mut max: usize| {
+            while max > 0
+                && work > 0
+                && let Some(name) = from.next()
+            {
+                if op.pattern.as_ref().is_none_or(|pattern| matches_pattern(pattern, name, &mut work)) {
+                    names.insert(name);
+                    max -= 1;
+                }
+            }
         };
         let examined = wanted + EXAMINED_BEYOND_COUNT;
         let mut existing =
-            self.topics.starting_at(prefix.clone()).map(|(name, _)| name).take_while(has_prefix);
-        let mut names: BTreeSet<&Bytes> = existing.by_ref().take(examined).filter(&mut matches).collect();
+            self.topics.starting_at(prefix.clone()).map(|(name, _)| name).take_while(may_match);
+        add_matching(&mut existing.by_ref().take(examined), examined);
         if existing.next().is_some() {
-            names.extend(self.census.by_depth().filter(has_prefix).filter(&mut matches).take(wanted));
+            add_matching(&mut self.census.by_depth(prefix.clone()), wanted);
         }
         for counted in self.throughput.starting_at(&prefix) {
-            names.extend(counted.take_while(has_prefix).filter(&mut matches).take(examined));
+            add_matching(&mut counted.take_while(may_match), examined);
         }
         (work > 0).then_some(names)
     }

@@ -7,6 +7,7 @@ mod groups;
 mod jobs;
 mod leftovers;
 mod lifetimes;
+mod limits;
 mod long_work;
 mod order;
 mod statistics;
@@ -678,7 +679,7 @@ fn a_restore_removes_consumers_and_delivers_leased_messages_again() {
     q.send(1, "FETCH jobs");
     q.send(2, "SUB listened");
     q.send(2, "FETCH awaited BLOCK 1000");
-    q.event(|queues, _, _| queues.restore());
+    q.event(|queues, ctx, _| queues.restore(ctx.level));
     assert_eq!((q.send(1, "QINFO listened"), q.send(1, "QINFO awaited")), ("(nil)".into(), "(nil)".into()));
     let again = q.send(3, "FETCH jobs COUNT 9");
     assert_eq!(again, format!("1) {} 2 a\n2) {} 1 b", ids[0], ids[1]));

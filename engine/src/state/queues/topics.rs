@@ -7,8 +7,8 @@ use alloc::format;
 use alloc::string::String;
 
 use bytes::Bytes;
-use quorate_protocol::feature_level::LevelChange;
-use quorate_protocol::limits::TOPICS_MAX;
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
+use quorate_protocol::limits::LEVEL_3_TOPICS_MAX;
 use quorate_protocol::op::DEFAULT_GROUP;
 use quorate_protocol::reply::{Code, Reply};
 
@@ -63,13 +63,15 @@ impl Queues {
 
     pub(super) fn check_new_topics(&self, ctx: &Ctx, new: usize) -> Result<(), String> {
         let leftovers = || self.swept_topics(ctx).filter(|topic| self.is_leftover(*topic)).count();
-        let total = self.topics.len() + new;
-        if new > 0 && total > TOPICS_MAX && total > TOPICS_MAX + leftovers() {
-            return Err(format!(
-                "this shard has {TOPICS_MAX} topics, which is the limit; delete some with QDEL"
-            ));
+        let (total, max) = (self.topics.len() + new, self.max_topics(ctx.level));
+        if new > 0 && total > max && total > max + leftovers() {
+            return Err(format!("this shard has {max} topics, which is the limit; delete some with QDEL"));
         }
         Ok(())
+    }
+
+    fn max_topics(&self, level: FeatureLevel) -> usize {
+        if level.has(LevelChange::QueueLimitsRaised) { self.max_topics } else { LEVEL_3_TOPICS_MAX }
     }
 
     /// Returns the number of a topic. Creates the topic with its default group if it does not
@@ -141,7 +143,7 @@ impl Queues {
         is_unused.then_some(group)
     }
 
-    pub(super) fn remove_topic_if_idle(&mut self, topic: TopicNumber) {
+    pub(super) fn remove_topic_if_idle(&mut self, level: FeatureLevel, topic: TopicNumber) {
         if !self.topics.contains(topic)
             || self.backlogs.of(topic).stored() + self.publisher_ids.stored(topic) > 0
         {
@@ -152,7 +154,7 @@ impl Queues {
             || self.sweeps.contains(&topic)
             || self.groups.deleted(topic..=topic).next().is_some();
         // Empty topics must not take the room of new ones.
-        let stays = self.topics.get(topic).stays_until > 0 && self.topics.len() <= TOPICS_MAX / 2;
+        let stays = self.topics.get(topic).stays_until > 0 && self.topics.len() <= self.max_topics(level) / 2;
         if !has_deferred_work && !stays {
             self.remove_group(group);
             self.backlogs.remove_topic(topic);

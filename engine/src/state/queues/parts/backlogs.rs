@@ -1,8 +1,10 @@
 //! Which messages each topic has. This index is computed from the stored messages, so commands need
 //! not read a message file to count messages or to learn their options.
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 use bytes::Bytes;
 use core::num::NonZeroU64;
 use quorate_protocol::limits::VALUE_MAX;
@@ -140,10 +142,12 @@ impl IndexedOptions {
 
 #[derive(Default, PartialEq)]
 pub(crate) struct Backlogs {
-    by_topic: BTreeMap<TopicNumber, Backlog>,
+    by_topic: BTreeMap<TopicNumber, Box<Backlog>>,
     options: BTreeMap<u64, IndexedOptions>,
     /// The first and the present ID of each message that has moved.
     moved: BTreeSet<(u64, u64)>,
+    /// The counts of purged dead letters, until they are freed. A million topics may share a DLQ.
+    dropped: Vec<BTreeMap<OriginGroup, usize>>,
 }
 
 impl Backlogs {
@@ -152,7 +156,7 @@ impl Backlogs {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (TopicNumber, &Backlog)> {
-        self.by_topic.iter().map(|(topic, backlog)| (*topic, backlog))
+        self.by_topic.iter().map(|(topic, backlog)| (*topic, &**backlog))
     }
 
     pub(crate) fn options(&self, id: u64) -> Option<&IndexedOptions> {
@@ -169,7 +173,8 @@ impl Backlogs {
     }
 
     pub(crate) fn add_topic(&mut self, topic: &Topic) {
-        self.by_topic.insert(topic.number, Backlog { last_purged: topic.purged, ..Backlog::default() });
+        self.by_topic
+            .insert(topic.number, Backlog { last_purged: topic.purged, ..Backlog::default() }.into());
     }
 
     pub(crate) fn remove_topic(&mut self, topic: TopicNumber) {
@@ -253,11 +258,21 @@ impl Backlogs {
     pub(crate) fn purge(&mut self, topic: TopicNumber, last: u64) {
         let backlog = self.by_topic.get_mut(&topic).expect("every topic has a backlog");
         (backlog.purged, backlog.last_purged) = (backlog.stored, last);
-        backlog.dead_letters.clear();
+        if !backlog.dead_letters.is_empty() {
+            self.dropped.push(core::mem::take(&mut backlog.dead_letters));
+        }
+    }
+
+    pub(crate) fn take_deferred_drops(&mut self, deferred: &mut DeferredDrop) {
+        self.dropped.drain(..).for_each(|counts| discard(counts, deferred));
     }
 
     pub(crate) fn discard(self, deferred: &mut DeferredDrop) {
-        discard(self.by_topic.into_values().flat_map(|backlog| backlog.main.into_keys()), deferred);
+        // Each topic counts as an item, or one step would free all empty ones.
+        let items = |backlog: Box<Backlog>| {
+            backlog.main.into_keys().map(drop).chain(backlog.dead_letters.into_keys().map(drop)).chain([()])
+        };
+        discard(self.by_topic.into_values().flat_map(items), deferred);
         discard(self.options, deferred);
         discard(self.moved, deferred);
     }

@@ -67,9 +67,19 @@ impl Census {
         self.by_age.range(..=(latest, TopicNumber::MAX)).next_back().map(|(_, topic)| *topic)
     }
 
-    /// The names of the topics, the one with the most messages first.
-    pub(crate) fn by_depth(&self) -> impl Iterator<Item = &Bytes> {
-        self.by_depth.iter().map(|(_, name)| name)
+    /// The names that begin with `prefix`, the topic with the most messages first. This searches
+    /// once for each depth, and does not visit the other names.
+    pub(crate) fn by_depth(&self, prefix: Bytes) -> impl Iterator<Item = &Bytes> {
+        let deepest =
+            |max| self.by_depth.range((Reverse(max), Bytes::new())..).next().map(|(depth, _)| *depth);
+        let depths =
+            core::iter::successors(deepest(usize::MAX), move |depth| deepest(depth.0.checked_sub(1)?));
+        depths.flat_map(move |depth| {
+            let (topics, prefix) = (self.by_depth.range((depth, prefix.clone())..), prefix.clone());
+            topics.map_while(move |(other, name)| {
+                (*other == depth && name.starts_with(&prefix)).then_some(name)
+            })
+        })
     }
 
     #[cfg(test)]

@@ -365,7 +365,8 @@ impl Deliveries {
                 group.queue.into_ids().chain(group.unleased.into_keys()).chain(group.leased.into_keys());
             ids.chain(group.retried.into_iter().map(|(_, id)| id)).chain(group.ready_times.into_distinct())
         };
-        discard(self.groups.into_values().flat_map(ids), deferred);
+        // Each group counts as an item, or one step would free all empty ones.
+        discard(self.groups.into_values().flat_map(move |group| ids(group).chain([0])), deferred);
         discard(self.deadlines.into_keys(), deferred);
         discard(self.suspects, deferred);
         discard(self.scheduled.into_keys(), deferred);

@@ -1,8 +1,10 @@
 //! The values of the option ID of PUB, with which a repeated PUB is detected.
 //!
-//! QDEL *forgets* the IDs of a topic (`Topic::forgotten`). Their rows stay until their deadlines.
+//! QDEL *forgets* the IDs of a topic (`Topic::forgotten`). A sweep then removes their rows in
+//! steps. Before `LevelChange::QueueLimitsRaised`, they stay until their deadlines.
 
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::compact_bytes::compact_bytes;
@@ -24,6 +26,8 @@ tables! {
     pub(crate) struct PublisherIds {
         replicated {
             rows: Table<(TopicNumber, Bytes), PublisherId> = Table::new(TableId::PublisherIds),
+            /// For each topic with a sweep, the first ID that is not examined yet.
+            sweeps: Table<TopicNumber, Bytes> = Table::new(TableId::PublisherIdSweeps),
         }
         local {
             counts: BTreeMap<TopicNumber, Counts>,
@@ -84,6 +88,7 @@ impl PublisherIds {
         counts.known -= usize::from(row.message > topic.forgotten);
         if counts.stored == 0 {
             self.counts.remove(&topic.number);
+            self.sweeps.remove(&topic.number);
         }
         let entry = (row.until, key);
         self.deadlines.remove(&entry);
@@ -94,6 +99,31 @@ impl PublisherIds {
     /// Called when `Topic::forgotten` has risen above all messages.
     pub(crate) fn forget_all(&mut self, topic: TopicNumber) {
         self.counts.entry(topic).and_modify(|counts| counts.known = 0);
+    }
+
+    pub(crate) fn start_sweep(&mut self, topic: TopicNumber) {
+        if self.stored(topic) > 0 {
+            self.sweeps.insert(topic, Bytes::new());
+        }
+    }
+
+    pub(crate) fn first_swept(&self) -> Option<TopicNumber> {
+        self.sweeps.first().map(|(topic, _)| *topic)
+    }
+
+    /// Examines the next `count` IDs of a sweep, and removes the forgotten ones.
+    pub(crate) fn sweep(&mut self, topic: &Topic, count: usize) {
+        let Some(first) = self.sweeps.remove(&topic.number) else { return };
+        let rows = self.rows.range((topic.number, first)..(topic.number + 1, Bytes::new()));
+        let mut ids: Vec<_> = rows.take(count + 1).map(|((_, id), row)| (id.clone(), row.message)).collect();
+        if ids.len() > count
+            && let Some((next, _)) = ids.pop()
+        {
+            self.sweeps.insert(topic.number, next);
+        }
+        for (id, _) in ids.into_iter().filter(|(_, message)| *message <= topic.forgotten) {
+            self.remove(topic, id);
+        }
     }
 
     pub(crate) fn discard_index(self, deferred: &mut DeferredDrop) {

@@ -1,5 +1,6 @@
 //! The topics, by name and by number.
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorate_protocol::op::DEAD_LETTERS;
@@ -14,7 +15,7 @@ tables! {
     #[cfg_attr(test, derive(PartialEq))]
     pub(crate) struct Topics {
         replicated {
-            rows: Table<Bytes, Topic> = Table::new(TableId::Topics),
+            rows: Table<Bytes, Box<Topic>> = Table::new(TableId::Topics),
         }
         local {
             names: BTreeMap<TopicNumber, Bytes>,
@@ -34,7 +35,7 @@ impl Topics {
     }
 
     pub(crate) fn find(&self, name: &Bytes) -> Option<&Topic> {
-        self.rows.get(name)
+        self.rows.get(name).map(Box::as_ref)
     }
 
     pub(crate) fn number(&self, name: &Bytes) -> Option<TopicNumber> {
@@ -51,7 +52,7 @@ impl Topics {
 
     /// The topics in the order of their names, beginning with `first`.
     pub(crate) fn starting_at(&self, first: Bytes) -> impl Iterator<Item = (&Bytes, &Topic)> {
-        self.rows.range(first..)
+        self.rows.range(first..).map(|(name, topic)| (name, &**topic))
     }
 
     /// The topic to which the dead letters of a topic move.
@@ -67,7 +68,7 @@ impl Topics {
     pub(crate) fn insert(&mut self, name: Bytes, topic: Topic) {
         self.names.insert(topic.number, name.clone());
         self.deadlines.extend(deadline(&topic));
-        self.rows.insert(name, topic);
+        self.rows.insert(name, topic.into());
     }
 
     pub(crate) fn change(&mut self, number: TopicNumber, change: impl FnOnce(&mut Topic)) {

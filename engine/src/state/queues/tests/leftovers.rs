@@ -8,13 +8,13 @@ use crate::state::test_commands::text;
 /// More messages than one command deletes or moves.
 const MANY: usize = 1000;
 
-struct Shard {
-    queues: Queues,
-    ctx: Ctx,
+pub(super) struct Shard {
+    pub queues: Queues,
+    pub ctx: Ctx,
 }
 
 impl Shard {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let ctx = Ctx { at: LogPos { index: 0, offset: 1 }, time: 0, level: FeatureLevel::NEWEST };
         Self { queues: Queues::new(1), ctx }
     }
@@ -30,7 +30,7 @@ impl Shard {
     }
 
     /// Returns the reply, which is empty if the command waits.
-    fn send(&mut self, line: &str) -> String {
+    pub(super) fn send(&mut self, line: &str) -> String {
         let words: Vec<Bytes> = line.split(' ').map(|word| Bytes::from(word.to_string())).collect();
         let Ok(Command::Op(op)) = parse(&words) else { panic!("{line} is not a command for the shard") };
         self.ctx.at.index += 1;
@@ -39,13 +39,13 @@ impl Shard {
         replies(out).concat()
     }
 
-    fn repeat(&mut self, count: usize, line: &str) {
+    pub(super) fn repeat(&mut self, count: usize, line: &str) {
         (0..count).for_each(|n| drop(self.send(&line.replace('#', &n.to_string()))));
     }
 
     /// Restarts from a snapshot, and applies log entries without commands until no work is left.
     /// Returns their replies.
-    fn finish(&mut self) -> Vec<String> {
+    pub(super) fn finish(&mut self) -> Vec<String> {
         self.queues = self.queues.reloaded();
         let mut out = Outcomes::new();
         while self.queues.next_deadline(CLOCK).is_some_and(|deadline| deadline <= self.ctx.time) {
