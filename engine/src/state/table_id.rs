@@ -115,6 +115,7 @@ table_ids! {
     Throttles = 623 since Throttles,
     SuspectHolds = 624 since SuspectsLinger,
     PublisherIdSweeps = 625 since QueueLimitsRaised,
+    Backfills = 626 since QueueLimitsRaised,
 
     Scripts = 701,
 }

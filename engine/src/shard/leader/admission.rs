@@ -23,6 +23,7 @@ use quorate_protocol::op::Op;
 use quorate_protocol::peer::{ForwardedRequest, Response, Work};
 use quorate_protocol::reply::{Code, Reply};
 
+use super::backfills::fits_with_backfills;
 use super::blocked::{BlockedRequests, Step};
 use super::context::Context;
 use super::eviction::Eviction;
@@ -168,7 +169,8 @@ impl Admission {
             return Flow::Blocked;
         }
         if from <= Step::FindMemory {
-            match self.memory.fits(cx, down.proposals.growth(), down.invalidations, (conn, &write.logged)) {
+            let fits = |pending| self.memory.fits(cx, pending, down.invalidations, (conn, &write.logged));
+            match fits_with_backfills(cx, down.proposals.growth(), &write.logged, fits) {
                 Fits::Yes(growth) => claim(&mut write, growth, down),
                 Fits::Later(_) => {
                     self.memory.wait(conn);

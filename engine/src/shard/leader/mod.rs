@@ -9,6 +9,7 @@
 //! The node of its client then sends it to the next leader.
 
 mod admission;
+mod backfills;
 mod blocked;
 mod context;
 mod eviction;

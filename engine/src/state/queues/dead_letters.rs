@@ -36,6 +36,7 @@ impl Queues {
     /// must not be lost. `failures` is the number of its failures, including the last one.
     pub(super) fn dead_letter(&mut self, ctx: &Ctx, key: DeliveryKey, failures: u32, reason: Option<Reason>) {
         assert!(self.deliveries.contains(key), "a failed message has a row");
+        self.backfill_early(ctx, self.groups.get(key.0).topic, key.1);
         self.add_dead_letter(ctx, key, failures, reason);
         self.delete_if_settled(ctx, self.groups.get(key.0).topic, key.1);
         self.dispatch.wake(key.0);

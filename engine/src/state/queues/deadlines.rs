@@ -50,6 +50,7 @@ impl Queues {
             || self.publisher_ids.first_swept().is_some()
             || !(self.topic_commands.is_empty()
                 && self.answered_redrives.is_empty()
+                && self.backfills.is_empty()
                 && self.sweeps.is_empty());
         if has_deferred_work {
             return Some(0);
@@ -95,6 +96,7 @@ impl Queues {
         let mut rest = budget.split_off_half();
         self.continue_disconnects(ctx, &mut rest, out);
         self.continue_topic_commands(ctx, &mut rest, out);
+        self.continue_backfills(ctx, &mut rest);
         self.continue_deletions(ctx, &mut rest);
         self.resume_deliveries(ctx, &mut rest, out);
         self.continue_answered_redrives(ctx, &mut rest);

@@ -92,6 +92,9 @@ impl Queues {
     /// remove them.
     fn delete_group(&mut self, group: GroupNumber) {
         self.throttles.remove(group);
+        if self.is_backfilling(group) {
+            self.backfills.remove(&self.groups.get(group).topic);
+        }
         if self.deliveries.first_id(group).is_none() && self.subscriptions.first_suspended(group).is_none() {
             return self.remove_group(group);
         }

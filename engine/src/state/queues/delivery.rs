@@ -114,6 +114,9 @@ impl Queues {
     /// that have failed too often become dead letters here, if `move_failed_messages` has not come
     /// to them yet. If the log entry has skipped too many, then the next entry continues.
     fn next_message(&mut self, ctx: &Ctx, group: GroupNumber, accepts: Accepts) -> Option<(u64, u32)> {
+        if self.is_backfilling(group) {
+            return None;
+        }
         loop {
             let new = self.groups.next_new(group, &self.backlogs);
             let id = self.deliveries.of(group).next(new, accepts)?;

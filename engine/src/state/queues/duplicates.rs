@@ -140,7 +140,10 @@ impl Queues {
     fn waits_everywhere(&self, topic: TopicNumber, id: u64) -> bool {
         self.groups.of_topic(topic).iter().all(|group| match self.deliveries.get((*group, id)) {
             Some(delivery) => delivery.attempt == 0,
-            None => self.groups.is_new((*group, id), &self.backlogs),
+            None => {
+                self.groups.is_new((*group, id), &self.backlogs)
+                    || self.group_awaiting(topic, id) == Some(*group)
+            }
         })
     }
 

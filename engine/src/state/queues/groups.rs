@@ -1,6 +1,5 @@
 //! GROUPADD: adds a consumer group.
 
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 
@@ -11,32 +10,31 @@ use quorate_protocol::op::{DEFAULT_GROUP, GroupAdd};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::Queues;
-use super::rows::{Delivery, MessageState, TopicNumber};
+use super::rows::Stage;
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
 
-/// A new group can get at most this many existing messages that have a key, a priority or a delay,
-/// because each of them needs a row of its own. The rows are created in one log entry, which takes
-/// about 10 µs for each and delays all other requests.
+/// Before `LevelChange::QueueLimitsRaised`, one log entry does the whole backfill. So it may copy
+/// only this many rows.
 const COPIED_MAX: usize = 20_000;
 
 impl Queues {
+    /// Begins a GROUPADD. Either replies, or returns the work that comes before the reply.
     pub(super) fn add_consumer_group(
         &mut self,
         ctx: &Ctx,
         requester: &Requester,
         op: GroupAdd,
         out: &mut Outcomes,
-    ) {
+    ) -> Option<Stage> {
         let reply = match self.check_new_group(ctx, &op) {
-            Ok(true) => {
-                self.create_group(ctx, &op);
-                Reply::OK
-            }
-            Ok(false) => Reply::OK,
-            Err(text) => Reply::error(Code::Err, text),
+            Ok(true) => self.create_group(ctx, &op).then_some(Reply::OK),
+            Ok(false) => Some(Reply::OK),
+            Err(text) => Some(Reply::error(Code::Err, text)),
         };
+        let Some(reply) = reply else { return Some(Stage::Backfilling) };
         push_reply(out, *requester, reply);
         self.deliver(ctx, out);
+        None
     }
 
     /// Checks that GROUPADD may create the group. Returns false if the group exists already.
@@ -59,7 +57,8 @@ impl Queues {
             backlog.purged() - backlog.main().range(..=backlog.last_purged()).count()
         };
         let separate = backlog.stored() - backlog.main().len();
-        if op.from_start && separate > COPIED_MAX && separate > COPIED_MAX + purged_separate() {
+        let is_limited = op.from_start && !ctx.level.has(LevelChange::QueueLimitsRaised);
+        if is_limited && separate > COPIED_MAX && separate > COPIED_MAX + purged_separate() {
             return Err(format!(
                 "the topic holds more than {COPIED_MAX} messages with a key, a priority or a delay; send GROUPADD without \
                  FROM START, or create groups before such messages are published"
@@ -68,42 +67,19 @@ impl Queues {
         Ok(true)
     }
 
-    fn create_group(&mut self, ctx: &Ctx, op: &GroupAdd) {
+    /// Returns true if the group has all its messages.
+    fn create_group(&mut self, ctx: &Ctx, op: &GroupAdd) -> bool {
         let topic = self.open_topic(&op.topic);
         let name =
             op.group.as_ref().map_or(Bytes::from_static(DEFAULT_GROUP), |name| Bytes::copy_from_slice(name));
         if op.group.is_none() && matches!(self.find_group(&op.topic, None), Ok(Some(_))) {
             // The command names the default group. `open_topic` has just created it together with
             // the topic, so nothing is left to do.
-            return;
+            return true;
         }
         let cursor = if op.from_start { self.topics.get(topic).purged } else { self.counters.last_id(ctx) };
-        let separate = if op.from_start { self.separate_messages(ctx, topic) } else { BTreeMap::new() };
         let group = self.add_group(topic, name, cursor);
-        for (id, row) in separate {
-            self.deliveries.insert((group, id), row);
-        }
         self.dispatch.wake(group);
-    }
-
-    /// Returns the messages with a key, a priority or a delay that some group has not settled yet.
-    /// Each comes with the row that it gets in a new group: if no group has received the message,
-    /// then it keeps its delay. Messages that REDRIVE has returned belong to one group only.
-    fn separate_messages(&self, ctx: &Ctx, topic: TopicNumber) -> BTreeMap<u64, Delivery> {
-        let backlog = self.backlogs.of(topic);
-        let groups = self.groups.of_topic(topic).iter();
-        let rows = groups.flat_map(|&group| self.deliveries.rows_from(group, backlog.last_purged() + 1));
-        let mut copies = BTreeMap::new();
-        for (id, row) in rows {
-            if backlog.main().contains(&id)
-                || self.backlogs.options(id).is_some_and(|options| options.is_redriven)
-            {
-                continue;
-            }
-            let is_delayed = row.attempt == 0 && row.lease().is_none();
-            let state = if is_delayed { row.state.clone() } else { MessageState::Ready.beginning(ctx) };
-            copies.insert(id, Delivery::new(row.size, row.order.clone(), state));
-        }
-        copies
+        !op.from_start || self.start_backfill(ctx, topic, group)
     }
 }

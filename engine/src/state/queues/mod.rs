@@ -21,6 +21,7 @@
 //! | `throttles.rs` | QPAUSE, QRESUME, RATE and MAXLEASED |
 //! | `topic_commands.rs` | the order of commands that need many log entries |
 //! | `groups.rs`, `deletions.rs` | GROUPADD; GROUPDEL, PURGE and QDEL |
+//! | `backfill.rs` | the older messages for GROUPADD FROM START |
 //! | `settings.rs`, `inspect.rs` | QSET; QINFO, QLIST, QLEASES and PEEK |
 //! | `ages.rs`, `statistics.rs` | how long messages have waited; QSTATS and metrics |
 //! | `inventory.rs` | a list of all contents, for the simulator |
@@ -37,6 +38,7 @@
 //!   each change that may allow a delivery calls `Dispatch::wake`, and each command then `deliver`.
 
 mod ages;
+mod backfill;
 mod backup_restore;
 mod consumers;
 mod dead_letters;
@@ -98,7 +100,7 @@ use parts::ttls::Ttls;
 use parts::uniques::Uniques;
 use parts::waiters::Waiters;
 pub(crate) use plan::{FetchBudget, QueuePlan};
-use rows::{AnsweredRedrive, DeliveryKey, Sweep, TopicCommand, TopicNumber};
+use rows::{AnsweredRedrive, Backfill, DeliveryKey, Sweep, TopicCommand, TopicNumber};
 
 /// The maximum number of messages in tests. It is so low that a test can reach it.
 #[cfg(test)]
@@ -123,6 +125,7 @@ tables! {
             topic_commands: Table<u64, TopicCommand> = Table::new(TableId::TopicCommands),
             answered_redrives: Table<TopicNumber, AnsweredRedrive> = Table::new(TableId::AnsweredRedrives),
             sweeps: Table<TopicNumber, Sweep> = Table::new(TableId::Sweeps),
+            backfills: Table<TopicNumber, Backfill> = Table::new(TableId::Backfills),
             message_times: Timeline = Timeline::new(TableId::MessageTimes),
             reasons: Reasons,
             throttles: Throttles,

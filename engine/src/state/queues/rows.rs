@@ -718,6 +718,21 @@ wire_enum! {
         MovingFailed = 2,
         /// GROUPDEL deletes the messages that only its group needed.
         Sweeping = 3,
+        /// GROUPADD FROM START waits for the end of its `Backfill`.
+        Backfilling = 4,
+    }
+}
+
+wire_struct! {
+    /// The progress in giving older messages to a new group. The key of this row is the number of
+    /// the topic.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub struct Backfill {
+        pub group: u64,
+        /// The lowest ID that is not examined yet.
+        pub next: u64,
+        /// Messages with higher IDs were published when the group existed.
+        pub last: u64,
     }
 }
 

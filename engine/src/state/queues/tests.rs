@@ -1,5 +1,6 @@
 //! Tests the rules of queues, with fixed and random commands.
 
+mod backfill;
 mod cluster_faults;
 mod deletions;
 mod files;
@@ -90,6 +91,7 @@ impl StateMachine for Queues {
             assert!(
                 consumers.all(|conn| self.deliveries.of(group).next(new, self.accepts(conn)).is_none())
                     || self.groups.get(group).is_interrupted
+                    || self.is_backfilling(group)
                     || self.is_throttled(group),
                 "no message is ready while a consumer waits"
             );

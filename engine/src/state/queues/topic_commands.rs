@@ -1,7 +1,7 @@
 //! Commands on a whole topic (`Op::whole_topic`), whose work may need many log entries.
 //!
 //! PURGE and QDEL take effect in one step, because they only mark messages as deleted. REDRIVE,
-//! GROUPDEL and a lower MAXDELIVER must examine each message.
+//! GROUPADD FROM START, GROUPDEL and a lower MAXDELIVER must examine each message.
 //!
 //! Invariants:
 //! - A command replies after its last step. So a command that follows the reply sees the complete
@@ -65,7 +65,12 @@ impl Queues {
         let is_related =
             |other: &Bytes| other == topic || self.may_move(other, topic) || self.may_move(topic, other);
         self.has_answered_redrives()
+            || self.has_backfill(topic)
             || self.topic_commands.iter().any(|(_, command)| is_related(&command.topic))
+    }
+
+    fn has_backfill(&self, topic: &Bytes) -> bool {
+        self.topics.number(topic).is_some_and(|topic| self.backfills.contains(&topic))
     }
 
     /// Returns true while a REDRIVE of an earlier feature level moves dead letters after its reply.
@@ -87,6 +92,7 @@ impl Queues {
         while !self.topic_commands.is_empty() && budget.has_units() {
             let Some((&position, command)) = self.topic_commands.range(next..).next() else { return };
             next = position + 1;
+            may_begin = may_begin && !self.has_backfill(&command.topic);
             if matches!(command.stage, Stage::Waiting(_)) && !(may_begin && budget.take(BEGIN_COST)) {
                 continue;
             }
@@ -124,6 +130,7 @@ impl Queues {
                 });
                 is_done.then_some(Reply::OK)
             }
+            Stage::Backfilling => (!self.has_backfill(&command.topic)).then_some(Reply::OK),
             Stage::Sweeping => {
                 let is_done = topic.is_none_or(|topic| {
                     budget.spend_in_parts(SWEPT_PER_UNIT, |parts| {
@@ -151,7 +158,7 @@ impl Queues {
             Op::Redrive(topic) => return self.redrive(ctx, requester, &topic, out),
             Op::GroupDel(op) => return self.delete_consumer_group(ctx, requester, &op, out),
             Op::QSet(op) => return self.qset(ctx, requester, *op, out),
-            Op::GroupAdd(op) => self.add_consumer_group(ctx, requester, op, out),
+            Op::GroupAdd(op) => return self.add_consumer_group(ctx, requester, op, out),
             Op::Purge(topic) => self.purge(ctx, requester, &topic, out),
             Op::QDel(topic) => self.delete_topic(ctx, requester, &topic, out),
             _ => push_reply(out, *requester, Reply::error(Code::Err, "this is not a command on a topic")),

@@ -105,10 +105,12 @@ impl Queues {
         if !plan.publishes || !plan.removed.insert(key) {
             return;
         }
-        let groups = self.groups.of_topic(self.groups.get(key.0).topic).iter();
-        if groups
-            .map(|group| (*group, key.1))
-            .all(|key| plan.removed.contains(&key) || !self.is_unsettled(key))
+        let number = self.groups.get(key.0).topic;
+        let groups = self.groups.of_topic(number).iter();
+        if self.group_awaiting(number, key.1).is_none()
+            && groups
+                .map(|group| (*group, key.1))
+                .all(|key| plan.removed.contains(&key) || !self.is_unsettled(key))
         {
             plan.remove_message(topic);
         }

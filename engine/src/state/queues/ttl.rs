@@ -67,6 +67,7 @@ impl Queues {
     /// of new dead letters.
     pub(super) fn expire_message(&mut self, ctx: &Ctx, id: u64) -> usize {
         let topic = self.backlogs.options(id).expect("a message with a TTL is indexed").topic;
+        self.backfill_early(ctx, topic, id);
         let keys = self.groups.of_topic(topic).iter().map(|group| (*group, id));
         let dying: Vec<_> =
             keys.filter(|key| self.on_expiry(*key) == OnExpiry::Dead && self.is_unsettled(*key)).collect();
@@ -91,6 +92,7 @@ impl Queues {
         failures: u32,
         reason: Option<&Reason>,
     ) {
+        self.backfill_early(ctx, self.groups.get(group).topic, id);
         match self.on_expiry(key) {
             _ if self.bug.is(Bug::ReturnedExpiredJobDropped) => {}
             OnExpiry::Drop => self.count_expired(ctx, self.groups.get(group).topic, id),

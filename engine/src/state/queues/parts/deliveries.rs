@@ -70,6 +70,10 @@ impl GroupDeliveries {
         self.unleased().next().filter(|_| self.untimed > 0)
     }
 
+    pub(crate) fn unleased_count(&self) -> usize {
+        self.unleased.len()
+    }
+
     pub(crate) fn unleased(&self) -> impl Iterator<Item = u64> {
         self.unleased.range(..).copied()
     }

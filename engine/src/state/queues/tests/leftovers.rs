@@ -134,6 +134,7 @@ fn a_deleted_topic_does_not_exist_while_its_messages_are_removed() {
 #[test]
 fn purged_messages_count_towards_no_limit() {
     let mut shard = Shard::new();
+    shard.ctx.level = FeatureLevel(3);
     shard.repeat(20_100, "PUB t m PRIORITY 5");
     shard.queues.max_items = 20_050;
     assert!(shard.send("GROUPADD t late FROM START").starts_with("-ERR"));
