@@ -24,6 +24,7 @@ use crate::journal::{CONFIGURATION, Entry};
 use crate::state::command_batch::{BatchReader, Logged, offsets_of};
 use crate::state::dedup::{Lookup, checked_reply};
 use crate::state::outcome::{Audience, Ctx, Outcome, Outcomes, Requester};
+use crate::state::queues::with_level_of_limit;
 use crate::state::work_budget::WorkBudget;
 
 /// The parts of a replica that an entry affects.
@@ -197,13 +198,14 @@ impl Applier<'_> {
 }
 
 /// Replaces a reply that no frame can carry. Transactions can have one before
-/// `LevelChange::TransactionForecast`.
+/// `LevelChange::TransactionForecast`. Also adds advice to an error whose stored text is fixed.
 fn sendable(response: Response) -> Response {
     match response {
         Response::Reply(reply) if reply.encoded_len() > REPLY_MAX => {
             let text = "the command took effect, but its reply is too long; do not repeat it, read the data";
             Response::Reply(Reply::error(Code::InDoubt, text))
         }
+        Response::Reply(reply) => Response::Reply(with_level_of_limit(reply)),
         other => other,
     }
 }

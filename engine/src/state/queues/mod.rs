@@ -24,6 +24,7 @@
 //! | `backfill.rs` | the older messages for GROUPADD FROM START |
 //! | `settings.rs`, `inspect.rs` | QSET; QINFO, QLIST, QLEASES and PEEK |
 //! | `ages.rs`, `statistics.rs` | how long messages have waited; QSTATS and metrics |
+//! | `old_limits.rs` | advice for the refusals of earlier feature levels |
 //! | `inventory.rs` | a list of all contents, for the simulator |
 //! | `disconnect.rs` | the end of connections |
 //! | `transaction.rs`, `plan.rs` | the checks before EXEC |
@@ -53,6 +54,7 @@ mod inventory;
 mod job_replies;
 pub(crate) mod jobs;
 mod messages;
+mod old_limits;
 mod parts;
 mod plan;
 mod publish;
@@ -81,6 +83,7 @@ use crate::state::ordered_table::Table;
 use crate::state::table_id::TableId;
 use crate::state::tables::{Tables, tables};
 use crate::state::timeline::Timeline;
+pub(crate) use old_limits::with_level_of_limit;
 use parts::answers::Answers;
 use parts::backlogs::Backlogs;
 use parts::census::Census;

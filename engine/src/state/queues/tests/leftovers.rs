@@ -58,7 +58,13 @@ impl Shard {
 }
 
 fn replies(out: Outcomes) -> Vec<String> {
-    let reply = |outcome| if let Outcome::Reply { reply, .. } = outcome { Some(text(&reply)) } else { None };
+    let reply = |outcome| {
+        if let Outcome::Reply { reply, .. } = outcome {
+            Some(text(&with_level_of_limit(reply)))
+        } else {
+            None
+        }
+    };
     out.into_iter().filter_map(reply).collect()
 }
 
@@ -137,7 +143,11 @@ fn purged_messages_count_towards_no_limit() {
     shard.ctx.level = FeatureLevel(3);
     shard.repeat(20_100, "PUB t m PRIORITY 5");
     shard.queues.max_items = 20_050;
-    assert!(shard.send("GROUPADD t late FROM START").starts_with("-ERR"));
+    let refusal = shard.send("GROUPADD t late FROM START");
+    assert!(
+        refusal.starts_with("-ERR") && refusal.ends_with("feature level 4 raises this limit"),
+        "{refusal}"
+    );
     assert_eq!(shard.send("PURGE t"), "20100");
     assert!(shard.send("PUB other m").parse::<u64>().is_ok());
     assert_eq!(shard.send("GROUPADD t late FROM START"), "+OK");

@@ -12,6 +12,7 @@ fn level_4_permits_more_topics() {
     (0..LEVEL_3_TOPICS_MAX).for_each(|n| _ = shard.queues.open_topic(&n.to_string().into()));
     assert!(shard.send("PUB more m").starts_with("-QFULL this shard has 65536 topics"));
     assert!(shard.send("SUB more").starts_with("-ERR this shard has 65536 topics"));
+    assert!(shard.send("PUB more m").ends_with("feature level 4 raises this limit"));
     shard.ctx.level = FeatureLevel(4);
     let id = shard.send("PUB more m");
     assert_eq!(shard.send("FETCH more"), format!("1) {id} 1 m"));
