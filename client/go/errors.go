@@ -64,7 +64,8 @@ var (
 
 // A node of version 0.3 refuses what level 4 adds with these words.
 var unknownAtLevel3 = regexp.MustCompile(
-	`unknown command 'STRICT'|'FORGET' is not a message id|unknown option ('FULL'; usage: PUB|'ONEXPIRY'; usage: QSET)`)
+	`unknown command 'STRICT'|'FORGET' is not a message id|unknown option ('FULL'; usage: PUB|'ONEXPIRY'; usage: QSET)` +
+		`|(DELAY|BACKOFF|DEDUP|RATE) must be a number from \d to 2592000000, not \d{10}`)
 
 const level4Text = "needs feature level 4"
 

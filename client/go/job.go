@@ -162,6 +162,7 @@ type verdict struct {
 func (v *verdict) Unwrap() error { return v.error }
 
 // Postpone returns an error for a handler: the job runs again after the delay, without a failure.
+// A delay counts as at most 400 days, or 30 days below feature level 4, also for [RetryAfter].
 func Postpone(delay time.Duration) error {
 	return &verdict{error: fmt.Errorf("the job is postponed by %v", delay), delay: delay, postpones: true}
 }

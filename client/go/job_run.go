@@ -17,7 +17,8 @@ import (
 
 const (
 	backoffMax     = 5 * time.Minute
-	delayMax       = 30 * 24 * time.Hour
+	delayMax       = 400 * 24 * time.Hour
+	level3DelayMax = 30 * 24 * time.Hour
 	reasonBytesMax = 4096
 )
 
@@ -200,7 +201,7 @@ func (d *Delivery) fail(err error, reason string) {
 	case v != nil && !v.isDead:
 		d.retry(min(max(v.delay, 0), delayMax), reason)
 	case v != nil && !d.isDeadLetter && wire.TopicName(d.Topic) == d.Topic:
-		d.nack("DEAD", "REASON", reason)
+		_, _ = d.nack("DEAD", "REASON", reason) // It logs its error.
 	default:
 		d.retry(d.retryDelay(), reason)
 	}
@@ -237,24 +238,34 @@ func (d *Delivery) comesFromLocks(err error) bool {
 
 // postpone returns the job without a failure.
 func (d *Delivery) postpone(delay time.Duration, options ...string) {
-	if d.nack(append(options, "KEEP", "DELAY", millis(delay))...) {
-		d.expiry.warn(d.log(), delay)
+	if used, ok := d.nackAfter(delay, append(options, "KEEP")...); ok {
+		d.expiry.warn(d.log(), used)
 	}
 }
 
 // retry reports a failure. The last one makes the job a dead letter, also after its TTL.
 func (d *Delivery) retry(delay time.Duration, reason string) {
-	if d.nack("DELAY", millis(delay), "REASON", reason) && !d.LastAttempt {
-		d.expiry.warn(d.log(), delay)
+	if used, ok := d.nackAfter(delay, "REASON", reason); ok && !d.LastAttempt {
+		d.expiry.warn(d.log(), used)
 	}
 }
 
-func (d *Delivery) nack(options ...string) bool {
+// nackAfter returns the job with as much of the delay as the cluster accepts.
+func (d *Delivery) nackAfter(delay time.Duration, options ...string) (used time.Duration, isReturned bool) {
+	isReturned, err := d.nack(append(options, "DELAY", millis(delay))...)
+	if delay > level3DelayMax && needsLevel4(err) {
+		d.log().Warn("quorate: a job is delayed by only 30 days", "error", err)
+		return d.nackAfter(level3DelayMax, options...)
+	}
+	return delay, isReturned
+}
+
+func (d *Delivery) nack(options ...string) (bool, error) {
 	isReturned, err := d.worker.client.nack(d.worker.source, d.receipt, options...)
-	if err != nil {
+	if err != nil && !needsLevel4(err) {
 		d.log().Warn("quorate: cannot return a job, so it waits for the end of its lease", "error", err)
 	}
-	return isReturned
+	return isReturned, err
 }
 
 func (d *Delivery) release() {

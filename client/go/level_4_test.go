@@ -173,3 +173,17 @@ func TestAtLevel3NewCallsNameTheLevelAndNoJobDies(t *testing.T) {
 	equal(t, must(q.Exists(ctx, "balance")), false)
 	is(t, errOf(task.PublishFull(ctx, 1, nil)), nil)
 }
+
+func TestAHandlerDelaysItsJobBy400DaysAtLevel4(t *testing.T) {
+	const long = 400 * 24 * time.Hour
+	q := client(t)
+	topic := quorate.NewTopic[int](q, "jobs")
+	must(topic.Publish(ctx, 1, &quorate.PublishOptions{Delay: long}))
+	for _, verdict := range []error{quorate.Postpone(long), quorate.RetryAfter(long, nil)} {
+		id := must(topic.Publish(ctx, 1, nil))
+		is(t, topic.Work(ctx, func(context.Context, *job) error { return verdict }, untilEmpty), nil)
+		group := must(q.Do(ctx, "QGET", "jobs", id)).(map[string]any)["groups"].([]any)[0]
+		dueIn := time.Duration(group.(map[string]any)["due_in"].(int64)) * time.Millisecond
+		equal(t, dueIn.Round(time.Hour), long)
+	}
+}

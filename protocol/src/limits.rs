@@ -196,8 +196,11 @@ pub const LOCKINFO_MAX: usize = 1000;
 pub const LOCKS_MAX: usize = 4 << 20;
 /// The default time after which a lock with a named owner is released, unless the owner renews it.
 pub const LOCK_TTL: u64 = 30_000;
-/// The longest TTL, WAIT, BLOCK, LEASE or DELAY: 30 days. A longer one is an error.
+/// The longest WAIT, BLOCK, LEASE, or TTL of a lock: 30 days. A longer one is an error.
 pub const DURATION_MAX: u64 = 30 * 24 * 3600 * 1000;
+/// The longest DELAY, BACKOFF, DEDUP, time of RATE, or TTL of a message: 400 days. Before
+/// `LevelChange::QueueLimitsRaised`, it is `DURATION_MAX`.
+pub const DELAY_MAX: u64 = 400 * 24 * 3600 * 1000;
 
 /// The default time that a consumer has to acknowledge a message. After that, the message is
 /// delivered again.

@@ -103,6 +103,7 @@ _OF_LEVEL_3 = re.compile(
 _OF_LEVEL_4 = re.compile(
     r"unknown command 'STRICT'|'FORGET' is not a message id"
     r"|unknown option '(FULL'.*usage: PUB|ONEXPIRY'.*usage: QSET)"
+    r"|(DELAY|BACKOFF|DEDUP|RATE) must be a number from \d to 2592000000, not \d{10}"
 )
 
 

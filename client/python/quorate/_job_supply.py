@@ -290,7 +290,7 @@ class JobSupply:
             self._return(self._source.message(row), row, received_at, Nack(keep=True))
 
     def _return(self, delivery: Message, row: Any, received_at: float, nack: Nack) -> None:
-        self._answer(nack.words(delivery))
+        self._answer(nack.words(delivery), for_level_3=lambda: nack.for_level_3().words(delivery))
         nack.warn_of_drop(delivery, row, clock() - received_at)
 
     def _send_acks(self) -> None:
@@ -300,12 +300,21 @@ class JobSupply:
             self._is_acking = True
             self._answer(ack_words(batch), acks=len(batch))
 
-    def _answer(self, words: list[bytes], acks: int = 0) -> None:
+    def _answer(
+        self, words: list[bytes], acks: int = 0, for_level_3: Callable[[], list[bytes]] | None = None
+    ) -> None:
+        def on_reply(request: Request) -> None:
+            if for_level_3 and request.error and needs_level_4(request.error):
+                text = "a job of %r is delayed by only 30 days: %s"
+                log.warning(text, shown(self._source.topic), request.error)
+                self._unanswered -= 1
+                self._answer(for_level_3())
+            else:
+                self._on_answered(request, acks)
+
         # An answer names its delivery, so a repetition changes nothing and needs no session.
         self._unanswered += 1
-        self._transport.clean_up(
-            Request(words, Resend.REPEAT), self._timeout, lambda request: self._on_answered(request, acks)
-        )
+        self._transport.clean_up(Request(words, Resend.REPEAT), self._timeout, on_reply)
 
     def _on_answered(self, request: Request, acks: int) -> None:
         self._unanswered -= 1

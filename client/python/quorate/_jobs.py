@@ -14,7 +14,7 @@ from ._messages import Message, extend_words
 from ._protocol.ports import clock
 from ._transaction import Transaction
 
-_DELAY_MS_MAX = 30 * 86_400_000
+_DELAY_MS_MAX = 400 * 86_400_000
 _NOT_PARSED = object()
 
 
@@ -133,7 +133,7 @@ class Job(Message):
 
 def _check_delay(delay: Duration) -> None:
     if int(millis("delay", delay)) > _DELAY_MS_MAX:
-        raise UsageError(f"delay must be 30 days or less, not {delay}")
+        raise UsageError(f"delay must be 400 days or less, not {delay}")
 
 
 class Postpone(Exception):

@@ -1,13 +1,15 @@
 """How a worker returns a job to its topic, and the warning if the job's TTL then drops it."""
 
 import logging
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from ._arguments import Duration, seconds, shown
 from ._messages import Message, nack_words
 
 log = logging.getLogger("quorate")
+
+_LEVEL_3_DELAY_MAX = 30 * 86_400
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -21,6 +23,10 @@ class Nack:
 
     def words(self, delivery: Message) -> list[bytes]:
         return nack_words(delivery, delay=self.delay, keep=self.keep, dead=self.dead, reason=self.reason)
+
+    def for_level_3(self) -> "Nack":
+        """Replaces a delay that needs feature level 4."""
+        return replace(self, delay=_LEVEL_3_DELAY_MAX)
 
     def warn_of_drop(self, delivery: Message, row: Any, held_for: float) -> None:
         """`row` is from FETCH. It shows a TTL only from feature level 4 on."""

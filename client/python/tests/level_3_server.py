@@ -30,6 +30,7 @@ class ReleasedServerTest(NodeTest):
             lambda: q.publish_full("jobs", "", id="a"),
             lambda: q.configure_topic("jobs", on_expiry="dead"),
             lambda: q.remove_jobs("jobs", job.id, forget_id=True),
+            lambda: q.publish("jobs", "", delay=31 * 86_400),
             lambda: job.cancel(forget_id=True),
             lambda: self.connect(self.url).commit(removal),
         ):
@@ -41,6 +42,17 @@ class ReleasedServerTest(NodeTest):
         self.assertEqual((first.duplicate, second.duplicate, second.id), (None, None, first.id))
         self.connect(self.url).worker("jobs")(lambda job: job.body).run_until_empty()
         self.assertEqual(second.result(PATIENCE), b"a")
+
+    def test_a_handler_delays_its_job_by_at_most_30_days(self) -> None:
+        @self.connect(self.url).worker("jobs")
+        def worker(_: quorate.Job) -> None:
+            raise quorate.Postpone(400 * 86_400)
+
+        job = self.q.submit("jobs", "")
+        with self.assertLogs("quorate", "WARNING") as logs:
+            worker.run_until_empty()
+        self.assertRegex(logs.output[0], "only 30 days: .*needs feature level 4")
+        self.assertAlmostEqual(job.info().groups[0].due_in, 30 * 86_400, delta=PATIENCE)
 
     def test_a_strict_worker_takes_no_job(self) -> None:
         self.q.publish("jobs", "")

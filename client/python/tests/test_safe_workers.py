@@ -90,10 +90,17 @@ class SafeWorkersTest(NodeTest):
         self.assertEqual(self.q.fetch(self.name + ".dlq", wait=PATIENCE)[0].body, b"waits and hangs")
         poll("the healthy job commits", lambda: self.q.get(self.name) == b"waits")
 
-    def test_a_delay_above_30_days_is_refused(self) -> None:
+    def test_a_delay_may_have_400_days(self) -> None:
         for kind in (quorate.Postpone, quorate.Retry):
-            kind(30 * 86_400)
-            self.assertRaisesRegex(quorate.UsageError, "30 days", kind, 30 * 86_400 + 0.001)
+            job = self.q.submit(self.name, "")
+
+            @self.q.worker(self.name)
+            def worker(_: quorate.Job, kind: type[Exception] = kind) -> None:
+                raise kind(400 * 86_400)
+
+            worker.run_until_empty()
+            self.assertAlmostEqual(job.info().groups[0].due_in, 400 * 86_400, delta=PATIENCE)
+            self.assertRaisesRegex(quorate.UsageError, "400 days", kind, 400 * 86_400 + 0.001)
 
     def test_only_32_stuck_threads_are_replaced(self) -> None:
         started, ends = [], threading.Semaphore(0)

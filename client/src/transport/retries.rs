@@ -42,6 +42,8 @@ const UNKNOWN_AT_LEVEL_3: [&str; 4] = [
     "unknown option 'FULL'; usage: PUB",
     "unknown option 'ONEXPIRY'; usage: QSET",
 ];
+/// An older node refuses a time above 30 days with these words.
+const TOO_LONG_AT_LEVEL_3: &str = " to 2592000000, not ";
 
 /// Runs calls within the client's limits on their number and their time.
 #[derive(Debug)]
@@ -178,7 +180,8 @@ fn retryable_failure(reply: &Reply) -> Option<&Failure> {
 fn with_needed_level(request: &Request, mut failure: Failure) -> Failure {
     if UNKNOWN_AT_LEVEL_3.iter().any(|words| failure.text.contains(words)) {
         failure.text += "; this command needs feature level 4, so upgrade all nodes";
-    } else if ["unknown opcode", "syntax error"].iter().any(|start| failure.text.starts_with(start))
+    } else if (["unknown opcode", "syntax error"].iter().any(|start| failure.text.starts_with(start))
+        || failure.text.contains(TOO_LONG_AT_LEVEL_3))
         && let Ok(Command::Op(op)) = parse(&request.words())
         && op.level() > FeatureLevel::FIRST
     {

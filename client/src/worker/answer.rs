@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use quorate_protocol::limits::DURATION_MAX;
+use quorate_protocol::limits::{DELAY_MAX, DURATION_MAX};
 use quorate_protocol::reply::{Code, Reply};
 use tokio::time::Instant;
 use tracing::{error, warn};
@@ -13,6 +13,7 @@ use tracing::{error, warn};
 use super::job::JobError;
 use super::lease;
 use super::room::{RoomWait, may_commit_later};
+use super::strict::needs_level_4;
 use crate::client::Client;
 use crate::clock::now;
 use crate::error::Error;
@@ -64,7 +65,6 @@ impl<'a> Answer<'a> {
                 self.fail(cause).await.map(drop)
             }
             Err(JobError::Retry(delay)) => {
-                let delay = delay.min(Duration::from_millis(DURATION_MAX));
                 let reason = format!("the handler has asked for a retry after {delay:?}");
                 self.retry(delay, reason).await.map(drop)
             }
@@ -86,11 +86,31 @@ impl<'a> Answer<'a> {
     }
 
     async fn postpone(&self, delay: Duration) -> Result<(), Error> {
-        let delay = delay.min(Duration::from_millis(DURATION_MAX));
-        if self.send(|| self.client.release(self.message, delay)).await? {
+        let release = |delay| self.send(move || self.client.release(self.message, delay));
+        let (is_current, delay) = self.within_limit(delay, release).await?;
+        if is_current {
             self.warn_if_dropped(delay);
         }
         Ok(())
+    }
+
+    /// Calls `nack` with as much of a delay as the cluster accepts. Also returns that delay.
+    async fn within_limit<F>(
+        &self,
+        delay: Duration,
+        nack: impl Fn(Duration) -> F,
+    ) -> Result<(bool, Duration), Error>
+    where
+        F: Future<Output = Result<bool, Error>>,
+    {
+        let [delay, shorter] = [DELAY_MAX, DURATION_MAX].map(|max| delay.min(Duration::from_millis(max)));
+        match nack(delay).await {
+            Err(error) if needs_level_4(&error) => {
+                warn!(cause = ?error.to_string(), "{} is delayed by only 30 days", self.label());
+                Ok((nack(shorter).await?, shorter))
+            }
+            result => Ok((result?, delay)),
+        }
     }
 
     /// Logs the loss of a job that returns with this delay, if its TTL ends first.
@@ -195,7 +215,8 @@ impl<'a> Answer<'a> {
     }
 
     async fn retry(&self, delay: Duration, reason: String) -> Result<bool, Error> {
-        let is_current = self.nack(Nack::default().delay(delay), reason).await?;
+        let nack = |delay| self.nack(Nack::default().delay(delay), reason.clone());
+        let (is_current, delay) = self.within_limit(delay, nack).await?;
         // The last failure makes the job a dead letter, also after its TTL.
         let is_last =
             |full: &FullMessage| full.max_deliver.is_some_and(|max| full.failures.saturating_add(1) >= max);

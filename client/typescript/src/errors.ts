@@ -90,6 +90,7 @@ const CLASSES: Record<string, typeof RefusedError> = {
 const UNKNOWN_HASH_COMMAND = /unknown command 'H(GET|GETALL|GETV|SET|DEL|INCRBY)'/;
 const UNKNOWN_OF_LEVEL_4 =
   /unknown command 'STRICT'|'FORGET' is not a message id|unknown option '(FULL'.*usage: PUB|ONEXPIRY')/;
+const TIME_OF_LEVEL_4 = /(DELAY|BACKOFF|DEDUP|RATE) must be a number from \d to 2592000000, not \d{10}/;
 // A cause that begins with a code is a failed command of a strict transaction, whose size is fine.
 const TOO_LARGE = /^((?!ERR |TOOBIG )[\w ]+ bytes exceeds the limit|a transaction can have at most)/;
 
@@ -107,7 +108,8 @@ export function refusal(code: string, text: string): RefusedError {
     if (cause.startsWith("stale token")) Class = FencedError;
     if (TOO_LARGE.test(cause)) Class = TooLargeError;
   }
-  const level = UNKNOWN_HASH_COMMAND.test(text) ? 3 : UNKNOWN_OF_LEVEL_4.test(text) ? 4 : undefined;
+  const isOfLevel4 = UNKNOWN_OF_LEVEL_4.test(text) || TIME_OF_LEVEL_4.test(text);
+  const level = UNKNOWN_HASH_COMMAND.test(text) ? 3 : isOfLevel4 ? 4 : undefined;
   return new Class(`${code} ${level ? withUpgrade(text, level) : text}`, code);
 }
 

@@ -5,7 +5,7 @@
 // that it does not wait behind a slow one while other workers are idle. A topic with limits
 // is not fetched ahead.
 
-import { ClosedError, hasCode, isTransient, messageOf } from "./errors.js";
+import { ClosedError, hasCode, isTransient, messageOf, needsLevel4 } from "./errors.js";
 import { now, TimerAlarm } from "./io/time.js";
 import { type Transport, WITHDRAWN } from "./io/transport.js";
 import { type Nack, warnOfDrop } from "./job-expiry.js";
@@ -18,6 +18,7 @@ import { Request } from "./protocol/request.js";
 import { TopicLimits } from "./topic-limits.js";
 import type { Crew } from "./worker.js";
 
+const LEVEL_3_DELAY_MS_MAX = 30 * 86_400_000;
 const RECENT_MS = 100;
 const QUICK_JOB_MS = 50;
 const PREFETCH_MAX = 512;
@@ -280,7 +281,8 @@ export class JobSupply {
   }
 
   #return(lease: JobLease, nack: Nack): void {
-    void this.#answer(nackWords(lease.job, nack));
+    const forLevel3 = (): Word[] => nackWords(lease.job, { ...nack, delay: LEVEL_3_DELAY_MS_MAX });
+    void this.#answer(nackWords(lease.job, nack), forLevel3);
     warnOfDrop(lease, nack);
   }
 
@@ -306,14 +308,17 @@ export class JobSupply {
     this.#advance();
   }
 
-  async #answer(words: Word[]): Promise<Request> {
+  async #answer(words: Word[], forLevel3?: () => Word[]): Promise<Request> {
     // An answer names its delivery, so a repetition changes nothing and needs no session.
     const request = new Request(words, "repeat");
     this.#unanswered++;
     try {
       await this.#transport.cleanUp(request);
     } catch (error) {
-      if (!(error instanceof ClosedError)) this.#warn("may run again", error);
+      if (forLevel3 && needsLevel4(error)) {
+        this.#warn("are delayed by only 30 days", error);
+        await this.#answer(forLevel3());
+      } else if (!(error instanceof ClosedError)) this.#warn("may run again", error);
     }
     this.#unanswered--;
     this.#advance();

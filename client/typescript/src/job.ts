@@ -237,6 +237,8 @@ export class Job<Body = unknown> extends Message {
   }
 }
 
+const DELAY_MS_MAX = 400 * 86_400_000;
+
 /** Throw it in a handler to let the job fail, and run again after `delay`. There is no warning. */
 export class Retry extends Error {
   /** The name of the class. */
@@ -244,10 +246,10 @@ export class Retry extends Error {
   /** The time until the next attempt, in milliseconds. */
   readonly delay: number;
 
-  /** Takes the delay in milliseconds. */
+  /** Takes the delay in milliseconds. It counts as at most 400 days. */
   constructor(delay: number) {
     super(`run the job again after ${delay} ms`);
-    this.delay = millis("delay", delay);
+    this.delay = Math.min(millis("delay", delay), DELAY_MS_MAX);
   }
 }
 
@@ -258,11 +260,11 @@ export class Postpone extends Error {
   /** The time until the next attempt, in milliseconds. */
   readonly delay: number;
 
-  /** Takes the delay in milliseconds, at most 30 days. */
+  /** Takes the delay in milliseconds, at most 400 days. */
   constructor(delay: number) {
     super(`postpone the job by ${delay} ms`);
     this.delay = millis("delay", delay);
-    if (delay > 30 * 86_400_000) throw new UsageError("a job can be postponed by at most 30 days");
+    if (delay > DELAY_MS_MAX) throw new UsageError("a job can be postponed by at most 400 days");
   }
 }
 

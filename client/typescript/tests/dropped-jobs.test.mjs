@@ -85,3 +85,14 @@ nodeTest("onExpiry keeps the job as a dead letter", async ({ q, name, warnings }
   await assert.rejects((await stopAfterTheTtl(q, name)).result(), { name: "JobFailedError", reason: /TTL/ });
   assert.deepEqual(warnings, []);
 });
+
+nodeTest("a handler delays its job by 400 days", async ({ q, name }) => {
+  for (const Verdict of [Postpone, Retry]) {
+    const job = await q.submit(name, "");
+    const worker = q.worker(name, () => {
+      throw new Verdict(400 * 86_400_000);
+    });
+    await worker.runUntilEmpty();
+    assert.equal(Math.round((await job.info()).groups[0].dueIn / 86_400_000), 400);
+  }
+});

@@ -2,7 +2,7 @@
 // present node that is held at level 3.
 
 import assert from "node:assert/strict";
-import { Transaction } from "quorate";
+import { Postpone, Transaction } from "quorate";
 import { ask, poll, startCluster } from "./nodes.mjs";
 import { nodeTest, server } from "./support.mjs";
 
@@ -24,6 +24,7 @@ for (const [kind, url] of [
       () => q.publishFull(name, "", { id: "a", headers: { a: "b" } }),
       () => q.configureTopic(name, { onExpiry: "dead" }),
       () => q.removeJobs(name, job.id, { forgetId: true }),
+      () => q.publish(name, "", { delay: 31 * 86_400_000 }),
       () => job.cancel({ forgetId: true }),
       () => plain.commit(new Transaction().removeJobs(name, job.id, { forgetId: true })),
     ]) {
@@ -40,6 +41,17 @@ for (const [kind, url] of [
     assert.deepEqual([first.duplicate, second.duplicate, second.id], [null, null, first.id]);
     await q.worker(name, (job) => job.text()).runUntilEmpty();
     assert.equal(await second.result(), "a");
+  });
+
+  nodeTest(`a handler delays its job by at most 30 days: ${kind}`, async ({ open, name, warnings }) => {
+    const q = await open(url);
+    const job = await q.submit(name, "");
+    const worker = q.worker(name, () => {
+      throw new Postpone(400 * 86_400_000);
+    });
+    await worker.runUntilEmpty();
+    assert.equal(Math.round((await job.info()).groups[0].dueIn / 86_400_000), 30);
+    assert.match(warnings[0][0], /only 30 days: .*needs feature level 4/);
   });
 
   nodeTest(`a strict worker takes no job: ${kind}`, async ({ open, name, warnings }) => {

@@ -7,7 +7,9 @@
 use bytes::Bytes;
 
 use crate::database::Database;
-use crate::limits::{ADDRESS_MAX, DURATION_MAX, KEYS_PER_COMMAND_MAX, MANY_MAX, NAME_MAX, VALUE_MAX};
+use crate::limits::{
+    ADDRESS_MAX, DELAY_MAX, DURATION_MAX, KEYS_PER_COMMAND_MAX, MANY_MAX, NAME_MAX, VALUE_MAX,
+};
 use crate::op::DEAD_LETTERS;
 use crate::reply::{Code, Failure};
 
@@ -170,7 +172,16 @@ impl Words<'_> {
 
     /// Reads a duration in milliseconds. It must be at least `low`.
     pub(super) fn millis(&mut self, what: &str, low: u64) -> Result<u64, Failure> {
-        let number = self.number(what, low, DURATION_MAX);
+        self.millis_up_to(what, low, DURATION_MAX)
+    }
+
+    /// Like `millis`, for a time of queues during which no client waits.
+    pub(super) fn long_millis(&mut self, what: &str, low: u64) -> Result<u64, Failure> {
+        self.millis_up_to(what, low, DELAY_MAX)
+    }
+
+    fn millis_up_to(&mut self, what: &str, low: u64, high: u64) -> Result<u64, Failure> {
+        let number = self.number(what, low, high);
         number.map_err(|error| with_advice(error, "the unit is milliseconds, as in 30000 for 30 s"))
     }
 

@@ -54,7 +54,7 @@ pub(super) fn limit(words: &mut Words<'_>, option: &str) -> Result<Option<u32>, 
 pub(super) fn rate(words: &mut Words<'_>) -> Result<Option<Rate>, Failure> {
     let Some(count) = limit(words, "RATE")? else { return Ok(None) };
     let advise = |error| with_advice(error, "RATE 10 1000 means 10 deliveries in a second");
-    Ok(Some(Rate { count, window_ms: words.millis("the time of RATE", 1).map_err(advise)? }))
+    Ok(Some(Rate { count, window_ms: words.long_millis("the time of RATE", 1).map_err(advise)? }))
 }
 
 pub(super) fn on_expiry(words: &mut Words<'_>) -> Result<OnExpiry, Failure> {

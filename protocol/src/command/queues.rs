@@ -44,7 +44,7 @@ pub(super) fn publish(words: &mut Words<'_>) -> Parsed {
                 seen &= !(1 << (known.len() - 1));
             }
             "FULL" => publish.full.0 = Some(()),
-            "TTL" => publish.ttl = Some(words.millis("TTL", 1)?),
+            "TTL" => publish.ttl = Some(words.long_millis("TTL", 1)?),
             "FENCE" => publish.fence = Some(Fence { lock: words.name("lock name")?, token: words.token()? }),
             _ if publish.start != Start::Now => return Err(words.syntax("DELAY and AT exclude each other")),
             "AT" => {
@@ -53,7 +53,7 @@ pub(super) fn publish(words: &mut Words<'_>) -> Parsed {
                     Start::At(at.map_err(|error| with_advice(error, "the unit is milliseconds since 1970"))?);
             }
             _ => {
-                let delay = words.millis("DELAY", 0)?;
+                let delay = words.long_millis("DELAY", 0)?;
                 publish.start = if delay == 0 { Start::Now } else { Start::After(delay) };
             }
         }
@@ -134,7 +134,7 @@ pub(super) fn nack(words: &mut Words<'_>) -> Parsed {
     while let Some(option) = words.option(&["GROUP", "DELAY", "DEAD", "KEEP", "REASON"], &mut seen)? {
         match option {
             "GROUP" => nack.group = group(words)?,
-            "DELAY" => nack.delay = Some(words.millis("DELAY", 0)?),
+            "DELAY" => nack.delay = Some(words.long_millis("DELAY", 0)?),
             // To refuse a long reason would leave the message leased.
             "REASON" => nack.reason.0 = Some(cut_text(&words.next()?, REASON_BYTES_MAX)),
             "KEEP" => nack.keep = true,
@@ -219,7 +219,7 @@ pub(super) fn queue_set(words: &mut Words<'_>) -> Parsed {
             "LEASE" => set.lease = Some(words.millis("LEASE", 1)?),
             "BACKOFF" => set.backoff = Some(backoff(words)?),
             "DLQ" => set.dlq = Some(dead_letter_topic(words, &set.topic)?),
-            "DEDUP" => set.dedup = Some(words.millis("DEDUP", 1)?),
+            "DEDUP" => set.dedup = Some(words.long_millis("DEDUP", 1)?),
             "MAXLEN" => set.max_len = Some(words.number("MAXLEN", 1, TOPIC_MESSAGES_MAX as u64)?),
             "RATE" => set.throttle.0.get_or_insert_default().rate = Some(jobs::rate(words)?),
             "MAXLEASED" => {
@@ -235,13 +235,13 @@ pub(super) fn queue_set(words: &mut Words<'_>) -> Parsed {
 
 /// Reads the delays of QSET BACKOFF: all numbers that follow.
 fn backoff(words: &mut Words<'_>) -> Result<Vec<u64>, Failure> {
-    let mut delays = vec![words.millis("BACKOFF", 0)?];
+    let mut delays = vec![words.long_millis("BACKOFF", 0)?];
     while words
         .rest
         .first()
         .is_some_and(|word| integer(word).is_some() || word.first().is_some_and(u8::is_ascii_digit))
     {
-        delays.push(words.millis("BACKOFF", 0)?);
+        delays.push(words.long_millis("BACKOFF", 0)?);
     }
     if delays.len() > BACKOFF_MAX {
         let text = format!("{} delays exceed the limit of {BACKOFF_MAX}; the last one repeats", delays.len());

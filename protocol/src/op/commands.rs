@@ -16,7 +16,7 @@ use super::list_page::ListPage;
 use super::locks::{Downgrade, KeepAlive, ListLocks, Lock, Renew, Unlock};
 use super::members::MemberOp;
 use super::queues::{
-    Ack, Extend, Fetch, Group, GroupAdd, ListLeases, ListTopics, Nack, Peek, Pub, QSet, Receipt, Sub,
+    Ack, Extend, Fetch, Group, GroupAdd, ListLeases, ListTopics, Nack, Peek, Pub, QSet, Receipt, Start, Sub,
 };
 use super::scripts::{Reserve, SaveScript};
 use super::users::SetUser;
@@ -24,7 +24,7 @@ use super::waiting_reads::WaitingRead;
 use super::write_proof::Done;
 use crate::database::Database;
 use crate::feature_level::{FeatureLevel, LevelChange};
-use crate::limits::{USER_CHANGE_TIMEOUT, USER_PATTERN_BYTES_MAX};
+use crate::limits::{DURATION_MAX, USER_CHANGE_TIMEOUT, USER_PATTERN_BYTES_MAX};
 use crate::placement::LeaderChoice;
 use crate::resources::Demand::{self, Adds, Frees, Little};
 use crate::wire::{Malformed, Wire};
@@ -325,7 +325,7 @@ commands! {
             .passes_waiting(op.receipts.iter().all(|receipt| receipt.attempt.is_some()))
             .holds(16 * op.receipts.len());
         /// Returns a message to its topic, so that it is delivered again.
-        Nack(op: Box<Nack>) = 19, "NACK", option_level(op.reason.is_some(), LevelChange::Jobs) =>
+        Nack(op: Box<Nack>) = 19, "NACK", nack_level(op) =>
             delivery(&op.topic, &op.receipt).holds(length(op.reason.as_ref()));
         /// Changes the time that a consumer has to acknowledge a message.
         Extend(op: Extend) = 24, "EXTEND", FIRST => delivery(&op.topic, &op.receipt);
@@ -449,14 +449,27 @@ fn option_level(is_used: bool, change: LevelChange) -> FeatureLevel {
     if is_used { change.level() } else { FIRST }
 }
 
+fn time_level(longest_ms: Option<u64>) -> FeatureLevel {
+    option_level(longest_ms > Some(DURATION_MAX), LevelChange::QueueLimitsRaised)
+}
+
+fn nack_level(op: &Nack) -> FeatureLevel {
+    option_level(op.reason.is_some(), LevelChange::Jobs).max(time_level(op.delay))
+}
+
 fn publish_level(op: &Pub) -> FeatureLevel {
+    let delay = if let Start::After(ms) = op.start { Some(ms) } else { None };
     option_level(op.headers.is_some(), LevelChange::Jobs)
         .max(option_level(op.full.is_some(), LevelChange::DuplicatesShown))
+        .max(time_level(delay.max(op.ttl)))
 }
 
 fn settings_level(op: &QSet) -> FeatureLevel {
+    let window = op.throttle.and_then(|change| Some(change.rate??.window_ms));
+    let backoff = op.backoff.iter().flatten().copied().max();
     option_level(op.throttle.is_some(), LevelChange::Throttles)
         .max(option_level(op.on_expiry.is_some(), LevelChange::ExpiryShown))
+        .max(time_level(op.dedup.max(window).max(backoff)))
 }
 
 fn removal_level(op: &JobIds) -> FeatureLevel {

@@ -225,3 +225,24 @@ async fn at_level_3_new_calls_name_the_level_and_no_job_dies() -> Result<(), Err
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn a_handler_delays_its_job_by_400_days_or_at_level_3_by_30() -> Result<(), Error> {
+    const LONG: Duration = Duration::from_secs(400 * 86_400);
+    let [new, mut limited, mut old] = [(); 3].map(|()| Cluster::plan(1));
+    limited.flags = vec!["--max-feature-level", "3"];
+    old.set_program(1, &programs(LEVEL_3_COMMIT).join("quorate-server"));
+    for (mut cluster, level, days) in [(new, 4, 400), (limited, 3, 30), (old, 3, 30)] {
+        cluster.spawn_all();
+        wait_for_level(&cluster, 1, level);
+        let client = connect(&cluster, 1).await;
+        for verdict in [JobError::Postpone, JobError::Retry] {
+            let id = client.publish("jobs", "a", Publish::default()).await?;
+            let is_delayed = reaches(&client, "jobs", id, Some(JobState::Delayed));
+            client.worker("jobs").run_until(is_delayed, move |_| async move { Err(verdict(LONG)) }).await?;
+            let due_in = client.job_info("jobs", id).await?.and_then(|job| job.groups[0].due_in);
+            assert_eq!(due_in.map(|time| time.as_secs().div_ceil(86_400)), Some(days));
+        }
+    }
+    Ok(())
+}

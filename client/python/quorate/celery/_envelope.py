@@ -33,7 +33,7 @@ def priority_of(envelope: Envelope) -> int:
 
 
 def delay_of(envelope: Envelope) -> float:
-    """Returns the seconds until the task's ETA, but at most the longest delay of a message."""
+    """Returns the seconds until the task's ETA, but at most a delay that every level accepts."""
     eta = envelope["headers"].get("eta")
     if not isinstance(eta, str):
         return 0

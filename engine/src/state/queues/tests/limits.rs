@@ -1,4 +1,4 @@
-//! Tests the limits of topics and publisher IDs.
+//! Tests the limits of topics, publisher IDs and delays.
 
 use quorate_protocol::limits::LEVEL_3_TOPICS_MAX;
 
@@ -57,4 +57,40 @@ fn qstats_finds_a_name_and_a_prefix_among_many_similar_ones() {
     shard.finish();
     assert!(shard.send(&format!("QSTATS MATCH {name}")).contains("messages: 2\n"));
     assert!(shard.send("QSTATS MATCH t* COUNT 1").contains("messages: 3\n"));
+}
+
+const DAY: u64 = 86_400_000;
+
+#[test]
+fn times_above_30_days_need_level_4_and_end_at_400_days() {
+    for line in [
+        "PUB t m DELAY",
+        "PUB t m TTL",
+        "NACK t 1 DELAY",
+        "QSET t BACKOFF 1",
+        "QSET t DEDUP",
+        "QSET t RATE 1",
+    ] {
+        let needs_level_4 = |ms: u64| {
+            let words = Vec::from_iter(line.split(' ').map(Bytes::from).chain([ms.to_string().into()]));
+            let Command::Op(op) = parse(&words).ok()? else { return None };
+            Some(op.level() == FeatureLevel(4))
+        };
+        let results = [30 * DAY, 30 * DAY + 1, 400 * DAY, 400 * DAY + 1].map(needs_level_4);
+        assert_eq!(results, [Some(false), Some(true), Some(true), None], "{line}");
+    }
+}
+
+#[test]
+fn a_job_comes_after_400_days() {
+    let mut q = queues();
+    q.send(1, &format!("QSET t BACKOFF {}", 400 * DAY));
+    let id = q.send(1, &format!("PUB t m DELAY {}", 400 * DAY));
+    for attempt in 1..=2 {
+        q.advance(400 * DAY - 1);
+        assert_eq!(fetched(&mut q, 1, "t"), "(nil)");
+        q.advance(1);
+        assert_eq!(fetched(&mut q, 1, "t"), format!("{id} {attempt} m"));
+        q.send(1, &format!("NACK t {id}"));
+    }
 }
