@@ -610,7 +610,7 @@ impl State {
             Op::QInfo(topic) => self.queues.info(cx, topic),
             Op::TopicStats(list) => self.queues.stats(cx, list),
             Op::ListLeases(list) => self.queues.leases(cx, list),
-            Op::ListTopics(list) => self.queues.list(list),
+            Op::ListTopics(list) => self.queues.list(self.level, list),
             Op::Peek(peek) => self.queues.peek(peek),
             Op::JobsPage(page) => self.queues.jobs_page(cx, self.keys.clock(), page),
             Op::GetJob(op) => self.queues.get_job(cx, self.keys.clock(), op),

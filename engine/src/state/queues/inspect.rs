@@ -4,6 +4,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::limits::{
     DEDUPE_WINDOW, KEY_LIMIT, MATCH_WORK, MAX_DELIVER, MESSAGE_LEASE, TOPIC_MESSAGES_MAX, VALUES_MAX,
 };
@@ -133,12 +134,16 @@ impl Queues {
 
     /// Answers QLIST: lists the topics whose names match a pattern.
     #[must_use]
-    pub fn list(&self, op: &ListTopics) -> Reply {
+    pub fn list(&self, level: FeatureLevel, op: &ListTopics) -> Reply {
         let prefix = op.pattern.as_ref().map(literal_prefix).unwrap_or_default();
+        let is_one_name = op.pattern.as_ref() == Some(&prefix) && level.has(LevelChange::QueueLimitsRaised);
         let mut work = MATCH_WORK;
         let mut topics = Vec::new();
         for (name, topic) in self.topics.starting_at(prefix.clone()) {
-            if topics.len() == op.count as usize || !name.starts_with(&prefix) {
+            if topics.len() == op.count as usize
+                || !name.starts_with(&prefix)
+                || (is_one_name && *name != prefix)
+            {
                 break;
             }
             let matches = op.pattern.as_ref().is_none_or(|pattern| matches_pattern(pattern, name, &mut work));

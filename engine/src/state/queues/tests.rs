@@ -66,7 +66,7 @@ impl StateMachine for Queues {
             Op::QInfo(topic) => push_reply(out, *requester, self.info(&ReadContext::at(ctx.time), &topic)),
             Op::TopicStats(op) => push_reply(out, *requester, self.stats(&ReadContext::at(ctx.time), &op)),
             Op::ListLeases(op) => push_reply(out, *requester, self.leases(&ReadContext::at(ctx.time), &op)),
-            Op::ListTopics(op) => push_reply(out, *requester, self.list(&op)),
+            Op::ListTopics(op) => push_reply(out, *requester, self.list(ctx.level, &op)),
             Op::Peek(op) => push_reply(out, *requester, self.peek(&op)),
             op => self.apply_to_topic(ctx, requester, op, out),
         }

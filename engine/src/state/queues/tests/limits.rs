@@ -48,7 +48,7 @@ fn qdel_frees_publisher_ids_in_steps_and_keeps_later_ones() {
 }
 
 #[test]
-fn qstats_finds_a_name_and_a_prefix_among_many_similar_ones() {
+fn listings_find_a_name_and_a_prefix_among_many_similar_ones() {
     let (mut shard, name) = (Shard::new(), "t".repeat(900));
     shard.repeat(1500, &format!("PUB {name}# m"));
     shard.repeat(2, &format!("PUB {name}999 m"));
@@ -56,6 +56,7 @@ fn qstats_finds_a_name_and_a_prefix_among_many_similar_ones() {
     shard.repeat(4, "PUB u m");
     shard.finish();
     assert!(shard.send(&format!("QSTATS MATCH {name}")).contains("messages: 2\n"));
+    assert!(shard.send(&format!("QLIST MATCH {name}")).ends_with("messages: 2"));
     assert!(shard.send("QSTATS MATCH t* COUNT 1").contains("messages: 3\n"));
 }
 
