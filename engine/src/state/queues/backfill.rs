@@ -97,7 +97,7 @@ impl Queues {
         let Some(row) = source.filter(|_| self.needs_copy(topic, key)) else { return };
         let is_unreceived = row.attempt == 0 && row.lease().is_none();
         let state = if is_unreceived { row.state.clone() } else { MessageState::Ready.beginning(ctx) };
-        self.deliveries.insert(key, Delivery::new(row.size, row.order.clone(), state));
+        self.deliveries.insert(key, Delivery::new(row.size, row.order(), state));
         self.census.mark(group);
     }
 
@@ -121,6 +121,9 @@ impl Queues {
 
     /// Estimates the rows that the commands in progress will still copy.
     pub(crate) fn remaining_backfill_rows(&self) -> usize {
+        if self.backfills.is_empty() && self.topic_commands.is_empty() {
+            return 0;
+        }
         let running = self.backfills.iter().map(|(topic, backfill)| {
             self.separate_messages(*topic).saturating_sub(self.deliveries.of(backfill.group).unleased_count())
         });

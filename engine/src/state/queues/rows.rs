@@ -261,12 +261,16 @@ pub(crate) struct Delivery {
     /// `Message::payload_bytes`. It limits how much a subscription receives
     /// before its client answers.
     pub size: u32,
-    pub order: Order,
+    /// The fields of the `Order`. As a struct, they would need padding in each row.
+    pub priority: u8,
+    pub key: Option<MessageKey>,
     pub state: MessageState,
     pub suspicion: Suspicion,
     /// True if the latest delivery, of a suspect, has lasted longer than `SUSPECT_HOLD`.
     pub lingers: bool,
 }
+
+const _: () = assert!(size_of::<Delivery>() <= 48, "a backlog may have millions of these rows");
 
 /// This bit of the encoded suspicion stands for `Delivery::lingers`.
 const LINGERS: u8 = 0x80;
@@ -279,7 +283,8 @@ impl Wire for Delivery {
             u8::from(self.is_retried) | (self.suspicion as u8) << 1 | if self.lingers { LINGERS } else { 0 },
         );
         self.size.put(out);
-        self.order.put(out);
+        self.priority.put(out);
+        self.key.put(out);
         self.state.put(out);
     }
 
@@ -287,13 +292,15 @@ impl Wire for Delivery {
         let ((attempt, failures), byte) = (<(u32, u32)>::take(input)?, u8::take(input)?);
         let suspicion =
             *Suspicion::ALL.get(usize::from((byte & !LINGERS) >> 1)).ok_or(Malformed("unknown suspicion"))?;
-        let (size, order, state) = (Wire::take(input)?, Wire::take(input)?, Wire::take(input)?);
+        let (size, Order { priority, key }, state) =
+            (Wire::take(input)?, Wire::take(input)?, Wire::take(input)?);
         Ok(Self {
             attempt,
             failures,
             is_retried: byte & 1 == 1,
             size,
-            order,
+            priority,
+            key,
             state,
             suspicion,
             lingers: byte & LINGERS != 0,
@@ -379,17 +386,22 @@ impl Subqueue {
 
 impl Delivery {
     /// The row of a message that the group has not received yet.
-    pub(crate) fn new(size: u32, order: Order, state: MessageState) -> Self {
+    pub(crate) fn new(size: u32, Order { priority, key }: Order, state: MessageState) -> Self {
         Self {
             attempt: 0,
             failures: 0,
             is_retried: false,
             size,
-            order,
+            priority,
+            key,
             state,
             suspicion: Suspicion::None,
             lingers: false,
         }
+    }
+
+    pub(crate) fn order(&self) -> Order {
+        Order { priority: self.priority, key: self.key.clone() }
     }
 
     pub(crate) fn lease(&self) -> Option<&MessageLease> {

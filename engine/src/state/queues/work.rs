@@ -94,6 +94,6 @@ impl Queues {
     }
 
     fn key_work(&self, key: DeliveryKey) -> usize {
-        key_work(self.deliveries.get(key).and_then(|row| row.order.key.as_deref()))
+        key_work(self.deliveries.get(key).and_then(|row| row.key.as_deref()))
     }
 }

@@ -100,12 +100,12 @@ impl GroupDeliveries {
             }
             MessageState::Delayed(_) | MessageState::Scheduled(_) => {
                 self.delayed += 1;
-                self.queue.add_delayed(id, &delivery.order);
+                self.queue.add_delayed(id, &delivery.order());
             }
             MessageState::Leased(ref lease) => {
                 self.leased.insert(id);
                 self.holders.insert(lease.conn);
-                self.queue.begin_lease(&delivery.order);
+                self.queue.begin_lease(&delivery.order());
                 // `Deliveries::lease` replaces the row of a ready message without `remove`.
                 return self.remove_unleased(id, delivery);
             }
@@ -116,9 +116,9 @@ impl GroupDeliveries {
 
     fn add_ready(&mut self, id: u64, delivery: &Delivery) {
         if delivery.suspicion.is_suspect() {
-            self.queue.add_suspect(id, &delivery.order);
+            self.queue.add_suspect(id, &delivery.order());
         } else {
-            self.queue.add_ready(id, &delivery.order);
+            self.queue.add_ready(id, &delivery.order());
         }
     }
 
@@ -126,15 +126,15 @@ impl GroupDeliveries {
         self.remove_unleased(id, delivery);
         self.remove_ready_time(delivery);
         match delivery.state {
-            MessageState::Ready | MessageState::ReadySince(_) => self.queue.remove(id, &delivery.order),
+            MessageState::Ready | MessageState::ReadySince(_) => self.queue.remove(id, &delivery.order()),
             MessageState::Delayed(_) | MessageState::Scheduled(_) => {
                 self.delayed -= 1;
-                self.queue.remove(id, &delivery.order)
+                self.queue.remove(id, &delivery.order())
             }
             MessageState::Leased(ref lease) => {
                 self.leased.remove(&id);
                 self.holders.remove(lease.conn);
-                self.queue.end_lease(&delivery.order)
+                self.queue.end_lease(&delivery.order())
             }
         }
     }
@@ -284,7 +284,7 @@ impl Deliveries {
 
     /// Stores the lease of a ready message, which may have no row yet.
     pub(crate) fn lease(&mut self, key: DeliveryKey, leased: Delivery, served_at: ServedAt) {
-        let order = leased.order.clone();
+        let order = leased.order();
         self.index(key, &leased);
         let ready = self.rows.insert(key, leased.into());
         let group = self.group(key.0);
@@ -299,18 +299,18 @@ impl Deliveries {
         let change = self.unindex(key, &old);
         self.index(key, &delivery);
         if bug.is(Bug::ReturnedKeyGoesFirst) {
-            self.store_last_served(key.0, &delivery.order, change);
+            self.store_last_served(key.0, &delivery.order(), change);
         } else if change == RowChange::Remove
-            && let Some(&served_at) = self.last_served.get(&(key.0, delivery.order.subqueue()))
+            && let Some(&served_at) = self.last_served.get(&(key.0, delivery.order().subqueue()))
         {
-            self.group(key.0).queue.set_last_served(&delivery.order.subqueue(), served_at);
+            self.group(key.0).queue.set_last_served(&delivery.order().subqueue(), served_at);
         }
     }
 
     pub(crate) fn remove(&mut self, key: DeliveryKey) -> Option<Delivery> {
         let delivery = self.rows.remove(&key)?;
         let change = self.unindex(key, &delivery);
-        self.store_last_served(key.0, &delivery.order, change);
+        self.store_last_served(key.0, &delivery.order(), change);
         Some(*delivery)
     }
 
