@@ -27,7 +27,7 @@ pub(crate) fn send_all(client: &mut Client, lines: impl Iterator<Item = String>)
 
 /// Makes the node write a snapshot, so that it can free the memory of older log entries. Returns
 /// the memory that the node uses afterwards, in bytes.
-fn settled_memory(cluster: &Cluster, client: &mut Client) -> u64 {
+pub(crate) fn settled_memory(cluster: &Cluster, client: &mut Client) -> u64 {
     assert_eq!(client.ask("SNAPSHOT"), "+OK");
     std::thread::park_timeout(SETTLE_TIME);
     cluster.memory_bytes(1, "RssAnon") as u64

@@ -1,7 +1,7 @@
 //! Measures real clusters on this machine, for docs/benchmarks.md, and tests them under faults
 //! (`soak`).
 //!
-//! Only `soak` and `memory-limit` check their results and can fail. The other commands just
+//! Only `soak`, `memory-limit` and `queue-limits` check their results and can fail. The others just
 //! measure, because the test suites check the same properties with generous limits.
 //! `QUORATE_SERVER` selects another server binary, to compare two builds.
 #![allow(clippy::print_stdout, reason = "this program's output is its purpose")]
@@ -14,6 +14,7 @@ mod leader_stop;
 mod leaders_and_terms;
 mod lock_memory;
 mod memory_limit;
+mod queue_limits;
 mod soak;
 
 use std::process::ExitCode;
@@ -61,6 +62,8 @@ enum Args {
     },
     /// Fill a node with a memory limit in many ways, and check that it survives
     MemoryLimit(memory_limit::Flags),
+    /// Try a million topics, publisher IDs and keyed jobs on nodes with a memory limit
+    QueueLimits,
     /// Inject random faults under load, and audit all acknowledged operations
     Soak(soak::Flags),
 }
@@ -74,6 +77,7 @@ fn main() -> ExitCode {
         Args::LockMemory { locks } => lock_memory::measure(locks),
         Args::ById { thousands } => commands_by_id::measure(thousands),
         Args::MemoryLimit(flags) => return memory_limit::run(&flags),
+        Args::QueueLimits => queue_limits::run(),
         Args::Soak(flags) => return soak::run(&flags),
     }
     ExitCode::SUCCESS
