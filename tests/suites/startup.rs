@@ -349,7 +349,8 @@ fn clients_above_the_limit_are_rejected_with_a_reason() {
     });
     assert_eq!(
         rejection,
-        "-BUSY 150 clients are connected, the maximum; close connections or use another node"
+        "-BUSY 150 clients are connected, the maximum; close connections or use another node, or raise this \
+         node's limit of open files (ulimit -n)"
     );
     assert_eq!(clients.last_mut().expect("some clients are connected").ask("PING"), "+PONG");
     clients.truncate(100);

@@ -113,3 +113,25 @@ fn a_low_limit_of_open_files_is_divided_or_refused() {
     assert!(!first.ask("SNAPSHOT").starts_with('-'));
     assert!(!cluster.log(1).contains("os error 24"), "{}", cluster.log(1));
 }
+
+#[test]
+fn the_limit_of_clients_is_a_setting_that_the_refusal_names() {
+    let mut cluster = Cluster::plan(1);
+    for wrong in ["0", "100001"] {
+        let refused = run(cluster.command(1).args(["--max-clients", wrong]), "");
+        assert!(refused.err.contains("is not between 1 and 100000"), "{refused:?}");
+    }
+    cluster.flags = vec!["--max-clients", "5"];
+    cluster.spawn(1);
+    cluster.wait_ready(1);
+    let accepted = || {
+        let mut client = cluster.client(1);
+        (client.try_ask_line("PING")? == "+PONG").then_some(client)
+    };
+    let _clients: Vec<Client> = (0..5).map(|_| poll("an accepted client", accepted)).collect();
+    assert_eq!(
+        cluster.client(1).ask("PING"),
+        "-BUSY 5 clients are connected, the maximum; close connections or use another node, or raise this \
+         node's --max-clients"
+    );
+}

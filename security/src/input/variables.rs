@@ -29,6 +29,7 @@ pub const VARIABLES: &[&str] = &[
     "LISTEN",
     "LOG_FORMAT",
     "LOG_LEVEL",
+    "MAX_CLIENTS",
     "MAX_FEATURE_LEVEL",
     "MAX_MEMORY",
     "MIN_ELECTION_TIMEOUT",

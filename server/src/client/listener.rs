@@ -87,7 +87,7 @@ pub async fn accept_all(
         if !is_accepted {
             if has_descriptor {
                 tokio::spawn(async move {
-                    refuse(stream, max, &tls_acceptor).await;
+                    refuse(stream, refusal_text(max, limits), &tls_acceptor).await;
                     drop(counted);
                 });
             }
@@ -108,11 +108,24 @@ pub async fn accept_all(
     }
 }
 
+/// Returns the error for a client above `max`, which names the limit that the operator can raise.
+fn refusal_text(max: usize, limits: ConnectionLimits) -> String {
+    let limit = if max < limits.clients {
+        "memory"
+    } else if limits.lacks_files {
+        "limit of open files (ulimit -n)"
+    } else {
+        "--max-clients"
+    };
+    format!(
+        "-BUSY {max} clients are connected, the maximum; close connections or use another node, or raise \
+         this node's {limit}\r\n"
+    )
+}
+
 /// Sends an error message, with TLS if the client begins a handshake, and waits until the client
 /// closes the connection.
-async fn refuse(stream: TcpStream, max: usize, tls_acceptor: &TlsAcceptor) {
-    let text =
-        format!("-BUSY {max} clients are connected, the maximum; close connections or use another node\r\n");
+async fn refuse(stream: TcpStream, text: String, tls_acceptor: &TlsAcceptor) {
     let mut first = [0];
     if tls_acceptor.has_secret() {
         // A client that sends nothing gets plain text.

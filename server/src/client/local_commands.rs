@@ -48,7 +48,7 @@ pub(super) fn run(command: ConnectionCommand, dialect: &mut Dialect, node: &Node
             Reply::OK
         }
         ConnectionCommand::ClientInfo => Reply::text(client.line()),
-        ConnectionCommand::ClientList => Reply::text(client.registry().lines()),
+        ConnectionCommand::ClientList => client.registry().list(),
         ConnectionCommand::ClientKill(_) => refuse("CLIENT KILL needs a text connection"),
         ConnectionCommand::ConfigGet(patterns) => config_commands::get(&patterns, shared),
         ConnectionCommand::ConfigSet(pairs) => config_commands::set(&pairs, shared),

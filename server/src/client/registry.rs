@@ -9,6 +9,8 @@ use parking_lot::Mutex;
 use quorate_protocol::acl::DEFAULT_USER;
 use quorate_protocol::command::ClientKill;
 use quorate_protocol::database::Database;
+use quorate_protocol::limits::VALUE_MAX;
+use quorate_protocol::reply::{Code, Reply};
 
 use crate::os::clock;
 
@@ -65,8 +67,16 @@ impl ClientRegistry {
     }
 
     /// Returns the reply to CLIENT LIST.
-    pub(super) fn lines(&self) -> String {
-        self.clients.lock().iter().map(|(&conn, row)| client_line(conn, row)).collect()
+    pub(super) fn list(&self) -> Reply {
+        let mut lines = String::new();
+        for (&conn, row) in self.clients.lock().iter() {
+            lines.push_str(&client_line(conn, row));
+            if lines.len() > VALUE_MAX {
+                let text = format!("the list would exceed {VALUE_MAX} bytes; INFO clients has their number");
+                return Reply::error(Code::TooBig, text);
+            }
+        }
+        Reply::text(lines)
     }
 }
 
@@ -190,6 +200,16 @@ mod tests {
     use quorate_protocol::limits::{CLIENT_NAME_MAX, CLIENT_ROW_MAX, USER_NAME_MAX};
 
     use super::*;
+
+    #[test]
+    fn a_client_list_that_is_longer_than_a_value_is_refused() {
+        let (registry, address) = (Arc::new(ClientRegistry::default()), "[::1]:65535".parse().unwrap());
+        let register = |conn| RegisteredClient::new(u64::MAX - conn, address, Arc::clone(&registry));
+        let mut clients: Vec<_> = (0..100_000).map(register).collect();
+        assert_eq!(registry.list().failure().map(|failure| failure.code), Some(Code::TooBig));
+        clients.truncate(50_000);
+        assert!(registry.list().failure().is_none());
+    }
 
     #[test]
     fn a_row_of_client_list_is_not_longer_than_its_limit() {

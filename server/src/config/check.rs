@@ -9,7 +9,7 @@ use quorate_engine::timing::{ELECTION_TIMEOUT, ELECTION_TIMEOUT_MAX};
 use quorate_protocol::database::DatabaseSet;
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::NodeId;
-use quorate_protocol::limits::{CLIENT_MEMORY_MIN, NODE_ID_MAX, SHARDS_MAX, STORE_MEMORY};
+use quorate_protocol::limits::{CLIENT_MEMORY_MIN, CONNECTIONS_MAX, NODE_ID_MAX, SHARDS_MAX, STORE_MEMORY};
 use quorate_protocol::placement::Zone;
 use quorate_security::input;
 
@@ -25,6 +25,8 @@ use crate::storage::founding_record::founding_meta;
 
 /// The highest value of `--client-threads`.
 const CLIENT_THREADS_MAX: usize = 256;
+/// The highest value of `--max-clients`.
+const CLIENT_LIMIT_MAX: usize = 100_000;
 
 /// Reads the settings file, if `given` names one, and checks all settings. `matches` are the flags
 /// and variables that `given` was made of.
@@ -61,6 +63,14 @@ fn evictable_databases(flags: &NodeFlags, warnings: &mut Vec<String>) -> Databas
     databases
 }
 
+fn check_count(flag: &str, count: usize, max: usize) -> Result<usize, String> {
+    if (1..=max).contains(&count) {
+        Ok(count)
+    } else {
+        Err(format!("--{flag} {count} is not between 1 and {max}"))
+    }
+}
+
 fn check(flags: &NodeFlags) -> Result<Config, SettingsError> {
     let mut warnings = input::unknown_variables();
     let security = security_flags(flags);
@@ -74,12 +84,8 @@ fn check(flags: &NodeFlags) -> Result<Config, SettingsError> {
     let stored = founding_meta(&data_dir).ok().flatten().map(|meta| meta.founders);
     let Addresses { listen, peer_listen, admin_listen, advertise, peer_advertise, origin } =
         AddressCheck { flags, node, stored, warnings: &mut warnings }.run()?;
-    let client_threads = flags.client_threads.unwrap_or(1);
-    if !(1..=CLIENT_THREADS_MAX).contains(&client_threads) {
-        return Err(
-            format!("--client-threads {client_threads} is not between 1 and {CLIENT_THREADS_MAX}").into()
-        );
-    }
+    let client_threads =
+        check_count("client-threads", flags.client_threads.unwrap_or(1), CLIENT_THREADS_MAX)?;
     let bytes = |size: Option<u64>| size.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
     bytes(flags.max_memory).map(|bytes| check_memory("max-memory", bytes, "a node")).transpose()?;
     let budgets = Budgets::detect(flags.max_memory);
@@ -104,6 +110,11 @@ fn check(flags: &NodeFlags) -> Result<Config, SettingsError> {
         budgets,
         cache_memory: if lease_reads { cache_memory } else { 0 },
         client_memory: check_memory("client-max-memory", client_memory, "one client")?,
+        max_clients: check_count(
+            "max-clients",
+            flags.max_clients.unwrap_or(CONNECTIONS_MAX),
+            CLIENT_LIMIT_MAX,
+        )?,
         client_threads,
         store_memory: flags.store_max_memory.unwrap_or(STORE_MEMORY),
         store_eviction: flags.store_eviction.unwrap_or_default(),

@@ -53,6 +53,8 @@ pub struct Config {
     pub cache_memory: usize,
     /// Memory for all client connections together, in bytes.
     pub client_memory: usize,
+    /// The number of client connections, if the limit of open files allows it.
+    pub max_clients: usize,
     /// The number of threads for client connections.
     pub client_threads: usize,
     /// Memory for the keys of all shards, in bytes.
@@ -157,6 +159,7 @@ impl Config {
             ("initial-quorum", quorum.to_owned()),
             ("cache-max-memory", self.cache_memory.to_string()),
             ("client-max-memory", self.client_memory.to_string()),
+            ("max-clients", self.max_clients.to_string()),
             ("client-threads", self.client_threads.to_string()),
             ("store-max-memory", self.store_memory.to_string()),
             ("store-eviction", eviction.to_owned()),

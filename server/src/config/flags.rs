@@ -88,6 +88,9 @@ pub struct NodeFlags {
     /// less than 8g [default: 1g].
     #[arg(long, env = "QUORATE_CLIENT_MAX_MEMORY", value_name = "SIZE", value_parser = input::size)]
     pub(super) client_max_memory: Option<u64>,
+    /// Number of client connections that this node accepts, up to 100000 [default: 10000].
+    #[arg(long, env = "QUORATE_MAX_CLIENTS", value_name = "N", value_parser = input::number::<usize>)]
+    pub(super) max_clients: Option<usize>,
     /// Number of threads for client connections; with 1, they share the event loop of the engine
     /// [default: 1].
     #[arg(long, env = "QUORATE_CLIENT_THREADS", value_name = "N", value_parser = input::number::<usize>)]

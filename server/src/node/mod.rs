@@ -55,7 +55,7 @@ pub fn run(config: &Config, stop: &StopRequest) -> Result<(), String> {
     config.budgets.choose_page_size();
     let systemd = Systemd::start();
     systemd.set_status(LOADING_STATUS);
-    let limits = open_files::connection_limits(config.client_threads)?;
+    let limits = open_files::connection_limits(config.max_clients, config.client_threads)?;
     let runtime = threads::event_loop().map_err(|error| format!("cannot create the event loop: {error}"))?;
     let security = start_security(config)?;
     let ports = runtime.block_on(Ports::bind(config))?;

@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io;
 use std::time::Duration;
 
-use quorate_protocol::limits::{ADMIN_CONNECTIONS_MAX, CONNECTIONS_MAX, NODES_MAX, PEER_CONNECTIONS_MAX};
+use quorate_protocol::limits::{ADMIN_CONNECTIONS_MAX, NODES_MAX, PEER_CONNECTIONS_MAX};
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit, setrlimit};
 
@@ -19,6 +19,8 @@ const OTHER_FILES: usize = 1024;
 const OWN_FILES: usize = 256;
 /// `OWN_FILES` is reduced to a quarter of a low limit, but not below this number.
 const OWN_FILES_MIN: usize = 32;
+/// With fewer descriptors than this, the other ports get less than their full limits.
+const FILES_MIN: usize = 8 * PEER_CONNECTIONS_MAX;
 /// The file descriptors of the event loop of a client thread.
 const CLIENT_THREAD_FILES: usize = 4;
 /// A client above the connection limit gets an error message. If more than this number of refused
@@ -38,6 +40,8 @@ const _: () = assert!(
 pub struct ConnectionLimits {
     /// Connections of clients.
     pub clients: usize,
+    /// True if `clients` is below `--max-clients`.
+    pub lacks_files: bool,
     /// Connections of clients above the limit. They get an error message and are closed.
     pub refused: usize,
     /// Connections of other nodes.
@@ -51,28 +55,29 @@ pub struct ConnectionLimits {
 ///
 /// # Errors
 /// If the limit leaves no descriptor for a client. The text says what to do.
-pub fn connection_limits(client_threads: usize) -> Result<ConnectionLimits, String> {
+pub fn connection_limits(max_clients: usize, client_threads: usize) -> Result<ConnectionLimits, String> {
     let thread_files = if client_threads > 1 { client_threads * CLIENT_THREAD_FILES } else { 0 };
-    let wanted = CONNECTIONS_MAX + OTHER_FILES + thread_files;
-    let limit = raise_limit(wanted);
+    let wanted = max_clients + OTHER_FILES + thread_files;
+    let limit = raise_limit(wanted.max(FILES_MIN + thread_files));
     let files = limit.saturating_sub(thread_files);
     let refused = REFUSED_MAX.min(files / 16);
     let peers = PEER_CONNECTIONS_MAX.min(files / 8);
     let admin = ADMIN_CONNECTIONS_MAX.min(files / 16);
     let left = files.saturating_sub(OWN_FILES_MIN + refused + peers + admin);
-    let clients = files.saturating_sub(OTHER_FILES).max(files / 2).min(left);
+    let clients = files.saturating_sub(OTHER_FILES).max(files / 2).min(left).min(max_clients);
     if clients == 0 {
         return Err(format!(
             "the limit of open files is {limit}, which is too low for a node; raise it to {wanted} (ulimit -n \
              or LimitNOFILE)"
         ));
     }
-    if clients < CONNECTIONS_MAX {
+    let lacks_files = clients < max_clients;
+    if lacks_files {
         tracing::warn!(
             "only {clients} clients can be served: the limit of open files is {limit} (ulimit -n)"
         );
     }
-    Ok(ConnectionLimits { clients, refused, peers, admin })
+    Ok(ConnectionLimits { clients, lacks_files, refused, peers, admin })
 }
 
 /// Tries to raise the limit of open files to `wanted`. Returns the limit, but at most `wanted`.
