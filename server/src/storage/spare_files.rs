@@ -35,14 +35,16 @@ pub(super) struct SpareSegments {
 
 impl SpareSegments {
     /// Removes the spare segments of the data directory if the journal grows too slowly to need
-    /// them, or if the disk `lacks_space`.
+    /// them, or if the disk `lacks_space`. With space, one stays: a new segment is first filled
+    /// with zeros, which would double the writes of an idle node.
     pub(super) fn remove_unused(&mut self, directory: &Path, now_us: u64, lacks_space: bool) {
         let spares: Vec<PathBuf> = spare_paths(directory).filter(|path| path.exists()).collect();
         if std::mem::replace(&mut self.count, spares.len()) != spares.len() {
             self.changed_at_us = now_us;
         }
         if (lacks_space || now_us > self.changed_at_us + SPARE_SEGMENT_LIFETIME_US)
-            && let Err(error) = spares.iter().try_for_each(|path| remove_if_exists(path))
+            && let Err(error) =
+                spares.iter().skip(usize::from(!lacks_space)).try_for_each(|path| remove_if_exists(path))
         {
             tracing::warn!("cannot remove a file that is no longer needed: {error}");
         }

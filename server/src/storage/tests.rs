@@ -553,3 +553,16 @@ fn a_node_can_stop_while_its_disk_is_full() {
     let events = listener.0.0.lock();
     assert_eq!((events.durable, events.failed.as_ref()), (0, None));
 }
+
+#[test]
+fn one_spare_segment_stays_until_the_disk_lacks_space() {
+    let scratch = scratch("last-spare");
+    fs::create_dir_all(scratch.0.join("journal")).unwrap();
+    spare_paths(&scratch.0).for_each(|path| fs::write(path, b"").unwrap());
+    let mut segments = super::spare_files::SpareSegments::default();
+    let left = [(0, false), (60, false), (3600, false), (3601, true)].map(|(seconds, lacks_space)| {
+        segments.remove_unused(&scratch.0, seconds * 1_000_000, lacks_space);
+        spare_paths(&scratch.0).filter(|path| path.exists()).count()
+    });
+    assert_eq!(left, [4, 1, 1, 0]);
+}
