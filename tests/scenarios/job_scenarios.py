@@ -68,10 +68,16 @@ def blocking_job(stage: Stage, client: str) -> str:
     driver = stage.connect(client)
     # With a free handler, the worker asks for a job while the lease ends.
     for handlers in (1, 4):
-        jobs = Jobs(stage, client, max_deliver=3, word=f"jobs{handlers}")
-        jobs.publish("block")
-        jobs.check(jobs.handle(driver, handlers, lease_ms=1000))
-        runs = jobs.runs(driver, "block-1")
+        # A new leader cannot know whether a subscriber has got its job, and sends it again. A young
+        # cluster still moves its leaders, so such a round says nothing about the client.
+        for number in range(5):
+            terms = stage.cluster.terms()
+            jobs = Jobs(stage, client, max_deliver=3, word=f"jobs{handlers}-{number}")
+            jobs.publish("block")
+            jobs.check(jobs.handle(driver, handlers, lease_ms=1000))
+            runs = jobs.runs(driver, "block-1")
+            if len(runs) == 1 or stage.cluster.terms() == terms:
+                break
         assert len(runs) == 1, f"the job of {jobs.topic} ran as {runs}"
     driver.stop("handle")
     return "2 jobs, 2 runs"

@@ -247,6 +247,10 @@ class Cluster:
         """Returns the leader of shard 0."""
         return self.nodes[int(poll("a leader", lambda: self.call("LEADER"))[0]) - 1]
 
+    def terms(self) -> list[int]:
+        """Returns the term of each shard, which rises with each change of its leader."""
+        return [fields(shard)["term"] for shard in fields(self.call("STATUS"))["shards"]]
+
     def bodies(self, topic: str) -> list[str]:
         """Returns the messages that wait in a topic."""
         return [fields(message)["body"] for message in self.call("PEEK", topic, "COUNT", 1000)]
