@@ -4,79 +4,106 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use quorate_protocol::feature_level::LevelChange;
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::limits::{HASH_FIELDS_MAX, VALUE_MAX};
 use quorate_protocol::op::HashChange;
 use quorate_protocol::reply::{Code, Reply};
+use triomphe::Arc;
 
 use super::format::{
-    COUNT_BYTES, Fields, LONG_LENGTH, count, get, get_many, is_same, put_string, to_u32, value_reply,
+    COUNT_BYTES, Fields, LONG_LENGTH, count, get_many, is_same, put_string, to_u32, value_reply,
 };
+use super::stored::Hash;
+use super::tree::Tree;
 use crate::numbers::{SumError, decimal, parse_integer};
 
+/// A tree is built anew if a command names more than `EDITS_MIN` fields, and more than one part in
+/// `REBUILD_PARTS` of all. That is faster than so many single changes.
+const EDITS_MIN: usize = 64;
+const REBUILD_PARTS: usize = 8;
+
 /// Returns the reply, and the new hash unless nothing changes. It has no bytes if no field is left.
-pub(crate) fn apply(hash: &[u8], change: &HashChange) -> (Reply, Option<Vec<u8>>) {
+pub(crate) fn apply(hash: &Hash, change: &HashChange, level: FeatureLevel) -> (Reply, Option<Hash>) {
     match changed(hash, change) {
         Err(reply) => (reply, None),
-        Ok((reply, new)) if change.removes() && count(&new) == count(hash) => (reply, None),
-        Ok((reply, new)) if count(&new) == 0 => (reply, Some(Vec::new())),
-        Ok((_, new)) if count(&new) > HASH_FIELDS_MAX || new.len() > VALUE_MAX => {
+        Ok((reply, new)) if change.removes() && new.count() == hash.count() => (reply, None),
+        Ok((reply, new)) if new.count() == 0 => (reply, Some(Hash::MISSING)),
+        Ok((_, new)) if new.count() > HASH_FIELDS_MAX || new.flat_bytes() > VALUE_MAX => {
             let text = format!(
                 "a hash can have at most {HASH_FIELDS_MAX} fields and {VALUE_MAX} bytes; spread them over several keys"
             );
             (Reply::error(Code::TooBig, text), None)
         }
-        Ok((reply, new)) => (reply, Some(new)),
+        Ok((reply, new)) => (reply, Some(new.stored_at(level))),
     }
 }
 
 /// `Err` has the reply of a command without an effect.
-fn changed(hash: &[u8], change: &HashChange) -> Result<(Reply, Vec<u8>), Reply> {
-    let with_count = |new: Vec<u8>| (Reply::int(count(&new).abs_diff(count(hash)) as u64), new);
+fn changed(hash: &Hash, change: &HashChange) -> Result<(Reply, Hash), Reply> {
+    let with_count = |new: Hash| (Reply::int(new.count().abs_diff(hash.count()) as u64), new);
     let error = |text| Reply::error(Code::Err, text);
     Ok(match change {
         HashChange::Set(pairs) => with_count(with_pairs(hash, pairs)),
         HashChange::SetWithOk(pairs) => (Reply::OK, with_pairs(hash, pairs)),
-        HashChange::SetIfAbsent((field, _)) if get(hash, field).is_some() => return Err(Reply::Int(0)),
-        HashChange::SetIfAbsent((field, value)) => with_count(with_one(hash, field, Some(value))),
+        HashChange::SetIfAbsent((field, _)) if hash.get(field).is_some() => return Err(Reply::Int(0)),
+        HashChange::SetIfAbsent((field, value)) => with_count(with_field(hash, field, value)),
         HashChange::Remove(fields) => with_count(without(hash, fields)),
         HashChange::Take(fields) => {
-            let mut found = get_many(hash, fields);
+            let mut found = match hash {
+                Hash::Flat(flat) => get_many(flat, fields),
+                Hash::Tree(tree) => fields.iter().map(|field| (&field[..], tree.get(field))).collect(),
+            };
             let values = fields.iter().map(|field| value_reply(found.remove(&field[..]).flatten()));
             (Reply::Array(values.collect()), without(hash, fields))
         }
         HashChange::Add((field, by)) => {
-            let old = get(hash, field).map_or(Some(0), parse_integer);
+            let old = hash.get(field).map_or(Some(0), parse_integer);
             let sum = old.ok_or_else(|| error("hash value is not an integer"))?.checked_add(*by);
             let sum = sum.ok_or_else(|| error("increment or decrement would overflow"))?;
-            (Reply::Int(sum), with_one(hash, field, Some(itoa::Buffer::new().format(sum).as_bytes())))
+            (Reply::Int(sum), with_field(hash, field, itoa::Buffer::new().format(sum).as_bytes()))
         }
         HashChange::AddFloat((field, by)) => {
             let plus_by = |old| decimal::sum(old, by, LevelChange::Hashes.level());
             let sum =
-                plus_by(get(hash, field).unwrap_or(b"0")).map_err(|fault| match (plus_by(b"0"), fault) {
+                plus_by(hash.get(field).unwrap_or(b"0")).map_err(|fault| match (plus_by(b"0"), fault) {
                     (Err(SumError::Invalid), _) => error("value is not a valid float"),
                     (Err(SumError::Infinite), _) => error("value is NaN or Infinity"),
                     (Ok(_), SumError::Invalid) => error("hash value is not a float"),
                     (Ok(_), SumError::Infinite) => error("increment would produce NaN or Infinity"),
                 })?;
-            let new = with_one(hash, field, Some(sum.as_bytes()));
+            let new = with_field(hash, field, sum.as_bytes());
             (Reply::text(sum), new)
         }
     })
 }
 
-fn with_pairs(hash: &[u8], pairs: &[(Bytes, Bytes)]) -> Vec<u8> {
-    match pairs {
-        [(field, value)] => with_one(hash, field, Some(value)),
-        _ => with_many(hash, pairs.iter().map(|(field, value)| (&field[..], Some(&value[..])))),
-    }
+fn with_field(hash: &Hash, field: &[u8], value: &[u8]) -> Hash {
+    edited(hash, core::iter::once((field, Some(value))))
 }
 
-fn without(hash: &[u8], fields: &[Bytes]) -> Vec<u8> {
-    match fields {
-        [field] => with_one(hash, field, None),
-        _ => with_many(hash, fields.iter().map(|field| (&field[..], None))),
+fn with_pairs(hash: &Hash, pairs: &[(Bytes, Bytes)]) -> Hash {
+    edited(hash, pairs.iter().map(|(field, value)| (&field[..], Some(&value[..]))))
+}
+
+fn without(hash: &Hash, fields: &[Bytes]) -> Hash {
+    edited(hash, fields.iter().map(|field| (&field[..], None)))
+}
+
+/// Sets the fields that have a value, and removes the others.
+fn edited<'a>(
+    hash: &Hash,
+    edits: impl ExactSizeIterator<Item = (&'a [u8], Option<&'a [u8]>)> + Clone,
+) -> Hash {
+    match (hash, edits.clone().next()) {
+        (Hash::Tree(old), _) if edits.len() <= EDITS_MIN.max(old.count() / REBUILD_PARTS) => {
+            let mut tree = Tree::clone(old);
+            edits.for_each(|(field, value)| tree.edit(field, value));
+            Hash::Tree(Arc::new(tree))
+        }
+        (Hash::Flat(flat), Some((field, value))) if edits.len() == 1 => {
+            Hash::Flat(with_one(flat, field, value).into())
+        }
+        _ => Hash::Flat(with_many(&hash.to_flat(), edits).into()),
     }
 }
 
@@ -134,12 +161,11 @@ fn with_one(hash: &[u8], field: &[u8], value: Option<&[u8]>) -> Vec<u8> {
 }
 
 /// Sets or removes fields. One that is named twice gets its first place and its last value.
-fn with_many<'a>(
-    hash: &'a [u8],
-    edits: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + Clone,
-) -> Vec<u8> {
+fn with_many<'a>(hash: &[u8], edits: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + Clone) -> Vec<u8> {
     let mut open = BTreeMap::new();
-    open.extend(edits.clone());
+    for (field, value) in edits.clone() {
+        open.insert(field, value);
+    }
     let kept = Fields::of(hash).map(|(field, old)| (field, open.remove(field).unwrap_or(Some(old))));
     let mut fields: Vec<_> = kept.collect();
     fields.extend(edits.filter_map(|(field, _)| open.remove_entry(field)));

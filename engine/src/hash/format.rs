@@ -1,4 +1,4 @@
-//! The stored form of a hash.
+//! The flat form of a hash.
 //!
 //! ```text
 //! number of fields u32 │ for each, in the order of insertion: length, name, length, value
@@ -19,6 +19,9 @@ pub(super) const LONG_LENGTH: u8 = u8::MAX;
 pub(super) const COUNT_BYTES: usize = 4;
 /// To pass a field takes as long as to examine this many bytes.
 const FIELD_WORK: usize = 32;
+/// The work of reaching a leaf of a tree, and of each byte of the leaf.
+const PATH_WORK: usize = 2048;
+const LEAF_BYTE_WORK: usize = 4;
 
 /// The number of fields.
 #[must_use]
@@ -45,6 +48,11 @@ pub(crate) fn search_work(fields: usize, len: usize, named: usize) -> usize {
     ((fields + named) * FIELD_WORK + len / 8) * steps
 }
 
+/// The work of finding or replacing `named` fields of a tree. See `Hash::searched_bytes`.
+pub(crate) fn tree_search_work(named: usize, searched_bytes: usize) -> usize {
+    named * PATH_WORK + searched_bytes * LEAF_BYTE_WORK
+}
+
 /// The names and values of a hash. It holds the bytes that are left.
 pub(crate) struct Fields<'a>(pub(super) &'a [u8]);
 
@@ -52,6 +60,13 @@ impl<'a> Fields<'a> {
     #[inline]
     pub(crate) fn of(hash: &'a [u8]) -> Self {
         Self(hash.get(COUNT_BYTES..).unwrap_or_default())
+    }
+
+    /// Returns the next field with its lengths.
+    #[inline]
+    pub(super) fn next_encoded(&mut self) -> Option<&'a [u8]> {
+        let all = self.0;
+        self.next().map(|_| &all[..all.len() - self.0.len()])
     }
 
     #[inline]

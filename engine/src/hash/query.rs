@@ -8,7 +8,8 @@ use quorate_protocol::op::{HashQuery, HashScan, RandomFields};
 use quorate_protocol::reply::{Code, Reply};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::format::{Fields, count, get, get_many, search_work, value_reply};
+use super::format::{Fields, count, get, get_many, search_work, tree_search_work, value_reply};
+use super::stored::Hash;
 use crate::pattern::matches_pattern;
 
 /// The most that an element adds to `Reply::weight` besides its bytes.
@@ -19,24 +20,56 @@ const ELEMENT_WORK: usize = 128;
 const MATCH_STEPS_MAX: usize = 4 * MATCH_WORK;
 const MATCH_STEP_WORK: usize = 16;
 
-/// Returns the reply to a read of a stored hash.
+/// Returns the reply to a read of a flat hash.
 #[must_use]
 pub fn answer(hash: &Bytes, query: &HashQuery) -> Reply {
     let (fields, shared) = (Fields::of(hash), |part| Reply::Bulk(hash.slice_ref(part)));
     match query {
-        HashQuery::Value(field) => value_reply(get(hash, field)),
+        HashQuery::Value(field) | HashQuery::Exists(field) | HashQuery::Length(field) => {
+            field_reply(query, get(hash, field))
+        }
         HashQuery::Values(names) => {
             let found = get_many(hash, names);
             list(names.iter().map(|name| found[&name[..]]))
         }
-        HashQuery::Exists(field) => Reply::Int(get(hash, field).is_some().into()),
-        HashQuery::Length(field) => Reply::int(get(hash, field).map_or(0, <[u8]>::len) as u64),
         HashQuery::Count => Reply::int(count(hash) as u64),
         HashQuery::All => Reply::Map(fields.map(|(name, value)| (shared(name), shared(value))).collect()),
         HashQuery::AllFields => list(fields.map(|(name, _)| Some(name))),
         HashQuery::AllValues => list(fields.map(|(_, value)| Some(value))),
         HashQuery::Scan(op) => scan(hash, op),
-        HashQuery::Random(op) => choose(hash, op),
+        HashQuery::Random(op) => choose(fields.collect(), op),
+    }
+}
+
+/// Like `answer`, for a hash in either form.
+pub(crate) fn answer_stored(hash: &Hash, query: &HashQuery) -> Reply {
+    match (hash, query) {
+        (Hash::Flat(flat), _) => answer(flat, query),
+        (Hash::Tree(tree), HashQuery::Count) => Reply::int(tree.count() as u64),
+        (Hash::Tree(tree), HashQuery::Random(op)) => choose(tree.unsorted_fields(), op),
+        (Hash::Tree(tree), _) => {
+            answer_by_name(query, |field| tree.get(field)).unwrap_or_else(|| answer(&tree.to_flat(), query))
+        }
+    }
+}
+
+/// Answers a read that names its fields, by one search for each. `None` for any other read.
+pub(super) fn answer_by_name<'a>(
+    query: &HashQuery,
+    get: impl Fn(&[u8]) -> Option<&'a [u8]>,
+) -> Option<Reply> {
+    match query {
+        HashQuery::Values(names) => Some(list(names.iter().map(|name| get(name)))),
+        _ => query.fields().first().map(|field| field_reply(query, get(field))),
+    }
+}
+
+/// The reply to HEXISTS, HSTRLEN or HGET.
+fn field_reply(query: &HashQuery, value: Option<&[u8]>) -> Reply {
+    match query {
+        HashQuery::Exists(_) => Reply::Int(value.is_some().into()),
+        HashQuery::Length(_) => Reply::int(value.map_or(0, <[u8]>::len) as u64),
+        _ => value_reply(value),
     }
 }
 
@@ -67,7 +100,7 @@ fn flat_list<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])>, with_values
 fn scan(hash: &[u8], op: &HashScan) -> Reply {
     let mut steps = MATCH_STEPS_MAX;
     let mut matches = |pattern: &Bytes, name: &[u8]| {
-        // A comparison runs to its end, and the name of a field can be far longer than a key's.
+        // A comparison runs to its end, and the name of a field can be very long.
         if name.len() > NAME_MAX && name.len() * pattern.len() > steps {
             steps = 0;
         }
@@ -82,8 +115,7 @@ fn scan(hash: &[u8], op: &HashScan) -> Reply {
     Reply::Array([Reply::text("0"), page].into())
 }
 
-fn choose(hash: &[u8], op: &RandomFields) -> Reply {
-    let mut fields: Vec<_> = Fields::of(hash).collect();
+fn choose(mut fields: Vec<(&[u8], &[u8])>, op: &RandomFields) -> Reply {
     let (len, wanted) = (fields.len(), chosen_count(op, fields.len()));
     let draw = |turn: usize, below: usize| {
         let number = xxh3_64_with_seed(&(turn as u64).to_le_bytes(), op.seed) % below as u64;
@@ -134,8 +166,13 @@ pub(crate) fn reply_bound_bytes(query: &HashQuery, fields: usize, len: usize) ->
     elements * ELEMENT_BYTES + (repeats * len).min(VALUES_MAX)
 }
 
-/// The work of a read of such a hash, without the bytes of the reply.
-pub(crate) fn query_work(query: &HashQuery, fields: usize, len: usize) -> usize {
+/// The work of a read of such a hash, without the bytes of the reply. See `Hash::searched_bytes`.
+pub(crate) fn query_work(
+    query: &HashQuery,
+    fields: usize,
+    len: usize,
+    searched_bytes: Option<usize>,
+) -> usize {
     let match_steps = match query {
         HashQuery::Count => return 0,
         HashQuery::Scan(HashScan { pattern: Some(pattern), .. }) => {
@@ -143,7 +180,9 @@ pub(crate) fn query_work(query: &HashQuery, fields: usize, len: usize) -> usize 
         }
         _ => 0,
     };
-    search_work(fields, len, query.fields().len())
+    let named = query.fields().len();
+    search_work(fields, len, named)
+        .min(searched_bytes.map_or(usize::MAX, |bytes| tree_search_work(named, bytes)))
         + elements_and_repeats(query, fields).0 * ELEMENT_WORK
         + match_steps * MATCH_STEP_WORK
 }

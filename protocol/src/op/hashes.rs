@@ -134,6 +134,18 @@ impl HashChange {
         }
     }
 
+    /// The names of these fields.
+    pub fn fields(&self) -> impl Iterator<Item = &Bytes> {
+        let (pairs, names): (&[(Bytes, Bytes)], &[Bytes]) = match self {
+            Self::Set(pairs) | Self::SetWithOk(pairs) => (pairs, &[]),
+            Self::Remove(fields) | Self::Take(fields) => (&[], fields),
+            Self::SetIfAbsent((field, _)) | Self::Add((field, _)) | Self::AddFloat((field, _)) => {
+                (&[], core::slice::from_ref(field))
+            }
+        };
+        pairs.iter().map(|(field, _)| field).chain(names)
+    }
+
     /// The length of the names and values in the command.
     pub(super) fn bytes(&self) -> usize {
         match self {

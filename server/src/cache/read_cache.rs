@@ -27,10 +27,12 @@
 
 use std::borrow::Borrow;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use lru::LruCache;
 use quorate_engine::effect::CacheEffect;
+use quorate_engine::hash::FieldIndex;
 use quorate_engine::{INLINE_VALUE_MAX, hash};
 use quorate_protocol::id::ShardId;
 use quorate_protocol::limits::{CACHE_MEMORY, MANY_MAX, SHARDS, VALUES_MAX};
@@ -56,8 +58,8 @@ const RECENT_MISSES: (usize, usize) = (16, 1 << 14);
 /// A full cache also takes one of this many other keys. So it adopts even keys whose misses are far
 /// apart, if its present keys are not read any more.
 const MISSES_PER_SAMPLE: u64 = 64;
-/// A hash with more fields is not searched while its stripe is locked.
-const LOCKED_FIELDS_MAX: usize = 512;
+/// A hash with more fields gets an index.
+const UNINDEXED_FIELDS_MAX: usize = 128;
 
 /// What a client has got of a key.
 #[derive(Debug, Clone, Copy)]
@@ -74,12 +76,52 @@ struct CacheLease {
     until: AtomicU64,
 }
 
+/// A hash with many fields. Its first reader builds the index, and not the engine.
+#[derive(Debug)]
+struct IndexedHash {
+    bytes: Bytes,
+    index: OnceLock<FieldIndex>,
+}
+
+/// A value that a reader can use after it has unlocked the stripe.
+#[derive(Debug, Clone)]
+enum SharedValue {
+    Plain(Bytes),
+    Indexed(Arc<IndexedHash>),
+}
+
+impl SharedValue {
+    fn new(bytes: Bytes, is_hash: bool) -> Self {
+        if is_hash && hash::count(&bytes) > UNINDEXED_FIELDS_MAX {
+            Self::Indexed(Arc::new(IndexedHash { bytes, index: OnceLock::new() }))
+        } else {
+            Self::Plain(bytes)
+        }
+    }
+
+    fn bytes(&self) -> &Bytes {
+        match self {
+            Self::Plain(bytes) => bytes,
+            Self::Indexed(hash) => &hash.bytes,
+        }
+    }
+
+    fn answer(&self, query: &HashQuery) -> Reply {
+        match self {
+            Self::Indexed(hash) if !query.fields().is_empty() => {
+                hash.index.get_or_init(|| FieldIndex::of(&hash.bytes)).answer(&hash.bytes, query)
+            }
+            _ => hash::answer(self.bytes(), query),
+        }
+    }
+}
+
 /// A key and its value. Two of them are equal if their keys are.
 #[derive(Debug)]
 struct KeyValue {
     /// The key, followed by the value unless that is large.
     bytes: Box<[u8]>,
-    large_value: Option<Box<Bytes>>,
+    large_value: Option<Box<SharedValue>>,
     key_len: u32,
     exists: bool,
     is_hash: bool,
@@ -91,7 +133,9 @@ impl KeyValue {
         let key_len = u32::try_from(key.len()).expect("names are short");
         let exists = value.is_some();
         let (bytes, large_value) = match value {
-            Some(value) if value.len() > INLINE_VALUE_MAX => (key.into(), Some(Box::new(value))),
+            Some(value) if value.len() > INLINE_VALUE_MAX => {
+                (key.into(), Some(Box::new(SharedValue::new(value, is_hash))))
+            }
             value => ([key, &value.unwrap_or_default()].concat().into(), None),
         };
         Self { bytes, large_value, key_len, exists, is_hash, shard }
@@ -103,12 +147,25 @@ impl KeyValue {
 
     fn value(&self) -> Option<&[u8]> {
         let inline = &self.bytes[self.key_len as usize..];
-        self.exists.then(|| self.large_value.as_deref().map_or(inline, |value| value))
+        self.exists.then(|| self.large_value.as_deref().map_or(inline, |value| value.bytes()))
     }
 
     /// Copies a short value, and shares a large one.
     fn to_value(&self) -> Option<Bytes> {
-        self.large_value.as_deref().cloned().or_else(|| self.value().map(Bytes::copy_from_slice))
+        self.large_value
+            .as_deref()
+            .map(|value| value.bytes().clone())
+            .or_else(|| self.value().map(Bytes::copy_from_slice))
+    }
+
+    /// Like `to_value`, for the commands on hashes. `None` for a string.
+    fn to_hash(&self) -> Option<SharedValue> {
+        let short = || SharedValue::Plain(self.to_value().unwrap_or_default());
+        self.is_hash_or_missing().then(|| self.large_value.as_deref().cloned().unwrap_or_else(short))
+    }
+
+    fn indexed(&self) -> Option<&IndexedHash> {
+        if let SharedValue::Indexed(hash) = self.large_value.as_deref()? { Some(hash) } else { None }
     }
 
     /// Returns true if the commands on hashes can read the key.
@@ -117,7 +174,8 @@ impl KeyValue {
     }
 
     fn cost(&self) -> usize {
-        KEY_OVERHEAD_BYTES + self.key().len() + self.value().map_or(0, <[u8]>::len)
+        let index_bytes = self.indexed().map_or(0, |hash| FieldIndex::bytes_for(&hash.bytes));
+        KEY_OVERHEAD_BYTES + index_bytes + self.key().len() + self.value().map_or(0, <[u8]>::len)
     }
 }
 
@@ -273,10 +331,7 @@ impl ReadCache {
         match op {
             Op::Get(key) if may_read(key) => Some(self.get(key, clock())?.map_or(Reply::Nil, Reply::Bulk)),
             Op::HashRead(read) if may_read(&read.key) => {
-                let stored = self.read(&read.key, clock(), |cached| {
-                    cached.is_hash_or_missing().then(|| cached.to_value())
-                })?;
-                Some(hash::answer(&stored.unwrap_or_default(), &read.query))
+                Some(self.read(&read.key, clock(), KeyValue::to_hash)?.answer(&read.query))
             }
             Op::MGet(keys) if may_read_all(keys) => {
                 let (mut values, mut bytes) = (Vec::new(), 0);
@@ -331,7 +386,7 @@ impl ReadCache {
         self.read(key, now, |cached| (!cached.is_hash).then(|| visit(cached.value()))).is_some()
     }
 
-    /// Like `with_value`, for a field of a small hash. Returns the result of `visit`.
+    /// Like `with_value`, for a field of a small or indexed hash. Returns the result of `visit`.
     pub fn with_field<R>(
         &self,
         key: &[u8],
@@ -341,8 +396,10 @@ impl ReadCache {
     ) -> Option<R> {
         self.read(key, now, |cached| {
             let stored = cached.value().unwrap_or_default();
-            (cached.is_hash_or_missing() && hash::count(stored) <= LOCKED_FIELDS_MAX)
-                .then(|| visit(hash::get(stored, field)))?
+            match cached.indexed() {
+                Some(hash) => visit(hash.index.get()?.get(stored, field)),
+                None => cached.is_hash_or_missing().then(|| visit(hash::get(stored, field)))?,
+            }
         })
     }
 
@@ -390,10 +447,7 @@ impl ReadCache {
         let (cached, validity) = stripe.keys.get_key_value(key)?;
         let agrees = match seen {
             Seen::Value(value) => !cached.is_hash && cached.value() == value.map(|value| &value[..]),
-            Seen::Hash(query, reply) => {
-                cached.is_hash_or_missing()
-                    && hash::answer(&cached.to_value().unwrap_or_default(), query) == *reply
-            }
+            Seen::Hash(query, reply) => cached.to_hash().is_some_and(|hash| hash.answer(query) == *reply),
         };
         (agrees && self.is_valid(cached.shard, validity, now)).then_some(validity.until)
     }

@@ -20,6 +20,7 @@ use quorate_protocol::reply::Reply;
 use super::context::Context;
 use super::request::{ConnKey, Read};
 use crate::cache::directory::{Directory, WriteId};
+use crate::hash::Hash;
 use crate::shard::applied_state::AppliedState;
 use crate::shard::config::{MemoryLimit, ReplicaConfig};
 use crate::shard_time::over_at;
@@ -148,8 +149,8 @@ impl Invalidations {
         let Work::Op(Op::HashRead(op)) = &read.work else {
             return (reply, self.grant_for_read(cx, time, read));
         };
-        let stored = cx.applied.state.keys.stored_hash(&op.key, cx.applied.time_ms).unwrap_or_default();
-        let unasked_bytes = stored.len().saturating_sub(reply.weight() + SMALL_HASH_BYTES) as u64;
+        let stored = cx.applied.state.keys.stored_hash(&op.key, cx.applied.time_ms).unwrap_or(Hash::MISSING);
+        let unasked_bytes = stored.flat_bytes().saturating_sub(reply.weight() + SMALL_HASH_BYTES) as u64;
         let paid_until_us = self.hashes_paid_until_us.max(time.now) + unasked_bytes / UNASKED_BYTES_PER_US;
         let has_room = paid_until_us <= time.now + UNASKED_BURST_US
             && !cx.full_links.contains(&read.requester.conn.node);
@@ -157,7 +158,7 @@ impl Invalidations {
             && let Some(grant) = self.grant_for_read(cx, time, read)
         {
             self.hashes_paid_until_us = paid_until_us;
-            return (Reply::Bulk(stored), Some(grant));
+            return (Reply::Bulk(stored.to_flat()), Some(grant));
         }
         (reply, None)
     }

@@ -26,6 +26,7 @@ use super::Keys;
 use super::hashes::string_key;
 use super::read::{MGET_ELEMENT_BYTES, selected};
 use super::write::bit_place;
+use crate::hash::Hash;
 use crate::numbers::{decimal, parse_integer};
 use crate::state::work_budget::NEW_BYTE_WORK;
 
@@ -57,7 +58,7 @@ struct Key<'a> {
     /// The highest possible number of fields; 0 if the value is certainly no hash.
     fields: usize,
     /// The value, if it is a known hash.
-    hash: Option<Bytes>,
+    hash: Option<Hash>,
 }
 
 impl<'a> Key<'a> {
@@ -264,7 +265,7 @@ impl<'a> Forecast<'a> {
         row.map_or(Key::MISSING, |row| Key {
             version: Some(row.version()),
             lacks_checksum: row.checksum().is_none(),
-            ..if row.is_hash() { Key::with_hash(row.to_value()) } else { Key::with_value(row.value()) }
+            ..row.to_hash().map_or_else(|| Key::with_value(row.value()), Key::with_hash)
         })
     }
 

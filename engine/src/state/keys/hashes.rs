@@ -6,7 +6,7 @@ use quorate_protocol::reply::Reply;
 
 use super::{Keys, Row, Value};
 use crate::deliberate_bugs::Bug;
-use crate::hash::{self, wrong_type};
+use crate::hash::{self, Hash, wrong_type};
 use crate::state::outcome::Ctx;
 
 /// The key that must not be a hash for this command.
@@ -47,19 +47,18 @@ impl Keys {
 
     /// Returns a hash as it is stored, which has no bytes if the key is missing. `None` for a
     /// string.
-    #[must_use]
-    pub fn stored_hash(&self, key: &[u8], time: u64) -> Option<Bytes> {
-        self.live_row(key, time).map_or(Some(Bytes::new()), |row| row.is_hash().then(|| row.to_value()))
+    pub(crate) fn stored_hash(&self, key: &[u8], time: u64) -> Option<Hash> {
+        self.live_row(key, time).map_or(Some(Hash::MISSING), Row::to_hash)
     }
 
     pub(super) fn read_hash(&self, key: &[u8], query: &HashQuery, time: u64) -> Reply {
-        self.stored_hash(key, time).map_or_else(wrong_type, |stored| hash::answer(&stored, query))
+        self.stored_hash(key, time).map_or_else(wrong_type, |stored| hash::answer_stored(&stored, query))
     }
 
     /// The work of `read_hash`.
     pub(crate) fn hash_read_work(&self, key: &[u8], query: &HashQuery) -> usize {
-        let stored = self.row(key).filter(|row| row.is_hash()).map(Row::value).unwrap_or_default();
-        hash::query_work(query, hash::count(stored), stored.len())
+        let stored = self.row(key).and_then(Row::to_hash).unwrap_or(Hash::MISSING);
+        hash::query_work(query, stored.count(), stored.flat_bytes(), stored.searched_bytes(query.fields()))
     }
 
     pub(super) fn write_hash(&mut self, ctx: &Ctx, HashWrite { key, change }: &HashWrite) -> Reply {
@@ -67,15 +66,15 @@ impl Keys {
         if old.is_some_and(|row| !row.is_hash()) {
             return wrong_type();
         }
-        let stored = old.filter(|_| !self.bug.is(Bug::OtherFieldsLost)).map(Row::value);
-        let (reply, new) = hash::apply(stored.unwrap_or_default(), change);
+        let stored = old.filter(|_| !self.bug.is(Bug::OtherFieldsLost)).and_then(Row::to_hash);
+        let (reply, new) = hash::apply(&stored.unwrap_or(Hash::MISSING), change, ctx.level);
         let Some(new) = new else { return reply };
-        if new.is_empty() {
+        if new.count() == 0 {
             self.remove(key);
-        } else if let Err(full) = self.check_capacity(self.growth(old, key, new.len())) {
+        } else if let Err(full) = self.check_capacity(self.growth(old, key, new.flat_bytes())) {
             return full;
         } else {
-            self.put_stored(ctx, key, (new.into(), true), old.and_then(Row::deadline));
+            self.put(ctx, key, new, old.and_then(Row::deadline));
         }
         reply
     }

@@ -113,14 +113,14 @@ impl Keyspace {
     }
 
     pub(super) fn take_deferred_drops(&mut self, deferred: &mut DeferredDrop) {
-        self.rows.take_deferred_drops(deferred, |row, _| row.value().len());
+        self.rows.take_deferred_drops(deferred, |row, _| row.value_len());
         for deadlines in self.dropped.drain(..) {
-            deferred.push(deadlines.into_iter().map(|row| row.value().len()));
+            deferred.push(deadlines.into_iter().map(|row| row.value_len()));
         }
     }
 
     pub(super) fn discard(&mut self, deferred: &mut DeferredDrop) {
-        self.rows.discard(deferred, |row, _| row.value().len());
+        self.rows.discard(deferred, |row, _| row.value_len());
         self.flush();
         self.take_deferred_drops(deferred);
     }

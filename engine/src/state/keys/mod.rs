@@ -426,13 +426,14 @@ impl Part for Keys {
             for (row, _) in space.rows.iter() {
                 let (key, deadline) =
                     (self.key_of(database, row.name()), row.deadline().map(|at| self.shard_time(at)));
-                for (field, value) in Fields::of(if row.is_hash() { row.value() } else { &[] }) {
+                let value = row.to_value();
+                for (field, value) in Fields::of(if row.is_hash() { &value } else { &[] }) {
                     items.push(
                         Item::Field { key: key.clone(), field: field.into(), value: value.into() }
                             .until(deadline),
                     );
                 }
-                items.push(Item::Key { key, version: row.version(), value: row.to_value() }.until(deadline));
+                items.push(Item::Key { key, version: row.version(), value }.until(deadline));
             }
         }
     }

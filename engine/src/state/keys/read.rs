@@ -16,7 +16,7 @@ use quorate_protocol::{key_write, other_read, other_write};
 use super::write::bit_place;
 use super::{Keys, Row};
 use crate::compact_bytes::INLINE_VALUE_MAX;
-use crate::hash::{self, Fields, wrong_type};
+use crate::hash::{self, Fields, Hash, wrong_type};
 use crate::numbers::parse_integer;
 
 /// Redis stores longer texts in an allocation of their own (OBJECT ENCODING).
@@ -24,6 +24,8 @@ const EMBEDDED_MAX: usize = 44;
 /// Redis stores a hash with more fields or longer values in a table.
 const LISTPACK_FIELDS_MAX: usize = 512;
 const LISTPACK_VALUE_MAX: usize = 64;
+/// No hash within both limits is longer.
+const LISTPACK_BYTES_MAX: usize = LISTPACK_FIELDS_MAX * 2 * (LISTPACK_VALUE_MAX + 2);
 
 /// What each key of an MGET counts toward the limit for the replies of a transaction.
 pub(super) const MGET_ELEMENT_BYTES: usize = 32;
@@ -130,8 +132,8 @@ impl Keys {
             return self.read(op, time).weight();
         }
         if let Op::HashGetV(key) = op {
-            let stored = self.stored_hash(key, time).unwrap_or_default();
-            return hash::reply_bound_bytes(&HashQuery::All, hash::count(&stored), stored.len());
+            let stored = self.stored_hash(key, time).unwrap_or(Hash::MISSING);
+            return hash::reply_bound_bytes(&HashQuery::All, stored.count(), stored.flat_bytes());
         }
         if let Op::GetRange(op) = op {
             return selected(op.start, op.end, self.length(&op.key, time)).len();
@@ -146,7 +148,7 @@ impl Keys {
     }
 
     pub(super) fn length(&self, key: &Bytes, time: u64) -> usize {
-        self.live_row(key, time).map_or(0, |row| row.value().len())
+        self.live_row(key, time).map_or(0, Row::value_len)
     }
 
     fn value(&self, key: &Bytes, time: u64) -> Reply {
@@ -221,9 +223,13 @@ pub(super) fn selected(start: i64, end: i64, len: usize) -> Range<usize> {
 /// Answers OBJECT ENCODING by the default settings of Redis.
 fn encoding(row: &Row) -> &'static str {
     let is_short = |(name, value): (&[u8], &[u8])| name.len().max(value.len()) <= LISTPACK_VALUE_MAX;
-    let is_small = |stored| hash::count(stored) <= LISTPACK_FIELDS_MAX && Fields::of(stored).all(is_short);
+    let is_small = |hash: Hash| {
+        hash.count() <= LISTPACK_FIELDS_MAX
+            && hash.flat_bytes() <= LISTPACK_BYTES_MAX
+            && Fields::of(&hash.to_flat()).all(is_short)
+    };
     match row.value() {
-        stored if row.is_hash() && is_small(stored) => "listpack",
+        _ if row.to_hash().is_some_and(is_small) => "listpack",
         _ if row.is_hash() => "hashtable",
         value if parse_integer(value).is_some() => "int",
         value if value.len() <= EMBEDDED_MAX => "embstr",

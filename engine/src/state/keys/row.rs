@@ -12,20 +12,23 @@ use core::cmp::Ordering;
 use quorate_protocol::limits::STORE_ROW;
 use quorate_protocol::op::Moment;
 use quorate_protocol::wire::{Malformed, Wire};
-use triomphe::ThinArc;
+use triomphe::{Arc, ThinArc};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::value::Value;
 use crate::compact_bytes::{INLINE_VALUE_MAX, compact_value};
+use crate::hash::{Hash, Tree};
 use crate::state::ordered_table::Table;
 use crate::state::table_id::TableId;
 
 /// A name and a value up to this total length are joined on the stack.
 const JOINED_ON_STACK_MAX: usize = 384;
-/// This bit is set in the encoded length of a value that is hashed in blocks.
+/// This bit is set in the encoded length of a value that has a checksum.
 const HAS_CHECKSUM: u32 = 1 << 31;
 /// This bit is set in the encoded length of a hash.
 const IS_HASH: u32 = 1 << 30;
+/// This bit is set, with both others, in the encoded length of a hash that is held as a tree.
+const IS_TREE: u32 = 1 << 29;
 
 #[derive(Debug, Clone, Copy)]
 enum DeadlineKind {
@@ -60,6 +63,10 @@ impl ByDeadline {
         self.header().large_value.as_deref().map_or(&self.0.slice[self.name().len()..], |value| &value.bytes)
     }
 
+    pub(super) fn value_len(&self) -> usize {
+        self.header().large_value.as_deref().map_or(self.0.slice.len() - self.name().len(), Value::len)
+    }
+
     pub(super) fn deadline_ms(&self) -> u64 {
         self.header().deadline_ms
     }
@@ -77,14 +84,14 @@ pub(super) struct Row {
     data: Option<ByDeadline>,
 }
 
-fn length(bytes: &[u8]) -> u32 {
-    u32::try_from(bytes.len()).expect("names and values have a length of 32 bits on the wire")
+fn length(len: usize) -> u32 {
+    u32::try_from(len).expect("names and values have a length of 32 bits on the wire")
 }
 
 impl Row {
     /// Copies a short value, and shares a large one. See `compact_value`.
     pub(super) fn new(name: &[u8], value: Value, version: u64, deadline: Option<Moment>) -> Self {
-        if value.bytes.len() <= INLINE_VALUE_MAX {
+        if value.bytes.len() <= INLINE_VALUE_MAX && value.tree().is_none() {
             Self::inline(name, &value.bytes, value.is_hash, version, deadline)
         } else {
             Self::from_parts(name, name, value.is_hash, Some(Box::new(value)), version, deadline)
@@ -122,8 +129,14 @@ impl Row {
             Some(Moment::Unix(ms)) => (DeadlineKind::Unix, ms),
             Some(Moment::Shard(ms)) => (DeadlineKind::Shard, ms),
         };
-        let header =
-            Header { version, deadline_ms, deadline_kind, is_hash, name_len: length(name), large_value };
+        let header = Header {
+            version,
+            deadline_ms,
+            deadline_kind,
+            is_hash,
+            name_len: length(name.len()),
+            large_value,
+        };
         Self { hash: xxh3_64(name), data: Some(ByDeadline(ThinArc::from_header_and_slice(header, bytes))) }
     }
 
@@ -155,13 +168,31 @@ impl Row {
         self.by_deadline().name()
     }
 
+    /// The value of a string. For a hash, use `to_hash`.
     pub(super) fn value(&self) -> &[u8] {
         self.by_deadline().value()
     }
 
-    /// Returns a copy of a short value, and shares a large one.
+    /// The length of `to_value`.
+    pub(super) fn value_len(&self) -> usize {
+        self.by_deadline().value_len()
+    }
+
+    fn tree(&self) -> Option<&Arc<Tree>> {
+        self.by_deadline().header().large_value.as_ref()?.tree()
+    }
+
+    /// `None` for a string.
+    pub(super) fn to_hash(&self) -> Option<Hash> {
+        self.is_hash().then(|| self.tree().cloned().map_or_else(|| Hash::Flat(self.to_value()), Hash::Tree))
+    }
+
+    /// Returns a copy of a short value, and shares a large one. A hash has its flat form.
     pub(super) fn to_value(&self) -> Bytes {
-        self.to_stored().bytes
+        match self.by_deadline().header().large_value.as_deref() {
+            None => Bytes::copy_from_slice(self.value()),
+            Some(large) => large.tree().map_or_else(|| large.bytes.clone(), |tree| tree.to_flat()),
+        }
     }
 
     /// Like `to_value`, for another row.
@@ -179,19 +210,20 @@ impl Row {
 
     /// The memory that the key uses.
     pub(super) fn cost(&self) -> u64 {
-        (self.name().len() + self.value().len()) as u64 + STORE_ROW
+        (self.name().len() + self.value_len()) as u64 + STORE_ROW
     }
 
     /// See `Value::checksum`.
     pub(super) fn checksum(&self) -> Option<u64> {
-        self.by_deadline().header().large_value.as_ref()?.checksum
+        self.by_deadline().header().large_value.as_ref()?.checksum()
     }
 
     fn put_with(&self, value: &[u8], out: &mut Vec<u8>) {
-        length(self.name()).put(out);
+        length(self.name().len()).put(out);
         out.extend_from_slice(self.name());
-        let flags = self.checksum().map_or(0, |_| HAS_CHECKSUM) | if self.is_hash() { IS_HASH } else { 0 };
-        (length(self.value()) | flags).put(out);
+        let flags = self.checksum().map_or(0, |_| HAS_CHECKSUM | self.tree().map_or(0, |_| IS_TREE))
+            | if self.is_hash() { IS_HASH } else { 0 };
+        (length(self.value_len()) | flags).put(out);
         out.extend_from_slice(value);
         self.version().put(out);
         self.deadline().put(out);
@@ -220,24 +252,32 @@ impl Row {
 /// Snapshots contain no hashes, because they can be computed from the name and the value.
 impl Wire for Row {
     fn put(&self, out: &mut Vec<u8>) {
-        self.put_with(self.value(), out);
+        match self.tree() {
+            Some(tree) => self.put_with(&tree.to_flat(), out),
+            None => self.put_with(self.value(), out),
+        }
     }
 
     fn put_for_digest(&self, out: &mut Vec<u8>) {
         match self.checksum() {
             Some(hash) => self.put_with(&hash.to_le_bytes(), out),
-            None => self.put(out),
+            None => self.put_with(self.value(), out),
         }
     }
 
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {
         let (name, marked_len) = (Bytes::take(input)?, u32::take(input)?);
-        let len = (marked_len & !(HAS_CHECKSUM | IS_HASH)) as usize;
+        let len = (marked_len & !(HAS_CHECKSUM | IS_HASH | IS_TREE)) as usize;
         if len > input.len() {
             return Err(Malformed("byte string cut short"));
         }
-        let value = Value { is_hash: marked_len & IS_HASH != 0, ..compact_value(input.split_to(len)).into() };
-        let value = if marked_len & HAS_CHECKSUM == 0 { value } else { value.with_checksum() };
+        let bytes = input.split_to(len);
+        let value = if marked_len & IS_TREE == 0 {
+            let value = Value { is_hash: marked_len & IS_HASH != 0, ..compact_value(bytes).into() };
+            if marked_len & HAS_CHECKSUM == 0 { value } else { value.with_checksum() }
+        } else {
+            Hash::Tree(Arc::new(Tree::from_flat(&bytes))).into()
+        };
         Ok(Self::new(&name, value, u64::take(input)?, Wire::take(input)?))
     }
 }

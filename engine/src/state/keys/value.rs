@@ -9,38 +9,76 @@
 use bytes::{Bytes, BytesMut};
 use core::ops::Range;
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
+use triomphe::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::deliberate_bugs::{ActiveBug, Bug};
+use crate::hash::{Hash, Tree};
 
 const BLOCK_BYTES: usize = 4096;
 /// A value that grows a little gets room for one part in this many more, so it is seldom copied.
 const SPARE_PARTS: usize = 8;
 
 #[derive(Debug, Clone, Default)]
+pub(super) enum Form {
+    /// A digest contains the bytes themselves.
+    #[default]
+    Plain,
+    /// A digest contains this checksum of the bytes.
+    Blocks(u64),
+    /// The value is this hash, and has no bytes of its own.
+    Tree(Arc<Tree>),
+}
+
+#[derive(Debug, Clone, Default)]
 pub(super) struct Value {
     pub bytes: Bytes,
-    /// `None` if a digest contains the bytes themselves.
-    pub checksum: Option<u64>,
-    /// True if the bytes are the fields of a hash.
+    pub form: Form,
+    /// True if the value is a hash.
     pub is_hash: bool,
 }
 
 impl From<Bytes> for Value {
     fn from(bytes: Bytes) -> Self {
-        Self { bytes, checksum: None, is_hash: false }
+        Self { bytes, form: Form::Plain, is_hash: false }
+    }
+}
+
+impl From<Hash> for Value {
+    fn from(hash: Hash) -> Self {
+        match hash {
+            Hash::Flat(bytes) => Self { bytes, form: Form::Plain, is_hash: true },
+            Hash::Tree(tree) => Self { bytes: Bytes::new(), form: Form::Tree(tree), is_hash: true },
+        }
     }
 }
 
 impl Value {
+    pub(super) fn tree(&self) -> Option<&Arc<Tree>> {
+        if let Form::Tree(tree) = &self.form { Some(tree) } else { None }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.tree().map_or(self.bytes.len(), |tree| tree.flat_bytes())
+    }
+
+    /// `None` if a digest contains the bytes themselves.
+    pub(super) fn checksum(&self) -> Option<u64> {
+        match &self.form {
+            Form::Plain => None,
+            Form::Blocks(checksum) => Some(*checksum),
+            Form::Tree(tree) => Some(tree.checksum()),
+        }
+    }
+
     pub(super) fn with_checksum(self) -> Self {
-        Self { checksum: Some(hash_blocks(&self.bytes, 0..self.bytes.len())), ..self }
+        Self { form: Form::Blocks(hash_blocks(&self.bytes, 0..self.bytes.len())), ..self }
     }
 
     /// Returns the value in the form in which an entry of this level stores it.
     pub(super) fn stored_at(self, level: FeatureLevel) -> Self {
         let is_long = self.bytes.len() > BLOCK_BYTES && level.has(LevelChange::BlockHashes);
-        if is_long && self.checksum.is_none() { self.with_checksum() } else { self }
+        if is_long && self.checksum().is_none() { self.with_checksum() } else { self }
     }
 
     /// Writes `part` from `offset` on, and fills a gap with zeros. Copies the value only if it is
@@ -49,7 +87,8 @@ impl Value {
         let (old_len, end) = (self.bytes.len(), offset + part.len());
         let len = end.max(old_len);
         let changed = if bug.is(Bug::GapNotHashed) { offset..end } else { offset.min(old_len)..end };
-        let unchanged = self.checksum.map(|sum| sum.wrapping_sub(hash_blocks(&self.bytes, changed.clone())));
+        let unchanged =
+            self.checksum().map(|sum| sum.wrapping_sub(hash_blocks(&self.bytes, changed.clone())));
         let copy = |old: &[u8]| {
             let grows = len > old_len && old_len > BLOCK_BYTES;
             let mut copy =
@@ -66,7 +105,8 @@ impl Value {
         bytes[offset..end].copy_from_slice(part);
         Self {
             is_hash: false,
-            checksum: unchanged.map(|sum| sum.wrapping_add(hash_blocks(&bytes, changed))),
+            form: unchanged
+                .map_or(Form::Plain, |sum| Form::Blocks(sum.wrapping_add(hash_blocks(&bytes, changed)))),
             bytes: bytes.freeze(),
         }
     }

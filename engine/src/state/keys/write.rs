@@ -214,7 +214,7 @@ impl Keys {
             return Reply::Int(0);
         };
         let (value, deadline) = (row.to_stored(), row.deadline());
-        if let Err(full) = self.check_capacity(self.growth(target, &op.to, value.bytes.len())) {
+        if let Err(full) = self.check_capacity(self.growth(target, &op.to, value.len())) {
             return full;
         }
         self.put(ctx, &op.to, value, deadline);
