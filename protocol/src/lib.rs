@@ -24,6 +24,7 @@ pub mod health;
 pub mod id;
 pub mod limits;
 pub mod live_messages;
+pub mod long_keys;
 pub mod members;
 pub mod op;
 pub mod peer;

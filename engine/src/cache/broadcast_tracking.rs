@@ -21,6 +21,7 @@ use bytes::Bytes;
 use quorate_protocol::cache::{CacheMessage, Changed, LeaseName, Noted};
 use quorate_protocol::id::{Boot, ConnId, NodeId};
 use quorate_protocol::limits::UNCONFIRMED_KEYS_MAX;
+use quorate_protocol::long_keys;
 
 use super::answer_times::{overdue_after_us, resend_after_us};
 use crate::timing::Timing;
@@ -54,8 +55,8 @@ struct Watcher {
     all_written: bool,
     since: u64,
     unconfirmed: VecDeque<Notification>,
-    /// The number of keys in `unsent` and `unconfirmed`. `UNCONFIRMED_KEYS_MAX` limits it.
-    key_count: usize,
+    /// What the keys in `unsent` and `unconfirmed` count toward `UNCONFIRMED_KEYS_MAX`.
+    key_units: usize,
     number: u64,
     /// True if too many written keys wait for a confirmation by the node. The leader then sends the
     /// node no more notifications, and does not renew its cache lease. When the lease ends, the
@@ -131,8 +132,8 @@ impl Watchers {
                 watcher.since = now;
             }
             watcher.unsent.extend(keys.iter().map(|key| (key.clone(), by)));
-            watcher.key_count += keys.len();
-            if watcher.key_count > UNCONFIRMED_KEYS_MAX {
+            watcher.key_units += keys.iter().map(|key| long_keys::units(key)).sum::<usize>();
+            if watcher.key_units > UNCONFIRMED_KEYS_MAX {
                 watcher.forget();
                 watcher.has_overflowed = true;
             }
@@ -143,7 +144,7 @@ impl Watchers {
     /// writes: every key may have changed.
     pub fn record_write_of_all(&mut self, now: u64) {
         for watcher in self.0.values_mut().filter(|watcher| watcher.is_notified()) {
-            watcher.key_count -= watcher.unsent.len();
+            watcher.key_units -= units_of(&watcher.unsent);
             watcher.unsent = Vec::new();
             (watcher.all_written, watcher.since) = (true, now);
         }
@@ -176,7 +177,7 @@ impl Watchers {
             watcher.unconfirmed.iter().position(|notification| notification.number == noted.number)
         {
             let notification = watcher.unconfirmed.remove(at).expect("the position is valid");
-            watcher.key_count -= notification.keys.len();
+            watcher.key_units -= units_of(&notification.keys);
         }
     }
 
@@ -203,13 +204,17 @@ impl Watchers {
     }
 }
 
+fn units_of(keys: &[(Bytes, u64)]) -> usize {
+    keys.iter().map(|(key, _)| long_keys::units(key)).sum()
+}
+
 impl Watcher {
     fn is_notified(&self) -> bool {
         self.watches && !self.has_overflowed
     }
 
     fn forget(&mut self) {
-        (self.unsent, self.all_written, self.key_count) = (Vec::new(), false, 0);
+        (self.unsent, self.all_written, self.key_units) = (Vec::new(), false, 0);
         self.unconfirmed.clear();
     }
 }

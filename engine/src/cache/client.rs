@@ -49,6 +49,8 @@ use quorate_protocol::cache::LeaseClaim;
 
 /// The node requests the renewal of a cache lease when less than this time is left.
 const RENEW_BELOW_US: u64 = 6 * TICK;
+/// With this many of the longest keys, a report of evictions still fits a frame between nodes.
+const EVICTED_PER_MESSAGE_MAX: usize = 512;
 /// Without an answer, the node requests its cache lease again after this time. Each request asks
 /// for a later end, so on a long link several are on their way.
 const REPEAT_REQUEST_US: u64 = 2 * TICK;
@@ -501,7 +503,9 @@ impl CacheClient {
 
     pub fn tick(&mut self, now: u64) {
         for ((leader, lease), cached_keys) in core::mem::take(&mut self.evicted) {
-            self.messages.push((leader, CacheMessage::Evicted(Evicted { lease, keys: cached_keys })));
+            for keys in cached_keys.chunks(EVICTED_PER_MESSAGE_MAX) {
+                self.messages.push((leader, CacheMessage::Evicted(Evicted { lease, keys: keys.to_vec() })));
+            }
         }
         let tracked = self.tracked > Tracked::Nothing;
         let renew_below_us = self.timing.with_round_trips(self.timing.scale(RENEW_BELOW_US), 1);

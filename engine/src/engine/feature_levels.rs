@@ -18,6 +18,7 @@ use alloc::format;
 
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::{NodeId, ShardId};
+use quorate_protocol::long_keys;
 use quorate_protocol::members::MemberList;
 use quorate_protocol::peer::Work;
 use quorate_protocol::reply::Reply;
@@ -77,6 +78,7 @@ impl FeatureLevels {
         members: impl FnOnce() -> MemberLevels,
     ) -> Option<Reply> {
         let needed = match kind {
+            RequestKind::CancelFill(key) if long_keys::is_long(key) => LevelChange::LongKeys.level(),
             RequestKind::Cancel(_) | RequestKind::CancelFill(_) => LevelChange::CancelledWaits.level(),
             RequestKind::CloseClient(_) => LevelChange::MoreClientSessions.level(),
             _ => return None,

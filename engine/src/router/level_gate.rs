@@ -10,6 +10,8 @@ use alloc::vec::Vec;
 
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::NodeId;
+use quorate_protocol::limits::NAME_MAX;
+use quorate_protocol::long_keys;
 use quorate_protocol::peer::Work;
 use quorate_protocol::reply::{Code, Reply};
 
@@ -42,6 +44,15 @@ impl LevelGate {
                 continue;
             }
             let Some(members) = &self.members else { return Verdict::Wait };
+            if let Some(key) = op.keys().into_iter().find(|key| long_keys::is_long(key))
+                && !self.known.has(LevelChange::LongKeys)
+            {
+                // Earlier releases refuse the key with this code and these first words.
+                let (bytes, why) =
+                    (long_keys::name_bytes([key]), level_text(op.qualified_level(), self.known, members));
+                let text = format!("key of {bytes} bytes exceeds the limit of {NAME_MAX}: {why}");
+                return Verdict::Refuse(Reply::error(Code::TooBig, text));
+            }
             if !self.known.has(LevelChange::Databases) {
                 op.simplify_for_one_database();
             }
@@ -55,6 +66,10 @@ impl LevelGate {
 
 /// Returns the error for a command that needs a higher level than the cluster has.
 pub(crate) fn level_error(needed: FeatureLevel, known: FeatureLevel, members: &MemberLevels) -> Reply {
+    Reply::error(Code::Err, level_text(needed, known, members))
+}
+
+fn level_text(needed: FeatureLevel, known: FeatureLevel, members: &MemberLevels) -> String {
     let behind = members.iter().filter(|(_, level)| *level < needed);
     let behind: Vec<String> = behind.map(|(node, _)| node.0.to_string()).collect();
     let advice = match &behind[..] {
@@ -62,9 +77,7 @@ pub(crate) fn level_error(needed: FeatureLevel, known: FeatureLevel, members: &M
         [node] => format!("upgrade node {node}, and start it without --max-feature-level"),
         nodes => format!("upgrade nodes {}, and start them without --max-feature-level", nodes.join(", ")),
     };
-    let text =
-        format!("this command needs feature level {needed}, but the cluster has level {known}; {advice}");
-    Reply::error(Code::Err, text)
+    format!("this command needs feature level {needed}, but the cluster has level {known}; {advice}")
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::database::Database;
 use crate::limits::{
-    ADDRESS_MAX, DELAY_MAX, DURATION_MAX, KEYS_PER_COMMAND_MAX, MANY_MAX, NAME_MAX, VALUE_MAX,
+    ADDRESS_MAX, DELAY_MAX, DURATION_MAX, KEY_MAX, KEYS_PER_COMMAND_MAX, MANY_MAX, NAME_MAX, VALUE_MAX,
 };
 use crate::op::DEAD_LETTERS;
 use crate::reply::{Code, Failure};
@@ -54,11 +54,11 @@ impl Words<'_> {
         core::mem::take(&mut self.rest).to_vec()
     }
 
-    /// Reads the name of a lock, key, topic or owner. `what` says which of these the name is, for
+    /// Reads the name of a lock, topic or owner. `what` says which of these the name is, for
     /// the text of an error.
     pub(super) fn name(&mut self, what: &str) -> Result<Bytes, Failure> {
         let name = self.next()?;
-        check_name(&name, what)?;
+        check_name(&name, what, NAME_MAX)?;
         Ok(name)
     }
 
@@ -74,15 +74,30 @@ impl Words<'_> {
         Ok(name)
     }
 
+    pub(super) fn key(&mut self) -> Result<Bytes, Failure> {
+        let key = self.next()?;
+        check_key(&key)?;
+        Ok(key)
+    }
+
+    /// Reads the destination of RENAME or COPY.
+    pub(super) fn new_key(&mut self) -> Result<Bytes, Failure> {
+        let key = self.next()?;
+        check_name(&key, "new key", KEY_MAX)?;
+        Ok(key)
+    }
+
     /// Reads the names of keys, up to the end of the request.
     pub(super) fn keys(&mut self) -> Result<Vec<Bytes>, Failure> {
-        self.names_up_to(KEYS_PER_COMMAND_MAX, "key")
+        self.keys_up_to(KEYS_PER_COMMAND_MAX)
     }
 
     /// Reads names up to the end of the request. `what` says what they are, for the text of an
     /// error.
     pub(super) fn names(&mut self, what: &str) -> Result<Vec<Bytes>, Failure> {
-        self.names_up_to(MANY_MAX, what)
+        let names = self.take_up_to(MANY_MAX, what)?;
+        names.iter().try_for_each(|name| check_name(name, what, NAME_MAX))?;
+        Ok(names)
     }
 
     /// Returns an error if more than `max` arguments are left.
@@ -101,10 +116,10 @@ impl Words<'_> {
         self.limit_rest(max, what).map(|()| self.take_rest())
     }
 
-    pub(super) fn names_up_to(&mut self, max: usize, what: &str) -> Result<Vec<Bytes>, Failure> {
-        let names = self.take_up_to(max, what)?;
-        names.iter().try_for_each(|name| check_name(name, what))?;
-        Ok(names)
+    pub(super) fn keys_up_to(&mut self, max: usize) -> Result<Vec<Bytes>, Failure> {
+        let keys = self.take_up_to(max, "key")?;
+        keys.iter().try_for_each(check_key)?;
+        Ok(keys)
     }
 
     pub(super) fn value(&mut self, what: &str) -> Result<Bytes, Failure> {
@@ -227,12 +242,17 @@ pub fn no_such_database() -> Failure {
     failure(Code::Err, "DB index is out of range; use a database from 0 to 15")
 }
 
-pub(super) fn check_name(name: &Bytes, what: &str) -> Result<(), Failure> {
+/// The lower limit of earlier feature levels is checked later, by `Op::qualified_level`.
+pub(super) fn check_key(key: &Bytes) -> Result<(), Failure> {
+    check_name(key, "key", KEY_MAX)
+}
+
+fn check_name(name: &Bytes, what: &str, max: usize) -> Result<(), Failure> {
     if name.is_empty() {
         return Err(failure(Code::Err, format!("the {what} is empty; send at least one byte")));
     }
-    if name.len() > NAME_MAX {
-        let text = format!("{what} of {} bytes exceeds the limit of {NAME_MAX}", name.len());
+    if name.len() > max {
+        let text = format!("{what} of {} bytes exceeds the limit of {max}", name.len());
         return Err(failure(Code::TooBig, text));
     }
     Ok(())

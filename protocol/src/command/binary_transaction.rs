@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn malformed_arguments_are_refused_with_the_reason() {
-        let long_key = "k".repeat(2000);
+        let long_key = "k".repeat(crate::limits::KEY_MAX + 1);
         for (line, reason) in [
             ("", "the number of watched keys is missing"),
             ("x", "the number of watched keys must be a number, not 'x'"),

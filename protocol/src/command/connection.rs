@@ -210,7 +210,7 @@ pub(super) fn quit(_: &mut Words<'_>) -> Parsed {
 pub(super) fn cancel(words: &mut Words<'_>) -> Parsed {
     let word = words.next()?;
     if word.eq_ignore_ascii_case(b"FILL") {
-        return connection(ConnectionCommand::CancelFill(words.name("key")?));
+        return connection(ConnectionCommand::CancelFill(words.key()?));
     }
     // Unlike other numbers, a correlation id may need all 64 bits.
     match std::str::from_utf8(&word[..]).ok().and_then(|digits| digits.parse().ok()) {

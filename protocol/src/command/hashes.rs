@@ -33,63 +33,63 @@ fn pairs(words: &mut Words<'_>) -> Result<Vec<(Bytes, Bytes)>, Failure> {
 }
 
 pub(super) fn get(words: &mut Words<'_>) -> Parsed {
-    read(words.name("key")?, HashQuery::Value(words.next()?))
+    read(words.key()?, HashQuery::Value(words.next()?))
 }
 
 pub(super) fn m_get(words: &mut Words<'_>) -> Parsed {
-    read(words.name("key")?, HashQuery::Values(fields(words)?))
+    read(words.key()?, HashQuery::Values(fields(words)?))
 }
 
 pub(super) fn exists(words: &mut Words<'_>) -> Parsed {
-    read(words.name("key")?, HashQuery::Exists(words.next()?))
+    read(words.key()?, HashQuery::Exists(words.next()?))
 }
 
 pub(super) fn strlen(words: &mut Words<'_>) -> Parsed {
-    read(words.name("key")?, HashQuery::Length(words.next()?))
+    read(words.key()?, HashQuery::Length(words.next()?))
 }
 
 pub(super) fn len(words: &mut Words<'_>) -> Parsed {
-    read(words.name("key")?, HashQuery::Count)
+    read(words.key()?, HashQuery::Count)
 }
 
 pub(super) fn get_all(words: &mut Words<'_>) -> Parsed {
-    read(words.name("key")?, HashQuery::All)
+    read(words.key()?, HashQuery::All)
 }
 
 pub(super) fn keys(words: &mut Words<'_>) -> Parsed {
-    read(words.name("key")?, HashQuery::AllFields)
+    read(words.key()?, HashQuery::AllFields)
 }
 
 pub(super) fn values(words: &mut Words<'_>) -> Parsed {
-    read(words.name("key")?, HashQuery::AllValues)
+    read(words.key()?, HashQuery::AllValues)
 }
 
 pub(super) fn set(words: &mut Words<'_>) -> Parsed {
-    write(words.name("key")?, HashChange::Set(pairs(words)?))
+    write(words.key()?, HashChange::Set(pairs(words)?))
 }
 
 pub(super) fn m_set(words: &mut Words<'_>) -> Parsed {
-    write(words.name("key")?, HashChange::SetWithOk(pairs(words)?))
+    write(words.key()?, HashChange::SetWithOk(pairs(words)?))
 }
 
 pub(super) fn set_nx(words: &mut Words<'_>) -> Parsed {
-    write(words.name("key")?, HashChange::SetIfAbsent((words.next()?, words.next()?)))
+    write(words.key()?, HashChange::SetIfAbsent((words.next()?, words.next()?)))
 }
 
 pub(super) fn del(words: &mut Words<'_>) -> Parsed {
-    write(words.name("key")?, HashChange::Remove(fields(words)?))
+    write(words.key()?, HashChange::Remove(fields(words)?))
 }
 
 pub(super) fn incr_by(words: &mut Words<'_>) -> Parsed {
-    write(words.name("key")?, HashChange::Add((words.next()?, words.integer()?)))
+    write(words.key()?, HashChange::Add((words.next()?, words.integer()?)))
 }
 
 pub(super) fn incr_by_float(words: &mut Words<'_>) -> Parsed {
-    write(words.name("key")?, HashChange::AddFloat((words.next()?, words.next()?)))
+    write(words.key()?, HashChange::AddFloat((words.next()?, words.next()?)))
 }
 
 pub(super) fn get_del(words: &mut Words<'_>) -> Parsed {
-    let key = words.name("key")?;
+    let key = words.key()?;
     words.option(&["FIELDS"], &mut 0)?;
     if usize::try_from(words.integer()?) != Ok(words.rest.len()) {
         return Err(failure(Code::Err, "The `numfields` parameter must match the number of arguments"));
@@ -98,7 +98,7 @@ pub(super) fn get_del(words: &mut Words<'_>) -> Parsed {
 }
 
 pub(super) fn get_v(words: &mut Words<'_>) -> Parsed {
-    let key = words.name("key")?;
+    let key = words.key()?;
     let (mut wait, mut seen) = (WaitOptions::default(), 0);
     while let Some(option) = words.option(&["AFTER", "WAIT"], &mut seen)? {
         wait.read(option, words)?;
@@ -107,7 +107,7 @@ pub(super) fn get_v(words: &mut Words<'_>) -> Parsed {
 }
 
 pub(super) fn scan(words: &mut Words<'_>) -> Parsed {
-    let key = words.name("key")?;
+    let key = words.key()?;
     words.number("cursor", 0, u64::MAX).map_err(|_| failure(Code::Err, "invalid cursor"))?;
     let (mut scan, mut seen) = (HashScan { pattern: None, with_values: true }, 0);
     while let Some(option) = words.option(&["MATCH", "COUNT", "NOVALUES"], &mut seen)? {
@@ -121,7 +121,7 @@ pub(super) fn scan(words: &mut Words<'_>) -> Parsed {
 }
 
 pub(super) fn rand_field(words: &mut Words<'_>) -> Parsed {
-    let key = words.name("key")?;
+    let key = words.key()?;
     let count = if words.rest.is_empty() { None } else { Some(words.integer()?) };
     if count.is_some_and(|count| count < 0 && count.unsigned_abs() > HASH_FIELDS_MAX as u64) {
         return Err(failure(

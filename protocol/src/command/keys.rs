@@ -7,7 +7,7 @@ use super::argument_reader::{Words, failure, shown, subcommand, unknown_subcomma
 use super::parsed::{ConnectionCommand, Parsed, connection, op};
 use super::waiting_reads::WaitOptions;
 use crate::aliases::WRITEBACK;
-use crate::limits::{ARGS_MAX, KEYS_PER_COMMAND_MAX, NAME_MAX, SCAN_MAX, VALUE_MAX};
+use crate::limits::{ARGS_MAX, KEYS_PER_COMMAND_MAX, NAME_MAX, SCAN_MAX, VALUE_MAX, WATCH_MAX};
 use crate::op::{
     Append, BitCount, Copy, Cursor, DelEx, Expire, ExpireAt, ExpireTime, Expiry, Fence, FencedSet, FillV,
     GetBit, GetEx, GetRange, Incr, IncrByFloat, KeyType, MSet, Moment, Only, Op, Rename, Scan, Set, SetBit,
@@ -24,15 +24,15 @@ const TIME_MAX_MS: i64 = 1 << 50;
 const DURATION_MAX_MS: i64 = i64::MAX - (1 << 42);
 
 pub(super) fn cache_info(words: &mut Words<'_>) -> Parsed {
-    op(Op::CacheInfo(words.name("key")?))
+    op(Op::CacheInfo(words.key()?))
 }
 
 pub(super) fn get(words: &mut Words<'_>) -> Parsed {
-    op(Op::Get(words.name("key")?))
+    op(Op::Get(words.key()?))
 }
 
 pub(super) fn get_v(words: &mut Words<'_>) -> Parsed {
-    let key = words.name("key")?;
+    let key = words.key()?;
     let (mut fill, mut wait, mut seen) = (None, WaitOptions::default(), 0);
     while let Some(option) = words.option(&["FILL", "AFTER", "WAIT"], &mut seen)? {
         match option {
@@ -55,7 +55,7 @@ pub(super) fn set(words: &mut Words<'_>) -> Parsed {
     const OPTIONS: &[&str] = &[
         "NX", "XX", "IFVER", "IFEQ", "IFNE", "EX", "PX", "EXAT", "PXAT", "KEEPTTL", "GET", "FENCE", WRITEBACK,
     ];
-    let key = words.name("key")?;
+    let key = words.key()?;
     let mut set = plain_set(key, words.value("value")?);
     let (mut fence, mut seen) = (None, 0);
     while let Some(option) = words.option(OPTIONS, &mut seen)? {
@@ -125,7 +125,7 @@ fn invalid_time(words: &Words<'_>) -> Failure {
 }
 
 fn set_for(words: &mut Words<'_>, unit: i64) -> Parsed {
-    let key = words.name("key")?;
+    let key = words.key()?;
     let expiry = Expiry::After(positive_time(words, unit, DURATION_MAX_MS)?);
     op(Op::Set(Set { expiry, ..plain_set(key, words.value("value")?) }))
 }
@@ -139,16 +139,16 @@ pub(super) fn pset_ex(words: &mut Words<'_>) -> Parsed {
 }
 
 pub(super) fn get_set(words: &mut Words<'_>) -> Parsed {
-    let key = words.name("key")?;
+    let key = words.key()?;
     op(Op::Set(Set { get: true, ..plain_set(key, words.value("value")?) }))
 }
 
 pub(super) fn get_del(words: &mut Words<'_>) -> Parsed {
-    op(Op::GetDel(words.name("key")?))
+    op(Op::GetDel(words.key()?))
 }
 
 pub(super) fn get_ex(words: &mut Words<'_>) -> Parsed {
-    let key = words.name("key")?;
+    let key = words.key()?;
     let mut expiry = None;
     let mut seen = 0;
     while let Some(option) = words.option(&["EX", "PX", "EXAT", "PXAT", "PERSIST"], &mut seen)? {
@@ -164,12 +164,12 @@ pub(super) fn get_ex(words: &mut Words<'_>) -> Parsed {
 }
 
 pub(super) fn append(words: &mut Words<'_>) -> Parsed {
-    let key = words.name("key")?;
+    let key = words.key()?;
     op(Op::Append(Append { key, value: words.value("value")? }))
 }
 
 pub(super) fn set_range(words: &mut Words<'_>) -> Parsed {
-    let key = words.name("key")?;
+    let key = words.key()?;
     let offset = words.integer()?;
     let offset = u64::try_from(offset).map_err(|_| failure(Code::Err, "offset is out of range"))?;
     let value = words.value("value")?;
@@ -180,12 +180,12 @@ pub(super) fn set_range(words: &mut Words<'_>) -> Parsed {
 }
 
 pub(super) fn get_range(words: &mut Words<'_>) -> Parsed {
-    let key = words.name("key")?;
+    let key = words.key()?;
     op(Op::GetRange(GetRange { key, start: words.integer()?, end: words.integer()? }))
 }
 
 pub(super) fn strlen(words: &mut Words<'_>) -> Parsed {
-    op(Op::Strlen(words.name("key")?))
+    op(Op::Strlen(words.key()?))
 }
 
 pub(super) fn m_get(words: &mut Words<'_>) -> Parsed {
@@ -202,7 +202,7 @@ fn pairs(words: &mut Words<'_>) -> Result<Vec<(Bytes, Bytes)>, Failure> {
     }
     let mut pairs = Vec::new();
     while !words.rest.is_empty() {
-        pairs.push((words.name("key")?, words.value("value")?));
+        pairs.push((words.key()?, words.value("value")?));
     }
     Ok(pairs)
 }
@@ -220,11 +220,11 @@ pub(super) fn set_nx(words: &mut Words<'_>) -> Parsed {
 }
 
 pub(super) fn del(words: &mut Words<'_>) -> Parsed {
-    op(Op::Del(words.names_up_to(ARGS_MAX, "key")?))
+    op(Op::Del(words.keys_up_to(ARGS_MAX)?))
 }
 
 pub(super) fn del_ex(words: &mut Words<'_>) -> Parsed {
-    let key = words.name("key")?;
+    let key = words.key()?;
     op(match words.option(&["IFEQ", "IFNE"], &mut 0)? {
         Some(option) => Op::DelEx(DelEx { key, when: comparison(words, option)? }),
         None => Op::Del(vec![key]),
@@ -236,42 +236,42 @@ pub(super) fn exists(words: &mut Words<'_>) -> Parsed {
 }
 
 pub(super) fn key_type(words: &mut Words<'_>) -> Parsed {
-    op(Op::Type(words.name("key")?))
+    op(Op::Type(words.key()?))
 }
 
 pub(super) fn incr(words: &mut Words<'_>) -> Parsed {
-    op(Op::Incr(Incr { key: words.name("key")?, by: 1 }))
+    op(Op::Incr(Incr { key: words.key()?, by: 1 }))
 }
 
 pub(super) fn decr(words: &mut Words<'_>) -> Parsed {
-    op(Op::Incr(Incr { key: words.name("key")?, by: -1 }))
+    op(Op::Incr(Incr { key: words.key()?, by: -1 }))
 }
 
 pub(super) fn incr_by(words: &mut Words<'_>) -> Parsed {
-    op(Op::Incr(Incr { key: words.name("key")?, by: words.integer()? }))
+    op(Op::Incr(Incr { key: words.key()?, by: words.integer()? }))
 }
 
 pub(super) fn decr_by(words: &mut Words<'_>) -> Parsed {
-    let key = words.name("key")?;
+    let key = words.key()?;
     let by = words.integer()?.checked_neg();
     let by = by.ok_or_else(|| failure(Code::Err, "decrement would overflow"))?;
     op(Op::Incr(Incr { key, by }))
 }
 
 pub(super) fn incr_by_float(words: &mut Words<'_>) -> Parsed {
-    op(Op::IncrByFloat(IncrByFloat { key: words.name("key")?, by: words.next()? }))
+    op(Op::IncrByFloat(IncrByFloat { key: words.key()?, by: words.next()? }))
 }
 
 pub(super) fn rename(words: &mut Words<'_>) -> Parsed {
-    op(Op::Rename(Rename { from: words.name("key")?, to: words.name("new key")?, absent: false }))
+    op(Op::Rename(Rename { from: words.key()?, to: words.new_key()?, absent: false }))
 }
 
 pub(super) fn rename_nx(words: &mut Words<'_>) -> Parsed {
-    op(Op::Rename(Rename { from: words.name("key")?, to: words.name("new key")?, absent: true }))
+    op(Op::Rename(Rename { from: words.key()?, to: words.new_key()?, absent: true }))
 }
 
 pub(super) fn copy(words: &mut Words<'_>) -> Parsed {
-    let (from, to) = (words.name("key")?, words.name("new key")?);
+    let (from, to) = (words.key()?, words.new_key()?);
     let (mut copy, mut seen) = (Copy { from, to, database: Added(None), replace: false }, 0);
     while let Some(option) = words.option(&["REPLACE", "DB"], &mut seen)? {
         match option {
@@ -283,7 +283,7 @@ pub(super) fn copy(words: &mut Words<'_>) -> Parsed {
 }
 
 pub(super) fn move_key(words: &mut Words<'_>) -> Parsed {
-    let (key, database) = (words.name("key")?, Added(Some(words.database()?)));
+    let (key, database) = (words.key()?, Added(Some(words.database()?)));
     op(Op::Move(Copy { from: key.clone(), to: key, database, replace: false }))
 }
 
@@ -295,18 +295,18 @@ fn bit_offset(words: &mut Words<'_>) -> Result<u64, Failure> {
 }
 
 pub(super) fn set_bit(words: &mut Words<'_>) -> Parsed {
-    let (key, offset) = (words.name("key")?, bit_offset(words)?);
+    let (key, offset) = (words.key()?, bit_offset(words)?);
     let bit = words.integer().ok().filter(|bit| [0, 1].contains(bit));
     let bit = bit.ok_or_else(|| failure(Code::Err, "bit is not an integer or out of range"))? == 1;
     op(Op::SetBit(SetBit { key, offset, bit }))
 }
 
 pub(super) fn get_bit(words: &mut Words<'_>) -> Parsed {
-    op(Op::GetBit(GetBit { key: words.name("key")?, offset: bit_offset(words)? }))
+    op(Op::GetBit(GetBit { key: words.key()?, offset: bit_offset(words)? }))
 }
 
 pub(super) fn bit_count(words: &mut Words<'_>) -> Parsed {
-    let key = words.name("key")?;
+    let key = words.key()?;
     if words.rest.is_empty() {
         return op(Op::BitCount(BitCount { key, start: 0, end: -1, in_bits: false }));
     }
@@ -321,7 +321,7 @@ fn about_key(words: &mut Words<'_>, known: &str, ask: fn(Bytes) -> Op) -> Parsed
     if name != known {
         return unknown_subcommand(words, &name);
     }
-    op(ask(words.name("key")?))
+    op(ask(words.key()?))
 }
 
 pub(super) fn object(words: &mut Words<'_>) -> Parsed {
@@ -380,7 +380,7 @@ fn time_and_only(words: &mut Words<'_>, unit: i64, max_ms: i64) -> Result<(i64, 
 }
 
 fn expire_in(words: &mut Words<'_>, unit: i64) -> Parsed {
-    let key = words.name("key")?;
+    let key = words.key()?;
     let (ms, only) = time_and_only(words, unit, DURATION_MAX_MS)?;
     op(Op::Expire(Expire { key, ms, only }))
 }
@@ -394,7 +394,7 @@ pub(super) fn pexpire(words: &mut Words<'_>) -> Parsed {
 }
 
 fn expire_on(words: &mut Words<'_>, unit: i64) -> Parsed {
-    let key = words.name("key")?;
+    let key = words.key()?;
     let (ms, only) = time_and_only(words, unit, i64::MAX)?;
     let at = Moment::Unix(u64::try_from(ms).unwrap_or(0));
     op(Op::ExpireAt(ExpireAt { key, at, only }))
@@ -409,23 +409,23 @@ pub(super) fn pexpire_at(words: &mut Words<'_>) -> Parsed {
 }
 
 pub(super) fn persist(words: &mut Words<'_>) -> Parsed {
-    op(Op::Persist(words.name("key")?))
+    op(Op::Persist(words.key()?))
 }
 
 pub(super) fn ttl(words: &mut Words<'_>) -> Parsed {
-    op(Op::Ttl(Ttl { key: words.name("key")?, millis: false }))
+    op(Op::Ttl(Ttl { key: words.key()?, millis: false }))
 }
 
 pub(super) fn pttl(words: &mut Words<'_>) -> Parsed {
-    op(Op::Ttl(Ttl { key: words.name("key")?, millis: true }))
+    op(Op::Ttl(Ttl { key: words.key()?, millis: true }))
 }
 
 pub(super) fn expire_time_of(words: &mut Words<'_>) -> Parsed {
-    op(Op::ExpireTime(ExpireTime { key: words.name("key")?, millis: false }))
+    op(Op::ExpireTime(ExpireTime { key: words.key()?, millis: false }))
 }
 
 pub(super) fn pexpire_time_of(words: &mut Words<'_>) -> Parsed {
-    op(Op::ExpireTime(ExpireTime { key: words.name("key")?, millis: true }))
+    op(Op::ExpireTime(ExpireTime { key: words.key()?, millis: true }))
 }
 
 pub(super) fn db_size(_: &mut Words<'_>) -> Parsed {
@@ -498,7 +498,7 @@ pub(super) fn discard(_: &mut Words<'_>) -> Parsed {
 }
 
 pub(super) fn watch(words: &mut Words<'_>) -> Parsed {
-    connection(ConnectionCommand::Watch(words.names("key")?))
+    connection(ConnectionCommand::Watch(words.keys_up_to(WATCH_MAX)?))
 }
 
 pub(super) fn unwatch(_: &mut Words<'_>) -> Parsed {

@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 
-use super::argument_reader::{Words, check_name, failure, subcommand, unknown_subcommand};
+use super::argument_reader::{Words, check_key, failure, subcommand, unknown_subcommand};
 use super::parsed::{Command, Eval, Parsed, ScriptCommand, ScriptSource};
 use crate::limits::{MANY_MAX, SCRIPT_BYTES_MAX};
+use crate::long_keys::WATCHED_BYTES_MAX;
 use crate::reply::{Code, Failure};
 
 /// The length of a SHA-1 as text.
@@ -23,7 +24,12 @@ fn run(words: &mut Words<'_>, script: ScriptSource, read_only: bool) -> Parsed {
         return Err(failure(Code::TooBig, text));
     }
     let (keys, args) = (rest[..count].to_vec(), rest[count..].to_vec());
-    keys.iter().filter(|key| !key.is_empty()).try_for_each(|key| check_name(key, "key"))?;
+    keys.iter().filter(|key| !key.is_empty()).try_for_each(check_key)?;
+    if keys.iter().map(Bytes::len).sum::<usize>() > WATCHED_BYTES_MAX {
+        let text =
+            format!("the names of a script's keys exceed {WATCHED_BYTES_MAX} bytes; run it several times");
+        return Err(failure(Code::TooBig, text));
+    }
     Ok(Command::Script(ScriptCommand::Run(Eval { script, keys, args, read_only })))
 }
 

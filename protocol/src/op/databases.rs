@@ -9,6 +9,7 @@ use super::keys::{
 use super::waiting_reads::WaitingRead;
 use crate::database::{Database, split};
 use crate::feature_level::{FeatureLevel, LevelChange};
+use crate::long_keys::is_long;
 use crate::reply::{Code, Failure};
 
 impl Op {
@@ -75,8 +76,15 @@ impl Op {
     /// a plain name that only looks so.
     #[must_use]
     pub fn qualified_level(&self) -> FeatureLevel {
-        let has_mark = self.keys().into_iter().any(|key| split(key).1.len() < key.len());
-        if has_mark { self.level().max(LevelChange::Databases.level()) } else { self.level() }
+        let needed = self.keys().into_iter().filter_map(|key| {
+            let has_mark = split(key).1.len() < key.len();
+            if is_long(key) {
+                Some(LevelChange::LongKeys)
+            } else {
+                has_mark.then_some(LevelChange::Databases)
+            }
+        });
+        needed.map(LevelChange::level).fold(self.level(), FeatureLevel::max)
     }
 
     /// Gives a command the form for a cluster that has only strings in database 0, if there is one.

@@ -22,6 +22,7 @@ use quorate_engine::effect::RequestKind;
 use quorate_protocol::command::{Command, ConnectionCommand, ExecArgs, find, no_such_database};
 use quorate_protocol::limits::{MULTI_MAX, REQUEST_MAX, WATCH_MAX};
 use quorate_protocol::live_messages::{LiveCommand, LiveMessage};
+use quorate_protocol::long_keys::{WATCHED_BYTES_MAX, name_bytes};
 use quorate_protocol::op::{Commands, Multi, Op, abort_text, count_unseen_commands};
 use quorate_protocol::reply::{Code, Failure, Reply};
 use quorate_protocol::wire::Wire;
@@ -237,6 +238,13 @@ impl Transaction {
             self.has_invalid_watch = true;
             return error(format!(
                 "a connection can watch at most {WATCH_MAX} keys; send UNWATCH to release them"
+            ));
+        }
+        let stored = self.watched.iter().map(|(key, _)| key).chain(&self.refused_keys);
+        if name_bytes(stored.chain(keys)) > WATCHED_BYTES_MAX {
+            self.has_invalid_watch = true;
+            return error(format!(
+                "the watched names can have at most {WATCHED_BYTES_MAX} bytes; send UNWATCH to release them"
             ));
         }
         self.awaits_watch = true;

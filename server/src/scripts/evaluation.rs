@@ -8,6 +8,7 @@ use quorate_protocol::command::{Eval, ScriptSource};
 use quorate_protocol::database::split;
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::limits::{MANY_MAX, RESERVATION_HOLD};
+use quorate_protocol::long_keys::{WATCHED_BYTES_MAX, name_bytes};
 use quorate_protocol::op::shard_of_key;
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::resp::Dialect;
@@ -196,6 +197,11 @@ impl Evaluation {
         if self.keys.len() > MANY_MAX {
             return Err(Reply::error(Code::TooBig, format!("the script uses more than {MANY_MAX} keys")));
         }
+        if name_bytes(&self.keys) > WATCHED_BYTES_MAX {
+            let text =
+                format!("the names of a script's keys exceed {WATCHED_BYTES_MAX} bytes; use fewer keys");
+            return Err(Reply::error(Code::TooBig, text));
+        }
         if !self.work.allows_another_run() {
             return Err(Reply::error(
                 Code::Err,
@@ -211,8 +217,17 @@ impl Evaluation {
         if self.may_guess {
             let used: BTreeSet<Bytes> =
                 copy.used.iter().chain(copy.guessed.iter().flatten()).cloned().collect();
-            self.guessed_keys =
-                used.difference(&self.keys).take(MANY_MAX - self.keys.len()).cloned().collect();
+            let mut bytes = name_bytes(&self.keys);
+            let fits = |key: &&Bytes| {
+                bytes += name_bytes([*key]);
+                bytes <= WATCHED_BYTES_MAX
+            };
+            self.guessed_keys = used
+                .difference(&self.keys)
+                .take_while(fits)
+                .take(MANY_MAX - self.keys.len())
+                .cloned()
+                .collect();
         }
         // Their keys could exceed the limit of a read now.
         if copy.guessed.is_some() {

@@ -9,8 +9,9 @@ use quorate_engine::state::outcome::Ctx;
 use quorate_protocol::command::{Command, ConnectionCommand, no_such_database};
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::LogPos;
-use quorate_protocol::limits::{MANY_MAX, MULTI_MAX, NAME_MAX, REQUEST_MAX, STORE_ROW};
+use quorate_protocol::limits::{MANY_MAX, MULTI_MAX, REQUEST_MAX, STORE_ROW};
 use quorate_protocol::live_messages::{LiveCommand, LiveMessage};
+use quorate_protocol::long_keys::WATCHED_BYTES_MAX;
 use quorate_protocol::op::{
     Expire, ExpireAt, ExpireTime, Expiry, GetEx, HashChange, HashWrite, Moment, Only, Op, Set, When,
 };
@@ -21,7 +22,7 @@ use crate::access::{Caller, CommandName};
 
 /// A script can change no further key when all keys of its copy have more than this size, which
 /// includes their names.
-const COPY_BYTES_MAX: u64 = VALUES_BYTES_MAX as u64 + MANY_MAX as u64 * (NAME_MAX as u64 + STORE_ROW);
+const COPY_BYTES_MAX: u64 = (VALUES_BYTES_MAX + WATCHED_BYTES_MAX) as u64 + MANY_MAX as u64 * STORE_ROW;
 
 /// The keys of a script, and what the script has done with them.
 pub(super) struct KeyCopy {

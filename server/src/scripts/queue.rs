@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use quorate_protocol::limits::MANY_MAX;
+use quorate_protocol::long_keys::{WATCHED_BYTES_MAX, name_bytes};
 
 use super::evaluation::Evaluation;
 use super::key_values::KeyValues;
@@ -67,10 +68,10 @@ impl ScriptQueue {
 
     /// Returns how many of the first scripts can share a batch.
     pub(super) fn sharing<'a>(&self, scripts: impl IntoIterator<Item = &'a Evaluation>) -> usize {
-        let mut keys = BTreeSet::new();
+        let (mut keys, mut bytes) = (BTreeSet::new(), 0);
         let fits = |script: &&'a Evaluation| {
-            keys.extend(script.keys_to_read());
-            keys.len() <= MANY_MAX && script.may_share(self.shards)
+            bytes += name_bytes(script.keys_to_read().filter(|key| keys.insert(*key)));
+            keys.len() <= MANY_MAX && bytes <= WATCHED_BYTES_MAX && script.may_share(self.shards)
         };
         scripts.into_iter().take(BATCH_SCRIPTS_MAX).take_while(fits).count()
     }

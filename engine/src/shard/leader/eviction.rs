@@ -18,6 +18,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::id::{ConnId, NodeId};
 use quorate_protocol::limits::{EVICTED_AT_ONCE, EXAMINED_PER_TURN_MAX};
+use quorate_protocol::long_keys;
 use quorate_protocol::peer::Work;
 
 use super::context::Context;
@@ -116,7 +117,7 @@ impl Eviction {
     ) -> Option<Victim> {
         let mut examined = 0;
         let keys = cx.applied.state.keys.sample(cx.resources.key_limit.evictable, self.next_random());
-        let keys = keys.take(EXAMINED_MAX).inspect(|_| examined += 1);
+        let keys = keys.take(EXAMINED_MAX).inspect(|sample| examined += long_keys::units(&sample.key));
         let samples = keys.filter(|sample| is_candidate(&sample.key)).take(SAMPLES);
         let victims =
             samples.map(|sample| Victim { is_cached: invalidations.is_cached(cx.now, &sample.key), sample });

@@ -37,6 +37,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::id::NodeId;
 use quorate_protocol::limits::{FILL_WAITERS_MAX, FILLS_MAX};
+use quorate_protocol::long_keys;
 use quorate_protocol::op::{FillV, Op};
 use quorate_protocol::peer::{Response, Work};
 use quorate_protocol::reply::{Code, Reply};
@@ -92,6 +93,8 @@ pub(in crate::shard) struct Fills {
     /// For each connection, the missing keys that its client is computing or waits for.
     conns: BTreeMap<ConnKey, BTreeSet<Bytes>>,
     waiting: usize,
+    /// What `keys` count toward `FILLS_MAX`.
+    key_units: usize,
     /// The number of waiting requests that were examined to remove closed connections. A test
     /// checks that each one is examined only once.
     #[cfg(test)]
@@ -171,7 +174,7 @@ impl Fills {
 
     fn assign_role(&mut self, now: u64, key: &Bytes, caller: Caller) -> FillRole {
         let Some(fill) = self.keys.get_mut(key) else {
-            if self.keys.len() >= FILLS_MAX {
+            if self.key_units >= FILLS_MAX {
                 return FillRole::Busy;
             }
             self.set_filler(now, key.clone(), caller, VecDeque::new());
@@ -197,6 +200,7 @@ impl Fills {
         let deadline = now.saturating_add(filler.time_us);
         self.deadlines.insert((deadline, key.clone()));
         self.conns.entry(filler.conn()).or_default().insert(key.clone());
+        self.key_units += long_keys::units(&key);
         self.keys.insert(key, Fill { filler, deadline, waiters });
     }
 
@@ -205,6 +209,7 @@ impl Fills {
     fn end(&mut self, key: &Bytes) -> VecDeque<Caller> {
         let Some(fill) = self.keys.remove(key) else { return VecDeque::new() };
         self.deadlines.remove(&(fill.deadline, key.clone()));
+        self.key_units -= long_keys::units(key);
         self.waiting -= fill.waiters.len();
         for caller in fill.waiters.iter().chain([&fill.filler]) {
             if let Some(keys) = self.conns.get_mut(&caller.conn()) {

@@ -37,6 +37,7 @@ use core::ops::Range;
 use quorate_protocol::database::{self, Database};
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::limits::{STORE_MAX, STORE_ROW};
+use quorate_protocol::long_keys;
 use quorate_protocol::op::{FencedSet, HashChange, Moment, Op};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::{Malformed, Wire};
@@ -201,7 +202,11 @@ impl Keys {
     pub fn expire(&mut self, ctx: &Ctx, budget: &mut WorkBudget, out: &mut Outcomes) {
         loop {
             let expired = self.earliest().find(|(deadline, ..)| is_over(*deadline, ctx.time));
-            let Some((_, database, row)) = expired.filter(|_| budget.take(1)) else { break };
+            let Some((_, database, row)) =
+                expired.filter(|(.., row)| budget.take(long_keys::units(row.name())))
+            else {
+                break;
+            };
             let key = self.key_of(database, row.name());
             self.remove(&key);
             self.cross_databases(Bug::ExpiryCrossesDatabases, &key);

@@ -15,7 +15,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::feature_level::FeatureLevel;
-use quorate_protocol::limits::{MATCH_WORK, SCANNED_KEYS_MAX};
+use quorate_protocol::limits::{MATCH_WORK, NAME_MAX, PAGE_BYTES, SCANNED_KEYS_MAX};
 use quorate_protocol::op::{Cursor, KeyType, Scan, ScanScope};
 use quorate_protocol::reply::{Code, Reply};
 
@@ -50,11 +50,12 @@ impl Keys {
         let ScanScope { database, only } = op.scope.unwrap_or_default();
         let rows = self.spaces[database].rows.range(Row::first_with(from.hash)..).take_while(|_| !op.none);
         let (mut names, mut work, mut last, mut next) = (Vec::new(), MATCH_WORK, None, None);
+        // Short names do not count, so that their pages are the same at all feature levels.
+        let mut long_name_bytes = 0;
         for (examined, (row, _)) in (0..).zip(rows) {
             let cursor = Some(Cursor { hash: row.hash(), ..from }.number(level));
-            if (names.len() >= op.count as usize || examined >= SCANNED_KEYS_MAX || work == 0)
-                && last != cursor
-            {
+            let is_full = names.len() >= op.count as usize || long_name_bytes >= PAGE_BYTES;
+            if (is_full || examined >= SCANNED_KEYS_MAX || work == 0) && last != cursor {
                 next = cursor;
                 break;
             }
@@ -64,6 +65,7 @@ impl Keys {
                 && self.is_live(row, time)
             {
                 names.push(row.name());
+                long_name_bytes += if row.name().len() > NAME_MAX { row.name().len() } else { 0 };
             }
         }
         let mut joined = Bytes::from(names.concat());

@@ -85,7 +85,7 @@ fn keys_that_differ_are_overwritten_only_with_replace() {
 fn other_types_names_and_databases_are_reported() {
     let Some((_redis, mut source, url)) = redis("--databases 400") else { return };
     let cluster = start(Cluster::plan(1));
-    source.pipeline([0, 1024, 1025].map(|bytes| ["SET".to_owned(), "n".repeat(bytes), "1".to_owned()]));
+    source.pipeline([0, 16_384, 16_385].map(|bytes| ["SET".to_owned(), "n".repeat(bytes), "1".to_owned()]));
     ask(&mut source, "SADD \x1b[2J a; SELECT 300; SET high 1; SELECT 1");
     source.pipeline((0..30).map(|n| ["RPUSH".to_owned(), format!("list{n}"), "a".to_owned()]));
     let summary = "\n1 copied, 0 replaced, 0 equal, 0 gone, 34 skipped (database: 1, name: 2, type: 31)";

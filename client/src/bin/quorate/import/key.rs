@@ -1,7 +1,7 @@
 //! A key on its way from the source to the cluster, and what can become of it.
 
 use bytes::Bytes;
-use quorate_protocol::limits::{HASH_FIELDS_MAX, NAME_MAX, VALUE_MAX};
+use quorate_protocol::limits::{HASH_FIELDS_MAX, KEY_MAX, VALUE_MAX};
 use tokio::time::Instant;
 
 /// What a word needs in memory or in a request besides its bytes, rounded up.
@@ -92,7 +92,7 @@ impl Reason {
     pub(super) fn text(&self) -> String {
         match self {
             Self::Type(name) => format!("its type is {name}; Quorate has only strings and hashes"),
-            Self::Name => format!("a name must have 1 to {NAME_MAX} bytes"),
+            Self::Name => format!("a name must have 1 to {KEY_MAX} bytes"),
             Self::TooLarge => format!("it is larger than {} MiB", VALUE_MAX >> 20),
             Self::TooManyFields => format!("it has more than {HASH_FIELDS_MAX} fields"),
             Self::TooLargeWithFields => format!(

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_protocol::limits::{HASH_FIELDS_MAX, NAME_MAX, REQUEST_MAX, VALUE_MAX};
+use quorate_protocol::limits::{HASH_FIELDS_MAX, KEY_MAX, REQUEST_MAX, VALUE_MAX};
 
 use super::key::{DEADLINE_TOLERANCE_MS, Key, Outcomes, Reason, Value, WORD_BYTES, now};
 use super::pipeline::Answer;
@@ -122,7 +122,7 @@ impl Reader {
     }
 
     async fn read_types(&mut self, mut names: Vec<Bytes>) -> Result<Vec<Listed>, CliError> {
-        for name in names.extract_if(.., |name| name.is_empty() || name.len() > NAME_MAX) {
+        for name in names.extract_if(.., |name| name.is_empty() || name.len() > KEY_MAX) {
             self.skip(name, Reason::Name);
         }
         names.iter().for_each(|name| self.source.push(&[b"TYPE", name]));
