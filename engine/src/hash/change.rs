@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::limits::{HASH_FIELDS_MAX, VALUE_MAX};
 use quorate_protocol::op::HashChange;
 use quorate_protocol::reply::{Code, Reply};
@@ -23,7 +23,7 @@ const EDITS_MIN: usize = 64;
 const REBUILD_PARTS: usize = 8;
 
 /// Returns the reply, and the new hash unless nothing changes. It has no bytes if no field is left.
-pub(crate) fn apply(hash: &Hash, change: &HashChange, level: FeatureLevel) -> (Reply, Option<Hash>) {
+pub(crate) fn apply(hash: &Hash, change: &HashChange) -> (Reply, Option<Hash>) {
     match changed(hash, change) {
         Err(reply) => (reply, None),
         Ok((reply, new)) if change.removes() && new.count() == hash.count() => (reply, None),
@@ -34,7 +34,7 @@ pub(crate) fn apply(hash: &Hash, change: &HashChange, level: FeatureLevel) -> (R
             );
             (Reply::error(Code::TooBig, text), None)
         }
-        Ok((reply, new)) => (reply, Some(new.stored_at(level))),
+        Ok((reply, new)) => (reply, Some(new)),
     }
 }
 

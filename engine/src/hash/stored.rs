@@ -59,7 +59,7 @@ impl Hash {
     }
 
     /// Returns the hash in the form in which an entry of this level stores it.
-    pub(super) fn stored_at(self, level: FeatureLevel) -> Self {
+    pub(crate) fn stored_at(self, level: FeatureLevel) -> Self {
         match self {
             Self::Flat(flat) if flat.len() > FLAT_BYTES_MAX && level.has(LevelChange::CheapHashWrites) => {
                 Self::Tree(Arc::new(Tree::from_flat(&flat)))

@@ -21,6 +21,8 @@ const BRANCH_BITS: u32 = 2;
 const CHILDREN: usize = 1 << BRANCH_BITS;
 const DEPTH_MAX: u32 = u64::BITS / BRANCH_BITS;
 const PLACE_BYTES: usize = size_of::<u64>();
+/// Removed fields leave their places unused. Up to this ratio, an array is faster than a sort.
+const PLACES_PER_FIELD_MAX: usize = 4;
 
 #[derive(Clone, Copy)]
 struct Entry<'a> {
@@ -158,13 +160,24 @@ impl Tree {
     }
 
     pub(crate) fn to_flat(&self) -> Bytes {
+        let mut flat = Vec::with_capacity(self.flat_bytes);
+        flat.extend(to_u32(self.count));
+        self.in_order().into_iter().for_each(|encoded| flat.extend_from_slice(encoded));
+        flat.into()
+    }
+
+    /// The encoded fields in the order of insertion, perhaps with empty slices between them.
+    fn in_order(&self) -> Vec<&[u8]> {
+        let slot = |place: u64| usize::try_from(place).unwrap_or(usize::MAX);
+        if slot(self.next_place) <= PLACES_PER_FIELD_MAX * self.count {
+            let mut places = alloc::vec![&[][..]; slot(self.next_place)];
+            self.root.for_each(&mut |entry| places[slot(entry.place)] = entry.encoded);
+            return places;
+        }
         let mut fields = Vec::with_capacity(self.count);
         self.root.for_each(&mut |entry| fields.push(entry));
         fields.sort_unstable_by_key(|entry| entry.place);
-        let mut flat = Vec::with_capacity(self.flat_bytes);
-        flat.extend(to_u32(self.count));
-        fields.iter().for_each(|entry| flat.extend_from_slice(entry.encoded));
-        flat.into()
+        fields.into_iter().map(|entry| entry.encoded).collect()
     }
 
     /// The names and values, in the order of the leaves.

@@ -65,7 +65,7 @@ impl KeyCopy {
         caller: Caller,
     ) -> Self {
         let mut copy = Self {
-            keys: Keys::new(),
+            keys: Keys::for_script(),
             versions: BTreeMap::new(),
             read_deadlines: BTreeMap::new(),
             time,

@@ -67,13 +67,14 @@ impl Keys {
             return wrong_type();
         }
         let stored = old.filter(|_| !self.bug.is(Bug::OtherFieldsLost)).and_then(Row::to_hash);
-        let (reply, new) = hash::apply(&stored.unwrap_or(Hash::MISSING), change, ctx.level);
+        let (reply, new) = hash::apply(&stored.unwrap_or(Hash::MISSING), change);
         let Some(new) = new else { return reply };
         if new.count() == 0 {
             self.remove(key);
         } else if let Err(full) = self.check_capacity(self.growth(old, key, new.flat_bytes())) {
             return full;
         } else {
+            let new = if self.keeps_hashes_flat { new } else { new.stored_at(ctx.level) };
             self.put(ctx, key, new, old.and_then(Row::deadline));
         }
         reply

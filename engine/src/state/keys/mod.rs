@@ -73,6 +73,7 @@ tables! {
             evicted: u64,
             /// The feature level of the latest log entry.
             level: FeatureLevel = FeatureLevel::FIRST,
+            keeps_hashes_flat: bool,
             undo: UndoLog,
             bug: ActiveBug,
         }
@@ -84,6 +85,13 @@ impl Keys {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Like `new`, for the copy on which a script runs. It lives too briefly to gain by turning
+    /// large hashes into trees.
+    #[must_use]
+    pub fn for_script() -> Self {
+        Self { keeps_hashes_flat: true, ..Self::default() }
     }
 
     /// Enables a deliberate bug. The tests must then report an error, which proves that they would
@@ -453,3 +461,5 @@ impl Part for Keys {
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod tree_tests;

@@ -89,9 +89,11 @@ impl<'a> Forecast<'a> {
         }
         let returns_values = matches!(change, HashChange::Take(_));
         if let Some(stored) = stored {
-            let (reply, new) = hash::apply(&stored, change, self.keys.level);
+            let (reply, new) = hash::apply(&stored, change);
             self.reply_bytes += if returns_values { reply.weight() } else { 0 };
-            return new.into_iter().for_each(|new| self.write(name, |_| Some(true), Key::with_hash(new)));
+            return new.into_iter().for_each(|new| {
+                self.write(name, |_| Some(true), Key::with_hash(new.stored_at(self.keys.level)))
+            });
         }
         self.reply_bytes += if returns_values {
             searched_bytes.unwrap_or(old.len) + change.count() * MGET_ELEMENT_BYTES
