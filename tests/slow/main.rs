@@ -27,6 +27,7 @@ mod key_file_reloads;
 mod local_commands;
 mod log_floods;
 mod logins;
+mod long_keys;
 mod loom_read_cache;
 mod memory_limit;
 mod message_files;
