@@ -110,6 +110,24 @@ fn with_eviction_a_full_node_makes_room_for_keys() {
 }
 
 #[test]
+fn with_eviction_a_write_waits_a_limited_time_for_an_exhausted_node() {
+    for (recovers, expected) in [(true, None), (false, Some(Code::Oom))] {
+        let (mut cluster, leader, [small, _]) = cluster(true);
+        assert_eq!(write(&mut cluster, leader, 60), 60);
+        set_memory(&mut cluster, small, 0, true);
+        let id = cluster.submit_next(leader, vec![set("{a}new", &"v".repeat(100_000))]);
+        cluster.run(3);
+        assert_eq!((cluster.answer(leader, id), cluster.engine(leader).metrics().evicted), (None, 0));
+        if recovers {
+            set_memory(&mut cluster, small, CAPACITY_BYTES, false);
+        }
+        assert_eq!(reply(&mut cluster, leader, id).failure().map(|failure| failure.code), expected);
+        let evicted = cluster.engine(leader).metrics().evicted;
+        assert_eq!(evicted <= 2, recovers, "{evicted} keys are evicted");
+    }
+}
+
+#[test]
 fn after_a_refusal_keys_are_evicted_until_the_full_node_has_memory() {
     for is_exhausted in [false, true] {
         let (mut cluster, leader, [small, _]) = cluster(true);

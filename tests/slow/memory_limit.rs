@@ -118,3 +118,18 @@ fn a_small_node_keeps_a_connection_that_overwrites_a_large_value() {
     assert!(stored_at_once >= 20, "only {stored_at_once} of 30 writes succeed at the first attempt");
     assert_eq!(cluster.client(1).ask("STRLEN large"), "8000000");
 }
+
+#[test]
+fn a_full_cache_takes_every_large_write() {
+    let mut cluster = Cluster::plan(1);
+    cluster.shards = 1;
+    cluster.flags = vec!["--max-memory", "80m", "--store-eviction", "lru"];
+    cluster.spawn_all();
+    let (mut client, value) = (cluster.resp_client(1), "v".repeat(2 << 20));
+    for n in 0..300 {
+        let reply = client.ask(["SET", &n.to_string(), &value[n % 11 * 100_000..]]);
+        assert_eq!(reply.text(), "OK", "write {n}");
+    }
+    let kept: usize = client.ask(["DBSIZE"]).text().parse().unwrap();
+    assert!(kept >= 10, "only {kept} keys are left");
+}

@@ -51,6 +51,8 @@ const READ_AHEAD_BYTES_MAX: usize = 4 << 20;
 /// After the client has closed its sending side, the connection ends if no reply comes for this
 /// time.
 pub(super) const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A connection that waits for the memory of the node looks at it again after this time.
+const MEMORY_PAUSE: Duration = Duration::from_millis(5);
 /// After a protocol error, earlier requests have this time for their replies.
 const PROTOCOL_ERROR_TIMEOUT: Duration = Duration::from_secs(3);
 /// After any other error, the client has this time to read its output. After `PUSH_OVERFLOW`, the
@@ -155,7 +157,9 @@ impl<S: Session, T: Stream> Connection<S, T> {
             if self.has_too_much_output_before_login() {
                 return Err(io::Error::other("the client reads no replies, and has not logged in"));
             }
-            self.enforce_memory_limits()?;
+            if let Some(next) = self.enforce_memory_limits()? {
+                return Ok(next);
+            }
             let has_output = self.stream.unwritten_bytes() > 0;
             let has_ended = self.reading == Reading::Ended;
             let waits = if has_ended { self.expects_reply() } else { self.has_unanswered() };
@@ -535,22 +539,28 @@ impl<S: Session, T: Stream> Connection<S, T> {
         is_charged
     }
 
-    fn enforce_memory_limits(&mut self) -> io::Result<()> {
+    /// Returns the next step if the connection must wait for memory.
+    fn enforce_memory_limits(&mut self) -> io::Result<Option<Next>> {
         if is_critical() {
             let has_input = !self.reader.undecoded().is_empty();
             let verdict = self.memory.on_critical_memory(self.usage(), has_input, self.pipeline.is_closed());
+            if matches!(verdict, Verdict::Pause) {
+                // Replies free the memory of their requests, and must not pile up meanwhile.
+                self.handle_output()?;
+                return Ok(Some(Next::Sleep(MEMORY_PAUSE)));
+            }
             self.enforce(verdict)?;
         }
         if self.charge_memory() {
-            return Ok(());
+            return Ok(None);
         }
         let verdict = self.memory.on_refused_charge(self.usage(), self.pipeline.is_closed());
-        self.enforce(verdict)
+        self.enforce(verdict).map(|()| None)
     }
 
     fn enforce(&mut self, verdict: Verdict) -> io::Result<()> {
         match verdict {
-            Verdict::Keep => {}
+            Verdict::Keep | Verdict::Pause => {}
             Verdict::Refuse(why) if self.pipeline.blocking_requests() == 0 => {
                 self.close_with_error(Code::Busy, why, Unanswered::Await);
             }

@@ -43,6 +43,8 @@ impl Usage {
 #[derive(Debug)]
 pub(super) enum Verdict {
     Keep,
+    /// Read nothing for a moment, and ask again.
+    Pause,
     /// Close with this error, if possible after the replies to earlier requests.
     Refuse(String),
     /// Close with this error at once.
@@ -165,6 +167,9 @@ impl ConnectionMemory {
         }
         if is_closing || !has_input && self.held_bytes(usage) <= 2 * NODE_REPLY_BYTES {
             return Verdict::Keep;
+        }
+        if self.account.may_wait_for_memory() {
+            return Verdict::Pause;
         }
         self.account.record_refusal();
         Verdict::Refuse("this node has almost no memory left; retry later, or use another node".to_owned())

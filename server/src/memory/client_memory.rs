@@ -23,6 +23,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quorate_protocol::limits::{CLIENT_ALLOWANCE, CLIENT_PATIENCE, CLIENT_STALL};
 
+use super::paused_readers::PausedReaders;
 use crate::os::clock;
 use crate::task_queues::output_queue::{Output, OutputQueue};
 
@@ -103,6 +104,7 @@ pub struct MemoryUsage {
 struct Charges {
     usage: MemoryUsage,
     holders: HashMap<u64, Holder>,
+    paused: PausedReaders,
 }
 
 impl Charges {
@@ -167,7 +169,7 @@ impl ClientMemory {
     #[must_use]
     pub fn new(max: usize) -> Self {
         let usage = MemoryUsage { max, ..MemoryUsage::default() };
-        Self(Mutex::new(Charges { usage, holders: HashMap::new() }))
+        Self(Mutex::new(Charges { usage, ..Charges::default() }))
     }
 
     /// Returns the present memory use.
@@ -220,6 +222,13 @@ impl Account {
             self.charged = wanted;
         }
         is_charged
+    }
+
+    /// Returns true if the connection may keep its input for a moment, although the node's memory
+    /// is critical.
+    #[must_use]
+    pub fn may_wait_for_memory(&self) -> bool {
+        self.memory.0.lock().paused.may_wait(self.conn, clock::mono())
     }
 
     /// Returns true if the connection uses more than `CLIENT_ALLOWANCE`.

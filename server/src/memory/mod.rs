@@ -8,6 +8,7 @@ pub mod allocator;
 pub mod client_memory;
 mod gauge;
 mod limits;
+mod paused_readers;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -208,7 +209,10 @@ impl Watcher {
         } else {
             (self.peak_bytes / 8, RELEASE_DELAYS_US.0)
         };
-        if self.peak_bytes - allocated < least_bytes.max(RELEASED_MIN_BYTES) {
+        // On a small node, `RELEASED_MIN_BYTES` would be much of the reserve.
+        let small_bytes =
+            if headroom.growth_bytes == 0 { headroom.memory.capacity_bytes / 32 } else { u64::MAX };
+        if self.peak_bytes - allocated < least_bytes.max(RELEASED_MIN_BYTES.min(small_bytes)) {
             self.peak_at_us = now_us;
         } else if now_us >= self.peak_at_us + delay_us {
             allocator::release();

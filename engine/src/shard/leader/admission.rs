@@ -340,7 +340,7 @@ impl Admission {
     }
 
     pub(super) fn set_resources(&mut self, resources: &ShardResources, proposals: &Proposals) {
-        self.memory.restore_limit(resources, proposals.growth());
+        self.memory.set_resources(resources, proposals.growth());
     }
 
     pub(super) fn forget_conn(&mut self, conn: ConnKey) {

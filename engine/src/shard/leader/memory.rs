@@ -3,7 +3,7 @@
 //! All shards have equal shares of `store.max-memory`. For each write, the leader computes how much
 //! memory the keys will use when all accepted commands are applied. If this exceeds the limit, the
 //! write is rejected with -OOM, or it waits until keys have been evicted (`eviction.rs`). The same
-//! happens when a node with a replica has no memory left (`shortage.rs`).
+//! happens when a node with a replica has no memory left (`shortage.rs`, `write_pace.rs`).
 //!
 //! Invariant: a write is accepted if it fits in the worst case. It is rejected, or evicts, only if
 //! it does not fit in the best case. In between, it waits until the writes in progress are applied.
@@ -22,6 +22,7 @@ use super::growth::Growth;
 use super::invalidation::Invalidations;
 use super::relief::Relief;
 use super::request::ConnKey;
+use super::write_pace::WritePace;
 use crate::deliberate_bugs::Bug;
 use crate::shard::footprint::ROW_MEMORY_BYTES;
 use crate::shard::shortage::{ShardResources, Shortage, margin_bytes, results_reserve_bytes};
@@ -32,6 +33,8 @@ use crate::state::command_batch::Logged;
 const TOLERANCE_PARTS: i64 = 64;
 /// The memory of a node is not measured more exactly than this.
 const NODE_TOLERANCE_BYTES: i64 = 1 << 20;
+/// A write up to this size that adds nothing waits only for a node whose memory is exhausted.
+const SHORT_WRITE_BYTES: usize = 4 << 10;
 
 pub(super) enum Fits {
     Yes(Growth),
@@ -47,6 +50,7 @@ pub(super) struct MemoryBudget {
     /// The connections whose first write waits for memory, in the order of arrival.
     waiting: VecDeque<ConnKey>,
     relief: Option<Relief>,
+    pace: WritePace,
 }
 
 impl MemoryBudget {
@@ -81,11 +85,15 @@ impl MemoryBudget {
             return Fits::Later(0);
         }
         let evicts_for_nodes = has_waited && self.is_lowered();
+        if is_paced(cx, op, bytes) && self.pace.delays(cx.now, cx.resources) {
+            return Fits::Later(0);
+        }
         if spare_bytes <= bounded.most && !evicts_for_nodes && !self.fits_nodes(cx, pending, op, bytes.max(0))
         {
             return Fits::No(full_node_error(cx));
         }
         if is_settled && bytes <= 0 {
+            self.pace.note_accepted(written_bytes(op, bytes));
             return Fits::Yes(growth);
         }
         if !has_waited && !self.waiting.is_empty() {
@@ -99,6 +107,7 @@ impl MemoryBudget {
         let is_certain = is_settled && pending.estimates == 0;
         let is_tolerant = cx.resources.key_limit.evicts() || bytes <= 0;
         if is_certain || growth.most == 0 || self.fits_at_worst(cx, pending.plus(growth), is_tolerant) {
+            self.pace.note_accepted(written_bytes(op, bytes));
             Fits::Yes(growth)
         } else {
             Fits::Later(0)
@@ -141,9 +150,11 @@ impl MemoryBudget {
             return true;
         }
         // A snapshot in progress keeps the old values. It keeps evicted ones too, so with eviction
-        // a small change needs no more memory than a new key, which is accepted above.
+        // a change needs no more memory than a new key, which is accepted above.
         let written_bytes = signed(op.weight() as u64);
-        let is_tolerated = cx.resources.key_limit.evicts() && written_bytes <= NODE_TOLERANCE_BYTES;
+        let is_within_pace = cx.resources.eviction_helps && is_paced(cx, op, bytes) && !self.pace.is_paused();
+        let is_tolerated =
+            cx.resources.key_limit.evicts() && (written_bytes <= NODE_TOLERANCE_BYTES || is_within_pace);
         let keeps_old = cx.is_writing_snapshot && demand >= Demand::Keys && !is_tolerated;
         (if keeps_old { bytes.max(written_bytes) } else { bytes }) <= room
     }
@@ -156,8 +167,10 @@ impl MemoryBudget {
         self.lowered_limit_bytes.unwrap_or(signed(cx.resources.key_limit.max))
     }
 
-    /// Gives the keys their configured limit again, if the nodes have enough memory.
-    pub(super) fn restore_limit(&mut self, resources: &ShardResources, pending: Growth) {
+    /// Takes note of new measurements. If the nodes have enough memory, the keys get their
+    /// configured limit again.
+    pub(super) fn set_resources(&mut self, resources: &ShardResources, pending: Growth) {
+        self.pace.note_measured(resources);
         if free_bytes(resources, pending) > kept_free_bytes(resources) || self.waiting.is_empty() {
             self.lowered_limit_bytes = None;
         }
@@ -180,13 +193,15 @@ impl MemoryBudget {
         for_limit.max(self.relief_bytes(cx, pending))
     }
 
-    /// Returns the bytes to evict for a full node, although no write waits for them.
+    /// Returns the bytes to evict for a full node, although no write has asked for them.
     fn relief_bytes(&mut self, cx: &Context<'_>, pending: Growth) -> u64 {
-        if !(cx.resources.is_relief_wanted && cx.resources.eviction_helps && cx.resources.lacks_room()) {
+        let has_paused_writes = self.pace.is_paused() && !self.waiting.is_empty();
+        let is_wanted = cx.resources.is_relief_wanted || has_paused_writes;
+        if !(is_wanted && cx.resources.eviction_helps && cx.resources.lacks_room()) {
             self.relief = None;
             return 0;
         }
-        if !self.waiting.is_empty() {
+        if !self.waiting.is_empty() && !has_paused_writes {
             return 0;
         }
         let relief = self.relief.get_or_insert_with(|| Relief::begin(cx));
@@ -218,6 +233,17 @@ impl MemoryBudget {
     pub(super) fn pop_waiting(&mut self) -> Option<ConnKey> {
         self.waiting.pop_front()
     }
+}
+
+/// Returns true if `WritePace` may delay a write that adds `bytes` to the keys.
+fn is_paced(cx: &Context<'_>, op: &Op, bytes: i64) -> bool {
+    let needs_room = bytes > 0 || op.weight() > SHORT_WRITE_BYTES || cx.resources.memory.is_exhausted;
+    needs_room && op.demand() == Demand::Keys && !op.completes_job()
+}
+
+/// The memory that such a write takes if a snapshot keeps the old values.
+fn written_bytes(op: &Op, bytes: i64) -> u64 {
+    u64::try_from(bytes).unwrap_or(0).max(op.weight() as u64)
 }
 
 /// Returns the growth by a command if its keys stay as they are, and the bytes that it then adds.

@@ -27,6 +27,7 @@ mod time_entries;
 mod transfer;
 mod waiting_reads;
 mod weights;
+mod write_pace;
 
 use alloc::vec::Vec;
 use bytes::Bytes;
