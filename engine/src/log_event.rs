@@ -9,7 +9,7 @@ use core::fmt;
 use bytes::Bytes;
 use quorate_protocol::database::{Database, split};
 use quorate_protocol::id::NodeId;
-use quorate_protocol::limits::LIVE_BACKLOG_BYTES_MAX;
+use quorate_protocol::limits::{LIVE_BACKLOG_BYTES_MAX, NAME_MAX};
 
 /// The beginnings of the notices that are counted separately, so that none hides another.
 const NOTICE_SUBJECTS: [&str; 3] = ["DEADLOCK DETECTED: lease", "DEADLOCK DETECTED", "LOCKFORCE"];
@@ -49,9 +49,13 @@ impl LogEvent {
 }
 
 fn shown(key: &[u8]) -> String {
-    match split(key) {
-        (Database::FIRST, name) => format!("{}", name.escape_ascii()),
-        (database, name) => format!("{} in database {database}", name.escape_ascii()),
+    let (database, name) = split(key);
+    let start = name[..name.len().min(NAME_MAX)].escape_ascii();
+    let rest = if name.len() > NAME_MAX { "..." } else { "" };
+    if database == Database::FIRST {
+        format!("{start}{rest}")
+    } else {
+        format!("{start}{rest} in database {database}")
     }
 }
 

@@ -52,6 +52,12 @@ fn long_keys_work_in_commands_transactions_scripts_and_client_caches() {
             (reader.read().text() == format!("invalidate {}", key(0))).then_some(())
         });
     }
+}
+
+#[test]
+fn the_length_of_a_key_and_of_all_watched_keys_is_limited() {
+    let cluster = start(1, &[]);
+    let client = &mut cluster.resp_client(1);
     let refusal = ask(client, &format!("GET x{}", key(0)));
     assert_eq!(refusal, "-TOOBIG key of 16385 bytes exceeds the limit of 16384");
     let many = (2..258).map(key).collect::<Vec<_>>().join(" ");

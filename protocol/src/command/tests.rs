@@ -194,7 +194,7 @@ fn errors_say_what_is_wrong_and_what_to_send() {
 fn names_and_lists_have_limits() {
     let long = "x".repeat(crate::limits::KEY_MAX + 1);
     assert!(error_of(&format!("GET {long}")).starts_with("TOOBIG key of 16385 bytes"));
-    assert!(error_of(&format!("LOCK {}", &long[..1025])).starts_with("TOOBIG lock of 1025 bytes"));
+    assert!(error_of(&format!("LOCK {}", &long[..1025])).starts_with("TOOBIG lock name of 1025 bytes"));
     for ask in ["CLIENT SETNAME", "HELLO 3 SETNAME", "CLIENT SETINFO LIB-NAME", "CLIENT SETINFO LIB-VER"] {
         let text = error_of(&format!("{ask} {}", &long[..crate::limits::CLIENT_NAME_MAX + 1]));
         assert!(

@@ -97,7 +97,7 @@ impl<'a> Connection<'a> {
             }
         };
         let root = node.secret.as_ref().map(|secret| secret.password()).unwrap_or_default();
-        let variables = [("peer", peer.to_owned()), ("long", "x".repeat(2000)), ("root", root)];
+        let variables = [("peer", peer.to_owned()), ("long", "x".repeat(20_000)), ("root", root)];
         let variables = variables.map(|(name, value)| (name.to_owned(), value)).into();
         Self { channel, node, transport, variables, others: Vec::new() }
     }
