@@ -749,11 +749,14 @@ impl Work {
 impl RaftMessage {
     /// The kind of the message that carries log entries.
     pub const APPEND: u8 = 1;
+    /// The kind of the message that offers a snapshot.
+    pub const SNAPSHOT: u8 = 10;
 
-    /// Returns true for an append, also for one without entries.
+    /// Returns true for the messages that change a follower's log, and so must arrive in order:
+    /// appends, also without entries, and offers of a snapshot.
     #[must_use]
-    pub fn is_append(&self) -> bool {
-        self.kind == Self::APPEND
+    pub fn is_ordered(&self) -> bool {
+        matches!(self.kind, Self::APPEND | Self::SNAPSHOT)
     }
 
     /// The approximate memory that the message holds, in bytes.
@@ -765,10 +768,10 @@ impl RaftMessage {
 
 impl RaftFrame {
     /// Returns true if the frame takes the connection for bulk data, and not that for heartbeats.
-    /// All appends do, because a follower rejects one that has overtaken another.
+    /// All ordered messages do, because only one connection keeps their order.
     #[must_use]
     pub fn is_bulk(&self) -> bool {
-        self.messages.iter().any(RaftMessage::is_append)
+        self.messages.iter().any(RaftMessage::is_ordered)
             || self.cache.iter().map(CacheMessage::weight).sum::<usize>() > URGENT_FRAME_MAX
     }
 

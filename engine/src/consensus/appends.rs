@@ -6,6 +6,8 @@
 //! Invariants:
 //! - Entries are sent again only after the follower has rejected an append. Appends to a node
 //!   arrive in order, so the entries are then no longer on their way.
+//! - The offer of a snapshot keeps this order too. Otherwise the rejections of earlier appends
+//!   could follow the snapshot, and the leader would take them for a loss of the later ones.
 //! - While the leader searches for the end of a follower's log, its appends (probes) are short,
 //!   because each response to a heartbeat repeats them.
 

@@ -47,7 +47,7 @@ pub(super) fn is_change(raw: &RawEntry) -> bool {
 }
 
 /// The kind of the Raft message with which a leader offers a snapshot to a follower.
-pub const SNAPSHOT: u8 = 10;
+pub const SNAPSHOT: u8 = RaftMessage::SNAPSHOT;
 
 /// The kinds of Raft messages between nodes, by number. Numbers are never reused.
 const KINDS: [(u8, MessageType); 10] = [

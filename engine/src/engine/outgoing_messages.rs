@@ -116,7 +116,7 @@ pub(super) fn send_raft_messages(messages: Vec<RaftMessage>, unix_ms: u64, fx: &
     }
     let mut by_peer: BTreeMap<(NodeId, bool), Vec<RaftMessage>> = BTreeMap::new();
     for message in messages {
-        by_peer.entry((message.to.node, message.is_append())).or_default().push(message);
+        by_peer.entry((message.to.node, message.is_ordered())).or_default().push(message);
     }
     for ((to, _), messages) in by_peer {
         for messages in in_frames(messages, RaftMessage::weight) {

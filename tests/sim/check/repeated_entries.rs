@@ -1,4 +1,5 @@
 //! Check of the flow of appends: on ordered streams, no entry is sent again while it is on its way.
+//! Nor does a snapshot overtake it, which would cause such a repetition.
 
 use std::collections::BTreeMap;
 
@@ -17,6 +18,14 @@ pub struct RepeatedEntries(BTreeMap<(ShardId, Replica, Term), (Index, u64)>);
 impl RepeatedEntries {
     pub fn sent(&mut self, time: u64, arrival: u64, message: &RaftMessage) -> CheckResult {
         let RaftMessage { shard, to, term, index, ref entries, .. } = *message;
+        if message.kind == RaftMessage::SNAPSHOT
+            && let Some((last, _)) = self.0.get(&(shard, to, term)).filter(|append| append.1 > arrival)
+        {
+            return Err(format!(
+                "a snapshot for node {} overtakes entry {last} of shard {}",
+                to.node.0, shard.0
+            ));
+        }
         if entries.iter().map(|entry| entry.data.len()).sum::<usize>() <= PROBE_BYTES_MAX {
             return Ok(());
         }
