@@ -159,6 +159,8 @@ bugs! {
     /// An UNLOCK with a token should take effect at once. But it waits while an earlier command of
     /// its connection, such as LOCK WAIT, waits in a shard.
     PassingCommandWaits,
+    /// UNLOCK and KEEPALIVE pass the commands behind one that may wait, even if it does not.
+    WaitAssumed,
     /// A lock request is accepted although it causes a deadlock: its owner and other owners then
     /// wait for each other.
     DeadlockIgnored,

@@ -90,3 +90,15 @@ fn unlock_passes_no_write_unless_a_command_really_waits() {
         assert_eq!(run.cluster.read(next).text(), "written", "seed {seed}");
     }
 }
+
+#[test]
+fn keepalive_counts_an_earlier_lock_unless_a_command_really_waits() {
+    for seed in seeds(30) {
+        let mut run = Run::new(seed, false, None);
+        let node = run.any_node();
+        let client = run.cluster.connect(node);
+        let first = run.rng.pick(&["LOCK free WAIT 60000", "PURGE jobs", "GETV absent FILL 1000"]);
+        let replies = run.cluster.ask(client, &format!("{first}; LOCK mine OWNER me; KEEPALIVE 60000 me"));
+        assert_eq!(replies[2], "1", "seed {seed}: {first}");
+    }
+}

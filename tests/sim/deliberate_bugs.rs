@@ -52,6 +52,7 @@ impl Plan {
             | Bug::SlotOverbooked
             | Bug::GrantTimesForgotten
             | Bug::LostLockUnreported
+            | Bug::WaitAssumed
             | Bug::PassingCommandWaits => self.focus_on_locks(),
             Bug::RetryAppliedTwice => {
                 self.only_profile = Some(Profile::Keys);

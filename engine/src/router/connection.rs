@@ -14,8 +14,8 @@
 //! - While a command waits in its shard (LOCK WAIT, FETCH BLOCK), the later commands of the
 //!   connection are not sent. Exceptions are the commands with `Op::passes_waiting`, such as UNLOCK
 //!   with a token: they take effect at once, but the client gets their replies after that of the
-//!   waiting command. If a command such as SET stands before them, they are sent only when the
-//!   shard has reported that the command really waits (`Response::Waits`).
+//!   waiting command. They pass an unsent command, or one on a whole topic, only when the shard has
+//!   reported that the command really waits (`Response::Waits`).
 //! - Lock commands and EXEC are sent only when every command that the connection sent earlier to
 //!   another shard is answered.
 //! - PUBLISH begins when the shards have answered all earlier commands. Later commands are sent

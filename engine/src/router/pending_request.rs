@@ -233,8 +233,8 @@ pub(super) struct PendingRequest {
 }
 
 impl PendingRequest {
-    pub(super) fn is_lock(&self) -> bool {
-        self.parts.iter().any(|part| matches!(part.work, Work::Op(Op::Lock(_))))
+    pub(super) fn is_on_whole_topic(&self) -> bool {
+        self.parts.iter().any(|part| matches!(&part.work, Work::Op(op) if op.whole_topic().is_some()))
     }
 
     /// The topic and group of a waiting FETCH DETACHED whose reply no retry can ask for.

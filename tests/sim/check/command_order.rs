@@ -29,32 +29,56 @@ pub fn check(history: &History, home: impl Fn(&Record) -> Option<ShardId>) -> Ch
     for record in history.records().iter().filter(|record| record.ordered && record.request > 0) {
         all.entry(record.conn).or_default().push(record);
     }
-    let mut conns: BTreeMap<(u64, ShardId), Vec<&Record>> = BTreeMap::new();
     for (conn, mut records) in all {
         records.sort_by_key(|record| record.request);
-        // Until this time, an earlier command of the connection may have waited, for example for a
-        // lock. Some commands, such as UNLOCK, may take effect before the waiting command, so the
-        // check skips them.
-        let mut waits_until = 0;
-        records.retain(|record| {
-            let passes = record.op.passes_waiting() && record.invoked < waits_until;
-            if record.op.wait_ms() > 0 || record.op.whole_topic().is_some() {
-                waits_until = waits_until.max(record.ended);
-            }
-            !passes
-        });
-        lock_commands_after_all(conn, &records)?;
-        for record in records {
-            if let Some(shard) = home(record) {
-                conns.entry((conn, shard)).or_default().push(record);
-            }
-        }
-    }
-    for ((conn, shard), records) in conns {
-        in_order(conn, shard, &records)?;
-        nothing_after_a_rejection(conn, shard, &records)?;
+        // A command with WAIT or BLOCK may always be passed.
+        let asks_to_wait = |record: &Record| record.op.wait_ms() > 0;
+        let kept = without_passing(&records, |record| asks_to_wait(record) || has_waited(history, record));
+        check_connection(conn, &kept, &home)?;
+        // Any other one only during a real wait.
+        let mut kept = without_passing(&records, |record| has_waited(history, record));
+        kept.retain(|record| !asks_to_wait(record));
+        check_connection(conn, &kept, &home)?;
     }
     Ok(())
+}
+
+/// Returns true if the log shows that a command was not answered at once. A waiting read is not in
+/// the log, so it always counts.
+fn has_waited(history: &History, record: &Record) -> bool {
+    let at_once = history.executions(record).filter(|(place, logged)| logged.pos == place.pos);
+    (record.op.wait_ms() > 0 || record.op.whole_topic().is_some())
+        && (record.op.is_read() || at_once.count() < record.places.len())
+}
+
+/// Leaves out the commands, such as UNLOCK, that may have passed one that `waits`.
+fn without_passing<'a>(records: &[&'a Record], waits: impl Fn(&Record) -> bool) -> Vec<&'a Record> {
+    let (mut kept, mut waits_until) = (records.to_vec(), 0);
+    kept.retain(|record| {
+        if waits(record) {
+            waits_until = waits_until.max(record.ended);
+        }
+        !(record.op.passes_waiting() && record.invoked < waits_until)
+    });
+    kept
+}
+
+fn check_connection(
+    conn: u64,
+    records: &[&Record],
+    home: impl Fn(&Record) -> Option<ShardId>,
+) -> CheckResult {
+    lock_commands_after_all(conn, records)?;
+    let mut shards: BTreeMap<ShardId, Vec<&Record>> = BTreeMap::new();
+    for record in records {
+        if let Some(shard) = home(record) {
+            shards.entry(shard).or_default().push(record);
+        }
+    }
+    shards.into_iter().try_for_each(|(shard, records)| {
+        in_order(conn, shard, &records)?;
+        nothing_after_a_rejection(conn, shard, &records)
+    })
 }
 
 /// Checks that a lock command takes effect later than every successful command that its connection

@@ -55,25 +55,19 @@ impl Connection {
         // While a command waits in its shard (for example, LOCK WAIT), only later requests with
         // `passes_waiting` may be sent.
         let mut only_passing_requests = false;
-        // True if an earlier command that a lock may protect, such as SET, is not sent yet. UNLOCK
-        // with a token may overtake such a command only after the shard has reported that the
-        // blocking command really waits.
-        let mut has_unsent_data_command = false;
         while let Some(id) = next {
+            // An unsent command may be overtaken only after the shard has reported that the
+            // blocking command really waits.
             let is_confirmed = self.blocking.is_some_and(|blocking| blocking.is_confirmed);
-            let may_pass = self.requests[&id].passes_waiting && (!has_unsent_data_command || is_confirmed);
+            let may_pass = self.requests[&id].passes_waiting && is_confirmed;
             let may_try = may_pass || !only_passing_requests;
             // `advance` may return requests that waited for the reply to this one. They have higher
             // numbers, so this loop reaches them later and need not handle them here.
-            if !may_try || self.advance(now, id, ctx).is_none() {
-                if may_try && self.is_ordered {
-                    if only_passing_requests || self.blocking.is_none() {
-                        break;
-                    }
-                    only_passing_requests = true;
+            if may_try && self.advance(now, id, ctx).is_none() && self.is_ordered {
+                if only_passing_requests || self.blocking.is_none() {
+                    break;
                 }
-                let request = &self.requests[&id];
-                has_unsent_data_command |= !request.passes_waiting && !request.is_lock();
+                only_passing_requests = true;
             }
             next = self.pending.range(id + 1..).next().copied();
         }
@@ -119,7 +113,8 @@ impl Connection {
             // send.
             return Dispatch::Sent;
         }
-        let may_pass = request.passes_waiting && !ctx.bug.is(Bug::PassingCommandWaits);
+        let may_pass =
+            request.passes_waiting && self.may_pass_blocking() && !ctx.bug.is(Bug::PassingCommandWaits);
         let continues_listing = matches!(request.kind, Kind::Keys(_)) && request.first_sent_us.is_some();
         if self.is_ordered && self.blocking.is_some() && !may_pass && !continues_listing {
             return Dispatch::MustWait;
@@ -169,6 +164,15 @@ impl Connection {
         }
         self.send(now, id, ctx);
         Dispatch::Sent
+    }
+
+    /// A command on a whole topic seldom waits. Until it does, it is a write like any other, which
+    /// a lock may protect.
+    fn may_pass_blocking(&self) -> bool {
+        self.blocking.is_some_and(|blocking| {
+            blocking.is_confirmed
+                || !self.requests.get(&blocking.request).is_some_and(PendingRequest::is_on_whole_topic)
+        })
     }
 
     fn holds_back(&self, id: u64) -> bool {
@@ -334,7 +338,7 @@ impl Connection {
         request.first_sent_us.get_or_insert(now);
         let is_blocking = self.is_ordered && request.wait_us > 0;
         if is_blocking {
-            self.blocking = Some(Blocking { request: id, is_confirmed: false });
+            self.blocking = Some(Blocking { request: id, is_confirmed: ctx.bug.is(Bug::WaitAssumed) });
         }
         let principal =
             if self.number == NODE_CONNECTION { Principal::Node(ctx.me) } else { Principal::Anonymous };
