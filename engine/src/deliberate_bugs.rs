@@ -359,6 +359,15 @@ bugs! {
     /// A leader evicts by its own settings, although another member protects the database.
     OwnEvictionSettingsUsed,
 
+    /// When a suspect stops holding back other jobs, the waiting consumer is not served.
+    SuspectWakesNobody,
+    /// When the wait of a LOCK ends, the requests behind it do not get the lock.
+    EndedWaitBlocksLock,
+    /// The leases and waits of locks end only when the leader writes an entry for another reason.
+    LockDeadlinesOverlooked,
+    /// A full node refuses FETCH and SUB.
+    FullNodeRefusesWorkers,
+
     /// A snapshot does not load if a stored reply has outlasted its client session.
     OrphanedReplyRefused,
     /// The hash of a long value lacks the zeros with which SETRANGE fills a gap.

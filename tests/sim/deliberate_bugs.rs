@@ -52,7 +52,6 @@ impl Plan {
             | Bug::SlotOverbooked
             | Bug::GrantTimesForgotten
             | Bug::LostLockUnreported
-            | Bug::WaitAssumed
             | Bug::PassingCommandWaits => self.focus_on_locks(),
             Bug::RetryAppliedTwice => {
                 self.only_profile = Some(Profile::Keys);
@@ -107,6 +106,18 @@ impl Plan {
             _ if expected_check(bug) == ExpectedCheck::Property(deletions::PROPERTY) => {
                 self.focus_on_deletions(bug)
             }
+            _ => self.provoke_by_waits(bug),
+        }
+    }
+
+    /// Like `provoke`, for the bugs that need clients who wait.
+    fn provoke_by_waits(&mut self, bug: Bug) {
+        match bug {
+            Bug::SuspectWakesNobody
+            | Bug::EndedWaitBlocksLock
+            | Bug::LockDeadlinesOverlooked
+            | Bug::FullNodeRefusesWorkers => (self.progress, self.clients) = (true, 0),
+            Bug::WaitAssumed => (self.only_profile, self.pipeline) = (Some(Profile::Queues), 8),
             _ => self.provoke_by_surroundings(bug),
         }
     }

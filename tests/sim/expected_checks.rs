@@ -2,6 +2,8 @@
 
 use quorate_engine::deliberate_bugs::Bug;
 
+use crate::progress;
+
 /// What must find a bug, and must pass without it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExpectedCheck {
@@ -155,6 +157,10 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::FullNodeRefusesResults | Bug::ResultsExhaustReserve => Property("workers drain a full node"),
         Bug::SuspectHoldsForever => Property("a suspect can wait for another job"),
         Bug::OwnEvictionSettingsUsed => Property("a database that any member protects is kept"),
+        Bug::SuspectWakesNobody => Property(progress::JOBS),
+        Bug::EndedWaitBlocksLock => Property(progress::LOCKS),
+        Bug::LockDeadlinesOverlooked => Property(progress::TIMERS),
+        Bug::FullNodeRefusesWorkers => Property(progress::FULL_NODE),
         Bug::LevelAssumed => Property("FLUSHALL leaves no key"),
 
         Bug::TimersWaitForCrowd => {

@@ -16,6 +16,7 @@ pub mod history;
 pub mod log_replay;
 pub mod parts;
 mod programs;
+pub mod progress;
 mod replies;
 pub mod run_plan;
 mod scenarios;
@@ -75,6 +76,8 @@ pub struct Report {
     pub verdicts: Verdicts,
     /// How often each of the programs has run.
     pub attempts: Vec<Attempts>,
+    /// What the checks of progress have seen.
+    pub progress: progress::Seen,
     /// The ways in which data has gone.
     pub deletion_paths: BTreeSet<deletions::Path>,
     /// The last events of the run as text, one line for each. `Settings::keep` limits their number.
@@ -86,7 +89,8 @@ pub struct Report {
 pub fn run(seed: u64, settings: &Settings) -> Report {
     let mut world = World::new(Plan::new(seed, settings), settings.keep);
     let end = world.plan.end;
-    if world.run_until(end)
+    if !settings.only_progress
+        && world.run_until(end)
         && !settings.idle
         && world.finish_and_audit()
         && world.restore()
@@ -103,15 +107,19 @@ pub fn run(seed: u64, settings: &Settings) -> Report {
             }
         }
     }
-    if world.plan.scenarios && world.checks.violation.is_none() {
+    if !settings.only_progress && world.plan.scenarios && world.checks.violation.is_none() {
         scenarios::run(&mut world, settings.keep);
     }
-    if world.plan.floods {
+    if !settings.only_progress && world.plan.floods {
         let result = floods::run(&world.plan, &mut world.checks.deletion_paths);
         world.checks.record_result(deletions::PROPERTY, world.time, result);
     }
+    let checks_progress = (world.plan.progress || settings.only_progress) && world.checks.violation.is_none();
+    let progress =
+        if checks_progress { progress::run(&mut world, settings.keep) } else { progress::Seen::default() };
     Report {
         seed,
+        progress,
         hash: world.trace.hash(),
         operations: world.checks.history.next_id(),
         hits: world.checks.hits,

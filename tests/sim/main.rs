@@ -13,6 +13,7 @@ use std::time::Duration;
 use clap::Parser;
 use quorate_sim::check::deletions::Path;
 use quorate_sim::check::verdicts::UNDECIDED_MAX_PERCENT;
+use quorate_sim::progress::Seen;
 use quorate_sim::{Bug, Report, Settings, Verdicts, deliberate_bugs, run};
 
 /// Runs a simulated cluster with faults and checks its safety properties.
@@ -33,6 +34,9 @@ struct Args {
     /// Inject one kind of fault only: bits that flip in mapped message files
     #[arg(long)]
     rot: bool,
+    /// Run only the checks of progress
+    #[arg(long)]
+    only_progress: bool,
     /// Enable a deliberate bug
     #[arg(long, value_parser = deliberate_bugs::parse)]
     bug: Option<Bug>,
@@ -60,6 +64,7 @@ fn main() -> ExitCode {
         keep: args.trace,
         idle: false,
         rot: args.rot,
+        only_progress: args.only_progress,
     };
     let seeds = args.seeds.clone().unwrap_or(args.seed..args.seed + 1);
     let Some(runs) = run_all(seeds, &args, &settings) else { return ExitCode::FAILURE };
@@ -72,6 +77,9 @@ attempts of programs: {} complete, {} interrupted by faults",
         sum(|report| report.attempts.iter().map(|of| of.complete).sum()),
         sum(|report| report.attempts.iter().map(|of| of.interrupted).sum())
     );
+    let mut seen = Seen::default();
+    runs.iter().for_each(|(report, _)| seen.add(&report.progress));
+    println!("{seen}");
     let is_taken = |path: &Path| runs.iter().any(|(report, _)| report.deletion_paths.contains(path));
     println!(
         "paths of deletion that no run has checked: {:?}",
@@ -153,9 +161,10 @@ fn per_second(simulated: u64, wall: Duration) -> f64 {
 fn describe(seed: u64, args: &Args, violation: &quorate_sim::Violation) -> String {
     let nodes = args.nodes.map(|nodes| format!(" --nodes {nodes}")).unwrap_or_default();
     let bug = args.bug.map(|bug| format!(" --bug {}", deliberate_bugs::name(bug))).unwrap_or_default();
+    let only = if args.only_progress { " --only-progress" } else { "" };
     let without = if args.without_bug { " --without-bug" } else { "" };
     format!(
-        "seed {seed}: violation of \"{}\" at {:.6} simulated seconds: {}. To replay it, run: cargo run --release -p quorate-sim -- --seed {seed} --seconds {}{nodes}{bug}{without} --trace 200",
+        "seed {seed}: violation of \"{}\" at {:.6} simulated seconds: {}. To replay it, run: cargo run --release -p quorate-sim -- --seed {seed} --seconds {}{nodes}{bug}{without}{only} --trace 200",
         violation.property,
         quorate_sim::trace::seconds(violation.time),
         violation.text,

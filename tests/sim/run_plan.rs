@@ -31,6 +31,8 @@ pub struct Settings {
     pub keep: usize,
     /// True if the run has no clients and no faults, to measure the speed of the simulator.
     pub idle: bool,
+    /// True if the run consists only of the checks of `progress/`.
+    pub only_progress: bool,
 }
 
 /// The properties of the cluster, its clients and its faults in one simulation run.
@@ -107,6 +109,8 @@ pub struct Plan {
     pub floods: bool,
     /// If true, the run ends with `scenarios/`.
     pub scenarios: bool,
+    /// If true, the run ends with `progress/`.
+    pub progress: bool,
     /// The nodes that lack `--store-evict-databases`, and so would evict from all databases.
     pub evicting_everywhere: Vec<NodeId>,
     /// If true, the run ends with a restart of all nodes on slow disks (`slow_elections.rs`).
@@ -239,6 +243,7 @@ impl Plan {
         self.programs = is_ordinary && Rng::new(self.seed, 80).chance(500);
         let mut rng = Rng::new(self.seed, 82);
         (self.deletions, self.floods) = (is_ordinary && rng.chance(400), is_ordinary && rng.chance(100));
+        self.progress = is_ordinary && !settings.rot;
         self.scenarios = is_ordinary && rng.chance(300);
     }
 
@@ -367,6 +372,23 @@ impl Plan {
             store_evicts: true,
             deletions: true,
             missing_volumes: false,
+            ..self.for_restored_cluster()
+        }
+    }
+
+    /// Returns the plan of a second cluster for `progress/`, which has the same kinds of faults
+    /// until `end`. Most wall clocks are right, or no absolute deadline would have a known time.
+    #[must_use]
+    pub fn for_progress(&self, end: u64) -> Self {
+        Self {
+            end,
+            nodes: self.nodes.clamp(3, 5),
+            shards: self.shards.min(4),
+            fault_interval_us: self.fault_interval_us,
+            slow_links: self.slow_links,
+            membership: self.membership,
+            spares: self.spares,
+            wrong_clock: self.wrong_clock.or(Some(0)),
             ..self.for_restored_cluster()
         }
     }

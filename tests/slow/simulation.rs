@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_sim::check::deletions::Path;
 use quorate_sim::expected_checks::{ExpectedCheck, expected_check};
+use quorate_sim::progress::{self, Sight};
 use quorate_sim::{Bug, Report, Settings, run};
 
 /// For each deliberate bug, the simulator runs with up to this many seeds. At least one run must
@@ -33,6 +34,8 @@ const KNOWN_SEEDS: &[(Bug, u64)] = &[
     (Bug::ExpiredLeaseRenewed, 5),
     (Bug::ExpiryWakesNoReader, 4),
     (Bug::FullDiskRefusesDeletes, 2),
+    (Bug::FullNodeRefusesResults, 12),
+    (Bug::FullNodeRefusesWorkers, 6),
     (Bug::GrantTimesForgotten, 2),
     (Bug::GroupDelRepliesFirst, 2),
     (Bug::InvalidationPushMissed, 3),
@@ -66,6 +69,9 @@ const KNOWN_SEEDS: &[(Bug, u64)] = &[
     (Bug::SlotOverbooked, 2),
     (Bug::StaleAckAccepted, 4),
     (Bug::StaleReads, 5),
+    (Bug::SuspectHoldsForever, 49),
+    (Bug::SuspectWakesNobody, 49),
+    (Bug::WaitAssumed, 2),
     (Bug::WatchIgnored, 4),
     (Bug::WriteNoticeMissed, 4),
     (Bug::ZoneLossNeedsNoMajority, 2),
@@ -93,6 +99,16 @@ fn correct_runs_report_no_violation_and_reach_rare_situations() {
         ("log entries read from a journal for followers", |report| report.log_reads, 500),
         ("changes of users without a running node", |report| report.user_changes_without_node, 20),
         ("changes that waiting reads have reported", |report| report.observed_changes, 200),
+        ("done jobs", |report| report.progress.count(Sight::DoneJob), 200),
+        ("dead jobs", |report| report.progress.count(Sight::DeadJob), 10),
+        ("jobs that faults have left", |report| report.progress.count(Sight::JobLeftByFaults), 50),
+        ("jobs of subscribers", |report| report.progress.count(Sight::PushedJob), 50),
+        ("crashes of workers", |report| report.progress.count(Sight::WorkerCrash), 20),
+        ("awaited child jobs", |report| report.progress.count(Sight::AwaitedChild), 10),
+        ("locks in handlers", |report| report.progress.count(Sight::LockInHandler), 10),
+        ("awaited locks", |report| report.progress.count(Sight::AwaitedGrant), 200),
+        ("timers across a fault", |report| report.progress.count(Sight::TimerAcrossFault), 5),
+        ("results on a full node", |report| report.progress.count(Sight::ResultOnFullNode), 10),
     ];
     let (mut reports, mut too_rare) = (Vec::new(), Vec::new());
     for seed in 1..=60 {
@@ -129,7 +145,9 @@ fn equal_seeds_give_equal_runs_and_other_seeds_do_not() {
 
 /// Searches for a run that violates `property` with the bug, and passes without it.
 fn find_in_simulation(bug: Bug, property: &str) -> Result<(), String> {
-    let settings = Settings { bug: Some(bug), ..settings(5) };
+    let only_progress =
+        [progress::JOBS, progress::LOCKS, progress::TIMERS, progress::FULL_NODE].contains(&property);
+    let settings = Settings { bug: Some(bug), only_progress, ..settings(5) };
     let known = KNOWN_SEEDS.iter().find(|row| row.0 == bug).map_or(1, |row| row.1);
     let mut seeds = [known].into_iter().chain((1..=SEEDS_MAX).filter(|seed| *seed != known));
     let seed = seeds
@@ -179,6 +197,12 @@ fn every_deliberate_bug_is_found() {
         searches.into_iter().flat_map(|search| search.join().expect("the simulator does not panic")).collect()
     });
     assert!(missed.is_empty(), "{}", missed.join("\n"));
+}
+
+#[test]
+fn random_applications_find_the_stalls_that_scenarios_were_written_for() {
+    assert_eq!(find_in_simulation(Bug::FullNodeRefusesResults, progress::FULL_NODE), Ok(()));
+    assert_eq!(find_in_simulation(Bug::SuspectHoldsForever, progress::JOBS), Ok(()));
 }
 
 #[test]

@@ -338,7 +338,7 @@ impl State {
     pub fn next_deadline(&self) -> Option<u64> {
         let all = [
             self.sessions.next_deadline(),
-            self.locks.next_deadline(),
+            self.locks.next_deadline().filter(|_| !self.bug.is(Bug::LockDeadlinesOverlooked)),
             self.queues.next_deadline(self.keys.clock()),
             self.keys.next_deadline(),
             // While there is any deadline, the leader logs the time each second. Without that, the

@@ -42,6 +42,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorate_engine::engine::ShardReport;
 use quorate_engine::journal::{Persist, Recovered};
+use quorate_engine::state::State;
 use quorate_protocol::id::{Index, NodeId, ShardId};
 use quorate_protocol::live_messages::LiveDelivery;
 use quorate_protocol::op::shard_of_topic;
@@ -303,6 +304,11 @@ impl Checks {
     #[must_use]
     pub fn digest_at(&self, shard: ShardId, index: u64) -> Option<u64> {
         self.digests.at(shard, index)
+    }
+
+    /// Returns the state of each shard after its last applied entry.
+    pub fn states(&self) -> impl Iterator<Item = &State> {
+        self.replays.values().map(LogReplay::state)
     }
 
     /// Returns the number of committed entries of each shard.

@@ -13,6 +13,7 @@ use quorate_engine::effect::{Input, Request, RequestKind};
 use quorate_protocol::database::Database;
 use quorate_protocol::id::ClientSeq;
 use quorate_protocol::op::Op;
+use quorate_protocol::peer::Delivery;
 use quorate_protocol::reply::{Code, Reply};
 use quorate_tests::support::rng::Rng;
 
@@ -56,6 +57,8 @@ pub struct HostState {
     pub open: BTreeMap<u64, NodeLife>,
     /// By the numbers of the connection and the request.
     pub replies: BTreeMap<(u64, u64), Reply>,
+    /// The messages of subscriptions, by the number of the connection.
+    pub deliveries: BTreeMap<u64, Vec<Delivery>>,
     next_conn: u64,
 }
 
@@ -65,7 +68,7 @@ pub struct Host(pub Rc<RefCell<HostState>>);
 impl Host {
     #[must_use]
     pub fn new(rng: Rng) -> Self {
-        let (nodes, inputs, open, replies) = Default::default();
+        let (nodes, inputs, open, replies, deliveries) = Default::default();
         Self(Rc::new(RefCell::new(HostState {
             rng,
             time_us: 0,
@@ -73,6 +76,7 @@ impl Host {
             inputs,
             open,
             replies,
+            deliveries,
             next_conn: FIRST_PROGRAM_CONN,
         })))
     }
@@ -156,15 +160,38 @@ impl Connection {
         self.last_request
     }
 
-    async fn reply_or_error(&self, request: u64) -> Result<Reply, Stop> {
-        poll_fn(|_| {
-            let mut state = self.host.0.borrow_mut();
-            match state.replies.remove(&(self.conn, request)) {
-                None if state.open.contains_key(&self.conn) => Poll::Pending,
-                reply => Poll::Ready(reply.ok_or(Stop::Fault)),
+    /// Waits until `take` finds something, or the connection is lost.
+    fn receive<T, F>(&self, take: F) -> impl Future<Output = Result<T, Stop>> + use<T, F>
+    where
+        F: Fn(&mut HostState, u64) -> Option<T>,
+    {
+        let (host, conn) = (self.host.clone(), self.conn);
+        poll_fn(move |_| {
+            let mut state = host.0.borrow_mut();
+            match take(&mut state, conn) {
+                None if state.open.contains_key(&conn) => Poll::Pending,
+                found => Poll::Ready(found.ok_or(Stop::Fault)),
             }
         })
-        .await
+    }
+
+    pub(crate) fn reply_or_error(&self, request: u64) -> impl Future<Output = Result<Reply, Stop>> + use<> {
+        self.receive(move |state, conn| state.replies.remove(&(conn, request)))
+    }
+
+    /// Waits for the next message of a subscription.
+    pub(crate) fn delivery<'a>(
+        &self,
+        topic: &'a str,
+        group: &'a str,
+    ) -> impl Future<Output = Result<Delivery, Stop>> + use<'a> {
+        self.receive(move |state, conn| {
+            let arrived = state.deliveries.get_mut(&conn)?;
+            let at = arrived.iter().position(|it| {
+                it.topic == topic && it.group.as_deref().unwrap_or(b"default") == group.as_bytes()
+            })?;
+            Some(arrived.remove(at))
+        })
     }
 
     pub(crate) async fn reply(&self, request: u64) -> Result<Reply, Stop> {
@@ -196,7 +223,7 @@ impl Connection {
     }
 }
 
-fn unless_error(reply: Reply) -> Result<Reply, Stop> {
+pub(crate) fn unless_error(reply: Reply) -> Result<Reply, Stop> {
     if reply.failure().is_some() { Err(Stop::Fault) } else { Ok(reply) }
 }
 

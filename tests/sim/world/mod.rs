@@ -301,6 +301,9 @@ impl World {
                     FIRST_PROGRAM_CONN.. => self.reply_to_program(at, conn, request, reply),
                     _ => self.send_reply(at, conn, request, reply),
                 },
+                Effect::Push { conn: conn @ FIRST_PROGRAM_CONN.., push } => {
+                    self.push_to_program(at, conn, push)
+                }
                 Effect::Push { conn, push } => self.send_push(at, conn, push),
                 Effect::Close { conn, reason } => self.close_connection(at, conn, reason),
                 Effect::Members(_) => {}

@@ -7,6 +7,7 @@ use std::task::{Context, Poll, Waker};
 
 use quorate_engine::effect::{Input, Request, RequestKind};
 use quorate_protocol::feature_level::FeatureLevel;
+use quorate_protocol::peer::Push;
 use quorate_protocol::reply::Reply;
 
 use super::World;
@@ -54,11 +55,11 @@ impl World {
         lists.into_iter().flatten().flatten().copied()
     }
 
-    fn still_runs(&self, (at, life): NodeLife) -> bool {
+    pub(crate) fn still_runs(&self, (at, life): NodeLife) -> bool {
         self.nodes[at].is_up() && self.nodes[at].life == life
     }
 
-    fn update_host(&self) {
+    pub(crate) fn update_host(&self) {
         let mut host = self.host.0.borrow_mut();
         let level = |at: usize| Some(self.nodes[at].engine.as_ref()?.feature_level());
         let usable = (0..self.nodes.len()).filter(|at| level(*at) == Some(FeatureLevel::NEWEST));
@@ -83,15 +84,20 @@ impl World {
                 Poll::Ready(Err(Stop::Fault)) => self.attempts.entry(property).or_default().interrupted += 1,
             }
         }
+        self.post_program_inputs();
+        if !self.load_stopped || !self.programs.is_empty() {
+            self.schedule(self.time + 1 + self.host.random_below(8000), Event::Programs);
+        }
+    }
+
+    /// Passes to the nodes what the programs have sent.
+    pub(crate) fn post_program_inputs(&mut self) {
         let inputs = std::mem::take(&mut self.host.0.borrow_mut().inputs);
         for (node, input) in inputs {
             if self.still_runs(node) && self.answer_from_cache(node.0, &input).is_none() {
                 self.note(node.0, &[95], || format!("gets {input:?}"));
                 self.post(node.0, input);
             }
-        }
-        if !self.load_stopped || !self.programs.is_empty() {
-            self.schedule(self.time + 1 + self.host.random_below(8000), Event::Programs);
         }
     }
 
@@ -107,6 +113,13 @@ impl World {
     pub fn reply_to_program(&mut self, at: usize, conn: u64, request: u64, reply: Reply) {
         self.note(at, &[96, conn, request], || format!("replies to {request} on {conn}: {reply:?}"));
         self.host.0.borrow_mut().replies.insert((conn, request), reply);
+    }
+
+    pub fn push_to_program(&mut self, at: usize, conn: u64, push: Push) {
+        self.note(at, &[97, conn], || format!("pushes to {conn}: {push:?}"));
+        if let Push::Message(delivery) = push {
+            self.host.0.borrow_mut().deliveries.entry(conn).or_default().push(delivery);
+        }
     }
 
     /// Repeats the programs that were never complete, and records the verdicts of all. Returns

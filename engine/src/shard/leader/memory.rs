@@ -138,7 +138,8 @@ impl MemoryBudget {
             return true;
         }
         let room = if op.completes_job() { room_for_results(cx, pending).max(free) } else { free };
-        if cx.resources.memory.is_exhausted || (demand == Demand::Adds && room == 0) {
+        let needs_room = demand == Demand::Adds || cx.config.bug.is(Bug::FullNodeRefusesWorkers);
+        if cx.resources.memory.is_exhausted || (needs_room && room == 0) {
             return false;
         }
         let claimed = used_bytes(cx) + if pending.estimates == 0 { pending.most } else { 0 };

@@ -529,6 +529,9 @@ impl Locks {
                     self.record_refusal(&key.0, wait.owner);
                 }
                 push_reply(out, wait.requester, Reply::Nil);
+                if self.bug.is(Bug::EndedWaitBlocksLock) {
+                    return;
+                }
             }
         }
         self.grant(ctx, &key.0, out);

@@ -123,6 +123,9 @@ impl Queues {
 
     /// Called when the lease of a suspect ends, because its connection then accepts more.
     pub(super) fn wake_consumers_of(&mut self, conn: ConnId) {
+        if self.bug.is(Bug::SuspectWakesNobody) {
+            return;
+        }
         let fetched = self.waiters.of_conn(conn).map(|position| self.waiters.get(position).group);
         let groups: BTreeSet<GroupNumber> = fetched.chain(self.subscriptions.groups_of(conn)).collect();
         for group in groups {

@@ -1,0 +1,230 @@
+//! A worker process. Like those of the libraries, it serves all topics on one connection, extends
+//! the leases of running jobs, and repeats a commit for which there is no room.
+
+use std::cell::RefCell;
+use std::future::{pending, poll_fn};
+use std::rc::Rc;
+use std::task::Poll;
+
+use quorate_protocol::reply::{Code, Reply};
+
+use super::application::{Application, Ending, Job};
+use super::client::{ENDLESS_MS, FAULTS_END_US, RETRY_US, Task, race, unless_full, until};
+use super::locks;
+use super::seen::Sight;
+use super::small_memory::RESULT_MAX_BYTES;
+use crate::history::message_of;
+use crate::parts::programs::{Connection, Stop, command, unless_error};
+use crate::replies::{elements, field, number};
+
+const LEASE_MS: u64 = 3000;
+
+/// How a worker gets its jobs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    Subscription,
+    /// FETCH with these options.
+    Fetch(&'static str),
+}
+
+struct Worker<'a> {
+    application: &'a Application,
+    connection: RefCell<Connection>,
+    source: Source,
+    /// The number of handlers for each group.
+    handlers: usize,
+    work_max_us: u64,
+}
+
+/// Starts the worker again after each crash, until all jobs have ended.
+pub(super) async fn run(application: Rc<Application>) -> Result<(), Stop> {
+    let (client, host) = (&application.client, &application.client.host);
+    let source = host.pick(&[
+        Source::Subscription,
+        Source::Subscription,
+        Source::Fetch(""),
+        Source::Fetch(""),
+        Source::Fetch("DETACHED"),
+    ]);
+    let (handlers, work_max_us) = (host.pick(&[1, 2, 4]), host.pick(&[10_000, 200_000, 800_000]));
+    let life_max_us = host.pick(&[1_000_000, 4_000_000, ENDLESS_MS * 1000]);
+    until(|| application.has_topics.get() && !application.awaits_backlog.get()).await;
+    let lives = client.repeat(async || {
+        let connection = RefCell::new(host.connect()?);
+        let worker = Worker { application: &application, connection, source, handlers, work_max_us };
+        let crash = async {
+            host.sleep(host.random_below(life_max_us)).await;
+            if host.time_us() < FAULTS_END_US { worker.crash() } else { pending().await }
+        };
+        race(worker.serve_all(), crash).await
+    });
+    race(lives, until(|| application.is_drained.get())).await;
+    Ok(())
+}
+
+impl Worker<'_> {
+    fn crash(&self) -> Result<(), Stop> {
+        self.application.client.note(Sight::WorkerCrash);
+        Err(Stop::Fault)
+    }
+
+    /// Sends a command, and repeats it while it gets one of the `repeated` errors.
+    async fn send(&self, line: &str, repeated: &[Code]) -> Result<Reply, Stop> {
+        loop {
+            let request = self.connection.borrow_mut().send(command(line), None);
+            let reply = self.connection.borrow().reply_or_error(request);
+            match reply.await? {
+                Reply::Error(failure) if repeated.contains(&failure.code) => {
+                    self.application.client.host.sleep(3 * RETRY_US).await
+                }
+                reply => return Ok(reply),
+            }
+        }
+    }
+
+    async fn ask_or_error(&self, line: &str) -> Result<Reply, Stop> {
+        self.send(line, &[Code::Busy, Code::TryAgain, Code::Oom]).await
+    }
+
+    async fn ask(&self, line: &str) -> Result<Reply, Stop> {
+        unless_error(self.ask_or_error(line).await?)
+    }
+
+    async fn ask_unless_full(&self, line: &str) -> Result<Option<Reply>, Stop> {
+        unless_full(self.send(line, &[Code::Busy, Code::TryAgain]).await?)
+    }
+
+    /// Runs all handlers until one has a fault.
+    async fn serve_all(&self) -> Result<(), Stop> {
+        let mut handlers: Vec<Task<'_>> = Vec::new();
+        for topic in &self.application.topics {
+            for group in topic.groups {
+                if self.source == Source::Subscription {
+                    self.ask(&format!(
+                        "SUB {} GROUP {group} PREFETCH {} LEASE {LEASE_MS}",
+                        topic.name, self.handlers
+                    ))
+                    .await?;
+                }
+                for _ in 0..self.handlers {
+                    handlers.push(Box::pin(self.serve(&topic.name, group)));
+                }
+            }
+        }
+        poll_fn(|cx| {
+            handlers.iter_mut().map(|it| it.as_mut().poll(cx)).find(Poll::is_ready).unwrap_or(Poll::Pending)
+        })
+        .await
+    }
+
+    async fn serve(&self, topic: &str, group: &'static str) -> Result<(), Stop> {
+        let host = &self.application.client.host;
+        loop {
+            let (id, attempt, index) = self.next_job(topic, group).await?;
+            let receipt = format!("{topic} {id}@{attempt} GROUP {group}");
+            if self.application.jobs[index].ending == Ending::Hangs && attempt == 1 {
+                host.sleep(LEASE_MS * 1100).await;
+            }
+            let extensions = async {
+                loop {
+                    host.sleep(LEASE_MS * 1000 / 3).await;
+                    self.ask(&format!("EXTEND {receipt} LEASE {LEASE_MS}")).await?;
+                }
+            };
+            race(self.handle(index, group, attempt, &receipt), extensions).await?;
+        }
+    }
+
+    /// Returns the ID and the attempt of the next delivery, and the index of its job.
+    async fn next_job(&self, topic: &str, group: &str) -> Result<(u64, u32, usize), Stop> {
+        let index = |body: &[u8]| String::from_utf8_lossy(body).parse().expect("the job is due");
+        if let Source::Fetch(options) = self.source {
+            let reply = self
+                .ask(&format!("FETCH {topic} GROUP {group} BLOCK {ENDLESS_MS} LEASE {LEASE_MS} {options}"))
+                .await?;
+            let (id, attempt, body) = elements(&reply).first().and_then(message_of).ok_or(Stop::Fault)?;
+            return Ok((id, attempt, index(&body[..])));
+        }
+        let delivery = self.connection.borrow().delivery(topic, group);
+        let delivery = delivery.await?;
+        self.application.client.note(Sight::PushedJob);
+        Ok((delivery.id, delivery.attempt, index(&delivery.body)))
+    }
+
+    async fn handle(
+        &self,
+        index: usize,
+        group: &'static str,
+        attempt: u32,
+        receipt: &str,
+    ) -> Result<(), Stop> {
+        let job = &self.application.jobs[index];
+        let had_memory = self.await_child(job).await? && self.work(job).await?;
+        let options = match job.ending {
+            _ if !had_memory => "DELAY 500",
+            Ending::KillsWorker(attempts) if attempt <= attempts => return self.crash(),
+            Ending::Returns(options, attempts) if attempt <= attempts => options,
+            Ending::Succeeds | Ending::Returns(..) | Ending::Hangs | Ending::KillsWorker(_) => {
+                return self.commit(index, group, receipt).await;
+            }
+        };
+        self.ask(&format!("NACK {receipt} {options}")).await.map(drop)
+    }
+
+    /// Returns false if there is no memory for the child.
+    async fn await_child(&self, job: &Job) -> Result<bool, Stop> {
+        let Application { client, topics, jobs, .. } = self.application;
+        let Some(child) = job.child else { return Ok(true) };
+        let Some(id) = self.ask_unless_full(&self.application.publication(child)).await? else {
+            return Ok(false);
+        };
+        jobs[child].is_stored.set(true);
+        // QGET only reads, so it wakes no consumer.
+        let (question, mut has_waited) =
+            (format!("QGET {} {}", topics[jobs[child].topic].name, number(&id)), false);
+        while ![Reply::Nil, Reply::text("dead")].contains(field(&self.ask(&question).await?, "state")) {
+            client.host.sleep(2 * RETRY_US).await;
+            has_waited = true;
+        }
+        client.note_if(has_waited, Sight::AwaitedChild);
+        Ok(true)
+    }
+
+    /// Returns false if there is no memory for the lock.
+    async fn work(&self, job: &Job) -> Result<bool, Stop> {
+        let client = &self.application.client;
+        let work = client.host.sleep(client.host.random_below(self.work_max_us));
+        if !job.needs_lock {
+            work.await;
+            return Ok(true);
+        }
+        let request = format!("handlers:{}", client.host.pick(&locks::REQUESTS));
+        let line = format!("LOCK {request} OWNER {} TTL 1000 WAIT {ENDLESS_MS}", client.new_name());
+        let Some(Reply::Int(token)) = self.ask_unless_full(&line).await? else { return Ok(false) };
+        client.note(Sight::LockInHandler);
+        work.await;
+        self.ask_or_error(&locks::unlock(&request, token)).await.map(|_| true)
+    }
+
+    async fn commit(&self, index: usize, group: &'static str, receipt: &str) -> Result<(), Stop> {
+        let (client, job) = (&self.application.client, &self.application.jobs[index]);
+        job.handled.borrow_mut().insert(group);
+        if !job.has_result {
+            return self.ask(&format!("ACK {receipt}")).await.map(drop);
+        }
+        let (key, bytes) =
+            (self.application.result_key(index, group), client.host.random_below(RESULT_MAX_BYTES));
+        let next_step = if client.chance(30) {
+            format!("; PUB next:{} m", self.application.topics[job.topic].name)
+        } else {
+            String::new()
+        };
+        // No key of database 1 is evicted.
+        match self.ask_or_error(&format!("/1 ACK {receipt}; SETRANGE {key} {bytes} x{next_step}")).await? {
+            Reply::Error(failure) if failure.code == Code::ExecAbort => {}
+            Reply::Error(_) => return Err(Stop::Fault),
+            _ => client.note_if(client.is_node_full.get(), Sight::ResultOnFullNode),
+        }
+        Ok(())
+    }
+}
