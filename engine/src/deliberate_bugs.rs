@@ -73,6 +73,8 @@ bugs! {
     LeaseBeyondPromise,
     /// Each probe for the end of a follower's log carries all the entries that may be missing.
     LongProbesRepeated,
+    /// The offer of a snapshot takes the connection for heartbeats (in the simulator's network).
+    SnapshotOvertakesAppends,
     /// A leader's lease lasts longer than the time in which the other nodes grant no votes.
     LeaseTooLong,
     /// A leader's lease starts when the response arrives, instead of when the leader sent the

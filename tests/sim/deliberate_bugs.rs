@@ -110,13 +110,20 @@ impl Plan {
         }
     }
 
-    /// Like `provoke`, for the bugs that need clients who wait.
+    /// Like `provoke`, for the bugs that need waiting clients or waiting frames.
     fn provoke_by_waits(&mut self, bug: Bug) {
         match bug {
             Bug::SuspectWakesNobody
             | Bug::EndedWaitBlocksLock
             | Bug::LockDeadlinesOverlooked
             | Bug::FullNodeRefusesWorkers => (self.progress, self.clients) = (true, 0),
+            Bug::SnapshotOvertakesAppends => {
+                self.focus_on_old_log_entries();
+                (self.slow_links, self.lossy, self.fault_interval_us) = (true, true, 100_000);
+                (self.crashes, self.pauses, self.node_stops, self.disk_losses) = (false, false, false, false);
+                (self.clients, self.pipeline, self.shards, self.snapshot_requests) = (14, 8, 4, true);
+                (self.only_profile, self.full_disks, self.partitions) = (Some(Profile::Queues), true, false);
+            }
             Bug::WaitAssumed => (self.only_profile, self.pipeline) = (Some(Profile::Queues), 8),
             _ => self.provoke_by_surroundings(bug),
         }

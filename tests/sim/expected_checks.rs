@@ -49,7 +49,7 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         | Bug::LeaseTooLong
         | Bug::LeaseKeptInTransfer
         | Bug::LeaseBeyondHome => Property("one leader within a lease"),
-        Bug::LongProbesRepeated => Property("entries are sent once"),
+        Bug::LongProbesRepeated | Bug::SnapshotOvertakesAppends => Property("entries are sent once"),
         Bug::ExpiredByClock | Bug::EarlyExpiry => Property("expiry"),
         Bug::AppliedAfterRejection | Bug::LockOrderIgnored | Bug::WaitAssumed => Property("connection order"),
         Bug::CloseOvertakesRequests => Property("no orphaned locks"),

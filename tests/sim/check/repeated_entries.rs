@@ -11,25 +11,29 @@ use super::violation::CheckResult;
 /// A leader may repeat probes of this size.
 const PROBE_BYTES_MAX: usize = 1 << 10;
 
-/// For each follower and term: the last entry of the newest long append, and when it arrives.
+type Follower = (ShardId, Replica, Term);
+
 #[derive(Debug, Default)]
-pub struct RepeatedEntries(BTreeMap<(ShardId, Replica, Term), (Index, u64)>);
+pub struct RepeatedEntries {
+    /// The last entry of the newest long append, and when it arrives.
+    long_appends: BTreeMap<Follower, (Index, u64)>,
+    /// When the newest append of any length arrives.
+    arrivals: BTreeMap<Follower, u64>,
+}
 
 impl RepeatedEntries {
     pub fn sent(&mut self, time: u64, arrival: u64, message: &RaftMessage) -> CheckResult {
-        let RaftMessage { shard, to, term, index, ref entries, .. } = *message;
-        if message.kind == RaftMessage::SNAPSHOT
-            && let Some((last, _)) = self.0.get(&(shard, to, term)).filter(|append| append.1 > arrival)
-        {
-            return Err(format!(
-                "a snapshot for node {} overtakes entry {last} of shard {}",
-                to.node.0, shard.0
-            ));
+        let RaftMessage { shard, to, term, index, kind, ref entries, .. } = *message;
+        let last_arrival = self.arrivals.entry((shard, to, term)).or_default();
+        if kind == RaftMessage::APPEND {
+            *last_arrival = arrival;
+        } else if kind == RaftMessage::SNAPSHOT && arrival < *last_arrival {
+            return Err(format!("a snapshot of shard {} overtakes an append to node {}", shard.0, to.node.0));
         }
         if entries.iter().map(|entry| entry.data.len()).sum::<usize>() <= PROBE_BYTES_MAX {
             return Ok(());
         }
-        match self.0.insert((shard, to, term), (index + entries.len() as u64, arrival)) {
+        match self.long_appends.insert((shard, to, term), (index + entries.len() as u64, arrival)) {
             Some((last, arrival)) if last > index && arrival > time => Err(format!(
                 "node {} gets the entries after {index} of shard {}, while entry {last} is on its way",
                 to.node.0, shard.0

@@ -13,8 +13,9 @@
 
 use std::collections::VecDeque;
 
+use quorate_engine::deliberate_bugs::Bug;
 use quorate_engine::effect::{Input, Side};
-use quorate_protocol::peer::{LinkFrame, RaftFrame, SnapshotFrame};
+use quorate_protocol::peer::{LinkFrame, RaftFrame, RaftMessage, SnapshotFrame};
 
 use super::World;
 use crate::parts::event::Event;
@@ -24,7 +25,9 @@ use crate::parts::wires::Stream;
 impl World {
     /// Sends a Raft frame to another node. The frame may get lost.
     pub fn send_raft(&mut self, from: usize, to: usize, frame: RaftFrame) {
-        let stream = if frame.is_bulk() { Stream::Bulk } else { Stream::Urgent };
+        let overtakes = self.plan.active_bug.0 == Some(Bug::SnapshotOvertakesAppends)
+            && frame.messages.iter().all(|message| message.kind != RaftMessage::APPEND);
+        let stream = if frame.is_bulk() && !overtakes { Stream::Bulk } else { Stream::Urgent };
         let event = || Event::Raft { from, to, frame: Box::new(frame.clone()) };
         let arrival = self.send_lossy((from, to, stream), frame.weight(), event);
         let Some(arrival) = arrival.filter(|_| self.plan.slow_links) else { return };
