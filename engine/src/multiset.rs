@@ -21,6 +21,11 @@ impl<T: Copy + Ord + Send + 'static> Multiset<T> {
         self.0.contains_key(&value)
     }
 
+    /// Returns each value once.
+    pub(crate) fn values(&self) -> impl Iterator<Item = T> {
+        self.0.keys().copied()
+    }
+
     pub(crate) fn first(&self) -> Option<T> {
         self.0.first_key_value().map(|(value, _)| *value)
     }

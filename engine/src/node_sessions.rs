@@ -21,15 +21,16 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
-use quorate_protocol::id::{ConnId, SessionId, ShardId};
+use quorate_protocol::id::{ClientId, ConnId, SessionId, ShardId};
 use quorate_protocol::limits::SESSION_LEASE;
-use quorate_protocol::peer::{OpenSession, Renewal, Work};
+use quorate_protocol::peer::{ClientReport, OpenSession, Renewal, Work};
 use quorate_protocol::reply::Reply;
 
 use crate::deliberate_bugs::ActiveBug;
 use crate::effect::{Effect, Effects, Level, ReleaseOutcome};
 use crate::journal::Meta;
-use crate::router::{InternalRequest, Router};
+use crate::router::{InternalRequest, REPORTED_CLIENTS_MAX, Router};
+use crate::shard_set::ShardSet;
 use crate::state::outcome::EndedBy;
 use crate::user_copy::UserCopy;
 
@@ -80,6 +81,10 @@ pub(crate) struct NodeSessions {
     /// The earliest time of the next `RenewClients` request in each shard. It is `u64::MAX`
     /// while one is unanswered, so that many clients that resume together share a log entry.
     renew_clients_at_us: BTreeMap<ShardId, u64>,
+    /// The number of the last `ClientReport`.
+    client_reports: u64,
+    /// The shards that have not answered a `ClientReport`. A second one could overtake it.
+    reporting: ShardSet,
     /// Closed connections that could not be reported to a shard. The node reports them again at the
     /// time `report_at_us`.
     unreported: Vec<(ShardId, ConnId, EndedBy)>,
@@ -103,6 +108,8 @@ impl NodeSessions {
             cluster_level: FeatureLevel::FIRST,
             sessions: [(ShardId::FIRST, Session::None { open_at: 0 })].into(),
             renew_clients_at_us: BTreeMap::new(),
+            client_reports: 0,
+            reporting: ShardSet::default(),
             unreported: Vec::new(),
             report_at_us: 0,
             renunciation: Renunciation::None,
@@ -197,14 +204,42 @@ impl NodeSessions {
                 }
                 Session::Live { id, until, renew_at, renewing: false } if now >= renew_at => {
                     self.sessions.insert(shard, Session::Live { id, until, renew_at, renewing: true });
-                    let clients = router.clients(shard).into_iter().collect();
+                    let clients = self.clients_to_renew(shard, router);
                     let renewal = Renewal { node: self.open_request.node, session: id, clients };
                     let request = InternalRequest::RenewSession(shard, id);
                     router.request_internally(now, shard, Work::Renew(renewal), request);
+                    self.report_clients(now, shard, router);
                 }
                 _ => {}
             }
         }
+    }
+
+    /// Until the cluster understands reports, each renewal lists all connected clients.
+    fn clients_to_renew(&self, shard: ShardId, router: &mut Router) -> Vec<ClientId> {
+        if self.cluster_level.has(LevelChange::FewerIdleWrites) {
+            return Vec::new();
+        }
+        router.clients(shard).restart_reports();
+        router.clients(shard).list()
+    }
+
+    /// Tells a shard which client sessions have come or gone, if any have.
+    fn report_clients(&mut self, now: u64, shard: ShardId, router: &mut Router) {
+        let Some(&Session::Live { id: session, .. }) = self.sessions.get(&shard) else { return };
+        if self.reporting.contains(shard) || !self.cluster_level.has(LevelChange::FewerIdleWrites) {
+            return;
+        }
+        let clients = router.clients(shard).take_changes();
+        if clients.is_empty() {
+            return;
+        }
+        self.reporting.insert(shard);
+        self.client_reports += 1;
+        let request = InternalRequest::ReportClients(shard, clients.iter().map(|(id, _)| *id).collect());
+        let report =
+            ClientReport { node: self.open_request.node, session, number: self.client_reports, clients };
+        router.request_internally(now, shard, Work::ReportClients(report), request);
     }
 
     fn open(&mut self, now: u64, shard: ShardId, router: &mut Router) {
@@ -298,6 +333,14 @@ impl NodeSessions {
                     self.renew_clients_at_us.insert(shard, now + RETRY_US);
                 }
             },
+            InternalRequest::ReportClients(shard, clients) => {
+                self.reporting.set(shard, false);
+                if !matches!(RenewOutcome::of(reply), RenewOutcome::Renewed) {
+                    router.clients(shard).report_again(clients);
+                } else if clients.len() == REPORTED_CLIENTS_MAX {
+                    self.report_clients(now, shard, router);
+                }
+            }
             // Even after an error, the node need not repeat this request: the leader of shard 0
             // regularly checks if the record of a removed member can be deleted.
             InternalRequest::ForgetMember(_) => {}
@@ -332,6 +375,7 @@ impl NodeSessions {
         let until = sent_us + COUNTED_LEASE_US;
         if let Some((id, users_version)) = opened_session(reply).filter(|_| now < until) {
             // The sessions of connected clients were not renewed while the node had no session.
+            router.clients(shard).restart_reports();
             let renew_at = if router.clients(shard).is_empty() { now + RENEW_EVERY_US } else { now };
             self.sessions.insert(shard, Session::Live { id, until, renew_at, renewing: false });
             if shard == ShardId::FIRST {

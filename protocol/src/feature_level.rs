@@ -141,11 +141,13 @@ pub enum LevelChange {
     QueueLimitsRaised,
     /// A key may have `KEY_MAX` bytes.
     LongKeys,
-    /// A shard holds the client sessions of more programs than at level 3.
+    /// A shard holds more client sessions. They expire in the order of their deadlines, and the
+    /// cost of each follows the number of its stored replies.
     ClientSessionsRaised,
     /// The cost of a command on one field does not follow the size of the hash.
     CheapHashWrites,
-    /// A cluster without work appends fewer log entries.
+    /// A node reports which client sessions have come and gone (`Work::ReportClients`), and no
+    /// longer lists all of them in each renewal.
     FewerIdleWrites,
 }
 

@@ -78,7 +78,7 @@ pub const HASH_FIELDS_MAX: usize = 16_384;
 /// The maximum number of bytes that one command, such as SCAN or KEYS, compares in a shard to find
 /// the names that match a pattern. This limits the time for which the command delays others.
 pub const MATCH_WORK: usize = 1 << 20;
-/// The maximum number of client connections of a node.
+/// The maximum number of client connections of a node, unless `--max-clients` sets another one.
 pub const CONNECTIONS_MAX: usize = 10_000;
 /// The maximum number of connections that a node accepts from other nodes. Each other node needs
 /// three, and a fourth for a snapshot. The limit is higher, because after a failure a new
@@ -358,7 +358,9 @@ pub const SESSION_LEASE: u64 = 10_000;
 /// client is connected, its node renews the session.
 pub const CLIENT_LEASE: u64 = 60_000;
 /// The maximum number of open client sessions of a shard.
-pub const CLIENTS_MAX: usize = 16_384;
+pub const CLIENTS_MAX: usize = 262_144;
+/// The same limit before `LevelChange::ClientSessionsRaised`.
+pub const CLIENTS_MAX_AT_LEVEL_3: usize = 16_384;
 /// The same limit before `LevelChange::MoreClientSessions`.
 pub const CLIENTS_MAX_AT_LEVEL_1: usize = 4096;
 /// The number of requests that a client may send in its session, counted from the oldest request

@@ -359,8 +359,23 @@ wire_struct! {
         pub node: NodeId,
         /// The session to renew, by which the shard knows that the node is alive.
         pub session: SessionId,
-        /// The client sessions whose clients are connected to the node.
+        /// The client sessions to renew besides those of the node's `ClientReport`s.
         pub clients: Vec<ClientId>,
+    }
+}
+
+wire_struct! {
+    /// Changes the set of client sessions that each renewal of a node's session also renews.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct ClientReport {
+        /// The node.
+        pub node: NodeId,
+        /// The session of the node. It begins without clients.
+        pub session: SessionId,
+        /// Rises with each report, so that a late copy of an earlier report has no effect.
+        pub number: u64,
+        /// Client sessions, each with true if a connection to the node uses it now.
+        pub clients: Vec<(ClientId, bool)>,
     }
 }
 
@@ -456,6 +471,8 @@ wire_enum! {
         SetZone(member: (NodeId, Option<Zone>)) = 23,
         /// Only in shard 0: stores the settings with which a member runs. Returns OK.
         SetSettings(member: (NodeId, SharedSettings)) = 24,
+        /// Returns 1, or 0 if the session of the node has ended.
+        ReportClients(report: ClientReport) = 25,
     }
 }
 
@@ -708,6 +725,7 @@ impl Work {
             Self::Op(op) => op.level(),
             Self::SetZone(_) => LevelChange::Zones.level(),
             Self::SetSettings(_) => LevelChange::SettingsCompared.level(),
+            Self::ReportClients(_) => LevelChange::FewerIdleWrites.level(),
             Self::Move(_) => LevelChange::SoleMemberMoves.level(),
             Self::AbortConn(_) => LevelChange::ClusterFaultsNotCounted.level(),
             Self::OpenUserClient(_) | Self::SeeUsers(_) | Self::ConfirmUsers(_) => LevelChange::Users.level(),
@@ -804,6 +822,7 @@ impl Work {
         match self {
             Self::Op(op) => op.weight(),
             Self::Renew(renewal) => MESSAGE_OVERHEAD_BYTES + 8 * renewal.clients.len(),
+            Self::ReportClients(report) => MESSAGE_OVERHEAD_BYTES + 16 * report.clients.len(),
             Self::Evict(keys) => {
                 MESSAGE_OVERHEAD_BYTES + keys.iter().map(|(key, _)| 48 + key.len()).sum::<usize>()
             }

@@ -15,7 +15,7 @@ use quorate_protocol::id::{
 use quorate_protocol::limits::SESSION_LEASE;
 use quorate_protocol::members::SharedSettings;
 use quorate_protocol::op::{HashChange, HashWrite, Op, SaveScript};
-use quorate_protocol::peer::{OpenSession, UsersConfirmation, Work};
+use quorate_protocol::peer::{ClientReport, OpenSession, UsersConfirmation, Work};
 use quorate_protocol::reply::Reply;
 
 use super::*;
@@ -167,6 +167,8 @@ fn full() -> (Old, Vec<u64>) {
         old.apply(None, Work::Op(Op::HashWrite(HashWrite { key: database.key(b"hash"), change })));
     }
     old.run("ACL SETUSER app on ~app:*");
+    let (session, clients) = (old.session, [(client, true)].into());
+    old.apply(None, Work::ReportClients(ClientReport { node: NodeId(1), session, number: 1, clients }));
     let confirmation = UsersConfirmation { node: NodeId(1), session: old.session, version: 1 };
     assert_eq!(old.apply(None, Work::ConfirmUsers(confirmation)), Reply::Int(1));
     assert_eq!(old.run("ACL SETUSER monitor on"), Reply::Nil, "it has no reply yet");

@@ -5,6 +5,7 @@
 //! output with `take_forwards` and `take_effects`.
 //! `connection.rs` states the guarantees.
 
+mod connected_clients;
 mod connection;
 mod connection_shards;
 mod context;
@@ -35,6 +36,8 @@ use crate::effect::{Effect, Effects, InputEnd, Request};
 use crate::flow_control::WINDOW_BYTES_MIN;
 use crate::shard_set::ShardSet;
 use crate::timing::Timing;
+use connected_clients::ConnectedClients;
+pub(crate) use connected_clients::REPORTED_CLIENTS_MAX;
 use connection::{Connection, NODE_CONNECTION};
 use context::{Context, Output};
 pub(crate) use level_gate::{LevelGate, MemberLevels, level_error};
@@ -73,6 +76,7 @@ pub struct Router {
     must_retry_overtaken: bool,
     /// The latest lost locks that clients were told about, as (token, connection, name).
     lost_locks: BTreeSet<(u64, u64, Bytes)>,
+    clients: BTreeMap<ShardId, ConnectedClients>,
     standstill: Standstill,
     unseen: UnseenMessages,
 }
@@ -105,6 +109,7 @@ impl Router {
             must_dispatch: false,
             must_retry_overtaken: false,
             lost_locks: BTreeSet::new(),
+            clients: BTreeMap::new(),
             standstill: Standstill::default(),
             unseen: UnseenMessages::default(),
         }
@@ -238,9 +243,8 @@ impl Router {
 
     /// Returns the client sessions of a shard that are in use on a connection to this node. The
     /// node keeps them alive when it renews its own session.
-    pub fn clients(&self, shard: ShardId) -> BTreeSet<ClientId> {
-        let all = self.connections.values().flat_map(|conn| conn.clients()).copied();
-        all.filter(|client| client.shard() == shard).collect()
+    pub(crate) fn clients(&mut self, shard: ShardId) -> &mut ConnectedClients {
+        self.clients.entry(shard).or_default()
     }
 
     /// Returns the client sessions of a shard whose SESSION RESUME waits for a renewal.
@@ -272,7 +276,9 @@ impl Router {
     /// release what the connection holds.
     pub fn disconnected(&mut self, conn_number: u64) -> Vec<(ShardId, ConnId)> {
         self.busy.remove(&conn_number);
-        self.connections.remove(&conn_number).map(|conn| conn.close(&mut self.ctx)).unwrap_or_default()
+        let Some(conn) = self.connections.remove(&conn_number) else { return Vec::new() };
+        conn.clients().iter().for_each(|client| self.clients(client.shard()).replace(Some(*client), None));
+        conn.close(&mut self.ctx)
     }
 
     /// See `Input::InputEnded`.
@@ -335,7 +341,14 @@ impl Router {
         };
         let source = if self.standstill.is_recent(now) { conn.detached_source(key.1) } else { None };
         let earlier_effects = self.ctx.output.effects.len();
+        let shard = answer.shard;
+        let client_of = |conn: &Connection| conn.clients().iter().copied().find(|id| id.shard() == shard);
+        let old_client = client_of(conn);
         conn.receive(now, answer, &mut self.ctx);
+        let new_client = client_of(conn);
+        if new_client != old_client {
+            self.clients(shard).replace(old_client, new_client);
+        }
         let is_reply = |effect: &mut Effect| matches!(effect, Effect::Reply { request, reply: Reply::Array(_), .. } if *request == key.1);
         if let Some(source) = source
             && let Some(Effect::Reply { reply, .. }) =

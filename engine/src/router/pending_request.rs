@@ -29,6 +29,8 @@ pub enum InternalRequest {
     RenewSession(ShardId, SessionId),
     /// Renews the client sessions for which a SESSION RESUME waits.
     RenewClients(ShardId, Vec<ClientId>),
+    /// Reports that these client sessions have come or gone.
+    ReportClients(ShardId, Vec<ClientId>),
     /// Reports that a connection has closed.
     CloseConnection(ShardId, ConnId, EndedBy),
     /// Removes a leaving member from the member list, because it holds no replica any more.

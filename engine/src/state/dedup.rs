@@ -116,6 +116,11 @@ impl Dedup {
         self.executed.contains(&(seq.client, seq.seq))
     }
 
+    /// The number of requests that are stored for a client session: at most `CLIENT_WINDOW`.
+    pub(super) fn request_count(&self, client: ClientId) -> usize {
+        self.executed.range((client, 0)..=(client, u64::MAX)).count()
+    }
+
     /// Adds a new client session.
     pub fn add_session(&mut self, client: ClientId) {
         if !self.has_session(client) {

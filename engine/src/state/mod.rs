@@ -151,6 +151,10 @@ impl State {
         self.sessions.last_client_id()
     }
 
+    pub(crate) fn client_session_count(&self) -> usize {
+        self.sessions.client_count()
+    }
+
     /// Returns true if a user exists. Only shard 0 has users.
     #[must_use]
     pub fn has_users(&self) -> bool {
@@ -248,7 +252,8 @@ impl State {
     /// Removes expired sessions, leases and keys. This happens at the beginning of each log entry.
     /// One entry removes only as many as `budget` permits, and later entries remove the rest.
     pub fn expire(&mut self, ctx: &Ctx, budget: &mut WorkBudget, out: &mut Outcomes) {
-        let ExpiredSessions { nodes, clients } = self.sessions.expire(ctx, budget);
+        let ExpiredSessions { nodes, clients } =
+            self.sessions.expire(ctx, budget, |client| self.dedup.request_count(client));
         for (node, session) in nodes {
             self.end_session(ctx, node, session, out);
             out.push(session_end_notice(node, session.0));
@@ -362,6 +367,7 @@ impl State {
             Work::Op(op) => return self.apply_op(ctx, requester, op, out),
             Work::OpenSession(open) => self.open_session(ctx, open, out),
             Work::Renew(renewal) => Reply::Int(i64::from(self.renew(ctx, &renewal))),
+            Work::ReportClients(report) => Reply::Int(i64::from(self.sessions.apply_report(ctx, &report))),
             Work::CloseConn(conn) => self.end_conn(ctx, conn, EndedBy::Client, out),
             Work::AbortConn(conn) => self.end_conn(ctx, conn, EndedBy::Node, out),
             Work::OpenClient => self.open_client(ctx, None, out),
@@ -645,6 +651,7 @@ impl State {
         self.queues.discard(deferred);
         self.locks.discard(deferred);
         self.dedup.discard(deferred);
+        self.sessions.discard(deferred);
     }
 
     /// Moves removed rows, for example those of FLUSHALL, to `deferred`, which frees their memory

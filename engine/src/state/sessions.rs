@@ -9,22 +9,29 @@
 //!   command.
 //! - A client session exists in one shard only. The ID of the session contains the number of this
 //!   shard.
+//! - A client session that a node has reported as connected does not expire. When the node's
+//!   session ends, the client's lease counts from the last renewal of that session. So a renewal
+//!   changes two rows, however many clients the node has.
 
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::{Boot, ClientId, ConnId, NodeId, SessionId, ShardId};
-use quorate_protocol::limits::{CLIENT_LEASE, CLIENTS_MAX, CLIENTS_MAX_AT_LEVEL_1, SESSION_LEASE};
-use quorate_protocol::peer::{OpenSession, Renewal};
+use quorate_protocol::limits::{
+    CLIENT_LEASE, CLIENTS_MAX, CLIENTS_MAX_AT_LEVEL_1, CLIENTS_MAX_AT_LEVEL_3, SESSION_LEASE,
+};
+use quorate_protocol::peer::{ClientReport, OpenSession, Renewal};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::Malformed;
 use quorate_protocol::wire_struct;
 
+use crate::deferred_drop::DeferredDrop;
 use crate::shard_time::{is_over, over_at};
 use crate::state::inventory::{Item, Listed};
-use crate::state::ordered_table::{Table, take_row};
+use crate::state::ordered_table::{Table, discard, take_row};
 use crate::state::outcome::Ctx;
 use crate::state::table_id::TableId;
 use crate::state::tables::{Part, Tables, tables};
@@ -50,12 +57,24 @@ impl NodeSession {
     }
 }
 
-/// The cost of ending a client session, in units of `WorkBudget`. It is high, because all stored
-/// replies of the session are removed.
-const CLIENT_SESSION_COST: usize = 128;
+wire_struct! {
+    /// A node session that has reported clients. After its end, the row stays until none is left.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub struct Reporter {
+        pub node: NodeId,
+        /// `ClientReport::number` of its newest report.
+        pub report: u64,
+        /// The shard time of its last renewal or report.
+        pub renewed_at: u64,
+    }
+}
+
+/// The cost of ending a client session, in units of `WorkBudget`. Each stored reply adds one.
+const CLIENT_SESSION_COST: usize = 4;
+/// The most that it costs. Before `LevelChange::ClientSessionsRaised`, each session costs this.
+const CLIENT_SESSION_COST_MAX: usize = 128;
 /// If the limit of client sessions is reached, a session can end early when its client has not been
-/// connected for this time, in milliseconds. The nodes renew the sessions of connected clients
-/// every two seconds.
+/// connected for this time, in milliseconds. The nodes name their new clients every two seconds.
 const CLIENT_ABSENCE_MIN_MS: u64 = 5000;
 /// The number of client session IDs that a restored cluster skips, because the old cluster may have
 /// used them after the backup.
@@ -75,18 +94,20 @@ tables! {
     pub struct Sessions {
         replicated {
             nodes: Table<NodeId, NodeSession> = Table::new(TableId::NodeSessions),
-            /// The deadline of each client session.
+            /// The deadline of each client session. It does not count while it is `connected`.
             clients: Table<ClientId, u64> = Table::new(TableId::ClientSessions),
             /// The number of client sessions that were ever opened. It determines the next ID.
             opened: Table<u8, u64> = Table::with_rows(TableId::OpenedClientSessions, [(0, 0)]),
             /// The user of each client session that has one.
             client_users: Table<ClientId, String> = Table::new(TableId::ClientUsers),
+            reporters: Table<SessionId, Reporter> = Table::new(TableId::ClientReporters),
+            /// The clients of each reporter. A client that changes its node can be in two rows.
+            connected: Table<(SessionId, ClientId), ()> = Table::new(TableId::ConnectedClients),
         }
         local {
             shard: ShardId,
-            /// No session ends before this shard time. Renewals do not update this field, so it may
-            /// be earlier than the first deadline.
-            next_expiry: u64 = u64::MAX,
+            /// The client sessions that are not `connected`, by their deadlines.
+            expiring: BTreeSet<(u64, ClientId)>,
         }
     }
 }
@@ -121,10 +142,32 @@ impl Sessions {
         *self.opened.get(&0).expect("the row always exists")
     }
 
-    /// The earliest shard time at which a session may end.
+    /// Moves all data to `deferred`, which frees the memory in small steps.
+    pub(super) fn discard(mut self, deferred: &mut DeferredDrop) {
+        self.discard_tables(deferred);
+        discard(self.expiring, deferred);
+    }
+
+    pub(super) fn client_count(&self) -> usize {
+        self.clients.len()
+    }
+
+    /// The earliest shard time at which `expire` has work.
     #[must_use]
     pub fn next_deadline(&self) -> Option<u64> {
-        (self.next_expiry != u64::MAX).then_some(self.next_expiry)
+        let nodes = self.nodes.iter().filter(|(_, row)| row.live().is_some()).map(|(_, row)| row.deadline);
+        let deadlines = nodes.chain(self.expiring.first().map(|(deadline, _)| *deadline)).map(over_at);
+        deadlines.chain(self.ended_reporter().map(|(_, reporter)| reporter.renewed_at)).min()
+    }
+
+    fn ended_reporter(&self) -> Option<(SessionId, Reporter)> {
+        let mut all = self.reporters.iter().map(|(session, reporter)| (*session, *reporter));
+        all.find(|(session, reporter)| self.live_session(reporter.node) != Some(*session))
+    }
+
+    fn reporters_of(&self, client: ClientId) -> impl Iterator<Item = &Reporter> {
+        let has_client = move |session: SessionId| self.connected.contains(&(session, client));
+        self.reporters.iter().filter(move |(session, _)| has_client(**session)).map(|(_, row)| row)
     }
 
     /// The ID of a node's session; `None` if the node has no session, or its session has ended.
@@ -158,7 +201,6 @@ impl Sessions {
         }
         let session = SessionId(ctx.at.serial());
         let deadline = ctx.time + SESSION_LEASE;
-        self.next_expiry = self.next_expiry.min(over_at(deadline));
         self.nodes.insert(open.node, NodeSession { boot: open.boot, session, deadline });
         Ok(session)
     }
@@ -175,17 +217,50 @@ impl Sessions {
         self.nodes.remove(&node);
     }
 
-    /// Renews a node's session and the listed client sessions. Returns false if the node's session
-    /// has ended.
+    /// Renews a node's session with its reported and the listed clients. Returns false if the
+    /// node's session has ended.
     pub fn renew(&mut self, ctx: &Ctx, renewal: &Renewal) -> bool {
         if self.live_session(renewal.node) != Some(renewal.session) {
             return false;
         }
         self.nodes.change(&renewal.node, |row| row.deadline = ctx.time + SESSION_LEASE);
-        for client in &renewal.clients {
-            self.clients.change(client, |deadline| *deadline = ctx.time + CLIENT_LEASE);
+        self.reporters.change(&renewal.session, |reporter| reporter.renewed_at = ctx.time);
+        renewal.clients.iter().for_each(|client| self.renew_client(*client, ctx.time));
+        true
+    }
+
+    /// Records which clients have come to a node or left it. Returns false if the node's session
+    /// has ended.
+    pub(super) fn apply_report(&mut self, ctx: &Ctx, report: &ClientReport) -> bool {
+        let ClientReport { node, session, number, .. } = *report;
+        if self.live_session(node) != Some(session) {
+            return false;
+        }
+        if self.reporters.get(&session).is_some_and(|known| known.report >= number) {
+            return true;
+        }
+        self.reporters.insert(session, Reporter { node, report: number, renewed_at: ctx.time });
+        for &(client, is_connected) in &report.clients {
+            if is_connected && self.has_client(client) {
+                self.connected.insert((session, client), ());
+            } else if self.connected.remove(&(session, client)).is_none() {
+                continue;
+            }
+            self.renew_client(client, ctx.time);
         }
         true
+    }
+
+    /// Lets an open client session last at least for a lease from `seen_at`. This must follow each
+    /// change of `connected`, because it updates `expiring`.
+    fn renew_client(&mut self, client: ClientId, seen_at: u64) {
+        let Some(&before) = self.clients.get(&client) else { return };
+        let deadline = before.max(seen_at.saturating_add(CLIENT_LEASE));
+        self.clients.insert(client, deadline);
+        self.expiring.remove(&(before, client));
+        if self.reporters_of(client).next().is_none() {
+            self.expiring.insert((deadline, client));
+        }
     }
 
     /// Opens a client session. At the limit, this ends the session whose client has been absent for
@@ -195,25 +270,34 @@ impl Sessions {
     /// If too many client sessions are in use. The error is the reply.
     pub fn open_client(&mut self, ctx: &Ctx) -> Result<(ClientId, Option<ClientId>), Reply> {
         let absent = || {
-            let (&client, &deadline) = self.clients.iter().min_by_key(|&(_, &deadline)| deadline)?;
+            let &(deadline, client) = self.expiring.first()?;
             (ctx.time + CLIENT_LEASE >= deadline + CLIENT_ABSENCE_MIN_MS).then_some(client)
         };
-        let limit =
-            if ctx.level.has(LevelChange::MoreClientSessions) { CLIENTS_MAX } else { CLIENTS_MAX_AT_LEVEL_1 };
+        let is_raised = ctx.level.has(LevelChange::ClientSessionsRaised);
+        let limit = if is_raised {
+            CLIENTS_MAX
+        } else if ctx.level.has(LevelChange::MoreClientSessions) {
+            CLIENTS_MAX_AT_LEVEL_3
+        } else {
+            CLIENTS_MAX_AT_LEVEL_1
+        };
         let is_full = self.clients.len() >= limit;
         let ended = if is_full { absent() } else { None };
         if let Some(client) = ended {
             self.remove_client(client);
         } else if is_full {
-            let text =
-                format!("{limit} client sessions are open, which is the limit; retry after some have ended");
+            // No replica stores this reply, so its text may differ between releases.
+            let advice = if is_raised { "" } else { ", or upgrade the cluster to feature level 4" };
+            let text = format!(
+                "{limit} client sessions are open, which is the limit; retry after some have ended{advice}"
+            );
             return Err(Reply::error(Code::Err, text));
         }
         let number = self.opened() + 1;
         let client = ClientId::new(self.shard, number)
             .ok_or_else(|| Reply::error(Code::Err, "no client session IDs are left"))?;
         self.opened.insert(0, number);
-        self.next_expiry = self.next_expiry.min(over_at(ctx.time + CLIENT_LEASE));
+        self.expiring.insert((ctx.time + CLIENT_LEASE, client));
         self.clients.insert(client, ctx.time + CLIENT_LEASE);
         Ok((client, ended))
     }
@@ -225,7 +309,12 @@ impl Sessions {
 
     /// Ends a client session, if it is open.
     pub fn remove_client(&mut self, client: ClientId) {
-        self.clients.remove(&client);
+        if let Some(deadline) = self.clients.remove(&client) {
+            self.expiring.remove(&(deadline, client));
+        }
+        for (session, _) in self.reporters.iter() {
+            self.connected.remove(&(*session, client));
+        }
         self.client_users.remove(&client);
     }
 
@@ -247,10 +336,15 @@ impl Sessions {
 
     /// Ends the sessions whose deadline has passed, and returns them. All such node sessions are
     /// ended, but only as many client sessions as `budget` permits for one log entry. Later entries
-    /// end the rest.
-    pub fn expire(&mut self, ctx: &Ctx, budget: &mut WorkBudget) -> ExpiredSessions {
+    /// end the rest. `replies` counts the stored replies of a client session.
+    pub fn expire(
+        &mut self,
+        ctx: &Ctx,
+        budget: &mut WorkBudget,
+        replies: impl Fn(ClientId) -> usize,
+    ) -> ExpiredSessions {
         let mut ended = ExpiredSessions::default();
-        if ctx.time < self.next_expiry {
+        if self.next_deadline().is_none_or(|deadline| ctx.time < deadline) {
             return ended;
         }
         let over = |row: &NodeSession| row.live().is_some() && is_over(row.deadline, ctx.time);
@@ -258,19 +352,33 @@ impl Sessions {
         for node in nodes {
             ended.nodes.extend(self.end(node).map(|session| (node, session)));
         }
-        let clients = self.clients.iter().filter(|&(_, &deadline)| is_over(deadline, ctx.time));
-        let clients: Vec<ClientId> = clients.map(|(id, _)| *id).collect();
-        for client in clients {
-            if !budget.take(CLIENT_SESSION_COST) {
-                break;
-            }
-            self.remove_client(client);
-            ended.clients.push(client);
+        // The locks and messages of an ended node need the other half.
+        let mut half = budget.split_off_half();
+        self.disconnect_clients(&mut half);
+        budget.join(half);
+        let due = self.expiring.range(..(ctx.time, ClientId(0))).map(|(_, client)| *client);
+        if ctx.level.has(LevelChange::ClientSessionsRaised) {
+            let cost = |client| (CLIENT_SESSION_COST + replies(client)).min(CLIENT_SESSION_COST_MAX);
+            ended.clients.extend(due.take_while(|client| budget.take(cost(*client))));
+        } else {
+            let by_id: BTreeSet<ClientId> = due.collect();
+            ended.clients.extend(by_id.into_iter().take_while(|_| budget.take(CLIENT_SESSION_COST_MAX)));
         }
-        let live = self.nodes.iter().filter(|(_, row)| row.live().is_some()).map(|(_, row)| row.deadline);
-        self.next_expiry =
-            live.chain(self.clients.iter().map(|(_, &deadline)| deadline)).min().map_or(u64::MAX, over_at);
+        ended.clients.iter().for_each(|client| self.remove_client(*client));
         ended
+    }
+
+    /// Starts the leases of the clients whose node's session has ended.
+    fn disconnect_clients(&mut self, budget: &mut WorkBudget) {
+        while let Some((session, reporter)) = self.ended_reporter().filter(|_| budget.take(1)) {
+            let first = self.connected.range((session, ClientId(0))..=(session, ClientId(u64::MAX))).next();
+            if let Some((&(_, client), ())) = first {
+                self.connected.remove(&(session, client));
+                self.renew_client(client, reporter.renewed_at);
+            } else {
+                self.reporters.remove(&session);
+            }
+        }
     }
 }
 
@@ -279,24 +387,25 @@ impl Part for Sessions {
         for (node, row) in self.nodes.iter() {
             items.extend(row.live().map(|session| Item::NodeSession(*node, session).until(row.deadline)));
         }
-        items.extend(
-            self.clients.iter().map(|(client, deadline)| Item::ClientSession(*client).until(*deadline)),
-        );
+        for (&client, &deadline) in self.clients.iter() {
+            let renewed = self.reporters_of(client).map(|reporter| reporter.renewed_at + CLIENT_LEASE);
+            items.push(Item::ClientSession(client).until(renewed.fold(deadline, u64::max)));
+        }
     }
 
     fn load_row(&mut self, table: TableId, input: &mut Bytes) -> Result<(), Malformed> {
         match table {
-            TableId::NodeSessions => {
-                let (node, row): (NodeId, NodeSession) = take_row(input)?;
-                if row.live().is_some() {
-                    self.next_expiry = self.next_expiry.min(over_at(row.deadline));
-                }
-                self.nodes.insert(node, row);
-            }
             TableId::ClientSessions => {
                 let (client, deadline) = take_row(input)?;
-                self.next_expiry = self.next_expiry.min(over_at(deadline));
+                self.expiring.insert((deadline, client));
                 self.clients.insert(client, deadline);
+            }
+            TableId::ConnectedClients => {
+                let ((session, client), ()) = take_row(input)?;
+                let deadline = self.clients.get(&client).filter(|_| self.reporters.contains(&session));
+                let deadline = deadline.ok_or(Malformed("a connected client without a session"))?;
+                self.expiring.remove(&(*deadline, client));
+                self.connected.insert((session, client), ());
             }
             _ => self.load_unindexed(table, input)?,
         }
@@ -365,6 +474,31 @@ mod tests {
         assert!(sessions.open_client(&ctx(2, 0)).is_ok());
     }
 
+    #[test]
+    fn level_3_keeps_its_limit_of_client_sessions_and_names_the_next_level() {
+        let mut sessions = Sessions::new(ShardId(2));
+        let old = Ctx { level: FeatureLevel(3), ..ctx(1, 0) };
+        assert_eq!((0..17_000).filter(|_| sessions.open_client(&old).is_ok()).count(), 16_384);
+        let refusal = sessions.open_client(&old).unwrap_err();
+        assert!(format!("{}", refusal.failure().unwrap()).ends_with("feature level 4"));
+    }
+
+    #[test]
+    fn a_late_copy_of_a_report_does_not_disconnect_a_client() {
+        let (mut sessions, node) = (Sessions::new(ShardId(2)), NodeId(1));
+        let session = open(&mut sessions, 1, 1, 1).unwrap();
+        let client = sessions.open_client(&ctx(2, 2)).unwrap().0;
+        for (number, is_connected) in [(1, false), (2, true), (1, false)] {
+            let report = ClientReport { node, session, number, clients: [(client, is_connected)].into() };
+            assert!(sessions.apply_report(&ctx(3, 3), &report));
+        }
+        assert!(sessions.renew(&ctx(4, 5000), &Renewal { node, session, clients: Vec::new() }));
+        let ended = [5000, 5001].map(|time| {
+            sessions.expire(&ctx(5, time + CLIENT_LEASE), &mut WorkBudget::endless(), |_| 0).clients.len()
+        });
+        assert_eq!((ended, sessions.next_deadline()), ([0, 1], None));
+    }
+
     /// Shard time is rounded down to whole milliseconds. So a session ends one millisecond after
     /// its deadline; otherwise it could end too early (`shard_time.rs`).
     #[test]
@@ -378,17 +512,10 @@ mod tests {
             .expect("no newer start is known");
         assert_eq!(sessions.next_deadline(), Some(1 + CLIENT_LEASE), "the node's session ends first");
         let mut sessions_at = |after: u64| {
-            let [expected, rescanned] = [false, true].map(|forgets_expiry| {
-                // Before the time `next_expiry`, `expire` examines no sessions. If `next_expiry` is
-                // 0, it examines all of them. Both must give the same result.
-                sessions.next_expiry = if forgets_expiry { 0 } else { sessions.next_expiry };
-                sessions.expire(&ctx(1, after + CLIENT_LEASE), &mut WorkBudget::endless());
-                let node = sessions.live_session(NodeId(1)).is_some();
-                let open = clients.map(|client| sessions.has_client(client));
-                (node, open, sessions.next_deadline().map(|time| time - CLIENT_LEASE))
-            });
-            assert_eq!(expected, rescanned);
-            expected
+            sessions.expire(&ctx(1, after + CLIENT_LEASE), &mut WorkBudget::endless(), |_| 0);
+            let node = sessions.live_session(NodeId(1)).is_some();
+            let open = clients.map(|client| sessions.has_client(client));
+            (node, open, sessions.next_deadline().map(|time| time - CLIENT_LEASE))
         };
         assert_eq!(sessions_at(0), (true, [true, true], Some(1)));
         assert_eq!(sessions_at(1), (false, [true, true], Some(5)));

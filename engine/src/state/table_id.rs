@@ -61,6 +61,8 @@ table_ids! {
     ClientSessions = 302,
     OpenedClientSessions = 303,
     ClientUsers = 304 since Users,
+    ClientReporters = 305 since FewerIdleWrites,
+    ConnectedClients = 306 since FewerIdleWrites,
 
     ConfirmedReplies = 101,
     ExecutedRequests = 102,

@@ -17,8 +17,9 @@
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::{NodeId, Term};
-use quorate_protocol::limits::IN_FLIGHT_BYTES_MAX;
+use quorate_protocol::limits::{CLIENTS_MAX_AT_LEVEL_3, IN_FLIGHT_BYTES_MAX};
 use quorate_protocol::op::Op;
 use quorate_protocol::peer::{ForwardedRequest, Response, Work};
 use quorate_protocol::reply::{Code, Reply};
@@ -90,6 +91,7 @@ impl Admission {
         let checked = self
             .check_order(cx.config, conn, rejection_epoch)
             .and_then(|()| self.check_load(cx.config, down, work))
+            .and_then(|()| check_session_memory(cx, work))
             .and_then(|()| cx.resources.check_disk_space(cx.config, work));
         if let Err(reply) = &checked {
             self.rejected.insert(conn, rejection_epoch);
@@ -355,6 +357,23 @@ impl Admission {
         self.reservations.redirect_all(output);
         self.blocked.redirect_all(output);
     }
+}
+
+/// A full node still opens as many client sessions as level 3, because workers may need one for
+/// their jobs. Further sessions need free memory.
+fn check_session_memory(cx: &Context<'_>, work: &Work) -> Result<(), Reply> {
+    let is_refused = matches!(work, Work::OpenClient | Work::OpenUserClient(_))
+        && cx.resources.memory.free_bytes == 0
+        && cx.applied.state.client_session_count() >= CLIENTS_MAX_AT_LEVEL_3
+        && cx.applied.state.level().has(LevelChange::ClientSessionsRaised);
+    if !is_refused {
+        return Ok(());
+    }
+    let (count, node) = (cx.applied.state.client_session_count(), cx.resources.fullest_node.0);
+    let text = format!(
+        "{count} client sessions are open, and the memory of node {node} is full; retry after some have ended"
+    );
+    Err(Reply::error(Code::Busy, text))
 }
 
 /// Returns how far a request may exceed the limits for the requests in progress, in quarters of a
