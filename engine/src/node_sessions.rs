@@ -31,6 +31,7 @@ use crate::effect::{Effect, Effects, Level, ReleaseOutcome};
 use crate::journal::Meta;
 use crate::router::{InternalRequest, REPORTED_CLIENTS_MAX, Router};
 use crate::shard_set::ShardSet;
+use crate::shard_time::{RENEWAL_LEAD_US, whole_second_us};
 use crate::state::outcome::EndedBy;
 use crate::user_copy::UserCopy;
 
@@ -89,6 +90,8 @@ pub(crate) struct NodeSessions {
     /// time `report_at_us`.
     unreported: Vec<(ShardId, ConnId, EndedBy)>,
     report_at_us: u64,
+    /// The wall clock minus the time of the node.
+    wall_offset_ms: i64,
     renunciation: Renunciation,
     is_announcing: bool,
     /// The last logged reason why a session could not be opened. The same reason is not logged
@@ -112,6 +115,7 @@ impl NodeSessions {
             reporting: ShardSet::default(),
             unreported: Vec::new(),
             report_at_us: 0,
+            wall_offset_ms: 0,
             renunciation: Renunciation::None,
             is_announcing: false,
             logged: String::new(),
@@ -183,7 +187,8 @@ impl NodeSessions {
     }
 
     /// Opens missing sessions, renews open ones, and handles sessions that have expired.
-    pub(crate) fn tick(&mut self, now: u64, router: &mut Router, fx: &mut Effects) {
+    pub(crate) fn tick(&mut self, now: u64, wall_offset_ms: i64, router: &mut Router, fx: &mut Effects) {
+        self.wall_offset_ms = wall_offset_ms;
         if now >= self.report_at_us {
             for report in core::mem::take(&mut self.unreported) {
                 self.report(now, report, router);
@@ -396,6 +401,11 @@ impl NodeSessions {
         self.sessions.insert(shard, Session::None { open_at: now + RETRY_US });
     }
 
+    /// A renewal leaves shortly before a regular entry, so that it needs no entry of its own.
+    fn next_renewal_us(&self, sent_us: u64) -> u64 {
+        whole_second_us(sent_us + RENEW_EVERY_US + RENEWAL_LEAD_US, self.wall_offset_ms) - RENEWAL_LEAD_US
+    }
+
     fn renewed(
         &mut self,
         now: u64,
@@ -410,7 +420,7 @@ impl NodeSessions {
         }
         let (until, renew_at) = match outcome {
             RenewOutcome::Ended => return self.lose(now, shard, router),
-            RenewOutcome::Renewed => (until.max(sent_us + COUNTED_LEASE_US), sent_us + RENEW_EVERY_US),
+            RenewOutcome::Renewed => (until.max(sent_us + COUNTED_LEASE_US), self.next_renewal_us(sent_us)),
             RenewOutcome::Unknown => (until, now + RETRY_US),
         };
         self.sessions.insert(shard, Session::Live { id, until, renew_at, renewing: false });

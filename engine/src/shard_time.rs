@@ -21,6 +21,19 @@ pub const TICK: u64 = 20_000;
 /// least this often, even without commands.
 pub(crate) const STAMP_INTERVAL_MS: u64 = 1000;
 
+/// A node sends the renewals of its sessions this long before a regular entry, which then has them.
+pub(crate) const RENEWAL_LEAD_US: u64 = 4 * TICK;
+/// The offset between the two clocks of a node is rounded, so it varies by less than this.
+const OFFSET_ERROR_US: u64 = 2000;
+
+/// Returns the time of the node at which the last second of the wall clock has begun, up to `mono`.
+/// All shards write their *regular entries* at these times, so they share commits of the journal.
+/// Each commit costs whole disk blocks. A wrong wall clock only causes more of them.
+pub(crate) fn whole_second_us(mono: u64, wall_offset_ms: i64) -> u64 {
+    let offset_us = wall_offset_ms.rem_euclid(1000).unsigned_abs() * 1000;
+    mono.saturating_sub((mono + offset_us) % 1_000_000)
+}
+
 /// Returns true if the deadline has passed at the shard time `time`, in milliseconds. A deadline
 /// that equals `time` has not passed yet.
 #[must_use]
@@ -40,6 +53,10 @@ pub(crate) struct ShardClock {
     base_ms: u64,
     start_us: u64,
     last_stamp_ms: u64,
+    /// The wall clock minus the time of the node.
+    wall_offset_ms: i64,
+    /// The time of the node at which the next regular entry is due.
+    regular_us: u64,
 }
 
 impl ShardClock {
@@ -47,7 +64,17 @@ impl ShardClock {
     /// `highest` is the highest shard time in the log, from which this clock continues.
     #[must_use]
     pub(crate) fn new(mono: u64, highest: u64) -> Self {
-        Self { base_ms: highest, start_us: mono, last_stamp_ms: highest }
+        let regular_us = mono + STAMP_INTERVAL_MS * 1000;
+        Self { base_ms: highest, start_us: mono, last_stamp_ms: highest, wall_offset_ms: 0, regular_us }
+    }
+
+    pub(crate) fn set_wall_offset(&mut self, offset_ms: i64) {
+        self.wall_offset_ms = offset_ms;
+    }
+
+    /// Returns the time of the node at which the next regular entry is due.
+    pub(crate) fn regular_us(&self) -> u64 {
+        self.regular_us
     }
 
     /// Returns the shard time in milliseconds. `mono` is the present time of the node in
@@ -77,6 +104,8 @@ impl ShardClock {
         let stamp = self.read(mono);
         assert!(stamp >= self.last_stamp_ms, "shard time never falls");
         self.last_stamp_ms = stamp;
+        let latest_us = mono + STAMP_INTERVAL_MS * 1000;
+        self.regular_us = whole_second_us(latest_us + OFFSET_ERROR_US, self.wall_offset_ms).min(latest_us);
         stamp
     }
 
@@ -88,7 +117,7 @@ impl ShardClock {
         let time = self.read(mono);
         // If the shard time of the last log entry has already reached the deadline, that entry has
         // ended everything that expires then. No further entry is needed.
-        (time >= deadline && self.last_stamp_ms < deadline) || time >= self.last_stamp_ms + STAMP_INTERVAL_MS
+        (time >= deadline && self.last_stamp_ms < deadline) || mono >= self.regular_us
     }
 }
 

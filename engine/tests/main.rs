@@ -13,6 +13,7 @@ mod eviction;
 mod generated_requests;
 mod getv_fill;
 mod health;
+mod idle_writes;
 #[cfg(feature = "bugs")]
 mod key_expiry;
 #[cfg(feature = "bugs")]

@@ -191,6 +191,11 @@ impl Directory {
         self.watchers.record_write(now, by, keys);
     }
 
+    /// Returns true if a node may want to know of each key that expires.
+    pub(crate) fn has_watchers(&self) -> bool {
+        !self.watchers.is_empty()
+    }
+
     /// Returns the writes that may be proposed now, because no other node caches their keys any
     /// more.
     pub fn take_ready(&mut self) -> Vec<WriteId> {

@@ -35,7 +35,7 @@ impl Engine {
         if self.ticks.is_multiple_of(DIGEST_TICKS) && self.levels.known().has(LevelChange::DigestsCompared) {
             self.health.divergence.send_digests(self.meta.node, &self.shards, fx);
         }
-        self.sessions.tick(now, &mut self.router, fx);
+        self.sessions.tick(now, self.wall_clocks.offset(false).unwrap_or(0), &mut self.router, fx);
         self.router.set_timing(timing);
         self.router.tick(now);
         self.live.tick(now, self.levels.known(), &mut self.router);

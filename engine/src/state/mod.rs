@@ -353,6 +353,14 @@ impl State {
         all.into_iter().flatten().min()
     }
 
+    /// Returns true if a deadline has passed at `time` whose end may wake a client. Only the leader
+    /// knows whether a client waits for the end of a key.
+    pub(crate) fn has_awaited_deadline(&self, time: u64) -> bool {
+        let deadlines = [self.sessions.next_deadline(), self.locks.next_deadline()];
+        deadlines.into_iter().flatten().any(|deadline| deadline <= time)
+            || self.queues.has_awaited_deadline(time, self.keys.clock())
+    }
+
     /// Returns true if a key expires at a wall-clock time (EXPIREAT), or a message waits for such a
     /// time (PUB AT). The leader must then write changes of its wall clock to the log, so that all
     /// replicas agree when the time has come.

@@ -16,7 +16,7 @@
 
 /// The units of work that a log entry without commands may spend on the removal of expired state.
 /// The removal of a key costs one unit.
-const EMPTY_ENTRY_UNITS: usize = 256;
+pub(crate) const EMPTY_ENTRY_UNITS: usize = 256;
 /// The work that a log entry with commands may spend on the removal of expired state depends on its
 /// length: one unit for this many bytes. So a longer entry may remove more.
 const ENTRY_BYTES_PER_UNIT: usize = 64;

@@ -11,6 +11,7 @@
 mod admission;
 mod backfills;
 mod blocked;
+mod cleanup;
 mod context;
 mod eviction;
 mod getv_fill;
@@ -47,11 +48,12 @@ use crate::cache::directory::Directory;
 use crate::consensus::Consensus;
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
-use crate::shard_time::ShardClock;
+use crate::shard_time::{RENEWAL_LEAD_US, ShardClock, TICK};
 use crate::state::command_batch::{Batch, Logged};
 use crate::state::outcome::Requester;
 use crate::turn_budget::TurnBudget;
 use admission::{Admission, Downstream};
+use cleanup::Cleanup;
 pub(super) use context::Context;
 use getv_fill::Fills;
 use growth::Growth;
@@ -83,6 +85,9 @@ pub(super) struct Leader {
     lease_until: u64,
     /// `State::next_deadline` after the entry with this index. Each turn needs it several times.
     next_deadline: (Index, Option<u64>),
+    /// The time of the next regular entry, if it is near.
+    regular_alarm_us: Option<u64>,
+    cleanup: Cleanup,
     admission: Admission,
     proposals: Proposals,
     reads: Reads,
@@ -113,6 +118,8 @@ impl Leader {
             wall_clock_index: None,
             lease_until: 0,
             next_deadline: (applied.index, applied.state.next_deadline()),
+            regular_alarm_us: None,
+            cleanup: Cleanup::default(),
             admission: Admission::new(config, term),
             proposals: Proposals::default(),
             reads: Reads::default(),
@@ -176,6 +183,9 @@ impl Leader {
             return cx.output.reject(&requester, request.attempt, Response::Reply(reply));
         }
         let ForwardedRequest { attempt, principal, is_logged, cache, work, .. } = request;
+        if matches!(work, Work::Op(_)) {
+            self.cleanup.note_request(cx.now);
+        }
         let mut ordered_with = conn;
         if let Some(closed) = work.ended_conn() {
             self.admission.forget_conn(closed.into());
@@ -222,6 +232,9 @@ impl Leader {
         }
         let Some(cluster_level) = cluster_level else { return };
         self.propose(cx, cluster_level, wall_offset_ms);
+        if self.cleanup.caught_up_index() > cx.applied.index {
+            self.reads.await_cleanup(self.cleanup.caught_up_index());
+        }
         self.reads.confirm(cx, self.lease_until);
         self.answer_reads(cx);
     }
@@ -236,11 +249,22 @@ impl Leader {
         let is_time_due = self.clock.is_due(cx.now, self.next_deadline.1);
         self.proposals.update_delay(is_time_due);
         if let Some(wall_offset_ms) = wall_offset_ms {
+            self.clock.set_wall_offset(wall_offset_ms);
             self.log_wall_clock(cx, wall_offset_ms);
+        }
+        let is_near = |at_us: &u64| (cx.now + 1..=cx.now + RENEWAL_LEAD_US + TICK).contains(at_us);
+        self.regular_alarm_us = Some(self.clock.regular_us()).filter(is_near);
+        self.proposals.hold_renewals(self.regular_alarm_us.is_some());
+        if is_time_due && level == log_level && self.puts_off_cleanup(cx) {
+            return;
+        }
+        if is_time_due {
+            self.proposals.hold_renewals(false);
         }
         // A shard without commands needs an entry to reach a new level.
         let needs_entry = level > log_level || (is_time_due && !self.proposals.has_waiting());
-        for _ in 0..self.proposals.entries_for_overdue(cx, self.next_deadline.1).max(needs_entry.into()) {
+        let entries = self.cleanup.catch_up(cx, self.clock.read(cx.now)).max(needs_entry.into());
+        for _ in 0..self.proposals.entries_for_overdue(cx, self.next_deadline.1).max(entries) {
             self.proposals.propose_time(cx, level, self.clock.stamp(cx.now));
         }
         if self.proposals.can_propose(cx.consensus, cx.applied) {
@@ -249,6 +273,16 @@ impl Leader {
                 self.wall_clock_index.get_or_insert_with(|| cx.consensus.last_index());
             }
         }
+    }
+
+    /// Returns true if the deadlines that have passed can wait for the regular entry.
+    fn puts_off_cleanup(&mut self, cx: &Context<'_>) -> bool {
+        cx.now < self.clock.regular_us()
+            && !self.proposals.can_propose(cx.consensus, cx.applied)
+            && !self.reads.need_present_time(cx.consensus.last_index())
+            && !self.waiting_reads.awaits_expiry()
+            && !self.directory().has_watchers()
+            && self.cleanup.try_put_off(cx, self.clock.read(cx.now))
     }
 
     /// Logs the Unix time at which shard time was 0, so that all replicas convert absolute
@@ -274,9 +308,11 @@ impl Leader {
     }
 
     /// Returns the time at which the leader needs a turn, even between two ticks. Other deadlines
-    /// can wait for a tick, but a rate loses each lateness for good.
+    /// can wait for a tick, but a rate loses each lateness for good, and regular entries share a
+    /// commit only if the nodes write them at the same time.
     pub(super) fn alarm_us(&self, applied: &AppliedState) -> Option<u64> {
-        applied.state.queues.next_rate_deadline().map(|time| self.clock.mono_at(time))
+        let rate_us = applied.state.queues.next_rate_deadline().map(|time| self.clock.mono_at(time));
+        rate_us.into_iter().chain(self.regular_alarm_us).min()
     }
 
     /// Returns the time at which the leader lease and all cache leases have ended.

@@ -129,6 +129,8 @@ pub(in crate::shard) struct Proposals {
     /// True if a LOCK that must wait is not delayed any longer: a tick has come, or a lease or a
     /// key expires.
     is_delay_over: bool,
+    /// True while only renewals of nodes wait, and the regular entry is near.
+    holds_renewals: bool,
     time_entries: TimeEntries,
     /// By how much the entries after the last one without commands weigh more than their size.
     hidden_weight: usize,
@@ -147,6 +149,7 @@ impl Default for Proposals {
             window: Window::new(WINDOW_BYTES_MIN, 4 * WINDOW_BYTES_MIN, IN_FLIGHT_BYTES_MAX),
             target_latency_us: TARGET_LATENCY_US,
             is_delay_over: true,
+            holds_renewals: false,
             time_entries: TimeEntries::default(),
             hidden_weight: 0,
         }
@@ -207,6 +210,7 @@ impl Proposals {
     /// the next command, for example the UNLOCK of this holder, or else at the next tick.
     pub(super) fn can_propose(&self, consensus: &Consensus, applied: &AppliedState) -> bool {
         self.has_next()
+            && !self.holds_renewals
             && (!self.is_busy() || consensus.is_synced())
             && (self.is_delay_over || !self.must_all_wait(&applied.state.locks))
     }
@@ -218,6 +222,13 @@ impl Proposals {
     /// Called before the proposals of a turn. The end of a delay concerns only waiting commands.
     pub(super) fn update_delay(&mut self, is_time_due: bool) {
         self.is_delay_over = self.has_waiting() && (self.is_delay_over || is_time_due);
+    }
+
+    /// Lets the renewals of nodes wait for the next entry, if that `is_near`. A renewal that lists
+    /// clients does not wait, because a SESSION RESUME may need it.
+    pub(super) fn hold_renewals(&mut self, is_near: bool) {
+        let can_wait = |it: &Admitted| matches!(&it.logged.work, Work::Renew(it) if it.clients.is_empty());
+        self.holds_renewals = is_near && self.waiting.is_empty() && self.urgent.iter().all(can_wait);
     }
 
     /// While the window is full, only `urgent` commands can be proposed.
@@ -241,6 +252,7 @@ impl Proposals {
 
     /// Adds an accepted command to those that wait to be proposed.
     pub(super) fn push(&mut self, command: Admitted) {
+        self.holds_renewals = false;
         if matches!(command.logged.work, Work::Renew(_) | Work::OpenSession(_) | Work::SetClock(_)) {
             return self.urgent.push(command);
         }

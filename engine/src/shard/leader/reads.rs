@@ -17,6 +17,7 @@ use core::ops::Bound::{Excluded, Unbounded};
 use quorate_protocol::id::{Index, NodeId};
 use quorate_protocol::peer::Work;
 
+use super::cleanup::may_see_leftovers;
 use super::context::Context;
 use super::request::{ConnKey, Read, Request};
 use super::weights::TURN_WEIGHT;
@@ -58,6 +59,18 @@ impl Reads {
     /// Returns the number of reads that have arrived since the last call of `confirm`.
     pub(super) fn new_len(&self) -> usize {
         self.new.len()
+    }
+
+    /// Returns true if a command of a client is new, or waits for an entry after `last_index`.
+    pub(super) fn need_present_time(&self, last_index: Index) -> bool {
+        self.floor > last_index || self.new.iter().any(|read| matches!(read.work, Work::Op(_)))
+    }
+
+    /// Lets the new reads wait for the entry `index`, if one of them may see what it removes.
+    pub(super) fn await_cleanup(&mut self, index: Index) {
+        if index > self.floor && self.new.iter().any(|read| may_see_leftovers(&read.work)) {
+            self.floor = index;
+        }
     }
 
     /// Confirms all reads under the leader lease. Without it, starts a read round for the new ones.

@@ -1,8 +1,10 @@
 //! The work that begins each log entry: deadlines that have passed, and work that earlier entries
 //! have left.
 
+use alloc::collections::BTreeSet;
 use quorate_protocol::id::ConnId;
 use quorate_protocol::limits::GROUPS_MAX;
+use quorate_protocol::op::OnExpiry;
 
 use super::Queues;
 use super::dead_letters::MOVE_COST;
@@ -14,6 +16,8 @@ use crate::state::activity::DropCause;
 use crate::state::outcome::{Ctx, Outcomes};
 use crate::state::work_budget::{NEWEST_DEADLINES, WorkBudget};
 
+/// The cost of ending one `Due`, in units of `WorkBudget`.
+const DUE_COST: usize = 2;
 /// Messages become ready in the order of their times, unless they are later than this.
 const LATE_MS: u64 = 100;
 /// The search for another topic's message passes at most this many pairs of a time and a group.
@@ -61,6 +65,10 @@ impl Queues {
     }
 
     fn first_due(&self) -> Option<(u64, Due)> {
+        self.first_of_each_kind().min()
+    }
+
+    fn first_of_each_kind(&self) -> impl Iterator<Item = (u64, Due)> {
         let firsts = [
             self.deliveries.first_deadline().map(|(time, key)| (time, Due::LeaseOrDelay(key))),
             self.ttls.first_deadline().map(|(time, id)| (time, Due::Ttl(id))),
@@ -70,7 +78,33 @@ impl Queues {
             self.topics.first_deadline().map(|(time, topic)| (time, Due::Topic(topic))),
             self.publisher_ids.first_deadline().map(|(time, _)| (*time, Due::PublisherId)),
         ];
-        firsts.into_iter().flatten().min()
+        firsts.into_iter().flatten()
+    }
+
+    /// The units of work for the TTLs and publisher IDs that are over at `time`, up to `max`.
+    pub(crate) fn cleanup_units(&self, time: u64, max: usize) -> usize {
+        let items = self.ttls.due(time).take(max).count() + self.publisher_ids.count_due(time, max);
+        (DUE_COST * items).min(max)
+    }
+
+    /// Returns true if a deadline has passed at `time` whose end may wake a client. It visits all
+    /// expired messages, so the caller must check `cleanup_units` first.
+    pub(crate) fn has_awaited_deadline(&self, time: u64, clock: i64) -> bool {
+        let awaited =
+            self.first_of_each_kind().filter(|(_, due)| !matches!(due, Due::Ttl(_) | Due::PublisherId));
+        let scheduled = self.deliveries.first_scheduled().map(|(time, _)| shard_time(time, clock));
+        awaited.map(|(deadline, _)| deadline).chain(scheduled).any(|deadline| is_over(deadline, time))
+            || self.is_expiry_awaited(time)
+    }
+
+    /// An expired message may become a dead letter, or let a consumer get the next one of its KEY.
+    fn is_expiry_awaited(&self, time: u64) -> bool {
+        let options = self.ttls.due(time).filter_map(|id| self.backlogs.options(id));
+        let topics: BTreeSet<TopicNumber> = options.map(|options| options.topic).collect();
+        let mut groups = topics.into_iter().flat_map(|topic| self.groups.of_topic(topic));
+        groups.any(|&group| {
+            self.consumers(group) > 0 || *self.settings(group).on_expiry == Some(OnExpiry::Dead)
+        })
     }
 
     /// Returns true if messages wait for a wall-clock time (PUB AT).
@@ -109,7 +143,7 @@ impl Queues {
             self.end_delay(ctx, key);
         }
         while let Some((time, due)) = self.first_due() {
-            if !is_over(time, ctx.time) || !self.dispatch.may_move(ctx) || !budget.take(2) {
+            if !is_over(time, ctx.time) || !self.dispatch.may_move(ctx) || !budget.take(DUE_COST) {
                 break;
             }
             self.end_due(ctx, (time, due), &is_live, budget, out);

@@ -169,6 +169,7 @@ impl WaitingReads {
     fn advance(&mut self, cx: &mut Context<'_>, time_ms: u64, key: RequestKey) {
         let Some(waiter) = self.remove(key) else { return };
         if !waiter.is_overdue && waiter.subject.revision(cx.applied) == waiter.after {
+            self.parked.note_deadline(&waiter.subject, cx.applied);
             return self.insert(Waiter { stage: Stage::Parked, ..waiter });
         }
         let reply_bytes = waiter.subject.reply_bytes(cx.applied);
@@ -233,6 +234,11 @@ impl WaitingReads {
     /// Returns true if the state must record the locks whose holders change.
     pub(super) fn awaits_locks(&self) -> bool {
         self.parked.has_locks()
+    }
+
+    /// Returns true if a read waits for a key that has a deadline.
+    pub(super) fn awaits_expiry(&self) -> bool {
+        self.parked.has_expiring()
     }
 
     pub(super) fn lock_changed(&mut self, name: Bytes) {

@@ -24,6 +24,8 @@ pub(super) struct Parked {
     /// The subjects that may have changed. They take turns, so a crowd delays no other read.
     changed: VecDeque<Subject>,
     have_all_changed: bool,
+    /// The keys in `groups` that have had a deadline.
+    expiring: BTreeSet<Subject>,
 }
 
 impl Parked {
@@ -36,11 +38,23 @@ impl Parked {
         group.reads.remove(&(after, read));
         if group.reads.is_empty() {
             self.groups.remove(subject);
+            self.expiring.remove(subject);
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.groups.is_empty()
+    }
+
+    /// Called when a read is parked, and after each write of its subject.
+    pub(super) fn note_deadline(&mut self, subject: &Subject, applied: &AppliedState) {
+        if subject.is_expiring_key(applied) {
+            self.expiring.insert(subject.clone());
+        }
+    }
+
+    pub(super) fn has_expiring(&self) -> bool {
+        !self.expiring.is_empty()
     }
 
     pub(super) fn has_locks(&self) -> bool {
@@ -75,7 +89,8 @@ impl Parked {
         let mut ends = group.reads.first().into_iter().chain(group.reads.last());
         let outdated = ends.find(|(after, _)| *after != revision).map(|(_, read)| *read);
         group.is_in_changed = outdated.is_some();
-        if group.is_in_changed {
+        self.note_deadline(&subject, applied);
+        if outdated.is_some() {
             self.changed.push_back(subject);
         }
         outdated

@@ -45,6 +45,11 @@ impl Subject {
         }
     }
 
+    pub(super) fn is_expiring_key(&self, applied: &AppliedState) -> bool {
+        let (Self::Key(key) | Self::Hash(key)) = self else { return false };
+        applied.state.keys.version_and_deadline(key, applied.time_ms).1.is_some()
+    }
+
     /// Estimates the size of `reply` without creating it.
     pub(super) fn reply_bytes(&self, applied: &AppliedState) -> usize {
         match self {

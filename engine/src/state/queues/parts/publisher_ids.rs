@@ -66,6 +66,11 @@ impl PublisherIds {
         self.rows.iter()
     }
 
+    /// Counts the IDs whose deadlines have passed at the shard time `time`, up to `max`.
+    pub(crate) fn count_due(&self, time: u64, max: usize) -> usize {
+        self.deadlines.range(..).take(max).take_while(|(deadline, _)| *deadline < time).count()
+    }
+
     pub(crate) fn first_deadline(&self) -> Option<&(u64, (TopicNumber, Bytes))> {
         self.deadlines.first()
     }

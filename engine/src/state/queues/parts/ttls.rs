@@ -40,6 +40,11 @@ impl Ttls {
         self.deadlines.range(..(time, 0)).next_back().copied()
     }
 
+    /// The messages whose deadlines have passed at the shard time `time`.
+    pub(crate) fn due(&self, time: u64) -> impl Iterator<Item = u64> {
+        self.deadlines.range(..(time, 0)).map(|(_, id)| *id)
+    }
+
     pub(crate) fn first_deadline(&self) -> Option<(u64, u64)> {
         self.deadlines.first().copied()
     }
