@@ -14,8 +14,9 @@ const (
 	overrunsMax      = 32
 	quickJob         = 50 * time.Millisecond
 	period           = 100 * time.Millisecond
-	// Each FETCH costs the cluster a log entry.
-	idleBlock = 90 * time.Second
+	// Each wait that ends costs the cluster writes to its disks. So the waits are long, and end at a
+	// whole minute, where those of all workers share these writes.
+	idleBlockMax = 10 * time.Minute
 )
 
 // A dispatcher fetches the jobs of a worker and acknowledges them, both in batches. One goroutine
@@ -171,7 +172,7 @@ func (p *dispatcher) fill(ctx context.Context) {
 	if p.fetched != nil || len(p.ready) >= free+(ahead+1)/2 || p.readyBytes >= prefetchBytesMax || len(p.acks) >= idsMax {
 		return
 	}
-	block := idleBlock
+	block := time.Until(time.Now().Add(idleBlockMax).Truncate(time.Minute))
 	if ahead > 0 {
 		block = time.Second // Later jobs may be slow, or have a limit.
 	}

@@ -24,7 +24,7 @@ from ._errors import ClosedError, Error, is_transient, may_be_too_new, needs_lev
 from ._io.runtime import Bell
 from ._jobs import Job, JobLease
 from ._leases import LeaseKeeper
-from ._messages import ACK_IDS_MAX, Message, Source, ack_words, nack_words
+from ._messages import ACK_IDS_MAX, Message, Source, ack_words, idle_block, nack_words
 from ._nacks import Nack
 from ._protocol.ports import clock
 from ._protocol.request import Request, Resend
@@ -37,8 +37,8 @@ _PREFETCH_BYTES_MAX = 16 << 20
 _SMALL_BODY = 1024
 _FETCH_COUNT_MAX = 1024
 _UNSTARTED_FOR = 1.0
-# Each FETCH costs the cluster a log entry. Below level 3, a stop has to wait for the last one.
-_BLOCK, _BLOCK_WITHOUT_CANCEL = 90.0, 2.0
+# Below level 3, a stop has to wait for the last FETCH.
+_BLOCK_WITHOUT_CANCEL = 2.0
 _ASK_LEVEL_AFTER = 30.0
 _ASK_LIMITS_AFTER = 1.0
 _ERROR_PAUSE = 1.0
@@ -193,7 +193,7 @@ class JobSupply:
         if is_low and len(self._acks) + self._unanswered < ACK_IDS_MAX:
             count = min(free + ahead - len(self._ready), _FETCH_COUNT_MAX)
             full = now >= self._is_old_until
-            block = _BLOCK if full else _BLOCK_WITHOUT_CANCEL
+            block = idle_block() if full else _BLOCK_WITHOUT_CANCEL
             self._fetch = self._source.fetch(self._transport, count, block, self._timeout, full=full)
             self._transport.start(self._fetch, self._timeout, self._on_fetched)
 
@@ -221,7 +221,7 @@ class JobSupply:
 
     def _on_fetched(self, request: Request) -> None:
         self._fetch, now = None, clock()
-        if may_be_too_new(request.error) and request.wait == _BLOCK:
+        if may_be_too_new(request.error) and request.wait > _BLOCK_WITHOUT_CANCEL:
             self._is_old_until = now + _ASK_LEVEL_AFTER
         elif request.error and not self.is_stopping:
             self._on_fetch_error(request.error)

@@ -1,5 +1,6 @@
 """Messages of topics, and the commands that answer them."""
 
+import time
 from dataclasses import dataclass
 from typing import Any
 
@@ -9,6 +10,16 @@ from ._protocol.request import Request, Resend, waiting
 from ._reasons import fitted
 
 ACK_IDS_MAX = 1024
+_IDLE_BLOCK_MAX = 600.0
+
+
+def idle_block() -> float:
+    """Returns how long the FETCH of an idle worker waits.
+
+    Each wait that ends costs the cluster writes to its disks. So the waits are long, and end at a
+    whole minute, where those of all workers share these writes.
+    """
+    return _IDLE_BLOCK_MAX - time.time() % 60
 
 
 @dataclass(frozen=True)

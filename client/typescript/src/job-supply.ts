@@ -25,8 +25,10 @@ const PREFETCH_MAX = 512;
 const PREFETCH_BYTES_MAX = 16 << 20;
 const FETCH_COUNT_MAX = 1024;
 const UNSTARTED_FOR_MS = 1000;
-// Each FETCH costs the cluster log entries.
-const BLOCK_MS = 120_000;
+// Each wait that ends costs the cluster writes to its disks. So the waits are long, and end at a
+// whole minute, where those of all workers share these writes.
+const BLOCK_MAX_MS = 600_000;
+const MINUTE_MS = 60_000;
 // Below feature level 3 there is neither FULL nor CANCEL, so a stop waits for the last FETCH.
 const OLD_BLOCK_MS = 2000;
 // The pause until FULL is tried again. It begins short: a new cluster raises its level soon.
@@ -196,7 +198,7 @@ export class JobSupply {
     const request = this.#consumer.source.fetch(
       this.#transport,
       count,
-      isFull ? BLOCK_MS : OLD_BLOCK_MS,
+      isFull ? BLOCK_MAX_MS - (Date.now() % MINUTE_MS) : OLD_BLOCK_MS,
       isFull,
     );
     request.undo = (reply) => {

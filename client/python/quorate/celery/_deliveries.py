@@ -25,15 +25,13 @@ from .._arguments import shown
 from .._errors import ClosedError, is_transient, needs_later_level
 from .._io.threads import run
 from .._leases import Lease
-from .._messages import ACK_IDS_MAX, Message, Source, ack_words, extend_words, nack_words
+from .._messages import ACK_IDS_MAX, Message, Source, ack_words, extend_words, idle_block, nack_words
 from .._protocol.ports import clock
 from .._protocol.request import Request, Resend
 from ._envelope import Envelope, decode, delay_of, priority_of
 from ._inbox import Inbox
 
 _FETCH_COUNT_MAX = 256
-# Each FETCH costs the cluster a log entry.
-_BLOCK_WITH_CANCEL = 600.0
 # With a node that lacks CANCEL, closing waits for the last FETCH. So there the wait begins short,
 # and grows while the queue is empty.
 _BLOCK_MIN, _BLOCK_MAX = 0.25, 4.0
@@ -216,7 +214,7 @@ class Deliveries:
         if waits:
             consumer.is_busy, consumer.priority = False, None
         transport, timeout = self._inbox.transport, self._settings.timeout
-        block = _BLOCK_WITH_CANCEL if self._inbox.can_cancel() else consumer.block
+        block = idle_block() if self._inbox.can_cancel() else consumer.block
         consumer.fetch = request = consumer.source.fetch(transport, count, block if waits else 0, timeout)
         transport.clean_up(request, timeout, functools.partial(self._on_fetched, consumer, count))
 
