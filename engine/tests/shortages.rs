@@ -5,7 +5,7 @@ use quorate_engine::effect::{Input, NodeCommand, NodeMemory};
 use quorate_engine::engine::Shortage;
 use quorate_engine::journal::File;
 use quorate_protocol::id::{NodeId, ShardId};
-use quorate_protocol::op::{Fetch, Op, Pub, shard_of};
+use quorate_protocol::op::{Commands, Fetch, Multi, Op, Pub, shard_of};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::Added;
 
@@ -221,6 +221,41 @@ fn followers_with_full_disks_store_what_frees_space() {
     cluster.run_until("equal replicas", |cluster| cluster.agree(&[1, 2, 3]));
     let id = cluster.submit_to_node(followers[0], NodeCommand::Snapshot);
     assert_eq!(reply(&mut cluster, followers[0], id), Reply::OK);
+}
+
+/// Returns the error codes of the commands of a handler: PUB, LOCK, and ACK with a result.
+fn handle_job(cluster: &mut SimulatedCluster, node: u64) -> [Option<Code>; 3] {
+    cluster.run(30);
+    let request = cluster.submit_next(node, vec![fetch()]);
+    let Reply::Array(jobs) = reply(cluster, node, request) else { panic!("FETCH works") };
+    let Reply::Array(job) = &jobs[0] else { panic!("{jobs:?}") };
+    let Reply::Int(id) = job[0] else { panic!("{job:?}") };
+    let commands = Commands(vec![op(&format!("ACK {{a}}jobs {id}")), set("{a}result", "v")]);
+    let commit = Op::Multi(Multi { watched: Vec::new(), commands }.into());
+    [publish(), op("LOCK {a}lock"), commit].map(|op| code(cluster, node, op))
+}
+
+#[test]
+fn locks_and_results_use_a_part_of_the_memory_reserve() {
+    let oom = Some(Code::Oom);
+    for (parts, expected) in [(100, [oom, None, None]), (20, [oom, oom, None]), (10, [oom; 3])] {
+        let (mut cluster, leader, [small, _]) = cluster(false);
+        cluster.post(small, Input::Memory(full_by(CAPACITY_BYTES / parts)));
+        assert_eq!(handle_job(&mut cluster, leader), expected, "1/{parts} beyond the capacity");
+    }
+}
+
+#[test]
+fn locks_and_results_use_half_of_the_disk_reserve_of_a_majority() {
+    let busy = Some(Code::Busy);
+    for (free_mib, expected) in [([60, 16], [busy, None, None]), ([30, 16], [busy; 3])] {
+        let (mut cluster, leader, followers) = cluster(false);
+        followers
+            .into_iter()
+            .zip(free_mib)
+            .for_each(|(node, mib)| cluster.post(node, Input::DiskSpace(mib << 20)));
+        assert_eq!(handle_job(&mut cluster, leader), expected, "{free_mib:?}");
+    }
 }
 
 #[test]

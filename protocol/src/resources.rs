@@ -39,6 +39,8 @@ wire_struct! {
     pub struct ResourceReport {
         /// Present from `LevelChange::ShortagesMeasured` on.
         pub eviction: Added<EvictionReport>,
+        /// True if the disk has space for the results of jobs. Present together with `eviction`.
+        pub has_space_for_jobs: Added<bool>,
         /// True if the disk has no space for new data.
         pub is_disk_full: bool,
         /// The node's memory.

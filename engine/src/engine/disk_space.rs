@@ -15,6 +15,7 @@ pub(super) struct DiskSpace {
     free_bytes: u64,
     reserve_bytes: u64,
     is_full: bool,
+    has_space_for_jobs: bool,
     /// The bytes that the node may still take from its leaders: pieces of snapshots, and entries
     /// while the disk is full. They arrive faster than the server measures the disk.
     credit_bytes: u64,
@@ -22,7 +23,13 @@ pub(super) struct DiskSpace {
 
 impl DiskSpace {
     pub(super) fn new(reserve_bytes: u64) -> Self {
-        Self { free_bytes: u64::MAX, reserve_bytes, is_full: false, credit_bytes: u64::MAX }
+        Self {
+            free_bytes: u64::MAX,
+            reserve_bytes,
+            is_full: false,
+            has_space_for_jobs: true,
+            credit_bytes: u64::MAX,
+        }
     }
 
     pub(super) fn set_free_bytes(&mut self, free_bytes: u64) {
@@ -36,6 +43,11 @@ impl DiskSpace {
 
     pub(super) fn is_full(&self) -> bool {
         self.is_full
+    }
+
+    /// Results and locks may use half of the reserve, so that workers can drain a full disk.
+    pub(super) fn has_space_for_jobs(&self) -> bool {
+        self.has_space_for_jobs
     }
 
     /// The last part of the reserve is for votes, for commands that free space, and for the
@@ -86,6 +98,7 @@ impl DiskSpace {
         let margin =
             if self.is_full { stored.clamp(self.floor_bytes(), self.reserve_bytes / 5 * 2) } else { 0 };
         let needed = self.reserve_bytes + margin + snapshot + accepted;
+        self.has_space_for_jobs = self.free_bytes >= self.reserve_bytes / 2 + snapshot + accepted;
         let is_full = self.free_bytes < needed;
         match (core::mem::replace(&mut self.is_full, is_full), is_full) {
             (false, true) => {

@@ -50,8 +50,8 @@ pub(super) struct Resources {
     /// If the log says that the memory is full: the last time at which it was.
     memory_full_at_us: Option<u64>,
     outlook: EvictionOutlook,
-    /// What this node has reported last: whether its disk is full, its memory, and its evictions.
-    reported: (bool, NodeMemory, EvictionReport),
+    /// What this node has reported last: `disk_state`, its memory, and its evictions.
+    reported: ([bool; 2], NodeMemory, EvictionReport),
     /// The newest report of each node, with the time of its arrival.
     reports: BTreeMap<NodeId, (u64, ResourceReport)>,
 }
@@ -64,7 +64,7 @@ impl Resources {
             memory: NodeMemory::UNLIMITED,
             memory_full_at_us: None,
             outlook: EvictionOutlook::default(),
-            reported: (false, NodeMemory::UNLIMITED, EvictionReport::default()),
+            reported: ([false, true], NodeMemory::UNLIMITED, EvictionReport::default()),
             reports: BTreeMap::new(),
         }
     }
@@ -95,10 +95,14 @@ impl Resources {
         self.reports.insert(peer, (now, report));
     }
 
+    fn disk_state(&self) -> [bool; 2] {
+        [self.disk.is_full(), self.disk.has_space_for_jobs()]
+    }
+
     /// Returns true if the other nodes must not wait for the next regular report.
     pub(super) fn has_news(&self) -> bool {
-        let ((was_full, old, eviction), new) = (self.reported, self.memory);
-        was_full != self.disk.is_full()
+        let ((disk_state, old, eviction), new) = (self.reported, self.memory);
+        disk_state != self.disk_state()
             || eviction.wants_relief != self.outlook.report().wants_relief
             || old.is_exhausted != new.is_exhausted
             || old.free_bytes.abs_diff(new.free_bytes) > old.free_bytes / 8
@@ -164,6 +168,14 @@ impl Resources {
         (now < at + REPORT_VALID_US).then_some(report.is_disk_full)
     }
 
+    fn has_space_for_jobs(&self, now: u64, node: NodeId) -> bool {
+        if node == self.me {
+            return self.disk.has_space_for_jobs();
+        }
+        let valid = self.reports.get(&node).filter(|(at_us, _)| now < at_us + REPORT_VALID_US);
+        valid.is_some_and(|(_, report)| report.has_space_for_jobs.unwrap_or(!report.is_disk_full))
+    }
+
     /// Returns what a node reports about eviction. If it reports nothing, it counts as this node.
     fn eviction_of(&self, now: u64, node: NodeId) -> EvictionReport {
         let valid = self.reports.get(&node).filter(|(at_us, _)| now < at_us + REPORT_VALID_US);
@@ -183,13 +195,13 @@ impl Resources {
         let nodes =
             || conf.voters.iter().chain(&conf.outgoing).chain(&conf.learners).map(|replica| replica.node);
         let is_full = |node: &NodeId| self.is_disk_full(now, *node) == Some(true);
-        let lacks_majority = |voters: &[Replica]| {
-            let with_space = voters.iter().filter(|voter| self.is_disk_full(now, voter.node) == Some(false));
-            !voters.is_empty() && 2 * with_space.count() <= voters.len()
+        let lacks_majority = |has_space: &dyn Fn(NodeId) -> bool| {
+            let count = |voters: &[Replica]| voters.iter().filter(|voter| has_space(voter.node)).count();
+            [&conf.voters, &conf.outgoing].iter().any(|it| !it.is_empty() && 2 * count(it) <= it.len())
         };
         let full_replica = nodes().find(is_full);
         let needs_full_replicas = if level.has(LevelChange::ResourcesReported) {
-            lacks_majority(&conf.voters) || lacks_majority(&conf.outgoing)
+            lacks_majority(&|node| self.is_disk_full(now, node) == Some(false))
         } else {
             // A leader with a full disk keeps its role only if no other node can take it.
             leader.is_some_and(|leader| peers.avoids_leadership(leader))
@@ -203,6 +215,8 @@ impl Resources {
             full_disk: leader.filter(is_full).or(full_replica.filter(|_| needs_full_replicas)),
             has_full_replica: full_replica.is_some(),
             needs_full_replicas,
+            has_space_for_jobs: self.disk.has_space_for_jobs()
+                && !lacks_majority(&|node| self.has_space_for_jobs(now, node)),
             is_disk_exhausted: !self.disk.has_space_for(0),
             fullest_node,
             memory: least_memory,
@@ -262,12 +276,13 @@ impl Resources {
         fx: &mut Effects,
     ) {
         let replica_bytes = shards.iter().map(|(id, shard)| (id, shard.footprint().memory_bytes)).collect();
-        self.reported = (self.disk.is_full(), self.memory, self.outlook.report());
-        let (is_disk_full, mut memory, eviction) = self.reported;
+        self.reported = (self.disk_state(), self.memory, self.outlook.report());
+        let ([is_disk_full, has_space_for_jobs], mut memory, eviction) = self.reported;
         let is_measured = level.has(LevelChange::ShortagesMeasured);
         memory.excess_bytes.0.take_if(|_| !is_measured);
         let eviction = Added(is_measured.then_some(eviction));
-        let report = ResourceReport { eviction, is_disk_full, memory, replica_bytes };
+        let has_space_for_jobs = Added(is_measured.then_some(has_space_for_jobs));
+        let report = ResourceReport { eviction, has_space_for_jobs, is_disk_full, memory, replica_bytes };
         self.reports.retain(|node, _| members.get(*node).is_some());
         // A new replica learns of the others only from its snapshot, but it knows its leader.
         let nodes = shards.values().flat_map(|shard| nodes_of(shard).chain(shard.consensus().leader()));

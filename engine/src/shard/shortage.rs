@@ -7,12 +7,14 @@
 //! | `Keys` | -BUSY | -OOM if the keys grow, unless others are evicted | -OOM |
 //! | `Adds` | -BUSY | -OOM | -OOM |
 //!
-//! For a transaction with an ACK, memory is full only `results_reserve_bytes` later.
+//! LOCK and transactions with an ACK may use a part of both reserves, because jobs need them to
+//! end.
 
 use alloc::format;
 use core::fmt;
 
 use quorate_protocol::id::NodeId;
+use quorate_protocol::op::Op;
 use quorate_protocol::peer::Work;
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::resources::{Demand, NodeMemory};
@@ -63,6 +65,8 @@ pub(crate) struct ShardResources {
     /// True if replicas with a full disk must store entries, because the shard commits none without
     /// them.
     pub needs_full_replicas: bool,
+    /// True if the local disk and a majority have space for locks and for the results of jobs.
+    pub has_space_for_jobs: bool,
     /// True if the local disk has space only for commands that free more.
     pub is_disk_exhausted: bool,
     /// The node with the least free memory.
@@ -86,6 +90,7 @@ impl ShardResources {
             full_disk: None,
             has_full_replica: false,
             needs_full_replicas: false,
+            has_space_for_jobs: true,
             is_disk_exhausted: false,
             fullest_node: node,
             memory: NodeMemory::UNLIMITED,
@@ -112,7 +117,8 @@ impl ShardResources {
         let Some(node) = self.full_disk.filter(|_| !work.is_read()) else { return Ok(()) };
         let allowed = if self.is_disk_exhausted { Demand::Frees } else { Demand::Little };
         let is_refused_wrongly = config.bug.is(Bug::FullDiskRefusesDeletes) && matches!(work, Work::Op(_));
-        if work.demand() <= allowed && !is_refused_wrongly {
+        let serves_job = matches!(work, Work::Op(op) if matches!(op, Op::Lock(_)) || op.completes_job());
+        if (work.demand() <= allowed || (serves_job && self.has_space_for_jobs)) && !is_refused_wrongly {
             return Ok(());
         }
         let text = format!(

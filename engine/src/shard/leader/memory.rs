@@ -137,7 +137,7 @@ impl MemoryBudget {
         if demand == Demand::Frees {
             return true;
         }
-        let room = if op.completes_job() { room_for_results(cx, pending).max(free) } else { free };
+        let room = room_for_jobs(cx, pending, op).max(free);
         let needs_room = demand == Demand::Adds || cx.config.bug.is(Bug::FullNodeRefusesWorkers);
         if cx.resources.memory.is_exhausted || (needs_room && room == 0) {
             return false;
@@ -293,16 +293,22 @@ fn free_bytes(resources: &ShardResources, pending: Growth) -> i64 {
     (signed(resources.memory.free_bytes) - pending.least().max(0) - pending.others).max(0)
 }
 
-/// Like `free_bytes`, for a transaction that completes a job. A node that is full of jobs gets its
-/// memory back only through such transactions, so they may use a part of the reserve.
-fn room_for_results(cx: &Context<'_>, pending: Growth) -> i64 {
+/// Like `free_bytes`, with a part of the reserve if a job may need the command to end. A node that
+/// is full of jobs gets its memory back only through such commands.
+fn room_for_jobs(cx: &Context<'_>, pending: Growth, op: &Op) -> i64 {
     let (memory, bug) = (cx.resources.memory, cx.config.bug);
+    let reserve_bytes = match op {
+        // Otherwise a flood of locks would leave nothing for results.
+        Op::Lock(_) => results_reserve_bytes(memory) / 2,
+        _ if op.completes_job() => results_reserve_bytes(memory),
+        _ => return 0,
+    };
     // Without the excess, nothing would stop them before FETCH stops too.
     let Some(excess_bytes) = memory.excess_bytes.filter(|_| !bug.is(Bug::FullNodeRefusesResults)) else {
         return 0;
     };
     let excess_bytes = if bug.is(Bug::ResultsExhaustReserve) { 0 } else { excess_bytes };
-    let room = memory.free_bytes.saturating_add(results_reserve_bytes(memory)).saturating_sub(excess_bytes);
+    let room = memory.free_bytes.saturating_add(reserve_bytes).saturating_sub(excess_bytes);
     signed(room) - pending.least().max(0) - pending.others
 }
 
