@@ -1,6 +1,5 @@
-//! The sessions of this node in the shards, and the reports of closed connections. A session proves
-//! to a shard that the node is alive. When it ends, the shard releases the locks and messages that
-//! connections of this node hold there.
+//! The sessions of this node in the shards. A session proves to a shard that the node is alive.
+//! When it ends, the shard releases the locks and messages that the node's connections hold there.
 //!
 //! The node always has a session in shard 0. With this session, shard 0 also records the address of
 //! the node, and the feature level that it allows. The node opens a session in another shard
@@ -26,6 +25,7 @@ use quorate_protocol::limits::SESSION_LEASE;
 use quorate_protocol::peer::{ClientReport, OpenSession, Renewal, Work};
 use quorate_protocol::reply::Reply;
 
+use crate::closed_connections::ClosedConnections;
 use crate::deliberate_bugs::ActiveBug;
 use crate::effect::{Effect, Effects, Level, ReleaseOutcome};
 use crate::journal::Meta;
@@ -86,10 +86,7 @@ pub(crate) struct NodeSessions {
     client_reports: u64,
     /// The shards that have not answered a `ClientReport`. A second one could overtake it.
     reporting: ShardSet,
-    /// Closed connections that could not be reported to a shard. The node reports them again at the
-    /// time `report_at_us`.
-    unreported: Vec<(ShardId, ConnId, EndedBy)>,
-    report_at_us: u64,
+    closed: ClosedConnections,
     /// The wall clock minus the time of the node.
     wall_offset_ms: i64,
     renunciation: Renunciation,
@@ -113,8 +110,7 @@ impl NodeSessions {
             renew_clients_at_us: BTreeMap::new(),
             client_reports: 0,
             reporting: ShardSet::default(),
-            unreported: Vec::new(),
-            report_at_us: 0,
+            closed: ClosedConnections::default(),
             wall_offset_ms: 0,
             renunciation: Renunciation::None,
             is_announcing: false,
@@ -150,7 +146,7 @@ impl NodeSessions {
 
     /// Processes the replies to the node's own requests. Then opens a session in each shard where
     /// requests of clients wait for one. Returns true if a request must leave in this turn, because
-    /// a change of users or a SESSION RESUME may wait for it.
+    /// a client may wait for it.
     pub(crate) fn run(&mut self, now: u64, router: &mut Router, fx: &mut Effects) -> bool {
         let mut is_urgent = false;
         for (request, sent_us, reply) in router.take_internal_replies() {
@@ -164,6 +160,7 @@ impl NodeSessions {
             }
         }
         self.users.announce_validity(fx);
+        is_urgent |= !self.closed.is_empty() && self.closed.send(now, self.cluster_level, router);
         is_urgent |= router.has_resumed_clients() && self.renew_resumed_clients(now, router);
         is_urgent |= self.cluster_level.has(LevelChange::Users) && self.users.send_request(now, router);
         is_urgent
@@ -189,11 +186,6 @@ impl NodeSessions {
     /// Opens missing sessions, renews open ones, and handles sessions that have expired.
     pub(crate) fn tick(&mut self, now: u64, wall_offset_ms: i64, router: &mut Router, fx: &mut Effects) {
         self.wall_offset_ms = wall_offset_ms;
-        if now >= self.report_at_us {
-            for report in core::mem::take(&mut self.unreported) {
-                self.report(now, report, router);
-            }
-        }
         let all: Vec<(ShardId, Session)> =
             self.sessions.iter().map(|(&shard, &session)| (shard, session)).collect();
         for (shard, session) in all {
@@ -258,34 +250,26 @@ impl NodeSessions {
         if shard == ShardId::FIRST {
             self.users.session_lost();
         }
-        // The shard itself releases the locks and messages of these connections when the session
-        // ends. So the node need not report that they were closed.
-        self.unreported.retain(|(other, ..)| *other != shard);
         let closed = router.set_session(shard, None);
         self.report_closed(now, closed, EndedBy::Node, router);
     }
 
     /// Reports closed connections to the shards that may still hold locks or messages for them.
     pub(crate) fn report_closed(
-        &self,
+        &mut self,
         now: u64,
         closed: Vec<(ShardId, ConnId)>,
         by: EndedBy,
         router: &mut Router,
     ) {
-        closed.into_iter().for_each(|(shard, conn)| self.report(now, (shard, conn, by), router));
+        closed.into_iter().for_each(|(shard, conn)| self.closed.add(shard, conn, by));
+        self.closed.send(now, self.cluster_level, router);
     }
 
-    fn report(&self, now: u64, (shard, conn, by): (ShardId, ConnId, EndedBy), router: &mut Router) {
-        let is_abort = by == EndedBy::Node && self.cluster_level.has(LevelChange::ClusterFaultsNotCounted);
-        let work = if is_abort { Work::AbortConn(conn) } else { Work::CloseConn(conn) };
-        router.request_internally(now, shard, work, InternalRequest::CloseConnection(shard, conn, by));
-    }
-
-    /// Returns true if no report of a closed connection waits until it can be sent again.
+    /// Returns true if the shards know of all closed connections.
     #[must_use]
     pub(crate) fn has_reported_closed(&self) -> bool {
-        self.unreported.is_empty()
+        self.closed.is_empty()
     }
 
     /// Asks shard 0 to treat all former replicas of this node as lost. Returns the node's new life,
@@ -358,13 +342,13 @@ impl NodeSessions {
                 let life = number_in(reply).and_then(|life| u32::try_from(life).ok());
                 self.renunciation = life.map_or(Renunciation::None, |life| Renunciation::Granted { life });
             }
-            InternalRequest::CloseConnection(shard, conn, by) => match ReleaseOutcome::of(reply) {
-                ReleaseOutcome::Complete | ReleaseOutcome::Partial => {}
-                ReleaseOutcome::Failed => {
-                    self.unreported.push((shard, conn, by));
-                    self.report_at_us = now + RETRY_US;
+            InternalRequest::CloseConnection(shard, conn, by) => {
+                self.closed.note_reply(shard);
+                if matches!(ReleaseOutcome::of(reply), ReleaseOutcome::Failed) {
+                    self.closed.add(shard, conn, by);
+                    self.closed.pause(shard, now + RETRY_US);
                 }
-            },
+            }
         }
     }
 

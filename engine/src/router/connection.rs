@@ -59,8 +59,8 @@ use super::connection_shards::{ConnectionShards, ShardUsage};
 use super::context::Context;
 use super::granted_reply::fill_cache;
 use super::pending_request::{
-    Access, InternalRequest, Kind, LiveTask, Part, PartState, PendingRequest, combine, in_doubt,
-    session_ended, session_not_adopted,
+    Access, Kind, LiveTask, Part, PartState, PendingRequest, combine, in_doubt, session_ended,
+    session_not_adopted,
 };
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::deque_map::{DequeMap, DequeSet};
@@ -242,17 +242,6 @@ impl Connection {
         self.requests.insert(id, request);
     }
 
-    /// Removes the unsent requests of the node itself that `is_obsolete` selects.
-    pub(super) fn cancel_internal(&mut self, is_obsolete: impl Fn(&InternalRequest) -> bool) {
-        let selects =
-            |id: &u64| matches!(&self.requests[id].kind, Kind::Internal(request) if is_obsolete(request));
-        let obsolete: Vec<u64> = self.pending.range(..).copied().filter(selects).collect();
-        for id in &obsolete {
-            self.requests.remove(id);
-            self.pending.remove(id);
-        }
-    }
-
     /// Records that the local replica may never report the outcomes of the requests to a shard.
     pub(super) fn skipped(&mut self, shard: ShardId) {
         let parts = self.requests.iter_mut().flat_map(|(_, request)| &mut request.parts);
@@ -325,7 +314,7 @@ impl Connection {
                         if is_own_session(&reply, self.user.as_deref(), ctx.bug) =>
                     {
                         request.kind = Kind::ResumeClientSession(client);
-                        ctx.resumed.insert((client.shard(), client));
+                        ctx.resumed.entry((client.shard(), client)).or_default().push(self.number);
                         PartState::Pending
                     }
                     Kind::Keys(ref mut listing) => listing

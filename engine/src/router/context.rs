@@ -1,6 +1,6 @@
 //! What all connections of the router share: the routes, the cache, and the output.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use quorate_protocol::id::{Boot, ClientId, ConnId, NodeId, SessionId, ShardId, Term};
@@ -24,8 +24,8 @@ pub(super) struct Context {
     pub(super) routes: Routes,
     pub(super) level_gate: LevelGate,
     pub(super) cache: CacheClient,
-    /// The client sessions whose SESSION RESUME waits for a renewal.
-    pub(super) resumed: BTreeSet<(ShardId, ClientId)>,
+    /// The client sessions whose SESSION RESUME waits for a renewal, and on which connections.
+    pub(super) resumed: BTreeMap<(ShardId, ClientId), Vec<u64>>,
     pub(super) windows: WriteWindows,
     /// When a large frame last came from each leader. Replies may be queued behind it.
     pub(super) bulk_received_us: BTreeMap<NodeId, u64>,

@@ -15,6 +15,7 @@ mod level_gate;
 mod pending_request;
 mod routes;
 mod standstill;
+mod sweep;
 mod unseen_messages;
 mod write_windows;
 
@@ -45,6 +46,7 @@ use pending_request::PendingRequest;
 pub use pending_request::{InternalRequest, LiveTask, SnapshotTask};
 use routes::Routes;
 use standstill::Standstill;
+use sweep::Sweep;
 use unseen_messages::{UnseenMessages, nacks};
 use write_windows::WriteWindows;
 
@@ -52,8 +54,9 @@ use write_windows::WriteWindows;
 /// few clients may be told twice.
 const LOST_LOCKS_MAX: usize = 16_384;
 
-/// A tick checks at most this many client connections for time-outs. So with 10,000 waiting
-/// clients, a time-out is up to 200 ms late.
+/// A tick checks a tenth of the client connections for time-outs, within these limits. So with up
+/// to 10,000 waiting clients, a time-out is at most 200 ms late.
+const CHECKED_PER_TICK_MIN: usize = 128;
 const CHECKED_PER_TICK_MAX: usize = 1024;
 
 const BULK_FRAME_BYTES: usize = 16 << 10;
@@ -69,11 +72,7 @@ pub struct Router {
     next_checked: u64,
     /// Connections whose pending requests may have waited for a reply that has just come.
     completed: Vec<u64>,
-    /// True if something has changed that may allow pending requests to be sent, for example
-    /// because a shard has a new leader.
-    must_dispatch: bool,
-    /// True if a local replica has applied an entry of a newer term.
-    must_retry_overtaken: bool,
+    sweep: Sweep,
     /// The latest lost locks that clients were told about, as (token, connection, name).
     lost_locks: BTreeSet<(u64, u64, Bytes)>,
     clients: BTreeMap<ShardId, ConnectedClients>,
@@ -96,7 +95,7 @@ impl Router {
                 routes,
                 level_gate: LevelGate::OPEN,
                 cache,
-                resumed: BTreeSet::new(),
+                resumed: BTreeMap::new(),
                 windows: WriteWindows::new(WINDOW_BYTES_MIN),
                 bulk_received_us: BTreeMap::new(),
                 timing: Timing::default(),
@@ -106,8 +105,7 @@ impl Router {
             busy: BTreeSet::new(),
             next_checked: 0,
             completed: Vec::new(),
-            must_dispatch: false,
-            must_retry_overtaken: false,
+            sweep: Sweep::default(),
             lost_locks: BTreeSet::new(),
             clients: BTreeMap::new(),
             standstill: Standstill::default(),
@@ -124,7 +122,7 @@ impl Router {
     }
 
     pub(crate) fn set_level_gate(&mut self, gate: LevelGate) {
-        self.must_dispatch |= self.ctx.level_gate != gate;
+        self.sweep.request_if(self.ctx.level_gate != gate);
         self.ctx.level_gate = gate;
     }
 
@@ -169,7 +167,7 @@ impl Router {
     pub fn set_route(&mut self, now: u64, shard: ShardId, leader: Option<NodeId>, term: Term) {
         if self.ctx.routes.set_leader(now, shard, leader, term) {
             let leader = self.leader(shard);
-            self.must_dispatch |= leader.is_some();
+            self.sweep.request_if(leader.is_some());
             self.ctx.cache.set_route(shard, leader, term);
         }
     }
@@ -179,7 +177,7 @@ impl Router {
     /// entries that follow. The caller has already passed on the outcomes of all earlier entries.
     pub fn set_applied(&mut self, shard: ShardId, term: Term, reports_outcomes: bool) {
         let route = self.ctx.routes.get_mut(shard);
-        self.must_retry_overtaken |= term > route.applied_term;
+        self.sweep.request_if(term > route.applied_term);
         (route.applied_term, route.reports_outcomes) = (term, reports_outcomes);
     }
 
@@ -193,14 +191,18 @@ impl Router {
     pub fn link_up(&mut self, now: u64, peer: NodeId) {
         self.link_down(now, peer);
         self.ctx.routes.link_up(peer);
-        self.must_dispatch = true;
+        self.sweep.request();
     }
 
     /// Records the loss of a link. Requests that were sent on it are sent again if they cannot take
     /// effect twice. All others get the error INDOUBT, because they may have taken effect.
     pub fn link_down(&mut self, now: u64, peer: NodeId) {
         self.ctx.routes.link_down(peer);
-        self.for_each_busy(|conn, ctx| conn.link_down(now, peer, ctx));
+        for number in &self.busy {
+            if let Some(conn) = self.connections.get_mut(number) {
+                conn.link_down(now, peer, &mut self.ctx);
+            }
+        }
     }
 
     /// Returns the other nodes to which requests can be sent.
@@ -220,12 +222,7 @@ impl Router {
     /// closed connections, as `(shard, connection)`.
     pub fn set_session(&mut self, shard: ShardId, session: Option<SessionId>) -> Vec<(ShardId, ConnId)> {
         self.ctx.routes.get_mut(shard).session = session;
-        self.must_dispatch = true;
-        // The shard has also released what the connections held that were closed earlier.
-        let own = self.connections.get_mut(&NODE_CONNECTION).expect("the node's connection always exists");
-        own.cancel_internal(
-            |request| matches!(request, InternalRequest::CloseConnection(of, ..) if *of == shard),
-        );
+        self.sweep.request();
         let has_lost =
             |conn: &Connection| conn.holding_session(shard).is_some_and(|held| Some(held) != session);
         let losers: Vec<u64> =
@@ -250,7 +247,7 @@ impl Router {
     /// Returns the client sessions of a shard whose SESSION RESUME waits for a renewal.
     pub(crate) fn resumed_clients(&self, shard: ShardId) -> Vec<ClientId> {
         let of_shard = (shard, ClientId(0))..=(shard, ClientId(u64::MAX));
-        self.ctx.resumed.range(of_shard).map(|(_, client)| *client).collect()
+        self.ctx.resumed.range(of_shard).map(|((_, client), _)| *client).collect()
     }
 
     pub(crate) fn has_resumed_clients(&self) -> bool {
@@ -260,7 +257,7 @@ impl Router {
     /// Lets the SESSION RESUME of these sessions continue.
     pub(crate) fn clients_renewed(&mut self, clients: &[ClientId]) {
         for client in clients {
-            self.must_dispatch |= self.ctx.resumed.remove(&(client.shard(), *client));
+            self.completed.extend(self.ctx.resumed.remove(&(client.shard(), *client)).unwrap_or_default());
         }
     }
 
@@ -433,7 +430,8 @@ impl Router {
         self.standstill.tick(now);
         self.release_held_replies(now);
         let mut clients = self.busy.range(self.next_checked.max(NODE_CONNECTION + 1)..).copied();
-        let checked: Vec<u64> = clients.by_ref().take(CHECKED_PER_TICK_MAX).collect();
+        let count = self.busy.len().div_ceil(10).clamp(CHECKED_PER_TICK_MIN, CHECKED_PER_TICK_MAX);
+        let checked: Vec<u64> = clients.by_ref().take(count).collect();
         self.next_checked = clients.next().unwrap_or(0);
         for number in [NODE_CONNECTION].into_iter().chain(checked) {
             let Some(conn) = self.connections.get_mut(&number) else { continue };
@@ -446,14 +444,22 @@ impl Router {
         }
     }
 
+    pub(crate) fn begin_turn(&mut self) {
+        self.sweep.begin_turn();
+    }
+
+    pub(crate) fn has_deferred_work(&self) -> bool {
+        self.sweep.is_unfinished()
+    }
+
     /// Sends the pending requests that can be sent now, for example because their shard got a
     /// leader in this turn.
     pub fn end_turn(&mut self, now: u64) {
-        if core::mem::take(&mut self.must_retry_overtaken) {
-            self.for_each_busy(|conn, ctx| conn.retry_overtaken(now, ctx));
-        }
-        if core::mem::take(&mut self.must_dispatch) {
-            self.for_each_busy(|conn, ctx| conn.dispatch(now, ctx));
+        while let Some(number) = self.sweep.visit(&self.busy) {
+            if let Some(conn) = self.connections.get_mut(&number) {
+                conn.retry_overtaken(now, &mut self.ctx);
+                conn.dispatch(now, &mut self.ctx);
+            }
         }
         for number in self.completed.drain(..) {
             if let Some(conn) = self.connections.get_mut(&number) {
@@ -471,14 +477,6 @@ impl Router {
     fn send_cancels(&mut self, now: u64) {
         for (shard, work) in core::mem::take(&mut self.ctx.output.cancels) {
             self.submit_own(now, PendingRequest::cleanup(shard, work));
-        }
-    }
-
-    fn for_each_busy(&mut self, visit: impl Fn(&mut Connection, &mut Context)) {
-        for number in &self.busy {
-            if let Some(conn) = self.connections.get_mut(number) {
-                visit(conn, &mut self.ctx);
-            }
         }
     }
 

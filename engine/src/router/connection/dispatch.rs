@@ -152,7 +152,7 @@ impl Connection {
             return Dispatch::MustWait;
         }
         request.unreachable_since_us = None;
-        let awaits_renewal = matches!(request.kind, Kind::ResumeClientSession(client) if ctx.resumed.contains(&(client.shard(), client)));
+        let awaits_renewal = matches!(request.kind, Kind::ResumeClientSession(client) if ctx.resumed.contains_key(&(client.shard(), client)));
         let awaits_messages =
             request.is_lock_command && !self.delayed_messages.is_empty() && self.delayed_messages.end <= id;
         if awaits_renewal
