@@ -136,19 +136,22 @@ pub enum LevelChange {
     /// If an entry without commands cannot end all that is due, it also ends some of the deadlines
     /// that have passed last.
     LateDeadlinesPassed,
-    /// A shard holds more topics and IDs of publishers, a DELAY may be longer, and a new group may
-    /// begin with any number of jobs.
+    /// A shard holds more topics and IDs of publishers, and consumers may exceed the limit. Times
+    /// of queues may be 400 days. GROUPADD FROM START copies in steps, QDEL frees IDs, and QLIST
+    /// looks up a plain name.
     QueueLimitsRaised,
     /// A key may have `KEY_MAX` bytes.
     LongKeys,
     /// A shard holds more client sessions. They expire in the order of their deadlines, and the
     /// cost of each follows the number of its stored replies.
     ClientSessionsRaised,
-    /// The cost of a command on one field does not follow the size of the hash.
+    /// A written hash above 4 KiB is a tree, with its own checksum and its own estimate of work.
     CheapHashWrites,
     /// A node reports which client sessions have come and gone (`Work::ReportClients`), and no
     /// longer lists all of them in each renewal.
     FewerIdleWrites,
+    /// While earlier grants of a lock wait for a later entry, a release grants it only once.
+    GrantsPaced,
 }
 
 impl LevelChange {
@@ -208,7 +211,8 @@ impl LevelChange {
             | Self::LongKeys
             | Self::ClientSessionsRaised
             | Self::CheapHashWrites
-            | Self::FewerIdleWrites => FeatureLevel(4),
+            | Self::FewerIdleWrites
+            | Self::GrantsPaced => FeatureLevel(4),
         }
     }
 }

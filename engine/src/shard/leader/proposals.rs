@@ -51,6 +51,9 @@ const COLLECTED_BEHIND: usize = 8;
 /// user.
 const ENCODED_SENDER_BYTES: usize = 64;
 
+/// An entry is applied in one turn, and even a short command can wake many waiting requests.
+const ENTRY_COMMANDS_MAX: usize = 512;
+
 /// A LOCK that waits for less time than this is proposed without a delay.
 const DELAYED_WAIT_MIN_MS: u64 = 1000;
 /// With more LOCKs than this, none is delayed, because each turn would examine them all.
@@ -78,7 +81,9 @@ fn split_for_entry(commands: &[Admitted]) -> (&[Admitted], &[Admitted], usize) {
     let (mut bytes, mut weight, mut count, mut offsets) = (0, 0, 0, 0);
     // The last command can be a transaction, which has up to `MULTI_MAX` commands itself.
     let has_room = |weight, offsets| weight < ENTRY_TARGET && offsets < ENTRY_OFFSETS - 1 - MULTI_MAX as u64;
-    while let Some(command) = commands.get(count).filter(|_| has_room(weight, offsets)) {
+    while let Some(command) =
+        commands.get(count).filter(|_| count < ENTRY_COMMANDS_MAX && has_room(weight, offsets))
+    {
         let command_bytes = command.logged.work.weight();
         // The earlier commands need not wait until a large value has crossed the network.
         if count > 0 && command_bytes >= ENTRY_TARGET {

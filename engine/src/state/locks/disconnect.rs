@@ -245,7 +245,9 @@ impl Locks {
             released.insert(name.clone());
             return;
         }
-        for _ in 0..GRANTS_AT_ONCE {
+        // Otherwise an entry full of UNLOCKs could wake thousands of shared requests.
+        let is_paced = self.granting.contains(name) && ctx.level.has(LevelChange::GrantsPaced);
+        for _ in 0..if is_paced { 1 } else { GRANTS_AT_ONCE } {
             let Some((key, wait)) = self.queue_of(name).next() else { return };
             if !self.may_hold(name, &wait.owner, wait.mode) {
                 return;
