@@ -269,6 +269,8 @@ bugs! {
     SuspectHoldsForever,
     /// Every deadline waits until all older ones have taken effect.
     TimersWaitForCrowd,
+    /// A LOCK that is sent again searches the whole queue of its lock for a deadlock.
+    RepeatedWaitSearchesQueue,
     /// CANCEL ends the wait of the next request of the connection.
     CancelMissesRequest,
     /// A waiting request of a client session gets no reply after it has arrived on another
@@ -374,6 +376,14 @@ bugs! {
     OrphanedReplyRefused,
     /// The hash of a long value lacks the zeros with which SETRANGE fills a gap.
     GapNotHashed,
+    /// A large hash becomes a tree at level 3, so its digest differs from that of release 0.3.0.
+    TreeBelowItsLevel,
+    /// GROUPADD FROM START misses a message that another group settles before it is copied.
+    BackfillMissesSettled,
+    /// A shard ignores the report that a client has left, so its session never ends.
+    DepartedClientKept,
+    /// A leader under load rejects the renewal of a node's session like any other request.
+    RenewalRefusedUnderLoad,
 
     /// PUBLISH sends its message before the earlier writes of its connection are committed.
     PublishOvertakesWrites,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use quorate_engine::deliberate_bugs::ActiveBug;
 use quorate_engine::effect::{Input, NodeCommand, NodeMemory, Request, RequestKind, TICK};
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{ClientId, NodeId, ShardId};
@@ -104,9 +105,20 @@ fn a_session_from_before_the_rise_of_the_level_stays_open() {
     assert_eq!(resume(&mut cluster, 2, 10, &clients), 2);
 }
 
-/// Clients change their nodes or use two at once, while nodes restart or lose their sessions.
 #[test]
 fn a_session_ends_a_minute_after_its_last_connection() {
+    move_clients(ActiveBug::default());
+}
+
+#[cfg(feature = "bugs")]
+#[should_panic(expected = "open is true")]
+#[test]
+fn a_session_that_never_ends_is_found() {
+    move_clients(ActiveBug(Some(quorate_engine::deliberate_bugs::Bug::DepartedClientKept)));
+}
+
+/// Clients change their nodes or use two at once, while nodes restart or lose their sessions.
+fn move_clients(bug: ActiveBug) {
     let mut outcomes = [0, 0];
     for seed in 1..=2_u64 {
         let mut state = seed;
@@ -115,6 +127,9 @@ fn a_session_ends_a_minute_after_its_last_connection() {
             (state >> 33) % below
         };
         let mut cluster = start(1, FeatureLevel::NEWEST);
+        cluster.bug = bug;
+        (1..=3).for_each(|node| cluster.start(node));
+        cluster.run(3 * SECOND);
         let (mut conns, mut seen_us) = (Vec::new(), BTreeMap::new());
         for conn in 10..90 {
             let node = 1 + random(3);
@@ -150,4 +165,26 @@ fn a_session_ends_a_minute_after_its_last_connection() {
         }
     }
     assert!(outcomes.iter().all(|count| *count >= 5), "{outcomes:?}");
+}
+
+/// The leader takes only a few reports of closed connections at a time, and rejects the others.
+#[cfg(feature = "bugs")]
+#[test]
+fn a_node_keeps_its_session_while_a_crowd_leaves() {
+    for bug in [None, Some(quorate_engine::deliberate_bugs::Bug::RenewalRefusedUnderLoad)] {
+        let mut cluster = SimulatedCluster::new(3);
+        (cluster.shards, cluster.in_flight_max, cluster.bug) = (1, Some(4), ActiveBug(bug));
+        (1..=3).for_each(|node| cluster.start(node));
+        cluster.run(3 * SECOND);
+        let lock = RequestKind::Op(crate::simulated_cluster::op("LOCK crowd SHARED"));
+        for first_conn in (1..=12 * SECOND).map(|tick| 10 * tick) {
+            ask_all(&mut cluster, 2, first_conn, vec![lock.clone(); 10]);
+        }
+        for first_conn in (1..=12 * SECOND).map(|tick| 10 * tick) {
+            (first_conn..first_conn + 10).for_each(|conn| cluster.post(2, Input::Disconnected { conn }));
+            cluster.run(1);
+        }
+        let has_expired = cluster.logs.iter().any(|(_, line)| line.contains("session in shard 0 expired"));
+        assert_eq!(has_expired, bug.is_some());
+    }
 }

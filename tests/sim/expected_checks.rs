@@ -166,6 +166,17 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::TimersWaitForCrowd => {
             Test("engine/tests/crowds.rs", "the_timers_of_a_bystander_pass_every_crowd")
         }
+        Bug::RepeatedWaitSearchesQueue => Test("tests/crowds/main.rs", "deliberate_bugs_are_found"),
+        Bug::TreeBelowItsLevel => Test("engine/src/state/keys/tree_tests.rs", "an_early_tree_is_found"),
+        Bug::BackfillMissesSettled => {
+            Test("engine/src/state/queues/tests/backfill.rs", "a_missed_message_is_found")
+        }
+        Bug::DepartedClientKept => {
+            Test("engine/tests/client_sessions.rs", "a_session_that_never_ends_is_found")
+        }
+        Bug::RenewalRefusedUnderLoad => {
+            Test("engine/tests/client_sessions.rs", "a_node_keeps_its_session_while_a_crowd_leaves")
+        }
         Bug::RefusalEndsAtRouter => Test("tests/connections/text_order.rs", "deliberate_bugs_are_found"),
         Bug::OrphanedReplyRefused | Bug::GapNotHashed => {
             Test("engine/tests/generated_requests/mod.rs", "known_faults_are_found")

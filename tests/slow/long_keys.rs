@@ -13,7 +13,7 @@ fn key(n: usize) -> String {
 fn ask(client: &mut RespClient, lines: &str) -> String {
     let word = |word: &str| ["A", "B"].iter().position(|name| *name == word).map_or(word.to_owned(), key);
     let replies: Vec<_> = lines.split("; ").map(|line| client.ask(line.split(' ').map(word))).collect();
-    replies.last().unwrap().text().replace(&key(0), "A").replace(&key(1), "B")
+    replies.last().expect("there is a command").text().replace(&key(0), "A").replace(&key(1), "B")
 }
 
 fn start(nodes: usize, flags: &[&'static str]) -> Cluster {

@@ -175,6 +175,7 @@ impl State {
         self.keys.set_bug(bug);
         self.users.set_bug(bug);
         self.dedup.bug = bug;
+        self.sessions.set_bug(bug);
         self.scripts.bug = bug;
     }
 

@@ -29,6 +29,7 @@ use quorate_protocol::wire::Malformed;
 use quorate_protocol::wire_struct;
 
 use crate::deferred_drop::DeferredDrop;
+use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::shard_time::{is_over, over_at};
 use crate::state::inventory::{Item, Listed};
 use crate::state::ordered_table::{Table, discard, take_row};
@@ -106,6 +107,7 @@ tables! {
         }
         local {
             shard: ShardId,
+            bug: ActiveBug,
             /// The client sessions that are not `connected`, by their deadlines.
             expiring: BTreeSet<(u64, ClientId)>,
         }
@@ -116,6 +118,10 @@ impl Sessions {
     #[must_use]
     pub fn new(shard: ShardId) -> Self {
         Self { shard, ..Self::default() }
+    }
+
+    pub(super) fn set_bug(&mut self, bug: ActiveBug) {
+        self.bug = bug;
     }
 
     /// The session data of a restored cluster. It contains no sessions, only the number from which
@@ -241,7 +247,7 @@ impl Sessions {
         }
         self.reporters.insert(session, Reporter { node, report: number, renewed_at: ctx.time });
         for &(client, is_connected) in &report.clients {
-            if is_connected && self.has_client(client) {
+            if (is_connected || self.bug.is(Bug::DepartedClientKept)) && self.has_client(client) {
                 self.connected.insert((session, client), ());
             } else if self.connected.remove(&(session, client)).is_none() {
                 continue;

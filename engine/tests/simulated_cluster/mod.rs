@@ -150,7 +150,7 @@ impl Watch {
 }
 
 /// The kinds of inputs that an engine gets in one turn, as text: `raft+tick`, for example.
-fn kinds(inputs: &[Input]) -> String {
+pub(crate) fn kinds(inputs: &[Input]) -> String {
     let kind = |input: &Input| match input {
         Input::Tick => "tick",
         Input::Persisted(_) => "persisted",
@@ -195,7 +195,7 @@ pub(crate) struct SimulatedCluster {
     /// The memory limit for keys in bytes, and true if keys are evicted at this limit:
     /// `store_memory` and `store_evicts` in `Config`.
     pub(crate) store: (u64, bool),
-    inbox: VecDeque<(NodeId, Input)>,
+    pub(crate) inbox: VecDeque<(NodeId, Input)>,
     pub(crate) replies: Vec<(NodeId, u64, u64, Reply)>,
     founders: Vec<(NodeId, String)>,
     boots: u64,
@@ -401,7 +401,7 @@ impl SimulatedCluster {
         self.inbox.extend(unreported_commits.into_iter().map(|(node, seq)| (node, Input::Persisted(seq))));
     }
 
-    fn perform(&mut self, node: NodeId, effect: Effect) {
+    pub(crate) fn perform(&mut self, node: NodeId, effect: Effect) {
         let disk = self.disks.get_mut(&node).expect("every node has a disk");
         match effect {
             Effect::Persist(persist) => {

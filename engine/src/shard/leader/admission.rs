@@ -88,6 +88,9 @@ impl Admission {
         request: &ForwardedRequest,
     ) -> Result<(), Reply> {
         let work = &request.work;
+        if keeps_sessions(work) && !cx.config.bug.is(Bug::RenewalRefusedUnderLoad) {
+            return Ok(());
+        }
         let checked = self
             .check_order(cx.config, conn, rejection_epoch)
             .and_then(|()| self.check_load(cx.config, down, work))
@@ -359,6 +362,12 @@ impl Admission {
     }
 }
 
+/// A node has few such requests at a time, and its clients would lose their locks without them. So
+/// they pass in any load, and also after another request of their node was rejected.
+fn keeps_sessions(work: &Work) -> bool {
+    matches!(work, Work::OpenSession(_) | Work::Renew(_) | Work::ReportClients(_))
+}
+
 /// A full node still opens as many client sessions as level 3, because workers may need one for
 /// their jobs. Further sessions need free memory.
 fn check_session_memory(cx: &Context<'_>, work: &Work) -> Result<(), Reply> {
@@ -378,8 +387,7 @@ fn check_session_memory(cx: &Context<'_>, work: &Work) -> Result<(), Reply> {
 
 /// Returns how far a request may exceed the limits for the requests in progress, in quarters of a
 /// limit. Commands that release locks or settle messages may exceed them, because they reduce the
-/// load. Requests of nodes, such as session renewals, may go even further, because a node whose
-/// session ends loses its locks.
+/// load. Requests of nodes, such as the reports of closed connections, may go even further.
 fn reserve_quarters(work: &Work) -> usize {
     match work {
         Work::Op(Op::Unlock(_) | Op::Renew(_) | Op::KeepAlive(_)) => 1,

@@ -1,6 +1,7 @@
 //! Executes the commands on hashes, and keeps the commands on strings away from them.
 
 use bytes::Bytes;
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::op::{FencedSet, HashQuery, HashWrite, Moment, Op};
 use quorate_protocol::reply::Reply;
 
@@ -74,7 +75,8 @@ impl Keys {
         } else if let Err(full) = self.check_capacity(self.growth(old, key, new.flat_bytes())) {
             return full;
         } else {
-            let new = if self.keeps_hashes_flat { new } else { new.stored_at(ctx.level) };
+            let level = if self.bug.is(Bug::TreeBelowItsLevel) { FeatureLevel::NEWEST } else { ctx.level };
+            let new = if self.keeps_hashes_flat { new } else { new.stored_at(level) };
             self.put(ctx, key, new, old.and_then(Row::deadline));
         }
         reply

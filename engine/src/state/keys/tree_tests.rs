@@ -56,9 +56,21 @@ fn random_command(random: &mut Random, shrinks: bool) -> Op {
 
 #[test]
 fn trees_give_the_replies_of_flat_hashes_also_after_a_snapshot() {
+    compare_with_flat_hashes(ActiveBug::default());
+}
+
+#[cfg(feature = "bugs")]
+#[should_panic(expected = "the digest of level 3")]
+#[test]
+fn an_early_tree_is_found() {
+    compare_with_flat_hashes(ActiveBug(Some(crate::deliberate_bugs::Bug::TreeBelowItsLevel)));
+}
+
+fn compare_with_flat_hashes(bug: ActiveBug) {
     for seed in 0..4 {
         let mut random = Random::new(seed);
         let (mut flat, mut keys, mut loaded) = (Keys::new(), Keys::new(), Keys::new());
+        keys.set_bug(bug);
         let mut tree_steps = 0;
         for index in 1..2000 {
             let level = if index < 200 { 3 } else { 4 };
@@ -67,6 +79,7 @@ fn trees_give_the_replies_of_flat_hashes_also_after_a_snapshot() {
             assert_eq!(keys.forecast(&commands, 0).work, loaded.forecast(&commands, 0).work);
             let reply = apply(&mut flat, 3, index, command);
             assert_eq!(apply(&mut keys, level, index, command), reply, "seed {seed}, step {index}");
+            assert!(level == 4 || keys.digest() == flat.digest(), "the digest of level 3");
             assert_eq!(apply(&mut loaded, level, index, command), reply);
             if let Op::HashRead(read) = command {
                 let cached = keys.stored_hash(&read.key, 0).unwrap().to_flat();

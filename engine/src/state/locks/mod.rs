@@ -270,7 +270,10 @@ impl Locks {
         // Nobody waits for another owner than before, so there is no new deadlock. A search would
         // follow the queue, for each of the thousands of clients that resend after a node has
         // failed.
-        if wait.mode == old.mode && ctx.level.has(LevelChange::RepeatedWaitsNotSearched) {
+        if wait.mode == old.mode
+            && ctx.level.has(LevelChange::RepeatedWaitsNotSearched)
+            && !self.bug.is(Bug::RepeatedWaitSearchesQueue)
+        {
             self.insert_wait(key.clone(), wait);
             out.push(Outcome::Waits { to: *requester });
         } else {

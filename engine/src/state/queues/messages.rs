@@ -73,7 +73,9 @@ impl Queues {
     /// Settles a message that is not new in a group.
     pub(super) fn settle(&mut self, ctx: &Ctx, key: DeliveryKey) {
         let topic = self.groups.get(key.0).topic;
-        self.backfill_early(ctx, topic, key.1);
+        if !self.bug.is(Bug::BackfillMissesSettled) {
+            self.backfill_early(ctx, topic, key.1);
+        }
         self.remove_delivery(key);
         self.delete_if_settled(ctx, topic, key.1);
     }

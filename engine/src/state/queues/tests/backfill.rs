@@ -52,7 +52,7 @@ fn a_waiting_consumer_gets_the_first_message_when_the_group_is_complete() {
 }
 
 /// Adds a group at this level, while the other group works. Returns all that clients see.
-fn add_beside_random_commands(seed: u64, level: u16) -> Vec<String> {
+fn add_beside_random_commands(seed: u64, level: u16, bug: ActiveBug) -> Vec<String> {
     const OPTIONS: [&str; 6] =
         ["KEY #", "KEY # PRIORITY 7", "DELAY 9000", "PRIORITY 4", "PRIORITY 8 UNIQUE #", "PRIORITY 6 TTL 60"];
     const COMMANDS: [&str; 7] = [
@@ -66,6 +66,7 @@ fn add_beside_random_commands(seed: u64, level: u16) -> Vec<String> {
     ];
     let (mut shard, mut random) = (Shard::new(), Random::new(seed));
     let mut below = |n: usize| usize::try_from(random.below(n as u64)).unwrap();
+    shard.queues.set_bug(bug);
     shard.send("QSET t ONEXPIRY DEAD");
     shard.repeat(600, "PUB t first# PRIORITY 0");
     let publish =
@@ -96,6 +97,17 @@ fn add_beside_random_commands(seed: u64, level: u16) -> Vec<String> {
 #[test]
 fn a_backfill_in_steps_has_the_result_of_one_in_a_single_entry() {
     for seed in 0..12 {
-        assert_eq!(add_beside_random_commands(seed, 4), add_beside_random_commands(seed, 3), "seed {seed}");
+        let run = |level| add_beside_random_commands(seed, level, ActiveBug::default());
+        assert_eq!(run(4), run(3), "seed {seed}");
     }
+}
+
+#[cfg(feature = "bugs")]
+#[test]
+fn a_missed_message_is_found() {
+    let bug = ActiveBug(Some(crate::deliberate_bugs::Bug::BackfillMissesSettled));
+    assert!(
+        (0..12)
+            .any(|seed| add_beside_random_commands(seed, 4, bug) != add_beside_random_commands(seed, 3, bug))
+    );
 }
