@@ -9,6 +9,8 @@ mod files;
 mod generator;
 #[path = "../../engine/tests/generated_requests/run.rs"]
 mod run;
+#[path = "../../engine/tests/generated_requests/syntax.rs"]
+mod syntax;
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let (found, _) = run::run(input, FeatureLevel::NEWEST, ActiveBug::default());

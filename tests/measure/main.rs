@@ -7,6 +7,7 @@
 #![allow(clippy::print_stdout, reason = "this program's output is its purpose")]
 
 mod commands_by_id;
+mod crowds;
 mod elections_under_load;
 mod follower_catch_up;
 mod idle_nodes;
@@ -30,6 +31,8 @@ enum Args {
         #[arg(long, default_value_t = 10)]
         rounds: usize,
     },
+    /// Measure the delays of a bystander beside many waiters or due jobs
+    Crowds(crowds::Flags),
     /// Count changes of term under full load
     Load {
         /// The duration of the load
@@ -71,6 +74,7 @@ enum Args {
 fn main() -> ExitCode {
     match Args::parse() {
         Args::LeaderStop { rounds } => leader_stop::measure(rounds),
+        Args::Crowds(flags) => crowds::measure(&flags),
         Args::Load { seconds } => elections_under_load::measure(seconds),
         Args::Idle { seconds } => idle_nodes::measure(seconds),
         Args::Lag { gib } => follower_catch_up::measure(gib),

@@ -10,6 +10,8 @@ use quorate_protocol::limits::{DURATION_MAX, MANY_MAX, MULTI_MAX, NAME_MAX, REQU
 use quorate_protocol::op::{Commands, MSet, Multi, Op};
 use quorate_protocol::reply::Reply;
 
+use super::syntax::{Syntax, is_keyword};
+
 const LENGTHS: [usize; 10] = [0, 512, 513, 4096, 4097, 5120, 20_000, 300_000, 6_000_000, VALUE_MAX];
 const NUMBERS: [u64; 14] = [
     1024,
@@ -30,38 +32,13 @@ const NUMBERS: [u64; 14] = [
 /// All long words are parts of this one. They are numbers too.
 static DIGITS: LazyLock<Bytes> = LazyLock::new(|| b"1234567".repeat(VALUE_MAX / 7 + 1).into());
 
-/// A part of a command's syntax.
-enum Syntax {
-    Word(String),
-    OneOf(Vec<Vec<Syntax>>),
-    Optional(Box<Syntax>),
-}
-
-/// Parses alternatives, up to a closing bracket.
-fn one_of<'a>(tokens: &mut impl Iterator<Item = &'a str>) -> Syntax {
-    let (mut alternatives, mut parts) = (Vec::new(), Vec::new());
-    while let Some(token) = tokens.next().filter(|token| *token != "]") {
-        match token {
-            "[" => parts.push(Syntax::Optional(one_of(tokens).into())),
-            "|" => alternatives.push(std::mem::take(&mut parts)),
-            word => parts.push(Syntax::Word(word.into())),
-        }
-    }
-    alternatives.push(parts);
-    Syntax::OneOf(alternatives)
-}
-
 /// The commands that a shard may get, with the syntax of their arguments.
 static COMMANDS: LazyLock<Vec<(&Spec, Syntax)>> = LazyLock::new(|| {
-    let arguments = |spec: &Spec| {
-        let text = spec.syntax.replace('[', " [ ").replace(']', " ] ");
-        one_of(&mut text.split_whitespace().filter(|word| *word != spec.name))
-    };
     let specs = TABLE.iter().filter(|spec| !matches!(spec.family, Family::Connection | Family::LiveMessages));
     // Only commands with two keys carry a value from one to another, so they come more often.
     let specs =
         specs.flat_map(|spec| std::iter::repeat_n(spec, if spec.keys.1 > spec.keys.0 { 4 } else { 1 }));
-    specs.map(|spec| (spec, arguments(spec))).collect()
+    specs.map(|spec| (spec, Syntax::of(spec))).collect()
 });
 
 pub(crate) struct Generator<'a> {
@@ -240,8 +217,4 @@ impl<'a> Generator<'a> {
             _ => format!("{}{}", self.pick(&["", "", "", "-"]), self.pick(&NUMBERS)).into(),
         }
     }
-}
-
-fn is_keyword(word: &str) -> bool {
-    word != "0-9" && !word.contains(char::is_lowercase)
 }

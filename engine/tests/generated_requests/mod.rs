@@ -7,6 +7,7 @@ mod files;
 mod generator;
 mod run;
 mod strict;
+mod syntax;
 
 use std::collections::BTreeSet;
 use std::ops::Range;

@@ -1,0 +1,102 @@
+//! Aims each command of the table at a crowd. The forms come from its syntax, so a new command or
+//! option is covered without a change.
+
+use quorate_protocol::command::{Family, Spec, TABLE};
+
+use crate::client::request_of;
+use crate::crowd::Crowd;
+use crate::figures::{Figures, Findings, check};
+use crate::syntax::{Syntax, is_keyword};
+use crate::world::World;
+
+/// The connection answers these itself, or turns them into other commands.
+const NOT_FOR_THE_ENGINE: [&str; 6] = ["EVAL", "EVALSHA", "EVALSHA_RO", "EVAL_RO", "READY", "SCRIPT"];
+const FURTHER_FORMS: [&str; 5] = [
+    "GROUPDEL crowd default",
+    "REDRIVE crowd.dlq",
+    "QSET crowd KEYLIMIT 100",
+    "LOCK crowd SHARED OWNER o500 WAIT 1",
+    "LOCK crowd + PUB crowd m + FETCH crowd + SET crowd 1 + STRICT",
+];
+
+fn words(placeholder: &str) -> Vec<&str> {
+    match placeholder {
+        "..." => vec![""],
+        _ if is_keyword(placeholder) || placeholder.contains('|') => placeholder.split('|').collect(),
+        "key" | "name" | "topic" | "dlq" | "lock" | "owner" | "channel" => vec!["crowd"],
+        "id" => vec!["crowd", "9"],
+        "g" => vec!["default"],
+        // The second one lets a search examine all names.
+        "pattern" => vec!["*", "*nothing"],
+        "cursor" | "shard" => vec!["0"],
+        "n" | "count" => vec!["1", "1000"],
+        _ => vec!["1"],
+    }
+}
+
+/// Returns the shortest form, and each form that differs from it in one place.
+fn forms(syntax: &Syntax) -> Vec<String> {
+    match syntax {
+        Syntax::Word(word) => words(word).into_iter().map(String::from).collect(),
+        Syntax::Optional(inner) => [String::new()].into_iter().chain(forms(inner)).collect(),
+        Syntax::OneOf(alternatives) => alternatives.iter().flat_map(|parts| sequences(parts)).collect(),
+    }
+}
+
+fn sequences(parts: &[Syntax]) -> Vec<String> {
+    let choices = Vec::from_iter(parts.iter().map(forms));
+    let shortest = Vec::from_iter(choices.iter().map(|forms| forms[0].as_str()));
+    let mut all = vec![shortest.join(" ")];
+    for (at, forms) in choices.iter().enumerate() {
+        all.extend(
+            forms[1..].iter().map(|form| [&shortest[..at], &[form], &shortest[at + 1..]].concat().join(" ")),
+        );
+    }
+    all
+}
+
+fn lines_of(spec: &Spec) -> Vec<String> {
+    let line =
+        |form: &String| Vec::from_iter([spec.name].into_iter().chain(form.split_whitespace())).join(" ");
+    forms(&Syntax::of(spec)).iter().map(line).filter(|line| request_of(line).is_some()).collect()
+}
+
+#[test]
+fn every_command_for_the_engine_has_a_form() {
+    let specs = TABLE.iter().filter(|spec| spec.family != Family::Connection && lines_of(spec).is_empty());
+    assert_eq!(Vec::from_iter(specs.map(|spec| spec.name)), NOT_FOR_THE_ENGINE);
+}
+
+fn run(lines: &[String], crowd: Crowd, size: usize) -> Vec<Figures> {
+    let gather = || World::new(crowd, size, 9_000_000, None);
+    let mut world = gather();
+    let (full, gathered_us) = (world.left(), world.nodes.now_us());
+    let measure = |line: &String| {
+        let figures = Figures::measure(&mut world, |world| {
+            let reply = world.ask(world.crowd_node, line);
+            // Much work follows the reply.
+            for _ in 0..25 {
+                let before = world.left();
+                world.run_for(20);
+                if (0..2).all(|at| before[at] <= world.left()[at] + 3) {
+                    break;
+                }
+            }
+            reply.is_none().then(|| "the command gets no reply".into())
+        });
+        let is_old = (world.nodes.now_us() - gathered_us) / 1000 > crowd.stable_ms;
+        if is_old || (0..2).any(|at| world.left()[at] + 20 < full[at]) {
+            world = gather();
+        }
+        figures
+    };
+    lines.iter().map(measure).collect()
+}
+
+pub(crate) fn check_all(name: &str, crowd: Crowd, size: usize) -> Findings {
+    let lines = Vec::from_iter(TABLE.iter().flat_map(lines_of).chain(FURTHER_FORMS.map(String::from)));
+    let alone = run(&lines, Crowd { fills_memory: false, ..crowd }, 0);
+    let [small, large] = [size, 10 * size].map(|size| run(&lines, crowd, size));
+    let findings = |(at, line)| check(&format!("{name}, {line}"), [&alone[at], &small[at], &large[at]]);
+    lines.iter().enumerate().flat_map(findings).collect()
+}

@@ -1,0 +1,87 @@
+//! What happens to a crowd, just after its timers have fallen due.
+
+use quorate_engine::deliberate_bugs::Bug;
+use quorate_engine::effect::Input;
+
+use crate::crowd::Crowd;
+use crate::figures::{Figures, Findings, check};
+use crate::world::World;
+
+/// The time after which a crowd that has not ended counts as stuck.
+const END_MS: u64 = 120_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Event {
+    /// The follower to which the crowd is connected ends.
+    NodeEnds,
+    LeaderEnds,
+    LeaderResigns,
+    /// The crowd's node starts again, and applies its whole log.
+    Restart,
+    /// All members send their requests again, while their old connections are still open.
+    Resend,
+    /// All members end at once, and new ones start.
+    Deploy,
+    /// All nodes write a snapshot, and the crowd's node starts again from it.
+    Snapshot,
+}
+
+impl Event {
+    pub(crate) const ALL: [Self; 7] = [
+        Self::NodeEnds,
+        Self::LeaderEnds,
+        Self::LeaderResigns,
+        Self::Restart,
+        Self::Resend,
+        Self::Deploy,
+        Self::Snapshot,
+    ];
+
+    fn happen(self, world: &mut World) {
+        let (leader, _) = world.nodes.leader().expect("nothing has failed yet");
+        match self {
+            Self::NodeEnds => world.kill(world.crowd_node),
+            Self::LeaderEnds => world.kill(leader),
+            Self::LeaderResigns => world.nodes.post(leader, Input::Resign),
+            Self::Restart => {
+                world.kill(world.crowd_node);
+                world.run_for(1000);
+                world.nodes.start(world.crowd_node);
+            }
+            Self::Resend => world.reconnect_members(false),
+            Self::Deploy => world.reconnect_members(true),
+            Self::Snapshot => {
+                for node in world.nodes.running() {
+                    let reply = world.ask(node, "SNAPSHOT").expect("the snapshot is written");
+                    assert_eq!(reply.failure(), None);
+                }
+                Self::Restart.happen(world);
+            }
+        }
+    }
+
+    fn run(self, crowd: Crowd, size: usize, bug: Option<Bug>) -> Figures {
+        let mut world = World::new(crowd, size, 1500 + size as u64 / 2, bug);
+        assert!(world.until_event_ms() > 100, "the crowd has gathered too slowly");
+        // The metrics follow many topics slowly.
+        assert!(world.left().iter().any(|left| *left >= size as u64 / 4), "the crowd is {:?}", world.left());
+        Figures::measure(&mut world, |world| {
+            world.run_for(world.until_event_ms() + 30);
+            self.happen(world);
+            world.run_for(crowd.duration_s * 1000);
+            world.end_pause();
+            let has_ended = world.run_until(END_MS, |world| world.is_crowd_gone() && world.nodes.agree());
+            (!has_ended).then(|| format!("{:?} are left, such as {:?}", world.left(), world.stuck_client()))
+        })
+    }
+
+    pub(crate) fn check(self, name: &str, crowd: Crowd, size: usize, bug: Option<Bug>) -> Findings {
+        let mut alone = self.run(Crowd { fills_memory: false, ..crowd }, 0, bug);
+        if self == Self::LeaderEnds {
+            // The time of an election is random, and its first round may fail.
+            (alone.delay.0, alone.elections) = (1_200_000, 2);
+        }
+        let [small, large] = [size, 10 * size].map(|size| self.run(crowd, size, bug));
+        check(&format!("{name}, {self:?}"), [&alone, &small, &large])
+    }
+}
