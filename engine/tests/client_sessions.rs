@@ -167,24 +167,17 @@ fn move_clients(bug: ActiveBug) {
     assert!(outcomes.iter().all(|count| *count >= 5), "{outcomes:?}");
 }
 
-/// The leader takes only a few reports of closed connections at a time, and rejects the others.
+/// With this limit, the leader is always as busy as when thousands of connections close.
 #[cfg(feature = "bugs")]
 #[test]
-fn a_node_keeps_its_session_while_a_crowd_leaves() {
+fn nodes_keep_their_sessions_with_a_leader_that_rejects_all_else() {
     for bug in [None, Some(quorate_engine::deliberate_bugs::Bug::RenewalRefusedUnderLoad)] {
         let mut cluster = SimulatedCluster::new(3);
-        (cluster.shards, cluster.in_flight_max, cluster.bug) = (1, Some(4), ActiveBug(bug));
+        (cluster.shards, cluster.in_flight_max, cluster.bug) = (1, Some(0), ActiveBug(bug));
         (1..=3).for_each(|node| cluster.start(node));
-        cluster.run(3 * SECOND);
-        let lock = RequestKind::Op(crate::simulated_cluster::op("LOCK crowd SHARED"));
-        for first_conn in (1..=12 * SECOND).map(|tick| 10 * tick) {
-            ask_all(&mut cluster, 2, first_conn, vec![lock.clone(); 10]);
-        }
-        for first_conn in (1..=12 * SECOND).map(|tick| 10 * tick) {
-            (first_conn..first_conn + 10).for_each(|conn| cluster.post(2, Input::Disconnected { conn }));
-            cluster.run(1);
-        }
-        let has_expired = cluster.logs.iter().any(|(_, line)| line.contains("session in shard 0 expired"));
-        assert_eq!(has_expired, bug.is_some());
+        cluster.run(30 * SECOND);
+        let count = |words| cluster.logs.iter().filter(|(_, line)| line.contains(words)).count();
+        let expected = if bug.is_some() { 0 } else { 3 };
+        assert_eq!([count("in shard 0 is open"), count("in shard 0 expired")], [expected, 0]);
     }
 }

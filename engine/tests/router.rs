@@ -110,7 +110,8 @@ fn the_requests_of_a_crowd_time_out_over_several_ticks() {
         router.tick(now);
         replies(&mut router).len()
     };
-    assert_eq!([2, 1_000_000, 1_000_001, 1_000_002].map(&mut refused_in_tick), [0, 1024, 452, 1024]);
+    assert_eq!([2; 10].map(&mut refused_in_tick), [0; 10]);
+    assert_eq!([1_000_000; 10].map(&mut refused_in_tick), [250; 10]);
 }
 
 #[test]

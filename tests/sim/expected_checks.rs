@@ -174,9 +174,10 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::DepartedClientKept => {
             Test("engine/tests/client_sessions.rs", "a_session_that_never_ends_is_found")
         }
-        Bug::RenewalRefusedUnderLoad => {
-            Test("engine/tests/client_sessions.rs", "a_node_keeps_its_session_while_a_crowd_leaves")
-        }
+        Bug::RenewalRefusedUnderLoad => Test(
+            "engine/tests/client_sessions.rs",
+            "nodes_keep_their_sessions_with_a_leader_that_rejects_all_else",
+        ),
         Bug::RefusalEndsAtRouter => Test("tests/connections/text_order.rs", "deliberate_bugs_are_found"),
         Bug::OrphanedReplyRefused | Bug::GapNotHashed => {
             Test("engine/tests/generated_requests/mod.rs", "known_faults_are_found")

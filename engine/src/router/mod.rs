@@ -70,6 +70,7 @@ pub struct Router {
     busy: BTreeSet<u64>,
     /// The connection with which the next tick continues these checks.
     next_checked: u64,
+    checked_per_tick: usize,
     /// Connections whose pending requests may have waited for a reply that has just come.
     completed: Vec<u64>,
     sweep: Sweep,
@@ -104,6 +105,7 @@ impl Router {
             connections: [(NODE_CONNECTION, Box::new(Connection::new(NODE_CONNECTION, false, None)))].into(),
             busy: BTreeSet::new(),
             next_checked: 0,
+            checked_per_tick: 0,
             completed: Vec::new(),
             sweep: Sweep::default(),
             lost_locks: BTreeSet::new(),
@@ -430,8 +432,11 @@ impl Router {
         self.standstill.tick(now);
         self.release_held_replies(now);
         let mut clients = self.busy.range(self.next_checked.max(NODE_CONNECTION + 1)..).copied();
-        let count = self.busy.len().div_ceil(10).clamp(CHECKED_PER_TICK_MIN, CHECKED_PER_TICK_MAX);
-        let checked: Vec<u64> = clients.by_ref().take(count).collect();
+        if self.next_checked == 0 {
+            self.checked_per_tick =
+                self.busy.len().div_ceil(10).clamp(CHECKED_PER_TICK_MIN, CHECKED_PER_TICK_MAX);
+        }
+        let checked: Vec<u64> = clients.by_ref().take(self.checked_per_tick).collect();
         self.next_checked = clients.next().unwrap_or(0);
         for number in [NODE_CONNECTION].into_iter().chain(checked) {
             let Some(conn) = self.connections.get_mut(&number) else { continue };
