@@ -59,11 +59,13 @@ pub fn compile_library(source: &str, scratch: &Scratch) -> Option<PathBuf> {
     is_installed("cc", &mut compile).then_some(library)
 }
 
-/// A redis-server without files, which ends when the value is dropped.
+/// A redis-server that saves nothing, which ends when the value is dropped.
 #[derive(Debug)]
 pub struct RedisServer {
     child: Child,
     pub address: SocketAddr,
+    /// A replica writes the data of its primary to a file.
+    _directory: Scratch,
 }
 
 impl RedisServer {
@@ -88,8 +90,10 @@ impl RedisServer {
         let [port] = free_ports();
         let mut command = Command::new("redis-server");
         command.args(["--port", &port.to_string(), "--save", "", "--appendonly", "no"]).args(flags);
+        let directory = Scratch::new();
+        command.current_dir(directory.path());
         let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the server starts");
-        Some(Self { child, address: (Ipv4Addr::LOCALHOST, port).into() })
+        Some(Self { child, address: (Ipv4Addr::LOCALHOST, port).into(), _directory: directory })
     }
 }
 
