@@ -11,6 +11,7 @@ mod crowds;
 mod elections_under_load;
 mod follower_catch_up;
 mod idle_nodes;
+mod instructions;
 mod leader_stop;
 mod leaders_and_terms;
 mod lock_memory;
@@ -33,6 +34,8 @@ enum Args {
     },
     /// Measure the delays of a bystander beside many waiters or due jobs
     Crowds(crowds::Flags),
+    /// Count the instructions and allocations of each operation, with valgrind
+    Instructions(instructions::Flags),
     /// Count changes of term under full load
     Load {
         /// The duration of the load
@@ -75,6 +78,7 @@ fn main() -> ExitCode {
     match Args::parse() {
         Args::LeaderStop { rounds } => leader_stop::measure(rounds),
         Args::Crowds(flags) => crowds::measure(&flags),
+        Args::Instructions(flags) => instructions::measure(&flags),
         Args::Load { seconds } => elections_under_load::measure(seconds),
         Args::Idle { seconds } => idle_nodes::measure(seconds),
         Args::Lag { gib } => follower_catch_up::measure(gib),
