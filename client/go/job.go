@@ -47,6 +47,8 @@ type Delivery struct {
 	locking sync.Mutex // Held during Lock.
 	mu      sync.Mutex
 	locks   []*Lock
+	// The last error with which a full node has refused a Lock.
+	lockRefusal atomic.Pointer[error]
 }
 
 type jobKey struct{}
@@ -84,6 +86,9 @@ func (d *Delivery) Lock(ctx context.Context, name string) (*Lock, error) {
 		return nil, err
 	}
 	lock, err := d.worker.client.lock(ctx, q)
+	if lacksRoom(err) {
+		d.lockRefusal.Store(&err)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -135,13 +140,14 @@ func (d *Delivery) SetProgress(ctx context.Context, value any) error {
 	}
 	set := []string{"SET", beside(d.Topic, "progress", decimal(d.ID)), "json:" + text, "PX", lifetimeIn(d.Headers)}
 	r, _ := new(Tx).request(set, d.renewal())
+	r.reportsFullDisk = true
 	limited, cancel := context.WithTimeout(ctx, progressWithin)
 	defer cancel()
 	switch err = d.worker.client.execOwn(limited, r); {
 	case isStale(err, "EXTEND"):
 		d.lease.lose("it was removed, or its lease has ended")
 		return fmt.Errorf("%w: it was removed, or its lease has ended", ErrJobLost)
-	case ctx.Err() == nil && (isTransient(err) || errors.Is(err, context.DeadlineExceeded)):
+	case ctx.Err() == nil && (isTransient(err) || isFullDisk(err) || errors.Is(err, context.DeadlineExceeded)):
 		d.log().WarnContext(ctx, "quorate: the progress of a job is not stored", "error", err)
 		return nil
 	}

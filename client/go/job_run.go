@@ -136,8 +136,7 @@ func (d *Delivery) commit(result string) error {
 	case errors.Is(err, ErrTooLarge) && result != "" && codeOfFailedCommand(err) == "":
 		return Reject(fmt.Errorf("the result and the job's transaction are too large: %w", err))
 	case d.worker.mayCommitLater(err):
-		d.log().Warn("quorate: a job will run again", "error", err)
-		d.postpone(doubledDelay(d.Attempt-1), "REASON", detail(err))
+		d.returnForLackOfRoom(err)
 		return nil
 	case isTransient(err), err == ErrClosed:
 		d.log().Warn("quorate: a job may run again", "error", err)
@@ -174,7 +173,14 @@ func (d *Delivery) execUntilRoom(r *request) ([]any, error) {
 
 func (w *worker) mayCommitLater(err error) bool {
 	// After a failover, the next node may not know the new level yet.
-	return errors.Is(err, ErrFull) || isFullDisk(err) || w.client.options.Strict && needsLevel4(err)
+	return lacksRoom(err) || w.client.options.Strict && needsLevel4(err)
+}
+
+func lacksRoom(err error) bool { return errors.Is(err, ErrFull) || isFullDisk(err) }
+
+func (d *Delivery) returnForLackOfRoom(err error) {
+	d.log().Warn("quorate: a job will run again", "error", err)
+	d.postpone(doubledDelay(d.Attempt-1), "REASON", detail(err))
 }
 
 func (d *Delivery) fail(err error, reason string) {
@@ -186,6 +192,10 @@ func (d *Delivery) fail(err error, reason string) {
 	}
 	if v == nil && d.worker.client.open.Err() != nil {
 		d.postpone(0) // Close has ended the calls of the handler.
+		return
+	}
+	if refusal := d.lockRefusal.Load(); v == nil && refusal != nil && errors.Is(err, *refusal) {
+		d.returnForLackOfRoom(*refusal)
 		return
 	}
 	if v == nil && d.comesFromLocks(err) {

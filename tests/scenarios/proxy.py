@@ -103,7 +103,7 @@ class Proxy:
 
 
 _HEADER_BYTES = 24
-_ERROR_CODES = {"ERR": 0, "BUSY": 3}
+_ERROR_CODES = {"ERR": 0, "BUSY": 3, "OOM": 16}
 
 
 class RefusingProxy(Proxy):

@@ -80,6 +80,18 @@ def full_disk(stage: Stage, client: str) -> str:
 
 
 @for_each_client
+def refused_lock(stage: Stage, client: str) -> str:
+    for code, text in (("OOM", "the memory of node 1 is full"), ("BUSY", _FULL_DISK)):
+        jobs, proxy = Jobs(stage, client, 1, code), stage.refusing_proxy(":lock", code, text)
+        jobs.publish("add")
+        driver = jobs.handle(stage.connect(client, [proxy]), 1, lease_ms=3000)
+        driver.wait_for("began", jobs.topic, 2)
+        proxy.is_refusing = False
+        jobs.finish(driver)
+    return "2 jobs, 0 dead"
+
+
+@for_each_client
 def behind_full_topic(stage: Stage, client: str) -> str:
     jobs, cluster = Jobs(stage, client, max_deliver=1), stage.cluster
     following = f"{jobs.topic}:next"
@@ -149,6 +161,7 @@ def refused_crowd(stage: Stage, client: str) -> str:
 ALL: list[Scenario] = [
     full_memory,
     full_disk,
+    refused_lock,
     behind_full_topic,
     strict_at_level_3,
     ended_node_session,

@@ -49,6 +49,7 @@ async def store_progress(job: Job, value: object, timeout: float) -> None:
         return
     write, delivery = Transaction().call("SET", key, stored, "PX", lifetime_ms(job.headers)), lease.delivery
     request = exec_request(write, Resend.REPEAT, [*write._commands, lease.renewal_words()]).in_database_0()
+    request.reports_full_disk = True
     try:
         await transport.send(request, min(timeout, _PROGRESS_WITHIN))
     except Error as error:

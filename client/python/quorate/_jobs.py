@@ -36,6 +36,8 @@ class JobLease(Lease):
     received_at: float
     refused_since = math.inf
     """When its commit first found no room."""
+    lacks_lock = False
+    """Whether the last call of `Job.lock` has not got its lock."""
     countdown: Countdown | None = None
     runner: Runner
     lock_calls: tuple[Coroutine[Any, Any, object], ...] = ()

@@ -71,6 +71,12 @@ def _nack(
     return Nack(delay=delay, dead=dead, reason=reason if job._lease.row else None, backoff=backoff)
 
 
+def _nack_for_room(job: Job, error: RefusedError) -> Nack:
+    log.warning("%s will run again: %s", _label(job), error)
+    reason = str(error) if job._lease.row else None
+    return Nack(delay=_doubled_delay(job.attempt - 1), keep=True, reason=reason)
+
+
 def _doubled_delay(times: int) -> float:
     return min(2.0 ** min(times, 10) * random.SystemRandom().uniform(1, 1.25), _BACKOFF_MAX)
 
@@ -394,7 +400,9 @@ class _Run:
         lock = AsyncLock(worker._core, self._timeout, name, ttl=worker._lease, wait=math.inf, owner=owner)
         with self._pausing(job._lease.countdown):
             await self._check_shard(topic_name(job.topic), name)
+            job._lease.lacks_lock = True
             await lock.acquire()
+            job._lease.lacks_lock = False
         with self.runtime.mutex:
             if job.lost:
                 lock._drop()
@@ -525,6 +533,8 @@ class _Run:
                 self._finish(job, nack, needs_ack)
 
     async def _answer_to(self, error: BaseException, job: Job) -> Nack:
+        if job._lease.lacks_lock and isinstance(error, RefusedError) and lacks_room(error):
+            return _nack_for_room(job, error)
         if await self._comes_from_locks(error, job):
             log.warning("%s will run again: %s", _label(job), error)
             return Nack(delay=random.SystemRandom().uniform(1, 1.25), keep=True)
@@ -572,9 +582,7 @@ class _Run:
             return Nack(keep=True)
         except RefusedError as error:
             if self._may_commit_later(error):
-                log.warning("%s will run again: %s", _label(job), error)
-                reason = str(error) if job._lease.row else None
-                return Nack(delay=_doubled_delay(job.attempt - 1), keep=True, reason=reason)
+                return _nack_for_room(job, error)
             if result and isinstance(error, TooLargeError):
                 raise Reject(f"the result and the job's transaction are too large: {error}") from None
             if "(ACK): the delivery" not in str(error):

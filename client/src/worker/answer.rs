@@ -182,7 +182,7 @@ impl<'a> Answer<'a> {
     }
 
     /// Returns a job whose commit has found no room, without a failure.
-    async fn return_for_lack_of_room(&self, refusal: &Error) -> Result<(), Error> {
+    pub(super) async fn return_for_lack_of_room(&self, refusal: &Error) -> Result<(), Error> {
         warn!(cause = ?refusal.to_string(), "{} will run again", self.label());
         let delay = doubled(self.message.attempt.saturating_sub(1));
         if self.nack(Nack::default().keep().delay(delay), refusal.to_string()).await? {

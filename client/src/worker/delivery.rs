@@ -14,7 +14,7 @@ use tracing::warn;
 use super::answer::Answer;
 use super::job::{Job, JobError, SharedState};
 use super::lease;
-use super::room::RoomWait;
+use super::room::{RoomWait, may_commit_later};
 use crate::client::Client;
 use crate::clock::now;
 use crate::error::Error;
@@ -71,7 +71,13 @@ impl Deliveries {
             let locks = state.end();
             drop(slot);
             if let Some(result) = result? {
-                return answer.finish(result, locks, &self.room).await;
+                return match state
+                    .lock_error_in(&result)
+                    .filter(|error| may_commit_later(&self.client, error))
+                {
+                    Some(refusal) => answer.return_for_lack_of_room(&refusal).await,
+                    None => answer.finish(result, locks, &self.room).await,
+                };
             }
             drop(locks);
             if self.cancelled.is_cancelled() {

@@ -43,20 +43,29 @@ pub(super) struct SharedState {
     /// Two requests of one owner would replace each other.
     turn_to_lock: tokio::sync::Mutex<()>,
     locks: Mutex<Vec<KeptLock>>,
+    last_lock_error: Mutex<Option<Error>>,
     /// The start of the job, moved by the time that it has waited for locks.
     counted_since: Mutex<Instant>,
 }
 
 impl SharedState {
     pub(super) fn new(lease: Duration) -> Self {
-        let (over, owner, turn_to_lock, locks) = Default::default();
-        Self { lease, over, owner, turn_to_lock, locks, counted_since: Mutex::new(now()) }
+        let (over, owner, turn_to_lock, locks, last_lock_error) = Default::default();
+        Self { lease, over, owner, turn_to_lock, locks, last_lock_error, counted_since: Mutex::new(now()) }
     }
 
     /// The time that counts toward the time limit. Returns only when no lock is awaited.
     pub(super) async fn used_time(&self) -> Duration {
         let _turn = self.turn_to_lock.lock().await;
         now() - *self.counted_since.lock()
+    }
+
+    /// Returns the error of `Job::lock`, if the handler has failed with it.
+    pub(super) fn lock_error_in(&self, result: &Result<Transaction, JobError>) -> Option<Error> {
+        let Err(JobError::Failed(cause)) = result else { return None };
+        let mut chain =
+            std::iter::successors(Some::<&dyn std::error::Error>(&**cause), |error| (*error).source());
+        self.last_lock_error.lock().take().filter(|own| chain.any(|error| error.downcast_ref() == Some(own)))
     }
 
     /// Marks the job as over, and returns its locks.
@@ -72,7 +81,7 @@ impl SharedState {
         }
         let (asked_at, result) = (now(), claim.wait(cancel).await);
         *self.counted_since.lock() += now() - asked_at;
-        let kept = result?;
+        let kept = result.inspect_err(|error| *self.last_lock_error.lock() = Some(error.clone()))?;
         let (token, mut locks) = (kept.token(), self.locks.lock());
         if self.over.is_cancelled() {
             return Err(job_is_over());
@@ -99,8 +108,8 @@ impl Job {
     /// The transaction commits only while the lock is held. It is renewed with the worker's
     /// [`lease`](crate::Worker::lease). If the future is dropped, the wait ends.
     ///
-    /// After a lost lock, or if the handler returns this call's `DEADLOCK`, the job runs again
-    /// without a failure.
+    /// After a lost lock, or if the handler returns this call's `DEADLOCK` or `OOM`, the job runs
+    /// again without a failure.
     ///
     /// ```no_run
     /// # use quorate_client::{Job, JobError, Set, Transaction};

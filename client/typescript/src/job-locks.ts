@@ -2,7 +2,7 @@
 
 import { randomUUID } from "node:crypto";
 import { fenceWords } from "./arguments.js";
-import { DeadlockError, FencedError, LockLostError, UsageError } from "./errors.js";
+import { DeadlockError, FencedError, lacksRoom, LockLostError, UsageError } from "./errors.js";
 import { now } from "./io/time.js";
 import { type Claim, claimOf, type LockLease, type LockTable } from "./lock-table.js";
 import type { JobLockOptions } from "./options.js";
@@ -16,6 +16,7 @@ export class JobLocks {
   readonly #ended = new AbortController();
   readonly #requested = new Map<string, { mode: string; lease: Promise<LockLease> }>();
   readonly #held: LockLease[] = [];
+  readonly #refusals = new Set<unknown>();
   #waits = 0;
   #waitingSince = 0;
   #waited = 0;
@@ -39,6 +40,11 @@ export class JobLocks {
     if (!(error instanceof FencedError || error instanceof LockLostError))
       return error instanceof DeadlockError;
     return this.#held.some((lease) => this.#table.lossOf(lease) !== undefined);
+  }
+
+  /** Returns whether a full node has refused a lock with this error. */
+  lackedRoom(error: unknown): boolean {
+    return this.#refusals.has(error);
   }
 
   acquire(name: string, options: JobLockOptions, ttl: number): Promise<LockLease> {
@@ -86,6 +92,9 @@ export class JobLocks {
       signal.throwIfAborted();
       this.#held.push(lease);
       return lease;
+    } catch (error) {
+      if (lacksRoom(error)) this.#refusals.add(error);
+      throw error;
     } finally {
       if (--this.#waits === 0) this.#waited += now() - this.#waitingSince;
     }

@@ -31,6 +31,7 @@ export async function writeProgress(lease: JobLease, value: unknown): Promise<vo
   const { transport, keeper } = lease.crew;
   if (lease.loss !== undefined) throw lease.error(lease.loss);
   const request = new Transaction().request("read", [lease.renewal(), setWords(lease, "progress", value)]);
+  request.reportsFullDisk = true;
   // A late job may still commit. Its renewal decides whether it is lost.
   const wasLate = lease.isLate(now());
   try {

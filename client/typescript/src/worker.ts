@@ -400,13 +400,8 @@ export class Worker<Body = Value> {
       if (error instanceof ConflictError) return { keep: true };
       const isLockLost =
         error instanceof FencedError && Number(/command (\d+)/.exec(error.message)?.[1]) > transaction.length;
-      if (isLockLost || this.#mayCommitLater(error)) {
-        // A refusal that passes must not turn healthy jobs into dead letters.
-        transport.warn(`${labelOf(job)} will run again: ${messageOf(error)}`);
-        if (isLockLost) return { delay: withJitter(REFUSED_PAUSE_MS), keep: true };
-        const reason = lease.row.first_id === undefined ? undefined : messageOf(error);
-        return { delay: doubledDelay(job.attempt - 1), keep: true, reason };
-      }
+      if (isLockLost) return this.#afterLostLock(lease, error);
+      if (this.#mayCommitLater(error)) return this.#afterLackOfRoom(lease, error);
       if (error instanceof RefusedError) {
         if (!error.message.includes("(ACK): the delivery")) throw error;
         // An earlier attempt may have committed the job. Otherwise the worker has lost it.
@@ -434,6 +429,18 @@ export class Worker<Body = Value> {
     }
   }
 
+  #afterLostLock({ job }: JobLease, error: unknown): Outcome {
+    this.#crew.transport.warn(`${labelOf(job)} will run again: ${messageOf(error)}`);
+    return { delay: withJitter(REFUSED_PAUSE_MS), keep: true };
+  }
+
+  /** A refusal that passes must not turn healthy jobs into dead letters. */
+  #afterLackOfRoom({ job, row }: JobLease, error: unknown): Outcome {
+    this.#crew.transport.warn(`${labelOf(job)} will run again: ${messageOf(error)}`);
+    const reason = row.first_id === undefined ? undefined : messageOf(error);
+    return { delay: doubledDelay(job.attempt - 1), keep: true, reason };
+  }
+
   #mayCommitLater(error: unknown): boolean {
     // After a failover, the next node may not know the new level yet.
     return lacksRoom(error) || (this.#crew.isStrict && needsLevel4(error));
@@ -448,10 +455,8 @@ export class Worker<Body = Value> {
       return undefined;
     }
     if (error instanceof Postpone) return { delay: error.delay, keep: true };
-    if (lease.locks?.explains(error)) {
-      transport.warn(`${labelOf(job)} will run again: ${messageOf(error)}`);
-      return { delay: withJitter(REFUSED_PAUSE_MS), keep: true };
-    }
+    if (lease.locks?.explains(error)) return this.#afterLostLock(lease, error);
+    if (lease.locks?.lackedRoom(error)) return this.#afterLackOfRoom(lease, error);
     const reason = lease.row.first_id === undefined ? undefined : this.#reasonOf(lease, error);
     if (error instanceof Retry) return { delay: error.delay, reason };
     const isRejected = error instanceof Reject;
