@@ -384,6 +384,10 @@ bugs! {
     DepartedClientKept,
     /// A leader under load rejects the renewal of a node's session like any other request.
     RenewalRefusedUnderLoad,
+    /// A full node delivers its whole backlog to workers whose jobs all fail.
+    FailuresExhaustReserve,
+    /// After such failures, a group still gets single jobs when they succeed again.
+    SlowdownNeverEnds,
 
     /// PUBLISH sends its message before the earlier writes of its connection are committed.
     PublishOvertakesWrites,

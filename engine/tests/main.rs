@@ -9,6 +9,7 @@ mod crowds;
 mod delayed_appends;
 mod elections;
 mod eviction;
+mod failing_jobs;
 #[cfg(feature = "bugs")]
 mod generated_requests;
 mod getv_fill;

@@ -152,6 +152,8 @@ pub enum LevelChange {
     FewerIdleWrites,
     /// While earlier grants of a lock wait for a later entry, a release grants it only once.
     GrantsPaced,
+    /// On a full node, a group whose jobs all return gets only single ones (`Nack::returns_max`).
+    FailuresSlowFullNodes,
 }
 
 impl LevelChange {
@@ -212,7 +214,8 @@ impl LevelChange {
             | Self::ClientSessionsRaised
             | Self::CheapHashWrites
             | Self::FewerIdleWrites
-            | Self::GrantsPaced => FeatureLevel(4),
+            | Self::GrantsPaced
+            | Self::FailuresSlowFullNodes => FeatureLevel(4),
         }
     }
 }

@@ -178,6 +178,9 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
             "engine/tests/client_sessions.rs",
             "nodes_keep_their_sessions_with_a_leader_that_rejects_all_else",
         ),
+        Bug::FailuresExhaustReserve | Bug::SlowdownNeverEnds => {
+            Test("engine/tests/failing_jobs.rs", "deliberate_bugs_are_found")
+        }
         Bug::RefusalEndsAtRouter => Test("tests/connections/text_order.rs", "deliberate_bugs_are_found"),
         Bug::OrphanedReplyRefused | Bug::GapNotHashed => {
             Test("engine/tests/generated_requests/mod.rs", "known_faults_are_found")

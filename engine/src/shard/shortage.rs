@@ -25,6 +25,9 @@ use crate::deliberate_bugs::Bug;
 /// Nodes may cache further keys while one part in this many of the memory is free. So caches never
 /// take the last memory from writes.
 const CACHING_FREE_PARTS: u64 = 32;
+/// The memory of a failed job with a long reason.
+const RETURNED_JOB_BYTES: u64 = 1300;
+const RETURNS_MIN: u32 = 8;
 
 /// The memory that eviction keeps free on a node, for locks and messages.
 pub(crate) fn margin_bytes(memory: NodeMemory) -> u64 {
@@ -110,6 +113,13 @@ impl ShardResources {
     /// over.
     pub(crate) fn lacks_room(&self) -> bool {
         self.memory.free_bytes <= margin_bytes(self.memory) / 4
+    }
+
+    /// Returns `Nack::returns_max`. These jobs take a small part of the reserve, so that locks and
+    /// results still fit after several groups have failed.
+    pub(super) fn returns_max(&self) -> Option<u32> {
+        let jobs = results_reserve_bytes(self.memory) / 16 / RETURNED_JOB_BYTES;
+        self.lacks_room().then(|| u32::try_from(jobs).unwrap_or(u32::MAX).max(RETURNS_MIN))
     }
 
     /// Returns an error if the disks have no space for a request.

@@ -454,7 +454,9 @@ fn time_level(longest_ms: Option<u64>) -> FeatureLevel {
 }
 
 fn nack_level(op: &Nack) -> FeatureLevel {
-    option_level(op.reason.is_some(), LevelChange::Jobs).max(time_level(op.delay))
+    option_level(op.reason.is_some(), LevelChange::Jobs)
+        .max(time_level(op.delay))
+        .max(option_level(op.returns_max.is_some(), LevelChange::FailuresSlowFullNodes))
 }
 
 fn publish_level(op: &Pub) -> FeatureLevel {

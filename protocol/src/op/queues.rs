@@ -186,6 +186,9 @@ wire_struct! {
         pub reason: Added<Bytes>,
         /// `DEAD`: whether the message becomes a dead letter at once, without another delivery.
         pub dead: bool,
+        /// Only a leader sets this, while a node is full: after so many NACKs without an ACK, the
+        /// deliveries of the group slow down.
+        pub returns_max: Added<u32>,
         /// `KEEP`: whether this delivery does not count as a failure. After too many failures, a
         /// message becomes a dead letter.
         pub keep: bool,
@@ -203,6 +206,7 @@ impl Nack {
             delay: None,
             reason: Added(None),
             dead: false,
+            returns_max: Added(None),
             keep: false,
         }
     }

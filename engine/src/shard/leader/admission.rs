@@ -203,6 +203,11 @@ impl Admission {
             claim(&mut write, Growth::exactly(-bytes.cast_signed()), down);
             self.eviction.note_admitted(cx.me(), write.logged.requester.conn);
         }
+        if let Work::Op(Op::Nack(nack)) = &mut write.logged.work
+            && cx.applied.state.level().has(LevelChange::FailuresSlowFullNodes)
+        {
+            nack.returns_max.0 = cx.resources.returns_max();
+        }
         if cx.config.bug.is(Bug::FalseOom) && cx.consensus.last_index().is_multiple_of(7) {
             reject_for_memory(cx, &write, self.memory.limit_error(cx));
         }

@@ -166,6 +166,7 @@ impl Queues {
         let LeaseTerms { conn, length, receiver } = terms;
         self.accompany_suspect(conn);
         self.throttles.count_delivery(key.0, ctx.time);
+        self.pause_if_slowed(key.0, ctx.time);
         let mut row = self.deliveries.get(key).cloned().unwrap_or_else(|| {
             self.groups.advance(key);
             Delivery::new(size, Order::MAIN, MessageState::Ready)

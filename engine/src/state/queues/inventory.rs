@@ -36,8 +36,8 @@ impl Queues {
         let row = self.groups.get(group);
         let place = Rc::new(GroupName { topic: topic.clone(), group: row.name.clone() });
         items.push(Item::Group(place.clone()).lasting());
-        if let Some(throttle) = self.throttles.get(group) {
-            items.push(Item::Throttle { place: place.clone(), encoded: throttle.rules.to_wire() }.lasting());
+        if let Some(rules) = self.throttles.rules(group) {
+            items.push(Item::Throttle { place: place.clone(), encoded: rules.to_wire() }.lasting());
         }
         for (id, delivery) in self.deliveries.rows_from(group, 0) {
             items.extend(self.listed_message(&place, id, Some(delivery)));

@@ -19,6 +19,7 @@
 //! | `dead_letters.rs`, `redrive.rs` | messages that fail too often; their way back |
 //! | `jobs.rs`, `job_replies.rs` | QREMOVE and QRETRY; QGET, PEEK CURSOR and FULL |
 //! | `throttles.rs` | QPAUSE, QRESUME, RATE and MAXLEASED |
+//! | `slowdown.rs` | fewer deliveries while all jobs fail on a full node |
 //! | `topic_commands.rs` | the order of commands that need many log entries |
 //! | `groups.rs`, `deletions.rs` | GROUPADD; GROUPDEL, PURGE and QDEL |
 //! | `backfill.rs` | the older messages for GROUPADD FROM START |
@@ -62,6 +63,7 @@ mod redrive;
 mod rows;
 mod settings;
 mod settlement;
+mod slowdown;
 pub(crate) mod snapshots;
 mod statistics;
 mod suspects;

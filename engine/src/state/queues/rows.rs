@@ -117,9 +117,22 @@ wire_struct! {
 }
 
 wire_struct! {
+    /// The NACKs of a group on a full node since its last ACK (`slowdown.rs`).
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+    pub struct Slowdown {
+        pub returns: u32,
+        /// The pause after the next delivery. It is 0 until there are too many `returns`.
+        pub pause_ms: u64,
+        /// The shard time at which the present pause ends.
+        pub until: Option<u64>,
+    }
+}
+
+wire_struct! {
     /// A group has this row if a rule applies to it. The key is the group's number.
     #[derive(Debug, Clone, PartialEq, Eq, Default)]
     pub struct Throttle {
+        pub slowdown: Added<Slowdown>,
         pub rules: ThrottleRules,
         /// The deliveries that count toward the rate, in batches, the oldest first: the shard time
         /// of the last delivery, and their number.

@@ -82,6 +82,7 @@ impl Queues {
             self.restart_leases(ctx, conn, &seqs, None);
         }
         if settled > 0 {
+            self.end_slowdown(group);
             let group = op.group.as_deref().unwrap_or(DEFAULT_GROUP);
             self.count(ctx, &op.topic, Event::Acknowledged { group, messages: settled });
         }
@@ -148,6 +149,7 @@ impl Queues {
             return self.refuse(ctx, requester, Reply::error(Code::Err, text), out);
         }
         push_reply(out, *requester, Reply::Int(1));
+        self.count_return(key.0, &op, out);
         let reason = op.reason.0.map(|text| Reason { text, time: ctx.time });
         if op.dead {
             let failures = self.deliveries.get(key).expect("it was just found").failures + 1;

@@ -136,7 +136,7 @@ impl Queues {
     fn unused_default_group(&self, topic: TopicNumber) -> Option<GroupNumber> {
         let &[group] = self.groups.of_topic(topic) else { return None };
         let is_unused = self.consumers(group) == 0
-            && self.throttles.get(group).is_none()
+            && self.throttles.rules(group).is_none()
             && self.groups.get(group).name == DEFAULT_GROUP
             && (self.topics.get(topic).settings == Settings::default()
                 || self.bug.is(Bug::IdleTopicLosesSettings));
@@ -166,6 +166,7 @@ impl Queues {
 
     /// Removes a consumer group. It must have no messages and no consumers.
     pub(super) fn remove_group(&mut self, group: GroupNumber) {
+        self.throttles.remove(group);
         self.census.unmark(group);
         self.census.mark(self.groups.get(group).topic);
         self.groups.remove(group);

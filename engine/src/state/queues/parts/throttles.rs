@@ -23,13 +23,17 @@ tables! {
             rows: Table<GroupNumber, Throttle> = Table::new(TableId::Throttles),
         }
         local {
-            /// Each `Throttle::used_up_until`.
+            /// Each `Throttle::closed_until`.
             deadlines: BTreeSet<(u64, GroupNumber)>,
         }
     }
 }
 
 impl Throttle {
+    fn closed_until(&self) -> Option<u64> {
+        self.used_up_until().max(self.slowdown.and_then(|it| it.until))
+    }
+
     /// If the rate is used up: the shard time after which the oldest batch counts no more.
     fn used_up_until(&self) -> Option<u64> {
         let (rate, (oldest, _)) = (self.rules.rate?, self.recent.first()?);
@@ -38,6 +42,9 @@ impl Throttle {
     }
 
     pub(crate) fn forget_old(&mut self, now: u64) {
+        if let Some(slowdown) = &mut self.slowdown.0 {
+            slowdown.until.take_if(|until| is_over(*until, now));
+        }
         let rate = self.rules.rate;
         self.recent
             .retain(|(time, _)| rate.is_some_and(|rate| !is_over(time.saturating_add(rate.window_ms), now)));
@@ -49,6 +56,11 @@ impl Throttles {
         self.rows.get(&group)
     }
 
+    /// Returns `None` if no user has limited the group.
+    pub(crate) fn rules(&self, group: GroupNumber) -> Option<ThrottleRules> {
+        self.get(group).map(|row| row.rules).filter(|rules| *rules != ThrottleRules::default())
+    }
+
     pub(crate) fn is_paused(&self, group: GroupNumber) -> bool {
         self.get(group).is_some_and(|row| row.rules.is_paused)
     }
@@ -57,7 +69,7 @@ impl Throttles {
     pub(crate) fn admit(&self, group: GroupNumber, leased: impl FnOnce() -> usize) -> bool {
         self.get(group).is_none_or(|row| {
             !row.rules.is_paused
-                && row.used_up_until().is_none()
+                && row.closed_until().is_none()
                 && row.rules.max_leased.is_none_or(|max| leased() < max as usize)
         })
     }
@@ -90,15 +102,15 @@ impl Throttles {
     pub(crate) fn change(&mut self, group: GroupNumber, change: impl FnOnce(&mut Throttle)) {
         let mut row = self.remove(group);
         change(&mut row);
-        if row.rules != ThrottleRules::default() {
-            self.deadlines.extend(row.used_up_until().map(|time| (time, group)));
+        if row.rules != ThrottleRules::default() || row.slowdown.is_some() {
+            self.deadlines.extend(row.closed_until().map(|time| (time, group)));
             self.rows.insert(group, row);
         }
     }
 
     pub(crate) fn remove(&mut self, group: GroupNumber) -> Throttle {
         let row = self.rows.remove(&group).unwrap_or_default();
-        row.used_up_until().into_iter().for_each(|time| _ = self.deadlines.remove(&(time, group)));
+        row.closed_until().into_iter().for_each(|time| _ = self.deadlines.remove(&(time, group)));
         row
     }
 }
