@@ -36,6 +36,9 @@ fn callgrind(program: &Path, scratch: &Scratch) -> Command {
     // Without their hashes, all instances of a generic function would count as one.
     command.args(["--compress-pos=no", "--compress-strings=no", "--demangle=no"]);
     command.arg(format!("--callgrind-out-file={}/%p", scratch.path().display()));
+    // Otherwise libc copies and fills with `rep`, which counts as one instruction for each byte.
+    let thresholds = ["movsb", "stosb"].map(|name| format!("glibc.cpu.x86_rep_{name}_threshold=0x40000000"));
+    command.env("GLIBC_TUNABLES", thresholds.join(":"));
     command.arg(pipes_flag(scratch)).arg(program);
     command
 }
