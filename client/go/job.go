@@ -47,7 +47,7 @@ type Delivery struct {
 	locking sync.Mutex // Held during Lock.
 	mu      sync.Mutex
 	locks   []*Lock
-	// The last error with which a full node has refused a Lock.
+	// The last error of Lock that came from a full or unavailable cluster.
 	lockRefusal atomic.Pointer[error]
 }
 
@@ -86,7 +86,7 @@ func (d *Delivery) Lock(ctx context.Context, name string) (*Lock, error) {
 		return nil, err
 	}
 	lock, err := d.worker.client.lock(ctx, q)
-	if lacksRoom(err) {
+	if isTransient(err) {
 		d.lockRefusal.Store(&err)
 	}
 	if err != nil {

@@ -173,10 +173,8 @@ func (d *Delivery) execUntilRoom(r *request) ([]any, error) {
 
 func (w *worker) mayCommitLater(err error) bool {
 	// After a failover, the next node may not know the new level yet.
-	return lacksRoom(err) || w.client.options.Strict && needsLevel4(err)
+	return errors.Is(err, ErrFull) || isFullDisk(err) || w.client.options.Strict && needsLevel4(err)
 }
-
-func lacksRoom(err error) bool { return errors.Is(err, ErrFull) || isFullDisk(err) }
 
 func (d *Delivery) returnForLackOfRoom(err error) {
 	d.log().Warn("quorate: a job will run again", "error", err)

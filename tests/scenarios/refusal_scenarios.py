@@ -81,13 +81,16 @@ def full_disk(stage: Stage, client: str) -> str:
 
 @for_each_client
 def refused_lock(stage: Stage, client: str) -> str:
-    for code, text in (("OOM", "the memory of node 1 is full"), ("BUSY", _FULL_DISK)):
+    def refuse(code: str, text: str) -> None:
         jobs, proxy = Jobs(stage, client, 1, code), stage.refusing_proxy(":lock", code, text)
         jobs.publish("add")
         driver = jobs.handle(stage.connect(client, [proxy]), 1, lease_ms=3000)
-        driver.wait_for("began", jobs.topic, 2)
+        poll(f"two refusals for {jobs.topic}", lambda: proxy.refusals >= 2)
         proxy.is_refusing = False
         jobs.finish(driver)
+
+    refuse("OOM", "the memory of node 1 is full")
+    refuse("BUSY", _FULL_DISK)
     return "2 jobs, 0 dead"
 
 
