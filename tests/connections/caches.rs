@@ -101,7 +101,9 @@ fn a_hash_is_refused_beyond_its_limits_and_stays_unchanged() {
     ] {
         assert!(ask(command).starts_with("-TOOBIG"), "{command:.20}");
     }
-    assert!(ask(&format!("MULTI; {}EXEC", "HSET h f1 x; ".repeat(100))).starts_with("-EXECABORT"));
+    assert!(
+        ask(&format!("MULTI; {}EXEC", "HSET h f1 x; HSETNX h f0 x; ".repeat(100))).starts_with("-EXECABORT")
+    );
     assert_eq!(ask("HINCRBY h f1 0"), "1");
     let one_by_one = numbered(0..2000, "HSET small field# value; ");
     assert_eq!(ask(&format!("MULTI; {one_by_one}EXEC; HLEN small")), "2000");
