@@ -20,15 +20,15 @@ macro_rules! bugs {
 
 /// The bug that a test has enabled, if any.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct ActiveBug(#[cfg(feature = "bugs")] pub Option<Bug>);
+pub struct ActiveBug(#[cfg(any(test, feature = "bugs"))] pub Option<Bug>);
 
 impl ActiveBug {
-    #[cfg(feature = "bugs")]
+    #[cfg(any(test, feature = "bugs"))]
     pub(crate) fn is(self, bug: Bug) -> bool {
         self.0 == Some(bug)
     }
 
-    #[cfg(not(feature = "bugs"))]
+    #[cfg(not(any(test, feature = "bugs")))]
     pub(crate) const fn is(self, _: Bug) -> bool {
         false
     }

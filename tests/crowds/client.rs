@@ -22,7 +22,7 @@ use quorate_protocol::id::{ClientId, ClientSeq, NodeId, ShardId};
 use quorate_protocol::op::{Commands, Multi, Op};
 use quorate_protocol::reply::{Code, Reply};
 
-use crate::simulated_cluster::op;
+use crate::engine_tests::simulated_cluster::op;
 
 const RETRY_US: u64 = 50_000;
 

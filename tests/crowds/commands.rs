@@ -5,8 +5,8 @@ use quorate_protocol::command::{Family, Spec, TABLE};
 
 use crate::client::request_of;
 use crate::crowd::Crowd;
+use crate::engine_tests::syntax::{Syntax, is_keyword};
 use crate::figures::{Figures, Findings, check};
-use crate::syntax::{Syntax, is_keyword};
 use crate::world::World;
 
 /// The connection answers these itself, or turns them into other commands.

@@ -5,13 +5,10 @@
 mod client;
 mod commands;
 mod crowd;
+mod engine_tests;
 mod events;
 mod figures;
 mod nodes;
-#[path = "../../engine/tests/simulated_cluster/mod.rs"]
-mod simulated_cluster;
-#[path = "../../engine/tests/generated_requests/syntax.rs"]
-mod syntax;
 mod work;
 mod world;
 

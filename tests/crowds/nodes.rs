@@ -11,7 +11,7 @@ use quorate_engine::engine::Counts;
 use quorate_protocol::id::NodeId;
 use quorate_protocol::peer::LinkFrame;
 
-use crate::simulated_cluster::{SimulatedCluster, kinds};
+use crate::engine_tests::simulated_cluster::{SimulatedCluster, kinds};
 use crate::work::{self, BLOCKS_PER_US};
 
 const NETWORK_US: u64 = 100;

@@ -59,7 +59,6 @@ fn trees_give_the_replies_of_flat_hashes_also_after_a_snapshot() {
     compare_with_flat_hashes(ActiveBug::default());
 }
 
-#[cfg(feature = "bugs")]
 #[should_panic(expected = "the digest of level 3")]
 #[test]
 fn an_early_tree_is_found() {

@@ -102,7 +102,6 @@ fn a_backfill_in_steps_has_the_result_of_one_in_a_single_entry() {
     }
 }
 
-#[cfg(feature = "bugs")]
 #[test]
 fn a_missed_message_is_found() {
     let bug = ActiveBug(Some(crate::deliberate_bugs::Bug::BackfillMissesSettled));
