@@ -73,6 +73,8 @@ fn watch(cluster: &mut Cluster, what: &str, event: impl FnOnce(&mut Cluster)) {
 
 fn waiters(flags: &Flags) {
     let mut cluster = Cluster::start(3);
+    // The first timer of a new cluster can be late.
+    park_timeout(Duration::from_secs(1));
     watch(&mut cluster, "no crowd", |_| park_timeout(WATCH_TIME));
     let leader = cluster.leader(1);
     let (follower, mut holder) = (leader % 3 + 1, cluster.client(leader));
