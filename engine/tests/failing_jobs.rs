@@ -17,9 +17,9 @@ fn ask(cluster: &mut SimulatedCluster, line: &str) -> Reply {
     cluster.answer(1, id).expect("the reply has arrived")
 }
 
-/// Answers jobs for ten seconds, and returns their number. `#` stands for the ID.
-fn work(cluster: &mut SimulatedCluster, count: u64, answer: &str) -> usize {
-    let (end_us, mut answered) = (cluster.now.mono + 10_000_000, 0);
+/// Answers jobs for ten seconds; `#` stands for the ID. Counts all deliveries, and the first ones.
+fn work(cluster: &mut SimulatedCluster, count: u64, answer: &str) -> [usize; 2] {
+    let (end_us, mut answered, mut new) = (cluster.now.mono + 10_000_000, 0, 0);
     while cluster.now.mono < end_us {
         let Reply::Array(jobs) = ask(cluster, &format!("FETCH jobs COUNT {count} BLOCK 3000")) else {
             continue;
@@ -32,11 +32,12 @@ fn work(cluster: &mut SimulatedCluster, count: u64, answer: &str) -> usize {
         cluster.submit_next(1, jobs.iter().map(answer_of).collect());
         cluster.run(1);
         answered += jobs.len();
+        new += jobs.iter().filter(|job| matches!(job, Reply::Array(it) if it[1] == Reply::Int(1))).count();
     }
-    answered
+    [answered, new]
 }
 
-/// Returns how many deliveries fail in three periods, and how many jobs are left after them.
+/// Returns how many new jobs fail in three periods, and how many jobs are left after them.
 fn run(seed: u64, level: FeatureLevel, memory: NodeMemory, bug: ActiveBug) -> ([usize; 3], usize) {
     let mut state = seed;
     let mut random = |below: u64| {
@@ -61,11 +62,11 @@ fn run(seed: u64, level: FeatureLevel, memory: NodeMemory, bug: ActiveBug) -> ([
         cluster.run(3 * SECOND);
         let options =
             ["DELAY 9000 REASON down", "KEEP DELAY 9000", "DEAD"][usize::try_from(random(3)).unwrap_or(0)];
-        let failed = work(&mut cluster, 20 + random(20), &format!("NACK jobs # {options}"));
+        let [failed, new] = work(&mut cluster, 20 + random(20), &format!("NACK jobs # {options}"));
         dead += if options == "DEAD" { failed } else { 0 };
-        failed
+        new
     });
-    let done: usize = [(); 2].map(|()| work(&mut cluster, 50, "ACK jobs #")).iter().sum();
+    let done: usize = [(); 2].map(|()| work(&mut cluster, 50, "ACK jobs #")[0]).iter().sum();
     cluster.run_until("equal replicas", |cluster| cluster.agree(&[1, 2, 3]));
     (failed, JOBS - dead - done)
 }

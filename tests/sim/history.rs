@@ -18,7 +18,7 @@ use quorate_engine::command_batch::Logged;
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{ClientId, Index, LogPos, NodeId, ShardId};
 use quorate_protocol::limits::SESSION_LEASE;
-use quorate_protocol::op::{Commands, Multi, Op};
+use quorate_protocol::op::{Commands, Multi, Nack, Op};
 use quorate_protocol::peer::Work;
 use quorate_protocol::reply::{Code, Reply};
 
@@ -351,6 +351,10 @@ fn is_part_of(asked: &Op, logged: &Op) -> bool {
     match (asked, logged) {
         (Op::Del(all), Op::Del(share)) => share.iter().all(|key| all.contains(key)),
         (Op::MSet(all), Op::MSet(share)) => share.pairs.iter().all(|pair| all.pairs.contains(pair)),
+        // The leader adds this field.
+        (Op::Nack(asked), Op::Nack(logged)) => {
+            **logged == Nack { returns_max: logged.returns_max, ..Nack::clone(asked) }
+        }
         (asked, logged) => asked == logged,
     }
 }

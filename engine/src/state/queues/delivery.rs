@@ -166,7 +166,6 @@ impl Queues {
         let LeaseTerms { conn, length, receiver } = terms;
         self.accompany_suspect(conn);
         self.throttles.count_delivery(key.0, ctx.time);
-        self.pause_if_slowed(key.0, ctx.time);
         let mut row = self.deliveries.get(key).cloned().unwrap_or_else(|| {
             self.groups.advance(key);
             Delivery::new(size, Order::MAIN, MessageState::Ready)
@@ -174,6 +173,8 @@ impl Queues {
         if row.attempt > 0 {
             let topic = self.topics.name(self.groups.get(key.0).topic).clone();
             self.count(ctx, &topic, Event::Redelivered);
+        } else {
+            self.pause_if_slowed(key.0, ctx.time);
         }
         self.census.mark(key.0);
         let (attempt, seq) = (self.groups.next_attempt(key, row.attempt), self.dispatch.next_seq(ctx, size));

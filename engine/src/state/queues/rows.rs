@@ -121,7 +121,7 @@ wire_struct! {
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
     pub struct Slowdown {
         pub returns: u32,
-        /// The pause after the next delivery. It is 0 until there are too many `returns`.
+        /// The pause after the next new job. It is 0 until there are too many `returns`.
         pub pause_ms: u64,
         /// The shard time at which the present pause ends.
         pub until: Option<u64>,

@@ -43,14 +43,15 @@ impl Queues {
             slowdown.pause_ms = PAUSE_STEP_MS;
             out.push(Outcome::Notice(format!(
                 "the memory is full, and {returns_max} jobs of {} have failed in a row; their group gets single \
-                 jobs until one succeeds",
+                 new jobs until one succeeds",
                 op.topic.escape_ascii()
             )));
         }
         self.throttles.change(group, |row| row.slowdown.0 = Some(slowdown));
     }
 
-    /// Called for each delivery.
+    /// Called for the first delivery of a job. A retry has its row already, and if it caused a
+    /// pause, a few jobs that always fail would keep all others waiting.
     pub(super) fn pause_if_slowed(&mut self, group: GroupNumber, now: u64) {
         if let Some(slowdown) = self.slowdown(group).filter(|it| it.pause_ms > 0) {
             self.throttles.change(group, |row| row.slowdown.0 = Some(slowdown.after_delivery(now)));
