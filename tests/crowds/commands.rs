@@ -6,7 +6,7 @@ use quorate_protocol::command::{Family, Spec, TABLE};
 use crate::client::request_of;
 use crate::crowd::Crowd;
 use crate::engine_tests::syntax::{Syntax, is_keyword};
-use crate::figures::{Figures, Findings, check};
+use crate::figures::{DELAY_MAX_US, Figures, Findings, check};
 use crate::world::World;
 
 /// The connection answers these itself, or turns them into other commands.
@@ -95,7 +95,11 @@ fn run(lines: &[String], crowd: Crowd, size: usize) -> Vec<Figures> {
 
 pub(crate) fn check_all(name: &str, crowd: Crowd, size: usize) -> Findings {
     let lines = Vec::from_iter(TABLE.iter().flat_map(lines_of).chain(FURTHER_FORMS.map(String::from)));
-    let alone = run(&lines, Crowd { fills_memory: false, ..crowd }, 0);
+    let mut alone = run(&lines, Crowd { fills_memory: false, ..crowd }, 0);
+    // One command takes so little time that a bystander may have no step in it.
+    let delay = alone.iter().map(|it| it.delay).max().unwrap_or_default();
+    assert!(delay.0 < DELAY_MAX_US, "{delay:?} even without a crowd");
+    alone.iter_mut().for_each(|it| it.delay = delay);
     let [small, large] = [size, 10 * size].map(|size| run(&lines, crowd, size));
     let findings = |(at, line)| check(&format!("{name}, {line}"), [&alone[at], &small[at], &large[at]]);
     lines.iter().enumerate().flat_map(findings).collect()
