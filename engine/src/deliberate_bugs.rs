@@ -388,6 +388,8 @@ bugs! {
     FailuresExhaustReserve,
     /// After such failures, a group still gets single jobs when they succeed again.
     SlowdownNeverEnds,
+    /// A crash never counts against a suspect while another one lingers on its connection.
+    SuspectAlwaysExcused,
 
     /// PUBLISH sends its message before the earlier writes of its connection are committed.
     PublishOvertakesWrites,

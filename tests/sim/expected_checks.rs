@@ -181,6 +181,9 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::FailuresExhaustReserve | Bug::SlowdownNeverEnds => {
             Test("engine/tests/failing_jobs.rs", "deliberate_bugs_are_found")
         }
+        Bug::SuspectAlwaysExcused => {
+            Test("engine/src/state/queues/tests/waiting_parents.rs", "a_guilty_child_dies_before_its_parents")
+        }
         Bug::RefusalEndsAtRouter => Test("tests/connections/text_order.rs", "deliberate_bugs_are_found"),
         Bug::OrphanedReplyRefused | Bug::GapNotHashed => {
             Test("engine/tests/generated_requests/mod.rs", "known_faults_are_found")

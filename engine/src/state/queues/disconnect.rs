@@ -84,7 +84,8 @@ impl Queues {
                 failed_groups.clear();
             }
             let is_oldest = failed_groups.insert(key.0);
-            let is_failure = suspect.map_or(is_oldest, |suspect| suspect == key);
+            let is_failure =
+                suspect.map_or(is_oldest, |suspect| suspect == key || self.is_charged_too(ctx, key));
             let cause = match self.cause_of_node(ctx, conn) {
                 Some(cause) if is_failure => cause,
                 Some(cause) if cause == Cause::Aborted || !self.has_many_uncounted(key) => Cause::Aborted,

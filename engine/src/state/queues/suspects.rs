@@ -68,7 +68,10 @@ impl Queues {
         row.lingers = false;
         if row.suspicion.is_suspect() && ctx.level.has(LevelChange::SuspectsLinger) {
             self.suspect_holds.insert((ctx.time.saturating_add(SUSPECT_HOLD), key), row.attempt);
-            if self.deliveries.first_suspect_of(conn).is_some() {
+            // A message is excused only once. Otherwise a guilty one would outlive any number of
+            // suspects that linger in turn, because they wait for it or for a job behind it.
+            let was_excused = row.suspicion == Suspicion::Isolated;
+            if !was_excused && self.deliveries.first_suspect_of(conn).is_some() {
                 row.suspicion = Suspicion::Accompanied;
             }
         }
@@ -80,6 +83,16 @@ impl Queues {
         if self.deliveries.get(key).is_some_and(|row| Some(row.attempt) == attempt && row.lease().is_some()) {
             self.change_delivery(key, |row| row.lingers = true);
         }
+    }
+
+    /// Returns true if the end of a connection counts against a suspect although another one has
+    /// lingered before it. With many that linger in turn, it would never be tried alone.
+    pub(super) fn is_charged_too(&self, ctx: &Ctx, key: DeliveryKey) -> bool {
+        let has_run_often =
+            |row: &Delivery| row.suspicion.is_suspect() && row.attempt > self.max_deliver(key.0);
+        ctx.level.has(LevelChange::SuspectsLinger)
+            && self.deliveries.get(key).is_some_and(has_run_often)
+            && !self.bug.is(Bug::SuspectAlwaysExcused)
     }
 
     /// The least delay after the present delivery. If a consumer vanishes with several suspects,

@@ -13,6 +13,7 @@ mod long_work;
 mod order;
 mod statistics;
 mod subscriptions;
+mod waiting_parents;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
