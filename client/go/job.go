@@ -64,8 +64,9 @@ func jobIn(ctx context.Context) *Delivery { return wire.As[*Delivery](ctx.Value(
 func (d *Delivery) Tx() *Tx { return &d.tx }
 
 // Lock waits for a lock that fences the job's transaction, and is released after the commit or the
-// failure. The wait does not count for the time limit. After [ErrDeadlock] or the loss of the lock,
-// the job runs again without a failure. With several shards, the name needs the topic's {tag}.
+// failure. The wait does not count for the time limit. After [ErrDeadlock], [ErrFull],
+// [ErrUnavailable] or the loss of the lock, the job runs again without a failure.
+// With several shards, the name needs the topic's {tag}.
 //
 // The lock needs no [Lock.Unlock]. Its TTL is the worker's Lease.
 func (d *Delivery) Lock(ctx context.Context, name string) (*Lock, error) {

@@ -129,7 +129,7 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// A group has this row if a rule applies to it. The key is the group's number.
+    /// A group has this row if a rule or a slowdown applies to it. The key is the group's number.
     #[derive(Debug, Clone, PartialEq, Eq, Default)]
     pub struct Throttle {
         pub slowdown: Added<Slowdown>,

@@ -40,8 +40,8 @@ pub(super) enum Cause {
     Kept(u64),
     /// The lease has ended, and the consumer has not answered.
     Expired,
-    /// The connection has ended. Only its suspect counts as a failure, or else the oldest delivery
-    /// of each group, because the client has probably not begun with the others.
+    /// The connection has ended. Only suspects count as failures (`suspects.rs`), or else the
+    /// oldest delivery of each group, because the client has probably not begun with the others.
     Disconnected { is_failure: bool },
     /// The node is the reason why the connection has ended.
     Aborted,

@@ -12,6 +12,7 @@
 //!   more until it has answered.
 //! - Both rules end `SUSPECT_HOLD` after the delivery, because the handler may wait for one of the
 //!   other jobs. The suspect then *lingers*, and the end of the connection still counts against it.
+//!   It counts against a later suspect only after more deliveries than MAXDELIVER.
 
 use alloc::collections::BTreeSet;
 
