@@ -1,5 +1,6 @@
 //! Databases and hashes at the sizes that caches have.
 
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::limits::{HASH_FIELDS_MAX, KEYS_PER_COMMAND_MAX, SCANNED_KEYS_MAX};
 use quorate_thread_cluster::{Client, Setup, ThreadCluster};
 
@@ -88,9 +89,15 @@ fn a_full_cache_costs_no_durable_key() {
 
 #[test]
 fn a_hash_is_refused_beyond_its_limits_and_stays_unchanged() {
-    let mut cluster = ThreadCluster::start(Setup::default());
+    check_hash_limits(FeatureLevel(3), "HSET h f1 x; ");
+    // From level 4 on, only a command on the long field takes much work.
+    check_hash_limits(FeatureLevel::NEWEST, "HSET h f1 x; HSETNX h f0 x; ");
+}
+
+fn check_hash_limits(level: FeatureLevel, heavy: &str) {
+    let mut cluster = ThreadCluster::start_with(Setup::default(), |config| config.max_level = level);
     let client = cluster.connect(1);
-    let mut ask = |commands: &str| cluster.ask(client, commands).pop().unwrap();
+    let mut ask = |commands: &str| cluster.ask(client, commands).pop().expect("there is a reply");
     assert_eq!(ask(&format!("HSET h{}", numbered(0..HASH_FIELDS_MAX, " f# #"))), HASH_FIELDS_MAX.to_string());
     assert_eq!(ask(&format!("HSET h f0 {}", "v".repeat(7 << 20))), "0");
     for command in [
@@ -101,9 +108,7 @@ fn a_hash_is_refused_beyond_its_limits_and_stays_unchanged() {
     ] {
         assert!(ask(command).starts_with("-TOOBIG"), "{command:.20}");
     }
-    assert!(
-        ask(&format!("MULTI; {}EXEC", "HSET h f1 x; HSETNX h f0 x; ".repeat(100))).starts_with("-EXECABORT")
-    );
+    assert!(ask(&format!("MULTI; {}EXEC", heavy.repeat(100))).starts_with("-EXECABORT"));
     assert_eq!(ask("HINCRBY h f1 0"), "1");
     let one_by_one = numbered(0..2000, "HSET small field# value; ");
     assert_eq!(ask(&format!("MULTI; {one_by_one}EXEC; HLEN small")), "2000");
