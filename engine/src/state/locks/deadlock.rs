@@ -23,9 +23,10 @@ use alloc::vec::Vec;
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::op::LockMode;
 
+use super::Locks;
 use super::name::Name;
 use super::rows::{Key, Owner, Wait};
-use super::{Locks, admits};
+use super::standing::admits;
 use crate::deliberate_bugs::Bug;
 
 /// When the text of a cycle has this length, `...` stands for its further owners.

@@ -249,14 +249,16 @@ impl Locks {
         let is_paced = self.granting.contains(name) && ctx.level.has(LevelChange::GrantsPaced);
         for _ in 0..if is_paced { 1 } else { GRANTS_AT_ONCE } {
             let Some((key, wait)) = self.queue_of(name).next() else { return };
-            if !self.may_hold(name, &wait.owner, wait.mode) {
+            let mut standing = self.standing(&wait.owner, name);
+            if !standing.may_hold(wait.mode, self.bug) {
                 return;
             }
             let key = key.clone();
             let Wait { owner, requester, mode, ttl, notify, standby, since, .. } = self.remove_wait(&key);
+            standing.counts.waits -= 1;
             let deadline = owner.lease_end(ctx.time, ttl);
             let hold = Hold::new(ctx, owner, requester.conn, deadline, mode, notify);
-            let token = self.hold(ctx, name, hold);
+            let token = self.hold(ctx, name, hold, standing);
             let waited_ms = since.filter(|_| !standby).map_or(0, |since| ctx.time.saturating_sub(since));
             self.tally.count(|counters| counters.count_grant(waited_ms));
             push_reply(out, requester, Reply::int(token));

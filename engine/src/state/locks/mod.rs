@@ -34,6 +34,7 @@ mod plan;
 mod revision;
 mod rows;
 mod secondary_indexes;
+mod standing;
 mod transaction;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -44,7 +45,7 @@ use bytes::Bytes;
 use core::cell::Cell;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::ConnId;
-use quorate_protocol::limits::{KEEPALIVE_LOCKS_MAX, LOCK_HOLDERS_MAX, LOCK_WAITERS_MAX, LOCKS_MAX};
+use quorate_protocol::limits::{KEEPALIVE_LOCKS_MAX, LOCK_WAITERS_MAX, LOCKS_MAX};
 use quorate_protocol::op::{Downgrade, Fence, KeepAlive, Lock, LockMode, Op, Renew, Unlock};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::Malformed;
@@ -64,6 +65,7 @@ use name::Name;
 pub(crate) use plan::LockPlan;
 use rows::{Hold, Key, Owner, Terms, Wait, owner_of};
 use secondary_indexes::{Due, Index, LockCounts};
+use standing::Standing;
 
 /// The maximum number of entries in `Locks::refused`, which contains owners whose LOCK was refused.
 /// At this limit the map is cleared. Then only some warnings in the log file are missing.
@@ -159,12 +161,18 @@ impl Locks {
     /// Applies LOCK: grants the lock, queues the request, or refuses it.
     pub fn lock(&mut self, ctx: &Ctx, requester: &Requester, mut op: Lock, out: &mut Outcomes) {
         let (owner, name) = (owner_of(op.owner.as_ref(), requester), Name::from(&op.name));
-        let held = self.find_hold(&owner, &name);
-        let held = held.filter(|(key, hold)| !self.remove_if_expired(ctx, key, hold, out));
+        let mut standing = self.standing(&owner, &name);
+        let has_expired =
+            standing.own.as_ref().is_some_and(|(key, hold)| self.remove_if_expired(ctx, key, hold, out));
+        if has_expired {
+            standing = self.standing(&owner, &name);
+        }
+        let held = standing.own.as_ref().filter(|_| !has_expired);
+        let upgrades = held.is_some();
         // If the owner used NOTIFY before, it stays in force. A message about the loss of the lock
         // now goes to this connection.
-        op.notify |= held.as_ref().is_some_and(|(_, hold)| hold.terms.notify.is_some());
-        if let Some((key, hold)) = &held
+        op.notify |= held.is_some_and(|(_, hold)| hold.terms.notify.is_some());
+        if let Some((key, hold)) = held
             && satisfies(hold.terms.mode, op.mode)
         {
             // The owner holds the lock already, and keeps its fencing token. The lease may become
@@ -173,19 +181,21 @@ impl Locks {
             self.extend(key, deadline, op.notify.then_some(requester.conn));
             return push_reply(out, *requester, Reply::int(key.1));
         }
-        if let Some(key) = self.find_wait(&owner, &name) {
+        if standing.counts.waits > 0
+            && let Some(key) = self.find_wait(&owner, &name)
+        {
             return self.replace_wait(ctx, requester, &op, &key, out);
         }
-        if self.is_free_for(&owner, held.is_some(), &name, op.mode) {
-            if held.is_none() && self.index.locks >= LOCKS_MAX {
+        if standing.is_free(upgrades, op.mode, self.bug) {
+            if !upgrades && self.index.locks >= LOCKS_MAX {
                 return push_reply(out, *requester, too_many_locks());
             }
             let deadline = owner.lease_end(ctx.time, op.ttl);
             let hold = Hold::new(ctx, owner, requester.conn, deadline, op.mode, op.notify);
-            let token = self.hold(ctx, &name, hold);
+            let token = self.hold(ctx, &name, hold, standing);
             self.tally.count(|counters| counters.count_grant(0));
             push_reply(out, *requester, Reply::int(token));
-            if held.is_some() {
+            if upgrades {
                 // The owner now holds the lock in another mode. Waiting requests that are
                 // compatible with this mode can get the lock.
                 self.grant(ctx, &name, out);
@@ -198,8 +208,7 @@ impl Locks {
             }
             return push_reply(out, *requester, Reply::Nil);
         }
-        let position =
-            if held.is_some() { ctx.at.serial() } else { FIRST_ORDINARY_POSITION | ctx.at.serial() };
+        let position = if upgrades { ctx.at.serial() } else { FIRST_ORDINARY_POSITION | ctx.at.serial() };
         self.wait(ctx, new_wait(ctx, requester, owner, &op), (name, position), out);
     }
 
@@ -209,19 +218,11 @@ impl Locks {
     #[must_use]
     pub fn must_wait(&self, requester: &Requester, op: &Lock, may_change: bool) -> bool {
         let (owner, name) = (owner_of(op.owner.as_ref(), requester), Name::from(&op.name));
-        !self.is_free_for(&owner, false, &name, op.mode)
-            && (!may_change || self.counts(&name).waits > 0)
-            && self.find_hold(&owner, &name).is_none()
+        let standing = self.standing(&owner, &name);
+        !standing.is_free(false, op.mode, self.bug)
+            && (!may_change || standing.counts.waits > 0)
+            && standing.own.is_none()
             && self.find_wait(&owner, &name).is_none()
-    }
-
-    /// Returns true if a lock can be granted at once: its holders allow it and no other request
-    /// waits. If the owner already holds the lock as shared and wants it exclusively (`upgrades`),
-    /// then waiting requests do not matter.
-    fn is_free_for(&self, owner: &Owner, upgrades: bool, name: &Name, mode: LockMode) -> bool {
-        let first = upgrades || self.queue_of(name).next().is_none();
-        let first = first || (mode == LockMode::Shared && self.bug.is(Bug::WaiterOvertaken));
-        first && self.may_hold(name, owner, mode)
     }
 
     /// Removes a holder if its lease has expired. Returns true if it has.
@@ -362,7 +363,8 @@ impl Locks {
                 let Hold { owner, deadline, terms } = hold.expect("it has a mode");
                 let hold =
                     Hold::new(ctx, owner, requester.conn, deadline, LockMode::Shared, terms.notify.is_some());
-                Reply::int(self.hold(ctx, &key.0, hold))
+                let standing = self.standing(&hold.owner, &key.0);
+                Reply::int(self.hold(ctx, &key.0, hold, standing))
             }
         };
         push_reply(out, *requester, reply);
@@ -559,23 +561,6 @@ impl Locks {
         self.refused.remove(name);
     }
 
-    /// Returns true if an owner could hold the lock in this mode together with its present holders.
-    /// Waiting requests are ignored.
-    fn may_hold(&self, name: &Name, owner: &Owner, mode: LockMode) -> bool {
-        if self.bug.is(Bug::DoubleGrant) {
-            return true;
-        }
-        let Some((_, other)) = self.holds_of(name).find(|(_, hold)| hold.owner != *owner) else {
-            return true;
-        };
-        let mode_of_others = other.terms.mode;
-        let mut others = self.counts(name).holds - usize::from(self.find_hold(owner, name).is_some());
-        if self.bug.is(Bug::SlotOverbooked) && matches!(mode_of_others, LockMode::Slots(_)) {
-            others -= 1;
-        }
-        admits(mode, others, Some(mode_of_others))
-    }
-
     fn next_token(&mut self) -> u64 {
         let increment = u64::from(!self.bug.is(Bug::TokenReused));
         let token = self.token.change(&0, |token| {
@@ -587,21 +572,23 @@ impl Locks {
 
     /// Adds a holder and returns its token. If the owner holds the lock already, then the new token
     /// and mode replace the old ones.
-    fn hold(&mut self, ctx: &Ctx, name: &Name, mut hold: Hold) -> u64 {
-        if let Some((key, _)) = self.find_hold(&hold.owner, name) {
+    fn hold(&mut self, ctx: &Ctx, name: &Name, mut hold: Hold, standing: Standing) -> u64 {
+        let may_hold = standing.may_hold(hold.terms.mode, self.bug) || self.bug.is(Bug::TokenReused);
+        assert!(may_hold, "the mode of a lock limits its holders");
+        let Standing { mut counts, own, .. } = standing;
+        if let Some((key, _)) = own {
             let before = self.remove_hold(&key);
+            counts.holds -= 1;
             hold.deadline = hold.deadline.max(before.deadline);
             if hold.terms.notify.is_none() {
                 hold.terms = Arc::new(Terms { notify: before.terms.notify, ..*hold.terms });
             }
         }
-        let may_hold = self.may_hold(name, &hold.owner, hold.terms.mode) || self.bug.is(Bug::TokenReused);
-        assert!(may_hold, "the mode of a lock limits its holders");
         let token = self.next_token();
         let keeps_earlier = !self.holds.is_empty() && !self.bug.is(Bug::GrantTimesForgotten);
         self.token_times.record(ctx, token, keeps_earlier);
         self.refused.remove(name);
-        self.insert_hold((name.clone(), token), hold);
+        self.insert_hold((name.clone(), token), hold, counts);
         token
     }
 
@@ -614,11 +601,31 @@ impl Locks {
         }
     }
 
+    fn standing(&self, owner: &Owner, name: &Name) -> Standing {
+        let first = self.holds_of(name).next();
+        let counts = self.counts_with(name, || first.is_some());
+        // Most locks have at most one holder. It is found without the index of owners.
+        let own = match first {
+            Some((_, hold)) if hold.owner == *owner => first,
+            _ if counts.holds > 1 => {
+                let key = self.index.holds_by_owner.find(owner, name);
+                key.map(|key| (key, self.holds.get(key).expect("every index entry has a row")))
+            }
+            _ => None,
+        };
+        let own = own.map(|(key, hold)| (key.clone(), hold.clone()));
+        Standing { counts, own, mode: first.map(|(_, hold)| hold.terms.mode) }
+    }
+
     fn counts(&self, name: &Name) -> LockCounts {
-        let several = self.index.counts.get(name).copied();
-        several.unwrap_or_else(|| LockCounts {
-            holds: self.holds_of(name).take(1).count(),
-            waits: self.queue_of(name).take(1).count(),
+        self.counts_with(name, || self.holds_of(name).next().is_some())
+    }
+
+    /// The index counts only the locks with several rows.
+    fn counts_with(&self, name: &Name, is_held: impl FnOnce() -> bool) -> LockCounts {
+        self.index.counts.get(name).copied().unwrap_or_else(|| match is_held() {
+            true => LockCounts { holds: 1, waits: 0 },
+            false => LockCounts { holds: 0, waits: self.queue_of(name).take(1).count() },
         })
     }
 
@@ -631,13 +638,7 @@ impl Locks {
     }
 
     fn find_hold(&self, owner: &Owner, name: &Name) -> Option<(Key, Hold)> {
-        // Most locks have at most one holder. It is found without the index of owners.
-        let (key, hold) = self.holds_of(name).next()?;
-        if hold.owner == *owner {
-            return Some((key.clone(), hold.clone()));
-        }
-        let key = self.index.holds_by_owner.find(owner, name)?;
-        Some((key.clone(), self.holds.get(key).expect("every index entry has a row").clone()))
+        self.standing(owner, name).own
     }
 
     fn find_wait(&self, owner: &Owner, name: &Name) -> Option<Key> {
@@ -664,25 +665,17 @@ impl Locks {
         hold
     }
 
-    /// Changes the numbers of holders and waiting requests of a lock. Must be called before a row
-    /// of `holds` or `waits` is inserted or removed, because `counts` may compute the old numbers
-    /// from these rows.
-    fn change_counts(&mut self, name: &Name, change: impl FnOnce(&mut LockCounts)) {
-        let before = self.counts(name);
-        let mut after = before;
-        change(&mut after);
-        self.index.change_counts(name, before, after);
-    }
-
-    fn insert_hold(&mut self, key: Key, mut hold: Hold) {
-        self.change_counts(&key.0, |counts| counts.holds += 1);
+    /// `before` has the present numbers of the lock.
+    fn insert_hold(&mut self, key: Key, mut hold: Hold, before: LockCounts) {
+        self.index.change_counts(&key.0, before, LockCounts { holds: before.holds + 1, ..before });
         self.note_change(&key.0);
         self.index.add_hold(&key, &mut hold);
         self.holds.insert(key, hold);
     }
 
     fn remove_hold(&mut self, key: &Key) -> Hold {
-        self.change_counts(&key.0, |counts| counts.holds -= 1);
+        let before = self.counts_with(&key.0, || true);
+        self.index.change_counts(&key.0, before, LockCounts { holds: before.holds - 1, ..before });
         if !self.bug.is(Bug::ReleaseWakesNoReader) {
             self.note_change(&key.0);
         }
@@ -692,13 +685,15 @@ impl Locks {
     }
 
     fn insert_wait(&mut self, key: Key, wait: Wait) {
-        self.change_counts(&key.0, |counts| counts.waits += 1);
+        let before = self.counts(&key.0);
+        self.index.change_counts(&key.0, before, LockCounts { waits: before.waits + 1, ..before });
         self.index.add_wait(&key, &wait);
         self.waits.insert(key, wait);
     }
 
     fn remove_wait(&mut self, key: &Key) -> Wait {
-        self.change_counts(&key.0, |counts| counts.waits -= 1);
+        let before = self.counts_with(&key.0, || false);
+        self.index.change_counts(&key.0, before, LockCounts { waits: before.waits - 1, ..before });
         let wait = self.waits.remove(key).expect("the caller has seen it");
         self.index.remove_wait(key, &wait);
         wait
@@ -743,7 +738,10 @@ impl Part for Locks {
 
     fn load_row(&mut self, table: TableId, input: &mut Bytes) -> Result<(), Malformed> {
         match table {
-            TableId::LockHolds => take_row(input).map(|(key, hold)| self.insert_hold(key, hold)),
+            TableId::LockHolds => take_row(input).map(|(key, hold): (Key, _)| {
+                let before = self.counts(&key.0);
+                self.insert_hold(key, hold, before);
+            }),
             TableId::LockWaits => take_row(input).map(|(key, wait)| self.insert_wait(key, wait)),
             _ => self.load_unindexed(table, input),
         }
@@ -767,17 +765,6 @@ fn new_wait(ctx: &Ctx, requester: &Requester, owner: Owner, op: &Lock) -> Wait {
 fn satisfies(held: LockMode, wanted: LockMode) -> bool {
     let are_slots = matches!((held, wanted), (LockMode::Slots(_), LockMode::Slots(_)));
     held == wanted || held == LockMode::Exclusive || are_slots
-}
-
-/// Returns true if an owner can get a lock in mode `mode` while other owners hold the lock.
-/// `others` is the number of these owners, and `mode_of_others` is their common mode.
-fn admits(mode: LockMode, others: usize, mode_of_others: Option<LockMode>) -> bool {
-    let max = match mode {
-        LockMode::Exclusive => 1,
-        LockMode::Shared => LOCK_HOLDERS_MAX,
-        LockMode::Slots(count) => count as usize,
-    };
-    others == 0 || others < max && mode_of_others == Some(mode)
 }
 
 fn too_many_locks() -> Reply {

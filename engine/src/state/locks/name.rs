@@ -72,7 +72,10 @@ impl core::ops::Deref for Name {
 
 impl PartialEq for Name {
     fn eq(&self, other: &Self) -> bool {
-        **self == **other
+        match (&self.0, &other.0) {
+            (Repr::Short(a_length, a), Repr::Short(b_length, b)) => a_length == b_length && a == b,
+            _ => **self == **other,
+        }
     }
 }
 
@@ -85,9 +88,24 @@ impl PartialOrd for Name {
 }
 
 impl Ord for Name {
+    #[inline(always)]
     fn cmp(&self, other: &Self) -> core::cmp::Ordering {
-        (**self).cmp(&**other)
+        let (Repr::Short(a_length, a), Repr::Short(b_length, b)) = (&self.0, &other.0) else {
+            return compare_bytes(self, other);
+        };
+        // As numbers, the bytes keep their order. The two words overlap.
+        let word = |bytes: &[u8]| bytes.first_chunk().map(|word| u64::from_be_bytes(*word));
+        let last = SHORT_MAX - 8;
+        word(a)
+            .cmp(&word(b))
+            .then_with(|| word(&a[last..]).cmp(&word(&b[last..])))
+            .then(a_length.cmp(b_length))
     }
+}
+
+#[inline(never)]
+fn compare_bytes(a: &Name, b: &Name) -> core::cmp::Ordering {
+    (**a).cmp(&**b)
 }
 
 impl core::fmt::Debug for Name {
@@ -116,6 +134,7 @@ mod tests {
     fn names_of_all_lengths_have_the_order_and_the_encoding_of_bytes() {
         let all: Vec<Bytes> = (0..40u8)
             .flat_map(|length| [0, 1, 255].map(|byte| Bytes::from(alloc::vec![byte; length.into()])))
+            .chain((0..16).map(|at| (0..14).map(|other| u8::from(other == at)).collect()))
             .collect();
         for a in &all {
             let name = Name::from(a);

@@ -7,9 +7,10 @@ use alloc::vec::Vec;
 
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{ClientId, ClientSeq, NodeId, SessionId};
-use quorate_protocol::limits::{DURATION_MAX, LOCKINFO_MAX};
+use quorate_protocol::limits::{DURATION_MAX, LOCK_HOLDERS_MAX, LOCKINFO_MAX};
 use quorate_protocol::op::{Lock, LockMode, Op};
 
+use super::standing::admits;
 use super::*;
 use crate::state::read_context::ReadContext;
 use crate::state::test_commands::{Random, Script, StateMachine, conn};
@@ -47,12 +48,13 @@ impl StateMachine for Locks {
         for (name, _) in self.holds.iter().map(|(key, _)| key).chain(self.waits.iter().map(|(key, _)| key)) {
             for (_, hold) in self.holds_of(name) {
                 assert!(
-                    self.may_hold(name, &hold.owner, hold.terms.mode),
+                    self.standing(&hold.owner, name).may_hold(hold.terms.mode, self.bug),
                     "all holders may hold the lock together"
                 );
             }
             let first = self.queue_of(name).next();
-            let idle = first.is_some_and(|(_, wait)| self.may_hold(name, &wait.owner, wait.mode));
+            let idle =
+                first.is_some_and(|(_, wait)| self.standing(&wait.owner, name).may_hold(wait.mode, self.bug));
             assert!(!idle, "no request waits that could be granted");
         }
         assert!(self.deadlocked().is_empty(), "no owners are deadlocked");

@@ -58,14 +58,15 @@ impl Locks {
         plan: &mut LockPlan,
     ) -> Result<(), String> {
         let (owner, name) = (owner_of(op.owner.as_ref(), requester), Name::from(&op.name));
-        let held = self.find_hold(&owner, &name).filter(|(_, hold)| !is_over(hold.deadline, ctx.time));
-        if held.as_ref().is_some_and(|(_, hold)| satisfies(hold.terms.mode, op.mode)) {
+        let standing = self.standing(&owner, &name);
+        let held = standing.own.as_ref().filter(|(_, hold)| !is_over(hold.deadline, ctx.time));
+        if held.is_some_and(|(_, hold)| satisfies(hold.terms.mode, op.mode)) {
             return Ok(());
         }
         if self.find_wait(&owner, &name).is_some() {
             return Err("its owner is already waiting for this lock".to_owned());
         }
-        if !self.is_free_for(&owner, held.is_some(), &name, op.mode) {
+        if !standing.is_free(held.is_some(), op.mode, self.bug) {
             return Err("the lock is not free; LOCKINFO shows who holds it".to_owned());
         }
         plan.new += usize::from(held.is_none());
