@@ -63,6 +63,8 @@ impl LiveMessages {
     /// Records the reply to a command.
     pub fn answered(&mut self, id: (u64, u64), reply: &Reply) {
         match self.pending.remove(&id) {
+            // A node whose memory is exhausted refuses it.
+            Some(LiveCommand::Subscribe(_)) if reply.failure().is_some() => {}
             Some(LiveCommand::Subscribe(channels)) => {
                 for name in channels.names {
                     self.subscriptions.entry((id.0, channels.kind, name)).or_default();
