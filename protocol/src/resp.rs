@@ -33,6 +33,8 @@ const ELEMENT_BYTES: usize = 2 * size_of::<Bytes>();
 
 /// One call of `RequestDecoder::decode` skips about this many bytes of empty requests.
 const SKIPPED_BYTES_MAX: usize = 2 * INLINE_MAX;
+/// `take_short_array` takes requests with at most this many words.
+const SHORT_ARRAY_ARGS_MAX: usize = 12;
 /// `copy_args` gives each argument its own memory, up to this number of them.
 const SEPARATE_ARGS_MAX: usize = 1024;
 
@@ -225,6 +227,9 @@ impl RequestDecoder {
             match buffer.first() {
                 None => return Ok(None),
                 Some(b'*') => {
+                    if let Some(args) = take_short_array(buffer) {
+                        return Ok(Some(TextRequest { args, inline: false }));
+                    }
                     let Some(count) = length_line(b'*', buffer, ProtocolError::MultibulkLength)? else {
                         return Ok(None);
                     };
@@ -297,19 +302,44 @@ fn length(mark: u8) -> impl Fn(&[u8]) -> IResult<&[u8], i64> {
     move |input| delimited(char(char::from(mark)), integer, crlf).parse(input)
 }
 
+/// Removes a valid request with few arguments that has arrived completely, as most have. It is
+/// examined in place, and the buffer is divided once. Leaves any other input as it is.
+#[inline]
+fn take_short_array(buffer: &mut BytesMut) -> Option<Vec<Bytes>> {
+    let (mut rest, count) = usual_length(b'*', buffer).filter(|(_, count)| *count > 0)?;
+    let mut places = [(0, 0); SHORT_ARRAY_ARGS_MAX];
+    let places = places.get_mut(..count)?;
+    for place in &mut *places {
+        let (arg, length) = usual_length(b'$', rest)?;
+        *place = (buffer.len() - arg.len(), length);
+        rest = arg.get(length..)?.strip_prefix(b"\r\n")?;
+    }
+    let end = Some(buffer.len() - rest.len()).filter(|end| *end <= REQUEST_MAX)?;
+    let request = buffer.split_to(end).freeze();
+    Some(places.iter().map(|&(start, length)| request.slice(start..start + length)).collect())
+}
+
 /// Parses a complete line with a length of up to six digits, ten times as fast as `length` does.
-fn usual_length(mark: u8, buffer: &[u8]) -> Option<(usize, i64)> {
-    let digits = buffer.strip_prefix(&[mark])?;
-    let count = digits.iter().take(6).take_while(|byte| byte.is_ascii_digit()).count();
-    let value = digits[..count].iter().fold(0, |value, digit| 10 * value + i64::from(digit - b'0'));
-    (count > 0 && digits[count..].starts_with(b"\r\n")).then_some((count + 3, value))
+/// Returns the input after the line, and the length.
+#[inline(always)]
+fn usual_length(mark: u8, buffer: &[u8]) -> Option<(&[u8], usize)> {
+    let [first, digit @ b'0'..=b'9', rest @ ..] = buffer else { return None };
+    let (mut rest, mut value) = (Some(rest).filter(|_| *first == mark)?, usize::from(digit & 15));
+    for _ in 0..6 {
+        match rest {
+            [b'\r', b'\n', tail @ ..] => return Some((tail, value)),
+            [digit @ b'0'..=b'9', tail @ ..] => (rest, value) = (tail, 10 * value + usize::from(digit & 15)),
+            _ => break,
+        }
+    }
+    None
 }
 
 /// Parses a line that announces a length, such as `$5\r\n`, without removing it from the buffer.
 /// Returns the length of the line itself and the announced length.
 fn peek_length(mark: u8, buffer: &[u8], error: ProtocolError) -> Result<Option<(usize, i64)>, ProtocolError> {
-    if let Some(usual) = usual_length(mark, buffer) {
-        return Ok(Some(usual));
+    if let Some((rest, value)) = usual_length(mark, buffer) {
+        return Ok(Some((buffer.len() - rest.len(), value as i64)));
     }
     match length(mark)(buffer) {
         Ok((rest, value)) if buffer.len() - rest.len() <= LENGTH_LINE_MAX => {

@@ -29,7 +29,7 @@ pub struct Words<'a> {
     pub(super) rest: &'a [Bytes],
 }
 
-impl Words<'_> {
+impl<'a> Words<'a> {
     /// Returns an error if there are more arguments than the command accepts.
     pub(super) fn end(&self) -> Result<(), Failure> {
         match self.rest.first() {
@@ -42,12 +42,18 @@ impl Words<'_> {
         failure(Code::Err, format!("syntax error: {what}; usage: {}", self.syntax))
     }
 
+    #[inline]
     pub(super) fn next(&mut self) -> Result<Bytes, Failure> {
+        self.borrow_next().cloned()
+    }
+
+    #[inline]
+    fn borrow_next(&mut self) -> Result<&'a Bytes, Failure> {
         let Some((first, rest)) = self.rest.split_first() else {
             return Err(self.syntax("an argument is missing"));
         };
         self.rest = rest;
-        Ok(first.clone())
+        Ok(first)
     }
 
     pub(super) fn take_rest(&mut self) -> Vec<Bytes> {
@@ -152,17 +158,17 @@ impl Words<'_> {
     }
 
     pub(super) fn integer(&mut self) -> Result<i64, Failure> {
-        let word = self.next()?;
-        integer(&word).ok_or_else(|| failure(Code::Err, "value is not an integer or out of range"))
+        let word = self.borrow_next()?;
+        integer(word).ok_or_else(|| failure(Code::Err, "value is not an integer or out of range"))
     }
 
     /// Reads a number and returns an error if it is not from `low` to `high`. `what` names the
     /// number in the text of the error.
     pub(super) fn number(&mut self, what: &str, low: u64, high: u64) -> Result<u64, Failure> {
-        let word = self.next()?;
-        let number = integer(&word).and_then(|number| u64::try_from(number).ok());
+        let word = self.borrow_next()?;
+        let number = integer(word).and_then(|number| u64::try_from(number).ok());
         number.filter(|number| (low..=high).contains(number)).ok_or_else(|| {
-            let text = format!("{what} must be a number from {low} to {high}, not {}", shown(&word));
+            let text = format!("{what} must be a number from {low} to {high}, not {}", shown(word));
             failure(Code::Err, text)
         })
     }
@@ -265,6 +271,12 @@ pub(super) fn shown(word: &Bytes) -> String {
 
 /// Parses an integer. As in Redis, it must not start with `+`.
 pub(super) fn integer(word: &[u8]) -> Option<i64> {
+    // So few digits cannot overflow.
+    if (1..=18).contains(&word.len()) && word.iter().all(u8::is_ascii_digit) {
+        return Some(
+            word.iter().fold(0, |number: i64, digit| number.wrapping_mul(10) + i64::from(digit & 15)),
+        );
+    }
     core::str::from_utf8(word).ok()?.parse().ok().filter(|_| !word.starts_with(b"+"))
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariants, checked by tests:
 //! - The numbers are part of the binary protocol. They are unique and never reused.
-//! - The names are unique, and the table is sorted by name for binary search.
+//! - The names are unique, and the table is sorted by name.
 
 use std::sync::LazyLock;
 
@@ -699,15 +699,27 @@ fn upper(verb: &[u8]) -> Option<([u8; NAME_BYTES_MAX], usize)> {
 /// Finds a command by name, in upper or lower case.
 #[must_use]
 pub fn find(verb: &[u8]) -> Option<&'static Spec> {
-    // As numbers, the names keep their order, and are compared much faster.
-    fn number(name: &[u8]) -> Option<u128> {
-        upper(name).map(|(word, _)| u128::from_be_bytes(word))
-    }
-    static NAMES: LazyLock<Vec<u128>> = LazyLock::new(|| {
-        TABLE.iter().map(|spec| number(spec.name.as_bytes()).expect("names are short")).collect()
+    /// A hash table, in which a search continues to the next empty slot.
+    static BY_NAME: LazyLock<[Option<&Spec>; NAME_SLOTS]> = LazyLock::new(|| {
+        let mut slots = [None; NAME_SLOTS];
+        for spec in TABLE {
+            let free = slots_for(spec.name.as_bytes()).find(|at| slots[*at].is_none());
+            slots[free.expect("there are more slots than commands")] = Some(spec);
+        }
+        slots
     });
-    // Zero bytes at the end do not change the number.
-    Some(&TABLE[NAMES.binary_search(&number(verb)?).ok()?]).filter(|spec| spec.name.len() == verb.len())
+    let (slots, verb) = (&*BY_NAME, Some(verb).filter(|verb| verb.len() <= NAME_BYTES_MAX)?);
+    slots_for(verb).map_while(|at| slots[at]).find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(verb))
+}
+
+const NAME_SLOTS: usize = 1024;
+
+/// The slots in which a name may be. Upper and lower case have the same ones.
+#[inline]
+fn slots_for(name: &[u8]) -> impl Iterator<Item = usize> + use<> {
+    let hash =
+        name.iter().fold(0, |hash: usize, byte| hash.wrapping_mul(37).wrapping_add(usize::from(byte & 31)));
+    (0..NAME_SLOTS).map(move |step| hash.wrapping_add(step) % NAME_SLOTS)
 }
 
 /// Finds a command by number.
