@@ -16,6 +16,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use std::vec::Drain;
 
 use bytes::Bytes;
 use quorate_engine::effect::{Effect, Effects, Input, Now, TICK};
@@ -32,7 +33,7 @@ use crate::os::log_limit;
 use crate::shared_state::Shared;
 use crate::storage::{Listener, StorageThreads};
 use crate::task_queues::engine_queue::TurnInputs;
-use crate::task_queues::output_queue::Output;
+use crate::task_queues::output_queue::{Output, OutputKind};
 use crate::task_queues::wake_queue::WakeQueue;
 
 /// Passes events of the disk to the engine, for example that a commit is on stable storage.
@@ -240,10 +241,13 @@ fn perform(
 ) {
     let output_queues = &*shared.output_queues;
     wake_queue.add_invalidations(output_queues, &mut pushes);
-    for effect in fx.drain(..) {
+    let mut effects = fx.drain(..);
+    while let Some(effect) = effects.next() {
         match effect {
             Effect::Reply { conn, request, reply } => {
-                wake_queue.add(output_queues, conn, Output::Reply(request, reply));
+                let later = std::iter::from_fn(|| next_reply(&mut effects, conn));
+                let replies = std::iter::once(Output::Reply(request, reply)).chain(later);
+                wake_queue.add_run(output_queues, conn, OutputKind::Reply, replies);
             }
             Effect::Push { conn, push } => wake_queue.add(output_queues, conn, Output::Push(push)),
             Effect::Close { conn, reason } => wake_queue.add(output_queues, conn, Output::Close(reason)),
@@ -266,6 +270,13 @@ fn perform(
     wake_queue.add_invalidations(output_queues, &mut pushes);
     shared.read_cache.retain_absent(evicted);
     wake_queue.wake_some();
+}
+
+/// Takes the next effect if it is a reply to this connection.
+fn next_reply(effects: &mut Drain<'_, Effect>, to: u64) -> Option<Output> {
+    effects.as_slice().first().filter(|next| matches!(next, Effect::Reply { conn, .. } if *conn == to))?;
+    let Effect::Reply { request, reply, .. } = effects.next()? else { return None };
+    Some(Output::Reply(request, reply))
 }
 
 /// Journal writes are only added to `batches`: the caller starts them after the Raft frames were

@@ -117,13 +117,15 @@ impl OutputQueue {
         self.pending.lock().add(out);
     }
 
-    /// Adds output. If the result is true, the caller must call `wake_scheduled` soon. A queue that
-    /// is half full is woken at once.
-    pub(crate) fn add_and_schedule(&self, out: Output) -> bool {
+    /// Adds output of one kind. If the result is true, the caller must call `wake_scheduled` soon.
+    /// A queue that is half full is woken at once.
+    pub(crate) fn add_and_schedule(&self, kind: OutputKind, outs: impl Iterator<Item = Output>) -> bool {
         let mut pending = self.pending.lock();
-        let was_scheduled = std::mem::replace(&mut pending.is_scheduled[out.kind() as usize], true);
-        pending.work += out.work();
-        pending.add(out);
+        let was_scheduled = std::mem::replace(&mut pending.is_scheduled[kind as usize], true);
+        for out in outs {
+            pending.work += out.work();
+            pending.add(out);
+        }
         if pending.pushed_bytes > PUSHES_MAX / 2 {
             self.wake();
         }

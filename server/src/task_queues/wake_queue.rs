@@ -39,9 +39,20 @@ impl WakeQueue {
 
     /// Adds output for a connection, if it is still open.
     pub(crate) fn add(&mut self, output_queues: &OutputQueues, conn: u64, out: Output) {
-        let waiting = self.of_kind(out.kind());
+        self.add_run(output_queues, conn, out.kind(), std::iter::once(out));
+    }
+
+    /// Like `add`, for successive output of one kind. A closed connection takes none of it.
+    pub(crate) fn add_run(
+        &mut self,
+        output_queues: &OutputQueues,
+        conn: u64,
+        kind: OutputKind,
+        outs: impl Iterator<Item = Output>,
+    ) {
+        let waiting = self.of_kind(kind);
         output_queues.with(conn, |output_queue| {
-            if output_queue.add_and_schedule(out) {
+            if output_queue.add_and_schedule(kind, outs) {
                 waiting.push_back(Arc::clone(output_queue));
             }
         });
