@@ -3,7 +3,7 @@
 //! Messages, leases and requests get rising numbers, and the oldest ones are removed first. A
 //! `BTreeMap` is slow at this: it compares each new key with whole nodes, and moves entries between
 //! nodes at most removals. `DequeMap` stores its entries in ring buffers (blocks). A search takes
-//! constant time at the end, and at or after the key of the last search. Otherwise it is binary.
+//! constant time at both ends, and at or after the key of the last search. Otherwise it is binary.
 //! An insertion or removal within a block moves up to half of the block. If a block is split
 //! or merged, up to half of the list of blocks moves too: about 3 MiB with ten million entries.
 //!
@@ -75,6 +75,10 @@ impl<K: Ord, V> DequeMap<K, V> {
             self.recent.set((block, at + 1));
             return Ok((block, at + 1));
         }
+        if self.is_at(key, (0, 0)) {
+            self.recent.set((0, 0));
+            return Ok((0, 0));
+        }
         if self.last_key_value().is_none_or(|(last, _)| last < key) {
             return Err(self.end());
         }
@@ -110,7 +114,19 @@ impl<K: Ord, V> DequeMap<K, V> {
         Some(&mut self.blocks[block][at].1)
     }
 
+    #[inline]
     pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
+        match self.blocks.back_mut() {
+            Some(last) if last.len() < BLOCK && last.back().is_none_or(|(other, _)| *other < key) => {
+                last.push_back((key, value));
+                self.len += 1;
+                None
+            }
+            _ => self.insert_anywhere(key, value),
+        }
+    }
+
+    fn insert_anywhere(&mut self, key: K, value: V) -> Option<V> {
         let (block, at) = match self.search(&key) {
             Ok((block, at)) => return Some(core::mem::replace(&mut self.blocks[block][at].1, value)),
             Err(position) => self.make_room(position),
@@ -142,7 +158,18 @@ impl<K: Ord, V> DequeMap<K, V> {
         }
     }
 
+    #[inline]
     pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
+        match self.blocks.front_mut() {
+            Some(first) if first.len() > 1 && first[0].0 == *key => {
+                self.len -= 1;
+                first.pop_front().map(|(_, value)| value)
+            }
+            _ => self.remove_anywhere(key),
+        }
+    }
+
+    fn remove_anywhere(&mut self, key: &K) -> Option<V> {
         let (block, at) = self.search(key).ok()?;
         let entries = &mut self.blocks[block];
         let removed = if at == 0 { entries.pop_front() } else { entries.remove(at) };

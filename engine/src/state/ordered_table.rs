@@ -13,6 +13,7 @@
 
 use alloc::borrow::Cow;
 use alloc::collections::BTreeMap;
+use alloc::collections::btree_map::Entry;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::Bound;
@@ -130,13 +131,19 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
     /// Like `insert`, for keys that contain more than is compared: replaces the key too. `bare`
     /// returns an equal key without this content, which a snapshot scan keeps for a new row.
     pub fn replace(&mut self, key: K, value: V, bare: impl FnOnce(&K) -> K) -> Option<(K, V)> {
-        let old = self.remove_entry(&key);
-        if old.is_none() {
-            self.save_old_row(&key, || (bare(&key), None));
-        }
         let row = self.count_row(&key, value);
-        self.rows.insert(key, row);
-        old
+        match self.rows.entry(key.clone()) {
+            Entry::Vacant(place) => {
+                place.insert(row);
+                self.save_old_row(&key, || (bare(&key), None));
+                None
+            }
+            Entry::Occupied(old) => {
+                let (old_key, old) = old.remove_entry();
+                self.rows.insert(key, row);
+                Some(self.uncount_row(old_key, old))
+            }
+        }
     }
 
     /// Adds a new row to the digest and to `excess_bytes`.
@@ -155,10 +162,15 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
     /// Removes a row. Returns it with the stored key, which may contain more than `key` does.
     pub fn remove_entry(&mut self, key: &K) -> Option<(K, V)> {
         let (key, row) = self.rows.remove_entry(key)?;
+        Some(self.uncount_row(key, row))
+    }
+
+    /// Called for a row that has left the table.
+    fn uncount_row(&mut self, key: K, row: Row<V>) -> (K, V) {
         self.digest = self.digest.wrapping_sub(row.hash);
         subtract_excess(&mut self.excess_bytes, self.id, &mut self.scratch, &key, &row.value);
         self.save_old_row(&key, || (key.clone(), Some(row.value.clone())));
-        Some((key, row.value))
+        (key, row.value)
     }
 
     /// Changes the value of `key` in place. Returns the result of `change`, or `None` if the key
