@@ -91,7 +91,7 @@ impl Node {
 
     fn submit(&mut self, ops: Vec<Op>) {
         let count = ops.len() as u64;
-        let request = |(id, op)| Request { id, kind: RequestKind::Op(op), client: None, after: None };
+        let request = |(id, op)| Request { id, kind: RequestKind::from(op), client: None, after: None };
         let requests = (self.next..).zip(ops).map(request).collect();
         self.next += count;
         let before = self.replies;

@@ -179,6 +179,8 @@ bugs! {
     OtherFieldsLost,
     /// A node caches a hash as if it were a string.
     HashCachedAsString,
+    /// The leader grants all keys of a batch of reads, but records only the first copy.
+    BatchGrantsUnrecorded,
     /// SET writes the key even if its condition (NX, XX or IFVER) is false.
     ConditionsIgnored,
     /// IFEQ and IFNE take every value as equal.

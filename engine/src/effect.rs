@@ -32,7 +32,7 @@ use quorate_protocol::id::{ClientId, ClientSeq, Index, NodeId, ShardId};
 use quorate_protocol::live_messages::{LiveCommand, LiveMessage};
 pub use quorate_protocol::members::MemberList;
 use quorate_protocol::op::Op;
-use quorate_protocol::peer::{LinkFrame, Push, RaftFrame, SnapshotAt, SnapshotFrame};
+use quorate_protocol::peer::{LinkFrame, Push, RaftFrame, SharedWork, SnapshotAt, SnapshotFrame};
 use quorate_protocol::reply::{Code, Reply};
 pub use quorate_protocol::resources::NodeMemory;
 
@@ -53,15 +53,15 @@ pub struct Now {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RequestKind {
     /// A command that the leaders of the shards execute, such as SET or LOCK.
-    Op(Op),
-    /// A read of a key whose value the node does not want to cache.
-    Uncached(Op),
+    Op(SharedWork),
+    /// A read of keys whose values the node does not want to cache.
+    Uncached(SharedWork),
     /// A transaction (EXEC) that also contains PUBLISH commands. The list contains the messages to
     /// publish, each with the position of the reply to its PUBLISH in the reply to EXEC. The
     /// messages are sent when the transaction is committed.
-    Exec(Op, Vec<(usize, LiveMessage)>),
+    Exec(SharedWork, Vec<(usize, LiveMessage)>),
     /// The part of one existing shard in a read of all shards, such as LOCKS.
-    ReadShard(ShardId, Op),
+    ReadShard(ShardId, SharedWork),
     /// A Pub/Sub command, such as SUBSCRIBE or PUBLISH.
     Live(LiveCommand),
     /// A command about this node or the cluster, such as STATUS or SNAPSHOT.
@@ -88,6 +88,29 @@ pub enum RequestKind {
     /// Stands for a command to this shard that was refused elsewhere, such as a script. Later
     /// requests fail as if the shard had refused this one. The reply is OK.
     Refused(ShardId),
+}
+
+impl RequestKind {
+    /// The work of `Op` and `Exec`.
+    #[inline]
+    #[must_use]
+    pub fn work(&self) -> Option<&SharedWork> {
+        if let Self::Op(work) | Self::Exec(work, _) = self { Some(work) } else { None }
+    }
+
+    /// The command of `Op` and `Exec`.
+    #[inline]
+    #[must_use]
+    pub fn op(&self) -> Option<&Op> {
+        self.work()?.op()
+    }
+}
+
+impl From<Op> for RequestKind {
+    #[inline]
+    fn from(op: Op) -> Self {
+        Self::Op(op.into())
+    }
 }
 
 /// How a client has ended its side of a connection.

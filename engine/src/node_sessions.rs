@@ -23,7 +23,7 @@ use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::{ClientId, ConnId, SessionId, ShardId};
 use quorate_protocol::limits::SESSION_LEASE;
 use quorate_protocol::peer::{ClientReport, OpenSession, Renewal, Work};
-use quorate_protocol::reply::Reply;
+use quorate_protocol::reply::{Code, Reply};
 
 use crate::closed_connections::ClosedConnections;
 use crate::deliberate_bugs::ActiveBug;
@@ -375,6 +375,9 @@ impl NodeSessions {
             fx.push(Effect::Log(Level::Info, format!("session {} in shard {} is open", id.0, shard.0)));
             self.logged.clear();
             return;
+        }
+        if let Some(failure) = reply.failure().filter(|failure| failure.code == Code::Err) {
+            router.refuse_session(shard, failure.text.clone());
         }
         let reason = reply.failure().map(|failure| format!("this node could not open a session: {failure}"));
         // The request is retried several times a second, so each reason is logged once.

@@ -1,5 +1,7 @@
 //! A set of shards, with one bit for each shard.
 
+use core::num::NonZeroU128;
+
 use quorate_protocol::id::ShardId;
 use quorate_protocol::limits::SHARDS_MAX;
 
@@ -35,7 +37,7 @@ impl ShardSet {
     pub(crate) fn iter(self) -> impl Iterator<Item = ShardId> {
         let mut rest = self.0;
         core::iter::from_fn(move || {
-            let first = u16::try_from(rest.trailing_zeros()).ok().filter(|&first| first < 128)?;
+            let first = u16::try_from(NonZeroU128::new(rest)?.trailing_zeros()).ok()?;
             rest &= rest - 1;
             Some(ShardId(first))
         })

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::simulated_cluster::{SimulatedCluster, get, meta, set};
+use crate::simulated_cluster::{SimulatedCluster, get, meta, op, set};
 use bytes::Bytes;
 use quorate_engine::effect::{Effect, Input, Request, RequestKind, TICK};
 use quorate_engine::engine::{Config, Engine};
 use quorate_protocol::id::{ClientId, ClientSeq, NodeId};
 use quorate_protocol::limits::VALUE_MAX;
+use quorate_protocol::members::MemberStanding;
 use quorate_protocol::op::{Expiry, Fetch, GetEx, Lock, LockMode, Op, Pub, Set, Unlock, shard_of};
 use quorate_protocol::reply::Reply;
 
@@ -72,7 +73,7 @@ fn replicas_agree_which_request_exceeds_the_stored_replies_of_a_client_session()
     // Each reply contains the whole value. All requests are in one log entry.
     let read = |seq| {
         let op = Op::GetEx(GetEx { key: "k".into(), expiry: Expiry::Never });
-        request(2 + seq, RequestKind::Op(op), Some(ClientSeq { client, seq, lowest: 1 }))
+        request(2 + seq, RequestKind::from(op), Some(ClientSeq { client, seq, lowest: 1 }))
     };
     post(&mut cluster, (1..=7).map(read).collect());
     let refused = (3..=9).filter(|id| cluster.answer(1, *id).unwrap().failure().is_some()).count();
@@ -119,7 +120,7 @@ fn a_lock_that_must_wait_shares_the_log_entry_of_the_next_command() {
     assert_eq!(log_length(&cluster), before, "the request is not written alone");
 
     let unlock = Op::Unlock(Unlock { name: "l".into(), owner: Some("first".into()), token: None });
-    let request = Request { id: 1, kind: RequestKind::Op(unlock), client: None, after: None };
+    let request = Request { id: 1, kind: RequestKind::from(unlock), client: None, after: None };
     cluster.post(1, Input::Connected { conn: 2, ordered: true, user: None });
     cluster.post(1, Input::Requests { conn: 2, requests: vec![request] });
     cluster.run_some(10);
@@ -287,4 +288,46 @@ fn expired_leases_end_without_waiting_for_ticks() {
         let Some(Reply::Array(messages)) = cluster.answer(1, id) else { panic!("no messages") };
         assert_eq!(messages.len(), 1000);
     }
+}
+
+#[test]
+fn a_node_that_is_being_removed_refuses_a_lock_at_once_and_says_why() {
+    let mut cluster = SimulatedCluster::new(4);
+    cluster.run(20);
+    cluster.submit_next(1, vec![op("MEMBER REMOVE 4")]);
+    cluster.run_until("node 4 loses its session", |cluster| {
+        cluster.engine(1).standing_of(NodeId(4)) == Some(MemberStanding::Closing)
+            && cluster.engine(4).reported_level().is_none()
+    });
+    cluster.run(5);
+    let name = (0..).map(|n| format!("lock{n}")).find(|name| shard_of(name.as_bytes(), 16).0 == 0).unwrap();
+    let lock = cluster.submit_next(4, vec![op(&format!("LOCK {name}"))]);
+    cluster.run(3);
+    let reply = cluster.answer(4, lock).expect("the node does not wait for a session");
+    let text = reply.failure().unwrap().to_string();
+    assert!(text.starts_with("CLUSTERDOWN") && text.contains("node 4 is being removed"), "{text}");
+}
+
+#[test]
+fn a_batch_of_gets_brings_its_keys_into_the_cache_unless_it_is_uncached() {
+    let mut cluster = SimulatedCluster::new(3);
+    cluster.run(20);
+    cluster.submit_next(1, vec![set("a", "1"), op("HSET hash f v")]);
+    cluster.run(3);
+    let batch = || Op::Gets(["a", "missing", "hash"].map(Bytes::from).into()).into();
+    let cached = |cluster: &SimulatedCluster| cluster.engine(2).metrics().cached_keys.iter().sum::<usize>();
+    for (id, kind, keys) in [(1, RequestKind::Uncached(batch()), 0), (2, RequestKind::Op(batch()), 2)] {
+        cluster.post(
+            2,
+            Input::Requests { conn: 1, requests: vec![Request { id, kind, client: None, after: None }] },
+        );
+        cluster.run(3);
+        let Some(Reply::Array(values)) = cluster.answer(2, id) else { panic!("the batch has no values") };
+        assert_eq!(values[..2], [Reply::text("1"), Reply::Nil]);
+        assert!(values[2].failure().is_some(), "{values:?}");
+        assert_eq!(cached(&cluster), keys);
+    }
+    cluster.submit_next(1, vec![set("missing", "2")]);
+    cluster.run(3);
+    assert_eq!(cached(&cluster), 1, "the write has invalidated its key");
 }

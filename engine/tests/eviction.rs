@@ -260,7 +260,7 @@ fn a_turn_examines_a_limited_number_of_keys_if_none_can_be_evicted() {
         // that it writes, so the shard must reject all these writes.
         let grown = Bytes::from("v".repeat(110));
         let pairs = (0..300).map(|n| (key(n).into(), grown.clone())).collect();
-        let want = RequestKind::Op(Op::MSet(MSet { pairs, absent: false }));
+        let want = RequestKind::from(Op::MSet(MSet { pairs, absent: false }));
         cluster.post(1, Input::Connected { conn, ordered: true, user: None });
         cluster.post(
             1,

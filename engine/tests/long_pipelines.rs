@@ -21,7 +21,7 @@ fn costly_reads_let_the_reads_of_other_connections_pass() {
         cluster.replies.clear();
         cluster.submit_next(1, vec![op(line); 12]);
         let requests =
-            vec![Request { id: 1, kind: RequestKind::Op(op("EXISTS k")), client: None, after: None }];
+            vec![Request { id: 1, kind: RequestKind::from(op("EXISTS k")), client: None, after: None }];
         cluster.post(1, Input::Connected { conn: 2, ordered: true, user: None });
         cluster.post(1, Input::Requests { conn: 2, requests });
         cluster.run_until("all replies", |cluster| cluster.replies.len() == 13);

@@ -140,7 +140,7 @@ impl Leader {
             principal: Principal::Anonymous,
             is_logged: false,
             cache: quorate_protocol::cache::CacheClaim::None,
-            work,
+            work: work.into(),
         };
         let forward =
             Forward { shard, term: self.term(shard), conn, rejection_epoch: run, requests: vec![forwarded] };
@@ -165,7 +165,7 @@ fn a_run_stays_rejected_when_the_session_of_the_connection_changes() {
     // These writes are not durable yet, and together reach the shard's limit for bytes in flight.
     // So the leader rejects the next request with `-BUSY`.
     for id in 1..=8 {
-        let want = RequestKind::Op(set(vec![7; 8 << 20].into()));
+        let want = RequestKind::from(set(vec![7; 8 << 20].into()));
         let requests = vec![Request { id, kind: want, client: None, after: None }];
         leader.turn(Input::Requests { conn: 1, requests });
     }
@@ -194,7 +194,7 @@ fn the_leader_limits_the_locks_that_pending_keepalives_extend() {
             notify: false,
             standby: false,
         };
-        Request { id, kind: RequestKind::Op(Op::Lock(lock)), client: None, after: None }
+        Request { id, kind: RequestKind::from(Op::Lock(lock)), client: None, after: None }
     };
     for ids in (1..=KEEPALIVE_LOCKS_MAX as u64).collect::<Vec<_>>().chunks(512) {
         leader.turn(Input::Requests { conn: 1, requests: ids.iter().map(|&id| lock(id)).collect() });
@@ -222,7 +222,7 @@ fn heavy_writes_of_one_connection_hardly_delay_the_writes_of_others() {
         Op::SetBit(SetBit { key, offset: 60_000_000, bit: true })
     };
     (0..20).for_each(|n| leader.send(0, n, 0, set_bit(n)));
-    let want = RequestKind::Op(set(Bytes::from_static(b"v")));
+    let want = RequestKind::from(set(Bytes::from_static(b"v")));
     let before = leader.own_replies;
     leader.turn(Input::Requests {
         conn: 1,

@@ -23,7 +23,7 @@ fn del(keys: [&'static str; 2]) -> Op {
 }
 
 fn request(id: u64, op: Op) -> Request {
-    Request { id, kind: RequestKind::Op(op), client: None, after: None }
+    Request { id, kind: RequestKind::from(op), client: None, after: None }
 }
 
 /// Creates the router of node 1, with one client connection. Node 2 leads all shards in term 5.

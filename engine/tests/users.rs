@@ -97,7 +97,7 @@ impl Conn {
     }
 
     fn run(&mut self, cluster: &mut SimulatedCluster, line: &str) -> Reply {
-        self.call(cluster, RequestKind::Op(op(line)), None)
+        self.call(cluster, RequestKind::from(op(line)), None)
     }
 
     /// Opens a client session in shard 0, and returns the number of its first request.
@@ -127,7 +127,7 @@ fn a_change_reaches_all_nodes_without_a_timer() {
             for (line, reply, names) in
                 [("ACL SETUSER a on", Reply::OK, &["a"][..]), ("ACL DELUSER a a b", Reply::Int(1), &[])]
             {
-                conn.send(&mut cluster, RequestKind::Op(op(line)), None);
+                conn.send(&mut cluster, RequestKind::from(op(line)), None);
                 cluster.run_some(usize::MAX);
                 assert_eq!(conn.reply(&cluster), Some(reply));
                 assert!(all_serve(&cluster, names));
@@ -156,8 +156,8 @@ fn a_change_and_its_repetition_wait_until_a_node_that_is_cut_off_serves_no_users
     let [mut first, mut second] = [2, 3].map(|number| Conn::new(&mut cluster, near, number, None));
     assert_eq!(first.run(&mut cluster, "ACL SETUSER a on"), Reply::OK);
     cluster.cut_off.insert(NodeId(far));
-    first.send(&mut cluster, RequestKind::Op(op("ACL DELUSER a")), None);
-    second.send(&mut cluster, RequestKind::Op(op("ACL DELUSER a")), None);
+    first.send(&mut cluster, RequestKind::from(op("ACL DELUSER a")), None);
+    second.send(&mut cluster, RequestKind::from(op("ACL DELUSER a")), None);
     cluster.run(1);
     assert_eq!((served(&cluster, near), served(&cluster, far)), (Some(vec![]), Some(vec!["a"])));
     cluster.run_until("the copy has expired", |cluster| served(cluster, far).is_none());
@@ -177,7 +177,7 @@ fn a_waiting_change_survives_snapshots_restarts_and_a_retry_on_another_node() {
     assert_eq!(conn.run(&mut cluster, "ACL SETUSER a on"), Reply::OK);
     let seq = conn.open_session(&mut cluster);
     cluster.cut_off.insert(NodeId(followers[1]));
-    conn.send(&mut cluster, RequestKind::Op(op("ACL DELUSER a")), Some(seq));
+    conn.send(&mut cluster, RequestKind::from(op("ACL DELUSER a")), Some(seq));
     for node in [leader, followers[0]] {
         let id = cluster.submit_to_node(node, NodeCommand::Snapshot);
         cluster
@@ -187,7 +187,7 @@ fn a_waiting_change_survives_snapshots_restarts_and_a_retry_on_another_node() {
     cluster.run_until("the node has restarted", |cluster| served(cluster, followers[0]).is_some());
     let mut retry = Conn::new(&mut cluster, followers[0], 2, None);
     assert_eq!(retry.resume(&mut cluster, seq.client), Reply::int(seq.client.0));
-    retry.send(&mut cluster, RequestKind::Op(op("ACL DELUSER a")), Some(seq));
+    retry.send(&mut cluster, RequestKind::from(op("ACL DELUSER a")), Some(seq));
     cluster.run(5);
     assert_eq!((retry.reply(&cluster), served(&cluster, followers[1])), (None, Some(vec!["a"])));
     assert_eq!(retry.wait(&mut cluster), Reply::Int(1));
@@ -243,7 +243,7 @@ fn a_restarted_node_serves_users_only_when_it_has_read_all_pages() {
     let patterns: String = (0..12).map(|n| format!(" ~{n:0250}")).collect();
     cluster.gathers = true;
     for n in 0..USERS_MAX {
-        conn.send(&mut cluster, RequestKind::Op(op(&format!("ACL SETUSER u{n}{patterns}"))), None);
+        conn.send(&mut cluster, RequestKind::from(op(&format!("ACL SETUSER u{n}{patterns}"))), None);
     }
     assert_eq!(conn.wait(&mut cluster), Reply::OK);
     let refusal = conn.run(&mut cluster, "ACL SETUSER more");
@@ -268,7 +268,7 @@ fn the_number_of_waiting_changes_is_limited() {
     cluster.cut_off.insert(NodeId(far));
     cluster.gathers = true;
     for _ in 0..USER_CHANGES_MAX {
-        conn.send(&mut cluster, RequestKind::Op(op("ACL SETUSER a on")), None);
+        conn.send(&mut cluster, RequestKind::from(op("ACL SETUSER a on")), None);
     }
     let refusal = conn.run(&mut cluster, "ACL DELUSER a");
     assert!(refusal.failure().is_some_and(|failure| failure.text.contains("limit")), "{refusal:?}");
@@ -286,7 +286,7 @@ fn a_client_session_looks_ended_to_everyone_but_its_user() {
         Conn::new(cluster, node, number, user)
     };
     let users = [Some("alice"), Some("bob"), None];
-    let delete = || RequestKind::Op(op("ACL DELUSER nobody"));
+    let delete = || RequestKind::from(op("ACL DELUSER nobody"));
     for owner in users {
         let mut first = connect(&mut cluster, 1, owner);
         let seq = first.open_session(&mut cluster);

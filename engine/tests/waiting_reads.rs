@@ -47,7 +47,7 @@ fn write(cluster: &mut SimulatedCluster, node: u64, key: &str, value: &str) {
 }
 
 fn read_request(id: u64, key: &'static str) -> Request {
-    Request { id, kind: RequestKind::Op(wait_for(key, LONG_MS)), client: None, after: None }
+    Request { id, kind: RequestKind::from(wait_for(key, LONG_MS)), client: None, after: None }
 }
 
 /// Sends `count` reads of `KEY` on a binary connection, with numbers that no other request has.

@@ -154,6 +154,8 @@ pub enum LevelChange {
     GrantsPaced,
     /// On a full node, a group whose jobs all return gets only single ones (`Nack::returns_max`).
     FailuresSlowFullNodes,
+    /// The reply to a batch of GETs may bring a grant for each key (`Response::Granted`).
+    BatchesGranted,
 }
 
 impl LevelChange {
@@ -215,7 +217,8 @@ impl LevelChange {
             | Self::CheapHashWrites
             | Self::FewerIdleWrites
             | Self::GrantsPaced
-            | Self::FailuresSlowFullNodes => FeatureLevel(4),
+            | Self::FailuresSlowFullNodes
+            | Self::BatchesGranted => FeatureLevel(4),
         }
     }
 }

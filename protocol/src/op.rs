@@ -10,6 +10,7 @@
 //! gets the same result from an old log.
 
 mod aborts;
+#[macro_use]
 mod commands;
 mod databases;
 mod description;
@@ -25,6 +26,7 @@ mod properties;
 mod queues;
 mod routing;
 mod scripts;
+mod summary;
 mod users;
 mod waiting_reads;
 mod write_proof;
@@ -53,6 +55,7 @@ pub use queues::{
 };
 pub use routing::Home;
 pub use scripts::{Reserve, SaveScript};
+pub use summary::Summary;
 pub use users::SetUser;
 pub use waiting_reads::WaitingRead;
 pub use write_proof::Done;

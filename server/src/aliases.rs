@@ -46,9 +46,11 @@ impl AliasFields {
         match request {
             RequestKind::Node(NodeCommand::Status) => Some(Self::Status),
             RequestKind::Node(NodeCommand::Shards) => Some(Self::Shards),
-            RequestKind::Op(Op::CacheInfo(_)) => Some(Self::CacheInfo),
-            RequestKind::Op(Op::QInfo(_)) => Some(Self::QueueInfo),
-            _ => None,
+            _ => match request.op()? {
+                Op::CacheInfo(_) => Some(Self::CacheInfo),
+                Op::QInfo(_) => Some(Self::QueueInfo),
+                _ => None,
+            },
         }
     }
 

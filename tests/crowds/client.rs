@@ -30,10 +30,10 @@ const RETRY_US: u64 = 50_000;
 pub(crate) fn request_of(line: &str) -> Option<RequestKind> {
     if line.contains(" + ") {
         let commands = Commands(line.split(" + ").map(op).collect());
-        return Some(RequestKind::Op(Op::Multi(Multi { watched: Vec::new(), commands }.into())));
+        return Some(RequestKind::from(Op::Multi(Multi { watched: Vec::new(), commands }.into())));
     }
     match parse(&Vec::from_iter(line.split(' ').map(|word| Bytes::from(word.to_owned())))).ok()? {
-        Command::Op(op) => Some(RequestKind::Op(op)),
+        Command::Op(op) => Some(RequestKind::from(op)),
         Command::Node(command) => Some(RequestKind::Node(command)),
         Command::Live(command) => Some(RequestKind::Live(command)),
         Command::Connection(_) | Command::Script(_) | Command::Acl(_) => None,

@@ -206,6 +206,9 @@ impl Plan {
     /// Like `provoke`, for the bugs of caches and their leases. Does nothing for other bugs.
     fn provoke_cache_bug(&mut self, bug: Bug) {
         match bug {
+            Bug::BatchGrantsUnrecorded => {
+                (self.programs, self.clients, self.cache_memory) = (true, 1, 1 << 20)
+            }
             Bug::InvalidationPushMissed
             | Bug::CachedReplyUnchecked
             | Bug::WriteNoticeMissed

@@ -78,6 +78,7 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         | Bug::DurableKeysEvicted
         | Bug::OtherFieldsLost
         | Bug::HashCachedAsString => Property("a hash in a durable database stays whole"),
+        Bug::BatchGrantsUnrecorded => Property("a batch of reads caches no stale value"),
         Bug::PartialExec | Bug::ExecUnchecked => Property("exactly-once steps"),
         Bug::LostMessage | Bug::LostAck | Bug::DedupeIgnored | Bug::StaleAckAccepted | Bug::NoRedelivery => {
             Property("queues")

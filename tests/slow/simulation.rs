@@ -19,6 +19,7 @@ const SEEDS_MAX: u64 = 200;
 const KNOWN_SEEDS: &[(Bug, u64)] = &[
     (Bug::AllClientsFill, 3),
     (Bug::AppliedAfterRejection, 10),
+    (Bug::BatchGrantsUnrecorded, 3),
     (Bug::ClockCheckedLate, 3),
     (Bug::CloseOvertakesRequests, 8),
     (Bug::CommitSharesBlock, 9),

@@ -31,9 +31,9 @@ use quorate_protocol::op::{
     Only, Op, Pub, Receipt, Scan, Start,
 };
 use quorate_protocol::peer::{
-    Answer, Channel, Delivery, EndedSubscription, Forward, ForwardedRequest, Greeting, Hello, Join, Joined,
-    LedShard, LinkFrame, LostLock, NodeProcess, Opening, Principal, Push, RaftEntry, RaftFrame, RaftMessage,
-    Response, Welcome, Work,
+    Answer, Channel, Delivery, EndedSubscription, Forward, ForwardedRequest, GrantedBatch, Greeting, Hello,
+    Join, Joined, LedShard, LinkFrame, LostLock, NodeProcess, Opening, Principal, Push, RaftEntry, RaftFrame,
+    RaftMessage, Response, Welcome, Work,
 };
 use quorate_protocol::placement::{PlacementRules, Zone};
 use quorate_protocol::reply::{Code, Reply};
@@ -236,7 +236,7 @@ fn link_frames() -> Vec<LinkFrame> {
         } else {
             CacheClaim::ReleasedGrant(NonZeroU64::MIN)
         },
-        work,
+        work: work.into(),
     };
     let asks = (1..).zip(works()).map(ask).collect();
     let lease = LeaseName { shard: ShardId(2), term: 3, epoch: 4 };
@@ -249,7 +249,11 @@ fn link_frames() -> Vec<LinkFrame> {
         response,
         grant: Some(grant),
     };
-    let answers = values().into_iter().map(Response::Reply).chain([Response::Moved]).map(answer).collect();
+    let batch = Response::Granted(
+        GrantedBatch { values: vec![Reply::Nil; 2], grants: vec![None, Some(grant)] }.into(),
+    );
+    let answers =
+        values().into_iter().map(Response::Reply).chain([Response::Moved, batch]).map(answer).collect();
     let lost = Push::Lost(LostLock { name: "l".into(), token: 7 });
     let ended = Push::Ended(EndedSubscription { topic: "t".into(), group: Some("g".into()) });
     let delivery = Delivery { topic: "t".into(), group: None, id: 1, attempt: 2, body: "body".into() };

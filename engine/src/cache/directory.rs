@@ -31,6 +31,8 @@ use core::num::NonZeroU64;
 use quorate_protocol::cache::{CacheMessage, Evicted, Grant, Invalidation, LeaseName, Purged};
 use quorate_protocol::id::{Boot, ConnId, NodeId, ShardId, Term};
 use quorate_protocol::limits::DIRECTORY_LINES_MAX;
+use smallvec::SmallVec;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::answer_times::resend_after_us;
 use super::broadcast_tracking::Watchers;
@@ -122,8 +124,9 @@ pub struct Directory {
     number: u64,
     leases: BTreeMap<NodeId, GrantedLease>,
     holders: KeyMap<Holders>,
-    /// The keys with writes in progress. No node may start to cache them.
-    closed: BTreeMap<Bytes, ClosedKey>,
+    /// The keys with writes in progress, by their hashes. No node may start to cache them. If two
+    /// keys have one hash, a write of either closes both, which is safe.
+    closed: BTreeMap<u64, ClosedKey>,
     /// The number of writes in progress that affect all keys of the shard, such as FLUSHALL.
     all_closed: u32,
     /// Records of cached keys that are not valid any more, because a write of all keys has
@@ -290,7 +293,7 @@ impl Directory {
     /// Allows a node to cache a key that it has read or written. Returns `None` if this is not
     /// possible now, for example because another write of the key is in progress.
     pub fn grant(&mut self, now: u64, node: NodeId, epoch: u64, key: &Bytes, written: bool) -> Option<Grant> {
-        let open = !self.closed.contains_key(key) || self.bug.is(Bug::CachedDuringWrite);
+        let open = !self.is_being_written(key) || self.bug.is(Bug::CachedDuringWrite);
         let lease = self.leases.get(&node).filter(|lease| lease.epoch == epoch && lease.until > now)?;
         let lease = LeaseName { shard: self.shard, term: self.term, epoch: lease.epoch };
         let open = open && self.all_closed == 0 && !self.invalidating.contains_key(key);
@@ -298,8 +301,8 @@ impl Directory {
         if !open || self.recalling || full {
             return None;
         }
-        let mut copies = self.copies(key).to_vec();
-        copies.retain(|copy| self.is_live(copy, now));
+        let mut copies: SmallVec<[Holder; 3]> =
+            self.copies(key).iter().filter(|copy| self.is_live(copy, now)).copied().collect();
         let old_copy = copies.iter().position(|copy| copy.node == node).map(|at| copies.swap_remove(at));
         for copy in &mut copies {
             copy.state = copy.state.after(Event::OtherReads).expect("no copy is in state I");
@@ -335,13 +338,16 @@ impl Directory {
         self.end_expired_leases(now);
         let earlier = self.number;
         self.invalidate(now, keys, writer, released_grant);
-        let mut awaited = BTreeSet::new();
         for key in keys {
-            let closed = self.closed.entry(key.clone()).or_default();
+            let closed = self.closed.entry(xxh3_64(key)).or_default();
             closed.writes += 1;
             closed.writer = (keys.len() == 1 && released_grant.is_some()).then_some(writer);
-            awaited.extend(self.invalidating.get(key).into_iter().flatten());
         }
+        if self.unanswered.is_empty() {
+            return None;
+        }
+        let mut awaited: BTreeSet<u64> =
+            keys.iter().filter_map(|key| self.invalidating.get(key)).flatten().copied().collect();
         if self.all_closed > 0 {
             awaited.extend(
                 self.unanswered.iter().filter(|(_, open)| open.is_recall()).map(|(number, _)| *number),
@@ -365,6 +371,9 @@ impl Directory {
         writer: NodeId,
         released_grant: Option<NonZeroU64>,
     ) {
+        if keys.iter().all(|key| self.copies(key).is_empty()) {
+            return;
+        }
         let mut to_drop = KeysToDrop::new();
         for key in keys {
             for copy in self.holders.remove(key).iter().flat_map(Holders::as_slice) {
@@ -449,11 +458,12 @@ impl Directory {
     pub fn open(&mut self, keys: &[Bytes]) -> Option<NodeId> {
         let mut writer = None;
         for key in keys {
-            let closed = self.closed.get_mut(key).expect("the key was closed before the write was proposed");
-            closed.writes -= 1;
-            if closed.writes == 0 {
-                writer = closed.writer;
-                self.closed.remove(key);
+            let Entry::Occupied(mut closed) = self.closed.entry(xxh3_64(key)) else {
+                unreachable!("the key was closed before the write was proposed")
+            };
+            closed.get_mut().writes -= 1;
+            if closed.get().writes == 0 {
+                writer = closed.remove().writer;
             }
         }
         writer
@@ -492,7 +502,11 @@ impl Directory {
     /// Returns true if no write of the key is in progress. Only then may the shard evict the key.
     #[must_use]
     pub fn is_open(&self, key: &Bytes) -> bool {
-        self.all_closed == 0 && !self.closed.contains_key(key)
+        self.all_closed == 0 && !self.is_being_written(key)
+    }
+
+    fn is_being_written(&self, key: &[u8]) -> bool {
+        !self.closed.is_empty() && self.closed.contains_key(&xxh3_64(key))
     }
 
     /// Returns true if any node caches this key.

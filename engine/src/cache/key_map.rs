@@ -31,6 +31,9 @@ fn hash(key: &[u8]) -> u64 {
 
 impl<V> KeyMap<V> {
     pub(super) fn get(&self, key: &[u8]) -> Option<&V> {
+        if self.len() == 0 {
+            return None;
+        }
         match self.by_hash.get(&hash(key)) {
             Some((name, value)) if **name == *key => Some(value),
             _ => self.collided.get(key),
@@ -52,6 +55,9 @@ impl<V> KeyMap<V> {
     }
 
     pub(super) fn remove(&mut self, key: &[u8]) -> Option<V> {
+        if self.len() == 0 {
+            return None;
+        }
         match self.by_hash.entry(hash(key)) {
             Entry::Occupied(entry) if *entry.get().0 == *key => Some(entry.remove().1),
             _ => self.collided.remove(key),

@@ -104,6 +104,10 @@ impl MemberSettings {
 
     /// Returns a text for each setting that differs, with its values and their nodes.
     pub(super) fn differences(&self) -> Vec<String> {
+        // Each tick calls this, so equal settings must cost little.
+        if self.by_node.values().zip(self.by_node.values().skip(1)).all(|(a, b)| a == b) {
+            return Vec::new();
+        }
         let describe = |(name, show): (&str, Show)| {
             let mut by_value: BTreeMap<String, Vec<String>> = BTreeMap::new();
             for (node, value) in self.by_node.iter().filter_map(|(node, it)| Some((node, show(it)?))) {

@@ -208,7 +208,7 @@ mod tests {
             principal,
             is_logged: false,
             cache,
-            work,
+            work: work.into(),
         };
         let (conn, requests) = (conn(number), vec![request]);
         LinkFrame::Forward(Forward { shard: ShardId(0), term: 1, conn, rejection_epoch: 0, requests })

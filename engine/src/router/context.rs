@@ -7,6 +7,7 @@ use quorate_protocol::id::{Boot, ClientId, ConnId, NodeId, SessionId, ShardId, T
 use quorate_protocol::peer::{Forward, ForwardedRequest, Work};
 use quorate_protocol::reply::Reply;
 
+use super::connected_clients::ConnectedClients;
 use super::level_gate::LevelGate;
 use super::pending_request::{InternalRequest, LiveTask, SnapshotTask};
 use super::routes::Routes;
@@ -26,6 +27,7 @@ pub(super) struct Context {
     pub(super) cache: CacheClient,
     /// The client sessions whose SESSION RESUME waits for a renewal, and on which connections.
     pub(super) resumed: BTreeMap<(ShardId, ClientId), Vec<u64>>,
+    pub(super) clients: BTreeMap<ShardId, ConnectedClients>,
     pub(super) windows: WriteWindows,
     /// When a large frame last came from each leader. Replies may be queued behind it.
     pub(super) bulk_received_us: BTreeMap<NodeId, u64>,
@@ -34,6 +36,10 @@ pub(super) struct Context {
 }
 
 impl Context {
+    pub(super) fn clients(&mut self, shard: ShardId) -> &mut ConnectedClients {
+        self.clients.entry(shard).or_default()
+    }
+
     /// Returns the name under which a shard knows a connection of this node.
     pub(super) fn conn_id(&self, conn_number: u64, session: SessionId) -> ConnId {
         ConnId::new(self.me, session, self.boot, conn_number)
@@ -44,6 +50,8 @@ impl Context {
 #[derive(Default)]
 pub(super) struct Output {
     pub(super) forwards: Vec<(NodeId, Forward)>,
+    /// The number of requests for which the next `Forward` gets room.
+    run_length: usize,
     /// Each `Work::Cancel` that the connection of the node must send.
     pub(super) cancels: Vec<(ShardId, Work)>,
     pub(super) effects: Effects,
@@ -53,7 +61,14 @@ pub(super) struct Output {
 }
 
 impl Output {
-    /// Adds a request for a leader. Successive requests with the same header share a `Forward`.
+    /// Announces requests of one connection. They probably go to one shard.
+    pub(super) fn expect_run(&mut self, length: usize) {
+        self.run_length = length;
+    }
+
+    /// Returns the list for a request to a leader. Successive requests with the same header share a
+    /// `Forward`.
+    #[inline]
     pub(super) fn forward(
         &mut self,
         to: NodeId,
@@ -61,14 +76,15 @@ impl Output {
         term: Term,
         conn: ConnId,
         rejection_epoch: u64,
-        request: ForwardedRequest,
-    ) {
-        if let Some((last_to, last)) = self.forwards.last_mut()
-            && (*last_to, last.shard, last.term, last.conn, last.rejection_epoch)
+    ) -> &mut Vec<ForwardedRequest> {
+        let is_same = |(last_to, last): &(NodeId, Forward)| {
+            (*last_to, last.shard, last.term, last.conn, last.rejection_epoch)
                 == (to, shard, term, conn, rejection_epoch)
-        {
-            return last.requests.push(request);
+        };
+        if !self.forwards.last().is_some_and(is_same) {
+            let requests = Vec::with_capacity(core::mem::take(&mut self.run_length).max(1));
+            self.forwards.push((to, Forward { shard, term, conn, rejection_epoch, requests }));
         }
-        self.forwards.push((to, Forward { shard, term, conn, rejection_epoch, requests: [request].into() }));
+        &mut self.forwards.last_mut().expect("there is a forward").1.requests
     }
 }

@@ -16,6 +16,7 @@ use quorate_protocol::peer::Work;
 use quorate_protocol::reply::{Code, Reply};
 
 use super::pending_request::Part;
+use super::wait::Wait;
 
 /// The highest level that each member allows.
 pub(crate) type MemberLevels = Vec<(NodeId, FeatureLevel)>;
@@ -27,40 +28,42 @@ pub(crate) struct LevelGate {
     pub members: Option<MemberLevels>,
 }
 
-pub(super) enum Verdict {
-    Send,
-    Wait,
-    Refuse(Reply),
-}
-
 impl LevelGate {
     pub(crate) const OPEN: Self = Self { known: FeatureLevel::NEWEST, members: None };
 
-    /// Adapts the parts of a request to the cluster's level, as far as that is possible.
-    pub(super) fn check(&self, parts: &mut [Part]) -> Verdict {
+    /// Adapts the parts of a request to the cluster's level. Returns an error reply if that is
+    /// impossible.
+    #[inline]
+    pub(super) fn check(&self, parts: &mut [Part]) -> Result<Option<Reply>, Wait> {
+        if self.known >= FeatureLevel::NEWEST {
+            return Ok(None);
+        }
         for part in parts {
-            let Work::Op(op) = &mut part.work else { continue };
-            if op.qualified_level() <= self.known {
-                continue;
-            }
-            let Some(members) = &self.members else { return Verdict::Wait };
-            if let Some(key) = op.keys().into_iter().find(|key| long_keys::is_long(key))
-                && !self.known.has(LevelChange::LongKeys)
-            {
-                // Earlier releases refuse the key with this code and these first words.
-                let (bytes, why) =
-                    (long_keys::name_bytes([key]), level_text(op.qualified_level(), self.known, members));
-                let text = format!("key of {bytes} bytes exceeds the limit of {NAME_MAX}: {why}");
-                return Verdict::Refuse(Reply::error(Code::TooBig, text));
-            }
-            if !self.known.has(LevelChange::Databases) {
-                op.simplify_for_one_database();
-            }
-            if op.qualified_level() > self.known {
-                return Verdict::Refuse(level_error(op.qualified_level(), self.known, members));
+            if part.work.op().is_some_and(|op| op.qualified_level() > self.known) {
+                let members = self.members.as_ref().ok_or(Wait::FeatureLevel)?;
+                if let Some(refusal) = part.work.change(|work| self.adapt(work, members)) {
+                    return Ok(Some(refusal));
+                }
             }
         }
-        Verdict::Send
+        Ok(None)
+    }
+
+    fn adapt(&self, work: &mut Work, members: &MemberLevels) -> Option<Reply> {
+        let Work::Op(op) = work else { return None };
+        if let Some(key) = op.keys().into_iter().find(|key| long_keys::is_long(key))
+            && !self.known.has(LevelChange::LongKeys)
+        {
+            // Earlier releases refuse the key with this code and these first words.
+            let (bytes, why) =
+                (long_keys::name_bytes([key]), level_text(op.qualified_level(), self.known, members));
+            let text = format!("key of {bytes} bytes exceeds the limit of {NAME_MAX}: {why}");
+            return Some(Reply::error(Code::TooBig, text));
+        }
+        if !self.known.has(LevelChange::Databases) {
+            op.simplify_for_one_database();
+        }
+        (op.qualified_level() > self.known).then(|| level_error(op.qualified_level(), self.known, members))
     }
 }
 
@@ -91,9 +94,7 @@ mod tests {
         let members = (1..).map(NodeId).zip(reports.map(FeatureLevel)).collect();
         let gate = LevelGate { known: FeatureLevel(known), members: Some(members) };
         let op = if needed == 1 { Op::DbSize } else { Op::DeleteUsers(Vec::new()) };
-        let Verdict::Refuse(reply) = gate.check(&mut [Part::new(ShardId::FIRST, Work::Op(op))]) else {
-            return None;
-        };
+        let reply = gate.check(&mut [Part::new(ShardId::FIRST, op)]).unwrap()?;
         reply.failure().map(ToString::to_string)
     }
 

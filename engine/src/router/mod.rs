@@ -3,20 +3,24 @@
 //! The router stores the unanswered requests of each connection. If no reply arrives, it either
 //! sends the request again or replies with an error. It performs no I/O: the engine collects its
 //! output with `take_forwards` and `take_effects`.
-//! `connection.rs` states the guarantees.
+//! `connection.rs` and `order.rs` state the guarantees.
 
 mod connected_clients;
 mod connection;
 mod connection_shards;
 mod context;
 mod granted_reply;
+mod id_runs;
 mod key_listing;
 mod level_gate;
+mod order;
 mod pending_request;
 mod routes;
+mod split;
 mod standstill;
 mod sweep;
 mod unseen_messages;
+mod wait;
 mod write_windows;
 
 use alloc::boxed::Box;
@@ -76,7 +80,6 @@ pub struct Router {
     sweep: Sweep,
     /// The latest lost locks that clients were told about, as (token, connection, name).
     lost_locks: BTreeSet<(u64, u64, Bytes)>,
-    clients: BTreeMap<ShardId, ConnectedClients>,
     standstill: Standstill,
     unseen: UnseenMessages,
 }
@@ -97,6 +100,7 @@ impl Router {
                 level_gate: LevelGate::OPEN,
                 cache,
                 resumed: BTreeMap::new(),
+                clients: BTreeMap::new(),
                 windows: WriteWindows::new(WINDOW_BYTES_MIN),
                 bulk_received_us: BTreeMap::new(),
                 timing: Timing::default(),
@@ -109,7 +113,6 @@ impl Router {
             completed: Vec::new(),
             sweep: Sweep::default(),
             lost_locks: BTreeSet::new(),
-            clients: BTreeMap::new(),
             standstill: Standstill::default(),
             unseen: UnseenMessages::default(),
         }
@@ -223,7 +226,7 @@ impl Router {
     /// so that their clients notice the loss. Returns the shards that must be notified of the
     /// closed connections, as `(shard, connection)`.
     pub fn set_session(&mut self, shard: ShardId, session: Option<SessionId>) -> Vec<(ShardId, ConnId)> {
-        self.ctx.routes.get_mut(shard).session = session;
+        self.ctx.routes.set_session(shard, session);
         self.sweep.request();
         let has_lost =
             |conn: &Connection| conn.holding_session(shard).is_some_and(|held| Some(held) != session);
@@ -240,10 +243,16 @@ impl Router {
         to_notify
     }
 
+    /// Records why a shard gives this node no session. Until it has one, the requests that need it
+    /// fail at the next tick, so that their clients turn to another node.
+    pub(crate) fn refuse_session(&mut self, shard: ShardId, reason: String) {
+        self.ctx.routes.refuse_session(shard, reason);
+    }
+
     /// Returns the client sessions of a shard that are in use on a connection to this node. The
     /// node keeps them alive when it renews its own session.
     pub(crate) fn clients(&mut self, shard: ShardId) -> &mut ConnectedClients {
-        self.clients.entry(shard).or_default()
+        self.ctx.clients(shard)
     }
 
     /// Returns the client sessions of a shard whose SESSION RESUME waits for a renewal.
@@ -326,6 +335,7 @@ impl Router {
     }
 
     /// Processes the response of a shard, unless the request was sent before this node restarted.
+    #[inline]
     pub fn answered(&mut self, now: u64, answer: Answer) {
         if answer.conn.boot() != self.ctx.boot {
             return;
@@ -340,14 +350,7 @@ impl Router {
         };
         let source = if self.standstill.is_recent(now) { conn.detached_source(key.1) } else { None };
         let earlier_effects = self.ctx.output.effects.len();
-        let shard = answer.shard;
-        let client_of = |conn: &Connection| conn.clients().iter().copied().find(|id| id.shard() == shard);
-        let old_client = client_of(conn);
         conn.receive(now, answer, &mut self.ctx);
-        let new_client = client_of(conn);
-        if new_client != old_client {
-            self.clients(shard).replace(old_client, new_client);
-        }
         let is_reply = |effect: &mut Effect| matches!(effect, Effect::Reply { request, reply: Reply::Array(_), .. } if *request == key.1);
         if let Some(source) = source
             && let Some(Effect::Reply { reply, .. }) =
@@ -355,7 +358,9 @@ impl Router {
         {
             self.unseen.hold(now, key, source, reply);
         }
-        self.send_cancels(now);
+        if !self.ctx.output.cancels.is_empty() {
+            self.send_cancels(now);
+        }
     }
 
     fn release_held_replies(&mut self, now: u64) {

@@ -1,22 +1,22 @@
-//! An unanswered client request. A command with keys of several shards is split into one part for
-//! each shard, and the replies of the shards are combined into one reply.
+//! An unanswered client request. It has one part for each shard that must execute it.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
 
 use quorate_protocol::id::{ClientId, ClientSeq, ConnId, Index, NodeId, SessionId, ShardId, Term};
-use quorate_protocol::limits::{KEYS_PER_COMMAND_MAX, REDRIVE_TIMEOUT, VALUES_MAX};
+use quorate_protocol::limits::REDRIVE_TIMEOUT;
 use quorate_protocol::live_messages::{LiveCommand, LiveMessage};
-use quorate_protocol::op::{
-    Cursor, Group, Home, ListCursor, Merge, Op, shard_of, shard_of_key, shard_of_topic,
-};
-use quorate_protocol::peer::{SnapshotAt, UsersConfirmation, Work};
+use quorate_protocol::op::{Group, Op, shard_of_key};
+use quorate_protocol::peer::{SharedWork, SnapshotAt, UsersConfirmation, Work};
 use quorate_protocol::reply::{Code, Reply};
+use smallvec::SmallVec;
 
 use super::key_listing::KeyListing;
 use super::routes::Routes;
-use super::write_windows::InFlight;
+use super::split::{Gather, Split, finish_scan_page, merge, split};
+use super::write_windows::{Claim, InFlight};
 use crate::effect::{NodeCommand, RequestKind};
 use crate::state::outcome::EndedBy;
 
@@ -67,7 +67,7 @@ pub(super) enum PartState {
 #[derive(Debug)]
 pub(super) struct Part {
     pub(super) shard: ShardId,
-    pub(super) work: Work,
+    pub(super) work: SharedWork,
     /// A refusal by the leader repeats this number. So a late refusal of an earlier attempt is
     /// recognized and ignored.
     pub(super) attempt: u32,
@@ -84,11 +84,15 @@ pub(super) struct Part {
     pub(super) state: PartState,
 }
 
+/// Most requests have one part, which then needs no allocation.
+pub(super) type Parts = SmallVec<[Part; 1]>;
+
 impl Part {
-    pub(super) fn new(shard: ShardId, work: Work) -> Self {
+    #[inline]
+    pub(super) fn new(shard: ShardId, work: impl Into<SharedWork>) -> Self {
         Self {
             shard,
-            work,
+            work: work.into(),
             attempt: 0,
             maybe_applied: false,
             waits: false,
@@ -105,10 +109,26 @@ impl Part {
         matches!(self.state, PartState::Sent(_))
     }
 
+    /// Returns how the part was sent, if it waits for a response of this shard.
+    pub(super) fn sent_to(&self, shard: ShardId) -> Option<Sent> {
+        match self.state {
+            PartState::Sent(sent) if self.shard == shard => Some(sent),
+            _ => None,
+        }
+    }
+
     /// Returns true if the command can give the connection a lock, a message or a subscription. The
     /// shard must then be notified when the connection closes.
     pub(super) fn keeps_something(&self) -> bool {
-        matches!(&self.work, Work::Op(op) if op.acquires())
+        self.work.summary().acquires
+    }
+
+    #[inline]
+    fn take_reply(&mut self) -> Reply {
+        match core::mem::replace(&mut self.state, PartState::Pending) {
+            PartState::Done(reply) => reply,
+            _ => unreachable!("a request is finished when all its parts are done"),
+        }
     }
 }
 
@@ -136,42 +156,22 @@ pub enum LiveTask {
 pub(super) enum Kind {
     #[default]
     Plain,
-    Live(LiveCommand),
-    Keys(KeyListing),
+    Live(Box<LiveCommand>),
+    Keys(Box<KeyListing>),
     /// EXEC with PUBLISH commands. Their messages are sent when the transaction is committed.
     Exec(Vec<(usize, LiveMessage)>),
     /// SNAPSHOT. Each shard replies with the log index that its snapshot must reach.
     Snapshot,
     /// SNAPSHOT READ: the client reads a piece of a snapshot file.
-    ReadSnapshot(SnapshotAt),
+    ReadSnapshot(Box<SnapshotAt>),
     OpenClientSession,
     /// The first read of SESSION RESUME, which finds the user of the session.
     FindClientSession(ClientId),
     /// Its second read, which follows the renewal.
     ResumeClientSession(ClientId),
-    Internal(InternalRequest),
+    Internal(Box<InternalRequest>),
     /// The node withdraws a wait or returns a message. It may repeat this, and needs no reply.
     Cleanup,
-}
-
-/// Determines how the replies of several shards are combined into one reply to the client.
-#[derive(Debug, Default)]
-pub(super) enum Gather {
-    /// Each shard replies with a number. The client gets their sum.
-    #[default]
-    Sum,
-    /// If every shard replies OK, the client gets OK.
-    AllOk,
-    /// The client gets one value for each key, in the order of the request. The list contains the
-    /// shard of each key.
-    Values(Vec<ShardId>),
-    /// Each shard replies with a list. The client gets all lists as one.
-    Joined,
-    /// Like `Joined`, and the topic with the most messages comes first.
-    MostMessagesFirst,
-    /// A page of SCAN or of another list that is read one shard after the other. The value is the
-    /// number of shards. After the last shard, the client gets the cursor 0, which ends the scan.
-    Page(u16),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -200,7 +200,7 @@ pub(super) struct PendingRequest {
     pub(super) kind: Kind,
     /// The parts of the request: one for each shard that must execute it. Empty if it needs no
     /// shard.
-    pub(super) parts: Vec<Part>,
+    pub(super) parts: Parts,
     pub(super) ready: Option<Reply>,
     pub(super) gather: Gather,
     pub(super) client: Option<ClientSeq>,
@@ -235,49 +235,89 @@ pub(super) struct PendingRequest {
 }
 
 impl PendingRequest {
-    pub(super) fn is_on_whole_topic(&self) -> bool {
-        self.parts.iter().any(|part| matches!(&part.work, Work::Op(op) if op.whole_topic().is_some()))
+    #[inline]
+    pub(super) fn pending_parts(&self) -> impl Iterator<Item = &Part> {
+        self.parts.iter().filter(|part| part.is_pending())
+    }
+
+    /// Removes the replies of all parts, and returns the one for the client.
+    #[inline]
+    pub(super) fn take_reply(&mut self) -> Reply {
+        match (&mut self.parts[..], &self.gather) {
+            ([part], Gather::Page(_)) => finish_scan_page(part.take_reply(), &self.gather),
+            ([part], _) => part.take_reply(),
+            (parts, gather) => combine(parts, self.access, gather),
+        }
+    }
+
+    /// Returns what the request needs of the window of its leader, if anything.
+    #[inline]
+    pub(super) fn window_claim(&self, now: u64, routes: &Routes) -> Option<Claim> {
+        let first = self.parts.first()?;
+        // RESET and SESSION CLOSE must follow the writes.
+        let Some(op) = first.work.op() else { return Some(Claim::Turn) };
+        // A library renews its leases on the connection that also carries its large values.
+        let renews = matches!(op, Op::Renew(_) | Op::KeepAlive(_) | Op::Extend(_));
+        if renews || !self.access.is_logged() || self.in_flight.is_some() {
+            return None;
+        }
+        // The latency of a command that waits says nothing about the link.
+        let Some(to) = routes.get(first.shard).leader.filter(|_| self.wait_us == 0) else {
+            return Some(Claim::Turn);
+        };
+        let bytes = self.parts.iter().map(|part| part.work.weight()).sum();
+        Some(Claim::Room(InFlight { to, bytes, sent_us: now }))
     }
 
     /// The topic and group of a waiting FETCH DETACHED whose reply no retry can ask for.
     pub(super) fn detached_source(&self) -> Option<Group> {
-        let [Part { work: Work::Op(Op::Fetch(op)), state: PartState::Sent(_), .. }] = &self.parts[..] else {
-            return None;
-        };
+        let [Part { work, state: PartState::Sent(_), .. }] = &self.parts[..] else { return None };
+        let Op::Fetch(op) = work.op()? else { return None };
         (op.detached && op.block > 0 && self.client.is_none())
             .then(|| Group { topic: op.topic.clone(), group: op.group.clone() })
     }
 
     /// Begins the time of a waiting read, or shortens the read to the rest of this time. So it
     /// keeps its deadline when it is sent again.
+    #[inline]
     pub(super) fn update_wait(&mut self, now: u64) {
-        let [Part { work: Work::Op(op), .. }] = &mut self.parts[..] else { return };
-        let Some(read) = op.waiting_read_mut() else { return };
+        let [Part { work, .. }] = &mut self.parts[..] else { return };
+        if !work.is_waiting_read() {
+            return;
+        }
         let until_us = *self.wait_until_us.get_or_insert(now.saturating_add(self.wait_us));
         self.wait_us = until_us.saturating_sub(now).max(1);
-        read.wait_ms = self.wait_us.div_ceil(1000);
+        work.change(|work| {
+            if let Work::Op(op) = work
+                && let Some(read) = op.waiting_read_mut()
+            {
+                read.wait_ms = self.wait_us.div_ceil(1000);
+            }
+        });
+    }
+
+    pub(super) fn answered(reply: Reply) -> Self {
+        Self { ready: Some(reply), ..Self::default() }
     }
 
     pub(super) fn new(kind: RequestKind, client: Option<ClientSeq>, shards: u16, routes: &Routes) -> Self {
         let base = Self::default();
         match kind {
             RequestKind::Exec(op, messages) => {
-                Self { kind: Kind::Exec(messages), ..Self::new(RequestKind::Op(op), client, shards, routes) }
+                Self { kind: Kind::Exec(messages), ..Self::of_command(op, client, shards) }
             }
-            RequestKind::Uncached(op) => {
-                Self { skips_cache: true, ..Self::new(RequestKind::Op(op), client, shards, routes) }
-            }
+            RequestKind::Uncached(op) => Self { skips_cache: true, ..Self::of_command(op, client, shards) },
             RequestKind::ReadShard(shard, op) => {
-                Self { parts: [Part::new(shard, Work::Op(op))].into(), access: Access::Read, ..base }
+                Self { parts: [Part::new(shard, op)].into(), access: Access::Read, ..base }
             }
-            RequestKind::Live(command) => Self { kind: Kind::Live(command), ..base },
+            RequestKind::Live(command) => Self { kind: Kind::Live(command.into()), ..base },
             RequestKind::Answered(reply) => Self { ready: Some(reply), ..base },
             RequestKind::Node(NodeCommand::Snapshot) => {
                 let parts = routes.local_shards().map(|shard| Part::new(shard, Work::SeeIndex)).collect();
                 Self { kind: Kind::Snapshot, parts, access: Access::Read, ..base }
             }
             RequestKind::Node(NodeCommand::SnapshotRead(at)) => {
-                Self { kind: Kind::ReadSnapshot(at), access: Access::Read, ..base }
+                Self { kind: Kind::ReadSnapshot(at.into()), access: Access::Read, ..base }
             }
             RequestKind::Node(_) => Self { ready: Some(Reply::Nil), ..base },
             // For RESET, the connection adds a part for each shard that may hold something for it.
@@ -311,36 +351,41 @@ impl PendingRequest {
                 let parts = [Part::new(shard_of_key(&key, shards), Work::CancelFill(key))].into();
                 Self { parts, access: Access::Read, ..base }
             }
-            RequestKind::Op(op) => Self::of_op(op, client, shards),
+            RequestKind::Op(op) => Self::of_command(op, client, shards),
         }
     }
 
-    fn of_op(op: Op, client: Option<ClientSeq>, shards: u16) -> Self {
-        let base = Self {
+    #[inline(always)]
+    pub(super) fn of_command(work: SharedWork, client: Option<ClientSeq>, shards: u16) -> Self {
+        let summary = *work.summary();
+        // Any command on a whole topic may have to wait for a REDRIVE.
+        let delay_ms = if summary.is_on_whole_topic { REDRIVE_TIMEOUT } else { summary.wait_ms };
+        let mut request = Self {
             client,
-            access: Access::new(op.is_read()),
-            is_lock_command: op.is_lock_command(),
-            passes_waiting: op.passes_waiting(),
-            may_have_large_reply: op.may_have_large_reply(),
-            needs_session: op.needs_session(),
-            wait_us: reply_delay_ms(&op).saturating_mul(1000),
+            access: Access::new(summary.is_read),
+            is_lock_command: summary.is_lock_command,
+            passes_waiting: summary.passes_waiting,
+            may_have_large_reply: summary.may_have_large_reply,
+            needs_session: summary.needs_session,
+            wait_us: delay_ms.saturating_mul(1000),
             ..Self::default()
         };
-        if let Op::Keys(scan) = &op {
-            let parts =
-                (0..shards).map(ShardId).map(|shard| Part::new(shard, KeyListing::first_page(scan, shard)));
-            return Self {
-                kind: Kind::Keys(KeyListing::default()),
-                parts: parts.collect(),
-                gather: Gather::AllOk,
-                ..base
-            };
+        let op = work.op().expect("a client sends only commands");
+        if let Op::Keys(scan) = op {
+            let first_page = |shard| Part::new(shard, KeyListing::first_page(scan, shard));
+            request.parts = (0..shards).map(ShardId).map(first_page).collect();
+            (request.kind, request.gather) = (Kind::Keys(Box::default()), Gather::AllOk);
+            return request;
         }
-        let gather = gather(&op, shards);
         match split(op, shards) {
-            Ok(parts) => Self { parts, gather, ..base },
-            Err(refusal) => Self { ready: Some(refusal), ..base },
+            Ok(Split::Whole(shard)) => request.parts = [Part::new(shard, work)].into(),
+            Ok(Split::Parts(parts, gather)) => {
+                request.parts = parts.into_iter().map(|(shard, op)| Part::new(shard, op)).collect();
+                request.gather = gather;
+            }
+            Err(refusal) => request.ready = Some(refusal),
         }
+        request
     }
 
     pub(super) fn cleanup(shard: ShardId, work: Work) -> Self {
@@ -351,7 +396,7 @@ impl PendingRequest {
     pub(super) fn internal(shard: ShardId, work: Work, request: InternalRequest) -> Self {
         Self {
             access: Access::new(work.is_read()),
-            kind: Kind::Internal(request),
+            kind: Kind::Internal(request.into()),
             parts: [Part::new(shard, work)].into(),
             ..Self::default()
         }
@@ -360,7 +405,7 @@ impl PendingRequest {
     /// Returns the task that the engine must complete before the client gets its reply. `None` if
     /// there is none.
     pub(super) fn snapshot_task(&self) -> Option<SnapshotTask> {
-        match self.kind {
+        match &self.kind {
             _ if self.ready.is_some() => None,
             Kind::Snapshot => {
                 let index = |part: &Part| match part.state {
@@ -369,7 +414,7 @@ impl PendingRequest {
                 };
                 Some(SnapshotTask::Write(self.parts.iter().map(index).collect::<Option<_>>()?))
             }
-            Kind::ReadSnapshot(at) => Some(SnapshotTask::Read(at)),
+            Kind::ReadSnapshot(at) => Some(SnapshotTask::Read(**at)),
             _ => None,
         }
     }
@@ -399,92 +444,12 @@ pub(super) fn session_not_adopted(code: Code) -> Reply {
     Reply::error(code, text)
 }
 
-fn gather(op: &Op, shards: u16) -> Gather {
-    match op.home() {
-        Home::Each(merge) | Home::All(merge) => match merge {
-            Merge::Sum => Gather::Sum,
-            Merge::AllOk => Gather::AllOk,
-            Merge::Concatenate => Gather::Joined,
-            Merge::MostMessagesFirst => Gather::MostMessagesFirst,
-            Merge::ByKey => {
-                Gather::Values(op.keys().into_iter().map(|key| shard_of_key(key, shards)).collect())
-            }
-        },
-        Home::Cursor(_) | Home::Page(_) => Gather::Page(shards),
-        Home::First | Home::Lock(_) | Home::Key(_) | Home::Topic(_) | Home::Together => Gather::Sum,
-    }
-}
-
-/// The longest time from the log entry of a command to its reply. Any command on a whole topic may
-/// have to wait for a REDRIVE.
-fn reply_delay_ms(op: &Op) -> u64 {
-    if op.whole_topic().is_some() { REDRIVE_TIMEOUT } else { op.wait_ms() }
-}
-
-/// Splits a command into parts: one for each shard that must execute it.
-fn split(op: Op, shards: u16) -> Result<Vec<Part>, Reply> {
-    if let Op::Del(keys) = &op
-        && keys.len() > KEYS_PER_COMMAND_MAX
-    {
-        let text = format!(
-            "{} keys in one command exceed the limit of {KEYS_PER_COMMAND_MAX}; send several commands",
-            keys.len()
-        );
-        return Err(Reply::error(Code::TooBig, text));
-    }
-    let one = match op.home() {
-        Home::First => ShardId::FIRST,
-        Home::Lock(name) => shard_of(name, shards),
-        Home::Key(key) => shard_of_key(key, shards),
-        Home::Topic(name) => shard_of_topic(name, shards),
-        Home::Each(_) => {
-            let part = |(shard, op)| Part::new(shard, Work::Op(op));
-            return Ok(op.split(shards).into_iter().map(part).collect());
-        }
-        Home::Together if shards == 1 => ShardId::FIRST,
-        Home::Together => common_shard(&op, shards)?,
-        Home::All(_) => {
-            let all = (0..shards).map(ShardId);
-            return Ok(all.map(|shard| Part::new(shard, Work::Op(op.clone()))).collect());
-        }
-        Home::Cursor(cursor) => match Cursor::read(cursor) {
-            Some(at) if at.shard < shards => ShardId(at.shard),
-            _ => return Err(Reply::error(Code::Err, "invalid cursor")),
-        },
-        Home::Page(shard) if shard < shards => ShardId(shard),
-        Home::Page(_) => return Err(Reply::error(Code::Err, "invalid cursor; begin again with 0")),
-    };
-    Ok([Part::new(one, Work::Op(op))].into())
-}
-
-/// Returns the shard of a command whose names must all be in the same shard, or an error if they
-/// are not.
-fn common_shard(op: &Op, shards: u16) -> Result<ShardId, Reply> {
-    let mut homes = op.shards(shards).into_iter();
-    match (homes.next(), homes.next()) {
-        (first, None) => Ok(first.unwrap_or(ShardId::FIRST)),
-        _ => {
-            let text = "Keys in request don't hash to the same slot: its locks, topics and keys lie in different \
-                        shards; give their names a common {tag}, as in {cart}:1 and {cart}:2";
-            Err(Reply::error(Code::CrossSlot, text))
-        }
-    }
-}
-
 /// Combines the replies of all shards. If one shard replies with an error, the client gets that
 /// error. Refusals (the shard did not execute its part) are special: if only some shards refused a
 /// write, the client gets INDOUBT, because the others have executed their parts. A read changes
 /// nothing, so the client gets the refusal.
-pub(super) fn combine(parts: &mut [Part], access: Access, gather: &Gather) -> Reply {
-    let mut replies =
-        parts.iter_mut().map(|part| match core::mem::replace(&mut part.state, PartState::Pending) {
-            PartState::Done(reply) => reply,
-            _ => unreachable!("a request is finished when all its parts are done"),
-        });
-    if replies.len() == 1 {
-        return finish_scan_page(replies.next().expect("there is one part"), gather);
-    }
-    let replies: Vec<Reply> = replies.collect();
+fn combine(parts: &mut [Part], access: Access, gather: &Gather) -> Reply {
+    let replies: Vec<Reply> = parts.iter_mut().map(Part::take_reply).collect();
     if let Some(failure) =
         replies.iter().find(|reply| reply.failure().is_some_and(|f| !f.code.rejected_before_log()))
     {
@@ -504,53 +469,4 @@ pub(super) fn combine(parts: &mut [Part], access: Access, gather: &Gather) -> Re
         None => {}
     }
     merge(parts.iter().map(|part| part.shard).collect(), replies, gather)
-}
-
-fn finish_scan_page(reply: Reply, gather: &Gather) -> Reply {
-    let (Gather::Page(shards), Reply::Array(values)) = (gather, &reply) else { return reply };
-    let [Reply::Bulk(cursor), names] = &values[..] else { return reply };
-    let number = core::str::from_utf8(cursor).ok().and_then(|digits| digits.parse().ok());
-    let of_scan = number.and_then(Cursor::read).map(|cursor| cursor.shard);
-    match of_scan.or_else(|| Some(ListCursor::parse(cursor)?.shard)) {
-        Some(shard) if shard >= *shards => Reply::Array([Reply::text("0"), names.clone()].into()),
-        _ => reply,
-    }
-}
-
-fn merge(shards: Vec<ShardId>, replies: Vec<Reply>, gather: &Gather) -> Reply {
-    let list = |reply| if let Reply::Array(values) = reply { values } else { Vec::new() };
-    let values = match gather {
-        Gather::Sum => {
-            return Reply::Int(
-                replies.iter().map(|reply| if let Reply::Int(n) = reply { *n } else { 0 }).sum(),
-            );
-        }
-        Gather::AllOk => return Reply::OK,
-        Gather::Values(order) => {
-            let lists = replies.into_iter().map(|reply| list(reply).into_iter());
-            let mut lists: BTreeMap<ShardId, _> = shards.into_iter().zip(lists).collect();
-            let next = |shard| lists.get_mut(shard)?.next();
-            Reply::Array(order.iter().map(next).map(|value| value.unwrap_or(Reply::Nil)).collect())
-        }
-        Gather::MostMessagesFirst => most_messages_first(replies.into_iter().flat_map(list).collect()),
-        Gather::Joined | Gather::Page(_) => Reply::Array(replies.into_iter().flat_map(list).collect()),
-    };
-    if values.weight() <= VALUES_MAX {
-        return values;
-    }
-    let text = format!("the reply would exceed {VALUES_MAX} bytes; request less data at a time");
-    Reply::error(Code::TooBig, text)
-}
-
-/// Sorts the rows of QSTATS as each shard has sorted its own.
-fn most_messages_first(mut rows: Vec<Reply>) -> Reply {
-    let number = |row: &Reply, name: &str| {
-        let Reply::Map(fields) = row else { return None };
-        fields.iter().find_map(|field| match field {
-            (Reply::Bulk(key), Reply::Int(number)) if key == name => Some(*number),
-            _ => None,
-        })
-    };
-    rows.sort_by_cached_key(|row| core::cmp::Reverse([number(row, "messages"), number(row, "published")]));
-    Reply::Array(rows)
 }

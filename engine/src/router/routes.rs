@@ -1,11 +1,12 @@
 //! Where the requests for each shard must go, and whether they can go there now.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use quorate_protocol::id::{NodeId, SessionId, ShardId, Term};
 
+use super::wait::Wait;
 use crate::shard_set::ShardSet;
 
 /// What this node knows about one shard.
@@ -33,6 +34,9 @@ pub(super) struct Routes {
     linked: BTreeSet<NodeId>,
     /// If this node is no valid member of the cluster: the error text for all requests.
     refusal: Option<String>,
+    /// Why shards have refused the last attempt to open a session, for example during the removal
+    /// of this node.
+    session_refusals: BTreeMap<ShardId, String>,
     /// Shards in which this node has no session, although requests of its clients need one.
     wanted_sessions: ShardSet,
 }
@@ -43,6 +47,7 @@ impl Routes {
             routes: alloc::vec![Route::default(); usize::from(shard_count)],
             linked: [me].into(),
             refusal: None,
+            session_refusals: BTreeMap::new(),
             wanted_sessions: ShardSet::default(),
         }
     }
@@ -106,26 +111,39 @@ impl Routes {
         self.refusal.as_deref()
     }
 
+    pub(super) fn set_session(&mut self, shard: ShardId, session: Option<SessionId>) {
+        self.get_mut(shard).session = session;
+        self.session_refusals.remove(&shard);
+    }
+
+    pub(super) fn refuse_session(&mut self, shard: ShardId, reason: String) {
+        self.session_refusals.insert(shard, reason);
+    }
+
+    pub(super) fn session_refusal(&self, shard: ShardId) -> Option<&str> {
+        self.session_refusals.get(&shard).map(String::as_str)
+    }
+
     /// Returns true if this node knows the leader of a shard, and has a link to it.
     pub(super) fn has_leader(&self, shard: ShardId) -> bool {
         self.get(shard).leader.is_some_and(|leader| self.linked.contains(&leader))
     }
 
-    /// Returns true if a request can be sent to the leader of a shard. If only the node session is
+    /// Checks that a request can be sent to the leader of a shard. If only the node session is
     /// missing, remembers that it is wanted.
     ///
     /// A node that was removed from the cluster sends nothing: the others are about to close their
     /// connections, so the outcome would be unknown.
-    pub(super) fn check_reachable(&mut self, shard: ShardId, needs_session: bool) -> bool {
-        let route = self.get(shard);
+    #[inline]
+    pub(super) fn check_reachable(&mut self, shard: ShardId, needs_session: bool) -> Result<(), Wait> {
         if self.refusal.is_some() || !self.has_leader(shard) {
-            return false;
+            return Err(Wait::Leader);
         }
-        let lacks_session = needs_session && route.session.is_none();
-        if lacks_session {
+        if needs_session && self.get(shard).session.is_none() {
             self.wanted_sessions.insert(shard);
+            return Err(Wait::NodeSession);
         }
-        !lacks_session
+        Ok(())
     }
 
     pub(super) fn take_wanted_sessions(&mut self) -> ShardSet {

@@ -7,6 +7,7 @@ use alloc::collections::BTreeMap;
 
 use quorate_protocol::id::NodeId;
 
+use super::wait::Wait;
 use crate::flow_control::{Turns, Window};
 use crate::timing::Timing;
 
@@ -28,6 +29,71 @@ pub(super) struct InFlight {
     pub(super) sent_us: u64,
 }
 
+/// What a request needs of the window of its leader.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Claim {
+    /// It takes no room, but must not pass the writes of its connection that wait for room.
+    Turn,
+    Room(InFlight),
+}
+
+/// The part of one connection in the windows.
+#[derive(Debug, Default)]
+pub(super) struct WindowShare {
+    /// The size of the writes that were sent and are unanswered.
+    in_flight_bytes: usize,
+    /// True if the connection is queued in `WriteWindows`.
+    awaits_turn: bool,
+}
+
+impl WindowShare {
+    pub(super) fn in_flight_bytes(&self) -> usize {
+        self.in_flight_bytes
+    }
+
+    /// Returns the write that the caller must later pass to `answered` or `forget`.
+    #[inline]
+    pub(super) fn find_room(
+        &mut self,
+        conn: u64,
+        claim: Claim,
+        windows: &mut WriteWindows,
+    ) -> Result<Option<InFlight>, Wait> {
+        match claim {
+            _ if self.awaits_turn => Err(Wait::WindowFull),
+            Claim::Turn => Ok(None),
+            Claim::Room(write) if windows.try_send(conn, write, self.in_flight_bytes) => {
+                self.in_flight_bytes += write.bytes;
+                Ok(Some(write))
+            }
+            Claim::Room(_) => {
+                self.awaits_turn = true;
+                Err(Wait::WindowFull)
+            }
+        }
+    }
+
+    pub(super) fn take_turn(&mut self) {
+        self.awaits_turn = false;
+    }
+
+    pub(super) fn answered(
+        &mut self,
+        now: u64,
+        write: InFlight,
+        windows: &mut WriteWindows,
+        (me, timing): (NodeId, Timing),
+    ) {
+        self.in_flight_bytes -= write.bytes;
+        windows.answered(now, write, me, timing);
+    }
+
+    pub(super) fn forget(&mut self, write: InFlight, windows: &mut WriteWindows) {
+        self.in_flight_bytes -= write.bytes;
+        windows.forget(write);
+    }
+}
+
 struct Leader {
     window: Window,
     waiting: Turns<u64>,
@@ -47,13 +113,14 @@ impl WriteWindows {
 
     /// Counts a write and returns true, or queues its connection for `next_turn`. `conn_bytes` is
     /// the size of the other unanswered writes of the connection.
-    pub(super) fn try_send(&mut self, conn: u64, write: InFlight, conn_bytes: usize) -> bool {
+    fn try_send(&mut self, conn: u64, write: InFlight, conn_bytes: usize) -> bool {
         let (min_bytes, turn_bytes) = (self.min_bytes, self.min_bytes / TURN_PARTS);
         let needs_room = conn_bytes + write.bytes > min_bytes / FREE_PARTS;
-        let leader = self.leaders.entry(write.to).or_insert_with(|| Leader {
-            window: Window::new(min_bytes, 2 * min_bytes, GROWTH_MAX * min_bytes),
-            waiting: Turns::default(),
-        });
+        let Some(leader) = self.leaders.get_mut(&write.to) else {
+            let window = Window::new(min_bytes, 2 * min_bytes, GROWTH_MAX * min_bytes);
+            self.leaders.insert(write.to, Leader { window, waiting: Turns::default() });
+            return self.try_send(conn, write, conn_bytes);
+        };
         match &mut self.turn {
             Some((to, left_bytes)) if *to == write.to && *left_bytes >= write.bytes.min(turn_bytes) => {
                 *left_bytes = left_bytes.saturating_sub(write.bytes);
@@ -76,7 +143,7 @@ impl WriteWindows {
         next.map(|(_, conn)| conn)
     }
 
-    pub(super) fn answered(&mut self, now: u64, write: InFlight, me: NodeId, timing: Timing) {
+    fn answered(&mut self, now: u64, write: InFlight, me: NodeId, timing: Timing) {
         let target_us = timing.with_round_trips(TARGET_LATENCY_US, if write.to == me { 2 } else { 3 });
         if let Some(leader) = self.leaders.get_mut(&write.to) {
             leader.window.confirmed(write.bytes, now.saturating_sub(write.sent_us), target_us);

@@ -11,10 +11,12 @@
 //! - An entry can cause messages to subscribers and lines for the node's log output. Only the
 //!   leader that proposed the entry sends them, so none is sent twice.
 
+use bytes::Bytes;
 use quorate_protocol::id::{Index, LogPos, NodeId};
 use quorate_protocol::limits::REPLY_MAX;
 use quorate_protocol::peer::{Push, Response, Work};
 use quorate_protocol::reply::{Code, Reply};
+use smallvec::SmallVec;
 
 use super::applied_state::AppliedState;
 use super::leader::Leader;
@@ -109,8 +111,11 @@ impl Applier<'_> {
     /// Executes a command, and lets the leader release what it has held for it.
     fn apply_command(&mut self, ctx: &Ctx, logged: Logged, out: &mut Outcomes) {
         let (requester, is_proposer) = (logged.requester, self.is_proposer());
-        let keys = is_proposer.then(|| logged.work.writes().into_owned()).filter(|keys| !keys.is_empty());
-        let writes_all = is_proposer && logged.work.writes_all();
+        let mut keys = SmallVec::<[Bytes; 1]>::new();
+        if is_proposer {
+            logged.work.writes().iter().for_each(|key| keys.push(key.clone()));
+        }
+        let writes_all = is_proposer && keys.is_empty() && logged.work.writes_all();
         if let (Some(leader), Some(closed)) = (&mut self.leader, logged.work.ended_conn()) {
             // The leader did this when it accepted the command, but may have processed further GETV
             // FILL requests of the connection since.
@@ -124,7 +129,7 @@ impl Applier<'_> {
         if writes_all {
             leader.all_keys_written(self.now);
         }
-        if let Some(keys) = keys {
+        if !keys.is_empty() {
             leader.keys_written(self.now, &requester, &keys, self.applied, self.output);
         }
     }

@@ -55,9 +55,7 @@ impl Footprint {
         let message_bytes = message_files.memory_bytes(state);
         let measured_at = (applied.index, message_bytes);
         if measured_at != self.measured_at {
-            let tables = state.tables(state.level());
-            let rows: usize = tables.iter().map(|table| table.count()).sum();
-            let excess_bytes: u64 = tables.iter().map(|table| table.excess_bytes()).sum();
+            let (rows, excess_bytes) = state.row_totals();
             let (keys, key_bytes) = (state.keys.len() as u64, state.keys.bytes());
             let other_rows = rows as u64 - keys;
             let memory_bytes = key_bytes

@@ -10,19 +10,29 @@ use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::op::Op;
 use quorate_protocol::peer::{Principal, Work};
 use quorate_protocol::wire::{Malformed, Wire};
-use quorate_protocol::wire_struct;
 
 use crate::state::outcome::Requester;
 
-wire_struct! {
-    /// A command in the log.
-    #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct Logged {
-        /// The sender of the command, to which the reply goes.
-        pub requester: Requester,
-        /// The user on whose behalf the command runs.
-        pub principal: Principal,
-        pub work: Work,
+/// A command in the log. The leader writes it from a `SharedWork`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Logged<W = Work> {
+    /// The sender of the command, to which the reply goes.
+    pub requester: Requester,
+    /// The user on whose behalf the command runs.
+    pub principal: Principal,
+    pub work: W,
+}
+
+impl<W: Wire> Wire for Logged<W> {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.requester.put(out);
+        self.principal.put(out);
+        self.work.put(out);
+    }
+
+    #[inline]
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        Ok(Self { requester: Wire::take(input)?, principal: Wire::take(input)?, work: Wire::take(input)? })
     }
 }
 

@@ -49,7 +49,7 @@ use quorate_protocol::op::{Op, WaitingRead};
 use quorate_protocol::peer::{OpenSession, Renewal, Work};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::{Malformed, Wire};
-use quorate_protocol::{key_read, key_write, other_read, other_write};
+use quorate_protocol::{key_read, key_write, leader_read, other_read, other_write};
 
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
@@ -538,7 +538,7 @@ impl State {
             }
             Op::DeleteScripts => push_reply(out, *requester, self.scripts.delete_all()),
             key_write!() | key_read!() => push_reply(out, *requester, self.keys.apply(ctx, op)),
-            Op::Multi(_) | other_read!() => {
+            Op::Multi(_) | leader_read!() | other_read!() => {
                 push_reply(out, *requester, Reply::error(Code::Err, "this is not a command on keys"))
             }
         }
@@ -695,6 +695,18 @@ impl State {
         tables.retain(|table| table.id().exists_at(level));
         tables.sort_by_key(|table| table.id());
         tables
+    }
+
+    /// The sums of `Rows::count` and `Rows::excess_bytes` over the tables of the present level.
+    pub(crate) fn row_totals(&mut self) -> (usize, u64) {
+        let (level, mut rows, mut excess_bytes) = (self.level, 0, 0);
+        let mut add = |table: &mut dyn Rows| {
+            if table.count() > 0 && table.id().exists_at(level) {
+                (rows, excess_bytes) = (rows + table.count(), excess_bytes + table.excess_bytes());
+            }
+        };
+        self.parts().for_each(|part| part.for_each_table(&mut |table| add(table)));
+        (rows, excess_bytes)
     }
 
     /// Finds a table by its number in a snapshot, and the part that has it.

@@ -513,7 +513,7 @@ impl SimulatedCluster {
     }
 
     pub(crate) fn submit(&mut self, node: u64, first: u64, ops: Vec<Op>) {
-        self.submit_kinds(node, first, ops.into_iter().map(RequestKind::Op).collect());
+        self.submit_kinds(node, first, ops.into_iter().map(RequestKind::from).collect());
     }
 
     fn submit_kinds(&mut self, node: u64, first: u64, kinds: Vec<RequestKind>) {

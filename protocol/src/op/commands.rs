@@ -1,7 +1,8 @@
 //! Declares each replicated command, together with its description.
 //!
-//! A new command needs three things, and the build fails without any of them: its entry here, its
-//! row with a parser in `command/table.rs`, and its effect in `engine/src/state`.
+//! A new command needs its entry here, its row with a parser in `command/table.rs`, its effect in
+//! `engine/src/state`, and, if it has keys, its arm in `databases.rs`. The build fails without any
+//! of them.
 
 use bytes::Bytes;
 
@@ -229,7 +230,23 @@ commands! {
         FlushAll = 108, "FLUSHALL", DATABASES => change(AllKeys(Merge::AllOk), Change::Remove);
     }
 
-    /// A pattern for the commands that read anything but the keys themselves.
+    /// A pattern for the reads that name keys, and concern what only the leader knows of them.
+    leader_read {
+        /// Shows which nodes cache a key.
+        CacheInfo(key: Bytes) = 39, "CACHEINFO", FIRST => read(Key(key)).needs_leader();
+        /// Reads and reserves the keys of scripts.
+        Reserve(op: Box<Reserve>) = 89, "EVAL", LevelChange::KeyReservations.level() =>
+            read(Names::KeysOfShard(&op.keys))
+                .delays_others()
+                .needs_leader()
+                .large_reply(true)
+                .holds(list_bytes(&op.reserved));
+        /// Ends the reservation that the connection has in the shard of this key.
+        EndReservation(key: Bytes) = 90, "EVAL", LevelChange::KeyReservations.level() =>
+            read(Key(key)).needs_leader();
+    }
+
+    /// A pattern for the reads that name no key.
     other_read {
         /// Shows the holders and waiters of a lock.
         LockInfo(name: Bytes) = 4, "LOCKINFO", FIRST => read(Names::Lock(name)).large_reply(true);
@@ -272,22 +289,10 @@ commands! {
         /// Describes a job.
         GetJob(op: GetJob) = 93, "QGET", LevelChange::Jobs.level() =>
             read(Topic(&op.topic)).large_reply(true).holds(op.rights.bytes());
-        /// Shows which nodes cache a key.
-        CacheInfo(key: Bytes) = 39, "CACHEINFO", FIRST => read(Key(key)).needs_leader();
         /// Reads the text of a script that the client's node does not know, by its SHA-1.
         ReadScript(sha: Bytes) = 67, "EVALSHA", FIRST => read(Cluster).for_all_users().large_reply(true).holds(256);
         /// Says for each SHA-1 whether its script is stored.
         FindScripts(shas: Vec<Bytes>) = 68, "SCRIPT", FIRST => read(Cluster).for_all_users().holds(list_bytes(shas));
-        /// Reads and reserves the keys of scripts.
-        Reserve(op: Box<Reserve>) = 89, "EVAL", LevelChange::KeyReservations.level() =>
-            read(Names::KeysOfShard(&op.keys))
-                .delays_others()
-                .needs_leader()
-                .large_reply(true)
-                .holds(list_bytes(&op.reserved));
-        /// Ends the reservation that the connection has in the shard of this key.
-        EndReservation(key: Bytes) = 90, "EVAL", LevelChange::KeyReservations.level() =>
-            read(Key(key)).needs_leader();
     }
 
     /// A pattern for transactions, and for the commands that write anything but keys.

@@ -63,11 +63,27 @@ impl Op {
                     return Err(Failure { code: Code::Err, text });
                 }
             }
-            _ if database == Database::FIRST => {}
+            Self::Scan(_) | Self::Keys(_) | Self::DbSize | Self::FlushDb if database == Database::FIRST => {}
             Self::Scan(op) | Self::Keys(op) => op.scope.0.get_or_insert_default().database = database,
             Self::DbSize => *self = Self::DbSizeOf(database),
             Self::FlushDb => *self = Self::FlushDbOf(database),
-            _ => debug_assert!(self.keys().is_empty(), "{} must qualify its keys", self.name()),
+            Self::FlushAll => {}
+            // No parser returns these. Nodes create them with qualified keys or with a database.
+            Self::Versions(_)
+            | Self::Gets(_)
+            | Self::Stored(_)
+            | Self::Reserve(_)
+            | Self::EndReservation(_)
+            | Self::KeysAtOnce(_)
+            | Self::DbSizeOf(_)
+            | Self::FlushDbOf(_) => {}
+            other_read!() | other_write!() => {
+                debug_assert!(
+                    self.keys().is_empty(),
+                    "{} has keys, so it belongs to another group",
+                    self.name()
+                );
+            }
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use super::commands::{Op, list_bytes};
-use super::description::{Change, Names};
+use super::description::{Change, Description, Names};
 use super::hashes::HashRead;
 use super::keys::Fence;
 use super::waiting_reads::WaitingRead;
@@ -82,7 +82,7 @@ impl Op {
     pub fn writes(&self) -> Cow<'_, [Bytes]> {
         let this = self.describe();
         match this.names {
-            _ if this.is_read => Cow::Borrowed(&[]),
+            _ if !this.may_write_keys() => Cow::Borrowed(&[]),
             Names::TwoKeys(from, to) if !matches!(this.change, Some(Change::CopyFrom(_))) => {
                 Cow::Owned(vec![from.clone(), to.clone()])
             }
@@ -97,8 +97,7 @@ impl Op {
     /// Returns true if the command may change every key of a shard, as FLUSHALL does.
     #[must_use]
     pub fn writes_all(&self) -> bool {
-        let this = self.describe();
-        !this.is_read && matches!(this.names, Names::AllKeys(_) | Names::KeysFrom(_))
+        self.describe().writes_all()
     }
 
     /// Calls `visit` with each named key that the command may change, and with the change.
@@ -203,7 +202,12 @@ impl Op {
     /// (`passes_waiting`).
     #[must_use]
     pub fn is_lock_command(&self) -> bool {
-        matches!(self.describe().names, Names::Lock(_) | Names::AllLocks(_) | Names::Transaction)
+        self.is_lock_command_with(&self.describe())
+    }
+
+    #[inline(always)]
+    pub(super) fn is_lock_command_with(&self, description: &Description<'_, Self>) -> bool {
+        matches!(description.names, Names::Lock(_) | Names::AllLocks(_) | Names::Transaction)
             || matches!(self, Self::LocksPage(_) | Self::LockWaitsPage(_))
     }
 
@@ -281,8 +285,25 @@ impl Op {
             let watched: usize = multi.watched.iter().map(|(key, _)| 40 + key.len()).sum();
             return 64 + watched + multi.commands.0.iter().map(|op| 64 + op.weight()).sum::<usize>();
         }
-        let this = self.describe();
-        let named_bytes = match (this.names, this.change) {
+        self.describe().weight()
+    }
+}
+
+impl Description<'_, Op> {
+    #[inline(always)]
+    pub(super) fn writes_all(&self) -> bool {
+        !self.is_read && matches!(self.names, Names::AllKeys(_) | Names::KeysFrom(_))
+    }
+
+    #[inline(always)]
+    pub(super) fn may_write_keys(&self) -> bool {
+        use Names::{Key, Keys, Pairs, Transaction, TwoKeys};
+        !self.is_read && matches!(self.names, Key(_) | TwoKeys(..) | Keys(..) | Pairs(_) | Transaction)
+    }
+
+    #[inline(always)]
+    pub(super) fn weight(&self) -> usize {
+        let named_bytes = match (&self.names, self.change) {
             (
                 Names::Key(key),
                 Some(Change::Set(value) | Change::Append(value) | Change::Overwrite(_, value)),
@@ -298,6 +319,6 @@ impl Op {
             (Names::TwoTopics(topic, dlq), _) => topic.len() + dlq.len(),
             _ => 0,
         };
-        64 + named_bytes + this.extra_bytes
+        64 + named_bytes + self.extra_bytes
     }
 }

@@ -64,7 +64,7 @@ impl<'a> Query<'a> {
         };
         log();
         let mut connection = InnerConnection::open(&self.shared.engine_queue, &self.shared.output_queues);
-        let reply = timeout(ACTION_TIMEOUT, connection.request(RequestKind::Op(op))).await;
+        let reply = timeout(ACTION_TIMEOUT, connection.request(RequestKind::from(op))).await;
         reply.unwrap_or_else(|_| Reply::error(Code::InDoubt, "no leader has answered in time"))
     }
 
@@ -102,7 +102,7 @@ impl<'a> Query<'a> {
 
     fn parse(&self, words: &[&[u8]]) -> Result<RequestKind, Reply> {
         match self.caller.parse_unlogged(&owned(words)).map_err(|failure| Reply::Error(failure.into()))? {
-            Command::Op(op) if op.is_read() => Ok(RequestKind::Op(op)),
+            Command::Op(op) if op.is_read() => Ok(RequestKind::from(op)),
             Command::Node(command) => Ok(RequestKind::Node(command)),
             _ => Err(Reply::error(Code::Err, "this command is not a read")),
         }

@@ -173,7 +173,7 @@ fn dispatch(
 ) -> RequestKind {
     let refuse = |text| RequestKind::Answered(Reply::error(Code::Err, text));
     match command {
-        Ok(Command::Op(op)) if after.is_some() => RequestKind::Op(op),
+        Ok(Command::Op(op)) if after.is_some() => RequestKind::from(op),
         Ok(Command::Op(op)) => {
             let cached = cached_reply(&node.shared.read_cache, &op, |key| pipeline.allows_early_read(key));
             cached

@@ -133,5 +133,5 @@ pub(super) fn cached_reply(
 /// may keep only values that its node caches.
 pub(super) fn request_after_miss(read_cache: &ReadCache, op: Op, is_tracking: bool) -> RequestKind {
     let is_unwanted = op.cacheable_key().is_some_and(|key| !read_cache.note_miss(key, clock::mono()));
-    if is_unwanted && !is_tracking { RequestKind::Uncached(op) } else { RequestKind::Op(op) }
+    if is_unwanted && !is_tracking { RequestKind::Uncached(op.into()) } else { RequestKind::from(op) }
 }

@@ -384,7 +384,8 @@ impl<S: Session, T: Stream> Connection<S, T> {
                 return;
             }
             let (read_cache, caller) = (&self.node.shared.read_cache, self.session.login().caller());
-            self.get_batch = GetBatch::begin(read_cache, caller, &self.reader, &mut self.pipeline);
+            let level = || self.node.shared.peers.address_book.cluster_level();
+            self.get_batch = GetBatch::begin(read_cache, level, caller, &self.reader, &mut self.pipeline);
         }
     }
 

@@ -9,12 +9,13 @@
 //! - All GETs of a batch have arrived before it is sent, and no earlier request is unanswered. So
 //!   the moment at which a shard reads its keys is a valid one for each of them.
 //!
-//! Subtlety: a batch brings no grants. So each key that should be cached is also read with a GET,
-//! whose reply is dropped. If that would be most keys, there is no batch.
+//! Subtlety: a batch brings the grants for all its keys or for none. If the cache wants only some
+//! of them, these are read a second time, and that reply is dropped.
 
 use bytes::Bytes;
 use quorate_engine::effect::RequestKind;
 use quorate_protocol::database::name_of;
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::limits::{MANY_MAX, VALUE_MAX};
 use quorate_protocol::op::Op;
 use quorate_protocol::reply::{Code, Reply};
@@ -43,6 +44,7 @@ impl GetBatch {
     /// Adds a batch to the empty `pipeline` if the input begins with enough GETs.
     pub(super) fn begin<C>(
         read_cache: &ReadCache,
+        level: impl FnOnce() -> FeatureLevel,
         caller: &Caller,
         reader: &RequestReader,
         pipeline: &mut Pipeline<C>,
@@ -52,24 +54,27 @@ impl GetBatch {
         if pipeline.reply_estimate_bytes() > REPLY_BYTES_MAX || gets().nth(KEYS_MIN - 1).is_none() {
             return None;
         }
-        let sent_us = clock::mono();
+        let (sent_us, brings_grants) = (clock::mono(), level().has(LevelChange::BatchesGranted));
         let buffer = &mut Vec::new();
-        // The first keys stand for all. Without a batch, the whole run enters the pipeline, so its
-        // keys are not examined again.
-        if gets()
-            .take(KEYS_MIN)
-            .filter(|(name, _)| read_cache.wants(database.key_in(name, buffer), sent_us))
-            .count()
-            > KEYS_MIN / 2
-        {
+        // Below that level, each wanted key needs its own GET. The first keys stand for all.
+        let is_wanted = |(name, _): &(&[u8], usize)| read_cache.wants(database.key_in(name, buffer), sent_us);
+        if !brings_grants && gets().take(KEYS_MIN).filter(is_wanted).count() > KEYS_MIN / 2 {
             return None;
         }
         let keys: Vec<Bytes> = gets().map(|(name, _)| database.key(name)).collect();
-        for key in keys.iter().filter(|key| read_cache.note_miss(key, sent_us)) {
-            pipeline.push_unawaited(RequestKind::Op(Op::Get(key.clone())), REPLY_BYTES_MAX);
+        let wanted: Vec<&Bytes> = keys.iter().filter(|key| read_cache.note_miss(key, sent_us)).collect();
+        let fills_cache = brings_grants && wanted.len() == keys.len();
+        if !brings_grants {
+            wanted
+                .into_iter()
+                .for_each(|key| _ = pipeline.push_unawaited(Op::Get(key.clone()).into(), REPLY_BYTES_MAX));
+        } else if !fills_cache && !wanted.is_empty() {
+            let bytes = wanted.len() * REPLY_BYTES_MAX;
+            pipeline.push_unawaited(Op::Gets(wanted.into_iter().cloned().collect()).into(), bytes);
         }
         let (first_key, bytes) = (name_of(&keys[0]), keys.len() * REPLY_BYTES_MAX);
-        let request = pipeline.push_unawaited(RequestKind::Op(Op::Gets(keys)), bytes);
+        let kind = if fills_cache { RequestKind::Op } else { RequestKind::Uncached };
+        let request = pipeline.push_unawaited(kind(Op::Gets(keys).into()), bytes);
         Some(Box::new(Self { request, sent_us, first_key }))
     }
 
@@ -100,7 +105,7 @@ mod tests {
             assert!(pipeline.reply_estimate_bytes() > REPLY_BYTES_MAX, "no further batch begins");
             let mut sent = 0;
             while !pipeline.is_full() {
-                pipeline.push(RequestKind::Uncached(Op::Get("k".into())), None, None, 1, ());
+                pipeline.push(RequestKind::Uncached(Op::Get("k".into()).into()), None, None, 1, ());
                 sent += 1;
             }
             assert_eq!(sent, expected);

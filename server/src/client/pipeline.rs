@@ -57,10 +57,13 @@ impl RequestClass {
     fn of(kind: &RequestKind) -> Self {
         match kind {
             RequestKind::Answered(_) => Self::Local,
-            RequestKind::Op(Op::Fetch(_)) => Self::Fetch,
-            // GETV FILL may give the client the task to store the missing value.
-            RequestKind::Op(Op::FillV(_)) => Self::Write,
-            RequestKind::Op(op) if op.is_read() => Self::Read,
+            RequestKind::Op(work) => match work.op() {
+                Some(Op::Fetch(_)) => Self::Fetch,
+                // GETV FILL may give the client the task to store the missing value.
+                Some(Op::FillV(_)) => Self::Write,
+                _ if work.is_read() => Self::Read,
+                _ => Self::Write,
+            },
             RequestKind::Uncached(_) => Self::Read,
             RequestKind::Node(command) if !matches!(command, NodeCommand::Snapshot) => Self::Read,
             _ => Self::Write,
@@ -168,7 +171,7 @@ impl<C> Pipeline<C> {
     /// Returns true if a request may wait, for example for a lock or a message, or if it must run
     /// `after` such a request.
     pub(super) fn would_block(&self, kind: &RequestKind, after: Option<u64>) -> bool {
-        matches!(kind, RequestKind::Op(op) if op.wait_ms() > 0)
+        matches!(kind, RequestKind::Op(work) if work.summary().wait_ms > 0)
             || after.and_then(|id| self.position(id)).is_some_and(|at| self.pending[at].is_blocking)
     }
 
@@ -230,7 +233,7 @@ impl<C> Pipeline<C> {
             // Replies that may come late are not counted. Otherwise they could keep other requests,
             // such as UNLOCK, out of the pipeline for a long time.
             _ if is_blocking || after.is_some() || is_held_back => 0,
-            RequestKind::Op(op) | RequestKind::Exec(op, _) if op.may_have_large_reply() => {
+            RequestKind::Op(work) | RequestKind::Exec(work, _) if work.summary().may_have_large_reply => {
                 self.reply_estimate_bytes
             }
             RequestKind::Uncached(_) => self.reply_estimate_bytes,
@@ -295,7 +298,8 @@ impl<C> Pipeline<C> {
 
     pub(super) fn batch_subscribes(&self) -> bool {
         self.batch.iter().any(|request| {
-            matches!(request.kind, RequestKind::Op(Op::Sub(_)) | RequestKind::Live(LiveCommand::Subscribe(_)))
+            matches!(request.kind.op(), Some(Op::Sub(_)))
+                || matches!(request.kind, RequestKind::Live(LiveCommand::Subscribe(_)))
         })
     }
 
@@ -315,7 +319,7 @@ impl<C> Pipeline<C> {
             engine_queue.post(Input::Connected { conn, ordered, user: user().map(str::to_owned) }, 64);
         }
         let requests = std::mem::take(&mut self.batch);
-        let acquires = |request: &Request| matches!(&request.kind, RequestKind::Op(op) | RequestKind::Exec(op, _) if op.acquires());
+        let acquires = |request: &Request| request.kind.work().is_some_and(|work| work.summary().acquires);
         if requests.iter().any(acquires)
             && let Some(end) = input_end()
         {
@@ -406,7 +410,7 @@ mod tests {
     fn push(pipeline: &mut Pipeline<&'static str>, line: &'static str, after: Option<u64>) -> u64 {
         let words: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
         let Ok(Command::Op(op)) = parse(&words) else { panic!("{line} is an operation") };
-        pipeline.push(RequestKind::Op(op), None, after, line.len(), line)
+        pipeline.push(RequestKind::from(op), None, after, line.len(), line)
     }
 
     #[test]

@@ -61,7 +61,7 @@ mod tests {
     fn add(order: &mut PipelineOrder, line: &str) {
         let words: Vec<Bytes> = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
         let Ok(Command::Op(op)) = parse(&words) else { panic!("{line} is an operation") };
-        order.add(&RequestKind::Op(op));
+        order.add(&RequestKind::from(op));
     }
 
     #[test]

@@ -24,7 +24,7 @@ use quorate_engine::effect::RequestKind;
 use quorate_protocol::command::{ClientKill, Command, ConnectionCommand, ScriptCommand};
 use quorate_protocol::limits::KEYS_PER_COMMAND_MAX;
 use quorate_protocol::op::{Lock, Op, shard_of_key};
-use quorate_protocol::peer::Push;
+use quorate_protocol::peer::{Push, SharedWork};
 use quorate_protocol::reply::{Code, Failure, Reply};
 use quorate_protocol::resp::{self, Dialect, TextRequest};
 
@@ -92,6 +92,8 @@ enum Action {
     Send(RequestKind),
     /// Like `Send`, for a request that holds further bytes besides its arguments.
     SendWith(RequestKind, usize, Box<ReplyHandler>),
+    /// A DEL of so many keys that it takes several requests.
+    Delete(Vec<Bytes>),
     /// The request is a script or RESET, which `begin_deferred` continues.
     Defer,
 }
@@ -356,11 +358,12 @@ impl TextSession {
                 return Action::SendWith(kind, bytes, ReplyHandler::Exec(local_replies).into());
             }
             TransactionStep::Watch(keys) => {
-                let kind = RequestKind::Op(Op::Versions(keys.clone()));
+                let kind = RequestKind::from(Op::Versions(keys.clone()));
                 return Action::SendWith(kind, 0, ReplyHandler::Watch(keys).into());
             }
         }
         match command {
+            Ok(Command::Op(Op::Del(keys))) if keys.len() > KEYS_PER_COMMAND_MAX => Action::Delete(keys),
             Ok(Command::Op(op)) => {
                 // With CLIENT TRACKING, the reply must be written at once, because an invalidation
                 // may have to follow it directly.
@@ -470,7 +473,7 @@ impl TextSession {
             ScriptCommand::Exists(shas) => ScriptRequest::Exists(shas),
             ScriptCommand::Flush => {
                 node.shared.scripts.forget_texts();
-                return Action::Send(RequestKind::Op(Op::DeleteScripts));
+                return Action::Send(RequestKind::from(Op::DeleteScripts));
             }
         };
         self.script = Some(Box::new(PendingScript::new(request, node)));
@@ -495,11 +498,11 @@ impl TextSession {
             Action::Reply(reply) | Action::ReplyFromCache(reply, _) => {
                 self.send(RequestKind::Answered(reply), bytes, None, pipeline);
             }
-            Action::Send(RequestKind::Op(Op::Del(keys))) if keys.len() > KEYS_PER_COMMAND_MAX => {
+            Action::Delete(keys) => {
                 for (op, step) in DeleteStep::all(&keys) {
                     let bytes = op.weight();
                     self.send(
-                        RequestKind::Op(op),
+                        RequestKind::from(op),
                         bytes,
                         Some(ReplyHandler::DeleteStep(step).into()),
                         pipeline,
@@ -531,7 +534,7 @@ impl TextSession {
         handler: Option<Box<ReplyHandler>>,
         pipeline: &mut Pipeline,
     ) {
-        if let RequestKind::Op(op) | RequestKind::Exec(op, _) = &kind {
+        if let Some(op) = kind.op() {
             self.drops_lost_locks = self.drops_lost_locks && !may_concern_lost_locks(op);
             self.has_acquired = self.has_acquired
                 || self.login.name().is_some() && (op.acquires() || may_concern_lost_locks(op));
@@ -560,7 +563,7 @@ impl TextSession {
                 .filter(|_| pipeline.follows_refusal() && !script.has_begun())
             {
                 Some(key) => {
-                    let read = RequestKind::Op(Op::Versions(vec![key.clone()]));
+                    let read = RequestKind::from(Op::Versions(vec![key.clone()]));
                     self.send(read, 0, Some(ReplyHandler::ScriptProbe.into()), pipeline);
                 }
                 None => script.begin(node),
@@ -663,8 +666,7 @@ impl TextSession {
         let script = self.script.as_mut()?;
         let end = match step {
             ScriptStep::Request(kind, held_bytes) => {
-                let op_bytes =
-                    if let RequestKind::Op(op) | RequestKind::Exec(op, _) = &kind { op.weight() } else { 0 };
+                let op_bytes = kind.work().map_or(0, SharedWork::weight);
                 self.send(kind, held_bytes + op_bytes, Some(ReplyHandler::Script.into()), pipeline);
                 return None;
             }

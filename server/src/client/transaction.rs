@@ -124,7 +124,7 @@ fn request(watched: Vec<(Bytes, u64)>, commands: Vec<Op>, has_messages: bool) ->
 pub(super) fn engine_request(op: Op, messages: Vec<(usize, LiveMessage)>) -> (RequestKind, usize) {
     let message_bytes: usize = messages.iter().map(|(_, message)| 64 + message.body.len()).sum();
     let bytes = op.weight() + message_bytes;
-    (if messages.is_empty() { RequestKind::Op(op) } else { RequestKind::Exec(op, messages) }, bytes)
+    (if messages.is_empty() { RequestKind::from(op) } else { RequestKind::Exec(op.into(), messages) }, bytes)
 }
 
 /// See `TransactionStep::Request`.

@@ -17,7 +17,7 @@ const TOO_LATE: RangeInclusive<u64> = 1_000_000_000_000_000..=u64::MAX;
 static WARNING: OnceAMinute = OnceAMinute::new();
 
 pub(super) fn warn_of_wrong_unit(request: &RequestKind) {
-    let (RequestKind::Op(op) | RequestKind::Exec(op, _)) = request else { return };
+    let Some(op) = request.op() else { return };
     let is_doubtful = |ms: &u64| LIKE_SECONDS.contains(ms) || TOO_LATE.contains(ms);
     let Some((op, ms)) = op.commands().iter().find_map(|op| Some((op, unix_ms(op).filter(is_doubtful)?)))
     else {

@@ -158,7 +158,7 @@ fn joined(local: &LocalNode, peers: &Peers, life: u32) -> Joined {
 
 fn join_command(join: &Join) -> RequestKind {
     let add = MemberAdd { node: join.node, peer_address: join.peer_address.clone() };
-    RequestKind::Op(Op::Member(MemberOp::Join(add)))
+    RequestKind::from(Op::Member(MemberOp::Join(add)))
 }
 
 /// Proposes to add the node to the cluster. The engine gets the command through an internal

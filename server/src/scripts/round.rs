@@ -85,7 +85,11 @@ impl Transaction {
     pub(super) fn into_request(self) -> RequestKind {
         let multi = Multi { watched: self.watched.into_iter().collect(), commands: Commands(self.commands) };
         let op = Op::Multi(multi.into());
-        if self.messages.is_empty() { RequestKind::Op(op) } else { RequestKind::Exec(op, self.messages) }
+        if self.messages.is_empty() {
+            RequestKind::from(op)
+        } else {
+            RequestKind::Exec(op.into(), self.messages)
+        }
     }
 }
 

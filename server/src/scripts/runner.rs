@@ -165,7 +165,7 @@ impl Runner {
     fn request(&mut self, op: Op, purpose: Purpose) -> Need {
         let held_bytes = if let Purpose::Read(_, reader) = &purpose { reader.held_bytes() } else { 0 };
         self.purpose = Some(purpose);
-        Need::Reply(RequestKind::Op(op), held_bytes)
+        Need::Reply(RequestKind::from(op), held_bytes)
     }
 
     fn read(&mut self, scripts: Vec<Evaluation>, now: Now) -> Need {

@@ -243,7 +243,7 @@ impl Scheduler {
     }
 
     fn ask(&mut self, ticket: &Arc<Ticket>, op: Op, waiter: Waiter) {
-        self.send(ticket, RequestKind::Op(op), 0, waiter);
+        self.send(ticket, RequestKind::from(op), 0, waiter);
     }
 
     /// Sends a request through the connection of a client.

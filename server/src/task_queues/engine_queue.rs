@@ -97,7 +97,7 @@ fn peer_messages_in(input: &Input) -> usize {
 
 /// An MGET may stand for many GETs (`client/get_batch.rs`).
 fn counted_requests(request: &ForwardedRequest) -> usize {
-    if let Work::Op(Op::MGet(keys) | Op::Gets(keys)) = &request.work {
+    if let Work::Op(Op::MGet(keys) | Op::Gets(keys)) = &*request.work {
         keys.len().div_ceil(KEYS_PER_REQUEST)
     } else {
         1
@@ -292,7 +292,7 @@ mod tests {
             principal: Principal::Anonymous,
             is_logged: false,
             cache: CacheClaim::None,
-            work: Work::Op(Op::MGet(vec!["k".into(); keys])),
+            work: Work::Op(Op::MGet(vec!["k".into(); keys])).into(),
         };
         assert_eq!([1, MANY_MAX].map(|keys| counted_requests(&mget(keys))), [1, TURN_REQUESTS_MAX]);
     }

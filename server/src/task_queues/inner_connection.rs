@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use quorate_engine::effect::{Input, Request, RequestKind};
+use quorate_protocol::peer::SharedWork;
 use quorate_protocol::reply::{Code, Reply};
 
 use super::engine_queue::EngineQueue;
@@ -31,8 +32,7 @@ impl InnerConnection {
 
     /// Sends a request, and returns its reply.
     pub(crate) async fn request(&mut self, kind: RequestKind) -> Reply {
-        let op_bytes =
-            if let RequestKind::Op(op) | RequestKind::Exec(op, _) = &kind { op.weight() } else { 0 };
+        let op_bytes = kind.work().map_or(0, SharedWork::weight);
         self.last_id += 1;
         let requests = vec![Request { id: self.last_id, kind, client: None, after: None }];
         self.engine_queue.post(Input::Requests { conn: self.conn, requests }, INPUT_BYTES + op_bytes);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_engine::effect::{Request, RequestKind};
+use quorate_engine::effect::Request;
 use quorate_protocol::command::Tracks;
 use quorate_protocol::op::Op;
 use quorate_protocol::reply::Reply;
@@ -38,7 +38,7 @@ impl ClientCache {
     /// if there are no such keys.
     #[must_use]
     pub fn tracked_reply(&self, request: &Request) -> Option<(u64, Box<TrackedReply>)> {
-        let RequestKind::Op(op) = &request.kind else { return None };
+        let op = request.kind.op()?;
         Some((request.id, TrackedReply::of(op, &self.tracks, false)?))
     }
 

@@ -129,7 +129,7 @@ impl Host {
 /// Commands that are joined by `;` are a transaction. `/n` before a command is its database.
 pub(crate) fn command(line: &str) -> RequestKind {
     let Some((number, line)) = line.strip_prefix('/').and_then(|line| line.split_once(' ')) else {
-        return RequestKind::Op(redrives::command(line));
+        return RequestKind::from(redrives::command(line));
     };
     let (mut op, database) = (redrives::command(line), number.parse::<u8>().ok().and_then(Database::new));
     let commands = if let Op::Multi(multi) = &mut op {
@@ -140,7 +140,7 @@ pub(crate) fn command(line: &str) -> RequestKind {
     for command in commands {
         command.qualify(database.expect("a database")).expect("the command is valid");
     }
-    RequestKind::Op(op)
+    RequestKind::from(op)
 }
 
 /// It closes when it is dropped.

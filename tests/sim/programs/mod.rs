@@ -1,5 +1,6 @@
 //! Programs that each check one property while the faults of the run go on (`parts/programs.rs`).
 
+pub(crate) mod batch_reader;
 pub(crate) mod cancelled_wait;
 pub(crate) mod crashing_worker;
 pub(crate) mod deleter;

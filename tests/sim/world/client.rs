@@ -223,7 +223,7 @@ impl World {
             let seq = record.session.map(|(client, seq)| ClientSeq { client, seq, lowest });
             let behind = !client.ordered && self.client_rng.chance(200) && request > 1;
             let after = behind.then(|| request - 1);
-            let want = RequestKind::Op(record.op.clone());
+            let want = RequestKind::from(record.op.clone());
             requests.push((Request { id: request, kind: want, client: seq, after }, Some(id)));
         }
         if !requests.is_empty() {
@@ -328,8 +328,10 @@ impl World {
     fn request_after_miss(&self, conn: u64, request: Request) -> Request {
         let is_tracking = self.clients[self.conns[&conn].client].cache.is_some();
         match request.kind {
-            RequestKind::Op(Op::Get(key)) if !is_tracking && request.id.is_multiple_of(4) => {
-                Request { kind: RequestKind::Uncached(Op::Get(key)), ..request }
+            RequestKind::Op(get)
+                if matches!(get.op(), Some(Op::Get(_))) && !is_tracking && request.id.is_multiple_of(4) =>
+            {
+                Request { kind: RequestKind::Uncached(get), ..request }
             }
             _ => request,
         }

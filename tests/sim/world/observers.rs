@@ -83,7 +83,7 @@ impl World {
         let (conn, ordered) = (self.observers.next_conn, self.observers.rng.chance(500));
         self.observers.next_conn += 1;
         let read = SentRead { sent_us: self.time, after, wait_us };
-        let kind = RequestKind::Op(subject.op(&read));
+        let kind = RequestKind::from(subject.op(&read));
         self.note(at, &[90, conn], || format!("gets {kind:?} on {conn}"));
         self.observers.open.insert(conn, OpenRead { node: at, life: self.nodes[at].life, subject, read });
         self.post(at, Input::Connected { conn, ordered, user: None });

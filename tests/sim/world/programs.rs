@@ -5,7 +5,7 @@
 
 use std::task::{Context, Poll, Waker};
 
-use quorate_engine::effect::{Input, Request, RequestKind};
+use quorate_engine::effect::{Input, Request};
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::peer::Push;
 use quorate_protocol::reply::Reply;
@@ -16,14 +16,14 @@ use crate::check::verdicts::Verdict;
 use crate::parts::event::Event;
 use crate::parts::programs::{Host, NodeLife, Program, Stop};
 use crate::programs::{
-    cancelled_wait, crashing_worker, deleter, durable_hash, expired_job, resubmitted_job, steered_jobs,
-    strict_job, throttles,
+    batch_reader, cancelled_wait, crashing_worker, deleter, durable_hash, expired_job, resubmitted_job,
+    steered_jobs, strict_job, throttles,
 };
 
 /// Starts a program for a cluster with this number of shards.
 type Start = fn(Host, u16) -> Program;
 
-const PROPERTIES: [(&str, Start); 9] = [
+const PROPERTIES: [(&str, Start); 10] = [
     ("a strict transaction is whole or has no effect", |host, _| Box::pin(strict_job::run(host))),
     ("a duplicate is shown, and FORGET frees its ID", |host, _| Box::pin(resubmitted_job::run(host))),
     ("an expired job becomes a dead letter", |host, _| Box::pin(expired_job::run(host))),
@@ -33,6 +33,7 @@ const PROPERTIES: [(&str, Start); 9] = [
     ("rates and pauses hold", |host, _| Box::pin(throttles::run(host))),
     ("only the guilty job dies", |host, _| Box::pin(crashing_worker::run(host))),
     ("a cancelled wait ends", |host, shards| Box::pin(cancelled_wait::run(host, shards))),
+    ("a batch of reads caches no stale value", |host, _| Box::pin(batch_reader::run(host))),
 ];
 /// The programs for `Plan::deletions`.
 const DELETIONS: [(&str, Start); 1] = [(deletions::PROPERTY, |host, _| Box::pin(deleter::run(host)))];
@@ -103,7 +104,8 @@ impl World {
 
     fn answer_from_cache(&mut self, at: usize, input: &Input) -> Option<()> {
         let Input::Requests { conn, requests } = input else { return None };
-        let [Request { id, kind: RequestKind::Op(op), .. }] = &requests[..] else { return None };
+        let [Request { id, kind, .. }] = &requests[..] else { return None };
+        let op = kind.op()?;
         let node = &self.nodes[at];
         let reply = node.read_cache.reply(op, |_| true, || node.clock.read(self.time).mono)?;
         self.reply_to_program(at, *conn, *id, reply);

@@ -77,11 +77,11 @@ impl World {
     fn send_admin_request(&mut self, at: usize, conn: u64, id: u64, request: AdminRequest) {
         let kind = match request {
             AdminRequest::Change(number, Stage::Deleted) => {
-                RequestKind::Op(Op::DeleteUsers(vec![name(number)]))
+                RequestKind::from(Op::DeleteUsers(vec![name(number)]))
             }
             AdminRequest::Change(number, stage) => {
                 let rules = if stage == Stage::Enabled { vec![UserRule::Enable(true)] } else { Vec::new() };
-                RequestKind::Op(Op::SetUser(SetUser { name: name(number), rules }))
+                RequestKind::from(Op::SetUser(SetUser { name: name(number), rules }))
             }
             AdminRequest::Open(shard, _) => RequestKind::OpenClient(shard),
             AdminRequest::Close(client, _) => RequestKind::CloseClient(client),

@@ -111,9 +111,7 @@ impl Directory {
 
     /// Removes expired leases. Writes that waited for the nodes with these leases can continue.
     pub(super) fn end_expired_leases(&mut self, now: u64) {
-        let expired: Vec<NodeId> =
-            self.leases.iter().filter(|(_, lease)| lease.until <= now).map(|(node, _)| *node).collect();
-        for node in expired {
+        while let Some((&node, _)) = self.leases.iter().find(|(_, lease)| lease.until <= now) {
             self.end_lease(node);
         }
     }

@@ -59,7 +59,7 @@ impl Directory {
         add_copies(holders, fingerprint);
         fingerprint.count(closed.len());
         for (key, ClosedKey { writes, writer }) in closed {
-            fingerprint.bytes(key);
+            fingerprint.plain(*key);
             fingerprint.plain(*writes);
             fingerprint.node(*writer);
         }

@@ -17,6 +17,7 @@ use crate::deliberate_bugs::Bug;
 use crate::effect::{Effect, InputEnd};
 use crate::router::context::Context;
 use crate::router::pending_request::{Access, Part, PartState};
+use crate::router::wait::Wait;
 
 const REPEAT_US: u64 = 1_000_000;
 
@@ -61,7 +62,8 @@ impl Connection {
 
     fn cancel_work(&self, id: u64, ctx: &Context) -> Work {
         let request = &self.requests[&id];
-        let session = self.shards.get(request.parts[0].shard).map(|usage| usage.session).unwrap_or_default();
+        let session =
+            self.order.shards.get(request.parts[0].shard).map(|usage| usage.session).unwrap_or_default();
         let client = request.client.filter(|_| request.access == Access::Write);
         let request = if ctx.bug.is(Bug::CancelMissesRequest) { id + 1 } else { id };
         Work::Cancel(CancelledRequest { conn: ctx.conn_id(self.number, session), request, client })
@@ -69,6 +71,7 @@ impl Connection {
 
     /// Called before a request is sent. If it is cancelled, replaces it by its reply or by
     /// `Work::Cancel`.
+    #[inline]
     pub(super) fn withdraw_if_cancelled(&mut self, id: u64, ctx: &Context) {
         if !self.cancelled.contains_key(&id) {
             return;
@@ -77,7 +80,7 @@ impl Connection {
         let request = self.requests.get_mut(&id).expect("the request is pending");
         match &mut request.parts[0] {
             part if !part.is_pending() => {}
-            part if request.client.is_some() && request.access == Access::Write => part.work = work,
+            part if request.client.is_some() && request.access == Access::Write => part.work = work.into(),
             part => part.state = PartState::Done(Reply::Nil),
         }
     }
@@ -85,23 +88,23 @@ impl Connection {
     /// A client that has closed its side may still read, as `nc -N` does. But if a library has done
     /// so during a standstill of this node, then it has turned to another node.
     pub(in crate::router) fn input_ended(&mut self, end: InputEnd, has_stood_still: bool) {
-        let has_left = end == InputEnd::Reset || (has_stood_still && !self.is_ordered);
+        let has_left = end == InputEnd::Reset || (has_stood_still && !self.order.is_ordered);
         if has_left && self.presence == Presence::Present {
             self.presence = Presence::Left;
         }
     }
 
-    /// Closes the connection and returns true, if a request would acquire something for a client
+    /// Closes the connection if a request would acquire something for a client
     /// that has left. A refusal would let the requests behind a LOCK run without the lock.
-    pub(super) fn close_if_abandoned(&mut self, id: u64, ctx: &mut Context) -> bool {
+    pub(super) fn close_if_abandoned(&mut self, id: u64, ctx: &mut Context) -> Result<(), Wait> {
         if self.presence == Presence::Present || !self.requests[&id].parts.iter().any(Part::keeps_something) {
-            return false;
+            return Ok(());
         }
         if core::mem::replace(&mut self.presence, Presence::Closing) == Presence::Left {
             let reason =
                 "the client ended this connection before its LOCK, FETCH or SUB could run; connect again";
             ctx.output.effects.push(Effect::Close { conn: self.number, reason: reason.into() });
         }
-        true
+        Err(Wait::ClientLeft)
     }
 }

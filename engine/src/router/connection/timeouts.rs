@@ -5,12 +5,14 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use quorate_protocol::id::NodeId;
+use quorate_protocol::id::{NodeId, ShardId};
 use quorate_protocol::reply::{Code, Reply};
 
+use super::responses::PartStates;
 use super::{Connection, NODE_CONNECTION};
-use crate::deque_map::{DequeMap, DequeSet};
+use crate::deque_map::DequeMap;
 use crate::router::context::Context;
+use crate::router::id_runs::IdRuns;
 use crate::router::pending_request::{
     Access, Kind, Part, PartState, PendingRequest, Sent, in_doubt, unanswered_read,
 };
@@ -79,7 +81,7 @@ impl Connection {
 
     pub(in crate::router) fn time_out_sent(&mut self, now: u64, ctx: &mut Context) {
         // A value that is on its way can be cached only if the lease still runs.
-        for (shard, _) in self.shards.iter().filter(|(_, usage)| usage.reads > usage.waiting_reads) {
+        for (shard, _) in self.order.shards.iter().filter(|(_, usage)| usage.reads > usage.waiting_reads) {
             ctx.cache.note_reads(now, &[*shard]);
         }
         self.stop_awaiting(now, Cause::Timeout, ctx);
@@ -94,20 +96,22 @@ impl Connection {
     /// twice, it is sent again. Otherwise the client gets the error INDOUBT.
     fn stop_awaiting(&mut self, now: u64, cause: Cause, ctx: &mut Context) {
         let (mut changed, mut read_again) = (Vec::new(), ShardSet::default());
-        let no_reply_us = NO_REPLY_US + ctx.timing.extra_us() + self.in_flight_bytes as u64 * SLOW_BYTE_US;
+        let no_reply_us =
+            NO_REPLY_US + ctx.timing.extra_us() + self.window.in_flight_bytes() as u64 * SLOW_BYTE_US;
         for (&id, request) in self.requests.iter_mut() {
             let may_resend = cause == Cause::NewerTerm
                 || request.client.is_some()
                 || !request.access.is_logged()
                 || matches!(request.kind, Kind::Internal(_) | Kind::Cleanup);
             let patience_us = request.wait_us.saturating_add(no_reply_us);
+            let (is_ordered, is_blocking) = (self.order.is_ordered, self.order.is_blocking(id));
             for part in &mut request.parts {
                 let PartState::Sent(sent) = part.state else { continue };
-                let usage = self.shards.get_mut(part.shard).expect("a request was sent to the shard");
+                let usage = self.order.shards.get_mut(part.shard).expect("a request was sent to the shard");
                 let bulk_us = ctx.bulk_received_us.get(&sent.to).map_or(0, |at_us| *at_us);
                 let progress_us = usage.replied_at_us.max(bulk_us.min(sent.at_us + BEHIND_BULK_MAX_US));
                 let reply_due_us = sent.at_us.max(progress_us).saturating_add(patience_us);
-                let is_ordered_read = self.is_ordered && request.access == Access::Read;
+                let is_ordered_read = is_ordered && request.access == Access::Read;
                 let must_follow = is_ordered_read && read_again.contains(part.shard);
                 if !must_follow && !cause.concerns(now, part, sent, ctx, reply_due_us) {
                     continue;
@@ -121,12 +125,11 @@ impl Connection {
                     Access::Write => PartState::Done(in_doubt()),
                     Access::Read | Access::LoggedRead => PartState::Done(unanswered_read()),
                 };
-                if self.blocking.is_none_or(|blocking| blocking.request != id) {
+                if !is_blocking {
                     *usage.unanswered_mut(request.access.is_logged()) -= 1;
                 }
                 if let Some(write) = request.in_flight.take() {
-                    self.in_flight_bytes -= write.bytes;
-                    ctx.windows.forget(write);
+                    self.window.forget(write, &mut ctx.windows);
                 }
                 changed.push(id);
             }
@@ -135,7 +138,7 @@ impl Connection {
         // First, all changed requests become pending. Only then requests are sent. Otherwise a
         // later request could be sent before an earlier one that is not yet pending again.
         for &id in &changed {
-            self.settle(id, ctx);
+            self.settle(id, PartStates::of(&self.requests[&id].parts), ctx);
         }
         if !changed.is_empty() {
             self.dispatch(now, ctx);
@@ -149,7 +152,7 @@ impl Connection {
             return;
         }
         let is_late = |id: &u64| refusal_time_us(&self.requests[id], ctx).is_some_and(|at| now > at);
-        let late: Vec<u64> = self.pending.range(..).copied().filter(is_late).collect();
+        let late: Vec<u64> = self.pending.iter().filter(is_late).collect();
         for id in &late {
             let request = self.requests.get_mut(id).expect("the request is pending");
             let refusal = Reply::error(Code::ClusterDown, unreachable_text(request, &ctx.routes));
@@ -159,11 +162,13 @@ impl Connection {
                 part.state = PartState::Done(if is_in_doubt { in_doubt() } else { refusal.clone() });
                 shards.push(part.shard);
             }
-            shards.into_iter().for_each(|shard| self.refuse_later_requests(*id, shard));
+            shards
+                .into_iter()
+                .for_each(|shard| self.order.refuse_later(*id, request, shard, self.last_request));
         }
         // A RESUME that waits for its renewal must notice when the shard loses its leader.
-        let is_resume = |id: &u64| matches!(self.requests[id].kind, Kind::ResumeClientSession(_));
-        if !late.is_empty() || self.pending.range(..).any(is_resume) {
+        let is_resume = |id| matches!(self.requests[&id].kind, Kind::ResumeClientSession(_));
+        if !late.is_empty() || self.pending.iter().any(is_resume) {
             self.dispatch(now, ctx);
         }
     }
@@ -171,7 +176,7 @@ impl Connection {
     /// If the connection is idle, frees the memory of its empty collections and returns true.
     pub(in crate::router) fn shrink_if_idle(&mut self) -> bool {
         if self.is_idle() {
-            (self.requests, self.pending) = (DequeMap::default(), DequeSet::default());
+            (self.requests, self.pending) = (DequeMap::default(), IdRuns::default());
         }
         self.is_idle()
     }
@@ -181,15 +186,32 @@ impl Connection {
 fn refusal_time_us(request: &PendingRequest, ctx: &Context) -> Option<u64> {
     let no_leader_us = ctx.timing.scale(NO_LEADER_US);
     let since_us = request.unreachable_since_us?;
+    if shard_without_session(request, &ctx.routes)
+        .is_some_and(|shard| ctx.routes.session_refusal(shard).is_some())
+    {
+        return Some(since_us);
+    }
     Some(match request.wait_until_us.filter(|_| ctx.routes.refusal().is_none()) {
         Some(until_us) => (until_us.max(since_us) + no_leader_us).min(since_us + WAITING_READ_NO_LEADER_US),
         None => since_us + no_leader_us,
     })
 }
 
+/// Returns a shard that has a leader, but lacks the session of this node that the request needs.
+fn shard_without_session(request: &PendingRequest, routes: &Routes) -> Option<ShardId> {
+    let mut shards = request.pending_parts().map(|part| part.shard).filter(|_| request.needs_session);
+    shards.find(|shard| routes.has_leader(*shard) && routes.get(*shard).session.is_none())
+}
+
 fn unreachable_text(request: &PendingRequest, routes: &Routes) -> String {
     let advice = "retry later, or check the nodes with STATUS";
-    match (routes.refusal(), request.parts.iter().find(|part| part.is_pending())) {
+    if let Some(reason) =
+        shard_without_session(request, routes).and_then(|shard| routes.session_refusal(shard))
+        && routes.refusal().is_none()
+    {
+        return format!("this node has no session, so use another one: {reason}");
+    }
+    match (routes.refusal(), request.pending_parts().next()) {
         (Some(refusal), _) => refusal.into(),
         (None, Some(part)) => format!("shard {} has no leader with a majority; {advice}", part.shard.0),
         (None, None) => format!("no leader with a majority; {advice}"),

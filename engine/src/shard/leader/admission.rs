@@ -31,7 +31,7 @@ use super::eviction::Eviction;
 use super::growth::Growth;
 use super::invalidation::Invalidations;
 use super::memory::{Fits, MemoryBudget};
-use super::proposals::{Admitted, HEAVY_WEIGHT, Proposals};
+use super::proposals::{HEAVY_WEIGHT, Proposals};
 use super::reads::Reads;
 use super::request::{ConnKey, Request, Write};
 use super::reservations::Reservations;
@@ -117,9 +117,8 @@ impl Admission {
     fn check_load(&self, config: &ReplicaConfig, down: &Downstream<'_>, work: &Work) -> Result<(), Reply> {
         let commands = down.proposals.len() + down.reads.new_len() + self.blocked.len();
         let bytes = down.proposals.bytes() + self.blocked.bytes();
-        let quarters = reserve_quarters(work);
-        let with_reserve = |max: usize| max + max / 4 * quarters;
-        if commands >= with_reserve(config.in_flight_max) || bytes >= with_reserve(IN_FLIGHT_BYTES_MAX) {
+        let exceeds = |used, max: usize| used >= max && used >= max + max / 4 * reserve_quarters(work);
+        if exceeds(commands, config.in_flight_max) || exceeds(bytes, IN_FLIGHT_BYTES_MAX) {
             let text = format!("shard {} has too many commands in flight; retry later", config.shard.0);
             return Err(Reply::error(Code::Busy, text));
         }
@@ -168,7 +167,7 @@ impl Admission {
         }
         if from <= Step::Weigh
             && (self.blocked.has_heavy() || !down.proposals.has_room_for_heavy())
-            && weights::of_write(&write.logged, cx.applied, &self.pending_values).0 >= HEAVY_WEIGHT
+            && weights::of_write(&write.logged.work, cx.applied, &self.pending_values).0 >= HEAVY_WEIGHT
         {
             self.blocked.block(conn, write, Step::Weigh);
             return Flow::Blocked;
@@ -197,26 +196,30 @@ impl Admission {
     }
 
     fn queue_proposal(&mut self, cx: &mut Context<'_>, down: &mut Downstream<'_>, mut write: Write) {
-        if let Work::Evict(evicted) = &write.logged.work {
+        if let Work::Evict(evicted) = &*write.logged.work {
             let bytes: u64 =
                 evicted.iter().map(|(key, version)| cx.applied.state.keys.cost_of(key, *version)).sum();
             claim(&mut write, Growth::exactly(-bytes.cast_signed()), down);
             self.eviction.note_admitted(cx.me(), write.logged.requester.conn);
         }
-        if let Work::Op(Op::Nack(nack)) = &mut write.logged.work
+        if matches!(write.logged.work.op(), Some(Op::Nack(nack)) if *nack.returns_max != cx.resources.returns_max())
             && cx.applied.state.level().has(LevelChange::FailuresSlowFullNodes)
         {
-            nack.returns_max.0 = cx.resources.returns_max();
+            write.logged.work.change(|work| {
+                if let Work::Op(Op::Nack(nack)) = work {
+                    nack.returns_max.0 = cx.resources.returns_max();
+                }
+            });
         }
         if cx.config.bug.is(Bug::FalseOom) && cx.consensus.last_index().is_multiple_of(7) {
             reject_for_memory(cx, &write, self.memory.limit_error(cx));
         }
-        let Write { attempt, logged, growth, .. } = write;
-        let (weight, forecast) = weights::of_write(&logged, cx.applied, &self.pending_values);
-        if let (Work::Op(op), Some(forecast)) = (&logged.work, forecast) {
+        let (weight, forecast) = weights::of_write(&write.logged.work, cx.applied, &self.pending_values);
+        if let (Some(op), Some(forecast)) = (write.logged.work.op(), forecast) {
             self.pending_values.record(op, forecast);
         }
-        down.proposals.push(Admitted { attempt, logged, growth, weight });
+        write.weight = weight;
+        down.proposals.push(write);
     }
 
     /// Resumes the writes and the reservations that need not wait any longer.
@@ -282,7 +285,7 @@ impl Admission {
             if !self.eviction.can_choose(excess) {
                 return;
             }
-            let spared = match first.map(|(_, write)| &write.work) {
+            let spared = match first.map(|(_, write)| &*write.work) {
                 Some(Work::Op(op)) => op.keys().into_iter().cloned().collect(),
                 _ => Vec::new(),
             };
@@ -411,7 +414,7 @@ fn must_await_invalidation(
     conn: ConnKey,
     write: &Write,
 ) -> bool {
-    if write.logged.work.writes_all() {
+    if write.logged.work.summary().writes_all {
         return invalidations.close_all(now, conn);
     }
     let keys = write.logged.work.writes();

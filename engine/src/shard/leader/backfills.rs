@@ -1,7 +1,7 @@
 //! Keeps memory free for GROUPADD FROM START, which may copy millions of rows in later log entries.
 
 use alloc::format;
-use quorate_protocol::peer::Work;
+use quorate_protocol::peer::SharedWork;
 use quorate_protocol::reply::{Code, Reply};
 
 use super::context::Context;
@@ -16,10 +16,10 @@ const ROW_BYTES: u64 = 320;
 pub(super) fn fits_with_backfills(
     cx: &Context<'_>,
     pending: Growth,
-    logged: &Logged,
+    logged: &Logged<SharedWork>,
     fits: impl FnOnce(Growth) -> Fits,
 ) -> Fits {
-    let (Work::Op(op), state) = (&logged.work, &cx.applied.state) else { return fits(pending) };
+    let (Some(op), state) = (logged.work.op(), &cx.applied.state) else { return fits(pending) };
     let pending = pending.plus(growth_by(state.queues.remaining_backfill_rows()));
     let (verdict, own) = (fits(pending), growth_by(state.queues.backfill_rows(op)));
     let Fits::Yes(growth) = verdict else { return verdict };

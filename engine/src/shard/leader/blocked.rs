@@ -8,6 +8,7 @@
 
 use alloc::collections::{BTreeMap, VecDeque};
 use quorate_protocol::limits::CONTINUED_PER_TURN_MAX;
+use quorate_protocol::peer::SharedWork;
 
 use super::request::{ConnKey, Request, Write};
 use crate::shard::output::PendingOutput;
@@ -89,7 +90,7 @@ impl BlockedRequests {
     }
 
     /// Returns the write that blocks a connection.
-    pub(super) fn first_write(&self, conn: ConnKey) -> Option<&Logged> {
+    pub(super) fn first_write(&self, conn: ConnKey) -> Option<&Logged<SharedWork>> {
         match self.queues.get(&conn)?.front()? {
             Request::Write(write) => Some(&write.logged),
             Request::Read(_) => None,

@@ -109,7 +109,7 @@ impl Fills {
 
     /// If the read is a GETV FILL for a missing key, responds to it and returns true.
     pub(super) fn take_if_missing(&mut self, cx: &mut Context<'_>, read: &Read) -> bool {
-        let Work::Op(Op::FillV(FillV { key, ms })) = &read.work else { return false };
+        let Work::Op(Op::FillV(FillV { key, ms })) = &*read.work else { return false };
         if exists(key, cx.applied) {
             return false;
         }
@@ -159,7 +159,7 @@ impl Fills {
         if now >= leader_lease_until {
             for Caller { requester, attempt, time_us } in self.end(key) {
                 let work = Work::Op(Op::FillV(FillV { key: key.clone(), ms: time_us / 1000 }));
-                reads.push(Read { requester, attempt, lease_claim: None, work });
+                reads.push(Read { requester, attempt, lease_claim: None, work: work.into() });
             }
         } else if let Some(next) = self.replace_filler(now, key) {
             send_filler_role(&next, output);

@@ -8,18 +8,20 @@
 
 use alloc::collections::BTreeMap;
 use alloc::vec;
+use alloc::vec::Vec;
 use bytes::Bytes;
 use core::num::NonZeroU64;
 use quorate_protocol::cache::Grant;
 use quorate_protocol::database::{name_of, split};
 use quorate_protocol::id::{ConnId, Term};
-use quorate_protocol::op::Op;
-use quorate_protocol::peer::Work;
+use quorate_protocol::op::{HashRead, Op};
+use quorate_protocol::peer::{GrantedBatch, Response};
 use quorate_protocol::reply::Reply;
 
 use super::context::Context;
 use super::request::{ConnKey, Read};
 use crate::cache::directory::{Directory, WriteId};
+use crate::deliberate_bugs::Bug;
 use crate::hash::Hash;
 use crate::shard::applied_state::AppliedState;
 use crate::shard::config::{MemoryLimit, ReplicaConfig};
@@ -134,21 +136,58 @@ impl Invalidations {
         Some(Grant { version, left, ..grant })
     }
 
-    /// Adds a grant to a reply if the node that forwarded the read may cache the value. For a hash,
-    /// the node then gets the whole stored value, and answers its client from that.
-    pub(super) fn with_grant(
+    /// Adds grants to a reply if the node that forwarded the read may cache the values.
+    pub(super) fn with_grants(
         &mut self,
         cx: &Context<'_>,
         time: GrantTime,
         read: &Read,
         reply: Reply,
-    ) -> (Reply, Option<Grant>) {
-        if reply.failure().is_some() || read.lease_claim.is_none() {
-            return (reply, None);
-        }
-        let Work::Op(Op::HashRead(op)) = &read.work else {
-            return (reply, self.grant_for_read(cx, time, read));
+    ) -> (Response, Option<Grant>) {
+        let (reply, grant) = match (read.work.op(), reply) {
+            (_, reply) if reply.failure().is_some() || read.lease_claim.is_none() => (reply, None),
+            (Some(Op::Gets(keys)), Reply::Array(values)) => {
+                let grants = self.grants_for_batch(cx, time, read, keys, &values);
+                return (Response::Granted(GrantedBatch { values, grants }.into()), None);
+            }
+            (Some(Op::HashRead(op)), reply) => self.with_hash_grant(cx, time, read, op, reply),
+            (_, reply) => (reply, self.grant_for_read(cx, time, read)),
         };
+        (Response::Reply(reply), grant)
+    }
+
+    fn grants_for_batch(
+        &mut self,
+        cx: &Context<'_>,
+        time: GrantTime,
+        read: &Read,
+        keys: &[Bytes],
+        values: &[Reply],
+    ) -> Vec<Option<Grant>> {
+        let (mut epoch, mut first) = (None, None);
+        let grant = |(key, value): (&Bytes, &Reply)| {
+            let (version, left) =
+                self.version_and_lifetime(time, cx.applied, key).filter(|_| value.failure().is_none())?;
+            if cx.config.bug.is(Bug::BatchGrantsUnrecorded) && first.is_some() {
+                return first;
+            }
+            let epoch = (*epoch.get_or_insert_with(|| self.epoch_for(cx, time, read)))?;
+            let grant = self.directory.grant(time.now, read.requester.conn.node, epoch, key, false)?;
+            first.get_or_insert(grant);
+            Some(Grant { version, left, ..grant })
+        };
+        keys.iter().zip(values).map(grant).collect()
+    }
+
+    /// With a grant, the node gets the whole stored value, and answers its client from that.
+    fn with_hash_grant(
+        &mut self,
+        cx: &Context<'_>,
+        time: GrantTime,
+        read: &Read,
+        op: &HashRead,
+        reply: Reply,
+    ) -> (Reply, Option<Grant>) {
         let stored = cx.applied.state.keys.stored_hash(&op.key, cx.applied.time_ms).unwrap_or(Hash::MISSING);
         let unasked_bytes = stored.flat_bytes().saturating_sub(reply.weight() + SMALL_HASH_BYTES) as u64;
         let paid_until_us = self.hashes_paid_until_us.max(time.now) + unasked_bytes / UNASKED_BYTES_PER_US;
@@ -164,14 +203,18 @@ impl Invalidations {
     }
 
     fn grant_for_read(&mut self, cx: &Context<'_>, time: GrantTime, read: &Read) -> Option<Grant> {
-        let claim = read.lease_claim.filter(|_| cx.resources.has_memory_for_caching())?;
         let key = read.work.cacheable_key()?;
         let (version, left) = self.version_and_lifetime(time, cx.applied, key)?;
-        let conn = read.requester.conn;
-        let epoch =
-            self.directory.epoch_for(time.now, time.leader_lease_until, (conn.node, conn.boot()), claim)?;
-        let grant = self.directory.grant(time.now, conn.node, epoch, key, false)?;
+        let epoch = self.epoch_for(cx, time, read)?;
+        let grant = self.directory.grant(time.now, read.requester.conn.node, epoch, key, false)?;
         Some(Grant { version, left, ..grant })
+    }
+
+    /// Returns the epoch of the cache lease that a read claims or requests.
+    fn epoch_for(&mut self, cx: &Context<'_>, time: GrantTime, read: &Read) -> Option<u64> {
+        let claim = read.lease_claim.filter(|_| cx.resources.has_memory_for_caching())?;
+        let conn = read.requester.conn;
+        self.directory.epoch_for(time.now, time.leader_lease_until, (conn.node, conn.boot()), claim)
     }
 
     /// Returns the version of a key, and the microseconds for which a node may cache it, if they

@@ -12,8 +12,8 @@
 
 use alloc::collections::VecDeque;
 use alloc::format;
-use quorate_protocol::op::Op;
-use quorate_protocol::peer::Work;
+use quorate_protocol::op::{Op, Summary};
+use quorate_protocol::peer::SharedWork;
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::resources::Demand;
 
@@ -60,10 +60,16 @@ impl MemoryBudget {
         cx: &Context<'_>,
         pending: Growth,
         invalidations: &Invalidations,
-        (conn, logged): (ConnKey, &Logged),
+        (conn, logged): (ConnKey, &Logged<SharedWork>),
     ) -> Fits {
-        let Work::Op(op) = &logged.work else { return Fits::Yes(Growth::default()) };
-        let (bound, others) = (op.growth_bound_bytes().map(signed), other_bytes(cx, op));
+        let Some(op) = logged.work.op() else { return Fits::Yes(Growth::default()) };
+        let summary = logged.work.summary();
+        let bound = if summary.may_write_keys || summary.writes_all {
+            op.growth_bound_bytes().map(signed)
+        } else {
+            None
+        };
+        let others = other_bytes(cx, op, summary);
         // A bound needs no search for the keys.
         let bounded = bound.map_or_else(Growth::default, |bound| Growth::between(-used_bytes(cx), bound));
         if self.has_plenty(cx, pending.plus(bounded)) {
@@ -264,13 +270,22 @@ fn present_growth(cx: &Context<'_>, pending: Growth, op: &Op) -> (Growth, i64) {
 
 /// Estimates the memory of the locks, messages, topics and groups that a command adds. A delivery
 /// may need a subqueue with its turn and its indexes.
-fn other_bytes(cx: &Context<'_>, op: &Op) -> i64 {
+fn other_bytes(cx: &Context<'_>, op: &Op, summary: &Summary) -> i64 {
     let rows = |op: &Op| match op {
         Op::Pub(op) if op.needs_deliveries() => 4 * cx.applied.state.queues.group_count(&op.topic) as u64,
         _ => 1,
     };
-    let adding = op.commands().iter().filter(|op| op.demand() == Demand::Adds);
-    signed(adding.map(|op| op.weight() as u64 + rows(op) * ROW_MEMORY_BYTES).sum())
+    let bytes = |op, weight| weight as u64 + rows(op) * ROW_MEMORY_BYTES;
+    signed(match op {
+        Op::Multi(_) => op
+            .commands()
+            .iter()
+            .filter(|op| op.demand() == Demand::Adds)
+            .map(|op| bytes(op, op.weight()))
+            .sum(),
+        _ if summary.demand == Demand::Adds => bytes(op, summary.weight),
+        _ => 0,
+    })
 }
 
 /// The memory of the fullest node that keys do not take.

@@ -59,7 +59,7 @@ use getv_fill::Fills;
 use growth::Growth;
 use invalidation::{GrantTime, Invalidations};
 use long_waits::LongWaits;
-use proposals::{Admitted, Proposals};
+use proposals::Proposals;
 use quorate_protocol::cache::CacheClaim;
 use reads::Reads;
 use request::{ConnKey, LeaderConn, Read, Request, RequestKey, Write};
@@ -183,7 +183,7 @@ impl Leader {
             return cx.output.reject(&requester, request.attempt, Response::Reply(reply));
         }
         let ForwardedRequest { attempt, principal, is_logged, cache, work, .. } = request;
-        if matches!(work, Work::Op(_)) {
+        if work.op().is_some() {
             self.cleanup.note_request(cx.now);
         }
         let mut ordered_with = conn;
@@ -206,7 +206,7 @@ impl Leader {
             let logged = Logged { requester, principal, work };
             let released_grant =
                 if let CacheClaim::ReleasedGrant(grant) = cache { Some(grant) } else { None };
-            Request::Write(Write { attempt, logged, released_grant, growth: Growth::default() })
+            Request::Write(Write { attempt, logged, released_grant, growth: Growth::default(), weight: 0 })
         };
         let (admission, mut down) = self.admission();
         admission.admit(cx, &mut down, ordered_with.into(), request);
@@ -294,9 +294,7 @@ impl Leader {
         if self.logged_origin_ms.is_none_or(|logged| logged.abs_diff(origin_ms) > CLOCK_TOLERANCE_MS)
             && (self.proposals.can_propose(cx.consensus, cx.applied) || self.next_deadline.1.is_some())
         {
-            let Write { attempt, logged, .. } =
-                LeaderConn::WallClock.write(cx.me(), Work::SetClock(origin_ms));
-            self.proposals.push(Admitted { attempt, logged, growth: Growth::default(), weight: 0 });
+            self.proposals.push(LeaderConn::WallClock.write(cx.me(), Work::SetClock(origin_ms)));
             self.logged_origin_ms = Some(origin_ms);
         }
     }
@@ -336,7 +334,7 @@ impl Leader {
     }
 
     pub(super) fn answer_reads(&mut self, cx: &mut Context<'_>) {
-        if self.awaits_wall_clock(cx.applied) {
+        if !self.reads.has_confirmed() || self.awaits_wall_clock(cx.applied) {
             return;
         }
         let (applied, grant_time) = (cx.applied, self.grant_time(cx.now));
@@ -346,7 +344,7 @@ impl Leader {
             {
                 continue;
             }
-            let reply = match &read.work {
+            let reply = match &*read.work {
                 Work::CancelFill(key) => {
                     if self.fills.is_filler(key, read.requester.conn.into()) {
                         self.fills.hand_over(cx.now, self.lease_until, key, &mut self.reads, cx.output);
@@ -371,8 +369,8 @@ impl Leader {
                 self.reads.hold_back(read);
                 continue;
             }
-            let (reply, grant) = self.invalidations.with_grant(cx, grant_time, &read, reply);
-            cx.output.answer_attempt(&read.requester, read.attempt, Response::Reply(reply), grant);
+            let (response, grant) = self.invalidations.with_grants(cx, grant_time, &read, reply);
+            cx.output.answer_attempt(&read.requester, read.attempt, response, grant);
         }
     }
 

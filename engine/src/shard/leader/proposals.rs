@@ -22,6 +22,7 @@ use quorate_protocol::wire::Wire;
 
 use super::context::Context;
 use super::growth::Growth;
+use super::request::Write;
 use super::time_entries::TimeEntries;
 use super::weights::TURN_WEIGHT;
 use crate::consensus::Consensus;
@@ -59,25 +60,14 @@ const DELAYED_WAIT_MIN_MS: u64 = 1000;
 /// With more LOCKs than this, none is delayed, because each turn would examine them all.
 const DELAYED_LOCKS_MAX: usize = 64;
 
-/// A command that waits to be proposed.
-pub(super) struct Admitted {
-    pub(super) attempt: u32,
-    pub(super) logged: Logged,
-    pub(super) growth: Growth,
-    /// The work of applying the command (`weights.rs`).
-    pub(super) weight: usize,
-}
-
-impl Admitted {
-    /// The weight of the command if it is heavy, otherwise 0.
-    fn heavy_weight(&self) -> usize {
-        if self.weight >= HEAVY_WEIGHT { self.weight } else { 0 }
-    }
+/// The weight of a command if it is heavy, otherwise 0.
+fn heavy_weight(command: &Write) -> usize {
+    if command.weight >= HEAVY_WEIGHT { command.weight } else { 0 }
 }
 
 /// Splits off the commands that go into the next log entry. Returns them, the other commands, and
 /// the approximate size of the entry in bytes.
-fn split_for_entry(commands: &[Admitted]) -> (&[Admitted], &[Admitted], usize) {
+fn split_for_entry(commands: &[Write]) -> (&[Write], &[Write], usize) {
     let (mut bytes, mut weight, mut count, mut offsets) = (0, 0, 0, 0);
     // The last command can be a transaction, which has up to `MULTI_MAX` commands itself.
     let has_room = |weight, offsets| weight < ENTRY_TARGET && offsets < ENTRY_OFFSETS - 1 - MULTI_MAX as u64;
@@ -117,8 +107,8 @@ struct Proposal {
 pub(in crate::shard) struct Proposals {
     /// Commands that are proposed before all others: the wall clock, and requests that open or
     /// renew a node session.
-    urgent: Vec<Admitted>,
-    waiting: VecDeque<Admitted>,
+    urgent: Vec<Write>,
+    waiting: VecDeque<Write>,
     in_flight: VecDeque<Proposal>,
     /// The weight of the heavy commands that are accepted and not applied.
     heavy_weight: usize,
@@ -232,7 +222,7 @@ impl Proposals {
     /// Lets the renewals of nodes wait for the next entry, if that `is_near`. A renewal that lists
     /// clients does not wait, because a SESSION RESUME may need it.
     pub(super) fn hold_renewals(&mut self, is_near: bool) {
-        let can_wait = |it: &Admitted| matches!(&it.logged.work, Work::Renew(it) if it.clients.is_empty());
+        let can_wait = |it: &Write| matches!(&*it.logged.work, Work::Renew(it) if it.clients.is_empty());
         self.holds_renewals = is_near && self.waiting.is_empty() && self.urgent.iter().all(can_wait);
     }
 
@@ -244,9 +234,9 @@ impl Proposals {
     /// Returns true if all commands that wait to be proposed are LOCKs that would only join the
     /// queue of their lock now.
     fn must_all_wait(&self, locks: &Locks) -> bool {
-        let must_wait = |command: &Admitted| {
+        let must_wait = |command: &Write| {
             let Logged { requester, work, .. } = &command.logged;
-            matches!(work, Work::Op(Op::Lock(op))
+            matches!(&**work, Work::Op(Op::Lock(op))
                 if op.wait >= DELAYED_WAIT_MIN_MS && locks.must_wait(requester, op, self.commands > 0))
         };
         // The last command is examined first, because it is new: the others had to wait before.
@@ -256,27 +246,28 @@ impl Proposals {
     }
 
     /// Adds an accepted command to those that wait to be proposed.
-    pub(super) fn push(&mut self, command: Admitted) {
+    pub(super) fn push(&mut self, command: Write) {
         self.holds_renewals = false;
-        if matches!(command.logged.work, Work::Renew(_) | Work::OpenSession(_) | Work::SetClock(_)) {
+        if matches!(*command.logged.work, Work::Renew(_) | Work::OpenSession(_) | Work::SetClock(_)) {
             return self.urgent.push(command);
         }
         self.bytes += command.logged.work.weight();
-        self.heavy_weight += command.heavy_weight();
+        self.heavy_weight += heavy_weight(&command);
         self.waiting.push_back(command);
     }
 
     /// Proposes the commands that fit into the window, in one or more entries.
     pub(super) fn propose(&mut self, cx: &mut Context<'_>, level: FeatureLevel, stamp: u64) {
         self.is_delay_over = false;
-        let commands = self.take_next();
+        let (count, mut waiting) = (self.release_next(), core::mem::take(&mut self.waiting));
+        let commands = &waiting.make_contiguous()[..count];
         if cx.config.bug.is(Bug::FalseTryAgain) && cx.consensus.last_index().is_multiple_of(7) {
-            for command in &commands {
+            for command in commands {
                 let reply = Reply::error(Code::TryAgain, "a deliberate bug");
                 cx.output.reject(&command.logged.requester, command.attempt, Response::Reply(reply));
             }
         }
-        let mut rest = commands.as_slice();
+        let mut rest = commands;
         while !rest.is_empty() {
             let (commands, bytes);
             (commands, rest, bytes) = split_for_entry(rest);
@@ -287,6 +278,8 @@ impl Proposals {
                 self.propose_time(cx, level, stamp);
             }
         }
+        waiting.drain(..count);
+        self.waiting = waiting;
     }
 
     /// Proposes an entry without commands. It may remove more expired locks, keys and leases than
@@ -308,7 +301,7 @@ impl Proposals {
         self.time_entries.next_burst(cx.applied, deadline, cx.consensus.last_index() + 1)
     }
 
-    fn propose_entry(&mut self, cx: &mut Context<'_>, mut entry: Vec<u8>, commands: &[Admitted]) {
+    fn propose_entry(&mut self, cx: &mut Context<'_>, mut entry: Vec<u8>, commands: &[Write]) {
         commands.iter().for_each(|command| command.logged.put(&mut entry));
         let (count, bytes) = (commands.len(), entry.len());
         Batch::finish(&mut entry, u32::try_from(count).expect("ENTRY_TARGET bounds the commands"));
@@ -320,23 +313,24 @@ impl Proposals {
             commands: count,
             bytes,
             weight: weight.max(bytes),
-            heavy_weight: commands.iter().map(Admitted::heavy_weight).sum(),
+            heavy_weight: commands.iter().map(heavy_weight).sum(),
             growth: commands.iter().fold(Growth::default(), |sum, command| sum.plus(command.growth)),
         });
     }
 
-    fn take_next(&mut self) -> Vec<Admitted> {
-        let mut next = core::mem::take(&mut self.urgent);
-        next.reserve(self.waiting.len());
-        let mut weight = self.window.in_flight_bytes();
+    /// Puts the commands that can be proposed now at the front of `waiting`, and returns their
+    /// number. The caller removes them.
+    fn release_next(&mut self) -> usize {
+        let (mut count, mut weight) = (self.urgent.len(), self.window.in_flight_bytes());
+        let mut waiting = self.waiting.iter();
         while weight < self.window.limit_bytes()
-            && let Some(command) = self.waiting.pop_front()
+            && let Some(command) = waiting.next()
         {
             self.bytes -= command.logged.work.weight();
-            weight += command.weight;
-            next.push(command);
+            (count, weight) = (count + 1, weight + command.weight);
         }
-        next
+        self.urgent.drain(..).rev().for_each(|command| self.waiting.push_front(command));
+        count
     }
 
     fn proposed(&mut self, proposal: Proposal) {
@@ -381,15 +375,15 @@ mod tests {
     use super::*;
     use crate::state::outcome::Requester;
 
-    fn command(request: u64, work: Work) -> Admitted {
+    fn command(request: u64, work: Work) -> Write {
         let conn = ConnId::new(NodeId(1), SessionId(1), Boot(1), 1);
         let requester = Requester { conn, request, client: None };
         let weight = work.weight();
-        let logged = Logged { requester, principal: Principal::Anonymous, work };
-        Admitted { attempt: 1, logged, growth: Growth::default(), weight }
+        let logged = Logged { requester, principal: Principal::Anonymous, work: work.into() };
+        Write { attempt: 1, logged, released_grant: None, growth: Growth::default(), weight }
     }
 
-    fn value(request: u64, bytes: usize) -> Admitted {
+    fn value(request: u64, bytes: usize) -> Write {
         let op = Op::Append(Append { key: "k".into(), value: vec![0; bytes].into() });
         command(request, Work::Op(op))
     }
@@ -408,7 +402,7 @@ mod tests {
 
     #[test]
     fn the_memory_of_an_entry_depends_on_its_size_and_not_on_its_weight() {
-        let heavy = || Admitted { weight: 8 << 20, ..value(1, 10) };
+        let heavy = || Write { weight: 8 << 20, ..value(1, 10) };
         let commands = [heavy(), heavy()];
         let (next, rest, bytes) = split_for_entry(&commands);
         assert_eq!((next.len(), rest.len()), (1, 1));
@@ -416,7 +410,8 @@ mod tests {
     }
 
     fn next(proposals: &mut Proposals) -> Vec<u64> {
-        proposals.take_next().iter().map(|command| command.logged.requester.request).collect()
+        let count = proposals.release_next();
+        proposals.waiting.drain(..count).map(|command| command.logged.requester.request).collect()
     }
 
     #[test]
@@ -435,7 +430,7 @@ mod tests {
 
     #[test]
     fn a_log_entry_needs_little_more_memory_than_its_values() {
-        let commands: Vec<Admitted> = (1..=7).map(|n| value(n, 300_000)).collect();
+        let commands: Vec<Write> = (1..=7).map(|n| value(n, 300_000)).collect();
         let mut rest = commands.as_slice();
         let mut counts = Vec::new();
         while !rest.is_empty() {

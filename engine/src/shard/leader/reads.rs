@@ -61,9 +61,14 @@ impl Reads {
         self.new.len()
     }
 
+    /// Returns false if `pop_ready` has nothing to return, whatever is applied.
+    pub(super) fn has_confirmed(&self) -> bool {
+        !self.confirmed.is_empty() || !self.slow.is_empty()
+    }
+
     /// Returns true if a command of a client is new, or waits for an entry after `last_index`.
     pub(super) fn need_present_time(&self, last_index: Index) -> bool {
-        self.floor > last_index || self.new.iter().any(|read| matches!(read.work, Work::Op(_)))
+        self.floor > last_index || self.new.iter().any(|read| matches!(*read.work, Work::Op(_)))
     }
 
     /// Lets the new reads wait for the entry `index`, if one of them may see what it removes.
@@ -75,6 +80,9 @@ impl Reads {
 
     /// Confirms all reads under the leader lease. Without it, starts a read round for the new ones.
     pub(super) fn confirm(&mut self, cx: &mut Context<'_>, lease_until: u64) {
+        if self.new.is_empty() && self.rounds.is_empty() {
+            return;
+        }
         let (new, bug) = (take(&mut self.new), cx.config.bug);
         if bug.is(Bug::StaleReads) {
             self.queue(0, new);
@@ -125,7 +133,7 @@ impl Reads {
         }
         let applied = cx.applied;
         let read = self.pop_confirmed(applied.index).or_else(|| self.pop_slow(cx.full_links))?;
-        if let Work::Op(op) = &read.work
+        if let Work::Op(op) = &*read.work
             && applied.state.expires_between(op, applied.time_ms, time_ms)
             && !cx.config.bug.is(Bug::ExpiredByClock)
         {
@@ -149,7 +157,7 @@ impl Reads {
                 first.remove();
             }
             let conn = read.requester.conn.into();
-            if !self.slow.contains_key(&conn) && !matches!(&read.work, Work::Op(op) if op.is_search()) {
+            if !self.slow.contains_key(&conn) && !matches!(&*read.work, Work::Op(op) if op.is_search()) {
                 return Some(read);
             }
             self.slow.entry(conn).or_default().push_back(read);

@@ -3,7 +3,7 @@
 use core::num::NonZeroU64;
 use core::ops::RangeInclusive;
 use quorate_protocol::id::{ConnId, NodeId, SessionId};
-use quorate_protocol::peer::{Principal, Response, Work};
+use quorate_protocol::peer::{Principal, Response, SharedWork, Work};
 
 use super::growth::Growth;
 use crate::shard::output::PendingOutput;
@@ -66,8 +66,8 @@ impl LeaderConn {
 
     pub(super) fn write(self, me: NodeId, work: Work) -> Write {
         let requester = Requester { conn: self.id(me), request: 0, client: None };
-        let logged = Logged { requester, principal: Principal::Node(me), work };
-        Write { attempt: 0, logged, released_grant: None, growth: Growth::default() }
+        let logged = Logged { requester, principal: Principal::Node(me), work: work.into() };
+        Write { attempt: 0, logged, released_grant: None, growth: Growth::default(), weight: 0 }
     }
 }
 
@@ -77,18 +77,20 @@ pub(super) struct Read {
     pub attempt: u32,
     /// `None` if the node of the client does not want to cache the value.
     pub lease_claim: Option<LeaseClaim>,
-    pub work: Work,
+    pub work: SharedWork,
 }
 
 /// A request that the leader must write to the log.
 pub(super) struct Write {
     pub attempt: u32,
-    pub logged: Logged,
+    pub logged: Logged<SharedWork>,
     /// Before a node forwards a write of a single key, it drops the key from its own cache. This is
     /// the number of the grant under which it had cached the key.
     pub released_grant: Option<NonZeroU64>,
     /// The memory that the write has claimed.
     pub growth: Growth,
+    /// The work of applying the command (`weights.rs`). Admission sets it last.
+    pub weight: usize,
 }
 
 pub(super) enum Request {

@@ -55,12 +55,12 @@ impl Reservations {
     /// Passes a read on to `reads`, at once unless it reserves keys.
     pub(super) fn read(&mut self, cx: &Context<'_>, conn: ConnKey, read: Read, reads: &mut Reads) {
         let would_overtake = self.by_conn.get(&conn).is_some_and(|reservation| reservation.read.is_some());
-        if matches!(read.work, Work::Op(Op::Reserve(_) | Op::EndReservation(_)))
+        if matches!(*read.work, Work::Op(Op::Reserve(_) | Op::EndReservation(_)))
             || (would_overtake && !cx.config.bug.is(Bug::ReservationReadOvertaken))
         {
             self.end(conn, reads);
         }
-        let keys = match &read.work {
+        let keys = match &*read.work {
             Work::Op(Op::Reserve(op)) if (1..=RESERVED_KEYS_MAX - self.keys).contains(&op.reserved.len()) => {
                 op.reserved.clone()
             }
@@ -82,7 +82,7 @@ impl Reservations {
         }
         self.end(conn, reads);
         // An eviction must not wait, because writes in progress may wait for it.
-        let Work::Op(op) = &write.logged.work else { return false };
+        let Work::Op(op) = &*write.logged.work else { return false };
         for key in op.writes().iter() {
             let first = self.queues.get(key).and_then(|queue| self.by_conn.get_mut(queue.front()?));
             if let Some(reservation) = first.filter(|reservation| reservation.is_active) {

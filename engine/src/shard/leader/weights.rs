@@ -6,12 +6,11 @@
 
 use quorate_protocol::limits::MULTI_WORK_MAX;
 use quorate_protocol::op::{Fetch, Op, Sub};
-use quorate_protocol::peer::Work;
+use quorate_protocol::peer::{SharedWork, Work};
 use quorate_protocol::reply::Reply;
 
 use crate::shard::applied_state::AppliedState;
 use crate::state::State;
-use crate::state::command_batch::Logged;
 use crate::state::keys::forecast::Forecast;
 use crate::state::keys::forecast::pending_values::PendingValues;
 
@@ -35,16 +34,20 @@ const SHORT_SET_BYTES: usize = 16 << 10;
 
 /// Returns the weight of a logged command, and its forecast if it needs one.
 pub(super) fn of_write<'a>(
-    logged: &'a Logged,
+    work: &'a SharedWork,
     applied: &'a AppliedState,
     pending: &PendingValues,
 ) -> (usize, Option<Forecast<'a>>) {
-    let (bytes, state) = (logged.work.weight(), &applied.state);
-    let op = match &logged.work {
+    let (bytes, state) = (work.weight(), &applied.state);
+    let op = match &**work {
         Work::Op(op) => op,
         Work::Cancel(_) => return (CANCEL_WEIGHT, None),
         _ => return (bytes, None),
     };
+    let summary = work.summary();
+    if !(summary.may_write_keys || summary.writes_all || summary.is_read) {
+        return (bytes + of_locks_and_queues(op, state), None);
+    }
     let bytes = bytes + if let Op::Del(keys) = op { keys.len() * KEY_WEIGHT } else { 0 };
     let is_cheap = match op {
         Op::Set(set) => !set.get && bytes < SHORT_SET_BYTES,

@@ -20,7 +20,7 @@ use core::cmp::Ordering;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::limits::{INTEGER_BYTES_MAX, NUMBER_BYTES_MAX, VALUE_MAX};
 use quorate_protocol::op::{Expiry, FencedSet, HashQuery, MSet, Moment, Only, Op, Set, When};
-use quorate_protocol::{key_read, other_read, other_write};
+use quorate_protocol::{key_read, leader_read, other_read, other_write};
 
 use super::Keys;
 use super::hashes::string_key;
@@ -225,7 +225,12 @@ impl<'a> Forecast<'a> {
             }
             key_read!() => self.read(op),
             Op::HashWrite(op) => self.write_hash(op),
-            Op::FlushAll | Op::FlushDb | Op::FlushDbOf(_) | other_read!() | other_write!() => {}
+            Op::FlushAll
+            | Op::FlushDb
+            | Op::FlushDbOf(_)
+            | leader_read!()
+            | other_read!()
+            | other_write!() => {}
         }
     }
 

@@ -41,7 +41,7 @@ use quorate_protocol::long_keys;
 use quorate_protocol::op::{FencedSet, HashChange, Moment, Op};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::{Malformed, Wire};
-use quorate_protocol::{key_read, other_read, other_write};
+use quorate_protocol::{key_read, leader_read, other_read, other_write};
 
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
@@ -277,7 +277,9 @@ impl Keys {
             Op::FlushDbOf(database) => self.flush(Some(database)),
             Op::FlushAll => self.flush(None),
             key_read!() => self.read(&op, ctx.time),
-            other_read!() | other_write!() => Reply::error(Code::Err, "this is not a command on keys"),
+            leader_read!() | other_read!() | other_write!() => {
+                Reply::error(Code::Err, "this is not a command on keys")
+            }
         }
     }
 

@@ -11,7 +11,7 @@ use quorate_protocol::op::{
     BitCount, ExpireTime, FillV, GetBit, GetRange, HashQuery, Home, Moment, Multi, Op, Scan, Ttl, WaitingRead,
 };
 use quorate_protocol::reply::{Code, Reply};
-use quorate_protocol::{key_write, other_read, other_write};
+use quorate_protocol::{key_write, leader_read, other_read, other_write};
 
 use super::write::bit_place;
 use super::{Keys, Row};
@@ -100,7 +100,7 @@ impl Keys {
             Op::Scan(scan) => self.scan(scan, time, self.level),
             Op::Strict => Reply::OK,
             Op::Multi(multi) => self.exec_reads(multi, time),
-            key_write!() | other_read!() | other_write!() => {
+            key_write!() | leader_read!() | other_read!() | other_write!() => {
                 Reply::error(Code::Err, "this command does not read keys")
             }
         }

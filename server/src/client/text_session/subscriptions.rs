@@ -92,15 +92,15 @@ impl Subscriptions {
     pub(super) fn request_sent(&mut self, kind: &RequestKind) -> Option<SubscriptionChange> {
         // The names are copied. Without a copy, they would keep the whole read buffer in memory.
         let copy = |name: &Bytes| Bytes::copy_from_slice(name);
-        match kind {
-            RequestKind::Op(Op::Sub(sub)) => {
+        match (kind, kind.op()) {
+            (_, Some(Op::Sub(sub))) => {
                 self.pending_subs += 1;
                 Some(SubscriptionChange::Sub((copy(&sub.topic), sub.group.as_ref().map(copy))))
             }
-            RequestKind::Op(Op::Unsub(op)) => {
+            (_, Some(Op::Unsub(op))) => {
                 Some(SubscriptionChange::Unsub((copy(&op.topic), op.group.as_ref().map(copy))))
             }
-            RequestKind::Live(LiveCommand::Subscribe(channels) | LiveCommand::Unsubscribe(channels)) => {
+            (RequestKind::Live(LiveCommand::Subscribe(channels) | LiveCommand::Unsubscribe(channels)), _) => {
                 self.awaits_channels = true;
                 Some(SubscriptionChange::Channels(channels.kind))
             }
@@ -190,7 +190,7 @@ mod tests {
     fn op(line: &str) -> RequestKind {
         let words: Vec<Bytes> = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
         match parse(&words) {
-            Ok(Command::Op(op)) => RequestKind::Op(op),
+            Ok(Command::Op(op)) => RequestKind::from(op),
             other => panic!("{other:?}"),
         }
     }
@@ -222,7 +222,9 @@ mod tests {
         let mut all = Subscriptions::default();
         (0..SUBSCRIPTIONS_MAX).for_each(|n| run(&mut all, &format!("SUB t{n}"), &Reply::OK));
         let refusal = |line: &str| match op(line) {
-            RequestKind::Op(op) => all.refusal(&Ok(Command::Op(op)), Dialect::Resp3, false),
+            RequestKind::Op(op) => {
+                all.refusal(&Ok(Command::Op(op.op().unwrap().clone())), Dialect::Resp3, false)
+            }
             _ => None,
         };
         assert!(refusal("SUB another").is_some());

@@ -79,7 +79,7 @@ impl ClientTracking {
 
     /// Like `tracked_reply`, for any request to the engine.
     pub(super) fn tracked_request(&self, kind: &RequestKind) -> Option<Box<TrackedReply>> {
-        let (RequestKind::Op(op) | RequestKind::Exec(op, _)) = kind else { return None };
+        let op = kind.op()?;
         let mut tracked_reply = self.tracked_reply(op)?;
         if let RequestKind::Exec(_, messages) = kind {
             tracked_reply.insert_replies(messages.iter().map(|(at, _)| *at));

@@ -188,7 +188,12 @@ impl WaitingReads {
     fn confirm_again(&mut self, key: RequestKey, reads: &mut Reads) {
         let Some(waiter) = self.remove(key) else { return };
         let Waiter { requester, attempt, after, .. } = waiter;
-        reads.push(Read { requester, attempt, lease_claim: None, work: waiter.subject.work(after, 1) });
+        reads.push(Read {
+            requester,
+            attempt,
+            lease_claim: None,
+            work: waiter.subject.work(after, 1).into(),
+        });
         self.insert(Waiter { is_overdue: true, stage: Stage::Confirming, ..waiter });
     }
 
