@@ -7,6 +7,7 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 
 use quorate_tests::support::metrics::metric;
+use quorate_tests::support::releases::wait_for_level;
 use quorate_tests::support::resp::{RespClient, Value, encode};
 use quorate_tests::support::users::{add_user, log_in};
 use quorate_tests::support::{Cluster, poll};
@@ -110,12 +111,14 @@ fn a_full_cache_adopts_keys_that_are_read_again_and_ignores_most_others() {
 fn a_cache_with_room_reads_each_new_key_once() {
     let mut cluster = Cluster::plan(1);
     cluster.spawn_all();
+    wait_for_level(&cluster, 1, 4);
     let mut client = cluster.resp_client(1);
-    expect_small_replies(&mut client);
+    // Only replies that are no cache hits make the connection expect small ones.
+    get(&mut client, 200..240);
     let earlier = requests(&cluster, &mut client);
     (0..10).for_each(|run| drop(get(&mut client, 20 * run..20 * (run + 1))));
     let sent = requests(&cluster, &mut client) - earlier;
-    assert!((200..=202).contains(&sent), "{sent} requests");
+    assert!((10..=12).contains(&sent), "{sent} requests for ten batches");
 }
 
 #[test]
