@@ -16,6 +16,10 @@ use events::Event;
 use figures::{Check, Findings};
 use quorate_engine::deliberate_bugs::Bug;
 
+/// The allocator of the server, which makes this test quicker.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// The number of members in the smaller crowd.
 fn size() -> usize {
     std::env::var("QUORATE_CROWD").map_or(1000, |size| size.parse().expect("QUORATE_CROWD is a number"))

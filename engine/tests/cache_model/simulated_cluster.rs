@@ -180,9 +180,12 @@ impl Model {
         if self.in_flight.len() > self.budget.in_flight {
             return Ok(all);
         }
+        // Most events cannot happen. They change nothing, so the next one can use the same copy.
+        let mut unchanged = None;
         let mut step = |what: &'static str, places: &[usize], act: &dyn Fn(&mut Self) -> bool| {
-            let mut next = self.clone();
-            if act(&mut next) {
+            if act(unchanged.get_or_insert_with(|| self.clone()))
+                && let Some(mut next) = unchanged.take()
+            {
                 next.history.add(what, places, None);
                 next.settle();
                 all.push(next);
@@ -301,10 +304,12 @@ impl Model {
     /// A node learns which node is the leader now. Returns false if the node knew this already.
     fn learn_leader(&mut self, at: usize) -> bool {
         let node = &mut self.nodes[at];
-        let news = node.term < self.term;
+        if node.term == self.term {
+            return false;
+        }
         node.term = self.term;
         node.client.set_route(SHARD, Some(id(self.leader)), self.term);
-        news
+        true
     }
 
     fn deliver(&mut self, in_flight: InFlight) {

@@ -16,6 +16,8 @@
 //! Requests and responses on the same link arrive in order, so their order is a part of the
 //! fingerprint.
 
+use std::ops::Range;
+
 use quorate_engine::cache::model_fingerprint::{Fingerprint, Kind};
 use quorate_protocol::id::NodeId;
 use xxhash_rust::xxh3::xxh3_128;
@@ -23,7 +25,9 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::messages_in_flight::{InFlight, LEASE_US, id};
 use crate::simulated_cluster::Model;
 
-type Numbers = Vec<(Kind, u64)>;
+/// A number with its kind in the upper half. Otherwise an epoch and a time with the same value
+/// would look equal.
+type Word = u128;
 
 pub(crate) fn fingerprint(model: &Model) -> u128 {
     let others: Vec<usize> = (0..3).filter(|at| *at != model.leader).collect();
@@ -33,7 +37,7 @@ pub(crate) fn fingerprint(model: &Model) -> u128 {
 
 fn fingerprint_in_order(model: &Model, order: [usize; 3]) -> u128 {
     let ids: [NodeId; 3] = order.map(id);
-    let mut fingerprint = Fingerprint { now: model.now, order: &ids, numbers: Vec::with_capacity(128) };
+    let mut fingerprint = Fingerprint { now: model.now, order: &ids, numbers: Vec::with_capacity(256) };
     fingerprint.plain(model.term);
     fingerprint.remaining(model.leader_until);
     fingerprint.plain(model.cut_off);
@@ -60,59 +64,59 @@ fn fingerprint_in_order(model: &Model, order: [usize; 3]) -> u128 {
     for value in model.applied.iter().chain(&model.acknowledged) {
         fingerprint.number(Kind::Value, *value);
     }
-    let mut in_flight: Vec<(u64, Numbers)> = Vec::with_capacity(model.in_flight.len());
-    let state = std::mem::take(&mut fingerprint.numbers);
+    let state_length = fingerprint.numbers.len();
+    let mut in_flight: Vec<(u64, Range<usize>)> = Vec::with_capacity(model.in_flight.len());
     for (at, one) in (0..).zip(&model.in_flight) {
+        let start = fingerprint.numbers.len();
         one.fingerprint(&mut fingerprint);
         // Requests and responses on a link arrive in order, so their position matters. Messages of
         // the cache protocol can arrive in any order, so all of them get position 0.
         let position = if matches!(one, InFlight::Message { .. }) { 0 } else { at };
-        in_flight.push((position, std::mem::take(&mut fingerprint.numbers)));
+        in_flight.push((position, start..fingerprint.numbers.len()));
     }
-    hash(state, in_flight)
-}
-
-fn hash(mut numbers: Numbers, mut in_flight: Vec<(u64, Numbers)>) -> u128 {
-    let mut known: Numbers =
-        numbers.iter().chain(in_flight.iter().flat_map(|(_, numbers)| numbers)).copied().collect();
-    known.retain(|(kind, _)| *kind != Kind::Plain);
-    known.sort_unstable();
-    known.dedup();
-    let rank = |(kind, value): &mut (Kind, u64)| {
-        if *kind != Kind::Plain && *value > 0 {
-            let first = known.partition_point(|one| *one < (*kind, 1));
-            let place = known.partition_point(|one| *one < (*kind, *value));
-            *value = (place - first) as u64 + 1;
-        }
-    };
-    numbers.iter_mut().for_each(rank);
-    in_flight.iter_mut().for_each(|(_, numbers)| numbers.iter_mut().for_each(rank));
+    let words = renumber(&fingerprint.numbers);
     // For each request, response or message in flight, the first two numbers identify its link. So
-    // those of the same link stay together after sorting, and `at`, the position, keeps them in
-    // order.
-    in_flight.sort_unstable_by(|(at, numbers), (other_at, other)| {
-        (&numbers[..2], at, numbers).cmp(&(&other[..2], other_at, other))
-    });
-    // The kind of each number is part of the hash. Otherwise an epoch and a time with the same
-    // value would look equal.
-    let mut bytes = Vec::with_capacity(2048);
-    for numbers in core::iter::once(&numbers).chain(in_flight.iter().map(|(_, numbers)| numbers)) {
-        bytes.extend_from_slice(&numbers.len().to_le_bytes());
-        for (kind, value) in numbers {
-            bytes.extend_from_slice(&code(*kind));
-            bytes.extend_from_slice(&value.to_le_bytes());
+    // those of the same link stay together after sorting, and their positions keep them in order.
+    in_flight.sort_unstable_by_key(|(at, range)| (&words[range.start..][..2], *at, &words[range.clone()]));
+    let mut bytes = Vec::with_capacity(4096);
+    for range in std::iter::once(0..state_length).chain(in_flight.into_iter().map(|(_, range)| range)) {
+        bytes.extend_from_slice(&range.len().to_le_bytes());
+        for word in &words[range] {
+            bytes.extend_from_slice(&word.to_le_bytes()[..10]);
         }
     }
     xxh3_128(&bytes)
 }
 
-fn code(kind: Kind) -> [u8; 2] {
-    match kind {
+/// Replaces each number by its rank among those of its kind. Plain numbers and 0 stay as they are.
+fn renumber(numbers: &[(Kind, u64)]) -> Vec<Word> {
+    let mut words = Vec::with_capacity(numbers.len());
+    let mut places = Vec::with_capacity(64);
+    for (at, &(kind, value)) in numbers.iter().enumerate() {
+        let word = Word::from(code(kind)) << 64 | Word::from(value);
+        words.push(word);
+        if !matches!(kind, Kind::Plain) && value > 0 {
+            places.push(word << 16 | at as Word);
+        }
+    }
+    places.sort_unstable();
+    let (mut before, mut rank) = (0, 0);
+    for place in places {
+        let (word, at) = (place >> 16, (place & 0xffff) as usize);
+        rank = if word >> 64 == before >> 64 { rank + Word::from(word > before) } else { 1 };
+        words[at] = word >> 64 << 64 | rank;
+        before = word;
+    }
+    words
+}
+
+fn code(kind: Kind) -> u16 {
+    u16::from_be_bytes(match kind {
         Kind::Plain => [0, 0],
         Kind::Number(place) => [1, place],
         Kind::Epoch(place) => [2, place],
         Kind::Generation(place) => [3, place],
         Kind::Write => [4, 0],
         Kind::Value => [5, 0],
-    }
+    })
 }

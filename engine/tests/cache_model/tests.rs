@@ -20,6 +20,10 @@ use quorate_engine::deliberate_bugs::{ActiveBug, Bug};
 use simulated_cluster::{Bounds, UNLIMITED};
 use state_exploration::explore;
 
+/// The allocator of the server, which makes this search quicker.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Limits of a search with one key: one read, two writes, any number of expired leases, and one
 /// change of the shard's leader.
 const ONE_KEY: Bounds = Bounds {
