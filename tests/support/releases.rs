@@ -56,15 +56,24 @@ pub fn unpack(release: &str, name: &str) -> Scratch {
 
 /// Returns the directory with `quorate-server` and `quorate` of a release. The first call on a
 /// machine builds them from the history, which takes minutes. So only slow tests use it.
-///
-/// # Panics
-/// If the release cannot be built.
 #[must_use]
 pub fn programs(commit: &str) -> PathBuf {
+    programs_with_profile(commit, "dev")
+}
+
+/// Like `programs`, for any commit and profile of cargo.
+///
+/// # Panics
+/// If the commit cannot be built.
+#[must_use]
+pub fn programs_with_profile(commit: &str, profile: &str) -> PathBuf {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../.ci/build-release");
-    let output =
-        Command::new(script).arg(commit).stderr(Stdio::inherit()).output().expect("the script starts");
-    assert!(output.status.success(), "the release {commit} cannot be built");
+    let output = Command::new(script)
+        .args([commit, profile])
+        .stderr(Stdio::inherit())
+        .output()
+        .expect("the script starts");
+    assert!(output.status.success(), "the commit {commit} cannot be built");
     String::from_utf8_lossy(&output.stdout).trim_end().into()
 }
 
