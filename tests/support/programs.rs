@@ -23,7 +23,7 @@ pub fn binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| match std::env::var_os("QUORATE_SERVER") {
         Some(other) => other.into(),
-        None => build("quorate-server"),
+        None => directory().join("quorate-server"),
     })
 }
 
@@ -33,7 +33,7 @@ pub fn binary() -> &'static Path {
 /// If the build fails.
 pub fn cli() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
-    BINARY.get_or_init(|| build("quorate"))
+    BINARY.get_or_init(|| directory().join("quorate"))
 }
 
 /// Returns the path of the load generator, and builds it first if necessary.
@@ -42,10 +42,16 @@ pub fn cli() -> &'static Path {
 /// If the build fails.
 pub fn bench_client() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
-    BINARY.get_or_init(|| build("bench-client"))
+    BINARY.get_or_init(|| directory().join("bench-client"))
 }
 
-fn build(program: &str) -> PathBuf {
+/// Cargo runs only once, because it waits for other builds, and a test with running nodes cannot.
+fn directory() -> &'static Path {
+    static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
+    DIRECTORY.get_or_init(build)
+}
+
+fn build() -> PathBuf {
     let this = std::env::current_exe().expect("the path of this program");
     let directory = this.parent().expect("the directory of this program");
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace");
@@ -62,6 +68,6 @@ fn build(program: &str) -> PathBuf {
     if profile.ends_with("release") {
         build.arg("--release");
     }
-    assert!(build.status().is_ok_and(|status| status.success()), "{program} cannot be built");
-    profile.join(program)
+    assert!(build.status().is_ok_and(|status| status.success()), "the programs cannot be built");
+    profile.into()
 }
