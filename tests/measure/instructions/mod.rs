@@ -12,6 +12,7 @@ mod stages;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_tests::support::releases::programs_with_profile;
 use quorate_tests::support::{binary, micros};
 
 use connection::{Connection, Protocol};
@@ -28,8 +29,11 @@ const OPERATIONS_MAX: u32 = 8192;
 /// The options of `measure instructions`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Flags {
-    /// The servers to compare [default: that of this build]
+    /// The servers to compare [default: that of this build, unless a commit is given]
     programs: Vec<PathBuf>,
+    /// Also count these commits, such as HEAD~1,HEAD. Each is built once, with the profile dist
+    #[arg(long, value_delimiter = ',')]
+    commits: Vec<String>,
     /// Also count redis-server, with appendfsync always
     #[arg(long)]
     redis: bool,
@@ -45,7 +49,11 @@ pub(crate) struct Flags {
 }
 
 pub(crate) fn measure(flags: &Flags) {
-    let programs = if flags.programs.is_empty() { vec![binary().into()] } else { flags.programs.clone() };
+    let build = |commit: &String| programs_with_profile(commit, "dist").join("quorate-server");
+    let mut programs = Vec::from_iter(flags.commits.iter().map(build).chain(flags.programs.iter().cloned()));
+    if programs.is_empty() {
+        programs.push(binary().into());
+    }
     for &pipeline in &flags.pipelines {
         for &protocol in &flags.protocols {
             for program in &programs {
