@@ -20,6 +20,9 @@ const FETCH_EXPIRES: Duration = Duration::from_millis(200);
 /// The maximum number of unacknowledged messages. If it is reached, the server stops delivering
 /// messages. So it is higher than any measurement needs.
 const UNACKNOWLEDGED_MAX: i64 = 100_000;
+/// The maximum number of fetches that wait at a time. The server refuses further ones, by default
+/// beyond 512.
+const WAITING_FETCHES_MAX: i64 = 100_000;
 
 /// A NATS cluster.
 #[derive(Debug, Clone)]
@@ -84,6 +87,7 @@ impl Session for NatsSession {
             durable_name: Some(CONSUMER.to_owned()),
             ack_policy: AckPolicy::Explicit,
             max_ack_pending: UNACKNOWLEDGED_MAX,
+            max_waiting: WAITING_FETCHES_MAX,
             ..pull::Config::default()
         };
         stream.create_consumer(config).await.map_err(|error| disconnected(&error))?;
