@@ -111,6 +111,8 @@ impl LogReplay {
             self.state.dedup.settle(to, &reply);
             Some((self.unanswered.remove(&to.into())?, reply))
         });
-        replies.collect()
+        let replies = replies.collect();
+        self.state.dedup.end_command();
+        replies
     }
 }

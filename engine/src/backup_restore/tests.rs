@@ -69,6 +69,7 @@ impl Old {
                 own = if to == requester { reply } else { own };
             }
         }
+        self.state.dedup.end_command();
         own
     }
 

@@ -87,6 +87,7 @@ impl Applier<'_> {
             // This also stores the reply of a client session. All replicas must do so before the
             // next command, because their decision about that command may depend on it.
             self.send_outcomes(&mut out);
+            self.applied.state.dedup.end_command();
         }
         if let Some(leader) = &mut self.leader {
             leader.locks_changed(self.applied.state.locks.take_changes());

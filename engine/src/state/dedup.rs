@@ -84,6 +84,9 @@ tables! {
             /// then its new requests are refused.
             bytes: BTreeMap<ClientId, usize>,
             total_bytes: usize,
+            /// The request that is being executed. Most get their reply at once, so its row is
+            /// inserted and hashed only in `settle` or `end_command`.
+            started: Option<Requester>,
             pub(super) tally: Tally,
             pub(super) bug: ActiveBug,
         }
@@ -131,6 +134,7 @@ impl Dedup {
 
     /// Removes a client session that has ended, and its stored replies.
     pub fn remove_session(&mut self, client: ClientId, level: FeatureLevel) {
+        self.end_command();
         if let Some(lowest) = self.clients.remove(&client) {
             let last = if level.has(LevelChange::LastSequenceRemoved) { Included } else { Excluded };
             self.remove_requests(client, (Included((client, lowest)), last((client, u64::MAX))));
@@ -148,9 +152,9 @@ impl Dedup {
         }
     }
 
-    /// Decides what to do with a request. A new request is recorded, so that a retry of it will be
-    /// detected.
+    /// Decides what to do with a request. After its outcomes, `end_command` must be called.
     pub fn admit(&mut self, requester: &Requester, level: FeatureLevel) -> Lookup {
+        debug_assert!(self.started.is_none(), "the last command has ended");
         let Some(ClientSeq { client, seq, lowest }) = requester.client else { return Lookup::Execute };
         let Some(&known) = self.clients.get(&client) else {
             return in_doubt("this client session is not known here, or has ended; open a new one");
@@ -190,8 +194,17 @@ impl Dedup {
                 "too many replies of this client session are stored; confirm received replies in `lowest`",
             ));
         }
-        self.executed.insert((client, seq), Executed { requester: *requester, reply: None });
+        self.started = Some(*requester);
         Lookup::Execute
+    }
+
+    /// Records a new request that has got no reply, so that a retry of it will be detected.
+    pub fn end_command(&mut self) {
+        if let Some(requester @ Requester { client: Some(ClientSeq { client, seq, .. }), .. }) = self.started
+        {
+            self.started = None;
+            self.executed.insert((client, seq), Executed { requester, reply: None });
+        }
     }
 
     /// Stores the reply to a request, so that a retry gets the same reply. If the replies of all
@@ -209,10 +222,17 @@ impl Dedup {
             size = size_of_reply(&stored);
             self.tally.count_drop(DropCause::ReplyLimit);
         }
-        let changed = self.executed.change(&(client, seq), |row| {
-            let replaced = row.reply.replace(stored);
-            (row.requester, replaced.as_ref().map_or(0, size_of_reply))
-        });
+        let is_same =
+            |started: &mut Requester| started.client.is_some_and(|it| (it.client, it.seq) == (client, seq));
+        let changed = if let Some(requester) = self.started.take_if(is_same) {
+            self.executed.insert((client, seq), Executed { requester, reply: Some(stored) });
+            Some((requester, 0))
+        } else {
+            self.executed.change(&(client, seq), |row| {
+                let replaced = row.reply.replace(stored);
+                (row.requester, replaced.as_ref().map_or(0, size_of_reply))
+            })
+        };
         let Some((newest, replaced_size)) = changed else { return requester };
         let bytes = self.bytes.entry(client).or_default();
         *bytes = *bytes + size - replaced_size;
@@ -311,6 +331,7 @@ mod tests {
         );
         dedup.add_session(ClientId(5));
         assert_eq!(dedup.admit(&request(1, 1, 1), FeatureLevel::NEWEST), Lookup::Execute);
+        dedup.end_command();
         assert_eq!(dedup.admit(&request(1, 1, 2), FeatureLevel::NEWEST), Lookup::Waits { displaced: None });
         assert_eq!(
             dedup.settle(request(1, 1, 1), &Reply::Int(7)).request,
@@ -319,12 +340,33 @@ mod tests {
         );
         assert_eq!(dedup.admit(&request(1, 1, 3), FeatureLevel::NEWEST), Lookup::Answer(Reply::Int(7)));
         assert_eq!(dedup.admit(&request(3, 3, 4), FeatureLevel::NEWEST), Lookup::Execute);
+        dedup.end_command();
         assert!(
             matches!(dedup.admit(&request(1, 1, 5), FeatureLevel::NEWEST), Lookup::Answer(r) if r.failure().is_some_and(|f| f.code == Code::InDoubt)),
             "a confirmed request is not executed again"
         );
         dedup.remove_session(ClientId(5), FeatureLevel::NEWEST);
         assert_eq!(dedup.digest(), Dedup::default().digest(), "all rows of an ended session are removed");
+    }
+
+    #[test]
+    fn an_immediate_reply_leaves_the_same_rows_as_a_late_one() {
+        let digest = |waits: bool, ends_session: bool| {
+            let mut dedup = Dedup::default();
+            dedup.add_session(ClientId(5));
+            assert_eq!(dedup.admit(&request(1, 1, 1), FeatureLevel::NEWEST), Lookup::Execute);
+            if waits {
+                dedup.end_command();
+            }
+            if ends_session {
+                dedup.remove_session(ClientId(5), FeatureLevel::NEWEST);
+            }
+            dedup.settle(request(1, 1, 1), &Reply::Int(7));
+            dedup.end_command();
+            (dedup.digest(), dedup.total_bytes)
+        };
+        assert_eq!(digest(false, false), digest(true, false));
+        assert_eq!(digest(false, true), (Dedup::default().digest(), 0));
     }
 
     #[test]
