@@ -26,7 +26,7 @@ type Position = (usize, usize);
 
 /// A sorted map. Its methods behave like those of `BTreeMap`.
 #[derive(Debug, Clone)]
-pub(crate) struct DequeMap<K, V> {
+pub struct DequeMap<K, V> {
     blocks: VecDeque<VecDeque<(K, V)>>,
     len: usize,
     /// Where the last search has ended. Later changes may have moved the entries.
@@ -100,11 +100,13 @@ impl<K: Ord, V> DequeMap<K, V> {
         self.blocks.back().map_or((0, 0), |last| (self.blocks.len() - 1, last.len()))
     }
 
-    pub(crate) fn contains_key(&self, key: &K) -> bool {
+    /// See `BTreeMap::contains_key`.
+    pub fn contains_key(&self, key: &K) -> bool {
         self.search(key).is_ok()
     }
 
-    pub(crate) fn get(&self, key: &K) -> Option<&V> {
+    /// See `BTreeMap::get`.
+    pub fn get(&self, key: &K) -> Option<&V> {
         let (block, at) = self.search(key).ok()?;
         Some(&self.blocks[block][at].1)
     }
@@ -114,8 +116,9 @@ impl<K: Ord, V> DequeMap<K, V> {
         Some(&mut self.blocks[block][at].1)
     }
 
+    /// See `BTreeMap::insert`.
     #[inline]
-    pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
+    pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         match self.blocks.back_mut() {
             Some(last) if last.len() < BLOCK && last.back().is_none_or(|(other, _)| *other < key) => {
                 last.push_back((key, value));
@@ -158,8 +161,9 @@ impl<K: Ord, V> DequeMap<K, V> {
         }
     }
 
+    /// See `BTreeMap::remove`.
     #[inline]
-    pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
+    pub fn remove(&mut self, key: &K) -> Option<V> {
         match self.blocks.front_mut() {
             Some(first) if first.len() > 1 && first[0].0 == *key => {
                 self.len -= 1;

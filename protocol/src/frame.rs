@@ -201,11 +201,12 @@ pub fn decode(buffer: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
     if buffer.len() < total {
         return Ok(None);
     }
-    let bytes = buffer.split_to(total).freeze();
-    if crc_of(&bytes) != header.crc {
+    let mut frame = buffer.split_to(total);
+    if compute_crc(&mut frame) != header.crc {
         return Err(FrameError::Crc);
     }
-    let body = bytes.slice(HEADER..);
+    frame.advance(HEADER);
+    let body = frame.freeze();
     let text = |body| Reply::from_wire(body).map_err(|malformed| FrameError::Body(malformed.0));
     let frame = match header.kind {
         1 => Frame::Request(request(&header, &body)?),
@@ -217,12 +218,10 @@ pub fn decode(buffer: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
     Ok(Some(frame))
 }
 
-fn crc_of(frame: &[u8]) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&frame[..20]);
-    hasher.update(&[0; 4]);
-    hasher.update(&frame[HEADER..]);
-    hasher.finalize()
+/// Sets the field of the checksum to zero, and returns the value that belongs there.
+fn compute_crc(frame: &mut [u8]) -> u32 {
+    frame[20..HEADER].fill(0);
+    crc32fast::hash(frame)
 }
 
 fn session(input: &mut &[u8]) -> Result<ClientSeq, TryGetError> {
@@ -301,7 +300,7 @@ impl Frame {
         frame[4..8].copy_from_slice(&length.to_le_bytes());
         frame[8..16].copy_from_slice(&correlation.to_le_bytes());
         frame[16..18].copy_from_slice(&opcode.to_le_bytes());
-        let crc = crc_of(frame);
+        let crc = compute_crc(frame);
         frame[20..24].copy_from_slice(&crc.to_le_bytes());
     }
 }
@@ -371,7 +370,7 @@ mod tests {
         Frame::Request(RequestFrame { args: vec![Bytes::new()], ..RequestFrame::default() })
             .encode(&mut body);
         body[24..28].copy_from_slice(&1_000_000u32.to_le_bytes());
-        let crc = crc_of(&body);
+        let crc = compute_crc(&mut body);
         body[20..24].copy_from_slice(&crc.to_le_bytes());
         assert!(matches!(decode(&mut BytesMut::from(&body[..])), Err(FrameError::Body(_))));
     }

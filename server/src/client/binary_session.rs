@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_engine::deque_map::DequeMap;
 use quorate_engine::effect::RequestKind;
 use quorate_protocol::command::{Command, ConnectionCommand};
 use quorate_protocol::frame::{Frame, RequestFrame};
@@ -33,7 +34,7 @@ type Correlation = u64;
 pub(super) struct BinarySession {
     login: Login,
     /// The id that each unanswered request has in the pipeline.
-    request_ids: BTreeMap<Correlation, u64>,
+    request_ids: DequeMap<Correlation, u64>,
     /// The replies to SELECT in unanswered transactions.
     local_replies: BTreeMap<Correlation, LocalReplies>,
 }
@@ -44,7 +45,7 @@ impl Session for BinarySession {
     const REPLY_ORDER: ReplyOrder = ReplyOrder::Any;
 
     fn new(login: Login) -> Self {
-        Self { login, request_ids: BTreeMap::new(), local_replies: BTreeMap::new() }
+        Self { login, request_ids: DequeMap::default(), local_replies: BTreeMap::new() }
     }
 
     fn login(&self) -> &Login {
