@@ -12,9 +12,11 @@
 //! - A disk failure ends the process, because a node must not continue on a disk that may lose
 //!   data. A panic also ends the process (`main.rs`).
 
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::Poll;
 use std::time::Duration;
 use std::vec::Drain;
 
@@ -126,7 +128,7 @@ pub async fn run(engine: Engine, shared: Arc<Shared>, disk: StorageThreads) {
             // During this pause, other tasks send the Raft frames to the followers. Only then does
             // the journal thread begin to write. So the followers write to their disks at the same
             // time as this node.
-            yield_now().await;
+            run_woken_tasks().await;
         }
         batches.drain(..).for_each(|batch| disk.submit(batch));
         let wake_at_us = turns.wake_at_us();
@@ -143,6 +145,19 @@ pub async fn run(engine: Engine, shared: Arc<Shared>, disk: StorageThreads) {
             }
         }
     }
+}
+
+/// Like `yield_now`, but without the system call that looks for ready sockets.
+async fn run_woken_tasks() {
+    let mut has_yielded = false;
+    poll_fn(|context| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }
 
 /// The engine of a node, and the part of its turns that needs no disk and no network.
