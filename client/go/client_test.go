@@ -178,3 +178,19 @@ func TestAWorkerFetchesFewerJobsOnASlowLink(t *testing.T) {
 	equal(t, must(direct.Exists(ctx, "attempt 2")), true)
 	equal(t, field(direct, "QINFO", "jobs", "messages"), 0)
 }
+
+func TestACancelledCallDoesNotReportTheOutcomeOfAnotherCall(t *testing.T) {
+	q := client(t)
+	is(t, q.Set(ctx, "text", []byte("a"), nil), nil)
+	own := &os.PathError{Err: os.ErrExist}
+	for _, cause := range []error{errOf(q.Get(ctx, "missing")), errOf(q.Increment(ctx, "text", 1)), quorate.ErrInDoubt} {
+		group, cancel := context.WithCancelCause(ctx)
+		cancel(errors.Join(cause, own))
+		err := errOf(q.Get(group, "text"))
+		is(t, err, context.Canceled, cause.Error())
+		is(t, err, os.ErrExist)
+		equal(t, errors.As(err, new(*os.PathError)), true)
+		equal(t, errors.Is(err, quorate.ErrNotFound) || errors.Is(err, quorate.ErrInDoubt), false)
+		equal(t, errors.As(err, new(*quorate.ServerError)), false)
+	}
+}

@@ -12,7 +12,7 @@ import (
 )
 
 // Test for these errors with [errors.Is]. A call that its context has ended also matches the error
-// and the cause of that context.
+// and the cause of that context, but not what the cause says about another call.
 var (
 	// ErrUnavailable means that the cluster did not serve the call in time. It had no effect.
 	ErrUnavailable = errors.New("quorate: the cluster is unavailable")
@@ -157,7 +157,25 @@ func contextError(ctx context.Context) error {
 		return nil
 	}
 	if cause := context.Cause(ctx); cause != err {
-		return fmt.Errorf("%w: %w", err, cause)
+		return fmt.Errorf("%w: %w", err, contextCause{cause})
 	}
 	return err
+}
+
+// A contextCause is often the error of another call, as in an errgroup. Its ErrNotFound or
+// ErrInDoubt would be wrong for the call that the context has ended.
+type contextCause struct{ error }
+
+func (c contextCause) Is(target error) bool {
+	switch target {
+	case ErrUnavailable, ErrInDoubt, ErrAuth, ErrInvalid, ErrClosed, ErrNotFound, ErrConflict, ErrTooLarge,
+		ErrFull, ErrLocked, ErrFenced, ErrDeadlock, ErrJobFailed:
+		return false
+	}
+	return errors.Is(c.error, target)
+}
+
+func (c contextCause) As(target any) bool {
+	_, isReply := target.(**ServerError)
+	return !isReply && errors.As(c.error, target)
 }
