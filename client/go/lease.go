@@ -20,6 +20,8 @@ type lease struct {
 	mu         sync.Mutex
 	timer      *time.Timer
 	validUntil time.Time
+	// The same time by the wall clock, which goes on while the machine is suspended.
+	validUntilWall time.Time
 }
 
 // keep plans the next renewal of a lease that has begun at this time or later.
@@ -27,7 +29,7 @@ func (l *lease) keep(begunAt, validUntil time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.ctx.Err() == nil {
-		l.validUntil = validUntil
+		l.validUntil, l.validUntilWall = validUntil, validUntil.Round(0)
 		l.timer = time.AfterFunc(time.Until(begunAt.Add(l.ttl/3)), l.renew)
 	}
 }
@@ -38,7 +40,22 @@ func (l *lease) deadline() time.Time {
 	return l.validUntil
 }
 
+// checkClocks ends the lease of a lock if its time is over. Timers are late after a pause of the
+// process, and stand still while the machine is suspended.
+func (l *lease) checkClocks() {
+	l.mu.Lock()
+	now := time.Now()
+	isOver := now.After(l.validUntil) || now.After(l.validUntilWall)
+	l.mu.Unlock()
+	if isOver && l.lost == ErrLockLost {
+		l.lose("it was not renewed in time")
+	}
+}
+
 func (l *lease) renew() {
+	if l.checkClocks(); l.ctx.Err() != nil {
+		return
+	}
 	c := l.client
 	if !c.work.enter() {
 		return

@@ -54,7 +54,10 @@ func (c *Client) TryLock(ctx context.Context, name string, options *LockOptions)
 //
 // It ends before the lease does in the cluster, also if no node can be reached. A paused process
 // cannot look, so fence its writes.
-func (l *Lock) Context() context.Context { return l.lease.ctx }
+func (l *Lock) Context() context.Context {
+	l.lease.checkClocks()
+	return l.lease.ctx
+}
 
 // Token returns the fencing token, for other systems. Each later grant has a higher one.
 func (l *Lock) Token() int64 { return l.token }
@@ -82,9 +85,7 @@ func (l *Lock) release(ctx context.Context) error {
 		defer c.work.leave()
 	}
 	validUntil := l.lease.deadline()
-	if time.Now().After(validUntil) {
-		l.lease.lose("it was not renewed in time")
-	}
+	l.lease.checkClocks()
 	l.lease.end(nil)
 	loss := l.loss()
 	if l.isReleased.Swap(true) {
@@ -124,7 +125,7 @@ func releaseContext(ctx context.Context, limit time.Duration) (context.Context, 
 }
 
 func (l *Lock) loss() error {
-	if cause := context.Cause(l.lease.ctx); errors.Is(cause, ErrLockLost) {
+	if cause := context.Cause(l.Context()); errors.Is(cause, ErrLockLost) {
 		return cause
 	}
 	return nil
@@ -208,7 +209,7 @@ func (c *Client) acquire(ctx context.Context, q *lockRequest) (int64, time.Time,
 		token, err := call[int64](ctx, c, r)
 		isHeld, begunAt := token != 0, r.sentAt
 		mayHold = mayHold || isHeld || r.mayHaveRun
-		if isHeld && time.Since(begunAt) > q.TTL/3 {
+		if isHeld && max(time.Since(begunAt), time.Since(begunAt.Round(0))) > q.TTL/3 {
 			// The grant came at some time during the wait, so the end of its lease is unknown.
 			renewal := &request{words: q.renewal(token), lane: leaseLane, isRenewal: true}
 			isHeld, err = asBool(c.send(ctx, renewal))

@@ -43,6 +43,18 @@ func TestALostLockEndsItsContextAndIsFenced(t *testing.T) {
 	is(t, lock.Unlock(ctx), quorate.ErrLockLost)
 }
 
+func TestALockIsLostAfterALongSuspensionOfTheMachine(t *testing.T) {
+	q := client(t)
+	asked, released := must(q.Lock(ctx, "a", lasting)), must(q.Lock(ctx, "b", lasting))
+	asked.Suspend(time.Minute)
+	is(t, context.Cause(asked.Context()), nil)
+	asked.Suspend(time.Hour)
+	is(t, context.Cause(asked.Context()), quorate.ErrLockLost)
+	released.Suspend(time.Hour)
+	is(t, released.Unlock(ctx), quorate.ErrLockLost)
+	eventually(t, isFree(q, "b"))
+}
+
 func TestSlotsAndDeadlocks(t *testing.T) {
 	q := client(t)
 	for _, want := range []error{nil, nil, quorate.ErrLocked} {

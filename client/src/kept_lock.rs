@@ -8,11 +8,10 @@ use quorate_protocol::limits::DURATION_MAX;
 use quorate_protocol::reply::Code;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{sleep, sleep_until};
 
-use crate::clock::now;
 use crate::error::Error;
-use crate::lock_loss::Loss;
+use crate::lock_loss::{LeaseEnd, Loss};
 use crate::locks::HeldLock;
 use crate::membership::Membership;
 use crate::plain_locks;
@@ -23,8 +22,8 @@ const RENEWAL_RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Until when the client relies on a lease that it requests now. This is 10 % early, because the
 /// clock of this machine may run slower than the clocks of the cluster, and the holder needs time
 /// to wake up.
-fn lease_end(ttl: Duration) -> Instant {
-    now() + ttl.min(Duration::from_millis(DURATION_MAX)).mul_f64(0.9)
+fn lease_end(ttl: Duration) -> LeaseEnd {
+    LeaseEnd::after(ttl.min(Duration::from_millis(DURATION_MAX)).mul_f64(0.9))
 }
 
 /// A lock that is renewed in the background until it is released or lost. See [`HeldLock::keep`].
@@ -169,7 +168,7 @@ impl Drop for KeptLock {
 async fn keep_renewed(
     held: &HeldLock,
     ttl: Duration,
-    valid_until: &Mutex<Instant>,
+    valid_until: &Mutex<LeaseEnd>,
     mut renewed_on: u64,
 ) -> &'static str {
     const RAN_OUT: &str = "no node replied before its lease ended";
@@ -177,20 +176,23 @@ async fn keep_renewed(
     loop {
         let end = *valid_until.lock();
         tokio::select! {
-            () = sleep_until(end) => return RAN_OUT,
+            () = sleep_until(end.at) => return RAN_OUT,
             () = sleep(pause) => {}
             _ = held.client().transport().state.reconnected(renewed_on) => {}
+        }
+        if end.has_passed() {
+            return RAN_OUT;
         }
         let fresh = lease_end(ttl);
         renewed_on = held.client().connections();
         let renewed = tokio::select! {
-            () = sleep_until(end) => return RAN_OUT,
+            () = sleep_until(end.at) => return RAN_OUT,
             renewed = renew(held, ttl) => renewed,
         };
         let mut until = valid_until.lock();
         match renewed {
             // `is_lost` may have returned true already.
-            Ok(None) if *until <= now() => return RAN_OUT,
+            Ok(None) if until.has_passed() => return RAN_OUT,
             Ok(None) => (*until, pause) = (fresh, ttl / 3),
             Ok(Some(reason)) => return reason,
             Err(_) => pause = RENEWAL_RETRY_PAUSE.min(ttl / 3),

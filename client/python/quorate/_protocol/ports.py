@@ -13,6 +13,9 @@ from .url import Address
 if sys.platform == "linux":
     # Unlike `time.monotonic`, this goes on while the machine is suspended, as leases do.
     clock: Callable[[], float] = functools.partial(time.clock_gettime, time.CLOCK_BOOTTIME)
+elif sys.platform == "darwin":
+    # On macOS, this is the clock that goes on.
+    clock: Callable[[], float] = functools.partial(time.clock_gettime, time.CLOCK_MONOTONIC_RAW)
 else:
     clock = time.monotonic
 
