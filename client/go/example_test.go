@@ -45,7 +45,9 @@ func ExampleClient_Campaign() {
 		log.Fatal(err)
 	}
 	defer lock.Unlock(ctx)
-	lead(lock.Context()) // The context ends before another process leads.
+	leading, resign := context.WithCancel(lock.Context()) // Ends before another process leads.
+	defer context.AfterFunc(ctx, resign)()                // And at Ctrl-C, so that the next one takes over.
+	lead(leading)
 	// Output: leading
 }
 

@@ -206,6 +206,9 @@ class ManualTest(NodeTest):
         config = follow("Follow a key", "configure")
         self.assertEqual((leader(), members(), config()), (None, [], None))
 
+        for heading in "Elect a leader", "Join a service":
+            # Only the main thread may set a handler.
+            self.examples[heading] = re.sub(r"signal\.signal.*", "", self.examples[heading])
         _, leading = self.start("Elect a leader", make_plan=lambda: "the plan")
         _, joined = self.start("Join a service")
         self.q.set("config", "blue")
@@ -219,6 +222,15 @@ class ManualTest(NodeTest):
         self.assertEqual((leader(), members(), config()), (None, [], None))
         self.assertIsInstance(leading.exception(PATIENCE), quorate.LockLostError | quorate.FencedError)
         self.assertIsInstance(joined.exception(PATIENCE), quorate.LockLostError)
+
+    def test_a_leader_and_a_member_leave_at_sigterm(self):
+        self.open("docs/coding/elections.md")
+        for heading, lock in ("Elect a leader", "scheduler"), ("Join a service", "api"):
+            program = self.start_program("make_plan = str\n" + self.examples[heading])
+            poll(heading, lambda lock=lock: self.holders(lock))
+            program.terminate()
+            self.assertEqual((program.wait(PATIENCE), self.holders(lock)), (0, []))
+        self.examples.clear()
 
     def test_the_recipes_for_redis_py_outlast_a_loss_of_the_majority(self):
         if not importlib.util.find_spec("redis"):
