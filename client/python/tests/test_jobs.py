@@ -91,7 +91,9 @@ class ResultsTest(JobTest):
         handle = self.q.submit(self.name, "x", key="k", headers={"a": "b"})
         self.assertRaises(TimeoutError, handle.result, 0)
         self.work(lambda job: 1 / 0)
-        self.assertRegex(self.reason(handle), r"(?s)^ZeroDivisionError: division by zero\n.*test_jobs")
+        self.assertRegex(
+            self.reason(handle), r"^ZeroDivisionError: division by zero\nTraceback.*\n.*test_jobs"
+        )
         (info,) = self.q.jobs(self.name, state="dead")
         self.assertEqual((info.first_id, info.body, info.reason), (handle.id, b"x", self.reason(handle)))
         self.assertEqual((info.groups[0].dlq, handle.retry()), (f"{self.name}.dlq".encode(), True))
