@@ -21,6 +21,8 @@ const STEPS_MAX = [60, 24, 31, 12, 7];
 const WEEKDAYS = ["SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT"];
 // Node.js knows these names, but not as most people mean them: its BST is in Bangladesh.
 const AMBIGUOUS_ZONES = /^(A[CRS]T|BST|CST|ECT|IST|NST|SST)$/i;
+// Node.js resolves some of these to former names, such as Asia/Calcutta, which many systems lack.
+const CITY_ZONE = /^(Africa|America|Asia|Atlantic|Europe|Pacific)([/_][A-Z][a-z]+)+$/;
 const NICKNAMES = new Map([
   ["@hourly", "0 * * * *"],
   ["@daily", "0 0 * * *"],
@@ -43,14 +45,20 @@ export function makeRule({ every, cron, timezone = "UTC" }: ScheduleOptions<unkn
   // Libraries disagree about a sixth field, and about the signs that only some of them know.
   if (fields.length !== 5) throw invalid(cron, "it needs five fields; for seconds, use every");
   if (/[?+:]|\dW|#L/i.test(trimmed)) throw invalid(cron, "?, +, nW and #L are not supported");
-  const rule = { cron: portable(fields.join(" ")), timezone: text("timezone", timezone) };
-  if (AMBIGUOUS_ZONES.test(timezone)) {
-    throw new UsageError(
-      `the time zone ${JSON.stringify(timezone)} is ambiguous; use a name such as Europe/London`,
-    );
-  }
+  const rule = { cron: portable(fields.join(" ")), timezone: portableZone(text("timezone", timezone)) };
   nextTime(rule, Date.now());
   return rule;
+}
+
+/** Node.js also accepts `PST` and `europe/berlin`. Other languages need the name in the tz database. */
+function portableZone(name: string): string {
+  if (AMBIGUOUS_ZONES.test(name)) {
+    throw new UsageError(
+      `the time zone ${JSON.stringify(name)} is ambiguous; use a name such as Europe/London`,
+    );
+  }
+  const resolved = offsetFormat(name).resolvedOptions().timeZone;
+  return CITY_ZONE.test(name) && name.toLowerCase() !== resolved.toLowerCase() ? name : resolved;
 }
 
 /** Rewrites the terms about which cron libraries disagree. tests/data/cron.json has examples. */
@@ -142,20 +150,22 @@ function matcher(cron: string): (after: number) => number {
   }
 }
 
-/** Returns a function that gives the offset from UTC at a time. */
-function zone(timeZone: string): (time: number) => number {
-  let format: Intl.DateTimeFormat | undefined;
+function offsetFormat(timeZone: string): Intl.DateTimeFormat {
   try {
-    format = new Intl.DateTimeFormat("en-US", { timeZone, timeZoneName: "longOffset" });
+    const format = new Intl.DateTimeFormat("en-US", { timeZone, timeZoneName: "longOffset" });
+    // Other languages know no zone such as "+01:00".
+    if (/^[A-Z]/i.test(timeZone)) return format;
   } catch {
     // The advice is below.
   }
-  // Other languages know no zone such as "+01:00".
-  if (!format || !/^[A-Z]/.test(timeZone)) {
-    throw new UsageError(
-      `the time zone ${JSON.stringify(timeZone)} is unknown; use a name such as Europe/Berlin`,
-    );
-  }
+  throw new UsageError(
+    `the time zone ${JSON.stringify(timeZone)} is unknown; use a name such as Europe/Berlin`,
+  );
+}
+
+/** Returns a function that gives the offset from UTC at a time. */
+function zone(timeZone: string): (time: number) => number {
+  const format = offsetFormat(timeZone);
   return (time) => {
     const [, sign, hours = 0, minutes = 0] = /GMT([+−-])(\d+):(\d+)/.exec(format.format(time)) ?? [];
     return (sign === "+" ? 1 : -1) * (Number(hours) * 60 + Number(minutes)) * MINUTE_MS;

@@ -62,7 +62,21 @@ test("cron expressions and zones follow the table of all libraries", () => {
     );
   }
   for (const cron of table.refused) assert.throws(() => makeRule({ cron }), /invalid/, cron);
-  for (const timezone of [...table.zones, "JST", "PST"]) makeRule({ cron: "@daily", timezone });
+  const stored = (timezone) => makeRule({ cron: "@daily", timezone }).timezone;
+  table.zones.forEach(stored);
+  assert.deepEqual(
+    ["PST", "JST", "utc", "Europe/berlin", "america/new_york", "America/Port_Of_Spain"].map(stored),
+    [
+      "America/Los_Angeles",
+      "Asia/Tokyo",
+      "UTC",
+      "Europe/Berlin",
+      "America/New_York",
+      "America/Port_of_Spain",
+    ],
+  );
+  for (const name of [...Intl.supportedValuesOf("timeZone"), "Asia/Kolkata", "Europe/Kyiv", "America/Nuuk"])
+    assert.equal(stored(name), name);
   for (const timezone of table.refused_zones)
     assert.throws(() => makeRule({ cron: "@daily", timezone }), /time zone/);
 });
