@@ -1,11 +1,11 @@
 // Runs the hooks of an application around publishing and handling.
 
-import type { AsyncResource } from "node:async_hooks";
 import { RefusedError, UsageError } from "./errors.js";
 import type { Job } from "./job.js";
 import { addHeaders } from "./messages.js";
 import type { Value } from "./options.js";
 import type { Word } from "./protocol/frames.js";
+import type { Publication, Rewrite } from "./transaction.js";
 
 /** A message that is about to be published. */
 export interface OutgoingMessage {
@@ -33,17 +33,6 @@ export interface Hook {
   /** Runs in the place of a handler. `next` calls the handler; return its result. */
   handle?(job: Job, next: () => Promise<unknown>): unknown;
 }
-
-/** A PUB whose last words are its `headers`. */
-export interface Publication {
-  readonly words: Word[];
-  readonly headers: number;
-  /** Where the hooks run, if the commit has another context than the caller. */
-  readonly context?: AsyncResource | undefined;
-}
-
-/** Gives the words to send in the place of a command. */
-export type Rewrite = (command: Word[]) => Word[];
 
 type Around<Subject, T> = (subject: Subject, next: () => Promise<T>) => unknown;
 

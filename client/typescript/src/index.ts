@@ -28,7 +28,7 @@ export {
 } from "./errors.js";
 export type { Hook, OutgoingMessage } from "./hooks.js";
 export type { JobHandle } from "./job-handle.js";
-export type { JobGroupInfo, JobInfo, JobState } from "./job-info.js";
+export type { JobGroupInfo, JobInfo } from "./job-info.js";
 export { type Job, type JobLock, Postpone, Reject, Retry } from "./job.js";
 export type { Lock } from "./lock.js";
 export type { Delivery, Message, Published } from "./messages.js";
@@ -48,6 +48,7 @@ export type {
   JobInfoOptions,
   JobLockOptions,
   JobsOptions,
+  JobState,
   JoinOptions,
   Key,
   LockOptions,

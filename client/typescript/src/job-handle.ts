@@ -5,10 +5,10 @@ import { explainLevel, JobFailedError, JobGoneError, UnavailableError } from "./
 import { now, TIMER_MAX_MS } from "./io/time.js";
 import type { Transport } from "./io/transport.js";
 import { decodeValue, keyOf } from "./job-format.js";
-import { type JobInfo, jobInfo, type JobState } from "./job-info.js";
+import { type JobInfo, jobInfo } from "./job-info.js";
 import { labelOf } from "./job.js";
 import { removalFlags } from "./messages.js";
-import type { CallOptions, JobId, JobInfoOptions, RemoveOptions } from "./options.js";
+import type { CallOptions, JobId, JobInfoOptions, JobState, RemoveOptions } from "./options.js";
 import type { RawReply, Word } from "./protocol/frames.js";
 import { Request } from "./protocol/request.js";
 import { requestFor } from "./protocol/routing.js";

@@ -1,10 +1,8 @@
 // What the cluster knows about a job: the replies to QGET and PEEK.
 
 import { textsOf } from "./messages.js";
+import type { JobState } from "./options.js";
 import type { RawReply } from "./protocol/frames.js";
-
-/** The state of a job that is in its topic, or is a dead letter. */
-export type JobState = "ready" | "delayed" | "leased" | "dead";
 
 /** A job, as one consumer group has it. What does not apply is null. */
 export interface JobGroupInfo {

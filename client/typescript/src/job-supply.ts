@@ -9,14 +9,13 @@ import { ClosedError, hasCode, isTransient, messageOf, needsLevel4 } from "./err
 import { now, TimerAlarm } from "./io/time.js";
 import { type Transport, WITHDRAWN } from "./io/transport.js";
 import { type Nack, warnOfDrop } from "./job-expiry.js";
-import { JobLease } from "./job.js";
+import { type JobCrew, JobLease } from "./job.js";
 import type { LeaseKeeper } from "./leases.js";
 import { ACK_IDS_MAX, answerWords, nackWords, receipt, type Row, rowsOf, type Source } from "./messages.js";
 import { Fifo } from "./protocol/fifo.js";
 import type { Word } from "./protocol/frames.js";
 import { Request } from "./protocol/request.js";
 import { TopicLimits } from "./topic-limits.js";
-import type { Crew } from "./worker.js";
 
 const LEVEL_3_DELAY_MS_MAX = 30 * 86_400_000;
 const RECENT_MS = 100;
@@ -60,7 +59,7 @@ export interface Consumer {
 }
 
 export class JobSupply {
-  readonly #crew: Crew;
+  readonly #crew: JobCrew;
   readonly #limits: TopicLimits;
   readonly #transport: Transport;
   readonly #keeper: LeaseKeeper;
@@ -84,7 +83,7 @@ export class JobSupply {
   #isAckLate = false;
   #unanswered = 0;
 
-  constructor(crew: Crew, consumer: Consumer) {
+  constructor(crew: JobCrew, consumer: Consumer) {
     this.#crew = crew;
     this.#limits = new TopicLimits(crew.transport, consumer.source.topic);
     this.#transport = crew.transport;

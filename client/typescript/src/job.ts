@@ -1,19 +1,24 @@
 // What the handler of a worker gets, and the errors with which it steers a retry.
 
 import { millis, optionsCheck } from "./arguments.js";
-import { JobLostError, messageOf, UsageError } from "./errors.js";
+import { JobLostError, lacksRoom, messageOf, RefusedError, UnavailableError, UsageError } from "./errors.js";
 import { now } from "./io/time.js";
+import type { Transport } from "./io/transport.js";
 import { JobLocks, LockCall } from "./job-locks.js";
-import { NO_LONGER_LEASED, writeProgress } from "./job-results.js";
+import { setWords } from "./job-results.js";
 import { fromJson } from "./json.js";
-import { ENDED, Lease } from "./leases.js";
-import type { LockLease } from "./lock-table.js";
+import { ENDED, Lease, type LeaseKeeper } from "./leases.js";
+import type { LockLease, LockTable } from "./lock-table.js";
 import { type Delivery, extendWords, Message, type Row, type Source, textsOf } from "./messages.js";
 import type { Fence, JobLockOptions } from "./options.js";
 import type { Word } from "./protocol/frames.js";
 import type { TopicShard } from "./topic-shard.js";
 import { Transaction } from "./transaction.js";
-import type { Crew } from "./worker.js";
+
+// Progress is not worth that a handler stands still during an outage.
+const PROGRESS_WITHIN_MS = 3000;
+
+const NO_LONGER_LEASED = "it was removed, or its lease or connection has ended";
 
 const checkLock = optionsCheck<JobLockOptions>("wait", "ttl", "shared", "slots", "timeout");
 
@@ -23,6 +28,14 @@ export interface JobLock extends Fence {
   readonly token: number;
   /** Aborts with a `LockLostError` when the lock is lost or released. */
   readonly signal: AbortSignal;
+}
+
+/** What jobs need from their client. */
+export interface JobCrew {
+  readonly transport: Transport;
+  readonly keeper: LeaseKeeper;
+  readonly locks: LockTable;
+  readonly hooks: { readonly publish: unknown };
 }
 
 export function labelOf(job: Pick<Delivery, "topic" | "id">): string {
@@ -36,7 +49,7 @@ export function labelOf(job: Pick<Delivery, "topic" | "id">): string {
 export class JobLease extends Lease {
   readonly job: Job;
   readonly receivedAt: number;
-  readonly crew: Crew;
+  readonly crew: JobCrew;
   readonly row: Row;
   startedAt = 0;
   /** When its commit first found no room. */
@@ -48,7 +61,7 @@ export class JobLease extends Lease {
   /** The plain locks under which the handler seems to have written to its transaction. */
   plainLocks: Set<LockLease> | undefined;
 
-  constructor(source: Source, row: Row, ttl: number, receivedAt: number, crew: Crew) {
+  constructor(source: Source, row: Row, ttl: number, receivedAt: number, crew: JobCrew) {
     super(ttl);
     this.crew = crew;
     this.row = row;
@@ -88,6 +101,26 @@ export class JobLease extends Lease {
   error(loss: string): JobLostError {
     const why = loss === ENDED ? NO_LONGER_LEASED : loss;
     return new JobLostError(`the worker no longer has ${labelOf(this.job)}: ${why}`);
+  }
+}
+
+async function writeProgress(lease: JobLease, value: unknown): Promise<void> {
+  const { transport, keeper } = lease.crew;
+  if (lease.loss !== undefined) throw lease.error(lease.loss);
+  const request = new Transaction().request("read", [lease.renewal(), setWords(lease, "progress", value)]);
+  request.reportsFullDisk = true;
+  // A late job may still commit. Its renewal decides whether it is lost.
+  const wasLate = lease.isLate(now());
+  try {
+    await transport.send(request.inDatabase0(), Math.min(PROGRESS_WITHIN_MS, transport.timeout));
+  } catch (error) {
+    if (error instanceof UnavailableError || lacksRoom(error)) {
+      return transport.warn(`the progress of ${labelOf(lease.job)} is not stored: ${messageOf(error)}`);
+    }
+    if (!(error instanceof RefusedError && messageOf(error).includes("(EXTEND)"))) throw error;
+    if (wasLate || lease.isLate(now()) || lease.job.isSealed) return;
+    keeper.end(lease, NO_LONGER_LEASED);
+    throw lease.error(NO_LONGER_LEASED);
   }
 }
 

@@ -1,6 +1,7 @@
 // The types of arguments and options. All times are milliseconds.
 
-import type { JobState } from "./job-info.js";
+/** The state of a job that is in its topic, or is a dead letter. */
+export type JobState = "ready" | "delayed" | "leased" | "dead";
 
 /** The name of a key. Text is stored as UTF-8. */
 export type Key = string | Uint8Array;

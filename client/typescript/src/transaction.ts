@@ -3,7 +3,6 @@
 import { AsyncResource } from "node:async_hooks";
 import { addTime, fenceWords, idWords, optionsCheck, text, word, wordsOf } from "./arguments.js";
 import { ConflictError, UsageError } from "./errors.js";
-import type { Publication, Rewrite } from "./hooks.js";
 import {
   ackWords,
   countHeaders,
@@ -25,6 +24,17 @@ import type {
 import type { RawReply, Word } from "./protocol/frames.js";
 import { Request, type Resend } from "./protocol/request.js";
 import { isSelect, nameIn } from "./protocol/routing.js";
+
+/** A PUB whose last words are its `headers`. */
+export interface Publication {
+  readonly words: Word[];
+  readonly headers: number;
+  /** Where the hooks run, if the commit has another context than the caller. */
+  readonly context?: AsyncResource | undefined;
+}
+
+/** Gives the words to send in the place of a command. */
+export type Rewrite = (command: Word[]) => Word[];
 
 const checkSet = optionsCheck<SetOptions>("ttl");
 const checkRemove = optionsCheck<RemoveOptions>("forgetId");

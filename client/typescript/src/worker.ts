@@ -17,13 +17,12 @@ import {
 } from "./errors.js";
 import type { Hooks } from "./hooks.js";
 import { after, Bell, now, onAbort, TimerAlarm } from "./io/time.js";
-import { SETTLE_WITHIN_MS, type Transport } from "./io/transport.js";
+import { SETTLE_WITHIN_MS } from "./io/transport.js";
 import { describe } from "./job-format.js";
 import { isSubmitted, resultWords } from "./job-results.js";
 import { JobSupply, type Outcome, TOO_LATE } from "./job-supply.js";
-import { type Job, type JobLease, labelOf, Postpone, Reject, Retry } from "./job.js";
-import type { LeaseKeeper } from "./leases.js";
-import { type LockTable, RELEASED } from "./lock-table.js";
+import { type Job, type JobCrew, type JobLease, labelOf, Postpone, Reject, Retry } from "./job.js";
+import { RELEASED } from "./lock-table.js";
 import { ackWords, Source } from "./messages.js";
 import type { ScheduleOptions, Value, WorkerOptions } from "./options.js";
 import { backoff } from "./protocol/connection.js";
@@ -82,10 +81,7 @@ function storing(lease: JobLease, result: unknown): Word[] {
 export type Handler<Body = unknown> = (job: Job<Body>) => unknown;
 
 /** What a worker needs from its client. */
-export interface Crew {
-  readonly transport: Transport;
-  readonly keeper: LeaseKeeper;
-  readonly locks: LockTable;
+export interface Crew extends JobCrew {
   readonly hooks: Hooks;
   readonly isStrict: boolean;
   /** The workers that run. */

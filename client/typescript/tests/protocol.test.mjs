@@ -1,7 +1,8 @@
 // Frames, URLs, routing and the times of schedules. These tests need no node.
 
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
+import { readdirSync, readFileSync } from "node:fs";
+import { dirname, join } from "node:path";
 import { test } from "node:test";
 import { inspect } from "node:util";
 import { Client, RefusedError, VERSION } from "quorate";
@@ -185,4 +186,18 @@ test("equal rules are stored alike, and a wrong one is refused at once", () => {
   ]) {
     assert.throws(() => makeRule(options), { name: "UsageError", message });
   }
+});
+
+test("imports run one way, also those of types", () => {
+  const done = new Set();
+  const visit = (file, path) => {
+    assert.ok(!path.includes(file), [...path, file].join(" imports "));
+    if (done.has(file)) return;
+    for (const [, name] of read(`client/typescript/src/${file}`).matchAll(/from "(\..*)\.js"/g))
+      visit(join(dirname(file), `${name}.ts`), [...path, file]);
+    done.add(file);
+  };
+  const files = readdirSync(new URL("../src", import.meta.url), { recursive: true });
+  for (const file of files.filter((name) => name.endsWith(".ts"))) visit(file, []);
+  assert.ok(done.has("worker.ts"));
 });
