@@ -3,6 +3,7 @@
 import itertools
 import logging
 import math
+import random
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
@@ -152,11 +153,14 @@ class Backend(KeyValueStoreBackend):
         """Yields the results as they become ready, and outlasts an outage within `timeout`."""
         until = math.inf if timeout is None else clock() + timeout
         pending: dict[str, bytes | None] = dict.fromkeys(task_ids)
-        version, rounds = None, 0
+        awaited, version, rounds = "", None, 0
         while pending:
+            if awaited not in pending:
+                # If results come in their order, a wait for the first would end at each of them.
+                awaited, version = random.SystemRandom().choice(list(pending)), None
             pause = min(interval or 0.5, until - clock(), WAIT_MAX)
             try:
-                version, values = self._read(list(pending), version, pause, until)
+                version, values = self._read(list(pending), awaited, version, pause, until)
             except UnavailableError as error:
                 if clock() >= until:
                     raise exceptions.TimeoutError(f"The operation timed out: {error}") from error
@@ -169,7 +173,6 @@ class Backend(KeyValueStoreBackend):
                 if on_message:
                     on_message(meta)
                 if meta["status"] in READY_STATES:
-                    version = None if task_id == next(iter(pending)) else version
                     del pending[task_id]
                     yield task_id, meta
             rounds += 1
@@ -181,19 +184,21 @@ class Backend(KeyValueStoreBackend):
                 return
 
     def _read(
-        self, task_ids: list[str], version: int | None, pause: float, until: float
+        self, task_ids: list[str], awaited: str, version: int | None, pause: float, until: float
     ) -> tuple[int, list[bytes | None]]:
-        """Reads results, as soon as the first one differs from `version`, or after `pause`.
+        """Reads results, as soon as the `awaited` one differs from `version`, or after `pause`.
 
         A group is complete only when any one of its results is, so one wait is enough.
         """
-        first, *others = map(self.get_key_for_task, task_ids)
+        keys, place = list(map(self.get_key_for_task, task_ids)), task_ids.index(awaited)
         client = self._client.with_timeout(
             min(max(until - clock(), _READ_WITHIN_MIN), self._settings.timeout)
         )
         wait = () if version is None or pause <= 0 else ("AFTER", version, "WAIT", millis("interval", pause))
-        value, new_version = client.call("GETV", first, *wait)[:2]
-        return new_version, [value, *_get_many(client, others)]
+        value, new_version = client.call("GETV", keys.pop(place), *wait)[:2]
+        values = _get_many(client, keys)
+        values.insert(place, value)
+        return new_version, values
 
     # Chords
 

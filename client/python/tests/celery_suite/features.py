@@ -8,6 +8,7 @@ import tempfile
 import time
 import unittest
 from pathlib import Path
+from unittest import mock
 
 from celery import chord, group
 from celery.exceptions import ChordError, TaskRevokedError
@@ -57,6 +58,24 @@ class FeatureTest(unittest.TestCase):
         self.assertEqual(
             group(self.task("add", n, n) for n in range(20))().get(PATIENCE), list(range(0, 40, 2))
         )
+
+    def test_the_wait_for_a_group_does_not_read_all_results_after_each_one(self):
+        backend = Site(self.addCleanup).app.backend
+        for order in (list, reversed):
+            task_ids = [f"{order.__name__}{number}" for number in range(300)]
+            unfinished, read = iter(order(task_ids)), backend._read
+
+            def finish_and_read(pending, awaited, version, *rest, unfinished=unfinished, read=read):
+                for task_id in () if version is None else unfinished:
+                    backend.mark_as_done(task_id, task_id)
+                    if task_id == awaited:
+                        break
+                return read(pending, awaited, version, *rest)
+
+            with mock.patch.object(backend, "_read", side_effect=finish_and_read) as reads:
+                results = {key: meta["result"] for key, meta in backend.get_many(task_ids, PATIENCE)}
+            self.assertEqual(results, {task_id: task_id for task_id in task_ids})
+            self.assertLess(reads.call_count, 60, "about 13 are usual")
 
     def test_a_group_may_have_more_bytes_than_one_reply(self):
         results = group(self.task("repeat", "x", 6 << 20) for _ in range(4))()
