@@ -1,15 +1,44 @@
 """A signal handler may raise at any moment. The gate also runs this with Python 3.13 and 3.14."""
 
+import asyncio
 import dis
 import sys
 import unittest
+from asyncio.proactor_events import BaseProactorEventLoop
 from collections.abc import Iterator
 from pathlib import Path
 from types import CodeType
+from unittest import mock
 
 import quorate
+from nodes import PATIENCE, poll
 
 from .support import NodeTest, next_line
+
+
+class WindowsTest(NodeTest):
+    def test_ctrl_c_stops_an_idle_worker(self) -> None:
+        # Like Ctrl-C on Windows, `interrupt_main` ends no wait.
+        program = self.start_program("""
+import _thread, threading
+for module in [module for module in sys.modules if module.startswith("quorate")]:
+    del sys.modules[module]
+sys.platform = "win32"
+import quorate
+threading.Thread(target=lambda: (input(), _thread.interrupt_main())).start()
+quorate.connect().worker(name)(print).run()
+""")
+        self.q.configure_topic(self.name, max_failures=1)
+        poll("the worker waits", lambda: self.q.call("QINFO", self.name)["waiting"])
+        self.assertEqual((program.communicate("\n", PATIENCE)[0], program.returncode), ("", 0))
+
+    def test_the_default_event_loop_is_named_as_the_cause(self) -> None:
+        async def call() -> None:
+            with mock.patch("asyncio.get_running_loop", lambda: mock.Mock(BaseProactorEventLoop)):
+                await quorate.AsyncClient(self.url).get("key")
+
+        with self.assertRaisesRegex(quorate.UsageError, "SelectorEventLoop"):
+            asyncio.run(call())
 
 
 class SignalTest(NodeTest):

@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+from asyncio.proactor_events import BaseProactorEventLoop
 from collections.abc import Callable, Coroutine
 from typing import Any
 
@@ -59,6 +60,11 @@ class LoopRuntime(Runtime):
     def attend(self) -> None:
         loop = asyncio.get_running_loop()
         if self._loop is None:
+            if isinstance(loop, BaseProactorEventLoop):
+                raise UsageError(
+                    "AsyncClient needs add_reader, which the default event loop of Windows lacks; "
+                    "use asyncio.SelectorEventLoop"
+                )
             self._loop = loop
         elif self._loop is not loop:
             raise UsageError("this AsyncClient is in use in another event loop; create one for each loop")

@@ -32,7 +32,8 @@ T = TypeVar("T")
 # The background thread leaves the sockets to the callers for this time after each call.
 _CALLERS_FIRST = 0.02
 _YIELD_FOR = 0.001
-_SLEEP_MAX = 3600.0
+# On Windows, Ctrl-C interrupts no wait, and its handler runs only afterwards.
+_SLEEP_MAX = 0.25 if sys.platform == "win32" else 3600.0
 _DRIVER_GONE_AFTER = 1.0
 
 
@@ -59,7 +60,9 @@ class ThreadBell:
             pass  # It rings already.
 
     def block(self, deadline: float) -> None:
-        self._silent.acquire(timeout=min(max(deadline - clock(), 0), _SLEEP_MAX))
+        while not self._silent.acquire(timeout=min(max(deadline - clock(), 0), _SLEEP_MAX)):
+            if clock() >= deadline:
+                return
 
     async def wait(self, deadline: float) -> None:
         self.block(deadline)
