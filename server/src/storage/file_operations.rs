@@ -361,7 +361,8 @@ fn take_spare(path: &Path, to: &Path) -> io::Result<bool> {
 }
 
 fn write_zeroes(file: &File, from: u64, to: u64) -> io::Result<()> {
-    let zeroes = vec![0; ZERO_WRITE_BYTES];
+    let zeroes =
+        vec![0; usize::try_from(to.saturating_sub(from)).unwrap_or(usize::MAX).min(ZERO_WRITE_BYTES)];
     let mut offset = from;
     while offset < to {
         let length = usize::try_from(to - offset).unwrap_or(ZERO_WRITE_BYTES).min(ZERO_WRITE_BYTES);
@@ -371,10 +372,16 @@ fn write_zeroes(file: &File, from: u64, to: u64) -> io::Result<()> {
     Ok(())
 }
 
+/// How many zeroes are synced together. A commit waits for such a sync, so small commits get small
+/// parts. A part holds at least 16 commits, so that the zeroes stay ahead of them.
+fn zero_part_bytes(commit_bytes: usize) -> usize {
+    16 * commit_bytes.clamp(4 << 10, SYNC_INTERVAL_BYTES / 16).next_power_of_two()
+}
+
 /// Creates the file of the next segment before it is needed. This is either a new file, filled with
 /// zeroes and synced, or a spare segment. So commits to this segment change no metadata and are
-/// faster.
-pub(super) fn prepare(path: &Path, name: Name, size: u64) -> io::Result<()> {
+/// faster. `commit_bytes` is the size of a recent commit.
+pub(super) fn prepare(path: &Path, name: Name, size: u64, commit_bytes: usize) -> io::Result<()> {
     let prepared = prepared_path(path, name);
     // If a commit has needed the segment in the meantime, it has created the file itself. Then no
     // prepared file is needed.
@@ -393,9 +400,10 @@ pub(super) fn prepare(path: &Path, name: Name, size: u64) -> io::Result<()> {
     }
     let unfinished = path.join(format!("{}.making", name.path()));
     let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
-    let parts = (0..size).step_by(SYNC_INTERVAL_BYTES);
+    let part_bytes = zero_part_bytes(commit_bytes);
+    let parts = (0..size).step_by(part_bytes);
     let mut filled = parts.take_while(|_| !segment_exists()).map(|from| {
-        write_zeroes(&file, from, size.min(from + SYNC_INTERVAL_BYTES as u64))?;
+        write_zeroes(&file, from, size.min(from + part_bytes as u64))?;
         file.sync_data()
     });
     if let Err(error) = filled.try_for_each(|part| part).and_then(|()| file.sync_all()) {

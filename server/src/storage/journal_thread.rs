@@ -72,6 +72,10 @@ fn is_large_write(io: &Io) -> bool {
     matches!(io, Io::Write { bytes, .. } if bytes.len() as u64 >= LARGE_COMMIT_BYTES)
 }
 
+fn written_bytes(ios: &[Io]) -> usize {
+    ios.iter().map(|io| if let Io::Write { bytes, .. } = io { bytes.len() } else { 0 }).sum()
+}
+
 /// A handle to the threads that read and write the data directory.
 #[derive(Debug)]
 pub struct StorageThreads {
@@ -185,12 +189,12 @@ impl<L: Listener> Worker<L> {
         let preparer = Preparer::start(self.dir.path());
         let mut ios: Vec<Io> = Vec::new();
         let mut requested = None;
-        let mut was_large = false;
+        let (mut was_large, mut commit_bytes) = (false, 0);
         loop {
             let next = self.journal.next_segment();
             // Large commits fill a segment before the next one could be prepared.
             let may_prepare = !was_large && self.journal.wants_next();
-            if requested != Some(next) && may_prepare && preparer.request(next) {
+            if requested != Some(next) && may_prepare && preparer.request(next, commit_bytes) {
                 requested = Some(next);
             }
             let Some((batches, reads)) = self.wait() else { return };
@@ -202,7 +206,7 @@ impl<L: Listener> Worker<L> {
             } else {
                 self.journal.plan(&batches, &mut ios);
             }
-            was_large = ios.iter().any(is_large_write);
+            (was_large, commit_bytes) = (ios.iter().any(is_large_write), written_bytes(&ios));
             // Another thread removes the files of messages and snapshots, because no commit should
             // wait for that. But while the disk is full, that thread may wait for free space.
             let may_delay = self.disk_space.last_free_bytes() >= LITTLE_SPACE_BYTES;
@@ -245,8 +249,7 @@ impl<L: Listener> Worker<L> {
             !(wait && shared.0.lock().closed)
         })?;
         disk_space.write_done(Writer::Journal);
-        let length = |io: &Io| if let Io::Write { bytes, .. } = io { bytes.len() } else { 0 };
-        self.unmeasured_bytes += ios.iter().map(length).sum::<usize>();
+        self.unmeasured_bytes += written_bytes(ios);
         if self.unmeasured_bytes >= MEASURE_INTERVAL_BYTES {
             self.unmeasured_bytes = 0;
             disk_space.measure();
@@ -295,7 +298,7 @@ impl<L: Listener> Worker<L> {
 
 /// A thread that creates the next segment (journal file) before it is needed.
 struct Preparer {
-    requests: std::sync::mpsc::SyncSender<(File, u64)>,
+    requests: std::sync::mpsc::SyncSender<(File, u64, usize)>,
 }
 
 impl Preparer {
@@ -303,8 +306,8 @@ impl Preparer {
         let (requests, receiver) = std::sync::mpsc::sync_channel(1);
         let path = path.to_owned();
         let work = move || {
-            while let Ok((file, size)) = receiver.recv() {
-                if let Err(error) = prepare(&path, file, size) {
+            while let Ok((file, size, commit_bytes)) = receiver.recv() {
+                if let Err(error) = prepare(&path, file, size, commit_bytes) {
                     tracing::warn!("cannot prepare the next journal segment: {error}");
                 }
             }
@@ -315,8 +318,8 @@ impl Preparer {
 
     /// Requests the creation of a segment file. Returns false if the thread is still busy with the
     /// previous one; then the next commit requests it again.
-    fn request(&self, segment: (File, u64)) -> bool {
-        self.requests.try_send(segment).is_ok()
+    fn request(&self, (file, size): (File, u64), commit_bytes: usize) -> bool {
+        self.requests.try_send((file, size, commit_bytes)).is_ok()
     }
 }
 

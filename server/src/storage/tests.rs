@@ -22,7 +22,7 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 use super::data_directory::directories_to_sync;
 use super::direct_io::DirectSegment;
-use super::file_operations::{Disk, prepare, prepared_path, reserve_path, spare_paths};
+use super::file_operations::{Disk, SYNC_INTERVAL_BYTES, prepare, prepared_path, reserve_path, spare_paths};
 use super::*;
 
 /// The events that the storage threads have reported.
@@ -386,14 +386,25 @@ fn a_freed_segment_is_reused_even_if_a_start_has_read_it() {
 }
 
 #[test]
+fn a_prepared_file_is_whole_for_commits_of_any_size() {
+    let scratch = scratch("parts");
+    let _dir = DataDir::open(&scratch.0, &founding(2)).unwrap();
+    for (number, commit_bytes) in (2..).zip([0, 12_345, usize::MAX]) {
+        let (name, size) = (Name::Segment(number), (1 << 20) + 4096);
+        prepare(&scratch.0, name, size, commit_bytes).unwrap();
+        assert_eq!(fs::read(prepared_path(&scratch.0, name)).unwrap(), vec![0; size as usize]);
+    }
+}
+
+#[test]
 fn a_prepared_file_is_removed_if_its_segment_already_exists() {
     let scratch = scratch("late");
     let (mut dir, ..) = DataDir::open(&scratch.0, &founding(2)).unwrap();
     let (late, large) = (Name::Segment(2), Name::Segment(3));
     let mut create = |file, size| dir.perform(&[Io::Create { file, size }], &mut |_| false).unwrap();
     create(late, SEGMENT_SIZE);
-    prepare(&scratch.0, late, SEGMENT_SIZE).unwrap();
-    prepare(&scratch.0, large, SEGMENT_SIZE).unwrap();
+    prepare(&scratch.0, late, SEGMENT_SIZE, SYNC_INTERVAL_BYTES).unwrap();
+    prepare(&scratch.0, large, SEGMENT_SIZE, SYNC_INTERVAL_BYTES).unwrap();
     assert!(prepared_path(&scratch.0, large).exists());
     create(large, 2 * SEGMENT_SIZE);
     for name in [late, large] {
@@ -411,7 +422,7 @@ fn a_prepared_file_is_removed_if_its_segment_is_created_meanwhile() {
     let name = Name::Segment(2);
     let unfinished = scratch.0.join(format!("{}.making", name.path()));
     std::thread::scope(|scope| {
-        let preparation = scope.spawn(|| prepare(&scratch.0, name, SEGMENT_SIZE));
+        let preparation = scope.spawn(|| prepare(&scratch.0, name, SEGMENT_SIZE, SYNC_INTERVAL_BYTES));
         while !unfinished.exists() && !preparation.is_finished() {
             std::thread::yield_now();
         }

@@ -113,7 +113,7 @@ fn a_segment_with_a_second_name_is_not_reused() {
     let kept = scratch.0.join("kept");
     for (number, is_kept) in [(2, false), (3, true)] {
         let file = Name::Segment(number);
-        prepare(&scratch.0, file, SEGMENT_SIZE).unwrap();
+        prepare(&scratch.0, file, SEGMENT_SIZE, SYNC_INTERVAL_BYTES).unwrap();
         dir.perform(&[Io::Create { file, size: SEGMENT_SIZE }], &mut |_| false).unwrap();
         if is_kept {
             fs::hard_link(scratch.0.join(file.path()), &kept).unwrap();
