@@ -390,9 +390,9 @@ fn a_prepared_file_is_whole_for_commits_of_any_size() {
     let scratch = scratch("parts");
     let _dir = DataDir::open(&scratch.0, &founding(2)).unwrap();
     for (number, commit_bytes) in (2..).zip([0, 12_345, usize::MAX]) {
-        let (name, size) = (Name::Segment(number), (1 << 20) + 4096);
-        prepare(&scratch.0, name, size, commit_bytes).unwrap();
-        assert_eq!(fs::read(prepared_path(&scratch.0, name)).unwrap(), vec![0; size as usize]);
+        let (name, zeroes) = (Name::Segment(number), vec![0; (1 << 20) + 4096]);
+        prepare(&scratch.0, name, zeroes.len() as u64, commit_bytes).unwrap();
+        assert_eq!(fs::read(prepared_path(&scratch.0, name)).unwrap(), zeroes);
     }
 }
 
