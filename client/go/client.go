@@ -65,7 +65,9 @@ type Client struct {
 	brake         brake // For waiting requests. The places of a link limit the others.
 	sessions      sessions
 	locks         lockTable
-	resultWaiters atomic.Int64 // The callers that wait for the result of a job.
+	level         level
+	removals      removals
+	resultWaiters atomic.Int64 // The callers that poll for the result of a job.
 }
 
 // Connect returns a client that is logged in at a node. It waits for nodes that are starting, and

@@ -9,7 +9,6 @@ import (
 	"net"
 	"runtime"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -69,6 +68,9 @@ func startConn(l *link, node int, socket *net.TCPConn, stream net.Conn) *conn {
 	cn := &conn{link: l, node: node, socket: socket, stream: stream}
 	cn.wake, cn.pending = make(chan struct{}, 1), map[uint64]*exchange{}
 	cn.ctx, cn.cancel = context.WithCancelCause(context.Background())
+	// An older node refuses these, which does no harm. So nothing waits for their replies.
+	cn.command("CLIENT", "CAUSES", "ON")
+	cn.command("CLIENT", "REMOVALS", "ON")
 	for _, loop := range []func() error{cn.readFrames, cn.writeFrames, cn.watch} {
 		l.client.io.start(func() { cn.end(loop()) })
 	}
@@ -157,6 +159,7 @@ func (cn *conn) readFrames() error {
 			return cmp.Or(errorIn(frame.Reply), errors.New("the node has closed it"))
 		case frame.Kind == wire.KindPush:
 			cn.link.client.locks.onPush(frame.Reply)
+			cn.link.client.removals.onPush(frame.Reply)
 		default:
 			cn.deliver(frame, arrivedAt)
 		}
@@ -169,7 +172,7 @@ func (cn *conn) deliver(frame wire.Frame, arrivedAt time.Time) {
 	if x := cn.pending[frame.ID]; x != nil && x.isSent {
 		delete(cn.pending, frame.ID)
 		cn.sentBytes -= x.bytes
-		x.reply, x.err, x.arrivedAt = frame.Reply, errorIn(frame.Reply), arrivedAt
+		x.reply, x.err, x.arrivedAt = frame.Reply, errorOf(frame), arrivedAt
 		close(x.done)
 	}
 }
@@ -237,7 +240,7 @@ func (cn *conn) watch() error {
 		}
 		if check != nil && isClosed(check.done) {
 			// A node that is cut off from the others still answers.
-			if leaderless += 2 * tick; check.err == nil || !strings.Contains(check.err.Error(), "no leader") {
+			if leaderless += 2 * tick; !hasCause(check.err, CauseNoLeader) {
 				leaderless = 0
 			} else if leaderless >= cn.link.lane.patience() && c.hasOtherNodes() {
 				return check.err

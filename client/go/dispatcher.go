@@ -2,6 +2,7 @@ package quorate
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/quorate/quorate/client/go/internal/wire"
@@ -34,6 +35,8 @@ type dispatcher struct {
 	running    map[*Delivery]struct{}
 	overruns   int
 	acks       []string
+	// The receipts of removed jobs. The news may come just before the job itself.
+	removed []string
 	// The quick jobs of this period and the last one.
 	quick, quickBefore int
 	mayPrefetch        bool
@@ -59,6 +62,8 @@ func dispatch(ctx context.Context, w *worker, drained func()) {
 	p := dispatcher{worker: w, countMax: idsMax, running: map[*Delivery]struct{}{}}
 	stop, closing := ctx.Done(), w.client.open.Done()
 	var grace <-chan time.Time
+	removals := w.client.removals.listen(w.source)
+	defer w.client.removals.leave(removals)
 	for {
 		p.acknowledge()
 		if ctx.Err() == nil {
@@ -79,6 +84,8 @@ func dispatch(ctx context.Context, w *worker, drained func()) {
 			}
 		case messages := <-p.fetched:
 			p.admit(messages)
+		case <-removals.arrived:
+			p.dropRemoved(w.client.removals.take(removals))
 		case p.mayPrefetch = <-p.limits:
 			p.limits = nil
 		case <-p.acked:
@@ -92,7 +99,7 @@ func dispatch(ctx context.Context, w *worker, drained func()) {
 			closing, stop, grace = nil, nil, time.After(0)
 		case <-grace:
 			for d := range p.running {
-				d.takeAway(errWorkerStopped, func() { d.postpone(0) })
+				d.takeAway(errWorkerStopped, func() { d.nack(nack{keeps: true}) })
 			}
 			drained()
 		}
@@ -104,11 +111,33 @@ func (p *dispatcher) admit(messages []message) {
 	for _, m := range messages {
 		p.readyBytes += len(m.body())
 	}
+	if early := p.removed; len(early) > 0 {
+		p.removed = nil
+		p.dropRemoved(early)
+	}
 	if len(messages) > 0 {
 		// No lease can be renewed during its download, so the next one may take a quarter of it.
 		each := messages[0].receivedAt.Sub(messages[0].fetch.arrivedAt) / time.Duration(len(messages))
 		p.countMax = int(min(max(p.Lease/4/max(each, 1), 1), idsMax))
 	}
+}
+
+func (p *dispatcher) dropRemoved(receipts []string) {
+	if p.fetched != nil {
+		p.removed = append(p.removed[max(len(p.removed)-idsMax, 0):], receipts...)
+	}
+	for d := range p.running {
+		if slices.Contains(receipts, d.receipt) {
+			d.lease.lose("it was removed")
+		}
+	}
+	p.ready = slices.DeleteFunc(p.ready, func(m message) bool {
+		isRemoved := slices.Contains(receipts, receiptOf(m.row))
+		if isRemoved {
+			p.readyBytes -= len(m.body())
+		}
+		return isRemoved
+	})
 }
 
 func (p *dispatcher) note(o outcome) {
@@ -152,7 +181,7 @@ func (p *dispatcher) take() message {
 }
 
 func (p *dispatcher) giveBack(m message) {
-	p.client.giveBack(p.source, m.row, m.receivedAt, &p.answers)
+	p.client.giveBack(p.source, m.row, &p.answers)
 }
 
 func (p *dispatcher) giveBackReady() {

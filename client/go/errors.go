@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/quorate/quorate/client/go/internal/wire"
@@ -42,76 +44,114 @@ var (
 	ErrDeadlock = errors.New("quorate: deadlock")
 	// ErrJobLost is the cause of a handler's context if its job can no longer commit.
 	ErrJobLost = errors.New("quorate: the job is lost")
+	// ErrPostponed matches the error of [Postpone], which is no failure.
+	ErrPostponed = errors.New("quorate: the job is postponed")
 	// ErrJobFailed means that a job is a dead letter. The text of the error has the reason.
 	ErrJobFailed = errors.New("quorate: the job has failed")
 )
+
+// Cause says why a node has refused a call. A later server may name further causes.
+type Cause string
 
 // ServerError is an error reply of a node.
 type ServerError struct {
 	Code    string // Such as "WRONGTYPE".
 	Message string
+	Cause   Cause // It is "" if the code says all.
+	Command int   // The number of the command that has aborted a transaction, from 1 on; or 0.
 }
 
 func (e *ServerError) Error() string { return "quorate: " + e.Code + " " + e.Message }
 
-// An aborted transaction has one code for all causes.
-var (
-	abortedAsFull  = regexp.MustCompile(`\(PUB\): (the topic|this shard) (holds|stores|has) |keys of this shard would exceed`)
-	abortedAsLarge = regexp.MustCompile(`\): ([\w ]+ bytes exceeds the limit|a transaction can have at most|a message has at most)`)
-	// A strict transaction also has the code of the command that has failed.
-	abortedByCommand = regexp.MustCompile(`^nothing was done: command \d+ \(\w+\): ([A-Z]+) `)
-)
-
-// A node of version 0.3 refuses what level 4 adds with these words.
-var unknownAtLevel3 = regexp.MustCompile(
-	`unknown command 'STRICT'|'FORGET' is not a message id|unknown option ('FULL'; usage: PUB|'ONEXPIRY'; usage: QSET)` +
-		`|(DELAY|BACKOFF|DEDUP|RATE) must be a number from \d to 2592000000, not \d{10}`)
-
-const level4Text = "needs feature level 4"
-
 // Is reports whether the reply is a case of target, such as [ErrFenced].
 func (e *ServerError) Is(target error) bool {
-	aborted := e.Code == "EXECABORT"
-	code := cmp.Or(codeOfFailedCommand(e), e.Code)
+	cause := e.Cause
+	if cause == "" {
+		cause = refusal(e.Code, e.Message).Cause // A program may have built the error.
+	}
 	switch target {
 	case ErrAuth:
 		return e.Code == "NOAUTH" || e.Code == "NOPERM"
 	case ErrDeadlock:
 		return e.Code == "DEADLOCK"
 	case ErrFenced:
-		return code == "FENCED" || aborted && strings.Contains(e.Message, "): stale token")
+		return cause == CauseStaleToken
 	case ErrTooLarge:
-		return code == "TOOBIG" || aborted && abortedAsLarge.MatchString(e.Message)
+		return cause == CauseTooLarge
 	case ErrFull:
-		return code == "OOM" || code == "QFULL" || aborted && abortedAsFull.MatchString(e.Message)
+		return cause == CauseTopicFull || cause == CauseShardFull || cause == CauseMemoryFull
 	}
 	return false
 }
 
+type causeRule struct {
+	cause   Cause
+	codes   string
+	pattern *regexp.Regexp
+}
+
+type levelRule struct {
+	level   int
+	pattern *regexp.Regexp
+}
+
+// refusal explains an error without fields. No other function reads such a text.
+func refusal(code, text string) *ServerError {
+	e, rest := &ServerError{Code: code, Message: text}, text
+	if abort := abortPrefix.FindStringSubmatch(text); abort != nil {
+		rest = text[len(abort[0]):]
+		e.Command, _ = strconv.Atoi(abort[1])
+	}
+	for _, rule := range unknownToOldNodes {
+		if (code == "ERR" || code == "EXECABORT") && rule.pattern.MatchString(rest) {
+			e.Message += fmt.Sprintf("; this command needs feature level %d, so upgrade all nodes", rule.level)
+			e.Cause = CauseNeedsLevel
+			return e
+		}
+	}
+	for _, rule := range causeRules {
+		if slices.Contains(strings.Fields(rule.codes), code) && rule.pattern.MatchString(rest) {
+			e.Cause = rule.cause
+			break
+		}
+	}
+	return e
+}
+
 // errorIn returns nil unless the reply is an error.
 func errorIn(reply any) error {
-	if refusal, ok := reply.(wire.Error); ok {
-		if unknownAtLevel3.MatchString(refusal.Message) {
-			refusal.Message += "; this command " + level4Text + ", so upgrade all nodes"
-		}
-		return &ServerError{refusal.Code, refusal.Message}
+	if e, ok := reply.(wire.Error); ok {
+		return refusal(e.Code, e.Message)
 	}
 	return nil
 }
 
-func needsLevel4(err error) bool {
-	return codeOf(err) != "" && strings.Contains(err.Error(), level4Text)
+// errorOf also takes an error that the node has explained (CLIENT CAUSES).
+func errorOf(frame wire.Frame) error {
+	if frame.Kind != wire.KindError {
+		return errorIn(frame.Reply)
+	}
+	fields := wire.As[wire.Map](frame.Reply)
+	return &ServerError{
+		Code:    cmp.Or(fields.Text("code"), "ERR"),
+		Message: fields.Text("text"),
+		Cause:   Cause(fields.Text("cause")),
+		Command: int(fields.Int("command")),
+	}
 }
 
-// codeOfFailedCommand returns "" unless a strict transaction was aborted because a command failed.
-func codeOfFailedCommand(err error) string {
+// causeOf also returns the number of the command.
+func causeOf(err error) (Cause, int) {
 	var refusal *ServerError
-	if errors.As(err, &refusal) && refusal.Code == "EXECABORT" {
-		if match := abortedByCommand.FindStringSubmatch(refusal.Message); match != nil {
-			return match[1]
-		}
+	if errors.As(err, &refusal) {
+		return refusal.Cause, refusal.Command
 	}
-	return ""
+	return "", 0
+}
+
+func hasCause(err error, cause Cause) bool {
+	found, _ := causeOf(err)
+	return found == cause
 }
 
 func codeOf(err error) string {
@@ -126,23 +166,8 @@ func isPassing(code string) bool {
 	return code == "CLUSTERDOWN" || code == "TRYAGAIN" || code == "BUSY" || code == "LOADING"
 }
 
-// isEndedNodeSession reports an ERR that passes: the node gets a new session, or closes the
-// connection.
-func isEndedNodeSession(err error) bool {
-	return codeOf(err) == "ERR" && strings.HasPrefix(detail(err), "ERR the session of this connection's node has ended")
-}
-
-func isFullDisk(err error) bool {
-	return codeOf(err) == "BUSY" && strings.Contains(err.Error(), "rejects writes: the disk of node")
-}
-
 // isTransient reports whether the same call may succeed later without the help of a person.
 func isTransient(err error) bool { return errors.Is(err, ErrUnavailable) || errors.Is(err, ErrFull) }
-
-// isStale reports whether a transaction was aborted because the delivery of this command has ended.
-func isStale(err error, command string) bool {
-	return codeOf(err) == "EXECABORT" && strings.Contains(err.Error(), "("+command+"): the delivery")
-}
 
 func invalid(format string, args ...any) error {
 	return fmt.Errorf("%w: %w", ErrInvalid, fmt.Errorf(format, args...))

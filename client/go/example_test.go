@@ -93,7 +93,7 @@ func ExampleTask() {
 	words := quorate.NewTask[string, int](q, "words")
 	go words.Work(ctx, func(ctx context.Context, job *quorate.Job[string]) (int, error) {
 		return len(strings.Fields(job.Body)), nil
-	}, nil)
+	}, &quorate.WorkOptions{RetryWrongShape: true})
 
 	handle, err := words.Submit(ctx, "one two", nil) // In any process.
 	if err != nil {

@@ -1,8 +1,8 @@
 package quorate
 
 import (
+	"cmp"
 	"context"
-	"time"
 
 	"github.com/quorate/quorate/client/go/internal/wire"
 )
@@ -13,6 +13,8 @@ type source struct{ topic, group string }
 func (s source) command(name string, args ...string) []string {
 	return with(append([]string{name, s.topic}, args...), s.group != "", "GROUP", s.group)
 }
+
+func (s source) groupName() string { return cmp.Or(s.group, "default") }
 
 // receiptOf returns id@attempt for a row of FETCH. An answer that names it is safe to repeat.
 func receiptOf(row any) string {
@@ -33,7 +35,7 @@ func (c *Client) fetch(ctx context.Context, r *request, from source, cleanups *g
 		cleanups.start(func() {
 			late, _ := r.lateReply()
 			for _, row := range wire.As[[]any](late) {
-				c.giveBack(from, row, time.Now(), cleanups)
+				c.giveBack(from, row, cleanups)
 			}
 		})
 	}
@@ -41,18 +43,6 @@ func (c *Client) fetch(ctx context.Context, r *request, from source, cleanups *g
 }
 
 // giveBack returns a message to its topic, without a failure.
-func (c *Client) giveBack(to source, row any, receivedAt time.Time, cleanups *group) {
-	cleanups.start(func() {
-		full := wire.As[wire.Map](row)
-		if isReturned, _ := c.nack(to, receiptOf(row), "KEEP"); isReturned {
-			expiryOf(full, receivedAt).warn(c.log().With("topic", to.topic, "job", full.Int("first_id")), 0)
-		}
-	})
-}
-
-// nack returns false if the delivery had ended before.
-func (c *Client) nack(to source, receipt string, options ...string) (bool, error) {
-	r := cleanup(append(to.command("NACK", receipt), options...)...)
-	isCurrent, err := asBool(c.send(context.Background(), r))
-	return isCurrent || r.mayHaveRun, err
+func (c *Client) giveBack(to source, row any, cleanups *group) {
+	cleanups.start(func() { _ = c.nack(to, row, nack{keeps: true}) }) // Otherwise its lease ends.
 }

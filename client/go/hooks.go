@@ -8,7 +8,8 @@ type Hook struct {
 	// Publish may change the headers before it calls next. For a job in a transaction, next only
 	// adds it. Schedules publish without hooks.
 	Publish func(ctx context.Context, topic string, headers map[string]string, next func(context.Context) error) error
-	// Handle surrounds the handler, but not the commit.
+	// Handle surrounds the handler. The commit comes later, and can still fail; [Delivery.OnOutcome]
+	// tells how the job has ended.
 	Handle func(ctx context.Context, job *Delivery, next func(context.Context) error) error
 }
 

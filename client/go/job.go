@@ -30,11 +30,12 @@ type Delivery struct {
 	Key         string
 	Age         time.Duration // From the publication to the delivery.
 	Headers     map[string]string
+	DeadLetter  *DeadLetter // It is nil unless the job is one.
 
 	worker       *worker
 	receipt      string
 	isDeadLetter bool
-	expiry       expiry
+	row          any // Of FETCH.
 	lease        lease
 	tx           Tx
 	stopWatching func() bool
@@ -47,8 +48,18 @@ type Delivery struct {
 	locking sync.Mutex // Held during Lock.
 	mu      sync.Mutex
 	locks   []*Lock
+	// For OnOutcome.
+	listeners  []func(error)
+	hasOutcome bool
+	outcome    error
 	// The last error of Lock that came from a full or unavailable cluster.
 	lockRefusal atomic.Pointer[error]
+}
+
+// DeadLetter says where and why a job has died.
+type DeadLetter struct {
+	Topic, Group string
+	Reason       string // Of its last failure. The first line is a summary.
 }
 
 type jobKey struct{}
@@ -63,6 +74,19 @@ func jobIn(ctx context.Context) *Delivery { return wire.As[*Delivery](ctx.Value(
 // other commands take effect, and the worker logs the error.
 func (d *Delivery) Tx() *Tx { return &d.tx }
 
+// OnOutcome calls a function when this delivery has ended, for example to end the span of a trace.
+// It gets nil if the job is done. Otherwise it gets the error: that of the handler, of the commit, or
+// [ErrJobLost]. A worker that dies calls nothing, so work that must follow belongs into [Delivery.Tx].
+func (d *Delivery) OnOutcome(listener func(err error)) {
+	d.mu.Lock()
+	d.listeners = append(d.listeners, listener)
+	hasOutcome := d.hasOutcome
+	d.mu.Unlock()
+	if hasOutcome {
+		d.report(nil)
+	}
+}
+
 // Lock waits for a lock that fences the job's transaction, and is released after the commit or the
 // failure. The wait does not count for the time limit. After [ErrDeadlock], [ErrFull],
 // [ErrUnavailable] or the loss of the lock, the job runs again without a failure.
@@ -70,20 +94,42 @@ func (d *Delivery) Tx() *Tx { return &d.tx }
 //
 // The lock needs no [Lock.Unlock]. Its TTL is the worker's Lease.
 func (d *Delivery) Lock(ctx context.Context, name string) (*Lock, error) {
+	return d.LockWith(ctx, name, nil)
+}
+
+// LockWith is like [Delivery.Lock], with options. The locks of a job have one owner, so Owner must
+// be empty. A second call with this name returns the same lock, and must ask for the same mode.
+func (d *Delivery) LockWith(ctx context.Context, name string, options *LockOptions) (*Lock, error) {
+	return d.lock(ctx, lockRequest{name: name, wait: lockWait, endsWithJob: true, LockOptions: orZero(options)})
+}
+
+// TryLock is like [Delivery.LockWith], but returns [ErrLocked] instead of waiting.
+func (d *Delivery) TryLock(ctx context.Context, name string, options *LockOptions) (*Lock, error) {
+	return d.lock(ctx, lockRequest{name: name, endsWithJob: true, LockOptions: orZero(options)})
+}
+
+func (d *Delivery) lock(ctx context.Context, q lockRequest) (*Lock, error) {
 	if d.worker == nil {
 		return nil, errNoWorker
+	}
+	if q.Owner != "" {
+		return nil, invalid("the worker chooses the Owner of a job's locks")
 	}
 	d.limit.pause()
 	defer d.limit.resume()
 	d.locking.Lock()
 	defer d.locking.Unlock()
-	q := lockRequest{name: name, wait: lockWait, endsWithJob: true, LockOptions: LockOptions{TTL: d.lease.ttl}}
+	q.TTL = cmp.Or(q.TTL, d.lease.ttl)
 	for _, held := range d.heldLocks() {
-		if q.Owner = held.owner; held.name == name {
-			return held, nil
+		if q.Owner = held.owner; held.name != q.name {
+			continue
 		}
+		if held.mode != q.mode() {
+			return nil, invalid("the job holds the lock %q in another mode; use the same one in each call", q.name)
+		}
+		return held, nil
 	}
-	if err := d.checkShard(ctx, name); err != nil {
+	if err := d.checkShard(ctx, q.name); err != nil {
 		return nil, err
 	}
 	lock, err := d.worker.client.lock(ctx, q)
@@ -93,6 +139,7 @@ func (d *Delivery) Lock(ctx context.Context, name string) (*Lock, error) {
 	if err != nil {
 		return nil, err
 	}
+	lock.mode = q.mode()
 	d.mu.Lock()
 	d.locks = append(d.locks, lock)
 	d.mu.Unlock()
@@ -145,10 +192,10 @@ func (d *Delivery) SetProgress(ctx context.Context, value any) error {
 	limited, cancel := context.WithTimeout(ctx, progressWithin)
 	defer cancel()
 	switch err = d.worker.client.execOwn(limited, r); {
-	case isStale(err, "EXTEND"):
+	case hasCause(err, CauseDeliveryEnded):
 		d.lease.lose("it was removed, or its lease has ended")
 		return fmt.Errorf("%w: it was removed, or its lease has ended", ErrJobLost)
-	case ctx.Err() == nil && (isTransient(err) || isFullDisk(err) || errors.Is(err, context.DeadlineExceeded)):
+	case ctx.Err() == nil && (isTransient(err) || hasCause(err, CauseDiskFull) || errors.Is(err, context.DeadlineExceeded)):
 		d.log().WarnContext(ctx, "quorate: the progress of a job is not stored", "error", err)
 		return nil
 	}
@@ -159,28 +206,33 @@ func (d *Delivery) renewal() []string {
 	return d.worker.command("EXTEND", d.receipt, "LEASE", millis(d.lease.ttl))
 }
 
-// verdict is an error of a handler that says what happens to its job.
+// verdict is an error that says what happens to its job.
 type verdict struct {
 	error
-	delay             time.Duration
-	postpones, isDead bool
+	nack        nack
+	isPostponed bool
 }
+
+func returning(err error, n nack) error { return &verdict{error: err, nack: n} }
 
 func (v *verdict) Unwrap() error { return v.error }
 
+func (v *verdict) Is(target error) bool { return target == ErrPostponed && v.isPostponed }
+
 // Postpone returns an error for a handler: the job runs again after the delay, without a failure.
-// A delay counts as at most 400 days, or 30 days below feature level 4, also for [RetryAfter].
+// A delay counts as at most 400 days, or 30 days below feature level 4, with a warning. A negative
+// one means now. The same holds for [RetryAfter].
 func Postpone(delay time.Duration) error {
-	return &verdict{error: fmt.Errorf("the job is postponed by %v", delay), delay: delay, postpones: true}
+	return &verdict{fmt.Errorf("the job is postponed by %v", delay), nack{keeps: true}.after(delay), true}
 }
 
 // RetryAfter returns an error for a handler: the job fails, and runs again after this delay instead
 // of the topic's backoff.
 func RetryAfter(delay time.Duration, reason error) error {
-	return &verdict{error: cmp.Or(reason, errors.New("the handler has asked for a retry")), delay: delay}
+	return returning(cmp.Or(reason, errors.New("the handler has asked for a retry")), nack{}.after(delay))
 }
 
 // Reject returns an error for a handler: the job becomes a dead letter at once.
 func Reject(reason error) error {
-	return &verdict{error: cmp.Or(reason, errors.New("the handler has rejected the job")), isDead: true}
+	return returning(cmp.Or(reason, errors.New("the handler has rejected the job")), nack{isDead: true})
 }

@@ -3,6 +3,7 @@ package quorate
 // One delivery, from the start of its handler to its answer.
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,12 +16,7 @@ import (
 	"github.com/quorate/quorate/client/go/internal/wire"
 )
 
-const (
-	backoffMax     = 5 * time.Minute
-	delayMax       = 400 * 24 * time.Hour
-	level3DelayMax = 30 * 24 * time.Hour
-	reasonBytesMax = 4096
-)
+const reasonBytesMax = 4096
 
 var errGoexit = errors.New("the handler has called runtime.Goexit")
 
@@ -38,8 +34,11 @@ func (w *worker) begin(m message) *Delivery {
 		tx:           Tx{isOfJob: true},
 		receipt:      receiptOf(m.row),
 		isDeadLetter: m.row.Get("max_deliver") == nil,
-		expiry:       expiryOf(m.row, m.receivedAt),
+		row:          m.row,
 		begunAt:      time.Now(),
+	}
+	if d.isDeadLetter && m.row.Get("topic") != nil {
+		d.DeadLetter = &DeadLetter{Topic: m.row.Text("topic"), Group: m.row.Text("group"), Reason: m.row.Text("reason")}
 	}
 	d.LastAttempt = !d.isDeadLetter && int64(d.Failures+1) >= m.row.Int("max_deliver")
 	// The cluster checks each commit. So a short lease may be trusted through an election, in which
@@ -92,18 +91,22 @@ func (d *Delivery) answer(result string, err error, reason string) (needsAck boo
 	if loss := context.Cause(d.lease.ctx); loss != nil {
 		// The handler may have returned nil because it was told to stop.
 		d.log().Warn("quorate: a job is not committed", "error", loss)
-		d.postpone(0)
+		d.report(loss)
+		d.nack(nack{keeps: true})
 		return false
 	}
 	if err == nil && result == "" && d.tx.length() == 0 {
+		d.report(nil)
 		return true
 	}
 	if err == nil {
 		if err = d.commit(result); err == nil {
+			d.report(nil)
 			return false
 		}
 		reason = err.Error()
 	}
+	d.report(err)
 	d.fail(err, reason)
 	return false
 }
@@ -125,22 +128,24 @@ func (d *Delivery) commit(result string) error {
 	}
 	r.lane, r.isCleanup, r.reportsFullDisk = jobLane, true, true
 	replies, err := d.execUntilRoom(r)
-	switch {
+	switch cause, command := causeOf(err); {
 	case err == ErrConflict:
-		return Postpone(0)
-	case isStale(err, "ACK"):
-		if !r.mayHaveRun {
-			d.log().Warn("quorate: a job is not committed: it was removed, or its lease has ended")
+		return returning(err, nack{keeps: true})
+	// The transaction may also answer another message.
+	case cause == CauseDeliveryEnded && command > d.tx.commandCount():
+		if r.mayHaveRun {
+			return nil
 		}
-		return nil
-	case errors.Is(err, ErrTooLarge) && result != "" && codeOfFailedCommand(err) == "":
+		err = fmt.Errorf("%w: it was removed, or its lease has ended", ErrJobLost)
+		d.log().Warn("quorate: a job is not committed", "error", err)
+		return returning(err, nack{keeps: true})
+	case errors.Is(err, ErrTooLarge) && result != "":
 		return Reject(fmt.Errorf("the result and the job's transaction are too large: %w", err))
 	case d.worker.mayCommitLater(err):
-		d.returnForLackOfRoom(err)
-		return nil
+		return returning(err, d.afterLackOfRoom(err))
 	case isTransient(err), err == ErrClosed:
 		d.log().Warn("quorate: a job may run again", "error", err)
-		return Postpone(time.Second)
+		return returning(err, nack{keeps: true}.after(time.Second))
 	}
 	for _, reply := range replies {
 		if failure, ok := reply.(error); ok {
@@ -173,59 +178,37 @@ func (d *Delivery) execUntilRoom(r *request) ([]any, error) {
 
 func (w *worker) mayCommitLater(err error) bool {
 	// After a failover, the next node may not know the new level yet.
-	return errors.Is(err, ErrFull) || isFullDisk(err) || w.client.options.Strict && needsLevel4(err)
+	return errors.Is(err, ErrFull) || hasCause(err, CauseDiskFull) ||
+		w.client.options.Strict && hasCause(err, CauseNeedsLevel)
 }
 
-func (d *Delivery) returnForLackOfRoom(err error) {
+func (d *Delivery) afterLackOfRoom(err error) nack {
 	d.log().Warn("quorate: a job will run again", "error", err)
-	d.postpone(doubledDelay(d.Attempt-1), "REASON", detail(err))
+	return nack{keeps: true, reason: detail(err)}.after(doubledDelay(d.Attempt - 1))
 }
 
+// fail returns a job that is not done. Not each error is a failure.
 func (d *Delivery) fail(err error, reason string) {
-	var v *verdict
-	errors.As(err, &v)
-	if v != nil && v.postpones {
-		d.postpone(min(max(v.delay, 0), delayMax))
-		return
-	}
-	if v == nil && d.worker.client.open.Err() != nil {
-		d.postpone(0) // Close has ended the calls of the handler.
-		return
-	}
-	if refusal := d.lockRefusal.Load(); v == nil && refusal != nil && errors.Is(err, *refusal) {
-		d.returnForLackOfRoom(*refusal)
-		return
-	}
-	if v == nil && d.comesFromLocks(err) {
+	n, v := nack{backsOff: true}, new(verdict)
+	switch refusal := d.lockRefusal.Load(); {
+	case errors.As(err, &v):
+		n = v.nack
+	case d.worker.client.open.Err() != nil:
+		n = nack{keeps: true} // Close has ended the calls of the handler.
+	case refusal != nil && errors.Is(err, *refusal):
+		n = d.afterLackOfRoom(*refusal)
+	case d.comesFromLocks(err):
 		d.log().Warn("quorate: a job will run again", "error", err)
-		d.postpone(jitter(time.Second))
-		return
+		n = nack{keeps: true}.after(jitter(time.Second))
 	}
-	d.log().ErrorContext(d.lease.ctx, "quorate: a job has failed", "error", err)
-	if reason = strings.ToValidUTF8(reason[:min(len(reason), reasonBytesMax)], "?"); reason == "" {
-		reason = fmt.Sprintf("%T", err)
+	if n.isDead && (d.isDeadLetter || wire.TopicName(d.Topic) != d.Topic) {
+		n = nack{backsOff: true} // A dead letter cannot become one again.
 	}
-	switch {
-	case v != nil && !v.isDead:
-		d.retry(min(max(v.delay, 0), delayMax), reason)
-	case v != nil && !d.isDeadLetter && wire.TopicName(d.Topic) == d.Topic:
-		_, _ = d.nack("DEAD", "REASON", reason) // It logs its error.
-	default:
-		d.retry(d.retryDelay(), reason)
+	if !n.keeps {
+		d.log().ErrorContext(d.lease.ctx, "quorate: a job has failed", "error", err)
+		n.reason = cmp.Or(strings.ToValidUTF8(reason[:min(len(reason), reasonBytesMax)], "?"), fmt.Sprintf("%T", err))
 	}
-}
-
-// retryDelay returns the backoff of the topic, or else a delay that doubles with each failure.
-func (d *Delivery) retryDelay() time.Duration {
-	info, _ := call[wire.Map](context.Background(), d.worker.client, cleanup("QINFO", d.Topic))
-	if delays := wire.As[[]any](info.Get("backoff")); len(delays) > 0 {
-		return fromMillis(wire.As[int64](delays[min(d.Failures, len(delays)-1)]))
-	}
-	return doubledDelay(d.Failures)
-}
-
-func doubledDelay(times int) time.Duration {
-	return min(jitter(time.Second<<min(max(times, 0), 10)), backoffMax)
+	d.nack(n)
 }
 
 // comesFromLocks reports a deadlock of the job's locks, or the loss of one. Neither is its fault.
@@ -244,36 +227,33 @@ func (d *Delivery) comesFromLocks(err error) bool {
 	return false
 }
 
-// postpone returns the job without a failure.
-func (d *Delivery) postpone(delay time.Duration, options ...string) {
-	if used, ok := d.nackAfter(delay, append(options, "KEEP")...); ok {
-		d.expiry.warn(d.log(), used)
-	}
-}
-
-// retry reports a failure. The last one makes the job a dead letter, also after its TTL.
-func (d *Delivery) retry(delay time.Duration, reason string) {
-	if used, ok := d.nackAfter(delay, "REASON", reason); ok && !d.LastAttempt {
-		d.expiry.warn(d.log(), used)
-	}
-}
-
-// nackAfter returns the job with as much of the delay as the cluster accepts.
-func (d *Delivery) nackAfter(delay time.Duration, options ...string) (used time.Duration, isReturned bool) {
-	isReturned, err := d.nack(append(options, "DELAY", millis(delay))...)
-	if delay > level3DelayMax && needsLevel4(err) {
-		d.log().Warn("quorate: a job is delayed by only 30 days", "error", err)
-		return d.nackAfter(level3DelayMax, options...)
-	}
-	return delay, isReturned
-}
-
-func (d *Delivery) nack(options ...string) (bool, error) {
-	isReturned, err := d.worker.client.nack(d.worker.source, d.receipt, options...)
-	if err != nil && !needsLevel4(err) {
+func (d *Delivery) nack(n nack) {
+	if err := d.worker.client.nack(d.worker.source, d.row, n); err != nil {
 		d.log().Warn("quorate: cannot return a job, so it waits for the end of its lease", "error", err)
 	}
-	return isReturned, err
+}
+
+// report calls the functions of OnOutcome. Only the first outcome counts.
+func (d *Delivery) report(err error) {
+	d.mu.Lock()
+	if !d.hasOutcome {
+		d.hasOutcome, d.outcome = true, err
+	}
+	listeners := d.listeners
+	d.listeners, err = nil, d.outcome
+	d.mu.Unlock()
+	for _, listener := range slices.Backward(listeners) {
+		d.callListener(listener, err)
+	}
+}
+
+func (d *Delivery) callListener(listener func(error), err error) {
+	defer func() {
+		if cause := recover(); cause != nil {
+			d.log().Error("quorate: a function of OnOutcome has panicked", "panic", cause)
+		}
+	}()
+	listener(err)
 }
 
 func (d *Delivery) release() {
@@ -296,7 +276,9 @@ func (d *Delivery) takeAway(why error, answer func()) {
 	d.worker.answers.start(func() {
 		if !d.isDecided.Swap(true) {
 			d.limit.pause()
-			d.lease.end(fmt.Errorf("%w: %w", ErrJobLost, why))
+			loss := fmt.Errorf("%w: %w", ErrJobLost, why)
+			d.lease.end(loss)
+			d.report(loss)
 			answer()
 			d.release()
 			d.worker.report(outcome{job: d, overruns: 1})

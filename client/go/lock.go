@@ -26,6 +26,13 @@ type LockOptions struct {
 	Owner string
 }
 
+type lockMode struct {
+	isShared bool
+	slots    int
+}
+
+func (o LockOptions) mode() lockMode { return lockMode{o.Shared, o.Slots} }
+
 // Lock is a lock that is held, and renews itself. Always call [Lock.Unlock], also after its loss.
 type Lock struct {
 	claim
@@ -33,6 +40,7 @@ type Lock struct {
 	lease       lease
 	isReleased  atomic.Bool
 	endsWithJob bool
+	mode        lockMode // Only of a job's lock.
 	// A handler that takes a lock, and the length of its transaction at that time.
 	job      *Delivery
 	txLength int

@@ -168,9 +168,9 @@ func (c *Client) retry(ctx context.Context, r *request, l *link) (any, error) {
 		}
 		code := codeOf(err)
 		// A client session would only repeat its stored refusal.
-		mayPass := isPassing(code) || r.resend != inSession && isEndedNodeSession(err)
+		mayPass := isPassing(code) || r.resend != inSession && hasCause(err, CauseNodeSessionEnded)
 		switch stop := c.interruption(ctx, r); {
-		case code == "OOM", code == "NOAUTH", code == "NOPERM", r.reportsFullDisk && isFullDisk(err):
+		case code == "OOM", code == "NOAUTH", code == "NOPERM", r.reportsFullDisk && hasCause(err, CauseDiskFull):
 			// These say nothing about an earlier attempt.
 			return nil, r.failure(err, nil)
 		case code != "" && code != "INDOUBT" && !mayPass:

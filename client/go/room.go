@@ -1,7 +1,6 @@
 package quorate
 
 import (
-	"strings"
 	"sync"
 	"time"
 )
@@ -20,7 +19,7 @@ type roomWait struct {
 // mayWait takes the time of the first refusal of this commit.
 func (r *roomWait) mayWait(refusal error, since time.Time) bool {
 	waited := time.Since(since)
-	if strings.Contains(refusal.Error(), "(PUB): the topic ") {
+	if hasCause(refusal, CauseTopicFull) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		if time.Since(r.topicFullSince)/2 > r.lease {

@@ -16,7 +16,7 @@ import (
 
 // Schedule publishes one job for each of its times, however many workers have it. Times that pass
 // while no worker runs give one job together. A worker that starts with another rule replaces the
-// rule for all.
+// rule for all. When no worker with that rule is left, the rule of those that run returns.
 type Schedule struct {
 	Name string
 	// Every gives the multiples of this time since 1970. Set either Every or Cron.
@@ -111,7 +111,7 @@ func (s Schedule) rule() (r rule, err error) {
 	case cmp.Or(s.TimeZone, "UTC") != "UTC":
 		return r, invalid("Every has no time zone; for a local time of day, use Cron")
 	}
-	return rule{Every: s.Every.Milliseconds()}, nil
+	return rule{Every: (s.Every - 1).Milliseconds() + 1}, nil
 }
 
 // next returns the first time of the rule that is later than after.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"sync"
 
 	"github.com/quorate/quorate/client/go/internal/wire"
@@ -98,8 +97,8 @@ func (c *Client) openSession(s *session, shard int, cn *conn, freezes int) {
 		}
 	case s.id != 0 && codeOf(x.err) == "ERR":
 		delete(all.ofShard, shard)
-	case strings.Contains(x.err.Error(), "client sessions are open"):
-		s.opening.err = &ServerError{"BUSY", detail(x.err)}
+	case hasCause(x.err, CauseSessionsFull):
+		s.opening.err = &ServerError{Code: "BUSY", Message: detail(x.err), Cause: CauseSessionsFull}
 	default:
 		s.opening.err = x.err
 	}

@@ -6,11 +6,16 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"github.com/quorate/quorate/client/go/internal/wire"
 )
 
-// All callers of a client together check this often whether their jobs have failed, and ten times
-// less while replies are slow. Otherwise the checks would crowd out the workers.
-const checkEvery = time.Second / 200
+const (
+	resultWaitMax = 30 * time.Second
+	// Below feature level 4, all callers of a client together check this often whether their jobs have
+	// failed, and ten times less while replies are slow. Otherwise the checks would crowd out the workers.
+	checkEvery = time.Second / 200
+)
 
 // Task is a [Topic] whose jobs have results of the type R. Results are encoded like bodies.
 type Task[T, R any] struct{ Topic[T] }
@@ -26,12 +31,18 @@ func (t *Task[T, R]) Submit(ctx context.Context, body T, options *PublishOptions
 	o.ResultTTL = cmp.Or(o.ResultTTL, resultTTL)
 	h := t.Handle(0)
 	err := t.publish(ctx, body, o, func(ctx context.Context, words []string) error {
-		p, err := t.sendFull(ctx, words, o)
-		h.id, h.isDuplicate, h.isDuplicateKnown = p.ID, p.Duplicate, err == nil
-		if needsLevel4(err) {
-			h.id, err = call[int64](ctx, t.client, write(words...))
+		withFull := func() error {
+			p, err := t.sendFull(ctx, words, o)
+			h.id, h.isDuplicate, h.isDuplicateKnown = p.ID, p.Duplicate, err == nil
+			return err
 		}
-		return err
+		if o.ID == "" && o.Unique == "" {
+			return withFull()
+		}
+		return t.client.level.choose(withFull, func() (err error) {
+			h.id, err = call[int64](ctx, t.client, write(words...))
+			return err
+		})
 	})
 	if err != nil {
 		return nil, err
@@ -44,7 +55,7 @@ func (t *Task[T, R]) Handle(id int64) *Handle[R] {
 	return &Handle[R]{client: t.client, topic: t.name, id: id}
 }
 
-// Handle follows one job. [Topic.Remove] cancels it.
+// Handle follows and steers one job.
 type Handle[R any] struct {
 	client *Client
 	topic  string
@@ -65,47 +76,82 @@ func (h *Handle[R]) Duplicate() (isDuplicate, isKnown bool) { return h.isDuplica
 // the context ends, the job goes on.
 //
 // It returns [ErrJobFailed] for a dead letter, and [ErrNotFound] if the job was removed or its
-// result has expired. A result arrives at once, and these errors within about 1 s for each 200
-// callers.
+// result has expired. Below feature level 4, these errors take about 1 s for each 200 callers.
 func (h *Handle[R]) Result(ctx context.Context) (R, error) {
-	c := h.client
-	c.resultWaiters.Add(1)
-	defer c.resultWaiters.Add(-1)
-	var lag time.Duration
-	for step := 100 * time.Millisecond; ; step = min(2*step, time.Second) {
-		turn := time.Duration(c.resultWaiters.Load()) * checkEvery
-		wait, begunAt := max(step, turn, min(30*lag, 10*turn)), time.Now()
-		stored, err := h.look(ctx, wait)
-		if stored != nil {
-			return decodeResult[R](stored)
-		}
-		if err != nil && !c.outlast(ctx, err, "read a result", h.topic) {
+	pace := pollPace{step: 100 * time.Millisecond}
+	for {
+		var seen sight
+		err := h.client.level.choose(
+			func() error { return h.wait(ctx, &seen) },
+			func() error { return h.poll(ctx, &pace, &seen) },
+		)
+		switch {
+		case err != nil && h.client.outlast(ctx, err, "read a result", h.topic):
+		case err != nil:
 			return *new(R), err
+		case seen.result != nil:
+			return decodeResult[R](seen.result)
+		case seen.job.State == JobDead:
+			return *new(R), fmt.Errorf("%w: %s", ErrJobFailed, cmp.Or(seen.job.Reason, "no reason is stored"))
+		case seen.job.State == "":
+			return *new(R), fmt.Errorf("%w: job %d of %q was removed, has expired or is unknown, "+
+				"or its result has expired or was never stored", ErrNotFound, h.id, h.topic)
 		}
-		lag = time.Since(begunAt) - wait
 	}
 }
 
-// look returns neither a result nor an error while the job may still succeed.
-func (h *Handle[R]) look(ctx context.Context, wait time.Duration) ([]byte, error) {
-	reply, err := h.client.send(ctx, read("GETV", h.key("result"), "AFTER", "0", "WAIT", millis(wait)).shared().waiting())
-	if stored := keyState(reply).Value; err != nil || stored != nil {
-		return stored, err
+// sight is the stored result, or else the job.
+type sight struct {
+	result []byte
+	job    JobInfo
+}
+
+func (h *Handle[R]) wait(ctx context.Context, seen *sight) error {
+	words := append(h.getWithoutBody(), "RESULT", h.key("result"), "WAIT", millis(resultWaitMax))
+	reply, err := h.client.send(ctx, read(words...).shared().waiting())
+	*seen = sight{wire.As[[]byte](wire.At(reply, 0)), jobInfo(wire.At(reply, 1))}
+	return err
+}
+
+type pollPace struct{ step, lag time.Duration }
+
+func (h *Handle[R]) poll(ctx context.Context, pace *pollPace, seen *sight) error {
+	c := h.client
+	turn := time.Duration(c.resultWaiters.Add(1)) * checkEvery
+	defer c.resultWaiters.Add(-1)
+	wait, begunAt := max(pace.step, turn, min(30*pace.lag, 10*turn)), time.Now()
+	defer func() { *pace = pollPace{min(2*pace.step, time.Second), time.Since(begunAt) - wait} }()
+	reply, err := c.send(ctx, read("GETV", h.key("result"), "AFTER", "0", "WAIT", millis(wait)).shared().waiting())
+	if seen.result = keyState(reply).Value; err != nil || seen.result != nil {
+		return err
 	}
-	info, err := h.info(ctx)
-	if err != nil || info.State != "" && info.State != JobDead {
-		return nil, err
+	if seen.job, err = h.info(ctx); err != nil || seen.job.State != "" && seen.job.State != JobDead {
+		return err
 	}
 	// The job may have committed between the two reads.
-	if stored, err := h.client.value(ctx, read("GET", h.key("result")).shared()); err != ErrNotFound {
-		return stored, err
+	if seen.result, err = c.value(ctx, read("GET", h.key("result")).shared()); err != ErrNotFound {
+		return err
 	}
-	if info.State == JobDead {
-		return nil, fmt.Errorf("%w: %s", ErrJobFailed, cmp.Or(info.Reason, "no reason is stored"))
-	}
-	return nil, fmt.Errorf("%w: job %d of %q was removed, has expired or is unknown, "+
-		"or its result has expired or was never stored", ErrNotFound, h.id, h.topic)
+	return nil
 }
+
+// Info is like [Topic.Job].
+func (h *Handle[R]) Info(ctx context.Context) (JobInfo, error) { return h.ofTopic().Job(ctx, h.id) }
+
+// Cancel removes the job, so that no handler can commit it. It returns false if the job is done or
+// gone. The options may be nil.
+func (h *Handle[R]) Cancel(ctx context.Context, options *RemoveOptions) (bool, error) {
+	count, err := h.ofTopic().RemoveWith(ctx, options, h.id)
+	return count > 0, err
+}
+
+// Retry makes a delayed job or a dead letter ready now. It returns false for any other job.
+func (h *Handle[R]) Retry(ctx context.Context) (bool, error) {
+	count, err := h.ofTopic().Retry(ctx, h.id)
+	return count > 0, err
+}
+
+func (h *Handle[R]) ofTopic() *Topic[[]byte] { return NewTopic[[]byte](h.client, h.topic) }
 
 // Progress decodes the last value of [Delivery.SetProgress] into a pointer, or returns
 // [ErrNotFound].
@@ -136,8 +182,12 @@ func (h *Handle[R]) State(ctx context.Context) (JobState, error) {
 }
 
 func (h *Handle[R]) info(ctx context.Context) (JobInfo, error) {
-	reply, err := h.client.send(ctx, read("QGET", h.topic, decimal(h.id), "MAXBODY", "0"))
+	reply, err := h.client.send(ctx, read(h.getWithoutBody()...))
 	return jobInfo(reply), err
+}
+
+func (h *Handle[R]) getWithoutBody() []string {
+	return []string{"QGET", h.topic, decimal(h.id), "MAXBODY", "0"}
 }
 
 func (h *Handle[R]) key(kind string) string { return beside(h.topic, kind, decimal(h.id)) }

@@ -12,11 +12,17 @@ const (
 	clocksDifferMs = 5000
 	missingAfterMs = 2000
 	tickWaitMaxMs  = 120_000
+	lastLookMs     = 1000
+	// A worker that commits or connects again is no consumer for a moment.
+	idleChecksMax = 3
 )
 
 // A ticker runs one schedule in one worker, by the rules of docs/coding/writing-a-library.md. A
 // tick is a message that becomes ready at the schedule's next time. Each transaction watches the
 // key, so a repetition or a second tick does nothing.
+//
+// Only workers with the stored rule wait for ticks. So the consumers of the ticks show whether that
+// rule still has workers.
 type ticker struct {
 	Schedule
 	client *Client
@@ -28,6 +34,9 @@ type ticker struct {
 
 	isInstalled bool
 	tick        any // A row of FETCH, or nil.
+	// While another rule is stored: later times of the own rule have had no job. Otherwise 0.
+	coveredUntil int64
+	idleChecks   int
 }
 
 func (k *ticker) run(ctx context.Context, cleanups *group) error {
@@ -36,10 +45,8 @@ func (k *ticker) run(ctx context.Context, cleanups *group) error {
 		if err == nil || err == ErrConflict {
 			continue
 		}
-		if k.tick != nil {
-			k.client.giveBack(k.ticks, k.tick, time.Now(), cleanups)
-			k.tick = nil
-		}
+		k.giveBackTick(cleanups)
+		k.idleChecks = 0
 		// A schedule that has begun must not end its worker, whose other jobs may be fine.
 		if ctx.Err() != nil || err == ErrClosed || !k.isInstalled && !isTransient(err) {
 			return err
@@ -60,9 +67,11 @@ func (k *ticker) step(ctx context.Context, cleanups *group) error {
 	}
 	tx := new(Tx)
 	tx.Watch(k.key, version)
-	// Only a worker that starts replaces the rule. So old and new workers do not take turns.
 	if version == 0 || stored.Rule != k.own && !k.isInstalled {
-		return k.advance(ctx, tx, k.own, now)
+		return k.install(ctx, tx, stored.Next, now, now)
+	}
+	if stored.Rule == k.own {
+		k.coveredUntil = 0
 	}
 	latest := max(now, time.Now().UnixMilli())
 	plausible, err := stored.Rule.next(latest + clocksDifferMs)
@@ -71,6 +80,9 @@ func (k *ticker) step(ctx context.Context, cleanups *group) error {
 	case stored.Next > plausible:
 		// A clock that was ahead has set this time. Two clocks must say so, or jobs could repeat.
 		return k.advance(ctx, tx, stored.Rule, latest)
+	case stored.Rule != k.own:
+		k.giveBackTick(cleanups)
+		return k.standBy(ctx, tx, stored, now)
 	case k.tick == nil:
 		return k.waitForTick(ctx, tx, stored.Next, now, cleanups)
 	case wire.Text(wire.At(k.tick, 2)) != decimal(stored.Next):
@@ -87,6 +99,44 @@ func (k *ticker) step(ctx context.Context, cleanups *group) error {
 	return err
 }
 
+func (k *ticker) giveBackTick(cleanups *group) {
+	if k.tick != nil {
+		k.client.giveBack(k.ticks, k.tick, cleanups)
+		k.tick = nil
+	}
+}
+
+// standBy watches another rule, and replaces it when its workers have left.
+func (k *ticker) standBy(ctx context.Context, tx *Tx, stored storedSchedule, now int64) error {
+	if first, _ := stored.Rule.next(k.coveredUntil); k.coveredUntil == 0 || first < stored.Next {
+		// That rule is new, or has given a job since the last look.
+		k.coveredUntil, k.idleChecks = now, 0
+	}
+	info, err := call[wire.Map](ctx, k.client, read("QINFO", k.ticks.topic))
+	if err != nil {
+		return err
+	}
+	k.idleChecks++
+	for _, row := range wire.As[[]any](info.Get("groups")) {
+		if g := wire.As[wire.Map](row); g.Int("waiting")+g.Int("unacknowledged") > 0 {
+			k.idleChecks = 0
+		}
+	}
+	if k.idleChecks >= idleChecksMax {
+		return k.install(ctx, tx, stored.Next, now, k.coveredUntil)
+	}
+	sleep(ctx, time.Second)
+	return nil
+}
+
+// install stores the own rule. A job that the stored rule owes stays due.
+func (k *ticker) install(ctx context.Context, tx *Tx, due, now, after int64) error {
+	if 0 < due && due <= now {
+		return k.store(ctx, tx, storedSchedule{k.own, due})
+	}
+	return k.advance(ctx, tx, k.own, after)
+}
+
 func (k *ticker) waitForTick(ctx context.Context, tx *Tx, due, now int64, cleanups *group) error {
 	if !k.isInstalled || now >= due+missingAfterMs {
 		if err := k.commitWithTick(ctx, tx, due); err != nil && err != ErrConflict {
@@ -94,7 +144,11 @@ func (k *ticker) waitForTick(ctx context.Context, tx *Tx, due, now int64, cleanu
 		}
 	}
 	k.isInstalled = true
-	block := min(max(due-now, 0)+missingAfterMs, tickWaitMaxMs)
+	block := max(due-now, 0) + missingAfterMs
+	if due-now > 2*lastLookMs {
+		// The last look finds a new rule before the own time has passed, so that this is not lost.
+		block = min(due-now-lastLookMs, tickWaitMaxMs)
+	}
 	r := &request{words: k.ticks.command("FETCH", "BLOCK", decimal(block), "LEASE", "5000"), lane: leaseLane, waits: true}
 	rows, err := k.client.fetch(ctx, r, k.ticks, cleanups)
 	k.tick = wire.At(rows, 0)
@@ -106,9 +160,13 @@ func (k *ticker) advance(ctx context.Context, tx *Tx, r rule, after int64) error
 	if err != nil {
 		return err
 	}
-	value, _ := toJSON(storedSchedule{r, due})
+	return k.store(ctx, tx, storedSchedule{r, due})
+}
+
+func (k *ticker) store(ctx context.Context, tx *Tx, s storedSchedule) error {
+	value, _ := toJSON(s)
 	tx.add("SET", k.key, value)
-	return k.commitWithTick(ctx, tx, due)
+	return k.commitWithTick(ctx, tx, s.Next)
 }
 
 func (k *ticker) commitWithTick(ctx context.Context, tx *Tx, due int64) error {

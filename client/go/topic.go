@@ -33,7 +33,7 @@ type PublishOptions struct {
 	Key string
 	// Priority is from 0 to 9, and higher ones come first. The default is 4.
 	Priority *int
-	// Delay or At makes the job ready later.
+	// Delay or At makes the job ready later. A negative delay, like a time in the past, means now.
 	Delay time.Duration
 	At    time.Time
 	// TTL drops the job this long after it first became ready. A running job may finish. But if it
@@ -161,12 +161,16 @@ func (t *Topic[T]) Configure(ctx context.Context, s TopicSettings) error {
 	if s.RatePer != 0 && s.Rate == 0 {
 		return invalid("RatePer needs Rate")
 	}
+	if min(s.Rate, s.MaxLeased) < -1 {
+		return invalid("Rate or MaxLeased is below -1, which ends the limit")
+	}
 	if s.OnExpiry != "" && s.OnExpiry != OnExpiryDrop && s.OnExpiry != OnExpiryDead {
 		return invalid("OnExpiry is %q; use OnExpiryDrop or OnExpiryDead", s.OnExpiry)
 	}
 	words := with([]string{"QSET", t.name}, len(s.Backoff) > 0, "BACKOFF")
 	for _, delay := range s.Backoff {
-		words = append(words, millis(delay))
+		// The cluster takes 0 for "not set", and a worker would then choose its own delays.
+		words = append(words, millis(cmp.Or(delay, time.Millisecond)))
 	}
 	words = with(words, s.MaxFailures != 0, "MAXDELIVER", decimal(s.MaxFailures))
 	words = with(words, s.DeadLetters != "", "DLQ", s.DeadLetters)

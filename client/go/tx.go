@@ -105,6 +105,12 @@ func (tx *Tx) length() int {
 	return len(tx.watched) + len(tx.commands)
 }
 
+func (tx *Tx) commandCount() int {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	return len(tx.commands)
+}
+
 // request returns an EXEC without a session, with further commands at its end.
 func (tx *Tx) request(further ...[]string) (*request, error) {
 	tx.mu.Lock()

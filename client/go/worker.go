@@ -3,6 +3,7 @@ package quorate
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"sync"
@@ -24,11 +25,14 @@ type WorkOptions struct {
 	// Beyond 32 handlers that still run after their limit, each takes a place again.
 	TimeLimit time.Duration
 	// Grace is how long running jobs may go on when the worker stops. The default is 30 s, and a
-	// negative time means none.
+	// negative time means none. Set it below the time after which the process is killed.
 	Grace time.Duration
 	// Detached lets jobs go on when the client changes to another node. In return, the jobs of a
 	// dead worker wait for the end of their lease, and each counts as a failure.
 	Detached bool
+	// RetryWrongShape makes it a failure if a body is JSON, but no T. The job is then retried, so that
+	// a newer worker can take it during a deploy. By default, it becomes a dead letter at once.
+	RetryWrongShape bool
 	// Schedules publish jobs to the topic.
 	Schedules []Schedule
 	// UntilEmpty is for tests: the worker stops when its group has no ready or leased job. It runs
@@ -43,7 +47,7 @@ type WorkOptions struct {
 //
 // If the handler returns nil, the job commits with [Delivery.Tx]. An error or a panic is a failure,
 // and its text is stored as the reason. [Postpone], [RetryAfter] and [Reject] choose other
-// outcomes. A body that is no T makes the job a dead letter at once.
+// outcomes. A body that is no T makes the job a dead letter at once; see [WorkOptions.RetryWrongShape].
 //
 // If a topic, the memory or a disk is full, the worker repeats the commit for up to a lease. Then
 // the job runs again after a growing delay, without a failure. Below feature level 4, a strict
@@ -80,7 +84,10 @@ func (t *Task[T, R]) Work(ctx context.Context, handler func(context.Context, *Jo
 	w.handler = func(ctx context.Context, d *Delivery, body []byte) (string, error) {
 		job := &Job[T]{Delivery: d}
 		if err := decodeBody(body, &job.Body); err != nil {
-			return "", Reject(fmt.Errorf("the body is not JSON of a %T: %w", job.Body, err))
+			if err = fmt.Errorf("the body is not JSON of a %T: %w", job.Body, err); o.RetryWrongShape && json.Valid(body) {
+				return "", err
+			}
+			return "", Reject(err)
 		}
 		_, wantsResult := d.Headers[resultHeader]
 		result, err := handler(ctx, job)
@@ -192,7 +199,7 @@ func (w *worker) waitForLevel(ctx context.Context) error {
 	for {
 		probe := read("EXEC", "0", "1", "STRICT")
 		_, err := c.send(ctx, probe)
-		if w.UntilEmpty || ctx.Err() != nil || !needsLevel4(err) && !isTransient(err) {
+		if w.UntilEmpty || ctx.Err() != nil || !c.level.isRefused(err) && !isTransient(err) {
 			return err
 		}
 		if time.Since(warnedAt) > time.Minute {
@@ -207,7 +214,7 @@ func (w *worker) waitUntilEmpty(ctx context.Context) error {
 	for {
 		info, err := call[wire.Map](ctx, w.client, read("QINFO", w.topic))
 		// For a group that does not exist, FETCH has the error.
-		name := cmp.Or(w.group, "default")
+		name := w.groupName()
 		hasWork := name != "default"
 		for _, row := range wire.As[[]any](info.Get("groups")) {
 			if g := wire.As[wire.Map](row); g.Text("group") == name {

@@ -7,12 +7,13 @@
 //!   is gone before the lease of a frozen holder ends.
 
 use std::hash::{BuildHasher, RandomState};
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_protocol::limits::DURATION_MAX;
-use quorate_protocol::reply::{Code, Reply};
-use tokio::time::sleep_until;
+use quorate_protocol::reply::{Cause, Reply};
+use tokio::time::{sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::arguments::flag;
@@ -69,8 +70,7 @@ impl Claim {
         let wants_standby = self.is_standby;
         while !cancel.is_cancelled() {
             let result = match self.wait_in_line(cancel).await {
-                // The option needs feature level 3.
-                Err(error) if self.is_standby && error.code() == Some(Code::Err) => {
+                Err(error) if self.is_standby && error.has_cause(Cause::NeedsLevel) => {
                     self.is_standby = false;
                     continue;
                 }
@@ -90,6 +90,28 @@ impl Claim {
             self.is_standby = wants_standby;
         }
         Err(Error::Closed)
+    }
+
+    /// Like `wait`, but returns `None` after `limit`.
+    pub(crate) async fn wait_at_most(
+        mut self,
+        limit: Option<Duration>,
+        cancel: &CancellationToken,
+    ) -> Result<Option<KeptLock>, Error> {
+        let Some(limit) = limit else { return self.wait(cancel).await.map(Some) };
+        if limit.is_zero() {
+            return self.try_once().await;
+        }
+        let stop = cancel.child_token();
+        let mut waiting = pin!(self.wait(&stop));
+        if let Ok(result) = timeout(limit, &mut waiting).await {
+            return result.map(Some);
+        }
+        stop.cancel();
+        match waiting.await {
+            Err(Error::Closed) if !cancel.is_cancelled() => Ok(None),
+            result => result.map(Some),
+        }
     }
 
     /// Repeats the request before its wait is over, which keeps the owner's place.

@@ -1,6 +1,6 @@
 //! Errors of calls: the reason, and whether the command may have taken effect.
 
-use quorate_protocol::reply::{Code, Failure, Reply};
+use quorate_protocol::reply::{Cause, Code, Failure, Reply};
 
 /// The reason why a call failed.
 ///
@@ -46,6 +46,12 @@ impl Error {
     #[must_use]
     pub fn code(&self) -> Option<Code> {
         if let Self::Refused(failure) = self { Some(failure.code) } else { None }
+    }
+
+    /// Returns whether this is a `Refused` error with this [cause](Failure::cause).
+    #[must_use]
+    pub fn has_cause(&self, cause: Cause) -> bool {
+        matches!(self, Self::Refused(failure) if failure.cause() == Some(cause))
     }
 }
 

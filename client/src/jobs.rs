@@ -6,12 +6,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_protocol::limits::MANY_MAX;
 use quorate_protocol::reply::Reply;
+use tokio_util::sync::CancellationToken;
 
-use crate::arguments::{flag, option, option_bytes};
+use crate::arguments::{flag, millis, option, option_bytes};
 use crate::client::Client;
 use crate::decode::{Fields, bytes, duration, headers, list, number, optional, small_number, unexpected};
 use crate::error::Error;
-use crate::transport::RetryPolicy;
+use crate::transport::{Request, RetryPolicy};
 
 /// The state of a job in a consumer group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -185,6 +186,28 @@ impl Client {
     /// See [`Error`].
     pub async fn job_info(&self, topic: impl Into<Bytes>, id: u64) -> Result<Option<JobInfo>, Error> {
         self.get_job(topic.into(), id, None).await
+    }
+
+    /// QGET with WAIT: waits until a job is a dead letter or gone, at most for `wait`. Then returns
+    /// the job without its body, or `None` if it is done or removed. Needs feature level 4.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn wait_for_job(
+        &self,
+        topic: impl Into<Bytes>,
+        id: u64,
+        wait: Duration,
+    ) -> Result<Option<JobInfo>, Error> {
+        let mut args = id_args(topic.into(), &[id]);
+        option(&mut args, "MAXBODY", Some(0));
+        option(&mut args, "WAIT", Some(millis(wait)));
+        let (place, cancel) = (self.place_for_waiting_read(), CancellationToken::new());
+        let _cancel_on_drop = cancel.clone().drop_guard();
+        let request = Request { wait, cancel: Some(cancel), ..Request::new("QGET", args, RetryPolicy::Read) };
+        // The task outlives this future, so that it can cancel the wait.
+        let read = tokio::spawn(async move { place.transport().send(request).await });
+        optional(read.await.unwrap_or(Err(Error::Closed))?, job_info)
     }
 
     pub(crate) async fn get_job(

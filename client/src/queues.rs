@@ -193,10 +193,11 @@ impl Fetch {
 /// Options of [`Client::nack_with`].
 #[derive(Debug, Clone, Default)]
 pub struct Nack {
-    delay: Option<Duration>,
+    pub(crate) delay: Option<Duration>,
+    pub(crate) backoff: bool,
     keep: bool,
     dead: bool,
-    reason: Option<Bytes>,
+    pub(crate) reason: Option<Bytes>,
 }
 
 impl Nack {
@@ -204,6 +205,13 @@ impl Nack {
     #[must_use]
     pub fn delay(self, delay: Duration) -> Self {
         Self { delay: Some(delay), ..self }
+    }
+
+    /// BACKOFF: if the topic has no [`TopicSettings::backoff`], the delay is about 1 s after the
+    /// first failure, and doubles with each, up to 5 minutes. Needs feature level 4.
+    #[must_use]
+    pub fn backoff(self) -> Self {
+        Self { backoff: true, ..self }
     }
 
     /// KEEP: counts no failure, as [`Client::release`].
@@ -228,6 +236,7 @@ impl Nack {
 
     pub(crate) fn args(self, message: &Message) -> Vec<Bytes> {
         let mut args = message.nack_args(self.delay);
+        flag(&mut args, "BACKOFF", self.backoff);
         flag(&mut args, "KEEP", self.keep);
         flag(&mut args, "DEAD", self.dead);
         option_bytes(&mut args, "REASON", self.reason);

@@ -4,11 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_protocol::reply::Code;
+use quorate_protocol::feature_level::LevelChange;
+use quorate_protocol::reply::{Code, Reply};
 use tokio::task::JoinHandle;
 
 use crate::error::Error;
-use crate::transport::{Inbox, Registration, Request, Transport};
+use crate::transport::{Inbox, Registration, Request, RetryPolicy, Transport};
 
 /// The pause before a subscription is retried after a temporary error.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -29,7 +30,7 @@ pub(crate) struct RenewedSubscription<M> {
 }
 
 impl<M: Send + 'static> RenewedSubscription<M> {
-    /// `fallback` is sent if the cluster does not know an option of `subscribe`.
+    /// Only a worker has a `fallback`, which is its SUB without FULL.
     pub(crate) fn start(
         transport: &Arc<Transport>,
         registration: Registration<M>,
@@ -81,11 +82,9 @@ async fn renew<M>(
             Ok(connection) => connection,
             Err(refusal) => return inbox.end(refusal),
         };
-        let result = match (transport.send(subscribe.clone()).await, &fallback) {
-            (Err(error), Some(fallback)) if error.code() == Some(Code::Err) => {
-                transport.send(fallback.clone()).await
-            }
-            (result, _) => result,
+        let result = match &fallback {
+            Some(plain) => subscribe_worker(&transport, &subscribe, plain).await,
+            None => transport.send(subscribe.clone()).await,
         };
         match result {
             Ok(_) => {
@@ -103,5 +102,16 @@ async fn renew<M>(
             // effect, the second one changes nothing.
             Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
         }
+    }
+}
+
+async fn subscribe_worker(transport: &Transport, full: &Request, plain: &Request) -> Result<Reply, Error> {
+    // If an older node refuses this, the worker learns of a removal at its next renewal.
+    _ = transport
+        .send(Request::new("CLIENT", vec!["REMOVALS".into(), "ON".into()], RetryPolicy::Never))
+        .await;
+    match transport.level.with(LevelChange::FullDeliveries, transport.send(full.clone())).await? {
+        Some(reply) => Ok(reply),
+        None => transport.send(plain.clone()).await,
     }
 }

@@ -152,16 +152,16 @@ impl Subscription {
     /// See [`Error`]. After an error the remaining messages are delivered again when their leases
     /// end.
     pub async fn close(self) -> Result<(), Error> {
-        self.close_with(|_| ()).await
+        let client = self.client.clone();
+        let (unsubscribed, unread) = self.end().await;
+        client.release_all(unread.into_iter().map(|delivery| delivery.message).collect()).await?;
+        unsubscribed
     }
 
-    /// Calls `on_unread` for each message that returns to the topic.
-    pub(crate) async fn close_with(mut self, on_unread: impl Fn(&Delivery)) -> Result<(), Error> {
+    /// Unsubscribes. Also returns the unread deliveries, which the caller must answer.
+    pub(crate) async fn end(mut self) -> (Result<(), Error>, Vec<Delivery>) {
         let unsubscribed = self.renewed.unsubscribe().await;
-        let unread = std::iter::from_fn(|| self.renewed.inbox.try_next()?.ok());
-        let unread = unread.inspect(on_unread).map(|delivery| delivery.message).collect();
-        self.client.release_all(unread).await?;
-        unsubscribed
+        (unsubscribed, std::iter::from_fn(|| self.renewed.inbox.try_next()?.ok()).collect())
     }
 }
 

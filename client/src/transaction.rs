@@ -118,6 +118,11 @@ impl Transaction {
         self.add("DEL", keys.into_iter().map(Into::into).collect())
     }
 
+    /// PEXPIRE. The reply is 1, or 0 if the key does not exist.
+    pub fn expire(self, key: impl Into<Bytes>, time: Duration) -> Self {
+        self.add("PEXPIRE", vec![key.into(), Bytes::from(millis(time).to_string())])
+    }
+
     /// HSET. The reply is the number of new fields. Without fields, no command is added. After
     /// [`Transaction::del`] of the same key, this replaces a hash.
     pub fn set_fields<F: Into<Bytes>, V: Into<Bytes>>(

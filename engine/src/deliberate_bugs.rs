@@ -426,6 +426,16 @@ bugs! {
     ExpiryWakesNoReader,
     /// LOCKINFO AFTER continues to wait when a holder leaves.
     ReleaseWakesNoReader,
+    /// QGET WAIT continues to wait when its job is settled.
+    SettlementWakesNoCaller,
+    /// QGET WAIT continues to wait when its topic is purged, or its group is deleted.
+    PurgeWakesNoCaller,
+    /// QGET WAIT ends when the job dies in one group, although another one can still run it.
+    FirstDeathEndsWait,
+    /// The consumer of a removed job is not told.
+    RemovalUnreported,
+    /// The delay of NACK BACKOFF grows with the attempts instead of the failures.
+    BackoffCountsAttempts,
 
     // The following bugs are in the simulator's copy of the server's code for CLIENT TRACKING.
     /// A node drops a key from its cache, but sends no invalidation to its clients, which may still

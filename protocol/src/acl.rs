@@ -43,10 +43,12 @@ pub(crate) const CONNECTION: &[&str] = &[
     "ACL|GENPASS",
     "ACL|WHOAMI",
     "CLIENT|CACHING",
+    "CLIENT|CAUSES",
     "CLIENT|GETNAME",
     "CLIENT|GETREDIR",
     "CLIENT|ID",
     "CLIENT|INFO",
+    "CLIENT|REMOVALS",
     "CLIENT|SETINFO",
     "CLIENT|SETNAME",
     "CLIENT|TRACKING",
@@ -110,7 +112,7 @@ impl Wire for PasswordHash {
 
 wire_struct! {
     /// One name, or all names with a prefix.
-    #[derive(Debug, Clone, PartialEq, Eq)]
+    #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
     pub struct NamePattern {
         /// The name or the prefix, without `*`. It has no special character of a glob pattern.
         pub text: String,

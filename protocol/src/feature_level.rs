@@ -156,6 +156,12 @@ pub enum LevelChange {
     FailuresSlowFullNodes,
     /// The reply to a batch of GETs may bring a grant for each key (`Response::Granted`).
     BatchesGranted,
+    /// NACK has the options BACKOFF and FULL.
+    NackOptions,
+    /// QGET can wait for the end of a job (WAIT).
+    JobsAwaited,
+    /// The consumer of a job is told if the job is removed (`Push::Removed`).
+    RemovalsPushed,
 }
 
 impl LevelChange {
@@ -218,7 +224,10 @@ impl LevelChange {
             | Self::FewerIdleWrites
             | Self::GrantsPaced
             | Self::FailuresSlowFullNodes
-            | Self::BatchesGranted => FeatureLevel(4),
+            | Self::BatchesGranted
+            | Self::NackOptions
+            | Self::JobsAwaited
+            | Self::RemovalsPushed => FeatureLevel(4),
         }
     }
 }

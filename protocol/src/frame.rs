@@ -66,6 +66,13 @@ pub enum Frame {
         /// The error that says why the connection is closed.
         reply: Reply,
     },
+    /// Server to client: in place of a reply that is an error, after CLIENT CAUSES ON.
+    Error {
+        /// The request's correlation id.
+        correlation: u64,
+        /// The map of `Failure::to_fields`.
+        fields: Reply,
+    },
 }
 
 /// The content of a request frame.
@@ -171,7 +178,7 @@ impl Header {
         }
         let (flags, length) = match header.kind {
             1 => (FLAG_SESSION | FLAG_AFTER | FLAG_DATABASE, REQUEST_BODY_MAX),
-            2..=4 => (0, BODY_MAX),
+            2..=5 => (0, BODY_MAX),
             kind => return Err(FrameError::Kind(kind)),
         };
         if header.flags & !flags != 0 {
@@ -213,6 +220,7 @@ pub fn decode(buffer: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
         2 => Frame::Reply { correlation: header.correlation, reply: text(body)? },
         3 => Frame::Push { reply: text(body)? },
         4 => Frame::Goodbye { reply: text(body)? },
+        5 => Frame::Error { correlation: header.correlation, fields: text(body)? },
         kind => return Err(FrameError::Kind(kind)),
     };
     Ok(Some(frame))
@@ -275,6 +283,7 @@ impl Frame {
             Self::Reply { correlation, .. } => (2, 0, *correlation, 0),
             Self::Push { .. } => (3, 0, 0, 0),
             Self::Goodbye { .. } => (4, 0, 0, 0),
+            Self::Error { correlation, .. } => (5, 0, *correlation, 0),
         };
         match self {
             Self::Request(request) => {
@@ -290,6 +299,7 @@ impl Frame {
                 request.args.put(out);
             }
             Self::Reply { reply, .. } | Self::Push { reply } | Self::Goodbye { reply } => reply.put(out),
+            Self::Error { fields, .. } => fields.put(out),
         }
         let length = u32::try_from(out.len() - start - HEADER).expect("the limits keep a body below 4 GiB");
         let frame = &mut out[start..];
@@ -321,6 +331,7 @@ mod tests {
             }),
             Frame::Request(RequestFrame { correlation: 8, opcode: 40, ..RequestFrame::default() }),
             Frame::Reply { correlation: 7, reply: Reply::OK },
+            Frame::Error { correlation: 7, fields: Reply::Map(Vec::new()) },
             Frame::Push { reply: Reply::Array(vec![Reply::Int(-1), Reply::Nil]) },
             Frame::Goodbye { reply: Reply::error(crate::reply::Code::Err, "the node stops") },
         ]

@@ -4,9 +4,10 @@
 //! and keeps it stable.
 //!
 //! Clients send requests as RESP or inline text (`resp`), or as binary frames (`frame`). `command`
-//! parses a request into an `op`, whatever its format. `reply` defines the replies. Nodes exchange
-//! the messages in `peer`, `cache` and `snapshot_messages`, encoded as in `wire`. `acl` defines
-//! users, and `rights` decides what they may do. `limits` holds all limits.
+//! parses a request into an `op`, whatever its format. `reply` defines the replies, and `cause`
+//! says why an error has occurred. Nodes exchange the messages in `peer`, `cache` and
+//! `snapshot_messages`, encoded as in `wire`. `acl` defines users, and `rights` decides what they
+//! may do. `limits` holds all limits.
 //!
 //! This crate does no I/O and reads no clock.
 #![warn(missing_docs)]
@@ -16,6 +17,7 @@ mod aliases;
 pub mod backup;
 pub mod before_login;
 pub mod cache;
+pub mod cause;
 pub mod command;
 pub mod database;
 pub mod feature_level;

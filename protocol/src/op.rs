@@ -31,14 +31,15 @@ mod users;
 mod waiting_reads;
 mod write_proof;
 
+pub(crate) use aborts::split_abort_text;
 pub use aborts::{abort_text, count_unseen_commands};
 pub use commands::{Commands, Multi, Op};
 pub use description::{Change, Merge};
 pub use hash_slots::{DEAD_LETTERS, shard_of, shard_of_key, shard_of_topic, slot_of};
 pub use hashes::{HashChange, HashQuery, HashRead, HashScan, HashWrite, RandomFields};
 pub use jobs::{
-    DeadLetterRights, GetJob, Headers, JobIds, JobState, JobsPage, OnExpiry, Pause, Rate, ThrottleChange,
-    cut_text,
+    AwaitJob, DeadLetterRights, GetJob, Headers, JobIds, JobState, JobsPage, OnExpiry, Pause, Rate,
+    ThrottleChange, cut_text,
 };
 pub use keys::{
     Append, BitCount, Copy, Cursor, DelEx, Expire, ExpireAt, ExpireTime, Expiry, Fence, FencedSet, FillV,

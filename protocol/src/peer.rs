@@ -500,6 +500,23 @@ wire_enum! {
         Live(delivery: LiveDelivery) = 4,
         /// A queue message for SUB FULL (`LevelChange::FullDeliveries`).
         FullMessage(delivery: FullDelivery) = 5,
+        /// A job that the client has was removed (`LevelChange::RemovalsPushed`).
+        Removed(job: RemovedJob) = 6,
+    }
+}
+
+wire_struct! {
+    /// Tells a consumer that it can no longer answer a delivery, because the job was removed.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct RemovedJob {
+        /// The topic.
+        pub topic: Bytes,
+        /// The name of the consumer group, also of the default one.
+        pub group: Bytes,
+        /// The message id.
+        pub id: u64,
+        /// The number of the delivery.
+        pub attempt: u32,
     }
 }
 
@@ -625,6 +642,7 @@ impl Push {
                     delivery.topic.len() + delivery.group.len() + delivery.fields.weight()
                 }
                 Self::Lost(lock) => lock.name.len(),
+                Self::Removed(job) => job.topic.len() + job.group.len(),
                 Self::Live(delivery) => delivery.message.channel.len() + delivery.message.body.len(),
                 Self::Ended(ended) => ended.topic.len() + ended.group.as_ref().map_or(0, Bytes::len),
             }

@@ -7,13 +7,14 @@
 //! | `Message` | `message topic id attempt body [group]` |
 //! | `FullMessage` | `delivery topic group map` |
 //! | `Lost` | `lost name token` |
+//! | `Removed` | `removed topic group id attempt` |
 //! | `Ended` | `ended topic [group]` |
 //! | `Live` | `message channel body`, `smessage channel body` or `pmessage pattern channel body` |
 
 use bytes::Bytes;
 
 use crate::live_messages::{LiveDelivery, LiveMessage};
-use crate::peer::{Delivery, EndedSubscription, FullDelivery, LostLock, Push};
+use crate::peer::{Delivery, EndedSubscription, FullDelivery, LostLock, Push, RemovedJob};
 use crate::reply::Reply::{self, Bulk, Int};
 
 impl Push {
@@ -30,6 +31,9 @@ impl Push {
                 vec![kind(b"delivery"), Bulk(topic), Bulk(group), fields]
             }
             Self::Lost(LostLock { name, token }) => vec![kind(b"lost"), Bulk(name), Reply::int(token)],
+            Self::Removed(RemovedJob { topic, group, id, attempt }) => {
+                vec![kind(b"removed"), Bulk(topic), Bulk(group), Reply::int(id), Int(attempt.into())]
+            }
             Self::Ended(EndedSubscription { topic, group }) => {
                 [kind(b"ended"), Bulk(topic)].into_iter().chain(group.map(Bulk)).collect()
             }
@@ -68,6 +72,10 @@ impl Push {
             }
             (b"lost", [Bulk(name), Int(token)]) => {
                 Self::Lost(LostLock { name: name.clone(), token: u64::try_from(*token).ok()? })
+            }
+            (b"removed", [Bulk(topic), Bulk(group), Int(id), Int(attempt)]) => {
+                let (id, attempt) = (u64::try_from(*id).ok()?, u32::try_from(*attempt).ok()?);
+                Self::Removed(RemovedJob { topic: topic.clone(), group: group.clone(), id, attempt })
             }
             (b"ended", [Bulk(topic), rest @ ..]) => {
                 Self::Ended(EndedSubscription { topic: topic.clone(), group: optional_group(rest)? })
@@ -108,6 +116,10 @@ mod tests {
             ("message t 7 2 b", Push::Message(message(None))),
             ("message t 7 2 b g", Push::Message(message(Some("g".into())))),
             ("lost l 9", Push::Lost(LostLock { name: "l".into(), token: 9 })),
+            (
+                "removed t g 7 2",
+                Push::Removed(RemovedJob { topic: "t".into(), group: "g".into(), id: 7, attempt: 2 }),
+            ),
             ("ended t", Push::Ended(ended(None))),
             ("ended t g", Push::Ended(ended(Some("g".into())))),
             ("message c b", Push::Live(live(None, false))),

@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 
+pub use crate::cause::Cause;
 use crate::wire::{Malformed, Wire};
 use crate::{wire_enum, wire_struct};
 

@@ -163,6 +163,10 @@ impl Rights {
                 if let Op::Copy(copy) | Op::Move(copy) = op {
                     copy.database.map_or(Ok(()), |database| self.check_database(database))?;
                 }
+                if matches!(op, Op::AwaitJob(read) if read.result.is_some()) {
+                    // The reply has the value of a key, which the right to QGET does not cover.
+                    find(b"GET").map_or(Ok(()), |get| self.check_verb(get, None))?;
+                }
                 self.qualify_owners(op)?;
                 if let Some((rights, access)) = op.dead_letter_rights_mut()
                     && !self.has_access(b"", true, access)
@@ -266,6 +270,7 @@ impl Rights {
             | C::ClientGetName
             | C::ClientSetName(_)
             | C::ClientSetInfo(..)
+            | C::ClientSwitch(..)
             | C::ClientInfo
             | C::Command
             | C::CommandCount

@@ -183,6 +183,11 @@ impl Plan {
             | Bug::FullNodeRefusesResults
             | Bug::ResultsExhaustReserve
             | Bug::SuspectHoldsForever
+            | Bug::SettlementWakesNoCaller
+            | Bug::PurgeWakesNoCaller
+            | Bug::FirstDeathEndsWait
+            | Bug::RemovalUnreported
+            | Bug::BackoffCountsAttempts
             | Bug::LevelAssumed
             | Bug::OwnEvictionSettingsUsed => (self.scenarios, self.clients) = (true, 0),
             Bug::StopReliesOnHeartbeats => self.clients = 1,

@@ -99,6 +99,11 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         | Bug::DeletionOvertakesRedrive
         | Bug::PurgedUniqueAwaited
         | Bug::FirstTtlWins => Property("work in steps looks complete"),
+        Bug::SettlementWakesNoCaller
+        | Bug::PurgeWakesNoCaller
+        | Bug::FirstDeathEndsWait
+        | Bug::RemovalUnreported => Property("callers and workers learn of the end of a job"),
+        Bug::BackoffCountsAttempts => Property("the delay after a failure doubles"),
         Bug::RemovedJobCommits => Property("a removed job never commits"),
         Bug::RetriedJobLost | Bug::RetriedJobDoubled => Property("a retried job is neither lost nor doubled"),
         Bug::RateLostWithLeader | Bug::PauseLostWithLeader | Bug::MaxLeasedExceeded => {

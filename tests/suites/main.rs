@@ -15,6 +15,7 @@ mod crash;
 mod decoder_fuzzing;
 mod directory_lock;
 mod doc_links;
+mod error_causes;
 mod extreme_requests;
 mod failover;
 mod fencing_tokens;

@@ -34,7 +34,7 @@ from ._errors import (
 from ._hooks import Hook, Publication
 from ._job_handles import AsyncJobHandle
 from ._job_info import JobGroupInfo, JobInfo
-from ._jobs import Job, Postpone, Reject, Retry
+from ._jobs import DeadLetter, Job, Postpone, Reject, Retry
 from ._locks import AsyncLock
 from ._messages import Message, Published
 from ._observers import Member, Versioned, VersionedHash
@@ -52,6 +52,7 @@ __all__ = [
     "Client",
     "ClosedError",
     "ConflictError",
+    "DeadLetter",
     "DeadlockError",
     "Duration",
     "Error",

@@ -73,10 +73,10 @@ def positive_seconds(what: str, duration: Duration) -> float:
 
 def millis(what: str, duration: Duration) -> bytes:
     """Rounds up, so that a short time does not become 0."""
-    value = seconds(what, duration)
+    value = seconds(what, duration) * 1000
     if value == math.inf:
         raise UsageError(f"{what} must be finite")
-    return b"%d" % math.ceil(round(value * 1000, 6))
+    return b"%d" % math.ceil(round(value, 6))
 
 
 def option(name: bytes, value: Value | None) -> list[bytes]:
@@ -85,6 +85,20 @@ def option(name: bytes, value: Value | None) -> list[bytes]:
 
 def time_option(name: bytes, what: str, duration: Duration | None) -> list[bytes]:
     return [] if duration is None else [name, millis(what, duration)]
+
+
+def set_words(
+    key: Name,
+    value: Value,
+    ttl: Duration | None,
+    keep_ttl: bool,
+    if_absent: bool,
+    if_version: int | None,
+    if_value: Value | None,
+) -> list[bytes]:
+    words = [b"SET", word(key), word(value), *time_option(b"PX", "ttl", ttl)]
+    words += option(b"IFVER", if_version) + option(b"IFEQ", if_value)
+    return words + [b"NX"] * if_absent + [b"KEEPTTL"] * keep_ttl
 
 
 def limit_option(name: bytes, limit: int | None) -> list[bytes]:

@@ -22,19 +22,12 @@ from ._arguments import (
     positive_seconds,
     rate_option,
     seconds,
+    set_words,
     time_option,
     word,
 )
 from ._core import Core
-from ._errors import (
-    Error,
-    InDoubtError,
-    RefusedError,
-    UnavailableError,
-    UsageError,
-    needs_later_level,
-    needs_level_4,
-)
+from ._errors import Error, InDoubtError, RefusedError, UnavailableError, UsageError, has_cause
 from ._hooks import Hook, publish_with_hooks
 from ._io.event_loop import LoopRuntime
 from ._io.runtime import Runtime
@@ -240,9 +233,7 @@ class AsyncClient:
         `if_version` and `if_value` compare and set. With `fence`, the write raises `FencedError`
         unless this lock is still held.
         """
-        words = [b"SET", word(key), word(value), *time_option(b"PX", "ttl", ttl), *fence_option(fence)]
-        words += option(b"IFVER", if_version) + option(b"IFEQ", if_value)
-        words += [b"NX"] * if_absent + [b"KEEPTTL"] * keep_ttl
+        words = set_words(key, value, ttl, keep_ttl, if_absent, if_version, if_value) + fence_option(fence)
         return await self._send(Request(words, Resend.SESSION, words[1])) is not None
 
     async def set_many(self, values: Mapping[AnyStr, Value]) -> None:
@@ -642,7 +633,8 @@ class AsyncClient:
         After `time_limit`, a job has failed: `job.lost` is true, and an async handler is cancelled.
 
         The worker extends the `lease` of a job while the handler runs. After `stop`, running jobs
-        have the time `grace` to finish. A `group` must exist; the command GROUPADD adds one.
+        have the time `grace` to finish; set it below the time after which the process is killed.
+        A `group` must exist; the command GROUPADD adds one.
 
         If the connection breaks, the running jobs are delivered again. For long jobs, `detached`
         prevents that. But then the jobs of a dead worker wait until their lease ends.
@@ -740,13 +732,20 @@ class AsyncClient:
         except with `keep`. With `dead`, it becomes a dead letter at once. From feature level 3 on,
         `reason` stays with the message.
         """
-        words = nack_words(message, delay=delay, keep=keep, dead=dead, reason=reason)
+
+        def send(reason: str | None = None) -> Awaitable[Any]:
+            words = nack_words(message, delay=delay, keep=keep, dead=dead, reason=reason)
+            return self._send(routing.request_for(words))
+
+        if not reason:
+            return bool(await send())
         try:
-            return bool(await self._send(routing.request_for(words)))
+            return bool(await send(reason))
         except RefusedError as error:
-            if not (reason and needs_later_level(error)):
+            # The refusal may also concern a long delay, so it says nothing about level 3.
+            if not has_cause(error, "needs_level"):
                 raise
-        return await self.nack(message, delay=delay, keep=keep, dead=dead)
+        return bool(await send())
 
     async def extend(self, message: Message, lease: Duration) -> bool:
         """Gives a delivery a new lease, from now. Returns False if it has ended before."""
@@ -760,13 +759,12 @@ class AsyncClient:
 
     async def _publish_full_if_known(self, commands: list[list[bytes]]) -> list[Any]:
         """Sends one PUB with FULL or, below feature level 4, without it."""
-        (words,), until = commands, clock() + self._timeout
-        try:
-            return [await self._send(routing.request_for([*words, b"FULL"]))]
-        except RefusedError as error:
-            if not needs_level_4(error):
-                raise
-        return [await self._core.transport.send(routing.request_for(words), until - clock())]
+        (words,), until, transport = commands, clock() + self._timeout, self._core.transport
+
+        def send(*options: bytes) -> Awaitable[Any]:
+            return transport.send(routing.request_for([*words, *options]), until - clock())
+
+        return [await transport.level.choose(4, lambda: send(b"FULL"), send)]
 
     async def _change_jobs(self, command: bytes, topic: Name, ids: Iterable[int | str], *flags: bytes) -> int:
         words = [word(job_id(id)) for id in ids]

@@ -101,7 +101,7 @@ class Lock:
 
     def __enter__(self) -> "Lock":
         self._inner._drop_if_orphaned()
-        was_in_use = self._inner._user_pid == os.getpid()
+        was_in_use = self._inner._is_in_use
         try:
             run(self._inner.__aenter__())
             self._inner._tie_to((self._exit and self._exit()) or self)

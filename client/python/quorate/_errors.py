@@ -1,6 +1,9 @@
 """The exceptions of this package. The type of each says what the caller may do next."""
 
 import re
+from typing import Any
+
+from ._causes import ABORT, RULES, UNKNOWN_TO_OLD_NODES, Cause
 
 
 class Error(Exception):
@@ -28,6 +31,10 @@ class RefusedError(Error):
 
     code: str
     """The error code of the protocol, such as `"QFULL"`."""
+    cause: str | None = None
+    """Says more than the code, if there is more to say, such as `"topic_full"`."""
+    command: int | None = None
+    """The number of the command that has aborted a transaction, from 1 on."""
 
     def __init__(self, message: str, code: str = "ERR") -> None:
         super().__init__(message)
@@ -40,6 +47,8 @@ class AuthError(RefusedError):
 
 class TooLargeError(RefusedError):
     """A name, value or request exceeds a limit."""
+
+    cause: str | None = "too_large"
 
 
 class FencedError(RefusedError):
@@ -81,30 +90,17 @@ class JobGoneError(JobError):
     """The job was removed, has expired or is unknown; or it is done, and no result is stored."""
 
 
-_TYPES: dict[str, type[RefusedError]] = {
+_TYPES: dict[str | None, type[RefusedError]] = {
     "NOAUTH": AuthError,
     "NOPERM": AuthError,
-    "TOOBIG": TooLargeError,
-    "FENCED": FencedError,
     "DEADLOCK": DeadlockError,
+    "too_large": TooLargeError,
+    "stale_token": FencedError,
 }
-_NO_ROOM = re.compile(r"\(PUB\): (the topic|this shard) (holds|stores|has) |keys of this shard would exceed")
-# A cause that begins with a code is a failed command of a strict transaction, whose size is fine.
-_TOO_LARGE = re.compile(
-    r"(?!ERR |TOOBIG )[\w ]+ bytes exceeds the limit"
-    r"|a transaction can have at most|a message has at most \d+ headers"
-)
-_OF_LEVEL_3 = re.compile(
-    r"unknown command 'Q(GET|REMOVE|RETRY|PAUSE|RESUME)'"
-    r"|unknown command 'H(GET|GETALL|GETV|SET|DEL|INCRBY)'"
-    r"|unknown option '(HEADER'.*usage: PUB|REASON'.*usage: NACK|CURSOR'.*usage: PEEK)"
-    r"|unknown option '(RATE|MAXLEASED)'.*usage: QSET"
-)
-_OF_LEVEL_4 = re.compile(
-    r"unknown command 'STRICT'|'FORGET' is not a message id"
-    r"|unknown option '(FULL'.*usage: PUB|ONEXPIRY'.*usage: QSET)"
-    r"|(DELAY|BACKOFF|DEDUP|RATE) must be a number from \d to 2592000000, not \d{10}"
-)
+
+
+def has_cause(error: object, *causes: Cause) -> bool:
+    return isinstance(error, RefusedError) and error.cause in causes
 
 
 def is_transient(error: Error) -> bool:
@@ -112,43 +108,29 @@ def is_transient(error: Error) -> bool:
     return isinstance(error, UnavailableError) or (isinstance(error, RefusedError) and error.code == "OOM")
 
 
-def is_full_disk(error: RefusedError) -> bool:
-    return error.code == "BUSY" and "rejects writes: the disk of node" in str(error)
+def lacks_room(error: object) -> bool:
+    return has_cause(error, "topic_full", "shard_full", "memory_full", "disk_full")
 
 
-def lacks_room(error: RefusedError) -> bool:
-    """Returns whether a topic, the memory or a disk of the cluster is full."""
-    if error.code == "EXECABORT":
-        return bool(_NO_ROOM.search(str(error)))
-    return error.code in ("OOM", "QFULL") or is_full_disk(error)
-
-
-def may_be_too_new(error: Error | None) -> bool:
-    """Returns whether this is how a cluster refuses an option of a later feature level."""
-    return isinstance(error, RefusedError) and error.code == "ERR"
-
-
-def needs_level_4(error: Error) -> bool:
-    return "needs feature level 4" in str(error)
-
-
-def needs_later_level(error: Error | None) -> bool:
-    return isinstance(error, RefusedError) and "needs feature level" in str(error)
+def refusal_of_fields(fields: dict[str, Any]) -> RefusedError:
+    """Returns the exception for an error that the node has explained (CLIENT CAUSES)."""
+    code, text = fields["code"].decode(), fields["text"].decode(errors="replace")
+    return _new(code, text, fields["cause"] and fields["cause"].decode(), fields["command"])
 
 
 def refusal(code: str, text: str) -> RefusedError:
-    """Returns the exception for an error reply."""
-    kind = _TYPES.get(code, RefusedError)
-    if code == "EXECABORT":
-        # An aborted transaction has one code for all causes. Its text is
-        # "nothing was done: command 1 (FENCE): stale token ...".
-        cause = text.partition("): ")[2]
-        if cause.startswith("stale token"):
-            kind = FencedError
-        elif _TOO_LARGE.match(cause):
-            kind = TooLargeError
-    for level, unknown in ((3, _OF_LEVEL_3), (4, _OF_LEVEL_4)):
-        if unknown.search(text):
-            # An older node cannot know that.
-            text = f"{text.rstrip()}; this call needs feature level {level}, so upgrade the cluster"
-    return kind(f"{code} {text}", code)
+    """Returns the exception for an error without fields. No other function reads such a text."""
+    abort = re.match(ABORT, text)
+    rest, command = (text[abort.end() :], abort[1] and int(abort[1])) if abort else (text, None)
+    for level, pattern in UNKNOWN_TO_OLD_NODES if code in ("ERR", "EXECABORT") else ():
+        if re.match(pattern, rest):
+            advice = f"this call needs feature level {level}, so upgrade the cluster"
+            return _new(code, f"{text.rstrip()}; {advice}", "needs_level", command or None)
+    causes = (cause for cause, codes, pattern in RULES if code in codes.split() and re.match(pattern, rest))
+    return _new(code, text, next(causes, None), command or None)
+
+
+def _new(code: str, text: str, cause: str | None, command: int | None) -> RefusedError:
+    error = (_TYPES.get(code) or _TYPES.get(cause, RefusedError))(f"{code} {text}", code)
+    error.cause, error.command = cause, command
+    return error

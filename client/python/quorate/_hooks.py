@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ._arguments import Value, header_options, shown
-from ._errors import RefusedError, TooLargeError, needs_later_level
+from ._errors import RefusedError, has_cause
 from ._jobs import Job
 
 _WORDS_OF_OPTION = {b"HEADER": 3, b"FENCE": 3, b"FULL": 1}
@@ -39,7 +39,10 @@ class Hook:
         return contextlib.nullcontext()
 
     def around_handle(self, job: Job) -> AbstractContextManager[object]:
-        """Surrounds the handler of a worker, which sees the context variables that it sets."""
+        """Surrounds the handler of a worker, which sees the context variables that it sets.
+
+        The commit comes later, and can still fail. `Job.on_outcome` tells how the job has ended.
+        """
         return contextlib.nullcontext()
 
 
@@ -86,7 +89,7 @@ async def publish_with_hooks(
         try:
             replies = await send(complete)
         except RefusedError as error:
-            if complete == required or not (isinstance(error, TooLargeError) or needs_later_level(error)):
+            if complete == required or not has_cause(error, "too_large", "needs_level"):
                 raise
             replies = await send(required)
         for at, (_, message) in parsed.items():

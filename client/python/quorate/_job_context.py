@@ -3,12 +3,18 @@
 import types
 from collections.abc import Awaitable, Callable, Generator
 from contextvars import Context, ContextVar
-from typing import Any
+from typing import Any, NamedTuple
 
 from ._transaction import Transaction
 
-current_job: ContextVar[tuple[Transaction, Callable[[], None]] | None] = ContextVar("job", default=None)
-"""The job's transaction, and what to call if a lock under which it has grown ends too early."""
+
+class CurrentJob(NamedTuple):
+    transaction: Transaction
+    warn_of_early_release: Callable[[], None]
+    """Called if a lock under which the transaction has grown ends before the commit."""
+
+
+current_job: ContextVar[CurrentJob | None] = ContextVar("job", default=None)
 
 
 @types.coroutine

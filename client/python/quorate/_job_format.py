@@ -4,6 +4,7 @@ docs/coding/jobs.md describes it.
 """
 
 import json
+import logging
 import math
 from typing import Any, NoReturn
 
@@ -16,6 +17,8 @@ _DEFAULT_LIFETIME_MS = 3_600_000
 _LIFETIME_DIGITS_MAX = 15
 _KEY_BYTES_MAX = 1024
 _ID_MAX = (1 << 63) - 1
+
+log = logging.getLogger("quorate")
 
 
 def _refuse_constant(name: str) -> NoReturn:
@@ -81,7 +84,10 @@ def check_topic(topic: bytes) -> None:
 def lifetime_header(result_ttl: Duration) -> int:
     """A worker would take a longer number for invalid, and keep the result for only an hour."""
     asked_ms = int(millis("result_ttl", positive_seconds("result_ttl", result_ttl)))
-    return min(asked_ms, int("9" * _LIFETIME_DIGITS_MAX))
+    longest_ms = int("9" * _LIFETIME_DIGITS_MAX)
+    if asked_ms > longest_ms:
+        log.warning("result_ttl is cut to its limit of %d s", longest_ms // 1000)
+    return min(asked_ms, longest_ms)
 
 
 def lifetime_ms(headers: dict[str, bytes]) -> int:

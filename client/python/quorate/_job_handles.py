@@ -1,32 +1,53 @@
-"""Follows and steers one job by its id. The blocking `JobHandle` wraps the same code.
+"""Follows and steers one job by its id. The blocking `JobHandle` wraps the same code."""
 
-Subtlety: a job can commit between two reads. So it counts as dead or gone only if its result is
-still missing after QGET has said so.
-"""
-
+import functools
 import logging
 import math
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 from ._arguments import Duration, seconds, shown, word
 from ._core import Core
 from ._errors import JobFailedError, JobGoneError, UnavailableError
 from ._job_format import decode_value, progress_key, result_key
 from ._job_info import JobInfo, StoredState, job_info
+from ._observers import WAIT_MAX
 from ._protocol.ports import clock
 from ._protocol.request import waiting
 from ._protocol.routing import request_for
 
-_WAIT_MIN, _WAIT_MAX = 0.1, 1.0
-# With more callers that wait, each asks less often for a failure. A result still arrives at once.
-_CHECKS_PER_SECOND = 200
-# Slow replies lower this rate further, or the checks would crowd out the workers of the client.
-_CHECKS_PER_SECOND_MIN, _WAIT_PER_LAG = 20, 30
 # A timeout that is almost over still gives a read this time.
 _READ_WITHIN_MIN = 1.0
 _GONE = "it was removed, has expired or is unknown, or its result has expired or was never stored"
 
 log = logging.getLogger("quorate")
+
+
+class _Sight(NamedTuple):
+    """The stored result, or else the reply to QGET."""
+
+    result: bytes | None
+    job: Any = None
+
+
+class _Pace:
+    """Below feature level 4, a caller asks again and again whether its job is dead or gone.
+
+    With more callers and with slow replies, each asks less often. Otherwise these questions would
+    crowd out the workers of the client. A result still arrives at once.
+    """
+
+    _STEP_MAX = 1.0
+    _CHECKS_PER_SECOND, _CHECKS_PER_SECOND_MIN = 200, 20
+    _WAIT_PER_LAG = 30
+
+    step = 0.1
+    lag = 0.0
+
+    def next_wait(self, callers: int) -> float:
+        relief = min(self.lag * self._WAIT_PER_LAG, callers / self._CHECKS_PER_SECOND_MIN)
+        wait = max(self.step, callers / self._CHECKS_PER_SECOND, relief)
+        self.step = min(2 * self.step, self._STEP_MAX)
+        return wait
 
 
 class AsyncJobHandle:
@@ -69,20 +90,19 @@ class AsyncJobHandle:
         a result. After `timeout`, it raises the built-in `TimeoutError`, and the job goes on.
         """
         until = clock() + (math.inf if timeout is None else seconds("timeout", timeout))
-        step, lag = _WAIT_MIN, 0.0
+        wait, poll = functools.partial(self._wait, until), functools.partial(self._poll, until, _Pace())
         while True:
-            outage, now, waiters = None, clock(), self._core.transport.wait_count
-            relief = min(lag * _WAIT_PER_LAG, waiters / _CHECKS_PER_SECOND_MIN)
-            wait = min(max(step, waiters / _CHECKS_PER_SECOND, relief), max(until - now, 0.001))
+            outage = None
             try:
-                if (stored := await self._look(wait, until)) is not None:
-                    return decode_value(stored)
+                sight = await self._core.transport.level.choose(4, wait, poll)
+                if sight.result is not None:
+                    return decode_value(sight.result)
+                self._raise_if_ended(sight.job)
             except UnavailableError as error:
                 log.info("cannot read the result of %s: %s", self._label(), error)
                 outage = error
             if clock() >= until:
                 raise TimeoutError(f"no result of {self._label()} has arrived in time") from outage
-            step, lag = min(2 * step, _WAIT_MAX), clock() - now - wait
 
     async def progress(self) -> Any:
         """Returns the last value of `job.set_progress`, or None."""
@@ -91,10 +111,11 @@ class AsyncJobHandle:
 
     async def state(self) -> StoredState | Literal["done", "gone"]:
         """Returns ready, delayed, leased or dead; done if there is a result; or else gone."""
-        info = await self._info_without_body()
+        # In the other order, a job that commits between the reads would seem to be gone.
+        row = await self._send(self._get_without_body())
         if await self._send([b"EXISTS", result_key(self._topic, self._id)]):
             return "done"
-        return info.state if info else "gone"
+        return job_info(row).state if row else "gone"
 
     async def info(self) -> JobInfo | None:
         """Returns the job with its state, reason and body, or None if it is done or gone."""
@@ -112,28 +133,35 @@ class AsyncJobHandle:
         """Makes a delayed job or a dead letter ready now. Returns False for any other job."""
         return bool(await self._send([b"QRETRY", self._topic, word(self._id)]))
 
-    async def _look(self, wait: float, until: float) -> bytes | None:
-        key, transport = result_key(self._topic, self._id), self._core.transport
-        read = waiting([b"GETV", key, b"AFTER", b"0"], b"WAIT", wait).in_database_0()
+    async def _wait(self, until: float) -> _Sight:
+        words = [*self._get_without_body(), b"RESULT", result_key(self._topic, self._id)]
+        return _Sight(*await self._send_waiting(words, WAIT_MAX, until))
+
+    async def _poll(self, until: float, pace: _Pace) -> _Sight:
+        key, begun_at = result_key(self._topic, self._id), clock()
+        wait = pace.next_wait(self._core.transport.wait_count)
+        if (stored := (await self._send_waiting([b"GETV", key, b"AFTER", b"0"], wait, until))[0]) is not None:
+            return _Sight(stored)
+        row = await self._send(self._get_without_body(), until)
+        pace.lag = clock() - begun_at - wait
+        # The job may have committed between the two reads.
+        return _Sight(await self._send([b"GET", key], until) if _has_ended(row) else None, row)
+
+    def _raise_if_ended(self, row: Any) -> None:
+        if row is None:
+            raise JobGoneError(f"{self._label()} is gone: {_GONE}", _GONE)
+        if _has_ended(row):
+            reason = job_info(row).reason or "no reason is stored"
+            raise JobFailedError(f"{self._label()} has failed: {reason}", reason)
+
+    def _get_without_body(self) -> list[bytes]:
+        return [b"QGET", self._topic, word(self._id), b"MAXBODY", b"0"]
+
+    async def _send_waiting(self, words: list[bytes], wait_max: float, until: float) -> Any:
+        wait = min(wait_max, max(until - clock(), 0.001))
         # With the client's timeout, a large result on a slow link would be requested for ever.
         limit = max(until - wait - clock(), self._limit(until - wait))
-        stored: bytes | None = (await transport.send(read, limit))[0]
-        if stored is not None:
-            return stored
-        info = await self._info_without_body(until)
-        if info and info.state != "dead":
-            return None
-        late: bytes | None = await self._send([b"GET", key], until)
-        if late is not None:
-            return late
-        if info:
-            reason = info.reason or "no reason is stored"
-            raise JobFailedError(f"{self._label()} has failed: {reason}", reason)
-        raise JobGoneError(f"{self._label()} is gone: {_GONE}", _GONE)
-
-    async def _info_without_body(self, until: float = math.inf) -> JobInfo | None:
-        row = await self._send([b"QGET", self._topic, word(self._id), b"MAXBODY", b"0"], until)
-        return job_info(row) if row else None
+        return await self._core.transport.send(waiting(words, b"WAIT", wait).in_database_0(), limit)
 
     async def _send(self, words: list[bytes], until: float = math.inf) -> Any:
         return await self._core.transport.send(request_for(words).in_database_0(), self._limit(until))
@@ -143,3 +171,7 @@ class AsyncJobHandle:
 
     def _label(self) -> str:
         return f"job {self._id} of {shown(self._topic)!r}"
+
+
+def _has_ended(row: Any) -> bool:
+    return row is None or bool(row["state"] == b"dead")

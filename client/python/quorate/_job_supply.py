@@ -1,4 +1,4 @@
-"""Fetches the jobs of a worker, and sends its answers, both in batches.
+"""Fetches the jobs of a worker in batches, and knows each until it is answered.
 
 A worker fetches one job for each idle handler. If its jobs are quick, it also fetches as many as it
 has finished in the last moment. A job that then finds no handler goes back to the topic, so that it
@@ -16,16 +16,15 @@ import logging
 import math
 from collections import deque
 from collections.abc import Callable
-from dataclasses import replace
 from typing import Any
 
 from ._arguments import shown
-from ._errors import ClosedError, Error, is_transient, may_be_too_new, needs_level_4
+from ._errors import Error, is_transient
 from ._io.runtime import Bell
+from ._job_answers import Answers, Nack
 from ._jobs import Job, JobLease
 from ._leases import LeaseKeeper
-from ._messages import ACK_IDS_MAX, Message, Source, ack_words, idle_block, nack_words
-from ._nacks import Nack
+from ._messages import ACK_IDS_MAX, Message, Source, idle_block
 from ._protocol.ports import clock
 from ._protocol.request import Request, Resend
 from ._transaction import strict_probe
@@ -34,12 +33,10 @@ _RECENT = 0.1
 _QUICK_JOB = 0.05
 _PREFETCH_MAX = 512
 _PREFETCH_BYTES_MAX = 16 << 20
-_SMALL_BODY = 1024
 _FETCH_COUNT_MAX = 1024
 _UNSTARTED_FOR = 1.0
 # Below level 3, a stop has to wait for the last FETCH.
 _BLOCK_WITHOUT_CANCEL = 2.0
-_ASK_LEVEL_AFTER = 30.0
 _ASK_LIMITS_AFTER = 1.0
 _ERROR_PAUSE = 1.0
 _WARN_OF_LEVEL_AFTER = 60.0
@@ -79,25 +76,23 @@ class JobSupply:
         self._finished_at: deque[float] = deque(maxlen=_PREFETCH_MAX)
         self._fetch: Request | None = None
         self._fetch_at = 0.0
-        self._is_old_until = 0.0
         self._awaits_strict = needs_strict
         self._warn_of_level_at = 0.0
         self._may_prefetch = False
         self._ask_limits_at = 0.0
-        self._acks: list[Message] = []
-        self._is_acking = False
-        self._unanswered = 0
+        self._answers = Answers(self._transport, source.topic, timeout, self._on_answered)
 
     @property
     def is_drained(self) -> bool:
-        return not (self._running or self._fetch or self._unanswered)
+        return not (self._running or self._fetch or self._answers.unanswered)
 
     @property
     def is_idle(self) -> bool:
-        return not (self._running or self._ready or self._unanswered)
+        return not (self._running or self._ready or self._answers.unanswered)
 
     def start(self) -> None:
         self._transport.on_disconnect.append(self._return_unstarted)
+        self._transport.on_push.append(self._on_push)
         self._fill()
 
     def take(self, bell: Bell) -> Job | None:
@@ -114,7 +109,6 @@ class JobSupply:
         self._ready_bytes -= len(message.body)
         lease = JobLease(self._keeper, [], self._lease, received_at)
         lease.delivery, lease.row = message, row if isinstance(row, dict) else None
-        lease.received_at = received_at
         job = Job(message.topic, message.group, message.id, message.attempt, message.body, lease)
         self._running[lease] = job, clock()
         self._keeper.keep(lease)
@@ -135,13 +129,10 @@ class JobSupply:
         if (now := clock()) - entry[1] < _QUICK_JOB:
             self._finished_at.append(now)
         if nack:
-            self._return(job._lease.delivery, job._lease.row, job._lease.received_at, nack)
+            self._answers.nack(job._lease.delivery, job._lease.row, nack)
         elif ack:
-            delivery = job._lease.delivery
-            self._acks.append(delivery if len(job.body) < _SMALL_BODY else replace(delivery, body=b""))
             # If the lease may be over, no FETCH must pass the ACK.
-            if not self._is_acking or now > job._lease.renew_at:
-                self._send_acks()
+            self._answers.ack(job._lease.delivery, now > job._lease.renew_at)
         self._note_progress()
 
     def stop(self) -> None:
@@ -164,6 +155,7 @@ class JobSupply:
         self._transport.runtime.drop_alarm(self._alarm)
         if self._return_unstarted in self._transport.on_disconnect:
             self._transport.on_disconnect.remove(self._return_unstarted)
+            self._transport.on_push.remove(self._on_push)
 
     def _note_progress(self) -> None:
         if self.is_stopping or self.error:
@@ -190,9 +182,9 @@ class JobSupply:
         free = self.concurrency - len(self._running)
         ahead = len(self._finished_at) if self._may_prefetch else 0
         is_low = len(self._ready) < free + (ahead + 1) // 2 and self._ready_bytes < _PREFETCH_BYTES_MAX
-        if is_low and len(self._acks) + self._unanswered < ACK_IDS_MAX:
+        if is_low and len(self._answers.acks) + self._answers.unanswered < ACK_IDS_MAX:
             count = min(free + ahead - len(self._ready), _FETCH_COUNT_MAX)
-            full = now >= self._is_old_until
+            full = self._transport.level.may_reach(3)
             block = idle_block() if full else _BLOCK_WITHOUT_CANCEL
             self._fetch = self._source.fetch(self._transport, count, block, self._timeout, full=full)
             self._transport.start(self._fetch, self._timeout, self._on_fetched)
@@ -201,7 +193,7 @@ class JobSupply:
         self._fetch, now = None, clock()
         if not probe.error:
             self._awaits_strict = False
-        elif needs_level_4(probe.error):
+        elif self._transport.level.is_refused(4, probe.error):
             self._fetch_at = now + _ERROR_PAUSE
             if now >= self._warn_of_level_at:
                 self._warn_of_level_at = now + _WARN_OF_LEVEL_AFTER
@@ -221,9 +213,7 @@ class JobSupply:
 
     def _on_fetched(self, request: Request) -> None:
         self._fetch, now = None, clock()
-        if may_be_too_new(request.error) and request.wait > _BLOCK_WITHOUT_CANCEL:
-            self._is_old_until = now + _ASK_LEVEL_AFTER
-        elif request.error and not self.is_stopping:
+        if request.error and not (self._transport.level.is_refused(3, request.error) or self.is_stopping):
             self._on_fetch_error(request.error)
         rows = request.reply or []
         if rows and not isinstance(rows[0], dict) and not self.is_stopping:
@@ -236,10 +226,10 @@ class JobSupply:
     def _on_level(self, probe: Request, rows: list[Any], received_at: float) -> None:
         """Unless the cluster is still old, and the connection the same, the jobs come again."""
         self._fetch = None
-        if probe.maybe_applied or not may_be_too_new(probe.error):
-            self._is_old_until = 0.0
-            for message in self._source.messages(rows):
-                self._answer(nack_words(message, keep=True))
+        if probe.maybe_applied or not self._transport.level.is_refused(3, probe.error):
+            self._transport.level.forget()
+            for row in rows:
+                self._give_back(row)
             rows = []
         self._admit(rows, received_at)
 
@@ -286,45 +276,23 @@ class JobSupply:
 
     def _return_unstarted(self) -> None:
         ready, self._ready, self._ready_bytes = self._ready, deque(), 0
-        for row, received_at in ready:
-            self._return(self._source.message(row), row, received_at, Nack(keep=True))
+        for row, _ in ready:
+            self._give_back(row)
 
-    def _return(self, delivery: Message, row: Any, received_at: float, nack: Nack) -> None:
-        self._answer(nack.words(delivery), for_level_3=lambda: nack.for_level_3().words(delivery))
-        nack.warn_of_drop(delivery, row, clock() - received_at)
+    def _give_back(self, row: Any) -> None:
+        self._answers.nack(self._source.message(row), row, Nack(keep=True))
 
-    def _send_acks(self) -> None:
-        """Only one ACK is on its way. The jobs that end meanwhile form the next batch."""
-        if self._acks:
-            batch, self._acks = self._acks[:ACK_IDS_MAX], self._acks[ACK_IDS_MAX:]
-            self._is_acking = True
-            self._answer(ack_words(batch), acks=len(batch))
-
-    def _answer(
-        self, words: list[bytes], acks: int = 0, for_level_3: Callable[[], list[bytes]] | None = None
-    ) -> None:
-        def on_reply(request: Request) -> None:
-            if for_level_3 and request.error and needs_level_4(request.error):
-                text = "a job of %r is delayed by only 30 days: %s"
-                log.warning(text, shown(self._source.topic), request.error)
-                self._unanswered -= 1
-                self._answer(for_level_3())
-            else:
-                self._on_answered(request, acks)
-
-        # An answer names its delivery, so a repetition changes nothing and needs no session.
-        self._unanswered += 1
-        self._transport.clean_up(Request(words, Resend.REPEAT), self._timeout, on_reply)
-
-    def _on_answered(self, request: Request, acks: int) -> None:
-        self._unanswered -= 1
-        if request.error and not isinstance(request.error, ClosedError):
-            log.warning("jobs of %r may run again: %s", shown(self._source.topic), request.error)
-        elif acks and not request.error and not request.maybe_applied and request.reply < acks:
-            text = "%d jobs of %r were acknowledged too late: they were removed, or their leases had ended"
-            log.warning(text, acks - request.reply, shown(self._source.topic))
-        if acks:
-            self._is_acking = False
-            self._send_acks()
+    def _on_answered(self) -> None:
         self._fill()
         self._note_progress()
+
+    def _on_push(self, push: Any) -> None:
+        source = self._source
+        if not isinstance(push, list) or push[:3] != [b"removed", source.topic, source.group or b"default"]:
+            return
+        for lease in [lease for lease in self._running if lease.delivery.id == push[3]]:
+            self._keeper.lose(lease, "it was removed")
+        for entry in [entry for entry in self._ready if source.message(entry[0]).id == push[3]]:
+            self._ready.remove(entry)
+            self._ready_bytes -= len(source.message(entry[0]).body)
+            self._fill()

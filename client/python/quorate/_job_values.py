@@ -4,7 +4,7 @@ import logging
 from collections.abc import Awaitable, Callable
 
 from ._arguments import shown, word
-from ._errors import Error, RefusedError, lacks_room
+from ._errors import Error, RefusedError, has_cause, lacks_room
 from ._job_format import (
     RESULT_HEADER,
     encode_value,
@@ -53,7 +53,7 @@ async def store_progress(job: Job, value: object, timeout: float) -> None:
     try:
         await transport.send(request, min(timeout, _PROGRESS_WITHIN))
     except Error as error:
-        if "(EXTEND): the delivery" in str(error):
+        if has_cause(error, "delivery_ended"):
             with transport.runtime.mutex:
                 if lease.delivery is delivery:
                     lease.keeper.lose(lease, "it was removed, or its lease has ended")

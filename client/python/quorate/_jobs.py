@@ -1,14 +1,16 @@
 """What the handler of a worker gets, and the exceptions with which it steers a retry."""
 
+import logging
 import math
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from contextvars import Context
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
-from ._arguments import Duration, Name, millis
+from ._arguments import Duration, Name, millis, shown
 from ._countdown import Countdown
 from ._errors import UsageError
+from ._job_answers import Nack
 from ._leases import Lease
 from ._messages import Message, extend_words
 from ._protocol.ports import clock
@@ -17,11 +19,39 @@ from ._transaction import Transaction
 _DELAY_MS_MAX = 400 * 86_400_000
 _NOT_PARSED = object()
 
+log = logging.getLogger("quorate")
+
+
+class Outcome(NamedTuple):
+    """How a delivery has ended, and what the worker must still send."""
+
+    error: BaseException | None = None
+    """Why the job is not done."""
+    nack: Nack | None = None
+    needs_ack: bool = False
+
+
+class LockOptions(NamedTuple):
+    wait: Duration
+    ttl: Duration | None
+    shared: bool
+    slots: int | None
+
+
+@dataclass(frozen=True, kw_only=True)
+class DeadLetter:
+    """Where and why a job has died."""
+
+    topic: bytes
+    group: bytes
+    reason: str | None
+    """That of its last failure. The first line is the summary."""
+
 
 class Runner(Protocol):
     """The worker of a job. With asyncio, its methods return awaitables."""
 
-    def take_lock(self, job: "Job", name: Name) -> object: ...
+    def take_lock(self, job: "Job", name: Name, options: LockOptions) -> object: ...
 
     def set_progress(self, job: "Job", value: object) -> object: ...
 
@@ -33,7 +63,6 @@ class JobLease(Lease):
     """A later one replaces it if the job comes to this worker again while it still runs."""
     row: Any = None
     """The map of FETCH FULL, or None below feature level 3."""
-    received_at: float
     refused_since = math.inf
     """When its commit first found no room."""
     lacks_lock = False
@@ -46,6 +75,21 @@ class JobLease(Lease):
     """The command that stores the result."""
     context: Context | None = None
     """The variables that hooks have set for the handler."""
+    outcome: Outcome | None = None
+    listeners: list[Callable[[BaseException | None], object]] | None = None
+
+    def report(self, outcome: Outcome) -> None:
+        """Calls each listener once, also if the handler's thread adds one at the same time."""
+        self.outcome = outcome
+        while self.listeners:
+            try:
+                listener = self.listeners.pop()
+            except IndexError:
+                return
+            try:
+                listener(outcome.error)
+            except Exception:
+                log.exception("a function of job.on_outcome has failed")
 
     def detail(self, name: str) -> Any:
         if self.row is None:
@@ -115,6 +159,29 @@ class Job(Message):
         """The headers from the publisher and its hooks."""
         return self._lease.row["headers"] if self._lease.row else {}
 
+    @property
+    def dead_letter(self) -> DeadLetter | None:
+        """Where and why the job has died, if it is a dead letter. It needs feature level 3."""
+        row = self._lease.row
+        if self._lease.detail("max_deliver") is not None or "topic" not in row:
+            return None
+        return DeadLetter(
+            topic=row["topic"], group=row["group"], reason=row["reason"] and shown(row["reason"])
+        )
+
+    def on_outcome(self, listener: Callable[[BaseException | None], object]) -> None:
+        """Calls a function when this delivery has ended, for example to end the span of a trace.
+
+        It gets None if the job is done. Otherwise it gets the error: that of the handler, of the
+        commit, `TimeoutError` at the time limit, or `JobGoneError` if the worker has lost the job.
+        A worker that dies calls nothing, so work that must follow belongs into `transaction`.
+        """
+        lease = self._lease
+        lease.listeners = lease.listeners or []
+        lease.listeners.append(listener)
+        if lease.outcome:
+            lease.report(lease.outcome)
+
     def set_progress(self, value: object) -> Any:
         """Stores a JSON value for `progress` of the job's handle. An async handler awaits this.
 
@@ -123,14 +190,29 @@ class Job(Message):
         """
         return self._lease.runner.set_progress(self, value)
 
-    def lock(self, name: Name) -> Any:
+    def lock(
+        self,
+        name: Name,
+        *,
+        wait: Duration = math.inf,
+        ttl: Duration | None = None,
+        shared: bool = False,
+        slots: int | None = None,
+    ) -> Any:
         """Waits for a lock, and returns it. An async handler awaits this call.
 
         The lock fences `transaction`, and is released after the job's commit or failure. With
         several shards, its name needs the `{tag}` of the topic. The wait does not count toward
         the worker's `time_limit`.
+
+        The options are those of the client's `lock`. By default, `ttl` is the worker's lease. A
+        second call with this name returns the same lock, and must ask for the same mode.
         """
-        return self._lease.runner.take_lock(self, name)
+        return self._lease.runner.take_lock(self, name, LockOptions(wait, ttl, shared, slots))
+
+
+def label_of(job: Job) -> str:
+    return f"job {job.id} of {shown(job.topic)!r}"
 
 
 def _check_delay(delay: Duration) -> None:

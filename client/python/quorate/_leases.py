@@ -65,6 +65,7 @@ class Lease:
 
 
 class LockLease(Lease):
+    is_member = False
     on_lost: Callable[[], None] | None = None
 
     def __init__(self, keeper: "LeaseKeeper", name: bytes, owner: bytes, token: int, ttl_ms: bytes) -> None:
@@ -97,7 +98,7 @@ class Rejoining(Lease):
 
 
 class LeaseKeeper:
-    """All methods but `give_back` and `is_returning` need the mutex."""
+    """All methods but `release`, `give_back` and `is_returning` need the mutex."""
 
     def __init__(self, transport: Transport) -> None:
         self.transport = transport
@@ -107,7 +108,7 @@ class LeaseKeeper:
         self.is_closed = False
         self._leases: dict[Lease, None] = {}
         self._alarm = transport.runtime.alarm(self._renew_due)
-        transport.on_push = self._on_push
+        transport.on_push.append(self._on_push)
         transport.on_disconnect.append(self._on_disconnect)
 
     def locks(self) -> list[LockLease]:
@@ -130,6 +131,14 @@ class LeaseKeeper:
                 bell.ring()
             if lease.request:
                 self.transport.abandon(lease.request)
+
+    def release(self, lease: LockLease, timeout: float) -> None:
+        """Releases a lock in the background. A member that has lost it stops joining again."""
+        with self.transport.runtime.mutex:
+            self.end(lease, "it was released")
+            if lease.is_member:
+                self.stop_rejoining(lambda claim: claim.owner == lease.owner, timeout)
+            self.give_back(lease.name, lease.owner, lease.unlock, timeout)
 
     def give_back(self, name: bytes, owner: bytes, words: list[bytes], timeout: float) -> None:
         """Sends UNLOCK in the background; or LOCK, and then UNLOCK if that returns a token."""

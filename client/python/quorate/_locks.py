@@ -1,33 +1,23 @@
-"""Locks that renew themselves. The blocking `Lock` wraps the same code."""
+"""Locks that renew themselves. The blocking `Lock` wraps the same code.
+
+This is the object that a program holds. `_lock_requests.py` asks for the lock, and `_leases.py`
+renews it.
+"""
 
 import math
 import os
 import weakref
 from types import TracebackType
-from typing import Any
 
 from ._arguments import Duration, Name, millis, option, positive_seconds, seconds, word
 from ._core import Core
-from ._errors import (
-    ClosedError,
-    DeadlockError,
-    Error,
-    LockLostError,
-    LockTimeoutError,
-    RefusedError,
-    UnavailableError,
-    UsageError,
-    may_be_too_new,
-)
+from ._errors import Error, LockLostError, LockTimeoutError, RefusedError, UnavailableError, UsageError
 from ._io.runtime import Bell
-from ._io.transport import Transport
 from ._job_context import current_job
-from ._leases import Claim, LeaseKeeper, LockLease, Rejoining, unlock_words
+from ._leases import LockLease
+from ._lock_requests import LockRequester, LockTerms, Role
 from ._protocol.ports import clock
-from ._protocol.request import Request, Resend, waiting
-
-# The cluster accepts 30 days.
-_WAIT_MAX = 29 * 86_400
+from ._protocol.request import Request, Resend
 
 
 class AsyncLock:
@@ -55,17 +45,17 @@ class AsyncLock:
         self._core = core
         self._timeout = timeout
         self._name = name
-        self._mode = [b"SHARED"] if shared else option(b"SLOTS", slots)
-        self._ttl_ms = millis("ttl", positive_seconds("ttl", ttl))
+        mode = [b"SHARED"] if shared else option(b"SLOTS", slots)
+        role = Role.HOLDER if address is None else Role.MEMBER if shared else Role.CANDIDATE
+        ttl_ms = millis("ttl", positive_seconds("ttl", ttl))
+        self._terms = LockTerms(word(name), mode, ttl_ms, role, owner, address)
         self._wait = seconds("wait", wait)
-        self._given_owner = owner
-        self._address = address
-        self._owner = ""
-        self._is_member = address is not None and shared
-        self._is_candidate = address is not None and not shared
-        self._job_commands = math.inf
         self._lease: LockLease | None = None
-        self._user_pid: int | None = None
+        """That of the last grant, also after its end."""
+        self._acquiring_pid: int | None = None
+        """Is set from `acquire` to `release`. A forked child has the object, but not the lock."""
+        self._job_commands_at_acquire = math.inf
+        """In a handler: the length of the job's transaction before this lock protected it."""
 
     def __repr__(self) -> str:
         return f"<lock {self._name!r}, {'not held' if self.lost else f'token {self.token}'}>"
@@ -83,8 +73,7 @@ class AsyncLock:
     @property
     def owner(self) -> str:
         """The owner of the last grant. Pass it to further locks of the same unit of work."""
-        self._last_lease()
-        return self._owner
+        return self._last_lease().owner.decode()
 
     @property
     def lost(self) -> bool:
@@ -101,24 +90,20 @@ class AsyncLock:
         After an error or a cancellation, the client withdraws the request in the background.
         """
         with self._core.transport.runtime.mutex:
-            if self._user_pid == os.getpid():
+            if self._is_in_use:
                 raise UsageError("this lock object is in use; create one for each thread or task")
-            self._user_pid, self._lease = os.getpid(), None
+            self._acquiring_pid, self._lease = os.getpid(), None
         try:
             until = clock() + self._wait
-            if self._given_owner:
-                await self._check_owner(word(self._given_owner))
-            if job := current_job.get():
-                self._job_commands = len(job[0])
-            if self._is_member:
-                self._replace_lost_member()
-            if not await self._attempt_until(until):
-                self._user_pid = None
+            await self._prepare()
+            requester = LockRequester(self._core.keeper, self._timeout, self._terms, self._on_grant)
+            if not await requester.acquire(until):
+                self._acquiring_pid = None
                 return False
         except BaseException:
-            self._user_pid = None
+            self._acquiring_pid = None
             if self._lease:
-                self._give_back(self._lease)
+                self._release_in_background(self._lease)
             raise
         return True
 
@@ -129,31 +114,21 @@ class AsyncLock:
         the work was protected to its end. In a forked child, the lock stays with the parent.
         """
         lease = self._lease
-        if lease is None or self._user_pid != os.getpid():
+        if lease is None or not self._is_in_use:
             return
-        if (job := current_job.get()) and len(job[0]) > self._job_commands:
-            job[1]()
-        transport = lease.keeper.transport
-        request = Request(lease.unlock, Resend.READ)
+        if (job := current_job.get()) and len(job.transaction) > self._job_commands_at_acquire:
+            job.warn_of_early_release()
         loss, is_answered = None, False
         try:
-            with transport.runtime.mutex:
-                self._user_pid = None
-                lease.on_lost = None
-                loss = lease.reason_of_loss()
-                lease.keeper.end(lease, "it was released")
-                lease.holder = None
+            loss = self._stop_renewing(lease)
             if loss is None:
-                limit = min(self._timeout, lease.valid_until - clock())
-                # If an earlier attempt has released the lock, the last one does not find it.
-                if not await self._unlock(transport, request, limit) and not request.maybe_applied:
-                    loss = "its lease has ended, or another client has released it"
+                loss = await self._unlock(lease)
                 is_answered = True
         except Error:
             pass
         finally:
             if not is_answered:
-                self._give_back(lease)
+                self._release_in_background(lease)
         if loss is not None:
             raise LockLostError(f"the lock {self._name!r} was lost: {loss}")
 
@@ -184,11 +159,17 @@ class AsyncLock:
             if error is None:
                 raise
 
+    # For the blocking `Lock`, and for the locks of jobs
+
+    @property
+    def _is_in_use(self) -> bool:
+        return self._acquiring_pid == os.getpid()
+
     def _drop(self) -> None:
         """Releases the lock in the background, if it is still held."""
-        if self._lease and self._user_pid == os.getpid():
-            self._give_back(self._lease)
-            self._user_pid = None
+        if self._lease and self._is_in_use:
+            self._release_in_background(self._lease)
+            self._acquiring_pid = None
 
     def _tie_to(self, holder: object) -> None:
         """Releases the lock in the background if `holder` ends before it."""
@@ -202,121 +183,76 @@ class AsyncLock:
                 if lease is self._lease and lease.is_orphaned():
                     self._drop()
 
+    # The steps of acquire
+
+    async def _prepare(self) -> None:
+        if self._terms.owner:
+            await self._check_owner(word(self._terms.owner))
+        if job := current_job.get():
+            self._job_commands_at_acquire = len(job.transaction)
+        if self._terms.role is Role.MEMBER:
+            self._replace_lost_member()
+
+    async def _check_owner(self, owner: bytes) -> None:
+        """The cluster gives an owner the same token again, so one release would end both holds."""
+        keeper, name = self._core.keeper, self._terms.name
+        runtime, until = keeper.transport.runtime, clock() + self._timeout
+        with runtime.mutex:
+            if any((lease.name, lease.owner) == (name, owner) for lease in keeper.locks()):
+                raise UsageError(f"this owner holds the lock {self._name!r} already")
+        while keeper.is_returning(name, owner):
+            if clock() >= until:
+                raise UnavailableError(f"the last request of this owner for {self._name!r} has no reply yet")
+            await runtime.bell().wait(clock() + 0.01)
+
     def _replace_lost_member(self) -> None:
-        keeper, member = self._core.keeper, (word(self._name), word(self._address or ""))
+        """Otherwise a program that joins again after a loss would be listed twice."""
+        keeper, member = self._core.keeper, (self._terms.name, word(self._terms.address or ""))
         with keeper.transport.runtime.mutex:
             keeper.stop_rejoining(
                 lambda old: (old.name, old.owner.partition(b" ")[2]) == member, self._timeout
             )
+
+    def _on_grant(self, lease: LockLease) -> None:
+        self._lease = lease
+
+    # The steps of release
+
+    def _stop_renewing(self, lease: LockLease) -> str | None:
+        """Returns the reason if the lock was lost before."""
+        with lease.keeper.transport.runtime.mutex:
+            self._acquiring_pid = None
+            lease.on_lost = None
+            loss = lease.reason_of_loss()
+            lease.keeper.end(lease, "it was released")
+            lease.holder = None
+            return loss
+
+    async def _unlock(self, lease: LockLease) -> str | None:
+        """Returns the reason if the cluster did not have the lock any more."""
+        request = Request(lease.unlock, Resend.READ)
+        limit = min(self._timeout, lease.valid_until - clock())
+        try:
+            was_held = await lease.keeper.transport.send(request, limit)
+        except RefusedError as error:
+            if error.code != "NOTOWNER":
+                raise
+            was_held = False
+        # If an earlier attempt has released the lock, the last one does not find it.
+        if was_held or request.maybe_applied:
+            return None
+        return "its lease has ended, or another client has released it"
+
+    def _release_in_background(self, lease: LockLease) -> None:
+        lease.keeper.release(lease, self._timeout)
 
     def _last_lease(self) -> LockLease:
         if self._lease is None:
             raise UsageError(f"the lock {self._name!r} was not acquired")
         return self._lease
 
-    def _give_back(self, lease: LockLease) -> None:
-        with lease.keeper.transport.runtime.mutex:
-            lease.keeper.end(lease, "it was released")
-            if self._is_member:
-                lease.keeper.stop_rejoining(lambda claim: claim.owner == lease.owner, self._timeout)
-            lease.keeper.give_back(lease.name, lease.owner, lease.unlock, self._timeout)
-
-    @staticmethod
-    async def _unlock(transport: Transport, request: Request, timeout: float) -> bool:
-        try:
-            return bool(await transport.send(request, timeout))
-        except RefusedError as error:
-            if error.code != "NOTOWNER":
-                raise
-            return False
-
-    async def _check_owner(self, owner: bytes) -> None:
-        """The cluster gives an owner the same token again, so one release would end both holds."""
-        keeper, claim = self._core.keeper, (word(self._name), owner)
-        runtime, until = keeper.transport.runtime, clock() + self._timeout
-        with runtime.mutex:
-            if claim in ((lease.name, lease.owner) for lease in keeper.locks()):
-                raise UsageError(f"this owner holds the lock {self._name!r} already")
-        while keeper.is_returning(*claim):
-            if clock() >= until:
-                raise UnavailableError(f"the last request of this owner for {self._name!r} has no reply yet")
-            await runtime.bell().wait(clock() + 0.01)
-
-    async def _attempt_until(self, until: float) -> bool:
-        while not await self._attempt(min(max(until - clock(), 0), _WAIT_MAX)):
-            if clock() >= until:
-                return False
-        return True
-
-    async def _attempt(self, wait: float) -> bool:
-        if self._is_candidate and wait:
-            try:
-                return await self._request(wait, [b"STANDBY"])
-            except RefusedError as error:
-                if not may_be_too_new(error):
-                    raise
-        return await self._request(wait, [])
-
-    async def _request(self, wait: float, options: list[bytes]) -> bool:
-        transport, keeper = self._core.transport, self._core.keeper
-        # A new owner each time, so that the withdrawal of an earlier request cannot hit this one.
-        owner_text = self._given_owner or os.urandom(16).hex()
-        if self._address is not None:
-            owner_text += f" {self._address}"
-        name, owner = word(self._name), word(owner_text)
-        words = [b"LOCK", name, *self._mode, b"OWNER", owner, b"TTL", self._ttl_ms, b"NOTIFY"]
-        request, lease = waiting(words + options, b"WAIT", wait), None
-        ttl = int(self._ttl_ms) / 1000
-        if self._is_candidate:
-            # So a frozen candidate leaves the line before its turn comes.
-            request.wait_max = max(ttl / 2, 1)
-
-        def unlock(token: Any) -> None:
-            if token is not None:
-                keeper.give_back(name, owner, unlock_words(name, owner, token), self._timeout)
-
-        request.undo = unlock
-        try:
-            with transport.runtime.mutex:
-                _check_open(keeper)
-                keeper.claims[request] = Claim(name, owner, words)
-            token = await transport.send(request, self._timeout)
-            if token is None:
-                return False
-            lease, begun_at = LockLease(keeper, name, owner, token, self._ttl_ms), request.sent_at
-            if clock() > begun_at + lease.ttl / 3:
-                # The grant came at some time during the wait, so the end of its lease is unknown.
-                renewal = Request(lease.renewal, Resend.READ)
-                if not await transport.send(renewal, self._timeout):
-                    return False
-                begun_at = renewal.sent_at
-            lease.restart(begun_at)
-            if self._is_member:
-                lease.on_lost = lambda: keeper.keep(Rejoining(keeper, Claim(name, owner, words), ttl))
-            with transport.runtime.mutex:
-                _check_open(keeper)
-                keeper.keep(lease)
-                self._lease, self._owner = lease, owner_text
-        except BaseException as error:
-            if lease:
-                self._give_back(lease)
-            elif (request.is_sent or request.maybe_applied) and not isinstance(error, DeadlockError):
-                with transport.runtime.mutex:
-                    if claim := keeper.claims.get(request):
-                        keeper.withdraw(claim, self._timeout)
-            raise
-        finally:
-            with transport.runtime.mutex:
-                keeper.claims.pop(request, None)
-        return True
-
 
 async def _wait_for_loss(lease: LockLease, bell: Bell, until: float) -> bool:
     while not (is_lost := lease.reason_of_loss() is not None) and clock() < until:
         await bell.wait(min(until, lease.valid_until))
     return is_lost
-
-
-def _check_open(keeper: LeaseKeeper) -> None:
-    if keeper.is_closed:
-        raise ClosedError("the client is closed")

@@ -4,7 +4,7 @@ import time
 from dataclasses import dataclass
 from typing import Any
 
-from ._arguments import Duration, millis, time_option
+from ._arguments import Duration, millis, time_option, word
 from ._io.transport import Transport
 from ._protocol.request import Request, Resend, waiting
 from ._reasons import fitted
@@ -89,7 +89,7 @@ class Source:
         self, transport: Transport, count: int, wait: float, timeout: float, *, full: bool = False
     ) -> Request:
         """Returns a request that gives its messages back if the caller has left."""
-        words = [b"FETCH", self.topic, *_group(self.group), b"COUNT", b"%d" % count]
+        words = [b"FETCH", self.topic, *_group(self.group), b"COUNT", word(count)]
         words += time_option(b"LEASE", "lease", self.lease) + [b"DETACHED"] * self.detached
         request = waiting(words + [b"FULL"] * full, b"BLOCK", wait)
 

@@ -6,7 +6,7 @@ of a worker share one lease of waiting for full topics, and none waits during th
 
 import math
 
-from ._errors import RefusedError
+from ._errors import RefusedError, has_cause
 from ._protocol.ports import clock
 
 
@@ -18,7 +18,7 @@ class RoomWait:
     def may_wait(self, refusal: RefusedError, since: float) -> bool:
         """`since` is the time of the first refusal of this commit."""
         now, shared = clock(), self._topic_full_since
-        if "(PUB): the topic " in str(refusal):
+        if has_cause(refusal, "topic_full"):
             if now - shared > 2 * self._lease:
                 shared = self._topic_full_since = now
             since = min(since, shared)

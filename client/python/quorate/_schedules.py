@@ -5,15 +5,8 @@ worker that gets it commits one transaction: it compares and sets the key, publi
 next tick, and acknowledges the tick. So a second tick for the same time does nothing, and any
 worker may publish a tick that seems to be missing.
 
-Clients in other languages share this format:
-- The key is `TOPIC:schedule:NAME`, and the ticks are in the topic `TOPIC:ticks:NAME`. If TOPIC has
-  no tag, it is followed by `{TOPIC}`, which selects the same shard and keeps a user's prefix.
-- The key is in database 0, whatever the database of the client is.
-- The value is JSON: `{"rule": {"every": ms}, "next": unix-ms}`, or with the rule
-  `{"cron": expression, "timezone": name}`. The expression has five fields with single spaces.
-- The body and the UNIQUE text of a tick are its time in unix-ms. It has a TTL, so that a schedule
-  that no worker has any more does not look like a stalled queue.
-- Without overlap, a job has the UNIQUE text `schedule:NAME`.
+Only workers with the stored rule wait for ticks. So the consumers of the ticks show whether that
+rule still has workers. docs/coding/writing-a-library.md has all steps, and the stored formats.
 """
 
 import json
@@ -43,6 +36,10 @@ _STEPS_MAX = (60, 24, 31, 12, 7)
 _WEEKDAYS = {day: str(at) for at, day in enumerate(("SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT"))}
 _TICK_LEASE = 5.0
 _MISSING_AFTER_MS = 2000
+_LAST_LOOK_MS = 1000
+_CHECK_AFTER = 1.0
+# A worker that commits or connects again is no consumer for a moment.
+_IDLE_CHECKS = 3
 _ERROR_PAUSE = 1.0
 _BODY_BYTES_MAX = 8 << 20
 _TOPIC_BYTES_MAX = 1020
@@ -216,6 +213,9 @@ class Ticker:
         self._tick: Message | None = None
         self._is_stopped = False
         self._is_installed = False
+        self._covered_until_ms: int | None = None
+        """While another rule is stored: later times of the own rule have had no job."""
+        self._idle_checks = 0
 
     def stop(self) -> None:
         self._is_stopped = True
@@ -227,10 +227,12 @@ class Ticker:
         try:
             await self._run_until_stopped()
         finally:
-            # Otherwise the other workers would wait for the end of its lease.
-            if self._tick:
-                nack = Request(nack_words(self._tick, keep=True), Resend.REPEAT)
-                self._transport.clean_up(nack, self._timeout)
+            self._give_back(self._tick)
+
+    def _give_back(self, tick: Message | None) -> None:
+        """Otherwise the other workers would wait for the end of its lease."""
+        if tick:
+            self._transport.clean_up(Request(nack_words(tick, keep=True), Resend.REPEAT), self._timeout)
 
     async def _run_until_stopped(self) -> None:
         while not self._is_stopped:
@@ -244,7 +246,7 @@ class Ticker:
                     raise
                 if not self._is_stopped:
                     log.warning("the schedule %r is delayed: %s", shown(self._schedule.name), error)
-                    self._tick = None
+                    self._tick, self._idle_checks = None, 0
                     await self._bell.wait(clock() + _ERROR_PAUSE)
 
     async def _step(self, tick: Message | None) -> Message | None:
@@ -255,20 +257,24 @@ class Ticker:
         now_ms = int(whole) * 1000 + int(micros) // 1000
         rule, due_ms = _parse(value)
         transaction = Transaction().watch(self._schedule.key, version)
-        # Only a worker that starts replaces the rule. So old and new workers do not take turns.
         if rule is None or (rule != self._schedule.rule and not self._is_installed):
-            await self._advance(transaction, self._schedule.rule, now_ms)
+            await self._install(transaction, due_ms, now_ms, now_ms)
             return tick
         # A clock that was ahead has set this time. Two clocks must say so, or jobs could repeat.
         latest_ms = max(now_ms, round(datetime.now(timezone.utc).timestamp() * 1000))
         if due_ms > next_time(rule, latest_ms + _CLOCKS_DIFFER_MS):
             await self._advance(transaction, rule, latest_ms)
             return tick
+        if rule != self._schedule.rule:
+            self._give_back(tick)
+            await self._stand_by(transaction, rule, due_ms, now_ms)
+            return None
+        self._covered_until_ms = None
         if tick is None:
             if not self._is_installed or now_ms >= due_ms + _MISSING_AFTER_MS:
                 await self._commit(self._add_tick(transaction, due_ms))
             self._is_installed = True
-            return await self._wait_for_tick((max(due_ms - now_ms, 0) + _MISSING_AFTER_MS) / 1000)
+            return await self._wait_for_tick(max(due_ms - now_ms, 0))
         if tick.body != b"%d" % due_ms:
             await self._send(ack_words([tick]))
             return None
@@ -280,14 +286,37 @@ class Ticker:
         transaction.ack(tick).publish(self._schedule.topic, due if body is None else body, unique=unique)
         return None if await self._advance(transaction, rule, max(now_ms, due_ms)) else tick
 
-    async def _wait_for_tick(self, wait: float) -> Message | None:
+    async def _stand_by(self, transaction: Transaction, rule: Rule, due_ms: int, now_ms: int) -> None:
+        """Watches another rule, and replaces it when its workers have left."""
+        if self._covered_until_ms is None or next_time(rule, self._covered_until_ms) < due_ms:
+            # That rule is new, or has given a job since the last look.
+            self._covered_until_ms, self._idle_checks = now_ms, 0
+        groups = (await self._send([b"QINFO", self._schedule.ticks]) or {}).get("groups", ())
+        has_workers = any(group["waiting"] or group["unacknowledged"] for group in groups)
+        self._idle_checks = 0 if has_workers else self._idle_checks + 1
+        if self._idle_checks >= _IDLE_CHECKS:
+            await self._install(transaction, due_ms, now_ms, self._covered_until_ms)
+        else:
+            await self._bell.wait(clock() + _CHECK_AFTER)
+
+    async def _install(self, transaction: Transaction, due_ms: int, now_ms: int, after_ms: int) -> None:
+        """Stores the own rule. A job that the stored rule owes stays due."""
+        rule = self._schedule.rule
+        await self._store(transaction, rule, due_ms if 0 < due_ms <= now_ms else next_time(rule, after_ms))
+
+    async def _wait_for_tick(self, due_in_ms: int) -> Message | None:
+        # The last look finds a new rule before the own time has passed, so that this is not lost.
+        is_far = due_in_ms > 2 * _LAST_LOOK_MS
+        wait = (due_in_ms - _LAST_LOOK_MS if is_far else due_in_ms + _MISSING_AFTER_MS) / 1000
         self._fetch = self._source.fetch(self._transport, 1, min(wait, _WAIT_MAX), self._timeout)
         if self._is_stopped:
             return None
         return next(iter(self._source.messages(await self._transport.send(self._fetch, self._timeout))), None)
 
     async def _advance(self, transaction: Transaction, rule: Rule, after_ms: int) -> bool:
-        due_ms = next_time(rule, after_ms)
+        return await self._store(transaction, rule, next_time(rule, after_ms))
+
+    async def _store(self, transaction: Transaction, rule: Rule, due_ms: int) -> bool:
         transaction.set(self._schedule.key, json.dumps({"rule": rule, "next": due_ms}))
         return await self._commit(self._add_tick(transaction, due_ms))
 

@@ -1,10 +1,23 @@
 """Collects commands that take effect together. It does no I/O."""
 
+import math
 from collections.abc import Mapping
 from datetime import datetime
 from typing import Any, AnyStr
 
-from ._arguments import Duration, Fence, Name, Value, header_options, option, pair_words, time_option, word
+from ._arguments import (
+    Duration,
+    Fence,
+    Name,
+    Value,
+    header_options,
+    millis,
+    option,
+    pair_words,
+    set_words,
+    time_option,
+    word,
+)
 from ._errors import ConflictError, UsageError
 from ._job_format import job_id, to_json
 from ._messages import Message, ack_words
@@ -44,9 +57,27 @@ class Transaction:
         """Commits only while the lock is held."""
         return self.call("FENCE", lock.name, lock.token)
 
-    def set(self, key: Name, value: Value, *, ttl: Duration | None = None) -> "Transaction":
-        """Writes a key, which expires after `ttl`."""
-        return self.call("SET", key, value, *time_option(b"PX", "ttl", ttl))
+    def set(
+        self,
+        key: Name,
+        value: Value,
+        *,
+        ttl: Duration | None = None,
+        keep_ttl: bool = False,
+        if_absent: bool = False,
+        if_version: int | None = None,
+        if_value: Value | None = None,
+    ) -> "Transaction":
+        """Writes a key, as the client's `set` does.
+
+        If its condition does not hold, its reply is None, and the other commands take effect. To
+        make all of them depend on a key, use `watch`.
+        """
+        return self.call("SET", *set_words(key, value, ttl, keep_ttl, if_absent, if_version, if_value)[1:])
+
+    def expire(self, key: Name, ttl: Duration) -> "Transaction":
+        """Lets a key expire after `ttl`."""
+        return self.call("PEXPIRE", key, millis("ttl", ttl))
 
     def delete(self, key: Name, *keys: Name) -> "Transaction":
         """Deletes keys."""
@@ -92,7 +123,7 @@ class Transaction:
             raise UsageError("at needs a time zone, for example datetime.now(timezone.utc)")
         options = option(b"ID", id) + option(b"UNIQUE", unique) + option(b"KEY", key)
         options += option(b"PRIORITY", priority) + time_option(b"DELAY", "delay", delay)
-        options += option(b"AT", None if at is None else round(at.timestamp() * 1000))
+        options += option(b"AT", None if at is None else math.ceil(round(at.timestamp() * 1000, 3)))
         options += time_option(b"TTL", "ttl", ttl)
         if headers:
             options += header_options(headers)

@@ -14,41 +14,31 @@ from typing import Any
 from ._arguments import Duration, Name, positive_seconds, seconds, shown, word
 from ._core import Core
 from ._countdown import Countdown
-from ._errors import (
-    ConflictError,
-    DeadlockError,
-    Error,
-    FencedError,
-    LockLostError,
-    RefusedError,
-    TooLargeError,
-    UsageError,
-    lacks_room,
-    needs_level_4,
-)
-from ._hooks import handle_with_hooks, publish_with_hooks
-from ._job_context import current_job, in_context
+from ._errors import Error, UsageError, lacks_room
+from ._hooks import handle_with_hooks
+from ._job_answers import Nack
+from ._job_commits import Committer, after_lack_of_room, loss_of
+from ._job_context import CurrentJob, current_job, in_context
 from ._job_format import to_json
+from ._job_locks import JobLocks
 from ._job_supply import JobSupply
 from ._job_values import handle_with_values, store_progress
-from ._jobs import Job, JobLease, Postpone, Reject, Retry
+from ._jobs import Job, LockOptions, Outcome, Postpone, Reject, Retry, label_of
 from ._locks import AsyncLock
-from ._messages import Source, ack_words
-from ._nacks import Nack
-from ._protocol.connection import backoff
+from ._messages import Source
 from ._protocol.ports import clock
 from ._protocol.request import Request, Resend
-from ._protocol.routing import shard_of, tag_of, topic_name
 from ._reasons import message_of, reason_of
 from ._room import RoomWait
 from ._schedules import Plan, Ticker, make_rule
 from ._stop_signals import stopping_on_signals
-from ._transaction import exec_replies, exec_request, is_empty, strict_probe, switch_to_database_0
+from ._transaction import is_empty, strict_probe
 
-_BACKOFF_MAX = 300
 # With more handlers that still run after their time limit, a worker replaces no further one.
 _OVERRUNS_MAX = 32
 _ASK_EMPTY_AFTER = 0.02
+_NEEDS_ACK = Outcome(needs_ack=True)
+_UNKNOWN = Outcome(Error("the worker was interrupted"))
 
 log = logging.getLogger("quorate")
 
@@ -59,26 +49,6 @@ class WrongHandlerError(UsageError):
 
 class _OverrunError(Exception):
     """The handler has ended after the worker gave up its job."""
-
-
-def _label(job: Job) -> str:
-    return f"job {job.id} of {shown(job.topic)!r}"
-
-
-def _nack(
-    job: Job, reason: str, *, delay: Duration | None = None, dead: bool = False, backoff: float = 0
-) -> Nack:
-    return Nack(delay=delay, dead=dead, reason=reason if job._lease.row else None, backoff=backoff)
-
-
-def _nack_for_room(job: Job, error: RefusedError) -> Nack:
-    log.warning("%s will run again: %s", _label(job), error)
-    reason = str(error) if job._lease.row else None
-    return Nack(delay=_doubled_delay(job.attempt - 1), keep=True, reason=reason)
-
-
-def _doubled_delay(times: int) -> float:
-    return min(2.0 ** min(times, 10) * random.SystemRandom().uniform(1, 1.25), _BACKOFF_MAX)
 
 
 class AsyncWorker:
@@ -99,7 +69,7 @@ class AsyncWorker:
         time_limit: Duration | None = None,
         json: bool = False,
     ) -> None:
-        if not isinstance(concurrency, int) or concurrency < 1:
+        if isinstance(concurrency, bool) or not isinstance(concurrency, int) or concurrency < 1:
             raise UsageError(f"concurrency must be 1 or more, not {concurrency!r}")
         self._core = core
         self._timeout = timeout
@@ -137,6 +107,7 @@ class AsyncWorker:
         - Without `overlap`, one job runs at a time, and at most one more waits.
         - Times that pass while no worker runs give one job together, when the first worker starts.
         - A worker that starts with another rule replaces the rule for all, from the next time on.
+          When no worker with that rule is left, the rule of those that run returns.
         - A fixed time that daylight saving time skips runs at the end of the gap, and one that it
           repeats runs once. An expression whose minute or hour begins with `*` follows real time.
         """
@@ -245,13 +216,13 @@ class _Run:
         self._error: BaseException | None = None
         self._cancels: dict[object, Callable[[], object]] = {}
         self._context = contextvars.copy_context()
-        self._locks: dict[JobLease, dict[bytes, AsyncLock]] = {}
+        self._locks = JobLocks(worker._core, self._timeout, self.bell.ring)
         self._deadlines: dict[object, tuple[Countdown, Job]] = {}
         self._places: set[object] = set()
         self._overruns: set[object] = set()
-        self._room = RoomWait(0 if until_empty else worker._lease)
+        room = RoomWait(0 if until_empty else worker._lease)
+        self._committer = Committer(worker._core, self._timeout, room, lambda: self._supply.is_stopping)
         self._has_warned = False
-        self._shards: int | None = None
         plans = () if until_empty else worker._schedules.values()
         self._tickers = [Ticker(self._transport, plan, self._timeout) for plan in plans]
         with self.runtime.mutex:
@@ -305,8 +276,8 @@ class _Run:
             with self.runtime.mutex:
                 self.runtime.background_users -= 1
                 supply.abort()
-                for lease in list(self._locks):
-                    self._release_locks(lease)
+                for lease in list(self._locks.held):
+                    self._locks.release(lease)
                 for ticker in self._tickers:
                     ticker.stop()
             for cancel in list(self._cancels.values()):
@@ -318,7 +289,7 @@ class _Run:
     async def _supervise(self) -> None:
         supply = self._supply
         while not (self._worker._is_stop_requested or supply.is_stopping or self._error or supply.error):
-            await self.bell.wait(await self._end_late_jobs())
+            await self.bell.wait(self._end_late_jobs())
             self._fill_places()
 
     async def _drain(self) -> None:
@@ -331,7 +302,7 @@ class _Run:
             with self.runtime.mutex:
                 if self._supply.is_drained:
                     return
-            await self.bell.wait(min(until, await self._end_late_jobs()))
+            await self.bell.wait(min(until, self._end_late_jobs()))
 
     def _spawn(self, work: Callable[[], Coroutine[Any, Any, None]], name: str, key: object) -> None:
         async def guarded() -> None:
@@ -353,7 +324,7 @@ class _Run:
             self._places.add(place := object())
             self._spawn(functools.partial(self._serve, place), "quorate-worker", place)
 
-    async def _end_late_jobs(self) -> float:
+    def _end_late_jobs(self) -> float:
         """Returns the earliest time at which another job can reach its limit."""
         while True:
             with self.runtime.mutex:
@@ -364,84 +335,31 @@ class _Run:
                     return min(countdown.deadline, clock() + self._worker._time_limit)
                 del self._deadlines[place]
                 text = "%s has reached its time limit; %d earlier handlers still run after theirs"
-                log.error(text, _label(job), len(self._overruns))
+                log.error(text, label_of(job), len(self._overruns))
                 self._places.remove(place)
                 self._overruns.add(place)
                 job._lease.keeper.end(job._lease, "its time limit is over")
             self._cancels.pop(place)()
             reason = f"the job has reached its time limit of {self._worker._time_limit:g} s"
-            self._finish(job, await self._failure(job, reason))
+            self._finish(job, Outcome(TimeoutError(reason), Nack(backoff=True, reason=reason)))
             self.bell.ring()
 
-    def _finish(self, job: Job, nack: Nack | None, ack: bool = False) -> None:
-        with self.runtime.mutex:
-            self._supply.finish(job, nack, ack=ack)
-            if self._locks:
-                self._release_locks(job._lease)
-
-    def _release_locks(self, lease: JobLease) -> None:
-        for lock in self._locks.pop(lease, {}).values():
-            lock._drop()
+    def _finish(self, job: Job, outcome: Outcome) -> None:
+        try:
+            job._lease.report(outcome)
+        finally:
+            with self.runtime.mutex:
+                self._supply.finish(job, outcome.nack, ack=outcome.needs_ack)
+                if self._locks.held:
+                    self._locks.release(job._lease)
 
     def set_progress(self, job: Job, value: object) -> object:
         return self._worker._present(store_progress(job, value, self._timeout))
 
-    def take_lock(self, job: Job, name: Name) -> object:
-        taking = self._lock(job, word(name))
+    def take_lock(self, job: Job, name: Name, options: LockOptions) -> object:
+        taking = self._locks.take(job, word(name), options)
         job._lease.lock_calls += (taking,)
         return self._worker._present_lock(taking)
-
-    async def _lock(self, job: Job, name: bytes) -> AsyncLock:
-        held, worker = self._locks.get(job._lease, {}), self._worker
-        if name in held:
-            return held[name]
-        # One owner for all, so that the cluster detects a deadlock.
-        owner = next((lock.owner for lock in held.values()), None)
-        lock = AsyncLock(worker._core, self._timeout, name, ttl=worker._lease, wait=math.inf, owner=owner)
-        with self._pausing(job._lease.countdown):
-            await self._check_shard(topic_name(job.topic), name)
-            job._lease.lacks_lock = True
-            await lock.acquire()
-            job._lease.lacks_lock = False
-        with self.runtime.mutex:
-            if job.lost:
-                lock._drop()
-                raise LockLostError(f"{_label(job)} is over, so it cannot take a lock")
-            self._locks.setdefault(job._lease, {})[name] = lock
-            job.transaction.fence(lock)
-        return lock
-
-    async def _check_shard(self, topic: bytes, name: bytes) -> None:
-        if tag_of(name) == tag_of(topic):
-            return
-        if self._shards is None:
-            # SHARDS needs all rights. If no session is free, the commit still refuses the name.
-            with contextlib.suppress(Error):
-                opening = Request([b"SESSION", b"OPEN"], Resend.READ)
-                opening.undo = self._close_session
-                reply = await self._transport.send(opening, self._timeout)
-                self._shards = reply[1]
-                self._close_session(reply)
-        if self._shards and shard_of(name, self._shards) != shard_of(topic, self._shards):
-            fault = f"the lock {shown(name)!r} is in another shard than the topic {shown(topic)!r}"
-            raise UsageError(f"{fault}; begin its name with {{{shown(tag_of(topic))}}}")
-
-    def _close_session(self, opened: list[int]) -> None:
-        self._transport.clean_up(Request([b"SESSION", b"CLOSE", word(opened[0])], Resend.READ), self._timeout)
-
-    @contextlib.contextmanager
-    def _pausing(self, countdown: Countdown | None) -> Iterator[None]:
-        """Otherwise a dead holder of a lock would make dead letters of all jobs that wait."""
-        if countdown:
-            with self.runtime.mutex:
-                countdown.pause()
-        try:
-            yield
-        finally:
-            if countdown:
-                with self.runtime.mutex:
-                    countdown.resume()
-                self.bell.ring()
 
     def _warn_of_plain_lock(self) -> None:
         if not self._has_warned:
@@ -451,7 +369,7 @@ class _Run:
     async def _call_handler(self, job: Job, place: object) -> None:
         worker, row, job._lease.runner = self._worker, job._lease.row, self
         context, limit = self._context.copy(), worker._time_limit
-        context.run(current_job.set, (job.transaction, self._warn_of_plain_lock))
+        context.run(current_job.set, CurrentJob(job.transaction, self._warn_of_plain_lock))
         countdown = job._lease.countdown = Countdown(limit) if limit < math.inf else None
         if countdown:
             with self.runtime.mutex:
@@ -497,133 +415,51 @@ class _Run:
         self.bell.ring()
 
     async def _handle(self, job: Job, place: object) -> None:
-        nack, needs_ack = None, False
+        outcome = _UNKNOWN
         try:
             await self._call_handler(job, place)
-            needs_ack = is_empty(job.transaction) and not job._lease.result
-            if not needs_ack and self._supply.has(job):
-                nack = await self._commit(job)
-        except WrongHandlerError as error:
-            nack = Nack(keep=True)
-            self._error = self._error or UsageError(*error.args)
-            self.bell.ring()
+            if is_empty(job.transaction) and not job._lease.result:
+                # A late ACK still counts until the job is delivered again.
+                loss = job._lease.loss
+                outcome = _NEEDS_ACK if loss is None else Outcome(loss_of(job, loss), needs_ack=True)
+            elif self._supply.has(job):
+                outcome = await self._committer.commit(job)
+            else:
+                outcome = Outcome(loss_of(job, "the worker has stopped"))
         except _OverrunError:
             pass
-        except Postpone as postpone:
-            nack = Nack(delay=postpone.delay, keep=True)
-        except Retry as retry:
-            nack = _nack(job, reason_of(retry.__cause__ or retry), delay=retry.delay)
-        except Reject as reject:
-            log.warning("%s is rejected: %r", _label(job), reject)
-            # A dead letter cannot become one again.
-            is_dead = job.topic.endswith(b".dlq") or job._lease.is_dead_letter()
-            reason = message_of(reject) or "the handler has rejected the job"
-            nack = await self._failure(job, reason) if is_dead else _nack(job, reason, dead=True)
         except (Exception, asyncio.CancelledError) as error:
             # A handler also gets CancelledError if it awaits a task that was cancelled.
             if isinstance(error, asyncio.CancelledError) and self._supply.is_stopping:
-                nack = Nack(keep=True)
+                outcome = Outcome(error, Nack(keep=True))
                 raise
-            nack = await self._answer_to(error, job)
+            outcome = await self._outcome_of(error, job)
         except BaseException as error:
-            nack = _nack(job, reason_of(error))
+            outcome = Outcome(error, Nack(reason=reason_of(error)))
             raise
         finally:
             if place in self._places:
-                self._finish(job, nack, needs_ack)
+                self._finish(job, outcome)
 
-    async def _answer_to(self, error: BaseException, job: Job) -> Nack:
-        if job._lease.lacks_lock and isinstance(error, RefusedError) and lacks_room(error):
-            return _nack_for_room(job, error)
-        if await self._comes_from_locks(error, job):
-            log.warning("%s will run again: %s", _label(job), error)
-            return Nack(delay=random.SystemRandom().uniform(1, 1.25), keep=True)
-        log.error("%s failed in attempt %d", _label(job), job.attempt, exc_info=error)
-        return await self._failure(job, reason_of(error))
-
-    async def _comes_from_locks(self, error: BaseException, job: Job) -> bool:
-        """A deadlock of the job's locks, or the loss of one, is not the fault of the job."""
-        # A handler that releases its lock itself would be fenced in each attempt.
-        locks = [lock for lock in self._locks.get(job._lease, {}).values() if lock._user_pid]
-        if not isinstance(error, (FencedError, LockLostError)):
-            return bool(locks) and isinstance(error, DeadlockError)
-        for lock in locks:
-            # The refusal can arrive before the news of the loss.
-            fence = Request([b"FENCE", word(lock.name), word(lock.token)], Resend.READ)
-            with contextlib.suppress(Error):
-                if lock.lost or not await self._transport.send(fence, self._timeout):
-                    return True
-        return False
-
-    async def _commit(self, job: Job) -> Nack | None:
-        """Returns the NACK to send, if any. It changes nothing if the commit has taken effect."""
-        # The ACK aborts a repetition, so this needs no session.
-        delivery, result, requests = job._lease.delivery, job._lease.result, []
-        strict = self._worker._core.is_strict
-
-        async def send(commands: list[list[bytes]]) -> list[Any]:
-            while True:
-                requests.append(exec_request(job.transaction, Resend.REPEAT, commands, strict=strict))
-                requests[-1].reports_full_disk = True
-                try:
-                    return exec_replies(
-                        await self._transport.send(requests[-1], self._timeout), strict=strict
-                    )
-                except RefusedError as error:
-                    if not self._may_repeat_commit(job, error):
-                        raise
-                await self.runtime.bell().wait(clock() + backoff(len(requests)))
-
-        storing = [*switch_to_database_0(job.transaction, self._transport.database), result] if result else []
-        commands = [*job.transaction._commands, *storing, ack_words([delivery])]
-        try:
-            replies = await publish_with_hooks(self._worker._core.hooks, commands, send, job._lease.context)
-        except ConflictError:
-            return Nack(keep=True)
-        except RefusedError as error:
-            if self._may_commit_later(error):
-                return _nack_for_room(job, error)
-            if result and isinstance(error, TooLargeError):
-                raise Reject(f"the result and the job's transaction are too large: {error}") from None
-            if "(ACK): the delivery" not in str(error):
-                raise
-            if job._lease.delivery is not delivery:
-                return await self._commit(job)
-            if requests[-1].maybe_applied:
-                log.info("%s is done already, or another worker has it", _label(job))
-            else:
-                log.warning("%s is not committed: it was removed, or its lease has ended", _label(job))
-            return None
-        except Error as error:
-            if not requests:
-                raise  # It comes from a hook, and would come in each attempt.
-            log.warning("%s may run again: %s", _label(job), error)
-            return Nack(keep=True)
-        if job._lease.refused_since < math.inf:
-            self._room.note_success()
-        for reply in replies:
-            if isinstance(reply, RefusedError):
-                advice = "connect with strict=True, so that such a job commits nothing and fails"
-                log.error("%s is committed, but one command failed: %s; %s", _label(job), reply, advice)
-        return None
-
-    def _may_commit_later(self, error: RefusedError) -> bool:
-        # After a failover, the next node may not know the new level yet.
-        return lacks_room(error) or (self._worker._core.is_strict and needs_level_4(error))
-
-    def _may_repeat_commit(self, job: Job, error: RefusedError) -> bool:
-        if not self._may_commit_later(error) or self._supply.is_stopping or job.lost:
-            return False
-        job._lease.refused_since = min(job._lease.refused_since, clock())
-        return self._room.may_wait(error, job._lease.refused_since)
-
-    async def _failure(self, job: Job, reason: str) -> Nack:
-        """Returns a NACK with the topic's backoff or, if it has none, with a doubling delay."""
-        try:
-            info = await self._transport.send(Request([b"QINFO", job.topic], Resend.READ), self._timeout)
-        except Error:
-            info = None
-        failures = job.failures if job._lease.row else job.attempt - 1
-        if info and (backoff_ms := info["backoff"]):
-            return _nack(job, reason, backoff=backoff_ms[min(failures, len(backoff_ms) - 1)] / 1000)
-        return _nack(job, reason, delay=_doubled_delay(failures))
+    async def _outcome_of(self, error: BaseException, job: Job) -> Outcome:
+        if isinstance(error, WrongHandlerError):
+            self._error = self._error or UsageError(*error.args)
+            self.bell.ring()
+            return Outcome(error, Nack(keep=True))
+        if isinstance(error, Postpone):
+            return Outcome(error, Nack(delay=error.delay, keep=True))
+        if isinstance(error, Retry):
+            return Outcome(error, Nack(delay=error.delay, reason=reason_of(error.__cause__ or error)))
+        if isinstance(error, Reject):
+            log.warning("%s is rejected: %r", label_of(job), error)
+            # A dead letter cannot become one again.
+            is_dead = job.topic.endswith(b".dlq") or job._lease.is_dead_letter()
+            reason = message_of(error) or "the handler has rejected the job"
+            return Outcome(error, Nack(backoff=is_dead, dead=not is_dead, reason=reason))
+        if job._lease.lacks_lock and lacks_room(error):
+            return after_lack_of_room(job, error)
+        if await self._locks.explain(error, job):
+            log.warning("%s will run again: %s", label_of(job), error)
+            return Outcome(error, Nack(delay=random.SystemRandom().uniform(1, 1.25), keep=True))
+        log.error("%s failed in attempt %d", label_of(job), job.attempt, exc_info=error)
+        return Outcome(error, Nack(backoff=True, reason=reason_of(error)))

@@ -8,7 +8,7 @@ The global propagator writes the context into the headers of each message.
 """
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 
 try:
     from opentelemetry import context, propagate, trace
@@ -23,6 +23,7 @@ from ._async_client import AsyncClient
 from ._blocking import Client, inner_of
 from ._hooks import Hook, Publication
 from ._jobs import Job, Postpone
+from ._reasons import message_of
 from ._version import __version__
 
 __all__ = ["instrument"]
@@ -43,32 +44,37 @@ class _Tracing(Hook):
 
     @contextmanager
     def around_publish(self, message: Publication) -> Iterator[None]:
-        with self._span("send", trace.SpanKind.PRODUCER, message) as span:
-            headers: dict[str, str] = {}
-            propagate.inject(headers)
-            if len(headers.get("baggage", "")) > _BAGGAGE_BYTES_MAX:
-                del headers["baggage"]
-            message.optional_headers.update(headers)
-            yield
-            span.set_attribute("messaging.message.id", str(message.id))
+        span = self._start("send", trace.SpanKind.PRODUCER, message)
+        try:
+            with _current(span):
+                headers: dict[str, str] = {}
+                propagate.inject(headers)
+                if len(headers.get("baggage", "")) > _BAGGAGE_BYTES_MAX:
+                    del headers["baggage"]
+                message.optional_headers.update(headers)
+                yield
+        except BaseException as error:
+            _end(span, error)
+            raise
+        span.set_attribute("messaging.message.id", str(message.id))
+        _end(span, None)
 
     @contextmanager
     def around_handle(self, job: Job) -> Iterator[None]:
         headers = {name: shown(value) for name, value in job.headers.items()}
         token = context.attach(propagate.extract(headers, context.Context()))
         try:
-            with self._span("process", trace.SpanKind.CONSUMER, job) as span:
-                span.set_attribute("messaging.message.id", str(job.first_id if job._lease.row else job.id))
-                span.set_attribute("messaging.consumer.group.name", shown(job.group or b"default"))
-                try:
-                    yield
-                except Postpone:
-                    pass  # It is no error of the span. The worker still gets it.
+            span = self._start("process", trace.SpanKind.CONSUMER, job)
+            span.set_attribute("messaging.message.id", str(job.first_id if job._lease.row else job.id))
+            span.set_attribute("messaging.consumer.group.name", shown(job.group or b"default"))
+            # The span includes the commit, which can still fail.
+            job.on_outcome(lambda error: _end(span, None if isinstance(error, Postpone) else error))
+            with _current(span):
+                yield
         finally:
             context.detach(token)
 
-    @contextmanager
-    def _span(self, operation: str, kind: trace.SpanKind, message: Publication | Job) -> Iterator[trace.Span]:
+    def _start(self, operation: str, kind: trace.SpanKind, message: Publication | Job) -> trace.Span:
         topic = shown(message.topic)
         attributes: dict[str, str | int] = {
             "messaging.system": "quorate",
@@ -77,13 +83,18 @@ class _Tracing(Hook):
             "messaging.destination.name": topic,
             "messaging.message.body.size": len(message.body),
         }
-        with self._tracer.start_as_current_span(
-            f"{operation} {topic}", kind=kind, attributes=attributes
-        ) as span:
-            try:
-                yield span
-            except BaseException as error:
-                # OpenTelemetry ignores a cancellation, such as that at the time limit.
-                span.set_status(trace.StatusCode.ERROR)
-                span.set_attribute("error.type", type(error).__name__)
-                raise
+        return self._tracer.start_span(f"{operation} {topic}", kind=kind, attributes=attributes)
+
+
+def _current(span: trace.Span) -> AbstractContextManager[object]:
+    return trace.use_span(span, record_exception=False, set_status_on_exception=False)
+
+
+def _end(span: trace.Span, error: BaseException | None) -> None:
+    try:
+        if error is not None:
+            span.set_attribute("error.type", type(error).__name__)
+            span.set_status(trace.StatusCode.ERROR, f"{type(error).__name__}: {message_of(error)}")
+            span.record_exception(error)
+    finally:
+        span.end()

@@ -96,7 +96,8 @@ class ChannelTest(unittest.TestCase):
 
     def accept(self) -> None:
         self.receiver.wire_opened()
-        self.answer("CLIENT", 1)
+        for start in ("CLIENT SETINFO", "CLIENT CAUSES ON", "CLIENT REMOVALS ON"):
+            self.answer(start, 1)
 
     def advance(self, seconds: float) -> None:
         self.now += seconds

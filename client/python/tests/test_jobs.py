@@ -204,16 +204,16 @@ class SteeringTest(JobTest):
             self.q.remove_jobs(self.name, job.first_id)
             if job.body == b"progress":
                 job.set_progress(1)
-            elif job.body == b"renewal":
+            else:
                 poll("the loss", lambda: job.lost)
             lost.append(job.lost)
 
         lost = []
-        for body, lease in (("progress", 3600), ("renewal", 3), ("unaware", 3600)):
+        for body in ("progress", "push"):
             handle = self.q.submit(self.name, body)
-            self.work(handler, lease=lease)
+            self.work(handler, lease=3600)
             self.assertRaises(quorate.JobGoneError, handle.result, PATIENCE)
-        self.assertEqual((lost, list(self.q.scan(self.name + "*"))), ([True, True, False], []))
+        self.assertEqual((lost, list(self.q.scan(self.name + "*"))), ([True, True], []))
 
     def test_many_jobs_are_listed_retried_and_removed(self):
         ids = self.q.publish_many(self.name, range(1100))

@@ -81,6 +81,27 @@ class ManualTest(NodeTest):
         self.examples["Python"] = re.sub(r'quorate://[^"]+', self.url, self.examples["Python"])
         with self.execute("Python")["q"] as q:
             self.assertIsNone(q.get("key"))
+        seen = []
+        self.execute("Errors", print=lambda *fields: seen.extend(fields))
+        self.assertEqual(seen, ["topic_full", 2])
+
+    def test_workers(self):
+        self.open("docs/coding/workers.md")
+        self.q.publish_many("deposits", [2] * 20)
+        self.work("Locks", lambda: self.q.get("balance") == b"40")
+
+        seen = []
+        self.q.publish("jobs", "42.png")
+        self.q.nack(*self.q.fetch("jobs"), dead=True, reason="too small")
+        self.work("Dead letters", lambda: seen, notify=lambda *origin: seen.extend(origin))
+        self.assertEqual(seen, [b"jobs", "too small"])
+
+        self.work("Schedules", lambda: self.q.schedules("jobs"), worker=self.q.worker("jobs")(print))
+
+    def test_deploys(self):
+        self.open("docs/coding/deploys.md")
+        self.q.publish("orders", {"customer": 7}, json=True)
+        self.work("The settings", lambda: self.q.get("orders:7") == b"1")
 
     def test_locks(self):
         self.open("docs/coding/locks.md")

@@ -100,6 +100,19 @@ class SchedulesTest(NodeTest):
         old.stop()
         self.assertEqual(json.loads(self.q.get(self.key) or "")["rule"], {"every": 100})
 
+    def test_a_time_that_passes_under_an_abandoned_rule_still_gives_its_job(self) -> None:
+        self.start(4)
+        (last,) = self.take(1)
+        poll("the next time", lambda: json.loads(self.q.get(self.key))["next"] > last)
+        # A worker with another rule has started, and has left before the first time of that rule.
+        self.q.set(self.key, json.dumps({"rule": {"every": 10**12}, "next": 2 * 10**12}))
+        self.assertEqual(self.take(1), [last + 4000])
+
+    def test_a_new_rule_keeps_the_job_that_the_old_one_owes(self) -> None:
+        self.q.set(self.key, json.dumps({"rule": {"every": 100}, "next": 1000}))
+        self.start(86_400 * 365)
+        self.assertEqual(self.take(1), [1000])
+
     def test_a_foreign_value_in_the_key_is_named(self) -> None:
         for value in ("text", '{"rule": {"every": 0}, "next": 1}', '{"rule": {"cron": "*"}, "next": 1}'):
             self.q.set(self.key, value)

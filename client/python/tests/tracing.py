@@ -6,6 +6,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 import quorate
+from nodes import poll
 from quorate.opentelemetry import instrument
 
 from .test_jobs import JobTest
@@ -32,7 +33,7 @@ class TracingTest(JobTest):
             handle = self.q.submit(self.name, "")
             self.work(handler)
         self.assertEqual(handle.result(), "ann")
-        send, process, *later = self.exporter.get_finished_spans()
+        send, *later, process = self.exporter.get_finished_spans()
         self.assertEqual((send.kind, process.kind), (trace.SpanKind.PRODUCER, trace.SpanKind.CONSUMER))
         self.assertEqual(process.parent.span_id, send.context.span_id)
         self.assertEqual([span.parent.span_id for span in later], [process.context.span_id] * 2)
@@ -50,6 +51,22 @@ class TracingTest(JobTest):
             [span.status.is_ok for span in self.exporter.get_finished_spans()[2:]], [True, False]
         )
         self.assertEqual([self.q.job(self.name, id).state() for id in ids], ["delayed", "dead"])
+
+    def test_a_span_shows_how_the_job_has_ended(self):
+        def handler(job):
+            if job.body == b"slow":
+                poll("the time limit", lambda: job.lost)
+            elif job.body == b"fenced":
+                job.transaction.call("FENCE", self.name, 1)
+            return bytes(9 << 20) if job.body == b"large" else None
+
+        for body, kind in {"slow": "TimeoutError", "fenced": "FencedError", "large": "Reject"}.items():
+            self.exporter.clear()
+            self.q.submit(self.name, body)
+            self.work(handler, time_limit=0.2 if body == "slow" else None)
+            _, process = self.exporter.get_finished_spans()
+            self.assertEqual((process.status.is_ok, process.attributes["error.type"]), (False, kind))
+            self.q.call("PURGE", self.name)
 
     def test_large_baggage_is_left_out(self):
         for name in "abcd":

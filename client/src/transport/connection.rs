@@ -147,6 +147,8 @@ impl<'a> Connection<'a> {
     fn handle_frame(&self, frame: Frame) -> Result<(), ConnectionError> {
         match frame {
             Frame::Reply { correlation, reply } => self.multiplexer.receive_reply(correlation, reply),
+            // This client does not send CLIENT CAUSES, because it has the table of causes.
+            Frame::Error { .. } => return Err(io::Error::other("CLIENT CAUSES is on").into()),
             Frame::Push { reply } => {
                 if let Reply::Array(values) = reply
                     && let Some(push) = Push::decode(&values)

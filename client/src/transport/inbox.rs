@@ -17,9 +17,7 @@ use quorate_protocol::limits::PUSHES_MAX;
 use quorate_protocol::live_messages::LiveDelivery;
 use quorate_protocol::reply::{Code, Failure};
 use tokio::sync::Notify;
-use tokio::time::Instant;
 
-use crate::clock::now;
 use crate::error::Error;
 use crate::message::{FullMessage, Message};
 
@@ -29,12 +27,11 @@ pub(crate) struct Delivery {
     pub(crate) message: Message,
     /// Only after SUB FULL.
     pub(crate) full: Option<Box<FullMessage>>,
-    pub(crate) received_at: Instant,
 }
 
 impl Delivery {
     pub(super) fn new(message: Message, full: Option<Box<FullMessage>>) -> Self {
-        Self { message, full, received_at: now() }
+        Self { message, full }
     }
 }
 

@@ -8,7 +8,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quorate_protocol::reply::Reply;
+use quorate_protocol::reply::{Cause, Reply};
 use quorate_security::Dialer;
 use tokio::time::{sleep, timeout};
 
@@ -91,7 +91,7 @@ impl Liveness<'_> {
 
     /// A node that stops is not ready either, but it closes its connections by itself.
     async fn lacks_leader(&self) -> bool {
-        matches!(self.ask("READY").await, Some(Reply::Error(failure)) if failure.text.contains("no leader"))
+        matches!(self.ask("READY").await, Some(Reply::Error(failure)) if failure.cause() == Some(Cause::NoLeader))
     }
 
     async fn ask(&self, verb: &str) -> Option<Reply> {

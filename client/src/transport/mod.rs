@@ -20,12 +20,14 @@ mod connection_state;
 mod dial;
 mod frame_input;
 mod inbox;
+mod level;
 mod liveness;
 mod lost_locks;
 mod multi_shard_writes;
 mod multiplexer;
 mod pending_requests;
 mod per_shard;
+mod removals;
 mod request;
 mod resp_socket;
 mod retries;
@@ -56,12 +58,13 @@ pub(crate) use connection_error::ConnectionError;
 use connection_state::ConnectionState;
 pub(crate) use dial::{DialerCache, Socket, clean_address};
 pub(crate) use inbox::{Delivery, Inbox};
+use level::Level;
 pub(crate) use multi_shard_writes::first_shard;
 use multiplexer::Multiplexer;
 use per_shard::PerShard;
 pub(crate) use request::{Request, RetryPolicy};
+pub(crate) use retries::CONCURRENT_CALLS_MAX;
 use retries::Retrier;
-pub(crate) use retries::{CONCURRENT_CALLS_MAX, is_full_disk};
 use scripts::Scripts;
 use subscribers::Subscribers;
 pub(crate) use subscribers::{Registration, Source};
@@ -77,6 +80,7 @@ pub(crate) struct Transport {
     pub(crate) options: Options,
     pub(crate) state: ConnectionState,
     pub(crate) subscribers: Subscribers,
+    pub(crate) level: Level,
     /// For the waiting requests of all connections of a client.
     pub(crate) brake: Arc<Brake>,
     route: Route,
@@ -140,6 +144,7 @@ impl Transport {
             options,
             state: ConnectionState::new(route.target.database),
             subscribers: Subscribers::default(),
+            level: Level::default(),
             scripts: Scripts::new(route.target.clone(), Arc::clone(&route.dialers)),
             route,
             runtime,

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_protocol::id::{ClientId, ShardId};
-use quorate_protocol::reply::{Code, Reply};
+use quorate_protocol::reply::{Cause, Code, Reply};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
@@ -31,8 +31,6 @@ const SESSION_REFUSALS_MAX: u32 = 4;
 const ELECTION_TIME_MAX: Duration = Duration::from_secs(5);
 /// An idle connection sends PING more often, so after this time the process may have been frozen.
 const WRITE_GAP_MAX: Duration = Duration::from_secs(10);
-/// Identifies the error of SESSION OPEN in a shard without room, which has no code of its own.
-const FULL_SHARD_TEXT: &str = "client sessions are open, which is the limit";
 
 /// The requests of all tasks, between their callers and the connection.
 #[derive(Debug)]
@@ -294,7 +292,7 @@ impl Multiplexer {
         Ok(match self.send_once(Request::new("SESSION", args, RetryPolicy::Never)).await? {
             Reply::Error(failure) if suspended.is_some() && failure.code == Code::Err => SessionReply::Ended,
             // A write that waits for the session was not sent, so it may be retried.
-            Reply::Error(failure) if failure.text.contains(FULL_SHARD_TEXT) => {
+            Reply::Error(failure) if failure.cause() == Some(Cause::SessionsFull) => {
                 SessionReply::Refused(Reply::error(Code::Busy, failure.text))
             }
             reply => SessionReply::decode_open(&reply).unwrap_or(SessionReply::Refused(reply)),
@@ -303,7 +301,7 @@ impl Multiplexer {
 }
 
 fn is_full_shard(reply: &Reply) -> bool {
-    reply.failure().is_some_and(|failure| failure.text.contains(FULL_SHARD_TEXT))
+    reply.failure().is_some_and(|failure| failure.cause() == Some(Cause::SessionsFull))
 }
 
 /// What the reply of SESSION OPEN or SESSION RESUME means.

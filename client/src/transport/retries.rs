@@ -11,7 +11,7 @@ use std::time::Duration;
 use quorate_protocol::command::{Command, parse};
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::limits::{PIPELINE_MAX, WAITS_MAX};
-use quorate_protocol::reply::{Code, Failure, Reply};
+use quorate_protocol::reply::{Cause, Code, Failure, Reply};
 use tokio::sync::{AcquireError, Semaphore, SemaphorePermit};
 use tokio::time::{Sleep, sleep, timeout};
 
@@ -30,20 +30,8 @@ use crate::options::Options;
 pub(crate) const CONCURRENT_CALLS_MAX: usize = PIPELINE_MAX / 2 - 16;
 /// Renewals have these further places, so that refused calls cannot make a lease end.
 const SPARE_RENEWALS_MAX: usize = 16;
-/// The text of an ERR that passes: the node gets a new session, or closes the connection.
-const NODE_SESSION_ENDED: &str = "the session of this connection's node has ended";
 
 const _: () = assert!(CONCURRENT_CALLS_MAX <= WAITS_MAX, "a node accepts all waiting requests of a client");
-
-/// An older node refuses what level 4 adds with these words, also within a transaction.
-const UNKNOWN_AT_LEVEL_3: [&str; 4] = [
-    "unknown command 'STRICT'",
-    "'FORGET' is not a message id",
-    "unknown option 'FULL'; usage: PUB",
-    "unknown option 'ONEXPIRY'; usage: QSET",
-];
-/// An older node refuses a time above 30 days with these words.
-const TOO_LONG_AT_LEVEL_3: &str = " to 2592000000, not ";
 
 /// Runs calls within the client's limits on their number and their time.
 #[derive(Debug)]
@@ -117,7 +105,7 @@ impl Retrier {
             earlier = outcome.earlier;
             let mut reply = outcome.result?;
             if let Reply::Error(failure) = &mut reply
-                && failure.text.starts_with(NODE_SESSION_ENDED)
+                && failure.cause() == Some(Cause::NodeSessionEnded)
             {
                 failure.code = Code::TryAgain;
                 // The client session has stored this refusal as the result of the old number.
@@ -147,7 +135,7 @@ impl Retrier {
                 RetryPolicy::IfRefused => earlier.maybe_applied,
                 RetryPolicy::Repeatable => in_doubt && request.is_cancelled(),
                 _ => false,
-            } || (request.reports_full_disk && is_full_disk(failure));
+            } || (request.reports_full_disk && failure.cause() == Some(Cause::DiskFull));
             if is_final || retry_deadline.is_elapsed() || self.retry_for.is_zero() {
                 return Err(final_error(request, earlier, failure));
             }
@@ -167,10 +155,6 @@ impl Retrier {
     }
 }
 
-pub(crate) fn is_full_disk(failure: &Failure) -> bool {
-    failure.code == Code::Busy && failure.text.contains("rejects writes: the disk of node")
-}
-
 /// If the reply is an error after which a retry may succeed, returns this error.
 fn retryable_failure(reply: &Reply) -> Option<&Failure> {
     reply.failure().filter(|failure| failure.code.never_proposed() || failure.code == Code::InDoubt)
@@ -178,14 +162,15 @@ fn retryable_failure(reply: &Reply) -> Option<&Failure> {
 
 /// Adds what a node cannot say if it is too old to know a command or an option.
 fn with_needed_level(request: &Request, mut failure: Failure) -> Failure {
-    if UNKNOWN_AT_LEVEL_3.iter().any(|words| failure.text.contains(words)) {
-        failure.text += "; this command needs feature level 4, so upgrade all nodes";
-    } else if (["unknown opcode", "syntax error"].iter().any(|start| failure.text.starts_with(start))
-        || failure.text.contains(TOO_LONG_AT_LEVEL_3))
+    if let Some(level) = failure.level_unknown_to_node() {
+        failure.text += &format!("; this command needs feature level {level}, so upgrade all nodes");
+    } else if failure.cause() == Some(Cause::BadSyntax)
         && let Ok(Command::Op(op)) = parse(&request.words())
         && op.level() > FeatureLevel::FIRST
     {
-        failure.text += &format!("; this command needs feature level {}, so upgrade all nodes", op.level());
+        // With this beginning, the error has the cause `NeedsLevel`.
+        let (level, text) = (op.level(), &failure.text);
+        failure.text = format!("this command needs feature level {level}, so upgrade all nodes; {text}");
     }
     failure
 }

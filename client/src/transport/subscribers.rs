@@ -14,6 +14,7 @@ use quorate_protocol::reply::{Code, Failure};
 
 use super::inbox::{Delivery, Inbox};
 use super::lost_locks::LostLocks;
+use super::removals::Removals;
 use crate::arguments::group_option;
 use crate::error::Error;
 use crate::message::{FullMessage, Message};
@@ -31,6 +32,7 @@ pub(crate) struct Subscribers {
     pub(crate) topics: Inboxes<Delivery>,
     pub(crate) channels: Inboxes<LiveDelivery>,
     pub(crate) lost_locks: LostLocks,
+    pub(crate) removals: Removals,
 }
 
 impl Subscribers {
@@ -69,6 +71,7 @@ impl Subscribers {
                 }
             }
             Push::Lost(LostLock { name, token }) => self.lost_locks.report(name, token),
+            Push::Removed(job) => self.removals.report(&job),
         }
     }
 

@@ -5,23 +5,23 @@
 
 use std::time::Duration;
 
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::limits::{DELAY_MAX, DURATION_MAX};
-use quorate_protocol::reply::{Code, Reply};
-use tokio::time::Instant;
+use quorate_protocol::op::holds_dead_letters;
+use quorate_protocol::reply::{Cause, Code, Reply};
 use tracing::{error, warn};
 
 use super::job::JobError;
 use super::lease;
 use super::room::{RoomWait, may_commit_later};
-use super::strict::needs_level_4;
 use crate::client::Client;
-use crate::clock::now;
+use crate::decode::Fields;
 use crate::error::Error;
 use crate::kept_lock::KeptLock;
 use crate::message::{FullMessage, Message, OnExpiry};
 use crate::queues::Nack;
 use crate::transaction::Transaction;
-use crate::transport::{Delivery, is_temporary, with_jitter};
+use crate::transport::{Delivery, RetryPolicy, is_temporary, with_jitter};
 
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
 const NO_FAULT_DELAY: Duration = Duration::from_secs(1);
@@ -32,13 +32,11 @@ pub(super) struct Answer<'a> {
     pub(super) message: &'a Message,
     /// `None` if the worker has subscribed below feature level 3.
     full: Option<&'a FullMessage>,
-    received_at: Instant,
 }
 
 impl<'a> Answer<'a> {
     pub(super) fn new(client: &'a Client, delivery: &'a Delivery) -> Self {
-        let Delivery { message, full, received_at } = delivery;
-        Self { client, message, full: full.as_deref(), received_at: *received_at }
+        Self { client, message: &delivery.message, full: delivery.full.as_deref() }
     }
 
     /// Answers with the result of the handler, and releases the locks of the job.
@@ -62,19 +60,24 @@ impl<'a> Answer<'a> {
             Err(JobError::Failed(cause)) => {
                 let cause = with_sources(&*cause);
                 error!(?cause, "{} has failed", self.label());
-                self.fail(cause).await.map(drop)
+                self.fail(cause).await
             }
             Err(JobError::Retry(delay)) => {
                 let reason = format!("the handler has asked for a retry after {delay:?}");
-                self.retry(delay, reason).await.map(drop)
+                self.nack(Nack::default().delay(delay).reason(reason)).await
             }
             Err(JobError::Postpone(delay)) => self.postpone(delay).await,
             Err(JobError::Reject(reason)) => {
                 warn!(?reason, "{} is rejected", self.label());
-                match self.nack(Nack::default().dead(), reason.clone()).await {
-                    // A dead letter cannot become one again.
-                    Err(error) if error.code() == Some(Code::Err) => self.fail(reason).await.map(drop),
-                    result => result.map(drop),
+                // A dead letter cannot become one again.
+                if holds_dead_letters(&message.topic) || self.full.is_some_and(|it| it.dead_letter.is_some())
+                {
+                    return self.fail(reason).await;
+                }
+                match self.nack(Nack::default().dead().reason(reason.clone())).await {
+                    // Below feature level 3, only the cluster knows that.
+                    Err(error) if error.code() == Some(Code::Err) => self.fail(reason).await,
+                    result => result,
                 }
             }
         }
@@ -86,44 +89,7 @@ impl<'a> Answer<'a> {
     }
 
     async fn postpone(&self, delay: Duration) -> Result<(), Error> {
-        let release = |delay| self.send(move || self.client.release(self.message, delay));
-        let (is_current, delay) = self.within_limit(delay, release).await?;
-        if is_current {
-            self.warn_if_dropped(delay);
-        }
-        Ok(())
-    }
-
-    /// Calls `nack` with as much of a delay as the cluster accepts. Also returns that delay.
-    async fn within_limit<F>(
-        &self,
-        delay: Duration,
-        nack: impl Fn(Duration) -> F,
-    ) -> Result<(bool, Duration), Error>
-    where
-        F: Future<Output = Result<bool, Error>>,
-    {
-        let [delay, shorter] = [DELAY_MAX, DURATION_MAX].map(|max| delay.min(Duration::from_millis(max)));
-        match nack(delay).await {
-            Err(error) if needs_level_4(&error) => {
-                warn!(cause = ?error.to_string(), "{} is delayed by only 30 days", self.label());
-                Ok((nack(shorter).await?, shorter))
-            }
-            result => Ok((result?, delay)),
-        }
-    }
-
-    /// Logs the loss of a job that returns with this delay, if its TTL ends first.
-    pub(super) fn warn_if_dropped(&self, delay: Duration) {
-        if let Some(FullMessage { expires_in: Some(rest), on_expiry: Some(OnExpiry::Drop), .. }) = self.full
-            && *rest <= now() - self.received_at + delay
-        {
-            warn!(
-                "{} will be dropped, because its TTL ends before it can run again; to keep such jobs as \
-                 dead letters, use TopicSettings::on_expiry",
-                self.label()
-            );
-        }
+        self.nack(Nack::default().keep().delay(delay)).await
     }
 
     /// Names the job in a log line.
@@ -166,17 +132,16 @@ impl<'a> Answer<'a> {
                 warn!(cause = ?error.to_string(), "{} may run again", self.label());
                 self.release().await
             }
+            // The job is done, was removed, or is with another worker.
+            Err(error) if error.has_cause(Cause::DeliveryEnded) => self.release().await,
             // That is no fault of the job.
             Err(error) if self.has_lost_one(&locks).await => {
                 warn!(cause = ?error.to_string(), "{} will run again", self.label());
                 self.postpone(spread(NO_FAULT_DELAY)).await
             }
             Err(error) => {
-                // A stale delivery is no failure: the job is done, or another worker has it.
-                if self.fail(format!("the commit has failed: {error}")).await? {
-                    error!(cause = ?error.to_string(), "{} cannot be committed", self.label());
-                }
-                Ok(())
+                error!(cause = ?error.to_string(), "{} cannot be committed", self.label());
+                self.fail(format!("the commit has failed: {error}")).await
             }
         }
     }
@@ -185,10 +150,7 @@ impl<'a> Answer<'a> {
     pub(super) async fn return_for_lack_of_room(&self, refusal: &Error) -> Result<(), Error> {
         warn!(cause = ?refusal.to_string(), "{} will run again", self.label());
         let delay = doubled(self.message.attempt.saturating_sub(1));
-        if self.nack(Nack::default().keep().delay(delay), refusal.to_string()).await? {
-            self.warn_if_dropped(delay);
-        }
-        Ok(())
+        self.nack(Nack::default().keep().delay(delay).reason(refusal.to_string())).await
     }
 
     async fn has_lost_one(&self, locks: &[KeptLock]) -> bool {
@@ -200,41 +162,60 @@ impl<'a> Answer<'a> {
         false
     }
 
-    /// Reports a failure, with the backoff of the topic or a doubling delay. Returns false if the
-    /// delivery is stale.
-    async fn fail(&self, reason: String) -> Result<bool, Error> {
-        let info = self.client.topic_info(self.message.topic.clone()).await;
-        let backoff = info.ok().flatten().map(|info| info.backoff).unwrap_or_default();
-        let delay = match (backoff.last(), self.full) {
-            (None, _) => self.doubling_delay().await,
-            (Some(last), Some(full)) => *backoff.get(full.failures as usize).unwrap_or(last),
-            // Only the cluster knows which of the delays is next.
-            (Some(_), None) => return self.nack(Nack::default(), reason).await,
-        };
-        self.retry(delay, reason).await
+    async fn fail(&self, reason: String) -> Result<(), Error> {
+        self.nack(Nack::default().backoff().reason(reason)).await
     }
 
-    async fn retry(&self, delay: Duration, reason: String) -> Result<bool, Error> {
-        let nack = |delay| self.nack(Nack::default().delay(delay), reason.clone());
-        let (is_current, delay) = self.within_limit(delay, nack).await?;
-        // The last failure makes the job a dead letter, also after its TTL.
-        let is_last =
-            |full: &FullMessage| full.max_deliver.is_some_and(|max| full.failures.saturating_add(1) >= max);
-        if is_current && !self.full.is_some_and(is_last) {
-            self.warn_if_dropped(delay);
-        }
-        Ok(is_current)
-    }
-
-    /// The feature level can rise at any time, so each failure tries its reason first.
-    async fn nack(&self, plain: Nack, reason: String) -> Result<bool, Error> {
-        let (Self { client, message, .. }, explained) = (self, plain.clone().reason(reason));
-        match self.send(|| client.nack_with(message, explained.clone())).await {
-            Err(error) if error.code() == Some(Code::Err) => {
-                self.send(|| client.nack_with(message, plain.clone())).await
+    /// Sends a NACK in the newest form that the cluster accepts.
+    async fn nack(&self, nack: Nack) -> Result<(), Error> {
+        let (Self { client, message, .. }, mut nack) = (self, self.with_delay_within(nack, DELAY_MAX));
+        let level = &client.transport().level;
+        let may_be_dropped = self.full.is_some_and(|full| full.on_expiry == Some(OnExpiry::Drop));
+        if may_be_dropped || nack.backoff || nack.delay > Some(Duration::from_millis(DURATION_MAX)) {
+            if level.with(LevelChange::NackOptions, self.nack_with_full(&nack)).await?.is_some() {
+                return Ok(());
             }
-            result => result,
+            nack = self.for_level_3(nack).await;
         }
+        let send = |nack: Nack| self.send(move || client.nack_with(message, nack.clone()));
+        if nack.reason.is_none() || level.with(LevelChange::Jobs, send(nack.clone())).await?.is_none() {
+            nack.reason = None;
+            send(nack).await?;
+        }
+        Ok(())
+    }
+
+    async fn nack_with_full(&self, nack: &Nack) -> Result<(), Error> {
+        let args = [nack.clone().args(self.message), vec!["FULL".into()]].concat();
+        let reply = self.send(|| self.client.send("NACK", args.clone(), RetryPolicy::InSession)).await?;
+        if Fields::of(reply).is_ok_and(|mut fields| fields.take("dropped") == Reply::Int(1)) {
+            warn!(
+                "{} will be dropped, because its TTL ends before it can run again; to keep such jobs as \
+                 dead letters, use TopicSettings::on_expiry",
+                self.label()
+            );
+        }
+        Ok(())
+    }
+
+    fn with_delay_within(&self, nack: Nack, max_ms: u64) -> Nack {
+        let max = Duration::from_millis(max_ms);
+        if nack.delay <= Some(max) {
+            return nack;
+        }
+        warn!("{} is delayed by only {} days", self.label(), max.as_secs() / 86_400);
+        nack.delay(max)
+    }
+
+    /// Level 3 has shorter delays, and no BACKOFF.
+    async fn for_level_3(&self, mut nack: Nack) -> Nack {
+        if std::mem::take(&mut nack.backoff) {
+            let info = self.client.topic_info(self.message.topic.clone()).await;
+            if info.ok().flatten().is_none_or(|info| info.backoff.is_empty()) {
+                return nack.delay(self.doubling_delay().await);
+            }
+        }
+        self.with_delay_within(nack, DURATION_MAX)
     }
 
     async fn doubling_delay(&self) -> Duration {
@@ -249,13 +230,13 @@ impl<'a> Answer<'a> {
     }
 
     /// Repeats a call about this delivery until the cluster has replied.
-    pub(super) async fn send<F>(&self, call: impl Fn() -> F) -> Result<bool, Error>
+    pub(super) async fn send<T, F>(&self, call: impl Fn() -> F) -> Result<T, Error>
     where
-        F: Future<Output = Result<bool, Error>>,
+        F: Future<Output = Result<T, Error>>,
     {
         loop {
             match call().await {
-                Ok(is_current) => return Ok(is_current),
+                Ok(reply) => return Ok(reply),
                 Err(error) => self.client.transport().outlast(error).await?,
             }
         }

@@ -59,6 +59,7 @@ impl Deliveries {
             client: self.client.clone(),
             message: delivery.message.clone(),
             first_id: delivery.full.as_ref().map(|full| full.first_id),
+            dead_letter: delivery.full.as_ref().and_then(|full| full.dead_letter.clone().map(Box::new)),
             state: Arc::clone(&state),
         };
         // The handler has a task of its own, so that its panic cannot prevent the answer.
@@ -130,6 +131,10 @@ impl Deliveries {
             result = handler => Some(result.unwrap_or_else(|error| Err(panicked(error)))),
             () = self.cancelled.cancelled() => None,
             error = time_is_over => Some(Err(error)),
+            () = self.client.transport().subscribers.removals.wait_for(answer.message) => {
+                warn!("{} is cancelled, because it was removed", answer.label());
+                None
+            }
             lost = self.keep_lease(answer, begun) => {
                 lost?;
                 warn!("{} is cancelled, because its lease has ended", answer.label());

@@ -10,6 +10,7 @@ use quorate_protocol::op::{DEFAULT_GROUP, shard_of};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::job_lock::{JobLock, Mode};
 use super::lease::{self, Lease};
 use crate::claim::{Claim, unique_owner};
 use crate::client::Client;
@@ -17,8 +18,7 @@ use crate::clock::now;
 use crate::error::Error;
 use crate::jobs::JobInfo;
 use crate::kept_lock::KeptLock;
-use crate::locks::Lock;
-use crate::message::Message;
+use crate::message::{DeadLetter, Message};
 use crate::transaction::Transaction;
 
 /// A message that a [`Worker`](crate::Worker) has given to its handler. It has the fields of
@@ -30,6 +30,7 @@ pub struct Job {
     pub(super) message: Message,
     /// `None` if the worker has subscribed below feature level 3.
     pub(super) first_id: Option<u64>,
+    pub(super) dead_letter: Option<Box<DeadLetter>>,
     pub(super) state: Arc<SharedState>,
 }
 
@@ -42,7 +43,7 @@ pub(super) struct SharedState {
     owner: OnceLock<Bytes>,
     /// Two requests of one owner would replace each other.
     turn_to_lock: tokio::sync::Mutex<()>,
-    locks: Mutex<Vec<KeptLock>>,
+    locks: Mutex<Vec<(KeptLock, Mode)>>,
     last_lock_error: Mutex<Option<Error>>,
     /// The start of the job, moved by the time that it has waited for locks.
     counted_since: Mutex<Instant>,
@@ -71,22 +72,32 @@ impl SharedState {
     /// Marks the job as over, and returns its locks.
     pub(super) fn end(&self) -> Vec<KeptLock> {
         self.over.cancel();
-        std::mem::take(&mut self.locks.lock())
+        self.locks.lock().drain(..).map(|(kept, _)| kept).collect()
     }
 
-    async fn lock(&self, name: &Bytes, claim: Claim, cancel: &CancellationToken) -> Result<u64, Error> {
+    async fn lock(
+        &self,
+        name: &Bytes,
+        (claim, options): (Claim, JobLock),
+        cancel: &CancellationToken,
+    ) -> Result<Option<u64>, Error> {
         let _turn = self.turn_to_lock.lock().await;
-        if let Some(kept) = self.locks.lock().iter().find(|kept| kept.held().name() == name) {
-            return Ok(kept.token());
+        if let Some((kept, mode)) = self.locks.lock().iter().find(|(kept, _)| kept.held().name() == name) {
+            let text = "the job holds this lock in another mode; use the same mode in each call";
+            return if *mode == options.mode {
+                Ok(Some(kept.token()))
+            } else {
+                Err(Error::Usage(text.into()))
+            };
         }
-        let (asked_at, result) = (now(), claim.wait(cancel).await);
+        let (asked_at, result) = (now(), claim.wait_at_most(options.wait, cancel).await);
         *self.counted_since.lock() += now() - asked_at;
         let kept = result.inspect_err(|error| *self.last_lock_error.lock() = Some(error.clone()))?;
-        let (token, mut locks) = (kept.token(), self.locks.lock());
+        let (token, mut locks) = (kept.as_ref().map(KeptLock::token), self.locks.lock());
         if self.over.is_cancelled() {
             return Err(job_is_over());
         }
-        locks.push(kept);
+        locks.extend(kept.map(|kept| (kept, options.mode)));
         Ok(token)
     }
 }
@@ -124,6 +135,15 @@ impl Job {
     /// `DEADLOCK` if jobs would wait for each other. `Usage` if the job is over, or if the lock is
     /// in another shard than the topic.
     pub async fn lock(&self, name: impl Into<Bytes>) -> Result<u64, Error> {
+        self.lock_with(name, JobLock::default()).await?.ok_or(Error::Timeout)
+    }
+
+    /// Like [`Job::lock`], with options. Returns `None` if other owners held the lock during the
+    /// whole wait.
+    ///
+    /// # Errors
+    /// As [`Job::lock`]. `Usage` if the job holds the lock in another mode.
+    pub async fn lock_with(&self, name: impl Into<Bytes>, options: JobLock) -> Result<Option<u64>, Error> {
         let (name, shards, state) = (name.into(), self.client.transport().shards(), Arc::clone(&self.state));
         if shard_of(&name, shards) != shard_of(&self.topic, shards) {
             return Err(Error::Usage(format!(
@@ -134,8 +154,13 @@ impl Job {
         }
         let owner = state.owner.get_or_init(|| unique_owner(&format!("job {}", self.id))).clone();
         let locking = self.client.run_to_end(true, |client, abandoned| async move {
-            let claim = Claim::new(client, name.clone(), Lock::owned_by(owner), state.lease);
-            state.lock(&name, claim, &abandoned).await
+            let claim = Claim::new(
+                client,
+                name.clone(),
+                options.mode.for_owner(owner),
+                options.ttl.unwrap_or(state.lease),
+            );
+            state.lock(&name, (claim, options), &abandoned).await
         });
         self.state.over.run_until_cancelled(locking).await.unwrap_or_else(|| Err(job_is_over()))
     }
@@ -150,6 +175,12 @@ impl Job {
             Some(id) => Ok(id),
             None => Ok(self.info().await?.first_id),
         }
+    }
+
+    /// Says where and why the job has died, if it is a dead letter. Needs feature level 3.
+    #[must_use]
+    pub fn dead_letter(&self) -> Option<&DeadLetter> {
+        self.dead_letter.as_deref()
     }
 
     /// Asks the cluster for the first id, key, age and headers of this job, and for the reason of
@@ -255,7 +286,7 @@ pub enum JobError {
     /// already, it has failed as with `Failed`.
     Reject(String),
     /// The job has not failed, and runs again after this delay, at most 400 days. Below feature
-    /// level 4, the limit of both delays is 30 days.
+    /// level 4, the limit of both delays is 30 days. A warning says if a delay is cut.
     Postpone(Duration),
 }
 

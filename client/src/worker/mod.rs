@@ -6,6 +6,7 @@
 mod answer;
 mod delivery;
 mod job;
+mod job_lock;
 mod lease;
 mod room;
 mod run;
@@ -23,6 +24,7 @@ use crate::subscription::Subscribe;
 use crate::transaction::Transaction;
 use delivery::Deliveries;
 pub use job::{Job, JobError};
+pub use job_lock::JobLock;
 use run::Run;
 
 const GRACE: Duration = Duration::from_secs(30);
@@ -53,7 +55,7 @@ const GRACE: Duration = Duration::from_secs(30);
 /// ```
 ///
 /// - The worker extends the lease of a job while the handler runs. If it loses the job all the
-///   same, for example with its connection, then it drops the future of the handler.
+///   same, with its connection or by a removal, then it drops the future of the handler.
 /// - After an error or a panic of the handler, or if the cluster refuses its transaction, the job
 ///   has failed: see [`JobError`]. The worker logs the cause with [`tracing`], and stores it as
 ///   the reason of the job.

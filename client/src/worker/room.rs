@@ -6,27 +6,16 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_protocol::reply::{Code, Reply};
+use quorate_protocol::reply::{Cause, Reply};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::strict::needs_level_4;
 use crate::client::Client;
 use crate::clock::now;
 use crate::error::Error;
 use crate::message::Message;
 use crate::transaction::Transaction;
-use crate::transport::{Backoff, is_full_disk};
-
-/// Identify an EXECABORT for lack of room, which has no code of its own.
-const NO_ROOM_TEXTS: [&str; 6] = [
-    "): OOM ",
-    "(PUB): the topic holds ",
-    "(PUB): the topic stores ",
-    "(PUB): this shard holds ",
-    "(PUB): this shard has ",
-    "done: the keys of this shard would exceed ",
-];
+use crate::transport::Backoff;
 
 /// Commits the jobs of one run of a worker.
 pub(super) struct RoomWait {
@@ -70,7 +59,7 @@ impl RoomWait {
     }
 
     fn may_wait(&self, refusal: &Error, mut since: Instant) -> bool {
-        if refusal.to_string().contains("(PUB): the topic ") {
+        if refusal.has_cause(Cause::TopicFull) {
             let mut shared = self.topic_full_since.lock();
             shared.take_if(|shared| (now() - *shared) / 2 > self.lease);
             since = since.min(*shared.get_or_insert_with(now));
@@ -81,9 +70,7 @@ impl RoomWait {
 
 /// Returns whether the commit lacks room, or has met a node that does not know the new level yet.
 pub(super) fn may_commit_later(client: &Client, error: &Error) -> bool {
-    let Error::Refused(failure) = error else { return false };
-    matches!(failure.code, Code::Oom | Code::QFull)
-        || is_full_disk(failure)
-        || (failure.code == Code::ExecAbort && NO_ROOM_TEXTS.iter().any(|text| failure.text.contains(text)))
-        || (client.is_strict && needs_level_4(error))
+    let lack_of_room = [Cause::TopicFull, Cause::ShardFull, Cause::MemoryFull, Cause::DiskFull];
+    lack_of_room.into_iter().any(|cause| error.has_cause(cause))
+        || (client.is_strict && error.has_cause(Cause::NeedsLevel))
 }

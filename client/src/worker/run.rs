@@ -66,7 +66,9 @@ impl Run {
                 },
             };
             let Ok(slot) = slot else { return Error::Closed };
-            self.tasks.spawn(Arc::clone(&self.deliveries).start(delivery, slot, Arc::clone(&handler)));
+            if !self.deliveries.client.transport().subscribers.removals.contains(&delivery.message) {
+                self.tasks.spawn(Arc::clone(&self.deliveries).start(delivery, slot, Arc::clone(&handler)));
+            }
         }
     }
 
@@ -82,10 +84,7 @@ impl Run {
         let deliveries = Arc::clone(&self.deliveries);
         Some(self.deliveries.client.transport().clean_up(async move {
             let finish = async {
-                let closing = subscription.close_with(|unread| {
-                    Answer::new(&deliveries.client, unread).warn_if_dropped(Duration::ZERO)
-                });
-                let closed = timeout(LAST_CALLS_TIMEOUT, closing).await;
+                let closed = timeout(LAST_CALLS_TIMEOUT, close(&deliveries, subscription)).await;
                 let mut result = closed.unwrap_or(Err(Error::Timeout));
                 deliveries.unsubscribed.cancel();
                 while let Some(ended) = tasks.join_next().await {
@@ -108,6 +107,19 @@ impl Run {
             }
         }))
     }
+}
+
+/// Ends the subscription, and returns the jobs that have not begun.
+async fn close(deliveries: &Arc<Deliveries>, subscription: Subscription) -> Result<(), Error> {
+    let ((unsubscribed, unread), mut releases) = (subscription.end().await, JoinSet::new());
+    for delivery in unread {
+        let deliveries = Arc::clone(deliveries);
+        releases.spawn(async move { Answer::new(&deliveries.client, &delivery).release().await });
+    }
+    while let Some(released) = releases.join_next().await {
+        released.map_err(|_| Error::Closed)??;
+    }
+    unsubscribed
 }
 
 impl Drop for Run {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_protocol::reply::Cause;
 use tokio::time::sleep;
 use tracing::warn;
 
@@ -19,7 +20,7 @@ pub(super) async fn wait_for_level(client: &Client, topic: &[u8]) -> Result<(), 
     while let Err(error) =
         client.send("EXEC", vec!["0".into(), "1".into(), "STRICT".into()], RetryPolicy::Read).await
     {
-        if !needs_level_4(&error) {
+        if !error.has_cause(Cause::NeedsLevel) {
             client.transport().outlast(error).await?;
             continue;
         }
@@ -30,8 +31,4 @@ pub(super) async fn wait_for_level(client: &Client, topic: &[u8]) -> Result<(), 
         sleep(PROBE_INTERVAL).await;
     }
     Ok(())
-}
-
-pub(super) fn needs_level_4(error: &Error) -> bool {
-    matches!(error, Error::Refused(failure) if failure.text.contains("needs feature level 4"))
 }

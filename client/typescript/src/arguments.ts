@@ -76,7 +76,9 @@ export function duration(what: string, value: number): number {
 
 /** Checks a finite time. It rounds up, so that a short one does not become 0. */
 export function millis(what: string, value: number): number {
-  if (duration(what, value) > Number.MAX_SAFE_INTEGER) throw new UsageError(`${what} must be finite`);
+  if (duration(what, value) > Number.MAX_SAFE_INTEGER) {
+    throw new UsageError(`${what} must be finite, and below 2^53 ms`);
+  }
   return Math.ceil(value);
 }
 

@@ -17,7 +17,7 @@ import {
   word,
   wordsOf,
 } from "./arguments.js";
-import { explainLevel, hasCode, InDoubtError, messageOf, needsLevel4, UsageError } from "./errors.js";
+import { hasCode, InDoubtError, messageOf, UsageError } from "./errors.js";
 import { Fills } from "./fills.js";
 import { type Hook, Hooks } from "./hooks.js";
 import { SocketHost } from "./io/sockets.js";
@@ -88,7 +88,7 @@ import { isSelect, requestFor, split, topicName } from "./protocol/routing.js";
 import { DATABASES, parseUrl, type Url } from "./protocol/url.js";
 import { data, dataOrNull, decoded, fieldsOf, type Reply } from "./replies.js";
 import { listSchedules, removeSchedule, type Schedule } from "./schedules.js";
-import { entryWords, execReplies, keyWords, Transaction } from "./transaction.js";
+import { entryWords, execReplies, keyWords, SET_OPTIONS, setWords, Transaction } from "./transaction.js";
 import { type Handler, Worker } from "./worker.js";
 
 /** When a PUB gets the option FULL, which a cluster knows from feature level 4 on. */
@@ -99,15 +99,7 @@ const checkClient = optionsCheck<ClientOptions>(...CLIENT);
 const checkConnect = optionsCheck<ClientOptions & CallOptions>(...CLIENT, "signal");
 const checkCall = optionsCheck<CallOptions>(...CALL);
 const checkRead = optionsCheck<ReadOptions>("binary", ...CALL);
-const checkSet = optionsCheck<SetOptions>(
-  "ttl",
-  "keepTtl",
-  "ifAbsent",
-  "ifVersion",
-  "ifValue",
-  "fence",
-  ...CALL,
-);
+const checkSet = optionsCheck<SetOptions>(...SET_OPTIONS, "fence", ...CALL);
 const checkCompute = optionsCheck<ComputeOptions>("ttl", "wait", "binary", ...CALL);
 const checkLock = optionsCheck<LockOptions>("wait", "ttl", "shared", "slots", "owner", ...CALL);
 const checkCampaign = optionsCheck<CampaignOptions>("wait", "ttl", ...CALL);
@@ -309,12 +301,7 @@ export class Client {
   /** Writes a key. Returns false if `ifAbsent`, `ifVersion` or `ifValue` does not hold. */
   async set(key: Key, value: Value, options: SetOptions = {}): Promise<boolean> {
     checkSet(options);
-    const words = ["SET", word(key), word(value)];
-    addTime(words, "PX", "ttl", options.ttl);
-    addOption(words, "IFVER", options.ifVersion);
-    addOption(words, "IFEQ", options.ifValue);
-    if (options.ifAbsent) words.push("NX");
-    if (options.keepTtl) words.push("KEEPTTL");
+    const words = setWords(key, value, options);
     if (options.fence !== undefined) words.push(...fenceWords(options.fence));
     return (await this.#write(words, options)) !== null;
   }
@@ -606,12 +593,18 @@ export class Client {
   ): Promise<JobHandle<Result, Progress>>;
   async submit(topic: string, body: unknown, options: SubmitOptions = {}): Promise<JobHandle> {
     checkSubmit(options);
-    const lifetime = Math.min(positiveMillis("resultTtl", options.resultTtl ?? LIFETIME_MS), LIFETIME_MAX_MS);
+    const askedMs = positiveMillis("resultTtl", options.resultTtl ?? LIFETIME_MS);
+    if (askedMs > LIFETIME_MAX_MS)
+      this.#transport.warn(`resultTtl is cut to its limit of ${LIFETIME_MAX_MS} ms`);
+    const lifetime = String(Math.min(askedMs, LIFETIME_MAX_MS));
+    // A handler may pass on the headers of its own job. They count unless it gives resultTtl.
+    const isGiven = options.headers?.[RESULT_HEADER] !== undefined;
+    if (isGiven && options.resultTtl !== undefined) {
+      options = { ...options, headers: { ...options.headers, [RESULT_HEADER]: lifetime } };
+    }
     const words = publishWords(topic, body, options);
     checkBase(topic);
-    // A handler may pass on the headers of its own job.
-    const isGiven = options.headers?.[RESULT_HEADER] !== undefined;
-    if (!isGiven) words.push("HEADER", RESULT_HEADER, String(lifetime));
+    if (!isGiven) words.push("HEADER", RESULT_HEADER, lifetime);
     const headers = countHeaders(options) + Number(!isGiven);
     const full = mayBeDuplicate(options) ? "if known" : "never";
     const { id, duplicate } = published(await this.#publish(words, headers, options, full));
@@ -633,7 +626,7 @@ export class Client {
     let cursor = "0";
     do {
       const words = ["PEEK", text("topic", topic), "CURSOR", cursor, ...filter];
-      const [next, page] = (await this.#read(words, options).catch(explainLevel)) as [Buffer, RawReply[]];
+      const [next, page] = (await this.#read(words, options)) as [Buffer, RawReply[]];
       yield* page.map(jobInfo);
       cursor = next.toString();
     } while (cursor !== "0");
@@ -704,7 +697,7 @@ export class Client {
       throw new UsageError('onExpiry must be "drop" or "dead"');
     }
     addOption(words, "ONEXPIRY", options.onExpiry);
-    if (words.length > 2) await this.#send(requestFor(words), options).catch(explainLevel);
+    if (words.length > 2) await this.#send(requestFor(words), options);
   }
 
   /** Returns a worker for JSON bodies, which its handler finds in `job.data`. */
@@ -789,7 +782,7 @@ export class Client {
    */
   async nack(message: Delivery, options: NackOptions = {}): Promise<boolean> {
     checkNack(options);
-    return Boolean(await this.#send(requestFor(nackWords(message, options)), options).catch(explainLevel));
+    return Boolean(await this.#send(requestFor(nackWords(message, options)), options));
   }
 
   /** Gives a delivery a new lease, in milliseconds from now. Returns false if it has ended. */
@@ -817,24 +810,22 @@ export class Client {
   }
 
   #publish(words: Word[], headers: number, options: CallOptions, full: Full = "never"): Promise<RawReply> {
-    const sent = this.#hooks.around([{ words, headers }], (rewrite) =>
+    return this.#hooks.around([{ words, headers }], (rewrite) =>
       this.#sendMessage(rewrite?.(words) ?? words, full, options),
     );
-    return headers > 0 ? sent.catch(explainLevel) : sent;
   }
 
   #sendMessage(words: Word[], full: Full, options: CallOptions): Promise<RawReply> {
-    const request = new Request(
-      full === "never" ? words : [...words, "FULL"],
-      "session",
-      topicName(words[1]!),
-    );
-    if (full !== "if known") return this.#send(request, options);
-    const until = now() + (options.timeout ?? this.#transport.timeout);
-    return this.#send(request, options).catch((error: unknown) => {
-      if (!needsLevel4(error)) throw error;
-      return this.#sendMessage(words, "never", { ...options, timeout: until - now() });
-    });
+    if (full === "if known") {
+      const until = now() + (options.timeout ?? this.#transport.timeout);
+      return this.#transport.level.choose(
+        4,
+        () => this.#sendMessage(words, "always", options),
+        () => this.#sendMessage(words, "never", { ...options, timeout: until - now() }),
+      );
+    }
+    const all = full === "never" ? words : [...words, "FULL"];
+    return this.#send(new Request(all, "session", topicName(words[1]!)), options);
   }
 
   async #changeJobs(
@@ -847,14 +838,14 @@ export class Client {
     const writes: Word[][] = [];
     for (const rest = idWords(ids); rest.length > 0;)
       writes.push([command, text("topic", topic), ...rest.splice(0, ACK_IDS_MAX), ...flags]);
-    return sumOf(await this.#sendEach(writes, options).catch(explainLevel));
+    return sumOf(await this.#sendEach(writes, options));
   }
 
   async #changeGroups(command: string, topic: string, options: GroupOptions): Promise<void> {
     checkGroup(options);
     const words = [command, text("topic", topic)];
     addOption(words, "GROUP", options.group);
-    await this.#send(requestFor(words), options).catch(explainLevel);
+    await this.#send(requestFor(words), options);
   }
 
   async #acquire(claim: Claim): Promise<Lock> {

@@ -1,5 +1,7 @@
 // The errors of this package. The class of each says what the caller may do next.
 
+import { ABORT, type Cause, RULES, UNKNOWN_TO_OLD_NODES } from "./causes.js";
+
 /** The base of all errors of this package. */
 export class QuorateError extends Error {
   /** Creates an error whose `name` is that of its class. */
@@ -30,6 +32,10 @@ export class InDoubtError extends QuorateError {}
 export class RefusedError extends QuorateError {
   /** The error code of the protocol, such as `"QFULL"`. */
   readonly code: string;
+  /** Says more than the code, if there is more to say, such as `"topic_full"`. */
+  declare readonly cause?: Cause | undefined;
+  /** The number of the command that has aborted a transaction, from 1 on. */
+  declare readonly command?: number | undefined;
 
   /** Creates an error with a code of the protocol. */
   constructor(message: string, code = "ERR") {
@@ -80,57 +86,41 @@ export class JobFailedError extends JobError {}
 /** The job was removed, has expired or is unknown, or its result has expired or was not stored. */
 export class JobGoneError extends JobError {}
 
-const CLASSES: Record<string, typeof RefusedError> = {
-  NOAUTH: AuthError,
-  NOPERM: AuthError,
-  TOOBIG: TooLargeError,
-  FENCED: FencedError,
-  DEADLOCK: DeadlockError,
-};
-const UNKNOWN_HASH_COMMAND = /unknown command 'H(GET|GETALL|GETV|SET|DEL|INCRBY)'/;
-const UNKNOWN_OF_LEVEL_4 =
-  /unknown command 'STRICT'|'FORGET' is not a message id|unknown option '(FULL'.*usage: PUB|ONEXPIRY')/;
-const TIME_OF_LEVEL_4 = /(DELAY|BACKOFF|DEDUP|RATE) must be a number from \d to 2592000000, not \d{10}/;
-// A cause that begins with a code is a failed command of a strict transaction, whose size is fine.
-const TOO_LARGE = /^((?!ERR |TOOBIG )[\w ]+ bytes exceeds the limit|a transaction can have at most)/;
+/** By code or cause. */
+const CLASSES = new Map<string | undefined, typeof RefusedError>([
+  ["NOAUTH", AuthError],
+  ["NOPERM", AuthError],
+  ["DEADLOCK", DeadlockError],
+  ["too_large", TooLargeError],
+  ["stale_token", FencedError],
+]);
 
-function withUpgrade(text: string, level: number): string {
-  return `${text.trimEnd()}; this call needs feature level ${level}, so upgrade the cluster`;
+/** Returns the error for an error that the node has explained (CLIENT CAUSES). */
+export function refusalWith(code: string, text: string, cause?: string, command?: number): RefusedError {
+  const Class = CLASSES.get(code) ?? CLASSES.get(cause) ?? RefusedError;
+  return Object.assign(new Class(`${code} ${text}`, code), cause && { cause }, command && { command });
 }
 
-/** Returns the error for an error reply. */
+/** Returns the error for an error without fields. No other function reads such a text. */
 export function refusal(code: string, text: string): RefusedError {
-  let Class = CLASSES[code] ?? RefusedError;
-  if (code === "EXECABORT") {
-    // An aborted transaction has one code for all causes. Its text is
-    // "nothing was done: command 1 (FENCE): stale token ...".
-    const cause = text.slice(text.indexOf("): ") + 3);
-    if (cause.startsWith("stale token")) Class = FencedError;
-    if (TOO_LARGE.test(cause)) Class = TooLargeError;
+  const [abort = "", digits] = ABORT.exec(text) ?? [];
+  const [rest, command] = [text.slice(abort.length), Number(digits)];
+  const mayBeUnknown = code === "ERR" || code === "EXECABORT";
+  const level = mayBeUnknown && UNKNOWN_TO_OLD_NODES.find(([, pattern]) => pattern.test(rest))?.[0];
+  if (level) {
+    const advice = `this call needs feature level ${level}, so upgrade the cluster`;
+    return refusalWith(code, `${text.trimEnd()}; ${advice}`, "needs_level", command);
   }
-  const isOfLevel4 = UNKNOWN_OF_LEVEL_4.test(text) || TIME_OF_LEVEL_4.test(text);
-  const level = UNKNOWN_HASH_COMMAND.test(text) ? 3 : isOfLevel4 ? 4 : undefined;
-  return new Class(`${code} ${level ? withUpgrade(text, level) : text}`, code);
+  const rule = RULES.find(([, codes, pattern]) => codes.split(" ").includes(code) && pattern.test(rest));
+  return refusalWith(code, text, rule?.[0], command);
 }
 
-export function needsLevel4(error: unknown): boolean {
-  return error instanceof RefusedError && error.message.includes("needs feature level 4");
+export function hasCause(error: unknown, ...causes: Cause[]): boolean {
+  return error instanceof RefusedError && causes.includes(error.cause!);
 }
 
 export function hasCode(error: unknown, code: string): boolean {
   return error instanceof RefusedError && error.code === code;
-}
-
-/** Throws the error of a command of level 3. An older node says only that it does not know it. */
-export function explainLevel(error: unknown): never {
-  if (
-    error instanceof RefusedError &&
-    /unknown (command|option)/.test(error.message) &&
-    !needsLevel4(error)
-  ) {
-    error.message = withUpgrade(error.message, 3);
-  }
-  throw error;
 }
 
 /** Returns whether the same call may succeed later, without the help of a person. */
@@ -138,23 +128,8 @@ export function isTransient(error: unknown): boolean {
   return error instanceof UnavailableError || hasCode(error, "OOM");
 }
 
-// An EXECABORT for lack of room has no code of its own.
-const NO_ROOM_TEXTS = [
-  "(PUB): the topic holds ",
-  "(PUB): the topic stores ",
-  "(PUB): this shard holds ",
-  "(PUB): this shard has ",
-  "done: the keys of this shard would exceed ",
-];
-
-export function isFullDisk(error: unknown): boolean {
-  return hasCode(error, "BUSY") && messageOf(error).includes("rejects writes: the disk of node");
-}
-
-/** Returns whether a topic, the memory or a disk of the cluster is full. */
 export function lacksRoom(error: unknown): boolean {
-  if (hasCode(error, "EXECABORT")) return NO_ROOM_TEXTS.some((text) => messageOf(error).includes(text));
-  return hasCode(error, "OOM") || hasCode(error, "QFULL") || isFullDisk(error);
+  return hasCause(error, "topic_full", "shard_full", "memory_full", "disk_full");
 }
 
 export function copyOf(error: QuorateError): QuorateError {

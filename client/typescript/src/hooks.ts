@@ -1,6 +1,6 @@
 // Runs the hooks of an application around publishing and handling.
 
-import { RefusedError, UsageError } from "./errors.js";
+import { hasCause, UsageError } from "./errors.js";
 import type { Job } from "./job.js";
 import { addHeaders } from "./messages.js";
 import type { Value } from "./options.js";
@@ -30,7 +30,10 @@ export interface Hook {
    * sent. The hooks for the messages of one transaction run at the same time.
    */
   publish?(message: OutgoingMessage, next: () => Promise<void>): unknown;
-  /** Runs in the place of a handler. `next` calls the handler; return its result. */
+  /**
+   * Runs in the place of a handler. `next` calls the handler; return its result. The commit comes
+   * later, and can still fail. `Job.onOutcome` tells how the job has ended.
+   */
   handle?(job: Job, next: () => Promise<unknown>): unknown;
 }
 
@@ -106,7 +109,7 @@ async function sendMessages<T>(
   try {
     return await attempt(true);
   } catch (error) {
-    const mayBeHeaders = error instanceof RefusedError && /^(ERR|TOOBIG) |\(PUB\)|level/.test(error.message);
+    const mayBeHeaders = hasCause(error, "too_large", "needs_level");
     if (!mayBeHeaders || ![...messages.values()].some(([, each]) => each.optionalHeaders)) throw error;
     return await attempt(false);
   }

@@ -6,6 +6,7 @@
 /// <reference types="node" preserve="true" />
 /// <reference lib="esnext.disposable" preserve="true" />
 
+export type { Cause } from "./causes.js";
 export { Client, connect } from "./client.js";
 export {
   AuthError,
@@ -29,7 +30,7 @@ export {
 export type { Hook, OutgoingMessage } from "./hooks.js";
 export type { JobHandle } from "./job-handle.js";
 export type { JobGroupInfo, JobInfo } from "./job-info.js";
-export { type Job, type JobLock, Postpone, Reject, Retry } from "./job.js";
+export { type DeadLetter, type Job, type JobLock, Postpone, Reject, Retry } from "./job.js";
 export type { Lock } from "./lock.js";
 export type { Delivery, Message, Published } from "./messages.js";
 export type { Member, Versioned, VersionedHash } from "./observers.js";

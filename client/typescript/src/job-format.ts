@@ -6,7 +6,7 @@
 
 import { inspect, types } from "node:util";
 import { word } from "./arguments.js";
-import { UsageError } from "./errors.js";
+import { RefusedError, UsageError } from "./errors.js";
 import { fromJson, toJson } from "./json.js";
 import type { Word } from "./protocol/frames.js";
 import { tagOf, topicName } from "./protocol/routing.js";
@@ -66,7 +66,8 @@ export function describe(error: unknown, depth = 0): string {
     const type = error.name === "Error" ? error.constructor.name || "Error" : error.name;
     const frames = String(error.stack).match(/^ +at .*/gm) ?? [];
     const causes = error instanceof AggregateError ? (error.errors as unknown[]).slice(0, 3) : [error.cause];
-    const below = causes.filter((cause) => cause !== undefined && depth < 4);
+    const below =
+      error instanceof RefusedError || depth >= 4 ? [] : causes.filter((cause) => cause !== undefined);
     const summary = error.message ? `${type}: ${error.message}` : type;
     return [summary, ...frames, ...below.map((cause) => `Caused by ${describe(cause, depth + 1)}`)].join(
       "\n",

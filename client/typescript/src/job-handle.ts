@@ -1,21 +1,23 @@
 // Follows and steers one job, from any process.
 
 import { addOption, CALL, jobId, optionsCheck, text } from "./arguments.js";
-import { explainLevel, JobFailedError, JobGoneError, UnavailableError } from "./errors.js";
+import { JobFailedError, JobGoneError, UnavailableError } from "./errors.js";
 import { now, TIMER_MAX_MS } from "./io/time.js";
 import type { Transport } from "./io/transport.js";
 import { decodeValue, keyOf } from "./job-format.js";
 import { type JobInfo, jobInfo } from "./job-info.js";
 import { labelOf } from "./job.js";
 import { removalFlags } from "./messages.js";
+import { WAIT_MAX_MS } from "./observers.js";
 import type { CallOptions, JobId, JobInfoOptions, JobState, RemoveOptions } from "./options.js";
 import type { RawReply, Word } from "./protocol/frames.js";
 import { Request } from "./protocol/request.js";
 import { requestFor } from "./protocol/routing.js";
 
-// A result ends the wait at once. These times only decide how soon a death is noticed.
-const FIRST_WAIT_MS = 100;
-const WAIT_MAX_MS = 1000;
+// Below feature level 4, a caller asks again and again whether its job is dead or gone. A result
+// still ends the wait at once.
+const FIRST_STEP_MS = 100;
+const STEP_MAX_MS = 1000;
 const CHECKS_PER_SECOND = 200;
 const CHECKS_PER_SECOND_MIN = 20;
 const GAP_PER_LAG = 30;
@@ -25,13 +27,20 @@ const checkCall = optionsCheck<CallOptions>(...CALL);
 const checkRemove = optionsCheck<RemoveOptions>("forgetId", ...CALL);
 const checkInfo = optionsCheck<JobInfoOptions>("maxBody", ...CALL);
 
-/** The calls of `result` that wait in each client. */
+/** The stored result, and the reply to QGET. */
+type Sight = [result: Buffer | null, job: RawReply];
+
+/** The calls of `result` that poll in each client. */
 const waitingOf = new WeakMap<Transport, { count: number }>();
 
 /** Grows with the callers and with slow replies, or the checks would crowd out all other calls. */
 function gapBetweenChecks(callers: number, lag: number): number {
   const at = (rate: number): number => (1000 * callers) / rate;
   return Math.max(at(CHECKS_PER_SECOND), Math.min(lag * GAP_PER_LAG, at(CHECKS_PER_SECOND_MIN)));
+}
+
+function restOf(until: number): number {
+  return Math.max(Math.min(until - now(), TIMER_MAX_MS), 1);
 }
 
 /** A job that `Client.submit` or `Client.job` has returned. It needs feature level 3. */
@@ -72,24 +81,20 @@ export class JobHandle<Result = unknown, Progress = unknown> {
     const key = keyOf(this.topic, "result", this.id);
     const until = now() + timeout;
     let cause: unknown;
-    const waiting = waitingOf.get(this.#transport) ?? { count: 0 };
-    waitingOf.set(this.#transport, waiting);
-    for (let step = FIRST_WAIT_MS, lag = 0; now() < until; step = Math.min(2 * step, WAIT_MAX_MS)) {
-      const start = now();
-      const left = until - start;
-      const gap = gapBetweenChecks(++waiting.count, lag);
-      // A short time limit must leave time for the question whether the job is dead.
-      const wait = step === FIRST_WAIT_MS || left > gap ? Math.min(Math.max(step, gap), left / 2) : left;
+    const pace = { step: FIRST_STEP_MS, lag: 0 };
+    const wait = async (): Promise<Sight> =>
+      (await this.#wait([...this.#getWithoutBody(), "RESULT", key], WAIT_MAX_MS, until, signal)) as Sight;
+    while (now() < until) {
       try {
-        const stored = await this.#look(key, wait, until, signal);
+        const [stored, job] = await this.#transport.level.choose(4, wait, () =>
+          this.#poll(key, pace, until, signal),
+        );
         if (stored) return decodeValue(key, stored) as Result;
+        this.#throwIfEnded(job);
       } catch (error) {
         if (!(error instanceof UnavailableError) || signal?.aborted) throw error;
         cause = error;
-      } finally {
-        waiting.count--;
       }
-      lag = now() - start - wait;
     }
     throw new UnavailableError(`${labelOf(this)} has no result after ${timeout} ms; it may still run`, {
       cause,
@@ -136,24 +141,54 @@ export class JobHandle<Result = unknown, Progress = unknown> {
     return Boolean(await this.#send(["QRETRY", this.topic, String(this.id)], options));
   }
 
-  /** Waits once for the result, and throws if none can come. */
-  async #look(key: string, wait: number, until: number, signal?: AbortSignal): Promise<Buffer | null> {
-    const request = Request.waiting(["GETV", key, "AFTER", "0"], "WAIT", Math.max(wait, 1)).inDatabase0();
-    // With the client's timeout, a large result on a slow link would be requested again for ever.
-    const rest = (): number => Math.max(Math.min(until - now(), TIMER_MAX_MS), 1);
-    const [value] = (await this.#transport.send(request, rest() - wait, signal)) as [Buffer | null];
-    if (value) return value;
-    const info = await this.info({ maxBody: 0, timeout: rest(), signal });
-    if (info && info.state !== "dead") return null;
-    // The job may have committed since the wait has ended.
-    const late = (await this.#send(["GET", key], { timeout: rest(), signal })) as Buffer | null;
-    if (late) return late;
-    if (!info) throw new JobGoneError(`${labelOf(this)} is gone: ${GONE}`, GONE);
+  async #poll(
+    key: string,
+    pace: { step: number; lag: number },
+    until: number,
+    signal?: AbortSignal,
+  ): Promise<Sight> {
+    const waiting = waitingOf.get(this.#transport) ?? { count: 0 };
+    waitingOf.set(this.#transport, waiting);
+    const [start, { step }] = [now(), pace];
+    const [left, gap] = [until - start, gapBetweenChecks(++waiting.count, pace.lag)];
+    // A short time limit must leave time for the question whether the job is dead.
+    const wait = step === FIRST_STEP_MS || left > gap ? Math.min(Math.max(step, gap), left / 2) : left;
+    try {
+      const [value] = (await this.#wait(["GETV", key, "AFTER", "0"], wait, until, signal)) as Sight;
+      if (value) return [value, null];
+      const job = await this.#send(this.#getWithoutBody(), { timeout: restOf(until), signal });
+      if (job && jobInfo(job).state !== "dead") return [null, job];
+      // The job may have committed since the wait has ended.
+      return [(await this.#send(["GET", key], { timeout: restOf(until), signal })) as Buffer | null, job];
+    } finally {
+      waiting.count--;
+      [pace.step, pace.lag] = [Math.min(2 * step, STEP_MAX_MS), now() - start - wait];
+    }
+  }
+
+  #throwIfEnded(job: RawReply): void {
+    if (job === null) throw new JobGoneError(`${labelOf(this)} is gone: ${GONE}`, GONE);
+    const info = jobInfo(job);
+    if (info.state !== "dead") return;
     const reason = info.reason ?? "no reason was stored";
     throw new JobFailedError(`${labelOf(this)} has failed: ${reason.split("\n", 1)[0]}`, reason);
   }
 
+  #getWithoutBody(): Word[] {
+    return ["QGET", this.topic, String(this.id), "MAXBODY", "0"];
+  }
+
+  #wait(words: Word[], waitMax: number, until: number, signal?: AbortSignal): Promise<RawReply> {
+    const wait = Math.min(waitMax, restOf(until));
+    // With the client's timeout, a large result on a slow link would be requested again for ever.
+    return this.#transport.send(
+      Request.waiting(words, "WAIT", wait).inDatabase0(),
+      restOf(until) - wait,
+      signal,
+    );
+  }
+
   #send(words: Word[], { timeout, signal }: CallOptions): Promise<RawReply> {
-    return this.#transport.send(requestFor(words).inDatabase0(), timeout, signal).catch(explainLevel);
+    return this.#transport.send(requestFor(words).inDatabase0(), timeout, signal);
   }
 }

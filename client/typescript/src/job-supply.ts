@@ -5,19 +5,18 @@
 // that it does not wait behind a slow one while other workers are idle. A topic with limits
 // is not fetched ahead.
 
-import { ClosedError, hasCode, isTransient, messageOf, needsLevel4 } from "./errors.js";
+import { ClosedError, isTransient, messageOf } from "./errors.js";
 import { now, TimerAlarm } from "./io/time.js";
 import { type Transport, WITHDRAWN } from "./io/transport.js";
-import { type Nack, warnOfDrop } from "./job-expiry.js";
+import { type Nack, sendNack } from "./job-nacks.js";
 import { type JobCrew, JobLease } from "./job.js";
 import type { LeaseKeeper } from "./leases.js";
-import { ACK_IDS_MAX, answerWords, nackWords, receipt, type Row, rowsOf, type Source } from "./messages.js";
+import { ACK_IDS_MAX, answerWords, receipt, type Row, rowsOf, type Source } from "./messages.js";
 import { Fifo } from "./protocol/fifo.js";
-import type { Word } from "./protocol/frames.js";
+import type { RawReply } from "./protocol/frames.js";
 import { Request } from "./protocol/request.js";
 import { TopicLimits } from "./topic-limits.js";
 
-const LEVEL_3_DELAY_MS_MAX = 30 * 86_400_000;
 const RECENT_MS = 100;
 const QUICK_JOB_MS = 50;
 const PREFETCH_MAX = 512;
@@ -30,9 +29,6 @@ const BLOCK_MAX_MS = 600_000;
 const MINUTE_MS = 60_000;
 // Below feature level 3 there is neither FULL nor CANCEL, so a stop waits for the last FETCH.
 const OLD_BLOCK_MS = 2000;
-// The pause until FULL is tried again. It begins short: a new cluster raises its level soon.
-const FULL_PAUSE_MIN_MS = 250;
-const FULL_PAUSE_MAX_MS = 30_000;
 const LATE_PAUSE_MS = 100;
 const ERROR_PAUSE_MS = 1000;
 // Handlers that never wait would otherwise keep the event loop from sending answers and renewals.
@@ -42,6 +38,8 @@ const TURN_MS = 10;
 export const TOO_LATE =
   "ended too late, and may run again unless it was removed: " +
   "the connection broke, or a blocked event loop let the lease end";
+
+export const REMOVED = "it was removed";
 
 /** How a job ends: with an ACK, with this NACK, or with nothing because it is committed. */
 export type Outcome = "ack" | Nack | undefined;
@@ -65,7 +63,11 @@ export class JobSupply {
   readonly #keeper: LeaseKeeper;
   readonly #consumer: Consumer;
   readonly #alarm = new TimerAlarm(() => this.#onAlarm());
-  readonly #listener = { onDisconnect: () => this.#giveUpUnstarted() };
+  readonly #listener = {
+    onDisconnect: () => this.#giveUpUnstarted(),
+    // The reply with this job may have come in the same read, and must be handled first.
+    onPush: (push: RawReply) => void setImmediate(() => this.#onPush(push)),
+  };
   readonly #ready = new Fifo<JobLease>();
   readonly #running = new Set<JobLease>();
   readonly #finishedAt = new Fifo<number>();
@@ -76,8 +78,6 @@ export class JobSupply {
   #fetch: Request | undefined;
   #fetchAt = 0;
   #isFetchFull = false;
-  #fullAt = 0;
-  #fullRefusals = 0;
   #acks: string[] = [];
   #isAcking = false;
   #isAckLate = false;
@@ -139,6 +139,7 @@ export class JobSupply {
     for (const lease of this.#running) {
       this.finish(lease, { keep: true });
       this.#keeper.end(lease, "the worker has stopped");
+      lease.report(lease.error("the worker has stopped"));
     }
     if (this.#fetch) this.#transport.abandon(this.#fetch);
     this.#alarm.clear();
@@ -193,7 +194,7 @@ export class JobSupply {
   }
 
   async #fetchJobs(count: number): Promise<void> {
-    const isFull = (this.#isFetchFull = now() >= this.#fullAt);
+    const isFull = (this.#isFetchFull = this.#transport.level.mayReach(3));
     const request = this.#consumer.source.fetch(
       this.#transport,
       count,
@@ -210,9 +211,8 @@ export class JobSupply {
       if (!isFull && rows.length > 0) await this.#complete(rows);
       this.#receive(rows);
     } catch (error) {
-      if (isFull && hasCode(error, "ERR"))
-        this.#fullAt = now() + Math.min(FULL_PAUSE_MIN_MS * 2 ** this.#fullRefusals++, FULL_PAUSE_MAX_MS);
-      else if (!this.#isStopping && messageOf(error) !== WITHDRAWN) this.#onFetchError(error);
+      const isExpected = this.#transport.level.isRefused(3, error) || this.#isStopping;
+      if (!isExpected && messageOf(error) !== WITHDRAWN) this.#onFetchError(error);
       await request.settled;
     }
     this.#fetch = undefined;
@@ -227,7 +227,7 @@ export class JobSupply {
       const found = await this.#transport.send(request, Math.min(OLD_BLOCK_MS, lease / 6));
       const { first_id, age, key, headers, state } = (found ?? {}) as Partial<Row> & { state?: Buffer };
       Object.assign(row, { first_id, age, key, headers }, String(state) === "dead" && { topic: null });
-      this.#fullAt = 0;
+      this.#transport.level.forget();
     };
     await complete(rows[0]!).then(
       () => Promise.allSettled(rows.slice(1).map(complete)),
@@ -282,9 +282,21 @@ export class JobSupply {
   }
 
   #return(lease: JobLease, nack: Nack): void {
-    const forLevel3 = (): Word[] => nackWords(lease.job, { ...nack, delay: LEVEL_3_DELAY_MS_MAX });
-    void this.#answer(nackWords(lease.job, nack), forLevel3);
-    warnOfDrop(lease, nack);
+    void this.#answer(sendNack(lease, nack));
+  }
+
+  #onPush(push: RawReply): void {
+    const { topic, group = "default" } = this.#consumer.source;
+    const [kind, ofTopic, ofGroup, id] = Array.isArray(push)
+      ? (push as [Buffer, Buffer, Buffer, number])
+      : [];
+    if (String(kind) !== "removed" || String(ofTopic) !== topic || String(ofGroup) !== group) return;
+    for (const lease of this.#running) if (lease.job.id === id) this.#keeper.end(lease, REMOVED);
+    for (const lease of this.#ready.drain()) {
+      if (lease.job.id === id) this.#readyBytes -= lease.job.body.length;
+      else this.#ready.push(lease);
+    }
+    this.#advance();
   }
 
   /** Only one ACK is on its way. The jobs that end meanwhile form the next batch. */
@@ -296,7 +308,10 @@ export class JobSupply {
     while (this.#acks.length > 0) {
       const { source } = this.#consumer;
       const receipts = this.#acks.splice(0, ACK_IDS_MAX);
-      const { maybeApplied, reply } = await this.#answer(answerWords("ACK", source, receipts));
+      // It names its deliveries, so a repetition changes nothing and needs no session.
+      const request = new Request(answerWords("ACK", source, receipts), "repeat");
+      await this.#answer(this.#transport.cleanUp(request));
+      const { maybeApplied, reply } = request;
       // A repetition does not count the jobs that an earlier attempt has acknowledged.
       const late = typeof reply === "number" && !maybeApplied ? receipts.length - reply : 0;
       if (late > 0) {
@@ -309,21 +324,15 @@ export class JobSupply {
     this.#advance();
   }
 
-  async #answer(words: Word[], forLevel3?: () => Word[]): Promise<Request> {
-    // An answer names its delivery, so a repetition changes nothing and needs no session.
-    const request = new Request(words, "repeat");
+  async #answer(sending: Promise<unknown>): Promise<void> {
     this.#unanswered++;
     try {
-      await this.#transport.cleanUp(request);
+      await sending;
     } catch (error) {
-      if (forLevel3 && needsLevel4(error)) {
-        this.#warn("are delayed by only 30 days", error);
-        await this.#answer(forLevel3());
-      } else if (!(error instanceof ClosedError)) this.#warn("may run again", error);
+      if (!(error instanceof ClosedError)) this.#warn("may run again", error);
     }
     this.#unanswered--;
     this.#advance();
-    return request;
   }
 
   #warn(trouble: string, error: unknown): void {

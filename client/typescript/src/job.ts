@@ -1,7 +1,7 @@
 // What the handler of a worker gets, and the errors with which it steers a retry.
 
-import { millis, optionsCheck } from "./arguments.js";
-import { JobLostError, lacksRoom, messageOf, RefusedError, UnavailableError, UsageError } from "./errors.js";
+import { checkFunction, millis, optionsCheck } from "./arguments.js";
+import { hasCause, JobLostError, lacksRoom, messageOf, UnavailableError, UsageError } from "./errors.js";
 import { now } from "./io/time.js";
 import type { Transport } from "./io/transport.js";
 import { JobLocks, LockCall } from "./job-locks.js";
@@ -28,6 +28,16 @@ export interface JobLock extends Fence {
   readonly token: number;
   /** Aborts with a `LockLostError` when the lock is lost or released. */
   readonly signal: AbortSignal;
+}
+
+/** Where and why a job has died. */
+export interface DeadLetter {
+  /** Its first topic. */
+  readonly topic: string;
+  /** The consumer group in which it has failed. */
+  readonly group: string;
+  /** That of its last failure. The first line is the summary. */
+  readonly reason: string | null;
 }
 
 /** What jobs need from their client. */
@@ -60,6 +70,9 @@ export class JobLease extends Lease {
   ignoredLocks: Set<unknown> | undefined;
   /** The plain locks under which the handler seems to have written to its transaction. */
   plainLocks: Set<LockLease> | undefined;
+  #listeners: ((error: unknown) => unknown)[] | undefined;
+  #isReported = false;
+  #outcome: unknown;
 
   constructor(source: Source, row: Row, ttl: number, receivedAt: number, crew: JobCrew) {
     super(ttl);
@@ -68,6 +81,27 @@ export class JobLease extends Lease {
     this.job = new Job(source, row, this);
     this.receivedAt = receivedAt;
     this.restart(receivedAt);
+  }
+
+  listen(listener: (error: unknown) => unknown): void {
+    (this.#listeners ??= []).push(listener);
+    if (this.#isReported) this.#callListeners();
+  }
+
+  /** Only the first outcome counts. */
+  report(fault: unknown): void {
+    if (this.#isReported) return;
+    this.#isReported = true;
+    this.#outcome = fault;
+    if (this.#listeners) this.#callListeners();
+  }
+
+  #callListeners(): void {
+    for (const listener of this.#listeners!.splice(0).reverse()) {
+      new Promise((resolve) => resolve(listener(this.#outcome))).catch((error) =>
+        this.crew.transport.warn("a function of job.onOutcome has failed", error),
+      );
+    }
   }
 
   /** Returns whether a blocked event loop may have let the lease end. */
@@ -117,7 +151,7 @@ async function writeProgress(lease: JobLease, value: unknown): Promise<void> {
     if (error instanceof UnavailableError || lacksRoom(error)) {
       return transport.warn(`the progress of ${labelOf(lease.job)} is not stored: ${messageOf(error)}`);
     }
-    if (!(error instanceof RefusedError && messageOf(error).includes("(EXTEND)"))) throw error;
+    if (!hasCause(error, "delivery_ended")) throw error;
     if (wasLate || lease.isLate(now()) || lease.job.isSealed) return;
     keeper.end(lease, NO_LONGER_LEASED);
     throw lease.error(NO_LONGER_LEASED);
@@ -169,6 +203,24 @@ export class Job<Body = unknown> extends Message {
   /** The milliseconds from `publish` to this delivery, if known. It needs feature level 3. */
   get age(): number | null {
     return known("age", this.#lease.row.age);
+  }
+
+  /** Where and why the job has died, if it is a dead letter. It needs feature level 3. */
+  get deadLetter(): DeadLetter | null {
+    const { first_id, topic, group, reason } = this.#lease.row;
+    known("deadLetter", first_id);
+    return topic ? { topic: String(topic), group: String(group), reason: reason?.toString() ?? null } : null;
+  }
+
+  /**
+   * Calls a function when this delivery has ended, for example to end the span of a trace. It gets
+   * `undefined` if the job is done. Otherwise it gets the error: that of the handler, of the commit,
+   * or `JobLostError`. A worker that dies calls nothing, so work that must follow belongs into
+   * `transaction`.
+   */
+  onOutcome(listener: (error: unknown) => unknown): void {
+    checkFunction("the listener", listener);
+    this.#lease.listen(listener);
   }
 
   /** @internal */
@@ -278,11 +330,14 @@ export class Retry extends Error {
   override name = "Retry";
   /** The time until the next attempt, in milliseconds. */
   readonly delay: number;
+  /** @internal */
+  readonly isCut: boolean;
 
-  /** Takes the delay in milliseconds. It counts as at most 400 days. */
+  /** Takes the delay in milliseconds. It counts as at most 400 days, with a warning. */
   constructor(delay: number) {
     super(`run the job again after ${delay} ms`);
     this.delay = Math.min(millis("delay", delay), DELAY_MS_MAX);
+    this.isCut = delay > DELAY_MS_MAX;
   }
 }
 

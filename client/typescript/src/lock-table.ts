@@ -146,15 +146,14 @@ export class LockTable {
     this.#transport.hold();
     try {
       if (claim.owner !== undefined) await this.#reserveOwner(claim);
-      const options = claim.purpose === "election" && claim.wait > 0 ? ["STANDBY"] : [];
       for (let wait = claim.wait; ; wait = until - now()) {
-        try {
-          const lease = await this.#attempt(claim, options, Math.min(wait, WAIT_MAX_MS), deadline);
-          if (lease || now() >= until) return lease;
-        } catch (error) {
-          // STANDBY needs feature level 3.
-          if (!hasCode(error, "ERR") || !options.pop()) throw error;
-        }
+        const attempt = (...options: string[]): Promise<LockLease | undefined> =>
+          this.#attempt(claim, options, Math.min(wait, WAIT_MAX_MS), deadline);
+        const isStandby = claim.purpose === "election" && claim.wait > 0;
+        const lease = await (isStandby
+          ? this.#transport.level.choose(3, () => attempt("STANDBY"), attempt)
+          : attempt());
+        if (lease || now() >= until) return lease;
       }
     } finally {
       this.#claims.delete(claim);

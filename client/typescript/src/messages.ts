@@ -81,11 +81,12 @@ export interface Row {
   age?: number | null;
   key?: Buffer | null;
   headers?: Record<string, Buffer>;
-  /** Only a message with a TTL has these two, from feature level 4 on. */
+  /** Only a message with a TTL has it, from feature level 4 on. */
   expires_in?: number;
-  on_expiry?: Buffer;
-  /** Only a dead letter has it. */
+  /** Only a dead letter has these three. */
   topic?: Buffer | null;
+  group?: Buffer;
+  reason?: Buffer | null;
 }
 
 export function rowsOf(reply: RawReply): Row[] {

@@ -50,7 +50,11 @@ export function instrument(
         `process ${job.topic}`,
         { kind: SpanKind.CONSUMER, attributes },
         parent,
-        (span) => record(span, next()),
+        (span) => {
+          // The span includes the commit, which can still fail.
+          job.onOutcome((error) => end(span, error instanceof Postpone ? undefined : error));
+          return next();
+        },
       );
     },
   });
@@ -66,18 +70,22 @@ function attributesOf(operation: string, topic: string): Attributes {
   };
 }
 
-async function record<T>(span: Span, work: Promise<T>): Promise<T> {
+async function record(span: Span, work: Promise<void>): Promise<void> {
   try {
-    return await work;
+    await work;
   } catch (error) {
-    if (!(error instanceof Postpone)) {
-      const message = describe(error).split("\n", 1)[0]!;
-      span.recordException(error instanceof Error ? error : message);
-      span.setAttribute("error.type", error instanceof Error ? error.name : "_OTHER");
-      span.setStatus({ code: SpanStatusCode.ERROR, message });
-    }
+    end(span, error);
     throw error;
-  } finally {
-    span.end();
   }
+  end(span, undefined);
+}
+
+function end(span: Span, error: unknown): void {
+  if (error !== undefined) {
+    const message = describe(error).split("\n", 1)[0]!;
+    span.recordException(error instanceof Error ? error : message);
+    span.setAttribute("error.type", error instanceof Error ? error.name : "_OTHER");
+    span.setStatus({ code: SpanStatusCode.ERROR, message });
+  }
+  span.end();
 }

@@ -45,8 +45,9 @@ export interface ClientOptions {
   /** The time limit of each call, with all its retries, in milliseconds. The default is 30 s. */
   timeout?: number | undefined;
   /**
-   * Gets the trouble that no caller learns of, such as a lost lock or the error of a job's handler.
-   * The default writes to `console.warn`, which also gets the warnings for which this one throws.
+   * Gets the trouble that no caller learns of, such as a lost lock, the loss of a node that is in
+   * use, or the error of a job's handler. The default writes to `console.warn`, which also gets the
+   * warnings for which this one throws.
    */
   onWarning?: ((message: string, cause?: unknown) => void) | undefined;
 }
@@ -261,7 +262,10 @@ export interface NackOptions extends CallOptions {
 export interface WorkerOptions extends ConsumerOptions {
   /** So many jobs run at a time. The default is 1. */
   concurrency?: number | undefined;
-  /** After `stop`, running jobs have so many milliseconds to finish. The default is 30 s. */
+  /**
+   * After `stop`, running jobs have so many milliseconds to finish. The default is 30 s. Set it
+   * below the time after which the process is killed.
+   */
   grace?: number | undefined;
   /**
    * After so many milliseconds, a job has failed: its `signal` aborts, it cannot commit, and the

@@ -3,7 +3,7 @@
 // The jobs that would drain a full topic may need the places or locks of those that wait. So all
 // jobs of a worker share one lease of waiting for full topics, and none waits during the next.
 
-import { messageOf } from "./errors.js";
+import { hasCause } from "./errors.js";
 import { now } from "./io/time.js";
 
 export class RoomWait {
@@ -17,7 +17,7 @@ export class RoomWait {
   /** `since` is the time of the first refusal of this commit. */
   mayWait(refusal: unknown, since: number): boolean {
     const time = now();
-    if (!messageOf(refusal).includes("(PUB): the topic ")) return time - since < this.#lease;
+    if (!hasCause(refusal, "topic_full")) return time - since < this.#lease;
     if (time - this.#topicFullSince > 2 * this.#lease) this.#topicFullSince = time;
     return time - Math.min(since, this.#topicFullSince) < this.#lease;
   }

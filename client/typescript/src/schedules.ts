@@ -5,15 +5,8 @@
 // and the next tick, and acknowledges the tick. So a second tick for the same time does nothing,
 // and any worker may publish a tick that seems to be missing.
 //
-// Clients in other languages share this format:
-// - The key is `TOPIC:schedule:NAME`, and the ticks are in the topic `TOPIC:ticks:NAME`. If TOPIC
-//   has no tag, `{TOPIC}` follows it, which selects the same shard and keeps a user's prefix.
-// - The key is in database 0, whatever the database of the client is.
-// - The value is JSON: `{"rule": {"every": ms}, "next": unix-ms}`, or with the rule
-//   `{"cron": expression, "timezone": name}`. The expression has five fields with single spaces.
-// - The body and the UNIQUE text of a tick are its time in unix-ms. It has a TTL, so that the tick
-//   of a schedule that no worker has any more does not look like a stalled queue.
-// - Without overlap, a job has the UNIQUE text `schedule:NAME`.
+// Only workers with the stored rule wait for ticks. So the consumers of the ticks show whether that
+// rule still has workers. docs/coding/writing-a-library.md has all steps, and the stored formats.
 
 import { isDeepStrictEqual } from "node:util";
 import { isTransient, messageOf, UsageError } from "./errors.js";
@@ -35,6 +28,10 @@ const TICK_TTL_MS = 20_000;
 const WAIT_MAX_MS = 120_000;
 const CLOCKS_DIFFER_MS = 5000;
 const MISSING_AFTER_MS = 2000;
+const LAST_LOOK_MS = 1000;
+const CHECK_AFTER_MS = 1000;
+// A worker that commits or connects again is no consumer for a moment.
+const IDLE_CHECKS = 3;
 const ERROR_PAUSE_MS = 1000;
 const BODY_MAX_BYTES = 8 * 2 ** 20;
 const DATE_MAX_MS = 8.64e15;
@@ -51,6 +48,12 @@ export interface Schedule {
   cron?: string;
   /** The time zone of `cron`. */
   timezone?: string;
+}
+
+/** The value of a schedule's key. */
+interface State {
+  rule: Rule;
+  next: number;
 }
 
 type Send = (words: Word[]) => Promise<RawReply>;
@@ -100,6 +103,9 @@ export class Ticker {
   readonly #key: string;
   readonly #ticks: Source;
   #isInstalled = false;
+  /** While another rule is stored: later times of the own rule have had no job. */
+  #coveredUntil: number | undefined;
+  #idleChecks = 0;
 
   /** `signal` ends `run`. */
   constructor(
@@ -143,8 +149,8 @@ export class Ticker {
         // A schedule that has begun must not end its worker, whose other jobs may be fine.
         if (!this.#isInstalled && !isTransient(error)) throw error;
         this.#transport.warn(`the schedule ${JSON.stringify(this.#name)} is delayed: ${messageOf(error)}`);
-        tick = undefined;
-        await new Bell().until(() => this.#signal.aborted, after(ERROR_PAUSE_MS), this.#signal);
+        [tick, this.#idleChecks] = [undefined, 0];
+        await this.#pause(ERROR_PAUSE_MS);
       }
     }
     // Otherwise the other workers would wait for the end of its lease.
@@ -159,9 +165,9 @@ export class Ticker {
     const time = Number(seconds) * 1000 + Math.floor(Number(micros) / 1000);
     const state = value === null ? undefined : parseState(value);
     const transaction = new Transaction().watch(this.#key, version);
-    // Only a worker that starts replaces the rule. So old and new workers do not take turns.
-    if (!state || (!this.#isInstalled && !isDeepStrictEqual(state.rule, this.#rule))) {
-      await this.#advance(transaction, this.#rule, time);
+    const isOwn = isDeepStrictEqual(state?.rule, this.#rule);
+    if (!state || (!this.#isInstalled && !isOwn)) {
+      await this.#install(transaction, state?.next ?? Infinity, time, time);
       return tick;
     }
     const due = state.next;
@@ -172,10 +178,21 @@ export class Ticker {
       await this.#advance(transaction, state.rule, latest);
       return tick;
     }
+    if (!isOwn) {
+      if (tick) void giveBack(this.#transport, tick);
+      await this.#standBy(transaction, state, time);
+      return undefined;
+    }
+    this.#coveredUntil = undefined;
     if (!tick) {
       if (!this.#isInstalled || time >= due + MISSING_AFTER_MS) await this.#commitWithTick(transaction, due);
       this.#isInstalled = true;
-      const wait = Math.min(Math.max(due - time, 0) + MISSING_AFTER_MS, WAIT_MAX_MS);
+      // The last look finds a new rule before the own time has passed, so that this is not lost.
+      const dueIn = Math.max(due - time, 0);
+      const wait = Math.min(
+        dueIn > 2 * LAST_LOOK_MS ? dueIn - LAST_LOOK_MS : dueIn + MISSING_AFTER_MS,
+        WAIT_MAX_MS,
+      );
       return this.#ticks.messages(await this.#send(this.#ticks.fetch(this.#transport, 1, wait)))[0];
     }
     if (tick.text() !== String(due)) {
@@ -187,9 +204,39 @@ export class Ticker {
     return (await this.#advance(transaction, state.rule, Math.max(time, due))) ? undefined : tick;
   }
 
+  /** Watches another rule, and replaces it when its workers have left. */
+  async #standBy(transaction: Transaction, { rule, next }: State, time: number): Promise<void> {
+    if (this.#coveredUntil === undefined || nextTime(rule, this.#coveredUntil) < next) {
+      // That rule is new, or has given a job since the last look.
+      [this.#coveredUntil, this.#idleChecks] = [time, 0];
+    }
+    const info = (await this.#read(["QINFO", this.#ticks.topic])) as {
+      groups: { waiting: number; unacknowledged: number }[];
+    } | null;
+    const hasWorkers = info?.groups.some((group) => group.waiting > 0 || group.unacknowledged > 0);
+    this.#idleChecks = hasWorkers ? 0 : this.#idleChecks + 1;
+    if (this.#idleChecks >= IDLE_CHECKS) await this.#install(transaction, next, time, this.#coveredUntil);
+    else await this.#pause(CHECK_AFTER_MS);
+  }
+
+  /** Stores the own rule. A job that the stored rule owes stays due. */
+  #install(transaction: Transaction, due: number, time: number, from: number): Promise<boolean> {
+    return this.#store(transaction, {
+      rule: this.#rule,
+      next: due <= time ? due : nextTime(this.#rule, from),
+    });
+  }
+
   #advance(transaction: Transaction, rule: Rule, from: number): Promise<boolean> {
-    const next = nextTime(rule, from);
-    return this.#commitWithTick(transaction.set(this.#key, JSON.stringify({ rule, next })), next);
+    return this.#store(transaction, { rule, next: nextTime(rule, from) });
+  }
+
+  #store(transaction: Transaction, state: State): Promise<boolean> {
+    return this.#commitWithTick(transaction.set(this.#key, JSON.stringify(state)), state.next);
+  }
+
+  async #pause(duration: number): Promise<void> {
+    await new Bell().until(() => this.#signal.aborted, after(duration), this.#signal);
   }
 
   /** Returns false if the key has changed. That makes a repetition safe without a session. */
@@ -207,7 +254,7 @@ export class Ticker {
   }
 }
 
-function parseState(value: string): { rule: Rule; next: number } {
+function parseState(value: string): State {
   try {
     const { rule, next } = JSON.parse(value) as { rule: Record<string, unknown>; next: number };
     const isEveryValid = !("every" in rule) || (Number.isSafeInteger(rule.every) && Number(rule.every) > 0);

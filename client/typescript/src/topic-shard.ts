@@ -4,7 +4,7 @@
 // that needs only the rights of its commit. A shard is a range of slots, so few names need that.
 
 import { randomUUID } from "node:crypto";
-import { hasCode, messageOf, UsageError } from "./errors.js";
+import { hasCause, hasCode, UsageError } from "./errors.js";
 import type { Transport } from "./io/transport.js";
 import type { Claim } from "./lock-table.js";
 import type { Word } from "./protocol/frames.js";
@@ -39,7 +39,7 @@ export class TopicShard {
         );
       }
       // The request for the lock deals with other trouble, and the commit checks the shard again.
-      if (!messageOf(error).includes("does not hold the lock")) return;
+      if (!hasCause(error, "lock_not_held")) return;
     }
     this.#firstSlot = Math.min(this.#firstSlot, slot);
     this.#lastSlot = Math.max(this.#lastSlot, slot);

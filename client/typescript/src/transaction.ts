@@ -1,7 +1,17 @@
 // Collects commands that take effect together. It does no I/O.
 
 import { AsyncResource } from "node:async_hooks";
-import { addTime, fenceWords, idWords, optionsCheck, text, word, wordsOf } from "./arguments.js";
+import {
+  addOption,
+  addTime,
+  fenceWords,
+  idWords,
+  millis,
+  optionsCheck,
+  text,
+  word,
+  wordsOf,
+} from "./arguments.js";
 import { ConflictError, UsageError } from "./errors.js";
 import {
   ackWords,
@@ -36,7 +46,9 @@ export interface Publication {
 /** Gives the words to send in the place of a command. */
 export type Rewrite = (command: Word[]) => Word[];
 
-const checkSet = optionsCheck<SetOptions>("ttl");
+export const SET_OPTIONS = ["ttl", "keepTtl", "ifAbsent", "ifVersion", "ifValue"] as const;
+
+const checkSet = optionsCheck<SetOptions>(...SET_OPTIONS);
 const checkRemove = optionsCheck<RemoveOptions>("forgetId");
 const checkMessage = optionsCheck<MessageOptions>(...MESSAGE_OPTIONS);
 
@@ -81,12 +93,18 @@ export class Transaction {
     return this.#add(fenceWords(lock));
   }
 
-  /** Writes a key, which expires after `ttl` milliseconds. */
-  set(key: Key, value: Value, options: Pick<SetOptions, "ttl"> = {}): this {
+  /**
+   * Writes a key, as `Client.set` does. If its condition does not hold, its reply is null, and the
+   * other commands take effect. To make all of them depend on a key, use `watch`.
+   */
+  set(key: Key, value: Value, options: Pick<SetOptions, (typeof SET_OPTIONS)[number]> = {}): this {
     checkSet(options);
-    const words = ["SET", word(key), word(value)];
-    addTime(words, "PX", "ttl", options.ttl);
-    return this.#add(words);
+    return this.#add(setWords(key, value, options));
+  }
+
+  /** Lets a key expire after `ttl` milliseconds. */
+  expire(key: Key, ttl: number): this {
+    return this.#add(["PEXPIRE", word(key), String(millis("ttl", ttl))]);
   }
 
   /** Deletes one key, or several. */
@@ -205,6 +223,16 @@ export class Transaction {
   #checkOpen(): void {
     if (this.#isSealed) throw new UsageError("the handler of this job has ended; is an await missing in it?");
   }
+}
+
+export function setWords(key: Key, value: Value, options: SetOptions): Word[] {
+  const words = ["SET", word(key), word(value)];
+  addTime(words, "PX", "ttl", options.ttl);
+  addOption(words, "IFVER", options.ifVersion);
+  addOption(words, "IFEQ", options.ifValue);
+  if (options.ifAbsent) words.push("NX");
+  if (options.keepTtl) words.push("KEEPTTL");
+  return words;
 }
 
 export function keyWords(keys: Key | Iterable<Key>, what = "keys"): Word[] {

@@ -7,10 +7,10 @@ import {
   ClosedError,
   ConflictError,
   FencedError,
+  hasCause,
   isTransient,
   lacksRoom,
   messageOf,
-  needsLevel4,
   RefusedError,
   TooLargeError,
   UsageError,
@@ -19,8 +19,9 @@ import type { Hooks } from "./hooks.js";
 import { after, Bell, now, onAbort, TimerAlarm } from "./io/time.js";
 import { SETTLE_WITHIN_MS } from "./io/transport.js";
 import { describe } from "./job-format.js";
+import { doubledDelay, withJitter } from "./job-nacks.js";
 import { isSubmitted, resultWords } from "./job-results.js";
-import { JobSupply, type Outcome, TOO_LATE } from "./job-supply.js";
+import { JobSupply, type Outcome, REMOVED, TOO_LATE } from "./job-supply.js";
 import { type Job, type JobCrew, type JobLease, labelOf, Postpone, Reject, Retry } from "./job.js";
 import { RELEASED } from "./lock-table.js";
 import { ackWords, Source } from "./messages.js";
@@ -33,7 +34,6 @@ import { Ticker } from "./schedules.js";
 import { TopicShard } from "./topic-shard.js";
 import { execReplies, Transaction } from "./transaction.js";
 
-const BACKOFF_MAX_MS = 300_000;
 const REFUSED_PAUSE_MS = 1000;
 const LEVEL_WARNING_PAUSE_MS = 60_000;
 const LIMIT_CHECK_MIN_MS = 100;
@@ -54,15 +54,6 @@ const checkSchedule = optionsCheck<ScheduleOptions<unknown>>("every", "cron", "t
 const checkRun = optionsCheck<{ signal?: unknown }>("signal");
 const checkStop = optionsCheck<{ grace?: unknown }>("grace");
 
-/** Adds up to a quarter, so that jobs that end together do not return together. */
-function withJitter(delay: number): number {
-  return delay * (1 + Math.random() / 4);
-}
-
-function doubledDelay(times: number): number {
-  return Math.min(withJitter(1000 * 2 ** times), BACKOFF_MAX_MS);
-}
-
 /** Returns a read that the cluster refuses unless it has strict transactions. */
 function strictProbe(): Request {
   return new Request(["EXEC", "0", "1", "STRICT"], "read");
@@ -76,6 +67,14 @@ function storing(lease: JobLease, result: unknown): Word[] {
     throw new Reject(`the result is neither JSON nor bytes: ${messageOf(error)}`);
   }
 }
+
+/** How a delivery has ended. Without `error`, the job is done. */
+interface End {
+  readonly outcome: Outcome;
+  readonly error?: unknown;
+}
+
+const NEEDS_ACK: End = { outcome: "ack" };
 
 /** Does the work of a job. The worker awaits what it returns: the result of a submitted job. */
 export type Handler<Body = unknown> = (job: Job<Body>) => unknown;
@@ -139,6 +138,7 @@ export class Worker<Body = Value> {
    *
    * - Times that pass while no worker runs give one job together, when the first worker starts.
    * - A worker that starts with another rule replaces the rule for all, from the next time on.
+   *   When no worker with that rule is left, the rule of those that run returns.
    * - A fixed time that daylight saving time skips runs at the end of the gap, and one that it
    *   repeats runs once. An expression whose minute or hour begins with `*` follows real time.
    */
@@ -276,7 +276,7 @@ export class Worker<Body = Value> {
         return;
       } catch (error) {
         if (signal.aborted) return;
-        if (!needsLevel4(error) && !isTransient(error)) return this.#fail(error);
+        if (!transport.level.isRefused(4, error) && !isTransient(error)) return this.#fail(error);
         if (now() < warnAt) continue;
         warnAt = now() + LEVEL_WARNING_PAUSE_MS;
         transport.warn(
@@ -304,9 +304,16 @@ export class Worker<Body = Value> {
   async #handle(lease: JobLease): Promise<void> {
     const { job } = lease;
     lease.shard = this.#shard;
-    let outcome: Outcome = "ack";
+    let end = NEEDS_ACK;
     try {
-      if (this.#options.json) job.parse();
+      if (this.#options.json) {
+        try {
+          job.parse();
+        } catch (rejection) {
+          await this.#showToHooks(job, rejection as Reject);
+          throw rejection;
+        }
+      }
       const result = this.#context!.runInAsyncScope(this.#callHandler, undefined, job);
       const value = await (this.#timeLimit === Infinity ? result : this.#withinLimit(lease, result));
       const transaction = job.seal();
@@ -323,16 +330,38 @@ export class Worker<Body = Value> {
       const needsCommit = transaction || lease.locks || store;
       const time = now();
       if (lease.isLate(time)) await this.#supply.endFetch();
-      else if (!needsCommit) return this.#supply.finish(lease, outcome, time);
-      if (needsCommit) {
-        if (lease.loss !== undefined) throw lease.error(lease.loss);
-        outcome = await this.#commit(lease, transaction ?? new Transaction(), store);
+      else if (!needsCommit && lease.loss === undefined) return this.#finish(lease, end, time);
+      if (lease.loss !== undefined) {
+        if (needsCommit) throw lease.error(lease.loss);
+        // A late ACK still counts until the job is delivered again.
+        end = { outcome: "ack", error: lease.error(lease.loss) };
+      } else if (needsCommit) {
+        end = await this.#commit(lease, transaction ?? new Transaction(), store);
       }
-    } catch (error) {
+    } catch (thrown) {
       job.seal();
-      outcome = await this.#onFailure(lease, error);
+      end = {
+        outcome: this.#onFailure(lease, thrown),
+        error: thrown ?? new Error(`the handler threw ${thrown}`),
+      };
     }
-    this.#supply.finish(lease, outcome);
+    this.#finish(lease, end);
+  }
+
+  #finish(lease: JobLease, { outcome, error }: End, time?: number): void {
+    lease.report(error);
+    this.#supply.finish(lease, outcome, time);
+  }
+
+  /** So a job whose body is wrong has a trace too. No hook can change its outcome. */
+  async #showToHooks(job: Job, rejection: Reject): Promise<void> {
+    try {
+      await this.#context!.runInAsyncScope(() =>
+        this.#crew.hooks.handle?.(job, () => Promise.reject(rejection)),
+      );
+    } catch {
+      // It is the rejection, or a hook has missed job.data.
+    }
   }
 
   /** Waits for the result of a handler, and ends its job at the time limit. */
@@ -366,8 +395,8 @@ export class Worker<Body = Value> {
     );
   }
 
-  /** Returns the NACK to send, if any. It changes nothing if the commit has taken effect. */
-  async #commit(lease: JobLease, transaction: Transaction, store?: Word[]): Promise<Outcome> {
+  /** Throws the errors that are failures of the job. A NACK after a commit changes nothing. */
+  async #commit(lease: JobLease, transaction: Transaction, store?: Word[]): Promise<End> {
     const { transport, hooks, isStrict } = this.#crew;
     const { job, locks } = lease;
     const ofLocks = locks?.commands() ?? [];
@@ -387,26 +416,33 @@ export class Worker<Body = Value> {
           transport.warn(`${labelOf(job)} is committed, but one command failed: ${reply.message}; ${advice}`);
         }
       }
-      return undefined;
+      return { outcome: undefined };
     } catch (error) {
       if (store && error instanceof TooLargeError) {
         throw new Reject(`the result, together with job.transaction, is too large: ${error.message}`);
       }
       if (!request) throw error;
-      if (error instanceof ConflictError) return { keep: true };
-      const isLockLost =
-        error instanceof FencedError && Number(/command (\d+)/.exec(error.message)?.[1]) > transaction.length;
-      if (isLockLost) return this.#afterLostLock(lease, error);
-      if (this.#mayCommitLater(error)) return this.#afterLackOfRoom(lease, error);
-      if (error instanceof RefusedError) {
-        if (!error.message.includes("(ACK): the delivery")) throw error;
-        // An earlier attempt may have committed the job. Otherwise the worker has lost it.
-        if (!request.maybeApplied) transport.warn(`${labelOf(job)} ${TOO_LATE}`);
-        return undefined;
-      }
-      transport.warn(`${labelOf(job)} may run again: ${messageOf(error)}`);
+      const isDone = hasCause(error, "delivery_ended") && request.maybeApplied;
+      const outcome = this.#onCommitError(lease, error, transaction.length, request.maybeApplied);
+      return { outcome, error: isDone ? undefined : error };
+    }
+  }
+
+  /** `length` is the number of the handler's own commands. */
+  #onCommitError(lease: JobLease, error: unknown, length: number, maybeApplied: boolean): Outcome {
+    const { transport } = this.#crew;
+    if (error instanceof ConflictError) return { keep: true };
+    if (this.#mayCommitLater(error)) return this.#afterLackOfRoom(lease, error);
+    if (!(error instanceof RefusedError)) {
+      transport.warn(`${labelOf(lease.job)} may run again: ${messageOf(error)}`);
       return { keep: true };
     }
+    if ((error.command ?? 0) <= length) throw error;
+    if (error instanceof FencedError) return this.#afterLostLock(lease, error);
+    if (!hasCause(error, "delivery_ended")) throw error;
+    // An earlier attempt may have committed the job. Otherwise the worker has lost it.
+    if (!maybeApplied) transport.warn(`${labelOf(lease.job)} ${TOO_LATE}`);
+    return undefined;
   }
 
   async #sendUntilRoom(lease: JobLease, nextRequest: () => Request): Promise<RawReply> {
@@ -431,30 +467,33 @@ export class Worker<Body = Value> {
   }
 
   /** A refusal that passes must not turn healthy jobs into dead letters. */
-  #afterLackOfRoom({ job, row }: JobLease, error: unknown): Outcome {
+  #afterLackOfRoom({ job }: JobLease, error: unknown): Outcome {
     this.#crew.transport.warn(`${labelOf(job)} will run again: ${messageOf(error)}`);
-    const reason = row.first_id === undefined ? undefined : messageOf(error);
-    return { delay: doubledDelay(job.attempt - 1), keep: true, reason };
+    return { delay: doubledDelay(job.attempt - 1), keep: true, reason: messageOf(error) };
   }
 
   #mayCommitLater(error: unknown): boolean {
     // After a failover, the next node may not know the new level yet.
-    return lacksRoom(error) || (this.#crew.isStrict && needsLevel4(error));
+    return lacksRoom(error) || (this.#crew.isStrict && hasCause(error, "needs_level"));
   }
 
-  async #onFailure(lease: JobLease, error: unknown): Promise<Outcome> {
+  #onFailure(lease: JobLease, error: unknown): Outcome {
     const { transport } = this.#crew;
     const { job } = lease;
     // The handler has probably given up because of the job's signal.
     if (lease.loss !== undefined && lease.loss !== OVER_LIMIT) {
-      if (this.#supply.has(lease)) transport.warn(`${labelOf(job)} ${TOO_LATE}`);
+      if (this.#supply.has(lease))
+        transport.warn(`${labelOf(job)} ${lease.loss === REMOVED ? "was removed" : TOO_LATE}`);
       return undefined;
     }
     if (error instanceof Postpone) return { delay: error.delay, keep: true };
     if (lease.locks?.explains(error)) return this.#afterLostLock(lease, error);
     if (lease.locks?.lackedRoom(error)) return this.#afterLackOfRoom(lease, error);
-    const reason = lease.row.first_id === undefined ? undefined : this.#reasonOf(lease, error);
-    if (error instanceof Retry) return { delay: error.delay, reason };
+    const reason = this.#reasonOf(lease, error);
+    if (error instanceof Retry) {
+      if (error.isCut) transport.warn(`${labelOf(job)} is delayed by only 400 days`);
+      return { delay: error.delay, reason };
+    }
     const isRejected = error instanceof Reject;
     transport.warn(
       `${labelOf(job)} ${isRejected ? "is rejected" : "failed"} in attempt ${job.attempt}`,
@@ -462,11 +501,7 @@ export class Worker<Body = Value> {
     );
     // A dead letter cannot become one again.
     const isDead = job.topic.endsWith(".dlq") || lease.row.topic !== undefined;
-    if (isRejected && !isDead) return { dead: true, reason };
-    const info = await transport.send(new Request(["QINFO", job.topic], "read")).catch(() => null);
-    const delays = (info as { backoff?: number[] } | null)?.backoff;
-    if (delays?.length) return { reason, backoff: delays[job.assumedFailures] ?? delays.at(-1) };
-    return { delay: doubledDelay(job.assumedFailures), reason };
+    return isRejected && !isDead ? { dead: true, reason } : { backoff: true, reason };
   }
 
   #reasonOf(lease: JobLease, error: unknown): string {

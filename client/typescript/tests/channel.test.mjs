@@ -111,7 +111,7 @@ class Script {
 
   accept() {
     this.receiver.wireOpened();
-    this.answer("CLIENT", 1);
+    for (const start of ["CLIENT SETINFO", "CLIENT CAUSES ON", "CLIENT REMOVALS ON"]) this.answer(start, 1);
   }
 
   advance(duration) {

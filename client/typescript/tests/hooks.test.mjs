@@ -1,6 +1,7 @@
 // Hooks, and the traces that are built on them.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { context, propagation, SpanKind, SpanStatusCode } from "@opentelemetry/api";
 import { InMemorySpanExporter, NodeTracerProvider, SimpleSpanProcessor } from "@opentelemetry/sdk-trace-node";
 import { Reject, Transaction } from "quorate";
@@ -72,6 +73,21 @@ nodeTest("one trace spans a caller, its job and the next job", async ({ q, open 
     chain.slice(0, 3).map((span) => span.spanContext().spanId),
   );
   assert.deepEqual(chain[3].status, { code: SpanStatusCode.ERROR, message: "Reject: no" });
+});
+
+nodeTest("a span shows how the job has ended", async ({ q }) => {
+  const handlers = {
+    JobLostError: (job) => once(job.signal, "abort"),
+    FencedError: (job) => void job.transaction.fence({ name: job.topic, token: 1 }),
+    Reject: () => Buffer.alloc(9 << 20),
+  };
+  instrument(q);
+  for (const [kind, handler] of Object.entries(handlers)) {
+    await q.submit(kind, "");
+    await q.worker(kind, handler, { timeLimit: kind === "JobLostError" ? 50 : undefined }).runUntilEmpty();
+    const [{ status, attributes }] = spans(`process ${kind}`);
+    assert.deepEqual([status.code, attributes["error.type"]], [SpanStatusCode.ERROR, kind]);
+  }
 });
 
 nodeTest("a trace gives way to the limit of headers", async ({ q, name }) => {

@@ -54,9 +54,9 @@ use sweep::Sweep;
 use unseen_messages::{UnseenMessages, nacks};
 use write_windows::WriteWindows;
 
-/// The maximum number of entries in `Router::lost_locks`. At this limit the set is cleared. Then a
+/// The maximum number of entries in `Router::reported_losses`. At this limit the set is cleared. Then a
 /// few clients may be told twice.
-const LOST_LOCKS_MAX: usize = 16_384;
+const REPORTED_LOSSES_MAX: usize = 16_384;
 
 /// A tick checks a tenth of the client connections for time-outs, within these limits. So with up
 /// to 10,000 waiting clients, a time-out is at most 200 ms late.
@@ -78,8 +78,9 @@ pub struct Router {
     /// Connections whose pending requests may have waited for a reply that has just come.
     completed: Vec<u64>,
     sweep: Sweep,
-    /// The latest lost locks that clients were told about, as (token, connection, name).
-    lost_locks: BTreeSet<(u64, u64, Bytes)>,
+    /// The latest losses that clients were told about: the connection, and the token and name of a
+    /// lock, or the id, topic and group of a job.
+    reported_losses: BTreeSet<(u64, u64, Bytes, Option<Bytes>)>,
     standstill: Standstill,
     unseen: UnseenMessages,
 }
@@ -112,7 +113,7 @@ impl Router {
             checked_per_tick: 0,
             completed: Vec::new(),
             sweep: Sweep::default(),
-            lost_locks: BTreeSet::new(),
+            reported_losses: BTreeSet::new(),
             standstill: Standstill::default(),
             unseen: UnseenMessages::default(),
         }
@@ -401,18 +402,24 @@ impl Router {
 
     /// Delivers a message of a shard to a client.
     ///
-    /// The message that a lock is lost usually comes twice: from the leader, and from the replica
-    /// on this node. The client gets it once.
+    /// The message that a lock or a job is lost usually comes twice: from the leader, and from the
+    /// replica on this node. The client gets it once.
     pub fn pushed(&mut self, to: ConnId, push: Push) {
         if to.boot() != self.ctx.boot {
             return;
         }
-        if let Push::Lost(lock) = &push {
-            if !self.lost_locks.insert((lock.token, to.number(), compact_bytes(lock.name.clone()))) {
+        let loss = match &push {
+            Push::Lost(lock) => Some((lock.token, &lock.name, None)),
+            Push::Removed(job) => Some((job.id, &job.topic, Some(&job.group))),
+            _ => None,
+        };
+        if let Some((number, name, group)) = loss {
+            let (name, group) = (compact_bytes(name.clone()), group.cloned().map(compact_bytes));
+            if !self.reported_losses.insert((to.number(), number, name, group)) {
                 return;
             }
-            if self.lost_locks.len() > LOST_LOCKS_MAX {
-                self.lost_locks.clear();
+            if self.reported_losses.len() > REPORTED_LOSSES_MAX {
+                self.reported_losses.clear();
             }
         }
         self.push(to.number(), push);

@@ -288,10 +288,8 @@ impl PendingRequest {
         let until_us = *self.wait_until_us.get_or_insert(now.saturating_add(self.wait_us));
         self.wait_us = until_us.saturating_sub(now).max(1);
         work.change(|work| {
-            if let Work::Op(op) = work
-                && let Some(read) = op.waiting_read_mut()
-            {
-                read.wait_ms = self.wait_us.div_ceil(1000);
+            if let Work::Op(op) = work {
+                op.set_wait_of_read(self.wait_us.div_ceil(1000));
             }
         });
     }

@@ -66,6 +66,7 @@ impl Applier<'_> {
         self.applied.state.begin_entry(level);
         self.applied.state.set_counting(self.is_proposer());
         self.applied.state.locks.record_changes(self.leader.as_deref().is_some_and(Leader::awaits_locks));
+        self.applied.state.queues.record_job_changes(self.leader.as_deref().is_some_and(Leader::awaits_jobs));
         let ctx = |offset| Ctx { at: LogPos { index, offset }, time, level };
         let mut out = Outcomes::new();
         let mut budget = WorkBudget::of_entry(bytes, batch.remaining);
@@ -91,6 +92,7 @@ impl Applier<'_> {
         }
         if let Some(leader) = &mut self.leader {
             leader.locks_changed(self.applied.state.locks.take_changes());
+            leader.jobs_changed(self.applied.state.queues.take_job_changes());
         }
     }
 
@@ -173,9 +175,9 @@ impl Applier<'_> {
                 Outcome::Waits { to } => self.respond(audience, &to, Response::Waits),
                 Outcome::Push { to, push } => {
                     // A message of a subscription must not be sent twice. But a client must learn
-                    // that it has lost a lock even if the leader fails. So the replica on the node
-                    // of the client sends this message too.
-                    let is_repeatable = matches!(push, Push::Lost(_));
+                    // that it has lost a lock or a job even if the leader fails. So the replica on
+                    // the node of the client sends this message too.
+                    let is_repeatable = matches!(push, Push::Lost(_) | Push::Removed(_));
                     let is_local = to.node == self.me && self.applied.index > self.replayed;
                     if is_proposer || (is_repeatable && is_local) {
                         self.output.push(to, push);

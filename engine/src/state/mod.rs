@@ -629,6 +629,16 @@ impl State {
             Op::Peek(peek) => self.queues.peek(peek),
             Op::JobsPage(page) => self.queues.jobs_page(cx, self.keys.clock(), page),
             Op::GetJob(op) => self.queues.get_job(cx, self.keys.clock(), op),
+            Op::AwaitJob(op) => {
+                let job = self.queues.get_job(cx, self.keys.clock(), &op.job);
+                match op.result.clone().map(|key| self.keys.read(&Op::Get(key), time)) {
+                    Some(error @ Reply::Error(_)) => error,
+                    Some(value) if value != Reply::Nil || job.failure().is_none() => {
+                        Reply::Array([value, job].into())
+                    }
+                    _ => job,
+                }
+            }
             Op::ReadScript(sha) => self.scripts.read(sha),
             Op::FindScripts(shas) => self.scripts.find(shas),
             Op::Reserve(reserve) => self.keys.read(&Op::read_for_scripts(&reserve.keys, self.level), time),

@@ -152,6 +152,9 @@ fn describe(outcome: &Outcome) -> String {
         Outcome::Push { to, push: Push::Lost(lock) } => {
             format!("{}: lost {} {}", to.conn_number, lock.name.escape_ascii(), lock.token)
         }
+        Outcome::Push { to, push: Push::Removed(job) } => {
+            format!("{}: removed {}@{}", to.conn_number, job.id, job.attempt)
+        }
         Outcome::Push { to, push: Push::Ended(ended) } => {
             format!("{}: ended {}", to.conn_number, ended.topic.escape_ascii())
         }

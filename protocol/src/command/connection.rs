@@ -6,7 +6,9 @@ use super::argument_reader::{
     LOOKUPS_MAX, REPEATED_ARGS_MAX, Words, failure, integer, shown, subcommand, unknown_subcommand,
 };
 use super::client_tracking::track;
-use super::parsed::{ClientKill, ConnectionCommand, Credentials, Parsed, SlowLogCommand, connection};
+use super::parsed::{
+    ClientKill, ClientSwitch, ConnectionCommand, Credentials, Parsed, SlowLogCommand, connection,
+};
 use crate::acl::{DEFAULT_USER, PasswordHash};
 use crate::database::Database;
 use crate::id::{ClientId, ShardId};
@@ -89,6 +91,8 @@ pub(super) fn client(words: &mut Words<'_>) -> Parsed {
             let what = shown(&attribute).to_ascii_lowercase();
             ConnectionCommand::ClientSetInfo(attribute, client_name(words.next()?, &what)?)
         }
+        "CAUSES" => ConnectionCommand::ClientSwitch(ClientSwitch::Causes, is_on(words, &name)?),
+        "REMOVALS" => ConnectionCommand::ClientSwitch(ClientSwitch::Removals, is_on(words, &name)?),
         "INFO" => ConnectionCommand::ClientInfo,
         "LIST" => ConnectionCommand::ClientList,
         "KILL" => ConnectionCommand::ClientKill(client_kill(words)?),
@@ -103,6 +107,14 @@ pub(super) fn client(words: &mut Words<'_>) -> Parsed {
         }
         _ => return unknown_subcommand(words, &name),
     })
+}
+
+fn is_on(words: &mut Words<'_>, subcommand: &str) -> Result<bool, Failure> {
+    match words.next().unwrap_or_default().to_ascii_uppercase().as_slice() {
+        b"ON" => Ok(true),
+        b"OFF" => Ok(false),
+        _ => Err(words.syntax(&format!("CLIENT {subcommand} requires ON or OFF"))),
+    }
 }
 
 fn client_kill(words: &mut Words<'_>) -> Result<ClientKill, Failure> {

@@ -8,7 +8,7 @@ use crate::limits::{
     FETCH_MAX, HEADER_NAME_MAX, HEADERS_BYTES_MAX, HEADERS_MAX, JOBS_COUNT, MANY_MAX, THROTTLE_MAX,
 };
 use crate::op::{
-    DeadLetterRights, GetJob, Headers, JobIds, JobState, JobsPage, OnExpiry, Op, Pause, Peek, Rate,
+    AwaitJob, DeadLetterRights, GetJob, Headers, JobIds, JobState, JobsPage, OnExpiry, Op, Pause, Peek, Rate,
 };
 use crate::reply::{Code, Failure};
 use crate::wire::Added;
@@ -76,11 +76,20 @@ fn id(word: &Bytes) -> Result<u64, Failure> {
 
 pub(super) fn get(words: &mut Words<'_>) -> Parsed {
     let (topic, id) = (words.topic()?, id(&words.next()?)?);
-    let (mut max_body, mut seen) = (NUMBER_MAX, 0);
-    while words.option(&["MAXBODY"], &mut seen)?.is_some() {
-        max_body = words.number("MAXBODY", 0, NUMBER_MAX)?;
+    let (mut max_body, mut wait_ms, mut result, mut seen) = (NUMBER_MAX, None, None, 0);
+    while let Some(option) = words.option(&["MAXBODY", "WAIT", "RESULT"], &mut seen)? {
+        match option {
+            "MAXBODY" => max_body = words.number("MAXBODY", 0, NUMBER_MAX)?,
+            "WAIT" => wait_ms = Some(words.millis("WAIT", 0)?),
+            _ => result = Some(words.key()?),
+        }
     }
-    op(Op::GetJob(GetJob { topic, id, max_body, rights: DeadLetterRights(None) }))
+    let job = GetJob { topic, id, max_body, rights: DeadLetterRights(None) };
+    match (wait_ms, result) {
+        (None | Some(0), None) => op(Op::GetJob(job)),
+        (None, Some(_)) => Err(words.syntax("RESULT needs WAIT ms")),
+        (Some(wait_ms), result) => op(Op::AwaitJob(AwaitJob { job, result, wait_ms: wait_ms.max(1) }.into())),
+    }
 }
 
 fn ids(words: &mut Words<'_>) -> Result<JobIds, Failure> {

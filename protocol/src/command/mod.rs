@@ -38,8 +38,8 @@ pub use categories::{CATEGORIES, Verb, category_names};
 pub use client_tracking::{Track, Tracks};
 pub use docs::{command_count, command_docs, command_info, command_list, help, markdown};
 pub use parsed::{
-    AclCommand, ClientKill, Command, ConnectionCommand, Credentials, Eval, NodeCommand, ScriptCommand,
-    ScriptSource, SlowLogCommand,
+    AclCommand, ClientKill, ClientSwitch, Command, ConnectionCommand, Credentials, Eval, NodeCommand,
+    ScriptCommand, ScriptSource, SlowLogCommand,
 };
 pub use request::{find_request, parse, parse_as};
 pub use table::{Family, Flags, Resend, Spec, TABLE, find, find_number};

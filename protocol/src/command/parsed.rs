@@ -59,6 +59,8 @@ pub enum ConnectionCommand {
     ClientSetName(Bytes),
     /// CLIENT SETINFO attribute value: stores the name or the version of the client's library.
     ClientSetInfo(Bytes, Bytes),
+    /// CLIENT CAUSES and CLIENT REMOVALS, with true for ON.
+    ClientSwitch(ClientSwitch, bool),
     /// CLIENT INFO: describes the connection.
     ClientInfo,
     /// CLIENT LIST: describes all client connections of the node.
@@ -119,6 +121,16 @@ pub enum ConnectionCommand {
     Cancel(u64),
     /// CANCEL FILL key: returns the turn to fill a key.
     CancelFill(Bytes),
+}
+
+/// Output that a connection gets only if it asks, because a client of an earlier release does not
+/// expect it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ClientSwitch {
+    /// Errors have fields (`cause.rs`).
+    Causes,
+    /// The client is told if one of its jobs is removed.
+    Removals,
 }
 
 impl ConnectionCommand {

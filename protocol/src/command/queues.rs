@@ -131,18 +131,26 @@ pub(super) fn nack(words: &mut Words<'_>) -> Parsed {
     let topic = words.topic()?;
     let mut nack = Nack::new(topic, receipt(&words.next()?)?);
     let mut seen = 0;
-    while let Some(option) = words.option(&["GROUP", "DELAY", "DEAD", "KEEP", "REASON"], &mut seen)? {
+    let known = &["GROUP", "DELAY", "BACKOFF", "DEAD", "KEEP", "REASON", "FULL"];
+    while let Some(option) = words.option(known, &mut seen)? {
         match option {
             "GROUP" => nack.group = group(words)?,
             "DELAY" => nack.delay = Some(words.long_millis("DELAY", 0)?),
             // To refuse a long reason would leave the message leased.
             "REASON" => nack.reason.0 = Some(cut_text(&words.next()?, REASON_BYTES_MAX)),
             "KEEP" => nack.keep = true,
+            "BACKOFF" => nack.backoff.0 = Some(()),
+            "FULL" => nack.full.0 = Some(()),
             _ => nack.dead = true,
         }
     }
     if nack.dead && nack.keep {
         return Err(words.syntax("DEAD and KEEP exclude each other"));
+    }
+    if nack.backoff.is_some() && (nack.dead || nack.keep || nack.delay.is_some()) {
+        return Err(
+            words.syntax("BACKOFF chooses the delay after a failure, so it excludes DELAY, KEEP and DEAD")
+        );
     }
     op(Op::Nack(aliases::without_delay_if_dead(nack).into()))
 }

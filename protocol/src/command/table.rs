@@ -251,14 +251,17 @@ pub static TABLE: &[Spec] = &[
         "a map: key, shard, home (the leader of the shard), version, holders (node and state: S shared, E exclusive, M modified)",
         "O(log n)"),
     row!(134 "CANCEL" -2 FAST, NONE, Connection, Never, connection::cancel, "CANCEL id | FILL key",
-        "Ends the wait of the LOCK, FETCH, GETV, HGETV or LOCKINFO that has this correlation id (binary protocol). That request gets nil, or \
+        "Ends the wait of the LOCK, FETCH, GETV, HGETV, LOCKINFO or QGET that has this correlation id (binary protocol). That request gets nil, or \
         its result if it took effect first. With FILL, the connection returns its turn to fill a key. It needs feature level 3.",
         "OK", "O(waiting requests of the connection)"),
     row!(71 "CLIENT" -2 FAST, NONE, Connection, Idempotent, connection::client,
         "CLIENT ID | GETNAME | SETNAME name | SETINFO LIB-NAME|LIB-VER value | INFO | LIST | \
+        CAUSES ON|OFF | REMOVALS ON|OFF | \
         KILL ip:port | KILL [ID id] [ADDR ip:port] [USER name] [SKIPME yes|no] | \
         TRACKING ON|OFF [BCAST [PREFIX prefix ...]] [OPTIN] [OPTOUT] [NOLOOP] | CACHING YES|NO | TRACKINGINFO | GETREDIR",
-        "Shows client connections and names this one. KILL closes connections of this node and releases their locks. TRACKING tells a client which keys to drop from its own cache (RESP3).",
+        "Shows client connections and names this one. KILL closes connections of this node and releases their locks. \
+        CAUSES gives the errors of this connection fields that name their cause. REMOVALS pushes `removed topic group id attempt` \
+        if a job that this connection has is removed; the pushes begin at feature level 4. TRACKING tells a client which keys to drop from its own cache (RESP3).",
         "as in Redis", "O(1); LIST O(connections)"),
     row!(72 "COMMAND" -1 FAST, NONE, Connection, Read, connection::command, "COMMAND [COUNT | LIST | INFO [name ...] | DOCS [name ...]]",
         "Describes the commands.", "as in Redis", "O(commands)"),
@@ -473,10 +476,14 @@ pub static TABLE: &[Spec] = &[
         "Starts a transaction: the commands that follow are queued until EXEC (RESP and inline).",
         "OK, then QUEUED for each command", "O(1)"),
     row!(19 "NACK" -3 WRITE, ONE, Queues, No, queues::nack,
-        "NACK topic id [GROUP g] [DELAY ms] [KEEP] [REASON text] | NACK topic id [GROUP g] DEAD [REASON text]",
+        "NACK topic id [GROUP g] [DELAY ms] [KEEP] [REASON text] [FULL] | NACK topic id [GROUP g] BACKOFF [REASON text] [FULL] | \
+        NACK topic id [GROUP g] DEAD [REASON text] [FULL]",
         "Returns a message to the topic. It is delivered again after DELAY (default: see QSET BACKOFF). This counts as a failure, \
-        except with KEEP. With DEAD the message becomes a dead letter at once. REASON stays with the message, and needs feature level 3.",
-        "1, or 0 if the delivery is stale", "O(log n)"),
+        except with KEEP. With BACKOFF, a topic without delays of its own waits 1 s after the first failure, and twice as long after \
+        each further one, plus up to a quarter, at most 5 minutes. With DEAD the message becomes a dead letter at once. REASON stays \
+        with the message, and needs feature level 3. BACKOFF and FULL need level 4.",
+        "1, or 0 if the delivery is stale. With FULL, nil for a stale delivery, or a map: state (ready, delayed, dead or gone), \
+        due_in (the delay), dropped (1 if the message is dropped because its TTL ends before its next delivery)", "O(log n)"),
     row!(124 "OBJECT" -2 READ, (2, 2, 1), Keys, Read, keys::object, "OBJECT ENCODING key",
         "Says how Redis would store the value.", "int, embstr, raw, listpack or hashtable; nil if the key does not exist", "O(log n)"),
     row!(28 "PEEK" -2 READ, ONE, Queues, Read, jobs::peek,
@@ -524,10 +531,12 @@ pub static TABLE: &[Spec] = &[
         "Deletes all messages of a topic. Settings, groups and consumers stay.", "the number of deleted messages", "O(groups)"),
     row!(31 "QDEL" 2 WRITE, ONE, Queues, SoleWriter, queues::queue_del, "QDEL topic",
         "Deletes a topic with its messages, settings and groups.", "the number of deleted messages", "O(groups)"),
-    row!(135 "QGET" -3 READ, ONE, Queues, Read, jobs::get, "QGET topic id [MAXBODY n]",
-        "Describes a job, also if it has become a dead letter. MAXBODY cuts the body to n bytes. It needs feature level 3.",
+    row!(135 "QGET" -3 READ, ONE, Queues, Read, jobs::get, "QGET topic id [MAXBODY n] [WAIT ms [RESULT key]]",
+        "Describes a job, also if it has become a dead letter. MAXBODY cuts the body to n bytes. It needs feature level 3. With WAIT \
+        (level 4), the reply comes as soon as the job is dead or gone, or else after ms. RESULT names a key that a worker sets in \
+        the transaction of its ACK. The wait then also ends when the first of several groups has done that.",
         "a map: id, first_id, state, failures, reason, reason_age, age, key, priority, headers, size, body, groups; nil if the \
-        job is settled, removed or unknown", "O(groups * log n)"),
+        job is settled, removed or unknown. With RESULT: `[the value of the key, this reply]`", "O(groups * log n)"),
     row!(23 "QINFO" 2 READ, ONE, Queues, Read, queues::queue_info, "QINFO topic", "Describes a topic and its groups.",
         "a map of counts, ages and settings, or nil if the topic does not exist", "O(groups)"),
     row!(133 "QLEASES" -2 READ, ONE, Queues, Read, queues::queue_leases, "QLEASES topic [FROM id] [COUNT n]",

@@ -1,6 +1,6 @@
 //! The error text of a transaction that one of its commands has aborted.
 //!
-//! Invariant: client sessions store this text, and libraries read it. So its form never changes.
+//! Invariant: client sessions store this text, and released libraries read it. So its form never changes.
 
 use core::fmt::Display;
 
@@ -8,13 +8,23 @@ use super::commands::Op;
 use super::hashes::{HashChange, HashQuery};
 use crate::reply::{Code, Reply};
 
-const BEGINNING: &str = "nothing was done: command ";
+const BEGINNING: &str = "nothing was done: ";
 
 /// `at` is the position of the command, from 0 on. An unknown command has no `name`.
 #[must_use]
 pub fn abort_text(at: usize, name: Option<&str>, reason: impl Display) -> String {
     let name = name.map_or(String::new(), |name| format!(" ({name})"));
-    format!("{BEGINNING}{}{name}: {reason}", at + 1)
+    format!("{BEGINNING}command {}{name}: {reason}", at + 1)
+}
+
+/// Returns the number of the command that has aborted a transaction, if the text has one, and the
+/// reason. Any other text is its own reason.
+pub(crate) fn split_abort_text(text: &str) -> (Option<u32>, &str) {
+    let Some(rest) = text.strip_prefix(BEGINNING) else { return (None, text) };
+    let Some((command, reason)) = rest.strip_prefix("command ").and_then(|rest| rest.split_once(": ")) else {
+        return (None, rest);
+    };
+    (command.split(' ').next().and_then(|number| number.parse().ok()), reason)
 }
 
 /// A shard does not see commands such as SELECT and PUBLISH. If its reply names a command, this
@@ -22,10 +32,9 @@ pub fn abort_text(at: usize, name: Option<&str>, reason: impl Display) -> String
 #[must_use]
 pub fn count_unseen_commands(reply: Reply, unseen: impl Iterator<Item = usize>) -> Reply {
     let corrected = reply.failure().filter(|failure| failure.code == Code::ExecAbort).and_then(|failure| {
-        let (number, rest) = failure.text.strip_prefix(BEGINNING)?.split_once(' ')?;
-        let number = usize::from(number.parse::<u16>().ok()?);
-        let number = unseen.fold(number, |number, at| number + usize::from(at < number));
-        Some(Reply::error(Code::ExecAbort, format!("{BEGINNING}{number} {rest}")))
+        let seen = failure.failed_command()?;
+        let number = unseen.fold(seen as usize, |number, at| number + usize::from(at < number));
+        Some(Reply::error(Code::ExecAbort, failure.text.replacen(&seen.to_string(), &number.to_string(), 1)))
     });
     corrected.unwrap_or(reply)
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::description::{Change, Description, Merge, Names, change, read, write};
 use super::hashes::{HashChange, HashQuery, HashRead, HashWrite};
-use super::jobs::{GetJob, JobIds, JobsPage, Pause};
+use super::jobs::{AwaitJob, GetJob, JobIds, JobsPage, Pause};
 use super::keys::{
     Append, BitCount, Copy, DelEx, Expire, ExpireAt, ExpireTime, Expiry, Fence, FencedSet, FillV, GetBit,
     GetEx, GetRange, Incr, IncrByFloat, MSet, Rename, Scan, Set, SetBit, SetRange, Ttl,
@@ -230,10 +230,17 @@ commands! {
         FlushAll = 108, "FLUSHALL", DATABASES => change(AllKeys(Merge::AllOk), Change::Remove);
     }
 
-    /// A pattern for the reads that name keys, and concern what only the leader knows of them.
+    /// A pattern for the reads that may name keys, and that only the leader can answer.
     leader_read {
         /// Shows which nodes cache a key.
         CacheInfo(key: Bytes) = 39, "CACHEINFO", FIRST => read(Key(key)).needs_leader();
+        /// QGET with WAIT: waits until a job is dead or gone, or has a result.
+        AwaitJob(op: Box<AwaitJob>) = 110, "QGET", LevelChange::JobsAwaited.level() =>
+            read(op.result.as_ref().map_or(Topic(&op.job.topic), |key| Names::TopicAndKey(&op.job.topic, key)))
+                .needs_leader()
+                .wait_ms(op.wait_ms)
+                .large_reply(true)
+                .holds(op.job.rights.bytes());
         /// Reads and reserves the keys of scripts.
         Reserve(op: Box<Reserve>) = 89, "EVAL", LevelChange::KeyReservations.level() =>
             read(Names::KeysOfShard(&op.keys))
@@ -461,6 +468,7 @@ fn time_level(longest_ms: Option<u64>) -> FeatureLevel {
 fn nack_level(op: &Nack) -> FeatureLevel {
     option_level(op.reason.is_some(), LevelChange::Jobs)
         .max(time_level(op.delay))
+        .max(option_level(op.backoff.is_some() || op.full.is_some(), LevelChange::NackOptions))
         .max(option_level(op.returns_max.is_some(), LevelChange::FailuresSlowFullNodes))
 }
 

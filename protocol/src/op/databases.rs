@@ -53,6 +53,7 @@ impl Op {
             Self::MGet(keys) | Self::Exists(keys) | Self::Del(keys) => {
                 keys.iter_mut().for_each(|key| database.qualify(key));
             }
+            Self::AwaitJob(op) => op.result.iter_mut().for_each(|key| database.qualify(key)),
             Self::MSet(op) => op.pairs.iter_mut().for_each(|(key, _)| database.qualify(key)),
             Self::Rename(op) => [&mut op.from, &mut op.to].into_iter().for_each(|key| database.qualify(key)),
             Self::Copy(op) | Self::Move(op) => {

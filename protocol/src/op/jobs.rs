@@ -29,7 +29,7 @@ impl Headers {
 wire_newtype! {
     /// The topics in which a command may use dead letters; `None` for all. Only the shard knows
     /// where a dead letter is, so the client's node sends the patterns of the user along.
-    #[derive(Debug, Clone, PartialEq, Eq, Default)]
+    #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
     pub struct DeadLetterRights(pub Option<Vec<NamePattern>>);
 }
 
@@ -78,7 +78,7 @@ impl JobState {
 
 wire_struct! {
     /// `QGET topic id [MAXBODY n]`: describes a job.
-    #[derive(Debug, Clone, PartialEq, Eq)]
+    #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
     pub struct GetJob {
         /// The first topic of the job, or the one that holds it.
         pub topic: Bytes,
@@ -88,6 +88,20 @@ wire_struct! {
         pub max_body: u64,
         /// Where the user may read.
         pub rights: DeadLetterRights,
+    }
+}
+
+wire_struct! {
+    /// `QGET topic id [MAXBODY n] WAIT ms [RESULT key]`: waits for the end of a job.
+    #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+    pub struct AwaitJob {
+        /// The job, and how much of it the reply shows.
+        pub job: GetJob,
+        /// The key that a worker sets together with its ACK. With it, the wait also ends when the
+        /// first of several groups is done.
+        pub result: Option<Bytes>,
+        /// The longest time that the read waits, in milliseconds; above 0.
+        pub wait_ms: u64,
     }
 }
 

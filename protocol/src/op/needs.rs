@@ -32,6 +32,10 @@ impl Op {
                 check(Need::Name(topic, access))?;
                 check(Need::Name(dead_letters, Access::Write))
             }
+            Names::TopicAndKey(topic, key) => {
+                check(Need::Name(topic, access))?;
+                check(Need::Name(key, access))
+            }
             Names::TwoKeys(from, to) => {
                 let is_copy = matches!(description.change, Some(Change::CopyFrom(_)));
                 check(Need::Name(from, if is_copy { Access::Read } else { Access::ReadWrite }))?;
@@ -56,6 +60,7 @@ impl Op {
     pub(crate) fn dead_letter_rights_mut(&mut self) -> Option<(&mut DeadLetterRights, Access)> {
         match self {
             Self::GetJob(op) => Some((&mut op.rights, Access::Read)),
+            Self::AwaitJob(op) => Some((&mut op.job.rights, Access::Read)),
             Self::JobsPage(op) => Some((&mut op.rights, Access::Read)),
             Self::RemoveJobs(op) | Self::RetryJobs(op) => Some((&mut op.rights, Access::ReadWrite)),
             _ => None,

@@ -9,7 +9,6 @@ use super::commands::{Op, list_bytes};
 use super::description::{Change, Description, Names};
 use super::hashes::HashRead;
 use super::keys::Fence;
-use super::waiting_reads::WaitingRead;
 use super::write_proof::Done;
 use crate::limits::{INTEGER_BYTES_MAX, NUMBER_BYTES_MAX, REDRIVE_TIMEOUT, STORE_ROW, VALUE_MAX};
 use crate::resources::Demand;
@@ -69,7 +68,7 @@ impl Op {
             return watched.chain(multi.commands.0.iter().flat_map(Self::keys)).collect();
         }
         match self.describe().names {
-            Names::Key(key) => vec![key],
+            Names::Key(key) | Names::TopicAndKey(_, key) => vec![key],
             Names::TwoKeys(from, to) => vec![from, to],
             Names::Keys(keys, ..) | Names::KeysOfShard(keys) => keys.iter().collect(),
             Names::Pairs(op) => op.pairs.iter().map(|(key, _)| key).collect(),
@@ -240,18 +239,23 @@ impl Op {
         self.describe().wait_ms
     }
 
-    /// Returns true for GETV, HGETV and LOCKINFO with AFTER.
+    /// Returns true for GETV, HGETV and LOCKINFO with AFTER, and for QGET with WAIT.
     #[must_use]
     pub fn is_waiting_read(&self) -> bool {
-        matches!(self, Self::GetVAfter(_) | Self::HashGetVAfter(_) | Self::LockInfoAfter(_))
+        matches!(
+            self,
+            Self::GetVAfter(_) | Self::HashGetVAfter(_) | Self::LockInfoAfter(_) | Self::AwaitJob(_)
+        )
     }
 
-    /// The arguments of such a read.
-    pub fn waiting_read_mut(&mut self) -> Option<&mut WaitingRead> {
-        if let Self::GetVAfter(read) | Self::HashGetVAfter(read) | Self::LockInfoAfter(read) = self {
-            Some(read)
-        } else {
-            None
+    /// Changes the time of such a read.
+    pub fn set_wait_of_read(&mut self, wait_ms: u64) {
+        match self {
+            Self::GetVAfter(read) | Self::HashGetVAfter(read) | Self::LockInfoAfter(read) => {
+                read.wait_ms = wait_ms
+            }
+            Self::AwaitJob(read) => read.wait_ms = wait_ms,
+            _ => {}
         }
     }
 
@@ -316,7 +320,9 @@ impl Description<'_, Op> {
             (Names::Keys(keys, ..) | Names::KeysOfShard(keys), _) => list_bytes(keys),
             (Names::Pairs(op), _) => op.pairs.iter().map(|(key, value)| 64 + key.len() + value.len()).sum(),
             (Names::Topic(topic), _) => topic.len(),
-            (Names::TwoTopics(topic, dlq), _) => topic.len() + dlq.len(),
+            (Names::TwoTopics(topic, other) | Names::TopicAndKey(topic, other), _) => {
+                topic.len() + other.len()
+            }
             _ => 0,
         };
         64 + named_bytes + self.extra_bytes

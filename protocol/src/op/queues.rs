@@ -170,15 +170,20 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// `NACK topic id [GROUP g] [DELAY ms] [DEAD] [KEEP] [REASON text]`: returns a message.
+    /// `NACK topic id [GROUP g] [DELAY ms | BACKOFF] [DEAD] [KEEP] [REASON text] [FULL]`: returns a
+    /// message.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct Nack {
         /// The topic.
         pub topic: Bytes,
+        /// `FULL`: the reply is a map that says what has become of the message.
+        pub full: Added<()>,
         /// The consumer group; `None` for the default group.
         pub group: Option<Bytes>,
         /// The message.
         pub receipt: Receipt,
+        /// `BACKOFF`: if the topic has no delays of its own, the delay doubles with each failure.
+        pub backoff: Added<()>,
         /// The time before the next delivery, in milliseconds. `None`: the delay that QSET BACKOFF
         /// has set.
         pub delay: Option<u64>,
@@ -201,8 +206,10 @@ impl Nack {
     pub fn new(topic: impl Into<Bytes>, receipt: Receipt) -> Self {
         Self {
             topic: topic.into(),
+            full: Added(None),
             group: None,
             receipt,
+            backoff: Added(None),
             delay: None,
             reason: Added(None),
             dead: false,

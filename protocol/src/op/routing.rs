@@ -50,6 +50,7 @@ impl Op {
             | Names::KeysOfShard(_)
             | Names::TwoKeys(..)
             | Names::TwoTopics(..)
+            | Names::TopicAndKey(..)
             | Names::Transaction => Home::Together,
             Names::AllLocks(merge) | Names::AllTopics(merge) | Names::AllKeys(merge) => Home::All(merge),
             Names::KeysFrom(cursor) => Home::Cursor(cursor),
@@ -67,7 +68,9 @@ impl Op {
         for op in self.commands() {
             match op.describe().names {
                 Names::Lock(name) => all.extend([shard_of(name, shards)]),
-                Names::Topic(topic) => all.extend([shard_of_topic(topic, shards)]),
+                Names::Topic(topic) | Names::TopicAndKey(topic, _) => {
+                    all.extend([shard_of_topic(topic, shards)])
+                }
                 Names::TwoTopics(topic, dlq) => {
                     all.extend([topic, dlq].map(|name| shard_of_topic(name, shards)))
                 }

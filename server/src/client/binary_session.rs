@@ -24,6 +24,7 @@ use super::node_handle::NodeHandle;
 use super::pipeline::{Pipeline, ReplyOrder, Response};
 use super::request_reader::{InvalidRequest, RequestReader, request_bytes};
 use super::session::{Handled, Session, Unanswered};
+use super::switches::Switches;
 use super::transaction::{LocalReplies, engine_request, exec_request};
 use super::{acl_commands, local_commands};
 use crate::access::CommandName;
@@ -33,6 +34,7 @@ type Correlation = u64;
 
 pub(super) struct BinarySession {
     login: Login,
+    switches: Switches,
     /// The id that each unanswered request has in the pipeline.
     request_ids: DequeMap<Correlation, u64>,
     /// The replies to SELECT in unanswered transactions.
@@ -45,7 +47,8 @@ impl Session for BinarySession {
     const REPLY_ORDER: ReplyOrder = ReplyOrder::Any;
 
     fn new(login: Login) -> Self {
-        Self { login, request_ids: DequeMap::default(), local_replies: BTreeMap::new() }
+        let (switches, request_ids, local_replies) = Default::default();
+        Self { login, switches, request_ids, local_replies }
     }
 
     fn login(&self) -> &Login {
@@ -138,7 +141,7 @@ impl Session for BinarySession {
                 spell_out_hash_type(&mut response.reply);
                 Some(response)
             }
-            Output::Push(push) => {
+            Output::Push(push) if !self.switches.hides(&push) => {
                 Frame::Push { reply: Reply::Array(push.encode()) }.encode(output);
                 None
             }
@@ -147,7 +150,13 @@ impl Session for BinarySession {
     }
 
     fn encode(&mut self, response: Response<Correlation>, _: &NodeHandle, output: &mut Vec<u8>) {
-        Frame::Reply { correlation: response.context, reply: response.reply }.encode(output);
+        let correlation = response.context;
+        match response.reply {
+            Reply::Error(failure) if self.switches.has_causes => {
+                Frame::Error { correlation, fields: failure.to_fields() }.encode(output);
+            }
+            reply => Frame::Reply { correlation, reply }.encode(output),
+        }
     }
 
     /// The error is the last frame, so unanswered requests never get a reply.
@@ -168,7 +177,7 @@ impl Session for BinarySession {
 fn dispatch(
     command: Result<Command, Failure>,
     after: Option<u64>,
-    BinarySession { login, request_ids, .. }: &mut BinarySession,
+    BinarySession { login, switches, request_ids, .. }: &mut BinarySession,
     pipeline: &mut Pipeline<Correlation>,
     node: &NodeHandle,
 ) -> RequestKind {
@@ -209,6 +218,7 @@ fn dispatch(
                 if command == ConnectionCommand::Quit {
                     pipeline.close();
                 }
+                switches.update(&command);
                 // The engine learns the user of a connection only once.
                 RequestKind::Answered(match login.update(&command, !pipeline.was_used(), node) {
                     Ok(()) => local_commands::run(command, &mut Dialect::Resp3, node),

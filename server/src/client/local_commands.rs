@@ -64,7 +64,10 @@ pub(super) fn run(command: ConnectionCommand, dialect: &mut Dialect, node: &Node
         }
         ConnectionCommand::Time => time(),
         ConnectionCommand::Reset => reset(dialect, node),
-        ConnectionCommand::Auth(_) | ConnectionCommand::Quit | ConnectionCommand::Unwatch => Reply::OK,
+        ConnectionCommand::Auth(_)
+        | ConnectionCommand::ClientSwitch(..)
+        | ConnectionCommand::Quit
+        | ConnectionCommand::Unwatch => Reply::OK,
         ConnectionCommand::Multi
         | ConnectionCommand::Exec
         | ConnectionCommand::Discard

@@ -43,6 +43,7 @@ mod socket;
 mod socket_task;
 mod stream;
 mod subscriber_check;
+mod switches;
 mod text_session;
 mod time_slice;
 mod tls_acceptor;

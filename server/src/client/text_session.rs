@@ -21,7 +21,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_engine::effect::ReleaseOutcome;
 use quorate_engine::effect::RequestKind;
-use quorate_protocol::command::{ClientKill, Command, ConnectionCommand, ScriptCommand};
+use quorate_protocol::command::{ClientKill, ClientSwitch, Command, ConnectionCommand, ScriptCommand};
 use quorate_protocol::limits::KEYS_PER_COMMAND_MAX;
 use quorate_protocol::op::{Lock, Op, shard_of_key};
 use quorate_protocol::peer::{Push, SharedWork};
@@ -35,6 +35,7 @@ use super::node_handle::NodeHandle;
 use super::pipeline::{self, ReplyOrder, RequestClass};
 use super::request_reader::{InvalidRequest, RequestReader, request_bytes};
 use super::session::{Handled, Session, Unanswered};
+use super::switches::Switches;
 use super::transaction::{LocalReplies, Transaction, TransactionStep, engine_request};
 use super::{acl_commands, local_commands};
 use crate::access::CommandName;
@@ -54,6 +55,7 @@ type Response = pipeline::Response<ReplyContext>;
 
 pub(super) struct ReplyContext {
     dialect: Dialect,
+    has_causes: bool,
     format: ReplyFormat,
     handler: Option<Box<ReplyHandler>>,
     tracked_reply: Option<Box<TrackedReply>>,
@@ -113,6 +115,7 @@ pub(super) struct TextSession {
     /// The script that was pending when the connection closed.
     withdrawn_script: Option<Arc<Ticket>>,
     is_resetting: bool,
+    switches: Switches,
     /// True from RESET until the client uses locks again. Messages about lost locks (LOCK … NOTIFY)
     /// then concern a former user of the connection.
     drops_lost_locks: bool,
@@ -138,6 +141,7 @@ impl Session for TextSession {
             lookahead: Lookahead::default(),
             withdrawn_script: None,
             is_resetting: false,
+            switches: Switches::default(),
             drops_lost_locks: false,
             has_acquired: false,
         }
@@ -223,6 +227,7 @@ impl Session for TextSession {
             }
             Output::ScriptStep(step) => return self.continue_script(*step, pipeline, node),
             Output::Push(Push::Lost(_)) if self.drops_lost_locks => {}
+            Output::Push(push) if self.switches.hides(&push) => {}
             // RESP2 can carry only live messages. The client loses nothing with the others: a queue
             // message that arrives after UNSUB is delivered again when its lease expires, and the
             // reply to RENEW tells the client that a lock is lost.
@@ -240,13 +245,16 @@ impl Session for TextSession {
     }
 
     fn encode(&mut self, response: Response, node: &NodeHandle, output: &mut Vec<u8>) {
-        let ReplyContext { dialect, format, tracked_reply, .. } = response.context;
+        let ReplyContext { dialect, has_causes, format, tracked_reply, .. } = response.context;
         self.output_dialect = dialect;
         match (format, &response.reply) {
             (ReplyFormat::Exec, Reply::Nil) if dialect == Dialect::Resp2 => {
                 output.extend_from_slice(b"*-1\r\n")
             }
             (ReplyFormat::Encoded, Reply::Bulk(bytes)) => output.extend_from_slice(bytes),
+            (_, Reply::Error(failure)) if has_causes => {
+                resp::encode(dialect, &failure.with_fields_in_text(), output)
+            }
             (_, reply) => resp::encode(dialect, reply, output),
         }
         if let Some(tracked_reply) = tracked_reply {
@@ -442,6 +450,12 @@ impl TextSession {
             }
             Err(failure) => return Reply::Error(failure.into()),
         }
+        if command == ConnectionCommand::ClientSwitch(ClientSwitch::Removals, true)
+            && !self.request_dialect.has_pushes()
+        {
+            return Reply::error(Code::Err, "RESP2 cannot carry pushed messages; send HELLO 3 first");
+        }
+        self.switches.update(&command);
         match command {
             ConnectionCommand::Track(command) => self.tracking.run(command, self.request_dialect, node),
             ConnectionCommand::ClientKill(kill) => kill_clients(&kill, pipeline, node),
@@ -521,6 +535,7 @@ impl TextSession {
     fn context(&self, tracked_reply: Option<Box<TrackedReply>>) -> ReplyContext {
         ReplyContext {
             dialect: self.request_dialect,
+            has_causes: self.switches.has_causes,
             format: ReplyFormat::Plain,
             handler: None,
             tracked_reply,

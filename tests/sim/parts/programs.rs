@@ -13,7 +13,7 @@ use quorate_engine::effect::{Input, Request, RequestKind};
 use quorate_protocol::database::Database;
 use quorate_protocol::id::ClientSeq;
 use quorate_protocol::op::Op;
-use quorate_protocol::peer::Delivery;
+use quorate_protocol::peer::{Delivery, RemovedJob};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_tests::support::rng::Rng;
 
@@ -59,6 +59,8 @@ pub struct HostState {
     pub replies: BTreeMap<(u64, u64), Reply>,
     /// The messages of subscriptions, by the number of the connection.
     pub deliveries: BTreeMap<u64, Vec<Delivery>>,
+    /// The removed jobs of which each connection was told.
+    pub removals: BTreeMap<u64, Vec<RemovedJob>>,
     next_conn: u64,
 }
 
@@ -68,7 +70,7 @@ pub struct Host(pub Rc<RefCell<HostState>>);
 impl Host {
     #[must_use]
     pub fn new(rng: Rng) -> Self {
-        let (nodes, inputs, open, replies, deliveries) = Default::default();
+        let (nodes, inputs, open, replies, deliveries, removals) = Default::default();
         Self(Rc::new(RefCell::new(HostState {
             rng,
             time_us: 0,
@@ -77,6 +79,7 @@ impl Host {
             open,
             replies,
             deliveries,
+            removals,
             next_conn: FIRST_PROGRAM_CONN,
         })))
     }

@@ -1,6 +1,7 @@
 //! The cluster of a scenario, which has no clients and no faults but those of the scenario.
 
 use quorate_engine::effect::{Input, NodeMemory, Request};
+use quorate_protocol::peer::RemovedJob;
 use quorate_protocol::reply::Reply;
 use quorate_protocol::wire::Added;
 use quorate_tests::support::rng::Rng;
@@ -102,17 +103,37 @@ impl Cluster {
 
     /// Sends a command once, and returns its reply or error.
     pub(super) fn send(&mut self, connection: &mut Connection, line: &str) -> Result<Reply, String> {
+        let request = self.post(connection, line);
+        self.reply_within(request, TIMEOUT_US)?.ok_or_else(|| format!("{line} gets no reply"))
+    }
+
+    /// Sends a command, and returns the numbers of its connection and its request.
+    pub(super) fn post(&mut self, connection: &mut Connection, line: &str) -> (u64, u64) {
         connection.last_request += 1;
-        let (conn, id, deadline) = (connection.conn, connection.last_request, self.world.time + TIMEOUT_US);
+        let (conn, id) = (connection.conn, connection.last_request);
         let requests = vec![Request { id, kind: command(line), client: None, after: None }];
         self.world.post(connection.at, Input::Requests { conn, requests });
+        (conn, id)
+    }
+
+    pub(super) fn reply_within(
+        &mut self,
+        request: (u64, u64),
+        time_us: u64,
+    ) -> Result<Option<Reply>, String> {
+        let deadline = self.world.time + time_us;
         while self.world.time < deadline {
             self.run_for(STEP_US)?;
-            if let Some(reply) = self.world.host.0.borrow_mut().replies.remove(&(conn, id)) {
-                return Ok(reply);
+            if let Some(reply) = self.world.host.0.borrow_mut().replies.remove(&request) {
+                return Ok(Some(reply));
             }
         }
-        Err(format!("{line} gets no reply"))
+        Ok(None)
+    }
+
+    /// Takes the removals of which a connection was told.
+    pub(super) fn removals(&mut self, connection: &Connection) -> Vec<RemovedJob> {
+        self.world.host.0.borrow_mut().removals.remove(&connection.conn).unwrap_or_default()
     }
 
     /// Repeats a command until it succeeds, at one node or else at random ones.

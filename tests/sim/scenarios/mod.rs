@@ -3,6 +3,8 @@
 
 mod cluster;
 mod differing_settings;
+mod ended_jobs;
+mod failing_job;
 mod full_backlog;
 mod full_node;
 mod late_founder;
@@ -16,12 +18,14 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 5] = [
+const PROPERTIES: [(&str, Scenario); 7] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     ("FLUSHALL leaves no key", late_founder::run),
     ("workers drain a full node", full_backlog::run),
     ("a suspect can wait for another job", waiting_suspect::run),
+    ("callers and workers learn of the end of a job", ended_jobs::run),
+    ("the delay after a failure doubles", failing_job::run),
 ];
 
 /// Runs all scenarios, and records their verdicts in `world`. One that fails also leaves its trace

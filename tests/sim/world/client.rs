@@ -451,6 +451,8 @@ impl World {
                 let conn = self.clients[at].conn.expect("a push arrives on a connection");
                 self.checks.live_message_received(self.time, conn, &delivery);
             }
+            // These clients learn of a removal from the reply to their answer.
+            Push::Removed(_) => {}
             Push::FullMessage(_) => panic!("this workload has no SUB FULL"),
             Push::Ended(_) => panic!("this workload deletes no groups"),
             Push::Lost(lock) => {

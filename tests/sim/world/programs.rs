@@ -119,8 +119,11 @@ impl World {
 
     pub fn push_to_program(&mut self, at: usize, conn: u64, push: Push) {
         self.note(at, &[97, conn], || format!("pushes to {conn}: {push:?}"));
-        if let Push::Message(delivery) = push {
-            self.host.0.borrow_mut().deliveries.entry(conn).or_default().push(delivery);
+        let mut host = self.host.0.borrow_mut();
+        match push {
+            Push::Message(delivery) => host.deliveries.entry(conn).or_default().push(delivery),
+            Push::Removed(job) => host.removals.entry(conn).or_default().push(job),
+            _ => {}
         }
     }
 

@@ -28,10 +28,12 @@ macro_rules! transcripts {
 
 transcripts! {
     binary_requests
+    causes
     connections
     databases
     fencing_tokens
     hashes
+    job_ends
     keys
     live_messages
     locks

@@ -85,6 +85,7 @@ fn show(frame: Frame) -> String {
     let (label, reply) = match frame {
         Frame::Reply { correlation: 0, reply } => (String::new(), reply),
         Frame::Reply { correlation, reply } => (format!("id={correlation} "), reply),
+        Frame::Error { correlation, fields } => (format!("error id={correlation} "), fields),
         Frame::Push { reply } => ("push ".to_owned(), reply),
         other => return format!("{other:?}"),
     };

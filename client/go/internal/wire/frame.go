@@ -17,6 +17,7 @@ const (
 	KindReply
 	KindPush
 	KindGoodbye
+	KindError
 )
 
 const (
@@ -93,7 +94,7 @@ func Read(in *bufio.Reader) (Frame, error) {
 		return Frame{}, err
 	}
 	frame, size := Frame{Kind: header[2], ID: le.Uint64(header[8:])}, le.Uint32(header[4:])
-	if header[1] != version || frame.Kind < KindReply || frame.Kind > KindGoodbye || header[3] != 0 ||
+	if header[1] != version || frame.Kind < KindReply || frame.Kind > KindError || header[3] != 0 ||
 		le.Uint16(header[18:]) != 0 || size > bodyBytesMax {
 		return Frame{}, fmt.Errorf("a frame has the invalid header %x", header)
 	}

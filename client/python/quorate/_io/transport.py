@@ -7,6 +7,7 @@ from typing import Any
 from .._errors import ClosedError, Error, UnavailableError
 from .._protocol.brake import Brake
 from .._protocol.channel import WAITS_MAX, Channel
+from .._protocol.level import Level
 from .._protocol.ports import clock
 from .._protocol.request import Request
 from .._protocol.url import Url
@@ -21,7 +22,8 @@ class Transport:
         self.database = url.database
         self.is_closed = False
         """It needs the mutex, because only then is it true in a forked child."""
-        self.on_push: Callable[[Any], None] = lambda _: None
+        self.level = Level()
+        self.on_push: list[Callable[[Any], None]] = []
         self.on_disconnect: list[Callable[[], None]] = []
         self._url = url
         self._channels: list[Channel] = []
@@ -167,11 +169,13 @@ class Transport:
             raise
 
     def _add_channel(self) -> Channel:
-        channel = Channel(
-            self._url, self.runtime, lambda push: self.on_push(push), self._disconnected, self._wait_brake
-        )
+        channel = Channel(self._url, self.runtime, self._pushed, self._disconnected, self._wait_brake)
         self._channels.append(channel)
         return channel
+
+    def _pushed(self, push: Any) -> None:
+        for listener in list(self.on_push):
+            listener(push)
 
     def _disconnected(self) -> None:
         for listener in list(self.on_disconnect):

@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from .._errors import ClosedError, Error, RefusedError, UnavailableError, is_full_disk
+from .._errors import ClosedError, Error, RefusedError, UnavailableError, has_cause
 from . import frames
 from .brake import Brake
 from .connection import NOT_EXECUTED, Connection, backoff
@@ -35,10 +35,6 @@ _CONSUMER_PATIENCE = 6.0
 _REPEAT_AFTER_PART = 0.5
 _SLOW_LINK_BYTES_PER_SECOND = 64 << 10
 _SWEEP_INTERVAL = 0.5
-# A full shard has no error code of its own.
-_SHARD_IS_FULL = "client sessions are open"
-# The text of an ERR that passes: the node gets a new session, or closes the connection.
-_NODE_SESSION_ENDED = "ERR the session of this connection's node has ended"
 # These say only that the last attempt had no effect. Rights and memory may have changed.
 _DEPENDS_ON_TIME = frozenset({"OOM", "NOAUTH", "NOPERM"})
 
@@ -274,7 +270,7 @@ class Channel:
                 session.id, self.shards = request.reply[:2]
         elif session.id is not None and isinstance(error, RefusedError) and error.code == "ERR":
             session.id = None
-        elif _SHARD_IS_FULL in str(error):
+        elif has_cause(error, "sessions_full"):
             # All pause equally long, so that one OPEN serves them.
             until = clock() + backoff(max((parked.refusals for parked in session.parked), default=0))
             for parked in session.parked:
@@ -301,12 +297,12 @@ class Channel:
         request.maybe_applied |= is_in_doubt
         request.is_sent = False
         # A client session would only repeat its stored refusal.
-        may_pass = request.resend is not Resend.SESSION and str(error).startswith(_NODE_SESSION_ENDED)
+        may_pass = request.resend is not Resend.SESSION and has_cause(error, "node_session_ended")
         if not (is_in_doubt or may_pass or error.code in NOT_EXECUTED):
             request.error = request.failure(error) if error.code in _DEPENDS_ON_TIME else error
             self._finish(request)
             return
-        is_reported = request.reports_full_disk and is_full_disk(error)
+        is_reported = request.reports_full_disk and has_cause(error, "disk_full")
         if is_reported or (request.maybe_applied and request.resend is Resend.NEVER):
             self._fail(request, error)
             return

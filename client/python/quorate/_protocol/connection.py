@@ -8,7 +8,7 @@ import math
 import random
 from typing import Any, Protocol
 
-from .._errors import AuthError, Error, RefusedError, UnavailableError
+from .._errors import AuthError, Error, RefusedError, UnavailableError, has_cause
 from .._version import __version__
 from . import frames
 from .ports import Host, Wire, clock
@@ -27,6 +27,8 @@ _BACKLOG_BYTES_MAX = 256 << 10
 _REFUSED_PAUSE = 3.0
 # The correlation id of the greeting and of PING. Those of requests are higher.
 _OWN = 0
+# An older node refuses these, which does no harm. So nothing waits for their replies.
+_SWITCHES = b"".join(frames.encode(_OWN, [b"CLIENT", name, b"ON"]) for name in (b"CAUSES", b"REMOVALS"))
 
 log = logging.getLogger("quorate")
 
@@ -204,6 +206,7 @@ class Connection:
             fault = f"database {self._url.database} needs feature level 3"
             advice = "upgrade the cluster, or use database 0"
             self._refusal = RefusedError(f"{fault}; {advice} ({self.trouble()})")
+            self._refusal.cause = "needs_level"
         if self._refusal:
             self._dial_at = clock() + _REFUSED_PAUSE
         if self._refusal or not is_starting:
@@ -216,7 +219,7 @@ class Connection:
     def _on_own_reply(self, reply: Any) -> None:
         if self.is_ready:
             self._is_pinging = False
-            is_leaderless = isinstance(reply, RefusedError) and "no leader" in str(reply)
+            is_leaderless = has_cause(reply, "no_leader")
             self._leaderless_pings = self._leaderless_pings + 1 if is_leaderless else 0
             if self._leaderless_pings * _PING_AFTER >= self._user.patience and len(self._url.addresses) > 1:
                 self.wire_failed(UnavailableError(str(reply)))
@@ -226,6 +229,7 @@ class Connection:
             self._greeting.pop()
             self._greet()
         else:
+            self.write(_SWITCHES)
             self.is_ready, self._refusal = True, None
             self._round.clear()
             self._heard_at, self._stale_until = clock(), 0.0

@@ -5,9 +5,9 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 from zlib import crc32
 
-from .._errors import refusal
+from .._errors import refusal, refusal_of_fields
 
-REPLY, PUSH, GOODBYE = 2, 3, 4
+REPLY, PUSH, GOODBYE, _ERROR = 2, 3, 4, 5
 _REPLY_BYTES_MAX = 33_816_576
 _DEPTH_MAX = 8
 _MAGIC, _VERSION, _REQUEST = 0xB5, 1, 1
@@ -78,7 +78,7 @@ def take_frame(buffer: bytearray) -> Frame | None:
     if len(buffer) < _HEADER.size:
         return None
     _, version, kind, flags, length, correlation, _, reserved, crc = _HEADER.unpack_from(buffer)
-    if version != _VERSION or not REPLY <= kind <= GOODBYE or flags or reserved or length > _REPLY_BYTES_MAX:
+    if version != _VERSION or not REPLY <= kind <= _ERROR or flags or reserved or length > _REPLY_BYTES_MAX:
         raise FrameError(f"a frame has the invalid header {buffer[: _HEADER.size].hex()}")
     end = _HEADER.size + length
     if len(buffer) < end:
@@ -89,7 +89,9 @@ def take_frame(buffer: bytearray) -> Frame | None:
     del buffer[:end]
     try:
         reply, at = _decode(body, 0, 0)
-    except (IndexError, struct.error):
+        if kind == _ERROR:
+            kind, reply = REPLY, refusal_of_fields(reply)
+    except (LookupError, TypeError, AttributeError, ValueError, struct.error):
         raise FrameError("a reply is malformed") from None
     if at != length:
         raise FrameError("a reply does not have the length of its frame")

@@ -83,8 +83,7 @@ class Subscriptions:
         self._inbox = inbox
         self._transport = inbox.transport
         self._queues: list[LiveQueue] = []
-        # The former listener hears only of locks, and an inbox takes none.
-        self._transport.on_push = self._on_push
+        self._transport.on_push.append(self._on_push)
         self._transport.on_disconnect.append(self._restore)
         with inbox.mutex:
             self._retry = self._transport.runtime.alarm(self._restore)

@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from .._arguments import shown
-from .._errors import ClosedError, is_transient, needs_later_level
+from .._errors import ClosedError, has_cause, is_transient
 from .._io.threads import run
 from .._leases import Lease
 from .._messages import ACK_IDS_MAX, Message, Source, ack_words, extend_words, idle_block, nack_words
@@ -335,7 +335,7 @@ class Deliveries:
 
     def _on_answered(self, request: Request) -> None:
         command, topic = request.words[:2]
-        if needs_later_level(request.error) and request.words[-2] == b"REASON":
+        if has_cause(request.error, "needs_level") and request.words[-2] == b"REASON":
             self._answer(request.words[:-2])
         elif request.error and not isinstance(request.error, ClosedError):
             log.warning("tasks of %r may run again: %s", shown(topic), request.error)

@@ -7,6 +7,7 @@ import { ClosedError, type QuorateError, UnavailableError } from "../errors.js";
 import { Brake } from "../protocol/brake.js";
 import { Channel, type Listener } from "../protocol/channel.js";
 import type { RawReply } from "../protocol/frames.js";
+import { Level } from "../protocol/level.js";
 import type { Host } from "../protocol/ports.js";
 import type { Request } from "../protocol/request.js";
 import type { Url } from "../protocol/url.js";
@@ -31,6 +32,7 @@ export class Transport {
   /** From now on, only requests that return a lock or a message are sent. */
   isClosing = false;
   readonly listeners = new Set<Partial<Listener>>();
+  readonly level = new Level(now);
   /** The default time limit of a request. */
   readonly timeout: number;
   readonly #url: Url;
@@ -163,7 +165,10 @@ export class Transport {
     if (found) return found;
     const toAll: Listener = {
       onPush: (push) => this.listeners.forEach((listener) => listener.onPush?.(push)),
-      onDisconnect: () => this.listeners.forEach((listener) => listener.onDisconnect?.()),
+      onDisconnect: (why) => {
+        if (this.#holds > 0 && !this.isClosing) this.warn(`lost the connection to ${why}`);
+        this.listeners.forEach((listener) => listener.onDisconnect?.(why));
+      },
     };
     const channel = new Channel(this.#url, this.#host, toAll, this.#waitBrake);
     this.#channels.push(channel);

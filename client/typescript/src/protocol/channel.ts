@@ -6,7 +6,7 @@
 // - A write that may have taken effect never ends with an error that promises the opposite.
 // - `#open` has all requests that are not done. Each is queued, parked, paused or sent.
 
-import { ClosedError, copyOf, hasCode, isFullDisk, RefusedError, UnavailableError } from "../errors.js";
+import { ClosedError, copyOf, hasCause, hasCode, RefusedError, UnavailableError } from "../errors.js";
 import type { QuorateError } from "../errors.js";
 import { Brake } from "./brake.js";
 import { backoff, Connection, isNotExecuted, type User } from "./connection.js";
@@ -30,16 +30,12 @@ const UPLOAD_BYTES_PER_MS = 16;
 const UPLOAD_MAX_MS = 15_000;
 // A sweep looks at all requests, so it must not run for each of them.
 const SWEEP_PAUSE_MS = 10;
-// A full shard has no error code of its own.
-const SHARD_IS_FULL = "client sessions are open";
-// The text of an ERR that passes: the node gets a new session, or closes the connection.
-const NODE_SESSION_ENDED = "ERR the session of this connection's node has ended";
 // These say only that the last attempt had no effect. Rights and memory may have changed.
 const DEPENDS_ON_TIME = new Set(["OOM", "NOAUTH", "NOPERM"]);
 
 export interface Listener {
   onPush(push: RawReply): void;
-  onDisconnect(): void;
+  onDisconnect(why: string): void;
 }
 
 export class Channel implements User {
@@ -222,7 +218,7 @@ export class Channel implements User {
         this.#fail(request, new UnavailableError(`the connection ended (${why})`));
       }
     }
-    this.#listener.onDisconnect();
+    this.#listener.onDisconnect(why);
   }
 
   onNoNode(refusal: RefusedError | undefined): void {
@@ -313,7 +309,7 @@ export class Channel implements User {
       if (session.id === undefined) [session.id, this.shards] = reply as [number | bigint, number];
     } else if (session.id !== undefined && hasCode(error, "ERR")) {
       session.id = undefined;
-    } else if (error.message.includes(SHARD_IS_FULL)) {
+    } else if (hasCause(error, "sessions_full")) {
       // All pause equally long, so that one OPEN serves them.
       const refusals = [...session.parked].reduce((most, parked) => Math.max(most, parked.refusals), 0);
       const until = this.#host.now() + backoff(refusals);
@@ -341,9 +337,9 @@ export class Channel implements User {
   #onRefusal(request: Request, error: RefusedError): void {
     const isInDoubt = error.code === "INDOUBT";
     request.maybeApplied ||= isInDoubt;
-    if (request.reportsFullDisk && isFullDisk(error)) return this.#fail(request, error);
+    if (request.reportsFullDisk && hasCause(error, "disk_full")) return this.#fail(request, error);
     // A client session would only repeat its stored refusal.
-    const mayPass = request.resend !== "session" && error.message.startsWith(NODE_SESSION_ENDED);
+    const mayPass = request.resend !== "session" && hasCause(error, "node_session_ended");
     if (!isInDoubt && !mayPass && !isNotExecuted(error)) {
       request.error = DEPENDS_ON_TIME.has(error.code) ? request.failure(error) : error;
       return this.#finish(request);

@@ -216,14 +216,16 @@ export class Connection implements Receiver {
     } else if (errors.some((error) => error instanceof NoDatabasesError)) {
       const fault = `database ${this.#url.database} needs feature level 3`;
       const advice = "upgrade the cluster, or use database 0";
-      this.#refusal = new RefusedError(`${fault}; ${advice} (${this.trouble()})`, "ERR");
+      this.#refusal = Object.assign(new RefusedError(`${fault}; ${advice} (${this.trouble()})`), {
+        cause: "needs_level" as const,
+      });
     }
     if (this.#refusal) this.#dialAt = this.#host.now() + REFUSED_PAUSE_MS;
     this.#user.onNoNode(this.#refusal);
   }
 
-  #sendOwn(words: Word[]): void {
-    this.#writer.add(OWN, words);
+  #sendOwn(...commands: Word[][]): void {
+    for (const words of commands) this.#writer.add(OWN, words);
     this.write(this.#writer.take());
   }
 
@@ -247,6 +249,8 @@ export class Connection implements Receiver {
       this.#greeting.pop();
       this.#greet();
     } else {
+      // An older node refuses these, which does no harm. So nothing waits for their replies.
+      this.#sendOwn(["CLIENT", "CAUSES", "ON"], ["CLIENT", "REMOVALS", "ON"]);
       this.isReady = true;
       this.#refusal = undefined;
       this.#round = [];

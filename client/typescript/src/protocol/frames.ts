@@ -1,6 +1,6 @@
 // Encodes requests and decodes replies. docs/protocol.md describes the format.
 
-import { refusal, type RefusedError } from "../errors.js";
+import { refusal, type RefusedError, refusalWith } from "../errors.js";
 import { crc32 } from "./checksums.js";
 import { DELIVERY_FIELDS, type EncodedName, NAMES } from "./delivery-names.js";
 
@@ -36,6 +36,7 @@ export const CODES = [
 ];
 
 const REQUEST = 1;
+const ERROR = 5;
 const MAGIC = 0xb5;
 const VERSION = 1;
 const SESSION_FLAG = 1;
@@ -183,7 +184,10 @@ export class FrameReader {
     this.#view = undefined;
     if (this.#at !== end) throw new FrameError("a reply does not have the length of its frame");
     const correlation = bytes.readUInt32LE(start + 8) + bytes.readUInt32LE(start + 12) * HIGH;
-    return { kind: bytes[start + 2]!, correlation, reply };
+    const kind = bytes[start + 2]!;
+    return kind === ERROR
+      ? { kind: REPLY, correlation, reply: errorOf(reply) }
+      : { kind, correlation, reply };
   }
 
   #reply(depth: number): RawReply {
@@ -283,12 +287,18 @@ function bodyLength(bytes: Buffer, start: number): number {
   const kind = bytes[start + 2]!;
   const length = bytes.readUInt32LE(start + 4);
   const unused = bytes[start + 3]! | bytes.readUInt16LE(start + 18);
-  if (bytes[start + 1] !== VERSION || kind < REPLY || kind > GOODBYE || unused || length > REPLY_BYTES_MAX) {
+  if (bytes[start + 1] !== VERSION || kind < REPLY || kind > ERROR || unused || length > REPLY_BYTES_MAX) {
     throw new FrameError(
       `a frame has the invalid header ${bytes.toString("hex", start, start + HEADER_BYTES)}`,
     );
   }
   return length;
+}
+
+function errorOf(fields: RawReply): RefusedError {
+  const { code, text, cause, command } = (fields ?? {}) as Record<string, Buffer | number | null | undefined>;
+  if (!code || !text) malformed();
+  return refusalWith(String(code), String(text), cause?.toString(), Number(command));
 }
 
 function malformed(): never {

@@ -51,6 +51,7 @@ use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::shard_time::{RENEWAL_LEAD_US, ShardClock, TICK};
 use crate::state::command_batch::{Batch, Logged};
 use crate::state::outcome::Requester;
+use crate::state::queues::JobChange;
 use crate::turn_budget::TurnBudget;
 use admission::{Admission, Downstream};
 use cleanup::Cleanup;
@@ -422,6 +423,15 @@ impl Leader {
     /// Called with the locks whose holders an entry has changed.
     pub(super) fn locks_changed(&mut self, names: impl Iterator<Item = Bytes>) {
         names.for_each(|name| self.waiting_reads.lock_changed(name));
+    }
+
+    /// Returns true if `jobs_changed` must be called after the next entry.
+    pub(super) fn awaits_jobs(&self) -> bool {
+        self.waiting_reads.awaits_jobs()
+    }
+
+    pub(super) fn jobs_changed(&mut self, changes: Vec<JobChange>) {
+        changes.into_iter().for_each(|change| self.waiting_reads.jobs_changed(change));
     }
 
     pub(super) fn take_grant(&mut self, to: &Requester) -> Option<Grant> {

@@ -131,7 +131,7 @@ impl Queues {
         self.continue_disconnects(ctx, &mut rest, out);
         self.continue_topic_commands(ctx, &mut rest, out);
         self.continue_backfills(ctx, &mut rest);
-        self.continue_deletions(ctx, &mut rest);
+        self.continue_deletions(ctx, &mut rest, out);
         self.resume_deliveries(ctx, &mut rest, out);
         self.continue_answered_redrives(ctx, &mut rest);
         self.deliver(ctx, out);

@@ -70,7 +70,7 @@ impl Queues {
         } else {
             self.discard_messages(ctx, topic);
         }
-        self.continue_deletions(ctx, &mut WorkBudget::of_command());
+        self.continue_deletions(ctx, &mut WorkBudget::of_command(), out);
         self.remove_topic_if_idle(ctx.level, topic);
         self.deliver(ctx, out);
         rest
@@ -91,6 +91,7 @@ impl Queues {
     /// Deletes a group without consumers. If it has deliveries, then `continue_deletions` must
     /// remove them.
     fn delete_group(&mut self, group: GroupNumber) {
+        self.note_topic_change(self.groups.get(group).topic);
         self.throttles.remove(group);
         if self.is_backfilling(group) {
             self.backfills.remove(&self.groups.get(group).topic);
@@ -122,7 +123,7 @@ impl Queues {
     pub(super) fn purge(&mut self, ctx: &Ctx, requester: &Requester, topic: &Bytes, out: &mut Outcomes) {
         let count = self.topics.number(topic).map_or(0, |topic| self.delete_messages(ctx, topic));
         push_reply(out, *requester, Reply::int(count));
-        self.continue_deletions(ctx, &mut WorkBudget::of_command());
+        self.continue_deletions(ctx, &mut WorkBudget::of_command(), out);
         self.deliver(ctx, out);
     }
 
@@ -162,7 +163,7 @@ impl Queues {
             self.publisher_ids.start_sweep(number);
         }
         self.apply_key_limit(number);
-        self.continue_deletions(ctx, &mut WorkBudget::of_command());
+        self.continue_deletions(ctx, &mut WorkBudget::of_command(), out);
         self.deliver(ctx, out);
         self.remove_topic_if_idle(ctx.level, number);
     }
@@ -171,6 +172,7 @@ impl Queues {
     /// number and the ID of the last one.
     fn discard_messages(&mut self, ctx: &Ctx, topic: TopicNumber) -> (usize, u64) {
         let (count, last) = (self.backlogs.of(topic).len(), self.counters.last_id(ctx));
+        self.note_topic_change(topic);
         self.backlogs.purge(topic, last);
         self.census.mark(topic);
         self.topics.change(topic, |topic| topic.purged = last);
@@ -245,9 +247,9 @@ impl Queues {
 
     /// Removes the rows of deleted groups, the messages that no group needs any more, and forgotten
     /// publisher IDs, but only as many as `budget` permits for one log entry.
-    pub(super) fn continue_deletions(&mut self, ctx: &Ctx, budget: &mut WorkBudget) {
+    pub(super) fn continue_deletions(&mut self, ctx: &Ctx, budget: &mut WorkBudget, out: &mut Outcomes) {
         if self.groups.has_deferred_work() || !self.sweeps.is_empty() {
-            self.continue_deletions_in(ctx, 0..=TopicNumber::MAX, budget);
+            self.continue_deletions_in(ctx, 0..=TopicNumber::MAX, budget, out);
         }
         while let Some(topic) = self.publisher_ids.first_swept().filter(|_| budget.take(1)) {
             self.publisher_ids.sweep(self.topics.get(topic), SWEPT_IDS_PER_UNIT);
@@ -261,8 +263,9 @@ impl Queues {
         ctx: &Ctx,
         topics: RangeInclusive<TopicNumber>,
         budget: &mut WorkBudget,
+        out: &mut Outcomes,
     ) -> bool {
-        self.remove_deleted_groups(ctx, topics.clone(), budget) && self.sweep(ctx, topics, budget)
+        self.remove_deleted_groups(ctx, topics.clone(), budget, out) && self.sweep(ctx, topics, budget)
     }
 
     fn remove_deleted_groups(
@@ -270,6 +273,7 @@ impl Queues {
         ctx: &Ctx,
         topics: RangeInclusive<TopicNumber>,
         budget: &mut WorkBudget,
+        out: &mut Outcomes,
     ) -> bool {
         loop {
             let Some(group) = self.groups.deleted(topics.clone()).next() else { return true };
@@ -278,6 +282,7 @@ impl Queues {
                 if !budget.take(1) {
                     return false;
                 }
+                self.report_removal(ctx, (group, id), out);
                 self.remove_delivery((group, id));
                 if self.messages.contains(id) {
                     self.delete_if_settled(ctx, topic, id);

@@ -1,4 +1,4 @@
-//! Describes jobs: for QGET, for PEEK with CURSOR, and for deliveries with FULL.
+//! Describes jobs: for QGET, for PEEK with CURSOR, and for deliveries and NACK with FULL.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -6,13 +6,14 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::limits::{PAGE_BYTES, VALUES_MAX};
-use quorate_protocol::op::{GetJob, JobState, JobsPage};
+use quorate_protocol::op::{GetJob, JobState, JobsPage, OnExpiry};
 use quorate_protocol::reply::Reply;
 
 use super::Queues;
 use super::deadlines::shard_time;
 use super::jobs::Located;
 use super::rows::{Delivery, DeliveryKey, GroupNumber, Message, MessageState, NEVER, Reason, TopicNumber};
+use super::settlement::Fate;
 use crate::state::outcome::Ctx;
 use crate::state::read_context::{Field, ReadContext, count, map};
 
@@ -93,6 +94,25 @@ impl Queues {
             ("group", Reply::Bulk(origin.group.clone())),
             ("reason", reason_text(message.reason())),
         ]))
+    }
+
+    /// Answers NACK FULL. Client sessions store this reply.
+    pub(super) fn describe_return(&self, ctx: &Ctx, key: DeliveryKey, fate: Fate) -> Reply {
+        let is_dropped_after = |delay_ms| {
+            self.on_expiry(key) == OnExpiry::Drop
+                && self.ttls.is_over(key.1, ctx.time.saturating_add(delay_ms))
+        };
+        let (state, due_in, is_dropped) = match fate {
+            Fate::Waits(0) => ("ready", None, false),
+            Fate::Waits(delay_ms) => ("delayed", Some(delay_ms), is_dropped_after(delay_ms)),
+            Fate::Dead => ("dead", None, false),
+            Fate::Dropped => ("gone", None, true),
+        };
+        map([
+            ("state", Reply::text(state)),
+            ("due_in", number(due_in)),
+            ("dropped", Reply::Int(is_dropped.into())),
+        ])
     }
 
     /// Answers QGET. `clock` is the wall-clock time at which shard time was 0.

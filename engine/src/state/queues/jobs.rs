@@ -101,7 +101,11 @@ impl Queues {
             self.forget_publisher_ids(op, id);
             for message in messages {
                 has_changed |= match action {
-                    JobAction::Remove => self.remove(ctx, message),
+                    JobAction::Remove => {
+                        let groups = self.groups.of_topic(message.topic).iter();
+                        groups.for_each(|group| self.report_removal(ctx, (*group, message.id), out));
+                        self.remove(ctx, message)
+                    }
                     JobAction::Retry => self.retry(ctx, message),
                 };
             }

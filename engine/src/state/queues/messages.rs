@@ -147,6 +147,7 @@ impl Queues {
 
     pub(super) fn remove_delivery(&mut self, key: DeliveryKey) {
         self.census.mark(key.0);
+        self.note_job_change(key);
         if let Some(delivery) = self.deliveries.remove(key) {
             self.uncount_lease(key, &delivery);
             self.reasons.remove(key);

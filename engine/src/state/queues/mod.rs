@@ -15,9 +15,11 @@
 //! | `consumers.rs` | FETCH, SUB and UNSUB |
 //! | `delivery.rs` | which consumer gets which message |
 //! | `settlement.rs` | ACK, NACK and EXTEND, failures and leases that end |
+//! | `backoff.rs` | the delay after a failure |
 //! | `suspects.rs` | which message is charged when a consumer vanishes |
 //! | `dead_letters.rs`, `redrive.rs` | messages that fail too often; their way back |
 //! | `jobs.rs`, `job_replies.rs` | QREMOVE and QRETRY; QGET, PEEK CURSOR and FULL |
+//! | `job_ends.rs` | what callers and consumers learn of the end of a job |
 //! | `throttles.rs` | QPAUSE, QRESUME, RATE and MAXLEASED |
 //! | `slowdown.rs` | fewer deliveries while all jobs fail on a full node |
 //! | `topic_commands.rs` | the order of commands that need many log entries |
@@ -41,6 +43,7 @@
 
 mod ages;
 mod backfill;
+mod backoff;
 mod backup_restore;
 mod consumers;
 mod dead_letters;
@@ -52,6 +55,7 @@ mod duplicates;
 mod groups;
 mod inspect;
 mod inventory;
+mod job_ends;
 mod job_replies;
 pub(crate) mod jobs;
 mod messages;
@@ -74,6 +78,8 @@ mod transaction;
 mod ttl;
 mod work;
 
+use alloc::vec::Vec;
+
 #[cfg(not(test))]
 use quorate_protocol::limits::MESSAGES_MAX;
 use quorate_protocol::limits::{REASONS_BYTES_MAX, TOPICS_MAX};
@@ -85,6 +91,7 @@ use crate::state::ordered_table::Table;
 use crate::state::table_id::TableId;
 use crate::state::tables::{Tables, tables};
 use crate::state::timeline::Timeline;
+pub(crate) use job_ends::JobChange;
 pub(crate) use old_limits::with_level_of_limit;
 use parts::answers::Answers;
 use parts::backlogs::Backlogs;
@@ -144,6 +151,8 @@ tables! {
             census: Census,
             throughput: Throughput,
             pub(crate) tally: Tally,
+            /// See `record_job_changes`.
+            job_changes: Option<Vec<JobChange>>,
             /// The limit for `items`.
             max_items: u64 = MESSAGES_MAX,
             max_topics: usize = TOPICS_MAX,

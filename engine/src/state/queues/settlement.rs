@@ -12,7 +12,7 @@ use bytes::Bytes;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::ConnId;
 use quorate_protocol::limits::MAX_DELIVER;
-use quorate_protocol::op::{Ack, DEFAULT_GROUP, Extend, Nack, Receipt, holds_dead_letters};
+use quorate_protocol::op::{Ack, DEFAULT_GROUP, Extend, Nack, OnExpiry, Receipt, holds_dead_letters};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::Queues;
@@ -61,6 +61,15 @@ impl Cause {
             Self::Rejected(_) | Self::Kept(_) | Self::Aborted => None,
         }
     }
+}
+
+/// What has become of a message after a delivery without an ACK.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fate {
+    /// It is delivered again after this delay, in milliseconds.
+    Waits(u64),
+    Dead,
+    Dropped,
 }
 
 impl Queues {
@@ -142,22 +151,26 @@ impl Queues {
     pub fn nack(&mut self, ctx: &Ctx, requester: &Requester, op: Nack, out: &mut Outcomes) {
         let (key, lease) = match self.find_lease(requester, &op.topic, op.group.as_ref(), &op.receipt) {
             Ok(found) => found,
+            Err(Reply::Int(0)) if op.full.is_some() => return self.refuse(ctx, requester, Reply::Nil, out),
             Err(reply) => return self.refuse(ctx, requester, reply, out),
         };
         if op.dead && self.is_dead_letter(key) {
             let text = "the message is a dead letter already; ACK it, or NACK it without DEAD";
             return self.refuse(ctx, requester, Reply::error(Code::Err, text), out);
         }
-        push_reply(out, *requester, Reply::Int(1));
         self.count_return(key.0, &op, out);
         let reason = op.reason.0.map(|text| Reason { text, time: ctx.time });
-        if op.dead {
+        let fate = if op.dead {
             let failures = self.deliveries.get(key).expect("it was just found").failures + 1;
             self.dead_letter(ctx, key, failures, reason);
+            Fate::Dead
         } else {
-            let cause = if op.keep { Cause::Kept(op.delay.unwrap_or(0)) } else { Cause::Rejected(op.delay) };
-            self.return_message(ctx, key, cause, reason);
-        }
+            let delay = op.backoff.map(|()| self.backoff_ms(key)).or(op.delay);
+            let cause = if op.keep { Cause::Kept(delay.unwrap_or(0)) } else { Cause::Rejected(delay) };
+            self.return_message(ctx, key, cause, reason)
+        };
+        let reply = if op.full.is_some() { self.describe_return(ctx, key, fate) } else { Reply::Int(1) };
+        push_reply(out, *requester, reply);
         self.restart_leases(ctx, lease.conn, &[lease.seq], None);
         self.deliver(ctx, out);
     }
@@ -283,7 +296,7 @@ impl Queues {
         key: DeliveryKey,
         cause: Cause,
         reason: Option<Reason>,
-    ) {
+    ) -> Fate {
         let is_failure = match cause {
             Cause::ClusterFault => self.has_many_uncounted(key),
             Cause::Aborted => false,
@@ -303,18 +316,20 @@ impl Queues {
         let reason = reason.or(own.map(|text| Reason { text: text.into(), time: ctx.time }));
         // QSET may have lowered MAXDELIVER during the lease, so earlier failures can suffice.
         if self.has_failed(key, failures) {
-            return self.dead_letter(ctx, key, failures, reason);
+            self.dead_letter(ctx, key, failures, reason);
+            return Fate::Dead;
         }
         if self.ttls.is_over(key.1, ctx.time) {
-            return self.expire_in_group(ctx, key, failures, reason.as_ref());
+            let fate = if self.on_expiry(key) == OnExpiry::Dead { Fate::Dead } else { Fate::Dropped };
+            self.expire_in_group(ctx, key, failures, reason.as_ref());
+            return fate;
         }
         let delay = match cause {
             Cause::Rejected(Some(delay)) | Cause::Kept(delay) => delay,
             Cause::Aborted => 0,
             Cause::Disconnected { .. } | Cause::ClusterFault if !is_failure => 0,
             Cause::Rejected(None) | Cause::Expired | Cause::Disconnected { .. } | Cause::ClusterFault => {
-                let backoff = &self.settings(key.0).backoff;
-                backoff.get((failures as usize).saturating_sub(1)).or(backoff.last()).copied().unwrap_or(0)
+                self.delay_of_topic(key, failures).unwrap_or(0)
             }
         };
         let delay = delay.max(self.delay_of_suspect(key, evidence));
@@ -336,6 +351,7 @@ impl Queues {
             delivery.suspicion = suspicion;
         });
         self.dispatch.wake(key.0);
+        Fate::Waits(delay)
     }
 
     /// See `Cause::ClusterFault`.

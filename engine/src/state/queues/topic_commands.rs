@@ -134,7 +134,7 @@ impl Queues {
             Stage::Sweeping => {
                 let is_done = topic.is_none_or(|topic| {
                     budget.spend_in_parts(SWEPT_PER_UNIT, |parts| {
-                        self.continue_deletions_in(ctx, topic..=topic, parts)
+                        self.continue_deletions_in(ctx, topic..=topic, parts, out)
                     })
                 });
                 is_done.then_some(Reply::Int(1))

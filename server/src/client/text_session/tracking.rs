@@ -180,6 +180,7 @@ pub(super) fn keeps_caching(command: &Result<Command, Failure>) -> bool {
             ConnectionCommand::ClientGetName
                 | ConnectionCommand::ClientSetName(_)
                 | ConnectionCommand::ClientSetInfo(..)
+                | ConnectionCommand::ClientSwitch(..)
                 | ConnectionCommand::ClientKill(_)
                 | ConnectionCommand::ClientId
                 | ConnectionCommand::ClientInfo

@@ -1,4 +1,5 @@
-//! GETV and LOCKINFO with AFTER: reads that wait until a key or the holders of a lock change.
+//! GETV and LOCKINFO with AFTER, and QGET with WAIT: reads that wait until a key or the holders of a
+//! lock change, or until a job ends.
 //!
 //! Only the leader knows these reads. When its term ends or a link fails, the node of the client
 //! sends them again, with the rest of their time.
@@ -39,6 +40,7 @@ use super::reads::Reads;
 use super::request::{ConnKey, Read, RequestKey};
 use crate::shard::output::PendingOutput;
 use crate::state::outcome::Requester;
+use crate::state::queues::JobChange;
 use crate::turn_budget::{SOCKET_WORK, TurnBudget};
 use parked::Parked;
 use subject::Subject;
@@ -92,7 +94,7 @@ impl WaitingReads {
     /// Records a read that has arrived, if it may wait. So the end of its connection finds it at
     /// each stage. Returns false if the read must not go on to `Reads`.
     pub(super) fn accept(&mut self, cx: &mut Context<'_>, read: &Read) -> bool {
-        let Some((subject, op)) = Subject::of(&read.work) else { return true };
+        let Some((subject, after, wait_ms)) = Subject::of(&read.work) else { return true };
         let Read { requester, attempt, .. } = *read;
         let key = RequestKey::from(&requester);
         if let Some(earlier) = self.waiters.get_mut(&key)
@@ -110,8 +112,8 @@ impl WaitingReads {
             cx.output.reject(&requester, attempt, Response::Reply(Reply::error(Code::Busy, text)));
             return false;
         }
-        let deadline_us = cx.now.saturating_add(op.wait_ms.saturating_mul(1000));
-        let (after, stage) = (op.after, Stage::Confirming);
+        let deadline_us = cx.now.saturating_add(wait_ms.saturating_mul(1000));
+        let stage = Stage::Confirming;
         self.insert(Waiter { requester, attempt, subject, after, deadline_us, is_overdue: false, stage });
         true
     }
@@ -241,13 +243,22 @@ impl WaitingReads {
         self.parked.has_locks()
     }
 
-    /// Returns true if a read waits for a key that has a deadline.
+    /// Returns true if a read waits for a key that has a deadline, or for a job, which may have one.
     pub(super) fn awaits_expiry(&self) -> bool {
-        self.parked.has_expiring()
+        self.parked.has_expiring() || self.parked.has_jobs()
     }
 
     pub(super) fn lock_changed(&mut self, name: Bytes) {
         self.parked.note_change(Subject::Lock(name));
+    }
+
+    /// Returns true if the state must record the jobs that may have ended.
+    pub(super) fn awaits_jobs(&self) -> bool {
+        self.parked.has_jobs()
+    }
+
+    pub(super) fn jobs_changed(&mut self, change: JobChange) {
+        self.parked.note_changes(Subject::range_of(change));
     }
 
     /// Removes the reads of connections that have closed, or whose link is down.

@@ -1,10 +1,11 @@
-//! Finds the waiting reads whose key or lock has changed.
+//! Finds the waiting reads whose key, lock or job has changed.
 //!
 //! To note a change takes the same time for any number of reads. They are examined later, one by
 //! one.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use core::mem::{replace, take};
+use core::ops::Range;
 
 use super::subject::Subject;
 use crate::shard::applied_state::AppliedState;
@@ -59,6 +60,18 @@ impl Parked {
 
     pub(super) fn has_locks(&self) -> bool {
         matches!(self.groups.last_key_value(), Some((Subject::Lock(_), _)))
+    }
+
+    pub(super) fn has_jobs(&self) -> bool {
+        matches!(self.groups.first_key_value(), Some((Subject::Job(_), _)))
+    }
+
+    pub(super) fn note_changes(&mut self, subjects: Range<Subject>) {
+        for (subject, group) in self.groups.range_mut(subjects) {
+            if !replace(&mut group.is_in_changed, true) {
+                self.changed.push_back(subject.clone());
+            }
+        }
     }
 
     pub(super) fn note_change(&mut self, subject: Subject) {

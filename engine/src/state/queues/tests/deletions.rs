@@ -17,7 +17,7 @@ fn send(q: &mut Script<Queues>, steps: usize, line: &str) -> Reply {
     let requester = Requester { conn: conn(1), request: 1, client: None };
     let mut out = Outcomes::new();
     let mut budget = WorkBudget::of_units(steps);
-    q.state.continue_deletions(&q.ctx, &mut budget);
+    q.state.continue_deletions(&q.ctx, &mut budget, &mut Outcomes::new());
     q.state.apply(&q.ctx, &requester, op, &mut out);
     let replies = out.into_iter().filter_map(|outcome| match outcome {
         Outcome::Reply { reply, .. } => Some(reply),
@@ -102,7 +102,7 @@ fn groups_that_are_deleted_during_a_sweep_need_only_one_more() {
         send(&mut q, 0, "GROUPADD jobs g FROM START");
         send(&mut q, 0, "GROUPDEL jobs g");
     }
-    q.state.continue_deletions(&q.ctx, &mut WorkBudget::of_units(2000));
+    q.state.continue_deletions(&q.ctx, &mut WorkBudget::of_units(2000), &mut Outcomes::new());
     assert_eq!(q.state.next_deadline(CLOCK).filter(|time| *time == 0), None, "nothing is left to do");
     q.state.check();
     assert_eq!(q.state.messages.len(), 1000);

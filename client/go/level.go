@@ -1,0 +1,32 @@
+package quorate
+
+import (
+	"sync/atomic"
+	"time"
+)
+
+// level is what a client knows of the feature level of its cluster. It is at least 3.
+//
+// The level can rise at any time. So a client sends the newest form of a command, and learns from a
+// refusal. For a moment it then goes straight to the older form.
+type level struct{ refusedAt atomic.Pointer[time.Time] }
+
+// isRefused takes the error of a request that needs level 4, and reports whether the cluster lacks it.
+func (l *level) isRefused(err error) bool {
+	if !hasCause(err, CauseNeedsLevel) {
+		return false
+	}
+	now := time.Now()
+	l.refusedAt.Store(&now)
+	return true
+}
+
+// choose calls one of the two, or the second after a refusal of the first.
+func (l *level) choose(atLevel4, atLevel3 func() error) error {
+	if at := l.refusedAt.Load(); at == nil || time.Since(*at) > time.Second {
+		if err := atLevel4(); !l.isRefused(err) {
+			return err
+		}
+	}
+	return atLevel3()
+}

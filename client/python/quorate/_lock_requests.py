@@ -1,0 +1,132 @@
+"""Asks the cluster for a lock, and leaves nothing behind if the caller is interrupted.
+
+An exception can come at any line, from a signal handler or a cancellation. Whatever the request has
+got by then is given back: a waiting request is withdrawn, and a granted lock is released.
+"""
+
+import enum
+import os
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from ._arguments import word
+from ._errors import ClosedError, DeadlockError
+from ._leases import Claim, LeaseKeeper, LockLease, Rejoining, unlock_words
+from ._protocol.ports import clock
+from ._protocol.request import Request, Resend, waiting
+
+# The cluster accepts 30 days.
+_WAIT_MAX = 29 * 86_400
+
+
+class Role(enum.Enum):
+    HOLDER = enum.auto()
+    CANDIDATE = enum.auto()
+    """It stands in an election, so a long wait is normal."""
+    MEMBER = enum.auto()
+    """It belongs to a service, and joins again after a loss."""
+
+
+class LockTerms(NamedTuple):
+    name: bytes
+    mode: list[bytes]
+    """The options SHARED or SLOTS."""
+    ttl_ms: bytes
+    role: Role
+    owner: str | None
+    """None for a random one."""
+    address: str | None
+    """What observers of a candidate or a member see."""
+
+    def new_claim(self) -> Claim:
+        # A new owner each time, so that the withdrawal of an earlier request cannot hit this one.
+        text = self.owner or os.urandom(16).hex()
+        owner = word(text if self.address is None else f"{text} {self.address}")
+        words = [b"LOCK", self.name, *self.mode, b"OWNER", owner, b"TTL", self.ttl_ms, b"NOTIFY"]
+        return Claim(self.name, owner, words)
+
+
+class LockRequester:
+    def __init__(
+        self, keeper: LeaseKeeper, timeout: float, terms: LockTerms, on_grant: Callable[[LockLease], None]
+    ) -> None:
+        """From the call of `on_grant` on, its caller must give the lock back."""
+        self._keeper = keeper
+        self._transport = keeper.transport
+        self._timeout = timeout
+        self._terms = terms
+        self._on_grant = on_grant
+
+    async def acquire(self, until: float) -> bool:
+        """Returns False if other owners have held the lock until this time."""
+        while not await self._attempt(min(max(until - clock(), 0), _WAIT_MAX)):
+            if clock() >= until:
+                return False
+        return True
+
+    async def _attempt(self, wait: float) -> bool:
+        if self._terms.role is not Role.CANDIDATE or not wait:
+            return await self._request(wait)
+        return await self._transport.level.choose(
+            3, lambda: self._request(wait, b"STANDBY"), lambda: self._request(wait)
+        )
+
+    async def _request(self, wait: float, *options: bytes) -> bool:
+        claim, keeper = self._terms.new_claim(), self._keeper
+        request, lease = self._new_request(claim, wait, options), None
+        try:
+            with self._transport.runtime.mutex:
+                self._check_open()
+                keeper.claims[request] = claim
+            token = await self._transport.send(request, self._timeout)
+            if token is None:
+                return False
+            lease = LockLease(keeper, claim.name, claim.owner, token, self._terms.ttl_ms)
+            return await self._keep(lease, claim, request.sent_at)
+        except BaseException as error:
+            if lease:
+                keeper.release(lease, self._timeout)
+            elif (request.is_sent or request.maybe_applied) and not isinstance(error, DeadlockError):
+                with self._transport.runtime.mutex:
+                    # Otherwise `close` has withdrawn it.
+                    if request in keeper.claims:
+                        keeper.withdraw(claim, self._timeout)
+            raise
+        finally:
+            with self._transport.runtime.mutex:
+                keeper.claims.pop(request, None)
+
+    def _new_request(self, claim: Claim, wait: float, options: tuple[bytes, ...]) -> Request:
+        def release_late_grant(token: Any) -> None:
+            if token is not None:
+                unlock = unlock_words(claim.name, claim.owner, token)
+                self._keeper.give_back(claim.name, claim.owner, unlock, self._timeout)
+
+        request = waiting([*claim.words, *options], b"WAIT", wait)
+        request.undo = release_late_grant
+        if self._terms.role is Role.CANDIDATE:
+            # So a frozen candidate leaves the line before it would get the lock.
+            request.wait_max = max(int(self._terms.ttl_ms) / 2000, 1)
+        return request
+
+    async def _keep(self, lease: LockLease, claim: Claim, asked_at: float) -> bool:
+        """Begins the renewals of a grant. Returns False if its lease has ended already."""
+        if clock() > asked_at + lease.ttl / 3:
+            # The grant came at some time during the wait, so the end of its lease is unknown.
+            renewal = Request(lease.renewal, Resend.READ)
+            if not await self._transport.send(renewal, self._timeout):
+                return False
+            asked_at = renewal.sent_at
+        lease.restart(asked_at)
+        if self._terms.role is Role.MEMBER:
+            keeper, ttl, lease.is_member = self._keeper, lease.ttl, True
+            lease.on_lost = lambda: keeper.keep(Rejoining(keeper, claim, ttl))
+        with self._transport.runtime.mutex:
+            self._check_open()
+            self._keeper.keep(lease)
+            self._on_grant(lease)
+        return True
+
+    def _check_open(self) -> None:
+        if self._keeper.is_closed:
+            raise ClosedError("the client is closed")
