@@ -16,6 +16,7 @@ class Driver:
     def __init__(self, client: str, command: list[str], settings: dict[str, str], log: Path) -> None:
         self.client = client
         self.may_fail = False
+        self.log = log
         self._events: defaultdict[tuple[str, str], list[list[str]]] = defaultdict(list)
         self._failures: list[list[str]] = []
         with log.open("ab") as errors:
@@ -31,7 +32,8 @@ class Driver:
         self._reader.start()
 
     def send(self, *words: object) -> None:
-        print(*words, file=self._process.stdin, flush=True)
+        # One write, so that the lines of threads do not mix.
+        print(" ".join(map(str, words)) + "\n", end="", file=self._process.stdin, flush=True)
 
     def events(self, kind: str, name: str) -> list[list[str]]:
         """Returns the further words of each event so far."""

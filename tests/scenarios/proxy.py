@@ -103,10 +103,31 @@ class Proxy:
 
 
 _HEADER_BYTES = 24
+_BYTES_OF_FLAGS = {1: 24, 2: 8, 4: 1}
 _ERROR_CODES = {"ERR": 0, "BUSY": 3, "OOM": 16}
 
 
-class RefusingProxy(Proxy):
+class _FrameProxy(Proxy):
+    """Looks at each binary request."""
+
+    def __init__(self, node_port: int) -> None:
+        self._incomplete: dict[socket.socket, bytes] = {}
+        super().__init__(node_port)
+
+    def _passes(self, client: socket.socket, frame: bytes) -> bool:
+        raise NotImplementedError
+
+    def _filter_requests(self, client: socket.socket, data: bytes) -> bytes:
+        data, passed = self._incomplete.get(client, b"") + data, b""
+        while len(data) >= (size := _HEADER_BYTES + int.from_bytes(data[4:8], "little")):
+            frame, data = data[:size], data[size:]
+            if self._passes(client, frame):
+                passed += frame
+        self._incomplete[client] = data
+        return passed
+
+
+class RefusingProxy(_FrameProxy):
     """Answers the binary requests that contain `marker` with an error that is hard to provoke."""
 
     def __init__(self, node_port: int, marker: str, code: str, text: str) -> None:
@@ -114,19 +135,31 @@ class RefusingProxy(Proxy):
         self.refusals = 0
         self._marker = marker.encode()
         self._error = struct.pack("<BBI", 4, _ERROR_CODES[code], len(text)) + text.encode()
-        self._incomplete: dict[socket.socket, bytes] = {}
         super().__init__(node_port)
 
-    def _filter_requests(self, client: socket.socket, data: bytes) -> bytes:
-        data, passed = self._incomplete.get(client, b"") + data, b""
-        while len(data) >= (size := _HEADER_BYTES + int.from_bytes(data[4:8], "little")):
-            frame, data = data[:size], data[size:]
-            if self.is_refusing and self._marker in frame:
-                header = struct.pack("<BBBBI8s4x", 0xB5, 1, 2, 0, len(self._error), frame[8:16])
-                checksum = zlib.crc32(header + bytes(4) + self._error)
-                client.sendall(header + struct.pack("<I", checksum) + self._error)
-                self.refusals += 1
-            else:
-                passed += frame
-        self._incomplete[client] = data
-        return passed
+    def _passes(self, client: socket.socket, frame: bytes) -> bool:
+        if not self.is_refusing or self._marker not in frame:
+            return True
+        header = struct.pack("<BBBBI8s4x", 0xB5, 1, 2, 0, len(self._error), frame[8:16])
+        checksum = zlib.crc32(header + bytes(4) + self._error)
+        client.sendall(header + struct.pack("<I", checksum) + self._error)
+        self.refusals += 1
+        return False
+
+
+class RecordingProxy(_FrameProxy):
+    """Keeps the arguments of each binary request."""
+
+    def __init__(self, node_port: int) -> None:
+        self.requests: list[list[str]] = []
+        super().__init__(node_port)
+
+    def _passes(self, client: socket.socket, frame: bytes) -> bool:
+        at = _HEADER_BYTES + sum(size for flag, size in _BYTES_OF_FLAGS.items() if frame[3] & flag) + 4
+        words = []
+        while at < len(frame):
+            end = at + 4 + int.from_bytes(frame[at : at + 4], "little")
+            words.append(frame[at + 4 : end].decode(errors="replace"))
+            at = end
+        self.requests.append(words)
+        return True

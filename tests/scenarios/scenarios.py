@@ -6,8 +6,11 @@ import time
 import job_scenarios
 import refusal_scenarios
 import wait_scenarios
+from arguments import arguments, long_delays
+from deploy import deploy
 from load import Load
 from nodes import Node, at_once, fields, poll
+from outcomes import outcomes, outcomes_at_level_3
 from stage import Scenario, Stage, for_each_client
 
 
@@ -145,6 +148,11 @@ FOR_ALL_CLUSTERS: list[Scenario] = [
 FOR_SECURE_CLUSTERS: list[Scenario] = [revoked_user]
 FOR_THE_EXTRA_CLUSTER: list[Scenario] = [
     *refusal_scenarios.ALL,
+    outcomes,
+    outcomes_at_level_3,
+    arguments,
+    long_delays,
+    deploy,
     wait_scenarios.observer_cut_off,
     frozen_client,
 ]

@@ -6,7 +6,7 @@ from contextlib import ExitStack
 from driver import Driver
 from load import Load
 from nodes import Cluster, Node, at_once
-from proxy import Proxy, RefusingProxy
+from proxy import Proxy, RecordingProxy, RefusingProxy
 
 
 class Stage:
@@ -38,6 +38,11 @@ class Stage:
 
     def refusing_proxy(self, marker: str, code: str, text: str) -> RefusingProxy:
         proxy = RefusingProxy(self.leader.port, marker, code, text)
+        self._cleanup.callback(proxy.close)
+        return proxy
+
+    def recording_proxy(self) -> RecordingProxy:
+        proxy = RecordingProxy(self.leader.port)
         self._cleanup.callback(proxy.close)
         return proxy
 

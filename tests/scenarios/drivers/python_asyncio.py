@@ -6,6 +6,7 @@ import sys
 import time
 from collections import defaultdict
 
+import python_tables as tables
 from python_events import PAUSE, report, report_failure
 
 import quorate
@@ -127,6 +128,57 @@ async def handle(stop: asyncio.Event, topic: str, handlers: str, lease_ms: str, 
                 raise quorate.Postpone(0.01) if job.attempt < 7 else RuntimeError("a planned failure")
 
     await run_until(stop, worker)
+
+
+async def obey(stop: asyncio.Event, topic: str, lease_ms: str, limit_ms: str) -> None:
+    @q.worker(topic, lease=int(lease_ms) / 1000, time_limit=int(limit_ms) / 1000 or None)
+    async def worker(job: quorate.Job) -> object:
+        for step in tables.begin(job, topic):
+            if step == "lock":
+                await job.lock(f"{topic}:lock")
+                report("locked", topic)
+            while (step == "hang" and not job.lost) or (
+                step == "gate" and not await q.exists(f"{topic}:gate")
+            ):
+                await asyncio.sleep(PAUSE)
+            result = tables.take_step(job, topic, step)
+        return result
+
+    await run_until(stop, worker)
+
+
+async def ask(stop: asyncio.Event, topic: str, body: str) -> None:
+    job = await q.submit(topic, body)
+    report("submitted", topic, job.id)
+    try:
+        await job.result()
+        report("answer", topic, "result")
+    except quorate.JobError as error:
+        tables.report_answer(topic, error)
+
+
+async def attempt(stop: asyncio.Event, name: str, *call: str) -> None:
+    try:
+        await tables.make_call(q, name, *call)
+        report("attempted", name, "accepted")
+    except tables.REFUSALS:
+        report("attempted", name, "refused")
+
+
+async def serve(stop: asyncio.Event, topic: str, version: str, every_ms: str) -> None:
+    @q.worker(topic, concurrency=4, grace=0.5, json=True)
+    async def worker(job: quorate.Job) -> None:
+        if tables.read_order(job, topic, version):
+            while not job.lost:
+                await asyncio.sleep(PAUSE)
+
+    @q.worker(f"{topic}:clock")
+    async def clock(job: quorate.Job) -> None:
+        tables.ring(job, f"{topic}:clock")
+
+    clock.schedule("clock", every=int(every_ms) / 1000)
+    async with clock.running():
+        await run_until(stop, worker)
 
 
 async def perform(activity: str, stop: asyncio.Event, name: str, *arguments: str) -> None:

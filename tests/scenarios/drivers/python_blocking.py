@@ -6,6 +6,7 @@ import threading
 import time
 from collections import defaultdict
 
+import python_tables as tables
 from python_events import PAUSE, report, report_failure
 
 import quorate
@@ -125,6 +126,55 @@ def handle(stop: threading.Event, topic: str, handlers: str, lease_ms: str, limi
                 raise quorate.Postpone(0.01) if job.attempt < 7 else RuntimeError("a planned failure")
 
     run_until(stop, worker)
+
+
+def obey(stop: threading.Event, topic: str, lease_ms: str, limit_ms: str) -> None:
+    @q.worker(topic, lease=int(lease_ms) / 1000, time_limit=int(limit_ms) / 1000 or None)
+    def worker(job: quorate.Job) -> object:
+        for step in tables.begin(job, topic):
+            if step == "lock":
+                job.lock(f"{topic}:lock")
+                report("locked", topic)
+            while (step == "hang" and not job.lost) or (step == "gate" and not q.exists(f"{topic}:gate")):
+                time.sleep(PAUSE)
+            result = tables.take_step(job, topic, step)
+        return result
+
+    run_until(stop, worker)
+
+
+def ask(stop: threading.Event, topic: str, body: str) -> None:
+    job = q.submit(topic, body)
+    report("submitted", topic, job.id)
+    try:
+        job.result()
+        report("answer", topic, "result")
+    except quorate.JobError as error:
+        tables.report_answer(topic, error)
+
+
+def attempt(stop: threading.Event, name: str, *call: str) -> None:
+    try:
+        tables.make_call(q, name, *call)
+        report("attempted", name, "accepted")
+    except tables.REFUSALS:
+        report("attempted", name, "refused")
+
+
+def serve(stop: threading.Event, topic: str, version: str, every_ms: str) -> None:
+    @q.worker(topic, concurrency=4, grace=0.5, json=True)
+    def worker(job: quorate.Job) -> None:
+        if tables.read_order(job, topic, version):
+            while not job.lost:
+                time.sleep(PAUSE)
+
+    @q.worker(f"{topic}:clock")
+    def clock(job: quorate.Job) -> None:
+        tables.ring(job, f"{topic}:clock")
+
+    clock.schedule("clock", every=int(every_ms) / 1000)
+    with clock.running():
+        run_until(stop, worker)
 
 
 def perform(activity: str, stop: threading.Event, name: str, *arguments: str) -> None:

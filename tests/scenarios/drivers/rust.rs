@@ -2,6 +2,8 @@
 //! client. `tests/scenarios/README.md` describes the lines that it reads and writes.
 #![allow(clippy::print_stdout, reason = "the events are the output of this program")]
 
+mod rust_tables;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -39,6 +41,10 @@ impl Activity {
             ("handle", [handlers, lease, limit]) => {
                 self.handle(handlers.parse().expect("a number"), millis(lease), millis(limit)).await
             }
+            ("obey", [lease, limit]) => self.obey(millis(lease), millis(limit)).await,
+            ("ask", [body]) => self.ask(body).await,
+            ("attempt", [call, value, unit]) => self.attempt(call, value, unit).await,
+            ("serve", [version, _]) => self.serve(version == "old").await,
             _ => Err(Error::Usage(format!("unknown command: {command} {arguments:?}"))),
         };
         let (kind, error) = match result {
@@ -201,6 +207,7 @@ fn number(digits: &[u8]) -> u64 {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Error> {
+    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     let options = Options { retry: TIME_LIMIT, connect: TIME_LIMIT, ..Options::default() };
     let mut connector = Connector::from_env()?.options(options);
     if std::env::var_os("DRIVER_STRICT").is_some() {

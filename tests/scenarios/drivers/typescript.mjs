@@ -1,23 +1,15 @@
 // The driver of the TypeScript client. Build the package first: npm run build in client/typescript.
 
-import { once } from "node:events";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import * as quorate from "../../../client/typescript/dist/index.js";
+import { aborted, activitiesOf, report } from "./typescript-tables.mjs";
 
 const q = await quorate.connect(undefined, { strict: "DRIVER_STRICT" in process.env });
-
-function report(...words) {
-  process.stdout.write(`${words.join(" ")}\n`);
-}
 
 async function goesOn(stop) {
   await sleep(30);
   return !stop.aborted;
-}
-
-async function aborted(signal) {
-  if (!signal.aborted) await once(signal, "abort");
 }
 
 function ignoreLoss(error) {
@@ -44,6 +36,8 @@ const actions = {
 };
 
 const activities = {
+  ...activitiesOf(q),
+
   async put(stop, topic, body) {
     await q.publish(topic, body);
     report("published", topic, body);

@@ -1,0 +1,224 @@
+"""The table of outcomes: what a handler does, crossed with what the cluster answers."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+from driver import Driver
+from nodes import Cluster, at_once, fields, poll
+from stage import Stage, for_each_client
+
+_HOUR_MS = 3_600_000
+# No renewal of this lease comes in time. So only a push can tell the worker of a removal.
+_LONG_LEASE_MS = 600_000
+
+
+@dataclass(frozen=True)
+class Outcome:
+    state: str
+    """done, gone or dead; or when the job runs again: soon, in an hour, or after the backoff."""
+    failures: int = 0
+    reason: str = ""
+    """A part of it."""
+    trace: str = "error"
+    """What `on_outcome` hears, from which a span gets its status: ok, postponed or error."""
+
+    @property
+    def caller(self) -> str:
+        """The scenario removes a job that would run again."""
+        return {"done": "result", "dead": "failed"}.get(self.state, "gone")
+
+
+DONE = Outcome("done", trace="ok")
+PLANNED = "a planned failure"
+
+# README.md describes the steps of a handler. The functions of `Job` describe the circumstances.
+TABLE: list[tuple[str, str, Outcome]] = [
+    ("return", "plain", DONE),
+    ("write", "plain", DONE),
+    ("write", "last_attempt", DONE),
+    ("lock+write", "plain", DONE),
+    ("write+raise", "plain", Outcome("after the backoff", 1, PLANNED)),
+    ("write+raise", "last_attempt", Outcome("dead", 1, PLANNED)),
+    ("write+retry", "plain", Outcome("in an hour", 1)),
+    ("write+retry", "last_attempt", Outcome("dead", 1)),
+    ("write+postpone", "plain", Outcome("in an hour", trace="postponed")),
+    ("write+postpone", "last_attempt", Outcome("in an hour", trace="postponed")),
+    ("write+reject", "plain", Outcome("dead", 1, PLANNED)),
+    ("write+reject", "dead_letter", Outcome("dead", 1, "earlier")),
+    ("write+hang", "time_limit", Outcome("after the backoff", 1, "time limit")),
+    ("write+hang", "removed", Outcome("gone")),
+    ("write+hang", "purged", Outcome("gone")),
+    ("write+gate", "removed", Outcome("gone")),
+    ("gate+raise", "removed", Outcome("gone")),
+    ("gate+reject", "removed", Outcome("gone")),
+    ("write+watch", "changed_key", Outcome("soon")),
+    ("lock+write+gate", "broken_lock", Outcome("soon")),
+    ("write+fence", "plain", Outcome("after the backoff", 1, "stale token")),
+    ("write+fence", "last_attempt", Outcome("dead", 1, "stale token")),
+    ("write+forward", "plain", DONE),
+    ("write+forward", "full_topic", Outcome("soon", 0, "the topic holds")),
+    ("write", "full_memory", Outcome("soon", 0, "OOM")),
+    ("write+headers", "no_caller", Outcome("after the backoff", 1, "32 headers")),
+]
+# The library for Rust stores no results.
+TABLE_OF_RESULTS: list[tuple[str, str, Outcome]] = [
+    ("write+headers", "plain", Outcome("dead", 1, "32 headers")),
+    ("write+large", "plain", Outcome("dead", 1, "too large")),
+    ("write+function", "plain", Outcome("dead", 1, "result")),
+]
+
+
+class Job:
+    """One row of the table, in a topic of its own. Each circumstance is a method."""
+
+    def __init__(self, cluster: Cluster, driver: Driver, topic: str, steps: str, level: int) -> None:
+        self._call, self._driver, self._steps = cluster.call, driver, steps
+        self.topic = self._source = topic
+        self._id = 0
+        self._has_caller = level > 3 or driver.client != "rust"
+        self._lease_ms = _LONG_LEASE_MS if level > 3 else 3000
+        self._limit_ms = 0
+        self._is_removed = False
+        # There is one delivery, so the job stays as that has left it.
+        self._call("QSET", topic, "RATE", 1, _HOUR_MS, "BACKOFF", 2 * _HOUR_MS)
+
+    def plain(self) -> None:
+        if self._has_caller:
+            self._driver.send("ask", self.topic, self._steps)
+            self._driver.wait_for("submitted", self.topic)
+            (self._id,) = self._driver.numbers("submitted", self.topic)
+        else:
+            self._id = self._call("PUB", self.topic, self._steps, "ID", 1)
+        self._begin()
+
+    def no_caller(self) -> None:
+        self._has_caller = False
+        self.plain()
+
+    def last_attempt(self) -> None:
+        self._call("QSET", self.topic, "MAXDELIVER", 1)
+        self.plain()
+
+    def time_limit(self) -> None:
+        self._limit_ms = 200
+        self.plain()
+
+    def dead_letter(self) -> None:
+        self._has_caller, self._source = False, f"{self.topic}.dlq"
+        first_id = self._call("PUB", self.topic, self._steps, "ID", 1)
+        self._call("FETCH", self.topic, "DETACHED", "LEASE", _HOUR_MS)
+        self._call("NACK", self.topic, f"{first_id}@1", "DEAD", "REASON", "earlier")
+        self._call("QSET", self._source, "RATE", 1, _HOUR_MS, "BACKOFF", 2 * _HOUR_MS)
+        self._id = fields(self._call("QGET", self.topic, first_id))["id"]
+        origin = self._begin()
+        assert origin == [self.topic, "default", "earlier"], f"{self.topic}: the handler sees {origin}"
+
+    def removed(self) -> None:
+        self._is_removed = True
+        self._meanwhile(lambda: self._call("QREMOVE", self.topic, self._id))
+
+    def purged(self) -> None:
+        self._is_removed = True
+        self._meanwhile(lambda: self._call("PURGE", self.topic))
+
+    def broken_lock(self) -> None:
+        def force() -> None:
+            self._driver.wait_for("locked", self.topic)
+            self._call("LOCKFORCE", f"{self.topic}:lock")
+
+        self._meanwhile(force)
+
+    def changed_key(self) -> None:
+        self._call("SET", f"{self.topic}:watched", 1)
+        self.plain()
+
+    def full_topic(self) -> None:
+        self._call("QSET", f"{self.topic}:next", "MAXLEN", 1)
+        self._call("PUB", f"{self.topic}:next", 1, "ID", 1)
+        self.full_memory()
+
+    def full_memory(self) -> None:
+        """The proxy refuses the commit. A worker repeats it for a lease."""
+        self._lease_ms = 3000
+        self.plain()
+
+    def _meanwhile(self, change: Callable[[], object]) -> None:
+        self.plain()
+        change()
+        self._call("SET", f"{self.topic}:gate", 1)
+
+    def _begin(self) -> list[str]:
+        self._driver.send("obey", self._source, self._lease_ms, self._limit_ms)
+        self._driver.wait_for("obeys", self._source)
+        return self._driver.events("obeys", self._source)[0]
+
+    def check(self, expected: Outcome) -> None:
+        has_traces = self._driver.client != "rust"
+        self._driver.wait_for("outcome", self._source)
+        poll(f"the answer for {self.topic}", self._is_answered)
+        job = fields(self._call("QGET", self._source, self._id) or [])
+        is_written = self._call("GET", f"{self._source}:done") is not None
+        state = _state(job) if job else "gone" if self._is_removed and not is_written else "done"
+        reason = job.get("reason") or ""
+        found = Outcome(
+            state,
+            job.get("failures", 0),
+            expected.reason if expected.reason in reason else reason,
+            self._driver.events("outcome", self._source)[0][0] if has_traces else expected.trace,
+        )
+        assert found == expected, f"{self.topic}: {found}, not {expected}"
+        assert is_written == (state == "done" and "write" in self._steps), f"{self.topic}: wrong commit"
+        if self._has_caller:
+            self._check_caller(expected, reason)
+
+    def _is_answered(self) -> bool:
+        return not fields(fields(self._call("QINFO", self._source))["groups"][0])["unacknowledged"]
+
+    def _check_caller(self, expected: Outcome, reason: str) -> None:
+        if expected.state not in ("done", "dead", "gone"):
+            assert not self._driver.events("answer", self.topic), f"{self.topic}: the caller has not waited"
+            self._call("QREMOVE", self.topic, self._id)
+        self._driver.wait_for("answer", self.topic)
+        kind, *text = self._driver.events("answer", self.topic)[0]
+        # Without a result, a job that is done is gone.
+        wanted = "gone" if self._driver.client == "rust" and expected.state == "done" else expected.caller
+        assert kind == wanted, f"{self.topic}: the caller has got {kind} {text}"
+        if kind == "failed":
+            assert " ".join(reason.split()) in " ".join(text), f"{self.topic}: the caller has got {text}"
+
+
+def _state(job: dict[str, Any]) -> str:
+    hours = round((fields(job["groups"][0]).get("due_in") or 0) / _HOUR_MS)
+    return "dead" if job["state"] == "dead" else ("soon", "in an hour", "after the backoff")[hours]
+
+
+def _play(stage: Stage, client: str, level: int) -> str:
+    stage = stage.with_own_node(f"--max-feature-level={level}")
+    driver = stage.connect(client, [stage.refusing_proxy("full_memory:done", "OOM", "the memory is full")])
+
+    def play_row(row: tuple[str, str, Outcome]) -> str | None:
+        steps, circumstance, expected = row
+        job = Job(stage.cluster, driver, stage.name(client, f"{steps}/{circumstance}"), steps, level)
+        try:
+            getattr(job, circumstance)()
+            job.check(expected)
+        except AssertionError as error:
+            return str(error)
+        return None
+
+    rows = TABLE + TABLE_OF_RESULTS * (client != "rust")
+    wrong = [error for error in at_once(play_row, rows) if error]
+    assert not wrong, "\n".join(wrong)
+    driver.stop("obey")
+    return f"{len(rows)} outcomes"
+
+
+@for_each_client
+def outcomes(stage: Stage, client: str) -> str:
+    return _play(stage, client, 4)
+
+
+@for_each_client
+def outcomes_at_level_3(stage: Stage, client: str) -> str:
+    return _play(stage, client, 3)
