@@ -15,7 +15,8 @@ q = quorate.AsyncClient(strict=True)
 instrument(q)
 
 
-@q.worker("reports", json=True, concurrency=8)
+# The grace ends before Kubernetes would kill the process, so a long job returns without a failure.
+@q.worker("reports", json=True, concurrency=8, grace=20)
 async def worker(job: quorate.Job) -> dict[str, int]:
     words = job.data["text"].split()
     if not words:

@@ -16,7 +16,8 @@ async function countWords(job: Job<Order>): Promise<Report> {
 
 export const app = Fastify({ bodyLimit: 8 * 2 ** 20 });
 export const q = instrument(new Client(undefined, { strict: true }));
-export const worker = q.worker("reports", countWords, { json: true, concurrency: 8 });
+// The grace ends before Kubernetes would kill the process, so a long job returns without a failure.
+export const worker = q.worker("reports", countWords, { json: true, concurrency: 8, grace: 20_000 });
 worker.schedule("hourly", { every: 3_600_000, body: { text: "the hourly report" } });
 app.addHook("onReady", () => q.configureTopic("reports", { rate: [10, 1000] }));
 app.addHook("onClose", () => q.close());
