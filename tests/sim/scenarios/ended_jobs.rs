@@ -13,16 +13,27 @@ const SOON_US: u64 = 1_000_000;
 /// After a restart, the nodes have a leader and their sessions within this time.
 const RECOVERY_US: u64 = 8_000_000;
 
-/// The commands that end the job, its state afterwards, and whether the worker loses it. T stands
-/// for the topic, and N for the id. The job is dead in a second group already.
-const ENDS: [(&str, &str, bool); 7] = [
-    ("ACK T N@1;SET T:result r", "done", false),
-    ("NACK T N@1 DEAD", "dead", false),
-    ("NACK T N@1 DELAY 3600000", "dead", false),
-    ("QREMOVE T N", "gone", true),
-    ("PURGE T", "dead", true),
-    ("QDEL T", "dead", true),
-    ("GROUPDEL T default", "dead", true),
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Worker {
+    Answers,
+    Loses,
+    HasNotFetched,
+}
+
+/// The commands that end the job, its state afterwards, and the part of the worker. T stands for
+/// the topic, and N for the id. The job is dead in a second group already.
+const ENDS: [(&str, &str, Worker); 11] = [
+    ("ACK T N@1;SET T:result r", "done", Worker::Answers),
+    ("NACK T N@1 DEAD", "dead", Worker::Answers),
+    ("NACK T N@1 DELAY 3600000", "dead", Worker::Answers),
+    ("QREMOVE T N", "gone", Worker::Loses),
+    ("PURGE T", "dead", Worker::Loses),
+    ("QDEL T", "dead", Worker::Loses),
+    ("GROUPDEL T default", "dead", Worker::Loses),
+    ("QREMOVE T N", "gone", Worker::HasNotFetched),
+    ("PURGE T", "dead", Worker::HasNotFetched),
+    ("QDEL T", "dead", Worker::HasNotFetched),
+    ("GROUPDEL T default", "dead", Worker::HasNotFetched),
 ];
 
 pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
@@ -33,15 +44,15 @@ pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
     })
 }
 
-fn play(cluster: &mut Cluster, topic: &str, end: (&str, &str, bool), restarts: bool) -> CheckResult {
-    let (commands, state, is_removed) = end;
+fn play(cluster: &mut Cluster, topic: &str, end: (&str, &str, Worker), restarts: bool) -> CheckResult {
+    let (commands, state, part) = end;
     cluster.ask(&format!("GROUPADD {topic} audit"))?;
     cluster.ask(&format!("QSET {topic} MAXDELIVER 1"))?;
     let id = number(&cluster.ask(&format!("PUB {topic} job ID job"))?);
     let (at, restarted) = (cluster.any_node(), cluster.any_node());
     let (mut caller, mut worker) = (cluster.connect(at), cluster.connect(at));
     let wait = cluster.post(&mut caller, &format!("QGET {topic} {id} WAIT 3600000 RESULT {topic}:result"));
-    for group in ["audit", "default"] {
+    for group in std::iter::once("audit").chain((part != Worker::HasNotFetched).then_some("default")) {
         let fetch = format!("FETCH {topic} GROUP {group} LEASE 3600000 DETACHED");
         while elements(&cluster.send(&mut worker, &fetch)?).is_empty() {}
     }
@@ -51,7 +62,7 @@ fn play(cluster: &mut Cluster, topic: &str, end: (&str, &str, bool), restarts: b
         cluster.run_for(RECOVERY_US)?;
     }
     if let Some(early) = cluster.reply_within(wait, SOON_US / 10)? {
-        return Err(format!("while a worker has the job, its caller gets {early:?}"));
+        return Err(format!("while the job can still run, its caller gets {early:?}"));
     }
     let named = |word| match word {
         "T" | "T:result" => word.replace('T', topic),
@@ -72,6 +83,6 @@ fn play(cluster: &mut Cluster, topic: &str, end: (&str, &str, bool), restarts: b
     cluster.run_for(SOON_US / 5)?;
     let told: Vec<_> =
         cluster.removals(&worker).into_iter().map(|job| (job.group, job.id, job.attempt)).collect();
-    let expected = Vec::from_iter(is_removed.then(|| ("default".into(), id, 1)));
+    let expected = Vec::from_iter((part == Worker::Loses).then(|| ("default".into(), id, 1)));
     if told == expected { Ok(()) } else { Err(format!("the worker is told of the removals {told:?}")) }
 }
