@@ -102,7 +102,7 @@ def next_time(rule: Rule, after_ms: int) -> int:
     if "cron" not in rule:
         raise UsageError(f"another worker has set the rule {rule}, which needs a newer client")
     try:
-        from cronsim import CronSim, CronSimError
+        from cronsim import CronSimError
     except ImportError:
         raise UsageError("a cron expression needs the package cronsim: pip install 'quorate[cron]'") from None
     try:
@@ -114,7 +114,7 @@ def next_time(rule: Rule, after_ms: int) -> int:
         after = datetime.fromtimestamp(after_ms // 1000, zone)
         is_fixed = not any(field.startswith("*") for field in rule["cron"].split()[:2])
         # During the second pass of a repeated hour, the first result may lie in the first pass.
-        for time in CronSim(rule["cron"], after) if is_fixed else _times_on_the_clock(rule["cron"], after):
+        for time in _times(rule["cron"], after) if is_fixed else _times_on_the_clock(rule["cron"], after):
             if (time_ms := round(time.timestamp() * 1000)) > after_ms:
                 return time_ms
     except CronSimError as error:
@@ -122,16 +122,31 @@ def next_time(rule: Rule, after_ms: int) -> int:
     raise UsageError(f"the cron expression {rule['cron']!r} has no further time")
 
 
+def _times(cron: str, after: datetime) -> Iterator[datetime]:
+    """Avoids two faults of cronsim 2.7, which is the last version for Python 3.10."""
+    from cronsim import CronSim, CronSimError
+
+    # It takes `1-1/2` for `1/2`.
+    cron = re.sub(r"(?i)\b(\w+)-\1/\d+", r"\1", cron)
+    try:
+        return CronSim(cron, after)
+    except CronSimError:
+        # It refuses a day that no month has, although the weekday alone would match.
+        if len(fields := cron.split()) != 5 or fields[2].startswith("*") or fields[4].startswith("*"):
+            raise
+        minute, hour, day, month, weekday = fields
+        CronSim(f"{minute} {hour} {day} * {weekday}", after)  # Raises if the day is wrong in any month.
+        return CronSim(f"{minute} {hour} * {month} {weekday}", after)
+
+
 def _times_on_the_clock(cron: str, after: datetime) -> Iterator[datetime]:
     """Yields each moment at which the local clock matches, from `after` or a little earlier.
 
     cronsim gets no zone, because it errs where a clock skips midnight or moves by half an hour.
     """
-    from cronsim import CronSim
-
     until_second_pass = timedelta(seconds=after.replace(fold=1).timestamp() - after.timestamp())
     repeated: list[datetime] = []
-    for local in CronSim(cron, after.replace(tzinfo=None) - until_second_pass):
+    for local in _times(cron, after.replace(tzinfo=None) - until_second_pass):
         first, second = (local.replace(tzinfo=after.tzinfo, fold=fold) for fold in (0, 1))
         while repeated and repeated[0].timestamp() < first.timestamp():
             yield repeated.pop(0)
