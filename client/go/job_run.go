@@ -141,6 +141,10 @@ func (d *Delivery) commit(result string) error {
 		return returning(err, nack{keeps: true})
 	case errors.Is(err, ErrTooLarge) && result != "":
 		return Reject(fmt.Errorf("the result and the job's transaction are too large: %w", err))
+	case d.worker.mayCommitLater(err) && d.lease.ctx.Err() != nil:
+		err = context.Cause(d.lease.ctx)
+		d.log().Warn("quorate: a job is not committed", "error", err)
+		return returning(err, nack{keeps: true})
 	case d.worker.mayCommitLater(err):
 		return returning(err, d.afterLackOfRoom(err))
 	case isTransient(err), err == ErrClosed:

@@ -49,6 +49,9 @@ TABLE: list[tuple[str, str, Outcome]] = [
     ("write+hang", "time_limit", Outcome("after the backoff", 1, "time limit")),
     ("write+hang", "removed", Outcome("gone")),
     ("write+hang", "purged", Outcome("gone")),
+    ("hang", "returned", Outcome("soon")),
+    ("write+hang", "returned", Outcome("soon")),
+    ("lock+write", "removed_behind_lock", Outcome("gone")),
     ("write+gate", "removed", Outcome("gone")),
     ("gate+raise", "removed", Outcome("gone")),
     ("gate+reject", "removed", Outcome("gone")),
@@ -117,6 +120,15 @@ class Job:
     def removed(self) -> None:
         self._is_removed = True
         self._meanwhile(lambda: self._call("QREMOVE", self.topic, self._id))
+
+    def removed_behind_lock(self) -> None:
+        self._call("LOCK", f"{self.topic}:lock", "OWNER", "other", "TTL", _HOUR_MS)
+        self.removed()
+
+    def returned(self) -> None:
+        """As after the restart of a node. A late ACK would count, because RATE delays the job."""
+        self._lease_ms = 3000
+        self._meanwhile(lambda: self._call("NACK", self.topic, f"{self._id}@1", "KEEP", "DELAY", 0))
 
     def purged(self) -> None:
         self._is_removed = True

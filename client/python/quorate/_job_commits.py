@@ -30,6 +30,11 @@ def loss_of(job: Job, why: str) -> JobGoneError:
     return JobGoneError(f"the worker no longer has {label_of(job)}: {why}", why)
 
 
+def after_loss(job: Job, why: str) -> Outcome:
+    log.warning("%s is not committed: %s", label_of(job), why)
+    return Outcome(loss_of(job, why))
+
+
 class Committer:
     def __init__(self, core: Core, timeout: float, room: RoomWait, is_stopping: Callable[[], bool]) -> None:
         self._core = core
@@ -52,7 +57,8 @@ class Committer:
             return Outcome(error, Nack(keep=True))
         except RefusedError as error:
             if self._may_commit_later(error):
-                return after_lack_of_room(job, error)
+                loss = job._lease.loss
+                return after_loss(job, loss) if loss else after_lack_of_room(job, error)
             if result and isinstance(error, TooLargeError):
                 raise Reject(f"the result and the job's transaction are too large: {error}") from None
             # The transaction may also answer another message.
@@ -92,7 +98,7 @@ class Committer:
         return lacks_room(error) or (self._core.is_strict and has_cause(error, "needs_level"))
 
     def _may_repeat(self, job: Job, error: RefusedError) -> bool:
-        if not self._may_commit_later(error) or self._is_stopping() or job.lost:
+        if not self._may_commit_later(error) or self._is_stopping() or job._lease.reason_of_loss():
             return False
         job._lease.refused_since = min(job._lease.refused_since, clock())
         return self._room.may_wait(error, job._lease.refused_since)
@@ -102,6 +108,4 @@ def _after_ended_delivery(job: Job, request: Request) -> Outcome:
     if request.maybe_applied:
         log.info("%s is done already, or another worker has it", label_of(job))
         return Outcome()
-    why = "it was removed, or its lease has ended"
-    log.warning("%s is not committed: %s", label_of(job), why)
-    return Outcome(loss_of(job, why))
+    return after_loss(job, "it was removed, or its lease has ended")

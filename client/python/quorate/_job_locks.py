@@ -35,6 +35,7 @@ class JobLocks:
             slots=options.slots,
             # One owner for all, so that the cluster detects a deadlock.
             owner=next((lock.owner for lock in held.values()), None),
+            job=job._lease,
         )
         if name in held:
             if held[name]._terms.mode != lock._terms.mode:
@@ -43,7 +44,11 @@ class JobLocks:
         with self._pausing(job._lease.countdown):
             await self._check_shard(topic_name(job.topic), name)
             job._lease.lacks_lock = True
-            await lock.__aenter__()
+            try:
+                await lock.__aenter__()
+            except Error:
+                if not job.lost:
+                    raise
             job._lease.lacks_lock = False
         with self._transport.runtime.mutex:
             if job.lost:

@@ -45,7 +45,7 @@ async def handle_with_values(handler: Callable[[Job], Awaitable[object]], is_jso
 async def store_progress(job: Job, value: object, timeout: float) -> None:
     lease, transport = job._lease, job._lease.keeper.transport
     key, stored = progress_key(job.topic, job.first_id), b"json:" + to_json(value)
-    if job.lost:
+    if job._lease.reason_of_loss() is not None:
         return
     write, delivery = Transaction().call("SET", key, stored, "PX", lifetime_ms(job.headers)), lease.delivery
     request = exec_request(write, Resend.REPEAT, [*write._commands, lease.renewal_words()]).in_database_0()

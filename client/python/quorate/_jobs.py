@@ -67,6 +67,8 @@ class JobLease(Lease):
     """When its commit first found no room."""
     lacks_lock = False
     """Whether the last call of `Job.lock` has not got its lock."""
+    told_loss: str | None = None
+    """Is set when the handler has learned of the loss, and so may have given up."""
     countdown: Countdown | None = None
     runner: Runner
     lock_calls: tuple[Coroutine[Any, Any, object], ...] = ()
@@ -117,8 +119,12 @@ class Job(Message):
 
     @property
     def lost(self) -> bool:
-        """True if the worker has learned that it no longer has the job. The handler may give up."""
-        return self._lease.reason_of_loss() is not None
+        """True if the worker has learned that it no longer has the job. The handler may give up.
+
+        Once it was seen to be true, nothing of this attempt commits, however the handler ends.
+        """
+        self._lease.told_loss = self._lease.reason_of_loss()
+        return self._lease.told_loss is not None
 
     @property
     def failures(self) -> int:

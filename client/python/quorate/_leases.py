@@ -34,6 +34,8 @@ class Lease:
 
     holder: Callable[[], object] | None = None
     """A weak reference to the object without which nobody will end the lease."""
+    waits: tuple[Request, ...] = ()
+    """The requests for locks that end with it."""
 
     def __init__(self, keeper: "LeaseKeeper", renewal: list[bytes], ttl: float, begun_at: float) -> None:
         self.keeper = keeper
@@ -131,6 +133,8 @@ class LeaseKeeper:
                 bell.ring()
             if lease.request:
                 self.transport.abandon(lease.request)
+            for request in lease.waits:
+                self.transport.abandon(request)
 
     def release(self, lease: LockLease, timeout: float) -> None:
         """Releases a lock in the background. A member that has lost it stops joining again."""

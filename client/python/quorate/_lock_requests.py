@@ -10,8 +10,8 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ._arguments import word
-from ._errors import ClosedError, DeadlockError
-from ._leases import Claim, LeaseKeeper, LockLease, Rejoining, unlock_words
+from ._errors import ClosedError, DeadlockError, UnavailableError
+from ._leases import Claim, Lease, LeaseKeeper, LockLease, Rejoining, unlock_words
 from ._protocol.ports import clock
 from ._protocol.request import Request, Resend, waiting
 
@@ -37,6 +37,8 @@ class LockTerms(NamedTuple):
     """None for a random one."""
     address: str | None
     """What observers of a candidate or a member see."""
+    job: Lease | None
+    """The wait ends with this lease."""
 
     def new_claim(self) -> Claim:
         # A new owner each time, so that the withdrawal of an earlier request cannot hit this one.
@@ -77,6 +79,7 @@ class LockRequester:
         try:
             with self._transport.runtime.mutex:
                 self._check_open()
+                self._tie_to_job(request)
                 keeper.claims[request] = claim
             token = await self._transport.send(request, self._timeout)
             if token is None:
@@ -126,6 +129,12 @@ class LockRequester:
             self._keeper.keep(lease)
             self._on_grant(lease)
         return True
+
+    def _tie_to_job(self, request: Request) -> None:
+        if job := self._terms.job:
+            if job.loss is not None:
+                raise UnavailableError("the request was withdrawn")
+            job.waits = (*(other for other in job.waits if not other.is_done), request)
 
     def _check_open(self) -> None:
         if self._keeper.is_closed:

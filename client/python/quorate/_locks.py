@@ -14,7 +14,7 @@ from ._core import Core
 from ._errors import Error, LockLostError, LockTimeoutError, RefusedError, UnavailableError, UsageError
 from ._io.runtime import Bell
 from ._job_context import current_job
-from ._leases import LockLease
+from ._leases import Lease, LockLease
 from ._lock_requests import LockRequester, LockTerms, Role
 from ._protocol.ports import clock
 from ._protocol.request import Request, Resend
@@ -39,6 +39,7 @@ class AsyncLock:
         slots: int | None = None,
         owner: str | None = None,
         address: str | None = None,
+        job: Lease | None = None,
     ) -> None:
         if shared and slots is not None:
             raise UsageError("a lock is either shared or has slots, not both")
@@ -48,7 +49,7 @@ class AsyncLock:
         mode = [b"SHARED"] if shared else option(b"SLOTS", slots)
         role = Role.HOLDER if address is None else Role.MEMBER if shared else Role.CANDIDATE
         ttl_ms = millis("ttl", positive_seconds("ttl", ttl))
-        self._terms = LockTerms(word(name), mode, ttl_ms, role, owner, address)
+        self._terms = LockTerms(word(name), mode, ttl_ms, role, owner, address, job)
         self._wait = seconds("wait", wait)
         self._lease: LockLease | None = None
         """That of the last grant, also after its end."""

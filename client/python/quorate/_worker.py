@@ -17,7 +17,7 @@ from ._countdown import Countdown
 from ._errors import Error, UsageError, lacks_room
 from ._hooks import handle_with_hooks
 from ._job_answers import Nack
-from ._job_commits import Committer, after_lack_of_room, loss_of
+from ._job_commits import Committer, after_lack_of_room, after_loss, loss_of
 from ._job_context import CurrentJob, current_job, in_context
 from ._job_format import to_json
 from ._job_locks import JobLocks
@@ -418,7 +418,9 @@ class _Run:
         outcome = _UNKNOWN
         try:
             await self._call_handler(job, place)
-            if is_empty(job.transaction) and not job._lease.result:
+            if job._lease.told_loss:
+                outcome = after_loss(job, job._lease.told_loss)
+            elif is_empty(job.transaction) and not job._lease.result:
                 # A late ACK still counts until the job is delivered again.
                 loss = job._lease.loss
                 outcome = _NEEDS_ACK if loss is None else Outcome(loss_of(job, loss), needs_ack=True)
@@ -446,6 +448,8 @@ class _Run:
             self._error = self._error or UsageError(*error.args)
             self.bell.ring()
             return Outcome(error, Nack(keep=True))
+        if job._lease.told_loss:
+            return after_loss(job, job._lease.told_loss)
         if isinstance(error, Postpone):
             return Outcome(error, Nack(delay=error.delay, keep=True))
         if isinstance(error, Retry):

@@ -75,9 +75,14 @@ export class JobLocks {
     for (const lease of this.#held.splice(0, count / 2)) this.#table.forget(lease);
   }
 
-  /** Releases the locks. Calls that still wait throw `reason`. */
-  end(reason: Error): void {
+  /** Calls that still wait throw `reason`. The handler may still run, so it keeps its locks. */
+  endWaits(reason: Error): void {
     this.#ended.abort(reason);
+  }
+
+  /** Also releases the locks. */
+  end(reason: Error): void {
+    this.endWaits(reason);
     for (const lease of this.#held.splice(0)) this.#table.discard(lease);
   }
 

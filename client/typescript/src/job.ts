@@ -119,7 +119,7 @@ export class JobLease extends Lease {
 
   override onEnd(loss: string): void {
     super.onEnd(loss);
-    this.locks?.end(this.error(loss));
+    this.locks?.endWaits(this.error(loss));
   }
 
   /** It goes by time, because AsyncLocalStorage would slow each promise of the process. */
@@ -140,7 +140,7 @@ export class JobLease extends Lease {
 
 async function writeProgress(lease: JobLease, value: unknown): Promise<void> {
   const { transport, keeper } = lease.crew;
-  if (lease.loss !== undefined) throw lease.error(lease.loss);
+  if (lease.loss !== undefined) throw lease.signal.reason;
   const request = new Transaction().request("read", [lease.renewal(), setWords(lease, "progress", value)]);
   request.reportsFullDisk = true;
   // A late job may still commit. Its renewal decides whether it is lost.
@@ -154,7 +154,7 @@ async function writeProgress(lease: JobLease, value: unknown): Promise<void> {
     if (!hasCause(error, "delivery_ended")) throw error;
     if (wasLate || lease.isLate(now()) || lease.job.isSealed) return;
     keeper.end(lease, NO_LONGER_LEASED);
-    throw lease.error(NO_LONGER_LEASED);
+    throw lease.signal.reason;
   }
 }
 

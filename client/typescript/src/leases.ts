@@ -43,6 +43,11 @@ export abstract class Lease {
     return this.#controller.signal;
   }
 
+  /** Whether its holder can have learned of a loss. */
+  get hasSignal(): boolean {
+    return this.#controller !== undefined;
+  }
+
   isOver(time: number): boolean {
     return time >= this.validUntil;
   }

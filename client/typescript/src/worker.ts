@@ -23,6 +23,7 @@ import { doubledDelay, withJitter } from "./job-nacks.js";
 import { isSubmitted, resultWords } from "./job-results.js";
 import { JobSupply, type Outcome, REMOVED, TOO_LATE } from "./job-supply.js";
 import { type Job, type JobCrew, type JobLease, labelOf, Postpone, Reject, Retry } from "./job.js";
+import { ENDED } from "./leases.js";
 import { RELEASED } from "./lock-table.js";
 import { ackWords, Source } from "./messages.js";
 import type { ScheduleOptions, Value, WorkerOptions } from "./options.js";
@@ -332,7 +333,8 @@ export class Worker<Body = Value> {
       if (lease.isLate(time)) await this.#supply.endFetch();
       else if (!needsCommit && lease.loss === undefined) return this.#finish(lease, end, time);
       if (lease.loss !== undefined) {
-        if (needsCommit) throw lease.error(lease.loss);
+        // A handler that was told of the loss may have given up.
+        if (needsCommit || lease.hasSignal) throw lease.error(lease.loss);
         // A late ACK still counts until the job is delivered again.
         end = { outcome: "ack", error: lease.error(lease.loss) };
       } else if (needsCommit) {
@@ -422,9 +424,10 @@ export class Worker<Body = Value> {
         throw new Reject(`the result, together with job.transaction, is too large: ${error.message}`);
       }
       if (!request) throw error;
-      const isDone = hasCause(error, "delivery_ended") && request.maybeApplied;
       const outcome = this.#onCommitError(lease, error, transaction.length, request.maybeApplied);
-      return { outcome, error: isDone ? undefined : error };
+      if (hasCause(error, "delivery_ended"))
+        return { outcome, error: request.maybeApplied ? undefined : lease.error(ENDED) };
+      return { outcome, error };
     }
   }
 
@@ -432,7 +435,10 @@ export class Worker<Body = Value> {
   #onCommitError(lease: JobLease, error: unknown, length: number, maybeApplied: boolean): Outcome {
     const { transport } = this.#crew;
     if (error instanceof ConflictError) return { keep: true };
-    if (this.#mayCommitLater(error)) return this.#afterLackOfRoom(lease, error);
+    if (this.#mayCommitLater(error)) {
+      if (lease.loss !== undefined) throw lease.error(lease.loss);
+      return this.#afterLackOfRoom(lease, error);
+    }
     if (!(error instanceof RefusedError)) {
       transport.warn(`${labelOf(lease.job)} may run again: ${messageOf(error)}`);
       return { keep: true };
