@@ -106,9 +106,8 @@ impl Node {
     }
 }
 
-/// Publishes 64 messages to one topic, fetches them together, and acknowledges them.
-fn process_messages(node: &mut Node, publish: &[Op], fetch: &Op) {
-    node.submit(publish.to_vec());
+/// Fetches 64 messages together, and acknowledges them.
+fn process_messages(node: &mut Node, fetch: &Op) {
     node.submit(vec![fetch.clone()]);
     let Reply::Array(messages) = std::mem::replace(&mut node.last_reply, Reply::Nil) else {
         panic!("FETCH returns messages");
@@ -121,7 +120,7 @@ fn process_messages(node: &mut Node, publish: &[Op], fetch: &Op) {
         other => panic!("{other:?}"),
     });
     let ids: Vec<String> = ids.collect();
-    assert_eq!(ids.len(), publish.len());
+    assert_eq!(ids.len(), 64);
     node.submit(vec![op(&format!("ACK q {}", ids.join(" ")))]);
 }
 
@@ -181,12 +180,60 @@ fn turns(c: &mut Criterion) {
     group.bench_function("PUB, FETCH and ACK of 64 messages in one topic", |b| {
         let run = |mut node: Node| {
             for _ in 0..TURNS {
-                process_messages(&mut node, black_box(&publish), &fetch);
+                node.submit(black_box(publish.clone()));
+                process_messages(&mut node, &fetch);
             }
             node
         };
         b.iter_batched(Node::new, run, BatchSize::LargeInput);
     });
+    group.finish();
+}
+
+/// Delivers the first 32,000 of 128,000 messages, which belong to the tenants in turn.
+fn tenants(c: &mut Criterion) {
+    const BATCHES: u64 = 500;
+    let (mut group, fetch) = (c.benchmark_group("FETCH and ACK"), op("FETCH q COUNT 64"));
+    group.sample_size(10).throughput(Throughput::Elements(BATCHES * 64));
+    for tenants in [0, 50, 50_000] {
+        let option =
+            |n: u64| n.checked_rem(tenants).map(|n| format!(" TENANT customer-{n}")).unwrap_or_default();
+        let publish = Vec::from_iter((0..4 * BATCHES * 64).map(|n| op(&format!("PUB q m{}", option(n)))));
+        let fill = || {
+            let mut node = Node::new();
+            publish.chunks(64).for_each(|batch| node.submit(batch.to_vec()));
+            node
+        };
+        let run = |mut node: Node| {
+            (0..BATCHES).for_each(|_| process_messages(&mut node, &fetch));
+            node
+        };
+        group.bench_function(format!("{tenants} tenants"), |b| {
+            b.iter_batched(fill, run, BatchSize::PerIteration)
+        });
+    }
+    group.finish();
+}
+
+/// Finds the job with a key among many with other keys, 64 times.
+fn search(c: &mut Criterion) {
+    let mut group = c.benchmark_group("PEEK with TENANT and KEY");
+    group.throughput(Throughput::Elements(64));
+    for jobs in [1000, 1_000_000] {
+        let (mut node, labels) = (None, |n: u64| format!("TENANT customer-{} KEY order-{n}", n % 50));
+        let peeks =
+            Vec::from_iter((0..64).map(|n| op(&format!("PEEK q CURSOR 0 {}", labels(n * jobs / 64)))));
+        let fill = || {
+            let mut node = Node::new();
+            let publish = |n| op(&format!("PUB q m {}", labels(n)));
+            (0..jobs).step_by(100).for_each(|first| node.submit((first..first + 100).map(publish).collect()));
+            node
+        };
+        group.bench_function(format!("{jobs} jobs"), |b| {
+            let node = node.get_or_insert_with(fill);
+            b.iter(|| node.submit(peeks.clone()));
+        });
+    }
     group.finish();
 }
 
@@ -228,5 +275,5 @@ fn journal(c: &mut Criterion) {
     group.finish();
 }
 
-criterion_group!(benches, turns, journal);
+criterion_group!(benches, turns, tenants, search, journal);
 criterion_main!(benches);

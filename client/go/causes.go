@@ -6,11 +6,13 @@ import "regexp"
 
 // The values of [ServerError.Cause].
 const (
-	// The topic holds as many messages or publisher IDs as it may.
+	// The topic holds as many messages, tenants or publisher IDs as it may.
 	CauseTopicFull Cause = "topic_full"
+	// The tenant has as many messages in the topic as it may.
+	CauseTenantFull Cause = "tenant_full"
 	// The shard holds as many messages, topics or bytes of keys as it may.
 	CauseShardFull Cause = "shard_full"
-	// The memory of a node is full.
+	// The memory of a node is full, or the part of it that keys may use.
 	CauseMemoryFull Cause = "memory_full"
 	// The disk of a node is full.
 	CauseDiskFull Cause = "disk_full"
@@ -41,6 +43,7 @@ var abortPrefix = regexp.MustCompile(`^nothing was done: (?:command (\d+)[^:]*: 
 
 // The cause, the codes, and the beginning of the rest of the text. The first match counts.
 var causeRules = []causeRule{
+	{"tenant_full", "QFULL EXECABORT", regexp.MustCompile(`^the topic holds \d.* messages of the tenant `)},
 	{"topic_full", "QFULL EXECABORT", regexp.MustCompile(`^the topic holds `)},
 	{"topic_full", "QFULL EXECABORT", regexp.MustCompile(`^the topic stores `)},
 	{"shard_full", "QFULL", regexp.MustCompile(`^`)},
@@ -104,13 +107,21 @@ var unknownToOldNodes = []levelRule{
 	{3, regexp.MustCompile(`^syntax error: unknown option 'RATE'; usage: QSET`)},
 	{3, regexp.MustCompile(`^syntax error: unknown option 'REASON'; usage: NACK`)},
 	{3, regexp.MustCompile(`^syntax error: unknown option 'STANDBY'; usage: LOCK`)},
+	{4, regexp.MustCompile(`^unknown command 'QTENANTS'`)},
 	{4, regexp.MustCompile(`^unknown command 'STRICT'`)},
 	{4, regexp.MustCompile(`^'FORGET' is not a message id`)},
 	{4, regexp.MustCompile(`^syntax error: unknown option 'BACKOFF'; usage: NACK`)},
+	{4, regexp.MustCompile(`^syntax error: unknown option 'CONTAINS'; usage: PEEK`)},
 	{4, regexp.MustCompile(`^syntax error: unknown option 'FULL'; usage: NACK`)},
 	{4, regexp.MustCompile(`^syntax error: unknown option 'FULL'.*; usage: PUB`)},
+	{4, regexp.MustCompile(`^syntax error: unknown option 'KEY'; usage: PEEK`)},
 	{4, regexp.MustCompile(`^syntax error: unknown option 'ONEXPIRY'; usage: QSET`)},
 	{4, regexp.MustCompile(`^syntax error: unknown option 'RESULT'; usage: QGET`)},
+	{4, regexp.MustCompile(`^syntax error: unknown option 'TENANT'; usage: PEEK`)},
+	{4, regexp.MustCompile(`^syntax error: unknown option 'TENANT'.*; usage: PUB`)},
+	{4, regexp.MustCompile(`^syntax error: unknown option 'TENANT'; usage: QPAUSE`)},
+	{4, regexp.MustCompile(`^syntax error: unknown option 'TENANT'; usage: QRESUME`)},
+	{4, regexp.MustCompile(`^syntax error: unknown option 'TENANT'; usage: QSET`)},
 	{4, regexp.MustCompile(`^syntax error: unknown option 'WAIT'; usage: QGET`)},
 	{4, regexp.MustCompile(`^BACKOFF must be a number from \d to 2592000000, not \d{10}`)},
 	{4, regexp.MustCompile(`^DEDUP must be a number from \d to 2592000000, not \d{10}`)},

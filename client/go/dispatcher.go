@@ -26,7 +26,8 @@ const (
 // It fetches a job for each free place. If jobs are quick, it also fetches as many as have ended in
 // the last period. Those that find no place soon go back, so that they do not wait behind a slow
 // job while other workers are idle. It does not fetch ahead under RATE or MAXLEASED: these count
-// deliveries, so jobs that wait here would later begin faster than the rate.
+// deliveries, so jobs that wait here would later begin faster than the rate. Nor among tenants,
+// because the slow jobs of each batch would fill its handlers.
 type dispatcher struct {
 	*worker
 	ready      []message
@@ -235,7 +236,9 @@ func (p *dispatcher) askLimits(ctx context.Context) {
 	p.limits, p.limitsAskedAt = limits, time.Now()
 	p.answers.start(func() {
 		info, err := call[wire.Map](ctx, p.client, &request{words: []string{"QINFO", p.topic}, lane: leaseLane})
-		limits <- err == nil && info.Get("rate") == nil && info.Get("maxleased") == nil
+		isSet := func(limit string) bool { return info.Get(limit) != nil }
+		limits <- err == nil && info.Int("tenants") == 0 &&
+			!slices.ContainsFunc([]string{"rate", "maxleased", "tenant_rate", "tenant_maxleased"}, isSet)
 	})
 }
 

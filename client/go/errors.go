@@ -79,7 +79,7 @@ func (e *ServerError) Is(target error) bool {
 	case ErrTooLarge:
 		return cause == CauseTooLarge
 	case ErrFull:
-		return cause == CauseTopicFull || cause == CauseShardFull || cause == CauseMemoryFull
+		return cause == CauseTopicFull || cause == CauseTenantFull || cause == CauseShardFull || cause == CauseMemoryFull
 	}
 	return false
 }

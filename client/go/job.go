@@ -28,6 +28,7 @@ type Delivery struct {
 	Failures    int   // The earlier deliveries that were failures.
 	LastAttempt bool  // A failure now makes the job a dead letter.
 	Key         string
+	Tenant      string
 	Age         time.Duration // From the publication to the delivery.
 	Headers     map[string]string
 	DeadLetter  *DeadLetter // It is nil unless the job is one.

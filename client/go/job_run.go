@@ -28,6 +28,7 @@ func (w *worker) begin(m message) *Delivery {
 		Attempt:      int(m.row.Int("attempt")),
 		Failures:     int(m.row.Int("failures")),
 		Key:          m.row.Text("key"),
+		Tenant:       m.row.Text("tenant"),
 		Age:          fromMillis(m.row.Int("age")),
 		Headers:      headersIn(m.row),
 		worker:       w,
@@ -95,7 +96,8 @@ func (d *Delivery) answer(result string, err error, reason string) (needsAck boo
 		d.nack(nack{keeps: true})
 		return false
 	}
-	if err == nil && result == "" && d.tx.length() == 0 {
+	// In a batch, the ACK could come after the next FETCH, and the job would count against its tenant.
+	if err == nil && result == "" && d.tx.length() == 0 && d.Tenant == "" {
 		d.report(nil)
 		return true
 	}

@@ -10,6 +10,7 @@ import (
 //
 // The jobs that would drain a full topic may need the places or locks of those that wait. So all
 // jobs of a worker share one lease of waiting for full topics, and none waits during the next.
+// None waits for a full tenant, because the other tenants need its place.
 type roomWait struct {
 	lease          time.Duration // With 0, no commit waits.
 	mu             sync.Mutex
@@ -27,7 +28,7 @@ func (r *roomWait) mayWait(refusal error, since time.Time) bool {
 		}
 		waited = max(waited, time.Since(r.topicFullSince))
 	}
-	return waited < r.lease
+	return waited < r.lease && !hasCause(refusal, CauseTenantFull)
 }
 
 // noteSuccess records that a commit has found room after a wait.

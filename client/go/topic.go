@@ -31,6 +31,9 @@ type PublishOptions struct {
 	Unique string
 	// Key makes jobs with the same key run one at a time, in their order.
 	Key string
+	// Tenant says whose job it is. Tenants share the handlers fairly, and can have limits of their
+	// own. A Key orders the jobs of one tenant. It needs feature level 4.
+	Tenant string
 	// Priority is from 0 to 9, and higher ones come first. The default is 4.
 	Priority *int
 	// Delay or At makes the job ready later. A negative delay, like a time in the past, means now.
@@ -106,6 +109,7 @@ func (t *Topic[T]) publish(ctx context.Context, body T, o PublishOptions, send f
 	words := with([]string{"PUB", t.name, stored}, o.ID != "", "ID", o.ID)
 	words = with(words, o.Unique != "", "UNIQUE", o.Unique)
 	words = with(words, o.Key != "", "KEY", o.Key)
+	words = with(words, o.Tenant != "", "TENANT", o.Tenant)
 	words = with(words, o.Priority != nil, "PRIORITY", decimal(orZero(o.Priority)))
 	words = with(words, o.Delay > 0, "DELAY", millis(o.Delay))
 	words = with(words, !o.At.IsZero(), "AT", decimal(max(o.At.UnixMilli(), 1)))
@@ -158,11 +162,9 @@ type TopicSettings struct {
 
 // Configure changes the settings of the topic.
 func (t *Topic[T]) Configure(ctx context.Context, s TopicSettings) error {
-	if s.RatePer != 0 && s.Rate == 0 {
-		return invalid("RatePer needs Rate")
-	}
-	if min(s.Rate, s.MaxLeased) < -1 {
-		return invalid("Rate or MaxLeased is below -1, which ends the limit")
+	throttle, err := throttleWords(s.Rate, s.RatePer, s.MaxLeased)
+	if err != nil {
+		return err
 	}
 	if s.OnExpiry != "" && s.OnExpiry != OnExpiryDrop && s.OnExpiry != OnExpiryDead {
 		return invalid("OnExpiry is %q; use OnExpiryDrop or OnExpiryDead", s.OnExpiry)
@@ -177,10 +179,7 @@ func (t *Topic[T]) Configure(ctx context.Context, s TopicSettings) error {
 	words = with(words, s.Dedup != 0, "DEDUP", millis(s.Dedup))
 	words = with(words, s.MaxLength != 0, "MAXLEN", decimal(s.MaxLength))
 	words = with(words, s.KeyLimit != 0, "KEYLIMIT", decimal(s.KeyLimit))
-	words = with(words, s.Rate > 0, "RATE", decimal(s.Rate), millis(cmp.Or(s.RatePer, time.Second)))
-	words = with(words, s.Rate < 0, "RATE", "OFF")
-	words = with(words, s.MaxLeased > 0, "MAXLEASED", decimal(s.MaxLeased))
-	words = with(words, s.MaxLeased < 0, "MAXLEASED", "OFF")
+	words = append(words, throttle...)
 	words = with(words, s.OnExpiry != "", "ONEXPIRY", string(s.OnExpiry))
 	if len(words) == 2 {
 		return nil
@@ -223,6 +222,8 @@ type JobInfo struct {
 	Priority int
 	Headers  map[string]string
 	Body     []byte // Not decoded, because a wrong body may be why the job is dead.
+	Tenant   string
+	WaitsFor string // Why a ready or delayed job does not run, such as "key". It needs feature level 4.
 }
 
 func jobInfo(reply any) JobInfo {
@@ -237,6 +238,8 @@ func jobInfo(reply any) JobInfo {
 		Priority: int(row.Int("priority")),
 		Headers:  headersIn(row),
 		Body:     wire.As[[]byte](row.Get("body")),
+		Tenant:   row.Text("tenant"),
+		WaitsFor: row.Text("waits_for"),
 	}
 }
 
@@ -252,8 +255,26 @@ func (t *Topic[T]) Job(ctx context.Context, id int64) (JobInfo, error) {
 // Jobs yields the jobs in a state, or with "" all that are in the topic. An error is the last
 // element.
 func (t *Topic[T]) Jobs(ctx context.Context, state JobState) iter.Seq2[JobInfo, error] {
+	return t.Search(ctx, JobFilter{State: state})
+}
+
+// JobFilter selects jobs. An empty field selects all. The last three need feature level 4.
+type JobFilter struct {
+	State  JobState // Only JobDead finds the jobs in the topic for dead letters.
+	Group  string
+	Tenant string
+	Key    string
+	// Contains is a text in the body or the reason. The case of ASCII letters does not matter.
+	Contains string
+}
+
+// Search yields the jobs that match, the oldest first. An error is the last element.
+func (t *Topic[T]) Search(ctx context.Context, f JobFilter) iter.Seq2[JobInfo, error] {
 	return pages(ctx, t.client, jobInfo, func(cursor string) *request {
-		return read(with([]string{"PEEK", t.name, "CURSOR", cursor}, state != "", "STATE", string(state))...)
+		words := with(source{t.name, f.Group}.command("PEEK", "CURSOR", cursor), f.State != "", "STATE", string(f.State))
+		words = with(words, f.Tenant != "", "TENANT", f.Tenant)
+		words = with(words, f.Key != "", "KEY", f.Key)
+		return read(with(words, f.Contains != "", "CONTAINS", f.Contains)...)
 	})
 }
 

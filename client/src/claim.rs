@@ -11,8 +11,9 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_protocol::cause::Cause;
 use quorate_protocol::limits::DURATION_MAX;
-use quorate_protocol::reply::{Cause, Reply};
+use quorate_protocol::reply::Reply;
 use tokio::time::{sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 

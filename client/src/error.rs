@@ -1,6 +1,7 @@
 //! Errors of calls: the reason, and whether the command may have taken effect.
 
-use quorate_protocol::reply::{Cause, Code, Failure, Reply};
+use quorate_protocol::cause::Cause;
+use quorate_protocol::reply::{Code, Failure, Reply};
 
 /// The reason why a call failed.
 ///

@@ -61,6 +61,10 @@ pub struct JobInfo {
     pub age: Option<Duration>,
     /// See [`Publish::key`](crate::Publish::key).
     pub key: Option<Bytes>,
+    /// See [`Publish::tenant`](crate::Publish::tenant).
+    pub tenant: Option<Bytes>,
+    /// Why a ready or delayed job does not run, such as `key`. Needs feature level 4.
+    pub waits_for: Option<Bytes>,
     /// See [`Publish::priority`](crate::Publish::priority).
     pub priority: u8,
     /// See [`Publish::header`](crate::Publish::header).
@@ -305,6 +309,8 @@ fn job_info(reply: Reply) -> Result<JobInfo, Error> {
         reason_age: optional(fields.take("reason_age"), duration)?,
         age: optional(fields.take("age"), duration)?,
         key: optional(fields.take("key"), bytes)?,
+        tenant: optional(fields.take("tenant"), bytes)?,
+        waits_for: optional(fields.take("waits_for"), bytes)?,
         priority: small_number(fields.take("priority"))?,
         headers: headers(fields.take("headers"))?,
         size: number(fields.take("size"))?,

@@ -150,7 +150,8 @@ pub use options::Options;
 pub use queues::{
     Fetch, GroupInfo, Nack, Origin, Publication, Publish, StoredMessage, TopicInfo, TopicSettings,
 };
-pub use quorate_protocol::reply::{self, Cause, Code};
+pub use quorate_protocol::cause::Cause;
+pub use quorate_protocol::reply::{self, Code};
 pub use single_node::Node;
 pub use subscription::{Subscribe, Subscription};
 pub use topic_flow::{GroupFlow, TopicFlow};

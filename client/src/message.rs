@@ -73,6 +73,8 @@ pub struct FullMessage {
     pub age: Option<Duration>,
     /// See [`Publish::key`](crate::Publish::key).
     pub key: Option<Bytes>,
+    /// See [`Publish::tenant`](crate::Publish::tenant).
+    pub tenant: Option<Bytes>,
     /// See [`Publish::header`](crate::Publish::header).
     pub headers: BTreeMap<String, Bytes>,
     /// Where and why it has died, if it is a dead letter.
@@ -134,6 +136,7 @@ impl FullMessage {
             max_deliver: optional(fields.take("max_deliver"), small_number)?,
             age: optional(fields.take("age"), duration)?,
             key: optional(fields.take("key"), bytes)?,
+            tenant: optional(fields.take("tenant"), bytes)?,
             headers: headers(fields.take("headers"))?,
             dead_letter: optional(fields.take("topic"), |topic| {
                 let (topic, group) = (bytes(topic)?, bytes(fields.take("group"))?);

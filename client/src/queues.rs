@@ -22,6 +22,7 @@ pub struct Publish {
     id: Option<Bytes>,
     unique: Option<Bytes>,
     key: Option<Bytes>,
+    tenant: Option<Bytes>,
     priority: Option<u8>,
     delay: Option<Duration>,
     at: Option<SystemTime>,
@@ -57,6 +58,14 @@ impl Publish {
     #[must_use]
     pub fn key(mut self, key: impl Into<Bytes>) -> Self {
         self.key = Some(key.into());
+        self
+    }
+
+    /// TENANT: whose job it is. Tenants share the handlers fairly, and can have limits of their
+    /// own. A key orders the messages of one tenant. Needs feature level 4.
+    #[must_use]
+    pub fn tenant(mut self, tenant: impl Into<Bytes>) -> Self {
+        self.tenant = Some(tenant.into());
         self
     }
 
@@ -113,6 +122,7 @@ impl Publish {
         option_bytes(&mut args, "ID", self.id);
         option_bytes(&mut args, "UNIQUE", self.unique);
         option_bytes(&mut args, "KEY", self.key);
+        option_bytes(&mut args, "TENANT", self.tenant);
         option(&mut args, "PRIORITY", self.priority);
         option(&mut args, "DELAY", self.delay.map(millis));
         // AT does not accept 0, so a time before 1970 is sent as 1. Both are in the past, so the

@@ -19,7 +19,7 @@ macro_rules! bugs {
 }
 
 /// The bug that a test has enabled, if any.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ActiveBug(#[cfg(any(test, feature = "bugs"))] pub Option<Bug>);
 
 impl ActiveBug {
@@ -259,6 +259,24 @@ bugs! {
     PauseLostWithLeader,
     /// A group gets one message more than QSET MAXLEASED permits.
     MaxLeasedExceeded,
+    /// Tenants share the deliveries of a group, and not its handlers.
+    TenantLeasesIgnored,
+    /// Among equal tenants, the one with the oldest message is always served first.
+    TenantTurnsIgnored,
+    /// A tenant gets one message more than its MAXLEASED permits.
+    TenantMaxLeasedExceeded,
+    /// A tenant's rate forgets its deliveries when the tenant has no more messages.
+    IdleTenantForgetsRate,
+    /// A new leader does not know the pauses and the recent deliveries of tenants.
+    TenantLimitsLostWithLeader,
+    /// At the end of the window of a tenant's rate, a waiting consumer gets nothing.
+    TenantRateWakesNobody,
+    /// The messages of all tenants count for the MAXLEN of each.
+    TenantsShareMaxLen,
+    /// New default limits do not reach the tenants that have messages.
+    TenantDefaultsNotApplied,
+    /// A dead letter returns without its tenant.
+    DeadLetterLosesTenant,
     /// A message with a UNIQUE text waits for an earlier one that PURGE has deleted.
     PurgedUniqueAwaited,
     /// A message expires with the TTL of its first PUB, although a later one has asked for more.

@@ -37,11 +37,13 @@ macro_rules! causes {
 }
 
 causes! {
-    /// The topic holds as many messages or publisher IDs as it may.
+    /// The topic holds as many messages, tenants or publisher IDs as it may.
     TopicFull = "topic_full",
+    /// The tenant has as many messages in the topic as it may.
+    TenantFull = "tenant_full",
     /// The shard holds as many messages, topics or bytes of keys as it may.
     ShardFull = "shard_full",
-    /// The memory of a node is full.
+    /// The memory of a node is full, or the part of it that keys may use.
     MemoryFull = "memory_full",
     /// The disk of a node is full.
     DiskFull = "disk_full",
@@ -67,15 +69,16 @@ causes! {
     BadSyntax = "bad_syntax",
 }
 
-/// An error has this cause if it has one of the codes, and its text begins with one of the patterns.
-/// In a pattern, `*` stands for any text, and `#` for one digit. The text of an aborted transaction
-/// is compared without its beginning, such as `nothing was done: command 2 (PUB): `.
+/// An error has this cause if it has one of the codes, and its text begins with one of the
+/// patterns. In a pattern, `*` stands for any text, and `#` for one digit. The text of an aborted
+/// transaction is compared without its beginning, such as `nothing was done: command 2 (PUB): `.
 pub type Rule = (Cause, &'static [Code], &'static [&'static str]);
 
 const ANY_TEXT: &[&str] = &[""];
 
 /// The first rule that applies gives the cause.
 pub const RULES: &[Rule] = &[
+    (Cause::TenantFull, &[QFull, ExecAbort], &["the topic holds #* messages of the tenant "]),
     (Cause::TopicFull, &[QFull, ExecAbort], &["the topic holds ", "the topic stores "]),
     (Cause::ShardFull, &[QFull], ANY_TEXT),
     (Cause::ShardFull, &[ExecAbort], &["this shard holds ", "this shard has ", "the keys of this shard "]),
@@ -153,13 +156,21 @@ pub const UNKNOWN_TO_OLD_NODES: &[(FeatureLevel, &[&str])] = &[
     (
         FeatureLevel(4),
         &[
+            "unknown command 'QTENANTS'",
             "unknown command 'STRICT'",
             "'FORGET' is not a message id",
             "syntax error: unknown option 'BACKOFF'; usage: NACK",
+            "syntax error: unknown option 'CONTAINS'; usage: PEEK",
             "syntax error: unknown option 'FULL'; usage: NACK",
             "syntax error: unknown option 'FULL'*; usage: PUB",
+            "syntax error: unknown option 'KEY'; usage: PEEK",
             "syntax error: unknown option 'ONEXPIRY'; usage: QSET",
             "syntax error: unknown option 'RESULT'; usage: QGET",
+            "syntax error: unknown option 'TENANT'; usage: PEEK",
+            "syntax error: unknown option 'TENANT'*; usage: PUB",
+            "syntax error: unknown option 'TENANT'; usage: QPAUSE",
+            "syntax error: unknown option 'TENANT'; usage: QRESUME",
+            "syntax error: unknown option 'TENANT'; usage: QSET",
             "syntax error: unknown option 'WAIT'; usage: QGET",
             "BACKOFF must be a number from # to 2592000000, not ##########",
             "DEDUP must be a number from # to 2592000000, not ##########",

@@ -162,6 +162,10 @@ pub enum LevelChange {
     JobsAwaited,
     /// The consumer of a job is told if the job is removed (`Push::Removed`).
     RemovalsPushed,
+    /// Messages can have a tenant, with a fair share and limits of its own. QTENANTS exists.
+    Tenants,
+    /// PEEK has the options TENANT, KEY and CONTAINS.
+    JobsSearched,
 }
 
 impl LevelChange {
@@ -227,7 +231,9 @@ impl LevelChange {
             | Self::BatchesGranted
             | Self::NackOptions
             | Self::JobsAwaited
-            | Self::RemovalsPushed => FeatureLevel(4),
+            | Self::RemovalsPushed
+            | Self::Tenants
+            | Self::JobsSearched => FeatureLevel(4),
         }
     }
 }

@@ -226,6 +226,10 @@ pub const REASON_BYTES_MAX: usize = 4 << 10;
 pub const REASONS_BYTES_MAX: usize = 16 << 20;
 /// See `REASONS_BYTES_MAX`.
 pub const SHORT_REASON_BYTES: usize = 128;
+/// The maximum length of the name of a tenant.
+pub const TENANT_NAME_MAX: usize = 128;
+/// The maximum number of tenants that a topic has at a time.
+pub const TENANTS_MAX: usize = 1 << 20;
 /// The highest number of QSET RATE and QSET MAXLEASED.
 pub const THROTTLE_MAX: u32 = 1_000_000_000;
 /// The default COUNT of PEEK with CURSOR.

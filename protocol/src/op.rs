@@ -27,6 +27,7 @@ mod queues;
 mod routing;
 mod scripts;
 mod summary;
+mod tenants;
 mod users;
 mod waiting_reads;
 mod write_proof;
@@ -38,8 +39,8 @@ pub use description::{Change, Merge};
 pub use hash_slots::{DEAD_LETTERS, shard_of, shard_of_key, shard_of_topic, slot_of};
 pub use hashes::{HashChange, HashQuery, HashRead, HashScan, HashWrite, RandomFields};
 pub use jobs::{
-    AwaitJob, DeadLetterRights, GetJob, Headers, JobIds, JobState, JobsPage, OnExpiry, Pause, Rate,
-    ThrottleChange, cut_text,
+    AwaitJob, DeadLetterRights, GetJob, Headers, JobFilter, JobIds, JobState, JobsPage, OnExpiry, Pause,
+    Rate, ThrottleChange, cut_text,
 };
 pub use keys::{
     Append, BitCount, Copy, Cursor, DelEx, Expire, ExpireAt, ExpireTime, Expiry, Fence, FencedSet, FillV,
@@ -57,6 +58,7 @@ pub use queues::{
 pub use routing::Home;
 pub use scripts::{Reserve, SaveScript};
 pub use summary::Summary;
+pub use tenants::{ListTenants, SetTenant, TenantLimits};
 pub use users::SetUser;
 pub use waiting_reads::WaitingRead;
 pub use write_proof::Done;

@@ -6,7 +6,6 @@
 
 use bytes::Bytes;
 
-pub use crate::cause::Cause;
 use crate::wire::{Malformed, Wire};
 use crate::{wire_enum, wire_struct};
 

@@ -173,7 +173,7 @@ impl<T: Wire> Wire for Option<T> {
 /// An optional field that a later feature level has added to a struct. `None` takes no byte, so the
 /// earlier encoding stays valid. The next field must be a `bool` or an `Option`, because their
 /// first byte is never `ADDED`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Added<T>(pub Option<T>);
 
 const ADDED: u8 = 0xff;

@@ -11,10 +11,13 @@ use crate::world::World;
 
 /// The connection answers these itself, or turns them into other commands.
 const NOT_FOR_THE_ENGINE: [&str; 6] = ["EVAL", "EVALSHA", "EVALSHA_RO", "EVAL_RO", "READY", "SCRIPT"];
-const FURTHER_FORMS: [&str; 5] = [
+const FURTHER_FORMS: [&str; 8] = [
     "GROUPDEL crowd default",
     "REDRIVE crowd.dlq",
     "QSET crowd KEYLIMIT 100",
+    "QSET crowd TENANT * RESET",
+    "QSET crowd TENANT * MAXLEASED 1",
+    "PEEK crowd CURSOR 0 KEY nothing",
     "LOCK crowd SHARED OWNER o500 WAIT 1",
     "LOCK crowd + PUB crowd m + FETCH crowd + SET crowd 1 + STRICT",
 ];

@@ -73,6 +73,14 @@ pub(crate) const DYING_JOBS: Crowd = Crowd {
     ..items("PUB crowd m; FETCH crowd LEASE @", |it| it.activity.messages_leased)
 };
 pub(crate) const TOPICS: Crowd = items("PUB crowd# m DELAY @", DUE_JOBS.left);
+/// Each tenant has one job, and a window of its RATE that ends with the event.
+pub(crate) const TENANTS: Crowd = Crowd {
+    host: Some("QSET crowd TENANT * RATE 1 @"),
+    ..items(
+        "PUB crowd m TENANT t# PRIORITY 9; FETCH crowd; ACK crowd $; PUB crowd m TENANT t# KEY k TTL @",
+        messages,
+    )
+};
 pub(crate) const IDLE_WORKERS: Crowd = Crowd {
     host: Some("PAUSE; PUB crowd m"),
     ..members("FETCH crowd BLOCK 9000000; ACK crowd $ + PUB crowd m", NOBODY.left)

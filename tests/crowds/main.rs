@@ -61,6 +61,7 @@ crowds! {
     expiring_jobs: EXPIRING_JOBS,
     dying_jobs: DYING_JOBS,
     topics: TOPICS,
+    tenants: TENANTS,
     idle_workers: IDLE_WORKERS,
     subscribers: SUBSCRIBERS,
     suspects: SUSPECTS,

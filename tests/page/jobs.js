@@ -3,16 +3,13 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import http from "node:http";
-import { MARKUP, open, rowOf, sees, until } from "./pages.js";
+import { follow, lists, MARKUP, open, press, rowOf, sees, until, visit } from "./pages.js";
+import { deadLettersAreFoundAndRetriedTogether, tenantsSayWhyTheyWait } from "./search.js";
 import { Client, times } from "./support.js";
 
 const REASON = `ValueError: ${MARKUP}\n  File "C:\\app.py", line 7\n\t${"long".repeat(500)}`;
 
-const press = (page, name) => page.getByRole("button", { name }).last().click();
-const follow = (page, name) => page.getByRole("link", { name }).first().click();
-const visit = (page, fragment) => page.evaluate((hash) => (location.hash = hash), fragment);
 const focused = (page) => page.evaluate(() => document.activeElement.ariaLabel ?? document.activeElement.textContent);
-const lists = (page, ids) => until(async () => assert.deepEqual(await page.locator("#jobs a").allInnerTexts(), ids));
 /** Makes the page poll now, as when its tab comes back. */
 const poll = (page) => page.evaluate(() => document.dispatchEvent(new Event("visibilitychange")));
 
@@ -101,10 +98,10 @@ async function jobsArePagedFoundAndRemoved(page, client) {
     await sees(page, "#job", text);
   }
   page.once("dialog", (dialog) => dialog.dismiss());
-  await press(page, "Remove");
+  await press(page, "Remove: job");
   await find(page, ids[59]);
   page.once("dialog", (dialog) => dialog.accept());
-  await press(page, "Remove");
+  await press(page, "Remove: job");
   await sees(page, "#outcome", "is removed");
   assert.deepEqual(await client.ask(`QREMOVE ${topic} ${ids[59]}`, `QREMOVE ${topic} ${binary}`), ["0", "1"]);
 }
@@ -207,6 +204,8 @@ export async function steerJobs(node) {
   await groupsArePaused(page, client);
   await schedulesAppear(page, client);
   await oneGroupRetries(page, client);
+  await deadLettersAreFoundAndRetriedTogether(page, client);
+  await tenantsSayWhyTheyWait(page, client);
   await anActionGetsNoAnswer(page, node);
   assert.deepEqual(faults, []);
 }

@@ -1,5 +1,6 @@
 // Opens and reads pages for the scenarios.
 
+import assert from "node:assert/strict";
 import { launchBrowser } from "./support.js";
 
 export const MARKUP = "<img src=x onerror=alert(1)><script>alert(2)</script>";
@@ -24,6 +25,11 @@ export async function open(url, options = {}) {
 }
 
 export const sees = (page, selector, text) => page.locator(selector, { hasText: text }).first().waitFor();
+export const press = (page, name) => page.getByRole("button", { name }).last().click();
+export const follow = (page, name) => page.getByRole("link", { name }).first().click();
+export const visit = (page, fragment) => page.evaluate((hash) => (location.hash = hash), fragment);
+export const lists = (page, ids) =>
+  until(async () => assert.deepEqual(await page.locator("#jobs td:first-child a").allInnerTexts(), ids));
 
 /** Returns the texts of the first row that has `text`, by the titles of their columns. */
 export async function rowOf(page, id, text) {

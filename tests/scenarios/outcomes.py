@@ -64,6 +64,10 @@ TABLE: list[tuple[str, str, Outcome]] = [
     ("write", "full_memory", Outcome("soon", 0, "OOM")),
     ("write+headers", "no_caller", Outcome("after the backoff", 1, "32 headers")),
 ]
+TABLE_OF_LEVEL_4: list[tuple[str, str, Outcome]] = [
+    ("write+share", "plain", DONE),
+    ("write+share", "full_tenant", Outcome("soon", 0, "the tenant 'acme'")),
+]
 # The library for Rust stores no results.
 TABLE_OF_RESULTS: list[tuple[str, str, Outcome]] = [
     ("write+headers", "plain", Outcome("dead", 1, "32 headers")),
@@ -150,6 +154,12 @@ class Job:
         self._call("PUB", f"{self.topic}:next", 1, "ID", 1)
         self.full_memory()
 
+    def full_tenant(self) -> None:
+        """The worker does not wait for room, or this would take the whole lease."""
+        self._call("QSET", f"{self.topic}:next", "TENANT", "*", "MAXLEN", 1)
+        self._call("PUB", f"{self.topic}:next", 1, "ID", 1, "TENANT", "acme")
+        self.plain()
+
     def full_memory(self) -> None:
         """The proxy refuses the commit. A worker repeats it for a lease."""
         self._lease_ms = 3000
@@ -219,7 +229,7 @@ def _play(stage: Stage, client: str, level: int) -> str:
             return str(error)
         return None
 
-    rows = TABLE + TABLE_OF_RESULTS * (client != "rust")
+    rows = TABLE + TABLE_OF_LEVEL_4 * (level > 3) + TABLE_OF_RESULTS * (client != "rust")
     wrong = [error for error in at_once(play_row, rows) if error]
     assert not wrong, "\n".join(wrong)
     driver.stop("obey")

@@ -178,18 +178,6 @@ impl Plan {
                 (self.zones, self.clients) = (true, 1);
                 (self.nodes, self.shards) = if bug == Bug::ZonesIgnored { (5, 4) } else { (3, 1) };
             }
-            Bug::FutileEviction
-            | Bug::EvictionWithheld
-            | Bug::FullNodeRefusesResults
-            | Bug::ResultsExhaustReserve
-            | Bug::SuspectHoldsForever
-            | Bug::SettlementWakesNoCaller
-            | Bug::PurgeWakesNoCaller
-            | Bug::FirstDeathEndsWait
-            | Bug::RemovalUnreported
-            | Bug::BackoffCountsAttempts
-            | Bug::LevelAssumed
-            | Bug::OwnEvictionSettingsUsed => (self.scenarios, self.clients) = (true, 0),
             Bug::StopReliesOnHeartbeats => self.clients = 1,
             Bug::NewDirectoryVotes => {
                 self.focus_on_missing_volumes();
@@ -204,6 +192,34 @@ impl Plan {
                 self.focus_on_stopping_clocks();
                 (self.partitions, self.crashes, self.fault_interval_us) = (true, false, 100_000);
             }
+            _ => self.provoke_by_scenario(bug),
+        }
+    }
+
+    /// Like `provoke`, for the bugs that a scenario finds.
+    fn provoke_by_scenario(&mut self, bug: Bug) {
+        match bug {
+            Bug::FutileEviction
+            | Bug::EvictionWithheld
+            | Bug::FullNodeRefusesResults
+            | Bug::ResultsExhaustReserve
+            | Bug::SuspectHoldsForever
+            | Bug::SettlementWakesNoCaller
+            | Bug::PurgeWakesNoCaller
+            | Bug::FirstDeathEndsWait
+            | Bug::RemovalUnreported
+            | Bug::BackoffCountsAttempts
+            | Bug::TenantLeasesIgnored
+            | Bug::TenantTurnsIgnored
+            | Bug::TenantMaxLeasedExceeded
+            | Bug::IdleTenantForgetsRate
+            | Bug::TenantLimitsLostWithLeader
+            | Bug::TenantRateWakesNobody
+            | Bug::TenantsShareMaxLen
+            | Bug::TenantDefaultsNotApplied
+            | Bug::DeadLetterLosesTenant
+            | Bug::LevelAssumed
+            | Bug::OwnEvictionSettingsUsed => (self.scenarios, self.clients) = (true, 0),
             _ => self.provoke_cache_bug(bug),
         }
     }

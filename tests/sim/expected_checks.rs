@@ -104,6 +104,15 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         | Bug::FirstDeathEndsWait
         | Bug::RemovalUnreported => Property("callers and workers learn of the end of a job"),
         Bug::BackoffCountsAttempts => Property("the delay after a failure doubles"),
+        Bug::TenantLeasesIgnored | Bug::TenantTurnsIgnored | Bug::DeadLetterLosesTenant => {
+            Property("tenants get fair shares")
+        }
+        Bug::TenantMaxLeasedExceeded
+        | Bug::IdleTenantForgetsRate
+        | Bug::TenantLimitsLostWithLeader
+        | Bug::TenantRateWakesNobody
+        | Bug::TenantsShareMaxLen
+        | Bug::TenantDefaultsNotApplied => Property("each tenant has its own limits"),
         Bug::RemovedJobCommits => Property("a removed job never commits"),
         Bug::RetriedJobLost | Bug::RetriedJobDoubled => Property("a retried job is neither lost nor doubled"),
         Bug::RateLostWithLeader | Bug::PauseLostWithLeader | Bug::MaxLeasedExceeded => {

@@ -231,6 +231,15 @@ fn by_default_the_content_of_jobs_stays_in_the_node_and_actions_are_off() {
         assert_eq!(data["job"]["headers"], json!([["token", null]]));
         assert!(!response.contains("SECRET"), "{response}");
     }
+    // The hits of a search would show the content.
+    for (route, search) in
+        ["jobs", "job-ids"].into_iter().flat_map(|to| ["key", "contains", "reason"].map(|by| (to, by)))
+    {
+        let path = format!("/page/{route}?topic=t&state=dead&{search}=SECRET-KEY");
+        assert!(
+            request(&cluster, 1, false, &path, LOCALHOST).contains("needs a node with --page-access full")
+        );
+    }
     let refusal =
         act(&cluster, &format!("action=remove&topic=t&id={id}"), &format!("{LOCALHOST}{FROM_PAGE}"));
     assert!(status(&refusal) == "403" && refusal.contains("--page-access full"), "{refusal}");

@@ -39,6 +39,7 @@ from ._locks import AsyncLock
 from ._messages import Message, Published
 from ._observers import Member, Versioned, VersionedHash
 from ._schedules import Schedule
+from ._tenants import TenantInfo
 from ._transaction import Transaction
 from ._version import __version__
 from ._worker import AsyncWorker
@@ -80,6 +81,7 @@ __all__ = [
     "Reject",
     "Retry",
     "Schedule",
+    "TenantInfo",
     "TooLargeError",
     "Transaction",
     "UnavailableError",

@@ -52,6 +52,7 @@ from ._protocol import routing
 from ._protocol.ports import clock
 from ._protocol.request import Request, Resend
 from ._schedules import Plan, Schedule, list_schedules
+from ._tenants import TenantInfo, tenant_info
 from ._transaction import Transaction, exec_replies, exec_request, is_empty, only_command
 from ._worker import AsyncWorker, WrongHandlerError
 
@@ -390,6 +391,7 @@ class AsyncClient:
         id: Value | None = None,
         unique: Value | None = None,
         key: Value | None = None,
+        tenant: Value | None = None,
         priority: int | None = None,
         delay: Duration | None = None,
         at: datetime | None = None,
@@ -404,6 +406,8 @@ class AsyncClient:
           first one is done or removed. `publish_full` tells whether that has happened.
         - `unique`: only one message with this text waits for its first delivery.
         - `key`: messages with the same key are delivered in order, one at a time.
+        - `tenant`: whose job it is. Tenants share the handlers fairly, and can have limits of their
+          own. A `key` orders the jobs of one tenant. It needs feature level 4.
         - `priority`: from 0 to 9, by default 4. Higher ones come first.
         - `delay` or `at`: when the message becomes ready.
         - `ttl`: after this time it is dropped, unless a consumer has it. If it then fails or is
@@ -418,6 +422,7 @@ class AsyncClient:
             id=id,
             unique=unique,
             key=key,
+            tenant=tenant,
             priority=priority,
             delay=delay,
             at=at,
@@ -438,6 +443,7 @@ class AsyncClient:
         id: Value | None = None,
         unique: Value | None = None,
         key: Value | None = None,
+        tenant: Value | None = None,
         priority: int | None = None,
         delay: Duration | None = None,
         at: datetime | None = None,
@@ -456,6 +462,7 @@ class AsyncClient:
             id=id,
             unique=unique,
             key=key,
+            tenant=tenant,
             priority=priority,
             delay=delay,
             at=at,
@@ -479,6 +486,7 @@ class AsyncClient:
         id: Value | None = None,
         unique: Value | None = None,
         key: Value | None = None,
+        tenant: Value | None = None,
         priority: int | None = None,
         delay: Duration | None = None,
         at: datetime | None = None,
@@ -500,6 +508,7 @@ class AsyncClient:
             id=id,
             unique=unique,
             key=key,
+            tenant=tenant,
             priority=priority,
             delay=delay,
             at=at,
@@ -519,19 +528,31 @@ class AsyncClient:
         return AsyncJobHandle(self._core, self._timeout, word(topic), job_id(id))
 
     async def jobs(
-        self, topic: Name, *, state: StoredState | None = None, group: Name | None = None
+        self,
+        topic: Name,
+        *,
+        state: StoredState | None = None,
+        group: Name | None = None,
+        tenant: Value | None = None,
+        key: Value | None = None,
+        contains: Value | None = None,
     ) -> AsyncIterator[JobInfo]:
         """Yields the jobs of a topic, the oldest first. It needs feature level 3.
 
         Its dead letters are in another topic, so only `state="dead"` yields them.
+
+        `tenant`, `key` and `contains` search, and need feature level 4. `contains` is a text in the
+        body or the reason, in which the case of ASCII letters does not matter.
         """
-        cursor, options = b"0", option(b"STATE", state) + option(b"GROUP", group)
-        while True:
-            cursor, rows = await self.call("PEEK", topic, "CURSOR", cursor, *options)
-            for row in rows:
-                yield job_info(row)
-            if cursor == b"0":
-                return
+        options = option(b"STATE", state) + option(b"GROUP", group) + option(b"TENANT", tenant)
+        options += option(b"KEY", key) + option(b"CONTAINS", contains)
+        async for row in self._rows("PEEK", topic, options):
+            yield job_info(row)
+
+    async def tenants(self, topic: Name, *, group: Name | None = None) -> AsyncIterator[TenantInfo]:
+        """Yields the tenants that have jobs, limits or a pause, by name. It needs level 4."""
+        async for row in self._rows("QTENANTS", topic, option(b"GROUP", group)):
+            yield tenant_info(row)
 
     async def remove_jobs(self, topic: Name, *ids: int | str, forget_id: bool = False) -> int:
         """Removes jobs in any state, and returns their number. It needs feature level 3.
@@ -544,13 +565,20 @@ class AsyncClient:
         """Makes delayed and dead jobs ready, and returns their number. It needs feature level 3."""
         return await self._change_jobs(b"QRETRY", topic, ids)
 
-    async def pause_topic(self, topic: Name, *, group: Name | None = None) -> None:
-        """Stops the deliveries to one group or all. It needs feature level 3."""
-        await self.call("QPAUSE", topic, *option(b"GROUP", group))
+    async def pause_topic(
+        self, topic: Name, *, group: Name | None = None, tenant: Value | None = None
+    ) -> None:
+        """Stops the deliveries to one group or all, or those of one tenant.
 
-    async def resume_topic(self, topic: Name, *, group: Name | None = None) -> None:
-        """Ends the pause of one group or all."""
-        await self.call("QRESUME", topic, *option(b"GROUP", group))
+        It needs feature level 3, and level 4 for a tenant.
+        """
+        await self.call("QPAUSE", topic, *option(b"GROUP", group), *option(b"TENANT", tenant))
+
+    async def resume_topic(
+        self, topic: Name, *, group: Name | None = None, tenant: Value | None = None
+    ) -> None:
+        """Ends the pause of one group or all, or that of one tenant."""
+        await self.call("QRESUME", topic, *option(b"GROUP", group), *option(b"TENANT", tenant))
 
     async def publish_many(self, topic: Name, bodies: Iterable[Value]) -> list[int]:
         """Publishes messages in order, all or none, and returns their ids.
@@ -607,6 +635,27 @@ class AsyncClient:
             words += [b"BACKOFF", *(delays or [b"0"])]
         if words:
             await self.call("QSET", topic, *words)
+
+    async def configure_tenant(
+        self,
+        topic: Name,
+        tenant: Value,
+        *,
+        rate: tuple[int, Duration] | Literal[False] | None = None,
+        max_leased: int | Literal[False] | None = None,
+        max_length: int | Literal[False] | None = None,
+        reset: bool = False,
+    ) -> None:
+        """Changes the given limits of a tenant. It needs feature level 4.
+
+        The tenant `"*"` stands for the defaults, which apply to each tenant separately. The limits
+        are those of `configure_topic`. Each replaces its default, also False, which means no limit.
+        `reset` first forgets the tenant's own limits.
+        """
+        words = [b"RESET"] * reset + rate_option(rate)
+        words += limit_option(b"MAXLEASED", max_leased) + limit_option(b"MAXLEN", max_length)
+        if words:
+            await self.call("QSET", topic, "TENANT", tenant, *words)
 
     def worker(
         self,
@@ -756,6 +805,15 @@ class AsyncClient:
 
     def _send_in_database_0(self, words: list[bytes]) -> Awaitable[Any]:
         return self._send(routing.request_for(words).in_database_0())
+
+    async def _rows(self, command: str, topic: Name, options: list[bytes]) -> AsyncIterator[Any]:
+        cursor = b"0"
+        while True:
+            cursor, rows = await self.call(command, topic, "CURSOR", cursor, *options)
+            for row in rows:
+                yield row
+            if cursor == b"0":
+                return
 
     async def _publish_full_if_known(self, commands: list[list[bytes]]) -> list[Any]:
         """Sends one PUB with FULL or, below feature level 4, without it."""

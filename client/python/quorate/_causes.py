@@ -4,6 +4,7 @@ from typing import Literal, TypeAlias
 
 Cause: TypeAlias = Literal[
     "topic_full",
+    "tenant_full",
     "shard_full",
     "memory_full",
     "disk_full",
@@ -22,6 +23,7 @@ Cause: TypeAlias = Literal[
 ABORT = r"^nothing was done: (?:command (\d+)[^:]*: )?"
 # The cause, the codes, and the beginning of the rest of the text. The first match counts.
 RULES: list[tuple[Cause, str, str]] = [
+    ("tenant_full", "QFULL EXECABORT", r"^the topic holds \d.* messages of the tenant "),
     ("topic_full", "QFULL EXECABORT", r"^the topic holds "),
     ("topic_full", "QFULL EXECABORT", r"^the topic stores "),
     ("shard_full", "QFULL", r"^"),
@@ -84,13 +86,21 @@ UNKNOWN_TO_OLD_NODES = [
     (3, r"^syntax error: unknown option 'RATE'; usage: QSET"),
     (3, r"^syntax error: unknown option 'REASON'; usage: NACK"),
     (3, r"^syntax error: unknown option 'STANDBY'; usage: LOCK"),
+    (4, r"^unknown command 'QTENANTS'"),
     (4, r"^unknown command 'STRICT'"),
     (4, r"^'FORGET' is not a message id"),
     (4, r"^syntax error: unknown option 'BACKOFF'; usage: NACK"),
+    (4, r"^syntax error: unknown option 'CONTAINS'; usage: PEEK"),
     (4, r"^syntax error: unknown option 'FULL'; usage: NACK"),
     (4, r"^syntax error: unknown option 'FULL'.*; usage: PUB"),
+    (4, r"^syntax error: unknown option 'KEY'; usage: PEEK"),
     (4, r"^syntax error: unknown option 'ONEXPIRY'; usage: QSET"),
     (4, r"^syntax error: unknown option 'RESULT'; usage: QGET"),
+    (4, r"^syntax error: unknown option 'TENANT'; usage: PEEK"),
+    (4, r"^syntax error: unknown option 'TENANT'.*; usage: PUB"),
+    (4, r"^syntax error: unknown option 'TENANT'; usage: QPAUSE"),
+    (4, r"^syntax error: unknown option 'TENANT'; usage: QRESUME"),
+    (4, r"^syntax error: unknown option 'TENANT'; usage: QSET"),
     (4, r"^syntax error: unknown option 'WAIT'; usage: QGET"),
     (4, r"^BACKOFF must be a number from \d to 2592000000, not \d{10}"),
     (4, r"^DEDUP must be a number from \d to 2592000000, not \d{10}"),

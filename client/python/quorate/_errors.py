@@ -109,7 +109,7 @@ def is_transient(error: Error) -> bool:
 
 
 def lacks_room(error: object) -> bool:
-    return has_cause(error, "topic_full", "shard_full", "memory_full", "disk_full")
+    return has_cause(error, "topic_full", "tenant_full", "shard_full", "memory_full", "disk_full")
 
 
 def refusal_of_fields(fields: dict[str, Any]) -> RefusedError:

@@ -26,6 +26,7 @@ class JobGroupInfo:
     client: int | None
     dlq: bytes | None
     """The topic that holds the dead letter."""
+    waits_for: str | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -50,6 +51,9 @@ class JobInfo:
     body: bytes
     groups: list[JobGroupInfo]
     """The groups that have not settled the job."""
+    tenant: bytes | None = None
+    waits_for: str | None = None
+    """Why a ready or delayed job does not run, such as `"key"`. It needs feature level 4."""
 
 
 def job_info(row: dict[str, Any]) -> JobInfo:
@@ -66,4 +70,4 @@ def _converted(name: str, value: Any) -> Any:
         return None
     if name in ("age", "reason_age", "due_in", "ttl"):
         return value / 1000
-    return shown(value) if name in ("state", "reason") else value
+    return shown(value) if name in ("state", "reason", "waits_for") else value

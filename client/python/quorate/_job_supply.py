@@ -5,7 +5,8 @@ has finished in the last moment. A job that then finds no handler goes back to t
 does not wait behind a slow one while other workers are idle.
 
 It does not fetch ahead from a topic with RATE or MAXLEASED. These count deliveries, so jobs that
-wait here would later begin faster than the rate, or would use the places of idle workers.
+wait here would later begin faster than the rate, or would use the places of idle workers. Nor
+from one with tenants, because the slow jobs of each batch would fill its handlers.
 
 A strict worker fetches nothing until the cluster accepts STRICT, because no job could commit.
 
@@ -38,6 +39,7 @@ _UNSTARTED_FOR = 1.0
 # Below level 3, a stop has to wait for the last FETCH.
 _BLOCK_WITHOUT_CANCEL = 2.0
 _ASK_LIMITS_AFTER = 1.0
+_NOT_AHEAD = ("rate", "maxleased", "tenants", "tenant_rate", "tenant_maxleased")
 _ERROR_PAUSE = 1.0
 _WARN_OF_LEVEL_AFTER = 60.0
 
@@ -131,8 +133,8 @@ class JobSupply:
         if nack:
             self._answers.nack(job._lease.delivery, job._lease.row, nack)
         elif ack:
-            # If the lease may be over, no FETCH must pass the ACK.
-            self._answers.ack(job._lease.delivery, now > job._lease.renew_at)
+            # No FETCH must pass the ACK if the lease may be over, or counts against a tenant.
+            self._answers.ack(job._lease.delivery, now > job._lease.renew_at or job.tenant is not None)
         self._note_progress()
 
     def stop(self) -> None:
@@ -209,7 +211,7 @@ class JobSupply:
         self._ask_limits_at = clock() + _ASK_LIMITS_AFTER
         if not (request.error and is_transient(request.error)):
             info = request.reply or {}
-            self._may_prefetch = not (info.get("rate") or info.get("maxleased"))
+            self._may_prefetch = not any(map(info.get, _NOT_AHEAD))
 
     def _on_fetched(self, request: Request) -> None:
         self._fetch, now = None, clock()

@@ -155,6 +155,11 @@ class Job(Message):
         return key
 
     @property
+    def tenant(self) -> bytes | None:
+        """The `tenant` of `publish`."""
+        return self._lease.row.get("tenant") if self._lease.row else None
+
+    @property
     def age(self) -> float | None:
         """The seconds from the publication to this delivery, if known. It needs feature level 3."""
         age_ms = self._lease.detail("age")

@@ -1,7 +1,8 @@
 """Decides how long a worker repeats a commit that finds no room, instead of running the job again.
 
 The jobs that would drain a full topic may need the places or locks of those that wait. So all jobs
-of a worker share one lease of waiting for full topics, and none waits during the next.
+of a worker share one lease of waiting for full topics, and none waits during the next. None
+waits for a full tenant, because the other tenants need its place.
 """
 
 import math
@@ -22,7 +23,7 @@ class RoomWait:
             if now - shared > 2 * self._lease:
                 shared = self._topic_full_since = now
             since = min(since, shared)
-        return now - since < self._lease
+        return now - since < self._lease and not has_cause(refusal, "tenant_full")
 
     def note_success(self) -> None:
         """A commit has found room after a wait."""

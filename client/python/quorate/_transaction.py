@@ -113,6 +113,7 @@ class Transaction:
         id: Value | None = None,
         unique: Value | None = None,
         key: Value | None = None,
+        tenant: Value | None = None,
         priority: int | None = None,
         delay: Duration | None = None,
         at: datetime | None = None,
@@ -122,6 +123,7 @@ class Transaction:
         if at is not None and at.utcoffset() is None:
             raise UsageError("at needs a time zone, for example datetime.now(timezone.utc)")
         options = option(b"ID", id) + option(b"UNIQUE", unique) + option(b"KEY", key)
+        options += option(b"TENANT", tenant)
         options += option(b"PRIORITY", priority) + time_option(b"DELAY", "delay", delay)
         options += option(b"AT", None if at is None else math.ceil(round(at.timestamp() * 1000, 3)))
         options += time_option(b"TTL", "ttl", ttl)

@@ -137,7 +137,7 @@ class ManualTest(NodeTest):
         )
         self.assertEqual((seen[1:], self.bodies("jobs.dlq")), ([b"43.png"], ["notes.txt"]))
 
-        self.execute("Keep the order of each customer, and treat customers fairly")
+        self.execute("Keep the order of related jobs")
         self.assertEqual(
             [self.bodies("orders"), self.bodies("orders")], [["create 7", "create 8"], ["pay 7"]]
         )
@@ -164,6 +164,20 @@ class ManualTest(NodeTest):
         self.work(
             "Run a job on a schedule", lambda: len(list(self.q.scan("*:schedule:*"))) == 2, render=print
         )
+
+    def test_tenants(self):
+        self.open("docs/coding/tenants.md")
+        seen = []
+        self.work(
+            "Name the tenant",
+            lambda: not self.stored_messages("exports"),
+            export=lambda *job: seen.append(job),
+        )
+        self.assertEqual(seen[:3], [(b"acme", b"big 0"), (b"tiny", b"small"), (b"acme", b"big 1")])
+        self.execute("Set limits")
+        seen.clear()
+        self.execute("See who waits, and pause one tenant", print=lambda *fields: seen.extend(fields))
+        self.assertEqual((seen, self.stored_messages("exports")), (["tenant_pause", b"acme", 1, "pause"], 0))
 
     def test_jobs(self):
         self.open("docs/coding/jobs.md")

@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_protocol::cause::Cause;
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
-use quorate_protocol::reply::Cause;
 use tokio::time::Instant;
 
 use crate::clock::now;

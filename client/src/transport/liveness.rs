@@ -8,7 +8,8 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quorate_protocol::reply::{Cause, Reply};
+use quorate_protocol::cause::Cause;
+use quorate_protocol::reply::Reply;
 use quorate_security::Dialer;
 use tokio::time::{sleep, timeout};
 

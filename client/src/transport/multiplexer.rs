@@ -10,8 +10,9 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_protocol::cause::Cause;
 use quorate_protocol::id::{ClientId, ShardId};
-use quorate_protocol::reply::{Cause, Code, Reply};
+use quorate_protocol::reply::{Code, Reply};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 

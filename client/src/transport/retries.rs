@@ -8,10 +8,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_protocol::cause::Cause;
 use quorate_protocol::command::{Command, parse};
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::limits::{PIPELINE_MAX, WAITS_MAX};
-use quorate_protocol::reply::{Cause, Code, Failure, Reply};
+use quorate_protocol::reply::{Code, Failure, Reply};
 use tokio::sync::{AcquireError, Semaphore, SemaphorePermit};
 use tokio::time::{Sleep, sleep, timeout};
 

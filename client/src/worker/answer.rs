@@ -5,10 +5,11 @@
 
 use std::time::Duration;
 
+use quorate_protocol::cause::Cause;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::limits::{DELAY_MAX, DURATION_MAX};
 use quorate_protocol::op::holds_dead_letters;
-use quorate_protocol::reply::{Cause, Code, Reply};
+use quorate_protocol::reply::{Code, Reply};
 use tracing::{error, warn};
 
 use super::job::JobError;

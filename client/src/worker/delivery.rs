@@ -59,6 +59,7 @@ impl Deliveries {
             client: self.client.clone(),
             message: delivery.message.clone(),
             first_id: delivery.full.as_ref().map(|full| full.first_id),
+            tenant: delivery.full.as_ref().and_then(|full| full.tenant.clone()),
             dead_letter: delivery.full.as_ref().and_then(|full| full.dead_letter.clone().map(Box::new)),
             state: Arc::clone(&state),
         };

@@ -30,6 +30,7 @@ pub struct Job {
     pub(super) message: Message,
     /// `None` if the worker has subscribed below feature level 3.
     pub(super) first_id: Option<u64>,
+    pub(super) tenant: Option<Bytes>,
     pub(super) dead_letter: Option<Box<DeadLetter>>,
     pub(super) state: Arc<SharedState>,
 }
@@ -175,6 +176,12 @@ impl Job {
             Some(id) => Ok(id),
             None => Ok(self.info().await?.first_id),
         }
+    }
+
+    /// Returns whose job it is ([`Publish::tenant`](crate::Publish::tenant)).
+    #[must_use]
+    pub fn tenant(&self) -> Option<&Bytes> {
+        self.tenant.as_ref()
     }
 
     /// Says where and why the job has died, if it is a dead letter. Needs feature level 3.

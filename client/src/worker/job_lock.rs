@@ -33,7 +33,8 @@ impl JobLock {
         Self { mode: Mode { slots: Some(slots), ..self.mode }, ..self }
     }
 
-    /// Sets the lease, which the client renews. Default: the worker's [`lease`](crate::Worker::lease).
+    /// Sets the lease, which the client renews. Default: the worker's
+    /// [`lease`](crate::Worker::lease).
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> Self {
         Self { ttl: Some(ttl), ..self }

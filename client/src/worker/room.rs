@@ -2,11 +2,13 @@
 //!
 //! The jobs that would drain a full topic may need the places or locks of those that wait. So all
 //! jobs of a worker share one lease of waiting for full topics, and none waits during the next.
+//! None waits for a full tenant, because the other tenants need its place.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_protocol::reply::{Cause, Reply};
+use quorate_protocol::cause::Cause;
+use quorate_protocol::reply::Reply;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -64,13 +66,14 @@ impl RoomWait {
             shared.take_if(|shared| (now() - *shared) / 2 > self.lease);
             since = since.min(*shared.get_or_insert_with(now));
         }
-        now() - since < self.lease && !self.stopping.is_cancelled()
+        now() - since < self.lease && !self.stopping.is_cancelled() && !refusal.has_cause(Cause::TenantFull)
     }
 }
 
 /// Returns whether the commit lacks room, or has met a node that does not know the new level yet.
 pub(super) fn may_commit_later(client: &Client, error: &Error) -> bool {
-    let lack_of_room = [Cause::TopicFull, Cause::ShardFull, Cause::MemoryFull, Cause::DiskFull];
+    let lack_of_room =
+        [Cause::TopicFull, Cause::TenantFull, Cause::ShardFull, Cause::MemoryFull, Cause::DiskFull];
     lack_of_room.into_iter().any(|cause| error.has_cause(cause))
         || (client.is_strict && error.has_cause(Cause::NeedsLevel))
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_protocol::reply::Cause;
+use quorate_protocol::cause::Cause;
 use tokio::time::sleep;
 use tracing::warn;
 

@@ -4,7 +4,7 @@
 
 import { types } from "node:util";
 import { UsageError } from "./errors.js";
-import type { Fence, JobId, Value } from "./options.js";
+import type { Fence, JobId, TopicOptions, Value } from "./options.js";
 import type { Word } from "./protocol/frames.js";
 
 function kindOf(value: unknown): string {
@@ -93,6 +93,17 @@ export function addOption(words: Word[], name: string, value: Value | undefined)
 
 export function addTime(words: Word[], name: string, what: string, value: number | undefined): void {
   if (value !== undefined) words.push(name, String(millis(what, value)));
+}
+
+export function addLimit(words: Word[], name: string, what: string, limit: number | false | undefined): void {
+  if (limit !== undefined) addOption(words, name, limit === false ? "OFF" : count(what, limit));
+}
+
+export function addRate(words: Word[], rate: TopicOptions["rate"]): void {
+  if (rate === false) words.push("RATE", "OFF");
+  else if (rate?.length === 2)
+    words.push("RATE", String(count("rate", rate[0])), String(positiveMillis("the time of rate", rate[1])));
+  else if (rate !== undefined) throw new TypeError("rate must be [deliveries, milliseconds] or false");
 }
 
 export function fenceWords(fence: Fence): Word[] {

@@ -3,6 +3,7 @@
 /** Why a call was refused. A later server may name further causes. */
 export type Cause =
   | "topic_full"
+  | "tenant_full"
   | "shard_full"
   | "memory_full"
   | "disk_full"
@@ -20,6 +21,7 @@ export type Cause =
 export const ABORT = /^nothing was done: (?:command (\d+)[^:]*: )?/;
 /** The cause, the codes, and the beginning of the rest of the text. The first match counts. */
 export const RULES: [Cause, string, RegExp][] = [
+  ["tenant_full", "QFULL EXECABORT", /^the topic holds \d.* messages of the tenant /],
   ["topic_full", "QFULL EXECABORT", /^the topic holds /],
   ["topic_full", "QFULL EXECABORT", /^the topic stores /],
   ["shard_full", "QFULL", /^/],
@@ -82,13 +84,21 @@ export const UNKNOWN_TO_OLD_NODES: [number, RegExp][] = [
   [3, /^syntax error: unknown option 'RATE'; usage: QSET/],
   [3, /^syntax error: unknown option 'REASON'; usage: NACK/],
   [3, /^syntax error: unknown option 'STANDBY'; usage: LOCK/],
+  [4, /^unknown command 'QTENANTS'/],
   [4, /^unknown command 'STRICT'/],
   [4, /^'FORGET' is not a message id/],
   [4, /^syntax error: unknown option 'BACKOFF'; usage: NACK/],
+  [4, /^syntax error: unknown option 'CONTAINS'; usage: PEEK/],
   [4, /^syntax error: unknown option 'FULL'; usage: NACK/],
   [4, /^syntax error: unknown option 'FULL'.*; usage: PUB/],
+  [4, /^syntax error: unknown option 'KEY'; usage: PEEK/],
   [4, /^syntax error: unknown option 'ONEXPIRY'; usage: QSET/],
   [4, /^syntax error: unknown option 'RESULT'; usage: QGET/],
+  [4, /^syntax error: unknown option 'TENANT'; usage: PEEK/],
+  [4, /^syntax error: unknown option 'TENANT'.*; usage: PUB/],
+  [4, /^syntax error: unknown option 'TENANT'; usage: QPAUSE/],
+  [4, /^syntax error: unknown option 'TENANT'; usage: QRESUME/],
+  [4, /^syntax error: unknown option 'TENANT'; usage: QSET/],
   [4, /^syntax error: unknown option 'WAIT'; usage: QGET/],
   [4, /^BACKOFF must be a number from \d to 2592000000, not \d{10}/],
   [4, /^DEDUP must be a number from \d to 2592000000, not \d{10}/],

@@ -1,7 +1,9 @@
 // The calls of a client.
 
 import {
+  addLimit,
   addOption,
+  addRate,
   addTime,
   CALL,
   checkFunction,
@@ -73,11 +75,13 @@ import type {
   Key,
   LockOptions,
   NackOptions,
+  PauseOptions,
   PublishOptions,
   ReadOptions,
   RemoveOptions,
   SetOptions,
   SubmitOptions,
+  TenantOptions,
   TopicOptions,
   Value,
   WorkerOptions,
@@ -88,6 +92,7 @@ import { isSelect, requestFor, split, topicName } from "./protocol/routing.js";
 import { DATABASES, parseUrl, type Url } from "./protocol/url.js";
 import { data, dataOrNull, decoded, fieldsOf, type Reply } from "./replies.js";
 import { listSchedules, removeSchedule, type Schedule } from "./schedules.js";
+import { type TenantInfo, tenantInfo, tenantWords } from "./tenants.js";
 import { entryWords, execReplies, keyWords, SET_OPTIONS, setWords, Transaction } from "./transaction.js";
 import { type Handler, Worker } from "./worker.js";
 
@@ -106,9 +111,19 @@ const checkCampaign = optionsCheck<CampaignOptions>("wait", "ttl", ...CALL);
 const checkJoin = optionsCheck<JoinOptions>("ttl", ...CALL);
 const checkPublish = optionsCheck<PublishOptions>(...MESSAGE_OPTIONS, "fence", ...CALL);
 const checkSubmit = optionsCheck<SubmitOptions>(...MESSAGE_OPTIONS, "resultTtl", "fence", ...CALL);
-const checkJobs = optionsCheck<JobsOptions>("state", "group", "maxBody", ...CALL);
+const checkJobs = optionsCheck<JobsOptions>(
+  "state",
+  "group",
+  "tenant",
+  "key",
+  "contains",
+  "maxBody",
+  ...CALL,
+);
 const checkRemove = optionsCheck<RemoveOptions>("forgetId", ...CALL);
 const checkGroup = optionsCheck<GroupOptions>("group", ...CALL);
+const checkPause = optionsCheck<PauseOptions>("group", "tenant", ...CALL);
+const checkTenant = optionsCheck<TenantOptions>("rate", "maxLeased", "maxLength", "reset", ...CALL);
 const checkTopic = optionsCheck<TopicOptions>(
   "maxFailures",
   "backoff",
@@ -623,13 +638,18 @@ export class Client {
     addOption(filter, "STATE", options.state);
     addOption(filter, "GROUP", options.group);
     addOption(filter, "MAXBODY", options.maxBody);
-    let cursor = "0";
-    do {
-      const words = ["PEEK", text("topic", topic), "CURSOR", cursor, ...filter];
-      const [next, page] = (await this.#read(words, options)) as [Buffer, RawReply[]];
-      yield* page.map(jobInfo);
-      cursor = next.toString();
-    } while (cursor !== "0");
+    addOption(filter, "TENANT", options.tenant);
+    addOption(filter, "KEY", options.key);
+    addOption(filter, "CONTAINS", options.contains);
+    for await (const page of this.#pages("PEEK", topic, filter, options)) yield* page.map(jobInfo);
+  }
+
+  /** Yields the tenants that have jobs, limits or a pause, by name. It needs feature level 4. */
+  async *tenants(topic: string, options: GroupOptions = {}): AsyncGenerator<TenantInfo, void, undefined> {
+    checkGroup(options);
+    const filter: Word[] = [];
+    addOption(filter, "GROUP", options.group);
+    for await (const page of this.#pages("QTENANTS", topic, filter, options)) yield* page.map(tenantInfo);
   }
 
   /** Removes jobs in any state, and returns their number. A running handler cannot commit. */
@@ -649,13 +669,13 @@ export class Client {
   }
 
   /** Stops the deliveries of a topic. Publishing goes on, and so do the jobs that workers have. */
-  pauseTopic(topic: string, options: GroupOptions = {}): Promise<void> {
-    return this.#changeGroups("QPAUSE", topic, options);
+  pauseTopic(topic: string, options: PauseOptions = {}): Promise<void> {
+    return this.#changePause("QPAUSE", topic, options);
   }
 
   /** Ends a pause. */
-  resumeTopic(topic: string, options: GroupOptions = {}): Promise<void> {
-    return this.#changeGroups("QRESUME", topic, options);
+  resumeTopic(topic: string, options: PauseOptions = {}): Promise<void> {
+    return this.#changePause("QRESUME", topic, options);
   }
 
   /**
@@ -686,18 +706,23 @@ export class Client {
       const delays = options.backoff.map((delay: number) => String(millis("backoff", delay) || 1));
       words.push("BACKOFF", ...(delays.length > 0 ? delays : ["0"]));
     }
-    const { rate, maxLeased } = options;
-    if (rate === false) words.push("RATE", "OFF");
-    else if (rate?.length === 2)
-      words.push("RATE", String(count("rate", rate[0])), String(positiveMillis("the time of rate", rate[1])));
-    else if (rate !== undefined) throw new TypeError("rate must be [deliveries, milliseconds] or false");
-    if (maxLeased !== undefined)
-      addOption(words, "MAXLEASED", maxLeased === false ? "OFF" : count("maxLeased", maxLeased));
+    addRate(words, options.rate);
+    addLimit(words, "MAXLEASED", "maxLeased", options.maxLeased);
     if (![undefined, "drop", "dead"].includes(options.onExpiry)) {
       throw new UsageError('onExpiry must be "drop" or "dead"');
     }
     addOption(words, "ONEXPIRY", options.onExpiry);
     if (words.length > 2) await this.#send(requestFor(words), options);
+  }
+
+  /**
+   * Changes limits of a tenant. The tenant `"*"` stands for the defaults, which apply to each tenant
+   * separately. It needs feature level 4.
+   */
+  async configureTenant(topic: string, tenant: Value, options: TenantOptions): Promise<void> {
+    checkTenant(options);
+    const words = tenantWords(topic, tenant, options);
+    if (words) await this.#send(requestFor(words), options);
   }
 
   /** Returns a worker for JSON bodies, which its handler finds in `job.data`. */
@@ -841,11 +866,27 @@ export class Client {
     return sumOf(await this.#sendEach(writes, options));
   }
 
-  async #changeGroups(command: string, topic: string, options: GroupOptions): Promise<void> {
-    checkGroup(options);
+  async #changePause(command: string, topic: string, options: PauseOptions): Promise<void> {
+    checkPause(options);
     const words = [command, text("topic", topic)];
     addOption(words, "GROUP", options.group);
+    addOption(words, "TENANT", options.tenant);
     await this.#send(requestFor(words), options);
+  }
+
+  async *#pages(
+    command: string,
+    topic: string,
+    filter: Word[],
+    options: CallOptions,
+  ): AsyncGenerator<RawReply[]> {
+    let cursor = "0";
+    do {
+      const words = [command, text("topic", topic), "CURSOR", cursor, ...filter];
+      const [next, page] = (await this.#read(words, options)) as [Buffer, RawReply[]];
+      yield page;
+      cursor = next.toString();
+    } while (cursor !== "0");
   }
 
   async #acquire(claim: Claim): Promise<Lock> {

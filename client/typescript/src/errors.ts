@@ -129,7 +129,7 @@ export function isTransient(error: unknown): boolean {
 }
 
 export function lacksRoom(error: unknown): boolean {
-  return hasCause(error, "topic_full", "shard_full", "memory_full", "disk_full");
+  return hasCause(error, "topic_full", "tenant_full", "shard_full", "memory_full", "disk_full");
 }
 
 export function copyOf(error: QuorateError): QuorateError {

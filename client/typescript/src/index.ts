@@ -55,18 +55,21 @@ export type {
   LockOptions,
   MessageOptions,
   NackOptions,
+  PauseOptions,
   PublishOptions,
   ReadOptions,
   RemoveOptions,
   ScheduleOptions,
   SetOptions,
   SubmitOptions,
+  TenantOptions,
   TopicOptions,
   Value,
   WorkerOptions,
 } from "./options.js";
 export type { Reply } from "./replies.js";
 export type { Schedule } from "./schedules.js";
+export type { TenantInfo } from "./tenants.js";
 export { Transaction } from "./transaction.js";
 export { VERSION } from "./version.js";
 export type { Handler, Worker } from "./worker.js";

@@ -30,10 +30,15 @@ export interface JobGroupInfo {
   client: number | null;
   /** The topic that holds the dead letter. */
   dlq: string | null;
+  /** Why a ready or delayed job does not run, such as `"key"`. It needs feature level 4. */
+  waitsFor?: string | null;
 }
 
 /** A job. Its `state` is the first of leased, ready, delayed and dead that a group has. */
-export interface JobInfo extends Pick<JobGroupInfo, "state" | "failures" | "reason" | "reasonAge"> {
+export interface JobInfo extends Pick<
+  JobGroupInfo,
+  "state" | "failures" | "reason" | "reasonAge" | "waitsFor"
+> {
   /** The present id. It changes when the job dies, and when a dead letter is retried. */
   id: number;
   /** The id that `publish` or `submit` has returned. */
@@ -42,6 +47,8 @@ export interface JobInfo extends Pick<JobGroupInfo, "state" | "failures" | "reas
   age: number | null;
   /** The option `key` of its message. */
   key: string | null;
+  /** The option `tenant` of its message, if it has one. */
+  tenant?: string;
   /** From 0 to 9. */
   priority: number;
   /** Its headers, decoded as UTF-8. */

@@ -2,8 +2,8 @@
 //
 // A worker fetches one job for each idle handler. If its jobs are quick, it also fetches as many as
 // it has finished in the last moment. A job that then finds no handler goes back to the topic, so
-// that it does not wait behind a slow one while other workers are idle. A topic with limits
-// is not fetched ahead.
+// that it does not wait behind a slow one while other workers are idle. A topic with limits or
+// tenants is not fetched ahead.
 
 import { ClosedError, isTransient, messageOf } from "./errors.js";
 import { now, TimerAlarm } from "./io/time.js";
@@ -120,7 +120,10 @@ export class JobSupply {
       this.#finishedAt.push(time);
       if (this.#finishedAt.length > PREFETCH_MAX) this.#finishedAt.shift();
     }
-    if (outcome === "ack") {
+    if (outcome === "ack" && lease.row.tenant && !this.#isAckLate) {
+      // It goes before the next FETCH, so that the job no longer counts against its tenant.
+      void this.#answer(this.#ack([receipt(lease.job)]));
+    } else if (outcome === "ack") {
       this.#acks.push(receipt(lease.job));
       if (!this.#isAcking) void this.#sendAcks();
     } else if (outcome) {
@@ -305,23 +308,23 @@ export class JobSupply {
     this.#unanswered++;
     // The other jobs of this turn go along.
     await new Promise((resolve) => process.nextTick(resolve));
-    while (this.#acks.length > 0) {
-      const { source } = this.#consumer;
-      const receipts = this.#acks.splice(0, ACK_IDS_MAX);
-      // It names its deliveries, so a repetition changes nothing and needs no session.
-      const request = new Request(answerWords("ACK", source, receipts), "repeat");
-      await this.#answer(this.#transport.cleanUp(request));
-      const { maybeApplied, reply } = request;
-      // A repetition does not count the jobs that an earlier attempt has acknowledged.
-      const late = typeof reply === "number" && !maybeApplied ? receipts.length - reply : 0;
-      if (late > 0) {
-        const jobs = late === 1 ? "a job" : `${late} jobs`;
-        this.#transport.warn(`${jobs} of ${JSON.stringify(source.topic)} ${TOO_LATE}`);
-      }
-    }
+    while (this.#acks.length > 0) await this.#answer(this.#ack(this.#acks.splice(0, ACK_IDS_MAX)));
     this.#unanswered--;
     this.#isAcking = this.#isAckLate = false;
     this.#advance();
+  }
+
+  async #ack(receipts: string[]): Promise<void> {
+    const { source } = this.#consumer;
+    // It names its deliveries, so a repetition changes nothing and needs no session.
+    const request = new Request(answerWords("ACK", source, receipts), "repeat");
+    const count = await this.#transport.cleanUp(request);
+    // A repetition does not count the jobs that an earlier attempt has acknowledged.
+    const late = typeof count === "number" && !request.maybeApplied ? receipts.length - count : 0;
+    if (late > 0) {
+      const jobs = late === 1 ? "a job" : `${late} jobs`;
+      this.#transport.warn(`${jobs} of ${JSON.stringify(source.topic)} ${TOO_LATE}`);
+    }
   }
 
   async #answer(sending: Promise<unknown>): Promise<void> {

@@ -200,6 +200,11 @@ export class Job<Body = unknown> extends Message {
     return known("key", this.#lease.row.key)?.toString() ?? null;
   }
 
+  /** The option `tenant` of the message, or null. */
+  get tenant(): string | null {
+    return this.#lease.row.tenant?.toString() ?? null;
+  }
+
   /** The milliseconds from `publish` to this delivery, if known. It needs feature level 3. */
   get age(): number | null {
     return known("age", this.#lease.row.age);

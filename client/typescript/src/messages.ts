@@ -14,6 +14,7 @@ export const MESSAGE_OPTIONS = [
   "id",
   "unique",
   "key",
+  "tenant",
   "priority",
   "delay",
   "at",
@@ -81,6 +82,7 @@ export interface Row {
   age?: number | null;
   key?: Buffer | null;
   headers?: Record<string, Buffer>;
+  tenant?: Buffer;
   /** Only a message with a TTL has it, from feature level 4 on. */
   expires_in?: number;
   /** Only a dead letter has these three. */
@@ -120,6 +122,7 @@ export function publishWords(topic: string, body: unknown, options: PublishOptio
   addOption(words, "ID", options.id);
   addOption(words, "UNIQUE", options.unique);
   addOption(words, "KEY", options.key);
+  addOption(words, "TENANT", options.tenant);
   addOption(words, "PRIORITY", options.priority);
   addTime(words, "DELAY", "delay", options.delay);
   if (options.at !== undefined && !(Number(options.at) >= 0)) {

@@ -139,6 +139,11 @@ export interface MessageOptions {
   unique?: Value | undefined;
   /** Messages with the same key are delivered in order, one at a time. */
   key?: Value | undefined;
+  /**
+   * Whose job it is. Tenants share the handlers fairly, and can have limits of their own. A `key`
+   * orders the jobs of one tenant. It needs feature level 4.
+   */
+  tenant?: Value | undefined;
   /** From 0 to 9, by default 4. Higher ones come first. */
   priority?: number | undefined;
   /** The message becomes ready after so many milliseconds. */
@@ -180,16 +185,28 @@ export interface JobInfoOptions extends CallOptions {
   maxBody?: number | undefined;
 }
 
-/** The options of `pauseTopic` and `resumeTopic`. */
+/** The options of a call that can name a consumer group. */
 export interface GroupOptions extends CallOptions {
-  /** Only this consumer group. By default, all of them. */
+  /** Only this consumer group. By default, all of them, and for `tenants` the default one. */
   group?: string | undefined;
 }
 
-/** The options of `jobs`. */
+/** The options of `pauseTopic` and `resumeTopic`. */
+export interface PauseOptions extends GroupOptions {
+  /** Only the jobs of this tenant, in all groups. It needs feature level 4. */
+  tenant?: Value | undefined;
+}
+
+/** The options of `jobs`. `tenant`, `key` and `contains` need feature level 4. */
 export interface JobsOptions extends JobInfoOptions, GroupOptions {
   /** Only jobs in this state. Without it, those in the dead-letter topic are left out. */
   state?: JobState | undefined;
+  /** Only jobs of this tenant. */
+  tenant?: Value | undefined;
+  /** Only jobs with this key. */
+  key?: Value | undefined;
+  /** Only jobs with this text in their body or reason. The case of ASCII letters does not matter. */
+  contains?: Value | undefined;
 }
 
 /** The settings for `configureTopic`. Those that are not given stay as they are. */
@@ -220,6 +237,18 @@ export interface TopicOptions extends CallOptions {
    * needs feature level 4.
    */
   onExpiry?: "drop" | "dead" | undefined;
+}
+
+/** The limits for `configureTenant`. Each replaces its default, also false, which means no limit. */
+export interface TenantOptions extends CallOptions {
+  /** In each group, the tenant gets at most so many deliveries in so many milliseconds. */
+  rate?: TopicOptions["rate"];
+  /** Each group runs at most so many of its jobs at a time, over all workers. */
+  maxLeased?: number | false | undefined;
+  /** With so many jobs of the tenant, a further one is refused with the code `"QFULL"`. */
+  maxLength?: number | false | undefined;
+  /** First forgets the tenant's own limits. */
+  reset?: boolean | undefined;
 }
 
 /** How a worker or `fetch` takes messages. */

@@ -2,6 +2,7 @@
 //
 // The jobs that would drain a full topic may need the places or locks of those that wait. So all
 // jobs of a worker share one lease of waiting for full topics, and none waits during the next.
+// None waits for a full tenant, because the other tenants need its place.
 
 import { hasCause } from "./errors.js";
 import { now } from "./io/time.js";
@@ -16,6 +17,7 @@ export class RoomWait {
 
   /** `since` is the time of the first refusal of this commit. */
   mayWait(refusal: unknown, since: number): boolean {
+    if (hasCause(refusal, "tenant_full")) return false;
     const time = now();
     if (!hasCause(refusal, "topic_full")) return time - since < this.#lease;
     if (time - this.#topicFullSince > 2 * this.#lease) this.#topicFullSince = time;

@@ -1,7 +1,8 @@
 // Finds out whether a worker may fetch jobs ahead.
 //
 // RATE and MAXLEASED count deliveries. Jobs that wait in a worker would begin together later, above
-// the rate, and would hold the places that idle workers need.
+// the rate, and would hold the places that idle workers need. Among tenants, the slow jobs of each
+// batch would fill the handlers.
 
 import { RefusedError } from "./errors.js";
 import { now } from "./io/time.js";
@@ -9,6 +10,7 @@ import type { Transport } from "./io/transport.js";
 import { Request } from "./protocol/request.js";
 
 const ASK_EVERY_MS = 1000;
+const NOT_AHEAD = ["rate", "maxleased", "tenants", "tenant_rate", "tenant_maxleased"];
 
 export class TopicLimits {
   readonly #transport: Transport;
@@ -32,10 +34,7 @@ export class TopicLimits {
     const isUnlimited = await this.#transport
       .send(new Request(["QINFO", this.#topic], "read"), 5 * ASK_EVERY_MS)
       .then(
-        (reply) => {
-          const info = reply as { rate?: unknown; maxleased?: unknown } | null;
-          return !info?.rate && !info?.maxleased;
-        },
+        (info) => !NOT_AHEAD.some((name) => (info as Record<string, unknown> | null)?.[name]),
         (error) => error instanceof RefusedError,
       );
     this.#askAt = now() + ASK_EVERY_MS;

@@ -54,8 +54,8 @@ use sweep::Sweep;
 use unseen_messages::{UnseenMessages, nacks};
 use write_windows::WriteWindows;
 
-/// The maximum number of entries in `Router::reported_losses`. At this limit the set is cleared. Then a
-/// few clients may be told twice.
+/// The maximum number of entries in `Router::reported_losses`. At this limit the set is cleared.
+/// Then a few clients may be told twice.
 const REPORTED_LOSSES_MAX: usize = 16_384;
 
 /// A tick checks a tenth of the client connections for time-outs, within these limits. So with up

@@ -55,6 +55,12 @@ pub enum Item {
         place: Rc<GroupName>,
         encoded: Bytes,
     },
+    /// The encoded pause and own limits of a tenant.
+    Tenant {
+        topic: Bytes,
+        name: Bytes,
+        encoded: Bytes,
+    },
     Message(ListedMessage),
     Reason {
         id: u64,

@@ -1,4 +1,4 @@
-//! Creates one page of LOCKS, LOCKWAITS, QLIST or QSTATS with the option CURSOR.
+//! Creates one page of LOCKS, LOCKWAITS, QLIST, QSTATS or QTENANTS with the option CURSOR.
 //!
 //! Invariants:
 //! - A row that exists from the first call to the last is returned exactly once. The rows are
@@ -29,16 +29,29 @@ pub(crate) fn page<'a, Row, Rows: Iterator<Item = (&'a [u8], u64, Row)>>(
     rows_from: impl FnOnce(&Bytes, u64) -> Rows,
     describe: impl Fn(Row) -> Option<Reply>,
 ) -> Reply {
+    let (next, list) = rows_of_page(op, rows_from, describe);
+    let next = next
+        .unwrap_or_else(|| ListCursor { shard: op.cursor.shard.saturating_add(1), ..ListCursor::default() });
+    Reply::Array([Reply::text(next.to_string()), Reply::Array(list)].into())
+}
+
+/// Like `page`. Returns the cursor if this shard has further rows, and the rows.
+pub(crate) fn rows_of_page<'a, Row, Rows: Iterator<Item = (&'a [u8], u64, Row)>>(
+    op: &ListPage,
+    rows_from: impl FnOnce(&Bytes, u64) -> Rows,
+    describe: impl Fn(Row) -> Option<Reply>,
+) -> (Option<ListCursor>, Vec<Reply>) {
     let prefix = op.pattern.as_ref().map(literal_prefix).unwrap_or_default();
     let is_one_name = op.pattern.as_ref() == Some(&prefix);
     let may_match = |name: &[u8]| if is_one_name { name == prefix } else { name.starts_with(&prefix) };
     let (first_name, first_number) = (&op.cursor.name, op.cursor.number).max((&prefix, 0));
-    let mut next = ListCursor { shard: op.cursor.shard.saturating_add(1), ..ListCursor::default() };
     let (mut list, mut bytes, mut work) = (Vec::new(), 0, PAGE_WORK);
     for (name, number, row) in rows_from(first_name, first_number).take_while(|(name, ..)| may_match(name)) {
         if list.len() >= op.count as usize || bytes >= PAGE_BYTES || work == 0 {
-            next = ListCursor { shard: op.cursor.shard, name: Bytes::copy_from_slice(name), number };
-            break;
+            return (
+                Some(ListCursor { shard: op.cursor.shard, name: Bytes::copy_from_slice(name), number }),
+                list,
+            );
         }
         work = work.saturating_sub(ROW_WORK);
         if op.pattern.as_ref().is_none_or(|pattern| matches_pattern(pattern, name, &mut work))
@@ -48,5 +61,5 @@ pub(crate) fn page<'a, Row, Rows: Iterator<Item = (&'a [u8], u64, Row)>>(
             list.push(reply);
         }
     }
-    Reply::Array([Reply::text(next.to_string()), Reply::Array(list)].into())
+    (None, list)
 }

@@ -516,7 +516,13 @@ impl State {
             Op::Sub(op) => self.queues.sub(ctx, requester, op, out),
             Op::Unsub(op) => self.queues.unsub(ctx, requester, &op, out),
             Op::Extend(op) => self.queues.extend(ctx, requester, &op, out),
-            Op::GroupAdd(_) | Op::GroupDel(_) | Op::Redrive(_) | Op::Purge(_) | Op::QDel(_) | Op::QSet(_) => {
+            Op::GroupAdd(_)
+            | Op::GroupDel(_)
+            | Op::Redrive(_)
+            | Op::Purge(_)
+            | Op::QDel(_)
+            | Op::QSet(_)
+            | Op::SetTenant(_) => {
                 self.queues.apply_to_topic(ctx, requester, op, out);
             }
             Op::Member(op) => push_reply(out, *requester, self.with_membership(|it| it.change(op))),
@@ -626,6 +632,7 @@ impl State {
             Op::TopicStats(list) => self.queues.stats(cx, list),
             Op::ListLeases(list) => self.queues.leases(cx, list),
             Op::ListTopics(list) => self.queues.list(self.level, list),
+            Op::ListTenants(list) => self.queues.list_tenants(cx, list),
             Op::Peek(peek) => self.queues.peek(peek),
             Op::JobsPage(page) => self.queues.jobs_page(cx, self.keys.clock(), page),
             Op::GetJob(op) => self.queues.get_job(cx, self.keys.clock(), op),

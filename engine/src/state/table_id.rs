@@ -118,6 +118,9 @@ table_ids! {
     SuspectHolds = 624 since SuspectsLinger,
     PublisherIdSweeps = 625 since QueueLimitsRaised,
     Backfills = 626 since QueueLimitsRaised,
+    TenantsServed = 627 since Tenants,
+    Tenants = 628 since Tenants,
+    TenantRevisits = 629 since Tenants,
 
     Scripts = 701,
 }

@@ -11,6 +11,7 @@ use crate::limits::{
     ADDRESS_MAX, DELAY_MAX, DURATION_MAX, KEY_MAX, KEYS_PER_COMMAND_MAX, MANY_MAX, NAME_MAX, VALUE_MAX,
 };
 use crate::op::DEAD_LETTERS;
+use crate::op::DEFAULT_GROUP;
 use crate::reply::{Code, Failure};
 
 /// Words that people write behind a time.
@@ -253,7 +254,7 @@ pub(super) fn check_key(key: &Bytes) -> Result<(), Failure> {
     check_name(key, "key", KEY_MAX)
 }
 
-fn check_name(name: &Bytes, what: &str, max: usize) -> Result<(), Failure> {
+pub(super) fn check_name(name: &Bytes, what: &str, max: usize) -> Result<(), Failure> {
     if name.is_empty() {
         return Err(failure(Code::Err, format!("the {what} is empty; send at least one byte")));
     }
@@ -298,4 +299,10 @@ pub(super) fn unknown_subcommand<T>(words: &mut Words<'_>, name: &str) -> Result
     words.rest = &[];
     let verb = words.name;
     Err(failure(Code::Err, format!("unknown subcommand '{name}'. Try HELP {verb}.")))
+}
+
+/// Reads the name of a consumer group. Returns `None` for the default group, so that a command that
+/// names this group is equal to a command without GROUP.
+pub(super) fn group(words: &mut Words<'_>) -> Result<Option<Bytes>, Failure> {
+    Ok(Some(words.name("group")?).filter(|group| group != DEFAULT_GROUP))
 }

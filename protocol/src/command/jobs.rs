@@ -4,11 +4,13 @@ use bytes::Bytes;
 
 use super::argument_reader::{Words, failure, integer, shown, with_advice};
 use super::parsed::{Parsed, op};
+use super::tenants;
 use crate::limits::{
     FETCH_MAX, HEADER_NAME_MAX, HEADERS_BYTES_MAX, HEADERS_MAX, JOBS_COUNT, MANY_MAX, THROTTLE_MAX,
 };
 use crate::op::{
-    AwaitJob, DeadLetterRights, GetJob, Headers, JobIds, JobState, JobsPage, OnExpiry, Op, Pause, Peek, Rate,
+    AwaitJob, DeadLetterRights, GetJob, Headers, JobFilter, JobIds, JobState, JobsPage, OnExpiry, Op, Pause,
+    Peek, Rate,
 };
 use crate::reply::{Code, Failure};
 use crate::wire::Added;
@@ -42,10 +44,15 @@ pub(super) fn header(words: &mut Words<'_>, Headers(headers): &mut Headers) -> R
     Ok(())
 }
 
+/// Reads the next word if it is OFF.
+pub(super) fn takes_off(words: &mut Words<'_>) -> bool {
+    words.rest.first().is_some_and(|word| word.eq_ignore_ascii_case(b"OFF")) && words.next().is_ok()
+}
+
 /// Reads the number of QSET RATE or MAXLEASED. Returns `None` for OFF.
 pub(super) fn limit(words: &mut Words<'_>, option: &str) -> Result<Option<u32>, Failure> {
-    if words.rest.first().is_some_and(|word| word.eq_ignore_ascii_case(b"OFF")) {
-        return words.next().map(|_| None);
+    if takes_off(words) {
+        return Ok(None);
     }
     let advice = "OFF removes the limit, and QPAUSE stops all deliveries";
     words.count(option, THROTTLE_MAX).map(Some).map_err(|error| with_advice(error, advice))
@@ -124,8 +131,13 @@ fn id_range(word: &Bytes) -> Result<(u64, Option<u64>), Failure> {
 pub(super) fn peek(words: &mut Words<'_>) -> Parsed {
     let (topic, mut seen) = (words.topic()?, 0);
     let (mut cursor, mut count, mut state, mut group, mut max_body) = (None, None, None, None, None);
-    while let Some(option) = words.option(&["COUNT", "CURSOR", "STATE", "GROUP", "MAXBODY"], &mut seen)? {
+    let mut filter = Added(None::<JobFilter>);
+    let known = &["COUNT", "CURSOR", "STATE", "GROUP", "MAXBODY", "TENANT", "KEY", "CONTAINS"];
+    while let Some(option) = words.option(known, &mut seen)? {
         match option {
+            "TENANT" => filter.0.get_or_insert_default().tenant = Some(tenants::name(words)?),
+            "KEY" => filter.0.get_or_insert_default().key = Some(words.name("message key")?),
+            "CONTAINS" => filter.0.get_or_insert_default().text = Some(words.name("text of CONTAINS")?),
             "COUNT" => count = Some(words.count("COUNT", FETCH_MAX)?),
             "CURSOR" => cursor = Some(id_range(&words.next()?)?),
             "STATE" => {
@@ -144,18 +156,28 @@ pub(super) fn peek(words: &mut Words<'_>) -> Parsed {
         if state.is_some() || group.is_some() || max_body.is_some() {
             return Err(words.syntax("STATE, GROUP and MAXBODY need CURSOR 0"));
         }
+        if filter.is_some() {
+            return Err(words.syntax("TENANT, KEY and CONTAINS need CURSOR 0"));
+        }
         return op(Op::Peek(Peek { topic, count: count.unwrap_or(1) }));
     };
     let (count, max_body) = (count.unwrap_or(JOBS_COUNT), max_body.unwrap_or(NUMBER_MAX));
     op(Op::JobsPage(
-        JobsPage { topic, from, last, count, state, group, max_body, rights: DeadLetterRights(None) }.into(),
+        JobsPage { topic, from, last, count, filter, state, group, max_body, rights: DeadLetterRights(None) }
+            .into(),
     ))
 }
 
 fn paused(words: &mut Words<'_>) -> Result<Pause, Failure> {
-    let (mut pause, mut seen) = (Pause { topic: words.topic()?, group: None }, 0);
-    while words.option(&["GROUP"], &mut seen)?.is_some() {
-        pause.group = Some(words.name("group")?);
+    let (mut pause, mut seen) = (Pause { topic: words.topic()?, tenant: Added(None), group: None }, 0);
+    while let Some(option) = words.option(&["GROUP", "TENANT"], &mut seen)? {
+        match option {
+            "GROUP" => pause.group = Some(words.name("group")?),
+            _ => pause.tenant.0 = Some(tenants::name(words)?),
+        }
+    }
+    if pause.tenant.is_some() && pause.group.is_some() {
+        return Err(words.syntax("the pause of a tenant applies to all groups, so TENANT excludes GROUP"));
     }
     Ok(pause)
 }

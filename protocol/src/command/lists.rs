@@ -12,18 +12,22 @@ pub(super) enum ListOptions {
     Page(Box<ListPage>),
 }
 
+pub(super) fn cursor(words: &mut Words<'_>) -> Result<ListCursor, Failure> {
+    let invalid = || failure(Code::Err, "invalid cursor; send 0, or the cursor of the previous reply");
+    ListCursor::parse(&words.next()?).ok_or_else(invalid)
+}
+
 /// Reads CURSOR, MATCH and COUNT. `count` is the default of COUNT, and `max` its highest value.
 pub(super) fn list_options(words: &mut Words<'_>, mut count: u32, max: u32) -> Result<ListOptions, Failure> {
-    let invalid = || failure(Code::Err, "invalid cursor; send 0, or the cursor of the previous reply");
-    let (mut cursor, mut pattern, mut seen) = (None, None, 0);
+    let (mut first, mut pattern, mut seen) = (None, None, 0);
     while let Some(option) = words.option(&["CURSOR", "MATCH", "COUNT"], &mut seen)? {
         match option {
-            "CURSOR" => cursor = Some(ListCursor::parse(&words.next()?).ok_or_else(invalid)?),
+            "CURSOR" => first = Some(cursor(words)?),
             "MATCH" => pattern = Some(words.name("pattern")?),
             _ => count = words.count("COUNT", max)?,
         }
     }
-    Ok(match cursor {
+    Ok(match first {
         Some(cursor) => ListOptions::Page(ListPage { cursor, pattern, count }.into()),
         None => ListOptions::EachShard(pattern, count),
     })

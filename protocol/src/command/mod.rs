@@ -29,6 +29,7 @@ mod redis_types;
 mod request;
 mod scripts;
 mod table;
+mod tenants;
 mod users;
 mod waiting_reads;
 

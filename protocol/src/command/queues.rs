@@ -2,37 +2,33 @@
 
 use bytes::Bytes;
 
-use super::argument_reader::{Words, failure, integer, shown, with_advice};
-use super::jobs;
+use super::argument_reader::{Words, failure, group, integer, shown, with_advice};
 use super::lists::{ListOptions, list_options};
 use super::parsed::{Parsed, op};
+use super::{jobs, tenants};
 use crate::aliases;
 use crate::limits::{
     BACKOFF_MAX, FETCH_MAX, LEASES_COUNT, LEASES_COUNT_MAX, MANY_MAX, MAX_DELIVER, PREFETCH, PREFETCH_MAX,
     PRIORITY_MAX, REASON_BYTES_MAX, TOPIC_MESSAGES_MAX, TOPICS_COUNT, TOPICS_COUNT_MAX,
 };
 use crate::op::{
-    Ack, DEAD_LETTERS, DEFAULT_GROUP, Extend, Fence, Fetch, Group, GroupAdd, ListLeases, ListTopics, Nack,
-    Op, Pub, QSet, Receipt, Start, Sub, cut_text,
+    Ack, DEAD_LETTERS, Extend, Fence, Fetch, Group, GroupAdd, ListLeases, ListTopics, Nack, Op, Pub, QSet,
+    Receipt, Start, Sub, cut_text,
 };
 use crate::reply::{Code, Failure};
 use crate::wire::Added;
 
-/// Reads the name of a consumer group. Returns `None` for the default group, so that a command that
-/// names this group is equal to a command without GROUP.
-fn group(words: &mut Words<'_>) -> Result<Option<Bytes>, Failure> {
-    Ok(Some(words.name("group")?).filter(|group| group != DEFAULT_GROUP))
-}
-
 pub(super) fn publish(words: &mut Words<'_>) -> Parsed {
     let topic = words.topic()?;
     let mut publish = Pub::new(topic, words.value("message")?);
-    let known = &["ID", "UNIQUE", "KEY", "PRIORITY", "DELAY", "AT", "TTL", "FENCE", "FULL", "HEADER"];
+    let known =
+        &["ID", "UNIQUE", "KEY", "PRIORITY", "DELAY", "AT", "TTL", "FENCE", "FULL", "TENANT", "HEADER"];
     let mut seen = 0;
     while let Some(option) = words.option(known, &mut seen)? {
         match option {
             "ID" => publish.id = Some(words.name("message ID")?),
             "UNIQUE" => publish.unique = Some(words.name("UNIQUE text")?),
+            "TENANT" => publish.tenant.0 = Some(tenants::name(words)?),
             "KEY" => publish.key = Some(words.name("message key")?),
             "PRIORITY" => {
                 let priority = words.number("PRIORITY", 0, u64::from(PRIORITY_MAX))?;
@@ -220,15 +216,20 @@ pub(super) fn queue_set(words: &mut Words<'_>) -> Parsed {
         "RATE",
         "MAXLEASED",
         "ONEXPIRY",
+        "TENANT",
+        "RESET",
     ];
-    let mut seen = 0;
+    let (mut tenant, mut resets, mut max_len, mut seen) = (None, false, None, 0);
     while let Some(option) = words.option(known, &mut seen)? {
         match option {
             "LEASE" => set.lease = Some(words.millis("LEASE", 1)?),
             "BACKOFF" => set.backoff = Some(backoff(words)?),
             "DLQ" => set.dlq = Some(dead_letter_topic(words, &set.topic)?),
             "DEDUP" => set.dedup = Some(words.long_millis("DEDUP", 1)?),
-            "MAXLEN" => set.max_len = Some(words.number("MAXLEN", 1, TOPIC_MESSAGES_MAX as u64)?),
+            "MAXLEN" if jobs::takes_off(words) => max_len = Some(None),
+            "MAXLEN" => max_len = Some(Some(words.number("MAXLEN", 1, TOPIC_MESSAGES_MAX as u64)?)),
+            "TENANT" => tenant = Some(tenants::name_or_all(words)?),
+            "RESET" => resets = true,
             "RATE" => set.throttle.0.get_or_insert_default().rate = Some(jobs::rate(words)?),
             "MAXLEASED" => {
                 set.throttle.0.get_or_insert_default().max_leased = Some(jobs::limit(words, option)?)
@@ -238,6 +239,13 @@ pub(super) fn queue_set(words: &mut Words<'_>) -> Parsed {
             _ => set.max_deliver = Some(words.count("MAXDELIVER", MAX_DELIVER * 1024)?),
         }
     }
+    if let Some(tenant) = tenant {
+        return tenants::set(words, set, tenant, resets, max_len);
+    }
+    if resets {
+        return Err(words.syntax("RESET needs TENANT"));
+    }
+    set.max_len = max_len.map(|max| max.unwrap_or(TOPIC_MESSAGES_MAX as u64));
     op(Op::QSet(set.into()))
 }
 

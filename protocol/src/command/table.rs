@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 
 use super::argument_reader::Words;
 use super::parsed::Parsed;
-use super::{cluster, connection, hashes, jobs, keys, live_messages, locks, queues, scripts, users};
+use super::{cluster, connection, hashes, jobs, keys, live_messages, locks, queues, scripts, tenants, users};
 use crate::op::Op;
 
 /// The group to which a command belongs. Each group has its own section in the documentation.
@@ -487,9 +487,11 @@ pub static TABLE: &[Spec] = &[
     row!(124 "OBJECT" -2 READ, (2, 2, 1), Keys, Read, keys::object, "OBJECT ENCODING key",
         "Says how Redis would store the value.", "int, embstr, raw, listpack or hashtable; nil if the key does not exist", "O(log n)"),
     row!(28 "PEEK" -2 READ, ONE, Queues, Read, jobs::peek,
-        "PEEK topic [COUNT n] | PEEK topic CURSOR cursor [COUNT n] [STATE ready|delayed|leased|dead] [GROUP g] [MAXBODY n]",
+        "PEEK topic [COUNT n] | PEEK topic CURSOR cursor [COUNT n] [STATE ready|delayed|leased|dead] [GROUP g] [MAXBODY n] \
+        [TENANT name] [KEY key] [CONTAINS text]",
         "Shows the oldest messages of a topic that are not leased to a consumer, by default one. It does not deliver them. \
-        With CURSOR, it lists jobs in any state page by page, by default 100; this needs feature level 3.",
+        With CURSOR, it lists jobs in any state page by page, by default 100; this needs feature level 3. From level 4 on, \
+        TENANT and KEY select jobs, and CONTAINS those with this text in their body or reason.",
         "an array of maps: id, body, key, priority; for a dead letter also topic, group, failures, first_id and reason. \
         With CURSOR: `[cursor, [map, ...]]`, with the maps of QGET", "O(log n) per message"),
     row!(61 "PERSIST" 2 WRITE, ONE, Keys, SoleWriter, keys::persist, "PERSIST key", "Removes the deadline of a key.",
@@ -512,10 +514,10 @@ pub static TABLE: &[Spec] = &[
         "milliseconds; -1 if the key has no deadline, -2 if it does not exist", "O(log n)"),
     row!(16 "PUB" -3 WRITE, ONE, Queues, Id, queues::publish,
         "PUB topic message [ID id] [UNIQUE text] [KEY key] [PRIORITY 0-9] [DELAY ms | AT unix-ms] [TTL ms] [FENCE lock token] \
-        [HEADER name value] [FULL]",
+        [HEADER name value] [FULL] [TENANT name]",
         "Publishes a message. The reply comes after a majority has written it to stable storage. Messages with the same KEY are \
         delivered in order. After its TTL, a message is not delivered any more, not even to retry it: it is dropped, or becomes \
-        a dead letter (QSET ONEXPIRY). HEADER can be repeated, and needs feature level 3. FULL needs level 4.",
+        a dead letter (QSET ONEXPIRY). HEADER can be repeated, and needs feature level 3. FULL and TENANT need level 4.",
         "the message id; if the same ID was used within the last 2 minutes, or a message with the same UNIQUE text waits for its \
         first delivery, the id of that message. With FULL, a map: id, duplicate (1 in these two cases, otherwise 0)", "O(log n)"),
     row!(106 "PUBLISH" 3 Flags::PUBSUB.union(FAST), NONE, LiveMessages, Never, live_messages::publish_live, "PUBLISH channel message",
@@ -535,7 +537,7 @@ pub static TABLE: &[Spec] = &[
         "Describes a job, also if it has become a dead letter. MAXBODY cuts the body to n bytes. It needs feature level 3. With WAIT \
         (level 4), the reply comes as soon as the job is dead or gone, or else after ms. RESULT names a key that a worker sets in \
         the transaction of its ACK. The wait then also ends when the first of several groups has done that.",
-        "a map: id, first_id, state, failures, reason, reason_age, age, key, priority, headers, size, body, groups; nil if the \
+        "a map: id, first_id, state, failures, reason, reason_age, age, key, priority, headers, size, body, groups, waits_for, and tenant if it has one; nil if the \
         job is settled, removed or unknown. With RESULT: `[the value of the key, this reply]`", "O(groups * log n)"),
     row!(23 "QINFO" 2 READ, ONE, Queues, Read, queues::queue_info, "QINFO topic", "Describes a topic and its groups.",
         "a map of counts, ages and settings, or nil if the topic does not exist", "O(groups)"),
@@ -548,34 +550,42 @@ pub static TABLE: &[Spec] = &[
     row!(27 "QLIST" -1 READ, NONE, Queues, Read, queues::queue_list, "QLIST [CURSOR cursor] [MATCH pattern] [COUNT n]",
         "Lists topics by name.", "an array of maps: topic, messages; at most COUNT from each shard (default 100). \
         With CURSOR: `[cursor, [map, ...]]`, a page of the whole list", "O(topics)"),
-    row!(138 "QPAUSE" -2 WRITE, ONE, Queues, SoleWriter, jobs::pause, "QPAUSE topic [GROUP g]",
-        "Stops the deliveries to all groups of a topic, or to one. PUB and running jobs go on. It needs feature level 3.",
+    row!(138 "QPAUSE" -2 WRITE, ONE, Queues, SoleWriter, jobs::pause, "QPAUSE topic [GROUP g | TENANT name]",
+        "Stops the deliveries to all groups of a topic, or to one. PUB and running jobs go on. It needs feature level 3. \
+        With TENANT (level 4), it stops only those of this tenant, in all groups.",
         "OK; -NOGROUP if the group does not exist", "O(groups)"),
     row!(136 "QREMOVE" -3 WRITE, ONE, Queues, SoleWriter, jobs::remove, "QREMOVE topic id [id ...] [FORGET]",
         "Removes jobs in any state from all groups, with their dead letters. A consumer that has one can no longer \
         acknowledge it. It needs feature level 3. With FORGET (level 4), the ID of their PUB can be used again at once.",
         "the number of removed jobs", "O(groups * log n) per job"),
-    row!(139 "QRESUME" -2 WRITE, ONE, Queues, SoleWriter, jobs::resume, "QRESUME topic [GROUP g]",
-        "Ends the pause of all groups of a topic, or of one. It needs feature level 3.",
+    row!(139 "QRESUME" -2 WRITE, ONE, Queues, SoleWriter, jobs::resume, "QRESUME topic [GROUP g | TENANT name]",
+        "Ends the pause of all groups of a topic, or of one. It needs feature level 3. Only TENANT (level 4) ends the pause of a \
+        tenant.",
         "OK; -NOGROUP if the group does not exist", "O(groups)"),
     row!(137 "QRETRY" -3 WRITE, ONE, Queues, No, jobs::retry, "QRETRY topic id [id ...]",
         "Makes delayed jobs ready, and returns dead letters to the groups in which they failed. It needs feature level 3.",
         "the number of jobs that have become ready", "O(groups * log n) per job"),
     row!(22 "QSET" -2 WRITE, ONE, Queues, SoleWriter, queues::queue_set,
         "QSET topic [LEASE ms] [MAXDELIVER n] [BACKOFF ms ...] [DLQ topic] [DEDUP ms] [MAXLEN n] [KEYLIMIT n] \
-        [RATE n ms | RATE OFF] [MAXLEASED n | MAXLEASED OFF] [ONEXPIRY DROP|DEAD]",
+        [RATE n ms | RATE OFF] [MAXLEASED n | MAXLEASED OFF] [ONEXPIRY DROP|DEAD] | \
+        QSET topic TENANT name [RESET] [RATE n ms | RATE OFF] [MAXLEASED n | MAXLEASED OFF] [MAXLEN n | MAXLEN OFF]",
         "Changes the settings of a topic: the lease of a delivery (default 30 s), the number of failures that make a message a dead \
         letter (16), the delays before the next deliveries of a failed message (none), the topic for dead letters (topic.dlq), the \
         time for which the ID of a PUB is remembered (2 minutes), the maximum number of messages, and how many messages with the \
         same KEY are processed at a time (1). From feature level 3 on, RATE limits the deliveries to each group in any time \
         of ms, and MAXLEASED the messages that its consumers have at a time. From level 4 on, ONEXPIRY says whether a message \
-        whose TTL is over is dropped (the default) or becomes a dead letter.",
+        whose TTL is over is dropped (the default) or becomes a dead letter. With TENANT (level 4), it changes the limits of one \
+        tenant, or for the name `*` the defaults, which apply to each. RESET first forgets the earlier values.",
         "OK; -CROSSSLOT if the DLQ belongs to another shard", "O(log n)"),
     row!(132 "QSTATS" -1 READ, NONE, Queues, Read, queues::queue_stats, "QSTATS [CURSOR cursor] [MATCH pattern] [COUNT n]",
         "Describes the topics with the most messages, and counts what has happened to their messages. It needs feature level 2.",
         "an array of maps: topic, messages, age, published, acknowledged, redelivered, dead_letters, dead, is_dlq, groups; at most \
         COUNT from each shard (default 100). With CURSOR: `[cursor, [map, ...]]`, a page of all topics by name",
         "O(COUNT); with MATCH up to O(topics)"),
+    row!(160 "QTENANTS" -2 READ, ONE, Queues, Read, tenants::list, "QTENANTS topic [GROUP g] [CURSOR cursor] [MATCH pattern] [COUNT n]",
+        "Lists the tenants of a topic by name, with their jobs in one group and their limits. It needs feature level 4.",
+        "an array of maps: tenant, ready, delayed, leased, age, rate, maxleased, maxlen, held_by (pause, rate, maxleased or nil); \
+        at most COUNT (default 100). With CURSOR: `[cursor, [map, ...]]`, a page of the whole list", "O(log n) per tenant"),
     row!(79 "QUIT" -1 FAST, NONE, Connection, Idempotent, connection::quit, "QUIT", "Closes the connection after all replies.", "OK", "O(1)"),
     row!(130 "READY" 1 FAST, NONE, Cluster, Read, connection::ready, "READY",
         "Checks that this node serves clients, like `/readyz`. It needs no login.", "OK, or -LOADING with the reason", "O(1)"),

@@ -1,6 +1,7 @@
 //! The error text of a transaction that one of its commands has aborted.
 //!
-//! Invariant: client sessions store this text, and released libraries read it. So its form never changes.
+//! Invariant: client sessions store this text, and released libraries read it. So its form never
+//! changes.
 
 use core::fmt::Display;
 

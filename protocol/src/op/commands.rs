@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::description::{Change, Description, Merge, Names, change, read, write};
 use super::hashes::{HashChange, HashQuery, HashRead, HashWrite};
-use super::jobs::{AwaitJob, GetJob, JobIds, JobsPage, Pause};
+use super::jobs::{AwaitJob, GetJob, JobFilter, JobIds, JobsPage, Pause};
 use super::keys::{
     Append, BitCount, Copy, DelEx, Expire, ExpireAt, ExpireTime, Expiry, Fence, FencedSet, FillV, GetBit,
     GetEx, GetRange, Incr, IncrByFloat, MSet, Rename, Scan, Set, SetBit, SetRange, Ttl,
@@ -20,12 +20,13 @@ use super::queues::{
     Ack, Extend, Fetch, Group, GroupAdd, ListLeases, ListTopics, Nack, Peek, Pub, QSet, Receipt, Start, Sub,
 };
 use super::scripts::{Reserve, SaveScript};
+use super::tenants::{ListTenants, SetTenant};
 use super::users::SetUser;
 use super::waiting_reads::WaitingRead;
 use super::write_proof::Done;
 use crate::database::Database;
 use crate::feature_level::{FeatureLevel, LevelChange};
-use crate::limits::{DURATION_MAX, USER_CHANGE_TIMEOUT, USER_PATTERN_BYTES_MAX};
+use crate::limits::{DURATION_MAX, NAME_MAX, USER_CHANGE_TIMEOUT, USER_PATTERN_BYTES_MAX};
 use crate::placement::LeaderChoice;
 use crate::resources::Demand::{self, Adds, Frees, Little};
 use crate::wire::{Malformed, Wire};
@@ -291,8 +292,12 @@ commands! {
         /// Shows messages of a topic without delivering them.
         Peek(op: Peek) = 28, "PEEK", FIRST => read(Topic(&op.topic)).large_reply(true);
         /// PEEK with CURSOR.
-        JobsPage(op: Box<JobsPage>) = 92, "PEEK", LevelChange::Jobs.level() =>
-            read(Topic(&op.topic)).large_reply(true).holds(length(op.group.as_ref()) + op.rights.bytes());
+        JobsPage(op: Box<JobsPage>) = 92, "PEEK", page_level(op) => read(Topic(&op.topic))
+            .large_reply(true)
+            .holds(length(op.group.as_ref()) + op.rights.bytes() + op.filter.as_ref().map_or(0, JobFilter::bytes));
+        /// Lists the tenants of a topic.
+        ListTenants(op: Box<ListTenants>) = 111, "QTENANTS", LevelChange::Tenants.level() =>
+            read(Topic(&op.topic)).large_reply(true).holds(4 * NAME_MAX);
         /// Describes a job.
         GetJob(op: GetJob) = 93, "QGET", LevelChange::Jobs.level() =>
             read(Topic(&op.topic)).large_reply(true).holds(op.rights.bytes());
@@ -351,16 +356,19 @@ commands! {
             write(op.dlq.as_ref().map_or(Topic(&op.topic), |dlq| Names::TwoTopics(&op.topic, dlq)), Adds)
                 .whole_topic(op.max_deliver.is_some() || op.dlq.is_some())
                 .holds(256);
+        /// QSET with TENANT.
+        SetTenant(op: Box<SetTenant>) = 112, "QSET", LevelChange::Tenants.level() =>
+            write(Topic(&op.topic), Adds).whole_topic(op.tenant.is_none()).holds(512);
         /// Removes jobs in any state.
         RemoveJobs(op: JobIds) = 94, "QREMOVE", removal_level(op) => jobs(op, Frees);
         /// Makes delayed jobs and dead letters ready.
         RetryJobs(op: JobIds) = 95, "QRETRY", LevelChange::Jobs.level() => jobs(op, Adds);
         /// Stops the deliveries of a topic or a group.
-        Pause(op: Pause) = 96, "QPAUSE", LevelChange::Throttles.level() =>
-            write(Topic(&op.topic), Adds).holds(256 + length(op.group.as_ref()));
+        Pause(op: Pause) = 96, "QPAUSE", pause_level(op) =>
+            write(Topic(&op.topic), Adds).holds(256 + length(op.group.as_ref().or(op.tenant.as_ref())));
         /// Ends a pause. A full node accepts this, because consumers free its space.
-        Resume(op: Pause) = 97, "QRESUME", LevelChange::Throttles.level() =>
-            write(Topic(&op.topic), Frees).holds(length(op.group.as_ref()));
+        Resume(op: Pause) = 97, "QRESUME", pause_level(op) =>
+            write(Topic(&op.topic), Frees).holds(length(op.group.as_ref().or(op.tenant.as_ref())));
         /// Adds a consumer group to a topic.
         GroupAdd(op: GroupAdd) = 25, "GROUPADD", FIRST => write(Topic(&op.topic), Adds).whole_topic(op.from_start);
         /// Removes a consumer group.
@@ -476,7 +484,16 @@ fn publish_level(op: &Pub) -> FeatureLevel {
     let delay = if let Start::After(ms) = op.start { Some(ms) } else { None };
     option_level(op.headers.is_some(), LevelChange::Jobs)
         .max(option_level(op.full.is_some(), LevelChange::DuplicatesShown))
+        .max(option_level(op.tenant.is_some(), LevelChange::Tenants))
         .max(time_level(delay.max(op.ttl)))
+}
+
+fn page_level(op: &JobsPage) -> FeatureLevel {
+    if op.filter.is_some() { LevelChange::JobsSearched } else { LevelChange::Jobs }.level()
+}
+
+fn pause_level(op: &Pause) -> FeatureLevel {
+    if op.tenant.is_some() { LevelChange::Tenants } else { LevelChange::Throttles }.level()
 }
 
 fn settings_level(op: &QSet) -> FeatureLevel {

@@ -121,7 +121,26 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// `PEEK topic CURSOR c [COUNT n] [STATE s] [GROUP g] [MAXBODY n]`: lists jobs.
+    /// The options of PEEK that a job must match.
+    #[derive(Debug, Clone, PartialEq, Eq, Default)]
+    pub struct JobFilter {
+        /// TENANT.
+        pub tenant: Option<Bytes>,
+        /// KEY.
+        pub key: Option<Bytes>,
+        /// CONTAINS: a part of the body or of a reason. The case of ASCII letters does not count.
+        pub text: Option<Bytes>,
+    }
+}
+
+impl JobFilter {
+    pub(super) fn bytes(&self) -> usize {
+        [&self.tenant, &self.key, &self.text].into_iter().flatten().map(Bytes::len).sum()
+    }
+}
+
+wire_struct! {
+    /// `PEEK topic CURSOR c [COUNT n] [STATE s] [GROUP g] [MAXBODY n] …`: lists jobs.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct JobsPage {
         /// The topic.
@@ -132,6 +151,8 @@ wire_struct! {
         pub last: Option<u64>,
         /// The maximum number of jobs.
         pub count: u32,
+        /// `None`: all jobs.
+        pub filter: Added<JobFilter>,
         /// `None`: all messages that the topic itself holds.
         pub state: Option<JobState>,
         /// `None`: all groups.
@@ -144,11 +165,13 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// The arguments of `QPAUSE topic [GROUP g]` and `QRESUME topic [GROUP g]`.
+    /// The arguments of `QPAUSE topic [GROUP g | TENANT t]`, and of QRESUME.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct Pause {
         /// The topic.
         pub topic: Bytes,
+        /// Only this tenant, in all groups.
+        pub tenant: Added<Bytes>,
         /// `None`: all groups, also later ones.
         pub group: Option<Bytes>,
     }

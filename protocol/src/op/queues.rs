@@ -28,8 +28,8 @@ wire_enum! {
 }
 
 wire_struct! {
-    /// `PUB topic body [ID id] [UNIQUE u] [KEY k] [PRIORITY n] [DELAY ms | AT unix-ms] [TTL ms]
-    /// [FENCE lock token] [HEADER name value …] [FULL]`: publishes a message.
+    /// `PUB topic body [ID id] [UNIQUE u] [TENANT t] [KEY k] [PRIORITY n] [DELAY ms | AT unix-ms]
+    /// [TTL ms] [FENCE lock token] [HEADER name value …] [FULL]`: publishes a message.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct Pub {
         /// The topic.
@@ -44,6 +44,8 @@ wire_struct! {
         /// The option UNIQUE. If a message with the same UNIQUE text already waits in the topic,
         /// this message is not stored.
         pub unique: Option<Bytes>,
+        /// The option TENANT: whose job this is.
+        pub tenant: Added<Bytes>,
         /// The option KEY. Messages with the same key are delivered in order.
         pub key: Option<Bytes>,
         /// The priority, from 0 to `PRIORITY_MAX`. Messages with a higher priority are delivered
@@ -65,7 +67,10 @@ impl Pub {
     /// Returns true if the message needs a row in each consumer group from the beginning.
     #[must_use]
     pub fn needs_deliveries(&self) -> bool {
-        self.key.is_some() || self.priority != crate::limits::PRIORITY || self.start != Start::Now
+        self.key.is_some()
+            || self.tenant.is_some()
+            || self.priority != crate::limits::PRIORITY
+            || self.start != Start::Now
     }
 
     /// A message without options.
@@ -77,6 +82,7 @@ impl Pub {
             full: Added(None),
             id: None,
             unique: None,
+            tenant: Added(None),
             key: None,
             priority: PRIORITY,
             start: Start::Now,
@@ -86,13 +92,14 @@ impl Pub {
         }
     }
 
-    /// The size of what the topic stores: the body, the UNIQUE text, the key and the headers.
+    /// The size of what the topic stores: the body, the UNIQUE text, the tenant, the key and the
+    /// headers.
     #[must_use]
     #[inline(always)]
     pub fn stored_bytes(&self) -> usize {
         // A sum that could panic would be computed for each property of `Op::describe`.
         let length = |text: &Option<Bytes>| text.as_ref().map_or(0, Bytes::len);
-        let texts = length(&self.unique).wrapping_add(length(&self.key));
+        let texts = length(&self.unique).wrapping_add(length(&self.key)).wrapping_add(length(&self.tenant));
         self.body.len().wrapping_add(texts).wrapping_add(self.headers.as_ref().map_or(0, Headers::bytes))
     }
 }

@@ -43,14 +43,19 @@ pub(super) async fn respond(request: &Parts, origin: Origin, query: &Query<'_>) 
     let (Some((_, command, object)), Some(topic)) = (action, name_parameter(request, "topic")) else {
         return text(StatusCode::BAD_REQUEST, "name a topic, and the action retry, remove, pause or resume");
     };
-    let (id, group) = (parameter(request, "id"), name_parameter(request, "group"));
+    let id = parameter(request, "id");
+    let [group, tenant] = ["group", "tenant"].map(|name| name_parameter(request, name));
     let mut words = vec![command.as_bytes(), &topic];
-    match (object, &id, &group) {
-        (Object::Job, Some(id), None) => words.push(id),
-        (Object::Topic, None, Some(group)) => words.extend([&b"GROUP"[..], group]),
-        (Object::Topic, None, None) => {}
+    match (object, &id, &group, &tenant) {
+        // An id that is no number could be an option.
+        (Object::Job, Some(ids), None, None) if ids.iter().all(|byte| b"0123456789,".contains(byte)) => {
+            words.extend(ids.split(|byte| *byte == b','));
+        }
+        (Object::Topic, None, Some(group), None) => words.extend([&b"GROUP"[..], group]),
+        (Object::Topic, None, None, Some(tenant)) => words.extend([&b"TENANT"[..], tenant]),
+        (Object::Topic, None, None, None) => {}
         _ => {
-            let help = "retry and remove take an id; pause and resume may take a group";
+            let help = "retry and remove take ids; pause and resume may take a group or a tenant";
             return text(StatusCode::BAD_REQUEST, help);
         }
     }

@@ -8,6 +8,7 @@
 
 mod actions;
 mod history;
+mod job_search;
 mod jobs;
 mod json;
 mod listener;

@@ -29,6 +29,16 @@ pub(super) fn printable_lines(text: &[u8]) -> String {
     lines
 }
 
+/// Takes the beginning of a text of `size` bytes, and drops a character that the cut has divided.
+pub(super) fn whole_characters(beginning: &[u8], size: usize) -> &[u8] {
+    match str::from_utf8(beginning) {
+        Err(error) if error.error_len().is_none() && beginning.len() < size => {
+            &beginning[..error.valid_up_to()]
+        }
+        _ => beginning,
+    }
+}
+
 /// The inverse of `printable`. A backslash that begins no escape stands for itself.
 pub(super) fn from_printable(mut text: &[u8]) -> Vec<u8> {
     let mut name = Vec::new();

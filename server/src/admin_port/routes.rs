@@ -20,7 +20,7 @@ use crate::metrics;
 const EVENT_LOOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The path, the type and the content of each file of the status page.
-const PAGE_FILES: [(&str, &str, &str); 12] = [
+const PAGE_FILES: [(&str, &str, &str); 14] = [
     ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
     ("/page/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
     ("/page/style.css", "text/css; charset=utf-8", include_str!("page/style.css")),
@@ -29,6 +29,8 @@ const PAGE_FILES: [(&str, &str, &str); 12] = [
     ("/page/work.js", JAVASCRIPT, include_str!("page/work.js")),
     ("/page/topic.js", JAVASCRIPT, include_str!("page/topic.js")),
     ("/page/job.js", JAVASCRIPT, include_str!("page/job.js")),
+    ("/page/tenants.js", JAVASCRIPT, include_str!("page/tenants.js")),
+    ("/page/search.js", JAVASCRIPT, include_str!("page/search.js")),
     ("/page/actions.js", JAVASCRIPT, include_str!("page/actions.js")),
     ("/page/routes.js", JAVASCRIPT, include_str!("page/routes.js")),
     ("/page/patch.js", JAVASCRIPT, include_str!("page/patch.js")),
@@ -57,7 +59,7 @@ pub(super) async fn respond(request: &Parts, origin: Origin, node: &Node, histor
         "/livez" => return text(StatusCode::OK, "alive"),
         "/readyz" => return readiness(request, node),
         "/metrics" => return ok(metrics::CONTENT_TYPE, metrics::text(&node.shared, &node.client_registry)),
-        "/metrics/topics" | "/page/data" | "/page/jobs" => {}
+        "/metrics/topics" | "/page/data" | "/page/jobs" | "/page/job-ids" => {}
         _ if file.is_some() => {}
         _ => {
             let help = "unknown path; use /, /livez, /readyz, /metrics or /metrics/topics";
@@ -76,7 +78,7 @@ pub(super) async fn respond(request: &Parts, origin: Origin, node: &Node, histor
     let pattern = pattern.unwrap_or(Bytes::from_static(b"*"));
     match path {
         "/page/data" => ok("application/json", page_data::json(&query, &pattern, node, history).await),
-        "/page/jobs" => jobs::respond(request, &query, node).await,
+        "/page/jobs" | "/page/job-ids" => jobs::respond(request, &query, node).await,
         _ => topic_metrics::respond(&query, &pattern, &node.shared).await,
     }
 }

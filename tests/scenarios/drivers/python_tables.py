@@ -35,6 +35,8 @@ def take_step(job: quorate.Job, topic: str, step: str) -> object:
             job.transaction.increment(f"{topic}:done")
         case "forward":
             job.transaction.publish(f"{topic}:next", "")
+        case "share":
+            job.transaction.publish(f"{topic}:next", "", tenant="acme")
         case "headers":
             job.transaction.publish(f"{topic}:next", "", headers=_HEADERS)
         case "watch":

@@ -122,6 +122,7 @@ async fn take_steps(job: Job) -> Result<Transaction, JobError> {
         match step {
             "write" => transaction = transaction.incr(format!("{topic}:done"), 1),
             "forward" => transaction = transaction.publish(next, "", Publish::default()),
+            "share" => transaction = transaction.publish(next, "", Publish::default().tenant("acme")),
             "headers" => {
                 let options =
                     (0..33).fold(Publish::default(), |all, number| all.header(format!("h{number}"), ""));

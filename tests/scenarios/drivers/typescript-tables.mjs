@@ -21,6 +21,7 @@ const steps = {
   return() {},
   write: (job) => void job.transaction.increment(`${job.topic}:done`),
   forward: (job) => void job.transaction.publish(`${job.topic}:next`, ""),
+  share: (job) => void job.transaction.publish(`${job.topic}:next`, "", { tenant: "acme" }),
   headers: (job) => void job.transaction.publish(`${job.topic}:next`, "", { headers: HEADERS }),
   watch: (job) => void job.transaction.watch(`${job.topic}:watched`, 0),
   fence: (job) => void job.transaction.fence({ name: `${job.topic}:lock`, token: 1 }),

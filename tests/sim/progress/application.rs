@@ -24,6 +24,10 @@ const SETTINGS: [&[&str]; 5] = [
     &["ONEXPIRY DEAD"],
 ];
 
+/// The options of `QSET topic TENANT`.
+pub(super) const TENANT_SETTINGS: [&str; 4] =
+    ["* MAXLEASED 1", "* RATE 2 100", "0 RATE 5 1000", "1 MAXLEASED OFF"];
+
 #[derive(Debug)]
 pub(super) struct Topic {
     pub name: String,
@@ -111,7 +115,7 @@ fn choose_topic(client: &Client, at: usize, tags: u64) -> Topic {
 fn choose_jobs(client: &Client, topics: usize) -> Vec<Job> {
     let host = &client.host;
     // Each feature is absent from half of the runs, so that it cannot always hide a fault.
-    let [delayed, scheduled, expiring, keyed, ranked, unique, locking, failing] =
+    let [delayed, scheduled, expiring, keyed, ranked, unique, locking, failing, shared] =
         std::array::from_fn(|_| host.pick(&[0, 0, 15, 60]));
     let (results, mut killers) = (host.pick(&[0, 50, 100, 100]), host.pick(&[0, 1, 2, 3]));
     let parents = host.pick(&[0, 30, 60]);
@@ -132,6 +136,7 @@ fn choose_jobs(client: &Client, topics: usize) -> Vec<Job> {
             option(keyed, "KEY", 0, 3),
             option(ranked, "PRIORITY", 0, 10),
             option(unique, "UNIQUE", 0, 4),
+            option(shared, "TENANT", 0, 3),
         ];
         let ending = if killers > 0 && client.chance(if parent_topic.is_some() { 70 } else { 5 }) {
             killers -= 1;

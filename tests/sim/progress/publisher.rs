@@ -1,8 +1,9 @@
-//! The client that creates the topics and publishes the jobs. It may pause a topic for a while.
+//! The client that creates the topics and publishes the jobs. It may pause a topic or a tenant for
+//! a while.
 
 use std::rc::Rc;
 
-use super::application::{Application, DISTANT_JOB, Topic};
+use super::application::{Application, DISTANT_JOB, TENANT_SETTINGS, Topic};
 use super::client::{Client, ENDLESS_MS, FAULTS_END_US, until};
 use crate::parts::programs::Stop;
 
@@ -22,6 +23,13 @@ pub(super) async fn run(application: Rc<Application>) -> Result<(), Stop> {
             insist(client, &format!("QPAUSE {group}")).await;
             paused.push(group);
         }
+        for settings in TENANT_SETTINGS.iter().filter(|_| client.chance(25)) {
+            insist(client, &format!("QSET {name} TENANT {settings}")).await;
+        }
+        if client.chance(15) {
+            insist(client, &format!("QPAUSE {name} TENANT 2")).await;
+            paused.push(format!("{name} TENANT 2"));
+        }
     }
     application.has_topics.set(true);
     let pause_max_us = host.pick(&[1, 2, 2]) * FAULTS_END_US / application.jobs.len() as u64;
@@ -32,8 +40,8 @@ pub(super) async fn run(application: Rc<Application>) -> Result<(), Stop> {
         }
     }
     until(|| host.time_us() > FAULTS_END_US).await;
-    for group in paused {
-        insist(client, &format!("QRESUME {group}")).await;
+    for target in paused {
+        insist(client, &format!("QRESUME {target}")).await;
     }
     application.is_published.set(true);
     Ok(())

@@ -1,6 +1,8 @@
 //! The cluster of a scenario, which has no clients and no faults but those of the scenario.
 
+use quorate_engine::consensus::Role;
 use quorate_engine::effect::{Input, NodeMemory, Request};
+use quorate_protocol::op::shard_of_topic;
 use quorate_protocol::peer::RemovedJob;
 use quorate_protocol::reply::Reply;
 use quorate_protocol::wire::Added;
@@ -17,6 +19,8 @@ use crate::world::World;
 pub(super) const CAPACITY_BYTES: u64 = 1 << 20;
 /// Within this time, all leaders know the memory of a node.
 pub(super) const REPORT_US: u64 = 1_000_000;
+/// After a restart, the nodes have a leader and their sessions within this time.
+pub(super) const RECOVERY_US: u64 = 8_000_000;
 const STEP_US: u64 = 5000;
 const TIMEOUT_US: u64 = 30_000_000;
 
@@ -78,6 +82,17 @@ impl Cluster {
     pub(super) fn restart(&mut self, at: usize, down_max_us: u64) {
         self.world.crash(at, self.rng.chance(500), false);
         self.world.schedule(self.world.time + self.rng.below(down_max_us), Event::Start { node: at });
+    }
+
+    /// Restarts the leader of a topic's shard, and waits until the cluster is calm again. After
+    /// that, a reply does not get lost.
+    pub(super) fn restart_leader_of(&mut self, topic: &str) -> CheckResult {
+        let shard = shard_of_topic(topic.as_bytes(), self.world.plan.shards);
+        let leads =
+            |at: &usize| self.world.reports_of(*at).any(|it| it.shard == shard && it.role == Role::Leader);
+        let leader = (0..self.world.nodes.len()).find(leads).ok_or("the topic has no leader")?;
+        self.restart(leader, 2_000_000);
+        self.run_for(RECOVERY_US)
     }
 
     /// Sends a command once. Returns `None` if the node is down, or replies with an error.

@@ -5,13 +5,11 @@
 
 use quorate_protocol::reply::Reply;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, RECOVERY_US};
 use crate::check::violation::CheckResult;
 use crate::replies::{elements, field, number};
 
 const SOON_US: u64 = 1_000_000;
-/// After a restart, the nodes have a leader and their sessions within this time.
-const RECOVERY_US: u64 = 8_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Worker {

@@ -8,6 +8,8 @@ mod failing_job;
 mod full_backlog;
 mod full_node;
 mod late_founder;
+mod tenant_limits;
+mod tenant_shares;
 mod waiting_suspect;
 
 use quorate_tests::support::rng::Rng;
@@ -18,7 +20,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 7] = [
+const PROPERTIES: [(&str, Scenario); 9] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     ("FLUSHALL leaves no key", late_founder::run),
@@ -26,6 +28,8 @@ const PROPERTIES: [(&str, Scenario); 7] = [
     ("a suspect can wait for another job", waiting_suspect::run),
     ("callers and workers learn of the end of a job", ended_jobs::run),
     ("the delay after a failure doubles", failing_job::run),
+    ("tenants get fair shares", tenant_shares::run),
+    ("each tenant has its own limits", tenant_limits::run),
 ];
 
 /// Runs all scenarios, and records their verdicts in `world`. One that fails also leaves its trace

@@ -76,7 +76,7 @@ impl World {
         }
     }
 
-    pub(super) fn reports_of(&self, at: usize) -> impl Iterator<Item = ShardReport> {
+    pub fn reports_of(&self, at: usize) -> impl Iterator<Item = ShardReport> {
         let node = &self.nodes[at];
         node.engine.iter().filter(|_| node.paused_until <= self.time).flat_map(|engine| engine.report())
     }

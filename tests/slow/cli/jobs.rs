@@ -132,6 +132,89 @@ fn a_pause_is_shown_until_it_ends() {
 }
 
 #[test]
+fn dead_letters_are_counted_found_and_changed_together() {
+    let cluster = Cluster::start(1);
+    let mut client = cluster.client(1);
+    let kill = |order: usize| {
+        let id = client.ask(&format!("PUB shop Order-{order} KEY o{order} TENANT t{}", order % 3));
+        let reason = if order.is_multiple_of(10) { r"Timeout \x1b[1m" } else { "Timeout" };
+        client.ask_all("FETCH shop");
+        client.ask(&format!(r#"NACK shop {id} DEAD REASON "{reason}\nline {order}""#));
+        id
+    };
+    let ids = Vec::from_iter((0..1200).map(kill));
+    let quorate = |line: &str| run_cli(&cluster, &Vec::from_iter(line.split(' ')));
+    for search in ["--contains order-1177", "--key o1177", "--tenant t1 --key o1177"] {
+        let list = quorate(&format!("job list shop --state dead {search}")).out;
+        let row = Vec::from_iter(list.lines().skip(1).flat_map(str::split_whitespace));
+        assert_eq!(
+            [row[1], row[6], row[7], &row.len().to_string()],
+            [&ids[1177], "t1", "o1177", "10"],
+            "{list}"
+        );
+    }
+    let reasons = follow(&quorate("job list shop --state dead"), "to count them by reason");
+    assert_eq!(reasons.out, "jobs  reason\n1080  Timeout\n120   Timeout \\x1b[1m\n");
+    assert!(!follow(&reasons, "to see the first kind").out.contains("x1b"));
+    fails(&cluster, &["job", "retry", "shop", "--all"], 2, "add --state dead");
+    fails(&cluster, &["job", "remove", "shop", "7", "--tenant", "t1"], 2, "cannot be used with");
+    fails(&cluster, &["job", "remove", "shop", "--tenant", "t1"], 2, "required");
+    fails(
+        &cluster,
+        &["job", "remove", "shop", "--all", "--state", "dead"],
+        2,
+        "found 1200 jobs in shop; nothing",
+    );
+    assert_eq!(
+        quorate("job retry shop --all --state dead --reason Timeout --yes").out,
+        "retried 1080 jobs\n"
+    );
+    assert_eq!(
+        json(&cluster, &["job", "remove", "shop", "--all", "--tenant", "t0", "--yes"]),
+        json!({ "found": 360, "changed": 360 })
+    );
+    assert!(client.ask_all("QINFO shop").contains("messages: 720"));
+    assert!(client.ask_all("QINFO shop.dlq").contains("messages: 120"));
+    for verb in [
+        "job list shpo",
+        "job reasons shpo",
+        "job show shpo 1",
+        "job remove shpo --all",
+        "queue tenants shpo",
+    ] {
+        assert!(quorate(verb).err.contains("the topic shpo is unknown"), "{verb}");
+    }
+}
+
+#[test]
+fn tenants_are_listed_and_paused() {
+    let cluster = Cluster::start(1);
+    let mut client = cluster.client(1);
+    client.ask("QSET jobs TENANT * RATE 5 60000 MAXLEN 9");
+    let id = client.ask(r#"PUB jobs m TENANT "a\x1b b""#);
+    (0..1100).for_each(|number| drop(client.ask(&format!("PUB jobs m TENANT t{number} DELAY 3600000"))));
+    assert_eq!(
+        stdout(&cluster, &["queue", "pause", "jobs", "--tenant", "a\x1b b"]),
+        "paused tenant \"a\\x1b b\" of jobs\n"
+    );
+    assert!(
+        stdout(&cluster, &["job", "list", "jobs", "--count", "1"])
+            .contains("  tenant_pause  \"a\\x1b b\"  m")
+    );
+    let list = run_cli(&cluster, &["queue", "tenants", "jobs"]);
+    assert!(
+        list.out.contains("  5/60000ms  -          9       pause\n") && list.err.contains("not complete"),
+        "{list:?}"
+    );
+    assert_eq!(client.ask("FETCH jobs"), "(nil)");
+    follow(&list, "to end the pause");
+    assert!(client.ask_all("FETCH jobs").contains(&id));
+    let all = json(&cluster, &["queue", "tenants", "jobs", "t*", "--count", "5000"]);
+    assert_eq!(json!([all["tenants"].as_array().map(Vec::len), all["more"]]), json!([1100, false]));
+    fails(&cluster, &["queue", "pause", "jobs", "--tenant", "*"], 1, "name one tenant");
+}
+
+#[test]
 fn jobs_need_rights_and_hints_show_no_password() {
     let cluster = Cluster::start_secured(1);
     let [monitor, app] =

@@ -41,6 +41,7 @@ transcripts! {
     scripts
     scripts_as_in_redis
     strict
+    tenants
     tracking
     waiting_reads
 }

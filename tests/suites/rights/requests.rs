@@ -68,7 +68,7 @@ fn word(spec: &Spec, token: &str) -> Word {
     match token {
         "key" | "new-key" | "lock" | "topic" | "dlq" | "channel" | "prefix" => Word::Name,
         "name" if spec.family == Family::Locks => Word::Name,
-        "pattern" if !["CONFIG", "HSCAN"].contains(&spec.name) => Word::Name,
+        "pattern" if !["CONFIG", "HSCAN", "QTENANTS"].contains(&spec.name) => Word::Name,
         _ => {
             let value = VALUES.iter().find(|(_, names)| names.split(' ').any(|name| name == token));
             let is_literal = !token.contains(|c: char| c.is_ascii_lowercase());

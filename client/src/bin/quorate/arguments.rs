@@ -5,14 +5,16 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use clap::builder::{OsStringValueParser, PathBufValueParser, TypedValueParser};
+use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::parser::ValueSource;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum};
 use quorate_protocol::limits::{DURATION_MAX, LOCK_TTL};
 use quorate_security::{Flags, Servers, Target, UrlText, input};
 
 use crate::error::CliError;
+use crate::job_arguments::{JobVerb, QueueVerb};
 use crate::shell_words;
+use crate::shell_words::word;
 
 /// Sends commands to a Quorate cluster. `quorate SET key value` sends one command; `quorate help`
 /// lists all commands. Without a command, `quorate` reads commands line by line.
@@ -134,13 +136,13 @@ pub(crate) enum Verb {
         #[command(subcommand)]
         what: ShowVerb,
     },
-    /// List, show, retry or remove the jobs of a topic.
+    /// Find, show, retry or remove the jobs of a topic.
     Job {
         /// The subcommand.
         #[command(subcommand)]
         what: JobVerb,
     },
-    /// Pause or resume the deliveries of a topic.
+    /// Pause or resume the deliveries of a topic, or list its tenants.
     Queue {
         /// The subcommand.
         #[command(subcommand)]
@@ -201,81 +203,6 @@ pub(crate) struct Selection {
     /// Show at most this many topics or locks.
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub(crate) count: u16,
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum JobVerb {
-    /// List the jobs of a topic, oldest first. For its dead letters, add --state dead.
-    List(JobList),
-    /// Show a job: its state in each group, its headers and body, and why it has failed.
-    Show(JobId),
-    /// Make dead letters and delayed jobs ready.
-    Retry(JobIds),
-    /// Remove jobs in any state. A handler that works on one can no longer commit.
-    Remove {
-        #[command(flatten)]
-        jobs: JobIds,
-        /// Also free the ID of PUB, so that a new job with this ID is stored and is no duplicate.
-        #[arg(long)]
-        forget_id: bool,
-    },
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct JobList {
-    /// The topic.
-    #[arg(value_parser = word())]
-    pub(crate) topic: Bytes,
-    /// List only the jobs in this state.
-    #[arg(long, ignore_case = true, value_parser = ["ready", "delayed", "leased", "dead"])]
-    pub(crate) state: Option<String>,
-    /// List only the jobs of this consumer group.
-    #[arg(long, value_parser = word())]
-    pub(crate) group: Option<Bytes>,
-    /// List at most this many jobs.
-    #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=1000))]
-    pub(crate) count: u16,
-    /// Continue an earlier list, which has printed this cursor.
-    #[arg(long, value_parser = word())]
-    pub(crate) cursor: Option<Bytes>,
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct JobId {
-    /// The topic.
-    #[arg(value_parser = word())]
-    pub(crate) topic: Bytes,
-    /// The id that the publisher got, or the present id.
-    #[arg(value_parser = job_id)]
-    pub(crate) id: u64,
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct JobIds {
-    /// The topic.
-    #[arg(value_parser = word())]
-    pub(crate) topic: Bytes,
-    /// The id that the publisher got, which names the job in all groups, or the present id.
-    #[arg(required = true, value_name = "ID", value_parser = job_id)]
-    pub(crate) ids: Vec<u64>,
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum QueueVerb {
-    /// Stop the deliveries. Publishing goes on, and workers finish the jobs that they have.
-    Pause(Groups),
-    /// End a pause.
-    Resume(Groups),
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct Groups {
-    /// The topic.
-    #[arg(value_parser = word())]
-    pub(crate) topic: Bytes,
-    /// Only this consumer group. Default: all groups.
-    #[arg(long, value_parser = word())]
-    pub(crate) group: Option<Bytes>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -485,15 +412,6 @@ fn milliseconds(text: &str, min: u64) -> Result<u64, String> {
         ms if ms > DURATION_MAX => Err(format!("the maximum is {} days", DURATION_MAX / 86_400_000)),
         ms => Ok(ms),
     }
-}
-
-fn job_id(text: &str) -> Result<u64, &'static str> {
-    let id = text.trim().parse::<i64>().ok().and_then(|id| u64::try_from(id).ok());
-    id.ok_or("give a number that PUB has returned, or that `quorate job list` shows")
-}
-
-fn word() -> impl TypedValueParser<Value = Bytes> {
-    OsStringValueParser::new().map(|word| Bytes::from(word.into_vec()))
 }
 
 fn path() -> impl TypedValueParser<Value = PathBuf> {

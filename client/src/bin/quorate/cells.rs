@@ -1,10 +1,19 @@
 //! Formats names, texts, numbers and durations for tables.
 
+use quorate_client::reply::Reply;
+
+use crate::fields::field;
+
 /// Returns a name as it can be typed at the prompt. The result has no character that a terminal
 /// would interpret or hide, and different names have different results.
 pub(crate) fn name(name: &[u8]) -> String {
     let text = escaped(name, &['"', '\\']);
     if text.is_empty() || text.contains(['\\', ' ', '\'']) { format!("\"{text}\"") } else { text }
+}
+
+/// Returns a field of a map as a name, or a dash.
+pub(crate) fn name_in(map: &Reply, field_name: &str) -> String {
+    if let Some(Reply::Bulk(bytes)) = field(map, field_name) { name(bytes) } else { "-".to_owned() }
 }
 
 /// Returns any bytes as one harmless line. Quotes and backslashes stay, so that JSON is readable.

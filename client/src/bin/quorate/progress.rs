@@ -23,14 +23,15 @@ impl Progress {
         self.begin(what, "{msg} [{wide_bar}] {bytes} of {total_bytes}, {bytes_per_sec}", bytes);
     }
 
-    /// Begins a step in which `advance` counts keys.
-    pub(crate) fn count_keys(&self, what: String, keys: Option<u64>) {
-        match keys {
-            Some(keys) => {
-                self.begin(what, "{msg} [{wide_bar}] {human_pos} of {human_len} keys, {eta} left", keys)
+    /// Begins a step in which `advance` counts things, such as keys.
+    pub(crate) fn count(&self, what: String, things: &str, total: Option<u64>) {
+        let template = match total {
+            Some(_) => {
+                format!("{{msg}} [{{wide_bar}}] {{human_pos}} of {{human_len}} {things}, {{eta}} left")
             }
-            None => self.begin(what, "{spinner} {msg}: {human_pos} keys ({elapsed})", 0),
-        }
+            None => format!("{{spinner}} {{msg}}: {{human_pos}} {things} ({{elapsed}})"),
+        };
+        self.begin(what, &template, total.unwrap_or(0));
     }
 
     pub(crate) fn advance(&self, amount: usize) {

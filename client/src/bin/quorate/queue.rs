@@ -2,15 +2,19 @@
 
 use std::process::ExitCode;
 
+use bytes::Bytes;
 use quorate_client::reply::Reply;
+use quorate_client::{Client, Error};
 use serde_json::json;
 
-use crate::arguments::{Groups, QueueVerb};
 use crate::cells;
 use crate::connection::Cluster;
 use crate::error::CliError;
 use crate::hints::Hints;
+use crate::job_arguments::{Deliveries, QueueVerb};
 use crate::output::{Screen, json};
+use crate::pages::unknown_topic;
+use crate::tenants;
 
 pub(crate) async fn run(
     cluster: &mut Cluster,
@@ -19,29 +23,43 @@ pub(crate) async fn run(
     verb: QueueVerb,
 ) -> Result<ExitCode, CliError> {
     let client = cluster.client().await?;
-    let is_pause = matches!(verb, QueueVerb::Pause(_));
-    let (QueueVerb::Pause(Groups { topic, group }) | QueueVerb::Resume(Groups { topic, group })) = verb;
-    // This is no error, because a topic exists only while it has messages, settings or consumers.
-    let is_unknown = client.topic_info(topic.clone()).await == Ok(None);
-    match (is_pause, group.clone()) {
-        (true, None) => client.pause_topic(topic.clone()).await?,
-        (true, Some(group)) => client.pause_group(topic.clone(), group).await?,
-        (false, None) => client.resume_topic(topic.clone()).await?,
-        (false, Some(group)) => client.resume_group(topic.clone(), group).await?,
-    }
-    if screen.is_json() {
-        let [topic, group] = [Some(topic), group].map(|name| json(&name.map_or(Reply::Nil, Reply::Bulk)));
-        screen.value(&json!({ "topic": topic, "group": group, "paused": is_pause }));
-        return Ok(ExitCode::SUCCESS);
-    }
-    let part = group.as_ref().map(|group| format!("group {} of ", cells::name(group))).unwrap_or_default();
-    screen.line(&format!("{} {part}{}", if is_pause { "paused" } else { "resumed" }, cells::name(&topic)));
-    if is_unknown {
-        screen.note("this topic had no messages, settings or consumers; check its name");
-    }
-    if is_pause {
-        let flag = group.as_deref().map(|group| ("group", group));
-        hints.suggest("to end the pause", "queue resume", &[&topic], flag.as_slice());
+    match verb {
+        QueueVerb::Pause(args) => set_pause(&client, screen, hints, &args, true).await?,
+        QueueVerb::Resume(args) => set_pause(&client, screen, hints, &args, false).await?,
+        QueueVerb::Tenants(args) => tenants::run(&client, screen, hints, &args).await?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+async fn set_pause(
+    client: &Client,
+    screen: &Screen,
+    hints: &Hints<'_>,
+    Deliveries { topic, group, tenant }: &Deliveries,
+    is_pause: bool,
+) -> Result<(), Error> {
+    let unknown = unknown_topic(client, topic).await;
+    let part =
+        group.as_deref().map(|name| ("group", name)).or(tenant.as_deref().map(|name| ("tenant", name)));
+    let option =
+        part.iter().flat_map(|(kind, name)| [kind.to_uppercase().into(), Bytes::copy_from_slice(name)]);
+    let command = if is_pause { "QPAUSE" } else { "QRESUME" };
+    client.call([command.into(), topic.clone()].into_iter().chain(option)).await?;
+    if screen.is_json() {
+        let [topic, group, name] = [&Some(topic.clone()), group, tenant]
+            .map(|name| json(&name.clone().map_or(Reply::Nil, Reply::Bulk)));
+        let mut result = json!({ "topic": topic, "group": group, "paused": is_pause });
+        if tenant.is_some() {
+            result["tenant"] = name;
+        }
+        screen.value(&result);
+        return Ok(());
+    }
+    let of = part.map(|(kind, name)| format!("{kind} {} of ", cells::name(name))).unwrap_or_default();
+    screen.line(&format!("{} {of}{}", if is_pause { "paused" } else { "resumed" }, cells::name(topic)));
+    unknown.inspect(|text| screen.note(text));
+    if is_pause {
+        hints.suggest("to end the pause", "queue resume", &[topic], part.as_slice());
+    }
+    Ok(())
 }

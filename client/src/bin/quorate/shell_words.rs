@@ -1,6 +1,15 @@
-//! Quotes arguments for a shell.
+//! Reads the arguments of a shell as bytes, and quotes bytes for a shell.
+
+use std::os::unix::ffi::OsStringExt as _;
+
+use bytes::Bytes;
+use clap::builder::{OsStringValueParser, TypedValueParser};
 
 use crate::cells;
+
+pub(crate) fn word() -> impl TypedValueParser<Value = Bytes> {
+    OsStringValueParser::new().map(|word| Bytes::from(word.into_vec()))
+}
 
 /// Returns a flag with its value, after a space.
 pub(crate) fn flag(name: &str, value: &[u8]) -> String {

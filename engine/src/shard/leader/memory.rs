@@ -269,10 +269,13 @@ fn present_growth(cx: &Context<'_>, pending: Growth, op: &Op) -> (Growth, i64) {
 }
 
 /// Estimates the memory of the locks, messages, topics and groups that a command adds. A delivery
-/// may need a subqueue with its turn and its indexes.
+/// may need a subqueue with its turn and its indexes, and the share of a new tenant.
 fn other_bytes(cx: &Context<'_>, op: &Op, summary: &Summary) -> i64 {
     let rows = |op: &Op| match op {
-        Op::Pub(op) if op.needs_deliveries() => 4 * cx.applied.state.queues.group_count(&op.topic) as u64,
+        Op::Pub(op) if op.needs_deliveries() => {
+            let rows = if op.tenant.is_some() { 8 } else { 4 };
+            rows * cx.applied.state.queues.group_count(&op.topic) as u64
+        }
         _ => 1,
     };
     let bytes = |op, weight| weight as u64 + rows(op) * ROW_MEMORY_BYTES;

@@ -93,7 +93,7 @@ pub(super) fn of_read(work: &Work, reply: &Reply, state: &State, time: u64) -> u
         Op::ListLeases(op) => op.count as usize * state.queues.group_count(&op.topic) * MESSAGE_WEIGHT,
         Op::GetJob(op) => state.queues.job_bytes(op),
         Op::AwaitJob(op) => state.queues.job_bytes(&op.job),
-        Op::JobsPage(_) => TURN_WEIGHT,
+        Op::JobsPage(_) | Op::ListTenants(_) => TURN_WEIGHT,
         op if op.is_search() => TURN_WEIGHT,
         _ => 0,
     };

@@ -70,6 +70,12 @@ impl Queues {
     /// The field `age` for these groups: 0 if no message is ready, and nil at feature level 1.
     pub(super) fn age(&self, cx: &ReadContext<'_>, groups: &[GroupNumber]) -> Reply {
         let has_ready = groups.iter().any(|group| self.deliveries.ready(*group, &self.groups) > 0);
-        if has_ready { cx.since(self.ready_since_ms(groups)) } else { Reply::Int(0) }
+        let has_tenants = groups.iter().any(|group| self.deliveries.of(*group).has_tenants());
+        match self.ready_since_ms(groups) {
+            // All ready messages belong to tenants that are held back.
+            None if has_tenants => Reply::Int(0),
+            since if has_ready => cx.since(since),
+            _ => Reply::Int(0),
+        }
     }
 }

@@ -91,14 +91,13 @@ impl Queues {
     }
 
     /// The copy keeps the delay of a message that the other group has not received yet.
-    fn copy_row(&mut self, ctx: &Ctx, topic: TopicNumber, key @ (group, id): DeliveryKey) {
+    fn copy_row(&mut self, ctx: &Ctx, topic: TopicNumber, key @ (_, id): DeliveryKey) {
         let source =
             self.groups.of_topic(topic).iter().rev().find_map(|other| self.deliveries.get((*other, id)));
         let Some(row) = source.filter(|_| self.needs_copy(topic, key)) else { return };
         let is_unreceived = row.attempt == 0 && row.lease().is_none();
         let state = if is_unreceived { row.state.clone() } else { MessageState::Ready.beginning(ctx) };
-        self.deliveries.insert(key, Delivery::new(row.size, row.order(), state));
-        self.census.mark(group);
+        self.insert_delivery(key, Delivery::new(row.size, row.order(), state));
     }
 
     pub(super) fn is_backfilling(&self, group: GroupNumber) -> bool {

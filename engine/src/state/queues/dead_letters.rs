@@ -67,6 +67,7 @@ impl Queues {
             group: group_name,
             failures,
             priority: order.priority,
+            tenant: Added(order.copy_of_tenant()),
             key: order.copy_of_key(),
         };
         let options = MessageOptions { origin: Some(Box::new(origin)), details, ..MessageOptions::default() };

@@ -9,7 +9,7 @@ use quorate_protocol::op::OnExpiry;
 use super::Queues;
 use super::dead_letters::MOVE_COST;
 use super::parts::deliveries::Timers;
-use super::rows::{DeliveryKey, GroupNumber, TopicNumber};
+use super::rows::{DeliveryKey, GroupNumber, TenantKey, TopicNumber};
 use crate::deliberate_bugs::Bug;
 use crate::shard_time::{is_over, over_at};
 use crate::state::activity::DropCause;
@@ -31,6 +31,7 @@ enum Due {
     LeaseOrDelay(DeliveryKey),
     Ttl(u64),
     Rate(GroupNumber),
+    TenantRate(TenantKey),
     SuspectHold(DeliveryKey),
     Waiter(u64),
     /// See `Topic::stays_until`.
@@ -55,6 +56,7 @@ impl Queues {
             || !(self.topic_commands.is_empty()
                 && self.answered_redrives.is_empty()
                 && self.backfills.is_empty()
+                && self.tenants.revisits.is_empty()
                 && self.sweeps.is_empty());
         if has_deferred_work {
             return Some(0);
@@ -73,6 +75,7 @@ impl Queues {
             self.deliveries.first_deadline().map(|(time, key)| (time, Due::LeaseOrDelay(key))),
             self.ttls.first_deadline().map(|(time, id)| (time, Due::Ttl(id))),
             self.throttles.first_deadline().map(|(time, group)| (time, Due::Rate(group))),
+            self.tenants.first_deadline().map(|(time, key)| (*time, Due::TenantRate(key.clone()))),
             self.suspect_holds.first().map(|(&(time, key), _)| (time, Due::SuspectHold(key))),
             self.waiters.first_deadline().map(|(time, position)| (time, Due::Waiter(position))),
             self.topics.first_deadline().map(|(time, topic)| (time, Due::Topic(topic))),
@@ -131,6 +134,7 @@ impl Queues {
         self.continue_disconnects(ctx, &mut rest, out);
         self.continue_topic_commands(ctx, &mut rest, out);
         self.continue_backfills(ctx, &mut rest);
+        self.continue_revisits(ctx, &mut rest);
         self.continue_deletions(ctx, &mut rest, out);
         self.resume_deliveries(ctx, &mut rest, out);
         self.continue_answered_redrives(ctx, &mut rest);
@@ -160,11 +164,12 @@ impl Queues {
         out: &mut Outcomes,
     ) {
         let (time, unix_ms) = (ctx.time, ctx.time.saturating_add_signed(clock));
-        let kinds: [&FindDue<'_>; 5] = [
+        let kinds: [&FindDue<'_>; 6] = [
             &|it| it.passing_message(it.deliveries.scheduled(), unix_ms),
             &|it| it.passing_message(it.deliveries.deadlines(), time),
             &|it| it.ttls.newest_due(time).map(|(time, id)| (time, Due::Ttl(id))),
             &|it| it.throttles.newest_due(time).map(|(time, group)| (time, Due::Rate(group))),
+            &|it| it.tenants.newest_due(time).map(|(time, key)| (*time, Due::TenantRate(key.clone()))),
             &|it| it.waiters.newest_due(time).map(|(time, position)| (time, Due::Waiter(position))),
         ];
         for find in kinds {
@@ -201,6 +206,7 @@ impl Queues {
             Due::LeaseOrDelay(key) => self.end_lease_or_delay(ctx, key, is_live, out),
             Due::Ttl(id) => _ = budget.take(MOVE_COST * self.expire_message(ctx, id)),
             Due::Rate(group) => self.change_throttle(ctx, group, |_| {}),
+            Due::TenantRate(key) => self.refresh_tenant(ctx, &key),
             Due::SuspectHold(key) => self.end_suspect_hold(time, key),
             Due::Waiter(position) => self.end_wait(position, out),
             Due::Topic(topic) => {

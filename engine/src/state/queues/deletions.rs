@@ -1,8 +1,8 @@
 //! GROUPDEL, PURGE and QDEL: delete a consumer group, or all messages of a topic.
 //!
-//! A group has rows of its own only for some messages: those with a key, a priority or a delay, and
-//! those that were delivered. If it has such rows, then PURGE replaces it by a new group with the
-//! same name. Otherwise PURGE only moves the group behind the last message.
+//! A group has rows of its own only for some messages: those with a tenant, key, priority or delay,
+//! and those that were delivered. If it has such rows, then PURGE replaces it by a new group with
+//! the same name. Otherwise PURGE only moves the group behind the last message.
 //!
 //! Later log entries do the rest in small steps: they remove the rows of deleted groups, and the
 //! messages that no group needs any more (`Sweep`).
@@ -157,6 +157,7 @@ impl Queues {
             (topic.expired, topic.stays_until) = (0, 0);
         });
         self.groups.of_topic(number).iter().for_each(|group| drop(self.throttles.remove(*group)));
+        self.forget_tenants(number);
         self.publisher_ids.forget_all(number);
         if ctx.level.has(LevelChange::QueueLimitsRaised) {
             // The IDs may have filled the node, and their deadlines may be days away.

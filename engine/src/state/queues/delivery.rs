@@ -183,7 +183,8 @@ impl Queues {
         self.begin_suspect_hold(ctx, conn, key, &mut row);
         let at = if self.bug.is(Bug::TurnsIgnored) { 0 } else { ctx.at.serial() };
         self.count_lease(key, &row);
-        self.deliveries.lease(key, row, ServedAt { at, number: seq.number });
+        row.tenant.iter().for_each(|tenant| self.count_tenant_delivery(ctx, key, tenant));
+        self.deliveries.lease(key, row, ServedAt { at, number: seq.number }, self.bug);
         attempt
     }
 

@@ -160,10 +160,9 @@ impl Queues {
         }
         let message = self.messages.get(id).expect("a waiting message is stored");
         let row = Delivery::new(message.payload_bytes(), message.order(), MessageState::Delayed(NEVER));
-        for &group in self.groups.of_topic(topic) {
+        for group in self.groups.of_topic(topic).to_vec() {
             if !self.deliveries.contains((group, id)) {
-                self.deliveries.insert((group, id), row.clone());
-                self.census.mark(group);
+                self.insert_delivery((group, id), row.clone());
             }
         }
     }

@@ -12,7 +12,8 @@ use quorate_protocol::op::{DEAD_LETTERS, ListLeases, ListPage, ListTopics, Peek,
 use quorate_protocol::reply::{Code, Reply};
 
 use super::Queues;
-use super::job_replies::{self, reason_text};
+use super::holds::rate_reply;
+use super::job_replies::{self, reason_text, tenant_field};
 use super::rows::{GroupNumber, Message, Topic, TopicNumber};
 use crate::pattern::{literal_prefix, matches_pattern};
 use crate::state::list_page::page;
@@ -39,8 +40,7 @@ impl Queues {
         let groups = self.groups.of_topic(number);
         let backoff = settings.backoff.iter().map(|delay| Reply::int(*delay));
         let throttle = settings.throttle.unwrap_or_default();
-        let rate = throttle.rate.map(|rate| [rate.count.into(), rate.window_ms].map(Reply::int).into());
-        map([
+        let fields = [
             ("topic", Reply::Bulk(name.clone())),
             ("messages", count(self.backlogs.of(number).len())),
             ("expired", Reply::int(expired)),
@@ -54,10 +54,11 @@ impl Queues {
             ("maxlen", Reply::int(settings.max_len.unwrap_or(TOPIC_MESSAGES_MAX as u64))),
             ("keylimit", Reply::int(u64::from(settings.key_limit.unwrap_or(KEY_LIMIT)))),
             ("age", self.age(cx, groups)),
-            ("rate", rate.map_or(Reply::Nil, Reply::Array)),
+            ("rate", rate_reply(throttle.rate)),
             ("maxleased", job_replies::number(throttle.max_leased.map(u64::from))),
             ("on_expiry", Reply::text(settings.on_expiry.unwrap_or_default().name())),
-        ])
+        ];
+        map(fields.into_iter().chain(self.tenant_fields(number)))
     }
 
     /// The name of the topic that gets the dead letters of a topic, which need not exist. A topic
@@ -218,5 +219,6 @@ fn describe(id: u64, message: &Message) -> Reply {
             ("reason", reason_text(message.reason())),
         ]);
     }
+    fields.extend(tenant_field(&order));
     map(fields)
 }

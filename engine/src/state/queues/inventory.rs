@@ -8,7 +8,7 @@ use quorate_protocol::op::OnExpiry;
 use quorate_protocol::wire::Wire;
 
 use super::Queues;
-use super::rows::{Delivery, GroupNumber, Settings};
+use super::rows::{Delivery, GroupNumber, Settings, Tenant};
 use crate::state::inventory::{GroupName, Item, Lifetime, Listed, ListedMessage, content_hash};
 
 impl Queues {
@@ -21,6 +21,11 @@ impl Queues {
                         .lasting(),
                 );
             }
+            let tenants = self.tenants.starting_at((topic.tenant_scope(), Tenant::new(b"")));
+            items.extend(tenants.filter(|(_, row)| row.is_configured()).map(|(tenant, row)| {
+                let encoded = (row.own, row.rules.is_paused).to_wire();
+                Item::Tenant { topic: name.clone(), name: tenant.to_bytes(), encoded }.lasting()
+            }));
             self.groups.of_topic(topic.number).iter().for_each(|group| self.list_group(name, *group, items));
         }
         for ((topic, id), row) in self.publisher_ids.iter() {

@@ -6,23 +6,15 @@
 
 use alloc::vec::Vec;
 
-use bytes::Bytes;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::op::GetJob;
 use quorate_protocol::peer::{Push, RemovedJob};
 
-use super::Queues;
 use super::jobs::Located;
 use super::rows::{DeliveryKey, TopicNumber};
+use super::{JobChange, Queues};
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcome, Outcomes};
-
-/// Jobs that may have ended.
-pub(crate) struct JobChange {
-    pub topic: Bytes,
-    /// `None` for all jobs of the topic.
-    pub id: Option<u64>,
-}
 
 impl Queues {
     /// Returns true if no group can still run the job: it is dead, or gone.

@@ -1,35 +1,34 @@
 //! Describes jobs: for QGET, for PEEK with CURSOR, and for deliveries and NACK with FULL.
 
-use alloc::format;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 use quorate_protocol::feature_level::LevelChange;
-use quorate_protocol::limits::{PAGE_BYTES, VALUES_MAX};
-use quorate_protocol::op::{GetJob, JobState, JobsPage, OnExpiry};
+use quorate_protocol::limits::VALUES_MAX;
+use quorate_protocol::op::{GetJob, JobState, OnExpiry};
 use quorate_protocol::reply::Reply;
 
 use super::Queues;
 use super::deadlines::shard_time;
 use super::jobs::Located;
-use super::rows::{Delivery, DeliveryKey, GroupNumber, Message, MessageState, NEVER, Reason, TopicNumber};
+use super::rows::{Delivery, DeliveryKey, Message, MessageState, NEVER, Order, Reason};
 use super::settlement::Fate;
 use crate::state::outcome::Ctx;
 use crate::state::read_context::{Field, ReadContext, count, map};
 
-/// A page examines at most this many pairs of a message and a group.
-const EXAMINED_MAX: usize = 16_384;
 /// A job has at most this many rows in the field `groups`. Only deleted groups lead to more.
 const SHOWN_GROUPS_MAX: usize = 1024;
 
 /// A job in one group.
-struct InGroup<'a> {
+pub(super) struct InGroup<'a> {
     message: Located,
-    name: &'a Bytes,
-    state: JobState,
-    row: Option<&'a Delivery>,
+    /// `None` for a dead letter.
+    key: Option<DeliveryKey>,
+    pub name: &'a Bytes,
+    pub state: JobState,
+    pub row: Option<&'a Delivery>,
     failures: Option<u32>,
-    reason: Option<Reason>,
+    pub reason: Option<Reason>,
 }
 
 impl InGroup<'_> {
@@ -57,6 +56,11 @@ pub(super) fn reason_text(reason: Option<&Reason>) -> Reply {
     reason.map_or(Reply::Nil, |reason| Reply::Bulk(reason.text.clone()))
 }
 
+/// Only a message that has a tenant has this field.
+pub(super) fn tenant_field(order: &Order) -> Option<Field> {
+    Some(("tenant", Reply::Bulk(order.copy_of_tenant()?)))
+}
+
 fn headers(message: &Message) -> Reply {
     let pairs = message.details().map_or(&[][..], |details| &details.headers.0);
     Reply::Map(
@@ -68,6 +72,7 @@ impl Queues {
     /// Describes a delivery for FETCH FULL and SUB FULL. Client sessions store this reply.
     pub(super) fn full_delivery(&self, ctx: &Ctx, key @ (_, id): DeliveryKey, message: &Message) -> Reply {
         let row = self.deliveries.get(key).expect("a leased message has a row");
+        let order = message.first_order();
         let fields = [
             ("id", Reply::int(id)),
             ("attempt", Reply::int(row.attempt.into())),
@@ -75,25 +80,34 @@ impl Queues {
             ("max_deliver", self.shown_max_deliver(key)),
             ("first_id", Reply::int(message.first_id().unwrap_or(id))),
             ("age", number(self.published(id, message).map(|published| ctx.time.saturating_sub(published)))),
-            ("key", message.first_order().copy_of_key().map_or(Reply::Nil, Reply::Bulk)),
+            ("key", order.copy_of_key().map_or(Reply::Nil, Reply::Bulk)),
             ("headers", headers(message)),
             ("body", Reply::Bulk(message.body.clone())),
         ];
+        let tenant = tenant_field(&order);
         if let Some(end) =
             self.ttls.end(id).filter(|end| *end < NEVER && ctx.level.has(LevelChange::ExpiryShown))
         {
-            return map(fields.into_iter().chain([
-                ("expires_in", Reply::int(end.saturating_sub(ctx.time))),
-                ("on_expiry", Reply::text(self.on_expiry(key).name())),
-            ]));
+            return map(fields
+                .into_iter()
+                .chain([
+                    ("expires_in", Reply::int(end.saturating_sub(ctx.time))),
+                    ("on_expiry", Reply::text(self.on_expiry(key).name())),
+                ])
+                .chain(tenant));
         }
         // A dead letter has no TTL.
-        let Some(origin) = message.origin() else { return map(fields) };
-        map(fields.into_iter().chain([
-            ("topic", Reply::Bulk(origin.topic.clone())),
-            ("group", Reply::Bulk(origin.group.clone())),
-            ("reason", reason_text(message.reason())),
-        ]))
+        let Some(origin) = message.origin() else {
+            return if tenant.is_none() { map(fields) } else { map(fields.into_iter().chain(tenant)) };
+        };
+        map(fields
+            .into_iter()
+            .chain([
+                ("topic", Reply::Bulk(origin.topic.clone())),
+                ("group", Reply::Bulk(origin.group.clone())),
+                ("reason", reason_text(message.reason())),
+            ])
+            .chain(tenant))
     }
 
     /// Answers NACK FULL. Client sessions store this reply.
@@ -137,88 +151,12 @@ impl Queues {
             .sum()
     }
 
-    /// Answers PEEK with CURSOR.
-    #[must_use]
-    pub fn jobs_page(&self, cx: &ReadContext<'_>, clock: i64, op: &JobsPage) -> Reply {
-        let sources = match self.sources(op) {
-            Ok(sources) => sources,
-            Err(refusal) => return refusal,
-        };
-        let named = self.topics.number(&op.topic);
-        let last = op.last.unwrap_or_else(|| self.messages.last_id());
-        let next = |from| {
-            sources
-                .iter()
-                .filter_map(|group| self.next_candidate(*group, op.state, from))
-                .min()
-                .filter(|id| *id <= last)
-        };
-        let (mut jobs, mut cursor, mut bytes) = (Vec::new(), next(op.from), 0);
-        let groups_per_step = sources.len().max(self.group_count(&op.topic)).max(1);
-        for _ in 0..EXAMINED_MAX / groups_per_step {
-            let Some(id) = cursor.filter(|_| jobs.len() < op.count as usize && bytes < PAGE_BYTES) else {
-                break;
-            };
-            let mut groups =
-                self.locate(&op.topic, named, id).map(|message| self.in_groups(message)).unwrap_or_default();
-            groups.retain(|group| {
-                op.state.is_none_or(|state| state == group.state)
-                    && op.group.as_ref().is_none_or(|name| name == group.name)
-            });
-            if let Some(job) = self.describe_job(cx, clock, groups, op.max_body) {
-                // A message in a file is read as a whole, even with MAXBODY.
-                bytes += job.weight().max(self.messages.payload_bytes(id).unwrap_or(0) as usize / 16);
-                jobs.push(job);
-            }
-            cursor = next(id + 1);
-        }
-        let cursor = cursor.map_or_else(|| "0".into(), |next| format!("{next}-{last}"));
-        Reply::Array([Reply::text(cursor), Reply::Array(jobs)].into())
-    }
-
-    /// The groups among whose messages a page searches.
-    fn sources(&self, op: &JobsPage) -> Result<Vec<GroupNumber>, Reply> {
-        let named = self.topics.number(&op.topic);
-        let groups = |topic: TopicNumber| self.groups.of_topic(topic).iter().copied();
-        if op.state == Some(JobState::Dead) {
-            let dlq = self.dlq_name(&op.topic).and_then(|name| self.topics.number(&name));
-            dlq.map_or(Ok(()), |dlq| self.check_rights(&op.rights, dlq))?;
-            let topics =
-                named.into_iter().chain(dlq).filter(|topic| self.backlogs.of(*topic).has_dead_letters());
-            return Ok(topics.flat_map(groups).collect());
-        }
-        Ok(match &op.group {
-            Some(name) => self.find_named_group(&op.topic, name)?.into_iter().collect(),
-            None => named.into_iter().flat_map(groups).collect(),
-        })
-    }
-
-    /// The lowest ID from `from` on that may have this state in a group.
-    fn next_candidate(&self, group: GroupNumber, state: Option<JobState>, from: u64) -> Option<u64> {
-        let rows = self.deliveries.of(group);
-        let with_row = self.deliveries.rows_from(group, from).next().map(|(id, _)| id);
-        match state {
-            Some(JobState::Leased) => rows.leased_from(from).next(),
-            Some(JobState::Delayed) => with_row.filter(|_| rows.delayed() > 0),
-            _ => {
-                let has_ready_rows =
-                    self.deliveries.ready(group, &self.groups) > self.groups.new_messages(group);
-                let main = self.backlogs.of(self.groups.get(group).topic).main();
-                let new = main.range(from.max(self.groups.cursor(group) + 1)..).next().copied();
-                with_row
-                    .filter(|_| has_ready_rows || state != Some(JobState::Ready))
-                    .into_iter()
-                    .chain(new)
-                    .min()
-            }
-        }
-    }
-
     /// The groups that have not settled a message; for a dead letter, the one in which it has died.
-    fn in_groups(&self, message: Located) -> Vec<InGroup<'_>> {
+    pub(super) fn in_groups(&self, message: Located) -> Vec<InGroup<'_>> {
         if let Some((_, name)) = self.backlogs.origin(message.id) {
             return [InGroup {
                 message,
+                key: None,
                 name,
                 state: JobState::Dead,
                 row: None,
@@ -236,14 +174,22 @@ impl Queues {
             };
             let (failures, reason) =
                 (Some(row.map_or(0, |row| row.failures)), self.reasons.get(key).cloned());
-            InGroup { message, name: &self.groups.get(key.0).name, state, row, failures, reason }
+            InGroup {
+                message,
+                key: Some(key),
+                name: &self.groups.get(key.0).name,
+                state,
+                row,
+                failures,
+                reason,
+            }
         };
         let keys = self.groups.of_topic(message.topic).iter().map(|group| (*group, message.id));
         keys.filter(|key| self.is_unsettled(*key)).map(in_group).collect()
     }
 
     /// Returns `None` if there are no groups.
-    fn describe_job(
+    pub(super) fn describe_job(
         &self,
         cx: &ReadContext<'_>,
         clock: i64,
@@ -265,18 +211,23 @@ impl Queues {
         }
         let order = message.first_order();
         let ids = [("id", Reply::int(id)), ("first_id", Reply::int(message.first_id().unwrap_or(id)))];
-        Some(map(ids.into_iter().chain(groups[first].summary(cx)).chain([
-            ("age", cx.since(self.published(id, &message))),
-            ("key", order.copy_of_key().map_or(Reply::Nil, Reply::Bulk)),
-            ("priority", Reply::int(order.priority.into())),
-            ("headers", headers(&message)),
-            ("size", count(size)),
-            ("body", Reply::Bulk(message.body)),
-            (
-                "groups",
-                Reply::Array(groups.iter().map(|group| self.describe_group(cx, clock, group)).collect()),
-            ),
-        ])))
+        Some(map(ids
+            .into_iter()
+            .chain(groups[first].summary(cx))
+            .chain([
+                ("age", cx.since(self.published(id, &message))),
+                ("key", order.copy_of_key().map_or(Reply::Nil, Reply::Bulk)),
+                ("priority", Reply::int(order.priority.into())),
+                ("headers", headers(&message)),
+                ("size", count(size)),
+                ("body", Reply::Bulk(message.body)),
+                (
+                    "groups",
+                    Reply::Array(groups.iter().map(|group| self.describe_group(cx, clock, group)).collect()),
+                ),
+                self.waits_for(&groups[first]),
+            ])
+            .chain(tenant_field(&order))))
     }
 
     /// Returns the length of a body, and the message with at most `max_body` bytes of it. A short
@@ -310,6 +261,11 @@ impl Queues {
         fields.extend(cx.node_and_client(lease.map(|lease| lease.conn)));
         let dlq = is_dead.then(|| self.topics.name(group.message.topic).clone());
         fields.push(("dlq", dlq.map_or(Reply::Nil, Reply::Bulk)));
+        fields.push(self.waits_for(group));
         map(fields)
+    }
+
+    fn waits_for(&self, group: &InGroup<'_>) -> Field {
+        ("waits_for", group.key.and_then(|key| self.awaited(key, group.row)).map_or(Reply::Nil, Reply::text))
     }
 }

@@ -1,5 +1,7 @@
 //! Adds, changes and removes messages and their states, in all parts that know them.
 
+use alloc::vec::Vec;
+
 use bytes::Bytes;
 
 use super::Queues;
@@ -40,17 +42,21 @@ impl Queues {
         self.index_message(id, &message);
         let row = (!message.is_main())
             .then(|| Delivery::new(message.payload_bytes(), message.order(), state.clone().beginning(ctx)));
+        let mut opened = Vec::new();
         for &group in self.groups.of_topic(topic) {
             if matches!(recipients, Recipients::One(only) if only != group) {
                 continue;
             }
-            if let Some(row) = &row {
-                self.deliveries.insert((group, id), row.clone());
+            if let Some(tenant) =
+                row.as_ref().and_then(|row| self.deliveries.insert((group, id), row.clone()))
+            {
+                opened.push((group, tenant));
             }
             if self.consumers(group) > 0 {
                 self.dispatch.wake(group);
             }
         }
+        opened.iter().for_each(|(group, tenant)| self.open_tenant(*group, tenant));
         self.messages.insert(id, message);
         if *state == MessageState::Ready {
             self.start_ttl(ctx, id);
@@ -136,6 +142,14 @@ impl Queues {
         self.delete_if_settled(ctx, topic, next);
     }
 
+    /// Gives a stored message to a further group.
+    pub(super) fn insert_delivery(&mut self, key: DeliveryKey, row: Delivery) {
+        if let Some(tenant) = self.deliveries.insert(key, row) {
+            self.open_tenant(key.0, &tenant);
+        }
+        self.census.mark(key.0);
+    }
+
     pub(super) fn change_delivery(&mut self, key: DeliveryKey, change: impl FnOnce(&mut Delivery)) {
         let mut delivery = self.deliveries.get(key).expect("the caller has seen it").clone();
         self.uncount_lease(key, &delivery);
@@ -151,6 +165,9 @@ impl Queues {
         if let Some(delivery) = self.deliveries.remove(key) {
             self.uncount_lease(key, &delivery);
             self.reasons.remove(key);
+            if let Some(tenant) = delivery.tenant.filter(|it| self.deliveries.of(key.0).share(it).is_none()) {
+                self.close_tenant(key.0, &tenant);
+            }
         }
     }
 

@@ -6,7 +6,7 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `rows.rs` | the rows of the tables, and the states of a message |
+//! | `rows.rs`, `label.rs` | the rows of the tables, the states of a message, KEY and TENANT |
 //! | `topics.rs` | the creation and removal of topics and groups |
 //! | `messages.rs` | the creation, change and removal of messages |
 //! | `publish.rs` | PUB |
@@ -18,9 +18,12 @@
 //! | `backoff.rs` | the delay after a failure |
 //! | `suspects.rs` | which message is charged when a consumer vanishes |
 //! | `dead_letters.rs`, `redrive.rs` | messages that fail too often; their way back |
-//! | `jobs.rs`, `job_replies.rs` | QREMOVE and QRETRY; QGET, PEEK CURSOR and FULL |
+//! | `jobs.rs`, `job_replies.rs` | QREMOVE and QRETRY; QGET and FULL |
+//! | `job_search.rs` | PEEK with CURSOR |
 //! | `job_ends.rs` | what callers and consumers learn of the end of a job |
 //! | `throttles.rs` | QPAUSE, QRESUME, RATE and MAXLEASED |
+//! | `tenants.rs` | the limits and pauses of tenants |
+//! | `holds.rs` | what a job or a tenant waits for; QTENANTS |
 //! | `slowdown.rs` | fewer deliveries while all jobs fail on a full node |
 //! | `topic_commands.rs` | the order of commands that need many log entries |
 //! | `groups.rs`, `deletions.rs` | GROUPADD; GROUPDEL, PURGE and QDEL |
@@ -53,11 +56,14 @@ mod delivery;
 mod disconnect;
 mod duplicates;
 mod groups;
+mod holds;
 mod inspect;
 mod inventory;
 mod job_ends;
 mod job_replies;
+mod job_search;
 pub(crate) mod jobs;
+mod label;
 mod messages;
 mod old_limits;
 mod parts;
@@ -71,6 +77,7 @@ mod slowdown;
 pub(crate) mod snapshots;
 mod statistics;
 mod suspects;
+mod tenants;
 mod throttles;
 mod topic_commands;
 mod topics;
@@ -82,7 +89,7 @@ use alloc::vec::Vec;
 
 #[cfg(not(test))]
 use quorate_protocol::limits::MESSAGES_MAX;
-use quorate_protocol::limits::{REASONS_BYTES_MAX, TOPICS_MAX};
+use quorate_protocol::limits::{REASONS_BYTES_MAX, TENANTS_MAX, TOPICS_MAX};
 
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::ActiveBug;
@@ -91,7 +98,6 @@ use crate::state::ordered_table::Table;
 use crate::state::table_id::TableId;
 use crate::state::tables::{Tables, tables};
 use crate::state::timeline::Timeline;
-pub(crate) use job_ends::JobChange;
 pub(crate) use old_limits::with_level_of_limit;
 use parts::answers::Answers;
 use parts::backlogs::Backlogs;
@@ -105,6 +111,7 @@ pub use parts::message_store::{ChunkPlace, FileNumber, MappedChunk, MessageStore
 use parts::publisher_ids::PublisherIds;
 use parts::reasons::Reasons;
 use parts::subscriptions::Subscriptions;
+use parts::tenants::Tenants;
 use parts::throttles::Throttles;
 use parts::throughput::Throughput;
 use parts::topics::Topics;
@@ -113,6 +120,13 @@ use parts::uniques::Uniques;
 use parts::waiters::Waiters;
 pub(crate) use plan::{FetchBudget, QueuePlan};
 use rows::{AnsweredRedrive, Backfill, DeliveryKey, Sweep, TopicCommand, TopicNumber};
+
+/// Jobs that may have ended.
+pub(crate) struct JobChange {
+    pub topic: bytes::Bytes,
+    /// `None` for all jobs of the topic.
+    pub id: Option<u64>,
+}
 
 /// The maximum number of messages in tests. It is so low that a test can reach it.
 #[cfg(test)]
@@ -141,6 +155,7 @@ tables! {
             message_times: Timeline = Timeline::new(TableId::MessageTimes),
             reasons: Reasons,
             throttles: Throttles,
+            tenants: Tenants,
             /// When delivered suspects begin to linger, each with its attempt. A row stays until
             /// that time, also if the delivery ends earlier.
             suspect_holds: Table<(u64, DeliveryKey), u32> = Table::new(TableId::SuspectHolds),
@@ -156,6 +171,7 @@ tables! {
             /// The limit for `items`.
             max_items: u64 = MESSAGES_MAX,
             max_topics: usize = TOPICS_MAX,
+            max_tenants: usize = TENANTS_MAX,
             max_reasons_bytes: usize = REASONS_BYTES_MAX,
             /// True while a transaction is applied. Messages are delivered only when it ends.
             in_transaction: bool,
@@ -218,6 +234,7 @@ impl Queues {
         self.waiters.discard_index(deferred);
         self.subscriptions.discard_index(deferred);
         self.publisher_ids.discard_index(deferred);
+        self.tenants.discard_index(deferred);
         self.ttls.discard_index(deferred);
         self.backlogs.discard(deferred);
         self.census.discard(deferred);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_protocol::limits::FETCH_BYTES_MAX;
 use quorate_protocol::op::{Op, Pub};
 
-use super::rows::DeliveryKey;
+use super::rows::{DeliveryKey, GroupNumber, Tenant};
 
 #[derive(Debug, Default)]
 pub(crate) struct QueuePlan {
@@ -28,6 +28,8 @@ pub(crate) struct QueuePlan {
     pub(super) added_items: u64,
     /// For each topic: the number of messages that ACK and NACK remove.
     freed: BTreeMap<Bytes, usize>,
+    /// The number of `removed` deliveries of each tenant.
+    freed_of_tenants: BTreeMap<(GroupNumber, Tenant), usize>,
     added: BTreeMap<Bytes, Added>,
     new_topics: usize,
     /// The topics from which the transaction fetches messages. A fetched message does not wait any
@@ -39,6 +41,7 @@ pub(crate) struct QueuePlan {
 #[derive(Debug, Default)]
 struct Added {
     messages: usize,
+    of_tenants: BTreeMap<Bytes, usize>,
     /// The publisher IDs. A later PUB with one of them adds nothing.
     ids: BTreeSet<Bytes>,
     /// The UNIQUE texts of the added messages that wait for their first delivery. A later PUB with
@@ -56,6 +59,23 @@ impl QueuePlan {
     pub(super) fn of_topic(&self, topic: &Bytes) -> (usize, usize, usize) {
         let (messages, ids) = self.added.get(topic).map_or((0, 0), |added| (added.messages, added.ids.len()));
         (messages, ids, self.freed.get(topic).copied().unwrap_or(0))
+    }
+
+    pub(super) fn added_of_tenant(&self, topic: &Bytes, tenant: &Bytes) -> usize {
+        self.added.get(topic).and_then(|added| added.of_tenants.get(tenant)).copied().unwrap_or(0)
+    }
+
+    pub(super) fn freed_of_tenant(&self, group: GroupNumber, tenant: &Tenant) -> usize {
+        self.freed_of_tenants.get(&(group, tenant.clone())).copied().unwrap_or(0)
+    }
+
+    /// Records that a command removes a delivery. Returns false if an earlier one does.
+    pub(super) fn remove_delivery(&mut self, key: DeliveryKey, tenant: Option<&Tenant>) -> bool {
+        let is_new = self.removed.insert(key);
+        if let Some(tenant) = tenant.filter(|_| is_new) {
+            *self.freed_of_tenants.entry((key.0, tenant.clone())).or_default() += 1;
+        }
+        is_new
     }
 
     pub(crate) fn frees_id_of(&self, op: &Pub) -> bool {
@@ -102,6 +122,7 @@ impl QueuePlan {
         self.add_id(op);
         let added = self.added.entry(op.topic.clone()).or_default();
         added.messages += 1;
+        op.tenant.iter().for_each(|tenant| *added.of_tenants.entry(tenant.clone()).or_default() += 1);
         added.uniques.extend(op.unique.clone());
         self.added_items += 1;
     }

@@ -67,6 +67,7 @@ impl Queues {
         }
         let options = MessageOptions {
             priority: op.priority,
+            tenant: Added(op.tenant.0.map(compact_bytes)),
             key: op.key.map(compact_bytes),
             unique: op.unique.map(compact_bytes),
             is_separate: state != MessageState::Ready || recipients != Recipients::All,
@@ -106,6 +107,9 @@ impl Queues {
     pub(super) fn check_publish(&self, ctx: &Ctx, op: &Pub, plan: &QueuePlan) -> Result<(), String> {
         let topic = self.topics.find(&op.topic);
         self.check_new_topics(ctx, usize::from(topic.is_none()))?;
+        if let Some(tenant) = &*op.tenant {
+            self.check_tenant(op, tenant, plan)?;
+        }
         let (messages, _, freed) = plan.of_topic(&op.topic);
         let (stored, max) = topic.map_or((0, TOPIC_MESSAGES_MAX), |topic| {
             let max = topic.settings.max_len.and_then(|max| usize::try_from(max).ok());

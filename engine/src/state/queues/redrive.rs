@@ -10,6 +10,7 @@ use alloc::boxed::Box;
 use bytes::Bytes;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::reply::Reply;
+use quorate_protocol::wire::Added;
 
 use super::Queues;
 use super::dead_letters::{MOVE_COST, MOVED_BYTES_PER_UNIT};
@@ -118,6 +119,7 @@ impl Queues {
         let group = group.unwrap_or_else(|| self.groups.of_topic(target)[0]);
         let options = MessageOptions {
             priority: origin.priority,
+            tenant: Added(origin.tenant.0.filter(|_| !self.bug.is(Bug::DeadLetterLosesTenant))),
             key: origin.key,
             is_separate: true,
             is_redriven: true,

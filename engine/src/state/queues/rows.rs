@@ -16,16 +16,16 @@
 //! A message is deleted when it is settled in all groups.
 
 use alloc::boxed::Box;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::ConnId;
 use quorate_protocol::limits::PRIORITY;
-use quorate_protocol::op::{Headers, OnExpiry, Op, Rate, Receipt};
+use quorate_protocol::op::{Headers, OnExpiry, Op, Rate, Receipt, TenantLimits};
 use quorate_protocol::wire::{Added, Malformed, Wire};
-use quorate_protocol::{wire_enum, wire_struct};
+use quorate_protocol::{wire_enum, wire_newtype, wire_struct};
 
+use super::label::Label;
 use crate::state::outcome::{Ctx, Requester};
 
 /// The number of a topic within its shard. Numbers rise with every new topic and are never reused.
@@ -39,6 +39,14 @@ pub(crate) type SubscriptionKey = (GroupNumber, ConnId);
 /// attempt.
 pub(crate) type UnansweredKey = (SubscriptionKey, (u64, u32));
 
+/// The option KEY.
+pub(crate) type MessageKey = Label;
+/// The option TENANT.
+pub(crate) type Tenant = Label;
+/// The number under which a topic stores its tenants (`Topic::tenant_scope`).
+pub(crate) type TenantScope = u64;
+pub(crate) type TenantKey = (TenantScope, Tenant);
+
 /// The end of a delay that does not end by itself, in shard time. 300 million years are enough.
 pub(crate) const NEVER: u64 = u64::MAX / 2;
 
@@ -48,6 +56,8 @@ wire_struct! {
     pub struct Topic {
         /// The number by which other rows refer to the topic.
         pub number: u64,
+        /// Set by a QDEL that has found tenants. It comes from the series of `number`.
+        pub later_tenant_scope: Added<u64>,
         /// The settings that QSET has changed from their defaults.
         pub settings: Settings,
         /// PURGE or QDEL has deleted all messages up to this ID. Some of them may still be stored,
@@ -63,6 +73,12 @@ wire_struct! {
         pub forgotten: u64,
         /// The numbers of deliveries that deleted groups have used.
         pub used_attempts: UsedAttempts,
+    }
+}
+
+impl Topic {
+    pub(crate) fn tenant_scope(&self) -> TenantScope {
+        self.later_tenant_scope.unwrap_or(self.number)
     }
 }
 
@@ -84,6 +100,8 @@ wire_struct! {
     pub struct Settings {
         /// The lease of a delivery in milliseconds.
         pub lease: Option<u64>,
+        /// The limits of each tenant that has no own ones.
+        pub tenant_defaults: Added<Box<TenantLimits>>,
         /// The number of failures after which a message becomes a dead letter.
         pub max_deliver: Option<u32>,
         /// The delays before the next attempt, in milliseconds: the first one applies after the
@@ -134,9 +152,37 @@ wire_struct! {
     pub struct Throttle {
         pub slowdown: Added<Slowdown>,
         pub rules: ThrottleRules,
-        /// The deliveries that count toward the rate, in batches, the oldest first: the shard time
-        /// of the last delivery, and their number.
-        pub recent: Vec<(u64, u32)>,
+        pub recent: RateWindow,
+    }
+}
+
+wire_newtype! {
+    /// The deliveries that count toward a rate, in batches, the oldest first: the shard time of the
+    /// last delivery, and their number.
+    #[derive(Debug, Clone, PartialEq, Eq, Default)]
+    pub struct RateWindow(pub Vec<(u64, u32)>);
+}
+
+wire_struct! {
+    /// A tenant of a topic. The key of this row is a `TenantKey`.
+    #[derive(Debug, Clone, PartialEq, Eq, Default)]
+    pub struct TenantRow {
+        pub topic: u64,
+        /// What QSET has set for this tenant.
+        pub own: TenantLimits,
+        /// Its pause, and the limits that are in effect: its own ones, or else the defaults.
+        pub rules: ThrottleRules,
+        /// The groups that have lately got its messages, by name, because PURGE replaces a group.
+        pub windows: Vec<(Bytes, RateWindow)>,
+    }
+}
+
+wire_struct! {
+    /// The progress in applying new defaults to the tenants of a topic, or in removing them after
+    /// QDEL. The key of this row is their `TenantScope`.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct Revisit {
+        pub next: Tenant,
     }
 }
 
@@ -209,6 +255,8 @@ wire_struct! {
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct MessageOptions {
         pub priority: u8,
+        /// The option TENANT. A dead letter has it only in its `origin`.
+        pub tenant: Added<Bytes>,
         /// The option KEY: messages with the same key are delivered in order.
         pub key: Option<Bytes>,
         /// The option UNIQUE: while a message with this text waits for its first delivery, no
@@ -233,6 +281,7 @@ impl Default for MessageOptions {
     fn default() -> Self {
         Self {
             priority: PRIORITY,
+            tenant: Added(None),
             key: None,
             unique: None,
             is_separate: false,
@@ -252,6 +301,7 @@ wire_struct! {
         pub group: Bytes,
         pub failures: u32,
         pub priority: u8,
+        pub tenant: Added<Bytes>,
         pub key: Option<Bytes>,
     }
 }
@@ -276,6 +326,7 @@ pub(crate) struct Delivery {
     pub size: u32,
     /// The fields of the `Order`. As a struct, they would need padding in each row.
     pub priority: u8,
+    pub tenant: Option<Tenant>,
     pub key: Option<MessageKey>,
     pub state: MessageState,
     pub suspicion: Suspicion,
@@ -297,6 +348,7 @@ impl Wire for Delivery {
         );
         self.size.put(out);
         self.priority.put(out);
+        Added(self.tenant.clone()).put(out);
         self.key.put(out);
         self.state.put(out);
     }
@@ -305,7 +357,7 @@ impl Wire for Delivery {
         let ((attempt, failures), byte) = (<(u32, u32)>::take(input)?, u8::take(input)?);
         let suspicion =
             *Suspicion::ALL.get(usize::from((byte & !LINGERS) >> 1)).ok_or(Malformed("unknown suspicion"))?;
-        let (size, Order { priority, key }, state) =
+        let (size, Order { priority, tenant: Added(tenant), key }, state) =
             (Wire::take(input)?, Wire::take(input)?, Wire::take(input)?);
         Ok(Self {
             attempt,
@@ -313,6 +365,7 @@ impl Wire for Delivery {
             is_retried: byte & 1 == 1,
             size,
             priority,
+            tenant,
             key,
             state,
             suspicion,
@@ -342,42 +395,13 @@ impl Suspicion {
     }
 }
 
-/// The option KEY in rows and indexes. It is encoded like `Bytes`, but needs less memory, and never
-/// keeps a larger buffer in use.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct MessageKey(Arc<[u8]>);
-
-impl MessageKey {
-    fn new(key: &[u8]) -> Self {
-        Self(key.into())
-    }
-}
-
-impl core::ops::Deref for MessageKey {
-    type Target = [u8];
-
-    fn deref(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-impl Wire for MessageKey {
-    fn put(&self, out: &mut Vec<u8>) {
-        u32::try_from(self.len()).expect("a key is short").put(out);
-        out.extend_from_slice(self);
-    }
-
-    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
-        Bytes::take(input).map(|key| Self::new(&key))
-    }
-}
-
 wire_struct! {
     /// The options of a message that decide when it is delivered.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct Order {
         pub priority: u8,
-        /// The option KEY: messages with the same key are delivered one after another.
+        pub tenant: Added<Tenant>,
+        /// The option KEY: messages of a tenant with the same key are delivered one after another.
         pub key: Option<MessageKey>,
     }
 }
@@ -399,13 +423,18 @@ impl Subqueue {
 
 impl Delivery {
     /// The row of a message that the group has not received yet.
-    pub(crate) fn new(size: u32, Order { priority, key }: Order, state: MessageState) -> Self {
+    pub(crate) fn new(
+        size: u32,
+        Order { priority, tenant: Added(tenant), key }: Order,
+        state: MessageState,
+    ) -> Self {
         Self {
             attempt: 0,
             failures: 0,
             is_retried: false,
             size,
             priority,
+            tenant,
             key,
             state,
             suspicion: Suspicion::None,
@@ -414,7 +443,7 @@ impl Delivery {
     }
 
     pub(crate) fn order(&self) -> Order {
-        Order { priority: self.priority, key: self.key.clone() }
+        Order { priority: self.priority, tenant: Added(self.tenant.clone()), key: self.key.clone() }
     }
 
     pub(crate) fn lease(&self) -> Option<&MessageLease> {
@@ -428,10 +457,22 @@ impl Delivery {
 }
 
 impl Order {
-    pub(crate) const MAIN: Self = Self { priority: PRIORITY, key: None };
+    pub(crate) const MAIN: Self = Self { priority: PRIORITY, tenant: Added(None), key: None };
+
+    fn new(priority: u8, tenant: &Option<Bytes>, key: &Option<Bytes>) -> Self {
+        Self {
+            priority,
+            tenant: Added(tenant.as_deref().map(Label::new)),
+            key: key.as_deref().map(Label::new),
+        }
+    }
+
+    pub(crate) fn copy_of_tenant(&self) -> Option<Bytes> {
+        self.tenant.as_ref().map(Label::to_bytes)
+    }
 
     pub(crate) fn copy_of_key(&self) -> Option<Bytes> {
-        self.key.as_deref().map(Bytes::copy_from_slice)
+        self.key.as_ref().map(Label::to_bytes)
     }
 
     pub(crate) fn subqueue(&self) -> Subqueue {
@@ -440,21 +481,22 @@ impl Order {
 }
 
 impl Message {
-    /// The priority and the key of the message.
+    /// The priority, the tenant and the key of the message.
     pub(crate) fn order(&self) -> Order {
         match self.options.as_deref() {
             None => Order::MAIN,
-            Some(options) => {
-                Order { priority: options.priority, key: options.key.as_deref().map(MessageKey::new) }
-            }
+            Some(options) => Order::new(options.priority, &options.tenant, &options.key),
         }
     }
 
-    /// Returns true if the message is in the main subqueue: it has no key, priority or delay, and
-    /// belongs to all groups.
+    /// Returns true if the message is in the main subqueue: it has no tenant, key, priority or
+    /// delay, and belongs to all groups.
     pub(crate) fn is_main(&self) -> bool {
         self.options.as_deref().is_none_or(|options| {
-            options.priority == PRIORITY && options.key.is_none() && !options.is_separate
+            options.priority == PRIORITY
+                && options.tenant.is_none()
+                && options.key.is_none()
+                && !options.is_separate
         })
     }
 
@@ -489,10 +531,8 @@ impl Message {
 
     /// Like `order`, but for a dead letter the one that REDRIVE will restore.
     pub(crate) fn first_order(&self) -> Order {
-        self.origin().map_or_else(
-            || self.order(),
-            |origin| Order { priority: origin.priority, key: origin.key.as_deref().map(MessageKey::new) },
-        )
+        self.origin()
+            .map_or_else(|| self.order(), |origin| Order::new(origin.priority, &origin.tenant, &origin.key))
     }
 
     pub(crate) fn unique(&self) -> Option<&Bytes> {
@@ -745,6 +785,8 @@ wire_enum! {
         Sweeping = 3,
         /// GROUPADD FROM START waits for the end of its `Backfill`.
         Backfilling = 4,
+        /// QSET TENANT * waits for the end of its `Revisit`.
+        Revisiting = 5,
     }
 }
 
@@ -807,7 +849,8 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// When a subqueue last delivered a message. The key of this row is (group, subqueue).
+    /// When a subqueue or a tenant last delivered a message. The key of this row is its group, its
+    /// tenant, and the subqueue.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
     pub struct ServedAt {
         /// The log position, as a number.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use quorate_protocol::wire::{Malformed, Wire};
 
 use super::Queues;
+use super::parts::deliveries::SubqueueKey;
 use super::parts::message_store::MappedChunk;
 use super::rows::{
     Delivery, DeliveryKey, Group, GroupNumber, Message, SubscriptionKey, Topic, TopicNumber, Waiter,
@@ -57,7 +58,7 @@ impl References {
             }
             TableId::Messages => (&self.topics, in_value()?, NO_TOPIC),
             TableId::PublisherIds => (&self.topics, in_key()?, NO_TOPIC),
-            TableId::LastServed | TableId::Deliveries | TableId::Subscriptions => {
+            TableId::LastServed | TableId::TenantsServed | TableId::Deliveries | TableId::Subscriptions => {
                 (&self.groups, in_key()?, NO_GROUP)
             }
             TableId::Waiters => (&self.groups, in_value()?, NO_GROUP),
@@ -84,10 +85,16 @@ impl Part for Queues {
                 self.insert_group(number, Group { name: compact_bytes(group.name), ..group });
             }
             TableId::LastServed => {
-                let ((group, subqueue), served_at) = take_row(input)?;
-                self.check_group(group)?;
-                self.deliveries.load_last_served(group, subqueue, served_at);
+                let (key, served_at) = take_row::<SubqueueKey, _>(input)?;
+                self.check_group(key.0)?;
+                self.deliveries.load_last_served(key, served_at);
             }
+            TableId::TenantsServed => {
+                let ((group, tenant), served_at) = take_row(input)?;
+                self.check_group(group)?;
+                self.deliveries.set_tenant_served(group, tenant, served_at);
+            }
+            TableId::Tenants => take_row(input).map(|(key, row)| self.load_tenant(key, row))?,
             TableId::Messages => {
                 let (id, message) = take_row(input)?;
                 if self.messages.contains(id) {

@@ -13,6 +13,7 @@ mod long_work;
 mod order;
 mod statistics;
 mod subscriptions;
+mod tenants;
 mod waiting_parents;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -68,6 +69,9 @@ impl StateMachine for Queues {
             Op::TopicStats(op) => push_reply(out, *requester, self.stats(&ReadContext::at(ctx.time), &op)),
             Op::ListLeases(op) => push_reply(out, *requester, self.leases(&ReadContext::at(ctx.time), &op)),
             Op::ListTopics(op) => push_reply(out, *requester, self.list(ctx.level, &op)),
+            Op::ListTenants(op) => {
+                push_reply(out, *requester, self.list_tenants(&ReadContext::at(ctx.time), &op))
+            }
             Op::Peek(op) => push_reply(out, *requester, self.peek(&op)),
             op => self.apply_to_topic(ctx, requester, op, out),
         }
@@ -110,6 +114,7 @@ impl StateMachine for Queues {
 impl Queues {
     fn check_indexes(&mut self) {
         self.take_deferred_drops(&mut DeferredDrop::default());
+        self.groups.deleted(0..=TopicNumber::MAX).for_each(|group| self.deliveries.open_gates(group));
         let copy = self.reloaded();
         assert_eq!(copy.digest(), self.digest());
         let indexes_match = [
@@ -123,8 +128,9 @@ impl Queues {
             copy.ttls == self.ttls,
             copy.reasons == self.reasons,
             copy.throttles == self.throttles,
+            copy.tenants == self.tenants,
         ];
-        assert_eq!(indexes_match, [true; 10], "the indexes match the rows");
+        assert_eq!(indexes_match, [true; 11], "the indexes match the rows");
     }
 
     /// Loads the state from the rows that a snapshot would contain.

@@ -26,6 +26,11 @@ impl Queues {
     }
 
     fn try_set_paused(&mut self, ctx: &Ctx, op: &Pause, is_paused: bool) -> Result<(), Reply> {
+        if let Some(tenant) = &*op.tenant {
+            return self.configure_tenant(ctx, (&op.topic, tenant), is_paused, |row| {
+                row.rules.is_paused = is_paused
+            });
+        }
         let group = op.group.as_ref().map(|name| self.find_named_group(&op.topic, name)).transpose()?;
         if !is_paused && self.topics.find(&op.topic).is_none() {
             return Ok(());
@@ -76,7 +81,8 @@ impl Queues {
 
     /// The first shard time at which a rate that is used up permits another delivery.
     pub(crate) fn next_rate_deadline(&self) -> Option<u64> {
-        self.throttles.first_deadline().map(|(time, _)| over_at(time))
+        let of_group = self.throttles.first_deadline().map(|(time, _)| time);
+        of_group.into_iter().chain(self.tenants.first_deadline().map(|(time, _)| *time)).min().map(over_at)
     }
 
     pub(super) fn is_throttled(&self, group: GroupNumber) -> bool {
@@ -86,12 +92,13 @@ impl Queues {
 
     /// The deliberate bugs in which only the leader knows a throttle.
     pub(super) fn lose_throttles_with_leader(&mut self) {
+        self.lose_tenant_limits_with_leader();
         let (loses_rate, loses_pause) =
             (self.bug.is(Bug::RateLostWithLeader), self.bug.is(Bug::PauseLostWithLeader));
         let topics = self.backlogs.iter().take_while(|_| loses_rate || loses_pause);
         for &group in topics.flat_map(|(topic, _)| self.groups.of_topic(topic)) {
             self.throttles.change(group, |row| {
-                row.recent.retain(|_| !loses_rate);
+                row.recent.0.retain(|_| !loses_rate);
                 row.rules.is_paused &= !loses_pause;
             });
         }

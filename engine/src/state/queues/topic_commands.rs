@@ -1,7 +1,8 @@
 //! Commands on a whole topic (`Op::whole_topic`), whose work may need many log entries.
 //!
 //! PURGE and QDEL take effect in one step, because they only mark messages as deleted. REDRIVE,
-//! GROUPADD FROM START, GROUPDEL and a lower MAXDELIVER must examine each message.
+//! GROUPADD FROM START, GROUPDEL and a lower MAXDELIVER must examine each message, and new default
+//! limits each tenant.
 //!
 //! Invariants:
 //! - A command replies after its last step. So a command that follows the reply sees the complete
@@ -131,6 +132,7 @@ impl Queues {
                 is_done.then_some(Reply::OK)
             }
             Stage::Backfilling => (!self.has_backfill(&command.topic)).then_some(Reply::OK),
+            Stage::Revisiting => (!self.is_revisiting(&command.topic)).then_some(Reply::OK),
             Stage::Sweeping => {
                 let is_done = topic.is_none_or(|topic| {
                     budget.spend_in_parts(SWEPT_PER_UNIT, |parts| {
@@ -158,6 +160,7 @@ impl Queues {
             Op::Redrive(topic) => return self.redrive(ctx, requester, &topic, out),
             Op::GroupDel(op) => return self.delete_consumer_group(ctx, requester, &op, out),
             Op::QSet(op) => return self.qset(ctx, requester, *op, out),
+            Op::SetTenant(op) => return self.set_tenant(ctx, requester, &op, out),
             Op::GroupAdd(op) => return self.add_consumer_group(ctx, requester, op, out),
             Op::Purge(topic) => self.purge(ctx, requester, &topic, out),
             Op::QDel(topic) => self.delete_topic(ctx, requester, &topic, out),

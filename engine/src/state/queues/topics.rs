@@ -107,7 +107,7 @@ impl Queues {
     }
 
     pub(super) fn insert_group(&mut self, number: GroupNumber, group: Group) {
-        self.deliveries.add_group(number, self.key_limit(group.topic));
+        self.deliveries.add_group(number, self.key_limit(group.topic), self.bug);
         self.census.mark(group.topic);
         let backlog = self.backlogs.of(group.topic);
         self.groups.insert(number, group, backlog);
@@ -137,6 +137,7 @@ impl Queues {
         let &[group] = self.groups.of_topic(topic) else { return None };
         let is_unused = self.consumers(group) == 0
             && self.throttles.rules(group).is_none()
+            && self.tenants.counts(self.topics.get(topic).tenant_scope()).configured == 0
             && self.groups.get(group).name == DEFAULT_GROUP
             && (self.topics.get(topic).settings == Settings::default()
                 || self.bug.is(Bug::IdleTopicLosesSettings));

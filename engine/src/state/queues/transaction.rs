@@ -12,7 +12,7 @@ use quorate_protocol::reply::Reply;
 use super::Queues;
 use super::jobs::Located;
 use super::plan::QueuePlan;
-use super::rows::{DeliveryKey, MessageState};
+use super::rows::{DeliveryKey, MessageState, Tenant};
 use crate::state::outcome::{Ctx, Outcomes, Requester};
 
 fn error_text(reply: &Reply) -> String {
@@ -93,8 +93,9 @@ impl Queues {
 
     fn plan_job_removal(&self, Located { topic, id }: Located, plan: &mut QueuePlan) {
         let keys = self.groups.of_topic(topic).iter().map(|group| (*group, id));
-        let unsettled = keys.filter(|key| plan.publishes && self.is_unsettled(*key));
-        if unsettled.filter(|key| plan.removed.insert(*key)).count() > 0 {
+        let publishes = plan.publishes;
+        let unsettled = keys.filter(|key| publishes && self.is_unsettled(*key));
+        if unsettled.filter(|key| plan.remove_delivery(*key, self.tenant_of(*key))).count() > 0 {
             plan.remove_message(self.topics.name(topic));
         }
     }
@@ -102,7 +103,7 @@ impl Queues {
     /// Records that a command removes a delivery. If no other group needs the message, then its
     /// topic and the shard have room for another one.
     fn plan_removal(&self, topic: &Bytes, key: DeliveryKey, plan: &mut QueuePlan) {
-        if !plan.publishes || !plan.removed.insert(key) {
+        if !plan.publishes || !plan.remove_delivery(key, self.tenant_of(key)) {
             return;
         }
         let number = self.groups.get(key.0).topic;
@@ -114,6 +115,10 @@ impl Queues {
         {
             plan.remove_message(topic);
         }
+    }
+
+    fn tenant_of(&self, key: DeliveryKey) -> Option<&Tenant> {
+        self.deliveries.get(key)?.tenant.as_ref()
     }
 
     fn check_lease(

@@ -19,7 +19,7 @@ const ROW_WORK: usize = 3 << 10;
 const LEASE_WORK: usize = 6 << 10;
 /// The work of finding out whether a group still needs a message.
 const GROUP_WORK: usize = 384;
-/// The further work for a message with KEY, and for each byte of the key.
+/// The further work for a message with KEY, and for each byte of the key. TENANT counts alike.
 const KEY_WORK: usize = 4 << 10;
 const KEY_BYTE_WORK: usize = 8;
 
@@ -32,7 +32,8 @@ impl Queues {
     pub(crate) fn work_of(&self, op: &Op) -> usize {
         match op {
             Op::Pub(op) if op.needs_deliveries() => {
-                self.group_count(&op.topic) * (ROW_WORK + key_work(op.key.as_deref()))
+                self.group_count(&op.topic)
+                    * (ROW_WORK + key_work(op.key.as_deref()) + key_work(op.tenant.as_deref()))
             }
             Op::Ack(op) => self.settlement_work(&op.topic, op.group.as_ref(), &op.receipts),
             Op::Nack(op) => {
@@ -94,6 +95,8 @@ impl Queues {
     }
 
     fn key_work(&self, key: DeliveryKey) -> usize {
-        key_work(self.deliveries.get(key).and_then(|row| row.key.as_deref()))
+        self.deliveries
+            .get(key)
+            .map_or(0, |row| key_work(row.key.as_deref()) + key_work(row.tenant.as_deref()))
     }
 }

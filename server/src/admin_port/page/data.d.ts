@@ -114,6 +114,10 @@ export interface TopicData {
   actions: ActionName[];
   info: TopicInfo | Failure | null;
   stats: Pick<Topic, "messages" | "dead" | "is_dlq"> | null;
+  is_unknown: boolean;
+  tenants: { rows: Tenant[]; has_more: boolean; group: string } | Failure | null;
+  /** Of the first `jobs` dead letters that the search finds. */
+  reasons: { rows: { reason: string; text: string; jobs: number }[]; jobs: number; has_more: boolean } | null;
   page: { rows: Job[]; next: string | null } | Failure;
   job: OpenJob | Failure | null;
 }
@@ -126,6 +130,22 @@ export interface TopicInfo {
   maxleased?: number | null;
 }
 
+/** A row of QTENANTS. */
+export interface Tenant {
+  tenant: string;
+  ready: number;
+  delayed: number;
+  leased: number;
+  age: number | null;
+  rate: [number, number] | null;
+  maxleased: number | null;
+  maxlen: number | null;
+  held_by: string | null;
+}
+
+/** /page/job-ids. */
+export type JobIds = { ids: string[]; next: string | null } | Failure;
+
 export interface Job {
   id: string;
   first_id: string;
@@ -133,6 +153,8 @@ export interface Job {
   failures: number | null;
   age: number | null;
   priority: number;
+  tenant: string | null;
+  key: string | null;
   size: number;
   /** The first `bytes` bytes. */
   body: { text: string; is_binary: boolean; bytes: number } | null;
@@ -140,7 +162,6 @@ export interface Job {
 }
 
 export interface OpenJob extends Job {
-  key: string | null;
   headers: [string, string | null][];
 }
 
@@ -155,6 +176,7 @@ export interface JobInGroup {
   node: number | null;
   client: number | null;
   dlq: string | null;
+  waits_for: string | null;
 }
 
 interface Request {

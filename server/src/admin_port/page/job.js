@@ -10,6 +10,19 @@ import { badge, byId, element, hasFailed, line, muted, name, note, plural, rough
 /** @typedef {import("./view.js").Content} Content */
 
 const TONES = /** @type {const} */ ({ ready: "unknown", leased: "good", delayed: "warning", dead: "bad" });
+/** @type {Record<string, string>} */
+const AWAITED = {
+  pause: "the end of the pause",
+  tenant_pause: "the end of its tenant’s pause",
+  key: "an earlier job of its key",
+  tenant_rate: "the rate of its tenant",
+  tenant_maxleased: "a running job of its tenant to end",
+  rate: "the rate of the topic",
+  maxleased: "a running job to end",
+  memory: "free memory",
+  suspect: "a job that runs alone after crashes",
+  worker: "a worker",
+};
 
 /**
  * A job stays on the screen when it is gone, because the viewer may still be reading it.
@@ -21,9 +34,10 @@ let last;
 export const canRetry = (job) => job.groups.some((group) => group.state === "dead" || group.due_in !== null);
 
 /** @type {(group: JobInGroup) => string} */
-export function circumstances({ state, due_in, ttl, node, client, dlq }) {
+export function circumstances({ state, due_in, ttl, node, client, dlq, waits_for }) {
   if (state === "delayed") return due_in === null ? "waits for its UNIQUE predecessor" : `due in ${roughly(due_in)}`;
   if (state === "leased") return `${node === null ? "" : `node ${node}, client ${client}, `}${roughly(ttl)} left`;
+  if (waits_for) return `waits for ${AWAITED[waits_for] ?? waits_for}`;
   return dlq === null ? "" : `in ${dlq}`;
 }
 
@@ -60,6 +74,7 @@ function contentParts({ body, size, headers, ...job }) {
   const title = element("h4", "", "Body ", muted(remarks.filter(Boolean).join(" · ")));
   /** @type {[Content, Content][]} */
   const known = [["Age", roughly(job.age)], ["Priority", String(job.priority)]];
+  if (job.tenant !== null) known.push(["Tenant", name(job.tenant)]);
   if (job.key !== null) known.push(["Key", name(job.key)]);
   if (job.id !== job.first_id) known.push(["Present id", job.id]);
   const list = facts(headers.map(([header, value]) => [name(header), value === null ? muted("hidden") : name(value)]));

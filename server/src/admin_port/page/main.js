@@ -3,9 +3,10 @@
 import { act } from "./actions.js";
 import { showCluster, showTraffic } from "./cluster.js";
 import { fragment, here, request } from "./routes.js";
+import { fillSearch, submitSearch } from "./search.js";
 import { beginTopic, showTopic } from "./topic.js";
 import { byId, show } from "./view.js";
-import { longWaits, showLocks, showSchedules, showTopics } from "./work.js";
+import { deadLetters, longWaits, showLocks, showSchedules, showTopics } from "./work.js";
 
 /** @typedef {import("./data.d.ts").Data} Data */
 /** @typedef {import("./data.d.ts").TopicData} TopicData */
@@ -22,6 +23,8 @@ let shown = {};
 let shownAt;
 /** @type {{ data: Data, atMs: number } | undefined} */
 let last;
+/** @type {Place} */
+let visited = {};
 let isPaused = false;
 let timer = 0;
 /** Rises with each poll, so that the late response to an earlier one is ignored. */
@@ -58,7 +61,7 @@ function showTopicData(data, place) {
 function showData(data) {
   const atMs = performance.now();
   show("identity", data.identity);
-  document.title = `${showCluster(data, longWaits(data))} · Quorate node ${data.node}`;
+  document.title = `${showCluster(data, [...longWaits(data), ...deadLetters(data)])} · Quorate node ${data.node}`;
   showTraffic(data);
   showTopics(data, last?.data, (atMs - (last?.atMs ?? 0)) / 1000);
   showSchedules(data);
@@ -97,6 +100,8 @@ function pollIn(ms) {
 /** Shows the place in the URL anew, after the viewer has moved or changed something. */
 function refresh() {
   const { topic } = here();
+  fillSearch(here(), visited);
+  visited = here();
   // A table with selected text would stay as it is.
   if (!(document.activeElement instanceof HTMLInputElement)) getSelection()?.removeAllRanges();
   byId("cluster").hidden = Boolean(topic);
@@ -118,6 +123,10 @@ byId("topic").addEventListener("click", async (event) => (await act(event)) && r
 byId("find").addEventListener("submit", (event) => {
   event.preventDefault();
   location.hash = fragment({ ...here(), id: wantedId.value.trim() });
+});
+byId("search").addEventListener("submit", (event) => {
+  event.preventDefault();
+  submitSearch();
 });
 byId("pause").addEventListener("click", () => {
   isPaused = !isPaused;

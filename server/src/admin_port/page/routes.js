@@ -4,7 +4,8 @@ import { element } from "./view.js";
 
 /**
  * Without a topic, the page shows the cluster. `id` is that of the open job.
- * @typedef {{ topic?: string, state?: string, group?: string, cursor?: string, id?: string }} Place
+ * @typedef {{ topic?: string, state?: string, group?: string, tenant?: string, key?: string, contains?: string,
+ *   reason?: string, cursor?: string, id?: string }} Place
  */
 
 const TIMEOUT_MS = 8000;

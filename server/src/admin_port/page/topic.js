@@ -4,6 +4,8 @@ import { actionButton } from "./actions.js";
 import { canRetry, circumstances, showJob } from "./job.js";
 import { keyed } from "./patch.js";
 import { fragment, link } from "./routes.js";
+import { isSearch, searchOf, showSearch } from "./search.js";
+import { showTenants } from "./tenants.js";
 import { byId, count, element, exactly, hasFailed, line, muted, name, note, plural, roughly } from "./view.js";
 import { show, table } from "./view.js";
 import { GROUP_TITLES, groupCells, pausedBadge } from "./work.js";
@@ -38,6 +40,8 @@ function showGroups(data, { topic, state }) {
       ? actionButton(data, "Resume topic", { action: "resume", ...whole })
       : actionButton(data, "Pause topic", { action: "pause", ...whole })),
   );
+  const unknown = "This topic is unknown: it has no jobs, settings or consumers. Check its name.";
+  if (data.is_unknown) return show("groups", note(unknown));
   if (!info) return show("groups", note("This topic has no waiting job, no consumer and no settings."));
   const rows = groups.map((group) => {
     const own = { topic, group: group.group, subject: `group “${group.group}”` };
@@ -58,7 +62,7 @@ function showGroups(data, { topic, state }) {
  * @type {(data: TopicData, place: Place) => Record<string, number | undefined>}
  */
 function amounts({ info, stats }, place) {
-  if (!stats || (info && hasFailed(info))) return {};
+  if (!stats || isSearch(place) || (info && hasFailed(info))) return {};
   if (stats.is_dlq) return place.group ? {} : { dead: stats.messages };
   const groups = info?.groups.filter(({ group }) => group === (place.group ?? group)) ?? [];
   const only = groups.length === 1 ? groups[0] : undefined;
@@ -68,14 +72,14 @@ function amounts({ info, stats }, place) {
 
 /** @type {(data: TopicData, place: Place) => void} */
 function showStates(data, place) {
-  const [{ topic, group }, known] = [place, amounts(data, place)];
+  const [search, known, { group }] = [{ ...searchOf(place), reason: undefined }, amounts(data, place), place];
   const tabs = ["Ready", "Leased", "Delayed", "Dead"].map((label) => {
     const state = label.toLowerCase();
-    const tab = link({ topic, state, group }, label, " ", muted(known[state] === undefined ? "" : count(known[state])));
+    const tab = link({ ...search, state }, label, " ", muted(known[state] === undefined ? "" : count(known[state])));
     if (state === place.state) tab.ariaCurrent = "true";
     return tab;
   });
-  const all = link({ topic, state: place.state }, "all groups");
+  const all = link({ ...search, group: undefined }, "all groups");
   show("states", ...tabs, ...(group ? [line(muted("only group"), name(group), all)] : []));
 }
 
@@ -85,6 +89,8 @@ function jobTable(data, place, jobs) {
   const preview = (text) => (text ? element("bdi", "preview", text) : "");
   const withGroups = [...jobs, ...(data.info && !hasFailed(data.info) ? [data.info] : [])];
   const hasGroups = withGroups.some(({ groups }) => groups.some(({ group }) => group !== "default"));
+  // Beside an open job, the list has no room for them.
+  const columns = /** @type {const} */ (["tenant", "key"]).filter((to) => !place.id && jobs.some((job) => job[to]));
   const rows = jobs.map((job) => {
     const opener = link({ ...place, id: job.first_id }, job.first_id);
     if (place.id === job.first_id || place.id === job.id) opener.ariaCurrent = "true";
@@ -103,16 +109,21 @@ function jobTable(data, place, jobs) {
     // The present id names only this dead letter, and not those of the other groups.
     const retry = { topic: place.topic, id: place.group ? job.id : job.first_id, subject: `job ${job.first_id}` };
     const buttons = canRetry(job) ? actionButton(data, "Retry", { action: "retry", ...retry }) : [];
-    return [opener, summary, roughly(job.age), count(job.failures ?? 0), line(...buttons)];
+    const labels = columns.map((field) => {
+      const value = job[field];
+      return value === null ? "" : link({ ...searchOf(place), [field]: value }, name(value));
+    });
+    return [opener, summary, roughly(job.age), count(job.failures ?? 0), ...labels, line(...buttons)];
   });
-  return table(["Id", "Job", "#Age", "#Failures", "#"], rows, jobs.map((job) => job.id));
+  const titles = columns.map((field) => ({ tenant: "Tenant", key: "Key" })[field]);
+  return table(["Id", "Job", "#Age", "#Failures", ...titles, "#"], rows, jobs.map((job) => job.id));
 }
 
 /** @type {(data: TopicData, place: Place) => void} */
 function showPage(data, place) {
-  const [{ page }, { topic, state, group, cursor }] = [data, place];
+  const [{ page }, { state, cursor }] = [data, place];
   /** @type {(cursor: string | undefined) => string} */
-  const keyOf = (cursor) => fragment({ topic, state, group, cursor });
+  const keyOf = (cursor) => fragment({ ...searchOf(place), cursor });
   /** @type {(label: string, cursor: string | undefined) => HTMLElement} */
   const turn = (label, cursor) => keyed(label, link({ ...place, cursor }, label));
   const next = hasFailed(page) ? null : page.next;
@@ -124,7 +135,8 @@ function showPage(data, place) {
     ...(next ? [turn("Next", next)] : []),
   );
   if (hasFailed(page)) return show("jobs", note(`Not available: ${page.error}.`));
-  const none = next ? "None so far. Next continues the search." : `No ${cursor ? "further " : ""}${state} job.`;
+  const end = `No ${cursor ? "further " : ""}${state} job${isSearch(place) ? " matches. Try the other states" : ""}.`;
+  const none = next ? "None so far. Next continues the search." : end;
   show("jobs", page.rows.length > 0 ? jobTable(data, place, page.rows) : note(none));
 }
 
@@ -134,7 +146,9 @@ export function showTopic(data, given) {
   byId("limited").hidden = data.has_full_access;
   byId("read-only").hidden = !data.has_full_access || data.actions.length > 0;
   showGroups(data, place);
+  showTenants(data, place);
   showStates(data, place);
+  showSearch(data, place);
   showPage(data, place);
   showJob(data, place);
 }
@@ -145,8 +159,8 @@ export function showTopic(data, given) {
  */
 export function beginTopic(topic) {
   show("topic-name", topic);
-  for (const id of ["topic-actions", "groups", "states", "pages", "job"]) show(id);
+  for (const id of ["topic-actions", "groups", "tenants", "states", "search-actions", "pages", "job"]) show(id);
   show("jobs", note("Loading…"));
-  byId("job").hidden = true;
+  for (const id of ["job", "tenants-card", "reasons-card"]) byId(id).hidden = true;
   earlierCursors.clear();
 }

@@ -2,7 +2,7 @@
 
 import { link } from "./routes.js";
 import { badge, byId, count, duration, element, exactly, hasFailed, line, muted, name, note } from "./view.js";
-import { roughly, sentence, show, table } from "./view.js";
+import { plural, roughly, sentence, show, table } from "./view.js";
 
 /** @typedef {import("./data.d.ts").Data} Data */
 /** @typedef {import("./data.d.ts").Topic} Topic */
@@ -37,7 +37,7 @@ function waited(ms) {
 }
 
 /** @type {(amount: number) => Content} */
-const amount = (amount) => (amount === 0 ? muted("0") : count(amount));
+export const amount = (amount) => (amount === 0 ? muted("0") : count(amount));
 
 /** @type {(group: Group) => Content[]} */
 export const pausedBadge = (group) => (group.paused ? [badge("unknown", "paused")] : []);
@@ -207,6 +207,18 @@ export function showLocks(data) {
       }),
     ),
   );
+}
+
+/**
+ * Returns a sentence about the dead letters, if there are any.
+ * @type {(data: Data) => string[]}
+ */
+export function deadLetters({ topics }) {
+  const all = hasFailed(topics) ? [] : topics.rows.filter((topic) => topic.is_dlq && topic.messages > 0);
+  const [first] = all.toSorted((a, b) => b.messages - a.messages);
+  const letters = plural(all.reduce((sum, topic) => sum + topic.messages, 0), "dead letter");
+  const others = all.length > 1 ? ` and ${plural(all.length - 1, "further topic")}` : "";
+  return first ? [`${letters} in “${first.topic}”${others}.`] : [];
 }
 
 /**

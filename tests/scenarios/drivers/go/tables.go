@@ -53,6 +53,8 @@ func takeStep(ctx context.Context, j *job, step string) (any, error) {
 		j.Tx().Increment(j.Topic+":done", 1)
 	case "forward":
 		return nil, topic(j.Topic+":next").PublishTx(ctx, j.Tx(), nil, nil)
+	case "share":
+		return nil, topic(j.Topic+":next").PublishTx(ctx, j.Tx(), nil, &quorate.PublishOptions{Tenant: "acme"})
 	case "headers":
 		headers := map[string]string{}
 		for number := range 33 {

@@ -115,6 +115,7 @@ fn explain(change: &Change<'_>, (item, lifetime): &Listed) -> Option<Path> {
         Item::Field { key, field, .. } => keys::explain(change, key, Some(field), lifetime),
         Item::Group(place) => queues::explain_group(change, place),
         Item::Settings { topic, .. } => queues::explain_settings(change, topic),
+        Item::Tenant { topic, .. } => queues::explain_settings(change, topic),
         Item::Throttle { place, .. } => queues::explain_throttle(change, place),
         Item::Message(message) => queues::explain_message(change, message, lifetime),
         Item::Reason { id, place, .. } => queues::explain_reason(change, *id, place),

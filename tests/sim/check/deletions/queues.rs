@@ -98,7 +98,9 @@ pub(super) fn is_idle(after: &Inventory, place: &GroupName) -> bool {
     place.group == DEFAULT_GROUP
         && after.items().all(|item| match item {
             Item::Group(other) => other.topic != place.topic,
-            Item::Settings { topic, .. } | Item::PublisherId { topic, .. } => place.topic != topic,
+            Item::Settings { topic, .. } | Item::Tenant { topic, .. } | Item::PublisherId { topic, .. } => {
+                place.topic != topic
+            }
             _ => true,
         })
 }
@@ -107,6 +109,7 @@ pub(super) fn explain_settings(change: &Change<'_>, topic: &Bytes) -> Option<Pat
     change.by_command(|op| match op {
         Op::QDel(deleted) if deleted == topic => Some(Path::QDel),
         Op::QSet(op) if op.topic == topic => Some(Path::NewSettings),
+        Op::SetTenant(op) if op.topic == topic => Some(Path::NewSettings),
         Op::Pause(op) | Op::Resume(op) if op.topic == topic => Some(Path::NewSettings),
         _ => None,
     })

@@ -47,7 +47,7 @@ impl<'a> Report<'a> {
 
     pub(super) fn begin_database(&mut self, database: u32, keys: Option<u64>) {
         self.database = database;
-        self.progress.count_keys(format!("database {database}"), keys);
+        self.progress.count(format!("database {database}"), "keys", keys);
     }
 
     pub(super) fn add(&mut self, mut outcomes: Outcomes) {

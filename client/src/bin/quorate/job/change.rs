@@ -8,15 +8,32 @@ use quorate_client::{Client, Error, RemoveJobs};
 use serde_json::json;
 
 use super::show::{self, no_job};
-use crate::arguments::JobIds;
 use crate::error::{CliError, REFUSED};
 use crate::fields::bytes_in;
+use crate::job_arguments::JobSelection;
 use crate::output::Screen;
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Action {
     Retry,
     Remove { forget_id: bool },
+}
+
+impl Action {
+    pub(super) fn done(self) -> &'static str {
+        if self == Self::Retry { "retried" } else { "removed" }
+    }
+
+    /// Returns the number of jobs that it has changed.
+    pub(super) async fn apply(self, client: &Client, topic: &Bytes, ids: &[u64]) -> Result<u64, Error> {
+        match self {
+            Self::Retry => client.retry_jobs(topic.clone(), ids).await,
+            Self::Remove { forget_id: true } => {
+                client.remove_jobs_with(topic.clone(), ids, RemoveJobs::default().forget_id()).await
+            }
+            Self::Remove { forget_id: false } => client.remove_jobs(topic.clone(), ids).await,
+        }
+    }
 }
 
 enum Outcome {
@@ -31,9 +48,9 @@ pub(super) async fn run(
     client: &Client,
     screen: &Screen,
     action: Action,
-    args: &JobIds,
+    args: &JobSelection,
 ) -> Result<(), CliError> {
-    let done = if action == Action::Retry { "retried" } else { "removed" };
+    let done = action.done();
     let (mut changed, mut unchanged, mut unknown) = (Vec::new(), Vec::new(), Vec::new());
     let (mut seen, mut errors, mut stop) = (BTreeSet::new(), Vec::new(), None);
     for id in args.ids.iter().copied().filter(|id| seen.insert(*id)) {
@@ -55,7 +72,9 @@ pub(super) async fn run(
     if screen.is_json() {
         screen.value(&json!({ "changed": changed, "unchanged": unchanged, "unknown": unknown }));
     }
-    errors.extend((!unknown.is_empty()).then(|| no_job(&args.topic, &unknown)));
+    if !unknown.is_empty() {
+        errors.push(no_job(client, &args.topic, &unknown).await);
+    }
     errors.extend(stop);
     let last = errors.pop();
     errors.iter().filter(|_| !screen.is_json()).for_each(|error| screen.note(&error.text));
@@ -63,14 +82,7 @@ pub(super) async fn run(
 }
 
 async fn change(client: &Client, action: Action, topic: &Bytes, id: u64) -> Result<Outcome, Error> {
-    let changed = match action {
-        Action::Retry => client.retry_jobs(topic.clone(), &[id]).await?,
-        Action::Remove { forget_id: true } => {
-            client.remove_jobs_with(topic.clone(), &[id], RemoveJobs::default().forget_id()).await?
-        }
-        Action::Remove { forget_id: false } => client.remove_jobs(topic.clone(), &[id]).await?,
-    };
-    if changed > 0 {
+    if action.apply(client, topic, &[id]).await? > 0 {
         return Ok(Outcome::Changed);
     }
     let job = if action == Action::Retry { show::get(client, topic, id, Some(0)).await? } else { Reply::Nil };

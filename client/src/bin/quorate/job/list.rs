@@ -5,15 +5,21 @@ use quorate_client::reply::Reply;
 use quorate_client::{Client, Error, JobState, ListJobs};
 use serde_json::json;
 
-use crate::arguments::JobList;
+use super::search::{Search, summary};
 use crate::cells;
 use crate::fields::{bytes_in, field, items, number_in};
 use crate::hints::Hints;
+use crate::job_arguments::JobList;
 use crate::output::{Screen, heading, json};
+use crate::pages::unknown_topic;
 
 const BODY_BYTES_MAX: usize = 1024;
 const BODY_COLUMNS: usize = 32;
 const REASON_COLUMNS: usize = 60;
+const COLUMNS: [&str; 11] =
+    ["id", "first id", "group", "state", "failures", "age", "waits for", "tenant", "key", "body", "reason"];
+/// These columns appear only if a job has something in them.
+const OPTIONAL_COLUMNS: std::ops::Range<usize> = 6..9;
 
 pub(super) async fn run(
     client: &Client,
@@ -28,51 +34,37 @@ pub(super) async fn run(
         screen.value(&json!({ "jobs": jobs, "more": cursor.is_some(), "cursor": cursor }));
         return Ok(());
     }
-    let mut table = vec![heading(&["id", "first id", "group", "state", "failures", "age", "body", "reason"])];
-    table.extend(jobs.iter().flat_map(rows));
-    screen.table(&table);
-    let (topic, group) = (&args.topic[..], args.group.as_deref().map(|group| ("group", group)));
-    let suggest_list = |purpose, flags: &[Option<(&str, &[u8])>]| {
-        hints.suggest(purpose, "job list", &[topic], &flags.iter().flatten().copied().collect::<Vec<_>>());
-    };
+    screen.table(&table(&jobs));
+    let (topic, flags) = (&args.topic[..], args.filter.flags());
     if let Some(cursor) = &cursor {
-        let (state, count) =
-            (args.state.as_ref().map(|state| ("state", state.as_bytes())), args.count.to_string());
-        suggest_list(
-            "the next jobs",
-            &[state, group, Some(("count", count.as_bytes())), Some(("cursor", cursor))],
-        );
+        let count = args.count.to_string();
+        let place = [("count", count.as_bytes()), ("cursor", cursor)];
+        hints.suggest("the next jobs", "job list", &[topic], &[&flags[..], &place].concat());
+        if args.filter.has_state("dead") && args.filter.reason.is_none() {
+            hints.suggest("to count them by reason", "job reasons", &[topic], &flags);
+        }
     }
     if let Some(job) = jobs.iter().find(|job| number_in(job, "failures") > Some(0)).or(jobs.first()) {
         let id = cells::number(number_in(job, "id"));
         hints.suggest("to see one job", "job show", &[topic, id.as_bytes()], &[]);
     }
-    if args.state.is_none() && has_dead_letters_elsewhere(client, &args.topic).await {
-        suggest_list("the topic also has dead letters", &[Some(("state", b"dead")), group]);
+    if args.filter.state.is_none() && has_dead_letters_elsewhere(client, &args.topic).await {
+        let dead = args.filter.for_dead_letters();
+        hints.suggest("the topic also has dead letters", "job list", &[topic], &dead.flags());
+    } else if jobs.is_empty() {
+        unknown_topic(client, &args.topic).await.inspect(|text| screen.note(text));
     }
     Ok(())
 }
 
 /// Returns the jobs, and the cursor of the next ones.
 async fn read(client: &Client, args: &JobList) -> Result<(Vec<Reply>, Option<Bytes>), Error> {
-    let mut words =
-        vec!["PEEK".into(), args.topic.clone(), "MAXBODY".into(), BODY_BYTES_MAX.to_string().into()];
-    words.extend(args.state.iter().flat_map(|state| ["STATE".into(), Bytes::from(state.clone())]));
-    words.extend(args.group.iter().flat_map(|group| ["GROUP".into(), group.clone()]));
-    let (mut jobs, mut cursor) = (Vec::new(), args.cursor.clone().unwrap_or("0".into()));
-    while let missing @ 1.. = usize::from(args.count).saturating_sub(jobs.len()) {
-        let place = ["CURSOR".into(), cursor, "COUNT".into(), missing.to_string().into()];
-        let page = client.call(words.iter().cloned().chain(place)).await?;
-        let [Reply::Bulk(next), Reply::Array(more)] = items(Some(&page)) else {
-            return Err(Error::Unexpected(Box::new(page)));
-        };
-        jobs.extend_from_slice(more);
-        if next == "0" {
-            return Ok((jobs, None));
-        }
-        cursor = next.clone();
+    let (mut jobs, mut search) = (Vec::new(), Search::new(client, &args.topic, &args.filter, BODY_BYTES_MAX));
+    search.pages.cursor = args.cursor.clone().or(search.pages.cursor);
+    while let Some(page) = search.next(usize::from(args.count).saturating_sub(jobs.len())).await? {
+        jobs.extend(page);
     }
-    Ok((jobs, Some(cursor)))
+    Ok((jobs, search.pages.cursor))
 }
 
 async fn has_dead_letters_elsewhere(client: &Client, topic: &Bytes) -> bool {
@@ -81,10 +73,19 @@ async fn has_dead_letters_elsewhere(client: &Client, topic: &Bytes) -> bool {
     page.jobs.iter().flat_map(|job| &job.groups).any(|group| group.dead_letters.as_ref() != Some(topic))
 }
 
+fn table(jobs: &[Reply]) -> Vec<Vec<String>> {
+    let mut table = Vec::from_iter([heading(&COLUMNS)].into_iter().chain(jobs.iter().flat_map(rows)));
+    for at in OPTIONAL_COLUMNS.rev() {
+        if table[1..].iter().all(|row| row[at] == "-") {
+            table.iter_mut().for_each(|row| drop(row.remove(at)));
+        }
+    }
+    table
+}
+
 /// Returns a row for each group of a job.
 fn rows(job: &Reply) -> impl Iterator<Item = Vec<String>> {
     items(field(job, "groups")).iter().map(move |group| {
-        let summary = bytes_in(group, "reason").split(|byte| *byte == b'\n').next().unwrap_or_default();
         vec![
             cells::number(number_in(group, "id")),
             cells::number(number_in(job, "first_id")),
@@ -92,8 +93,11 @@ fn rows(job: &Reply) -> impl Iterator<Item = Vec<String>> {
             cells::name(bytes_in(group, "state")),
             cells::number(number_in(group, "failures")),
             cells::duration(number_in(job, "age")),
+            cells::name_in(group, "waits_for"),
+            cells::name_in(job, "tenant"),
+            cells::name_in(job, "key"),
             cells::start(bytes_in(job, "body"), BODY_COLUMNS),
-            cells::start(summary, REASON_COLUMNS),
+            cells::start(summary(group), REASON_COLUMNS),
         ]
     })
 }

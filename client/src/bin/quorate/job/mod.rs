@@ -1,18 +1,21 @@
-//! `quorate job`: lists, shows, retries and removes the jobs of a topic.
+//! `quorate job`: finds, shows, retries and removes the jobs of a topic.
 //!
 //! Invariant: bodies, headers and reasons come from other users, so they reach the terminal only
 //! through `cells`.
 
 mod change;
+mod change_all;
 mod list;
+mod reasons;
+mod search;
 mod show;
 
 use std::process::ExitCode;
 
-use crate::arguments::JobVerb;
 use crate::connection::Cluster;
 use crate::error::CliError;
 use crate::hints::Hints;
+use crate::job_arguments::{JobSelection, JobVerb};
 use crate::output::Screen;
 use change::Action;
 
@@ -23,13 +26,16 @@ pub(crate) async fn run(
     verb: JobVerb,
 ) -> Result<ExitCode, CliError> {
     let client = cluster.client().await?;
+    let change = async |action, jobs: &JobSelection| match jobs.all {
+        true => change_all::run(&client, screen, action, jobs).await,
+        false => change::run(&client, screen, action, jobs).await,
+    };
     match verb {
         JobVerb::List(args) => list::run(&client, screen, hints, &args).await?,
+        JobVerb::Reasons { topic, filter } => reasons::run(&client, screen, hints, &topic, &filter).await?,
         JobVerb::Show(args) => show::run(&client, screen, hints, &args).await?,
-        JobVerb::Retry(args) => change::run(&client, screen, Action::Retry, &args).await?,
-        JobVerb::Remove { jobs, forget_id } => {
-            change::run(&client, screen, Action::Remove { forget_id }, &jobs).await?
-        }
+        JobVerb::Retry(jobs) => change(Action::Retry, &jobs).await?,
+        JobVerb::Remove { jobs, forget_id } => change(Action::Remove { forget_id }, &jobs).await?,
     }
     Ok(ExitCode::SUCCESS)
 }

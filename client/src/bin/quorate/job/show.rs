@@ -4,12 +4,13 @@ use bytes::Bytes;
 use quorate_client::reply::Reply;
 use quorate_client::{Client, Error};
 
-use crate::arguments::JobId;
-use crate::cells;
+use crate::cells::{self, name_in};
 use crate::error::{CliError, NO_JOB};
 use crate::fields::{bytes_in, field, items, number_in};
 use crate::hints::Hints;
+use crate::job_arguments::JobId;
 use crate::output::{Screen, heading};
+use crate::pages::unknown_topic;
 
 /// Only JSON has more of a body.
 const BODY_BYTES_MAX: u64 = 4096;
@@ -32,7 +33,7 @@ pub(super) async fn run(
 ) -> Result<(), CliError> {
     let job = get(client, &args.topic, args.id, (!screen.is_json()).then_some(BODY_BYTES_MAX)).await?;
     if job == Reply::Nil {
-        return Err(no_job(&args.topic, &[args.id]));
+        return Err(no_job(client, &args.topic, &[args.id]).await);
     }
     if screen.is_json() {
         screen.reply(&job);
@@ -41,7 +42,17 @@ pub(super) async fn run(
     screen.table(&properties(&job));
     let (groups, size) = (items(field(&job, "groups")), number_in(&job, "size").unwrap_or(0));
     let mut table = vec![heading(&[
-        "group", "id", "state", "attempt", "failures", "due in", "ttl", "node", "client", "dlq",
+        "group",
+        "id",
+        "state",
+        "attempt",
+        "failures",
+        "due in",
+        "ttl",
+        "node",
+        "client",
+        "dlq",
+        "waits for",
     ])];
     table.extend(groups.iter().map(group_row));
     screen.line("");
@@ -65,18 +76,15 @@ pub(super) async fn run(
     Ok(())
 }
 
-pub(super) fn no_job(topic: &[u8], ids: &[u64]) -> CliError {
-    let text = format!(
-        "the topic {} has no job {}; a job is gone once it is done, removed or expired, and a retried one \
-         keeps only its first id; see `quorate job list`",
-        cells::name(topic),
-        ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
-    );
-    CliError::new(NO_JOB, text)
-}
-
-fn name_in(map: &Reply, name: &str) -> String {
-    if let Some(Reply::Bulk(name)) = field(map, name) { cells::name(name) } else { "-".to_owned() }
+pub(super) async fn no_job(client: &Client, topic: &Bytes, ids: &[u64]) -> CliError {
+    let usual = "a job is gone once it is done, removed or expired, and a retried one keeps only its first id; \
+                 see `quorate job list`";
+    let why = match unknown_topic(client, topic).await {
+        Some(unknown) => format!("it may be done, removed or expired; {unknown}"),
+        None => usual.to_owned(),
+    };
+    let ids = ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+    CliError::new(NO_JOB, format!("the topic {} has no job {ids}; {why}", cells::name(topic)))
 }
 
 fn properties(job: &Reply) -> Vec<Vec<String>> {
@@ -87,6 +95,7 @@ fn properties(job: &Reply) -> Vec<Vec<String>> {
         ("key", name_in(job, "key")),
         ("priority", cells::number(number_in(job, "priority"))),
     ];
+    rows.extend(field(job, "tenant").map(|_| ("tenant", name_in(job, "tenant"))));
     if let Some(Reply::Map(headers)) = field(job, "headers") {
         for header in headers {
             if let (Reply::Bulk(name), Reply::Bulk(value)) = header {
@@ -98,11 +107,11 @@ fn properties(job: &Reply) -> Vec<Vec<String>> {
 }
 
 fn group_row(group: &Reply) -> Vec<String> {
-    let [name, state, dlq] = ["group", "state", "dlq"].map(|name| name_in(group, name));
+    let [name, state, dlq, awaited] = ["group", "state", "dlq", "waits_for"].map(|name| name_in(group, name));
     let [id, attempt, failures, node, client] =
         ["id", "attempt", "failures", "node", "client"].map(|name| cells::number(number_in(group, name)));
     let [due_in, ttl] = ["due_in", "ttl"].map(|name| cells::duration(number_in(group, name)));
-    vec![name, id, state, attempt, failures, due_in, ttl, node, client, dlq]
+    vec![name, id, state, attempt, failures, due_in, ttl, node, client, dlq, awaited]
 }
 
 /// The lines are indented, so that none looks like a hint of this program.

@@ -1,5 +1,5 @@
-//! GETV and LOCKINFO with AFTER, and QGET with WAIT: reads that wait until a key or the holders of a
-//! lock change, or until a job ends.
+//! GETV and LOCKINFO with AFTER, and QGET with WAIT: reads that wait until a key or the holders of
+//! a lock change, or until a job ends.
 //!
 //! Only the leader knows these reads. When its term ends or a link fails, the node of the client
 //! sends them again, with the rest of their time.
@@ -243,7 +243,8 @@ impl WaitingReads {
         self.parked.has_locks()
     }
 
-    /// Returns true if a read waits for a key that has a deadline, or for a job, which may have one.
+    /// Returns true if a read waits for a key that has a deadline, or for a job, which may have
+    /// one.
     pub(super) fn awaits_expiry(&self) -> bool {
         self.parked.has_expiring() || self.parked.has_jobs()
     }

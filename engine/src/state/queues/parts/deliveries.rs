@@ -5,157 +5,32 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use core::ops::Bound::{Excluded, Unbounded};
 use core::ops::RangeInclusive;
 use quorate_protocol::id::ConnId;
+use quorate_protocol::wire::Added;
 
 pub(crate) use super::fair_queue::Accepts;
-use super::fair_queue::{FairQueue, RowChange};
+use super::fair_queue::RowChange;
+use super::group_deliveries::GroupDeliveries;
 use super::groups::Groups;
+use super::shares::Gate;
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::deque_map::DequeSet;
-use crate::multiset::Multiset;
 use crate::state::ordered_table::{Table, discard};
 use crate::state::queues::rows::{
     Delivery, DeliveryKey, DeliverySeq, GroupNumber, MessageState, Order, Receiver, ServedAt, Subqueue,
+    Tenant,
 };
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;
-use crate::state::timeline::RESOLUTION_MS;
 
 /// Deliveries by the time at which their state ends.
 pub(crate) type Timers = DequeSet<(u64, DeliveryKey)>;
 
-/// The messages that have a row in a group.
-#[derive(Default, PartialEq)]
-pub(crate) struct GroupDeliveries {
-    queue: FairQueue,
-    /// Without this set, PEEK would have to search among tens of thousands of leased messages.
-    unleased: DequeSet<u64>,
-    /// The unleased messages that a lower MAXDELIVER could make dead letters: (failures, ID).
-    retried: BTreeSet<(u32, u64)>,
-    delayed: usize,
-    leased: DequeSet<u64>,
-    /// The connection of each lease.
-    holders: Multiset<ConnId>,
-    /// The times in `MessageState::ReadySince`. They are rounded, so that many share an entry.
-    ready_times: Multiset,
-    /// The number of rows in the state `MessageState::Ready`, which has no time.
-    untimed: usize,
-}
+/// A subqueue of a group, and its tenant.
+pub(crate) type SubqueueKey = (GroupNumber, (Added<Tenant>, Subqueue));
 
-impl GroupDeliveries {
-    pub(crate) fn delayed(&self) -> usize {
-        self.delayed
-    }
-
-    pub(crate) fn leased(&self) -> usize {
-        self.leased.len()
-    }
-
-    pub(crate) fn holders(&self) -> &Multiset<ConnId> {
-        &self.holders
-    }
-
-    /// The IDs of the leased messages, beginning with `first`.
-    pub(crate) fn leased_from(&self, first: u64) -> impl Iterator<Item = u64> {
-        self.leased.range(first..).copied()
-    }
-
-    /// The earliest time in a `MessageState::ReadySince`, rounded down.
-    pub(crate) fn ready_since_ms(&self) -> Option<u64> {
-        self.ready_times.first()
-    }
-
-    /// If rows are ready without a time: an ID that is not higher than theirs.
-    pub(crate) fn first_untimed(&self) -> Option<u64> {
-        self.unleased().next().filter(|_| self.untimed > 0)
-    }
-
-    pub(crate) fn unleased_count(&self) -> usize {
-        self.unleased.len()
-    }
-
-    pub(crate) fn unleased(&self) -> impl Iterator<Item = u64> {
-        self.unleased.range(..).copied()
-    }
-
-    /// The ID of the next message to deliver. `new` is the next one that has no row yet.
-    pub(crate) fn next(&self, new: Option<u64>, accepts: Accepts) -> Option<u64> {
-        self.queue.next(new, accepts)
-    }
-
-    /// The failures and the ID of an unleased message that has failed at least `min` times.
-    pub(crate) fn first_failed(&self, min: u32) -> Option<(u32, u64)> {
-        self.retried.range((min, 0)..).next().copied()
-    }
-
-    fn add(&mut self, id: u64, delivery: &Delivery) {
-        match delivery.state {
-            MessageState::Ready => {
-                self.untimed += 1;
-                self.add_ready(id, delivery);
-            }
-            MessageState::ReadySince(time) => {
-                self.ready_times.insert(rounded(time));
-                self.add_ready(id, delivery);
-            }
-            MessageState::Delayed(_) | MessageState::Scheduled(_) => {
-                self.delayed += 1;
-                self.queue.add_delayed(id, &delivery.order());
-            }
-            MessageState::Leased(ref lease) => {
-                self.leased.insert(id);
-                self.holders.insert(lease.conn);
-                self.queue.begin_lease(&delivery.order());
-                // `Deliveries::lease` replaces the row of a ready message without `remove`.
-                return self.remove_unleased(id, delivery);
-            }
-        }
-        self.unleased.insert(id);
-        self.retried.extend(delivery.is_retried.then_some((delivery.failures, id)));
-    }
-
-    fn add_ready(&mut self, id: u64, delivery: &Delivery) {
-        if delivery.suspicion.is_suspect() {
-            self.queue.add_suspect(id, &delivery.order());
-        } else {
-            self.queue.add_ready(id, &delivery.order());
-        }
-    }
-
-    fn remove(&mut self, id: u64, delivery: &Delivery) -> RowChange {
-        self.remove_unleased(id, delivery);
-        self.remove_ready_time(delivery);
-        match delivery.state {
-            MessageState::Ready | MessageState::ReadySince(_) => self.queue.remove(id, &delivery.order()),
-            MessageState::Delayed(_) | MessageState::Scheduled(_) => {
-                self.delayed -= 1;
-                self.queue.remove(id, &delivery.order())
-            }
-            MessageState::Leased(ref lease) => {
-                self.leased.remove(&id);
-                self.holders.remove(lease.conn);
-                self.queue.end_lease(&delivery.order())
-            }
-        }
-    }
-
-    fn remove_ready_time(&mut self, delivery: &Delivery) {
-        match delivery.state {
-            MessageState::Ready => self.untimed -= 1,
-            MessageState::ReadySince(time) => self.ready_times.remove(rounded(time)),
-            MessageState::Delayed(_) | MessageState::Scheduled(_) | MessageState::Leased(_) => {}
-        }
-    }
-
-    fn remove_unleased(&mut self, id: u64, delivery: &Delivery) {
-        if self.unleased.remove(&id) && delivery.is_retried {
-            self.retried.remove(&(delivery.failures, id));
-        }
-    }
-}
-
-fn rounded(time: u64) -> u64 {
-    time - time % RESOLUTION_MS
+fn subqueue_key(group: GroupNumber, order: &Order) -> SubqueueKey {
+    (group, (order.tenant.clone(), order.subqueue()))
 }
 
 tables! {
@@ -164,7 +39,9 @@ tables! {
         replicated {
             /// Rising keys leave the nodes of a tree half empty, so large values are in boxes.
             rows: Table<DeliveryKey, Box<Delivery>> = Table::new(TableId::Deliveries),
-            last_served: Table<(GroupNumber, Subqueue), ServedAt> = Table::new(TableId::LastServed),
+            last_served: Table<SubqueueKey, ServedAt> = Table::new(TableId::LastServed),
+            /// Only while a group has tenants. `None` stands for its messages without one.
+            tenants_served: Table<(GroupNumber, Option<Tenant>), ServedAt> = Table::new(TableId::TenantsServed),
         }
         local {
             groups: BTreeMap<GroupNumber, Box<GroupDeliveries>>,
@@ -208,7 +85,7 @@ impl Deliveries {
 
     /// The number of ready messages, including those that must wait because of KEYLIMIT.
     pub(crate) fn ready(&self, group: GroupNumber, groups: &Groups) -> usize {
-        groups.new_messages(group) + self.of(group).queue.ready()
+        groups.new_messages(group) + self.of(group).ready()
     }
 
     pub(crate) fn first_deadline(&self) -> Option<(u64, DeliveryKey)> {
@@ -255,45 +132,82 @@ impl Deliveries {
         self.by_conn.get(&conn)?.range(later).next().map(|(seq, _)| *seq)
     }
 
-    pub(crate) fn add_group(&mut self, group: GroupNumber, key_limit: u32) {
-        self.groups.insert(
-            group,
-            GroupDeliveries { queue: FairQueue::new(key_limit), ..GroupDeliveries::default() }.into(),
-        );
+    pub(crate) fn add_group(&mut self, group: GroupNumber, key_limit: u32, bug: ActiveBug) {
+        self.groups.insert(group, GroupDeliveries::new(key_limit, bug).into());
     }
 
     /// Removes a group that has no deliveries.
     pub(crate) fn remove_group(&mut self, group: GroupNumber) {
         self.groups.remove(&group);
-        self.last_served.remove(&(group, Subqueue::MAIN));
+        self.last_served.remove(&subqueue_key(group, &Order::MAIN));
     }
 
     pub(crate) fn set_key_limit(&mut self, group: GroupNumber, limit: u32) {
-        self.group(group).queue.set_key_limit(limit);
+        self.group(group).set_key_limit(limit);
     }
 
-    pub(crate) fn load_last_served(&mut self, group: GroupNumber, subqueue: Subqueue, served_at: ServedAt) {
-        self.group(group).queue.load_last_served(&subqueue, served_at);
-        self.last_served.insert((group, subqueue), served_at);
+    /// Returns false, and does nothing, if the group has no message of the tenant.
+    pub(crate) fn set_gate(&mut self, group: GroupNumber, tenant: &Tenant, gate: Gate) -> bool {
+        let old = self.of(group).share(tenant).map(|share| share.gate());
+        if old.is_some_and(|old| old != gate) {
+            self.group(group).change_share(tenant, |share| share.gate = gate);
+        }
+        old.is_some()
     }
 
-    pub(crate) fn insert(&mut self, key: DeliveryKey, delivery: Delivery) {
+    /// Opens the gates of a deleted group, as they are after the load of a snapshot.
+    #[cfg(test)]
+    pub(crate) fn open_gates(&mut self, group: GroupNumber) {
+        self.group(group).change_shares(|share| share.gate = Gate::default());
+    }
+
+    pub(crate) fn load_last_served(&mut self, key: SubqueueKey, served_at: ServedAt) {
+        let (group, (tenant, subqueue)) = &key;
+        self.group(*group)
+            .change_lane(tenant.as_ref(), |lane| lane.queue.load_last_served(subqueue, served_at));
+        self.last_served.insert(key, served_at);
+    }
+
+    pub(crate) fn set_tenant_served(
+        &mut self,
+        group: GroupNumber,
+        tenant: Option<Tenant>,
+        served_at: ServedAt,
+    ) {
+        self.group(group).set_last_served(tenant.as_ref(), served_at);
+        self.tenants_served.insert((group, tenant), served_at);
+    }
+
+    /// If this is the first message of a tenant in the group, returns the tenant.
+    pub(crate) fn insert(&mut self, key: DeliveryKey, mut delivery: Delivery) -> Option<Tenant> {
+        let mut new_tenant = None;
+        if let Some(tenant) = &mut delivery.tenant {
+            match self.of(key.0).named_share(tenant) {
+                Some((stored, _)) => tenant.clone_from(stored),
+                None => new_tenant = Some(tenant.clone()),
+            }
+        }
         self.index(key, &delivery);
         self.rows.insert(key, delivery.into());
+        new_tenant
     }
 
     /// Stores the lease of a ready message, which may have no row yet.
-    pub(crate) fn lease(&mut self, key: DeliveryKey, leased: Delivery, served_at: ServedAt) {
+    pub(crate) fn lease(&mut self, key: DeliveryKey, leased: Delivery, served_at: ServedAt, bug: ActiveBug) {
         let order = leased.order();
         self.index(key, &leased);
         let ready = self.rows.insert(key, leased.into());
         let group = self.group(key.0);
-        ready.iter().for_each(|ready| group.remove_ready_time(ready));
-        let change = group.queue.serve(key.1, &order, served_at);
+        let (change, has_tenants) =
+            (group.serve(key.1, &order, ready.as_deref(), served_at), group.has_tenants());
         self.store_last_served(key.0, &order, change);
+        if has_tenants && !bug.is(Bug::TenantTurnsIgnored) {
+            self.set_tenant_served(key.0, order.tenant.0, served_at);
+        }
     }
 
-    /// Replaces a row. Its subqueue keeps its rank, even if this is its only message.
+    /// Replaces a row. Its subqueue and its tenant keep their ranks, even if this is their only
+    /// message.
     pub(crate) fn replace(&mut self, key: DeliveryKey, delivery: Delivery, bug: ActiveBug) {
         let old = self.rows.insert(key, delivery.clone().into()).expect("the caller has seen it");
         let change = self.unindex(key, &old);
@@ -301,9 +215,12 @@ impl Deliveries {
         if bug.is(Bug::ReturnedKeyGoesFirst) {
             self.store_last_served(key.0, &delivery.order(), change);
         } else if change == RowChange::Remove
-            && let Some(&served_at) = self.last_served.get(&(key.0, delivery.order().subqueue()))
+            && let order = delivery.order()
+            && let Some(&served_at) = self.last_served.get(&subqueue_key(key.0, &order))
         {
-            self.group(key.0).queue.set_last_served(&delivery.order().subqueue(), served_at);
+            let subqueue = order.subqueue();
+            self.group(key.0)
+                .change_lane(order.tenant.as_ref(), |lane| lane.queue.set_last_served(&subqueue, served_at));
         }
     }
 
@@ -311,7 +228,18 @@ impl Deliveries {
         let delivery = self.rows.remove(&key)?;
         let change = self.unindex(key, &delivery);
         self.store_last_served(key.0, &delivery.order(), change);
+        delivery.tenant.iter().for_each(|tenant| self.forget_tenant_if_empty(key.0, tenant));
         Some(*delivery)
+    }
+
+    fn forget_tenant_if_empty(&mut self, group: GroupNumber, tenant: &Tenant) {
+        if self.group(group).remove_share_if_empty(tenant) {
+            self.last_served.remove(&(group, (Added(Some(tenant.clone())), Subqueue::MAIN)));
+            self.tenants_served.remove(&(group, Some(tenant.clone())));
+            if !self.of(group).has_tenants() {
+                self.tenants_served.remove(&(group, None));
+            }
+        }
     }
 
     fn group(&mut self, group: GroupNumber) -> &mut GroupDeliveries {
@@ -321,8 +249,8 @@ impl Deliveries {
     fn store_last_served(&mut self, group: GroupNumber, order: &Order, change: RowChange) {
         match change {
             RowChange::None => {}
-            RowChange::Store(served_at) => _ = self.last_served.insert((group, order.subqueue()), served_at),
-            RowChange::Remove => _ = self.last_served.remove(&(group, order.subqueue())),
+            RowChange::Store(served_at) => _ = self.last_served.insert(subqueue_key(group, order), served_at),
+            RowChange::Remove => _ = self.last_served.remove(&subqueue_key(group, order)),
         }
     }
 
@@ -364,13 +292,8 @@ impl Deliveries {
     }
 
     pub(crate) fn discard_index(self, deferred: &mut DeferredDrop) {
-        let ids = |group: Box<GroupDeliveries>| {
-            let ids =
-                group.queue.into_ids().chain(group.unleased.into_keys()).chain(group.leased.into_keys());
-            ids.chain(group.retried.into_iter().map(|(_, id)| id)).chain(group.ready_times.into_distinct())
-        };
         // Each group counts as an item, or one step would free all empty ones.
-        discard(self.groups.into_values().flat_map(move |group| ids(group).chain([0])), deferred);
+        discard(self.groups.into_values().flat_map(|group| group.into_items().chain([0])), deferred);
         discard(self.deadlines.into_keys(), deferred);
         discard(self.suspects, deferred);
         discard(self.scheduled.into_keys(), deferred);

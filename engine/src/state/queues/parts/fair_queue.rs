@@ -1,6 +1,6 @@
-//! The order in which a consumer group receives the messages that are ready.
+//! The order in which a consumer group receives the ready messages of one tenant, or of none.
 //!
-//! The messages of a group are in subqueues: one for each key, and one for each priority of
+//! These messages are in subqueues: one for each key, and one for each priority of the
 //! messages without a key. Within a subqueue, the lowest ID comes first, so a message that was
 //! returned keeps its position. The subqueue that has waited longest is served next. So a key with
 //! a million messages does not delay a key with three. But a subqueue whose next message has a
@@ -22,7 +22,7 @@ use alloc::vec::Vec;
 use quorate_protocol::limits::{PRIORITY, PRIORITY_MAX};
 
 use crate::deque_map::DequeSet;
-use crate::state::queues::rows::{Order, ServedAt, Subqueue};
+use crate::state::queues::rows::{MessageKey, Order, ServedAt, Subqueue};
 
 /// The subqueue with the lowest rank is served next.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,7 +57,7 @@ struct Single {
 impl Single {
     fn of(messages: &Messages) -> Option<Self> {
         let Messages { ready, delayed, priorities, leased, last_served, .. } = messages;
-        if ready.len() + delayed.len() > 1 || *leased > 0 || *last_served != ServedAt::default() {
+        if ready.len() + delayed.len() > 1 || !leased.is_empty() || *last_served != ServedAt::default() {
             return None;
         }
         let id = *ready.first().or(delayed.first())?;
@@ -90,7 +90,7 @@ struct Messages {
     /// The priorities of the messages with a key, unless they are the default.
     priorities: BTreeMap<u64, u8>,
     /// A subqueue with leased messages stays and keeps `last_served`, because they may return.
-    leased: u32,
+    leased: BTreeSet<u64>,
     last_served: ServedAt,
     rank: Option<Rank>,
 }
@@ -111,14 +111,14 @@ impl Messages {
             Subqueue::Keyed(_) => {
                 let limit = key_limit as usize;
                 let before = self.delayed.range(..id).take(limit).count();
-                let is_free = self.leased as usize + before < limit && other.is_none_or(|other| id < other);
+                let is_free = self.leased.len() + before < limit && other.is_none_or(|other| id < other);
                 is_free.then(|| (id, self.priorities.get(&id).copied().unwrap_or(PRIORITY)))
             }
         }
     }
 
     fn is_empty(&self) -> bool {
-        self.ready.is_empty() && self.delayed.is_empty() && self.leased == 0
+        self.ready.is_empty() && self.delayed.is_empty() && self.leased.is_empty()
     }
 }
 
@@ -178,9 +178,14 @@ impl FairQueue {
         Self { key_limit, ..Self::default() }
     }
 
-    /// The ID of the next message, or `None` if no message can be delivered now. `new` is the next
-    /// message of the main subqueue that the group has never received.
-    pub(super) fn next(&self, new: Option<u64>, accepts: Accepts) -> Option<u64> {
+    pub(super) fn key_limit(&self) -> u32 {
+        self.key_limit
+    }
+
+    /// The ID and the priority of the next message, or `None` if none can be delivered now. `new`
+    /// is the next message of the main subqueue that the group has never received.
+    #[inline]
+    pub(super) fn offer(&self, new: Option<u64>, accepts: Accepts) -> Option<(u64, u8)> {
         let main = self.main.first().copied().into_iter().chain(new).min();
         let with_suspects = match accepts {
             Accepts::Nothing => return None,
@@ -188,13 +193,35 @@ impl FairQueue {
             Accepts::All => !self.suspects.is_empty(),
         };
         if self.ranks.is_empty() && !with_suspects {
-            return main;
+            return main.map(|id| (id, PRIORITY));
         }
         let main =
             main.into_iter().chain(self.first_suspect(&Subqueue::MAIN).filter(|_| with_suspects)).min();
         let main = main.map(|id| Rank::new((id, PRIORITY), self.main_last_served));
         let suspect = self.suspect_ranks.first().filter(|_| with_suspects);
-        main.iter().chain(self.ranks.first()).chain(suspect).min().map(|rank| rank.id)
+        main.iter()
+            .chain(self.ranks.first())
+            .chain(suspect)
+            .min()
+            .map(|rank| (rank.id, PRIORITY_MAX - rank.priority))
+    }
+
+    /// The lowest ID from `from` on of a message with this key, in any state.
+    pub(super) fn next_with_key(&self, key: &MessageKey, from: u64) -> Option<u64> {
+        let subqueue = Subqueue::Keyed(key.clone());
+        let single = self.singles.get(&subqueue).map(|single| single.id).filter(|id| *id >= from);
+        let sets = self.others.get(&subqueue).into_iter().flat_map(|it| [&it.ready, &it.delayed, &it.leased]);
+        sets.filter_map(|ids| ids.range(from..).next().copied()).chain(single).min()
+    }
+
+    /// Returns true if other messages with its key must be settled before a ready one can be
+    /// delivered.
+    pub(super) fn waits_for_key(&self, id: u64, key: &MessageKey) -> bool {
+        let limit = self.key_limit as usize;
+        self.others.get(&Subqueue::Keyed(key.clone())).is_some_and(|messages| {
+            let before = messages.ready.range(..id).chain(messages.delayed.range(..id));
+            messages.leased.len() + before.take(limit).count() >= limit
+        })
     }
 
     /// Returns a subqueue in its long form, and creates it if necessary. `update_rank` must follow.
@@ -275,7 +302,7 @@ impl FairQueue {
         self.ready -= usize::from(was_ready || was_suspect);
     }
 
-    /// Removes the message that `next` has returned, after `begin_lease`.
+    /// Removes the message that `offer` has returned, after `begin_lease`.
     pub(super) fn serve(&mut self, id: u64, order: &Order, served_at: ServedAt) -> RowChange {
         let subqueue = order.subqueue();
         self.take_out(id, &subqueue);
@@ -286,18 +313,18 @@ impl FairQueue {
         RowChange::Store(served_at)
     }
 
-    pub(super) fn begin_lease(&mut self, order: &Order) {
+    pub(super) fn begin_lease(&mut self, id: u64, order: &Order) {
         let subqueue = order.subqueue();
         if subqueue != Subqueue::MAIN {
-            self.open(&subqueue).leased += 1;
+            self.open(&subqueue).leased.insert(id);
             self.update_rank(&subqueue);
         }
     }
 
-    pub(super) fn end_lease(&mut self, order: &Order) -> RowChange {
+    pub(super) fn end_lease(&mut self, id: u64, order: &Order) -> RowChange {
         let subqueue = order.subqueue();
         let Some(messages) = self.others.get_mut(&subqueue) else { return RowChange::None };
-        messages.leased -= 1;
+        messages.leased.remove(&id);
         self.update_rank(&subqueue)
     }
 
@@ -320,7 +347,7 @@ impl FairQueue {
         if core::mem::replace(&mut self.key_limit, limit) != limit {
             // The limit affects only keys that have a ready message, and a leased or delayed one.
             let is_busy = |messages: &Messages| {
-                !messages.ready.is_empty() && (messages.leased > 0 || !messages.delayed.is_empty())
+                !messages.ready.is_empty() && (!messages.leased.is_empty() || !messages.delayed.is_empty())
             };
             let busy = self.others.iter().filter(|(_, messages)| is_busy(messages));
             let busy: Vec<Subqueue> =
@@ -356,7 +383,9 @@ impl FairQueue {
 
     /// Moves all data out, so that its memory can be freed in small steps.
     pub(super) fn into_ids(self) -> impl Iterator<Item = u64> + Send + 'static {
-        let ids = |messages: Box<Messages>| messages.ready.into_iter().chain(messages.delayed);
+        let ids = |messages: Box<Messages>| {
+            messages.ready.into_iter().chain(messages.delayed).chain(messages.leased)
+        };
         let suspects = self.suspects.into_values().flat_map(|suspects| suspects.ids);
         let ranks = self.ranks.into_keys().chain(self.suspect_ranks.into_keys()).map(|rank| rank.id);
         let singles = self.singles.into_values().map(|single| single.id);

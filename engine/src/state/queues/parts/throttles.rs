@@ -1,8 +1,4 @@
 //! The groups whose deliveries are paused or limited, and their recent deliveries.
-//!
-//! Invariant: no window of a rate has more deliveries than the rate permits, wherever it begins.
-//! Deliveries count in batches, each until a window after its last one. So a group that is served
-//! evenly may stay below its rate by one batch.
 
 use alloc::collections::BTreeSet;
 
@@ -11,10 +7,6 @@ use crate::state::ordered_table::Table;
 use crate::state::queues::rows::{GroupNumber, Throttle, ThrottleRules};
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;
-
-const BATCHES_PER_WINDOW: u64 = 32;
-/// Only changes of the window lead to this many batches.
-const BATCHES_MAX: usize = 64;
 
 tables! {
     #[cfg_attr(test, derive(PartialEq))]
@@ -31,23 +23,14 @@ tables! {
 
 impl Throttle {
     fn closed_until(&self) -> Option<u64> {
-        self.used_up_until().max(self.slowdown.and_then(|it| it.until))
-    }
-
-    /// If the rate is used up: the shard time after which the oldest batch counts no more.
-    fn used_up_until(&self) -> Option<u64> {
-        let (rate, (oldest, _)) = (self.rules.rate?, self.recent.first()?);
-        let used: u32 = self.recent.iter().map(|(_, count)| count).sum();
-        (used >= rate.count).then(|| oldest.saturating_add(rate.window_ms))
+        self.recent.used_up_until(self.rules.rate).max(self.slowdown.and_then(|it| it.until))
     }
 
     pub(crate) fn forget_old(&mut self, now: u64) {
         if let Some(slowdown) = &mut self.slowdown.0 {
             slowdown.until.take_if(|until| is_over(*until, now));
         }
-        let rate = self.rules.rate;
-        self.recent
-            .retain(|(time, _)| rate.is_some_and(|rate| !is_over(time.saturating_add(rate.window_ms), now)));
+        self.recent.forget_old(self.rules.rate, now);
     }
 }
 
@@ -85,16 +68,9 @@ impl Throttles {
 
     pub(crate) fn count_delivery(&mut self, group: GroupNumber, now: u64) {
         let Some(rate) = self.get(group).and_then(|row| row.rules.rate) else { return };
-        let batch = |time: u64| time / rate.window_ms.div_ceil(BATCHES_PER_WINDOW).max(1);
         self.change(group, |row| {
             row.forget_old(now);
-            let is_full = row.recent.len() >= BATCHES_MAX;
-            match row.recent.last_mut() {
-                Some((time, count)) if is_full || batch(*time) == batch(now) => {
-                    (*time, *count) = (now, *count + 1)
-                }
-                _ => row.recent.push((now, 1)),
-            }
+            row.recent.count_delivery(rate, now);
         });
     }
 

@@ -1,0 +1,55 @@
+//! `quorate job reasons`: counts dead letters by the first line of their reason.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_client::reply::Reply;
+use quorate_client::{Client, Error};
+use serde_json::json;
+
+use super::search::{Search, summary};
+use crate::cells;
+use crate::hints::Hints;
+use crate::job_arguments::JobFilter;
+use crate::output::{Screen, heading, json};
+use crate::pages::unknown_topic;
+
+/// Only JSON has more, because each reason may name its own job.
+const ROWS_MAX: usize = 50;
+const REASON_COLUMNS: usize = 100;
+
+pub(super) async fn run(
+    client: &Client,
+    screen: &Screen,
+    hints: &Hints<'_>,
+    topic: &Bytes,
+    filter: &JobFilter,
+) -> Result<(), Error> {
+    let filter = if filter.state.is_some() { filter.clone() } else { filter.for_dead_letters() };
+    let mut counts = BTreeMap::<Bytes, u64>::new();
+    let count = |job: &Reply| *counts.entry(Bytes::copy_from_slice(summary(job))).or_default() += 1;
+    Search::new(client, topic, &filter, 0).for_each(count).await?;
+    let mut counts = Vec::from_iter(counts);
+    counts.sort_by_key(|(_, count)| Reverse(*count));
+    if screen.is_json() {
+        let rows = counts
+            .into_iter()
+            .map(|(line, jobs)| json!({ "reason": json(&Reply::Bulk(line)), "jobs": jobs }));
+        screen.value(&json!({ "reasons": Vec::from_iter(rows) }));
+        return Ok(());
+    }
+    let rows = counts.iter().map(|(line, jobs)| vec![jobs.to_string(), cells::start(line, REASON_COLUMNS)]);
+    screen.table(&Vec::from_iter([heading(&["jobs", "reason"])].into_iter().chain(rows.take(ROWS_MAX))));
+    if counts.len() > ROWS_MAX {
+        screen
+            .note(&format!("{} rarer reasons are left out; --output json has all", counts.len() - ROWS_MAX));
+    }
+    if let Some((line, _)) = counts.first() {
+        let filter = JobFilter { reason: Some(line.clone()), ..filter };
+        hints.suggest("to see the first kind", "job list", &[topic], &filter.flags());
+    } else if let Some(text) = unknown_topic(client, topic).await {
+        screen.note(&text);
+    }
+    Ok(())
+}

@@ -1,0 +1,75 @@
+//! Finds the jobs that the flags of a command describe.
+
+use bytes::Bytes;
+use quorate_client::reply::Reply;
+use quorate_client::{Client, Error};
+use quorate_protocol::limits::FETCH_MAX;
+
+use crate::fields::{bytes_in, field, items};
+use crate::job_arguments::JobFilter;
+use crate::pages::Pages;
+use crate::progress::Progress;
+
+impl JobFilter {
+    /// The flags that were given, with their values.
+    pub(super) fn flags(&self) -> Vec<(&'static str, &[u8])> {
+        let all = [
+            ("state", self.state.as_deref().map(str::as_bytes)),
+            ("group", self.group.as_deref()),
+            ("tenant", self.tenant.as_deref()),
+            ("key", self.key.as_deref()),
+            ("contains", self.contains.as_deref()),
+            ("reason", self.reason.as_deref()),
+        ];
+        all.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+    }
+
+    pub(super) fn has_state(&self, name: &str) -> bool {
+        self.state.as_ref().is_some_and(|state| state.eq_ignore_ascii_case(name))
+    }
+
+    pub(super) fn for_dead_letters(&self) -> Self {
+        Self { state: Some("dead".into()), ..self.clone() }
+    }
+}
+
+/// The first line of the reason of a job, or of a job in a group.
+pub(super) fn summary(job: &Reply) -> &[u8] {
+    let line = bytes_in(job, "reason").split(|byte| *byte == b'\n').next().unwrap_or_default();
+    line.strip_suffix(b"\r").unwrap_or(line)
+}
+
+pub(super) struct Search<'a> {
+    pub(super) pages: Pages<'a>,
+    reason: Option<Bytes>,
+}
+
+impl<'a> Search<'a> {
+    pub(super) fn new(client: &'a Client, topic: &Bytes, filter: &JobFilter, max_body: usize) -> Self {
+        let pages =
+            Pages::new(client, "PEEK", topic).option("MAXBODY", Some(max_body.to_string().as_bytes()));
+        let options = filter.flags().into_iter().filter(|(name, _)| *name != "reason");
+        let pages =
+            options.fold(pages, |pages, (name, value)| pages.option(&name.to_uppercase(), Some(value)));
+        Self { pages, reason: filter.reason.clone() }
+    }
+
+    /// Like `Pages::next`.
+    pub(super) async fn next(&mut self, count: usize) -> Result<Option<Vec<Reply>>, Error> {
+        let Some(reason) = &self.reason else { return self.pages.next(count).await };
+        let has_reason =
+            |job: &Reply| items(field(job, "groups")).iter().any(|group| summary(group) == reason);
+        Ok(self.pages.next(count).await?.map(|jobs| jobs.into_iter().filter(has_reason).collect()))
+    }
+
+    /// Visits all jobs that are there at its start, and shows its progress.
+    pub(super) async fn for_each(mut self, mut visit: impl FnMut(&Reply)) -> Result<(), Error> {
+        let progress = Progress::start();
+        progress.count("searching".into(), "jobs", None);
+        while let Some(jobs) = self.next(FETCH_MAX as usize).await? {
+            jobs.iter().for_each(&mut visit);
+            progress.advance(jobs.len());
+        }
+        Ok(())
+    }
+}

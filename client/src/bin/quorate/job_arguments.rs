@@ -1,0 +1,142 @@
+//! The arguments of `quorate job` and `quorate queue`.
+
+use bytes::Bytes;
+use clap::Subcommand;
+
+use crate::shell_words::word;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum JobVerb {
+    /// List the jobs of a topic, oldest first. For its dead letters, add --state dead.
+    List(JobList),
+    /// Count the dead letters of a topic by the first line of their reason.
+    Reasons {
+        /// The topic.
+        #[arg(value_parser = word())]
+        topic: Bytes,
+        #[command(flatten)]
+        filter: JobFilter,
+    },
+    /// Show a job: its state in each group, its headers and body, and why it has failed.
+    Show(JobId),
+    /// Make dead letters and delayed jobs ready.
+    Retry(JobSelection),
+    /// Remove jobs in any state. A handler that works on one can no longer commit.
+    Remove {
+        #[command(flatten)]
+        jobs: JobSelection,
+        /// Also free the ID of PUB, so that a new job with this ID is stored and is no duplicate.
+        #[arg(long)]
+        forget_id: bool,
+    },
+}
+
+#[derive(Debug, Clone, clap::Args)]
+pub(crate) struct JobFilter {
+    /// Only the jobs in this state.
+    #[arg(long, ignore_case = true, value_parser = ["ready", "delayed", "leased", "dead"])]
+    pub(crate) state: Option<String>,
+    /// Only the jobs of this consumer group.
+    #[arg(long, value_parser = word())]
+    pub(crate) group: Option<Bytes>,
+    /// Only the jobs of this tenant.
+    #[arg(long, value_parser = word())]
+    pub(crate) tenant: Option<Bytes>,
+    /// Only the jobs with this KEY.
+    #[arg(long, value_parser = word())]
+    pub(crate) key: Option<Bytes>,
+    /// Only the jobs with this text in their body or reason, in upper or lower case.
+    #[arg(long, value_name = "TEXT", value_parser = word())]
+    pub(crate) contains: Option<Bytes>,
+    /// Only the jobs whose reason has exactly this first line.
+    #[arg(long, value_name = "LINE", value_parser = word())]
+    pub(crate) reason: Option<Bytes>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct JobList {
+    /// The topic.
+    #[arg(value_parser = word())]
+    pub(crate) topic: Bytes,
+    #[command(flatten)]
+    pub(crate) filter: JobFilter,
+    /// List at most this many jobs.
+    #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    pub(crate) count: u16,
+    /// Continue an earlier list, which has printed this cursor.
+    #[arg(long, value_parser = word())]
+    pub(crate) cursor: Option<Bytes>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct JobId {
+    /// The topic.
+    #[arg(value_parser = word())]
+    pub(crate) topic: Bytes,
+    /// The id that the publisher got, or the present id.
+    #[arg(value_parser = job_id)]
+    pub(crate) id: u64,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct JobSelection {
+    /// The topic.
+    #[arg(value_parser = word())]
+    pub(crate) topic: Bytes,
+    /// The id that the publisher got, which names the job in all groups, or the present id.
+    #[arg(value_name = "ID", value_parser = job_id, required_unless_present = "all")]
+    #[arg(conflicts_with_all = ["all", "yes", "JobFilter"])]
+    pub(crate) ids: Vec<u64>,
+    /// All jobs that `job list` finds with the same flags. They are counted first.
+    #[arg(long)]
+    pub(crate) all: bool,
+    #[command(flatten)]
+    pub(crate) filter: JobFilter,
+    /// With --all: do not ask. Without a terminal, nothing changes unless this is given.
+    #[arg(long)]
+    pub(crate) yes: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum QueueVerb {
+    /// Stop the deliveries. Publishing goes on, and workers finish the jobs that they have.
+    Pause(Deliveries),
+    /// End a pause.
+    Resume(Deliveries),
+    /// List the tenants of a topic by name, with their jobs and limits.
+    Tenants(TenantList),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Deliveries {
+    /// The topic.
+    #[arg(value_parser = word())]
+    pub(crate) topic: Bytes,
+    /// Only this consumer group. Default: all groups.
+    #[arg(long, value_parser = word())]
+    pub(crate) group: Option<Bytes>,
+    /// Only the jobs of this tenant, in all groups.
+    #[arg(long, value_parser = word(), conflicts_with = "group")]
+    pub(crate) tenant: Option<Bytes>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct TenantList {
+    /// The topic.
+    #[arg(value_parser = word())]
+    pub(crate) topic: Bytes,
+    /// Only the tenants that match this pattern, such as 'eu-*'.
+    #[arg(value_parser = word())]
+    pub(crate) pattern: Option<Bytes>,
+    /// The consumer group whose jobs are counted, unless it is the default one.
+    #[arg(long, value_parser = word())]
+    pub(crate) group: Option<Bytes>,
+    /// List at most this many tenants.
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) count: u32,
+}
+
+fn job_id(text: &str) -> Result<u64, &'static str> {
+    let id = text.trim().parse::<i64>().ok().and_then(|id| u64::try_from(id).ok());
+    id.ok_or("give a number that PUB has returned, or that `quorate job list` shows")
+}

@@ -1,0 +1,52 @@
+// Shows the tenants of a topic, with their jobs and limits.
+
+import { actionButton } from "./actions.js";
+import { link } from "./routes.js";
+import { badge, byId, count, exactly, hasFailed, line, muted, name, note, roughly, show, table } from "./view.js";
+import { amount } from "./work.js";
+
+/** @typedef {import("./data.d.ts").Tenant} Tenant */
+
+/** @type {Record<string, string>} */
+const HOLDS = { pause: "paused", rate: "at its rate", maxleased: "at its limit" };
+
+/** @type {(tenant: Tenant) => string} */
+function limitsOf({ rate, maxleased, maxlen }) {
+  const limits = [
+    rate && `${count(rate[0])} in ${exactly(rate[1])}`,
+    maxleased && `${count(maxleased)} at a time`,
+    maxlen && `${count(maxlen)} stored`,
+  ];
+  return limits.filter(Boolean).join(" · ") || "none";
+}
+
+/** @type {(data: import("./data.d.ts").TopicData, place: import("./routes.js").Place) => void} */
+export function showTenants(data, { topic, state, group }) {
+  const { tenants } = data;
+  byId("tenants-card").hidden = !tenants;
+  if (!tenants) return;
+  if (hasFailed(tenants)) return show("tenants", note(`Not available: ${tenants.error}.`));
+  show("tenants-title", "Tenants ", muted(tenants.group === "default" ? "" : `in group ${tenants.group}`));
+  const rows = tenants.rows.map((row) => {
+    const { tenant, held_by: hold } = row;
+    const own = { topic, tenant, subject: `tenant “${tenant}”` };
+    const button =
+      hold === "pause"
+        ? actionButton(data, "Resume", { action: "resume", ...own })
+        : actionButton(data, "Pause", { action: "pause", ...own });
+    const counts = /** @type {const} */ (["ready", "leased", "delayed"]).map((state) =>
+      link({ topic, state, group, tenant }, amount(row[state])),
+    );
+    const title = line(
+      link({ topic, state, group, tenant }, name(tenant)),
+      ...(hold ? [badge("unknown", HOLDS[hold] ?? hold)] : []),
+    );
+    return [title, row.ready ? roughly(row.age) : muted("–"), ...counts, muted(limitsOf(row)), line(...button)];
+  });
+  const titles = ["Tenant", "#Oldest ready", "#Ready", "#Leased", "#Delayed", "Limits", "#"];
+  show(
+    "tenants",
+    rows.length > 0 ? table(titles, rows, tenants.rows.map((row) => row.tenant)) : note("No tenant has this name."),
+    ...(tenants.has_more ? [note("These are the first by name. A search for a tenant finds the others.")] : []),
+  );
+}
