@@ -26,6 +26,8 @@ const (
 	CauseLockNotHeld Cause = "lock_not_held"
 	// The delivery that a transaction answers has ended, or an earlier attempt has committed it.
 	CauseDeliveryEnded Cause = "delivery_ended"
+	// The job has the step already that a transaction would store.
+	CauseStepStored Cause = "step_stored"
 	// A command of a strict transaction has failed on the value of its key.
 	CauseCommandFailed Cause = "command_failed"
 	// The cluster has a lower feature level than the command needs.
@@ -61,6 +63,7 @@ var causeRules = []causeRule{
 	{"lock_not_held", "EXECABORT", regexp.MustCompile(`^the lock is not held`)},
 	{"delivery_ended", "EXECABORT", regexp.MustCompile(`^the delivery `)},
 	{"delivery_ended", "EXECABORT", regexp.MustCompile(`^the lease of this delivery has ended`)},
+	{"step_stored", "EXECABORT", regexp.MustCompile(`^the job has the step `)},
 	{"command_failed", "EXECABORT", regexp.MustCompile(`^ERR `)},
 	{"command_failed", "EXECABORT", regexp.MustCompile(`^WRONGTYPE `)},
 	{"command_failed", "EXECABORT", regexp.MustCompile(`^TOOBIG `)},
@@ -79,6 +82,7 @@ var causeRules = []causeRule{
 	{"too_large", "EXECABORT", regexp.MustCompile(`^a transaction can have at most`)},
 	{"too_large", "EXECABORT", regexp.MustCompile(`^a message has at most`)},
 	{"too_large", "EXECABORT", regexp.MustCompile(`^a hash can have at most`)},
+	{"too_large", "EXECABORT", regexp.MustCompile(`^a job can have at most`)},
 	{"too_large", "EXECABORT", regexp.MustCompile(`^the replies would exceed`)},
 	{"too_large", "EXECABORT", regexp.MustCompile(`^the transaction would delay other clients`)},
 	{"too_large", "EXECABORT", regexp.MustCompile(`^.* bytes exceeds the limit`)},
@@ -107,7 +111,11 @@ var unknownToOldNodes = []levelRule{
 	{3, regexp.MustCompile(`^syntax error: unknown option 'RATE'; usage: QSET`)},
 	{3, regexp.MustCompile(`^syntax error: unknown option 'REASON'; usage: NACK`)},
 	{3, regexp.MustCompile(`^syntax error: unknown option 'STANDBY'; usage: LOCK`)},
+	{4, regexp.MustCompile(`^unknown command 'QSIGNAL'`)},
+	{4, regexp.MustCompile(`^unknown command 'QSTEP'`)},
+	{4, regexp.MustCompile(`^unknown command 'QSTEPS'`)},
 	{4, regexp.MustCompile(`^unknown command 'QTENANTS'`)},
+	{4, regexp.MustCompile(`^unknown command 'QWAIT'`)},
 	{4, regexp.MustCompile(`^unknown command 'STRICT'`)},
 	{4, regexp.MustCompile(`^'FORGET' is not a message id`)},
 	{4, regexp.MustCompile(`^syntax error: unknown option 'BACKOFF'; usage: NACK`)},
@@ -116,6 +124,7 @@ var unknownToOldNodes = []levelRule{
 	{4, regexp.MustCompile(`^syntax error: unknown option 'FULL'.*; usage: PUB`)},
 	{4, regexp.MustCompile(`^syntax error: unknown option 'KEY'; usage: PEEK`)},
 	{4, regexp.MustCompile(`^syntax error: unknown option 'ONEXPIRY'; usage: QSET`)},
+	{4, regexp.MustCompile(`^syntax error: unknown option 'PARENT'.*; usage: PUB`)},
 	{4, regexp.MustCompile(`^syntax error: unknown option 'RESULT'; usage: QGET`)},
 	{4, regexp.MustCompile(`^syntax error: unknown option 'TENANT'; usage: PEEK`)},
 	{4, regexp.MustCompile(`^syntax error: unknown option 'TENANT'.*; usage: PUB`)},

@@ -259,6 +259,28 @@ bugs! {
     PauseLostWithLeader,
     /// A group gets one message more than QSET MAXLEASED permits.
     MaxLeasedExceeded,
+    /// A transaction with QSTEP commits although the job has this step.
+    StepCommitsTwice,
+    /// A delivery that QWAIT has ended can still acknowledge its job.
+    AckAfterWait,
+    /// A signal is dropped unless the job waits for it already.
+    EarlySignalLost,
+    /// A signal does not wake the job that waits for it.
+    SignalWakesNoJob,
+    /// Each QWAIT for a signal begins its time anew.
+    EachWaitMovesDeadline,
+    /// A repeated PUB with PARENT stores a second child.
+    ChildSpawnedTwice,
+    /// The end of the last child does not wake its parent.
+    ChildWakesNoParent,
+    /// The entry of a child stays open if the child is removed.
+    RemovedChildUnreported,
+    /// A dead letter returns without its entries.
+    DeadLetterLosesSteps,
+    /// A job keeps its failures although it has made progress.
+    ProgressKeepsFailures,
+    /// The entries of a job stay when it is gone.
+    EntriesOutliveJob,
     /// Tenants share the deliveries of a group, and not its handlers.
     TenantLeasesIgnored,
     /// Among equal tenants, the one with the oldest message is always served first.

@@ -57,6 +57,8 @@ causes! {
     LockNotHeld = "lock_not_held",
     /// The delivery that a transaction answers has ended, or an earlier attempt has committed it.
     DeliveryEnded = "delivery_ended",
+    /// The job has the step already that a transaction would store.
+    StepStored = "step_stored",
     /// A command of a strict transaction has failed on the value of its key.
     CommandFailed = "command_failed",
     /// The cluster has a lower feature level than the command needs.
@@ -98,6 +100,7 @@ pub const RULES: &[Rule] = &[
         ],
     ),
     (Cause::DeliveryEnded, &[ExecAbort], &["the delivery ", "the lease of this delivery has ended"]),
+    (Cause::StepStored, &[ExecAbort], &["the job has the step "]),
     (Cause::CommandFailed, &[ExecAbort], &["ERR ", "WRONGTYPE ", "TOOBIG "]),
     (Cause::NeedsLevel, &[Err, ExecAbort], &["this command needs feature level"]),
     (Cause::NoLeader, &[Loading], &["not ready: this node reaches no leader"]),
@@ -117,6 +120,7 @@ pub const RULES: &[Rule] = &[
             "a transaction can have at most",
             "a message has at most",
             "a hash can have at most",
+            "a job can have at most",
             "the replies would exceed",
             "the transaction would delay other clients",
             "* bytes exceeds the limit",
@@ -156,7 +160,11 @@ pub const UNKNOWN_TO_OLD_NODES: &[(FeatureLevel, &[&str])] = &[
     (
         FeatureLevel(4),
         &[
+            "unknown command 'QSIGNAL'",
+            "unknown command 'QSTEP'",
+            "unknown command 'QSTEPS'",
             "unknown command 'QTENANTS'",
+            "unknown command 'QWAIT'",
             "unknown command 'STRICT'",
             "'FORGET' is not a message id",
             "syntax error: unknown option 'BACKOFF'; usage: NACK",
@@ -165,6 +173,7 @@ pub const UNKNOWN_TO_OLD_NODES: &[(FeatureLevel, &[&str])] = &[
             "syntax error: unknown option 'FULL'*; usage: PUB",
             "syntax error: unknown option 'KEY'; usage: PEEK",
             "syntax error: unknown option 'ONEXPIRY'; usage: QSET",
+            "syntax error: unknown option 'PARENT'*; usage: PUB",
             "syntax error: unknown option 'RESULT'; usage: QGET",
             "syntax error: unknown option 'TENANT'; usage: PEEK",
             "syntax error: unknown option 'TENANT'*; usage: PUB",

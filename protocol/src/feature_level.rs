@@ -166,6 +166,8 @@ pub enum LevelChange {
     Tenants,
     /// PEEK has the options TENANT, KEY and CONTAINS.
     JobsSearched,
+    /// Jobs can have steps, signals and children: QSTEP, QWAIT, QSIGNAL, QSTEPS, PARENT and RESULT.
+    Steps,
 }
 
 impl LevelChange {
@@ -233,7 +235,8 @@ impl LevelChange {
             | Self::JobsAwaited
             | Self::RemovalsPushed
             | Self::Tenants
-            | Self::JobsSearched => FeatureLevel(4),
+            | Self::JobsSearched
+            | Self::Steps => FeatureLevel(4),
         }
     }
 }

@@ -226,6 +226,16 @@ pub const REASON_BYTES_MAX: usize = 4 << 10;
 pub const REASONS_BYTES_MAX: usize = 16 << 20;
 /// See `REASONS_BYTES_MAX`.
 pub const SHORT_REASON_BYTES: usize = 128;
+/// The maximum length of the name of a step, a signal or a child.
+pub const ENTRY_NAME_MAX: usize = 256;
+/// The maximum length of its value.
+pub const ENTRY_VALUE_MAX: usize = 1 << 20;
+/// The maximum number of such entries of a job.
+pub const ENTRIES_MAX: usize = 10_000;
+/// The maximum length of their names and values together.
+pub const ENTRIES_BYTES_MAX: usize = 8 << 20;
+/// The entry of a child counts at least this much for its value, so that a reason always fits.
+pub const CHILD_REASON_BYTES: usize = 256;
 /// The maximum length of the name of a tenant.
 pub const TENANT_NAME_MAX: usize = 128;
 /// The maximum number of tenants that a topic has at a time.

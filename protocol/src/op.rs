@@ -26,6 +26,7 @@ mod properties;
 mod queues;
 mod routing;
 mod scripts;
+mod steps;
 mod summary;
 mod tenants;
 mod users;
@@ -57,6 +58,7 @@ pub use queues::{
 };
 pub use routing::Home;
 pub use scripts::{Reserve, SaveScript};
+pub use steps::{AwaitEntries, Awaited, ListEntries, SetEntry, Spawn};
 pub use summary::Summary;
 pub use tenants::{ListTenants, SetTenant, TenantLimits};
 pub use users::SetUser;

@@ -13,7 +13,7 @@
 //! | `AGAIN` | begins the next round of the script |
 //!
 //! In a command, `#` is the number of the client, `%` that of the round, `$` the first number in
-//! the last reply, and `@` the milliseconds until the event.
+//! the last reply, `^` the delivery of the last FETCH, and `@` the milliseconds until the event.
 
 use bytes::Bytes;
 use quorate_engine::effect::{Request, RequestKind};
@@ -53,6 +53,7 @@ pub(crate) struct Client {
     must_resume: bool,
     has_push: bool,
     last_number: i64,
+    last_delivery: String,
     pub(crate) last_error: Option<Reply>,
     /// When the present step was first sent.
     pub(crate) step_since_us: Option<u64>,
@@ -102,7 +103,8 @@ impl Client {
                 let line = (step.trim_end_matches('?').replace('#', &self.number.to_string()))
                     .replace('%', &self.round.to_string())
                     .replace('$', &self.last_number.to_string())
-                    .replace('@', &until_event_ms.to_string());
+                    .replace('@', &until_event_ms.to_string())
+                    .replace('^', &self.last_delivery);
                 (request_of(&line).expect(step), session)
             }
         };
@@ -132,6 +134,12 @@ impl Client {
             return 0;
         }
         self.last_number = first_number(&reply).unwrap_or(self.last_number);
+        if let Reply::Array(jobs) = &reply
+            && let [Reply::Array(job)] = &jobs[..]
+            && let [Reply::Int(id), Reply::Int(attempt), _] = job[..]
+        {
+            self.last_delivery = format!("{id}@{attempt}");
+        }
         if step == "SESSION" {
             let client = ClientId(self.last_number.cast_unsigned());
             self.session = Some(ClientSeq { client, seq: 0, lowest: 0 });

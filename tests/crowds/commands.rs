@@ -28,6 +28,7 @@ fn words(placeholder: &str) -> Vec<&str> {
         _ if is_keyword(placeholder) || placeholder.contains('|') => placeholder.split('|').collect(),
         "key" | "name" | "topic" | "dlq" | "lock" | "owner" | "channel" => vec!["crowd"],
         "id" => vec!["crowd", "9"],
+        "id@attempt" => vec!["9@1"],
         "g" => vec!["default"],
         // The second one lets a search examine all names.
         "pattern" => vec!["*", "*nothing"],

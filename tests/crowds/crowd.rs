@@ -73,14 +73,17 @@ pub(crate) const DYING_JOBS: Crowd = Crowd {
     ..items("PUB crowd m; FETCH crowd LEASE @", |it| it.activity.messages_leased)
 };
 pub(crate) const TOPICS: Crowd = items("PUB crowd# m DELAY @", DUE_JOBS.left);
-/// Each tenant has one job, and a window of its RATE that ends with the event.
+/// Each tenant has a leased job and a window of its RATE. Both end with the event.
 pub(crate) const TENANTS: Crowd = Crowd {
     host: Some("QSET crowd TENANT * RATE 1 @"),
-    ..items(
-        "PUB crowd m TENANT t# PRIORITY 9; FETCH crowd; ACK crowd $; PUB crowd m TENANT t# KEY k TTL @",
-        messages,
-    )
+    ..items("PUB crowd m TENANT t# KEY k TTL @; FETCH crowd LEASE @", messages)
 };
+/// Each job has a step, and waits for a child that expires with the event.
+pub(crate) const PARENTS: Crowd = members(
+    "PUB crowd m; FETCH crowd BLOCK 9000000; QSTEP crowd ^ s v; PUB crowd-children m TTL @ PARENT crowd ^ c; \
+     QWAIT crowd ^ CHILDREN c?",
+    DUE_JOBS.left,
+);
 pub(crate) const IDLE_WORKERS: Crowd = Crowd {
     host: Some("PAUSE; PUB crowd m"),
     ..members("FETCH crowd BLOCK 9000000; ACK crowd $ + PUB crowd m", NOBODY.left)

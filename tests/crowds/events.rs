@@ -5,7 +5,7 @@ use quorate_engine::effect::Input;
 
 use crate::crowd::Crowd;
 use crate::figures::{Figures, Findings, check};
-use crate::world::World;
+use crate::world::{TIMER_US, World};
 
 /// The time after which a crowd that has not ended counts as stuck.
 const END_MS: u64 = 120_000;
@@ -80,6 +80,10 @@ impl Event {
         if self == Self::LeaderEnds {
             // The time of an election is random, and its first round may fail.
             (alone.delay.0, alone.elections) = (1_200_000, 2);
+        }
+        if self == Self::LeaderResigns {
+            // The new leader restarts the lease of a bystander, which by chance was almost over.
+            alone.delay.0 = alone.delay.0.max(TIMER_US);
         }
         let [small, large] = [size, 10 * size].map(|size| self.run(crowd, size, bug));
         check(&format!("{name}, {self:?}"), [&alone, &small, &large])

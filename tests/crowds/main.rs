@@ -62,6 +62,7 @@ crowds! {
     dying_jobs: DYING_JOBS,
     topics: TOPICS,
     tenants: TENANTS,
+    parents: PARENTS,
     idle_workers: IDLE_WORKERS,
     subscribers: SUBSCRIBERS,
     suspects: SUSPECTS,

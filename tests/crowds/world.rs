@@ -20,7 +20,7 @@ const JOB_MEMORY_BYTES: u64 = 2000;
 /// The numbers of the test's own connections have this bit.
 const OWN_CONNECTION: u64 = 1;
 /// A step of a bystander with BLOCK or WAIT is due after this time, and any other step at once.
-const TIMER_US: u64 = 200_000;
+pub(crate) const TIMER_US: u64 = 200_000;
 const BYSTANDERS: [&str; 4] = [
     "LOCK by#.% OWNER a TTL 200; LOCK by#.% OWNER b TTL 200 WAIT 60000; UNLOCK by#.% OWNER b; AGAIN",
     "PUB by# m DELAY 200 ID %; FETCH by# LEASE 200 BLOCK 60000; FETCH by# LEASE 200 BLOCK 60000; ACK by# $; AGAIN",

@@ -5,6 +5,7 @@ import { once } from "node:events";
 import http from "node:http";
 import { follow, lists, MARKUP, open, press, rowOf, sees, until, visit } from "./pages.js";
 import { deadLettersAreFoundAndRetriedTogether, tenantsSayWhyTheyWait } from "./search.js";
+import { stepsLeadToChildrenAndBack } from "./steps.js";
 import { Client, times } from "./support.js";
 
 const REASON = `ValueError: ${MARKUP}\n  File "C:\\app.py", line 7\n\t${"long".repeat(500)}`;
@@ -206,6 +207,7 @@ export async function steerJobs(node) {
   await oneGroupRetries(page, client);
   await deadLettersAreFoundAndRetriedTogether(page, client);
   await tenantsSayWhyTheyWait(page, client);
+  await stepsLeadToChildrenAndBack(page, client);
   await anActionGetsNoAnswer(page, node);
   assert.deepEqual(faults, []);
 }

@@ -41,8 +41,14 @@ export async function deadLettersAreFoundAndRetriedTogether(page, client) {
   await follow(page, "Clear");
   await page.getByRole("link", { name: "Timeout", exact: true }).click();
   await sees(page, "#search-actions", "only the reason");
-  assert.equal(await answer(page, "Remove all", false), "Remove 270 dead jobs from all groups of “shop”? This cannot be undone.");
-  assert.equal(await answer(page, "Retry all", true), "Retry 270 dead jobs of “shop”?");
+  await page.fill("#search-tenant", "t0");
+  await press(page, "Remove all");
+  await until(async () => assert.equal((await rowOf(page, "reasons", "Timeout")).Jobs, "90"));
+  const question = "Remove 90 dead jobs of the tenant “t0” and with the reason “Timeout” from all groups of “shop”?";
+  assert.equal(await answer(page, "Remove all", false), `${question} This cannot be undone.`);
+  await search(page, { tenant: "" });
+  await until(async () => assert.equal((await rowOf(page, "reasons", "Timeout")).Jobs, "270"));
+  assert.equal(await answer(page, "Retry all", true), "Retry 270 dead jobs with the reason “Timeout” of “shop”?");
   await sees(page, "#outcome", "Retried 270 of 270 jobs.");
   await follow(page, "Clear");
   await follow(page, /^KeyError/);

@@ -218,6 +218,17 @@ impl Plan {
             | Bug::TenantsShareMaxLen
             | Bug::TenantDefaultsNotApplied
             | Bug::DeadLetterLosesTenant
+            | Bug::StepCommitsTwice
+            | Bug::DeadLetterLosesSteps
+            | Bug::ProgressKeepsFailures
+            | Bug::EntriesOutliveJob
+            | Bug::AckAfterWait
+            | Bug::EarlySignalLost
+            | Bug::SignalWakesNoJob
+            | Bug::EachWaitMovesDeadline
+            | Bug::ChildSpawnedTwice
+            | Bug::ChildWakesNoParent
+            | Bug::RemovedChildUnreported
             | Bug::LevelAssumed
             | Bug::OwnEvictionSettingsUsed => (self.scenarios, self.clients) = (true, 0),
             _ => self.provoke_cache_bug(bug),

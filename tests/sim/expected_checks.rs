@@ -109,10 +109,20 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         }
         Bug::TenantMaxLeasedExceeded
         | Bug::IdleTenantForgetsRate
-        | Bug::TenantLimitsLostWithLeader
         | Bug::TenantRateWakesNobody
         | Bug::TenantsShareMaxLen
         | Bug::TenantDefaultsNotApplied => Property("each tenant has its own limits"),
+        Bug::StepCommitsTwice | Bug::DeadLetterLosesSteps | Bug::ProgressKeepsFailures => {
+            Property("a step commits once")
+        }
+        Bug::EntriesOutliveJob => Property("no entry outlives its job"),
+        Bug::AckAfterWait
+        | Bug::EarlySignalLost
+        | Bug::SignalWakesNoJob
+        | Bug::EachWaitMovesDeadline
+        | Bug::ChildSpawnedTwice
+        | Bug::ChildWakesNoParent
+        | Bug::RemovedChildUnreported => Property("no signal or end of a child is missed"),
         Bug::RemovedJobCommits => Property("a removed job never commits"),
         Bug::RetriedJobLost | Bug::RetriedJobDoubled => Property("a retried job is neither lost nor doubled"),
         Bug::RateLostWithLeader | Bug::PauseLostWithLeader | Bug::MaxLeasedExceeded => {
@@ -158,6 +168,7 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         | Bug::MoveDropsHeaders
         | Bug::SimilarIsDuplicate
         | Bug::DedupWindowEndsForAll
+        | Bug::TenantLimitsLostWithLeader
         | Bug::IdleTopicLosesSettings => Property("deletions take nothing else"),
         Bug::RestoreDropsLeasedMessages => Property("a restore keeps all data"),
         Bug::SalvageSkipsEntry => Property("salvage keeps all entries"),

@@ -272,7 +272,8 @@ fn only_the_page_itself_can_act_and_each_action_is_logged() {
     for wrong in ["", "action=QDEL&topic=t", "action=remove&topic=t", &format!("{remove}&group=g")] {
         assert_eq!(status(&act(&cluster, wrong, &own)), "400", "{wrong}");
     }
-    assert!(act(&cluster, "action=retry&topic=t&id=x", &own).contains("is not a message id"));
+    assert!(act(&cluster, "action=remove&topic=t&id=1,FORGET", &own).contains("take ids"));
+    assert!(act(&cluster, "action=retry&topic=t&id=1,", &own).contains("is not a message id"));
 
     let plain_http = "Host: 10.1.2.3:7413\r\nOrigin: http://10.1.2.3:7413\r\nQuorate-Page: 1\r\n";
     assert_eq!(json_of(&act(&cluster, &remove, plain_http)), 1);

@@ -35,10 +35,10 @@ fn check_describes_a_directory_and_reports_that_it_is_intact() {
     let line = output.out.lines().find(|line| line.contains("segment 1: ")).expect("the segment is listed");
     assert!(line.ends_with(" bytes alive, 0 dead"), "{line}");
 
-    // `--explain N` describes the log entry N. One of the first four entries must contain the
+    // `--explain N` describes the log entry N. One of the first entries must contain the
     // client's SET.
     let explained: String =
-        (1..=4).map(|index| check(&data, &["--explain", &index.to_string()]).out).collect();
+        (1..=8).map(|index| check(&data, &["--explain", &index.to_string()]).out).collect();
     assert!(explained.contains("a-certain-key") && explained.contains("commands"), "{explained}");
     let output = check(&data, &["--explain", "1", "--shard", "0"]);
     let entries = |out: &str| out.lines().filter(|line| line.starts_with("entry 1 of shard ")).count();

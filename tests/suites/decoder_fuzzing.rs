@@ -206,7 +206,7 @@ fn works() -> Vec<Work> {
         Work::Op(lock),
         Work::Op(Op::Pub(publish.into())),
         Work::Op(fetch),
-        Work::Op(Op::Ack(Ack { topic: "t".into(), group: None, receipts })),
+        Work::Op(Op::Ack(Ack::new("t", None, receipts))),
         Work::Op(Op::Del(vec!["a".into(), "b".into()])),
         Work::Op(Op::MSet(MSet {
             pairs: vec![("a".into(), "1".into()), ("b".into(), "2".into())],

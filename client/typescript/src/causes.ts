@@ -12,6 +12,7 @@ export type Cause =
   | "stale_token"
   | "lock_not_held"
   | "delivery_ended"
+  | "step_stored"
   | "command_failed"
   | "needs_level"
   | "no_leader"
@@ -39,6 +40,7 @@ export const RULES: [Cause, string, RegExp][] = [
   ["lock_not_held", "EXECABORT", /^the lock is not held/],
   ["delivery_ended", "EXECABORT", /^the delivery /],
   ["delivery_ended", "EXECABORT", /^the lease of this delivery has ended/],
+  ["step_stored", "EXECABORT", /^the job has the step /],
   ["command_failed", "EXECABORT", /^ERR /],
   ["command_failed", "EXECABORT", /^WRONGTYPE /],
   ["command_failed", "EXECABORT", /^TOOBIG /],
@@ -57,6 +59,7 @@ export const RULES: [Cause, string, RegExp][] = [
   ["too_large", "EXECABORT", /^a transaction can have at most/],
   ["too_large", "EXECABORT", /^a message has at most/],
   ["too_large", "EXECABORT", /^a hash can have at most/],
+  ["too_large", "EXECABORT", /^a job can have at most/],
   ["too_large", "EXECABORT", /^the replies would exceed/],
   ["too_large", "EXECABORT", /^the transaction would delay other clients/],
   ["too_large", "EXECABORT", /^.* bytes exceeds the limit/],
@@ -84,7 +87,11 @@ export const UNKNOWN_TO_OLD_NODES: [number, RegExp][] = [
   [3, /^syntax error: unknown option 'RATE'; usage: QSET/],
   [3, /^syntax error: unknown option 'REASON'; usage: NACK/],
   [3, /^syntax error: unknown option 'STANDBY'; usage: LOCK/],
+  [4, /^unknown command 'QSIGNAL'/],
+  [4, /^unknown command 'QSTEP'/],
+  [4, /^unknown command 'QSTEPS'/],
   [4, /^unknown command 'QTENANTS'/],
+  [4, /^unknown command 'QWAIT'/],
   [4, /^unknown command 'STRICT'/],
   [4, /^'FORGET' is not a message id/],
   [4, /^syntax error: unknown option 'BACKOFF'; usage: NACK/],
@@ -93,6 +100,7 @@ export const UNKNOWN_TO_OLD_NODES: [number, RegExp][] = [
   [4, /^syntax error: unknown option 'FULL'.*; usage: PUB/],
   [4, /^syntax error: unknown option 'KEY'; usage: PEEK/],
   [4, /^syntax error: unknown option 'ONEXPIRY'; usage: QSET/],
+  [4, /^syntax error: unknown option 'PARENT'.*; usage: PUB/],
   [4, /^syntax error: unknown option 'RESULT'; usage: QGET/],
   [4, /^syntax error: unknown option 'TENANT'; usage: PEEK/],
   [4, /^syntax error: unknown option 'TENANT'.*; usage: PUB/],

@@ -163,6 +163,10 @@ fn full() -> (Old, Vec<u64>) {
     {
         old.run(line);
     }
+    let id = number(&old.run("PUB flow m TENANT acme"));
+    old.run("FETCH flow");
+    old.run(&format!("PUB flow child PARENT flow {id}@1 child"));
+    assert_eq!(old.run(&format!("QWAIT flow {id}@1 SIGNAL go TIMEOUT 9000")), Reply::Nil);
     for database in DatabaseSet::ALL.iter() {
         let change = HashChange::Set([("field".into(), "value".into())].into());
         old.apply(None, Work::Op(Op::HashWrite(HashWrite { key: database.key(b"hash"), change })));
@@ -187,22 +191,23 @@ fn only_keys_topics_scripts_users_and_numbers_are_kept() {
     old.state.keys.set_clock(5);
     let before = table_rows(&mut old.state);
     let mut fresh = table_rows(&mut State::new(HERE, &meta(2, &[1])));
-    // Some tables have no rows in this test: tables 504, 505, 608, 613, 617, 620, 625 and 626 have
-    // rows only while a large task is in progress, table 609 only if there are message files, table
-    // 616 only if a consumer has not answered in time, table 619 only if a waiting message has a
-    // duplicate, and table 624 only just after the delivery of a suspect.
-    let temporary = [504, 505, 608, 609, 613, 616, 617, 619, 620, 624, 625, 626];
+    // Some tables have no rows in this test: tables 504, 505, 608, 613, 617, 620, 625, 626, 629 and
+    // 632 have rows only while a large task is in progress, table 609 only if there are message
+    // files, table 616 only if a consumer has not answered in time, table 619 only if a waiting
+    // message has a duplicate, and table 624 only just after the delivery of a suspect.
+    let temporary = [504, 505, 608, 609, 613, 616, 617, 619, 620, 624, 625, 626, 629, 632];
     for (table, rows) in &before {
         assert!(rows != &fresh[table] || temporary.contains(table), "the test has no rows in table {table}");
     }
     let (header, mut state) = restored(old.state, 60, &[1]);
     let after = table_rows(&mut state);
     // A restore keeps these tables unchanged: the feature level, keys, payloads, their times, the
-    // ids that publishers gave them, the number of the last topic, reasons, throttles, scripts, and
-    // users.
-    for table in [207, 401, 402, 602, 606, 607, 611, 612, 614, 621, 622, 623, 701, 801, 802]
-        .into_iter()
-        .chain(411..=425)
+    // ids that publishers gave them, the number of the last topic, reasons, throttles, tenants,
+    // steps, scripts, and users.
+    for table in
+        [207, 401, 402, 602, 606, 607, 611, 612, 614, 621, 622, 623, 627, 628, 630, 631, 701, 801, 802]
+            .into_iter()
+            .chain(411..=425)
     {
         fresh.insert(table, before[&table].clone());
     }
@@ -217,7 +222,7 @@ fn only_keys_topics_scripts_users_and_numbers_are_kept() {
     assert_eq!((header.index, header.term, header.time), (60 + (1 << 32), 6, 1234));
     assert_eq!(header.conf, founding(HERE, &meta(2, &[1])));
     assert!(state.has_users());
-    assert_eq!(state.queues.len(), 5, "topics with only consumers are removed");
+    assert_eq!(state.queues.len(), 6, "topics with only consumers are removed");
 
     let mut new = Old::new(state, 60 + SKIPPED_INDEXES);
     new.session = new.open(1);
@@ -300,5 +305,22 @@ fn elapsed_time_counts_from_the_logged_clock_or_else_from_the_head_of_the_backup
             new.apply(None, Work::SetClock(origin_ms));
             assert_eq!([new.run("PTTL k"), new.run("GET passed")], [Reply::Int(ttl_ms), Reply::Nil]);
         }
+    }
+}
+
+#[test]
+fn the_time_since_a_backup_counts_for_the_deadline_of_a_signal() {
+    for (origin_ms, reply) in [(500_000, 1), (509_000, 0)] {
+        let mut old = Old::new(State::new(HERE, &meta(1, &[1])), 0);
+        old.session = old.open(1);
+        old.state.keys.set_clock(500_000);
+        let id = number(&old.run("PUB flow m"));
+        old.run("FETCH flow");
+        assert_eq!(old.run(&format!("QWAIT flow {id}@1 SIGNAL go TIMEOUT 9000")), Reply::Nil);
+        let (header, mut state) = restored(old.state, 60, &[1]);
+        count_elapsed_time(&header, &mut state, 0);
+        let mut new = Old { time: header.time, ..Old::new(state, header.index) };
+        new.apply(None, Work::SetClock(origin_ms));
+        assert_eq!(new.run(&format!("QSIGNAL flow {id} go v")), Reply::Int(reply));
     }
 }

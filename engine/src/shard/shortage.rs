@@ -127,7 +127,7 @@ impl ShardResources {
         let Some(node) = self.full_disk.filter(|_| !work.is_read()) else { return Ok(()) };
         let allowed = if self.is_disk_exhausted { Demand::Frees } else { Demand::Little };
         let is_refused_wrongly = config.bug.is(Bug::FullDiskRefusesDeletes) && matches!(work, Work::Op(_));
-        let serves_job = matches!(work, Work::Op(op) if matches!(op, Op::Lock(_)) || op.completes_job());
+        let serves_job = matches!(work, Work::Op(op) if matches!(op, Op::Lock(_)) || op.advances_job());
         if (work.demand() <= allowed || (serves_job && self.has_space_for_jobs)) && !is_refused_wrongly {
             return Ok(());
         }

@@ -51,6 +51,8 @@ pub struct Activity {
     pub messages_delayed: u64,
     pub messages_leased: u64,
     pub messages_dead: u64,
+    /// The steps, signals and children of all jobs.
+    pub step_entries: u64,
     /// The time for which the oldest ready message has waited. Dead letters do not count.
     pub oldest_ready_ms: u64,
     /// Keys of the led shards, and those of them that expire.
@@ -80,6 +82,7 @@ impl Activity {
         self.lock_waiters += other.lock_waiters;
         self.longest_lock_wait_ms = self.longest_lock_wait_ms.max(other.longest_lock_wait_ms);
         self.messages_ready += other.messages_ready;
+        self.step_entries += other.step_entries;
         self.messages_delayed += other.messages_delayed;
         self.messages_leased += other.messages_leased;
         self.messages_dead += other.messages_dead;

@@ -121,6 +121,9 @@ table_ids! {
     TenantsServed = 627 since Tenants,
     Tenants = 628 since Tenants,
     TenantRevisits = 629 since Tenants,
+    StepRecords = 630 since Steps,
+    StepEntries = 631 since Steps,
+    EndedStepRecords = 632 since Steps,
 
     Scripts = 701,
 }

@@ -11,7 +11,7 @@ use crate::limits::{
     ADDRESS_MAX, DELAY_MAX, DURATION_MAX, KEY_MAX, KEYS_PER_COMMAND_MAX, MANY_MAX, NAME_MAX, VALUE_MAX,
 };
 use crate::op::DEAD_LETTERS;
-use crate::op::DEFAULT_GROUP;
+use crate::op::{DEFAULT_GROUP, Receipt};
 use crate::reply::{Code, Failure};
 
 /// Words that people write behind a time.
@@ -299,6 +299,37 @@ pub(super) fn unknown_subcommand<T>(words: &mut Words<'_>, name: &str) -> Result
     words.rest = &[];
     let verb = words.name;
     Err(failure(Code::Err, format!("unknown subcommand '{name}'. Try HELP {verb}.")))
+}
+
+/// Parses an argument of ACK or NACK: a message id, or `id@attempt` for one delivery of the
+/// message.
+pub(super) fn receipt(word: &Bytes) -> Result<Receipt, Failure> {
+    let (id, attempt) = match word.iter().position(|&byte| byte == b'@') {
+        Some(at) => (&word[..at], Some(&word[at + 1..])),
+        None => (&word[..], None),
+    };
+    let number = |digits: &[u8]| integer(digits).and_then(|n| u64::try_from(n).ok());
+    let attempt = attempt.map(|digits| number(digits).and_then(|n| u32::try_from(n).ok()));
+    match (number(id), attempt) {
+        (Some(id), None) => Ok(Receipt { id, attempt: None }),
+        (Some(id), Some(Some(attempt))) => Ok(Receipt { id, attempt: Some(attempt) }),
+        _ => {
+            let text = format!(
+                "'{}' is not a message id; send the id that FETCH returned, as id or id@attempt",
+                shown(word)
+            );
+            Err(failure(Code::Err, text))
+        }
+    }
+}
+
+pub(super) fn job_id(word: &Bytes) -> Result<u64, Failure> {
+    integer(word).and_then(|id| u64::try_from(id).ok()).ok_or_else(|| {
+        failure(
+            Code::Err,
+            format!("'{}' is not a message id; send the number that PUB returned", shown(word)),
+        )
+    })
 }
 
 /// Reads the name of a consumer group. Returns `None` for the default group, so that a command that

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::argument_reader::{Words, failure, integer, shown, with_advice};
+use super::argument_reader::{Words, failure, job_id, shown, with_advice};
 use super::parsed::{Parsed, op};
 use super::tenants;
 use crate::limits::{
@@ -72,17 +72,8 @@ pub(super) fn on_expiry(words: &mut Words<'_>) -> Result<OnExpiry, Failure> {
     known.ok_or_else(|| words.syntax("ONEXPIRY needs DROP or DEAD"))
 }
 
-fn id(word: &Bytes) -> Result<u64, Failure> {
-    integer(word).and_then(|id| u64::try_from(id).ok()).ok_or_else(|| {
-        failure(
-            Code::Err,
-            format!("'{}' is not a message id; send the number that PUB returned", shown(word)),
-        )
-    })
-}
-
 pub(super) fn get(words: &mut Words<'_>) -> Parsed {
-    let (topic, id) = (words.topic()?, id(&words.next()?)?);
+    let (topic, id) = (words.topic()?, job_id(&words.next()?)?);
     let (mut max_body, mut wait_ms, mut result, mut seen) = (NUMBER_MAX, None, None, 0);
     while let Some(option) = words.option(&["MAXBODY", "WAIT", "RESULT"], &mut seen)? {
         match option {
@@ -101,7 +92,7 @@ pub(super) fn get(words: &mut Words<'_>) -> Parsed {
 
 fn ids(words: &mut Words<'_>) -> Result<JobIds, Failure> {
     let topic = words.topic()?;
-    let ids = words.take_up_to(MANY_MAX, "id")?.iter().map(id).collect::<Result<_, _>>()?;
+    let ids = words.take_up_to(MANY_MAX, "id")?.iter().map(job_id).collect::<Result<_, _>>()?;
     Ok(JobIds { topic, ids, forget: Added(None), rights: DeadLetterRights(None) })
 }
 
@@ -121,7 +112,7 @@ pub(super) fn retry(words: &mut Words<'_>) -> Parsed {
 
 /// Parses a cursor of PEEK: `from` or `from-last`.
 fn id_range(word: &Bytes) -> Result<(u64, Option<u64>), Failure> {
-    let mut ids = word.splitn(2, |byte| *byte == b'-').map(|digits| id(&word.slice_ref(digits)));
+    let mut ids = word.splitn(2, |byte| *byte == b'-').map(|digits| job_id(&word.slice_ref(digits)));
     match (ids.next(), ids.next().transpose()) {
         (Some(Ok(from)), Ok(last)) => Ok((from, last)),
         _ => Err(failure(Code::Err, "invalid cursor; send 0, or the one that PEEK returned")),

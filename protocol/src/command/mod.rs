@@ -28,6 +28,7 @@ mod redis_names;
 mod redis_types;
 mod request;
 mod scripts;
+mod steps;
 mod table;
 mod tenants;
 mod users;

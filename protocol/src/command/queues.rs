@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 
-use super::argument_reader::{Words, failure, group, integer, shown, with_advice};
+use super::argument_reader::{Words, failure, group, integer, receipt, with_advice};
 use super::lists::{ListOptions, list_options};
 use super::parsed::{Parsed, op};
+use super::steps::Parent;
 use super::{jobs, tenants};
 use crate::aliases;
 use crate::limits::{
@@ -13,7 +14,7 @@ use crate::limits::{
 };
 use crate::op::{
     Ack, DEAD_LETTERS, Extend, Fence, Fetch, Group, GroupAdd, ListLeases, ListTopics, Nack, Op, Pub, QSet,
-    Receipt, Start, Sub, cut_text,
+    Start, Sub, cut_text,
 };
 use crate::reply::{Code, Failure};
 use crate::wire::Added;
@@ -21,14 +22,17 @@ use crate::wire::Added;
 pub(super) fn publish(words: &mut Words<'_>) -> Parsed {
     let topic = words.topic()?;
     let mut publish = Pub::new(topic, words.value("message")?);
-    let known =
-        &["ID", "UNIQUE", "KEY", "PRIORITY", "DELAY", "AT", "TTL", "FENCE", "FULL", "TENANT", "HEADER"];
-    let mut seen = 0;
+    let known = &[
+        "ID", "UNIQUE", "KEY", "PRIORITY", "DELAY", "AT", "TTL", "FENCE", "FULL", "TENANT", "PARENT",
+        "HEADER",
+    ];
+    let (mut parent, mut seen) = (None, 0);
     while let Some(option) = words.option(known, &mut seen)? {
         match option {
             "ID" => publish.id = Some(words.name("message ID")?),
             "UNIQUE" => publish.unique = Some(words.name("UNIQUE text")?),
             "TENANT" => publish.tenant.0 = Some(tenants::name(words)?),
+            "PARENT" => parent = Some(Box::new(Parent::read(words)?)),
             "KEY" => publish.key = Some(words.name("message key")?),
             "PRIORITY" => {
                 let priority = words.number("PRIORITY", 0, u64::from(PRIORITY_MAX))?;
@@ -54,7 +58,10 @@ pub(super) fn publish(words: &mut Words<'_>) -> Parsed {
             }
         }
     }
-    op(Op::Pub(publish.into()))
+    match parent {
+        None => op(Op::Pub(publish.into())),
+        Some(parent) => parent.of(publish, words),
+    }
 }
 
 pub(super) fn fetch(words: &mut Words<'_>) -> Parsed {
@@ -75,31 +82,12 @@ pub(super) fn fetch(words: &mut Words<'_>) -> Parsed {
     op(Op::Fetch(fetch))
 }
 
-/// Parses an argument of ACK or NACK: a message id, or `id@attempt` for one delivery of the
-/// message.
-fn receipt(word: &Bytes) -> Result<Receipt, Failure> {
-    let (id, attempt) = match word.iter().position(|&byte| byte == b'@') {
-        Some(at) => (&word[..at], Some(&word[at + 1..])),
-        None => (&word[..], None),
-    };
-    let number = |digits: &[u8]| integer(digits).and_then(|n| u64::try_from(n).ok());
-    let attempt = attempt.map(|digits| number(digits).and_then(|n| u32::try_from(n).ok()));
-    match (number(id), attempt) {
-        (Some(id), None) => Ok(Receipt { id, attempt: None }),
-        (Some(id), Some(Some(attempt))) => Ok(Receipt { id, attempt: Some(attempt) }),
-        _ => {
-            let text = format!(
-                "'{}' is not a message id; send the id that FETCH returned, as id or id@attempt",
-                shown(word)
-            );
-            Err(failure(Code::Err, text))
-        }
-    }
-}
-
 pub(super) fn ack(words: &mut Words<'_>) -> Parsed {
     let topic = words.topic()?;
-    let end = words.rest.iter().position(|word| word.eq_ignore_ascii_case(b"GROUP"));
+    let end = words
+        .rest
+        .iter()
+        .position(|word| word.eq_ignore_ascii_case(b"GROUP") || word.eq_ignore_ascii_case(b"RESULT"));
     let (ids, options) = words.rest.split_at(end.unwrap_or(words.rest.len()));
     if ids.len() > MANY_MAX {
         let text =
@@ -109,9 +97,18 @@ pub(super) fn ack(words: &mut Words<'_>) -> Parsed {
     if ids.is_empty() {
         return Err(words.syntax("a message id is missing"));
     }
-    let receipts = ids.iter().map(receipt).collect::<Result<_, _>>()?;
+    let (mut ack, mut seen) = (Ack::new(topic, None, ids.iter().map(receipt).collect::<Result<_, _>>()?), 0);
     words.rest = options;
-    op(Op::Ack(Ack { topic, group: only_group(words)?, receipts }))
+    while let Some(option) = words.option(&["GROUP", "RESULT"], &mut seen)? {
+        match option {
+            "GROUP" => ack.group = group(words)?,
+            _ => ack.result.0 = Some(words.value("result")?.into()),
+        }
+    }
+    if ack.result.is_some() && (ack.receipts.len() > 1 || ack.group.is_some()) {
+        return Err(words.syntax("RESULT belongs to one message of the default group"));
+    }
+    op(Op::Ack(ack))
 }
 
 /// Reads the options at the end of a command whose only option is GROUP.

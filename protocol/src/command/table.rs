@@ -8,7 +8,9 @@ use std::sync::LazyLock;
 
 use super::argument_reader::Words;
 use super::parsed::Parsed;
-use super::{cluster, connection, hashes, jobs, keys, live_messages, locks, queues, scripts, tenants, users};
+use super::{
+    cluster, connection, hashes, jobs, keys, live_messages, locks, queues, scripts, steps, tenants, users,
+};
 use crate::op::Op;
 
 /// The group to which a command belongs. Each group has its own section in the documentation.
@@ -229,8 +231,8 @@ const _: () = {
 
 /// All commands, sorted by name.
 pub static TABLE: &[Spec] = &[
-    row!(18 "ACK" -3 WRITE, ONE, Queues, Attempt, queues::ack, "ACK topic id [id ...] [GROUP g]",
-        "Acknowledges messages, so that they are not delivered again.",
+    row!(18 "ACK" -3 WRITE, ONE, Queues, Attempt, queues::ack, "ACK topic id [id ...] [GROUP g] | ACK topic id RESULT value",
+        "Acknowledges messages, so that they are not delivered again. RESULT (level 4) gives a value to the parent of a child.",
         "the number of acknowledged messages; a stale id@attempt and a message that is gone do not count",
         "O(log n) per id"),
     row!(129 "ACL" -2 WRITE, NONE, Cluster, SoleWriter, users::acl,
@@ -514,12 +516,14 @@ pub static TABLE: &[Spec] = &[
         "milliseconds; -1 if the key has no deadline, -2 if it does not exist", "O(log n)"),
     row!(16 "PUB" -3 WRITE, ONE, Queues, Id, queues::publish,
         "PUB topic message [ID id] [UNIQUE text] [KEY key] [PRIORITY 0-9] [DELAY ms | AT unix-ms] [TTL ms] [FENCE lock token] \
-        [HEADER name value] [FULL] [TENANT name]",
+        [HEADER name value] [FULL] [TENANT name] [PARENT topic id@attempt name]",
         "Publishes a message. The reply comes after a majority has written it to stable storage. Messages with the same KEY are \
         delivered in order. After its TTL, a message is not delivered any more, not even to retry it: it is dropped, or becomes \
-        a dead letter (QSET ONEXPIRY). HEADER can be repeated, and needs feature level 3. FULL and TENANT need level 4.",
+        a dead letter (QSET ONEXPIRY). HEADER can be repeated, and needs feature level 3. FULL, TENANT and PARENT need level 4. \
+        With PARENT, the message is a child of this job, and a repetition with this name stores nothing.",
         "the message id; if the same ID was used within the last 2 minutes, or a message with the same UNIQUE text waits for its \
-        first delivery, the id of that message. With FULL, a map: id, duplicate (1 in these two cases, otherwise 0)", "O(log n)"),
+        first delivery, the id of that message. With FULL, a map: id, duplicate (1 in these two cases, otherwise 0). \
+        With PARENT, 0 if the delivery is stale", "O(log n)"),
     row!(106 "PUBLISH" 3 Flags::PUBSUB.union(FAST), NONE, LiveMessages, Never, live_messages::publish_live, "PUBLISH channel message",
         "Sends a message to all clients that are subscribed now, on all nodes. It is not stored; use PUB for messages that must not be lost.",
         "the number of receivers", "O(subscribers + patterns)"),
@@ -537,8 +541,8 @@ pub static TABLE: &[Spec] = &[
         "Describes a job, also if it has become a dead letter. MAXBODY cuts the body to n bytes. It needs feature level 3. With WAIT \
         (level 4), the reply comes as soon as the job is dead or gone, or else after ms. RESULT names a key that a worker sets in \
         the transaction of its ACK. The wait then also ends when the first of several groups has done that.",
-        "a map: id, first_id, state, failures, reason, reason_age, age, key, priority, headers, size, body, groups, waits_for, and tenant if it has one; nil if the \
-        job is settled, removed or unknown. With RESULT: `[the value of the key, this reply]`", "O(groups * log n)"),
+        "a map: id, first_id, state, failures, reason, reason_age, age, key, priority, headers, size, body, groups, waits_for, \
+        and tenant, steps and parent if it has them; nil if the job is settled, removed or unknown. With RESULT: `[the value of the key, this reply]`", "O(groups * log n)"),
     row!(23 "QINFO" 2 READ, ONE, Queues, Read, queues::queue_info, "QINFO topic", "Describes a topic and its groups.",
         "a map of counts, ages and settings, or nil if the topic does not exist", "O(groups)"),
     row!(133 "QLEASES" -2 READ, ONE, Queues, Read, queues::queue_leases, "QLEASES topic [FROM id] [COUNT n]",
@@ -577,16 +581,31 @@ pub static TABLE: &[Spec] = &[
         whose TTL is over is dropped (the default) or becomes a dead letter. With TENANT (level 4), it changes the limits of one \
         tenant, or for the name `*` the defaults, which apply to each. RESET first forgets the earlier values.",
         "OK; -CROSSSLOT if the DLQ belongs to another shard", "O(log n)"),
+    row!(161 "QSIGNAL" 5 WRITE, ONE, Queues, No, steps::signal, "QSIGNAL topic id name value",
+        "Sends a signal to a job, also before the job waits for it. It needs feature level 4.",
+        "1; 0 if the signal has a value already, or its deadline has passed; nil if the job is gone", "O(log n)"),
     row!(132 "QSTATS" -1 READ, NONE, Queues, Read, queues::queue_stats, "QSTATS [CURSOR cursor] [MATCH pattern] [COUNT n]",
         "Describes the topics with the most messages, and counts what has happened to their messages. It needs feature level 2.",
         "an array of maps: topic, messages, age, published, acknowledged, redelivered, dead_letters, dead, is_dlq, groups; at most \
         COUNT from each shard (default 100). With CURSOR: `[cursor, [map, ...]]`, a page of all topics by name",
         "O(COUNT); with MATCH up to O(topics)"),
+    row!(162 "QSTEP" 5 WRITE, ONE, Queues, Attempt, steps::step, "QSTEP topic id@attempt name value",
+        "Stores a step of a job. In a transaction, it lets the other commands take effect exactly once. It needs feature level 4.",
+        "1; 2 if the job has this step already, and 0 if the delivery is stale. Both abort a transaction", "O(log n)"),
+    row!(163 "QSTEPS" -3 READ, ONE, Queues, Read, steps::list, "QSTEPS topic id [MAXBODY n]",
+        "Lists the steps, signals and children of a job, the oldest first. MAXBODY cuts each value. It needs feature level 4.",
+        "an array of maps: kind, name, state, value, size, age, due_in, awaited, topic, id; nil if the job is gone", "O(entries)"),
     row!(160 "QTENANTS" -2 READ, ONE, Queues, Read, tenants::list, "QTENANTS topic [GROUP g] [CURSOR cursor] [MATCH pattern] [COUNT n]",
         "Lists the tenants of a topic by name, with their jobs in one group and their limits. It needs feature level 4.",
         "an array of maps: tenant, ready, delayed, leased, age, rate, maxleased, maxlen, held_by (pause, rate, maxleased or nil); \
         at most COUNT (default 100). With CURSOR: `[cursor, [map, ...]]`, a page of the whole list", "O(log n) per tenant"),
     row!(79 "QUIT" -1 FAST, NONE, Connection, Idempotent, connection::quit, "QUIT", "Closes the connection after all replies.", "OK", "O(1)"),
+    row!(164 "QWAIT" -5 WRITE, ONE, Queues, Attempt, steps::wait,
+        "QWAIT topic id@attempt SIGNAL name [TIMEOUT ms] | QWAIT topic id@attempt SLEEP name ms | \
+        QWAIT topic id@attempt CHILDREN name [name ...]",
+        "Returns entries of a job if none is open. Otherwise it ends the delivery without a failure, and the job is delivered again \
+        when they are closed. The first QWAIT with a name fixes its deadline. It needs feature level 4.",
+        "an array with the maps of QSTEPS; nil if the job now waits; 0 if the delivery is stale", "O(log n) per name"),
     row!(130 "READY" 1 FAST, NONE, Cluster, Read, connection::ready, "READY",
         "Checks that this node serves clients, like `/readyz`. It needs no login.", "OK, or -LOADING with the reason", "O(1)"),
     row!(29 "REDRIVE" 2 WRITE, ONE, Queues, SoleWriter, queues::redrive, "REDRIVE dlq",

@@ -20,6 +20,7 @@ use super::queues::{
     Ack, Extend, Fetch, Group, GroupAdd, ListLeases, ListTopics, Nack, Peek, Pub, QSet, Receipt, Start, Sub,
 };
 use super::scripts::{Reserve, SaveScript};
+use super::steps::{AwaitEntries, ListEntries, SetEntry, Spawn};
 use super::tenants::{ListTenants, SetTenant};
 use super::users::SetUser;
 use super::waiting_reads::WaitingRead;
@@ -36,6 +37,7 @@ use Names::{AllKeys, AllLocks, AllTopics, Cluster, Key, Keys, Topic, TwoKeys};
 const FIRST: FeatureLevel = FeatureLevel::FIRST;
 const DATABASES: FeatureLevel = LevelChange::Databases.level();
 const HASHES: FeatureLevel = LevelChange::Hashes.level();
+const STEPS: FeatureLevel = LevelChange::Steps.level();
 /// The tag of `Op::Multi`: the first byte of its encoding.
 const MULTI_TAG: u8 = 57;
 
@@ -298,6 +300,8 @@ commands! {
         /// Lists the tenants of a topic.
         ListTenants(op: Box<ListTenants>) = 111, "QTENANTS", LevelChange::Tenants.level() =>
             read(Topic(&op.topic)).large_reply(true).holds(4 * NAME_MAX);
+        /// Lists the entries of a job.
+        ListEntries(op: ListEntries) = 113, "QSTEPS", STEPS => read(Topic(&op.topic)).large_reply(true);
         /// Describes a job.
         GetJob(op: GetJob) = 93, "QGET", LevelChange::Jobs.level() =>
             read(Topic(&op.topic)).large_reply(true).holds(op.rights.bytes());
@@ -337,10 +341,22 @@ commands! {
         Fetch(op: Fetch) = 17, "FETCH", option_level(op.full, LevelChange::FullDeliveries) =>
             write(Topic(&op.topic), Little).in_multi().acquires().wait_ms(op.block).large_reply(true);
         /// Acknowledges messages.
-        Ack(op: Ack) = 18, "ACK", FIRST => write(Topic(&op.topic), Frees)
-            .in_multi()
-            .passes_waiting(op.receipts.iter().all(|receipt| receipt.attempt.is_some()))
-            .holds(16 * op.receipts.len());
+        Ack(op: Ack) = 18, "ACK", option_level(op.result.is_some(), LevelChange::Steps) =>
+            write(Topic(&op.topic), if op.result.is_some() { Adds } else { Frees })
+                .in_multi()
+                .passes_waiting(op.receipts.iter().all(|receipt| receipt.attempt.is_some()))
+                .holds((16 * op.receipts.len()).wrapping_add(length(op.result.as_deref())));
+        /// Stores a step of a job.
+        Step(op: Box<SetEntry>) = 114, "QSTEP", STEPS => entry(op).passes_waiting(true);
+        /// Sends a signal to a job.
+        Signal(op: Box<SetEntry>) = 115, "QSIGNAL", STEPS => entry(op);
+        /// Returns entries of a job, or lets the job wait for them.
+        AwaitEntries(op: Box<AwaitEntries>) = 116, "QWAIT", STEPS =>
+            write(Topic(&op.topic), Adds).passes_waiting(true).large_reply(true).holds(list_bytes(op.awaited.names()));
+        /// PUB with PARENT.
+        Spawn(op: Box<Spawn>) = 117, "PUB", STEPS => write(Names::ParentAndChild(&op.topic, &op.child.topic), Adds)
+            .fence(op.child.fence.as_ref())
+            .holds(op.child.stored_bytes().wrapping_add(2 * op.name.len()));
         /// Returns a message to its topic, so that it is delivered again.
         Nack(op: Box<Nack>) = 19, "NACK", nack_level(op) =>
             delivery(&op.topic, &op.receipt).holds(length(op.reason.as_ref()));
@@ -463,6 +479,11 @@ fn delivery<'a>(topic: &'a Bytes, receipt: &Receipt) -> Description<'a, Op> {
 #[inline]
 fn jobs(op: &JobIds, demand: Demand) -> Description<'_, Op> {
     write(Topic(&op.topic), demand).in_multi().holds(8 * op.ids.len() + op.rights.bytes())
+}
+
+#[inline]
+fn entry(op: &SetEntry) -> Description<'_, Op> {
+    write(Topic(&op.topic), Adds).in_multi().holds(op.name.len().wrapping_add(op.value.len()))
 }
 
 fn option_level(is_used: bool, change: LevelChange) -> FeatureLevel {

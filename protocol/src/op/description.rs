@@ -18,6 +18,8 @@ pub(super) enum Names<'a, Op> {
     Topic(&'a Bytes),
     /// A topic, and the topic for its dead letters.
     TwoTopics(&'a Bytes, &'a Bytes),
+    /// The topic of a job, and that of its child.
+    ParentAndChild(&'a Bytes, &'a Bytes),
     /// The topic of a job, and the key of its result.
     TopicAndKey(&'a Bytes, &'a Bytes),
     Key(&'a Bytes),

@@ -32,9 +32,9 @@ impl Op {
                 check(Need::Name(topic, access))?;
                 check(Need::Name(dead_letters, Access::Write))
             }
-            Names::TopicAndKey(topic, key) => {
+            Names::TopicAndKey(topic, other) | Names::ParentAndChild(topic, other) => {
                 check(Need::Name(topic, access))?;
-                check(Need::Name(key, access))
+                check(Need::Name(other, access))
             }
             Names::TwoKeys(from, to) => {
                 let is_copy = matches!(description.change, Some(Change::CopyFrom(_)));

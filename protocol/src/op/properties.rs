@@ -147,10 +147,16 @@ impl Op {
         multi.commands.0.iter().map(Self::demand).fold(least, Demand::max)
     }
 
-    /// Returns true if the command is an ACK, or a transaction with one.
+    /// Returns true if the command brings a job closer to its end, or is a transaction that does.
     #[must_use]
-    pub fn completes_job(&self) -> bool {
-        self.commands().iter().any(|op| matches!(op, Self::Ack(_)))
+    pub fn advances_job(&self) -> bool {
+        let advances = |op: &Self| {
+            matches!(
+                op,
+                Self::Ack(_) | Self::Step(_) | Self::Signal(_) | Self::AwaitEntries(_) | Self::Spawn(_)
+            )
+        };
+        self.commands().iter().any(advances)
     }
 
     /// The reply that proves that the command has written all its keys. For a transaction, call
@@ -320,9 +326,12 @@ impl Description<'_, Op> {
             (Names::Keys(keys, ..) | Names::KeysOfShard(keys), _) => list_bytes(keys),
             (Names::Pairs(op), _) => op.pairs.iter().map(|(key, value)| 64 + key.len() + value.len()).sum(),
             (Names::Topic(topic), _) => topic.len(),
-            (Names::TwoTopics(topic, other) | Names::TopicAndKey(topic, other), _) => {
-                topic.len() + other.len()
-            }
+            (
+                Names::TwoTopics(topic, other)
+                | Names::ParentAndChild(topic, other)
+                | Names::TopicAndKey(topic, other),
+                _,
+            ) => topic.len() + other.len(),
             _ => 0,
         };
         64 + named_bytes + self.extra_bytes

@@ -164,15 +164,26 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// `ACK topic id … [GROUP g]`: acknowledges messages, so that they are not delivered again.
+    /// `ACK topic id … [GROUP g | RESULT value]`: acknowledges messages, so that they are not
+    /// delivered again.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct Ack {
         /// The topic.
         pub topic: Bytes,
+        /// `RESULT`: the value for the parent of the one message.
+        pub result: Added<Box<Bytes>>,
         /// The consumer group; `None` for the default group.
         pub group: Option<Bytes>,
         /// The messages; 1 to `MANY_MAX`.
         pub receipts: Vec<Receipt>,
+    }
+}
+
+impl Ack {
+    /// An ACK without a result.
+    #[must_use]
+    pub fn new(topic: impl Into<Bytes>, group: Option<Bytes>, receipts: Vec<Receipt>) -> Self {
+        Self { topic: topic.into(), result: Added(None), group, receipts }
     }
 }
 

@@ -50,6 +50,7 @@ impl Op {
             | Names::KeysOfShard(_)
             | Names::TwoKeys(..)
             | Names::TwoTopics(..)
+            | Names::ParentAndChild(..)
             | Names::TopicAndKey(..)
             | Names::Transaction => Home::Together,
             Names::AllLocks(merge) | Names::AllTopics(merge) | Names::AllKeys(merge) => Home::All(merge),
@@ -71,8 +72,8 @@ impl Op {
                 Names::Topic(topic) | Names::TopicAndKey(topic, _) => {
                     all.extend([shard_of_topic(topic, shards)])
                 }
-                Names::TwoTopics(topic, dlq) => {
-                    all.extend([topic, dlq].map(|name| shard_of_topic(name, shards)))
+                Names::TwoTopics(topic, other) | Names::ParentAndChild(topic, other) => {
+                    all.extend([topic, other].map(|name| shard_of_topic(name, shards)))
                 }
                 Names::AllLocks(_)
                 | Names::AllTopics(_)

@@ -1,7 +1,9 @@
 //! The JSON that the status page polls while it shows a topic. `page/data.d.ts` describes it.
 //!
-//! Invariant: without full access, no body, key, reason or value of a header is in it. Each field
-//! of a job is copied by its name, so the new fields of a newer leader stay out too.
+//! Invariant: without full access, no body, key, reason or value of a header or step is in it.
+//! Each field of a job is copied by its name, so the new fields of a newer leader stay out too.
+
+use std::cmp::Reverse;
 
 use bytes::Bytes;
 use hyper::StatusCode;
@@ -19,7 +21,10 @@ use super::query::{Query, bytes_of, field, number_of, rows_of};
 use super::response::{Response, ok, text};
 
 const PAGE_JOBS: usize = 25;
-const TENANTS_MAX: &[u8] = b"100";
+const ENTRIES_SHOWN: usize = 200;
+/// The page shows the longest backlogs among the first tenants by name.
+const TENANTS_READ: &[u8] = b"1000";
+const TENANTS_SHOWN: usize = 100;
 /// A list has this much of each body and reason, and the open job this much of its body.
 const PREVIEW_BYTES: usize = 160;
 const BODY_BYTES: usize = 64 << 10;
@@ -87,11 +92,16 @@ impl Jobs<'_> {
         let group = name_parameter(request, "group").unwrap_or(first.to_vec());
         let pattern =
             [escaped(&name_parameter(request, "tenant").unwrap_or_default()), b"*".to_vec()].concat();
-        let options = [&b"GROUP"[..], &group, b"MATCH", &pattern, b"COUNT", TENANTS_MAX, b"CURSOR", b"0"];
+        let options = [&b"GROUP"[..], &group, b"MATCH", &pattern, b"COUNT", TENANTS_READ, b"CURSOR", b"0"];
         let reply = self.query.ask(&[&[b"QTENANTS", self.topic], &options[..]].concat()).await;
         let [next, rows] = rows_of(&reply) else { return to_json(&reply, 0) };
         let group = to_json(&Reply::Bulk(group.into()), 0);
-        json!({ "rows": to_json(rows, usize::MAX), "has_more": bytes_of(next) != b"0", "group": group })
+        let mut rows = Vec::from_iter(rows_of(rows));
+        let jobs = |row: &Reply| ["ready", "delayed", "leased"].map(|state| number_of(field(row, state)));
+        rows.sort_by_cached_key(|row| Reverse(jobs(row).iter().sum::<u64>()));
+        let shown = Vec::from_iter(rows.iter().take(TENANTS_SHOWN).map(|row| to_json(row, usize::MAX)));
+        let (has_more, has_unread) = (rows.len() > TENANTS_SHOWN, bytes_of(next) != b"0");
+        json!({ "rows": shown, "has_more": has_more, "has_unread": has_unread, "group": group })
     }
 
     async fn page(&self, search: &Search<'_>) -> Value {
@@ -112,7 +122,30 @@ impl Jobs<'_> {
         let mut described = self.describe(&job, usize::MAX);
         described["headers"] =
             headers.iter().map(|(name, value)| json!([to_json(name, 0), content(value)])).collect();
+        let parent = field(&job, "parent");
+        described["parent"] = (*parent != Reply::Nil).then(|| relative(parent, &["topic", "name"])).into();
+        described["entries"] =
+            if number_of(field(&job, "steps")) > 0 { self.entries(&id).await } else { Value::Null };
         described
+    }
+
+    async fn entries(&self, id: &[u8]) -> Value {
+        let max_body = self.max_body(PREVIEW_BYTES).to_string();
+        let reply = self.query.ask(&[b"QSTEPS", self.topic, id, b"MAXBODY", max_body.as_bytes()]).await;
+        if reply.failure().is_some() {
+            return to_json(&reply, 0);
+        }
+        let describe = |entry: &Reply| {
+            let mut described =
+                relative(entry, &["kind", "name", "state", "age", "due_in", "awaited", "topic"]);
+            let size = usize::try_from(number_of(field(entry, "size"))).unwrap_or(usize::MAX);
+            described["value"] =
+                json!(printable_lines(whole_characters(bytes_of(field(entry, "value")), size)));
+            described
+        };
+        let rows = rows_of(&reply);
+        let earlier = rows.len().saturating_sub(ENTRIES_SHOWN);
+        json!({ "rows": Vec::from_iter(rows[earlier..].iter().map(describe)), "earlier": earlier })
     }
 
     fn max_body(&self, bytes: usize) -> usize {
@@ -152,6 +185,13 @@ impl Jobs<'_> {
 
 fn copy(map: &Reply, names: &[&str]) -> Value {
     names.iter().map(|name| (*name, to_json(field(map, name), 0))).collect()
+}
+
+/// Copies fields, and the id of another job as text.
+fn relative(map: &Reply, names: &[&str]) -> Value {
+    let mut described = copy(map, names);
+    described["id"] = json!(number_of(field(map, "id")).to_string());
+    described
 }
 
 fn body(job: &Reply) -> Value {

@@ -102,7 +102,7 @@ pub(super) struct Transaction {
     /// EXEC is then refused. The keys of this WATCH are not stored.
     has_invalid_watch: bool,
     /// The memory of `watched` and `refused_keys`.
-    key_bytes: usize,
+    key_bytes: u32,
     awaits_watch: bool,
 }
 
@@ -171,7 +171,7 @@ impl Transaction {
     /// Returns the memory of queued commands and watched keys, in bytes.
     pub(super) fn held_bytes(&self) -> usize {
         let queued = self.queue.as_ref().filter(|queue| !queue.is_empty());
-        queued.map_or(0, |queue| queue.bytes) + self.key_bytes
+        queued.map_or(0, |queue| queue.bytes) + self.key_bytes as usize
     }
 
     /// Returns true if the connection is between MULTI and EXEC.
@@ -257,7 +257,7 @@ impl Transaction {
         self.awaits_watch = false;
         let reply = self.store_versions(keys, reply);
         let stored = self.watched.iter().map(|(key, _)| key).chain(&self.refused_keys);
-        self.key_bytes = stored.map(|key| 64 + key.len()).sum();
+        self.key_bytes = u32::try_from(stored.map(|key| 64 + key.len()).sum::<usize>()).unwrap_or(u32::MAX);
         reply
     }
 
@@ -358,7 +358,7 @@ impl Queue {
             Ok(Command::Connection(ConnectionCommand::SelectOther)) => return Err(no_such_database()),
             Ok(_) => {
                 let text = "this command is not allowed between MULTI and EXEC: allowed are commands on named keys that do not wait, PUB, \
-                            FETCH without BLOCK, ACK, NACK, EXTEND, LOCK without WAIT, UNLOCK, RENEW, FENCE and \
+                            FETCH without BLOCK, ACK, NACK, EXTEND, QSTEP, QSIGNAL, LOCK without WAIT, UNLOCK, RENEW, FENCE and \
                             PUBLISH; send it before MULTI or after EXEC";
                 return Err(Failure { code: Code::Err, text: text.to_owned() });
             }

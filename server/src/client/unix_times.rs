@@ -5,7 +5,7 @@
 use std::ops::RangeInclusive;
 
 use quorate_engine::effect::RequestKind;
-use quorate_protocol::op::{ExpireAt, Expiry, FencedSet, GetEx, Moment, Op, Set, Start};
+use quorate_protocol::op::{ExpireAt, Expiry, FencedSet, GetEx, Moment, Op, Pub, Set, Start};
 
 use crate::os::log_limit::OnceAMinute;
 
@@ -30,35 +30,42 @@ pub(super) fn warn_of_wrong_unit(request: &RequestKind) {
 
 fn unix_ms(op: &Op) -> Option<u64> {
     match op {
-        Op::Pub(publish) => match publish.start {
-            Start::At(ms) => Some(ms),
-            Start::Now | Start::After(_) => None,
-        },
         Op::Set(Set { expiry: Expiry::At(Moment::Unix(ms)), .. })
         | Op::FencedSet(FencedSet { set: Set { expiry: Expiry::At(Moment::Unix(ms)), .. }, .. })
         | Op::GetEx(GetEx { expiry: Expiry::At(Moment::Unix(ms)), .. })
         | Op::ExpireAt(ExpireAt { at: Moment::Unix(ms), .. }) => Some(*ms),
+        _ => match publication(op)?.start {
+            Start::At(ms) => Some(ms),
+            Start::Now | Start::After(_) => None,
+        },
+    }
+}
+
+fn publication(op: &Op) -> Option<&Pub> {
+    match op {
+        Op::Pub(publish) => Some(publish),
+        Op::Spawn(spawn) => Some(&spawn.child),
         _ => None,
     }
 }
 
 fn warning(op: &Op, ms: u64) -> String {
-    match (op, LIKE_SECONDS.contains(&ms)) {
-        (Op::Pub(publish), true) => format!(
+    match (publication(op), LIKE_SECONDS.contains(&ms)) {
+        (Some(publish), true) => format!(
             "PUB {} with AT {ms} is due at once, because that time lies in 1970. Is it in seconds? AT takes \
              milliseconds",
             publish.topic.escape_ascii()
         ),
-        (Op::Pub(publish), false) => format!(
+        (Some(publish), false) => format!(
             "PUB {} with AT {ms} is due after the year 33,000. Is the time in microseconds or nanoseconds? AT \
              takes milliseconds",
             publish.topic.escape_ascii()
         ),
-        (_, true) => format!(
+        (None, true) => format!(
             "a key expires at once, because its deadline {ms} lies in 1970. Is it in seconds? PXAT and PEXPIREAT \
              take milliseconds"
         ),
-        (_, false) => {
+        (None, false) => {
             "a key expires after the year 33,000. Is its deadline in milliseconds? EXAT and EXPIREAT \
                        take seconds"
                 .to_owned()

@@ -58,6 +58,8 @@ pub(super) struct Job {
     pub is_child: bool,
     pub needs_lock: bool,
     pub has_result: bool,
+    /// In the default group, the handler stores a step, sleeps, and waits for its child with QWAIT.
+    pub has_steps: bool,
     pub ending: Ending,
     /// True if a PUB has been confirmed.
     pub is_stored: Cell<bool>,
@@ -93,6 +95,15 @@ impl Application {
         format!("PUB {} {index} ID {index} {}", self.topics[job.topic].name, job.options)
     }
 
+    /// Returns the PUB of a job's child without the option PARENT, if it can have that.
+    pub(super) fn publication_with_parent(&self, job: &Job) -> Option<String> {
+        let (index, tag) = (job.child?, |job: &Job| self.topics[job.topic].name.split('{').nth(1));
+        let child = &self.jobs[index];
+        let is_allowed =
+            tag(job) == tag(child) && !["KEY", "UNIQUE"].iter().any(|it| child.options.contains(it));
+        is_allowed.then(|| format!("PUB {} {index} {}", self.topics[child.topic].name, child.options))
+    }
+
     pub(super) fn result_key(&self, index: usize, group: &str) -> String {
         format!("result:{}:{group}:{index}", self.topics[self.jobs[index].topic].name)
     }
@@ -115,7 +126,7 @@ fn choose_topic(client: &Client, at: usize, tags: u64) -> Topic {
 fn choose_jobs(client: &Client, topics: usize) -> Vec<Job> {
     let host = &client.host;
     // Each feature is absent from half of the runs, so that it cannot always hide a fault.
-    let [delayed, scheduled, expiring, keyed, ranked, unique, locking, failing, shared] =
+    let [delayed, scheduled, expiring, keyed, ranked, unique, locking, failing, shared, durable] =
         std::array::from_fn(|_| host.pick(&[0, 0, 15, 60]));
     let (results, mut killers) = (host.pick(&[0, 50, 100, 100]), host.pick(&[0, 1, 2, 3]));
     let parents = host.pick(&[0, 30, 60]);
@@ -155,6 +166,7 @@ fn choose_jobs(client: &Client, topics: usize) -> Vec<Job> {
             is_child: parent_topic.is_some(),
             needs_lock: client.chance(locking),
             has_result: client.chance(results),
+            has_steps: client.chance(durable),
             ending,
             is_stored: Cell::new(false),
             handled: RefCell::default(),

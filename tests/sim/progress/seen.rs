@@ -14,6 +14,10 @@ pub enum Sight {
     WorkerCrash,
     /// A handler has waited for another job, which has then ended.
     AwaitedChild,
+    /// A job with steps has come again after its sleep.
+    ResumedJob,
+    /// The same, after the end of its child.
+    JoinedChild,
     LockInHandler,
     Grant,
     /// A grant has followed a wait of more than 100 ms.

@@ -131,7 +131,7 @@ impl Worker<'_> {
                     self.ask(&format!("EXTEND {receipt} LEASE {LEASE_MS}")).await?;
                 }
             };
-            race(self.handle(index, group, attempt, &receipt), extensions).await?;
+            race(self.handle(index, group, (id, attempt), &receipt), extensions).await?;
         }
     }
 
@@ -155,11 +155,18 @@ impl Worker<'_> {
         &self,
         index: usize,
         group: &'static str,
-        attempt: u32,
+        (id, attempt): (u64, u32),
         receipt: &str,
     ) -> Result<(), Stop> {
         let job = &self.application.jobs[index];
-        let had_memory = self.await_child(job).await? && self.work(job).await?;
+        let is_ready = if job.has_steps && group == "default" {
+            let delivery = format!("{} {id}@{attempt}", self.application.topics[job.topic].name);
+            let Some(is_ready) = self.replay_steps(job, &delivery).await? else { return Ok(()) };
+            is_ready
+        } else {
+            self.await_child(job).await?
+        };
+        let had_memory = is_ready && self.work(job).await?;
         let options = match job.ending {
             _ if !had_memory => "DELAY 500",
             Ending::KillsWorker(attempts) if attempt <= attempts => return self.crash(),
@@ -169,6 +176,27 @@ impl Worker<'_> {
             }
         };
         self.ask(&format!("NACK {receipt} {options}")).await.map(drop)
+    }
+
+    /// Returns `None` if the delivery has ended, and false if there is no memory for an entry.
+    async fn replay_steps(&self, job: &Job, delivery: &str) -> Result<Option<bool>, Stop> {
+        let spawn = self.application.publication_with_parent(job);
+        let mut lines = vec![format!("QSTEP {delivery} s v"), format!("QWAIT {delivery} SLEEP s 300")];
+        if let Some(spawn) = &spawn {
+            lines.extend([format!("{spawn} PARENT {delivery} c"), format!("QWAIT {delivery} CHILDREN c")]);
+        }
+        for line in lines {
+            match self.ask_unless_full(&line).await? {
+                None => return Ok(Some(false)),
+                Some(Reply::Nil | Reply::Int(0)) => return Ok(None),
+                Some(_) => self.application.client.note_if(line.contains("CHILDREN"), Sight::JoinedChild),
+            }
+            if let Some(child) = job.child.filter(|_| line.contains("PARENT")) {
+                self.application.jobs[child].is_stored.set(true);
+            }
+        }
+        self.application.client.note(Sight::ResumedJob);
+        if spawn.is_some() { Ok(Some(true)) } else { self.await_child(job).await.map(Some) }
     }
 
     /// Returns false if there is no memory for the child.

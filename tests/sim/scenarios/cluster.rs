@@ -9,9 +9,10 @@ use quorate_protocol::wire::Added;
 use quorate_tests::support::rng::Rng;
 
 use crate::check::violation::CheckResult;
+use crate::history::message_of;
 use crate::parts::event::Event;
 use crate::parts::programs::{FIRST_PROGRAM_CONN, command};
-use crate::replies::number;
+use crate::replies::{elements, number};
 use crate::run_plan::Plan;
 use crate::world::World;
 
@@ -165,6 +166,28 @@ impl Cluster {
 
     pub(super) fn ask(&mut self, line: &str) -> Result<Reply, String> {
         self.ask_at(None, line)
+    }
+
+    /// Waits for a job, and returns its `id@attempt`. No end of a connection ends this delivery.
+    pub(super) fn next_delivery(&mut self, topic: &str, wait_ms: u64) -> Result<Option<String>, String> {
+        let reply = self.ask(&format!("FETCH {topic} BLOCK {wait_ms} LEASE 3600000 DETACHED"))?;
+        Ok(elements(&reply).first().and_then(message_of).map(|(id, attempt, _)| format!("{id}@{attempt}")))
+    }
+
+    /// Sends a command once, on a new connection, and returns its reply or error.
+    pub(super) fn ask_once(&mut self, line: &str) -> Result<Reply, String> {
+        let at = self.any_node();
+        let mut connection = self.connect(at);
+        self.send(&mut connection, line)
+    }
+
+    /// Sends a command while the leader of a topic restarts, so that it may or may not take effect.
+    pub(super) fn lose_reply(&mut self, topic: &str, line: &str) -> CheckResult {
+        let at = self.any_node();
+        let (mut connection, head_start_us) = (self.connect(at), self.rng.below(20_000));
+        self.post(&mut connection, line);
+        self.run_for(head_start_us)?;
+        self.restart_leader_of(topic)
     }
 
     /// Writes new keys, whose values have about this size.

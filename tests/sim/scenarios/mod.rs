@@ -8,6 +8,8 @@ mod failing_job;
 mod full_backlog;
 mod full_node;
 mod late_founder;
+mod step_commits;
+mod step_waits;
 mod tenant_limits;
 mod tenant_shares;
 mod waiting_suspect;
@@ -20,7 +22,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 9] = [
+const PROPERTIES: [(&str, Scenario); 12] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     ("FLUSHALL leaves no key", late_founder::run),
@@ -30,6 +32,9 @@ const PROPERTIES: [(&str, Scenario); 9] = [
     ("the delay after a failure doubles", failing_job::run),
     ("tenants get fair shares", tenant_shares::run),
     ("each tenant has its own limits", tenant_limits::run),
+    ("a step commits once", step_commits::commit_once),
+    ("no entry outlives its job", step_commits::end_with_job),
+    ("no signal or end of a child is missed", step_waits::run),
 ];
 
 /// Runs all scenarios, and records their verdicts in `world`. One that fails also leaves its trace

@@ -15,10 +15,10 @@ const FETCH: &str = "FETCH t COUNT 99 LEASE 3600000 DETACHED FULL";
 pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
     cluster.ask("QPAUSE t TENANT paused")?;
     cluster.run_for(RECOVERY_US)?;
-    cluster.ask(&format!("QSET t TENANT rated RATE 1 {WINDOW_MS} MAXLEASED OFF"))?;
+    cluster.ask("QSET t TENANT busy RATE OFF")?;
     publish(cluster, &["busy", "busy", "busy", "paused", "rated"])?;
     // These tenants have messages already.
-    cluster.ask("QSET t TENANT * MAXLEASED 2 MAXLEN 3")?;
+    cluster.ask(&format!("QSET t TENANT * MAXLEASED 2 MAXLEN 3 RATE 1 {WINDOW_MS}"))?;
     check_lengths(cluster)?;
     let first_us = cluster.world.time;
     let reply = cluster.ask(FETCH)?;

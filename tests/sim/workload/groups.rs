@@ -23,7 +23,7 @@ pub(super) fn next_op(rng: &mut Rng, knowledge: &mut Knowledge, id: u64) -> Op {
         return match rng.below(10) {
             0 => Op::Nack(Nack { group, keep: rng.chance(500), ..Nack::new(topic, receipt) }.into()),
             1 => Op::Extend(Extend { topic, group, receipt, lease: 500 + id % 900 }),
-            _ => Op::Ack(Ack { topic, group, receipts: vec![receipt] }),
+            _ => Op::Ack(Ack::new(topic, group, vec![receipt])),
         };
     }
     let group = rng.chance(400).then(|| Bytes::from_static(SECOND_GROUP));

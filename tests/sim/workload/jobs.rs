@@ -59,7 +59,7 @@ fn job_transaction((id, attempt, body): (u64, u32, Bytes), held: Option<&Held>) 
     let mut commands = vec![
         Op::Incr(Incr { key: Bytes::from_static(STEPS), by: 1 }),
         Op::Pub(Pub::new(DONE, body.clone()).into()),
-        Op::Ack(Ack { topic: Bytes::from_static(JOBS), group: None, receipts }),
+        Op::Ack(Ack::new(Bytes::from_static(JOBS), None, receipts)),
     ];
     if let Some(Held { name, owner, token, .. }) = held.cloned() {
         let (key, fence) = (fenced_key(&name), Fence { lock: name.clone(), token });

@@ -15,7 +15,7 @@ pub(super) fn next_op(rng: &mut Rng, knowledge: &mut Knowledge, id: u64) -> Op {
         let receipt = Receipt { id: message, attempt: Some(attempt) };
         if rng.chance(800) {
             let attempt = rng.chance(800).then_some(attempt);
-            return Op::Ack(Ack { topic, group: None, receipts: vec![Receipt { id: message, attempt }] });
+            return Op::Ack(Ack::new(topic, None, vec![Receipt { id: message, attempt }]));
         }
         let delay = Some(rng.below(3) * 1000 + id % 900);
         return Op::Nack(

@@ -25,7 +25,7 @@ pub(super) fn next_op(rng: &mut Rng, knowledge: &mut Knowledge, id: u64) -> Op {
             // The client forgets the delivery, so its lease ends.
             0 => {}
             1..=3 => return Op::Nack(Nack { keep: rng.chance(400), ..Nack::new(topic, receipt) }.into()),
-            _ => return Op::Ack(Ack { topic, group: None, receipts: vec![receipt] }),
+            _ => return Op::Ack(Ack::new(topic, None, vec![receipt])),
         }
     }
     if rng.chance(500) {

@@ -148,7 +148,7 @@ impl World {
             let Reply::Array(messages) = reply else { return true };
             let receipt = |(id, attempt, _)| Receipt { id, attempt: Some(attempt) };
             let receipts = messages.iter().filter_map(message_of).map(receipt).collect();
-            let ack = Ack { topic: topic.clone(), group: group.clone(), receipts };
+            let ack = Ack::new(topic.clone(), group.clone(), receipts);
             if self.request_until_reply(auditor, Op::Ack(ack)).is_none() {
                 return false;
             }

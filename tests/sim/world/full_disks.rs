@@ -139,7 +139,7 @@ impl SmallDisks {
         if let Reply::Array(messages) = self.accepted(&Op::Fetch(Fetch::new(TOPIC, 2)))? {
             let receipt = |(id, attempt, _)| Receipt { id, attempt: Some(attempt) };
             let receipts = messages.iter().filter_map(message_of).map(receipt).collect();
-            self.accepted(&Op::Ack(Ack { topic: TOPIC.into(), group: None, receipts }))?;
+            self.accepted(&Op::Ack(Ack::new(TOPIC, None, receipts)))?;
         }
         for op in [Op::Del(vec!["k0".into()]), Op::Purge(TOPIC.into()), Op::FlushAll] {
             self.accepted(&op)?;

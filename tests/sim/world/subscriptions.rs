@@ -94,7 +94,7 @@ impl World {
         let pushes = self.clients[at].knowledge.pushes.iter().filter(|(of, ..)| of == topic);
         // Each message has an ACK of its own, because the reply only counts the messages.
         let ack = |(topic, id, attempt)| {
-            Op::Ack(Ack { topic, group: None, receipts: vec![Receipt { id, attempt: Some(attempt) }] })
+            Op::Ack(Ack::new(topic, None, vec![Receipt { id, attempt: Some(attempt) }]))
         };
         pushes.cloned().map(ack).collect()
     }

@@ -156,6 +156,7 @@ fn dead_letters_are_counted_found_and_changed_together() {
     let reasons = follow(&quorate("job list shop --state dead"), "to count them by reason");
     assert_eq!(reasons.out, "jobs  reason\n1080  Timeout\n120   Timeout \\x1b[1m\n");
     assert!(!follow(&reasons, "to see the first kind").out.contains("x1b"));
+    fails(&cluster, &["job", "remove", "shop", "--all", "--reason", ""], 2, "--reason is empty");
     fails(&cluster, &["job", "retry", "shop", "--all"], 2, "add --state dead");
     fails(&cluster, &["job", "remove", "shop", "7", "--tenant", "t1"], 2, "cannot be used with");
     fails(&cluster, &["job", "remove", "shop", "--tenant", "t1"], 2, "required");
@@ -163,7 +164,7 @@ fn dead_letters_are_counted_found_and_changed_together() {
         &cluster,
         &["job", "remove", "shop", "--all", "--state", "dead"],
         2,
-        "found 1200 jobs in shop; nothing",
+        "found 1200 jobs in shop with --state dead; nothing",
     );
     assert_eq!(
         quorate("job retry shop --all --state dead --reason Timeout --yes").out,
@@ -201,9 +202,14 @@ fn tenants_are_listed_and_paused() {
         stdout(&cluster, &["job", "list", "jobs", "--count", "1"])
             .contains("  tenant_pause  \"a\\x1b b\"  m")
     );
-    let list = run_cli(&cluster, &["queue", "tenants", "jobs"]);
+    client.ask("PUB jobs m TENANT t999 DELAY 3600000");
+    let queues = run_cli(&cluster, &["show", "queues"]);
+    assert!(queues.out.contains("1 tenant paused"), "{queues:?}");
+    follow(&run_cli(&cluster, &["queue", "resume", "jobs"]), "some tenants stay paused");
+    let list = follow(&queues, "to see the paused tenants");
+    assert!(list.out.lines().nth(1).is_some_and(|longest| longest.starts_with("t999 ")), "{list:?}");
     assert!(
-        list.out.contains("  5/60000ms  -          9       pause\n") && list.err.contains("not complete"),
+        list.out.contains("  5/1m  -          9       pause\n") && list.err.contains("not complete"),
         "{list:?}"
     );
     assert_eq!(client.ask("FETCH jobs"), "(nil)");
@@ -211,7 +217,33 @@ fn tenants_are_listed_and_paused() {
     assert!(client.ask_all("FETCH jobs").contains(&id));
     let all = json(&cluster, &["queue", "tenants", "jobs", "t*", "--count", "5000"]);
     assert_eq!(json!([all["tenants"].as_array().map(Vec::len), all["more"]]), json!([1100, false]));
+    assert!(
+        run_cli(&cluster, &["queue", "pause", "jobs", "--tenant", "typo"]).err.contains("check its name")
+    );
     fails(&cluster, &["queue", "pause", "jobs", "--tenant", "*"], 1, "name one tenant");
+}
+
+#[test]
+fn hints_lead_through_the_steps_of_a_job() {
+    let cluster = Cluster::start(1);
+    let mut client = cluster.client(1);
+    let id = client.ask("PUB orders m");
+    client.ask_all("FETCH orders");
+    client.ask(&format!(r#"QSTEP orders {id}@1 "pay\x1b" json:17"#));
+    let child = client.ask(&format!("PUB labels m PARENT orders {id}@1 label"));
+    assert_eq!(client.ask(&format!("QWAIT orders {id}@1 CHILDREN label")), "(nil)");
+    let parent = run_cli(&cluster, &["job", "show", "orders", &id]);
+    assert!(parent.out.contains("step   \"pay\\x1b\"  done") && parent.out.contains("  17\n"), "{parent:?}");
+    assert!(follow(&parent, "to see the child").out.contains(&format!("orders {id}, as label")));
+    client.ask(&format!("QREMOVE labels {child}"));
+    client.ask_all("FETCH orders BLOCK 60000");
+    assert_eq!(client.ask(&format!("QWAIT orders {id}@2 SIGNAL approval")), "(nil)");
+    fails(&cluster, &["job", "signal", "orders", &id, "approval", "yes"], 2, "not JSON");
+    follow(&run_cli(&cluster, &["job", "show", "orders", &id]), "to end the wait");
+    fails(&cluster, &["job", "signal", "orders", &id, "approval", "true"], 1, "already");
+    assert!(run_cli(&cluster, &["job", "signal", "orders", &id, "typo", "-1"]).err.contains("does not wait"));
+    let job = json(&cluster, &["job", "show", "orders", &id]);
+    assert_eq!(json!([job["state"], job["entries"][2]["value"]]), json!(["ready", "json:null"]));
 }
 
 #[test]

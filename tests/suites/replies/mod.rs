@@ -40,6 +40,7 @@ transcripts! {
     queues
     scripts
     scripts_as_in_redis
+    steps
     strict
     tenants
     tracking

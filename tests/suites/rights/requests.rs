@@ -6,6 +6,7 @@ use quorate_protocol::command::{Family, Spec};
 /// fails the test, so that the author of a new command must say which kind it is.
 const VALUES: &[(&str, &str)] = &[
     ("1", "id n ms s seconds token offset start end index increment count bits unix-seconds unix-ms 0-9"),
+    ("1@1", "id@attempt"),
     ("0", "cursor database shard version revision"),
     ("word", "field value message text g group owner argument name user password command section pattern"),
     ("string", "type"),

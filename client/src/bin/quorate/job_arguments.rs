@@ -17,8 +17,19 @@ pub(crate) enum JobVerb {
         #[command(flatten)]
         filter: JobFilter,
     },
-    /// Show a job: its state in each group, its headers and body, and why it has failed.
+    /// Show a job: its state in each group, its headers, body and steps, and why it has failed.
     Show(JobId),
+    /// Give a value to a job that waits for a signal, or end its sleep.
+    Signal {
+        #[command(flatten)]
+        job: JobId,
+        /// The name of the wait or the sleep.
+        #[arg(value_parser = word())]
+        name: Bytes,
+        /// JSON, such as true or '"a text"'.
+        #[arg(default_value = "null", allow_negative_numbers = true, value_parser = json_text)]
+        value: String,
+    },
     /// Make dead letters and delayed jobs ready.
     Retry(JobSelection),
     /// Remove jobs in any state. A handler that works on one can no longer commit.
@@ -45,7 +56,7 @@ pub(crate) struct JobFilter {
     /// Only the jobs with this KEY.
     #[arg(long, value_parser = word())]
     pub(crate) key: Option<Bytes>,
-    /// Only the jobs with this text in their body or reason, in upper or lower case.
+    /// Only the jobs with this text in their body or reason. The case of A to Z does not matter.
     #[arg(long, value_name = "TEXT", value_parser = word())]
     pub(crate) contains: Option<Bytes>,
     /// Only the jobs whose reason has exactly this first line.
@@ -103,7 +114,7 @@ pub(crate) enum QueueVerb {
     Pause(Deliveries),
     /// End a pause.
     Resume(Deliveries),
-    /// List the tenants of a topic by name, with their jobs and limits.
+    /// List the tenants of a topic with their jobs and limits, the longest backlog first.
     Tenants(TenantList),
 }
 
@@ -134,6 +145,11 @@ pub(crate) struct TenantList {
     /// List at most this many tenants.
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) count: u32,
+}
+
+fn json_text(text: &str) -> Result<String, String> {
+    let fault = |error| format!(r#"it is not JSON ({error}); write a text as '"text"'"#);
+    serde_json::from_str::<serde_json::Value>(text).map(|_| text.to_owned()).map_err(fault)
 }
 
 fn job_id(text: &str) -> Result<u64, &'static str> {

@@ -10,6 +10,7 @@ use serde_json::json;
 use crate::cells;
 use crate::connection::Cluster;
 use crate::error::CliError;
+use crate::fields::{field, items, number_in};
 use crate::hints::Hints;
 use crate::job_arguments::{Deliveries, QueueVerb};
 use crate::output::{Screen, json};
@@ -39,6 +40,7 @@ async fn set_pause(
     is_pause: bool,
 ) -> Result<(), Error> {
     let unknown = unknown_topic(client, topic).await;
+    let tenants_before = count_in_info(client, topic, "tenants").await;
     let part =
         group.as_deref().map(|name| ("group", name)).or(tenant.as_deref().map(|name| ("tenant", name)));
     let option =
@@ -57,9 +59,25 @@ async fn set_pause(
     }
     let of = part.map(|(kind, name)| format!("{kind} {} of ", cells::name(name))).unwrap_or_default();
     screen.line(&format!("{} {of}{}", if is_pause { "paused" } else { "resumed" }, cells::name(topic)));
-    unknown.inspect(|text| screen.note(text));
+    if let Some(text) = unknown {
+        screen.note(&text);
+    } else if tenant.is_some() && count_in_info(client, topic, "tenants").await > tenants_before {
+        screen.note("this tenant has no jobs or limits; check its name");
+    }
     if is_pause {
         hints.suggest("to end the pause", "queue resume", &[topic], part.as_slice());
+        return Ok(());
+    }
+    let info = client.call(["QINFO".into(), topic.clone()]).await.unwrap_or(Reply::Nil);
+    if tenant.is_none() && field(&info, "paused_tenants").is_some() {
+        hints.suggest("some tenants stay paused", "queue tenants", &[topic], &[]);
+    }
+    if tenant.is_some() && items(field(&info, "groups")).iter().any(|it| number_in(it, "paused") > Some(0)) {
+        hints.suggest("the topic stays paused", "queue resume", &[topic], &[]);
     }
     Ok(())
+}
+
+async fn count_in_info(client: &Client, topic: &Bytes, name: &str) -> Option<u64> {
+    number_in(&client.call(["QINFO".into(), topic.clone()]).await.ok()?, name)
 }

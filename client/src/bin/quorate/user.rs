@@ -20,8 +20,8 @@ use crate::output::Screen;
 const APPLICATION_COMMANDS: &str = "+@all -@admin -@dangerous +info +keys";
 /// No command in this list shows a value or a message.
 const MONITOR_RULES: &str = "~* &* -@all +info +status +members +shards +leader +dbsize +locks +lockinfo \
-                             +lockwaits +qlist +qinfo +qstats +qleases +config|get +client|list \
-                             +pubsub";
+                             +lockwaits +qlist +qinfo +qstats +qleases +qtenants +config|get \
+                             +client|list +pubsub";
 const ADMIN_RULES: &str = "~* &* +@all";
 
 pub(crate) async fn run(

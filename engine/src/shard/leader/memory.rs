@@ -139,7 +139,9 @@ impl MemoryBudget {
     /// twice as much as it adds, so the shortage ends. If all keys together could not end it, such
     /// writes would only empty the cache.
     fn fits_nodes(&mut self, cx: &Context<'_>, pending: Growth, op: &Op, bytes: i64) -> bool {
-        let (demand, free) = (op.demand(), free_bytes(cx.resources, pending));
+        let adds_nothing = cx.applied.state.queues.reserve_quarters(op).is_none();
+        let demand = if adds_nothing { Demand::Little } else { op.demand() };
+        let free = free_bytes(cx.resources, pending);
         if demand == Demand::Frees {
             return true;
         }
@@ -245,7 +247,7 @@ impl MemoryBudget {
 /// Returns true if `WritePace` may delay a write that adds `bytes` to the keys.
 fn is_paced(cx: &Context<'_>, op: &Op, bytes: i64) -> bool {
     let needs_room = bytes > 0 || op.weight() > SHORT_WRITE_BYTES || cx.resources.memory.is_exhausted;
-    needs_room && op.demand() == Demand::Keys && !op.completes_job()
+    needs_room && op.demand() == Demand::Keys && !op.advances_job()
 }
 
 /// The memory that such a write takes if a snapshot keeps the old values.
@@ -276,6 +278,8 @@ fn other_bytes(cx: &Context<'_>, op: &Op, summary: &Summary) -> i64 {
             let rows = if op.tenant.is_some() { 8 } else { 4 };
             rows * cx.applied.state.queues.group_count(&op.topic) as u64
         }
+        Op::Spawn(op) => 4 + 8 * cx.applied.state.queues.group_count(&op.child.topic) as u64,
+        Op::Step(_) | Op::Signal(_) | Op::AwaitEntries(_) => 2,
         _ => 1,
     };
     let bytes = |op, weight| weight as u64 + rows(op) * ROW_MEMORY_BYTES;
@@ -318,7 +322,14 @@ fn room_for_jobs(cx: &Context<'_>, pending: Growth, op: &Op) -> i64 {
     let reserve_bytes = match op {
         // Otherwise a flood of locks would leave nothing for results.
         Op::Lock(_) => results_reserve_bytes(memory) / 2,
-        _ if op.completes_job() => results_reserve_bytes(memory),
+        _ if op.advances_job() => {
+            let quarters =
+                op.commands().iter().map(|op| cx.applied.state.queues.reserve_quarters(op).unwrap_or(4));
+            match quarters.max() {
+                Some(quarters @ 1..) => results_reserve_bytes(memory) * quarters / 4,
+                _ => return 0,
+            }
+        }
         _ => return 0,
     };
     // Without the excess, nothing would stop them before FETCH stops too.

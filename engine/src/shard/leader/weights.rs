@@ -4,7 +4,7 @@
 //! The unit is one examined byte. A request weighs its own size, and more if it is short but takes
 //! long: a KEEPALIVE may extend thousands of locks, and a SETBIT may create a value of several MiB.
 
-use quorate_protocol::limits::MULTI_WORK_MAX;
+use quorate_protocol::limits::{ENTRY_VALUE_MAX, MULTI_WORK_MAX};
 use quorate_protocol::op::{Fetch, Op, Sub};
 use quorate_protocol::peer::{SharedWork, Work};
 use quorate_protocol::reply::Reply;
@@ -74,6 +74,12 @@ fn of_locks_and_queues(op: &Op, state: &State) -> usize {
             bytes.max(messages * MESSAGE_WEIGHT)
         }
         Op::Ack(op) => op.receipts.len() * state.queues.group_count(&op.topic) * RECEIPT_WEIGHT,
+        Op::Spawn(op) => (state.queues.group_count(&op.child.topic) + 2) * MESSAGE_WEIGHT,
+        Op::AwaitEntries(op) => {
+            let names = op.awaited.names().len();
+            names * MESSAGE_WEIGHT
+                + state.queues.entry_bytes(&op.topic, op.receipt.id).min(names * ENTRY_VALUE_MAX)
+        }
         Op::Nack(op) => state.queues.dead_letter_work(op),
         Op::RemoveJobs(_) | Op::RetryJobs(_) => state.queues.work_of(op),
         _ => 0,

@@ -30,6 +30,9 @@ impl Queues {
                 self.remove_delivery(key);
             }
         }
+        let records = self.steps.records.iter().map(|(key, _)| *key);
+        let orphans = Vec::from_iter(records.filter(|(id, _)| !self.messages.contains(*id)));
+        orphans.into_iter().for_each(|key| self.end_record(key));
         let missing: Vec<u64> = self.ttls.ids().filter(|id| !self.messages.contains(*id)).collect();
         missing.into_iter().for_each(|id| self.ttls.remove(id));
         let uniques: Vec<_> =
@@ -53,6 +56,7 @@ impl Queues {
         for (key, state) in delayed.collect::<Vec<_>>() {
             self.change_delivery(key, |delivery| delivery.state = state);
         }
+        self.make_deadlines_absolute(absolute);
         let waiting = self.uniques.iter().filter_map(|(key, row)| {
             Some((key.clone(), Unique { next_state: absolute(&row.next_state)?, ..row.clone() }))
         });

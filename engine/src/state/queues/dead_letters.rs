@@ -21,6 +21,7 @@ use super::rows::{
     DeliveryKey, GroupNumber, JobDetails, Message, MessageOptions, MessageState, Origin, Reason, TopicNumber,
 };
 use super::statistics::Event;
+use super::step_rows::record_key;
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::Ctx;
 use crate::state::work_budget::WorkBudget;
@@ -55,6 +56,7 @@ impl Queues {
         let message = self.messages.get(id).expect("the caller has seen it");
         self.dispatch.count_moved(ctx, message.payload_bytes() as usize);
         let details = self.moved_details(ctx, id, &message, reason.as_ref().or(self.reasons.get(key)));
+        let record = self.steps.records.remove(&record_key(key));
         self.remove_delivery(key);
         let row = self.groups.get(group);
         let (topic, group_name) = (row.topic, row.name.clone());
@@ -76,6 +78,10 @@ impl Queues {
             self.add_default_group(ctx, target);
         }
         let new_id = self.counters.next_moved_id(ctx);
+        if let Some(record) = record {
+            let reason = options.details.as_ref().and_then(|details| details.reason.as_ref());
+            self.bury_record(ctx, record, new_id, reason);
+        }
         let moved = Message { topic: target, options: Some(Box::new(options)), body: message.body };
         self.add_message(ctx, new_id, moved, (&MessageState::Ready, Recipients::All));
     }

@@ -57,6 +57,7 @@ impl Queues {
                 && self.answered_redrives.is_empty()
                 && self.backfills.is_empty()
                 && self.tenants.revisits.is_empty()
+                && self.steps.ended.is_empty()
                 && self.sweeps.is_empty());
         if has_deferred_work {
             return Some(0);
@@ -136,6 +137,7 @@ impl Queues {
         self.continue_backfills(ctx, &mut rest);
         self.continue_revisits(ctx, &mut rest);
         self.continue_deletions(ctx, &mut rest, out);
+        self.continue_retirements(ctx, &mut rest);
         self.resume_deliveries(ctx, &mut rest, out);
         self.continue_answered_redrives(ctx, &mut rest);
         self.deliver(ctx, out);

@@ -170,11 +170,11 @@ impl Queues {
             self.groups.advance(key);
             Delivery::new(size, Order::MAIN, MessageState::Ready)
         });
-        if row.attempt > 0 {
+        if row.attempt == 0 {
+            self.pause_if_slowed(key.0, ctx.time);
+        } else if !self.has_waited(key, row.attempt) {
             let topic = self.topics.name(self.groups.get(key.0).topic).clone();
             self.count(ctx, &topic, Event::Redelivered);
-        } else {
-            self.pause_if_slowed(key.0, ctx.time);
         }
         self.census.mark(key.0);
         let (attempt, seq) = (self.groups.next_attempt(key, row.attempt), self.dispatch.next_seq(ctx, size));

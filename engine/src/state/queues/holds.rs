@@ -30,6 +30,9 @@ impl Queues {
     /// The field `waits_for` of a message that its group has not settled. Of several causes, it
     /// names the one that usually lasts longest.
     pub(super) fn awaited(&self, (group, id): DeliveryKey, row: Option<&Delivery>) -> Option<&'static str> {
+        if let Some(entries) = self.awaited_entries((group, id)) {
+            return Some(entries);
+        }
         match row.map(|row| &row.state) {
             Some(MessageState::Leased(_)) => return None,
             Some(MessageState::Delayed(NEVER..)) => return Some("unique"),
@@ -58,7 +61,7 @@ impl Queues {
     }
 
     /// The fields of QINFO about tenants.
-    pub(super) fn tenant_fields(&self, topic: TopicNumber) -> [Field; 4] {
+    pub(super) fn tenant_fields(&self, topic: TopicNumber) -> impl Iterator<Item = Field> {
         let defaults = self.tenant_defaults(topic);
         [
             ("tenants", count(self.tenants.counts(self.topics.get(topic).tenant_scope()).all)),
@@ -66,6 +69,14 @@ impl Queues {
             ("tenant_maxleased", number(defaults.max_leased.flatten().map(u64::from))),
             ("tenant_maxlen", number(defaults.max_len.flatten())),
         ]
+        .into_iter()
+        .chain(self.paused_tenants(topic))
+    }
+
+    /// A field of QINFO and QSTATS, if the topic has such tenants.
+    pub(super) fn paused_tenants(&self, topic: TopicNumber) -> Option<Field> {
+        let paused = self.tenants.counts(self.topics.get(topic).tenant_scope()).paused;
+        (paused > 0).then(|| ("paused_tenants", count(paused)))
     }
 
     /// Answers QTENANTS.

@@ -13,6 +13,7 @@ use super::deadlines::shard_time;
 use super::jobs::Located;
 use super::rows::{Delivery, DeliveryKey, Message, MessageState, NEVER, Order, Reason};
 use super::settlement::Fate;
+use super::step_rows::{DEAD, record_key};
 use crate::state::outcome::Ctx;
 use crate::state::read_context::{Field, ReadContext, count, map};
 
@@ -85,6 +86,8 @@ impl Queues {
             ("body", Reply::Bulk(message.body.clone())),
         ];
         let tenant = tenant_field(&order);
+        let is_plain = tenant.is_none() && self.record(key).is_none();
+        let further = || tenant.into_iter().chain(self.step_fields(record_key(key)));
         if let Some(end) =
             self.ttls.end(id).filter(|end| *end < NEVER && ctx.level.has(LevelChange::ExpiryShown))
         {
@@ -94,11 +97,11 @@ impl Queues {
                     ("expires_in", Reply::int(end.saturating_sub(ctx.time))),
                     ("on_expiry", Reply::text(self.on_expiry(key).name())),
                 ])
-                .chain(tenant));
+                .chain(further()));
         }
         // A dead letter has no TTL.
         let Some(origin) = message.origin() else {
-            return if tenant.is_none() { map(fields) } else { map(fields.into_iter().chain(tenant)) };
+            return if is_plain { map(fields) } else { map(fields.into_iter().chain(further())) };
         };
         map(fields
             .into_iter()
@@ -107,7 +110,7 @@ impl Queues {
                 ("group", Reply::Bulk(origin.group.clone())),
                 ("reason", reason_text(message.reason())),
             ])
-            .chain(tenant))
+            .chain(further()))
     }
 
     /// Answers NACK FULL. Client sessions store this reply.
@@ -227,7 +230,12 @@ impl Queues {
                 ),
                 self.waits_for(&groups[first]),
             ])
-            .chain(tenant_field(&order))))
+            .chain(tenant_field(&order))
+            .chain(
+                groups.iter().flat_map(|group| {
+                    self.step_fields(group.key.map_or((group.message.id, DEAD), record_key))
+                }),
+            )))
     }
 
     /// Returns the length of a body, and the message with at most `max_body` bytes of it. A short

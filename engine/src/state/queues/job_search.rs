@@ -105,6 +105,7 @@ impl Queues {
         let Some(first) = groups.first() else { return false };
         let is_dead = first.state == JobState::Dead;
         if !is_dead && !search.accepts(&first.row.map_or(Order::MAIN, Delivery::order)) {
+            search.read_bytes += MESSAGE_BYTES;
             return false;
         }
         if search.text.is_none() && !(is_dead && search.has_labels()) {

@@ -18,6 +18,7 @@ use quorate_protocol::reply::{Code, Reply};
 
 use super::Queues;
 use super::rows::{MessageState, NEVER, TopicNumber};
+use super::step_rows::record_key;
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
 
@@ -164,7 +165,9 @@ impl Queues {
         for key in groups.into_iter().map(|group| (group, id)) {
             // A message that waits for an earlier one with its UNIQUE text must not run beside it.
             let state = self.deliveries.get(key).map(|row| &row.state);
-            if matches!(state, Some(MessageState::Delayed(..NEVER) | MessageState::Scheduled(_))) {
+            if matches!(state, Some(MessageState::Delayed(..NEVER) | MessageState::Scheduled(_)))
+                || self.present_wait(record_key(key)).is_some()
+            {
                 self.end_delay(ctx, key);
                 has_changed = true;
             }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::Queues;
 use super::rows::{Delivery, DeliveryKey, GroupNumber, Message, MessageState, NEVER, Receiver, TopicNumber};
+use super::step_rows::record_key;
 use crate::deliberate_bugs::Bug;
 use crate::state::activity::DropCause;
 use crate::state::outcome::Ctx;
@@ -117,6 +118,7 @@ impl Queues {
         }
         self.census.mark(topic);
         self.ttls.remove(id);
+        self.end_records_of(id);
         self.messages.delete(id);
         self.remove_unique(ctx, topic, unique, id);
     }
@@ -162,6 +164,7 @@ impl Queues {
     pub(super) fn remove_delivery(&mut self, key: DeliveryKey) {
         self.census.mark(key.0);
         self.note_job_change(key);
+        self.end_record(record_key(key));
         if let Some(delivery) = self.deliveries.remove(key) {
             self.uncount_lease(key, &delivery);
             self.reasons.remove(key);

@@ -24,6 +24,9 @@
 //! | `throttles.rs` | QPAUSE, QRESUME, RATE and MAXLEASED |
 //! | `tenants.rs` | the limits and pauses of tenants |
 //! | `holds.rs` | what a job or a tenant waits for; QTENANTS |
+//! | `steps.rs`, `step_rows.rs` | QSTEP, and the life of a job's entries; their rows |
+//! | `step_waits.rs`, `children.rs` | QWAIT and QSIGNAL; PARENT and RESULT |
+//! | `step_replies.rs` | QSTEPS |
 //! | `slowdown.rs` | fewer deliveries while all jobs fail on a full node |
 //! | `topic_commands.rs` | the order of commands that need many log entries |
 //! | `groups.rs`, `deletions.rs` | GROUPADD; GROUPDEL, PURGE and QDEL |
@@ -48,6 +51,7 @@ mod ages;
 mod backfill;
 mod backoff;
 mod backup_restore;
+mod children;
 mod consumers;
 mod dead_letters;
 mod deadlines;
@@ -76,6 +80,10 @@ mod settlement;
 mod slowdown;
 pub(crate) mod snapshots;
 mod statistics;
+mod step_replies;
+mod step_rows;
+mod step_waits;
+mod steps;
 mod suspects;
 mod tenants;
 mod throttles;
@@ -110,6 +118,7 @@ use parts::groups::Groups;
 pub use parts::message_store::{ChunkPlace, FileNumber, MappedChunk, MessageStore};
 use parts::publisher_ids::PublisherIds;
 use parts::reasons::Reasons;
+use parts::steps::Steps;
 use parts::subscriptions::Subscriptions;
 use parts::tenants::Tenants;
 use parts::throttles::Throttles;
@@ -159,6 +168,7 @@ tables! {
             /// When delivered suspects begin to linger, each with its attempt. A row stays until
             /// that time, also if the delivery ends earlier.
             suspect_holds: Table<(u64, DeliveryKey), u32> = Table::new(TableId::SuspectHolds),
+            steps: Steps,
         }
         local {
             backlogs: Backlogs,

@@ -6,7 +6,9 @@ use bytes::Bytes;
 use quorate_protocol::limits::FETCH_BYTES_MAX;
 use quorate_protocol::op::{Op, Pub};
 
+use super::label::Label;
 use super::rows::{DeliveryKey, GroupNumber, Tenant};
+use super::step_rows::RecordKey;
 
 #[derive(Debug, Default)]
 pub(crate) struct QueuePlan {
@@ -16,6 +18,11 @@ pub(crate) struct QueuePlan {
     /// command for each delivery: a second one could only be checked after the first one was
     /// applied.
     pub(super) settled: BTreeSet<DeliveryKey>,
+    /// The deliveries that a QSTEP names.
+    pub(super) stepped: BTreeSet<DeliveryKey>,
+    /// The steps and signals that get a value, and for each job the new entries and bytes.
+    entries: BTreeSet<(RecordKey, Label)>,
+    entry_sums: BTreeMap<RecordKey, (usize, usize)>,
     /// The deliveries that ACK removes, and those that NACK removes because the message becomes a
     /// dead letter.
     pub(super) removed: BTreeSet<DeliveryKey>,
@@ -28,8 +35,8 @@ pub(crate) struct QueuePlan {
     pub(super) added_items: u64,
     /// For each topic: the number of messages that ACK and NACK remove.
     freed: BTreeMap<Bytes, usize>,
-    /// The number of `removed` deliveries of each tenant.
-    freed_of_tenants: BTreeMap<(GroupNumber, Tenant), usize>,
+    /// The tenants of the `removed` deliveries.
+    advanced_tenants: BTreeSet<(GroupNumber, Tenant)>,
     added: BTreeMap<Bytes, Added>,
     new_topics: usize,
     /// The topics from which the transaction fetches messages. A fetched message does not wait any
@@ -65,17 +72,27 @@ impl QueuePlan {
         self.added.get(topic).and_then(|added| added.of_tenants.get(tenant)).copied().unwrap_or(0)
     }
 
-    pub(super) fn freed_of_tenant(&self, group: GroupNumber, tenant: &Tenant) -> usize {
-        self.freed_of_tenants.get(&(group, tenant.clone())).copied().unwrap_or(0)
+    pub(super) fn advances_tenant(&self, group: GroupNumber, tenant: &Tenant) -> bool {
+        self.advanced_tenants.contains(&(group, tenant.clone()))
     }
 
     /// Records that a command removes a delivery. Returns false if an earlier one does.
     pub(super) fn remove_delivery(&mut self, key: DeliveryKey, tenant: Option<&Tenant>) -> bool {
-        let is_new = self.removed.insert(key);
-        if let Some(tenant) = tenant.filter(|_| is_new) {
-            *self.freed_of_tenants.entry((key.0, tenant.clone())).or_default() += 1;
-        }
-        is_new
+        self.advanced_tenants.extend(tenant.map(|tenant| (key.0, tenant.clone())));
+        self.removed.insert(key)
+    }
+
+    /// Returns the job's sums with this entry, or `None` if an earlier command sets it.
+    pub(super) fn add_entry(
+        &mut self,
+        job: RecordKey,
+        label: Label,
+        entries: usize,
+        bytes: usize,
+    ) -> Option<(usize, usize)> {
+        let sums = self.entries.insert((job, label)).then(|| self.entry_sums.entry(job).or_default())?;
+        *sums = (sums.0 + entries, sums.1 + bytes);
+        Some(*sums)
     }
 
     pub(crate) fn frees_id_of(&self, op: &Pub) -> bool {

@@ -14,7 +14,7 @@ use super::Queues;
 use super::duplicates::publish_reply;
 use super::messages::Recipients;
 use super::plan::QueuePlan;
-use super::rows::{JobDetails, Message, MessageOptions, MessageState, TopicNumber};
+use super::rows::{JobDetails, Message, MessageOptions, MessageState, Tenant, TopicNumber};
 use super::statistics::Event;
 use crate::compact_bytes::compact_bytes;
 use crate::deliberate_bugs::Bug;
@@ -41,9 +41,16 @@ impl Queues {
         {
             return push_reply(out, *requester, Reply::error(Code::QFull, full));
         }
-        let topic = self.open_topic(&op.topic);
         let id = self.counters.next_published_id(ctx);
         push_reply(out, *requester, publish_reply(&op, id, false));
+        self.store_message(ctx, id, op, false);
+        self.deliver(ctx, out);
+    }
+
+    /// With `needs_rows`, the message has a row in each group from the beginning.
+    #[inline]
+    pub(super) fn store_message(&mut self, ctx: &Ctx, id: u64, mut op: Pub, needs_rows: bool) {
+        let topic = self.open_topic(&op.topic);
         self.count(ctx, &op.topic, Event::Published);
         if let Some(publisher_id) = op.id.take() {
             self.store_publisher_id(ctx, topic, publisher_id, id);
@@ -70,7 +77,7 @@ impl Queues {
             tenant: Added(op.tenant.0.map(compact_bytes)),
             key: op.key.map(compact_bytes),
             unique: op.unique.map(compact_bytes),
-            is_separate: state != MessageState::Ready || recipients != Recipients::All,
+            is_separate: needs_rows || state != MessageState::Ready || recipients != Recipients::All,
             ttl: op.ttl,
             origin: None,
             details: Added(
@@ -80,7 +87,6 @@ impl Queues {
         };
         let options = (options != MessageOptions::default()).then(|| Box::new(options));
         self.add_message(ctx, id, Message { topic, options, body: op.body }, (&state, recipients));
-        self.deliver(ctx, out);
     }
 
     /// Removes options of a PUB, if a test has enabled a deliberate bug that ignores them.
@@ -119,6 +125,15 @@ impl Queues {
             return Err(format!("the topic holds {max} messages; FETCH and ACK some first"));
         }
         self.check_publisher_id(ctx, op, plan)
+    }
+
+    /// Like `check_publish`, but without MAXLEN. A topic full of parents would stop for ever.
+    pub(super) fn check_child(&self, ctx: &Ctx, op: &Pub) -> Result<(), String> {
+        self.check_topic_limit(ctx, &op.topic)?;
+        if let Some((topic, tenant)) = self.topics.number(&op.topic).zip(op.tenant.as_deref()) {
+            self.check_tenant_count(topic, &Tenant::new(tenant))?;
+        }
+        self.check_publisher_id(ctx, op, &QueuePlan::default())
     }
 
     /// Checks that the option ID of a PUB can be stored, and that the shard has room for one more

@@ -129,6 +129,7 @@ impl Queues {
         let returned = Message { topic: target, options: Some(Box::new(options)), body: message.body };
         let new_id = self.counters.next_moved_id(ctx);
         self.add_message(ctx, new_id, returned, (&MessageState::Ready, Recipients::One(group)));
+        self.revive_record(ctx, id, (group, new_id));
         if self.bug.is(Bug::RetriedJobDoubled) {
             return true;
         }

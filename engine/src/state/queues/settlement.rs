@@ -83,7 +83,11 @@ impl Queues {
         let mut settled = 0;
         let mut answered: BTreeMap<ConnId, Vec<DeliverySeq>> = BTreeMap::new();
         for receipt in &op.receipts {
-            let Some((conn, seq)) = self.acknowledge(ctx, requester.conn, group, receipt) else { continue };
+            let Some((conn, seq)) =
+                self.acknowledge(ctx, requester.conn, group, receipt, op.result.as_deref())
+            else {
+                continue;
+            };
             settled += 1;
             answered.entry(conn).or_default().push(seq);
         }
@@ -109,17 +113,21 @@ impl Queues {
         conn: ConnId,
         group: GroupNumber,
         receipt: &Receipt,
+        result: Option<&Bytes>,
     ) -> Option<(ConnId, DeliverySeq)> {
         self.record_answer(conn, group, receipt);
         let key = (group, receipt.id);
         let delivery = self.deliveries.get(key)?;
-        if !delivery.matches(receipt) && !self.bug.is(Bug::StaleAckAccepted) {
+        if (!delivery.matches(receipt) || self.has_waited(key, delivery.attempt))
+            && !self.bug.is(Bug::StaleAckAccepted)
+        {
             return None;
         }
         // If the lease has ended, its position is not known any more. Then all leases of the
         // connection restart.
         let answered =
             delivery.lease().map_or((conn, DeliverySeq::default()), |lease| (lease.conn, lease.seq));
+        self.complete_child(ctx, key, result);
         if self.bug.is(Bug::AckCrossesGroups) {
             self.delete_in_all_groups(ctx, self.groups.get(group).topic, receipt.id);
         } else if !self.bug.is(Bug::LostAck) {
@@ -135,7 +143,7 @@ impl Queues {
         }
     }
 
-    fn restart_leases(
+    pub(super) fn restart_leases(
         &mut self,
         ctx: &Ctx,
         conn: ConnId,
@@ -356,7 +364,9 @@ impl Queues {
 
     /// See `Cause::ClusterFault`.
     pub(super) fn has_many_uncounted(&self, key: DeliveryKey) -> bool {
-        self.deliveries.get(key).is_some_and(|row| row.attempt.saturating_sub(row.failures) > UNCOUNTED_MAX)
+        self.deliveries.get(key).is_some_and(|row| {
+            self.recent_attempts(key, row.attempt).saturating_sub(row.failures) > UNCOUNTED_MAX
+        })
     }
 
     /// Nil for a dead letter, which has no limit.

@@ -81,6 +81,7 @@ impl Queues {
         let Amounts { ready, delayed, leased, dead } = self.census.total();
         (activity.messages_ready, activity.messages_delayed) = (ready as u64, delayed as u64);
         (activity.messages_leased, activity.messages_dead) = (leased as u64, dead as u64);
+        activity.step_entries = self.steps.entries.len() as u64;
         activity.oldest_ready_ms = self.census.ready_since_ms().map_or(0, |since| time.saturating_sub(since));
     }
 
@@ -199,7 +200,7 @@ impl Queues {
         });
         let dlq = self.dlq_name(name).and_then(|dlq| self.topics.number(&dlq));
         let is_dlq = topic.map_or_else(|| holds_dead_letters(name), |topic| self.is_dead_letter_topic(topic));
-        map([
+        let fields = [
             ("topic", Reply::Bulk(name.clone())),
             ("messages", count(self.depth(topic))),
             ("age", self.age(cx, groups)),
@@ -210,6 +211,7 @@ impl Queues {
             ("dead", count(self.depth(dlq))),
             ("is_dlq", Reply::Int(i64::from(is_dlq))),
             ("groups", Reply::Array(rows.collect())),
-        ])
+        ];
+        map(fields.into_iter().chain(topic.and_then(|topic| self.paused_tenants(topic))))
     }
 }

@@ -89,8 +89,9 @@ impl Queues {
     /// Returns true if the end of a connection counts against a suspect although another one has
     /// lingered before it. With many that linger in turn, it would never be tried alone.
     pub(super) fn is_charged_too(&self, ctx: &Ctx, key: DeliveryKey) -> bool {
-        let has_run_often =
-            |row: &Delivery| row.suspicion.is_suspect() && row.attempt > self.max_deliver(key.0);
+        let has_run_often = |row: &Delivery| {
+            row.suspicion.is_suspect() && self.recent_attempts(key, row.attempt) > self.max_deliver(key.0)
+        };
         ctx.level.has(LevelChange::SuspectsLinger)
             && self.deliveries.get(key).is_some_and(has_run_often)
             && !self.bug.is(Bug::SuspectAlwaysExcused)

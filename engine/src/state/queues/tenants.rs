@@ -169,16 +169,20 @@ impl Queues {
         self.check_tenant_count(topic, &tenant)?;
         let row = self.tenants.get(&self.tenant_key(topic, &tenant));
         let Some(max) = self.tenant_max_len(topic, row) else { return Ok(()) };
-        let added = plan.added_of_tenant(&op.topic, name);
+        let (added, groups) = (plan.added_of_tenant(&op.topic, name), self.groups.of_topic(topic));
+        // Otherwise a full tenant whose jobs publish further ones would stop for ever.
+        if groups.iter().any(|group| plan.advances_tenant(*group, &tenant)) {
+            return Ok(());
+        }
         let is_full = |&group: &GroupNumber| {
             let rows = self.deliveries.of(group);
             let stored = match rows.share(&tenant) {
                 _ if self.bug.is(Bug::TenantsShareMaxLen) => rows.unleased_count(),
                 share => share.map_or(0, |share| share.len()),
             };
-            (stored + added).saturating_sub(plan.freed_of_tenant(group, &tenant)) as u64 >= max
+            (stored + added) as u64 >= max
         };
-        if self.groups.of_topic(topic).iter().any(is_full) {
+        if groups.iter().any(is_full) {
             let name = name.escape_ascii();
             return Err(format!(
                 "the topic holds {max} messages of the tenant '{name}'; FETCH and ACK some, or raise its MAXLEN"
@@ -187,7 +191,14 @@ impl Queues {
         Ok(())
     }
 
-    fn check_tenant_count(&self, topic: TopicNumber, tenant: &Tenant) -> Result<(), String> {
+    /// Returns true if a command only changes the limits or the pause in a row that exists. A full
+    /// node accepts that, because a higher limit lets workers free its memory.
+    pub(super) fn steers_known_tenant(&self, topic: &Bytes, tenant: Option<&Bytes>) -> bool {
+        let has_row = |topic, name| self.tenants.get(&self.tenant_key(topic, &Tenant::new(name))).is_some();
+        self.topics.number(topic).is_some_and(|topic| tenant.is_none_or(|name| has_row(topic, name)))
+    }
+
+    pub(super) fn check_tenant_count(&self, topic: TopicNumber, tenant: &Tenant) -> Result<(), String> {
         let (key, max) = (self.tenant_key(topic, tenant), self.max_tenants);
         if self.tenants.counts(key.0).all >= max && self.tenants.get(&key).is_none() {
             return Err(format!(

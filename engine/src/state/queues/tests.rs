@@ -12,6 +12,7 @@ mod limits;
 mod long_work;
 mod order;
 mod statistics;
+mod steps;
 mod subscriptions;
 mod tenants;
 mod waiting_parents;
@@ -54,6 +55,13 @@ impl StateMachine for Queues {
             Op::Nack(op) => self.nack(ctx, requester, *op, out),
             Op::RemoveJobs(op) => self.steer(ctx, requester, &op, JobAction::Remove, out),
             Op::RetryJobs(op) => self.steer(ctx, requester, &op, JobAction::Retry, out),
+            Op::Step(op) => self.step(ctx, requester, &op, out),
+            Op::Signal(op) => self.signal(ctx, requester, &op, CLOCK, out),
+            Op::AwaitEntries(op) => self.await_entries(ctx, requester, &op, CLOCK, out),
+            Op::Spawn(op) => self.spawn(ctx, requester, *op, out),
+            Op::ListEntries(op) => {
+                push_reply(out, *requester, self.list_entries(&ReadContext::at(ctx.time), CLOCK, &op))
+            }
             Op::Pause(op) => self.set_paused(ctx, requester, &op, true, out),
             Op::Resume(op) => self.set_paused(ctx, requester, &op, false, out),
             Op::GetJob(op) => {

@@ -6,27 +6,40 @@ use alloc::string::String;
 use core::slice;
 
 use bytes::Bytes;
-use quorate_protocol::op::{Op, Pub, Receipt};
+use quorate_protocol::op::{Op, Pub, Receipt, SetEntry};
 use quorate_protocol::reply::Reply;
 
 use super::Queues;
 use super::jobs::Located;
 use super::plan::QueuePlan;
 use super::rows::{DeliveryKey, MessageState, Tenant};
+use super::step_rows::{EntryState, Kind, record_key};
+use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcomes, Requester};
+
+const SETTLES_AND_STEPS: &str = "a transaction with QSTEP cannot also ACK, NACK or EXTEND this job";
 
 fn error_text(reply: &Reply) -> String {
     reply.failure().map_or_else(String::new, |failure| failure.text.clone())
 }
 
+fn ended_delivery(receipt: &Receipt) -> String {
+    let attempt = receipt.attempt.map_or_else(String::new, |attempt| format!("@{attempt}"));
+    format!(
+        "the delivery {}{attempt} has ended; the message is settled, a dead letter, or was delivered again",
+        receipt.id
+    )
+}
+
 impl Queues {
-    /// Returns true if an ACK, NACK or EXTEND names a settled message, or one that was delivered
-    /// again.
+    /// Returns true if an ACK, NACK, EXTEND or QSTEP names a settled message, or one that was
+    /// delivered again.
     pub(crate) fn names_ended_delivery(&self, op: &Op) -> bool {
         let (topic, group, receipts) = match op {
             Op::Ack(op) => (&op.topic, &op.group, &op.receipts[..]),
             Op::Nack(op) => (&op.topic, &op.group, slice::from_ref(&op.receipt)),
             Op::Extend(op) => (&op.topic, &op.group, slice::from_ref(&op.receipt)),
+            Op::Step(op) => (&op.topic, &None, slice::from_ref(&op.receipt)),
             _ => return false,
         };
         let Ok(Some(group)) = self.find_group(topic, group.as_ref()) else { return true };
@@ -38,7 +51,8 @@ impl Queues {
 
     /// Checks that an ACK, NACK or EXTEND in a transaction can be applied: it names the newest
     /// delivery of each message, and the delivery is not settled yet. The consumer group of a FETCH
-    /// must exist, and QREMOVE and QRETRY need the rights to their dead letters.
+    /// must exist, and QREMOVE and QRETRY need the rights to their dead letters. A step must be
+    /// new, and its job must have room for it, as for a signal.
     ///
     /// # Errors
     /// If the command cannot be applied. The error text says why, and the whole transaction is
@@ -86,9 +100,45 @@ impl Queues {
                     }
                 }
             }
+            Op::Step(op) => self.check_step(op, plan)?,
+            Op::Signal(op) => self.check_signal(op, plan)?,
             _ => {}
         }
         Ok(())
+    }
+
+    fn check_step(&self, op: &SetEntry, plan: &mut QueuePlan) -> Result<(), String> {
+        let key = self.running_job(&op.topic, &op.receipt).map_err(|refusal| match refusal {
+            Reply::Int(_) => ended_delivery(&op.receipt),
+            error => error_text(&error),
+        })?;
+        if plan.settled.contains(&key) {
+            return Err(SETTLES_AND_STEPS.to_owned());
+        }
+        plan.stepped.insert(key);
+        // For MAXLEN, a step does not count its own job, just as an ACK does not.
+        self.plan_removal(&op.topic, key, plan);
+        let label = Kind::Step.label(&op.name);
+        let is_stored =
+            self.steps.entry(record_key(key), &label).is_some() && !self.bug.is(Bug::StepCommitsTwice);
+        match plan.add_entry(record_key(key), label, 1, op.name.len() + op.value.len()) {
+            Some((entries, bytes)) if !is_stored => self.check_entries(record_key(key), entries, bytes),
+            _ => Err(format!(
+                "the job has the step '{}' already; QSTEPS shows its value",
+                op.name.escape_ascii()
+            )),
+        }
+    }
+
+    fn check_signal(&self, op: &SetEntry, plan: &mut QueuePlan) -> Result<(), String> {
+        let Some(place) = self.find_record(&op.topic, op.receipt.id) else { return Ok(()) };
+        let label = Kind::Signal.label(&op.name);
+        let added = match self.steps.entry(place, &label) {
+            None => plan.add_entry(place, label, 1, op.name.len() + op.value.len()),
+            Some(entry) if entry.state == EntryState::Open => plan.add_entry(place, label, 0, op.value.len()),
+            Some(_) => None,
+        };
+        added.map_or(Ok(()), |(entries, bytes)| self.check_entries(place, entries, bytes))
     }
 
     fn plan_job_removal(&self, Located { topic, id }: Located, plan: &mut QueuePlan) {
@@ -152,14 +202,10 @@ impl Queues {
     ) -> Result<DeliveryKey, String> {
         let group = self.find_group(topic, group).map_err(|reply| error_text(&reply))?;
         let key = group.map(|group| (group, receipt.id));
-        let is_newest = |key: &DeliveryKey| self.deliveries.get(*key).is_some_and(|row| row.matches(receipt));
-        let key = key.filter(is_newest).ok_or_else(|| {
-            let attempt = receipt.attempt.map_or_else(String::new, |attempt| format!("@{attempt}"));
-            format!(
-                "the delivery {}{attempt} has ended; the message is settled, a dead letter, or was delivered again",
-                receipt.id
-            )
-        })?;
+        let key = key.filter(|key| self.may_answer(*key, receipt)).ok_or_else(|| ended_delivery(receipt))?;
+        if plan.stepped.contains(&key) {
+            return Err(SETTLES_AND_STEPS.to_owned());
+        }
         if !plan.settled.insert(key) {
             return Err(format!("two commands of the transaction settle message {}", receipt.id));
         }

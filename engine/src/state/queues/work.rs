@@ -35,7 +35,11 @@ impl Queues {
                 self.group_count(&op.topic)
                     * (ROW_WORK + key_work(op.key.as_deref()) + key_work(op.tenant.as_deref()))
             }
-            Op::Ack(op) => self.settlement_work(&op.topic, op.group.as_ref(), &op.receipts),
+            Op::Ack(op) => {
+                self.settlement_work(&op.topic, op.group.as_ref(), &op.receipts)
+                    + op.result.as_ref().map_or(0, |result| 4 * ROW_WORK + NEW_BYTE_WORK * result.len())
+            }
+            Op::Step(op) | Op::Signal(op) => 4 * ROW_WORK + NEW_BYTE_WORK * op.value.len(),
             Op::Nack(op) => {
                 self.settlement_work(&op.topic, op.group.as_ref(), slice::from_ref(&op.receipt))
                     + self.dead_letter_work(op)

@@ -15,6 +15,13 @@ import { byId, count, element, hasFailed, plural, show } from "./view.js";
 const DONE = { retry: "is ready again", remove: "is removed", pause: "is paused", resume: "is resumed" };
 const NOT_RETRIED = "is no longer dead or delayed, its group is deleted, or a consumer of the DLQ holds it";
 const UNKNOWN = "The outcome is unknown; look at the state before you try again";
+const FILTERS = /** @type {const} */ ([
+  ["group", "in the group"],
+  ["tenant", "of the tenant"],
+  ["key", "with the key"],
+  ["contains", "with the text"],
+  ["reason", "with the reason"],
+]);
 /** Their ids fit into a URL. */
 const BATCH_JOBS = 200;
 
@@ -82,13 +89,18 @@ async function findIds(search) {
  * @type {(action: Action) => Promise<Outcome | undefined>}
  */
 async function actOnAll({ action, topic, search = {} }) {
-  const ids = await findIds(search);
-  if (ids.length === 0) return ["warning", "Nothing was changed: no job matches."];
-  const [jobs, done] = [plural(ids.length, `${search.state} job`), action === "retry" ? "Retried" : "Removed"];
+  const counted = await findIds(search);
+  if (counted.length === 0) return ["warning", "Nothing was changed: no job matches."];
+  const filters = FILTERS.flatMap(([field, words]) => (search[field] ? [` ${words} “${search[field]}”`] : []));
+  const jobs = plural(counted.length, `${search.state} job`) + filters.join(" and");
+  const done = action === "retry" ? "Retried" : "Removed";
   const removal = `Remove ${jobs} from all groups of “${topic}”? This cannot be undone.`;
   if (!confirm(action === "retry" ? `Retry ${jobs} of “${topic}”?` : removal)) return undefined;
+  // During the question, a job may have begun to run.
+  const stillFound = new Set(await findIds(search));
+  const ids = counted.filter((id) => stillFound.has(id));
   let changed = 0;
-  const progress = () => `${done} ${count(changed)} of ${plural(ids.length, "job")}.`;
+  const progress = () => `${done} ${count(changed)} of ${plural(counted.length, "job")}.`;
   for (let at = 0; at < ids.length; at += BATCH_JOBS) {
     report("unknown", `${progress()} Keep this page open.`);
     const reply = await post({ action, topic, id: ids.slice(at, at + BATCH_JOBS).join(",") }).catch((error) => {
@@ -96,7 +108,7 @@ async function actOnAll({ action, topic, search = {} }) {
     });
     changed += Number(reply);
   }
-  if (changed >= ids.length) return ["good", progress()];
+  if (changed >= counted.length) return ["good", progress()];
   return ["warning", `${progress()} The others had changed meanwhile, or cannot be ${done.toLowerCase()}.`];
 }
 

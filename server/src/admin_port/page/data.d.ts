@@ -78,6 +78,7 @@ export interface Topic {
   acknowledged: number;
   dead: number;
   is_dlq: 0 | 1;
+  paused_tenants?: number;
   group_count: number;
   groups: (Group & { acknowledged: number })[];
 }
@@ -115,7 +116,7 @@ export interface TopicData {
   info: TopicInfo | Failure | null;
   stats: Pick<Topic, "messages" | "dead" | "is_dlq"> | null;
   is_unknown: boolean;
-  tenants: { rows: Tenant[]; has_more: boolean; group: string } | Failure | null;
+  tenants: { rows: Tenant[]; has_more: boolean; has_unread: boolean; group: string } | Failure | null;
   /** Of the first `jobs` dead letters that the search finds. */
   reasons: { rows: { reason: string; text: string; jobs: number }[]; jobs: number; has_more: boolean } | null;
   page: { rows: Job[]; next: string | null } | Failure;
@@ -163,6 +164,22 @@ export interface Job {
 
 export interface OpenJob extends Job {
   headers: [string, string | null][];
+  parent: { topic: string; id: string; name: string } | null;
+  /** The newest entries, and the number of the others. */
+  entries: { rows: Entry[]; earlier: number } | Failure | null;
+}
+
+/** A row of QSTEPS. Without full access, the value is empty. */
+export interface Entry {
+  kind: string;
+  name: string;
+  state: string;
+  value: string;
+  age: number;
+  due_in: number | null;
+  awaited: 0 | 1;
+  topic: string | null;
+  id: string;
 }
 
 export interface JobInGroup {

@@ -1,9 +1,9 @@
-// Shows the open job: its state in each group, why it has failed, its headers and its body.
+// Shows the open job: its state in each group, why it has failed, its steps, headers and body.
 
 import { actionButton } from "./actions.js";
 import { keyed } from "./patch.js";
 import { link } from "./routes.js";
-import { badge, byId, element, hasFailed, line, muted, name, note, plural, roughly, show } from "./view.js";
+import { badge, byId, count, element, hasFailed, line, muted, name, note, plural, roughly, show } from "./view.js";
 
 /** @typedef {import("./data.d.ts").JobInGroup} JobInGroup */
 /** @typedef {import("./data.d.ts").OpenJob} OpenJob */
@@ -23,6 +23,10 @@ const AWAITED = {
   suspect: "a job that runs alone after crashes",
   worker: "a worker",
 };
+/** @type {Record<string, string>} */
+const STEP_WAITS = { signal: "waits for a signal", sleep: "sleeps", children: "waits for its children" };
+/** @type {Record<string, import("./view.js").Tone>} */
+const ENTRY_TONES = { done: "good", failed: "bad", timeout: "bad", awaited: "warning" };
 
 /**
  * A job stays on the screen when it is gone, because the viewer may still be reading it.
@@ -31,10 +35,13 @@ const AWAITED = {
 let last;
 
 /** @type {(job: import("./data.d.ts").Job) => boolean} */
-export const canRetry = (job) => job.groups.some((group) => group.state === "dead" || group.due_in !== null);
+export const canRetry = (job) =>
+  job.groups.some(({ state, due_in, waits_for }) => state === "dead" || (due_in !== null && !STEP_WAITS[waits_for ?? ""]));
 
 /** @type {(group: JobInGroup) => string} */
 export function circumstances({ state, due_in, ttl, node, client, dlq, waits_for }) {
+  const wait = STEP_WAITS[waits_for ?? ""];
+  if (wait) return due_in === null ? wait : `${wait}, ${roughly(due_in)} left`;
   if (state === "delayed") return due_in === null ? "waits for its UNIQUE predecessor" : `due in ${roughly(due_in)}`;
   if (state === "leased") return `${node === null ? "" : `node ${node}, client ${client}, `}${roughly(ttl)} left`;
   if (waits_for) return `waits for ${AWAITED[waits_for] ?? waits_for}`;
@@ -63,6 +70,25 @@ function groupPart(group, isCurrent) {
   return part(`group ${group.group}`, title, ...(group.reason ? [block("reason", group.reason)] : []));
 }
 
+/** @type {(entry: import("./data.d.ts").Entry) => HTMLElement} */
+function entryLine({ kind, value, age, due_in, topic, id, ...entry }) {
+  const hasFailedForGood = kind === "step" && value.startsWith("error:");
+  const state = hasFailedForGood ? "failed" : entry.awaited ? "awaited" : entry.state;
+  const time = entry.state === "open" ? `for ${roughly(age)}` : `${roughly(age)} ago`;
+  const remarks = [kind, time, due_in !== null && `${roughly(due_in)} left`].filter(Boolean).join(" · ");
+  const title = topic === null ? name(entry.name) : link({ topic, id }, name(entry.name));
+  const preview = element("bdi", "preview", value.replace(/^(json|error):/, "").split("\n")[0] ?? "");
+  return keyed(`${kind} ${entry.name}`, line(badge(ENTRY_TONES[state] ?? "unknown", state), title, muted(remarks), preview));
+}
+
+/** @type {(job: OpenJob) => HTMLElement[]} */
+function stepParts({ entries }) {
+  if (!entries) return [];
+  if (hasFailed(entries)) return [part("steps", note(`The steps are not available: ${entries.error}.`))];
+  const rest = muted(entries.earlier > 0 ? `quorate job show also has the first ${count(entries.earlier)}` : "");
+  return [part("steps", element("h4", "", "Steps ", rest), ...entries.rows.map(entryLine))];
+}
+
 /** @type {(job: OpenJob) => HTMLElement[]} */
 function contentParts({ body, size, headers, ...job }) {
   const remarks = [
@@ -76,6 +102,7 @@ function contentParts({ body, size, headers, ...job }) {
   const known = [["Age", roughly(job.age)], ["Priority", String(job.priority)]];
   if (job.tenant !== null) known.push(["Tenant", name(job.tenant)]);
   if (job.key !== null) known.push(["Key", name(job.key)]);
+  if (job.parent) known.push(["Parent", link({ topic: job.parent.topic, id: job.parent.id }, name(job.parent.topic), ` ${job.parent.id}`)]);
   if (job.id !== job.first_id) known.push(["Present id", job.id]);
   const list = facts(headers.map(([header, value]) => [name(header), value === null ? muted("hidden") : name(value)]));
   return [
@@ -108,6 +135,7 @@ export function showJob(data, place) {
     ? "This job has left the topic. Below is what the page saw last."
     : "This topic has no job with this id. It may be done, removed or expired.";
   const why = data.job && hasFailed(data.job) ? `Not available: ${data.job.error}.` : absent;
-  const parts = job ? [...job.groups.map((group) => groupPart(group, Boolean(current))), ...contentParts(job)] : [];
+  const groups = job?.groups.map((group) => groupPart(group, Boolean(current))) ?? [];
+  const parts = job ? [...groups, ...stepParts(job), ...contentParts(job)] : [];
   show("job", keyed(key, element("div", "", title, ...(current ? [] : [part("why", note(why))]), ...parts)));
 }

@@ -3,7 +3,7 @@
 import { act } from "./actions.js";
 import { showCluster, showTraffic } from "./cluster.js";
 import { fragment, here, request } from "./routes.js";
-import { fillSearch, submitSearch } from "./search.js";
+import { fillSearch, hasUnsentSearch, submitSearch } from "./search.js";
 import { beginTopic, showTopic } from "./topic.js";
 import { byId, show } from "./view.js";
 import { deadLetters, longWaits, showLocks, showSchedules, showTopics } from "./work.js";
@@ -120,6 +120,12 @@ addEventListener("hashchange", () => {
   refresh();
 });
 byId("topic").addEventListener("click", async (event) => (await act(event)) && refresh());
+// An action on all hits must not ignore what the viewer has typed. So this click only searches.
+byId("search-actions").addEventListener("click", (event) => {
+  if (!(event.target instanceof HTMLButtonElement && hasUnsentSearch())) return;
+  event.stopPropagation();
+  submitSearch();
+});
 byId("find").addEventListener("submit", (event) => {
   event.preventDefault();
   location.hash = fragment({ ...here(), id: wantedId.value.trim() });

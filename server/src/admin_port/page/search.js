@@ -23,9 +23,16 @@ export function searchOf({ topic, state, group, tenant, key, contains, reason })
 /** @type {(place: Place) => boolean} */
 export const isSearch = (place) => Boolean(place.reason) || FIELDS.some((field) => place[field]);
 
+/** The fields that the viewer has changed. A name from a link keeps its spaces. */
+function typedFields() {
+  const changed = FIELDS.filter((field) => inputOf(field).value !== (here()[field] ?? ""));
+  return changed.map((field) => /** @type {const} */ ([field, inputOf(field).value.trim()]));
+}
+
+export const hasUnsentSearch = () => typedFields().some(([field, text]) => text !== (here()[field] ?? ""));
+
 export function submitSearch() {
-  const typed = Object.fromEntries(FIELDS.map((field) => [field, inputOf(field).value.trim()]));
-  location.hash = fragment({ ...searchOf(here()), ...typed });
+  location.hash = fragment({ ...searchOf(here()), ...Object.fromEntries(typedFields()) });
 }
 
 /**

@@ -9,6 +9,8 @@ import { amount } from "./work.js";
 
 /** @type {Record<string, string>} */
 const HOLDS = { pause: "paused", rate: "at its rate", maxleased: "at its limit" };
+const UNSHOWN = "These have the most jobs. A search for a tenant finds the others.";
+const UNREAD = "These have the most jobs among the first 1,000 by name. quorate queue tenants compares all.";
 
 /** @type {(tenant: Tenant) => string} */
 function limitsOf({ rate, maxleased, maxlen }) {
@@ -26,7 +28,8 @@ export function showTenants(data, { topic, state, group }) {
   byId("tenants-card").hidden = !tenants;
   if (!tenants) return;
   if (hasFailed(tenants)) return show("tenants", note(`Not available: ${tenants.error}.`));
-  show("tenants-title", "Tenants ", muted(tenants.group === "default" ? "" : `in group ${tenants.group}`));
+  const isOnlyGroup = tenants.group === "default" && data.info && !hasFailed(data.info) && data.info.groups.length < 2;
+  show("tenants-title", "Tenants ", muted(isOnlyGroup ? "" : `in group ${tenants.group}`));
   const rows = tenants.rows.map((row) => {
     const { tenant, held_by: hold } = row;
     const own = { topic, tenant, subject: `tenant “${tenant}”` };
@@ -47,6 +50,6 @@ export function showTenants(data, { topic, state, group }) {
   show(
     "tenants",
     rows.length > 0 ? table(titles, rows, tenants.rows.map((row) => row.tenant)) : note("No tenant has this name."),
-    ...(tenants.has_more ? [note("These are the first by name. A search for a tenant finds the others.")] : []),
+    ...(tenants.has_more || tenants.has_unread ? [note(tenants.has_unread ? UNREAD : UNSHOWN)] : []),
   );
 }

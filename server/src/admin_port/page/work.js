@@ -79,6 +79,7 @@ function topicRows(topic, before, seconds) {
   const [key, isDlq] = [topic.topic, Boolean(topic.is_dlq)];
   const place = { topic: key, state: firstState(topic) };
   const title = [link(place, name(key)), ...(isDlq ? [muted("dead letters")] : [])];
+  if (topic.paused_tenants) title.push(badge("unknown", `${plural(topic.paused_tenants, "tenant")} paused`));
   const totals = [
     rate(topic.published, before?.published),
     rate(topic.acknowledged, before?.acknowledged),

@@ -7,7 +7,7 @@ use quorate_client::reply::Reply;
 use quorate_client::{Client, Error, RemoveJobs};
 use serde_json::json;
 
-use super::show::{self, no_job};
+use super::get::{get, no_job};
 use crate::error::{CliError, REFUSED};
 use crate::fields::bytes_in;
 use crate::job_arguments::JobSelection;
@@ -85,7 +85,7 @@ async fn change(client: &Client, action: Action, topic: &Bytes, id: u64) -> Resu
     if action.apply(client, topic, &[id]).await? > 0 {
         return Ok(Outcome::Changed);
     }
-    let job = if action == Action::Retry { show::get(client, topic, id, Some(0)).await? } else { Reply::Nil };
+    let job = if action == Action::Retry { get(client, topic, id, Some(0)).await? } else { Reply::Nil };
     Ok(Outcome::Unchanged(match bytes_in(&job, "state") {
         b"" => return Ok(Outcome::Unknown),
         b"dead" => "a consumer has the dead letter, or its group is deleted; try later, or use GROUPADD",

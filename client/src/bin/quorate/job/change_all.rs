@@ -3,6 +3,7 @@
 //! Invariant: only the jobs that were counted are changed. So a retried job that dies again at
 //! once does not keep the command running.
 
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _, Write as _};
 
 use quorate_client::Client;
@@ -10,6 +11,7 @@ use quorate_protocol::limits::MANY_MAX;
 use serde_json::json;
 
 use super::change::Action;
+use super::list::has_dead_letters_elsewhere;
 use super::search::Search;
 use crate::cells;
 use crate::error::{CliError, REFUSED, USAGE};
@@ -18,6 +20,7 @@ use crate::job_arguments::JobSelection;
 use crate::output::Screen;
 use crate::pages::unknown_topic;
 use crate::progress::Progress;
+use crate::shell_words::flag;
 
 pub(super) async fn run(
     client: &Client,
@@ -31,13 +34,22 @@ pub(super) async fn run(
             "only some jobs can be retried; add --state dead or --state delayed",
         ));
     }
-    let mut ids = Vec::new();
-    Search::new(client, &args.topic, &args.filter, 0)
-        .for_each(|job| ids.extend(number_in(job, "id")))
-        .await?;
-    let found = format!("found {} in {}", jobs(ids.len() as u64), cells::name(&args.topic));
-    if !ids.is_empty() && !args.yes {
+    if args.filter.reason.as_ref().is_some_and(|reason| reason.is_empty()) {
+        return Err(CliError::new(
+            USAGE,
+            "--reason is empty, and would match each healthy job; leave it out",
+        ));
+    }
+    let mut ids = find(client, args).await?;
+    let (count, flags) = (ids.len() as u64, args.filter.flags());
+    let flags = String::from_iter(flags.iter().map(|(name, value)| flag(name, value)));
+    let with = if flags.is_empty() { "" } else { " with" };
+    let found = format!("found {} in {}{with}{flags}", jobs(count), cells::name(&args.topic));
+    if count > 0 && !args.yes {
         confirm(&found, action)?;
+        // During the question, a job may have begun to run.
+        let still_found = BTreeSet::from_iter(find(client, args).await?);
+        ids.retain(|id| still_found.contains(id));
     } else if !screen.is_json() {
         let unknown = if ids.is_empty() { unknown_topic(client, &args.topic).await } else { None };
         screen.note(&unknown.unwrap_or(found));
@@ -54,14 +66,23 @@ pub(super) async fn run(
     }
     drop(progress);
     if screen.is_json() {
-        screen.value(&json!({ "found": ids.len(), "changed": changed }));
+        screen.value(&json!({ "found": count, "changed": changed }));
         return Ok(());
     }
     screen.line(&format!("{} {}", action.done(), jobs(changed)));
-    if let rest @ 1.. = (ids.len() as u64).saturating_sub(changed) {
+    if let rest @ 1.. = count.saturating_sub(changed) {
         screen.note(&format!("{} had changed meanwhile, or cannot be {}", jobs(rest), action.done()));
     }
+    if args.filter.state.is_none() && has_dead_letters_elsewhere(client, &args.topic).await {
+        screen.note("the dead letters of the topic stay; to remove them, add --state dead");
+    }
     Ok(())
+}
+
+async fn find(client: &Client, args: &JobSelection) -> Result<Vec<u64>, CliError> {
+    let (mut ids, search) = (Vec::new(), Search::new(client, &args.topic, &args.filter, 0));
+    search.for_each(|job| ids.extend(number_in(job, "id"))).await?;
+    Ok(ids)
 }
 
 fn jobs(count: u64) -> String {

@@ -67,7 +67,7 @@ async fn read(client: &Client, args: &JobList) -> Result<(Vec<Reply>, Option<Byt
     Ok((jobs, search.pages.cursor))
 }
 
-async fn has_dead_letters_elsewhere(client: &Client, topic: &Bytes) -> bool {
+pub(super) async fn has_dead_letters_elsewhere(client: &Client, topic: &Bytes) -> bool {
     let first = ListJobs::default().state(JobState::Dead).count(1).max_body(0);
     let Ok(page) = client.jobs(topic.clone(), first).await else { return false };
     page.jobs.iter().flat_map(|job| &job.groups).any(|group| group.dead_letters.as_ref() != Some(topic))

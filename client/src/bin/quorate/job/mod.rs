@@ -1,14 +1,16 @@
-//! `quorate job`: finds, shows, retries and removes the jobs of a topic.
+//! `quorate job`: finds, shows, signals, retries and removes the jobs of a topic.
 //!
 //! Invariant: bodies, headers and reasons come from other users, so they reach the terminal only
 //! through `cells`.
 
 mod change;
 mod change_all;
+mod get;
 mod list;
 mod reasons;
 mod search;
 mod show;
+mod steps;
 
 use std::process::ExitCode;
 
@@ -34,6 +36,7 @@ pub(crate) async fn run(
         JobVerb::List(args) => list::run(&client, screen, hints, &args).await?,
         JobVerb::Reasons { topic, filter } => reasons::run(&client, screen, hints, &topic, &filter).await?,
         JobVerb::Show(args) => show::run(&client, screen, hints, &args).await?,
+        JobVerb::Signal { job, name, value } => steps::signal(&client, screen, &job, name, &value).await?,
         JobVerb::Retry(jobs) => change(Action::Retry, &jobs).await?,
         JobVerb::Remove { jobs, forget_id } => change(Action::Remove { forget_id }, &jobs).await?,
     }

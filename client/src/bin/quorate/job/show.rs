@@ -1,29 +1,21 @@
 //! `quorate job show`: all that the cluster knows about one job.
 
-use bytes::Bytes;
+use quorate_client::Client;
 use quorate_client::reply::Reply;
-use quorate_client::{Client, Error};
 
+use super::get::{get, no_job};
+use super::steps;
 use crate::cells::{self, name_in};
-use crate::error::{CliError, NO_JOB};
+use crate::error::CliError;
 use crate::fields::{bytes_in, field, items, number_in};
 use crate::hints::Hints;
 use crate::job_arguments::JobId;
 use crate::output::{Screen, heading};
-use crate::pages::unknown_topic;
 
 /// Only JSON has more of a body.
 const BODY_BYTES_MAX: u64 = 4096;
-
-pub(super) async fn get(
-    client: &Client,
-    topic: &Bytes,
-    id: u64,
-    max_body: Option<u64>,
-) -> Result<Reply, Error> {
-    let limit = max_body.into_iter().flat_map(|max| ["MAXBODY".into(), Bytes::from(max.to_string())]);
-    client.call(["QGET".into(), topic.clone(), id.to_string().into()].into_iter().chain(limit)).await
-}
+const GROUP_COLUMNS: [&str; 11] =
+    ["group", "id", "state", "attempt", "failures", "due in", "ttl", "node", "client", "dlq", "waits for"];
 
 pub(super) async fn run(
     client: &Client,
@@ -31,32 +23,32 @@ pub(super) async fn run(
     hints: &Hints<'_>,
     args: &JobId,
 ) -> Result<(), CliError> {
-    let job = get(client, &args.topic, args.id, (!screen.is_json()).then_some(BODY_BYTES_MAX)).await?;
+    let mut job = get(client, &args.topic, args.id, (!screen.is_json()).then_some(BODY_BYTES_MAX)).await?;
     if job == Reply::Nil {
         return Err(no_job(client, &args.topic, &[args.id]).await);
     }
+    let entries = match field(&job, "steps") {
+        Some(_) => steps::read(client, args, screen.is_json()).await?,
+        None => Reply::Nil,
+    };
     if screen.is_json() {
+        if let (Reply::Map(fields), Reply::Array(_)) = (&mut job, &entries) {
+            fields.push((Reply::text("entries"), entries));
+        }
         screen.reply(&job);
         return Ok(());
     }
     screen.table(&properties(&job));
     let (groups, size) = (items(field(&job, "groups")), number_in(&job, "size").unwrap_or(0));
-    let mut table = vec![heading(&[
-        "group",
-        "id",
-        "state",
-        "attempt",
-        "failures",
-        "due in",
-        "ttl",
-        "node",
-        "client",
-        "dlq",
-        "waits for",
-    ])];
+    let mut table = vec![heading(&GROUP_COLUMNS)];
     table.extend(groups.iter().map(group_row));
     screen.line("");
     screen.table(&table);
+    let entries = items(Some(&entries));
+    if !entries.is_empty() {
+        screen.line("");
+        screen.table(&steps::table(entries));
+    }
     let part = if size > BODY_BYTES_MAX { format!("the first {BODY_BYTES_MAX} of ") } else { String::new() };
     print_block(screen, &format!("body, {part}{size} bytes"), bytes_in(&job, "body"));
     for group in groups.iter().filter(|group| !bytes_in(group, "reason").is_empty()) {
@@ -69,22 +61,13 @@ pub(super) async fn run(
     if size > BODY_BYTES_MAX {
         hints.suggest("the whole body", "job show", &operands, &[("output", b"json")]);
     }
-    if groups.iter().any(|group| bytes_in(group, "state") == b"dead" || number_in(group, "due_in").is_some())
-    {
+    steps::suggest(hints, args, entries);
+    let is_waiting = entries.iter().any(|entry| number_in(entry, "awaited") == Some(1));
+    let can_run = |group: &Reply| bytes_in(group, "state") == b"dead" || number_in(group, "due_in").is_some();
+    if !is_waiting && groups.iter().any(can_run) {
         hints.suggest("to run it now", "job retry", &operands, &[]);
     }
     Ok(())
-}
-
-pub(super) async fn no_job(client: &Client, topic: &Bytes, ids: &[u64]) -> CliError {
-    let usual = "a job is gone once it is done, removed or expired, and a retried one keeps only its first id; \
-                 see `quorate job list`";
-    let why = match unknown_topic(client, topic).await {
-        Some(unknown) => format!("it may be done, removed or expired; {unknown}"),
-        None => usual.to_owned(),
-    };
-    let ids = ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
-    CliError::new(NO_JOB, format!("the topic {} has no job {ids}; {why}", cells::name(topic)))
 }
 
 fn properties(job: &Reply) -> Vec<Vec<String>> {
@@ -96,6 +79,10 @@ fn properties(job: &Reply) -> Vec<Vec<String>> {
         ("priority", cells::number(number_in(job, "priority"))),
     ];
     rows.extend(field(job, "tenant").map(|_| ("tenant", name_in(job, "tenant"))));
+    rows.extend(field(job, "parent").map(|parent| {
+        let (topic, id) = (name_in(parent, "topic"), cells::number(number_in(parent, "id")));
+        ("parent", format!("{topic} {id}, as {}", name_in(parent, "name")))
+    }));
     if let Some(Reply::Map(headers)) = field(job, "headers") {
         for header in headers {
             if let (Reply::Bulk(name), Reply::Bulk(value)) = header {

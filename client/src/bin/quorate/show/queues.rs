@@ -118,6 +118,10 @@ fn suggest(hints: &Hints<'_>, topics: &[Topic]) {
     {
         hints.suggest("to see jobs", "job list", &[topic.name()], &[]);
     }
+    for topic in topics.clone().filter(|topic| field(&topic.row, "paused_tenants").is_some()).take(HINTS_MAX)
+    {
+        hints.suggest("to see the paused tenants", "queue tenants", &[topic.name()], &[]);
+    }
     for topic in topics.filter(|topic| sum(topic.groups(), "paused") > 0).take(HINTS_MAX) {
         hints.suggest("to end the pause", "queue resume", &[topic.name()], &[]);
     }
@@ -211,12 +215,20 @@ impl Topic {
     }
 
     /// Returns the row of the topic, and one for each group unless there is only the default one.
+    fn pause(&self) -> String {
+        match (pause(self.groups()), number_in(&self.row, "paused_tenants")) {
+            (text, Some(1)) if text.is_empty() => "1 tenant paused".to_owned(),
+            (text, Some(count)) if text.is_empty() => format!("{count} tenants paused"),
+            (text, _) => text,
+        }
+    }
+
     fn rows(&self) -> Vec<Vec<String>> {
         let groups = self.groups();
         let [published, acknowledged, redelivered, _] =
             self.rates.map(|rate| rate.map_or_else(|| "-".to_owned(), |rate| format!("{rate:.0}")));
         let start = [cells::name(self.name()), cells::number(number_in(&self.row, "messages"))];
-        let end = [published, acknowledged, redelivered, cells::number(self.dead), pause(groups)];
+        let end = [published, acknowledged, redelivered, cells::number(self.dead), self.pause()];
         let mut rows = vec![[&start[..], &work(&self.row, groups), &end].concat()];
         if groups.iter().any(|group| bytes_in(group, "group") != b"default") {
             rows.extend(groups.iter().map(|group| {

@@ -20,6 +20,7 @@ pub(super) mod publisher_ids;
 mod rate_window;
 pub(super) mod reasons;
 pub(super) mod shares;
+pub(super) mod steps;
 pub(super) mod subscriptions;
 pub(super) mod tenants;
 pub(super) mod throttles;

@@ -17,6 +17,7 @@ pub(crate) struct TenantCounts {
     pub all: usize,
     /// Those with own limits or a pause.
     pub configured: usize,
+    pub paused: usize,
 }
 
 tables! {
@@ -93,6 +94,7 @@ impl Tenants {
         let counts = self.counts.entry(key.0).or_default();
         counts.all += 1;
         counts.configured += usize::from(row.is_configured());
+        counts.paused += usize::from(row.rules.is_paused);
         self.deadlines.extend(row.deadline().map(|time| (time, key.clone())));
         self.rows.insert(key, row);
     }
@@ -102,6 +104,7 @@ impl Tenants {
         let counts = self.counts.entry(key.0).or_default();
         counts.all -= 1;
         counts.configured -= usize::from(row.is_configured());
+        counts.paused -= usize::from(row.rules.is_paused);
         if counts.all == 0 {
             self.counts.remove(&key.0);
         }

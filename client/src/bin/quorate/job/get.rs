@@ -1,0 +1,30 @@
+//! Reads one job, or says why there is none.
+
+use bytes::Bytes;
+use quorate_client::reply::Reply;
+use quorate_client::{Client, Error};
+
+use crate::cells;
+use crate::error::{CliError, NO_JOB};
+use crate::pages::unknown_topic;
+
+pub(super) async fn get(
+    client: &Client,
+    topic: &Bytes,
+    id: u64,
+    max_body: Option<u64>,
+) -> Result<Reply, Error> {
+    let limit = max_body.into_iter().flat_map(|max| ["MAXBODY".into(), Bytes::from(max.to_string())]);
+    client.call(["QGET".into(), topic.clone(), id.to_string().into()].into_iter().chain(limit)).await
+}
+
+pub(super) async fn no_job(client: &Client, topic: &Bytes, ids: &[u64]) -> CliError {
+    let usual = "a job is gone once it is done, removed or expired, and a retried one keeps only its first id; \
+                 see `quorate job list`";
+    let why = match unknown_topic(client, topic).await {
+        Some(unknown) => format!("it may be done, removed or expired; {unknown}"),
+        None => usual.to_owned(),
+    };
+    let ids = ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+    CliError::new(NO_JOB, format!("the topic {} has no job {ids}; {why}", cells::name(topic)))
+}

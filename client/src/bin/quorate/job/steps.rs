@@ -1,0 +1,89 @@
+//! The steps, signals and children of a job, and `quorate job signal`.
+
+use bytes::Bytes;
+use quorate_client::reply::Reply;
+use quorate_client::{Client, Error};
+use serde_json::json;
+
+use super::get::no_job;
+use crate::cells::{self, name_in};
+use crate::error::{CliError, REFUSED};
+use crate::fields::{bytes_in, items, number_in};
+use crate::hints::Hints;
+use crate::job_arguments::JobId;
+use crate::output::{Screen, heading};
+
+const VALUE_COLUMNS: usize = 60;
+
+/// With `is_whole`, no value is cut.
+pub(super) async fn read(client: &Client, job: &JobId, is_whole: bool) -> Result<Reply, Error> {
+    let limit = (!is_whole).then(|| ["MAXBODY".into(), Bytes::from((4 * VALUE_COLUMNS + 16).to_string())]);
+    let words = ["QSTEPS".into(), job.topic.clone(), job.id.to_string().into()];
+    client.call(words.into_iter().chain(limit.into_iter().flatten())).await
+}
+
+pub(super) fn table(entries: &[Reply]) -> Vec<Vec<String>> {
+    let row = |entry: &Reply| {
+        let [kind, name] = ["kind", "name"].map(|name| name_in(entry, name));
+        let [age, due_in] = ["age", "due_in"].map(|name| cells::duration(number_in(entry, name)));
+        let stored = bytes_in(entry, "value");
+        let (state, value) = match stored.strip_prefix(b"error:") {
+            Some(reason) if kind == "step" => ("failed".to_owned(), reason),
+            _ if number_in(entry, "awaited") == Some(1) => ("awaited".to_owned(), stored),
+            _ => (name_in(entry, "state"), stored.strip_prefix(b"json:").unwrap_or(stored)),
+        };
+        let child =
+            number_in(entry, "id").map_or("-".into(), |id| format!("{} {id}", name_in(entry, "topic")));
+        vec![kind, name, state, age, due_in, child, cells::start(value, VALUE_COLUMNS)]
+    };
+    let names = heading(&["kind", "name", "state", "since", "due in", "child", "value"]);
+    [names].into_iter().chain(entries.iter().map(row)).collect()
+}
+
+pub(super) fn suggest(hints: &Hints<'_>, job: &JobId, entries: &[Reply]) {
+    let is_child = |entry: &&Reply| bytes_in(entry, "kind") == b"child";
+    let awaited = entries.iter().find(|entry| number_in(entry, "awaited") == Some(1));
+    let failed = entries.iter().filter(is_child).find(|entry| bytes_in(entry, "state") == b"failed");
+    if let Some(child) = awaited.or(failed).filter(is_child) {
+        let id = cells::number(number_in(child, "id"));
+        hints.suggest("to see the child", "job show", &[bytes_in(child, "topic"), id.as_bytes()], &[]);
+    } else if let Some(wait) = awaited {
+        let id = job.id.to_string();
+        hints.suggest(
+            "to end the wait",
+            "job signal",
+            &[&job.topic, id.as_bytes(), bytes_in(wait, "name")],
+            &[],
+        );
+    }
+}
+
+pub(super) async fn signal(
+    client: &Client,
+    screen: &Screen,
+    job: &JobId,
+    name: Bytes,
+    value: &str,
+) -> Result<(), CliError> {
+    let is_wait = |entry: &Reply| bytes_in(entry, "name") == name && bytes_in(entry, "state") == b"open";
+    let entries = read(client, job, false).await;
+    let is_known = entries.map_or(true, |entries| items(Some(&entries)).iter().any(is_wait));
+    let (id, shown) = (job.id, cells::name(&name));
+    let words =
+        ["QSIGNAL".into(), job.topic.clone(), id.to_string().into(), name, format!("json:{value}").into()];
+    match client.call::<Bytes>(words).await? {
+        Reply::Nil => return Err(no_job(client, &job.topic, &[id]).await),
+        Reply::Int(0) => {
+            let text = format!(
+                "job {id} has the signal {shown} already, or its time is over; see `quorate job show`"
+            );
+            return Err(CliError::new(REFUSED, text));
+        }
+        _ if screen.is_json() => screen.value(&json!({ "stored": true })),
+        _ => screen.line(&format!("sent the signal {shown} to job {id}")),
+    }
+    if !is_known && !screen.is_json() {
+        screen.note("the job does not wait for this name yet; it gets the signal when it does");
+    }
+    Ok(())
+}

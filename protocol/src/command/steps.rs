@@ -1,0 +1,97 @@
+//! Parses the commands and options of durable steps.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::argument_reader::{Words, check_name, failure, job_id, receipt};
+use super::parsed::{Parsed, op};
+use crate::limits::{ENTRY_NAME_MAX, ENTRY_VALUE_MAX, MANY_MAX};
+use crate::op::{AwaitEntries, Awaited, ListEntries, Op, Pub, Receipt, SetEntry, Spawn};
+use crate::reply::{Code, Failure};
+
+/// Reads `id@attempt`. A plain id would let a consumer act for a job that it has lost.
+fn delivery(words: &mut Words<'_>) -> Result<Receipt, Failure> {
+    let receipt = receipt(&words.next()?)?;
+    receipt.attempt.map(|_| receipt).ok_or_else(|| words.syntax("name the delivery as id@attempt"))
+}
+
+fn name(words: &mut Words<'_>) -> Result<Bytes, Failure> {
+    let name = words.next()?;
+    check_name(&name, "name", ENTRY_NAME_MAX).map(|()| name)
+}
+
+fn entry(words: &mut Words<'_>, topic: Bytes, receipt: Receipt) -> Result<Box<SetEntry>, Failure> {
+    let (name, value) = (name(words)?, words.next()?);
+    if value.len() > ENTRY_VALUE_MAX {
+        let text = format!(
+            "value of {} bytes exceeds the limit of {ENTRY_VALUE_MAX}; keep it elsewhere, and store its name",
+            value.len()
+        );
+        return Err(failure(Code::TooBig, text));
+    }
+    Ok(SetEntry { topic, receipt, name, value }.into())
+}
+
+pub(super) fn step(words: &mut Words<'_>) -> Parsed {
+    let (topic, receipt) = (words.topic()?, delivery(words)?);
+    op(Op::Step(entry(words, topic, receipt)?))
+}
+
+pub(super) fn signal(words: &mut Words<'_>) -> Parsed {
+    let (topic, id) = (words.topic()?, job_id(&words.next()?)?);
+    op(Op::Signal(entry(words, topic, Receipt { id, attempt: None })?))
+}
+
+pub(super) fn wait(words: &mut Words<'_>) -> Parsed {
+    let (topic, receipt) = (words.topic()?, delivery(words)?);
+    let awaited = match words.option(&["SIGNAL", "SLEEP", "CHILDREN"], &mut 0)? {
+        Some("SIGNAL") => {
+            let (name, has_timeout) = (name(words)?, words.option(&["TIMEOUT"], &mut 0)?.is_some());
+            Awaited::Signal((name, has_timeout.then(|| words.long_millis("TIMEOUT", 0)).transpose()?))
+        }
+        Some("SLEEP") => Awaited::Sleep((name(words)?, words.long_millis("the time of SLEEP", 0)?)),
+        _ => {
+            words.limit_rest(MANY_MAX, "name")?;
+            let mut names = vec![name(words)?];
+            while !words.rest.is_empty() {
+                names.push(name(words)?);
+            }
+            let mut seen = BTreeSet::new();
+            names.retain(|name| seen.insert(name.clone()));
+            Awaited::Children(names)
+        }
+    };
+    words.end()?;
+    op(Op::AwaitEntries(AwaitEntries { topic, receipt, awaited }.into()))
+}
+
+pub(super) fn list(words: &mut Words<'_>) -> Parsed {
+    let all = i64::MAX.cast_unsigned();
+    let (mut list, mut seen) =
+        (ListEntries { topic: words.topic()?, id: job_id(&words.next()?)?, max_body: all }, 0);
+    while words.option(&["MAXBODY"], &mut seen)?.is_some() {
+        list.max_body = words.number("MAXBODY", 0, all)?;
+    }
+    op(Op::ListEntries(list))
+}
+
+/// The arguments of the option PARENT.
+pub(super) struct Parent(Bytes, Receipt, Bytes);
+
+impl Parent {
+    pub(super) fn read(words: &mut Words<'_>) -> Result<Self, Failure> {
+        Ok(Self(words.topic()?, delivery(words)?, name(words)?))
+    }
+
+    pub(super) fn of(self, child: Pub, words: &Words<'_>) -> Parsed {
+        // A child with the KEY of its parent would wait for it for ever.
+        if child.id.is_some() || child.unique.is_some() || child.key.is_some() || child.full.is_some() {
+            return Err(
+                words.syntax("PARENT excludes ID, UNIQUE, KEY and FULL; its name prevents duplicates")
+            );
+        }
+        let Self(topic, receipt, name) = self;
+        op(Op::Spawn(Spawn { topic, receipt, name, child }.into()))
+    }
+}
