@@ -48,6 +48,13 @@ var (
 	ErrPostponed = errors.New("quorate: the job is postponed")
 	// ErrJobFailed means that a job is a dead letter. The text of the error has the reason.
 	ErrJobFailed = errors.New("quorate: the job has failed")
+	// ErrSuspended means that a job waits, which is no failure. Its handler returns this error.
+	ErrSuspended = errors.New("quorate: the job is suspended")
+	// ErrStepFailed means that a step or a child has failed for good. If the handler returns this
+	// error, its job becomes a dead letter.
+	ErrStepFailed = errors.New("quorate: no value")
+	// ErrWaitTimeout means that a signal has not come in time. It ends a job as ErrStepFailed does.
+	ErrWaitTimeout = errors.New("quorate: the signal has not come in time")
 )
 
 // Cause says why a node has refused a call. A later server may name further causes.

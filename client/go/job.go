@@ -45,6 +45,7 @@ type Delivery struct {
 	// worker.
 	isDecided atomic.Bool
 	limit     countdown
+	steps     atomic.Pointer[steps]
 
 	locking sync.Mutex // Held during Lock.
 	mu      sync.Mutex

@@ -78,6 +78,9 @@ func (d *Delivery) run(body []byte) {
 	}()
 	returned := aroundHandle(d.lease.ctx, w.client.options.Hooks, d, func(ctx context.Context) (err error) {
 		result, err = w.handler(ctx, d, body)
+		if end, _ := d.steps.Load().outcome(); end != nil && errors.Is(err, ErrSuspended) {
+			return nil // It is no failure.
+		}
 		return err
 	})
 	if err = returned; err != nil {
@@ -89,7 +92,15 @@ func (d *Delivery) run(body []byte) {
 // answer returns true if the worker must still acknowledge the job.
 func (d *Delivery) answer(result string, err error, reason string) (needsAck bool) {
 	defer d.release()
-	if loss := context.Cause(d.lease.ctx); loss != nil {
+	switch end, isBusy := d.steps.Load().outcome(); {
+	case end == errPanicInStep && err != nil: // It has the stack.
+	case end != nil:
+		err, reason = end, end.Error()
+	case isBusy && err == nil:
+		err = invalid("the handler has returned while a step still runs")
+		reason = err.Error()
+	}
+	if loss := context.Cause(d.lease.ctx); loss != nil && !errors.Is(err, ErrSuspended) {
 		// The handler may have returned nil because it was told to stop.
 		d.log().Warn("quorate: a job is not committed", "error", loss)
 		d.report(loss)
@@ -118,6 +129,7 @@ func (d *Delivery) commit(result string) error {
 	c := d.worker.client
 	further := [][]string{d.worker.command("ACK", d.receipt)}
 	if result != "" {
+		further[0] = with(further[0], d.isChild(), "RESULT", result)
 		if c.target.database != 0 || d.tx.length() > 0 { // The handler may have added a SELECT.
 			further = append(further, []string{"SELECT", "0"})
 		}
@@ -129,7 +141,7 @@ func (d *Delivery) commit(result string) error {
 		return err
 	}
 	r.lane, r.isCleanup, r.reportsFullDisk = jobLane, true, true
-	replies, err := d.execUntilRoom(r)
+	replies, err := untilRoom(d, r, c.options.Strict, c.execForProgram)
 	switch cause, command := causeOf(err); {
 	case err == ErrConflict:
 		return returning(err, nack{keeps: true})
@@ -143,11 +155,11 @@ func (d *Delivery) commit(result string) error {
 		return returning(err, nack{keeps: true})
 	case errors.Is(err, ErrTooLarge) && result != "":
 		return Reject(fmt.Errorf("the result and the job's transaction are too large: %w", err))
-	case d.worker.mayCommitLater(err) && d.lease.ctx.Err() != nil:
+	case mayCommitLater(err, c.options.Strict) && d.lease.ctx.Err() != nil:
 		err = context.Cause(d.lease.ctx)
 		d.log().Warn("quorate: a job is not committed", "error", err)
 		return returning(err, nack{keeps: true})
-	case d.worker.mayCommitLater(err):
+	case mayCommitLater(err, c.options.Strict):
 		return returning(err, d.afterLackOfRoom(err))
 	case isTransient(err), err == ErrClosed:
 		d.log().Warn("quorate: a job may run again", "error", err)
@@ -162,12 +174,15 @@ func (d *Delivery) commit(result string) error {
 	return err
 }
 
-func (d *Delivery) execUntilRoom(r *request) ([]any, error) {
+func (d *Delivery) isChild() bool { return wire.As[wire.Map](d.row).Get("parent") != nil }
+
+// untilRoom repeats a request of a job while it finds no room.
+func untilRoom[T any](d *Delivery, r *request, needsLevel4 bool, send func(context.Context, *request) (T, error)) (T, error) {
 	w := d.worker
 	var refusedSince time.Time
 	for refusals := 0; ; refusals++ {
 		attempt := *r
-		replies, err := w.client.execForProgram(context.Background(), &attempt)
+		replies, err := send(context.Background(), &attempt)
 		r.mayHaveRun = attempt.mayHaveRun
 		if refusals == 0 {
 			// Later attempts must not append to words that an old connection may still read.
@@ -175,17 +190,16 @@ func (d *Delivery) execUntilRoom(r *request) ([]any, error) {
 		} else if err == nil {
 			w.room.noteSuccess()
 		}
-		if err == nil || !w.mayCommitLater(err) || isClosed(w.stopping) ||
+		if err == nil || !mayCommitLater(err, needsLevel4) || isClosed(w.stopping) ||
 			!w.room.mayWait(err, refusedSince) || !sleep(d.lease.ctx, backoff(refusals)) {
 			return replies, err
 		}
 	}
 }
 
-func (w *worker) mayCommitLater(err error) bool {
+func mayCommitLater(err error, needsLevel4 bool) bool {
 	// After a failover, the next node may not know the new level yet.
-	return errors.Is(err, ErrFull) || hasCause(err, CauseDiskFull) ||
-		w.client.options.Strict && hasCause(err, CauseNeedsLevel)
+	return errors.Is(err, ErrFull) || hasCause(err, CauseDiskFull) || needsLevel4 && hasCause(err, CauseNeedsLevel)
 }
 
 func (d *Delivery) afterLackOfRoom(err error) nack {
@@ -193,8 +207,24 @@ func (d *Delivery) afterLackOfRoom(err error) nack {
 	return nack{keeps: true, reason: detail(err)}.after(doubledDelay(d.Attempt - 1))
 }
 
-// fail returns a job that is not done. Not each error is a failure.
+// fail returns a job that is not done.
 func (d *Delivery) fail(err error, reason string) {
+	n := d.nackFor(err)
+	if !n.keeps {
+		d.log().ErrorContext(d.lease.ctx, "quorate: a job has failed", "error", err)
+		n.reason = reasonOf(err, reason)
+	}
+	if !n.isNeedless {
+		d.nack(n)
+	}
+}
+
+func reasonOf(err error, text string) string {
+	return cmp.Or(strings.ToValidUTF8(text[:min(len(text), reasonBytesMax)], "?"), fmt.Sprintf("%T", err))
+}
+
+// nackFor says what an error means for its job. Not each error is a failure.
+func (d *Delivery) nackFor(err error) nack {
 	n, v := nack{backsOff: true}, new(verdict)
 	switch refusal := d.lockRefusal.Load(); {
 	case errors.As(err, &v):
@@ -210,11 +240,7 @@ func (d *Delivery) fail(err error, reason string) {
 	if n.isDead && (d.isDeadLetter || wire.TopicName(d.Topic) != d.Topic) {
 		n = nack{backsOff: true} // A dead letter cannot become one again.
 	}
-	if !n.keeps {
-		d.log().ErrorContext(d.lease.ctx, "quorate: a job has failed", "error", err)
-		n.reason = cmp.Or(strings.ToValidUTF8(reason[:min(len(reason), reasonBytesMax)], "?"), fmt.Sprintf("%T", err))
-	}
-	d.nack(n)
+	return n
 }
 
 // comesFromLocks reports a deadlock of the job's locks, or the loss of one. Neither is its fault.
@@ -267,7 +293,15 @@ func (d *Delivery) release() {
 	if d.stopWatching != nil {
 		d.stopWatching()
 	}
-	for _, lock := range d.heldLocks() {
+	d.releaseLocks()
+}
+
+func (d *Delivery) releaseLocks() {
+	d.mu.Lock()
+	locks := d.locks
+	d.locks = nil
+	d.mu.Unlock()
+	for _, lock := range locks {
 		lock.release(context.Background())
 	}
 }

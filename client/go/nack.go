@@ -17,6 +17,7 @@ const (
 type nack struct {
 	keeps, isDead bool
 	backsOff      bool // The cluster chooses the delay.
+	isNeedless    bool // The delivery has ended already.
 	hasDelay      bool
 	delay         time.Duration
 	reason        string

@@ -33,6 +33,7 @@ func TestLimitsAndPausesShowInTheListOfTenantsAtLevel4(t *testing.T) {
 	id := must(topic.Publish(ctx, 1, &quorate.PublishOptions{Tenant: "a"}))
 	is(t, errOf(topic.Publish(ctx, 1, &quorate.PublishOptions{Tenant: "a"})), quorate.ErrFull, "tenant 'a'")
 	equal(t, list(), []string{"a: 1 100 1m0s 5 1pause", "b: 0 0 0s 50 0"})
+	is(t, topic.Work(ctx, func(context.Context, *quorate.Job[int]) error { return nil }, &quorate.WorkOptions{UntilEmpty: true}), nil)
 	info := must(topic.Job(ctx, id))
 	equal(t, info.Tenant+" "+info.WaitsFor, "a tenant_pause")
 	is(t, topic.ResumeTenant(ctx, "a"), nil)

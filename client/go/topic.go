@@ -289,10 +289,15 @@ type RemoveOptions struct {
 	// ForgetID frees the [PublishOptions.ID] of each removed job, so that the next job with this ID
 	// is stored. It needs feature level 4.
 	ForgetID bool
+	// Children also removes the children that have not ended, and theirs. It needs feature level 4.
+	Children bool
 }
 
 // RemoveWith is like [Topic.Remove], with options.
 func (t *Topic[T]) RemoveWith(ctx context.Context, options *RemoveOptions, ids ...int64) (int, error) {
+	if orZero(options).Children {
+		return t.removeWithChildren(ctx, *options, ids)
+	}
 	return t.changeJobs(ctx, "QREMOVE", ids, with(nil, orZero(options).ForgetID, "FORGET")...)
 }
 

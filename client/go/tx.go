@@ -95,6 +95,20 @@ func (tx *Tx) fail(err error) {
 	tx.err = cmp.Or(tx.err, err)
 }
 
+// setAside empties the transaction. The returned function makes it as it was before.
+func (tx *Tx) setAside() (restore func()) {
+	var other Tx
+	swap := func() {
+		tx.mu.Lock()
+		defer tx.mu.Unlock()
+		tx.watched, other.watched = other.watched, tx.watched
+		tx.commands, other.commands = other.commands, tx.commands
+		tx.err, other.err = other.err, tx.err
+	}
+	swap()
+	return swap
+}
+
 // length is 0 only if there is nothing to commit or report.
 func (tx *Tx) length() int {
 	tx.mu.Lock()

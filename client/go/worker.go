@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/quorate/quorate/client/go/internal/wire"
@@ -91,12 +92,16 @@ func (t *Task[T, R]) Work(ctx context.Context, handler func(context.Context, *Jo
 		}
 		_, wantsResult := d.Headers[resultHeader]
 		result, err := handler(ctx, job)
-		if err != nil || !wantsResult || d.isDeadLetter {
+		if err != nil || !wantsResult && !d.isChild() || d.isDeadLetter {
 			return "", err
 		}
 		stored, err := encodeResult(result)
 		if err != nil {
 			return "", Reject(fmt.Errorf("cannot encode the result: %w", err))
+		}
+		// A larger one would commit the child, and still count as failed for its parent.
+		if len(stored) > 1<<20 && d.isChild() {
+			return "", Reject(fmt.Errorf("the result has %d bytes, but that of a child may have only 1 MiB", len(stored)))
 		}
 		return stored, nil
 	}
@@ -114,6 +119,8 @@ type worker struct {
 	outcomes chan outcome
 	warning  sync.Once
 	room     roomWait
+	// The cluster has accepted a command of steps.
+	hasLevel4 atomic.Bool
 
 	stop     context.CancelFunc
 	stopping <-chan struct{}
@@ -218,13 +225,27 @@ func (w *worker) waitUntilEmpty(ctx context.Context) error {
 		hasWork := name != "default"
 		for _, row := range wire.As[[]any](info.Get("groups")) {
 			if g := wire.As[wire.Map](row); g.Text("group") == name {
-				hasWork = g.Int("unacknowledged") > 0 || g.Int("ready") > 0 && g.Int("paused") == 0
+				hasWork = g.Int("unacknowledged") > 0 || g.Int("paused") == 0 && g.Int("ready") > w.pausedJobs(ctx, info)
 			}
 		}
 		if err != nil || !hasWork || !sleep(ctx, 20*time.Millisecond) {
 			return err
 		}
 	}
+}
+
+// pausedJobs counts the ready jobs of paused tenants.
+func (w *worker) pausedJobs(ctx context.Context, info wire.Map) (count int64) {
+	if info.Int("paused_tenants") == 0 {
+		return 0
+	}
+	rows, _ := call[[]any](ctx, w.client, read(w.command("QTENANTS", "COUNT", "10000")...))
+	for _, row := range rows {
+		if tenant := wire.As[wire.Map](row); tenant.Text("held_by") == "pause" {
+			count += tenant.Int("ready")
+		}
+	}
+	return count
 }
 
 var errWorkerStopped = errors.New("its worker has stopped")

@@ -10,8 +10,10 @@ from arguments import arguments, long_delays
 from deploy import deploy
 from load import Load
 from nodes import Node, at_once, fields, poll
+from orders import orders
 from outcomes import outcomes, outcomes_at_level_3
 from stage import Scenario, Stage, for_each_client
+from step_outcomes import step_outcomes
 
 
 def _kill(stage: Stage, node: Node) -> list[str]:
@@ -150,6 +152,8 @@ FOR_THE_EXTRA_CLUSTER: list[Scenario] = [
     *refusal_scenarios.ALL,
     outcomes,
     outcomes_at_level_3,
+    step_outcomes,
+    orders,
     arguments,
     long_delays,
     deploy,

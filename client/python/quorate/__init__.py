@@ -27,14 +27,16 @@ from ._errors import (
     LockLostError,
     LockTimeoutError,
     RefusedError,
+    StepFailedError,
     TooLargeError,
     UnavailableError,
     UsageError,
+    WaitTimeoutError,
 )
 from ._hooks import Hook, Publication
 from ._job_handles import AsyncJobHandle
 from ._job_info import JobGroupInfo, JobInfo
-from ._jobs import DeadLetter, Job, Postpone, Reject, Retry
+from ._jobs import Child, DeadLetter, Job, Postpone, Reject, Retry, Suspended
 from ._locks import AsyncLock
 from ._messages import Message, Published
 from ._observers import Member, Versioned, VersionedHash
@@ -50,6 +52,7 @@ __all__ = [
     "AsyncLock",
     "AsyncWorker",
     "AuthError",
+    "Child",
     "Client",
     "ClosedError",
     "ConflictError",
@@ -81,6 +84,8 @@ __all__ = [
     "Reject",
     "Retry",
     "Schedule",
+    "StepFailedError",
+    "Suspended",
     "TenantInfo",
     "TooLargeError",
     "Transaction",
@@ -89,6 +94,7 @@ __all__ = [
     "Value",
     "Versioned",
     "VersionedHash",
+    "WaitTimeoutError",
     "Worker",
     "__version__",
     "connect",
@@ -103,5 +109,6 @@ for _error in (
     Postpone,
     Retry,
     Reject,
+    Suspended,
 ):
     _error.__module__ = __name__

@@ -184,6 +184,7 @@ class JobHandle:
     info = _blocking(AsyncJobHandle.info)
     cancel = _blocking(AsyncJobHandle.cancel)
     retry = _blocking(AsyncJobHandle.retry)
+    signal = _blocking(AsyncJobHandle.signal)
 
 
 def _submitted(submitting: Coroutine[Any, Any, AsyncJobHandle]) -> JobHandle:
@@ -204,7 +205,7 @@ class Worker:
 
     def __init__(self, inner: AsyncWorker) -> None:
         inner._present_lock = lambda taking: Lock(run(taking))
-        inner._present = run
+        inner._present, inner._is_blocking = run, True
         self._inner = inner
 
     schedule = _adapted(AsyncWorker.schedule, _same)

@@ -90,6 +90,14 @@ class JobGoneError(JobError):
     """The job was removed, has expired or is unknown; or it is done, and no result is stored."""
 
 
+class StepFailedError(JobError):
+    """A step or a child has failed for good. Unless the handler catches this, its job dies."""
+
+
+class WaitTimeoutError(Error, TimeoutError):
+    """A signal has not come in time. Unless the handler catches this, its job dies."""
+
+
 _TYPES: dict[str | None, type[RefusedError]] = {
     "NOAUTH": AuthError,
     "NOPERM": AuthError,

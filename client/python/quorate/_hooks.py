@@ -11,7 +11,7 @@ from ._arguments import Value, header_options, shown
 from ._errors import RefusedError, has_cause
 from ._jobs import Job
 
-_WORDS_OF_OPTION = {b"HEADER": 3, b"FENCE": 3, b"FULL": 1}
+_WORDS_OF_OPTION = {b"HEADER": 3, b"FENCE": 3, b"FULL": 1, b"PARENT": 4}
 
 
 @dataclass(kw_only=True)
@@ -28,7 +28,7 @@ class Publication:
 
 
 class Hook:
-    """The base of the argument of `add_hook`. Override one method or both.
+    """The base of the argument of `add_hook`. Override any of its methods.
 
     Each returns a plain context manager, also with asyncio. It sees the exception of its block, and
     can raise another one, but cannot suppress it.
@@ -43,6 +43,10 @@ class Hook:
 
         The commit comes later, and can still fail. `Job.on_outcome` tells how the job has ended.
         """
+        return contextlib.nullcontext()
+
+    def around_step(self, job: Job, name: bytes) -> AbstractContextManager[object]:
+        """Surrounds the function of a step and its commit. A step that is stored does not run."""
         return contextlib.nullcontext()
 
 
@@ -65,6 +69,14 @@ async def handle_with_hooks(
             stack.enter_context(_entered(hook.around_handle(job), lambda call, *args: call(*args)))
         job._lease.context = copy_context()
         await handler(job)
+
+
+@contextlib.contextmanager
+def step_with_hooks(hooks: Sequence[Hook], job: Job, name: bytes) -> Iterator[None]:
+    with contextlib.ExitStack() as stack:
+        for hook in hooks:
+            stack.enter_context(_entered(hook.around_step(job, name), lambda call, *args: call(*args)))
+        yield
 
 
 async def publish_with_hooks(

@@ -14,6 +14,7 @@ from ._messages import ack_words
 from ._protocol.connection import backoff
 from ._protocol.ports import clock
 from ._protocol.request import Request, Resend
+from ._reasons import message_of
 from ._room import RoomWait
 from ._transaction import exec_replies, exec_request, switch_to_database_0
 
@@ -35,6 +36,14 @@ def after_loss(job: Job, why: str) -> Outcome:
     return Outcome(loss_of(job, why))
 
 
+def after_rejection(job: Job, error: BaseException) -> Outcome:
+    log.warning("%s is rejected: %r", label_of(job), error)
+    # A dead letter cannot become one again.
+    is_dead = job.topic.endswith(b".dlq") or job._lease.is_dead_letter()
+    reason = message_of(error) or "the handler has rejected the job"
+    return Outcome(error, Nack(backoff=is_dead, dead=not is_dead, reason=reason))
+
+
 class Committer:
     def __init__(self, core: Core, timeout: float, room: RoomWait, is_stopping: Callable[[], bool]) -> None:
         self._core = core
@@ -47,7 +56,8 @@ class Committer:
         """Raises the errors that are failures of the job. A NACK after a commit changes nothing."""
         delivery, result = job._lease.delivery, job._lease.result
         storing = [*switch_to_database_0(job.transaction, self._transport.database), result] if result else []
-        commands = [*job.transaction._commands, *storing, ack_words([delivery])]
+        for_parent = [b"RESULT", result[2]] if result and "parent" in job._lease.row else []
+        commands = [*job.transaction._commands, *storing, ack_words([delivery]) + for_parent]
         attempts: list[Request] = []
         try:
             replies = await publish_with_hooks(
@@ -56,7 +66,7 @@ class Committer:
         except ConflictError as error:
             return Outcome(error, Nack(keep=True))
         except RefusedError as error:
-            if self._may_commit_later(error):
+            if _may_commit_later(error, self._core.is_strict):
                 loss = job._lease.loss
                 return after_loss(job, loss) if loss else after_lack_of_room(job, error)
             if result and isinstance(error, TooLargeError):
@@ -72,8 +82,6 @@ class Committer:
                 raise  # It comes from a hook, and would come in each attempt.
             log.warning("%s may run again: %s", label_of(job), error)
             return Outcome(error, Nack(keep=True))
-        if job._lease.refused_since < math.inf:
-            self._room.note_success()
         for reply in replies:
             if isinstance(reply, RefusedError):
                 advice = "connect with strict=True, so that such a job commits nothing and fails"
@@ -82,26 +90,39 @@ class Committer:
 
     async def _send(self, job: Job, commands: list[list[bytes]], attempts: list[Request]) -> list[Any]:
         strict = self._core.is_strict
-        while True:
+
+        def request() -> Request:
             # The ACK aborts a repetition, so this needs no session.
             attempts.append(exec_request(job.transaction, Resend.REPEAT, commands, strict=strict))
-            attempts[-1].reports_full_disk = True
+            return attempts[-1]
+
+        return exec_replies(await self.write(job, request), strict=strict)
+
+    async def write(self, job: Job, new_request: Callable[[], Request], *, is_step: bool = False) -> Any:
+        """Repeats a request of a job while it finds no room."""
+        refused_since, refusals = math.inf, 0
+        while True:
+            request = new_request()
+            request.reports_full_disk = True
             try:
-                return exec_replies(await self._transport.send(attempts[-1], self._timeout), strict=strict)
+                reply = await self._transport.send(request, self._timeout)
             except RefusedError as error:
-                if not self._may_repeat(job, error):
+                refused_since, refusals = min(refused_since, clock()), refusals + 1
+                is_over = self._is_stopping() or job._lease.reason_of_loss()
+                if is_over or not _may_commit_later(error, is_step or self._core.is_strict):
                     raise
-            await self._transport.runtime.bell().wait(clock() + backoff(len(attempts)))
+                if not self._room.may_wait(error, refused_since):
+                    raise
+                await self._transport.runtime.bell().wait(clock() + backoff(refusals))
+            else:
+                if refusals:
+                    self._room.note_success()
+                return reply
 
-    def _may_commit_later(self, error: RefusedError) -> bool:
-        # After a failover, the next node may not know the new level yet.
-        return lacks_room(error) or (self._core.is_strict and has_cause(error, "needs_level"))
 
-    def _may_repeat(self, job: Job, error: RefusedError) -> bool:
-        if not self._may_commit_later(error) or self._is_stopping() or job._lease.reason_of_loss():
-            return False
-        job._lease.refused_since = min(job._lease.refused_since, clock())
-        return self._room.may_wait(error, job._lease.refused_since)
+def _may_commit_later(error: RefusedError, needs_level_4: bool) -> bool:
+    # After a failover, the next node may not know the new level yet.
+    return lacks_room(error) or (needs_level_4 and has_cause(error, "needs_level"))
 
 
 def _after_ended_delivery(job: Job, request: Request) -> Outcome:

@@ -53,7 +53,8 @@ def encode_value(value: object) -> bytes:
 def decode_value(stored: bytes) -> Any:
     kind, _, rest = stored.partition(b":")
     if kind not in (b"bytes", b"json"):
-        raise UsageError(f"the job's value begins with {stored[:20]!r}, which needs a newer client")
+        advice = "which needs a newer client, or lacks json: or bytes: before it"
+        raise UsageError(f"the job's value begins with {stored[:20]!r}, {advice}")
     return rest if kind == b"bytes" else from_json(rest)
 
 

@@ -5,10 +5,10 @@ import logging
 import math
 from typing import Any, Literal, NamedTuple
 
-from ._arguments import Duration, seconds, shown, word
+from ._arguments import Duration, Name, seconds, shown, word
 from ._core import Core
 from ._errors import JobFailedError, JobGoneError, UnavailableError
-from ._job_format import decode_value, progress_key, result_key
+from ._job_format import decode_value, encode_value, progress_key, result_key
 from ._job_info import JobInfo, StoredState, job_info
 from ._observers import WAIT_MAX
 from ._protocol.ports import clock
@@ -122,12 +122,32 @@ class AsyncJobHandle:
         row = await self._send([b"QGET", self._topic, word(self._id)])
         return job_info(row) if row else None
 
-    async def cancel(self, *, forget_id: bool = False) -> bool:
+    async def cancel(self, *, forget_id: bool = False, children: bool = False) -> bool:
         """Removes the job, so that no handler can commit it. Returns False if it is not there.
 
-        With `forget_id`, its option `id` can be used again at once. That needs feature level 4.
+        With `forget_id`, its option `id` can be used again at once. With `children`, the children
+        that have not ended are removed too, and theirs. Both need feature level 4.
         """
-        return bool(await self._send([b"QREMOVE", self._topic, word(self._id), *[b"FORGET"] * forget_id]))
+        words = [b"QSTEPS", self._topic, word(self._id), b"MAXBODY", b"0"]
+        entries = await self._send(words) if children else None
+        count = await self._send([b"QREMOVE", self._topic, word(self._id), *[b"FORGET"] * forget_id])
+        for entry in entries or ():
+            if (entry["kind"], entry["state"]) == (b"child", b"open"):
+                child = AsyncJobHandle(self._core, self._timeout, entry["topic"], entry["id"])
+                await child.cancel(children=True)
+        return bool(count)
+
+    async def signal(self, name: Name, value: object = None) -> bool:
+        """Gives a value to the `wait_for` with this name, or ends such a `sleep`, also in advance.
+
+        Returns False if the name has a value already, or its time is over. Raises `JobGoneError` if
+        the job is done or gone. It needs feature level 4.
+        """
+        reply = await self._send([b"QSIGNAL", self._topic, word(self._id), word(name), encode_value(value)])
+        if reply is None:
+            why = "it is done, was removed, has expired or is unknown"
+            raise JobGoneError(f"{self._label()} is gone: {why}", why)
+        return bool(reply)
 
     async def retry(self) -> bool:
         """Makes a delayed job or a dead letter ready now. Returns False for any other job."""

@@ -254,7 +254,9 @@ class JobSupply:
     def _adopt(self, message: Message) -> bool:
         """Gives a delivery to the handler that has blocked the renewal of the previous one."""
         for lease in self._running:
-            if lease.delivery.id == message.id and lease.loss is None and lease.is_overdue():
+            is_next = (lease.delivery.id, lease.delivery.attempt + 1) == (message.id, message.attempt)
+            has_waited = lease.steps and (lease.steps.may_have_waited or lease.steps.outcome)
+            if is_next and not has_waited and lease.loss is None and lease.is_overdue():
                 lease.delivery = message
                 return True
         return False

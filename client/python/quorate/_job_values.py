@@ -14,13 +14,15 @@ from ._job_format import (
     result_key,
     to_json,
 )
-from ._jobs import Job, Reject
+from ._jobs import Job, Reject, Suspended
 from ._protocol.request import Resend
 from ._reasons import message_of
 from ._transaction import Transaction, exec_request
 
 # An outage holds a handler up for no longer than this.
 _PROGRESS_WITHIN = 5.0
+# A larger one would commit the child, and still count as failed for its parent.
+_CHILD_RESULT_BYTES_MAX = 1 << 20
 
 log = logging.getLogger("quorate")
 
@@ -32,12 +34,22 @@ async def handle_with_values(handler: Callable[[Job], Awaitable[object]], is_jso
             job._lease.data = from_json(job.body)
         except (ValueError, RecursionError) as error:
             raise Reject(f"the body is not JSON: {error}") from None
-    value = await handler(job)
-    if RESULT_HEADER in job.headers and not job._lease.is_dead_letter():
+    try:
+        value = await handler(job)
+    except Suspended:
+        if not job._lease.steps:
+            raise
+    if job._lease.steps and job._lease.steps.outcome:
+        return
+    if (
+        RESULT_HEADER in job.headers or "parent" in (job._lease.row or ())
+    ) and not job._lease.is_dead_letter():
         try:
             stored = encode_value(value)
         except Exception as error:
             raise Reject(f"the result is neither JSON nor bytes: {message_of(error)}") from None
+        if len(stored) > _CHILD_RESULT_BYTES_MAX and "parent" in job._lease.row:
+            raise Reject(f"the result has {len(stored)} bytes, but that of a child may have only 1 MiB")
         key = result_key(job.topic, job.first_id)
         job._lease.result = [b"SET", key, stored, b"NX", b"PX", word(lifetime_ms(job.headers))]
 

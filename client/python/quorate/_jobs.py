@@ -1,20 +1,25 @@
 """What the handler of a worker gets, and the exceptions with which it steers a retry."""
 
+import inspect
 import logging
 import math
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextvars import Context
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, Protocol
+from datetime import datetime
+from typing import Any, NamedTuple, Protocol, TypeVar
 
-from ._arguments import Duration, Name, millis, shown
+from ._arguments import Duration, Name, Value, millis, shown, time_option, word
 from ._countdown import Countdown
 from ._errors import UsageError
 from ._job_answers import Nack
+from ._job_format import RESULT_HEADER, check_topic, lifetime_ms
 from ._leases import Lease
 from ._messages import Message, extend_words
 from ._protocol.ports import clock
-from ._transaction import Transaction
+from ._transaction import Transaction, only_command
+
+T = TypeVar("T")
 
 _DELAY_MS_MAX = 400 * 86_400_000
 _NOT_PARSED = object()
@@ -48,12 +53,32 @@ class DeadLetter:
     """That of its last failure. The first line is the summary."""
 
 
+class StepCalls(Protocol):
+    """The steps of one delivery."""
+
+    outcome: Outcome | None
+    may_have_waited: bool
+    running_calls: int
+
+    async def step(self, name: bytes, function: Callable[[], object]) -> Any: ...
+
+    async def wait(self, name: bytes, awaited: list[bytes]) -> Any: ...
+
+    async def spawn(self, name: bytes, publication: list[bytes]) -> int: ...
+
+    async def join(self, names: Sequence[bytes]) -> None: ...
+
+    async def result(self, name: bytes) -> Any: ...
+
+
 class Runner(Protocol):
     """The worker of a job. With asyncio, its methods return awaitables."""
 
     def take_lock(self, job: "Job", name: Name, options: LockOptions) -> object: ...
 
     def set_progress(self, job: "Job", value: object) -> object: ...
+
+    def call_steps(self, job: "Job", call: Callable[[StepCalls], Coroutine[Any, Any, object]]) -> object: ...
 
 
 class JobLease(Lease):
@@ -63,15 +88,15 @@ class JobLease(Lease):
     """A later one replaces it if the job comes to this worker again while it still runs."""
     row: Any = None
     """The map of FETCH FULL, or None below feature level 3."""
-    refused_since = math.inf
-    """When its commit first found no room."""
     lacks_lock = False
     """Whether the last call of `Job.lock` has not got its lock."""
     told_loss: str | None = None
     """Is set when the handler has learned of the loss, and so may have given up."""
     countdown: Countdown | None = None
     runner: Runner
-    lock_calls: tuple[Coroutine[Any, Any, object], ...] = ()
+    calls: list[Coroutine[Any, Any, object]] | None = None
+    """The calls of locks and steps that the handler must await."""
+    steps: StepCalls | None = None
     data: Any = _NOT_PARSED
     result: list[bytes] | None = None
     """The command that stores the result."""
@@ -92,6 +117,21 @@ class JobLease(Lease):
                 listener(outcome.error)
             except Exception:
                 log.exception("a function of job.on_outcome has failed")
+
+    def note_call(self, call: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
+        self.calls = self.calls or []
+        self.calls.append(call)
+        return call
+
+    def check_awaited(self, *, is_step_running: bool = False) -> None:
+        calls, self.calls = self.calls or (), None
+        ignored = [call for call in calls if inspect.getcoroutinestate(call) == inspect.CORO_CREATED]
+        for call in ignored:
+            call.close()
+        if ignored or is_step_running:
+            raise UsageError(
+                "the handler has returned without waiting for job.lock or a step; await each call of it"
+            )
 
     def detail(self, name: str) -> Any:
         if self.row is None:
@@ -221,6 +261,94 @@ class Job(Message):
         """
         return self._lease.runner.take_lock(self, name, LockOptions(wait, ttl, shared, slots))
 
+    def step(self, name: Name, function: Callable[[], object]) -> Any:
+        """Calls a function, and stores its value: JSON or bytes. Later deliveries only read it.
+
+        Inside the function, `transaction` and `lock` belong to the step, which commits exactly
+        once. The function itself may run again. Its error fails the delivery, even if the handler
+        catches it. After `Reject`, and in the last attempt, this raises `StepFailedError` instead.
+
+        An async handler awaits this call and the four below. They need feature level 4, and each
+        needs a name of its own.
+        """
+        if not callable(function):
+            raise TypeError(f"a step needs a function such as a lambda, not {type(function).__name__}")
+        return self._lease.runner.call_steps(self, lambda steps: steps.step(word(name), function))
+
+    def sleep(self, name: Name, duration: Duration) -> Any:
+        """Leaves the handler, which runs again after this time or a signal with this name."""
+        awaited = [b"SLEEP", word(name), millis("duration", duration)]
+        return self._lease.runner.call_steps(self, lambda steps: steps.wait(word(name), awaited))
+
+    def wait_for(self, name: Name, *, timeout: Duration | None = None) -> Any:
+        """Returns the value of a signal. If none has come, it leaves the handler until one does.
+
+        After `timeout`, counted from the first call, it raises `WaitTimeoutError`.
+        """
+        limit = time_option(b"TIMEOUT", "timeout", None if timeout == math.inf else timeout)
+        awaited = [b"SIGNAL", word(name), *limit]
+        return self._lease.runner.call_steps(self, lambda steps: steps.wait(word(name), awaited))
+
+    def spawn(
+        self,
+        name: Name,
+        topic: Name,
+        body: Any,
+        *,
+        json: bool = False,
+        headers: Mapping[str, Value] | None = None,
+        tenant: Value | None = None,
+        priority: int | None = None,
+        delay: Duration | None = None,
+        at: datetime | None = None,
+        ttl: Duration | None = None,
+    ) -> Any:
+        """Publishes a job once, with the options of `publish`, and returns it as a `Child`.
+
+        By default, it has this job's tenant. With several shards, both topics need one `{tag}`.
+        """
+        check_topic(word(topic))
+        single = Transaction().publish(
+            topic,
+            body,
+            json=json,
+            headers={RESULT_HEADER: lifetime_ms({}), **(headers or {})},
+            tenant=self.tenant if tenant is None else tenant,
+            priority=priority,
+            delay=delay,
+            at=at,
+            ttl=ttl,
+        )
+
+        async def spawn(steps: StepCalls) -> Child:
+            return Child(word(name), word(topic), await steps.spawn(word(name), only_command(single)), self)
+
+        return self._lease.runner.call_steps(self, spawn)
+
+    def join(self, children: "Iterable[Child]") -> Any:
+        """Leaves the handler until all these children have ended, well or not."""
+        children = list(children)
+        if not all(isinstance(child, Child) for child in children):
+            raise TypeError("join needs a list of what job.spawn has returned; an async handler awaits that")
+        return self._lease.runner.call_steps(self, lambda steps: steps.join([it.name for it in children]))
+
+
+@dataclass(frozen=True)
+class Child:
+    """A job that `Job.spawn` has published."""
+
+    name: bytes
+    topic: bytes
+    id: int
+    _parent: Job = field(repr=False, compare=False)
+
+    def result(self) -> Any:
+        """Returns the value of the child's handler, and waits like `Job.join` if it must.
+
+        Raises `StepFailedError` if the child has died or was removed. An async handler awaits this.
+        """
+        return self._parent._lease.runner.call_steps(self._parent, lambda steps: steps.result(self.name))
+
 
 def label_of(job: Job) -> str:
     return f"job {job.id} of {shown(job.topic)!r}"
@@ -251,3 +379,7 @@ class Retry(Exception):
 
 class Reject(Exception):
     """Raise it in a handler to make the job a dead letter at once. Its text is the reason."""
+
+
+class Suspended(BaseException):
+    """Leaves a handler whose job waits. `except Exception` lets it pass."""

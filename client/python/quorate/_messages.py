@@ -45,7 +45,7 @@ class Published:
     """True if nothing was stored, because of `id` or `unique`."""
 
 
-def _receipt(message: Message) -> bytes:
+def receipt(message: Message) -> bytes:
     return b"%d@%d" % (message.id, message.attempt)
 
 
@@ -55,7 +55,7 @@ def _group(group: bytes | None) -> list[bytes]:
 
 def ack_words(messages: list[Message]) -> list[bytes]:
     """The messages have the same topic and group."""
-    return [b"ACK", messages[0].topic, *map(_receipt, messages), *_group(messages[0].group)]
+    return [b"ACK", messages[0].topic, *map(receipt, messages), *_group(messages[0].group)]
 
 
 def nack_words(
@@ -66,13 +66,13 @@ def nack_words(
     dead: bool = False,
     reason: str | None = None,
 ) -> list[bytes]:
-    words = [b"NACK", message.topic, _receipt(message), *_group(message.group)]
+    words = [b"NACK", message.topic, receipt(message), *_group(message.group)]
     words += time_option(b"DELAY", "delay", delay) + [b"KEEP"] * keep + [b"DEAD"] * dead
     return [*words, b"REASON", fitted(reason)] if reason else words
 
 
 def extend_words(message: Message, lease: Duration) -> list[bytes]:
-    words = [b"EXTEND", message.topic, _receipt(message), *_group(message.group)]
+    words = [b"EXTEND", message.topic, receipt(message), *_group(message.group)]
     return [*words, b"LEASE", millis("lease", lease)]
 
 
@@ -107,3 +107,19 @@ class Source:
         if isinstance(row, dict):
             return Message(self.topic, self.group, row["id"], row["attempt"], row["body"])
         return Message(self.topic, self.group, *row[:3])
+
+
+async def is_drained(transport: Transport, source: Source, timeout: float) -> bool:
+    """Returns True if no message of a group is leased, and only paused ones are ready."""
+    name = source.group or b"default"
+    info = await transport.send(Request([b"QINFO", source.topic], Resend.READ), timeout) or {}
+    group = next((group for group in info.get("groups", ()) if group["group"] == name), None)
+    if group is None or group["unacknowledged"]:
+        # For a group that does not exist, FETCH raises the error.
+        return group is None and name == b"default"
+    ready = 0 if group.get("paused") else group["ready"]
+    if ready and info.get("paused_tenants"):
+        words = [b"QTENANTS", source.topic, b"GROUP", name, b"COUNT", b"10000"]
+        tenants = await transport.send(Request(words, Resend.READ), timeout)
+        return bool(ready == sum(tenant["ready"] for tenant in tenants if tenant["held_by"] == b"pause"))
+    return not ready

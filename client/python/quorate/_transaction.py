@@ -1,7 +1,8 @@
 """Collects commands that take effect together. It does no I/O."""
 
+import contextlib
 import math
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from datetime import datetime
 from typing import Any, AnyStr
 
@@ -19,7 +20,7 @@ from ._arguments import (
     word,
 )
 from ._errors import ConflictError, UsageError
-from ._job_format import job_id, to_json
+from ._job_format import encode_value, job_id, to_json
 from ._messages import Message, ack_words
 from ._protocol.request import Request, Resend
 from ._protocol.routing import name_in
@@ -139,6 +140,10 @@ class Transaction:
         """Makes delayed jobs and dead letters ready. Without ids, it adds no command."""
         return self.call("QRETRY", topic, *map(job_id, ids)) if ids else self
 
+    def signal(self, topic: Name, id: int | str, name: Name, value: object = None) -> "Transaction":
+        """Signals a job. The reply is 1, 0 if it is too late, or None if the job is gone."""
+        return self.call("QSIGNAL", topic, job_id(id), name, encode_value(value))
+
     def ack(self, message: Message) -> "Transaction":
         """Acknowledges a message, and commits only if this delivery is still current."""
         self._check_open()
@@ -150,6 +155,15 @@ class Transaction:
         self._check_open()
         self._commands.append([word(command), *map(word, arguments)])
         return self
+
+    @contextlib.contextmanager
+    def _set_aside(self) -> Iterator[None]:
+        """The transaction is empty during the block, and afterwards as it was before."""
+        before, (self._watched, self._commands) = (self._watched, self._commands), ([], [])
+        try:
+            yield
+        finally:
+            self._watched, self._commands = before
 
     def _check_open(self) -> None:
         if self._is_sealed:

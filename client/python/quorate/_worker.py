@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import contextvars
 import functools
-import inspect
 import logging
 import math
 import random
@@ -14,23 +13,24 @@ from typing import Any
 from ._arguments import Duration, Name, positive_seconds, seconds, shown, word
 from ._core import Core
 from ._countdown import Countdown
-from ._errors import Error, UsageError, lacks_room
+from ._errors import Error, StepFailedError, UsageError, WaitTimeoutError, lacks_room
 from ._hooks import handle_with_hooks
 from ._job_answers import Nack
-from ._job_commits import Committer, after_lack_of_room, after_loss, loss_of
+from ._job_commits import Committer, after_lack_of_room, after_loss, after_rejection, loss_of
 from ._job_context import CurrentJob, current_job, in_context
 from ._job_format import to_json
 from ._job_locks import JobLocks
 from ._job_supply import JobSupply
 from ._job_values import handle_with_values, store_progress
-from ._jobs import Job, LockOptions, Outcome, Postpone, Reject, Retry, label_of
+from ._jobs import Job, LockOptions, Outcome, Postpone, Reject, Retry, StepCalls, Suspended, label_of
 from ._locks import AsyncLock
-from ._messages import Source
+from ._messages import Source, is_drained
 from ._protocol.ports import clock
 from ._protocol.request import Request, Resend
-from ._reasons import message_of, reason_of
+from ._reasons import reason_of
 from ._room import RoomWait
 from ._schedules import Plan, Ticker, make_rule
+from ._steps import StepCrew, Steps
 from ._stop_signals import stopping_on_signals
 from ._transaction import is_empty, strict_probe
 
@@ -38,6 +38,7 @@ from ._transaction import is_empty, strict_probe
 _OVERRUNS_MAX = 32
 _ASK_EMPTY_AFTER = 0.02
 _NEEDS_ACK = Outcome(needs_ack=True)
+_ENDS_PROCESS = (KeyboardInterrupt, SystemExit, GeneratorExit)
 _UNKNOWN = Outcome(Error("the worker was interrupted"))
 
 log = logging.getLogger("quorate")
@@ -82,7 +83,8 @@ class AsyncWorker:
         self._grace = seconds("grace", grace)
         self._time_limit = math.inf if time_limit is None else positive_seconds("time_limit", time_limit)
         self._present_lock: Callable[[Coroutine[Any, Any, AsyncLock]], object] = lambda taking: taking
-        self._present: Callable[[Coroutine[Any, Any, None]], object] = lambda work: work
+        self._present: Callable[[Coroutine[Any, Any, object]], object] = lambda work: work
+        self._is_blocking = False
         self._schedules: dict[bytes, Plan] = {}
         self._run: _Run | None = None
         self._is_stop_requested = False
@@ -222,6 +224,14 @@ class _Run:
         self._overruns: set[object] = set()
         room = RoomWait(0 if until_empty else worker._lease)
         self._committer = Committer(worker._core, self._timeout, room, lambda: self._supply.is_stopping)
+        self._step_crew = StepCrew(
+            worker._core,
+            self._committer,
+            self._locks,
+            self._outcome_of,
+            lambda: self._supply.is_stopping,
+            worker._is_blocking,
+        )
         self._has_warned = False
         plans = () if until_empty else worker._schedules.values()
         self._tickers = [Ticker(self._transport, plan, self._timeout) for plan in plans]
@@ -245,19 +255,12 @@ class _Run:
         self.bell.ring()
 
     async def _stop_when_empty(self) -> None:
-        source, supply, pause = self._worker._source, self._supply, self.runtime.bell()
-        while not supply.is_stopping:
-            if supply.is_idle:
-                info = await self._transport.send(
-                    Request([b"QINFO", source.topic], Resend.READ), self._timeout
-                )
-                groups = [
-                    g for g in (info or {}).get("groups", ()) if g["group"] == (source.group or b"default")
-                ]
-                has_work = any(g["unacknowledged"] or (g["ready"] and not g.get("paused")) for g in groups)
-                # For a group that does not exist, FETCH raises the error.
-                if not has_work and (groups or source.group in (None, b"default")):
-                    self.stop(self._grace)
+        pause = self.runtime.bell()
+        while not self._supply.is_stopping:
+            if self._supply.is_idle and await is_drained(
+                self._transport, self._worker._source, self._timeout
+            ):
+                self.stop(self._grace)
             await pause.wait(clock() + _ASK_EMPTY_AFTER)
 
     async def until_stopped(self) -> None:
@@ -357,9 +360,11 @@ class _Run:
         return self._worker._present(store_progress(job, value, self._timeout))
 
     def take_lock(self, job: Job, name: Name, options: LockOptions) -> object:
-        taking = self._locks.take(job, word(name), options)
-        job._lease.lock_calls += (taking,)
-        return self._worker._present_lock(taking)
+        return self._worker._present_lock(job._lease.note_call(self._locks.take(job, word(name), options)))
+
+    def call_steps(self, job: Job, call: Callable[[StepCalls], Coroutine[Any, Any, object]]) -> object:
+        steps = job._lease.steps = job._lease.steps or Steps(job, self._step_crew)
+        return self._worker._present(job._lease.note_call(call(steps)))
 
     def _warn_of_plain_lock(self) -> None:
         if not self._has_warned:
@@ -377,7 +382,7 @@ class _Run:
         try:
             if hooks := worker._core.hooks:
                 await in_context(context, handle_with_hooks(hooks, job, worker._handler_with_values))
-            elif worker._is_json or (row and row["headers"]):
+            elif worker._is_json or (row and (row["headers"] or "parent" in row)):
                 await in_context(context, worker._handler_with_values(job))
             else:
                 await in_context(context, worker._handler(job))
@@ -389,12 +394,9 @@ class _Run:
                         raise _OverrunError
         if countdown and clock() > countdown.deadline:
             raise TimeoutError("the handler has returned after its time limit")
-        for taking in job._lease.lock_calls:
-            if inspect.getcoroutinestate(taking) == inspect.CORO_CREATED:
-                taking.close()
-                raise UsageError(
-                    "the handler has returned without waiting for job.lock; await each call of it"
-                )
+        if job._lease.calls or job._lease.steps:
+            steps = job._lease.steps
+            job._lease.check_awaited(is_step_running=bool(steps and steps.running_calls))
         if job._lease.is_overdue():
             # The loop was blocked. A new delivery to this worker arrives before this reply.
             with contextlib.suppress(Error):
@@ -418,7 +420,9 @@ class _Run:
         outcome = _UNKNOWN
         try:
             await self._call_handler(job, place)
-            if job._lease.told_loss:
+            if job._lease.steps and job._lease.steps.outcome:
+                outcome = job._lease.steps.outcome
+            elif job._lease.told_loss:
                 outcome = after_loss(job, job._lease.told_loss)
             elif is_empty(job.transaction) and not job._lease.result:
                 # A late ACK still counts until the job is delivered again.
@@ -437,13 +441,18 @@ class _Run:
                 raise
             outcome = await self._outcome_of(error, job)
         except BaseException as error:
-            outcome = Outcome(error, Nack(reason=reason_of(error)))
-            raise
+            ended = job._lease.steps and job._lease.steps.outcome
+            outcome = ended or Outcome(error, Nack(reason=reason_of(error)))
+            # A task group wraps Suspended in another exception.
+            if not (ended and isinstance(ended.error, Suspended)) or isinstance(error, _ENDS_PROCESS):
+                raise
         finally:
             if place in self._places:
                 self._finish(job, outcome)
 
     async def _outcome_of(self, error: BaseException, job: Job) -> Outcome:
+        if job._lease.steps and job._lease.steps.outcome:
+            return job._lease.steps.outcome
         if isinstance(error, WrongHandlerError):
             self._error = self._error or UsageError(*error.args)
             self.bell.ring()
@@ -454,12 +463,8 @@ class _Run:
             return Outcome(error, Nack(delay=error.delay, keep=True))
         if isinstance(error, Retry):
             return Outcome(error, Nack(delay=error.delay, reason=reason_of(error.__cause__ or error)))
-        if isinstance(error, Reject):
-            log.warning("%s is rejected: %r", label_of(job), error)
-            # A dead letter cannot become one again.
-            is_dead = job.topic.endswith(b".dlq") or job._lease.is_dead_letter()
-            reason = message_of(error) or "the handler has rejected the job"
-            return Outcome(error, Nack(backoff=is_dead, dead=not is_dead, reason=reason))
+        if isinstance(error, Reject | StepFailedError | WaitTimeoutError):
+            return after_rejection(job, error)
         if job._lease.lacks_lock and lacks_room(error):
             return after_lack_of_room(job, error)
         if await self._locks.explain(error, job):

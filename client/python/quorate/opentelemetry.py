@@ -14,7 +14,7 @@ try:
     from opentelemetry import context, propagate, trace
 except ImportError as error:
     raise ModuleNotFoundError(
-        "quorate.opentelemetry needs OpenTelemetry; install the package as quorate[opentelemetry]",
+        "quorate.opentelemetry needs OpenTelemetry: pip install opentelemetry-api",
         name=error.name,
     ) from error
 
@@ -22,7 +22,7 @@ from ._arguments import shown
 from ._async_client import AsyncClient
 from ._blocking import Client, inner_of
 from ._hooks import Hook, Publication
-from ._jobs import Job, Postpone
+from ._jobs import Job, Postpone, Suspended
 from ._reasons import message_of
 from ._version import __version__
 
@@ -33,7 +33,7 @@ _BAGGAGE_BYTES_MAX = 4096
 
 
 def instrument(client: Client | AsyncClient, *, tracer_provider: trace.TracerProvider | None = None) -> None:
-    """Records the spans `send TOPIC` and `process TOPIC`. A second call changes nothing."""
+    """Records the spans `send TOPIC`, `process TOPIC` and `step NAME`. It can be repeated."""
     if not any(isinstance(hook, _Tracing) for hook in inner_of(client)._core.hooks):
         client.add_hook(_Tracing(trace.get_tracer("quorate", __version__, tracer_provider)))
 
@@ -68,11 +68,22 @@ class _Tracing(Hook):
             span.set_attribute("messaging.message.id", str(job.first_id if job._lease.row else job.id))
             span.set_attribute("messaging.consumer.group.name", shown(job.group or b"default"))
             # The span includes the commit, which can still fail.
-            job.on_outcome(lambda error: _end(span, None if isinstance(error, Postpone) else error))
+            job.on_outcome(lambda error: _end(span, error))
             with _current(span):
                 yield
         finally:
             context.detach(token)
+
+    @contextmanager
+    def around_step(self, job: Job, name: bytes) -> Iterator[None]:
+        span = self._tracer.start_span(f"step {shown(name)}")
+        try:
+            with _current(span):
+                yield
+        except BaseException as error:
+            _end(span, error)
+            raise
+        _end(span, None)
 
     def _start(self, operation: str, kind: trace.SpanKind, message: Publication | Job) -> trace.Span:
         topic = shown(message.topic)
@@ -92,7 +103,7 @@ def _current(span: trace.Span) -> AbstractContextManager[object]:
 
 def _end(span: trace.Span, error: BaseException | None) -> None:
     try:
-        if error is not None:
+        if error is not None and not isinstance(error, Postpone | Suspended):
             span.set_attribute("error.type", type(error).__name__)
             span.set_status(trace.StatusCode.ERROR, f"{type(error).__name__}: {message_of(error)}")
             span.record_exception(error)

@@ -179,6 +179,40 @@ class ManualTest(NodeTest):
         self.execute("See who waits, and pause one tenant", print=lambda *fields: seen.extend(fields))
         self.assertEqual((seen, self.stored_messages("exports")), (["tenant_pause", b"acme", 1, "pause"], 0))
 
+    def test_steps(self):
+        self.open("docs/coding/steps.md")
+        q, seen = self.q, []
+
+        def run(heading, topic, body="", **functions):
+            handle, worker = q.submit(topic, body), self.execute(heading, **functions)["worker"]
+            worker.run_until_empty()
+            return handle, worker
+
+        shop = {"charge": lambda *_, **key: seen.append(key), "ship": lambda _: "shipped"}
+        asleep, worker = run("Store a step", "orders", "{}", **shop)
+        self.assertEqual(
+            (asleep.info().waits_for, seen), ("sleep", [{"idempotency_key": f"{asleep.id}/charge"}])
+        )
+        self.execute("Test without sleeping", worker=worker)
+        run("Commit a step with keys, locks and messages", "{shop}orders")
+        self.assertEqual((q.get("{shop}reserved"), self.bodies("{shop}mails")), (b"1", ["reserved"]))
+        names = self.execute("Wait for a signal")
+        names["worker"].run_until_empty()
+        self.assertEqual(q.job("expenses", names["info"].first_id).result(), {"by": "accounting"})
+        album, worker = run("Do work in parallel", "{photos}albums", '["a", "bc"]')
+        q.worker("{photos}resize")(lambda job: len(job.body)).run_until_empty()
+        worker.run_until_empty()
+        self.assertEqual(album.result(), [1, 2])
+        q.configure_topic("trips", max_failures=1)
+        run(
+            "Undo after a failure",
+            "trips",
+            book_flight=lambda: 7,
+            book_hotel=lambda: 1 / 0,
+            cancel=seen.append,
+        )
+        self.assertEqual(seen[2:], [7])
+
     def test_jobs(self):
         self.open("docs/coding/jobs.md")
         seen = []

@@ -22,6 +22,7 @@ class TenantTest(NodeTest):
             [(t.tenant, t.ready, t.rate, t.max_leased, t.max_length, t.held_by) for t in q.tenants(topic)],
             [(b"a", 1, (100, 60), 5, 1, "pause"), (b"b", 0, None, 50, None, None)],
         )
+        q.worker(topic)(lambda job: None).run_until_empty()
         self.assertEqual((job.info().tenant, job.info().waits_for), (b"a", "tenant_pause"))
         q.resume_topic(topic, tenant="a")
         q.configure_tenant(topic, "b", reset=True)

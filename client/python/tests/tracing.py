@@ -41,6 +41,20 @@ class TracingTest(JobTest):
             {span.attributes["messaging.message.id"] for span in (send, process)}, {str(handle.id)}
         )
 
+    def test_each_step_has_one_span_and_a_wait_is_no_error(self):
+        def handler(job):
+            job.step("pay", lambda: job.transaction.publish("next", 1) and None)
+            job.wait_for("go")
+
+        handle = self.q.submit(self.name, "")
+        self.work(handler)
+        handle.signal("go")
+        self.work(handler)
+        _, sent, step, first, second = self.exporter.get_finished_spans()
+        self.assertEqual([step.name, first.name], ["step pay", second.name])
+        self.assertEqual([sent.parent, step.parent], [step.context, first.context])
+        self.assertTrue(first.status.is_ok)
+
     def test_a_postponed_job_is_no_error(self):
         def handler(job):
             raise quorate.Reject if job.body else quorate.Postpone(3600)

@@ -86,6 +86,12 @@ export class JobFailedError extends JobError {}
 /** The job was removed, has expired or is unknown, or its result has expired or was not stored. */
 export class JobGoneError extends JobError {}
 
+/** A step or a child has failed for good. Unless the handler catches this, its job dies. */
+export class StepFailedError extends JobError {}
+
+/** A signal has not come in time. Unless the handler catches this, its job dies. */
+export class WaitTimeoutError extends QuorateError {}
+
 /** By code or cause. */
 const CLASSES = new Map<string | undefined, typeof RefusedError>([
   ["NOAUTH", AuthError],

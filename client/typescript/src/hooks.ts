@@ -35,6 +35,8 @@ export interface Hook {
    * later, and can still fail. `Job.onOutcome` tells how the job has ended.
    */
   handle?(job: Job, next: () => Promise<unknown>): unknown;
+  /** Runs for each step that is not stored yet. It must await `next`: the function and the commit. */
+  step?(job: Job, name: string, next: () => Promise<void>): unknown;
 }
 
 type Around<Subject, T> = (subject: Subject, next: () => Promise<T>) => unknown;
@@ -46,14 +48,22 @@ function nest<S, T>(outer: Around<S, T> | undefined, inner: Around<S, T>): Aroun
 export class Hooks {
   publish: Around<OutgoingMessage, void> | undefined;
   handle: Around<Job, unknown> | undefined;
+  #step: Around<[Job, string], void> | undefined;
 
   add(hook: Hook): void {
-    const kinds = [typeof hook?.publish, typeof hook?.handle].filter((kind) => kind !== "undefined");
+    const kinds = [typeof hook?.publish, typeof hook?.handle, typeof hook?.step].filter(
+      (kind) => kind !== "undefined",
+    );
     if (kinds.length === 0 || kinds.some((kind) => kind !== "function")) {
-      throw new TypeError("a hook must be an object with the function publish, handle or both");
+      throw new TypeError("a hook must be an object with the function publish, handle or step");
     }
     if (hook.publish) this.publish = nest(this.publish, hook.publish.bind(hook));
     if (hook.handle) this.handle = nest(this.handle, hook.handle.bind(hook));
+    if (hook.step) this.#step = nest(this.#step, ([job, name], next) => hook.step!(job, name, next));
+  }
+
+  async aroundStep(job: Job, name: string, work: () => Promise<void>): Promise<void> {
+    await (this.#step ? this.#step([job, name], work) : work());
   }
 
   /** Calls `send` when the hooks of all publications have called `next`. */

@@ -23,20 +23,32 @@ export {
   LockTimeoutError,
   QuorateError,
   RefusedError,
+  StepFailedError,
   TooLargeError,
   UnavailableError,
   UsageError,
+  WaitTimeoutError,
 } from "./errors.js";
 export type { Hook, OutgoingMessage } from "./hooks.js";
 export type { JobHandle } from "./job-handle.js";
 export type { JobGroupInfo, JobInfo } from "./job-info.js";
-export { type DeadLetter, type Job, type JobLock, Postpone, Reject, Retry } from "./job.js";
+export {
+  type Child,
+  type DeadLetter,
+  type Job,
+  type JobLock,
+  Postpone,
+  Reject,
+  Retry,
+  Suspended,
+} from "./job.js";
 export type { Lock } from "./lock.js";
 export type { Delivery, Message, Published } from "./messages.js";
 export type { Member, Versioned, VersionedHash } from "./observers.js";
 export type {
   CallOptions,
   CampaignOptions,
+  CancelOptions,
   ClientOptions,
   ComputeOptions,
   ConsumerOptions,
@@ -61,10 +73,12 @@ export type {
   RemoveOptions,
   ScheduleOptions,
   SetOptions,
+  SpawnOptions,
   SubmitOptions,
   TenantOptions,
   TopicOptions,
   Value,
+  WaitOptions,
   WorkerOptions,
 } from "./options.js";
 export type { Reply } from "./replies.js";

@@ -1,15 +1,16 @@
 // Follows and steers one job, from any process.
 
-import { addOption, CALL, jobId, optionsCheck, text } from "./arguments.js";
+import { addOption, CALL, flag, jobId, optionsCheck, text } from "./arguments.js";
 import { JobFailedError, JobGoneError, UnavailableError } from "./errors.js";
 import { now, TIMER_MAX_MS } from "./io/time.js";
 import type { Transport } from "./io/transport.js";
-import { decodeValue, keyOf } from "./job-format.js";
+import { decodeValue, encodeValue, keyOf } from "./job-format.js";
 import { type JobInfo, jobInfo } from "./job-info.js";
+import type { Entry } from "./job-steps.js";
 import { labelOf } from "./job.js";
 import { removalFlags } from "./messages.js";
 import { WAIT_MAX_MS } from "./observers.js";
-import type { CallOptions, JobId, JobInfoOptions, JobState, RemoveOptions } from "./options.js";
+import type { CallOptions, CancelOptions, JobId, JobInfoOptions, JobState } from "./options.js";
 import type { RawReply, Word } from "./protocol/frames.js";
 import { Request } from "./protocol/request.js";
 import { requestFor } from "./protocol/routing.js";
@@ -24,7 +25,7 @@ const GAP_PER_LAG = 30;
 const GONE = "it was removed, has expired or never existed, or its result has expired or was not stored";
 
 const checkCall = optionsCheck<CallOptions>(...CALL);
-const checkRemove = optionsCheck<RemoveOptions>("forgetId", ...CALL);
+const checkCancel = optionsCheck<CancelOptions>("forgetId", "children", ...CALL);
 const checkInfo = optionsCheck<JobInfoOptions>("maxBody", ...CALL);
 
 /** The stored result, and the reply to QGET. */
@@ -128,11 +129,32 @@ export class JobHandle<Result = unknown, Progress = unknown> {
   }
 
   /** Removes the job, so that a running handler cannot commit. False if it is done or gone. */
-  async cancel(options: RemoveOptions = {}): Promise<boolean> {
-    checkRemove(options);
-    return Boolean(
-      await this.#send(["QREMOVE", this.topic, String(this.id), ...removalFlags(options)], options),
-    );
+  async cancel(options: CancelOptions = {}): Promise<boolean> {
+    checkCancel(options);
+    const { timeout, signal } = options;
+    const job = [this.topic, String(this.id)];
+    const entries =
+      flag("children", options.children) && (await this.#send(["QSTEPS", ...job, "MAXBODY", "0"], options));
+    const count = await this.#send(["QREMOVE", ...job, ...removalFlags(options)], options);
+    for (const { kind, state, topic, id } of (entries || []) as unknown as Entry[]) {
+      if (String(kind) !== "child" || String(state) !== "open") continue;
+      await new JobHandle(this.#transport, String(topic), id!).cancel({ children: true, timeout, signal });
+    }
+    return Boolean(count);
+  }
+
+  /**
+   * Gives a value to the job's `waitFor` with this name, or ends such a `sleep`, also in advance.
+   * Returns false if the name has a value already, or its time is over. It throws `JobGoneError` if
+   * the job is done or gone, and needs feature level 4.
+   */
+  async signal(name: string, value?: unknown, options: CallOptions = {}): Promise<boolean> {
+    checkCall(options);
+    const words = ["QSIGNAL", this.topic, String(this.id), text("name", name), encodeValue(value)];
+    const reply = await this.#send(words, options);
+    if (reply !== null) return Boolean(reply);
+    const why = "it is done, was removed, has expired or is unknown";
+    throw new JobGoneError(`${labelOf(this)} is gone: ${why}`, why);
   }
 
   /** Makes a dead or delayed job ready. Returns false for any other state. */

@@ -30,6 +30,10 @@ export class JobLocks {
     return this.#waits > 0;
   }
 
+  get isInUse(): boolean {
+    return this.isWaiting || this.#held.length > 0;
+  }
+
   /** Returns how long the job has waited for locks. Waits that overlap count once. */
   waitedUntil(time: number): number {
     return this.#waited + (this.isWaiting ? time - this.#waitingSince : 0);
@@ -83,6 +87,12 @@ export class JobLocks {
   /** Also releases the locks. */
   end(reason: Error): void {
     this.endWaits(reason);
+    this.release();
+  }
+
+  /** Afterwards, the job can take its locks again. */
+  release(): void {
+    this.#requested.clear();
     for (const lease of this.#held.splice(0)) this.#table.discard(lease);
   }
 
@@ -106,13 +116,13 @@ export class JobLocks {
   }
 }
 
-/** The promise of `job.lock`. It is in `ignored` until someone asks for its result. */
-export class LockCall<T> extends Promise<T> {
+/** The promise of `job.lock` or a step. It is in `ignored` until someone asks for its result. */
+export class JobCall<T> extends Promise<T> {
   static override readonly [Symbol.species] = Promise;
   #ignored: Set<unknown> | undefined;
 
   static of<T>(result: Promise<T>, ignored: Set<unknown>): Promise<T> {
-    const call = new LockCall<T>((resolve) => resolve(result));
+    const call = new JobCall<T>((resolve) => resolve(result));
     // An ignored call fails its job, and must not end the process.
     call.catch(() => undefined);
     call.#ignored = ignored.add(call);

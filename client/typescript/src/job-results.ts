@@ -11,7 +11,7 @@ interface Delivered {
 
 /** A dead letter keeps the header, but what its handler returns is not the result of the job. */
 export function isSubmitted({ row }: Delivered): boolean {
-  return row.headers?.[RESULT_HEADER] !== undefined && row.topic === undefined;
+  return (row.headers?.[RESULT_HEADER] ?? row.parent) !== undefined && row.topic === undefined;
 }
 
 export function setWords({ job, row }: Delivered, kind: "result" | "progress", value: unknown): Word[] {

@@ -244,7 +244,10 @@ export class JobSupply {
     const late = this.#lateJobs();
     this.#turnEndsAt = time + TURN_MS;
     for (const row of rows) {
-      const running = late.find(({ job }) => job.id === row.id && job.attempt + 1 === row.attempt);
+      const running = late.find(
+        ({ job, steps }) =>
+          job.id === row.id && job.attempt + 1 === row.attempt && !steps?.mayHaveWaited && !steps?.end,
+      );
       if (running) {
         // No other worker had the job in between, so its handler goes on with the new delivery.
         Object.assign(running.job, { attempt: row.attempt });

@@ -1,16 +1,26 @@
 // What the handler of a worker gets, and the errors with which it steers a retry.
 
-import { checkFunction, millis, optionsCheck } from "./arguments.js";
+import { addTime, checkFunction, millis, optionsCheck, text } from "./arguments.js";
 import { hasCause, JobLostError, lacksRoom, messageOf, UnavailableError, UsageError } from "./errors.js";
 import { now } from "./io/time.js";
 import type { Transport } from "./io/transport.js";
-import { JobLocks, LockCall } from "./job-locks.js";
+import { checkBase, LIFETIME_MS, RESULT_HEADER } from "./job-format.js";
+import { JobLocks, JobCall } from "./job-locks.js";
 import { setWords } from "./job-results.js";
 import { fromJson } from "./json.js";
 import { ENDED, Lease, type LeaseKeeper } from "./leases.js";
 import type { LockLease, LockTable } from "./lock-table.js";
-import { type Delivery, extendWords, Message, type Row, type Source, textsOf } from "./messages.js";
-import type { Fence, JobLockOptions } from "./options.js";
+import {
+  countHeaders,
+  type Delivery,
+  extendWords,
+  Message,
+  publishWords,
+  type Row,
+  type Source,
+  textsOf,
+} from "./messages.js";
+import type { Fence, JobLockOptions, NackOptions, SpawnOptions, Value, WaitOptions } from "./options.js";
 import type { Word } from "./protocol/frames.js";
 import type { TopicShard } from "./topic-shard.js";
 import { Transaction } from "./transaction.js";
@@ -21,6 +31,34 @@ const PROGRESS_WITHIN_MS = 3000;
 const NO_LONGER_LEASED = "it was removed, or its lease or connection has ended";
 
 const checkLock = optionsCheck<JobLockOptions>("wait", "ttl", "shared", "slots", "timeout");
+const checkSpawn = optionsCheck<SpawnOptions>("tenant", "priority", "delay", "at", "ttl", "json", "headers");
+
+/** A job that `Job.spawn` has published. */
+export interface Child<Result = unknown> {
+  /** Its name in its parent. */
+  readonly name: string;
+  /** Its topic. */
+  readonly topic: string;
+  /** Its id, for `Client.job`. */
+  readonly id: number;
+  /**
+   * Returns the value of the child's handler, and waits like `Job.join` if it must. It throws
+   * `StepFailedError` if the child has died or was removed.
+   */
+  result(): Promise<Result>;
+}
+
+/** The steps of one delivery. */
+export interface StepCalls {
+  readonly end: { outcome: NackOptions | undefined; error: unknown } | undefined;
+  readonly mayHaveWaited: boolean;
+  readonly runningCalls: number;
+  step(name: string, work: () => unknown): Promise<unknown>;
+  wait(name: string, awaited: Word[]): Promise<unknown>;
+  spawn(name: string, words: Word[], headers: number): Promise<number>;
+  join(names: string[]): Promise<void>;
+  result(name: string): Promise<unknown>;
+}
 
 /** A lock that ends with its job. */
 export interface JobLock extends Fence {
@@ -62,12 +100,12 @@ export class JobLease extends Lease {
   readonly crew: JobCrew;
   readonly row: Row;
   startedAt = 0;
-  /** When its commit first found no room. */
-  refusedSince: number | undefined;
+  newSteps: ((lease: JobLease) => StepCalls) | undefined;
+  steps: StepCalls | undefined;
   shard: TopicShard | undefined;
   locks: JobLocks | undefined;
-  /** The calls of `job.lock` that nothing has awaited. */
-  ignoredLocks: Set<unknown> | undefined;
+  /** The calls of locks and steps that nothing has awaited. */
+  ignoredCalls: Set<unknown> | undefined;
   /** The plain locks under which the handler seems to have written to its transaction. */
   plainLocks: Set<LockLease> | undefined;
   #listeners: ((error: unknown) => unknown)[] | undefined;
@@ -239,6 +277,11 @@ export class Job<Body = unknown> extends Message {
   }
 
   /** @internal */
+  get hasEndedItsSteps(): boolean {
+    return this.#lease.steps?.end !== undefined;
+  }
+
+  /** @internal */
   parse(): void {
     try {
       this.#data = fromJson(this.body) as Body;
@@ -285,7 +328,7 @@ export class Job<Body = unknown> extends Message {
    * another mode. In a cluster with several shards, the name needs the `{tag}` of the topic.
    */
   lock(name: string, options: JobLockOptions = {}): Promise<JobLock> {
-    return LockCall.of(this.#lock(name, options), (this.#lease.ignoredLocks ??= new Set()));
+    return JobCall.of(this.#lock(name, options), (this.#lease.ignoredCalls ??= new Set()));
   }
 
   async #lock(name: string, options: JobLockOptions): Promise<JobLock> {
@@ -296,6 +339,83 @@ export class Job<Body = unknown> extends Message {
     lease.locks ??= new JobLocks(lease.crew.locks, (claim) => lease.shard?.check(claim, lease.renewal()));
     const { token, signal } = await lease.locks.acquire(name, options, lease.ttl);
     return { name, token, signal };
+  }
+
+  /**
+   * Calls a function, and stores its value: JSON or bytes. Later deliveries only get the value.
+   *
+   * Inside the function, `transaction` and `lock` belong to the step, which commits exactly once.
+   * The function itself may run again. Its error fails the delivery, even if the handler catches
+   * it. After `Reject`, and in the last attempt, this throws `StepFailedError` instead.
+   *
+   * This call and the four below need feature level 4, and each needs a name of its own.
+   */
+  step<T>(name: string, work: () => T | PromiseLike<T>): Promise<T> {
+    return this.#callSteps(async (steps) => {
+      checkFunction("a step", work);
+      return (await steps.step(text("name", name), work)) as T;
+    });
+  }
+
+  /** Leaves the handler, which runs again after `duration` ms, or after a signal with this name. */
+  sleep(name: string, duration: number): Promise<void> {
+    return this.#callSteps(async (steps) => {
+      await steps.wait(text("name", name), ["SLEEP", name, String(millis("duration", duration))]);
+    });
+  }
+
+  /** Returns the value of a signal. If none has come, it leaves the handler until one does. */
+  waitFor<T = unknown>(name: string, options: WaitOptions = {}): Promise<T> {
+    return this.#callSteps(async (steps) => {
+      const { timeout, ...others } = options;
+      if (typeof options !== "object" || Object.keys(others).length > 0)
+        throw new UsageError("the only option of waitFor is { timeout }");
+      const awaited = ["SIGNAL", text("name", name)];
+      addTime(awaited, "TIMEOUT", "timeout", timeout === Infinity ? undefined : timeout);
+      return (await steps.wait(name, awaited)) as T;
+    });
+  }
+
+  /** Publishes a value as JSON, as a child of this job. */
+  spawn<Result = unknown>(
+    name: string,
+    topic: string,
+    body: unknown,
+    options: SpawnOptions & { json: true },
+  ): Promise<Child<Result>>;
+  /** Publishes a child of this job, once. With several shards, both topics need one `{tag}`. */
+  spawn<Result = unknown>(
+    name: string,
+    topic: string,
+    body: Value,
+    options?: SpawnOptions,
+  ): Promise<Child<Result>>;
+  spawn(name: string, topic: string, body: unknown, options: SpawnOptions = {}): Promise<Child> {
+    return this.#callSteps(async (steps) => {
+      checkSpawn(options);
+      const words = publishWords(topic, body, {
+        ...options,
+        tenant: options.tenant ?? this.#lease.row.tenant,
+      });
+      checkBase(topic);
+      const isGiven = options.headers?.[RESULT_HEADER] !== undefined;
+      if (!isGiven) words.push("HEADER", RESULT_HEADER, String(LIFETIME_MS));
+      const id = await steps.spawn(text("name", name), words, countHeaders(options) + Number(!isGiven));
+      return { name, topic, id, result: () => this.#callSteps(() => steps.result(name)) };
+    });
+  }
+
+  /** Leaves the handler until all these children have ended, well or not. */
+  join(children: Iterable<Child>): Promise<void> {
+    return this.#callSteps(async (steps) => {
+      const what = "the name of a child (await job.spawn first)";
+      await steps.join([...children].map((child) => text(what, child?.name)));
+    });
+  }
+
+  #callSteps<T>(call: (steps: StepCalls) => Promise<T>): Promise<T> {
+    const lease = this.#lease;
+    return JobCall.of(call((lease.steps ??= lease.newSteps!(lease))), (lease.ignoredCalls ??= new Set()));
   }
 
   /** Commits together with the acknowledgement when the handler returns, and so exactly once. */
@@ -365,4 +485,10 @@ export class Postpone extends Error {
 export class Reject extends Error {
   /** The name of the class. */
   override name = "Reject";
+}
+
+/** Leaves a handler whose job waits. A `catch` should throw it again. */
+export class Suspended extends Error {
+  /** The name of the class. */
+  override name = "Suspended";
 }

@@ -85,6 +85,9 @@ export interface Row {
   tenant?: Buffer;
   /** Only a message with a TTL has it, from feature level 4 on. */
   expires_in?: number;
+  /** The number of its entries, if it has any. */
+  steps?: number;
+  parent?: unknown;
   /** Only a dead letter has these three. */
   topic?: Buffer | null;
   group?: Buffer;
@@ -184,6 +187,34 @@ export function extendWords(delivery: Delivery, lease: number): Word[] {
 /** Returns a message without a failure. If that fails, the end of its lease does it. */
 export async function giveBack(transport: Transport, delivery: Delivery): Promise<void> {
   await transport.cleanUp(new Request(nackWords(delivery, { keep: true }), "repeat")).catch(() => null);
+}
+
+/** Returns true if no message of a group is leased, and only paused ones are ready. */
+export async function isDrained(
+  transport: Transport,
+  topic: string,
+  name: string | undefined,
+  signal: AbortSignal,
+): Promise<boolean> {
+  const ask = (...words: Word[]): Promise<unknown> =>
+    transport.send(new Request(words, "read"), undefined, signal);
+  const info = (await ask("QINFO", topic)) as {
+    groups: { group: Buffer; ready: number; unacknowledged: number; paused?: number }[];
+    paused_tenants?: number;
+  } | null;
+  if (info === null) return true;
+  const group = info.groups.find((each) => each.group.toString() === (name ?? "default"));
+  // Without the group, the FETCH fails and says so.
+  if (group?.unacknowledged !== 0) return false;
+  if (group.ready === 0 || group.paused) return true;
+  if (!info.paused_tenants) return false;
+  const tenants = (await ask("QTENANTS", topic, "GROUP", group.group, "COUNT", "10000")) as {
+    ready: number;
+    held_by: Buffer | null;
+  }[];
+  return (
+    group.ready === tenants.reduce((sum, it) => sum + (String(it.held_by) === "pause" ? it.ready : 0), 0)
+  );
 }
 
 /** A consumer group of a topic, with the options of FETCH. */

@@ -7,7 +7,7 @@ import { context, propagation, ROOT_CONTEXT, SpanKind, SpanStatusCode, trace } f
 import type { Attributes, Span, Tracer, TracerProvider } from "@opentelemetry/api";
 import type { Client } from "./client.js";
 import { describe } from "./job-format.js";
-import { Postpone } from "./job.js";
+import { Postpone, Suspended } from "./job.js";
 import { VERSION } from "./version.js";
 
 // All headers of a message may have 8 KiB. Large baggage must not displace the trace.
@@ -16,8 +16,9 @@ const HEADER_LENGTH_MAX = 4096;
 const instrumented = new WeakSet<Client>();
 
 /**
- * Gives each message of a client the span `send TOPIC`, and each job the child `process TOPIC`.
- * Below feature level 3, the two are not connected. Returns the client; a second call does nothing.
+ * Gives each message of a client the span `send TOPIC`, each job the child `process TOPIC`, and
+ * each step `step NAME`. Below feature level 3, the first two are not connected. Returns the client;
+ * a second call does nothing.
  */
 export function instrument(
   client: Client,
@@ -52,11 +53,12 @@ export function instrument(
         parent,
         (span) => {
           // The span includes the commit, which can still fail.
-          job.onOutcome((error) => end(span, error instanceof Postpone ? undefined : error));
+          job.onOutcome((error) => end(span, error));
           return next();
         },
       );
     },
+    step: (_, name, next) => tracer().startActiveSpan(`step ${name}`, (span) => record(span, next())),
   });
   return client;
 }
@@ -81,7 +83,7 @@ async function record(span: Span, work: Promise<void>): Promise<void> {
 }
 
 function end(span: Span, error: unknown): void {
-  if (error !== undefined) {
+  if (error !== undefined && !(error instanceof Postpone || error instanceof Suspended)) {
     const message = describe(error).split("\n", 1)[0]!;
     span.recordException(error instanceof Error ? error : message);
     span.setAttribute("error.type", error instanceof Error ? error.name : "_OTHER");

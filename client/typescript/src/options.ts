@@ -173,7 +173,22 @@ export interface SubmitOptions extends PublishOptions {
   resultTtl?: number | undefined;
 }
 
-/** The options of `removeJobs` and `JobHandle.cancel`. */
+/** The options of `Job.spawn`. By default, a child has the tenant of its parent. */
+export type SpawnOptions = Omit<MessageOptions, "id" | "unique" | "key">;
+
+/** The options of `Job.waitFor`. */
+export interface WaitOptions {
+  /** So many milliseconds after the first call, the wait throws `WaitTimeoutError`. */
+  timeout?: number | undefined;
+}
+
+/** The options of `JobHandle.cancel`. */
+export interface CancelOptions extends RemoveOptions {
+  /** Also removes the children that have not ended, and theirs. It needs feature level 4. */
+  children?: boolean | undefined;
+}
+
+/** The options of `removeJobs`. */
 export interface RemoveOptions extends CallOptions {
   /** The option `id` of a removed job can be used again at once. It needs feature level 4. */
   forgetId?: boolean | undefined;

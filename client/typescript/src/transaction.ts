@@ -6,6 +6,7 @@ import {
   addTime,
   fenceWords,
   idWords,
+  jobId,
   millis,
   optionsCheck,
   text,
@@ -13,6 +14,7 @@ import {
   wordsOf,
 } from "./arguments.js";
 import { ConflictError, UsageError } from "./errors.js";
+import { encodeValue } from "./job-format.js";
 import {
   ackWords,
   countHeaders,
@@ -166,6 +168,17 @@ export class Transaction {
     return this.#addForJobs("QRETRY", topic, idWords(ids));
   }
 
+  /** Sends a signal to a job. The reply is 1, 0 if it is too late, or null if the job is gone. */
+  signal(topic: string, id: JobId, name: string, value?: unknown): this {
+    return this.#add([
+      "QSIGNAL",
+      text("topic", topic),
+      String(jobId(id)),
+      text("name", name),
+      encodeValue(value),
+    ]);
+  }
+
   /** Acknowledges a message, and commits only if this delivery is still current. */
   ack(message: Delivery): this {
     return this.#add(ackWords(message));
@@ -187,6 +200,16 @@ export class Transaction {
    */
   switchToDatabase0(database: number): Word[][] {
     return database || this.#commands.some(isSelect) ? [["SELECT", "0"]] : [];
+  }
+
+  /**
+   * Empties the transaction. The returned function makes it as it was before.
+   * @internal
+   */
+  setAside(): () => void {
+    const lists: unknown[][] = [this.#watched, this.#commands, this.publications];
+    const before = lists.map((list) => list.splice(0));
+    return () => lists.forEach((list, at) => list.splice(0, list.length, ...before[at]!));
   }
 
   /** @internal */

@@ -12,20 +12,23 @@ import {
   lacksRoom,
   messageOf,
   RefusedError,
+  StepFailedError,
   TooLargeError,
   UsageError,
+  WaitTimeoutError,
 } from "./errors.js";
 import type { Hooks } from "./hooks.js";
 import { after, Bell, now, onAbort, TimerAlarm } from "./io/time.js";
 import { SETTLE_WITHIN_MS } from "./io/transport.js";
 import { describe } from "./job-format.js";
-import { doubledDelay, withJitter } from "./job-nacks.js";
+import { doubledDelay, type Nack, withJitter } from "./job-nacks.js";
 import { isSubmitted, resultWords } from "./job-results.js";
+import { type StepCrew, Steps } from "./job-steps.js";
 import { JobSupply, type Outcome, REMOVED, TOO_LATE } from "./job-supply.js";
-import { type Job, type JobCrew, type JobLease, labelOf, Postpone, Reject, Retry } from "./job.js";
+import { type Job, type JobCrew, type JobLease, labelOf, Postpone, Reject, Retry, Suspended } from "./job.js";
 import { ENDED } from "./leases.js";
 import { RELEASED } from "./lock-table.js";
-import { ackWords, Source } from "./messages.js";
+import { ackWords, isDrained, Source } from "./messages.js";
 import type { ScheduleOptions, Value, WorkerOptions } from "./options.js";
 import { backoff } from "./protocol/connection.js";
 import type { RawReply, Word } from "./protocol/frames.js";
@@ -62,11 +65,21 @@ function strictProbe(): Request {
 
 /** Returns the command that stores a result. Another attempt would not repair a wrong one. */
 function storing(lease: JobLease, result: unknown): Word[] {
+  let words: Word[];
   try {
-    return resultWords(lease, result);
+    words = resultWords(lease, result);
   } catch (error) {
     throw new Reject(`the result is neither JSON nor bytes: ${messageOf(error)}`);
   }
+  // A larger one would commit the child, and still count as failed for its parent.
+  const bytes = lease.row.parent ? Buffer.byteLength(words[2]!) : 0;
+  if (bytes > 1 << 20)
+    throw new Reject(`the result has ${bytes} bytes, but that of a child may have only 1 MiB`);
+  return words;
+}
+
+function rejects(error: unknown): error is Error {
+  return error instanceof Reject || error instanceof StepFailedError || error instanceof WaitTimeoutError;
 }
 
 /** How a delivery has ended. Without `error`, the job is done. */
@@ -101,6 +114,7 @@ export class Worker<Body = Value> {
   readonly #tickers = new Map<string, Ticker>();
   readonly #stopper = new AbortController();
   readonly #bell = new Bell();
+  readonly #newSteps: (lease: JobLease) => Steps;
   /** The asynchronous context of the call of `run`. Each job gets a copy. */
   #context: AsyncResource | undefined;
   #room: RoomWait;
@@ -131,6 +145,16 @@ export class Worker<Body = Value> {
     });
     this.#room = new RoomWait(lease);
     this.#shard = new TopicShard(crew.transport, topic);
+    const stepCrew: StepCrew = {
+      hooks: crew.hooks,
+      stop: this.#stopper.signal,
+      hasLevel4: false,
+      write: (job, nextRequest) => this.#sendUntilRoom(job, nextRequest, true),
+      onFailure: (job, error) => this.#onFailure(job, error),
+      afterLackOfRoom: (job, error) => this.#afterLackOfRoom(job, error),
+      afterLostLock: (job, error) => this.#afterLostLock(job, error),
+    };
+    this.#newSteps = (job) => new Steps(job, stepCrew);
   }
 
   /**
@@ -187,8 +211,8 @@ export class Worker<Body = Value> {
 
   /**
    * For tests: handles jobs until its group has none that is ready or leased. Delayed jobs stay,
-   * also those that wait after a failure, and so do those of a paused group. Schedules do not run.
-   * No commit waits for room. Below feature level 4, a strict worker throws `RefusedError`.
+   * also those that wait after a failure, and so do those of a paused group or tenant.
+   * Schedules do not run. No commit waits for room. Below feature level 4, a strict worker throws `RefusedError`.
    * It can be called again.
    */
   async runUntilEmpty(options: { signal?: AbortSignal | undefined } = {}): Promise<void> {
@@ -198,27 +222,15 @@ export class Worker<Body = Value> {
     const { signal } = copy.#stopper;
     const watch = async (): Promise<void> => {
       if (this.#crew.isStrict) await this.#crew.transport.send(strictProbe(), undefined, signal);
-      while (!this.#stopper.signal.aborted && !(await this.#isEmpty(signal))) {
+      while (
+        !this.#stopper.signal.aborted &&
+        !(await isDrained(this.#crew.transport, this.#topic, this.#options.group, signal))
+      ) {
         await copy.#bell.until(() => signal.aborted, after(EMPTY_CHECK_MS));
       }
       await copy.stop();
     };
     await Promise.all([copy.run(options), watch().catch((error) => signal.aborted || copy.#fail(error))]);
-  }
-
-  async #isEmpty(signal: AbortSignal): Promise<boolean> {
-    const info = await this.#crew.transport.send(
-      new Request(["QINFO", this.#topic], "read"),
-      undefined,
-      signal,
-    );
-    if (info === null) return true;
-    const { groups } = info as {
-      groups: { group: Buffer; ready: number; unacknowledged: number; paused?: number }[];
-    };
-    const group = groups.find((each) => each.group.toString() === (this.#options.group ?? "default"));
-    // Without the group, the FETCH fails and says so.
-    return group?.unacknowledged === 0 && (group.ready === 0 || Boolean(group.paused));
   }
 
   /**
@@ -300,11 +312,19 @@ export class Worker<Body = Value> {
     );
 
   readonly #callHooks = (job: Job): unknown =>
-    this.#crew.hooks.handle!(job, async () => await this.#handler.call(undefined, job));
+    this.#crew.hooks.handle!(job, async () => {
+      try {
+        return await this.#handler.call(undefined, job);
+      } catch (error) {
+        if (error instanceof Suspended && job.hasEndedItsSteps) return undefined;
+        throw error;
+      }
+    });
 
   async #handle(lease: JobLease): Promise<void> {
     const { job } = lease;
     lease.shard = this.#shard;
+    lease.newSteps = this.#newSteps;
     let end = NEEDS_ACK;
     try {
       if (this.#options.json) {
@@ -318,8 +338,11 @@ export class Worker<Body = Value> {
       const result = this.#context!.runInAsyncScope(this.#callHandler, undefined, job);
       const value = await (this.#timeLimit === Infinity ? result : this.#withinLimit(lease, result));
       const transaction = job.seal();
-      if (lease.ignoredLocks?.size || lease.locks?.isWaiting) {
-        throw new UsageError("the handler has returned without waiting for job.lock; await each call of it");
+      if (lease.steps?.end) return this.#finish(lease, lease.steps.end);
+      if (lease.ignoredCalls?.size || lease.locks?.isWaiting || lease.steps?.runningCalls) {
+        throw new UsageError(
+          "the handler has returned without waiting for job.lock or a step; await each call of it",
+        );
       }
       if (value && types.isGeneratorObject(value)) {
         throw new UsageError(
@@ -342,7 +365,7 @@ export class Worker<Body = Value> {
       }
     } catch (thrown) {
       job.seal();
-      end = {
+      end = lease.steps?.end ?? {
         outcome: this.#onFailure(lease, thrown),
         error: thrown ?? new Error(`the handler threw ${thrown}`),
       };
@@ -403,7 +426,8 @@ export class Worker<Body = Value> {
     const { job, locks } = lease;
     const ofLocks = locks?.commands() ?? [];
     const storing = store ? [...transaction.switchToDatabase0(transport.database), store] : [];
-    const last = [ackWords(job), ...ofLocks, ...storing];
+    const forParent = store && lease.row.parent ? ["RESULT", store[2]!] : [];
+    const last = [[...ackWords(job), ...forParent], ...ofLocks, ...storing];
     let request: Request | undefined;
     try {
       const replies = await hooks.around(transaction.publications, async (rewrite) => {
@@ -451,7 +475,8 @@ export class Worker<Body = Value> {
     return undefined;
   }
 
-  async #sendUntilRoom(lease: JobLease, nextRequest: () => Request): Promise<RawReply> {
+  async #sendUntilRoom(lease: JobLease, nextRequest: () => Request, isStep = false): Promise<RawReply> {
+    let refusedSince: number | undefined;
     for (let refusals = 0; ; await this.#pause(backoff(refusals++))) {
       const request = nextRequest();
       request.reportsFullDisk = true;
@@ -460,30 +485,30 @@ export class Worker<Body = Value> {
         if (refusals > 0) this.#room.noteSuccess();
         return reply;
       } catch (error) {
-        if (!this.#mayCommitLater(error) || this.#stopper.signal.aborted || lease.loss !== undefined)
+        if (!this.#mayCommitLater(error, isStep) || this.#stopper.signal.aborted || lease.loss !== undefined)
           throw error;
-        if (!this.#room.mayWait(error, (lease.refusedSince ??= now()))) throw error;
+        if (!this.#room.mayWait(error, (refusedSince ??= now()))) throw error;
       }
     }
   }
 
-  #afterLostLock({ job }: JobLease, error: unknown): Outcome {
+  #afterLostLock({ job }: JobLease, error: unknown): Nack {
     this.#crew.transport.warn(`${labelOf(job)} will run again: ${messageOf(error)}`);
     return { delay: withJitter(REFUSED_PAUSE_MS), keep: true };
   }
 
   /** A refusal that passes must not turn healthy jobs into dead letters. */
-  #afterLackOfRoom({ job }: JobLease, error: unknown): Outcome {
+  #afterLackOfRoom({ job }: JobLease, error: unknown): Nack {
     this.#crew.transport.warn(`${labelOf(job)} will run again: ${messageOf(error)}`);
     return { delay: doubledDelay(job.attempt - 1), keep: true, reason: messageOf(error) };
   }
 
-  #mayCommitLater(error: unknown): boolean {
+  #mayCommitLater(error: unknown, isStep = false): boolean {
     // After a failover, the next node may not know the new level yet.
-    return lacksRoom(error) || (this.#crew.isStrict && hasCause(error, "needs_level"));
+    return lacksRoom(error) || ((isStep || this.#crew.isStrict) && hasCause(error, "needs_level"));
   }
 
-  #onFailure(lease: JobLease, error: unknown): Outcome {
+  #onFailure(lease: JobLease, error: unknown): Nack | undefined {
     const { transport } = this.#crew;
     const { job } = lease;
     // The handler has probably given up because of the job's signal.
@@ -500,7 +525,7 @@ export class Worker<Body = Value> {
       if (error.isCut) transport.warn(`${labelOf(job)} is delayed by only 400 days`);
       return { delay: error.delay, reason };
     }
-    const isRejected = error instanceof Reject;
+    const isRejected = rejects(error);
     transport.warn(
       `${labelOf(job)} ${isRejected ? "is rejected" : "failed"} in attempt ${job.attempt}`,
       error,
@@ -513,6 +538,6 @@ export class Worker<Body = Value> {
   #reasonOf(lease: JobLease, error: unknown): string {
     if (lease.loss === OVER_LIMIT)
       return `the job has run for longer than its time limit of ${this.#timeLimit} ms`;
-    return describe((error instanceof Reject && error.message) || error);
+    return describe((rejects(error) && error.message) || error);
   }
 }

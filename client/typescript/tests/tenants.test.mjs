@@ -22,6 +22,7 @@ nodeTest("limits and pauses show in the list of tenants", async ({ q, name }) =>
     ["a", 1, [100, 60_000], 5, 1, "pause"],
     ["b", 0, null, 50, null, null],
   ]);
+  await q.worker(name, () => {}).runUntilEmpty();
   const { tenant, waitsFor } = await job.info();
   assert.deepEqual([tenant, waitsFor], ["a", "tenant_pause"]);
   await q.resumeTopic(name, { tenant: "a" });

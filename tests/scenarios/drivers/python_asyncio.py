@@ -8,6 +8,7 @@ from collections import defaultdict
 
 import python_tables as tables
 from python_events import PAUSE, report, report_failure
+from python_flows import Flow
 
 import quorate
 
@@ -143,6 +144,14 @@ async def obey(stop: asyncio.Event, topic: str, lease_ms: str, limit_ms: str) ->
                 await asyncio.sleep(PAUSE)
             result = tables.take_step(job, topic, step)
         return result
+
+    await run_until(stop, worker)
+
+
+async def flow(stop: asyncio.Event, topic: str) -> None:
+    @q.worker(topic, json=True)
+    async def worker(job: quorate.Job) -> object:
+        return await Flow(job).play(job.data)
 
     await run_until(stop, worker)
 

@@ -8,6 +8,7 @@ from collections import defaultdict
 
 import python_tables as tables
 from python_events import PAUSE, report, report_failure
+from python_flows import Flow, run_blocking
 
 import quorate
 
@@ -139,6 +140,14 @@ def obey(stop: threading.Event, topic: str, lease_ms: str, limit_ms: str) -> Non
                 time.sleep(PAUSE)
             result = tables.take_step(job, topic, step)
         return result
+
+    run_until(stop, worker)
+
+
+def flow(stop: threading.Event, topic: str) -> None:
+    @q.worker(topic, json=True)
+    def worker(job: quorate.Job) -> object:
+        return run_blocking(Flow(job, run_blocking).play(job.data))
 
     run_until(stop, worker)
 

@@ -53,6 +53,8 @@ def take_step(job: quorate.Job, topic: str, step: str) -> object:
             raise quorate.Postpone(delay)
         case "large":
             return "x" * (9 << 20)
+        case "medium":
+            return "x" * (600 << 10)
         case "function":
             return time.sleep
     return None

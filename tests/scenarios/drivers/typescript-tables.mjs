@@ -32,6 +32,7 @@ const steps = {
   retry: (job, q, days) => Promise.reject(new quorate.Retry(delayOf(days))),
   postpone: (job, q, days) => Promise.reject(new quorate.Postpone(delayOf(days))),
   large: () => "x".repeat(9 << 20),
+  medium: () => "x".repeat(600 << 10),
   function: () => sleep,
 
   async gate(job, q) {
@@ -65,7 +66,41 @@ function reportOutcome(job, error) {
   report("outcome", job.topic, error ? kind : "ok");
 }
 
+/** Runs a script of step_outcomes.py. */
+async function play(job, script) {
+  const [values, children] = [[], new Map()];
+  const act = async (actions) => {
+    let result;
+    for (const action of actions.split("+")) result = await steps[action](job);
+    return result;
+  };
+  const verbs = {
+    step: (name, argument) =>
+      job.step(name, async () => {
+        report("ran", job.topic, name);
+        return (await (Array.isArray(argument) ? play(job, argument) : act(argument))) ?? name;
+      }),
+    wait: (name, timeout) => job.waitFor(name, { timeout: timeout || undefined }),
+    result: (name) => children.get(name).result(),
+    sleep: (name, time) => job.sleep(name, time),
+    spawn: async (name, body) =>
+      void children.set(name, await job.spawn(name, `${job.topic}:child`, body, { json: true })),
+    join: () => job.join(children.values()),
+    do: (name, actions) => act(actions),
+  };
+  for (const [verb, name, argument] of script) {
+    const value = await verbs[verb.replace("?", "")](name, argument).catch((error) => {
+      if (!verb.endsWith("?")) throw error;
+      return error instanceof quorate.WaitTimeoutError ? "timeout" : "failed";
+    });
+    if (value !== undefined) values.push(value);
+  }
+  return values;
+}
+
 export const activitiesOf = (q) => ({
+  flow: (stop, topic) => q.worker(topic, (job) => play(job, job.data), { json: true }).run({ signal: stop }),
+
   async obey(stop, topic, lease, limit) {
     const handle = async (job) => {
       job.onOutcome((error) => reportOutcome(job, error));

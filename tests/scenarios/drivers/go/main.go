@@ -27,7 +27,7 @@ var (
 var activities = map[string]func(stop context.Context, name string, args []string) error{
 	"count": count, "publish": publish, "work": work, "contend": contend, "hold": hold, "follow": follow,
 	"put": put, "visit": visit, "campaign": campaign, "join": join, "handle": handle,
-	"obey": obey, "ask": ask, "attempt": attempt, "serve": serve,
+	"obey": obey, "flow": flow, "ask": ask, "attempt": attempt, "serve": serve,
 }
 
 func main() {

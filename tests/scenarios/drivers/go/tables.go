@@ -84,6 +84,8 @@ func takeStep(ctx context.Context, j *job, step string) (any, error) {
 		return nil, quorate.Postpone(delay)
 	case "large":
 		return strings.Repeat("x", 9<<20), nil
+	case "medium":
+		return strings.Repeat("x", 600<<10), nil
 	case "function":
 		return time.Sleep, nil
 	}

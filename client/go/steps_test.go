@@ -1,0 +1,79 @@
+package quorate_test
+
+// Durable steps, beyond the table that tests/scenarios runs against all libraries.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	quorate "github.com/quorate/quorate/client/go"
+	"github.com/quorate/quorate/client/go/quoratetest"
+)
+
+func TestACancellationCanTakeTheChildrenAlongAtLevel4(t *testing.T) {
+	q := client(t)
+	tree := quorate.NewTask[int, any](q, "tree")
+	handle := must(tree.Submit(ctx, 2, &quorate.PublishOptions{Tenant: "acme"}))
+	is(t, tree.Work(ctx, func(ctx context.Context, job *quorate.Job[int]) (any, error) {
+		equal(t, job.Tenant, "acme")
+		children := make([]quorate.Spawned, min(2*job.Body, 2))
+		atOnce(len(children), func(at int) {
+			children[at] = must(tree.Spawn(ctx, job.Delivery, fmt.Sprint(at), job.Body-1, nil))
+		})
+		if err := job.Join(ctx, children...); err != nil {
+			return nil, err
+		}
+		return quorate.WaitFor[any](ctx, job.Delivery, "never", 0)
+	}, untilEmpty), nil)
+	equal(t, field(q, "QINFO", "tree", "messages"), 7)
+	equal(t, must(handle.Cancel(ctx, &quorate.RemoveOptions{Children: true})), true)
+	equal(t, len(collect(tree.Jobs(ctx, ""), func(job quorate.JobInfo) int64 { return job.ID })), 0)
+	is(t, errOf(handle.Signal(ctx, "never", nil)), quorate.ErrNotFound)
+}
+
+func TestHooksSeeEachStepOnceAndNoFailureInAWaitAtLevel4(t *testing.T) {
+	t.Parallel()
+	var seen []any
+	note := func(what any, err error) error {
+		seen = append(seen, what, err)
+		return err
+	}
+	q := connect(t, quoratetest.Start(t), &quorate.Options{Hooks: []quorate.Hook{{
+		Handle: func(ctx context.Context, _ *quorate.Delivery, next func(context.Context) error) error {
+			return note("job", next(ctx))
+		},
+		Step: func(ctx context.Context, _ *quorate.Delivery, name string, next func(context.Context) error) error {
+			return note(name, next(ctx))
+		},
+	}}})
+	task := quorate.NewTask[any, []byte](q, "jobs")
+	handler := func(ctx context.Context, job *quorate.Job[any]) ([]byte, error) {
+		must(quorate.Step(ctx, job.Delivery, "pay", func(context.Context) (int, error) { return 1, nil }))
+		if err := job.Sleep(ctx, "nap", time.Hour); err != nil {
+			return nil, fmt.Errorf("wrapped: %w", err)
+		}
+		return quorate.WaitFor[[]byte](ctx, job.Delivery, "go", time.Hour)
+	}
+	handle := must(task.Submit(ctx, nil, nil))
+	is(t, task.Work(ctx, handler, untilEmpty), nil)
+	var tx quorate.Tx
+	tx.Signal("jobs", handle.ID(), "go", []byte{255})
+	must(q.Commit(ctx, &tx))
+	equal(t, []bool{must(handle.Signal(ctx, "go", nil)), must(handle.Signal(ctx, "nap", nil))}, []bool{false, true})
+	is(t, task.Work(ctx, handler, untilEmpty), nil)
+	equal(t, must(handle.Result(ctx)), []byte{255})
+	equal(t, seen, []any{"pay", nil, "job", nil, "job", nil})
+}
+
+func TestAPanicInAStepFailsTheJobAlsoIfItIsRecoveredAtLevel4(t *testing.T) {
+	topic := quorate.NewTopic[any](client(t), "jobs")
+	id := must(topic.Publish(ctx, nil, nil))
+	is(t, topic.Work(ctx, func(ctx context.Context, job *quorate.Job[any]) error {
+		defer func() { _ = recover() }()
+		return errOf(quorate.Step(ctx, job.Delivery, "pay", func(context.Context) (int, error) { panic(errors.New("no")) }))
+	}, untilEmpty), nil)
+	equal(t, must(topic.Job(ctx, id)).Reason, "a step has panicked")
+}

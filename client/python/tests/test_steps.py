@@ -1,0 +1,108 @@
+"""Durable steps, beyond the table that tests/scenarios runs against all libraries."""
+
+import asyncio
+import sys
+import unittest
+
+import quorate
+from nodes import PATIENCE, poll
+
+from .support import NodeTest
+
+
+class StepTest(NodeTest):
+    def test_a_step_whose_reply_is_lost_commits_once(self) -> None:
+        proxy, url = self.proxy()
+        runs = []
+
+        def pay(job: quorate.Job) -> tuple[int]:
+            job.transaction.increment(self.name)
+            if not runs:
+                proxy.replies_to_drop = 1
+            runs.append(job.attempt)
+            return (len(runs),)
+
+        handle = self.q.submit(self.name, "")
+        worker = self.connect(url).worker(self.name, detached=True)(
+            lambda job: job.step("pay", lambda: pay(job))
+        )
+        self.start_worker(worker)
+        self.assertEqual((handle.result(PATIENCE), self.q.get(self.name), runs), ([1], b"1", [1]))
+
+    def test_a_cancellation_can_take_the_children_along(self) -> None:
+        @self.q.worker(self.name)
+        def worker(job: quorate.Job) -> None:
+            if depth := int(job.body):
+                job.join([job.spawn(f"child {at}", self.name, depth - 1) for at in range(2)])
+            job.wait_for("never")
+
+        handle = self.q.submit(self.name, 2, tenant="acme")
+        worker.run_until_empty()
+        self.assertEqual([job.tenant for job in self.q.jobs(self.name)], [b"acme"] * 7)
+        self.assertTrue(handle.cancel(children=True))
+        self.assertEqual(self.stored_messages(self.name), 0)
+        self.assertRaises(quorate.JobGoneError, handle.signal, "never")
+
+    def test_a_transaction_signals_in_advance_and_only_once(self) -> None:
+        handle = self.q.submit(self.name, "")
+        self.assertEqual(
+            self.q.commit(quorate.Transaction().signal(self.name, handle.id, "go", b"\xff")), [1]
+        )
+        self.assertFalse(handle.signal("go", "late"))
+        self.q.worker(self.name)(lambda job: job.wait_for("go")).run_until_empty()
+        self.assertEqual(handle.result(), b"\xff")
+
+    def test_a_retried_dead_letter_goes_on_behind_its_steps(self) -> None:
+        calls = []
+
+        def ship() -> None:
+            calls.append("ship")
+            if len(calls) < 3:
+                raise quorate.Reject("no truck")
+
+        @self.q.worker(self.name)
+        def worker(job: quorate.Job) -> None:
+            job.step("pay", lambda: calls.append("pay"))
+            job.step("ship", ship)
+
+        handle = self.q.submit(self.name, "")
+        worker.run_until_empty()
+        self.assertRaisesRegex(quorate.JobFailedError, "'ship' has failed: no truck", handle.result)
+        handle.retry()
+        worker.run_until_empty()
+        self.assertEqual((handle.result(), calls), (None, ["pay", "ship", "ship"]))
+
+    def run_async(self, handler, body="") -> quorate.JobHandle:
+        async def work() -> None:
+            async with quorate.AsyncClient(self.url) as q:
+                await q.worker(self.name, concurrency=64)(handler).run_until_empty()
+
+        handle = self.q.submit(self.name, body)
+        asyncio.run(work())
+        return handle
+
+    def test_more_children_than_one_command_can_name_are_spawned_together(self) -> None:
+        async def handler(job: quorate.Job) -> int:
+            if job.body:
+                return int(job.body)
+            children = await asyncio.gather(*(job.spawn(str(at), self.name, at) for at in range(1100)))
+            await job.join(children)
+            return sum([await child.result() for child in children])
+
+        self.assertEqual(self.run_async(handler).result(), sum(range(1100)))
+
+    def test_a_call_without_await_fails_the_job(self) -> None:
+        async def handler(job: quorate.Job) -> None:
+            job.sleep("nap", 3600)
+
+        handle = self.run_async(handler)
+        self.assertIn("await each call", poll("the failure", lambda: handle.info().reason))
+
+    @unittest.skipIf(sys.version_info < (3, 11), "it needs task groups")
+    def test_a_wait_in_a_task_group_does_not_end_the_worker(self) -> None:
+        async def handler(job: quorate.Job) -> None:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(job.sleep("nap", 3600))
+
+        info = self.run_async(handler).info()
+        self.assertEqual((info.waits_for, info.failures), ("sleep", 0))
