@@ -104,7 +104,7 @@ def next_time(rule: Rule, after_ms: int) -> int:
     try:
         from cronsim import CronSimError
     except ImportError:
-        raise UsageError("a cron expression needs the package cronsim: pip install 'quorate[cron]'") from None
+        raise UsageError("a cron expression needs the package cronsim: pip install cronsim") from None
     try:
         zone = timezone.utc if rule["timezone"] == "UTC" else ZoneInfo(rule["timezone"])
     except (KeyError, ValueError, OSError):

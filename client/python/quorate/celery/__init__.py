@@ -14,9 +14,7 @@ try:
     from celery.app.backends import BACKEND_ALIASES
     from kombu.transport import TRANSPORT_ALIASES
 except ModuleNotFoundError as error:
-    raise ModuleNotFoundError(
-        "quorate.celery needs Celery; install the package as quorate[celery]", name=error.name
-    ) from error
+    raise ModuleNotFoundError("quorate.celery needs Celery: pip install celery", name=error.name) from error
 
 from ._backend import Backend
 from ._rejections import watch_failures
