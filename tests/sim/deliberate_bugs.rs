@@ -103,6 +103,7 @@ impl Plan {
             Bug::RestoreDropsLeasedMessages | Bug::SalvageSkipsEntry => {
                 (self.backup, self.only_profile) = (Some(self.end / 2), Some(Profile::Queues));
             }
+            Bug::TenantLimitsLostWithLeader => self.provoke_by_scenario(bug),
             _ if expected_check(bug) == ExpectedCheck::Property(deletions::PROPERTY) => {
                 self.focus_on_deletions(bug)
             }

@@ -64,7 +64,7 @@ const KNOWN_SEEDS: &[(Bug, u64)] = &[
     (Bug::MissedInvalidation, 4),
     (Bug::MoveOverwrites, 2),
     (Bug::OvertakenFillKept, 113),
-    (Bug::OwnWriteAssumedDone, 4),
+    (Bug::OwnWriteAssumedDone, 10),
     (Bug::PassingCommandWaits, 4),
     (Bug::PauseLostWithLeader, 11),
     (Bug::PubNeedsDefaultGroup, 2),

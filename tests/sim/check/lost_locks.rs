@@ -62,8 +62,13 @@ fn every_loss(history: &History, lost: &[(u64, LostLock)], ends: &BTreeMap<u64, 
         let longest = 2 * 1000 * leases.max().unwrap_or(lock.ttl);
         let reported_by = record.ended.saturating_add(longest).saturating_add(REPORT_DELAY_US);
         let is_reported = lost.iter().any(|(_, lost)| lost.name == lock.name && lost.token == token);
+        // A session repeats its stored reply, also if the loss was sent to an earlier connection.
+        let may_be_repeated = || {
+            record.session.is_some() && ends.values().any(|end| (record.invoked..record.ended).contains(end))
+        };
         if lock.notify
             && !is_reported
+            && !may_be_repeated()
             && ends.get(&record.conn).is_none_or(|&end| end > reported_by)
             && !history.records().iter().any(may_end_otherwise)
         {

@@ -58,8 +58,8 @@ pub(super) fn end_with_job(cluster: &mut Cluster) -> CheckResult {
         // The entries of a large job end in the background.
         let steps = if cluster.rng.chance(300) { 40 } else { 1 };
         let all = Vec::from_iter((0..steps).map(|step| format!("QSTEP t {delivery} s{step} v")));
-        cluster.ask(&format!("QSIGNAL t {id} s v; {}", all.join(";")))?;
-        await_entries(cluster, steps + 1)?;
+        cluster.ask(&all.join(";"))?;
+        await_entries(cluster, steps)?;
         for command in commands {
             cluster.ask(&command.replace('#', &id.to_string()).replace('^', &delivery))?;
         }
