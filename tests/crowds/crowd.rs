@@ -13,6 +13,8 @@ pub(crate) struct Crowd {
     pub(crate) member: Option<&'static str>,
     /// Returns how many items or members are left.
     pub(crate) left: fn(&Counts) -> u64,
+    /// The time that the crowd gets to gather, for each member or five items.
+    pub(crate) gathering_us: u64,
     /// The least time for which the test runs after the event, in seconds.
     pub(crate) duration_s: u64,
     /// The time for which the crowd stays as it has gathered, if nothing happens.
@@ -27,6 +29,7 @@ pub(crate) const NOBODY: Crowd = Crowd {
     item: None,
     member: None,
     left: |_| 0,
+    gathering_us: 500,
     duration_s: 13,
     stable_ms: u64::MAX,
     fills_memory: false,
@@ -73,9 +76,10 @@ pub(crate) const DYING_JOBS: Crowd = Crowd {
     ..items("PUB crowd m; FETCH crowd LEASE @", |it| it.activity.messages_leased)
 };
 pub(crate) const TOPICS: Crowd = items("PUB crowd# m DELAY @", DUE_JOBS.left);
-/// Each tenant has a leased job and a window of its RATE. Both end with the event.
+/// Each tenant has a leased job that ends with the event, and a window of its RATE that ends later.
 pub(crate) const TENANTS: Crowd = Crowd {
     host: Some("QSET crowd TENANT * RATE 1 @"),
+    gathering_us: 1200,
     ..items("PUB crowd m TENANT t# KEY k TTL @; FETCH crowd LEASE @", messages)
 };
 /// Each job has a step, and waits for a child that expires with the event.

@@ -61,7 +61,7 @@ impl Event {
     }
 
     fn run(self, crowd: Crowd, size: usize, bug: Option<Bug>) -> Figures {
-        let mut world = World::new(crowd, size, 1500 + size as u64 / 2, bug);
+        let mut world = World::new(crowd, size, 1500 + size as u64 * crowd.gathering_us / 1000, bug);
         assert!(world.until_event_ms() > 100, "the crowd has gathered too slowly");
         // The metrics follow many topics slowly.
         assert!(world.left().iter().any(|left| *left >= size as u64 / 4), "the crowd is {:?}", world.left());
