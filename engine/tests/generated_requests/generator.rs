@@ -183,6 +183,7 @@ impl<'a> Generator<'a> {
             "host:peerport" => "node.invalid:7412".into(),
             "sha1" => DIGITS.slice(..40),
             "id" | "token" | "owner" | "version" if !self.one_in(4) => self.seen_number(),
+            "id@attempt" => [self.seen_number(), (*self.pick(&["@1", "@1", "@2"])).into()].concat().into(),
             _ => self.number(),
         }
     }
