@@ -72,7 +72,7 @@ async def leave_asleep(url: str, jobs: int) -> int:
                 *(q.call("QWAIT", "flows", it, "SLEEP", "pause", 86_400_000) for it in receipts)
             )
         assert (await q.call("QINFO", "flows"))["groups"][0]["delayed"] == jobs // BATCH * BATCH
-        return int((await q.call("INFO", "memory")).partition(b"used_memory:")[2].split()[0])
+        return int((await q.call("INFO", "memory")).partition(b"used_memory_rss:")[2].split()[0])
 
 
 def main() -> None:
