@@ -108,7 +108,13 @@ impl Queues {
     }
 
     /// Stores the record of a job that has become the dead letter `id`.
-    pub(super) fn bury_record(&mut self, ctx: &Ctx, mut record: Record, id: u64, reason: Option<&Reason>) {
+    pub(super) fn move_record_to_dead(
+        &mut self,
+        ctx: &Ctx,
+        mut record: Record,
+        id: u64,
+        reason: Option<&Reason>,
+    ) {
         (record.spent_attempts, record.wait.attempt, record.wait.open) = (0, 0, 0);
         if let Some(parent) = &record.parent {
             self.fail_child(ctx, parent, reason.map_or(b"the child has died", |reason| &reason.text));

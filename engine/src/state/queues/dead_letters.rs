@@ -80,7 +80,7 @@ impl Queues {
         let new_id = self.counters.next_moved_id(ctx);
         if let Some(record) = record {
             let reason = options.details.as_ref().and_then(|details| details.reason.as_ref());
-            self.bury_record(ctx, record, new_id, reason);
+            self.move_record_to_dead(ctx, record, new_id, reason);
         }
         let moved = Message { topic: target, options: Some(Box::new(options)), body: message.body };
         self.add_message(ctx, new_id, moved, (&MessageState::Ready, Recipients::All));
