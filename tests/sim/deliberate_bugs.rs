@@ -103,7 +103,6 @@ impl Plan {
             Bug::RestoreDropsLeasedMessages | Bug::SalvageSkipsEntry => {
                 (self.backup, self.only_profile) = (Some(self.end / 2), Some(Profile::Queues));
             }
-            Bug::TenantLimitsLostWithLeader => self.provoke_by_scenario(bug),
             _ if expected_check(bug) == ExpectedCheck::Property(deletions::PROPERTY) => {
                 self.focus_on_deletions(bug)
             }
@@ -270,6 +269,9 @@ impl Plan {
 
     /// Changes the plan of a run, to find bugs that delete too much.
     fn focus_on_deletions(&mut self, bug: Bug) {
+        if bug == Bug::TenantLimitsLostWithLeader {
+            return self.provoke_by_scenario(bug);
+        }
         self.disable_faults();
         (self.deletions, self.shards, self.clients) = (true, 1, 0);
         (self.store_max, self.store_evicts) = ((bug == Bug::EvictionCrossesDatabases).then_some(400), true);
