@@ -7,6 +7,7 @@ from the moment at which the last successful renewal was sent, and is shortened 
 import logging
 import math
 from collections.abc import Callable
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 from ._arguments import shown
@@ -156,6 +157,10 @@ class LeaseKeeper:
             request = Request(words, Resend.READ)
             self._returning[request] = name, owner
             self.transport.clean_up(request, timeout, finish)
+
+    def holds(self, name: bytes, owner: bytes) -> bool:
+        with self.transport.runtime.mutex:
+            return (name, owner) in map(attrgetter("name", "owner"), self.locks())
 
     def is_returning(self, name: bytes, owner: bytes) -> bool:
         with self.transport.runtime.mutex:

@@ -198,9 +198,8 @@ class AsyncLock:
         """The cluster gives an owner the same token again, so one release would end both holds."""
         keeper, name = self._core.keeper, self._terms.name
         runtime, until = keeper.transport.runtime, clock() + self._timeout
-        with runtime.mutex:
-            if any((lease.name, lease.owner) == (name, owner) for lease in keeper.locks()):
-                raise UsageError(f"this owner holds the lock {self._name!r} already")
+        if keeper.holds(name, owner):
+            raise UsageError(f"this owner holds the lock {self._name!r} already")
         while keeper.is_returning(name, owner):
             if clock() >= until:
                 raise UnavailableError(f"the last request of this owner for {self._name!r} has no reply yet")
