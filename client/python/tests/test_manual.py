@@ -1,14 +1,24 @@
-"""Runs the Python examples of the repository's README and of its manual."""
+"""Runs the examples of the repository's README and of its manual.
+
+A section of a page can have three kinds of blocks, and a test must use each:
+
+- `python` blocks, which together are its example;
+- the output of this example: a `text` block after a line that ends with "prints:";
+- a dialogue with a node: a `text` block whose commands begin with `> `, or with a name and `> `.
+"""
 
 import importlib.util
 import queue
 import re
+import shlex
 import signal
+import socket
+import subprocess
 import threading
 from pathlib import Path
 
 import quorate
-from nodes import PATIENCE, Cluster, poll
+from nodes import PATIENCE, Cluster, ReplyError, clean_environment, poll
 from quorate.testing import Node
 
 from .support import NodeTest, in_thread, next_line, server, skip
@@ -16,48 +26,97 @@ from .support import NodeTest, in_thread, next_line, server, skip
 ROOT = Path(__file__).parents[3]
 
 
-class StopError(Exception):
-    """Ends an example that would run for ever."""
+def blocks_by_heading(text, pattern):
+    sections = {section.partition("\n")[0]: section for section in text.split("\n## ")}
+    found = {heading: re.findall(pattern, section, re.DOTALL) for heading, section in sections.items()}
+    return {heading: blocks for heading, blocks in found.items() if blocks}
 
 
 class ManualTest(NodeTest):
-    """Each test has a cluster of its own, and must run all examples of its page."""
+    """Each test has a cluster of its own, and must use all blocks of its page."""
 
     def open(self, page, nodes=1):
+        self.start_cluster(nodes)
+        self.text = (ROOT / page).read_text()
+        examples = blocks_by_heading(self.text, r"```python\n(.*?)```")
+        self.examples = {heading: "\n".join(blocks) for heading, blocks in examples.items()}
+        self.outputs = blocks_by_heading(self.text, r"prints:\n\n```text\n(.*?)```")
+        self.dialogues = blocks_by_heading(self.text, r"```text\n(\w*> .*?)```")
+        self.printed = []
+        self.addCleanup(lambda: self.assertEqual(list(self.examples), [], "no test runs these examples"))
+        self.addCleanup(lambda: self.assertEqual(list(self.outputs), [], "no test compares these outputs"))
+        self.addCleanup(lambda: self.assertEqual(list(self.dialogues), [], "no test has these dialogues"))
+
+    def start_cluster(self, nodes=1):
         self.cluster = Cluster(server(), size=nodes)
         self.addCleanup(self.cluster.close)
         self.url = f"quorate://{self.cluster.nodes[0].address}"
         self.q = self.connect(self.url, strict=True)
-        self.examples = {}
-        for section in (ROOT / page).read_text().split("\n## ")[1:]:
-            if blocks := re.findall(r"```python\n(.*?)```", section, re.DOTALL):
-                self.examples[section.partition("\n")[0]] = "\n".join(blocks)
-        self.addCleanup(lambda: self.assertEqual(list(self.examples), [], "no test runs these examples"))
 
     def setUp(self):
         self.name = self.id()
 
     def start(self, heading, **functions):
         """Runs an example in a thread. Returns its variables and its outcome."""
-        names = {"q": self.q, "quorate": quorate, **functions}
-        source = self.examples.pop(heading)
+        printed = self.printed = []
+        names = {"q": self.q, "quorate": quorate, "print": lambda *values: printed.append(values)} | functions
+        source = re.sub(r'quorate://127[^"]+', self.url, self.examples.pop(heading))
+        # Only the main thread may set a handler.
+        source = re.sub(r"signal\.signal\(.*", "", source)
+        self.addCleanup(lambda: names["q"].close())
         return names, in_thread(lambda: exec(source, names))
+
+    def compare_output(self, heading):
+        """Compares what the last example has printed with the page, if that shows it."""
+        if shown := self.outputs.pop(heading, None):
+            printed = [" ".join(map(str, values)) for values in self.printed]
+            self.assertEqual(printed, "".join(shown).splitlines())
 
     def execute(self, heading, **functions):
         names, outcome = self.start(heading, **functions)
         outcome.result(PATIENCE)
+        self.compare_output(heading)
         return names
 
     def work(self, heading, is_done, **functions):
         """Runs an example that defines a worker, and this worker until `is_done`."""
-        runs_itself = "worker.run()" in self.examples[heading]
+        runs_itself = "\nworker.run()" in self.examples[heading]
         names, outcome = self.start(heading, **functions)
         if not runs_itself:
             outcome.result(PATIENCE)
             outcome = in_thread(names["worker"].run)
-        poll(heading, is_done)
+        poll(heading, lambda: outcome.done() or is_done())
+        self.assertFalse(outcome.done() and (outcome.exception() or "the worker has ended"))
         names["worker"].stop()
         outcome.result(PATIENCE)
+        self.compare_output(heading)
+
+    def converse(self, heading):
+        """Types the commands of a dialogue, and compares the replies. `…` stands for any text."""
+        streams, ids = {}, {}
+
+        def with_real_ids(text):
+            return re.sub(r"\d+", lambda number: ids.get(number[0], number[0]), text)
+
+        def send(name, command):
+            if name not in streams:
+                with socket.create_connection(("127.0.0.1", self.cluster.nodes[0].port), PATIENCE) as node:
+                    streams[name] = node.makefile("rw", encoding="utf-8")
+                self.addCleanup(streams[name].close)
+            print(with_real_ids(command), file=streams[name], flush=True)
+
+        for turn in re.split(r"(?m)^(?=\w*> )", "".join(self.dialogues.pop(heading)))[1:]:
+            typed, *replies = turn.splitlines()
+            name, _, command = typed.partition("> ")
+            send(name, command)
+            for shown in replies:
+                reply = streams[name].readline().rstrip("\n")
+                if command.startswith("PUB ") and shown.isdigit():
+                    ids[shown] = str(int(reply))
+                self.assertRegex(reply, f"^{re.escape(with_real_ids(shown)).replace('…', '.*')}$", typed)
+        for name, stream in streams.items():
+            send(name, "PING")
+            self.assertEqual(stream.readline(), "+PONG\n", "a reply is longer than the page shows")
 
     def holders(self, lock):
         return self.q.call("LOCKINFO", lock)["holders"]
@@ -78,17 +137,24 @@ class ManualTest(NodeTest):
 
     def test_clients(self):
         self.open("docs/coding/clients.md")
-        self.examples["Python"] = re.sub(r'quorate://[^"]+', self.url, self.examples["Python"])
-        with self.execute("Python")["q"] as q:
-            self.assertIsNone(q.get("key"))
-        seen = []
-        self.execute("Errors", print=lambda *fields: seen.extend(fields))
-        self.assertEqual(seen, ["topic_full", 2])
+        self.execute("Python")
+        self.execute("Errors")
+        self.assertEqual(self.stored_messages("alerts"), 0)
 
     def test_workers(self):
         self.open("docs/coding/workers.md")
-        self.q.publish_many("deposits", [2] * 20)
-        self.work("Locks", lambda: self.q.get("balance") == b"40")
+        jobs = [self.q.submit("invoices", status) for status in (429, 404, 500, 200)]
+        self.q.configure_topic("invoices", backoff=[3600])
+        self.execute("How a job ends", send_invoice=int)["worker"].run_until_empty()
+        self.assertEqual([job.state() for job in jobs], ["delayed", "dead", "delayed", "done"])
+        self.assertEqual([job.info().failures for job in jobs[:3]], [0, 1, 1])
+
+        self.execute("Locks")
+
+        cancelled, _ = self.q.submit("videos", "cancelled"), self.q.submit("videos", "kept")
+        worker = self.execute("Long jobs", convert=lambda *_: cancelled.cancel())["worker"]
+        worker.run_until_empty()
+        self.assertEqual(self.bodies("emails"), ["your video is ready"])
 
         seen = []
         self.q.publish("jobs", "42.png")
@@ -98,6 +164,47 @@ class ManualTest(NodeTest):
 
         self.work("Schedules", lambda: self.q.schedules("jobs"), worker=self.q.worker("jobs")(print))
 
+    def test_keys(self):
+        self.open("docs/coding/keys.md")
+        for heading in "Read and write", "Conditional writes", "One client fills a missing key":
+            self.execute(heading)
+
+        _, following = self.start("Live configuration")
+        poll("the first state", lambda: self.printed)
+        self.q.call(*re.search(r"`quorate (HSET .*?)`", self.text)[1].split())
+        poll("the second state", lambda: len(self.printed) == 2)
+        self.q.close()
+        self.assertIsInstance(following.exception(PATIENCE), quorate.ClosedError)
+        self.compare_output("Live configuration")
+
+    def test_databases(self):
+        self.open("docs/coding/databases.md")
+        self.converse("Set it up")
+        self.converse("If SELECT fails")
+        location = self.execute("Set it up")["CACHES"]["default"]["LOCATION"]
+        self.connect(location.replace("db1:7411", self.cluster.nodes[0].address)).call("FLUSHDB")
+        self.assertEqual(self.q.get("order:7"), b"paid")
+
+    def test_scripts(self):
+        self.open("docs/coding/scripts.md")
+        self.converse("Run a script")
+        for command in "GETV", "HGETV", "CACHEINFO":
+            self.assertIn(command, self.text)
+            with self.assertRaisesRegex(ReplyError, "a script can only use"):
+                self.cluster.call("EVAL", f"return redis.call('{command}', KEYS[1])", 1, "key")
+
+    def test_transactions(self):
+        self.open("docs/reference/commands/transactions.md")
+        self.q.set("balance", "10.50")
+        self.converse("Strict")
+        self.assertEqual(self.stored_messages("receipts"), 0)
+        self.converse("What EXECABORT says")
+
+    def test_hosts(self):
+        self.open("docs/coding/hosts.md")
+        application = self.execute("One client in the module")["application"]
+        self.assertEqual([application({}, lambda *_: None) for _ in "12"], [[b"visit 1\n"], [b"visit 2\n"]])
+
     def test_deploys(self):
         self.open("docs/coding/deploys.md")
         self.q.publish("orders", {"customer": 7}, json=True)
@@ -105,7 +212,8 @@ class ManualTest(NodeTest):
 
     def test_locks(self):
         self.open("docs/coding/locks.md")
-        self.execute("One worker at a time", render=str.upper)
+        self.execute("One worker at a time")
+        self.execute("Learn that a lock is lost", render=str.upper)
         self.assertEqual(self.q.get_many(["report:sales", "report:costs"]), [b"SALES", b"COSTS"])
 
         held = []
@@ -125,17 +233,21 @@ class ManualTest(NodeTest):
         self.execute("Write safely")
         self.assertEqual((self.q.get("apples"), self.q.call("LOCKS")), (b"6", []))
 
+        # The dialogues show the tokens of a new cluster. Alice's lease need not last 10 s.
+        self.start_cluster()
+        late = "A client that wakes up too late"
+        self.dialogues[late] = [self.dialogues[late][0].replace("TTL 10000", "TTL 100")]
+        for heading in late, "Without a library", "Keep thousands of leases alive with one command":
+            self.converse(heading)
+
     def test_work_queues(self):
         self.open("docs/coding/work-queues.md")
-        seen = []
-        self.work("Process jobs, and stop without losing one", lambda: seen, resize=seen.append)
-        self.assertEqual((seen, self.stored_messages("jobs")), ([b"42.png"], 0))
+        self.work("Process jobs, and stop without losing one", lambda: len(self.printed) == 2)
+        self.assertEqual(self.stored_messages("jobs"), 0)
+        self.converse("Without a library")
 
-        self.q.publish_many("jobs", ["43.png", "notes.txt"])
-        self.work(
-            "Retry later, and keep what fails", lambda: self.stored_messages("jobs") == 0, resize=seen.append
-        )
-        self.assertEqual((seen[1:], self.bodies("jobs.dlq")), ([b"43.png"], ["notes.txt"]))
+        self.work("Retry later, and keep what fails", lambda: self.stored_messages("images.dlq") == 2)
+        self.assertEqual(self.bodies("images.dlq"), ["notes.txt", "44.png"])
 
         self.execute("Keep the order of related jobs")
         self.assertEqual(
@@ -143,14 +255,18 @@ class ManualTest(NodeTest):
         )
 
         self.execute("Delays, priorities and duplicates")
-        self.q.publish("jobs", "rebuild index", unique="index")
+        self.q.publish("mails", "receipt", id="order:17")
+        self.q.publish("search", "rebuild index", unique="index")
         self.assertEqual(
-            [self.bodies("mails"), self.bodies("jobs")], [["password", "code"], ["rebuild index"]]
+            [self.bodies("mails"), self.bodies("search")],
+            [["password", "code", "receipt"], ["rebuild index"]],
         )
 
         self.execute("Keep jobs that expire")
         self.q.publish("mails", "late", ttl=0.001)
         self.assertEqual(poll("the dead letter", lambda: self.bodies("mails.dlq")), ["late"])
+
+        seen = []
 
         def is_audited():
             self.q.publish("orders", "pay 8")
@@ -167,17 +283,10 @@ class ManualTest(NodeTest):
 
     def test_tenants(self):
         self.open("docs/coding/tenants.md")
-        seen = []
-        self.work(
-            "Name the tenant",
-            lambda: not self.stored_messages("exports"),
-            export=lambda *job: seen.append(job),
-        )
-        self.assertEqual(seen[:3], [(b"acme", b"big 0"), (b"tiny", b"small"), (b"acme", b"big 1")])
+        self.work("Name the tenant", lambda: len(self.printed) == 4)
         self.execute("Set limits")
-        seen.clear()
-        self.execute("See who waits, and pause one tenant", print=lambda *fields: seen.extend(fields))
-        self.assertEqual((seen, self.stored_messages("exports")), (["tenant_pause", b"acme", 1, "pause"], 0))
+        self.execute("See who waits, and pause one tenant")
+        self.assertEqual(self.stored_messages("exports"), 0)
 
     def test_steps(self):
         self.open("docs/coding/steps.md")
@@ -188,12 +297,10 @@ class ManualTest(NodeTest):
             worker.run_until_empty()
             return handle, worker
 
-        shop = {"charge": lambda *_, **key: seen.append(key), "ship": lambda _: "shipped"}
-        asleep, worker = run("Store a step", "orders", "{}", **shop)
-        self.assertEqual(
-            (asleep.info().waits_for, seen), ("sleep", [{"idempotency_key": f"{asleep.id}/charge"}])
-        )
-        self.execute("Test without sleeping", worker=worker)
+        shop = self.execute("Store a step")
+        shop["charge"] = lambda _, key: seen.append(key)
+        handle = self.execute("Test without sleeping", worker=shop["worker"])["handle"]
+        self.assertEqual(seen, [f"{handle.id}/charge"])
         run("Commit a step with keys, locks and messages", "{shop}orders")
         self.assertEqual((q.get("{shop}reserved"), self.bodies("{shop}mails")), (b"1", ["reserved"]))
         names = self.execute("Wait for a signal")
@@ -211,50 +318,91 @@ class ManualTest(NodeTest):
             book_hotel=lambda: 1 / 0,
             cancel=seen.append,
         )
-        self.assertEqual(seen[2:], [7])
+        self.assertEqual(seen[1:], [7])
+
+    def test_the_command_line_shows_the_steps_of_a_job(self):
+        program = Path(server()).with_name("quorate")
+        if not program.exists():
+            skip("the manual's list of steps, because the program quorate is not beside the server")
+        self.start_cluster()
+
+        @self.q.worker("{shop}orders")
+        def worker(job):
+            job.step("charge", lambda: f"{job.first_id}/charge")
+            job.join([job.spawn("item 0", "{shop}prices", "")])
+            return job.wait_for("approval", timeout=86_400)
+
+        order = self.q.submit("{shop}orders", "")
+        for each in worker, self.q.worker("{shop}prices")(lambda _: 450), worker:
+            each.run_until_empty()
+
+        def run(line):
+            words = shlex.split(re.sub(r"\d+", str(order.id), line))
+            variables = clean_environment() | {"QUORATE_URL": self.url}
+            return subprocess.check_output(
+                [program, *words[2:]], env=variables, text=True, timeout=PATIENCE, stderr=subprocess.STDOUT
+            )
+
+        def without_numbers(text):
+            return re.sub(r" +", " ", re.sub(r"\d[\w.]*", "N", text))
+
+        console = re.search(r"(?s)```console\n(.*?)```", (ROOT / "docs/coding/steps.md").read_text())[1]
+        show, table, approve = console.split("…\n")
+        self.assertIn(without_numbers(table), without_numbers(run(show)))
+        run(approve)
+        worker.run_until_empty()
+        self.assertIs(order.result(PATIENCE), True)
 
     def test_jobs(self):
         self.open("docs/coding/jobs.md")
         seen = []
         bad = self.q.submit("reports", "no JSON")
-        worker = self.execute("Get a result", print=seen.append)["worker"]
+        shop = self.execute("Get a result")
         self.execute("Find, retry and remove jobs", print=lambda id, reason: seen.append(id))
-        self.assertEqual((seen, bad.state()), ([{"words": 2}, bad.id], "ready"))
-        duplicates = []
-        self.execute("Cancel a job and submit it again", print=duplicates.append)
-        self.assertEqual((duplicates, self.bodies("mails")), ([True, False], ["pay tomorrow"]))
+        self.assertEqual((seen, bad.state()), ([bad.id], "ready"))
+        self.execute("Cancel a job and submit it again")
+        self.assertEqual(self.bodies("mails"), ["pay tomorrow"])
         self.execute("Pause and limit a topic")
-        self.execute("Traces and hooks", print=seen.append)
+        self.execute("Traces and hooks", q=shop["q"], print=seen.append)
         with Node(server=server()) as node:
-            self.execute("Test an application", worker=worker)["test_words"](node)
-        self.assertEqual(seen[2:], [b"shop"])
+            self.execute("Test an application", q=shop["q"], worker=shop["worker"])["test_words"](node)
+        self.assertEqual(seen[1:], [b"shop"])
 
     def test_exactly_once(self):
         self.open("docs/coding/exactly-once.md")
-        job = self.q.publish("jobs", "42.png")
+        worker = self.execute("In a worker")["worker"]
+        self.assertEqual(len(self.bodies("emails")), 1)
+
+        job = self.q.publish("jobs", "43.png")
         self.q.nack(*self.q.fetch("jobs"), dead=True)
         self.q.retry_jobs("jobs", job)
-        self.work("In a worker", lambda: self.stored_messages("jobs") == 0, resize=bytes.upper)
+        with worker.running():
+            poll("the former dead letter is done", lambda: self.stored_messages("jobs") == 0)
         self.assertEqual(
-            (self.q.get(f"result:{job}"), self.bodies("emails")), (b"42.PNG", [f"job {job} is done"])
+            (self.q.get(f"result:{job}"), self.bodies("emails")), (b"43.PNG", [f"job {job} is done"])
         )
 
         self.q.set("balance", "10.50")
         deposit = self.q.submit("deposits", "")
         self.work("If a command fails", lambda: deposit.info().failures)
-        shown = re.search("(?m)^EXECABORT .*", (ROOT / "docs/coding/exactly-once.md").read_text())[0]
+        shown = re.search("(?m)^EXECABORT .*", self.text)[0]
         self.assertIn(shown, deposit.info().reason)
         self.assertEqual(self.bodies("emails"), [])
 
-        job, tokens = self.q.publish("jobs", "43.png"), []
-        self.work(
-            "If the job changes other systems",
-            lambda: self.stored_messages("jobs") == 0,
-            update_database=lambda body, token: tokens.append(
-                (token, self.holders(f"job:{job}")[0]["token"])
-            ),
-        )
-        self.assertEqual((tokens[0][0], self.bodies("emails")), (tokens[0][1], [f"job {job} is done"]))
+        job, calls = self.q.publish("jobs", "44.png"), []
+
+        def update_database(_, idempotency_key, token):
+            calls.append((idempotency_key, token, self.holders(f"job:{job}")[0]["token"]))
+            if len(calls) == 1:
+                raise quorate.Reject("the reply of the database is lost")
+
+        worker = self.execute("If the job changes other systems", update_database=update_database)["worker"]
+        worker.run_until_empty()
+        self.q.retry_jobs("jobs", job)
+        worker.run_until_empty()
+        keys, tokens, held_tokens = zip(*calls, strict=True)
+        self.assertEqual((keys, tokens), ((f"jobs/{job}",) * 2, held_tokens))
+        self.assertEqual(self.bodies("emails"), [f"job {job} is done"])
 
     def test_elections(self):
         self.open("docs/coding/elections.md")
@@ -262,44 +410,45 @@ class ManualTest(NodeTest):
 
         def follow(heading, function):
             states = queue.Queue()
-
-            def note(state):
-                states.put(state)
-                if has_ended.is_set():
-                    raise StopError
-
-            self.start(heading, **{function: note})
+            self.start(heading, **{function: states.put})
             return lambda: states.get(timeout=PATIENCE)
 
         leader, members = follow("Follow the leader", "route_to"), follow("Follow the members", "route_to")
         config = follow("Follow a key", "configure")
         self.assertEqual((leader(), members(), config()), (None, [], None))
 
-        for heading in "Elect a leader", "Join a service":
-            # Only the main thread may set a handler.
-            self.examples[heading] = re.sub(r"signal\.signal.*", "", self.examples[heading])
-        _, leading = self.start("Elect a leader", make_plan=lambda: "the plan")
-        _, joined = self.start("Join a service")
+        _, joined = self.start("Join a service", serve=has_ended.wait)
+        candidate, leading = self.start("Elect a leader")
         self.q.set("config", "blue")
         self.assertEqual((leader(), members(), config()), ("10.0.0.7:8080", ["10.0.0.7:8080"], b"blue"))
-        poll("the leader works", lambda: self.q.get("plan") == b"the plan")
+        poll("the leader works", lambda: self.q.get("plan") == b"the next plan")
+        self.compare_output("Elect a leader")
+
+        self.q.call("LOCKFORCE", "scheduler")
+        poll("the candidate leads again", lambda: self.printed.count(("leading",)) == 2)
+
+        self.q.call("LOCKFORCE", "api")
+        poll("the membership is restored", lambda: self.holders("api"))
 
         has_ended.set()
-        self.q.call("LOCKFORCE", "scheduler")
-        self.q.call("LOCKFORCE", "api")
-        self.q.delete("config")
-        self.assertEqual((leader(), members(), config()), (None, [], None))
-        self.assertIsInstance(leading.exception(PATIENCE), quorate.LockLostError | quorate.FencedError)
         self.assertIsInstance(joined.exception(PATIENCE), quorate.LockLostError)
+        poll("the observer sees no member", lambda: members() == [])
+        self.q.delete("config")
+        self.assertIsNone(config())
+        candidate["q"].close()
+        self.assertIsInstance(leading.exception(PATIENCE), quorate.ClosedError)
+        poll("the observer sees no leader", lambda: leader() is None)
 
     def test_a_leader_and_a_member_leave_at_sigterm(self):
         self.open("docs/coding/elections.md")
         for heading, lock in ("Elect a leader", "scheduler"), ("Join a service", "api"):
-            program = self.start_program("make_plan = str\n" + self.examples[heading])
+            source = re.sub(r'quorate://[^"]+', self.url, self.examples[heading])
+            program = self.start_program("serve = input\n" + source)
             poll(heading, lambda lock=lock: self.holders(lock))
             program.terminate()
             self.assertEqual((program.wait(PATIENCE), self.holders(lock)), (0, []))
         self.examples.clear()
+        self.outputs.clear()
 
     def test_the_recipes_for_redis_py_outlast_a_loss_of_the_majority(self):
         if not importlib.util.find_spec("redis"):
