@@ -1,12 +1,14 @@
-"""Quorate as the broker and the result backend of Celery. The import registers both.
+"""Quorate as the broker and the result backend of Celery.
 
-    import quorate.celery
     from celery import Celery
 
     app = Celery(broker="quorate://node1,node2,node3", backend="quorate://node1,node2,node3")
 
 The URL may end with the options `prefix`, `ca_file`, `lease` and `timeout`, as in
 `quorates://shop:PASSWORD@node1,node2,node3?prefix=shop:&ca_file=ca.pem`.
+
+Celery finds both through the entry points of the installed package. `import quorate.celery` also
+registers them, for a copy of the package that has no metadata.
 """
 
 try:

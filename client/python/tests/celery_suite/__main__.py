@@ -11,4 +11,4 @@ if not importlib.util.find_spec("celery"):
 if not os.environ.get("QUORATE_SERVER"):
     sys.exit("These tests need a node. Set QUORATE_SERVER to the program quorate-server.")
 
-run_modules(__package__, "connections", "databases", "features", "faults", "full", "outages")
+run_modules(__package__, "connections", "databases", "features", "faults", "full", "outages", "plugin")

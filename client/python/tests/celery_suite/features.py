@@ -17,7 +17,7 @@ from nodes import PATIENCE, clean_environment, poll
 
 from .. import REPOSITORY
 from ..support import in_thread, shared_node
-from .support import PACKAGE, Site, SiteTest, Worker
+from .support import PACKAGE, Site, SiteTest, Worker, write_metadata
 
 
 class FeatureTest(unittest.TestCase):
@@ -200,8 +200,9 @@ class ManualTest(SiteTest):
         module, caller = re.findall(r"```python\n(.*?)```", page, re.DOTALL)[:2]
         directory = tempfile.TemporaryDirectory()
         self.addCleanup(directory.cleanup)
-        address = shared_node().nodes[0].address
-        Path(directory.name, "tasks.py").write_text(module.replace("127.0.0.1", address))
+        url = f"quorate://{shared_node().nodes[0].address}"
+        Path(directory.name, "tasks.py").write_text(re.sub(r'quorate://[^"]+', url, module))
+        write_metadata(directory.name)
         worker = Worker("manual", ["-A", "tasks", "worker", "--concurrency=1"], {}, directory.name)
         self.addCleanup(worker.close)
         output = subprocess.check_output(

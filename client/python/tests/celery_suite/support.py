@@ -4,6 +4,7 @@ import contextlib
 import itertools
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -18,6 +19,17 @@ from .tasks import create_app
 
 PACKAGE = Path(__file__).resolve().parents[2]
 _numbers = itertools.count()
+
+
+def write_metadata(directory):
+    """Programs that run in this directory get the entry points, as after an installation."""
+    project = (PACKAGE / "pyproject.toml").read_text()
+    groups = re.findall(r'^\[project\.entry-points\."(.*)"\]\n((?:.+\n)+)', project, re.MULTILINE)
+    metadata = Path(directory, "quorate-0.dist-info")
+    metadata.mkdir()
+    (metadata / "METADATA").write_text("Name: quorate\nVersion: 0\n")
+    sections = (f"[{group}]\n{entries}".replace('"', "") for group, entries in groups)
+    (metadata / "entry_points.txt").write_text("".join(sections))
 
 
 class Worker:
