@@ -10,7 +10,7 @@ use std::fmt::Display;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 
-use rustix::fs::{major, minor};
+use rustix::fs::{Dev, major, minor};
 
 /// `/proc/diskstats` counts in sectors of this many bytes.
 const SECTOR_BYTES: u64 = 512;
@@ -68,7 +68,8 @@ fn cpu_us(pid: &dyn Display) -> Result<u64, String> {
 fn devices(pids: &[u32]) -> BTreeSet<(u32, u32)> {
     let open = pids.iter().filter_map(|pid| fs::read_dir(format!("/proc/{pid}/fd")).ok()).flatten().flatten();
     let files = open.filter_map(|fd| fs::metadata(fd.path()).ok()).filter(fs::Metadata::is_file);
-    files.map(|file| (major(file.dev()), minor(file.dev()))).collect()
+    let numbers = files.filter_map(|file| Dev::try_from(file.dev()).ok());
+    numbers.map(|device| (major(device), minor(device))).collect()
 }
 
 /// Returns the number of bytes that were written to these devices, or `None` if the kernel counts

@@ -16,7 +16,7 @@ pub fn millis() -> u64 {
 /// Like `millis`, in microseconds.
 #[must_use]
 pub fn micros() -> u64 {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
     let part = |n: i64| u64::try_from(n).unwrap_or(0);
     part(time.tv_sec) * 1_000_000 + part(time.tv_nsec) / 1000
 }

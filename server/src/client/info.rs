@@ -7,10 +7,8 @@ use quorate_protocol::command::REDIS_VERSION;
 
 use super::registry::ClientRegistry;
 use crate::memory;
+use crate::os::clock;
 use crate::shared_state::Shared;
-
-/// The unit of the times in `/proc/self/stat` (`USER_HZ`).
-const TICKS_PER_SECOND: u64 = 100;
 
 /// The title of a section, and the function that writes its fields.
 type Section = (&'static str, fn(&mut Info<'_>));
@@ -111,13 +109,10 @@ fn replication(info: &mut Info<'_>) {
 }
 
 fn cpu(info: &mut Info<'_>) {
-    // proc(5): the fields 14 and 15. Field 2 is the name of the program, and may contain spaces.
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    let mut times = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11);
-    let [user, system] = [(); 2].map(|()| times.next().and_then(|ticks| ticks.parse().ok()).unwrap_or(0u64));
+    let [user, system] = clock::process_cpu_us();
     // A node starts no other process.
-    for (name, ticks) in [("sys", system), ("user", user), ("sys_children", 0), ("user_children", 0)] {
-        let seconds = ticks as f64 / TICKS_PER_SECOND as f64;
+    for (name, micros) in [("sys", system), ("user", user), ("sys_children", 0), ("user_children", 0)] {
+        let seconds = micros as f64 / 1e6;
         info.field(format_args!("used_cpu_{name}"), format_args!("{seconds:.6}"));
     }
 }

@@ -8,17 +8,14 @@
 
 use std::future::poll_fn;
 use std::io;
-use std::mem::offset_of;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
-use nix::libc;
-use nix::sys::socket::getsockopt;
-use nix::sys::socket::sockopt::GetStruct;
 use rustix::net::sockopt;
 use tokio::net::TcpStream;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
+use crate::os::platform::{is_silent, limit_silence};
 use crate::os::sockets::warn_if_refused;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(8);
@@ -28,35 +25,6 @@ const SILENT_CHECKS_MAX: u32 = 3;
 /// While no data is on the way to the client, TCP sends keep-alive probes, and ends the connection
 /// after this number of unanswered ones.
 const PROBES_MAX: u32 = 3;
-
-nix::getsockopt_impl!(TcpInfo, libc::IPPROTO_TCP, libc::TCP_INFO, TcpState, GetStruct<TcpState>);
-
-/// The socket option `TCP_INFO`, which returns the state of a TCP connection; see tcp(7).
-#[derive(Debug, Clone, Copy)]
-struct TcpInfo;
-
-/// The first fields of `struct tcp_info`, which every version of Linux fills.
-///
-/// The struct grows with the kernel, and the kernel copies at most the bytes that it has. nix
-/// panics if it gets fewer than it asked for, so `libc::tcp_info` works only on the newest kernels.
-#[repr(C)]
-struct TcpState {
-    _states: [u8; 3],
-    probes: u8,
-    _options_and_sizes: [u32; 5],
-    unacked: u32,
-    _losses: [u32; 4],
-    last_data_sent_ms: u32,
-    _other_times: [u32; 2],
-    last_ack_received_ms: u32,
-}
-
-const _: () = assert!(
-    offset_of!(TcpState, probes) == offset_of!(libc::tcp_info, tcpi_probes)
-        && offset_of!(TcpState, unacked) == offset_of!(libc::tcp_info, tcpi_unacked)
-        && offset_of!(TcpState, last_data_sent_ms) == offset_of!(libc::tcp_info, tcpi_last_data_sent)
-        && offset_of!(TcpState, last_ack_received_ms) == offset_of!(libc::tcp_info, tcpi_last_ack_recv)
-);
 
 /// Checks regularly whether the client's machine still answers.
 #[derive(Debug)]
@@ -70,9 +38,9 @@ impl SubscriberCheck {
     /// because this limit would disconnect a slow subscriber.
     /// Returns `None`, and keeps the limit, if the system refuses an option that the check needs.
     pub(super) fn start(stream: &TcpStream) -> Option<Self> {
-        warn_if_refused("TCP_INFO", is_silent(stream))?;
+        warn_if_refused("TCP_INFO", is_silent(stream, CHECK_INTERVAL))?;
         warn_if_refused("TCP_KEEPCNT", sockopt::set_tcp_keepcnt(stream, PROBES_MAX))?;
-        warn_if_refused("TCP_USER_TIMEOUT", sockopt::set_tcp_user_timeout(stream, 0))?;
+        warn_if_refused("TCP_USER_TIMEOUT", limit_silence(stream, 0))?;
         let mut interval = interval(CHECK_INTERVAL);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Some(Self { interval, silent_checks: 0 })
@@ -89,7 +57,7 @@ pub(super) fn client_failure(
         let Some(check) = check else { return Poll::Pending };
         loop {
             ready!(check.interval.poll_tick(context));
-            match is_silent(stream) {
+            match is_silent(stream, CHECK_INTERVAL) {
                 Ok(true) => check.silent_checks += 1,
                 Ok(false) => check.silent_checks = 0,
                 Err(error) => return Poll::Ready(error),
@@ -100,14 +68,4 @@ pub(super) fn client_failure(
             }
         }
     })
-}
-
-/// Returns true if the client's machine has not acknowledged the last packet. The packet contained
-/// either data, or the question whether the client's full buffer has space again.
-fn is_silent(stream: &TcpStream) -> io::Result<bool> {
-    let info = getsockopt(stream, TcpInfo)?;
-    // While messages are sent all the time, some of them are always unacknowledged.
-    let is_recent = u128::from(info.last_ack_received_ms) < CHECK_INTERVAL.as_millis();
-    let awaits_data_ack = info.unacked > 0 && info.last_ack_received_ms > info.last_data_sent_ms;
-    Ok(!is_recent && (awaits_data_ack || info.probes > 0))
 }

@@ -142,15 +142,6 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// Makes the kernel give the process only small pages from now on.
-pub(super) fn avoid_huge_pages() {
-    #[cfg(target_os = "linux")]
-    // SAFETY: this option takes no pointer. If it fails, the process only needs more memory.
-    unsafe {
-        nix::libc::prctl(nix::libc::PR_SET_THP_DISABLE, 1usize, 0usize, 0usize, 0usize)
-    };
-}
-
 /// The approximate size of all allocations that are not freed.
 pub(super) fn live_bytes() -> u64 {
     u64::try_from(LIVE_BYTES.load(Ordering::Relaxed)).unwrap_or(0)

@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::process::{Resource, getrlimit};
 
+use crate::os::platform::read_proc;
+
 /// The lines of `memory.stat` with memory that the kernel cannot reclaim, for cgroup v1 and v2.
 const UNRECLAIMABLE_V1: [&str; 2] = ["total_rss", "total_shmem"];
 const UNRECLAIMABLE_V2: [&str; 6] =
@@ -50,7 +52,7 @@ impl Limit {
     pub(super) fn shared_use_bytes(&self) -> u64 {
         match &self.source {
             Source::Machine => {
-                let text = read("/proc/meminfo");
+                let text = read_proc("meminfo");
                 let Some(available) = field(&text, "MemAvailable:") else { return 0 };
                 self.bytes.saturating_sub((available + field(&text, "SwapFree:").unwrap_or(0)) << 10)
             }
@@ -78,7 +80,7 @@ pub(super) struct ProcessMemory {
 impl ProcessMemory {
     /// `allocated_bytes` replaces the numbers that the system does not report.
     pub(super) fn read(allocated_bytes: u64) -> Self {
-        let text = read("/proc/self/status");
+        let text = read_proc("self/status");
         let bytes = |name| field(&text, name).map_or(allocated_bytes, |kibibytes| kibibytes << 10);
         Self {
             resident_bytes: bytes("RssAnon:"),
@@ -111,8 +113,8 @@ pub(super) fn resident_limits(setting: Option<u64>) -> Vec<Limit> {
     if let Some(bytes) = setting {
         return vec![Limit { source: Source::Setting, bytes }];
     }
-    let machine = field(&read("/proc/meminfo"), "MemTotal:").map(|kibibytes| kibibytes << 10);
-    let mut limits = cgroup_limits(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"));
+    let machine = field(&read_proc("meminfo"), "MemTotal:").map(|kibibytes| kibibytes << 10);
+    let mut limits = cgroup_limits(&read_proc("self/cgroup"), &read_proc("self/mountinfo"));
     limits.retain(|limit| limit.bytes < machine.unwrap_or(1 << 62));
     limits.extend(machine.map(|bytes| Limit { source: Source::Machine, bytes }));
     limits

@@ -100,7 +100,7 @@ impl Budgets {
     /// Chooses the size of pages that suits the limit. This must precede the start of threads.
     pub fn choose_page_size(self) {
         if self.limit_bytes < HUGE_PAGES_LIMIT_BYTES {
-            allocator::avoid_huge_pages();
+            crate::os::platform::avoid_huge_pages();
         }
     }
 

@@ -3,8 +3,12 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::time::TimeValLike;
 use quorate_engine::effect::Now;
 use rustix::time::{ClockId, Timespec, clock_gettime};
+
+use super::platform::LEASE_CLOCK;
 
 thread_local! {
     static SIMULATED: Cell<Option<Now>> = const { Cell::new(None) };
@@ -15,7 +19,7 @@ pub fn simulate(now: Option<Now>) {
     SIMULATED.set(now);
 }
 
-/// Returns the current time. `mono` (CLOCK_BOOTTIME) never jumps, so leases and time limits use it.
+/// Returns the current time. `mono` (`LEASE_CLOCK`) never jumps, so leases and time limits use it.
 /// `wall` (Unix time) can be changed by an operator, so it is used only for absolute times, such as
 /// the deadline of EXPIREAT.
 #[must_use]
@@ -23,16 +27,23 @@ pub fn now() -> Now {
     Now { mono: mono(), wall: wall_us() / 1000 }
 }
 
-/// Returns the current time of CLOCK_BOOTTIME in microseconds, like `now().mono`.
+/// Returns the current time of `LEASE_CLOCK` in microseconds, like `now().mono`.
 #[must_use]
 pub fn mono() -> u64 {
-    SIMULATED.get().map_or_else(|| micros(&clock_gettime(ClockId::Boottime)), |now| now.mono)
+    SIMULATED.get().map_or_else(|| micros(&clock_gettime(LEASE_CLOCK)), |now| now.mono)
 }
 
 /// Returns the processor time that the calling thread has used, in microseconds.
 #[must_use]
 pub fn thread_cpu_us() -> u64 {
     micros(&clock_gettime(ClockId::ThreadCPUTime))
+}
+
+/// Returns the processor time of the process in user mode and in the kernel, in microseconds.
+#[must_use]
+pub fn process_cpu_us() -> [i64; 2] {
+    let usage = getrusage(UsageWho::RUSAGE_SELF);
+    usage.map_or([0; 2], |usage| [usage.user_time(), usage.system_time()].map(|time| time.num_microseconds()))
 }
 
 /// Returns the wall-clock time as seconds since 1970 and the microseconds of the present second.

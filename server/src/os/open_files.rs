@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_protocol::limits::{ADMIN_CONNECTIONS_MAX, NODES_MAX, PEER_CONNECTIONS_MAX};
 use rustix::io::Errno;
-use rustix::process::{Resource, getrlimit, setrlimit};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// The number of file descriptors that are reserved for everything except the sockets of accepted
 /// clients.
@@ -26,6 +26,8 @@ const CLIENT_THREAD_FILES: usize = 4;
 /// A client above the connection limit gets an error message. If more than this number of refused
 /// clients are connected at the same time, the others are disconnected without a message.
 const REFUSED_MAX: usize = 128;
+/// macOS reports no hard limit, but may refuse more than this (OPEN_MAX). Its default is only 256.
+const MACOS_FILES: usize = 10_240;
 /// `open_patiently` repeats a failed attempt after this pause, for a minute in all.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const RETRIES_MAX: usize = 600;
@@ -85,10 +87,12 @@ fn raise_limit(wanted: usize) -> usize {
     let capped = |limit: Option<u64>| {
         limit.and_then(|limit| usize::try_from(limit).ok()).map_or(wanted, |limit| limit.min(wanted))
     };
-    let mut limit = getrlimit(Resource::Nofile);
+    let limit = getrlimit(Resource::Nofile);
     if capped(limit.current) < capped(limit.maximum) {
-        limit.current = Some(capped(limit.maximum) as u64);
-        if let Err(error) = setrlimit(Resource::Nofile, limit) {
+        let raise =
+            |files: usize| setrlimit(Resource::Nofile, Rlimit { current: Some(files as u64), ..limit });
+        let less = capped(limit.maximum).min(MACOS_FILES).max(capped(limit.current));
+        if let Err(error) = raise(capped(limit.maximum)).or_else(|error| raise(less).and(Err(error))) {
             tracing::warn!("cannot raise the limit of open files (ulimit -n): {error}");
         }
     }

@@ -9,6 +9,8 @@ use rustix::net::sockopt;
 use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
+use super::platform;
+
 /// The number of new connections that may wait for `accept`. The kernel ignores further ones, and
 /// their clients try again after a second. Linux reduces this number to `net.core.somaxconn`.
 const BACKLOG: u32 = 65_535;
@@ -63,13 +65,13 @@ pub fn configure(stream: &TcpStream, keep_alive: KeepAlive) {
     warn_if_refused("SO_KEEPALIVE", sockopt::set_socket_keepalive(stream, true));
     warn_if_refused("TCP_KEEPIDLE", sockopt::set_tcp_keepidle(stream, keep_alive.idle));
     warn_if_refused("TCP_KEEPINTVL", sockopt::set_tcp_keepintvl(stream, keep_alive.interval));
-    warn_if_refused("TCP_USER_TIMEOUT", sockopt::set_tcp_user_timeout(stream, keep_alive.silence_max_ms));
+    warn_if_refused("TCP_USER_TIMEOUT", platform::limit_silence(stream, keep_alive.silence_max_ms));
 }
 
 /// Makes a socket accept no more data while this much is unsent. The kernel would take megabytes,
 /// which nothing can overtake.
 pub fn limit_unsent(stream: &TcpStream, bytes: u32) {
-    warn_if_refused("TCP_NOTSENT_LOWAT", socket2::SockRef::from(stream).set_tcp_notsent_lowat(bytes));
+    warn_if_refused("TCP_NOTSENT_LOWAT", platform::limit_unsent(stream, bytes));
 }
 
 /// The result of a read.

@@ -10,7 +10,6 @@
 use std::ffi::OsStr;
 use std::io;
 use std::mem::discriminant;
-use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::Arc;
@@ -19,7 +18,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use sd_notify::NotifyState;
 
-use super::threads;
+use super::{platform, threads};
 
 /// The time between two reports, unless the watchdog needs a shorter one.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -100,7 +99,7 @@ impl Systemd {
 impl Reporter {
     fn new(name: &OsStr) -> io::Result<Self> {
         let address = match name.as_bytes().strip_prefix(b"@") {
-            Some(name) => SocketAddr::from_abstract_name(name)?,
+            Some(name) => platform::abstract_address(name)?,
             None => SocketAddr::from_pathname(name)?,
         };
         // The socket is not connected, because systemd may create its own again.

@@ -7,13 +7,15 @@
 //! Invariant: only whole blocks are written, as the journal plans them. So a disk never has to read
 //! a physical sector and write its old bytes again.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use quorate_engine::journal::{BLOCK, File as Name};
 use rustix::fs::OFlags;
+
+use crate::os::platform::open_uncached;
 
 /// A direct write needs a buffer whose address is a multiple of this number of bytes. No device
 /// requires a larger one.
@@ -37,9 +39,7 @@ pub(super) struct DirectSegment {
 impl DirectSegment {
     /// Opens an existing segment for direct writes, if its file system supports them.
     pub(super) fn open(name: Name, path: &Path) -> Self {
-        let flags = (OFlags::DIRECT | OFlags::DSYNC).bits().cast_signed();
-        let file = OpenOptions::new().write(true).custom_flags(flags).open(path).ok();
-        Self { name, file, is_synced: false, buffer: Vec::new() }
+        Self { name, file: open_uncached(path, OFlags::DSYNC), is_synced: false, buffer: Vec::new() }
     }
 
     pub(super) fn is_for(&self, name: Name) -> bool {

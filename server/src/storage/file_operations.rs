@@ -17,11 +17,12 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorate_engine::journal::{BLOCK, File as Name, Io, SEGMENT_SIZE, double_buffered_file};
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use rustix::fs::statvfs;
 
 use super::direct_io::DirectSegment;
 use super::mmap::Mappings;
 use crate::os::open_files::open_patiently;
+use crate::os::platform;
 
 /// Size of each write that fills a new segment (journal file) with zeroes.
 const ZERO_WRITE_BYTES: usize = 1 << 20;
@@ -428,8 +429,7 @@ pub(super) fn ensure_reserve(path: &Path) -> io::Result<bool> {
     let unfinished = reserve.with_extension("making");
     let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
     // If the file system or a sandbox refuses to allocate space, zeroes are written instead.
-    let allocated = fallocate(&file, FallocateFlags::empty(), 0, SEGMENT_SIZE).map_err(io::Error::from);
-    let made = match allocated {
+    let made = match platform::allocate(&file, SEGMENT_SIZE) {
         Err(error) if !is_full(&error) => write_zeroes(&file, 0, SEGMENT_SIZE),
         done => done,
     };

@@ -6,12 +6,13 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use rustix::fs::OFlags;
 
 use super::direct_io::ALIGNMENT;
+use crate::os::platform::open_uncached;
 
 /// The capacity of the buffer. The buffer never grows, because that would change its alignment.
 const BUFFER_BYTES: usize = 1 << 20;
@@ -30,10 +31,8 @@ pub(super) struct UncachedFile {
 impl UncachedFile {
     /// Opens an existing file. Returns `None` if direct writes are not possible.
     pub(super) fn open(path: &Path) -> Option<Self> {
-        let open = |flags: OFlags| {
-            OpenOptions::new().write(true).custom_flags(flags.bits().cast_signed()).open(path).ok()
-        };
-        let (direct, cached) = (open(OFlags::DIRECT)?, open(OFlags::empty())?);
+        let direct = open_uncached(path, OFlags::empty())?;
+        let cached = OpenOptions::new().write(true).open(path).ok()?;
         let mut buffer: Vec<u8> = Vec::with_capacity(BUFFER_BYTES);
         let start = buffer.as_ptr().align_offset(ALIGNMENT);
         buffer.resize(start, 0);
