@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quorate_protocol::limits::SLOW_LOG_ENTRIES_MAX;
 use quorate_protocol::reply::{Code, Reply};
 
+use super::keyspace_events;
 use crate::shared_state::Shared;
 
 const SLOW_LOG_THRESHOLD: &str = "slowlog-log-slower-than";
@@ -41,9 +42,14 @@ pub(super) fn set(pairs: &[(Bytes, Bytes)], shared: &Shared) -> Reply {
                 return Reply::error(Code::Err, text);
             }
         } else {
+            let advice = if name.eq_ignore_ascii_case(b"notify-keyspace-events") {
+                keyspace_events::ADVICE
+            } else {
+                "for a setting that `quorate-server --help` lists, change the file or the flags and restart the node"
+            };
             let text = format!(
                 "the configuration cannot be changed at run time, except for {SLOW_LOG_THRESHOLD} and \
-                 {SLOW_LOG_LENGTH}; change the file or the flags and restart the node"
+                 {SLOW_LOG_LENGTH}; {advice}"
             );
             return Reply::error(Code::Err, text);
         }

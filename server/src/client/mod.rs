@@ -25,6 +25,7 @@ mod connection;
 mod get_batch;
 mod info;
 pub mod io_threads;
+mod keyspace_events;
 pub mod listener;
 mod local_commands;
 mod login;

@@ -20,7 +20,7 @@ use quorate_protocol::reply::{Code, Reply};
 use super::call::Call;
 use super::pipeline_order::PipelineOrder;
 use super::refusals::Refusals;
-use super::unix_times;
+use super::{keyspace_events, unix_times};
 use crate::aliases::AliasFields;
 use crate::task_queues::engine_queue::EngineQueue;
 
@@ -223,6 +223,7 @@ impl<C> Pipeline<C> {
         }
         self.order.add(&kind);
         unix_times::warn_of_wrong_unit(&kind);
+        keyspace_events::warn_of_subscription(&kind);
         self.last_id += 1;
         let id = self.last_id;
         let is_blocking = self.would_block(&kind, after);

@@ -251,7 +251,8 @@ fn without_value_in_reply(op: Op) -> Op {
 fn not_allowed() -> Reply {
     Reply::error(
         Code::Err,
-        "a script can only use PING, ECHO, TIME, PUBLISH and commands that name their keys",
+        "a script can only use PING, ECHO, TIME, PUBLISH and commands that name their keys, without versions or \
+         fencing tokens",
     )
 }
 
