@@ -7,16 +7,17 @@ ARG RUNTIME_IMAGE=gcr.io/distroless/cc-debian13
 
 FROM ${RUST_IMAGE} AS build
 # Luau, which runs the scripts, is written in C++. The slim images of Rust have only a C compiler.
-RUN command -v c++ || (apt-get update && apt-get install --yes --no-install-recommends g++)
+# Python collects the licences.
+RUN command -v c++ && command -v python3 || (apt-get update && apt-get install --yes --no-install-recommends g++ python3)
 WORKDIR /src
 COPY . .
-# Debug information makes the binaries five times as large.
-ENV CARGO_PROFILE_DIST_DEBUG=false
 RUN cargo build --profile dist --locked -p quorate-server -p quorate-client -p quorate-bench-client && mkdir /data
+RUN python3 deploy/packages/licenses.py "$(rustc --print host-tuple)" quorate-bench-client >LICENSE-THIRD-PARTY
 
 FROM ${RUNTIME_IMAGE}
 COPY --from=build /src/target/dist/quorate-server /src/target/dist/quorate \
     /src/target/dist/bench-client /usr/local/bin/
+COPY --from=build /src/LICENSE-* /usr/share/doc/quorate/
 # A new volume takes its owner from this directory.
 COPY --from=build --chown=65532:65532 /data /var/lib/quorate
 USER 65532:65532

@@ -1,5 +1,8 @@
 #!/usr/bin/env python3
-"""Prints the licences of the crates from which the programs are built for a target."""
+"""Prints the licences of the crates from which the programs are built for a target.
+
+Usage: licenses.py TARGET [PACKAGE...], with the packages that count besides the server and the command line.
+"""
 
 import json
 import re
@@ -15,9 +18,9 @@ def cargo(*arguments: str) -> str:
     return subprocess.check_output(["cargo", "--locked", *arguments], text=True)
 
 
-def main(target: str) -> None:
+def main(target: str, *further: str) -> None:
     # Build dependencies count, because one of them holds the source of Luau.
-    programs = ["--package=quorate-server", "--package=quorate-client"]
+    programs = [f"--package={name}" for name in ("quorate-server", "quorate-client", *further)]
     tree = cargo("tree", *programs, "--edges=no-dev", "--prefix=none", "--target", target)
     used = set(re.findall(r"^\S+ v\S+", tree, re.MULTILINE))
     metadata = json.loads(cargo("metadata", "--format-version=1", "--filter-platform", target))
@@ -38,4 +41,4 @@ def main(target: str) -> None:
 
 
 if __name__ == "__main__":
-    main(sys.argv[1])
+    main(*sys.argv[1:])
