@@ -1,6 +1,6 @@
 # Alert rules for Prometheus. docs/operating/alerts.md says what to do about each alert.
 #
-# Test them with: promtool test rules alerts.test.yml
+# Test them with: promtool test rules *.test.yml
 groups:
   - name: quorate
     interval: 10s
@@ -220,3 +220,14 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} finds settings that are not the same on all members.'
           runbook_url: https://github.com/quorate/quorate/blob/main/docs/operating/alerts.md#quoratesettingsdiffer
+
+      # A node forgets the time when it restarts, so the rule looks back. It waits until the cluster is 26 hours old.
+      - alert: QuorateBackupStale
+        expr: |
+          time() - max by (cluster_id) (max_over_time(quorate_last_backup_timestamp_seconds[26h])) > 26 * 3600
+          and on (cluster_id) last_over_time(quorate_last_backup_timestamp_seconds[1d] offset 26h)
+          and on (cluster_id) quorate_last_backup_timestamp_seconds
+        labels: { severity: warning }
+        annotations:
+          summary: 'No backup of the cluster {{ $labels.cluster_id }} has succeeded for 26 hours.'
+          runbook_url: https://github.com/quorate/quorate/blob/main/docs/operating/alerts.md#quoratebackupstale

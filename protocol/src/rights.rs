@@ -13,8 +13,8 @@ use bytes::Bytes;
 
 use crate::acl::{Access, NamePattern, NameRule, User};
 use crate::command::{
-    AclCommand, Command, ConnectionCommand, Family, Flags, NodeCommand, ScriptCommand, Spec, TABLE, Track,
-    Verb, find,
+    AclCommand, Command, ConnectionCommand, Family, Flags, NodeCommand, ScriptCommand, SlowLogCommand, Spec,
+    TABLE, Track, Verb, find,
 };
 use crate::database::Database;
 use crate::limits::NAME_MAX;
@@ -179,7 +179,7 @@ impl Rights {
                 // Libraries pass an empty name for a key that the script does not need.
                 eval.keys.iter().filter(|key| !key.is_empty()).try_for_each(|key| self.check_read(key))?;
             }
-            Command::Connection(command) => self.check_connection(command, administrator)?,
+            Command::Connection(command) => self.check_connection(command, verb)?,
             Command::Script(ScriptCommand::Flush)
             | Command::Node(NodeCommand::Snapshot | NodeCommand::Snapshots | NodeCommand::SnapshotRead(_))
             | Command::Acl(
@@ -230,11 +230,7 @@ impl Rights {
         Err(denial(Lack::Command, verb, text))
     }
 
-    fn check_connection(
-        &self,
-        command: &ConnectionCommand,
-        administrator: impl FnOnce() -> Result<(), Denial>,
-    ) -> Result<(), Denial> {
+    fn check_connection(&self, command: &ConnectionCommand, verb: impl Fn() -> String) -> Result<(), Denial> {
         use ConnectionCommand as C;
         match command {
             // A rule names the number without leading zeros.
@@ -247,8 +243,12 @@ impl Rights {
                 .prefixes
                 .iter()
                 .try_for_each(|text| self.check_matching(Names { text, is_prefix: true }, Access::Read)),
-            C::ClientList | C::ClientKill(_) | C::ConfigGet(_) | C::ConfigSet(_) | C::SlowLog(_) => {
-                administrator()
+            // These show no channel and change nothing, so a monitoring user needs no more.
+            C::ConfigGet(_) | C::SlowLog(SlowLogCommand::Len) => {
+                self.check_matching(Names::ALL, Access::Read)
+            }
+            C::ClientList | C::ClientKill(_) | C::ConfigSet(_) | C::SlowLog(_) | C::BackupSaved => {
+                self.check_administrator(verb)
             }
             C::Track(Track::Off | Track::Caching(_) | Track::Info | Track::GetRedir)
             | C::Ping(_)

@@ -75,6 +75,8 @@ pub struct Shared {
     pub turn_durations: Histogram,
     /// The used and the free space of the disk together; 0 until it is measured.
     pub disk_size_bytes: AtomicU64,
+    /// When a client last reported a complete backup to this process; 0 if none has.
+    pub last_backup_unix_s: AtomicU64,
 }
 
 impl Shared {
@@ -115,6 +117,7 @@ impl Shared {
             commit_durations: Histogram::default(),
             turn_durations: Histogram::default(),
             disk_size_bytes: AtomicU64::new(0),
+            last_backup_unix_s: AtomicU64::new(0),
         }
     }
 

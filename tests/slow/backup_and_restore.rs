@@ -5,6 +5,7 @@ mod busy_node;
 mod elapsed_time;
 mod generations;
 mod salvage;
+mod series;
 mod settings_file;
 
 use std::collections::{BTreeMap, BTreeSet};

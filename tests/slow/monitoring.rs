@@ -25,8 +25,8 @@ fn promtool(words: &str, input: &str) {
 #[test]
 fn each_alert_has_a_test_and_instructions() {
     promtool("check config prometheus.yml", "");
-    promtool("test rules alerts.test.yml", "");
-    let (rules, tests) = (read("alerts.yml"), read("alerts.test.yml"));
+    promtool("test rules alerts.test.yml alerts.days.test.yml", "");
+    let (rules, tests) = (read("alerts.yml"), read("alerts.test.yml") + &read("alerts.days.test.yml"));
     let manual = read("../../docs/operating/alerts.md");
     for rule in rules.split("- alert: ").skip(1) {
         let name = rule.lines().next().unwrap();

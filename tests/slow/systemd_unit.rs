@@ -1,33 +1,69 @@
-//! Tests the systemd unit with `systemd-analyze`, and runs its command line.
+//! Tests the systemd units with `systemd-analyze`, and runs their command lines.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use quorate_tests::support::external_programs::is_installed;
-use quorate_tests::support::{Client, Cluster, Scratch, binary, next_ports, poll, run};
+use quorate_tests::support::{Client, Cluster, Scratch, binary, cli, next_ports, poll, run};
 
 const UNIT: &str = include_str!("../../deploy/systemd/quorate.service");
+const BACKUP_UNIT: &str = include_str!("../../deploy/systemd/quorate-backup.service");
+const TIMER: &str = include_str!("../../deploy/systemd/quorate-backup.timer");
 
-/// Returns the unit, with the server of this checkout.
-fn unit() -> String {
-    UNIT.replace("/usr/local/bin/quorate-server", &binary().display().to_string())
+/// Returns a unit, with the programs of this checkout.
+fn localized(unit: &str) -> String {
+    let unit = unit.replace("/usr/local/bin/quorate-server", &binary().display().to_string());
+    unit.replace("/usr/local/bin/quorate", &cli().display().to_string())
+}
+
+fn setting<'a>(unit: &'a str, name: &str) -> &'a str {
+    unit.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('=')).expect("the unit has it")
+}
+
+/// Returns the command of a unit, with its variable.
+fn command_of(unit: &str) -> Command {
+    let mut words = setting(unit, "ExecStart").split(' ');
+    let mut command = Command::new(words.next().expect("a program"));
+    command.args(words).env_clear().envs(setting(unit, "Environment").split_once('='));
+    command
 }
 
 #[test]
-fn systemd_accepts_the_unit_and_finds_it_confined() {
+fn systemd_accepts_the_units_and_finds_them_confined() {
     if !is_installed("systemd-analyze", Command::new("systemd-analyze").arg("--version")) {
         return;
     }
     let scratch = Scratch::new();
-    let path = scratch.path().join("quorate.service");
-    fs::write(&path, unit()).unwrap();
-    // An unknown setting is only a warning.
-    let verified = run(Command::new("systemd-analyze").arg("verify").arg(&path), "");
-    assert!(verified.code == Some(0) && !verified.err.contains("quorate.service"), "{verified:?}");
-    let arguments = ["security", "--offline=true", "--threshold=20"];
-    let rated = run(Command::new("systemd-analyze").args(arguments).arg(&path), "");
-    assert_eq!(rated.code, Some(0), "the exposure is above 2.0: {rated:?}");
+    for (name, unit) in
+        [("quorate.service", UNIT), ("quorate-backup.service", BACKUP_UNIT), ("quorate-backup.timer", TIMER)]
+    {
+        let path = scratch.path().join(name);
+        fs::write(&path, localized(unit)).unwrap();
+        // An unknown setting is only a warning.
+        let verified = run(Command::new("systemd-analyze").arg("verify").arg(&path), "");
+        assert!(verified.code == Some(0) && !verified.err.contains(name), "{verified:?}");
+        if name.ends_with("service") {
+            let arguments = ["security", "--offline=true", "--threshold=20"];
+            let rated = run(Command::new("systemd-analyze").args(arguments).arg(&path), "");
+            assert_eq!(rated.code, Some(0), "the exposure is above 2.0: {rated:?}");
+        }
+    }
+}
+
+#[test]
+fn the_backup_unit_saves_into_its_state_directory() {
+    let (cluster, state) = (Cluster::start_secured(1), Scratch::new());
+    assert_eq!(setting(BACKUP_UNIT, "Environment"), setting(UNIT, "Environment"));
+    let unit = localized(BACKUP_UNIT)
+        .replace("/etc/quorate/secret", &cluster.secret_file().path().display().to_string())
+        .replace(
+            &format!("/var/lib/{}", setting(BACKUP_UNIT, "StateDirectory")),
+            &state.path().display().to_string(),
+        );
+    let output = run(command_of(&unit).env("QUORATE_SERVER", cluster.address(1).to_string()), "");
+    assert_eq!(output.code, Some(0), "{output:?}");
+    assert_eq!(fs::read_dir(state.path()).unwrap().count(), 1);
 }
 
 #[test]
@@ -37,15 +73,12 @@ fn the_unit_runs_a_secure_node_with_the_files_of_init() {
     let nodes = format!("--nodes=localhost:{}", ports[0]);
     assert_eq!(run(Command::new(binary()).arg("init").arg(etc.path()).arg(nodes), "").code, Some(0));
     fs::rename(etc.path().join("node1.toml"), etc.path().join("node.toml")).unwrap();
-    let unit = unit().replace("/etc/quorate", &etc.path().display().to_string());
+    let unit = localized(UNIT).replace("/etc/quorate", &etc.path().display().to_string());
     let unit = unit.replace("/var/lib/quorate", &state.path().display().to_string());
-    let setting =
-        |name: &str| unit.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('=')).unwrap();
-    let (variable, secret) = setting("Environment").split_once('=').unwrap();
+    let (variable, secret) = setting(&unit, "Environment").split_once('=').unwrap();
     let start = || {
-        let mut words = setting("ExecStart").split(' ');
-        let mut command = Command::new(words.next().unwrap());
-        command.args(words).env_clear().env(variable, secret).current_dir(setting("WorkingDirectory"));
+        let mut command = command_of(&unit);
+        command.current_dir(setting(&unit, "WorkingDirectory"));
         command
     };
 
@@ -67,5 +100,5 @@ fn the_unit_runs_a_secure_node_with_the_files_of_init() {
     assert!(state.path().join("node1-data/SECURED").exists());
 
     fs::write(etc.path().join("node.toml"), "node-id = 0").unwrap();
-    assert_eq!(run(&mut start(), "").code, setting("RestartPreventExitStatus").parse().ok());
+    assert_eq!(run(&mut start(), "").code, setting(&unit, "RestartPreventExitStatus").parse().ok());
 }

@@ -1,6 +1,6 @@
 """How bodies, results and progress are stored. Clients in other languages share this format.
 
-docs/coding/jobs.md describes it.
+docs/reference/workers.md describes it.
 """
 
 import json

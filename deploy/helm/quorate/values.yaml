@@ -1,4 +1,5 @@
 # docs/operating/kubernetes.md explains how to install and change a cluster.
+# `helm upgrade --reuse-values` ignores this file, so the templates repeat the default of each value that 0.2.0 lacks.
 
 # Required: the image that you have built from the Dockerfile, with its tag.
 image: ""
@@ -51,6 +52,13 @@ tolerations: []
 priorityClassName: ""
 podLabels: {}
 podAnnotations: {}
+
+# A CronJob that saves backups, if you name a PersistentVolumeClaim. The claim is yours, so it outlives the release.
+backup:
+  existingClaim: ""
+  schedule: "0 3 * * *"
+  # The number of backups that stay.
+  keep: 7
 
 # The pods have the annotations prometheus.io/*. The Prometheus Operator needs a PodMonitor instead.
 podMonitor:

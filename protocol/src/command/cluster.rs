@@ -1,7 +1,7 @@
 //! Parses the arguments of the commands about the cluster and its nodes.
 
 use super::argument_reader::{Words, failure, subcommand, unknown_subcommand};
-use super::parsed::{Command, NodeCommand, Parsed, op};
+use super::parsed::{Command, ConnectionCommand, NodeCommand, Parsed, op};
 use crate::id::{NodeId, ShardId};
 use crate::limits::{NODE_ID_MAX, SHARDS_MAX};
 use crate::op::{MemberAdd, MemberOp, Op};
@@ -70,6 +70,7 @@ pub(super) fn snapshot(words: &mut Words<'_>) -> Parsed {
     }
     match subcommand(words)?.as_str() {
         "LIST" => Ok(Command::Node(NodeCommand::Snapshots)),
+        "SAVED" => Ok(Command::Connection(ConnectionCommand::BackupSaved)),
         "READ" => {
             let shard = shard(words)?;
             let index = words.number("the index", 1, i64::MAX as u64)?;

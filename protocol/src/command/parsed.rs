@@ -76,6 +76,8 @@ pub enum ConnectionCommand {
     ConfigSet(Vec<(Bytes, Bytes)>),
     /// SLOWLOG: shows or forgets the slow commands of the node.
     SlowLog(SlowLogCommand),
+    /// SNAPSHOT SAVED: tells the node that a backup is complete, for its metrics.
+    BackupSaved,
     /// INFO [section …]: describes the node in the format of Redis.
     Info(Vec<Bytes>),
     /// COMMAND: describes all commands.

@@ -657,11 +657,11 @@ pub static TABLE: &[Spec] = &[
         "Shows the slow commands of this node's clients, the newest first: 10 by default, and all with a count of -1. RESET forgets them.",
         "GET: `[[id, Unix time, microseconds, [command, argument, ...], client address, client name], ...]`; LEN: their number; RESET: OK",
         "O(entries)"),
-    row!(69 "SNAPSHOT" -1 Flags::BLOCKING, NONE, Cluster, Idempotent, cluster::snapshot, "SNAPSHOT [LIST | READ shard index offset]",
+    row!(69 "SNAPSHOT" -1 Flags::BLOCKING, NONE, Cluster, Idempotent, cluster::snapshot, "SNAPSHOT [LIST | READ shard index offset | SAVED]",
         "Writes a snapshot of every shard on this node, including all acknowledged writes. LIST and READ copy the snapshots; \
-        `quorate snapshot save` does so.",
+        `quorate snapshot save` does so. It then sends SAVED, which sets the time of the last backup in the metrics of this node.",
         "OK once all snapshots are on stable storage; LIST: `[[shard, index, term, shard time, bytes], ...]`; READ: up to 256 KiB \
-        from the offset on, empty at the end, nil if the node does not have the snapshot any more",
+        from the offset on, empty at the end, nil if the node does not have the snapshot any more; SAVED: OK",
         "O(data)"),
     row!(109 "SPUBLISH" 3 Flags::PUBSUB.union(FAST), NONE, LiveMessages, Never, live_messages::publish_sharded, "SPUBLISH channel message",
         "The same as PUBLISH, for subscribers of SSUBSCRIBE.", "the number of receivers", "O(subscribers)"),

@@ -90,11 +90,20 @@ fn a_list_needs_a_pattern_within_the_users_names() {
 fn administration_needs_the_command_and_all_names() {
     let commands = "ACL SETUSER x, ACL DELUSER x, ACL LIST, ACL USERS, ACL GETUSER x, ACL LOG, ACL LOG RESET, \
                     MEMBER DRAIN 1, MEMBER LEAD 1, SNAPSHOT, SNAPSHOT LIST, SNAPSHOT READ 0 1 0, CLIENT LIST, CLIENT KILL ID 1, \
-                    CONFIG GET *, SCRIPT FLUSH";
+                    CONFIG SET a b, SLOWLOG GET, SLOWLOG RESET, SNAPSHOT SAVED, SCRIPT FLUSH";
     for rules in ["+@all ~app:* &*", "+@all ~*", "+@all %R~* &*", "+@all -@admin ~* &*"] {
         check(rules, "ACL WHOAMI, ACL CAT, ACL GENPASS, CLIENT ID, SCRIPT LOAD s, STATUS", commands);
     }
     check("+@admin allkeys allchannels", commands, "GET k");
+}
+
+#[test]
+fn a_monitoring_user_needs_no_channels() {
+    for names in ["~*", "%R~*"] {
+        let rules = format!("{names} +info +config|get +slowlog");
+        check(&rules, "INFO, CONFIG GET *, SLOWLOG LEN", "SLOWLOG GET, SLOWLOG RESET, CONFIG SET a b");
+    }
+    check("+@all ~app:* &*", "INFO", "CONFIG GET *, SLOWLOG LEN");
 }
 
 #[test]

@@ -4,6 +4,7 @@
 //! but the same secret. So it reaches only nodes that know it already.
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use rustls::pki_types::ServerName;
@@ -15,6 +16,8 @@ use tokio_rustls::TlsConnector;
 use super::configs::{Trust, trusting};
 use super::names::ROOT_NAME;
 use super::own_certificate::OwnCertificate;
+use super::pinned::Pinned;
+use super::provider::provider;
 use super::secret::Secret;
 use super::stream::Stream;
 use crate::error::{DialError, Error};
@@ -49,6 +52,16 @@ impl Dialer {
         let root =
             secret.map(|secret| Login { user: "root".into(), password: secret.root_password().into() });
         Ok(Dialer { tls, login: target.login.clone().or(root), database: target.database })
+    }
+
+    /// Uses TLS and no login, and trusts only a server that has the certificate in this file.
+    pub fn pinning(path: &Path) -> Result<Dialer, Error> {
+        let config = ClientConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(Pinned::read(path)?))
+            .with_no_client_auth();
+        Ok(Dialer { tls: Some(Tls { config: Arc::new(config), trusts_secret: false }), ..Dialer::default() })
     }
 
     /// Shows this certificate to a server that asks for one. Nodes never do.
@@ -107,6 +120,9 @@ impl Tls {
             rustls::Error::InvalidCertificate(why) if format!("{why:?}").contains("CaUsedAsEndEntity") => {
                 "the node's certificate is that of a CA; make its --tls-cert with basicConstraints=CA:FALSE"
                     .to_owned()
+            }
+            rustls::Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure) => {
+                "its certificate is not the pinned one".to_owned()
             }
             rustls::Error::InvalidMessage(_) => {
                 "the node does not answer with TLS; check the port, and that the node has a secret".to_owned()

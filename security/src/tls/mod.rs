@@ -10,6 +10,7 @@ mod dialer;
 mod files;
 mod names;
 mod own_certificate;
+mod pinned;
 mod provider;
 mod random;
 mod secret;

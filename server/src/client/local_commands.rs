@@ -1,6 +1,8 @@
 //! Commands that a connection answers without the engine: PING, HELLO, CLIENT, CONFIG, INFO,
 //! SLOWLOG, COMMAND, HELP, TIME.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 use quorate_protocol::command::{
     ConnectionCommand, REDIS_VERSION, command_count, command_docs, command_info, command_list, help,
@@ -53,6 +55,7 @@ pub(super) fn run(command: ConnectionCommand, dialect: &mut Dialect, node: &Node
         ConnectionCommand::ConfigGet(patterns) => config_commands::get(&patterns, shared),
         ConnectionCommand::ConfigSet(pairs) => config_commands::set(&pairs, shared),
         ConnectionCommand::SlowLog(command) => shared.slow_log.run(command),
+        ConnectionCommand::BackupSaved => note_backup(node),
         ConnectionCommand::Info(sections) => Reply::text(info::text(&sections, shared, client.registry())),
         ConnectionCommand::Command => command_info(&[]),
         ConnectionCommand::CommandCount => command_count(),
@@ -88,6 +91,11 @@ pub(super) fn run(command: ConnectionCommand, dialect: &mut Dialect, node: &Node
 
 fn refuse(text: &str) -> Reply {
     Reply::error(Code::Err, text)
+}
+
+fn note_backup(node: &NodeHandle) -> Reply {
+    node.shared.last_backup_unix_s.store(clock::wall().0, Ordering::Relaxed);
+    Reply::OK
 }
 
 fn reset(dialect: &mut Dialect, node: &NodeHandle) -> Reply {

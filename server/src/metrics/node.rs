@@ -17,6 +17,11 @@ pub(super) fn process(shared: &Shared) -> Vec<Family> {
         Family::gauge("build_info", "Always 1; the label is the release")
             .by("version", [(env!("CARGO_PKG_VERSION"), true)]),
         node_info,
+        Family::gauge(
+            "last_backup_timestamp_seconds",
+            "Unix time of the last backup reported to this process",
+        )
+        .by("cluster_id", [(cluster_id.as_str(), shared.last_backup_unix_s.load(Ordering::Relaxed))]),
         Family::histogram("event_loop_turn_seconds", "Durations of the turns of the engine")
             .of(shared.turn_durations.buckets()),
         Family::counter("log_lines_dropped", "Lines that standard error did not accept")

@@ -145,7 +145,14 @@ fn kubernetes_creates_the_pods_at_the_restricted_level_and_numbers_them_from_1()
 
     // The longest name that Helm allows, and the optional parts of a pod.
     let options = "--set=antiAffinity=preferred,tlsSecret=own,storage.className=fast,nodeSelector.disk=ssd,\
-                   tolerations[0].operator=Exists,imagePullSecrets[0].name=pull,podLabels.team=a,replicas=1,founders=1";
+                   tolerations[0].operator=Exists,imagePullSecrets[0].name=pull,podLabels.team=a,replicas=1,founders=1,\
+                   backup.existingClaim=backups";
     plane.succeed("helm", &format!("install a.{} CHART {REQUIRED} {options}", "b".repeat(51)));
     plane.wait_for(&format!("{NODE_IDS} --selector=team=a"), "1");
+    let cron_job = plane.succeed("kubectl", "get cronjobs -oname");
+    plane.succeed("kubectl", &format!("create job now --from={}", cron_job.trim().replace(".batch", "")));
+    plane.wait_for(
+        "get pods --selector=job-name=now -ojsonpath={.items[*].spec.containers[0].name}",
+        "backup",
+    );
 }

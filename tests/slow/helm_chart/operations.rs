@@ -2,8 +2,8 @@
 
 use std::net::TcpStream;
 
-use quorate_tests::support::poll;
 use quorate_tests::support::tls::{Tls, client_config};
+use quorate_tests::support::{Scratch, poll};
 
 use super::chart::has_tools;
 use super::pods::Pods;
@@ -107,6 +107,19 @@ fn a_pod_with_a_lost_volume_joins_when_its_node_was_removed() {
     pods.cluster.kill(1);
     poll("the key", || pods.exec(2, "GET kept").out.contains("yes").then_some(()));
     load.finish();
+}
+
+#[test]
+fn the_cron_job_keeps_the_newest_backups() {
+    if !has_tools() {
+        return;
+    }
+    let (pods, claim) = (Pods::install("backup: {existingClaim: backups, keep: 2}"), Scratch::new());
+    for round in 1..=3 {
+        let output = pods.back_up(claim.path());
+        assert!(output.code == Some(0) && output.err.is_empty(), "{output:?}");
+        assert_eq!(std::fs::read_dir(claim.path()).unwrap().count(), round.min(2));
+    }
 }
 
 #[test]

@@ -104,6 +104,30 @@ impl Pods {
         run(command.arg(format!("--server={}", self.cluster.address(pod))).args(arguments.split(' ')), "")
     }
 
+    /// Runs a pod of the CronJob, whose claim is this directory. The service leads to pod 1.
+    pub(super) fn back_up(&self, claim: &Path) -> RunOutput {
+        let pod = &self.objects.get("CronJob", "quorate-backup")["spec"]["jobTemplate"]["spec"]["template"];
+        let selector = &self.objects.get("Service", "quorate")["spec"]["selector"];
+        assert_ne!(pod["metadata"]["labels"]["app.kubernetes.io/name"], selector["app.kubernetes.io/name"]);
+        let container = &pod["spec"]["containers"][0];
+        let localize = |value: &Value| {
+            let address = self.cluster.address(1).to_string();
+            let value = text(value).replace("quorate.apps.svc.cluster.local:7411", &address);
+            items(&container["volumeMounts"]).iter().fold(value, |value, mount| {
+                let volume =
+                    items(&pod["spec"]["volumes"]).iter().find(|volume| volume["name"] == mount["name"]);
+                let volume = volume.expect("the pod has the volume");
+                let dir = if volume["secret"].is_null() { claim.to_owned() } else { self.project(0, volume) };
+                value.replace(text(&mount["mountPath"]), &dir.to_string_lossy())
+            })
+        };
+        assert_eq!(items(&container["command"]), ["quorate"]);
+        let mut command = Command::new(cli());
+        command.args(items(&container["args"]).iter().map(localize)).env_clear().envs(image_variables());
+        let own = items(&container["env"]).iter();
+        run(command.envs(own.map(|variable| (text(&variable["name"]), localize(&variable["value"])))), "")
+    }
+
     /// Ends a pod at once, and empties its volume.
     pub(super) fn lose_volume(&mut self, pod: usize) {
         self.cluster.kill(pod);

@@ -1,6 +1,10 @@
 //! Tests which values the chart accepts, and what it makes of them.
 
-use quorate_tests::support::run;
+use std::path::Path;
+use std::process::Command;
+
+use quorate_tests::support::releases::{LEVEL_2_COMMIT, LEVEL_3_COMMIT, copy_directory};
+use quorate_tests::support::{Scratch, run};
 use serde_json::json;
 
 use super::chart::{Objects, PATH, REQUIRED, has_tools, template, tool};
@@ -29,6 +33,7 @@ fn wrong_values_are_refused_with_their_cause() {
         ("zones: [a b]", "zones"),
         ("settings: {zone: a}", "the chart sets zone itself"),
         ("shards: 0", "shards"),
+        ("backup: {keep: 0}", "keep"),
         ("storage: {size: 10GB}", "size"),
         ("replicas: 1", "for a new cluster set founders=1"),
         ("founders: 1", "a single founder would found an empty cluster"),
@@ -45,6 +50,30 @@ fn wrong_values_are_refused_with_their_cause() {
         let output = template(values);
         assert_eq!(output.code, Some(0), "{values}: {output:?}");
     }
+}
+
+/// `helm upgrade --reuse-values` puts the defaults of the old chart in the place of the new ones.
+#[test]
+fn the_defaults_of_earlier_charts_give_the_same_objects() {
+    if !has_tools() {
+        return;
+    }
+    let scratch = Scratch::new();
+    let copy = scratch.path().join("quorate");
+    copy_directory(Path::new(PATH), &copy);
+    let render = |chart: &Path| {
+        let arguments = ["template", "quorate", REQUIRED, "--set=backup.existingClaim=backups"];
+        let output = run(tool("helm").args(arguments).arg(chart), "");
+        assert_eq!(output.code, Some(0), "{output:?}");
+        output.out
+    };
+    for commit in [LEVEL_2_COMMIT, LEVEL_3_COMMIT] {
+        let old = run(Command::new("git").args(["-C", PATH, "show", &format!("{commit}:./values.yaml")]), "");
+        assert_eq!(old.code, Some(0), "{old:?}");
+        std::fs::write(copy.join("values.yaml"), old.out).unwrap();
+        assert_eq!(render(&copy), render(Path::new(PATH)), "{commit}");
+    }
+    assert!(!template("zoneLabel: ''").out.contains("QUORATE_ZONE"));
 }
 
 #[test]

@@ -209,9 +209,13 @@ pub(crate) struct Selection {
 pub(crate) enum Snapshot {
     /// Save all shards to one file. The cluster continues to serve clients.
     Save {
-        /// The new file; it must not exist.
+        /// A new file, or a directory, in which the file is named after the cluster and the time.
         #[arg(value_parser = path())]
-        file: PathBuf,
+        path: PathBuf,
+        /// PATH is a directory. After a success, keep this many backups of this cluster there, and
+        /// delete its older ones.
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+        keep: Option<u32>,
     },
     /// Create the data directory of one node of a new cluster from a backup (runs quorate-server
     /// restore).
@@ -253,6 +257,10 @@ pub(crate) struct ImportArgs {
     /// Use TLS for the source, and trust the CAs in this file instead of those of the system.
     #[arg(long, value_name = "FILE", value_parser = path())]
     pub(crate) source_ca_file: Option<PathBuf>,
+    /// Use TLS for the source, and trust only the certificate in this file, whatever its names and
+    /// dates. For a self-signed certificate.
+    #[arg(long, value_name = "FILE", value_parser = path(), conflicts_with = "source_ca_file")]
+    pub(crate) source_pinned_cert: Option<PathBuf>,
     /// Use TLS for the source, and show it this client certificate.
     #[arg(long, value_name = "FILE", value_parser = path(), requires = "source_tls_key")]
     pub(crate) source_tls_cert: Option<PathBuf>,

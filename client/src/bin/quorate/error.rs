@@ -26,6 +26,8 @@ pub(crate) const NOT_RUNNABLE: u8 = 126;
 pub(crate) const NOT_FOUND: u8 = 127;
 /// Exit code: interrupted by Ctrl-C. Shells use the same code.
 pub(crate) const INTERRUPTED: u8 = 130;
+/// Exit code: stopped by SIGTERM. Shells use the same code.
+pub(crate) const TERMINATED: u8 = 143;
 
 /// An error of the program `quorate`, with the exit code that it causes.
 #[derive(Debug)]

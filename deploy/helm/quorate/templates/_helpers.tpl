@@ -34,3 +34,38 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- define "quorate.founding" -}}
 founders={{ .Values.founders }},shards={{ .Values.shards }},clusterDomain={{ .Values.clusterDomain }}
 {{- end -}}
+
+{{/* What the pods of nodes and of backups have in common. */}}
+{{- define "quorate.podSettings" -}}
+automountServiceAccountToken: false
+# For a service `quorate`, the links would be variables QUORATE_*, which a node takes for settings.
+enableServiceLinks: false
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+{{- range $field, $value := pick .Values "imagePullSecrets" "nodeSelector" "priorityClassName" "tolerations" }}
+{{- if $value }}
+{{- dict $field $value | toYaml | nindent 0 }}
+{{- end }}
+{{- end }}
+{{- end -}}
+
+{{- define "quorate.containerSecurity" -}}
+allowPrivilegeEscalation: false
+readOnlyRootFilesystem: true
+capabilities:
+  drop: [ALL]
+{{- end -}}
+
+{{- define "quorate.secretVolume" -}}
+- name: secret
+  secret:
+    secretName: {{ required "set existingSecret to the name of your Secret" .Values.existingSecret | quote }}
+    items: [{key: secret, path: secret}]
+    defaultMode: 288 # 0440
+{{- end -}}

@@ -5,6 +5,7 @@
 {{- $tlsNames := list $name $service (printf "%s.svc" $service) (printf "%s.svc.%s" $service .Values.clusterDomain) -}}
 {{- $scrape := dict "prometheus.io/scrape" "true" "prometheus.io/port" "7413" -}}
 {{- $selector := include "quorate.selector" . | fromYaml -}}
+{{- $zoneLabel := ternary .Values.zoneLabel "topology.kubernetes.io/zone" (hasKey .Values "zoneLabel") -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -31,17 +32,7 @@ spec:
       annotations:
         {{- merge (dict) (default dict .Values.podAnnotations) $scrape | toYaml | nindent 8 }}
     spec:
-      automountServiceAccountToken: false
-      # For a service `quorate`, the links would be variables QUORATE_*, which a node takes for settings.
-      enableServiceLinks: false
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile:
-          type: RuntimeDefault
+      {{- include "quorate.podSettings" . | nindent 6 }}
       containers:
         - name: quorate
           image: {{ required "set image to the image that you have built from the Dockerfile" .Values.image | quote }}
@@ -68,12 +59,12 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
-            {{- if and .Values.zoneLabel (not .Values.zones) }}
+            {{- if and $zoneLabel (not .Values.zones) }}
             # Without the label, the variable is empty, and the node has no zone.
             - name: QUORATE_ZONE
               valueFrom:
                 fieldRef:
-                  fieldPath: metadata.labels['{{ .Values.zoneLabel }}']
+                  fieldPath: metadata.labels['{{ $zoneLabel }}']
             {{- end }}
             # A variable, so that `kubectl exec POD -- quorate status` logs in too.
             - name: QUORATE_SECRET_FILE
@@ -104,10 +95,7 @@ spec:
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
           securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
+            {{- include "quorate.containerSecurity" . | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/quorate}
             - {name: nodes, mountPath: /etc/quorate/nodes, readOnly: true}
@@ -119,11 +107,7 @@ spec:
         - name: nodes
           configMap:
             name: {{ $name }}
-        - name: secret
-          secret:
-            secretName: {{ required "set existingSecret to the name of your Secret" .Values.existingSecret | quote }}
-            items: [{key: secret, path: secret}]
-            defaultMode: 288 # 0440
+        {{- include "quorate.secretVolume" . | nindent 8 }}
         {{- with .Values.tlsSecret }}
         - name: tls
           secret:
@@ -147,11 +131,6 @@ spec:
           labelSelector:
             matchLabels:
               {{- include "quorate.selector" . | nindent 14 }}
-      {{- range $field, $value := pick .Values "imagePullSecrets" "nodeSelector" "priorityClassName" "tolerations" }}
-      {{- if $value }}
-      {{- dict $field $value | toYaml | nindent 6 }}
-      {{- end }}
-      {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data

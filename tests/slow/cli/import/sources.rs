@@ -1,8 +1,10 @@
 //! Sources with logins, TLS and few rights, and sources that change or fail.
 
+use std::process::Command;
+
 use quorate_tests::support::own_certificate::CertificateFiles;
 use quorate_tests::support::resp::RespClient;
-use quorate_tests::support::{Cluster, Scratch, free_ports, poll};
+use quorate_tests::support::{Cluster, Scratch, free_ports, poll, run};
 
 use super::support::{Step, ask, ends, fill, import, redis, start, through_proxy};
 
@@ -55,6 +57,39 @@ fn a_source_may_need_tls_and_a_client_certificate() {
     );
     ask(&mut source, "CONFIG SET tls-auth-clients no");
     ends(&mut import(&cluster, &url, &trust), 0, " 1 equal");
+}
+
+#[test]
+fn a_self_signed_certificate_can_be_pinned() {
+    let Some(files) = CertificateFiles::generate("rsa:2048") else { return };
+    // That of the CA is what `openssl req -x509` makes by default: it names no host.
+    let [cert, key, other] =
+        ["ca.pem", "ca.key", "tls.crt"].map(|name| files.path(name).display().to_string());
+    let [port] = free_ports();
+    let flags =
+        format!("--tls-port {port} --tls-auth-clients no --tls-cert-file {cert} --tls-key-file {key}");
+    let Some((_redis, mut source, _)) = redis(&flags) else { return };
+    let (cluster, url) = (start(Cluster::plan(1)), format!("redis://127.0.0.1:{port}"));
+    ask(&mut source, "SET a 1");
+    let with = |option: &str, file: &str| import(&cluster, &url, &format!("{option} {file}"));
+    ends(&mut with("--source-ca-file", &cert), 69, "--source-pinned-cert");
+    ends(&mut with("--source-pinned-cert", &other), 69, "not the pinned one");
+    ends(&mut with("--source-pinned-cert", &key), 2, "must hold whole certificates");
+    ends(&mut with("--source-pinned-cert", &cert), 0, "\n1 copied");
+    ask(&mut source, "CONFIG SET tls-protocols TLSv1.2");
+    ends(&mut with("--source-pinned-cert", &cert), 0, " 1 equal");
+
+    // Without extensions, OpenSSL before 3.2 makes a certificate of version 1.
+    let old = "openssl req -new -key tls.key -subj /CN=old | openssl x509 -req -signkey tls.key -out old.crt";
+    assert_eq!(run(Command::new("sh").args(["-c", old]).current_dir(files.directory()), "").code, Some(0));
+    let [cert, key] = ["old.crt", "tls.key"].map(|name| files.path(name).display().to_string());
+    for version in ["TLSv1.2", "TLSv1.3"] {
+        ask(
+            &mut source,
+            &format!("CONFIG SET tls-cert-file {cert} tls-key-file {key} tls-protocols {version}"),
+        );
+        ends(&mut with("--source-pinned-cert", &cert), 0, " 1 equal");
+    }
 }
 
 #[test]

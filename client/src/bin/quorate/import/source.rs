@@ -53,8 +53,12 @@ fn unavailable(address: &str, why: impl Display) -> CliError {
 
 async fn dial(url: &SourceUrl, args: &ImportArgs) -> Result<Pipeline, CliError> {
     let wants_tls = url.is_tls || args.source_tls_cert.is_some();
-    let mut dialer =
-        Dialer::load(&Target { wants_tls, ca_file: args.source_ca_file.clone(), ..Target::default() })?;
+    let mut dialer = match &args.source_pinned_cert {
+        Some(path) => Dialer::pinning(path)?,
+        None => {
+            Dialer::load(&Target { wants_tls, ca_file: args.source_ca_file.clone(), ..Target::default() })?
+        }
+    };
     if let (Some(chain), Some(key)) = (&args.source_tls_cert, &args.source_tls_key) {
         dialer = dialer.with_certificate(OwnCertificate::read(chain, key)?);
     }
@@ -63,7 +67,10 @@ async fn dial(url: &SourceUrl, args: &ImportArgs) -> Result<Pipeline, CliError> 
         Ok(Ok(stream)) => return Ok(Pipeline::new(stream, silence)),
         // The advice after the semicolon is for nodes of Quorate.
         Ok(Err(DialError::Untrusted(why))) => {
-            format!("{}; check its URL and --source-ca-file", why.split(';').next().unwrap_or_default())
+            let why = why.split(';').next().unwrap_or_default();
+            format!(
+                "{why}; check its URL and --source-ca-file, or give its own certificate with --source-pinned-cert"
+            )
         }
         Ok(Err(error)) => format!("{error}; check its URL"),
         Err(_) => format!("no connection within {silence:?}; check its URL, and whether it has TLS"),

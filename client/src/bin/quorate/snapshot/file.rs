@@ -1,0 +1,138 @@
+//! Writes a backup file, and reads one.
+//!
+//! Invariant: a backup gets its name only when it is complete, on stable storage, and was read back
+//! without a fault. It never replaces another file.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use bytes::BytesMut;
+use quorate_protocol::backup::{Piece, Reader, Writer};
+
+use crate::error::{CliError, REFUSED};
+
+/// The end of the name of an incomplete backup.
+pub(super) const PARTIAL: &str = ".partial";
+const READ_BYTES: usize = 256 << 10;
+
+/// Returns the name that a backup has until it is complete.
+pub(super) fn partial(path: &Path) -> PathBuf {
+    let mut partial = path.as_os_str().to_owned();
+    partial.push(PARTIAL);
+    partial.into()
+}
+
+pub(super) fn exists(path: &Path) -> CliError {
+    let path = path.display();
+    CliError::usage(format!(
+        "{path} already exists, and a backup never replaces a file; give a new name, or a directory"
+    ))
+}
+
+pub(super) fn failed(path: &Path, error: &io::Error) -> CliError {
+    let cure =
+        if error.kind() == ErrorKind::StorageFull { "free some space there" } else { "check the path" };
+    CliError::new(REFUSED, format!("{}: {error}; {cure}; nothing was saved", path.display()))
+}
+
+/// An incomplete backup, in a file with a temporary name. Dropping this value removes the temporary
+/// file.
+pub(super) struct BackupFile {
+    path: PathBuf,
+    partial: PathBuf,
+    file: File,
+}
+
+impl BackupFile {
+    pub(super) fn create(path: &Path) -> Result<Self, CliError> {
+        let partial = partial(path);
+        let options = OpenOptions::new().write(true).create_new(true).mode(0o600).clone();
+        let file = options.open(&partial).map_err(|error| match error.kind() {
+            ErrorKind::AlreadyExists => {
+                let text =
+                    "already exists: another save to this name is running or was interrupted; remove the file if none is running";
+                CliError::usage(format!("{} {text}", partial.display()))
+            }
+            _ => failed(&partial, &error),
+        })?;
+        Ok(Self { path: path.to_owned(), partial, file })
+    }
+
+    pub(super) fn write(&mut self, bytes: &[u8], writer: &mut Writer) -> Result<(), CliError> {
+        self.file.write_all(bytes).map_err(|error| failed(&self.partial, &error))?;
+        writer.update(bytes);
+        Ok(())
+    }
+
+    /// Removes the bytes of the snapshot that was copied last, because the copy has failed and
+    /// begins again. `writer` has counted the bytes before this snapshot.
+    pub(super) fn truncate_to(&mut self, writer: &Writer) -> Result<(), CliError> {
+        let length = writer.length();
+        let done = self.file.set_len(length).and_then(|()| self.file.seek(SeekFrom::Start(length)));
+        done.map(drop).map_err(|error| failed(&self.partial, &error))
+    }
+
+    /// Completes the file, reads it back, and gives it its name.
+    pub(super) fn finish(mut self, writer: Writer) -> Result<(), CliError> {
+        let name = |this: &mut Self| {
+            this.file.write_all(&writer.tail())?;
+            this.file.sync_all()?;
+            let mut pieces = Pieces::open(&this.partial)?;
+            while pieces.next()?.is_some() {}
+            match fs::hard_link(&this.partial, &this.path) {
+                Ok(()) => {}
+                Err(error) if error.kind() == ErrorKind::AlreadyExists || this.path.exists() => {
+                    return Err(error);
+                }
+                // Some file systems have no hard links. There the file is renamed.
+                Err(_) => fs::rename(&this.partial, &this.path)?,
+            }
+            let parent = this.path.parent().filter(|parent| !parent.as_os_str().is_empty());
+            File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
+        };
+        name(&mut self).map_err(|error| match error.kind() {
+            ErrorKind::AlreadyExists => exists(&self.path),
+            _ => failed(&self.path, &error),
+        })
+    }
+}
+
+impl Drop for BackupFile {
+    fn drop(&mut self) {
+        // If `finish` was successful, the backup already has its final name, and only the temporary
+        // name is removed here.
+        let _ = fs::remove_file(&self.partial);
+    }
+}
+
+/// Reads a backup file, and checks its checksums.
+pub(super) struct Pieces {
+    file: File,
+    reader: Reader,
+    input: BytesMut,
+}
+
+impl Pieces {
+    pub(super) fn open(path: &Path) -> io::Result<Self> {
+        Ok(Self { file: File::open(path)?, reader: Reader::new(), input: BytesMut::new() })
+    }
+
+    /// Returns `None` after the end of a whole backup.
+    pub(super) fn next(&mut self) -> io::Result<Option<Piece>> {
+        loop {
+            let piece = self.reader.next(&mut self.input).map_err(|why| io::Error::other(why.0))?;
+            if piece.is_some() || self.reader.is_done() {
+                return Ok(piece);
+            }
+            let start = self.input.len();
+            self.input.resize(start + READ_BYTES, 0);
+            let count = self.file.read(&mut self.input[start..])?;
+            self.input.truncate(start + count);
+            if count == 0 {
+                return Err(io::Error::other("the backup is incomplete"));
+            }
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! `quorate snapshot`: saves the cluster to one file, and restores a new cluster from it.
+//!
+//! `quorate_protocol::backup` defines the file format. `restore` runs `quorate-server restore`,
+//! because the server knows the format of data directories.
+//!
+//! Invariant: old backups are deleted only after the new one has its name.
+
+mod file;
+mod series;
+mod sources;
+
+use std::ffi::OsString;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+use std::time::Duration;
+
+use quorate_client::{Code, Error};
+use quorate_protocol::backup::{Head, Part, Writer};
+use quorate_protocol::id::ClusterId;
+use quorate_protocol::limits::SHARDS_MAX;
+use quorate_protocol::wire::Wire as _;
+use rustix::time::{ClockId, clock_gettime};
+use serde_json::json;
+use tokio::signal::unix::{SignalKind, signal};
+
+use self::file::BackupFile;
+use self::series::Outdated;
+use self::sources::Sources;
+use crate::aliases::with_groups;
+use crate::connection::{Cluster, View};
+use crate::error::{CliError, INTERRUPTED, NOT_FOUND, REFUSED, TERMINATED};
+use crate::output::Screen;
+use crate::progress::Progress;
+
+/// Names in a directory have whole seconds, so a save waits if the present one is taken.
+const NAME_PAUSE: Duration = Duration::from_millis(100);
+
+/// Saves the cluster to a file, or into a directory, in which `keep` of its backups stay.
+pub(crate) async fn save(
+    cluster: &mut Cluster,
+    screen: &Screen,
+    path: &Path,
+    keep: Option<u32>,
+) -> Result<ExitCode, CliError> {
+    if path == "-" {
+        return Err(CliError::usage("a backup cannot go to standard output; give a file or a directory"));
+    }
+    let is_directory = keep.is_some() || path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/");
+    if is_directory {
+        series::prepare(path)?;
+    } else if path.exists() {
+        return Err(file::exists(path));
+    }
+    // A signal that is caught drops the incomplete file, which removes it.
+    let catch = |kind| signal(kind).map_err(|error| CliError::no_thread(&error));
+    let (mut interrupt, mut terminate) = (catch(SignalKind::interrupt())?, catch(SignalKind::terminate())?);
+    let Copied { target, writer, mut report, progress } = tokio::select! {
+        copied = Copied::run(cluster, path, is_directory) => copied?,
+        _ = interrupt.recv() => return Err(CliError::new(INTERRUPTED, "interrupted; nothing was saved")),
+        _ = terminate.recv() => return Err(CliError::new(TERMINATED, "terminated; nothing was saved")),
+    };
+    progress.wait("writing the file to the disk, and checking it".to_owned());
+    target.finish(writer)?;
+    drop(progress);
+    match cluster.ask_node(vec!["SNAPSHOT".into(), "SAVED".into()]).await {
+        // A node of an earlier release does not know this subcommand.
+        Err(Error::Refused(failure)) if failure.code == Code::Err => {}
+        Err(error) => screen.note(&format!("the metrics of the cluster will not show this backup: {error}")),
+        Ok(_) => {}
+    }
+    let deleted = keep.map_or(Ok(()), |keep| report.delete_older(screen, path, keep));
+    report.show(screen);
+    deleted.map(|()| ExitCode::SUCCESS)
+}
+
+/// Replaces this process with `quorate-server restore`. Returns only after an error.
+pub(crate) fn restore(words: &[OsString]) -> CliError {
+    let name = "quorate-server";
+    let beside = std::env::current_exe().ok().and_then(|me| Some(me.parent()?.join(name)));
+    let program = beside.filter(|path| path.is_file()).unwrap_or_else(|| PathBuf::from(name));
+    let error = Command::new(&program).arg("restore").args(words).exec();
+    let text = match error.kind() {
+        ErrorKind::NotFound => {
+            "quorate-server is neither beside quorate nor in PATH; run `quorate-server restore` where it is installed"
+                .to_owned()
+        }
+        _ => format!("{} cannot be run: {error}", program.display()),
+    };
+    CliError::new(NOT_FOUND, text)
+}
+
+/// The result of copying all snapshots. The file still has its temporary name.
+struct Copied {
+    target: BackupFile,
+    writer: Writer,
+    report: Report,
+    progress: Progress,
+}
+
+impl Copied {
+    async fn run(cluster: &mut Cluster, path: &Path, is_directory: bool) -> Result<Self, CliError> {
+        let view = cluster.view(None).await?;
+        let (head, path) =
+            if is_directory { free_name(&view, path).await? } else { (head(&view)?, path.to_owned()) };
+        let (mut target, mut writer) = (BackupFile::create(&path)?, Writer::default());
+        target.write(&head.to_wire(), &mut writer)?;
+        let mut sources = Sources::of(cluster.connector().clone(), &view);
+        let mut parts = Vec::new();
+        for shard in head.shards() {
+            parts.push(sources.copy(shard, &mut target, &mut writer).await?);
+        }
+        let report = Report { head, path, parts, deleted: Vec::new() };
+        Ok(Self { target, writer, report, progress: sources.progress })
+    }
+}
+
+async fn free_name(view: &View, directory: &Path) -> Result<(Head, PathBuf), CliError> {
+    loop {
+        let head = head(view)?;
+        let path = directory.join(series::name(&head));
+        if !path.exists() && !file::partial(&path).exists() {
+            return Ok((head, path));
+        }
+        tokio::time::sleep(NAME_PAUSE).await;
+    }
+}
+
+fn head(view: &View) -> Result<Head, CliError> {
+    let cluster = u64::from_str_radix(&view.cluster, 16);
+    let cluster = cluster.map_err(|_| CliError::internal("the node did not report its cluster id"))?;
+    let shards = u16::try_from(view.shards.len()).ok().filter(|n| (1..=SHARDS_MAX).contains(n));
+    let shards = shards.ok_or_else(|| CliError::internal("the node did not report the shards"))?;
+    let now = clock_gettime(ClockId::Realtime);
+    let part = |n: i64| u64::try_from(n).unwrap_or(0);
+    Ok(Head::new(ClusterId(cluster), shards, part(now.tv_sec) * 1000 + part(now.tv_nsec) / 1_000_000))
+}
+
+/// The summary of a backup: its snapshots and the nodes that provided them.
+struct Report {
+    head: Head,
+    path: PathBuf,
+    parts: Vec<(Part, u64)>,
+    deleted: Vec<String>,
+}
+
+impl Report {
+    fn delete_older(&mut self, screen: &Screen, directory: &Path, keep: u32) -> Result<(), CliError> {
+        let failed = |path: &Path, error: io::Error| {
+            let text =
+                format!("{}: {error}; the backup is saved, but older ones are not deleted", path.display());
+            CliError::new(REFUSED, text)
+        };
+        let outdated = Outdated::find(directory, &self.head, self.parts[0].0.index, keep);
+        let Outdated { surplus, ahead } = outdated.map_err(|error| failed(directory, error))?;
+        for path in ahead {
+            let path = path.display();
+            screen.note(&format!("{path} is kept: it has writes that the cluster does not have any more"));
+        }
+        for path in surplus {
+            match fs::remove_file(&path) {
+                Ok(()) => self.deleted.push(path.display().to_string()),
+                // Another save has deleted it.
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                Err(error) => return Err(failed(&path, error)),
+            }
+        }
+        Ok(())
+    }
+
+    fn show(&self, screen: &Screen) {
+        let path = &self.path;
+        let bytes: u64 = self.parts.iter().map(|(part, _)| part.bytes).sum();
+        let cluster = format!("{:016x}", self.head.cluster.0);
+        if screen.is_json() {
+            let shard = |(part, node): &(Part, u64)| json!({ "shard": part.shard.0, "index": part.index, "term": part.term, "bytes": part.bytes, "node": node });
+            let shards: Vec<_> = self.parts.iter().map(shard).collect();
+            let file = path.display().to_string();
+            let output = json!({ "file": file, "cluster": cluster, "bytes": bytes, "shards": shards, "deleted": self.deleted });
+            return screen.value(&with_groups(output));
+        }
+        let heading = ["SHARD", "INDEX", "TERM", "BYTES", "NODE"].map(str::to_owned).to_vec();
+        let row = |(part, node): &(Part, u64)| {
+            [part.shard.0.into(), part.index, part.term, part.bytes, *node]
+                .map(|n: u64| n.to_string())
+                .to_vec()
+        };
+        let rows: Vec<Vec<String>> = [heading].into_iter().chain(self.parts.iter().map(row)).collect();
+        screen.table(&rows);
+        let (shards, path) = (self.parts.len(), path.display());
+        screen.line(&format!("cluster {cluster}: {shards} shards, {bytes} bytes, saved to {path}"));
+        self.deleted.iter().for_each(|path| screen.line(&format!("deleted {path}")));
+    }
+}
