@@ -18,6 +18,7 @@ class Driver:
         self.may_fail = False
         self.log = log
         self._events: defaultdict[tuple[str, str], list[list[str]]] = defaultdict(list)
+        self._arrived: dict[tuple[str, str], threading.Event] = {}
         self._failures: list[list[str]] = []
         with log.open("ab") as errors:
             self._process = subprocess.Popen(
@@ -47,7 +48,16 @@ class Driver:
         return [int(words[0]) for words in self.events(kind, name)]
 
     def wait_for(self, kind: str, name: str, count: int = 1) -> None:
-        poll(f"{count} times '{kind} {name}'", lambda: len(self.events(kind, name)) >= count)
+        # Hundreds of threads wait here. If they all polled, the proxies would stall.
+        arrived = self._arrived.setdefault((kind, name), threading.Event())
+
+        def has_enough() -> bool:
+            if len(self.events(kind, name)) < count:
+                arrived.wait(1)
+                arrived.clear()
+            return len(self.events(kind, name)) >= count
+
+        poll(f"{count} times '{kind} {name}'", has_enough)
 
     def stop(self, *activities: str) -> None:
         for activity in activities:
@@ -76,3 +86,5 @@ class Driver:
             if kind == "failed":
                 self._failures.append([name, *words])
             self._events[kind, name].append(words)
+            if arrived := self._arrived.get((kind, name)):
+                arrived.set()

@@ -175,6 +175,12 @@ class Job:
         self._driver.wait_for("obeys", self._source)
         return self._driver.events("obeys", self._source)[0]
 
+    def was_returned_unstarted(self) -> bool:
+        """A worker returns a job that it could not start within a second, as on a busy machine."""
+        job = fields(self._call("QGET", self._source, self._id) or [])
+        is_back = job.get("state") == "ready" and fields(job["groups"][0])["attempt"] > 0
+        return is_back and not job["failures"] and not self._driver.events("obeys", self._source)
+
     def check(self, expected: Outcome) -> None:
         has_traces = self._driver.client != "rust"
         self._driver.wait_for("outcome", self._source)
@@ -219,14 +225,16 @@ def _play(stage: Stage, client: str, level: int) -> str:
     stage = stage.with_own_node(f"--max-feature-level={level}")
     driver = stage.connect(client, [stage.refusing_proxy("full_memory:done", "OOM", "the memory is full")])
 
-    def play_row(row: tuple[str, str, Outcome]) -> str | None:
+    def play_row(row: tuple[str, str, Outcome], prefix: str = "") -> str | None:
         steps, circumstance, expected = row
-        job = Job(stage.cluster, driver, stage.name(client, f"{steps}/{circumstance}"), steps, level)
+        topic = stage.name(client, f"{prefix}{steps}/{circumstance}")
+        job = Job(stage.cluster, driver, topic, steps, level)
         try:
             getattr(job, circumstance)()
             job.check(expected)
         except AssertionError as error:
-            return str(error)
+            # That was the only delivery of the topic, so the row needs a new one.
+            return play_row(row, "again/") if not prefix and job.was_returned_unstarted() else str(error)
         return None
 
     rows = TABLE + TABLE_OF_LEVEL_4 * (level > 3) + TABLE_OF_RESULTS * (client != "rust")
