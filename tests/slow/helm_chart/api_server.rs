@@ -54,7 +54,7 @@ impl ControlPlane {
         this.wait_for("get --raw=/readyz", "ok");
         this.spawn(
             "kube-controller-manager",
-            "--kubeconfig=config --controllers=statefulset,serviceaccount --leader-elect=false --secure-port=0",
+            "--kubeconfig=config --controllers=statefulset,job,serviceaccount --leader-elect=false --secure-port=0",
         );
         this
     }
