@@ -82,8 +82,8 @@ pub fn room_bytes() -> usize {
 pub struct Budgets {
     /// The limit in bytes.
     pub limit_bytes: u64,
-    /// What sets the limit, for the log.
-    pub source: &'static str,
+    /// What sets the limit, for the log. `None` if the system reports no limit.
+    pub source: Option<&'static str>,
 }
 
 impl Budgets {
@@ -92,9 +92,8 @@ impl Budgets {
     pub fn detect(setting: Option<u64>) -> Self {
         let all = [limits::resident_limits(setting), limits::rlimits()].concat();
         let smallest = all.iter().min_by_key(|limit| limit.bytes);
-        let (limit_bytes, source) =
-            smallest.map_or((u64::MAX, "nothing"), |limit| (limit.bytes, limit.name()));
-        Self { limit_bytes, source }
+        let limit_bytes = smallest.map_or(u64::MAX, |limit| limit.bytes);
+        Self { limit_bytes, source: smallest.map(limits::Limit::name) }
     }
 
     /// Chooses the size of pages that suits the limit. This must precede the start of threads.

@@ -242,11 +242,15 @@ fn shared_state(
     security: Arc<Security>,
 ) -> Arc<Shared> {
     let budgets = config.budgets;
-    tracing::info!(
-        "this node may use {} MiB of memory, the limit of {}",
-        budgets.limit_bytes >> 20,
-        budgets.source
-    );
+    match budgets.source {
+        Some(source) => {
+            tracing::info!(
+                "this node may use {} MiB of memory, the limit of {source}",
+                budgets.limit_bytes >> 20
+            );
+        }
+        None => tracing::info!("this node knows no limit of its memory; --max-memory sets one"),
+    }
     let tracked_max = budgets.part(8, TRACKED_MAX * TRACKED_KEY_BYTES) / TRACKED_KEY_BYTES;
     let shared =
         Shared::new(description, ReadCache::new(shards, config.cache_memory), config.client_memory, security);
