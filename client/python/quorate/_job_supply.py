@@ -78,6 +78,7 @@ class JobSupply:
         self._finished_at: deque[float] = deque(maxlen=_PREFETCH_MAX)
         self._fetch: Request | None = None
         self._fetch_at = 0.0
+        self._is_fetch_full = False
         self._awaits_strict = needs_strict
         self._warn_of_level_at = 0.0
         self._may_prefetch = False
@@ -186,7 +187,7 @@ class JobSupply:
         is_low = len(self._ready) < free + (ahead + 1) // 2 and self._ready_bytes < _PREFETCH_BYTES_MAX
         if is_low and len(self._answers.acks) + self._answers.unanswered < ACK_IDS_MAX:
             count = min(free + ahead - len(self._ready), _FETCH_COUNT_MAX)
-            full = self._transport.level.may_reach(3)
+            full = self._is_fetch_full = self._transport.level.may_reach(3)
             block = idle_block() if full else _BLOCK_WITHOUT_CANCEL
             self._fetch = self._source.fetch(self._transport, count, block, self._timeout, full=full)
             self._transport.start(self._fetch, self._timeout, self._on_fetched)
@@ -215,7 +216,9 @@ class JobSupply:
 
     def _on_fetched(self, request: Request) -> None:
         self._fetch, now = None, clock()
-        if request.error and not (self._transport.level.is_refused(3, request.error) or self.is_stopping):
+        # Without FULL, it is the connection's database that needs the level.
+        lacks_full = self._is_fetch_full and self._transport.level.is_refused(3, request.error)
+        if request.error and not (lacks_full or self.is_stopping):
             self._on_fetch_error(request.error)
         rows = request.reply or []
         if rows and not isinstance(rows[0], dict) and not self.is_stopping:

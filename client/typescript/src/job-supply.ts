@@ -214,7 +214,8 @@ export class JobSupply {
       if (!isFull && rows.length > 0) await this.#complete(rows);
       this.#receive(rows);
     } catch (error) {
-      const isExpected = this.#transport.level.isRefused(3, error) || this.#isStopping;
+      // Without FULL, it is the connection's database that needs the level.
+      const isExpected = (isFull && this.#transport.level.isRefused(3, error)) || this.#isStopping;
       if (!isExpected && messageOf(error) !== WITHDRAWN) this.#onFetchError(error);
       await request.settled;
     }
