@@ -47,17 +47,16 @@ class Driver:
     def numbers(self, kind: str, name: str) -> list[int]:
         return [int(words[0]) for words in self.events(kind, name)]
 
-    def wait_for(self, kind: str, name: str, count: int = 1) -> None:
-        # Hundreds of threads wait here. If they all polled, the proxies would stall.
+    def has_soon(self, kind: str, name: str, count: int = 1) -> bool:
+        """Waits for up to a second. If hundreds of threads polled, the proxies would stall."""
         arrived = self._arrived.setdefault((kind, name), threading.Event())
+        if len(self.events(kind, name)) < count:
+            arrived.wait(1)
+            arrived.clear()
+        return len(self.events(kind, name)) >= count
 
-        def has_enough() -> bool:
-            if len(self.events(kind, name)) < count:
-                arrived.wait(1)
-                arrived.clear()
-            return len(self.events(kind, name)) >= count
-
-        poll(f"{count} times '{kind} {name}'", has_enough)
+    def wait_for(self, kind: str, name: str, count: int = 1) -> None:
+        poll(f"{count} times '{kind} {name}'", lambda: self.has_soon(kind, name, count))
 
     def stop(self, *activities: str) -> None:
         for activity in activities:

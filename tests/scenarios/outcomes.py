@@ -1,5 +1,6 @@
 """The table of outcomes: what a handler does, crossed with what the cluster answers."""
 
+import functools
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
@@ -74,6 +75,10 @@ TABLE_OF_RESULTS: list[tuple[str, str, Outcome]] = [
     ("write+large", "plain", Outcome("dead", 1, "too large")),
     ("write+function", "plain", Outcome("dead", 1, "result")),
 ]
+
+
+class UnstartedError(AssertionError):
+    """A worker returns a job that it could not start within a second, as on a busy machine."""
 
 
 class Job:
@@ -172,14 +177,15 @@ class Job:
 
     def _begin(self) -> list[str]:
         self._driver.send("obey", self._source, self._lease_ms, self._limit_ms)
-        self._driver.wait_for("obeys", self._source)
+        has_begun = functools.partial(self._driver.has_soon, "obeys", self._source)
+        poll(f"the handler of {self.topic}", lambda: has_begun() or self._is_back())
+        if not has_begun():
+            raise UnstartedError(f"{self.topic}: the worker has returned the job without starting it")
         return self._driver.events("obeys", self._source)[0]
 
-    def was_returned_unstarted(self) -> bool:
-        """A worker returns a job that it could not start within a second, as on a busy machine."""
+    def _is_back(self) -> bool:
         job = fields(self._call("QGET", self._source, self._id) or [])
-        is_back = job.get("state") == "ready" and fields(job["groups"][0])["attempt"] > 0
-        return is_back and not job["failures"] and not self._driver.events("obeys", self._source)
+        return job.get("state") == "ready" and fields(job["groups"][0])["attempt"] > 0 and not job["failures"]
 
     def check(self, expected: Outcome) -> None:
         has_traces = self._driver.client != "rust"
@@ -225,16 +231,18 @@ def _play(stage: Stage, client: str, level: int) -> str:
     stage = stage.with_own_node(f"--max-feature-level={level}")
     driver = stage.connect(client, [stage.refusing_proxy("full_memory:done", "OOM", "the memory is full")])
 
-    def play_row(row: tuple[str, str, Outcome], prefix: str = "") -> str | None:
+    def play_row(row: tuple[str, str, Outcome], repeats: int = 0) -> str | None:
         steps, circumstance, expected = row
-        topic = stage.name(client, f"{prefix}{steps}/{circumstance}")
+        topic = stage.name(client, f"{repeats or ''}{steps}/{circumstance}")
         job = Job(stage.cluster, driver, topic, steps, level)
         try:
             getattr(job, circumstance)()
             job.check(expected)
-        except AssertionError as error:
+        except UnstartedError as error:
             # That was the only delivery of the topic, so the row needs a new one.
-            return play_row(row, "again/") if not prefix and job.was_returned_unstarted() else str(error)
+            return play_row(row, repeats + 1) if repeats < 3 else str(error)
+        except AssertionError as error:
+            return str(error)
         return None
 
     rows = TABLE + TABLE_OF_LEVEL_4 * (level > 3) + TABLE_OF_RESULTS * (client != "rust")
