@@ -105,7 +105,35 @@ fn fill(client: &mut Client, p: &str) -> Vec<String> {
         format!("REDRIVE {t}.dlq"),
         format!("QINFO {t}"),
     ]);
+    questions.extend(fill_flow(&mut ask, &format!("{{{p}}}:flows")));
     questions
+}
+
+/// Stores tenants, and a job with entries of every kind. Returns the commands that show them.
+fn fill_flow(ask: &mut impl FnMut(String) -> String, t: &str) -> Vec<String> {
+    ask(format!("QSET {t} ONEXPIRY DEAD LEASE {LONG}"));
+    ask(format!("QSET {t} TENANT acme MAXLEN 1 MAXLEASED 1"));
+    ask(format!("QPAUSE {t} TENANT paused"));
+    let job = ask(format!("PUB {t} flow TENANT acme"));
+    ask(format!("PUB {t} held TENANT paused"));
+    ask(format!("FETCH {t} DETACHED"));
+    ask(format!("QSTEP {t} {job}@1 charge json:17"));
+    ask(format!("QSIGNAL {t} {job} approval json:true"));
+    ask(format!("QWAIT {t} {job}@1 SLEEP nap 0"));
+    let child = ask(format!("PUB {t}:kids child PARENT {t} {job}@1 price"));
+    ask(format!("QWAIT {t} {job}@1 CHILDREN price"));
+    vec![
+        format!("QINFO {t}"),
+        format!("FETCH {t}"),
+        format!("FETCH {t}:kids"),
+        format!("ACK {t}:kids {child}@1 RESULT json:5"),
+        format!("FETCH {t} COUNT 9"),
+        format!("QSTEP {t} {job}@2 charge again"),
+        format!("QWAIT {t} {job}@2 SIGNAL approval"),
+        format!("QWAIT {t} {job}@2 CHILDREN price"),
+        format!("QRESUME {t} TENANT paused"),
+        format!("FETCH {t}"),
+    ]
 }
 
 /// Writes each command in a line that begins with `> `, and its reply in the lines after it. Ages

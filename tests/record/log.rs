@@ -27,7 +27,7 @@ use crate::random_commands::{RandomCommands, exec};
 
 const CONNECTIONS: usize = 4;
 /// After about 3,500 entries, a snapshot would replace the log.
-const RANDOM_COMMANDS: usize = 2700;
+const RANDOM_COMMANDS: usize = 2650;
 
 /// A connection with the binary protocol. Every request reaches the engine, so the number of a
 /// request in the log is its correlation ID.
@@ -143,6 +143,7 @@ pub(crate) fn record(out: &Path) {
     let connections = (0..CONNECTIONS).map(|at| Connection::open(&cluster, at)).collect();
     let mut recorder = Recorder { connections, status: cluster.root(1), transcript: String::new() };
     long_work(&mut recorder, &cluster);
+    children(&mut recorder);
     random_commands(&mut recorder, &cluster);
     text_commands(&mut recorder, &cluster);
     membership(&mut recorder, &mut cluster);
@@ -197,6 +198,31 @@ fn long_work(recorder: &mut Recorder, cluster: &Cluster) {
     // These values exceed the memory limit, so keys are evicted.
     (0..40).for_each(|n| drop(recorder.ask(&format!("SETRANGE large{n} 3000 x"))));
     recorder.ask("FLUSHALL");
+}
+
+/// A parent joins its children, which random commands would hardly ever do.
+fn children(recorder: &mut Recorder) {
+    let mut ask = |line: &str| match recorder.ask(line) {
+        Reply::Int(number) => number,
+        reply => reply.failure().map_or(0, |failure| panic!("{line}: {failure}")),
+    };
+    let parent = ask("PUB parents p TENANT acme");
+    ask("FETCH parents");
+    let [done, dead] =
+        ["done", "dead"].map(|name| ask(&format!("PUB kids c PARENT parents {parent}@1 {name}")));
+    for line in [
+        &format!("QWAIT parents {parent}@1 CHILDREN done dead"),
+        "FETCH kids COUNT 2",
+        &format!("ACK kids {done}@1 RESULT r"),
+        &format!("NACK kids {dead}@1 DEAD REASON never"),
+        "FETCH parents",
+        &format!("QWAIT parents {parent}@2 CHILDREN done dead"),
+        &format!("NACK parents {parent}@2 DEAD"),
+        &format!("QRETRY kids {dead}"),
+        &format!("QRETRY parents {parent}"),
+    ] {
+        ask(line);
+    }
 }
 
 fn random_commands(recorder: &mut Recorder, cluster: &Cluster) {

@@ -5,7 +5,7 @@ use quorate_tests::support::rng::Rng;
 
 /// In a command, each of these words is replaced by one of its values. `[…]` is left out in half of
 /// the commands.
-const WORDS: [(&str, &[&str]); 11] = [
+const WORDS: [(&str, &[&str]); 12] = [
     ("$key", &["a", "b", "c", "d"]),
     ("$hash", &["h", "h", "i", "a"]),
     ("$value", &["1", "-7", "2.5", "text", "9223372036854775807"]),
@@ -15,6 +15,7 @@ const WORDS: [(&str, &[&str]); 11] = [
     ("$date", &["1000", "4102444800"]),
     ("$only", &["NX", "XX", "GT", "LT"]),
     ("$owner", &["ann", "bo", "cy"]),
+    ("$tenant", &["acme", "zeta"]),
     ("$lock", &["l1", "l2", "l3"]),
     ("$topic", &["t", "t", "t", "u", "t.dlq"]),
 ];
@@ -112,13 +113,16 @@ const QUEUEABLE: &[&str] = &[
     "PUB $topic $value AT $date000",
     "PUB $topic $value FENCE $token",
     "PUB $topic $value[ HEADER $key $value]",
+    "PUB $topic $value TENANT $tenant[ KEY $key][ ID $key FULL]",
     "FETCH $topic[ GROUP g][ COUNT $count][ LEASE $ms][ FULL]",
     "FETCH $topic LEASE $ms DETACHED",
     "ACK $delivery",
     "NACK $delivery[ DELAY $ms][ KEEP]",
     "NACK $delivery DEAD[ REASON $value]",
     "NACK $delivery REASON $value",
-    "QREMOVE $job",
+    "NACK $delivery BACKOFF[ FULL]",
+    "QSTEP $attempt $key $value",
+    "QREMOVE $job[ FORGET]",
     "QRETRY $job",
     "EXTEND $delivery LEASE $ms",
 ];
@@ -136,6 +140,11 @@ const NOT_QUEUEABLE: &[&str] = &[
     "GROUPADD $topic g[ FROM START]",
     "REDRIVE $topic",
     "QRESUME $topic",
+    "QRESUME $topic TENANT $tenant",
+    "QSIGNAL $job $key $value",
+    "QWAIT $attempt SIGNAL $key TIMEOUT $ms",
+    "QWAIT $attempt SLEEP $key $ms",
+    "PUB $topic $value PARENT $attempt $key",
 ];
 
 const RARE: &[&str] = &[
@@ -149,6 +158,9 @@ const RARE: &[&str] = &[
     "GROUPDEL $topic g",
     "QSET u DLQ t.dlq",
     "QSET u MAXLEN $count",
+    "QSET $topic ONEXPIRY DEAD",
+    "QPAUSE $topic TENANT $tenant",
+    "QSET $topic TENANT $tenant MAXLEASED $count[ MAXLEN $count][ RATE $count $ms]",
 ];
 
 pub(crate) struct RandomCommands {
@@ -171,7 +183,9 @@ impl RandomCommands {
             9..=16 => self.one_of(NOT_QUEUEABLE),
             17..=22 => {
                 let other = self.rng.pick(&[READS, QUEUEABLE]);
-                exec(&[self.one_of(KEY_WRITES), self.one_of(other), self.one_of(READS)])
+                let mut commands = vec![self.one_of(KEY_WRITES), self.one_of(other), self.one_of(READS)];
+                commands.extend(self.rng.chance(300).then(|| "STRICT".to_owned()));
+                exec(&commands)
             }
             _ => self.one_of(QUEUEABLE),
         }
@@ -192,6 +206,7 @@ impl RandomCommands {
             .replace("$token", &format!("{lock} {token}"))
             .replace("$downgrade", &format!("{lock} DOWNGRADE TOKEN {token}"))
             .replace("$job", delivery.split('@').next().unwrap_or_default())
+            .replace("$attempt", delivery.trim_end_matches(" GROUP g"))
             .replace("$delivery", delivery);
         for (word, values) in WORDS {
             while line.contains(word) {

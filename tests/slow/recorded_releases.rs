@@ -161,8 +161,7 @@ fn assert_recorded_replies(cluster: &Cluster, file: &Path) {
         let today = client.ask_all(command);
         let mut lines = today.lines();
         let is_contained = recorded.lines().all(|recorded| lines.any(|line| line == recorded));
-        let may_grow =
-            command.starts_with("QINFO") || command.starts_with("QLIST") || command.starts_with("PEEK");
+        let may_grow = ["QINFO", "QLIST", "PEEK", "QWAIT"].iter().any(|name| command.starts_with(name));
         let is_equal = today.trim_end() == recorded.trim_end();
         assert!(
             is_equal || may_grow && is_contained,
