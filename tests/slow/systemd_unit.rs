@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use quorate_tests::support::external_programs::is_installed;
+use quorate_tests::support::file_corruption::files;
 use quorate_tests::support::{Client, Cluster, Scratch, binary, cli, next_ports, poll, run};
 
 const UNIT: &str = include_str!("../../deploy/systemd/quorate.service");
@@ -63,7 +64,7 @@ fn the_backup_unit_saves_into_its_state_directory() {
         );
     let output = run(command_of(&unit).env("QUORATE_SERVER", cluster.address(1).to_string()), "");
     assert_eq!(output.code, Some(0), "{output:?}");
-    assert_eq!(fs::read_dir(state.path()).unwrap().count(), 1);
+    assert_eq!(files(state.path(), ".quorate").len(), 1);
 }
 
 #[test]

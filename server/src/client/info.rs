@@ -64,6 +64,9 @@ fn server(info: &mut Info<'_>) {
     info.field("server_name", "quorate");
     info.field("quorate_version", env!("CARGO_PKG_VERSION"));
     info.field("quorate_node", description.node.0);
+    let directories = info.shared.peers.address_book.directory_ids();
+    let directories: Vec<String> = directories.iter().map(|id| format!("{:032x}", id.0)).collect();
+    info.field("quorate_directory_ids", directories.join(","));
     info.field("process_id", std::process::id());
     info.field("run_id", description.run_id());
     info.field("tcp_port", description.port);

@@ -112,6 +112,14 @@ impl AddressBook {
         self.nodes.lock().cluster_level
     }
 
+    /// Returns the ids of the data directories that present and former members are known to have.
+    #[must_use]
+    pub fn directory_ids(&self) -> BTreeSet<Identity> {
+        let nodes = self.nodes.lock();
+        let present = nodes.members.values().filter_map(|member| member.identity);
+        present.chain(nodes.retired.iter().copied()).collect()
+    }
+
     /// Returns the reason why a node must be refused if its release does not support the cluster's
     /// feature level.
     #[must_use]

@@ -27,7 +27,8 @@ fn rotate(cluster: &Cluster, directory: &Path, keep: &str) -> (PathBuf, BTreeSet
 }
 
 fn files(directory: &Path) -> BTreeSet<PathBuf> {
-    fs::read_dir(directory).expect("a directory").map(|entry| entry.expect("an entry").path()).collect()
+    let paths = fs::read_dir(directory).expect("a directory").map(|entry| entry.expect("an entry").path());
+    paths.filter(|path| path.extension().is_none_or(|extension| extension != "ids")).collect()
 }
 
 #[test]
@@ -67,7 +68,8 @@ fn only_earlier_files_of_the_same_cluster_are_deleted() {
     {
         fs::copy(&first, named(name)).unwrap();
     }
-    fs::write(named("$-20200102T000000Z.quorate"), "no backup").unwrap();
+    let running = fs::File::create(named("$-20200102T000000Z.quorate.partial")).unwrap();
+    running.lock().unwrap();
     fs::create_dir(named("$-20200103T000000Z.quorate")).unwrap();
     std::os::unix::fs::symlink("monday.quorate", named("$-20200104T000000Z.quorate")).unwrap();
     fs::write(&leftover, "QB").unwrap();
@@ -75,23 +77,31 @@ fn only_earlier_files_of_the_same_cluster_are_deleted() {
 
     let before = files(directory);
     let (_, deleted) = rotate(&cluster, directory, "1");
-    assert_eq!(deleted, [first, leftover].into());
-    assert_eq!(&before - &files(directory), deleted);
+    assert_eq!(deleted, [first.clone()].into());
+    assert_eq!(&before - &files(directory), [first, leftover].into());
 }
 
 #[test]
-fn a_cluster_that_was_founded_again_does_not_delete_the_backups_of_its_data() {
+fn another_cluster_with_the_same_id_does_not_delete_the_backups() {
     let (mut cluster, scratch) = (Cluster::start(1), Scratch::new());
-    let mut client = cluster.client(1);
-    (0..200).for_each(|n| assert_eq!(client.ask(&format!("SET k{n} v")), "+OK"));
-    let (full, _) = rotate(&cluster, scratch.path(), "1");
-    cluster.kill(1);
-    fs::remove_dir_all(cluster.data_dir(1)).unwrap();
-    cluster.spawn(1);
-    cluster.wait_ready(1);
-    let (empty, _) = rotate(&cluster, scratch.path(), "1");
-    assert_eq!(rotate(&cluster, scratch.path(), "1").1, [empty].into());
-    assert!(full.exists());
+    let id = status_field(&cluster, 1, "cluster");
+    let (first, _) = rotate(&cluster, scratch.path(), "1");
+    let mut restart = |is_wiped: bool| {
+        cluster.kill(1);
+        if is_wiped {
+            fs::remove_dir_all(cluster.data_dir(1)).unwrap();
+        }
+        cluster.spawn(1);
+        cluster.wait_ready(1);
+        assert_eq!(status_field(&cluster, 1, "cluster"), id);
+        save_and_keep(&cluster, scratch.path(), "1")
+    };
+    assert!(restart(false).code == Some(0) && !first.exists());
+    let (before, output) = (files(scratch.path()), restart(true));
+    assert!(
+        output.code == Some(1) && (output.err + &output.out).contains("another cluster with the same id")
+    );
+    assert_eq!(files(scratch.path()), before);
 }
 
 #[test]

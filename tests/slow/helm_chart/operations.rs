@@ -2,6 +2,7 @@
 
 use std::net::TcpStream;
 
+use quorate_tests::support::file_corruption::files;
 use quorate_tests::support::tls::{Tls, client_config};
 use quorate_tests::support::{Scratch, poll};
 
@@ -118,7 +119,7 @@ fn the_cron_job_keeps_the_newest_backups() {
     for round in 1..=3 {
         let output = pods.back_up(claim.path());
         assert!(output.code == Some(0) && output.err.is_empty(), "{output:?}");
-        assert_eq!(std::fs::read_dir(claim.path()).unwrap().count(), round.min(2));
+        assert_eq!(files(claim.path(), ".quorate").len(), round.min(2));
     }
 }
 

@@ -65,6 +65,9 @@ async fn dial(url: &SourceUrl, args: &ImportArgs) -> Result<Pipeline, CliError> 
     let silence = Duration::from_millis(args.source_timeout);
     let why = match timeout(silence, dialer.dial(&url.address)).await {
         Ok(Ok(stream)) => return Ok(Pipeline::new(stream, silence)),
+        Ok(Err(DialError::Untrusted(why))) if args.source_pinned_cert.is_some() => {
+            format!("{why}; --source-pinned-cert needs the file that the source has as tls-cert-file")
+        }
         // The advice after the semicolon is for nodes of Quorate.
         Ok(Err(DialError::Untrusted(why))) => {
             let why = why.split(';').next().unwrap_or_default();

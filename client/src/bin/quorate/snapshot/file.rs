@@ -1,4 +1,4 @@
-//! Writes a backup file, and reads one.
+//! Writes a backup file, and checks it.
 //!
 //! Invariant: a backup gets its name only when it is complete, on stable storage, and was read back
 //! without a fault. It never replaces another file.
@@ -9,7 +9,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::BytesMut;
-use quorate_protocol::backup::{Piece, Reader, Writer};
+use quorate_protocol::backup::{Reader, Writer};
 
 use crate::error::{CliError, REFUSED};
 
@@ -57,6 +57,8 @@ impl BackupFile {
             }
             _ => failed(&partial, &error),
         })?;
+        // This shows that the save is running. Some file systems have no locks.
+        let _ = file.try_lock();
         Ok(Self { path: path.to_owned(), partial, file })
     }
 
@@ -79,8 +81,7 @@ impl BackupFile {
         let name = |this: &mut Self| {
             this.file.write_all(&writer.tail())?;
             this.file.sync_all()?;
-            let mut pieces = Pieces::open(&this.partial)?;
-            while pieces.next()?.is_some() {}
+            check(&this.partial)?;
             match fs::hard_link(&this.partial, &this.path) {
                 Ok(()) => {}
                 Err(error) if error.kind() == ErrorKind::AlreadyExists || this.path.exists() => {
@@ -108,31 +109,18 @@ impl Drop for BackupFile {
 }
 
 /// Reads a backup file, and checks its checksums.
-pub(super) struct Pieces {
-    file: File,
-    reader: Reader,
-    input: BytesMut,
-}
-
-impl Pieces {
-    pub(super) fn open(path: &Path) -> io::Result<Self> {
-        Ok(Self { file: File::open(path)?, reader: Reader::new(), input: BytesMut::new() })
-    }
-
-    /// Returns `None` after the end of a whole backup.
-    pub(super) fn next(&mut self) -> io::Result<Option<Piece>> {
-        loop {
-            let piece = self.reader.next(&mut self.input).map_err(|why| io::Error::other(why.0))?;
-            if piece.is_some() || self.reader.is_done() {
-                return Ok(piece);
-            }
-            let start = self.input.len();
-            self.input.resize(start + READ_BYTES, 0);
-            let count = self.file.read(&mut self.input[start..])?;
-            self.input.truncate(start + count);
+fn check(path: &Path) -> io::Result<()> {
+    let (mut file, mut reader, mut input) = (File::open(path)?, Reader::new(), BytesMut::new());
+    while !reader.is_done() {
+        if reader.next(&mut input).map_err(|why| io::Error::other(why.0))?.is_none() {
+            let start = input.len();
+            input.resize(start + READ_BYTES, 0);
+            let count = file.read(&mut input[start..])?;
+            input.truncate(start + count);
             if count == 0 {
                 return Err(io::Error::other("the backup is incomplete"));
             }
         }
     }
+    Ok(())
 }

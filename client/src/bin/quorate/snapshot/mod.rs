@@ -17,26 +17,28 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use quorate_client::{Code, Error};
+use quorate_client::Error;
 use quorate_protocol::backup::{Head, Part, Writer};
 use quorate_protocol::id::ClusterId;
 use quorate_protocol::limits::SHARDS_MAX;
+use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::Wire as _;
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::file::BackupFile;
-use self::series::Outdated;
 use self::sources::Sources;
 use crate::aliases::with_groups;
 use crate::connection::{Cluster, View};
-use crate::error::{CliError, INTERRUPTED, NOT_FOUND, REFUSED, TERMINATED};
+use crate::error::{CliError, INTERRUPTED, NOT_FOUND, REFUSED, TERMINATED, UNAVAILABLE};
+use crate::fields::info_field;
 use crate::output::Screen;
 use crate::progress::Progress;
 
-/// Names in a directory have whole seconds, so a save waits if the present one is taken.
-const NAME_PAUSE: Duration = Duration::from_millis(100);
+const PAUSE: Duration = Duration::from_millis(100);
+/// A cluster that has just been founded needs a moment to learn the ids of its directories.
+const ID_ATTEMPTS_MAX: usize = 100;
 
 /// Saves the cluster to a file, or into a directory, in which `keep` of its backups stay.
 pub(crate) async fn save(
@@ -58,7 +60,7 @@ pub(crate) async fn save(
     let catch = |kind| signal(kind).map_err(|error| CliError::no_thread(&error));
     let (mut interrupt, mut terminate) = (catch(SignalKind::interrupt())?, catch(SignalKind::terminate())?);
     let Copied { target, writer, mut report, progress } = tokio::select! {
-        copied = Copied::run(cluster, path, is_directory) => copied?,
+        copied = Copied::run(cluster, path, is_directory, keep) => copied?,
         _ = interrupt.recv() => return Err(CliError::new(INTERRUPTED, "interrupted; nothing was saved")),
         _ = terminate.recv() => return Err(CliError::new(TERMINATED, "terminated; nothing was saved")),
     };
@@ -71,7 +73,7 @@ pub(crate) async fn save(
         Err(error) => screen.note(&format!("the metrics of the cluster will not show this backup: {error}")),
         Ok(_) => {}
     }
-    let deleted = keep.map_or(Ok(()), |keep| report.delete_older(screen, path, keep));
+    let deleted = keep.map_or(Ok(()), |keep| report.delete_older(path, keep));
     report.show(screen);
     deleted.map(|()| ExitCode::SUCCESS)
 }
@@ -101,10 +103,23 @@ struct Copied {
 }
 
 impl Copied {
-    async fn run(cluster: &mut Cluster, path: &Path, is_directory: bool) -> Result<Self, CliError> {
+    async fn run(
+        cluster: &mut Cluster,
+        path: &Path,
+        is_directory: bool,
+        keep: Option<u32>,
+    ) -> Result<Self, CliError> {
         let view = cluster.view(None).await?;
-        let (head, path) =
-            if is_directory { free_name(&view, path).await? } else { (head(&view)?, path.to_owned()) };
+        let (head, path) = if is_directory {
+            let (head, file) = free_name(&view, path).await?;
+            claim(cluster, path, &head).await?;
+            if keep.is_some() {
+                series::delete_leftovers(path, &head);
+            }
+            (head, file)
+        } else {
+            (head(&view)?, path.to_owned())
+        };
         let (mut target, mut writer) = (BackupFile::create(&path)?, Writer::default());
         target.write(&head.to_wire(), &mut writer)?;
         let mut sources = Sources::of(cluster.connector().clone(), &view);
@@ -117,6 +132,24 @@ impl Copied {
     }
 }
 
+/// Does nothing if the node is of an earlier release, or the user may not run INFO.
+async fn claim(cluster: &mut Cluster, directory: &Path, head: &Head) -> Result<(), CliError> {
+    for _ in 0..ID_ATTEMPTS_MAX {
+        let info = match cluster.ask_node(vec!["INFO".into(), "server".into()]).await {
+            Ok(Reply::Bulk(text)) => String::from_utf8_lossy(&text).into_owned(),
+            Ok(_) | Err(Error::Refused(_)) => return Ok(()),
+            Err(error) => return Err(error.into()),
+        };
+        match info_field(&info, "quorate_directory_ids") {
+            None => return Ok(()),
+            Some("") => tokio::time::sleep(PAUSE).await,
+            Some(ids) => return series::claim(directory, head, &ids.split(',').collect::<Vec<_>>()),
+        }
+    }
+    Err(CliError::new(UNAVAILABLE, "the cluster has not formed yet; see `quorate status`; nothing was saved"))
+}
+
+/// Names have whole seconds, so this waits if the present one is taken.
 async fn free_name(view: &View, directory: &Path) -> Result<(Head, PathBuf), CliError> {
     loop {
         let head = head(view)?;
@@ -124,7 +157,7 @@ async fn free_name(view: &View, directory: &Path) -> Result<(Head, PathBuf), Cli
         if !path.exists() && !file::partial(&path).exists() {
             return Ok((head, path));
         }
-        tokio::time::sleep(NAME_PAUSE).await;
+        tokio::time::sleep(PAUSE).await;
     }
 }
 
@@ -147,19 +180,13 @@ struct Report {
 }
 
 impl Report {
-    fn delete_older(&mut self, screen: &Screen, directory: &Path, keep: u32) -> Result<(), CliError> {
+    fn delete_older(&mut self, directory: &Path, keep: u32) -> Result<(), CliError> {
         let failed = |path: &Path, error: io::Error| {
             let text =
                 format!("{}: {error}; the backup is saved, but older ones are not deleted", path.display());
             CliError::new(REFUSED, text)
         };
-        let outdated = Outdated::find(directory, &self.head, self.parts[0].0.index, keep);
-        let Outdated { surplus, ahead } = outdated.map_err(|error| failed(directory, error))?;
-        for path in ahead {
-            let path = path.display();
-            screen.note(&format!("{path} is kept: it has writes that the cluster does not have any more"));
-        }
-        for path in surplus {
+        for path in series::surplus(directory, &self.head, keep).map_err(|error| failed(directory, error))? {
             match fs::remove_file(&path) {
                 Ok(()) => self.deleted.push(path.display().to_string()),
                 // Another save has deleted it.

@@ -1,18 +1,21 @@
 //! The backups of one cluster in a directory: their names, and the deletion of old ones.
 //!
-//! Invariant: a file is deleted only if its name has this cluster and an earlier time than the new
-//! backup. So other files, other clusters and a save that began later are safe.
+//! Invariant: a backup is deleted only if its name has this cluster and an earlier time than the
+//! new one. So other files, other clusters and a save that began later are safe.
+//!
+//! Subtlety: a cluster's id follows from the addresses of its founders. So two clusters can have
+//! the same id, and so has one that has lost all its disks and was founded again. The ids of data
+//! directories are random, and tell these apart.
 
-use std::fs::{self, DirBuilder};
-use std::io::{self, ErrorKind};
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use quorate_protocol::backup::{Head, Piece, format_utc};
-use quorate_protocol::id::Index;
+use quorate_protocol::backup::{Head, format_utc};
 
-use super::file::{PARTIAL, Pieces, failed};
-use crate::error::CliError;
+use super::file::{PARTIAL, failed};
+use crate::error::{CliError, REFUSED};
 
 const EXTENSION: &str = ".quorate";
 
@@ -25,6 +28,28 @@ pub(super) fn prepare(directory: &Path) -> Result<(), CliError> {
         }
         made => made.map_err(|error| failed(directory, &error)),
     }
+}
+
+/// Records the ids of the cluster's data directories in a hidden file. Fails if the file has only
+/// other ids.
+pub(super) fn claim(directory: &Path, head: &Head, ids: &[&str]) -> Result<(), CliError> {
+    let path = directory.join(format!(".{:016x}.ids", head.cluster.0));
+    let failed = |error| failed(&path, &error);
+    let mut file = File::options().read(true).append(true).create(true).open(&path).map_err(failed)?;
+    let mut known = String::new();
+    file.read_to_string(&mut known).map_err(failed)?;
+    let new: Vec<&str> = ids.iter().copied().filter(|id| !known.contains(id)).collect();
+    if new.len() == ids.len() && !known.is_empty() {
+        let text = format!(
+            "{} belongs to another cluster with the same id, or to this one before it was founded again; \
+             choose another directory, or move its backups away and delete {}; nothing was saved",
+            directory.display(),
+            path.display()
+        );
+        return Err(CliError::new(REFUSED, text));
+    }
+    let lines: String = new.iter().flat_map(|id| [id, "\n"]).collect();
+    file.write_all(lines.as_bytes()).map_err(failed)
 }
 
 /// Returns a name such as `5f0c1e2a9b7d3c44-20261229T030000Z.quorate`. Names sort by time.
@@ -42,47 +67,34 @@ fn is_earlier(other: &str, new: &str) -> bool {
     other < new && form(other) == form(new)
 }
 
-/// Returns the log index of shard 0 in a backup, or `None` if the file does not begin like one.
-fn first_index(path: &Path) -> Option<Index> {
-    let mut pieces = Pieces::open(path).ok()?;
-    loop {
-        if let Piece::Part(part) = pieces.next().ok()?? {
-            return Some(part.index);
+/// Returns the files with an earlier name of this cluster and this further ending, oldest first.
+fn earlier_files(directory: &Path, head: &Head, ending: &str) -> io::Result<Vec<PathBuf>> {
+    let (new, mut files) = (name(head) + ending, Vec::new());
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.file_name().to_str().is_some_and(|name| is_earlier(name, &new)) && entry.path().is_file() {
+            files.push(entry.path());
+        }
+    }
+    files.retain(|path| !path.is_symlink());
+    files.sort();
+    Ok(files)
+}
+
+/// Deletes what killed saves have left, because it could fill the disk. A running save has locked
+/// its file. A failure here must not prevent the backup.
+pub(super) fn delete_leftovers(directory: &Path, head: &Head) {
+    for path in earlier_files(directory, head, PARTIAL).unwrap_or_default() {
+        let file = File::options().write(true).open(&path);
+        if file.is_ok_and(|file| !matches!(file.try_lock(), Err(TryLockError::WouldBlock))) {
+            let _ = fs::remove_file(path);
         }
     }
 }
 
-/// The files that a new backup replaces.
-#[derive(Debug, Default)]
-pub(super) struct Outdated {
-    /// The backups beyond the number to keep, and what killed saves have left.
-    pub(super) surplus: Vec<PathBuf>,
-    /// Earlier backups with more of the log than the cluster has. They must stay: a cluster that
-    /// has lost all its disks and was founded again has the same id, but none of the data.
-    pub(super) ahead: Vec<PathBuf>,
-}
-
-impl Outdated {
-    /// `head` and `index` are those of the new backup, which is one of the `keep` that stay.
-    pub(super) fn find(directory: &Path, head: &Head, index: Index, keep: u32) -> io::Result<Self> {
-        let (new, mut outdated, mut earlier) = (name(head), Self::default(), Vec::new());
-        for entry in fs::read_dir(directory)? {
-            let entry = entry?;
-            let Ok(name) = entry.file_name().into_string() else { continue };
-            if !is_earlier(name.strip_suffix(PARTIAL).unwrap_or(&name), &new) || !entry.file_type()?.is_file()
-            {
-                continue;
-            }
-            match first_index(&entry.path()) {
-                _ if name.ends_with(PARTIAL) => outdated.surplus.push(entry.path()),
-                Some(own) if own > index => outdated.ahead.push(entry.path()),
-                Some(_) => earlier.push(entry.path()),
-                None => {}
-            }
-        }
-        earlier.sort();
-        earlier.truncate(earlier.len().saturating_sub(keep as usize - 1));
-        outdated.surplus.extend(earlier);
-        Ok(outdated)
-    }
+/// Returns the backups beyond the `keep` that stay. The new one, with `head`, is one of these.
+pub(super) fn surplus(directory: &Path, head: &Head, keep: u32) -> io::Result<Vec<PathBuf>> {
+    let mut earlier = earlier_files(directory, head, "")?;
+    earlier.truncate(earlier.len().saturating_sub(keep as usize - 1));
+    Ok(earlier)
 }
