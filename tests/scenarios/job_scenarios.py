@@ -74,7 +74,7 @@ def blocking_job(stage: Stage, client: str) -> str:
             terms = stage.cluster.terms()
             jobs = Jobs(stage, client, max_deliver=3, word=f"jobs{handlers}-{number}")
             jobs.publish("block")
-            jobs.check(jobs.handle(driver, handlers, lease_ms=1000))
+            jobs.check(jobs.handle(driver, handlers, lease_ms=3000))
             runs = jobs.runs(driver, "block-1")
             if len(runs) == 1 or stage.cluster.terms() == terms:
                 break
