@@ -62,7 +62,9 @@ pub(crate) fn report(flags: &CheckFlags, out: &mut Vec<u8>) -> Result<bool, Stri
     let refused = |refusal| OpenError::Refused(place.clone(), refusal).to_string();
     let founded = quorate_engine::journal::read_meta(&dir.contents).map_err(refused)?;
     if founded.is_none() {
-        return Err(failed(&"no node has founded it; give the --data-dir of a node"));
+        return Err(failed(
+            &"no node has founded it; give the --data-dir of a node, or the file of one backup",
+        ));
     }
     let inspection = match flags.explain {
         Some(_) => inspect(&dir.contents, &Unreadable::new()),

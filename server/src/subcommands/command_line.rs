@@ -217,6 +217,7 @@ mod tests {
             (&["--client-max-memory", "63m"], "one client may need; use 64m or more"),
             (&["--log-level", "loud"], "--log-level loud is unknown"),
             (&["--port", "1"], "unexpected argument '--port' found"),
+            (&["restore", "file", "--port"], "unexpected argument '--port' found; see"),
             (&["--log-format", "xml"], "[possible values: text, json]; see quorate-server --help"),
             (&["--listen"], "a value is required for '--listen <ADDR>'"),
             (&["--node-id", "1", "dev"], "cannot be used with"),

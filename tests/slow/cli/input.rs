@@ -71,6 +71,25 @@ fn addresses_durations_and_variables_have_their_usual_forms() {
 }
 
 #[test]
+fn a_word_that_is_no_command_gets_advice_with_and_without_a_cluster() {
+    for (cluster, code) in [(Cluster::start(1), 1), (Cluster::plan(1), 69)] {
+        for (word, meant) in [
+            ("dev", Some("quorate-server dev")),
+            ("backup", Some("quorate snapshot save")),
+            ("statux", Some("quorate status")),
+            ("UNLOCKK", Some("quorate unlock")),
+            ("nothing", None),
+            // A command of the cluster, which only lacks its argument.
+            ("lockinfo", None),
+        ] {
+            let output = quorate(&cluster, 1, &[word]);
+            let advice = output.err.split_once("; did you mean `").map(|it| it.1.trim_end_matches("`?\n"));
+            assert_eq!((output.code, advice), (Some(code), meant), "{output:?}");
+        }
+    }
+}
+
+#[test]
 fn an_interrupted_wait_leaves_no_request_behind() {
     let cluster = Cluster::start(1);
     let mut holder = cluster.client(1);

@@ -45,6 +45,7 @@ mod status;
 mod survey;
 mod tenants;
 mod transaction;
+mod unknown_verbs;
 mod user;
 mod waiting;
 
@@ -132,7 +133,11 @@ async fn run_command(
         Verb::Lock(lock) => lock::run(cluster?, &lock).await,
         Verb::Other(words) => {
             misplaced_flags::check(&words, &std::env::args_os().collect::<Vec<_>>())?;
-            raw_command::once(cluster?, screen, arguments::bytes(words)).await
+            let advice = unknown_verbs::advice(&words);
+            raw_command::once(cluster?, screen, arguments::bytes(words)).await.map_err(|error| match advice {
+                Some(advice) => CliError { text: format!("{}; {advice}", error.text), ..error },
+                None => error,
+            })
         }
     }
 }
