@@ -6,7 +6,8 @@ use quorate_protocol::command::{Family, Spec, TABLE};
 use crate::client::request_of;
 use crate::crowd::Crowd;
 use crate::engine_tests::syntax::{Syntax, is_keyword};
-use crate::figures::{DELAY_MAX_US, Figures, Findings, check};
+use crate::figures::{DELAY_MAX_US, Figures, Findings, Start, check};
+use crate::forks::Fork;
 use crate::world::World;
 
 /// The connection answers these itself, or turns them into other commands.
@@ -71,39 +72,49 @@ fn every_command_for_the_engine_has_a_form() {
     assert_eq!(Vec::from_iter(specs.map(|spec| spec.name)), NOT_FOR_THE_ENGINE);
 }
 
-fn run(lines: &[String], crowd: Crowd, size: usize) -> Vec<Figures> {
-    let gather = || World::new(crowd, size, 9_000_000, None);
-    let mut world = gather();
+fn measure(world: &mut World, line: &str) -> Figures {
+    let start = Start::of(world);
+    let reply = world.ask(world.crowd_node, line);
+    // Much work follows the reply.
+    for _ in 0..25 {
+        let before = world.left();
+        world.run_for(20);
+        if (0..2).all(|at| before[at] <= world.left()[at] + 3) {
+            break;
+        }
+    }
+    start.figures(world, reply.is_none().then(|| "the command gets no reply".into()))
+}
+
+/// Stops after the command that leaves the crowd too small or too old.
+fn run_while_gathered(world: &mut World, lines: &[String], crowd: Crowd) -> Vec<Figures> {
     let (full, gathered_us) = (world.left(), world.nodes.now_us());
-    let measure = |line: &String| {
-        let figures = Figures::measure(&mut world, |world| {
-            let reply = world.ask(world.crowd_node, line);
-            // Much work follows the reply.
-            for _ in 0..25 {
-                let before = world.left();
-                world.run_for(20);
-                if (0..2).all(|at| before[at] <= world.left()[at] + 3) {
-                    break;
-                }
-            }
-            reply.is_none().then(|| "the command gets no reply".into())
-        });
+    let mut figures = Vec::new();
+    for line in lines {
+        figures.push(measure(world, line));
         let is_old = (world.nodes.now_us() - gathered_us) / 1000 > crowd.stable_ms;
         if is_old || (0..2).any(|at| world.left()[at] + 20 < full[at]) {
-            world = gather();
+            break;
         }
-        figures
-    };
-    lines.iter().map(measure).collect()
+    }
+    figures
+}
+
+fn run(lines: &[String], crowd: Crowd, size: usize) -> Vec<Figures> {
+    let (mut world, mut figures) = (World::new(crowd, size, 9_000_000, None), Vec::new());
+    while let rest @ [_, ..] = &lines[figures.len()..] {
+        figures.extend(Fork::start(|| run_while_gathered(&mut world, rest, crowd)).join());
+    }
+    figures
 }
 
 pub(crate) fn check_all(name: &str, crowd: Crowd, size: usize) -> Findings {
     let lines = Vec::from_iter(TABLE.iter().flat_map(lines_of).chain(FURTHER_FORMS.map(String::from)));
     let mut alone = run(&lines, Crowd { fills_memory: false, ..crowd }, 0);
     // One command takes so little time that a bystander may have no step in it.
-    let delay = alone.iter().map(|it| it.delay).max().unwrap_or_default();
+    let delay = alone.iter().map(|it| it.delay.clone()).max().unwrap_or_default();
     assert!(delay.0 < DELAY_MAX_US, "{delay:?} even without a crowd");
-    alone.iter_mut().for_each(|it| it.delay = delay);
+    alone.iter_mut().for_each(|it| it.delay = delay.clone());
     let [small, large] = [size, 10 * size].map(|size| run(&lines, crowd, size));
     let findings = |(at, line)| check(&format!("{name}, {line}"), [&alone[at], &small[at], &large[at]]);
     lines.iter().enumerate().flat_map(findings).collect()

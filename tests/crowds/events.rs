@@ -4,7 +4,8 @@ use quorate_engine::deliberate_bugs::Bug;
 use quorate_engine::effect::Input;
 
 use crate::crowd::Crowd;
-use crate::figures::{Figures, Findings, check};
+use crate::figures::{Figures, Findings, Start, check};
+use crate::forks::Fork;
 use crate::world::{TIMER_US, World};
 
 /// The time after which a crowd that has not ended counts as stuck.
@@ -60,32 +61,53 @@ impl Event {
         }
     }
 
-    fn run(self, crowd: Crowd, size: usize, bug: Option<Bug>) -> Figures {
-        let mut world = World::new(crowd, size, 1500 + size as u64 * crowd.gathering_us / 1000, bug);
-        assert!(world.until_event_ms() > 100, "the crowd has gathered too slowly");
-        // The metrics follow many topics slowly.
-        assert!(world.left().iter().any(|left| *left >= size as u64 / 4), "the crowd is {:?}", world.left());
-        Figures::measure(&mut world, |world| {
-            world.run_for(world.until_event_ms() + 30);
-            self.happen(world);
-            world.run_for(crowd.duration_s * 1000);
-            world.end_pause();
-            let has_ended = world.run_until(END_MS, |world| world.is_crowd_gone() && world.nodes.agree());
-            (!has_ended).then(|| format!("{:?} are left, such as {:?}", world.left(), world.stuck_client()))
-        })
+    /// Returns who still waits at the end.
+    fn meet(self, world: &mut World, crowd: Crowd) -> Option<String> {
+        self.happen(world);
+        world.run_for(crowd.duration_s * 1000);
+        world.end_pause();
+        let has_ended = world.run_until(END_MS, |world| world.is_crowd_gone() && world.nodes.agree());
+        (!has_ended).then(|| format!("{:?} are left, such as {:?}", world.left(), world.stuck_client()))
     }
 
-    pub(crate) fn check(self, name: &str, crowd: Crowd, size: usize, bug: Option<Bug>) -> Findings {
-        let mut alone = self.run(Crowd { fills_memory: false, ..crowd }, 0, bug);
-        if self == Self::LeaderEnds {
+    /// Adds what chance may cost in this event to the figures of a run without a crowd.
+    fn allow_for_chance(self, alone: &mut Figures) {
+        match self {
             // The time of an election is random, and its first round may fail.
-            (alone.delay.0, alone.elections) = (1_200_000, 2);
-        }
-        if self == Self::LeaderResigns {
+            Self::LeaderEnds => (alone.delay.0, alone.elections) = (1_200_000, 2),
             // The new leader restarts the lease of a bystander, which by chance was almost over.
-            alone.delay.0 = alone.delay.0.max(TIMER_US);
+            Self::LeaderResigns => alone.delay.0 = alone.delay.0.max(TIMER_US),
+            _ => {}
         }
-        let [small, large] = [size, 10 * size].map(|size| self.run(crowd, size, bug));
-        check(&format!("{name}, {self:?}"), [&alone, &small, &large])
     }
+}
+
+fn run(events: &[Event], crowd: Crowd, size: usize, bug: Option<Bug>) -> Vec<Figures> {
+    let mut world = World::new(crowd, size, 1500 + size as u64 * crowd.gathering_us / 1000, bug);
+    assert!(world.until_event_ms() > 100, "the crowd has gathered too slowly");
+    // The metrics follow many topics slowly.
+    assert!(world.left().iter().any(|left| *left >= size as u64 / 4), "the crowd is {:?}", world.left());
+    let start = Start::of(&mut world);
+    world.run_for(world.until_event_ms() + 30);
+    let forks = Vec::from_iter(events.iter().map(|event| {
+        Fork::start(|| {
+            let stuck = event.meet(&mut world, crowd);
+            vec![start.figures(&mut world, stuck)]
+        })
+    }));
+    forks.into_iter().flat_map(Fork::join).collect()
+}
+
+pub(crate) fn check_all(
+    events: &[Event],
+    name: &str,
+    crowd: Crowd,
+    size: usize,
+    bug: Option<Bug>,
+) -> Findings {
+    let mut alone = run(events, Crowd { fills_memory: false, ..crowd }, 0, bug);
+    events.iter().zip(&mut alone).for_each(|(event, alone)| event.allow_for_chance(alone));
+    let [small, large] = [size, 10 * size].map(|size| run(events, crowd, size, bug));
+    let findings = |(at, event)| check(&format!("{name}, {event:?}"), [&alone[at], &small[at], &large[at]]);
+    events.iter().enumerate().flat_map(findings).collect()
 }

@@ -1,5 +1,7 @@
 //! What a run has cost, and the limits for it.
 
+use serde::{Deserialize, Serialize};
+
 use crate::nodes::Work;
 use crate::work::BLOCKS_PER_US;
 use crate::world::{Delay, World};
@@ -22,7 +24,7 @@ pub(crate) enum Check {
 
 pub(crate) type Findings = Vec<(Check, String)>;
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Figures {
     pub(crate) work: Work,
     pub(crate) delay: Delay,
@@ -32,18 +34,31 @@ pub(crate) struct Figures {
     pub(crate) stuck: Option<String>,
 }
 
-impl Figures {
-    /// `run` returns who still waits at its end.
-    pub(crate) fn measure(world: &mut World, run: impl FnOnce(&mut World) -> Option<String>) -> Self {
-        let term = |world: &World| world.nodes.leader().map_or(u64::MAX, |(_, term)| term);
-        let (start_us, start_term) = (world.nodes.now_us(), term(world));
+/// The beginning of a measurement.
+#[derive(Clone, Copy)]
+pub(crate) struct Start {
+    time_us: u64,
+    term: u64,
+}
+
+impl Start {
+    pub(crate) fn of(world: &mut World) -> Self {
         world.take_figures();
-        let stuck = run(world);
-        let (work, delay) = world.take_figures();
-        let elections = term(world).abs_diff(start_term);
-        Self { work, delay, duration_us: world.nodes.now_us() - start_us, elections, stuck }
+        Self { time_us: world.nodes.now_us(), term: term(world) }
     }
 
+    pub(crate) fn figures(self, world: &mut World, stuck: Option<String>) -> Figures {
+        let (work, delay) = world.take_figures();
+        let elections = term(world).abs_diff(self.term);
+        Figures { work, delay, duration_us: world.nodes.now_us() - self.time_us, elections, stuck }
+    }
+}
+
+fn term(world: &World) -> u64 {
+    world.nodes.leader().map_or(u64::MAX, |(_, term)| term)
+}
+
+impl Figures {
     /// The work beyond that of the heartbeats and bystanders in the same time.
     fn added_work(&self, alone: &Self) -> u64 {
         self.work.total.saturating_sub(alone.work.total * self.duration_us / alone.duration_us)

@@ -8,6 +8,7 @@ mod crowd;
 mod engine_tests;
 mod events;
 mod figures;
+mod forks;
 mod nodes;
 mod work;
 mod world;
@@ -39,7 +40,8 @@ macro_rules! crowds {
             fn meet_each_event() {
                 // Without members, these two events are the same: nothing happens.
                 let events = Event::ALL.into_iter().filter(|it| crowd::$crowd.member.is_some() || *it != Event::Deploy);
-                assert_none(events.flat_map(|it| it.check(stringify!($name), crowd::$crowd, size(), None)).collect());
+                let events = Vec::from_iter(events);
+                assert_none(events::check_all(&events, stringify!($name), crowd::$crowd, size(), None));
             }
 
             #[test]
@@ -82,8 +84,8 @@ fn deliberate_bugs_are_found() {
         (Bug::TimersWaitForCrowd, crowd::DUE_JOBS, Event::Resend, 1000, Check::BystanderOnTime),
     ] {
         let name = format!("{bug:?}");
-        assert_none(event.check(&name, crowd, size, None));
-        let findings = event.check(&name, crowd, size, Some(bug));
+        assert_none(events::check_all(&[event], &name, crowd, size, None));
+        let findings = events::check_all(&[event], &name, crowd, size, Some(bug));
         assert!(findings.iter().any(|(check, _)| *check == expected), "{bug:?} gives {findings:?}");
     }
 }

@@ -10,6 +10,7 @@ use quorate_engine::effect::{Effect, Input, Now, Side, TICK};
 use quorate_engine::engine::Counts;
 use quorate_protocol::id::NodeId;
 use quorate_protocol::peer::LinkFrame;
+use serde::{Deserialize, Serialize};
 
 use crate::engine_tests::simulated_cluster::{SimulatedCluster, kinds};
 use crate::work::{self, BLOCKS_PER_US};
@@ -52,7 +53,7 @@ impl EventLoop {
 }
 
 /// The work of all nodes, in basic blocks.
-#[derive(Debug, Default, Clone)]
+#[derive(Debug, Default, Clone, Serialize, Deserialize)]
 pub(crate) struct Work {
     pub(crate) total: u64,
     pub(crate) longest_turn: u64,

@@ -1,5 +1,6 @@
 //! The nodes with a crowd, and with bystanders whose delays are measured.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
 
@@ -37,7 +38,7 @@ enum Action {
 }
 
 /// The longest delay of a bystander in microseconds, and its step.
-pub(crate) type Delay = (u64, &'static str);
+pub(crate) type Delay = (u64, Cow<'static, str>);
 
 pub(crate) struct World {
     pub(crate) nodes: Nodes,
@@ -247,7 +248,7 @@ impl World {
         {
             let due_us =
                 since_us + if step.contains("BLOCK") || step.contains("WAIT") { TIMER_US } else { 0 };
-            self.delay = self.delay.max((self.nodes.now_us().saturating_sub(due_us), step));
+            self.delay = self.delay.clone().max((self.nodes.now_us().saturating_sub(due_us), step.into()));
         }
     }
 
