@@ -34,3 +34,7 @@ mod stops_after_restarts;
 mod users;
 mod waiting_reads;
 mod zones;
+
+/// The allocator of the server, which makes these tests quicker.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

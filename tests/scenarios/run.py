@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from driver import Driver
 from nodes import Cluster, at_once, release_ports
-from scenarios import FOR_ALL_CLUSTERS, FOR_SECURE_CLUSTERS, FOR_THE_EXTRA_CLUSTER
+from scenarios import FOR_ALL_CLUSTERS, FOR_SECURE_CLUSTERS, FOR_THE_EXTRA_CLUSTER, FOR_THE_IDLE_CLUSTER
 from stage import Scenario, Stage
 
 
@@ -97,7 +97,7 @@ def play_all(server: str, clients: dict[str, list[str]], shard_counts: list[int]
         (FOR_ALL_CLUSTERS + FOR_SECURE_CLUSTERS * (shards > 1), {"shards": shards, "is_secure": shards > 1})
         for shards in shard_counts
     ]
-    plans.append((FOR_THE_EXTRA_CLUSTER, {"has_peer_proxies": True}))
+    plans += [(FOR_THE_EXTRA_CLUSTER, {"has_peer_proxies": True}), (FOR_THE_IDLE_CLUSTER, {})]
     series: dict[Cluster, list[Scenario]] = {}
     with ExitStack() as cleanup:
         cleanup.callback(release_ports)
@@ -108,7 +108,8 @@ def play_all(server: str, clients: dict[str, list[str]], shard_counts: list[int]
 
 
 def main() -> int:
-    names = [scenario.__name__ for scenario in FOR_ALL_CLUSTERS + FOR_SECURE_CLUSTERS + FOR_THE_EXTRA_CLUSTER]
+    known = FOR_ALL_CLUSTERS + FOR_SECURE_CLUSTERS + FOR_THE_EXTRA_CLUSTER + FOR_THE_IDLE_CLUSTER
+    names = [scenario.__name__ for scenario in known]
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument(
         "--server", default=os.environ.get("QUORATE_SERVER"), help="the program quorate-server"

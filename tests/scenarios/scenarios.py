@@ -158,6 +158,7 @@ FOR_THE_EXTRA_CLUSTER: list[Scenario] = [
     long_delays,
     deploy,
     wait_scenarios.observer_cut_off,
-    frozen_client,
 ]
 """These need proxies or nodes of their own, or would delay the others for long."""
+FOR_THE_IDLE_CLUSTER: list[Scenario] = [frozen_client]
+"""This only waits."""

@@ -36,6 +36,10 @@ use parts::programs::Attempts;
 use quorate_protocol::feature_level::FeatureLevel;
 use world::World;
 
+/// The allocator of the server, which makes each program with the simulator quicker.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// The result of a simulation with one seed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {

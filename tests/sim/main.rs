@@ -16,10 +16,6 @@ use quorate_sim::check::verdicts::UNDECIDED_MAX_PERCENT;
 use quorate_sim::progress::Seen;
 use quorate_sim::{Bug, Report, Settings, Verdicts, deliberate_bugs, run};
 
-/// The allocator of the server, which makes this program quicker.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 /// Runs a simulated cluster with faults and checks its safety properties.
 #[derive(Debug, Parser)]
 struct Args {
