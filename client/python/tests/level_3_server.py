@@ -51,7 +51,7 @@ class ReleasedServerTest(NodeTest):
         job = self.q.submit("jobs", "")
         with self.assertLogs("quorate", "WARNING") as logs:
             worker.run_until_empty()
-        self.assertRegex(logs.output[0], "only 30 days: .*needs feature level 4")
+        self.assertRegex(logs.output[0], "only 30 days; a longer delay needs feature level 4")
         self.assertAlmostEqual(job.info().groups[0].due_in, 30 * 86_400, delta=PATIENCE)
 
     def test_a_strict_worker_takes_no_job(self) -> None:

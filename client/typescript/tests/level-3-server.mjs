@@ -51,7 +51,7 @@ for (const [kind, url] of [
     });
     await worker.runUntilEmpty();
     assert.equal(Math.round((await job.info()).groups[0].dueIn / 86_400_000), 30);
-    assert.match(warnings[0][0], /only 30 days: .*needs feature level 4/);
+    assert.match(warnings[0][0], /only 30 days; a longer delay needs feature level 4/);
   });
 
   nodeTest(`a strict worker takes no job: ${kind}`, async ({ open, name, warnings }) => {
