@@ -13,6 +13,7 @@ from ._hooks import Hook
 from ._io.dial import Dialer
 from ._io.mutex import new_mutex
 from ._io.runtime import Runtime
+from ._io.threads import ThreadRuntime, run
 from ._io.transport import Transport
 from ._leases import LeaseKeeper
 from ._protocol.ports import clock
@@ -20,6 +21,7 @@ from ._protocol.url import DATABASES, parse_url
 
 _DEFAULT_URL = "quorate://127.0.0.1"
 _CLOSE_WITHIN = 3.0
+_EXIT_WITHIN = 1.0
 
 _cores: "weakref.WeakSet[Core]" = weakref.WeakSet()
 # By process id, because a mutex of the parent may be held for ever.
@@ -137,9 +139,13 @@ def _after_fork() -> None:
 
 
 @atexit.register
-def _close_sessions() -> None:
+def _before_exit() -> None:
     """The clients stay open, because other functions of `atexit` may still need them."""
+    deadline = clock() + _EXIT_WITHIN
     for core in list(_cores):
+        # A signal that ends the program may have left a lock that is given back in the background.
+        if isinstance(core.transport.runtime, ThreadRuntime):
+            run(core.transport.settle(deadline))
         core.transport.close_sessions()
 
 

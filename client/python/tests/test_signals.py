@@ -2,6 +2,8 @@
 
 import asyncio
 import dis
+import os
+import signal
 import sys
 import unittest
 from asyncio.proactor_events import BaseProactorEventLoop
@@ -42,6 +44,24 @@ quorate.connect().worker(name)(print).run()
 
 
 class SignalTest(NodeTest):
+    def test_a_grant_that_comes_with_the_last_signal_is_given_back(self) -> None:
+        def listed(who: str) -> object:
+            return self.q.call("LOCKINFO", self.name)[who]
+
+        with self.q.lock(self.name):
+            program = self.start_program("""
+signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+with q.lock(name, ttl=600, wait=600):
+    input()
+""")
+            poll("the program waits", lambda: listed("waiters"))
+            program.send_signal(signal.SIGSTOP)
+            os.waitpid(program.pid, os.WUNTRACED)
+        poll("the program has the lock", lambda: listed("holders"))
+        program.terminate()
+        program.send_signal(signal.SIGCONT)
+        self.assertEqual((program.wait(PATIENCE), listed("holders")), (0, []))
+
     def test_other_threads_and_a_held_lock_go_on(self) -> None:
         program = self.start_program("""
 import random, threading
