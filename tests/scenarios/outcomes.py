@@ -12,6 +12,8 @@ from stage import Stage, for_each_client
 _HOUR_MS = 3_600_000
 # No renewal of this lease comes in time. So only a push can tell the worker of a removal.
 _LONG_LEASE_MS = 600_000
+# Each row polls in a thread. Too many of them would delay the proxies, which share this process.
+_ROWS_AT_ONCE = 6
 
 
 @dataclass(frozen=True)
@@ -246,7 +248,9 @@ def _play(stage: Stage, client: str, level: int) -> str:
         return None
 
     rows = TABLE + TABLE_OF_LEVEL_4 * (level > 3) + TABLE_OF_RESULTS * (client != "rust")
-    wrong = [error for error in at_once(play_row, rows) if error]
+    shares = [rows[first::_ROWS_AT_ONCE] for first in range(_ROWS_AT_ONCE)]
+    errors = at_once(lambda share: list(map(play_row, share)), shares)
+    wrong = [error for share in errors for error in share if error]
     assert not wrong, "\n".join(wrong)
     driver.stop("obey")
     return f"{len(rows)} outcomes"
