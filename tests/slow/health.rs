@@ -96,7 +96,6 @@ fn equally_slow_disks_permit_a_stop() {
 #[test]
 fn load_and_an_election_change_no_answer() {
     let mut cluster = Cluster::start(3);
-    poll("the preferred leader", || (cluster.leader(2) == 1).then_some(()));
     let (is_done, address) = (AtomicBool::new(false), cluster.address(1));
     let mut observer = cluster.client(2);
     poll("the permissions", || (observer.ask_all("MEMBERS").matches("stop: ok").count() == 3).then_some(()));

@@ -82,7 +82,7 @@ impl Cluster {
     pub fn start(n: usize) -> Self {
         Self::running().unwrap_or_else(|| {
             let mut this = Self::plan(n);
-            this.spawn_all();
+            this.spawn_and_settle();
             this
         })
     }
@@ -94,7 +94,7 @@ impl Cluster {
     #[must_use]
     pub fn start_secured(n: usize) -> Self {
         let mut this = Self::plan_secured(n);
-        this.spawn_all();
+        this.spawn_and_settle();
         // READY follows the state of a node one tick later than STATUS.
         (1..=n).for_each(|id| poll("READY", || (this.client(id).ask("READY") == "+OK").then_some(())));
         this
@@ -151,7 +151,7 @@ impl Cluster {
     pub fn start_at(places: Vec<Place>) -> Self {
         let mut this = Self::plan_at(places);
         this.shards = 16;
-        this.spawn_all();
+        this.spawn_and_settle();
         this
     }
 
@@ -176,6 +176,13 @@ impl Cluster {
     pub fn spawn_all(&mut self) {
         (1..=self.size()).for_each(|id| self.spawn(id));
         (1..=self.size()).for_each(|id| self.wait_ready(id));
+    }
+
+    /// Starts all nodes and waits until node 1 leads shard 0. Another node can win the first
+    /// election, and would then hand over in the middle of a test.
+    fn spawn_and_settle(&mut self) {
+        self.spawn_all();
+        poll("the preferred leader", || (1..=self.size()).all(|id| self.leader(id) == 1).then_some(()));
     }
 
     /// The nodes with which the cluster is created, in the format of `--initial-cluster`.
