@@ -63,3 +63,14 @@ fn a_shell_completes_subcommands_flags_and_commands() {
         assert_eq!(output.out.trim(), offered, "{output:?}");
     }
 }
+
+#[test]
+fn a_terminal_shows_that_a_command_waits_for_the_cluster() {
+    let mut cluster = Cluster::plan(1);
+    let command = quorate_command(&cluster, 1, &["INCRBY", "k", "700000"]);
+    let Some(mut terminal) = Dialog::on_terminal(&command) else { return };
+    terminal.expect(&format!("waiting for the cluster at {}", cluster.address(1)));
+    cluster.spawn(1);
+    terminal.expect("700000");
+    assert_eq!(terminal.exit_code(), Some(0));
+}

@@ -5,6 +5,7 @@
 //! node answers alone, such as STATUS, are sent to a single node. They also work when the cluster
 //! is down.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,15 +15,20 @@ use quorate_protocol::database::Database;
 use quorate_protocol::reply::Reply;
 use quorate_security::{Login, Target};
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 
 use crate::error::{CliError, UNAVAILABLE};
 use crate::exposure::{BROKEN_FILE, Exposure};
 use crate::placement::Placement;
+use crate::progress::Progress;
 
 /// Time limit to connect to a node, and for each reply.
 pub(crate) const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time limit for a node to write snapshots of all its shards.
 pub(crate) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// After this time, a terminal shows that the client is still connecting.
+const SILENT_WAIT: Duration = Duration::from_secs(1);
 
 /// The connections of this process to the cluster.
 #[derive(Debug)]
@@ -121,7 +127,7 @@ impl Cluster {
             self.client_database = Some(self.database);
             return Ok(client.clone());
         }
-        let client = self.connector.clone().addresses(&self.servers).connect().await?;
+        let client = self.connect_client().await?;
         if let Some(pushes) = self.pushes.clone() {
             let mut lost_locks = client.lost_locks();
             tokio::spawn(async move {
@@ -133,6 +139,18 @@ impl Cluster {
         }
         (self.client, self.client_database) = (Some(client.clone()), Some(self.database));
         Ok(client)
+    }
+
+    /// Tries for some seconds, because the nodes may be starting or electing a leader.
+    async fn connect_client(&self) -> Result<Client, Error> {
+        let connector = self.connector.clone().addresses(&self.servers);
+        let mut connect = pin!(connector.connect());
+        if let Ok(result) = timeout(SILENT_WAIT, &mut connect).await {
+            return result;
+        }
+        let progress = Progress::start();
+        progress.wait(format!("waiting for the cluster at {}", self.servers.join(",")));
+        connect.await
     }
 
     /// Closes the sessions of the client, which the cluster would otherwise keep for a minute.
