@@ -105,6 +105,36 @@ fn another_cluster_with_the_same_id_does_not_delete_the_backups() {
 }
 
 #[test]
+fn backups_that_were_copied_without_the_hidden_file_stay() {
+    let (cluster, scratch) = (Cluster::start(1), Scratch::new());
+    let (original, _) = rotate(&cluster, &scratch.path().join("original"), "1");
+    let copies = scratch.path().join("copies");
+    let copy = copies.join(original.file_name().unwrap());
+    fs::create_dir(&copies).unwrap();
+    fs::copy(&original, &copy).unwrap();
+    let (first, deleted) = rotate(&cluster, &copies, "1");
+    assert_eq!(deleted, [].into());
+    let output = save_and_keep(&cluster, &copies, "1");
+    assert!(output.err.contains(&format!("{} and earlier backups", copy.display())), "{output:?}");
+    assert!(output.code == Some(0) && copy.exists() && !first.exists());
+}
+
+#[test]
+fn a_file_that_is_no_whole_backup_displaces_none_and_stays() {
+    let (cluster, scratch) = (Cluster::start(1), Scratch::new());
+    let saved: Vec<_> = (0..6).map(|_| rotate(&cluster, scratch.path(), "9").0).collect();
+    let whole = fs::read(&saved[0]).unwrap();
+    let contents: [&[u8]; 4] = [b"", b"junk", &[0; 16], &whole[..whole.len() - 1]];
+    saved[2..].iter().zip(contents).for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
+    let before = files(scratch.path());
+    let output = save_and_keep(&cluster, scratch.path(), "2");
+    assert_eq!(output.code, Some(0), "{output:?}");
+    assert_eq!(&before - &files(scratch.path()), [saved[0].clone()].into());
+    let is_named = |path: &PathBuf| output.err.contains(&format!("{} is incomplete", path.display()));
+    assert_eq!(saved.iter().map(is_named).collect::<Vec<_>>(), [false, false, true, true, true, true]);
+}
+
+#[test]
 fn a_save_that_fails_or_is_stopped_deletes_nothing_and_leaves_nothing() {
     let (mut cluster, scratch) = (Cluster::start(3), Scratch::new());
     let directory = scratch.path();

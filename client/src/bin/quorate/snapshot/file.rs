@@ -5,11 +5,12 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use bytes::BytesMut;
-use quorate_protocol::backup::{Reader, Writer};
+use quorate_protocol::backup::{Reader, Tail, Writer};
+use quorate_protocol::wire::Wire as _;
 
 use crate::error::{CliError, REFUSED};
 
@@ -106,6 +107,18 @@ impl Drop for BackupFile {
         // name is removed here.
         let _ = fs::remove_file(&self.partial);
     }
+}
+
+/// Returns true if the file ends in a tail that has its length. Unlike `check`, this is quick enough
+/// for all backups of a directory.
+pub(super) fn is_complete(path: &Path) -> io::Result<bool> {
+    let (file, mut tail) = (File::open(path)?, Writer::default().tail().to_vec());
+    let length = file.metadata()?.len().saturating_sub(tail.len() as u64);
+    if length == 0 {
+        return Ok(false);
+    }
+    file.read_exact_at(&mut tail, length)?;
+    Ok(Tail::take(&mut tail.into()).is_ok_and(|tail| tail.length == length))
 }
 
 /// Reads a backup file, and checks its checksums.

@@ -28,6 +28,7 @@ use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::file::BackupFile;
+use self::series::Earlier;
 use self::sources::Sources;
 use crate::aliases::with_groups;
 use crate::connection::{Cluster, View};
@@ -73,7 +74,7 @@ pub(crate) async fn save(
         Err(error) => screen.note(&format!("the metrics of the cluster will not show this backup: {error}")),
         Ok(_) => {}
     }
-    let deleted = keep.map_or(Ok(()), |keep| report.delete_older(path, keep));
+    let deleted = keep.map_or(Ok(()), |keep| report.delete_older(screen, path, keep));
     report.show(screen);
     deleted.map(|()| ExitCode::SUCCESS)
 }
@@ -180,13 +181,26 @@ struct Report {
 }
 
 impl Report {
-    fn delete_older(&mut self, directory: &Path, keep: u32) -> Result<(), CliError> {
+    fn delete_older(&mut self, screen: &Screen, directory: &Path, keep: u32) -> Result<(), CliError> {
         let failed = |path: &Path, error: io::Error| {
             let text =
                 format!("{}: {error}; the backup is saved, but older ones are not deleted", path.display());
             CliError::new(REFUSED, text)
         };
-        for path in series::surplus(directory, &self.head, keep).map_err(|error| failed(directory, error))? {
+        let earlier = Earlier::find(directory, &self.head, keep).map_err(|error| failed(directory, error))?;
+        if let Some(newest) = earlier.of_unknown_origin.last() {
+            screen.note(&format!(
+                "{} and earlier backups may be of another cluster with the same id; delete them yourself",
+                newest.display()
+            ));
+        }
+        for path in earlier.incomplete {
+            let path = path.display();
+            screen.note(&format!(
+                "{path} is incomplete or unreadable, so --keep ignores it; replace or delete it"
+            ));
+        }
+        for path in earlier.surplus {
             match fs::remove_file(&path) {
                 Ok(()) => self.deleted.push(path.display().to_string()),
                 // Another save has deleted it.

@@ -1,7 +1,8 @@
 //! The backups of one cluster in a directory: their names, and the deletion of old ones.
 //!
 //! Invariant: a backup is deleted only if its name has this cluster and an earlier time than the
-//! new one. So other files, other clusters and a save that began later are safe.
+//! new one. So other files, other clusters and a save that began later are safe. Only complete
+//! backups of this cluster count as those that stay.
 //!
 //! Subtlety: a cluster's id follows from the addresses of its founders. So two clusters can have
 //! the same id, and so has one that has lost all its disks and was founded again. The ids of data
@@ -14,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_protocol::backup::{Head, format_utc};
 
-use super::file::{PARTIAL, failed};
+use super::file::{PARTIAL, failed, is_complete};
 use crate::error::{CliError, REFUSED};
 
 const EXTENSION: &str = ".quorate";
@@ -30,10 +31,15 @@ pub(super) fn prepare(directory: &Path) -> Result<(), CliError> {
     }
 }
 
-/// Records the ids of the cluster's data directories in a hidden file. Fails if the file has only
-/// other ids.
+/// The hidden file. It has the name of the first backup that it vouches for, and then the ids of the
+/// cluster's data directories, each in a line.
+fn ids_file(directory: &Path, head: &Head) -> PathBuf {
+    directory.join(format!(".{:016x}.ids", head.cluster.0))
+}
+
+/// Records the ids of the cluster's data directories. Fails if the hidden file has only other ids.
 pub(super) fn claim(directory: &Path, head: &Head, ids: &[&str]) -> Result<(), CliError> {
-    let path = directory.join(format!(".{:016x}.ids", head.cluster.0));
+    let path = ids_file(directory, head);
     let failed = |error| failed(&path, &error);
     let mut file = File::options().read(true).append(true).create(true).open(&path).map_err(failed)?;
     let mut known = String::new();
@@ -48,7 +54,8 @@ pub(super) fn claim(directory: &Path, head: &Head, ids: &[&str]) -> Result<(), C
         );
         return Err(CliError::new(REFUSED, text));
     }
-    let lines: String = new.iter().flat_map(|id| [id, "\n"]).collect();
+    let first = known.is_empty().then(|| name(head));
+    let lines: String = first.as_deref().into_iter().chain(new).flat_map(|line| [line, "\n"]).collect();
     file.write_all(lines.as_bytes()).map_err(failed)
 }
 
@@ -92,9 +99,36 @@ pub(super) fn delete_leftovers(directory: &Path, head: &Head) {
     }
 }
 
-/// Returns the backups beyond the `keep` that stay. The new one, with `head`, is one of these.
-pub(super) fn surplus(directory: &Path, head: &Head, keep: u32) -> io::Result<Vec<PathBuf>> {
-    let mut earlier = earlier_files(directory, head, "")?;
-    earlier.truncate(earlier.len().saturating_sub(keep as usize - 1));
-    Ok(earlier)
+/// The earlier backups of a cluster in a directory, oldest first.
+pub(super) struct Earlier {
+    /// Those beyond the number that stay.
+    pub(super) surplus: Vec<PathBuf>,
+    /// Those from before the hidden file, which another cluster with the same id may have saved.
+    pub(super) of_unknown_origin: Vec<PathBuf>,
+    pub(super) incomplete: Vec<PathBuf>,
+}
+
+impl Earlier {
+    /// The new backup, with `head`, is one of the `keep` that stay.
+    pub(super) fn find(directory: &Path, head: &Head, keep: u32) -> io::Result<Self> {
+        let ids = match fs::read_to_string(ids_file(directory, head)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+            read => read?,
+        };
+        let first = ids.lines().next().map(|name| directory.join(name));
+        let (of_unknown_origin, own): (_, Vec<_>) = earlier_files(directory, head, "")?
+            .into_iter()
+            .partition(|path| first.as_ref().is_some_and(|first| path < first));
+        let (mut surplus, mut incomplete) = (Vec::new(), Vec::new());
+        for path in own {
+            match is_complete(&path) {
+                Ok(true) => surplus.push(path),
+                // Another save has deleted it.
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                Ok(false) | Err(_) => incomplete.push(path),
+            }
+        }
+        surplus.truncate(surplus.len().saturating_sub(keep as usize - 1));
+        Ok(Self { surplus, of_unknown_origin, incomplete })
+    }
 }
