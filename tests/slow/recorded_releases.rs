@@ -22,15 +22,19 @@ use quorate_protocol::wire::{Malformed, Wire};
 use quorate_server::storage::ReadOnlyDir;
 use quorate_sim::history::commands_of;
 use quorate_tests::support::releases::{
-    LEVEL_1, LEVEL_2, LEVEL_3, levels, restore_recorded, start_recorded, start_recorded_with_secret,
+    LEVEL_1, LEVEL_2, LEVEL_3, LEVEL_4, levels, restore_recorded, start_recorded, start_recorded_with_secret,
     transcript_text, unpack, wait_for_level,
 };
 use quorate_tests::support::users::{PASSWORD, log_in};
 use quorate_tests::support::{Cluster, binary, quorate};
 
 /// Each released feature level, with the release that has recorded it.
-const RELEASES: [(&str, FeatureLevel); 3] =
-    [(LEVEL_1, FeatureLevel(1)), (LEVEL_2, FeatureLevel(2)), (LEVEL_3, FeatureLevel(3))];
+const RELEASES: [(&str, FeatureLevel); 4] = [
+    (LEVEL_1, FeatureLevel(1)),
+    (LEVEL_2, FeatureLevel(2)),
+    (LEVEL_3, FeatureLevel(3)),
+    (LEVEL_4, FeatureLevel(4)),
+];
 
 fn read(directory: &Path) -> Recovered {
     let directory = ReadOnlyDir::open(directory).expect("the directory is readable");
@@ -206,7 +210,7 @@ fn a_recorded_backup_is_restored_whole() {
 
 #[test]
 fn recorded_users_keep_their_passwords_and_rights() {
-    [LEVEL_2, LEVEL_3].into_iter().for_each(assert_users_are_kept);
+    [LEVEL_2, LEVEL_3, LEVEL_4].into_iter().for_each(assert_users_are_kept);
 }
 
 fn assert_users_are_kept(release: &str) {
