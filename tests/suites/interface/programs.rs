@@ -126,8 +126,9 @@ impl Shell {
             // The value of a metric, and a reason behind a colon, change between runs.
             let sample = line.rsplit_once(' ').filter(|(_, value)| value.parse::<f64>().is_ok());
             let name = sample.or(line.split_once(':')).map_or(line, |(name, _)| name);
-            // So do the values of some labels: the version, and the commands of the test itself.
-            let step = if name.contains("_info{") || name.contains("{command=") { 2 } else { 1 };
+            // So do the values of some labels: the version, the cluster, and the test's commands.
+            let varies = ["_info{", "{cluster_id=", "{command="].iter().any(|part| name.contains(part));
+            let step = if varies { 2 } else { 1 };
             facts.push(format!("body {}", name.split('"').step_by(step).collect::<Vec<_>>().join("\"")));
         }
         Outcome { facts, failure: (status != "200").then(|| status.to_owned()) }

@@ -109,8 +109,8 @@ impl Drop for BackupFile {
     }
 }
 
-/// Returns true if the file ends in a tail that has its length. Unlike `check`, this is quick enough
-/// for all backups of a directory.
+/// Returns true if the file ends in a tail that has its length. Unlike `check`, this is quick
+/// enough for all backups of a directory.
 pub(super) fn is_complete(path: &Path) -> io::Result<bool> {
     let (file, mut tail) = (File::open(path)?, Writer::default().tail().to_vec());
     let length = file.metadata()?.len().saturating_sub(tail.len() as u64);

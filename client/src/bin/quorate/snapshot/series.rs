@@ -31,8 +31,8 @@ pub(super) fn prepare(directory: &Path) -> Result<(), CliError> {
     }
 }
 
-/// The hidden file. It has the name of the first backup that it vouches for, and then the ids of the
-/// cluster's data directories, each in a line.
+/// The hidden file. It has the name of the first backup that it vouches for, and then the ids of
+/// the cluster's data directories, each in a line.
 fn ids_file(directory: &Path, head: &Head) -> PathBuf {
     directory.join(format!(".{:016x}.ids", head.cluster.0))
 }
