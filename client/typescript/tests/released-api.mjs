@@ -34,7 +34,11 @@ const index = join(directory, "released/index.d.ts");
 const released = compile(index);
 const checker = released.getTypeChecker();
 
-const text = (node) => node.getText();
+/** A type may name a constant that only its own file exports. */
+function text(node) {
+  const file = node.getSourceFile().fileName.replace(/\.d\.ts$/, ".js");
+  return node.getText().replace(/typeof (?=[A-Z_]+\b)/g, `typeof import("${file}").`);
+}
 const nameOf = (node) => text(node.name);
 const generics = (node, show) => (node.typeParameters ? `<${node.typeParameters.map(show)}>` : "");
 const fieldsOf = (node) => checker.getTypeAtLocation(node).getNonNullableType().getProperties();
