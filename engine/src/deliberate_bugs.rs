@@ -53,6 +53,8 @@ bugs! {
     StopReliesOnHeartbeats,
     /// A node may stop because of the answers that another one gave before its restart.
     StopReliesOnOldAnswers,
+    /// A stopping node exits as soon as it leads no shard, while others still send it requests.
+    FormerLeaderExitsAtOnce,
     /// Replicas are placed without regard to the zones of their nodes.
     ZonesIgnored,
     /// A node says that a shard survives the loss of a zone if any replica is outside of it.

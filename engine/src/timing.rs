@@ -9,6 +9,10 @@ use crate::shard_time::TICK;
 pub const ELECTION_TIMEOUT: u64 = 12 * TICK;
 /// A longer failover would end the sessions of nodes.
 pub const ELECTION_TIMEOUT_MAX: u64 = 150 * TICK;
+/// When a shard has a new leader, the router still waits this long for responses of the former one.
+/// After that, it sends the requests to the new leader. If a request could then take effect twice,
+/// the client gets the error INDOUBT instead.
+pub(crate) const FORMER_LEADER_US: u64 = 400_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {

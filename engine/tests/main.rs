@@ -30,6 +30,8 @@ mod simulated_cluster;
 mod snapshot_commands;
 mod snapshots_and_compaction;
 #[cfg(feature = "bugs")]
+mod stopping_leaders;
+#[cfg(feature = "bugs")]
 mod stops_after_restarts;
 mod users;
 mod waiting_reads;

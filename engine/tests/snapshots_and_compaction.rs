@@ -260,8 +260,8 @@ fn leadership_returns_to_preferred_nodes_and_leaves_a_stopping_node() {
     assert!(spread.iter().all(|&n| n > 0), "{spread:?}");
     cluster.post(1, Input::Resign);
     cluster.run_until("node 1 leads no shard", |cluster| leads(cluster, 1) == 0);
-    assert!(cluster.engine(1).is_idle());
     cluster.run(200);
+    assert!(cluster.engine(1).is_idle());
     assert_eq!(leads(&cluster, 1), 0, "node 1 must not get leadership while it stops");
     cluster.start(1);
     let began = cluster.now.mono;

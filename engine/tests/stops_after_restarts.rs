@@ -1,7 +1,6 @@
 //! Tests that no node may stop while the replicas of a restarted node are lost.
 
 use quorate_engine::deliberate_bugs::{ActiveBug, Bug};
-use quorate_engine::effect::{Input, Side};
 use quorate_engine::journal::Standing;
 use quorate_protocol::id::NodeId;
 use quorate_protocol::reply::Reply;
@@ -32,7 +31,7 @@ fn writes_go_on(bug: Option<Bug>, damage: fn(&mut Disk), down_ticks: u64) -> boo
     let leader = (1..=3).find(leads).expect("a leader");
     let (damaged, survivor) = (1 + leader % 3, 1 + (leader + 1) % 3);
 
-    kill(&mut cluster, damaged);
+    cluster.kill(damaged);
     damage(cluster.disks.get_mut(&NodeId(damaged)).expect("a disk"));
     cluster.run(down_ticks);
     cluster.start(damaged);
@@ -40,20 +39,11 @@ fn writes_go_on(bug: Option<Bug>, damage: fn(&mut Disk), down_ticks: u64) -> boo
         assert!(cluster.now.mono < 60_000_000, "the leader can never stop");
         cluster.run_one();
     }
-    kill(&mut cluster, leader);
+    cluster.kill(leader);
     cluster.run(100);
     let write = cluster.submit_next(survivor, vec![set("k", "v")]);
     cluster.run(10);
     cluster.answer(survivor, write) == Some(Reply::OK)
-}
-
-fn kill(cluster: &mut SimulatedCluster, node: u64) {
-    cluster.nodes.remove(&NodeId(node));
-    for other in (1..=3).filter(|other| *other != node) {
-        for side in [Side::Opener, Side::Reached] {
-            cluster.post(other, Input::LinkDown { peer: NodeId(node), side });
-        }
-    }
 }
 
 #[test]

@@ -214,6 +214,10 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::OrphanedReplyRefused | Bug::GapNotHashed => {
             Test("engine/tests/generated_requests/mod.rs", "known_faults_are_found")
         }
+        Bug::FormerLeaderExitsAtOnce => Test(
+            "engine/tests/stopping_leaders.rs",
+            "no_write_through_another_node_fails_when_a_leader_stops",
+        ),
         Bug::StopReliesOnOldAnswers => Test(
             "engine/tests/stops_after_restarts.rs",
             "a_restarted_node_counts_only_after_its_replica_has_answered_again",

@@ -9,22 +9,33 @@ use quorate_protocol::id::{ShardId, Term};
 
 use super::peer_reports::REPORT_TICKS;
 use crate::effect::{Effect, Effects, Level};
+use crate::shard_time::TICK;
 
 #[derive(Default)]
 pub(super) struct LedShards {
     terms: BTreeMap<ShardId, Term>,
     has_changed: bool,
     reported_at_tick: u64,
+    /// The tick in which the leadership of a shard has last ended.
+    ended_at_tick: Option<u64>,
 }
 
 impl LedShards {
     /// Sets the term in which this node leads a shard. `None` if it does not lead.
-    pub(super) fn set(&mut self, id: ShardId, term: Option<Term>) {
+    pub(super) fn set(&mut self, ticks: u64, id: ShardId, term: Option<Term>) {
         let before = match term {
             Some(term) => self.terms.insert(id, term),
             None => self.terms.remove(&id),
         };
         self.has_changed |= before != term;
+        if before.is_some() && term.is_none() {
+            self.ended_at_tick = Some(ticks);
+        }
+    }
+
+    /// Returns true if the leadership of a shard has ended in the last `time_us`.
+    pub(super) fn has_ended_within(&self, ticks: u64, time_us: u64) -> bool {
+        self.ended_at_tick.is_some_and(|ended| (ticks - ended) * TICK <= time_us)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (ShardId, Term)> {

@@ -40,7 +40,7 @@ use crate::deliberate_bugs::ActiveBug;
 use crate::effect::{Effect, Effects, InputEnd, Request};
 use crate::flow_control::WINDOW_BYTES_MIN;
 use crate::shard_set::ShardSet;
-use crate::timing::Timing;
+use crate::timing::{FORMER_LEADER_US, Timing};
 use connected_clients::ConnectedClients;
 pub(crate) use connected_clients::REPORTED_CLIENTS_MAX;
 use connection::{Connection, NODE_CONNECTION};
@@ -191,6 +191,12 @@ impl Router {
     #[must_use]
     pub fn leader(&self, shard: ShardId) -> Option<NodeId> {
         self.ctx.routes.get(shard).leader
+    }
+
+    /// The longest time for which a router waits for the responses of a former leader.
+    #[must_use]
+    pub fn former_leader_wait_us(&self) -> u64 {
+        self.ctx.timing.scale(FORMER_LEADER_US)
     }
 
     /// Records that a link to a node is open. From now on, requests can be forwarded to this node.

@@ -316,6 +316,16 @@ impl SimulatedCluster {
         self.inbox.push_back((node, Input::Connected { conn: 1, ordered: true, user: None }));
     }
 
+    /// Ends the process of a node. Its links close after the frames that it has sent.
+    pub(crate) fn kill(&mut self, id: u64) {
+        self.nodes.remove(&NodeId(id));
+        for &other in self.nodes.keys() {
+            for side in [Side::Opener, Side::Reached] {
+                self.inbox.push_back((other, Input::LinkDown { peer: NodeId(id), side }));
+            }
+        }
+    }
+
     fn connect(&mut self, from: NodeId, to: NodeId) {
         for side in [Side::Opener, Side::Reached] {
             self.inbox.push_back((from, Input::LinkUp { peer: to, side }));

@@ -18,6 +18,7 @@ use crate::router::pending_request::{
 };
 use crate::router::routes::Routes;
 use crate::shard_set::ShardSet;
+use crate::timing::FORMER_LEADER_US;
 
 /// If a request cannot be sent because its shard has no known leader, it is refused after this
 /// time.
@@ -34,10 +35,6 @@ const NO_REPLY_US: u64 = 5_000_000;
 const SLOW_BYTE_US: u64 = 1;
 /// The time also begins again while large frames arrive from the leader, but only for so long.
 const BEHIND_BULK_MAX_US: u64 = 60_000_000;
-/// When a shard has a new leader, the router still waits this long for responses of the former one.
-/// After that, it sends the requests to the new leader. If a request could then take effect twice,
-/// the client gets the error INDOUBT instead.
-const FORMER_LEADER_US: u64 = 400_000;
 
 /// Why the router may stop waiting for responses.
 #[derive(Clone, Copy, PartialEq, Eq)]
