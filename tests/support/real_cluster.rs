@@ -169,13 +169,19 @@ impl Cluster {
         Self { scratch: Scratch::new(), nodes, founders, shards: 1, flags: Vec::new(), secret: None }
     }
 
-    /// Starts all nodes and waits until every node is ready.
+    /// Starts all nodes and waits until every node is ready, and knows the leaders of all shards.
     ///
     /// # Panics
     /// If a node does not become ready.
     pub fn spawn_all(&mut self) {
         (1..=self.size()).for_each(|id| self.spawn(id));
-        (1..=self.size()).for_each(|id| self.wait_ready(id));
+        for id in 1..=self.size() {
+            self.wait_ready(id);
+            poll(&format!("node {id} knows all leaders"), || {
+                let shards = self.try_root(id)?.try_ask_all("SHARDS")?;
+                (!shards.contains(" leader: (nil)")).then_some(())
+            });
+        }
     }
 
     /// Starts all nodes and waits until node 1 leads shard 0. Another node can win the first
