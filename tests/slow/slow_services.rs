@@ -24,7 +24,9 @@ fn leaders_are_elected_if_each_sync_takes_half_a_second() {
     let survivor = 1 + leader % 3;
     cluster.kill(leader);
     write_through(&cluster, survivor, "SET other w");
-    assert_eq!(cluster.client(survivor).ask("GET k"), "v");
+    // The disk of the other node has been idle and seems fast, so the new leader may hand over.
+    let read = || Some(cluster.client(survivor).ask("GET k")).filter(|reply| !reply.starts_with('-'));
+    assert_eq!(poll("an answered read", read), "v");
     assert!(cluster.log(survivor).contains("slow disk: a write took"), "{}", cluster.log(survivor));
 }
 
