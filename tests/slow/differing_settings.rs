@@ -55,6 +55,10 @@ fn a_database_that_one_member_protects_is_kept_while_that_member_is_down() {
     // The durable keys alone exceed this limit, so it would be useless to evict the others.
     (1..=3).for_each(|id| restart(&mut cluster, id, &format!("{CARELESS} --store-evict-databases 1")));
     wait_for_differences(&cluster, &[]);
-    poll("the lower limit", || cluster.client(1).ask("SET new v").starts_with("-OOM").then_some(()));
+    poll("the lower limit", || {
+        // An earlier attempt may have stored the key, and to overwrite it would need no memory.
+        let mut client = cluster.client(1);
+        (client.ask("DEL new") == "0" && client.ask("SET new v").starts_with("-OOM")).then_some(())
+    });
     assert!(fill(&cluster, 1, 0) >= 1024 - 601);
 }
