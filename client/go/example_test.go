@@ -105,6 +105,10 @@ func ExampleTask() {
 
 func ExampleTopic_RemoveWith() {
 	reminders := quorate.NewTopic[string](q, "reminders")
+	// An ID prevents a second job only for this time.
+	if err := reminders.Configure(ctx, quorate.TopicSettings{Dedup: 24 * time.Hour}); err != nil {
+		log.Fatal(err)
+	}
 	options := &quorate.PublishOptions{ID: "order:7", Delay: time.Hour}
 	id, err := reminders.Publish(ctx, "pay", options)
 	if err != nil {

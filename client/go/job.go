@@ -21,6 +21,9 @@ type Job[T any] struct {
 }
 
 // Delivery is a [Job] without its body. Its methods work until the handler returns.
+//
+// Jobs of two topics can have the same ID. So a name for a job, such as an idempotency key, needs
+// Topic and ID, and the worker's group if there are several.
 type Delivery struct {
 	Topic       string
 	ID          int64 // The id that Publish has returned.

@@ -143,7 +143,8 @@ type TopicSettings struct {
 	Backoff []time.Duration
 	// DeadLetters is the topic for dead letters. The default is the topic's name and ".dlq".
 	DeadLetters string
-	// Dedup is how long the ID of a job is remembered. The default is 2 minutes.
+	// Dedup is how long the ID of a job is remembered. The default is 2 minutes. Make it as long as
+	// the sender retries.
 	Dedup time.Duration
 	// MaxLength makes publishing fail with ErrFull.
 	MaxLength int

@@ -34,7 +34,8 @@ pub struct Publish {
 impl Publish {
     /// Sets an id for deduplication: a second message with the same id within two minutes
     /// ([`TopicSettings::dedup`]) is not published. The client already resends requests safely. The
-    /// id is useful if the publisher itself restarts and repeats its work.
+    /// id is useful if the publisher itself restarts and repeats its work. Make the topic's time as
+    /// long as such a repetition can take.
     ///
     /// The id stays in use when its message is done or removed. [`Client::publish_full`] reports a
     /// duplicate, and [`RemoveJobs::forget_id`](crate::RemoveJobs::forget_id) frees the id.

@@ -36,9 +36,9 @@ use crate::transport::{Request, RetryPolicy, first_shard};
 /// let replies = client
 ///     .transaction()
 ///     .ack(&job)
-///     .set("result:17", "done", Set::default().fenced("job:17", token))
+///     .set("result:jobs:17", "done", Set::default().fenced("jobs/17", token))
 ///     .publish("emails", "job 17 is done", Publish::default())
-///     .unlock("job:17", token)
+///     .unlock("jobs/17", token)
 ///     .exec()
 ///     .await?;
 /// # Ok(())

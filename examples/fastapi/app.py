@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Annotated
 
-from fastapi import Body, FastAPI, HTTPException, Path, Request
+from fastapi import Body, FastAPI, Header, HTTPException, Path, Request
 from fastapi.responses import JSONResponse
 
 import quorate
@@ -30,18 +30,22 @@ worker.schedule("hourly", every=3600, body={"text": "the hourly report"})
 
 @asynccontextmanager
 async def lifespan(_: FastAPI) -> AsyncIterator[None]:
-    await q.configure_topic("reports", rate=(10, 1))
+    # A caller may repeat its request for an hour, which is also how long a result stays.
+    await q.configure_topic("reports", rate=(10, 1), dedup=3600)
     async with q, worker.running():
         yield
 
 
 app = FastAPI(lifespan=lifespan)
 ReportId = Annotated[int, Path(gt=0, lt=2**63)]
+IdempotencyKey = Annotated[str | None, Header(min_length=1, max_length=255)]
 
 
 @app.post("/reports")
-async def create(text: Annotated[str, Body(embed=True)], wait: bool = False) -> object:
-    job = await q.submit("reports", {"text": text}, json=True)
+async def create(
+    text: Annotated[str, Body(embed=True)], wait: bool = False, idempotency_key: IdempotencyKey = None
+) -> object:
+    job = await q.submit("reports", {"text": text}, json=True, id=idempotency_key)
     try:
         return await job.result(timeout=30) if wait else {"id": job.id}
     except quorate.JobError as error:

@@ -1,10 +1,13 @@
 """An order pipeline with durable steps. Start a worker with `python pipeline.py`."""
 
+import bank
 import quorate
 
 # One tag puts the topics and the keys into one shard, so a step commits with its writes.
 ORDERS, PRICES, MAILS = "{shop}orders", "{shop}prices", "{shop}mails"
 APPROVAL_SECONDS = 24 * 3600
+# The longest time after which a sender repeats an order. A later repetition would be charged again.
+RETRY_SECONDS = 7 * 24 * 3600
 CENTS = {"tea": 450, "cup": 1200, "pot": 3900}
 
 q = quorate.Client(strict=True)
@@ -12,6 +15,8 @@ q = quorate.Client(strict=True)
 
 def place(number: int, items: list[str]) -> quorate.JobHandle:
     """The `id` drops a repeated request, and the `key` lets `decide` find the job."""
+    # By default, a topic forgets an `id` after 2 minutes. No order may come before this setting.
+    q.configure_topic(ORDERS, dedup=RETRY_SECONDS)
     return q.submit(ORDERS, {"number": number, "items": items}, json=True, id=number, key=number)
 
 
@@ -49,10 +54,14 @@ def book(job: quorate.Job, event: str, amount: int = 1) -> None:
     job.transaction.increment_field(f"{{shop}}order:{job.data['number']}", event, amount)
 
 
+def idempotency_key(job: quorate.Job, step: str) -> str:
+    """A step can call the bank twice. The key has the topic, because ids repeat among topics."""
+    return f"{job.topic.decode()}/{job.first_id}/{step}"
+
+
 def charge(job: quorate.Job) -> str:
-    """This can run twice. A real shop gives the returned text to its bank as an idempotency key."""
     book(job, "charges")
-    return f"{job.first_id}/charge"
+    return bank.charge(job.data["number"], idempotency_key(job, "charge"))
 
 
 def ship(job: quorate.Job, total: int) -> str:
@@ -63,7 +72,8 @@ def ship(job: quorate.Job, total: int) -> str:
 
 def refund(job: quorate.Job, payment: str) -> str:
     book(job, "refunds")
-    job.transaction.publish(MAILS, f"We have refunded the payment {payment}.")
+    bank.refund(payment, idempotency_key(job, "refund"))
+    job.transaction.publish(MAILS, f"We have refunded {payment}.")
     return "refunded"
 
 

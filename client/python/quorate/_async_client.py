@@ -402,8 +402,9 @@ class AsyncClient:
 
         - `json`: encodes the body as JSON. Otherwise it is text, bytes or a number.
         - `headers`: at most 32, with 8 KiB together. They need feature level 3.
-        - `id`: a further message with this id is dropped, by default for 2 minutes, also if the
-          first one is done or removed. `publish_full` tells whether that has happened.
+        - `id`: a further message with this id is dropped, also if the first one is done or removed.
+          `publish_full` tells whether that has happened. This lasts for `dedup` of
+          `configure_topic`, by default 2 minutes. Make it as long as the sender retries.
         - `unique`: only one message with this text waits for its first delivery.
         - `key`: messages with the same key are delivered in order, one at a time.
         - `tenant`: whose job it is. Tenants share the handlers fairly, and can have limits of their

@@ -185,7 +185,11 @@ class Job(Message):
 
     @property
     def first_id(self) -> int:
-        """The id that the publisher got. A dead letter keeps it. It needs feature level 3."""
+        """The id that the publisher got. A dead letter keeps it. It needs feature level 3.
+
+        Jobs of two topics can have the same id. So in a name, such as an idempotency key, add
+        `topic`, and `group` if there are several.
+        """
         return int(self._lease.detail("first_id"))
 
     @property

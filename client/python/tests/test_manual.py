@@ -130,7 +130,7 @@ class ManualTest(NodeTest):
         self.open("README.md")
         example = self.examples.pop("A lock and a worker")
         program = self.start_program(re.sub(r'quorate://[^"]+', self.url, example))
-        poll("the job is done", lambda: self.stored_messages("emails") == 1)
+        poll("the job is done", lambda: self.stored_messages("{images}emails") == 1)
         program.send_signal(signal.SIGINT)
         self.assertEqual(program.wait(PATIENCE), 0)
         self.assertEqual(self.q.get_many(["invoice:7", *self.q.scan("result:*")]), [b"paid", b"42.PNG"])
@@ -300,7 +300,7 @@ class ManualTest(NodeTest):
         shop = self.execute("Store a step")
         shop["charge"] = lambda _, key: seen.append(key)
         handle = self.execute("Test without sleeping", worker=shop["worker"])["handle"]
-        self.assertEqual(seen, [f"{handle.id}/charge"])
+        self.assertEqual(seen, [f"orders/{handle.id}/charge"])
         run("Commit a step with keys, locks and messages", "{shop}orders")
         self.assertEqual((q.get("{shop}reserved"), self.bodies("{shop}mails")), (b"1", ["reserved"]))
         names = self.execute("Wait for a signal")
@@ -314,9 +314,9 @@ class ManualTest(NodeTest):
         run(
             "Undo after a failure",
             "trips",
-            book_flight=lambda: 7,
-            book_hotel=lambda: 1 / 0,
-            cancel=seen.append,
+            book_flight=lambda _: 7,
+            book_hotel=lambda _: 1 / 0,
+            cancel=lambda flight, _: seen.append(flight),
         )
         self.assertEqual(seen[1:], [7])
 
@@ -328,7 +328,7 @@ class ManualTest(NodeTest):
 
         @self.q.worker("{shop}orders")
         def worker(job):
-            job.step("charge", lambda: f"{job.first_id}/charge")
+            job.step("charge", lambda: "payment 17")
             job.join([job.spawn("item 0", "{shop}prices", "")])
             return job.wait_for("approval", timeout=86_400)
 
@@ -371,38 +371,39 @@ class ManualTest(NodeTest):
     def test_exactly_once(self):
         self.open("docs/coding/exactly-once.md")
         worker = self.execute("In a worker")["worker"]
-        self.assertEqual(len(self.bodies("emails")), 1)
+        jobs, emails = "{images}jobs", "{images}emails"
+        self.assertEqual(self.bodies(emails), ["done"])
 
-        job = self.q.publish("jobs", "43.png")
-        self.q.nack(*self.q.fetch("jobs"), dead=True)
-        self.q.retry_jobs("jobs", job)
+        job = self.q.publish(jobs, "43.png")
+        self.q.nack(*self.q.fetch(jobs), dead=True)
+        self.q.retry_jobs(jobs, job)
         with worker.running():
-            poll("the former dead letter is done", lambda: self.stored_messages("jobs") == 0)
-        self.assertEqual(
-            (self.q.get(f"result:{job}"), self.bodies("emails")), (b"43.PNG", [f"job {job} is done"])
-        )
+            poll("the former dead letter is done", lambda: self.stored_messages(jobs) == 0)
+        self.assertEqual((self.q.get(f"result:{jobs}:{job}"), self.bodies(emails)), (b"43.PNG", ["done"]))
 
-        self.q.set("balance", "10.50")
-        deposit = self.q.submit("deposits", "")
+        self.execute("If the sender repeats its request")
+        (info,) = self.q.jobs("{bank}deposits")
+        deposit = self.q.job("{bank}deposits", info.first_id)
+        self.q.set("{bank}balance", "10.50")
         self.work("If a command fails", lambda: deposit.info().failures)
         shown = re.search("(?m)^EXECABORT .*", self.text)[0]
         self.assertIn(shown, deposit.info().reason)
-        self.assertEqual(self.bodies("emails"), [])
+        self.assertEqual(self.bodies("{bank}emails"), [])
 
-        job, calls = self.q.publish("jobs", "44.png"), []
+        job, calls = self.q.publish(jobs, "44.png"), []
 
         def update_database(_, idempotency_key, token):
-            calls.append((idempotency_key, token, self.holders(f"job:{job}")[0]["token"]))
+            calls.append((idempotency_key, token, self.holders(f"{jobs}/{job}")[0]["token"]))
             if len(calls) == 1:
                 raise quorate.Reject("the reply of the database is lost")
 
         worker = self.execute("If the job changes other systems", update_database=update_database)["worker"]
         worker.run_until_empty()
-        self.q.retry_jobs("jobs", job)
+        self.q.retry_jobs(jobs, job)
         worker.run_until_empty()
         keys, tokens, held_tokens = zip(*calls, strict=True)
-        self.assertEqual((keys, tokens), ((f"jobs/{job}",) * 2, held_tokens))
-        self.assertEqual(self.bodies("emails"), [f"job {job} is done"])
+        self.assertEqual((keys, tokens), ((f"{jobs}/{job}",) * 2, held_tokens))
+        self.assertEqual(self.bodies(emails), ["done"])
 
     def test_elections(self):
         self.open("docs/coding/elections.md")
@@ -470,5 +471,5 @@ class ManualTest(NodeTest):
         for node in others:
             node.start()
         poll("the job is done", lambda: self.stored_messages("jobs") == 0)
-        self.assertEqual(self.q.get_many(["invoice:7", f"result:{job}"]), [b"paid", b"small.png"])
+        self.assertEqual(self.q.get_many(["invoice:7", f"result:jobs:{job}"]), [b"paid", b"small.png"])
         self.assertEqual((self.bodies("emails"), program.poll()), ([f"job {job} is done"], None))

@@ -23,7 +23,7 @@ use crate::transaction::Transaction;
 
 /// A message that a [`Worker`](crate::Worker) has given to its handler. It has the fields of
 /// [`Message`], such as `job.body` and `job.attempt`. The worker answers it. To name a result, use
-/// [`Job::first_id`] instead of `job.id`.
+/// the topic and [`Job::first_id`] instead of `job.id`.
 #[derive(Debug)]
 pub struct Job {
     pub(super) client: Client,
@@ -166,8 +166,9 @@ impl Job {
         self.state.over.run_until_cancelled(locking).await.unwrap_or_else(|| Err(job_is_over()))
     }
 
-    /// Returns the id that the publisher got. Use it in names, such as the key of a result:
-    /// `job.id` changes when the job becomes a dead letter, and when it returns.
+    /// Returns the id that the publisher got. `job.id` changes when the job becomes a dead letter,
+    /// and when it returns. In a name, such as an idempotency key, add the topic, and the group if
+    /// there are several: jobs of two topics can have the same id.
     ///
     /// # Errors
     /// Only if the worker has subscribed below feature level 3. It then calls [`Job::info`].

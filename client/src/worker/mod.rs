@@ -45,7 +45,7 @@ const GRACE: Duration = Duration::from_secs(30);
 ///         let image = resize(&job.body).await?;
 ///         Ok(job
 ///             .transaction()
-///             .set(format!("result:{}", job.first_id().await?), image, Set::default())
+///             .set(format!("result:jobs:{}", job.first_id().await?), image, Set::default())
 ///             .publish("emails", "done", Publish::default()))
 ///     })
 ///     .await?;

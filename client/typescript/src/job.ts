@@ -228,7 +228,12 @@ export class Job<Body = unknown> extends Message {
     return textsOf(this.#lease.row.headers);
   }
 
-  /** The id from `publish` or `submit`, also after a retry of its dead letter. Needs level 3. */
+  /**
+   * The id from `publish` or `submit`, also after a retry of its dead letter. Needs level 3.
+   *
+   * Jobs of two topics can have the same id. So in a name, such as an idempotency key, add `topic`,
+   * and `group` if there are several.
+   */
   get firstId(): number {
     return known("firstId", this.#lease.row.first_id);
   }

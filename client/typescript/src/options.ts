@@ -131,8 +131,9 @@ export type JobLockOptions = Omit<LockOptions, "owner" | "signal">;
 /** The options of a message. */
 export interface MessageOptions {
   /**
-   * A further message with this id is dropped, by default for 2 minutes, also if the first one is
-   * done or removed. `publishFull` and `submit` tell whether that has happened.
+   * A further message with this id is dropped, also if the first one is done or removed.
+   * `publishFull` and `submit` tell whether that has happened. This lasts for `dedup` of
+   * `configureTopic`, by default 2 minutes. Make it as long as the sender retries.
    */
   id?: Value | undefined;
   /** Only one message with this text waits for its first delivery. */

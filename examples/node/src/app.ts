@@ -6,6 +6,7 @@ import { instrument } from "quorate/opentelemetry";
 
 type Order = { text: string };
 type Report = { words: number };
+type Create = { Body: Order; Querystring: { wait?: boolean }; Headers: { "idempotency-key"?: string } };
 type ById = { Params: { id: string } };
 
 async function countWords(job: Job<Order>): Promise<Report> {
@@ -19,7 +20,8 @@ export const q = instrument(new Client(undefined, { strict: true }));
 // The grace ends before Kubernetes would kill the process, so a long job returns without a failure.
 export const worker = q.worker("reports", countWords, { json: true, concurrency: 8, grace: 20_000 });
 worker.schedule("hourly", { every: 3_600_000, body: { text: "the hourly report" } });
-app.addHook("onReady", () => q.configureTopic("reports", { rate: [10, 1000] }));
+// A caller may repeat its request for an hour, which is also how long a result stays.
+app.addHook("onReady", () => q.configureTopic("reports", { rate: [10, 1000], dedup: 3_600_000 }));
 app.addHook("onClose", () => q.close());
 // Otherwise `close` waits for a caller that keeps its connection after the answer.
 app.addHook("onSend", async (_, reply) => {
@@ -29,10 +31,15 @@ app.addHook("onSend", async (_, reply) => {
 const schema = {
   body: { type: "object", required: ["text"], properties: { text: { type: "string" } } },
   querystring: { type: "object", properties: { wait: { type: "boolean" } } },
+  headers: {
+    type: "object",
+    properties: { "idempotency-key": { type: "string", minLength: 1, maxLength: 255 } },
+  },
 };
 
-app.post<{ Body: Order; Querystring: { wait?: boolean } }>("/reports", { schema }, async (request, reply) => {
-  const job = await q.submit<Report>("reports", request.body, { json: true });
+app.post<Create>("/reports", { schema }, async (request, reply) => {
+  const id = request.headers["idempotency-key"];
+  const job = await q.submit<Report>("reports", request.body, { json: true, id });
   try {
     return request.query.wait ? await job.result({ timeout: 30_000 }) : { id: job.id };
   } catch (error) {
