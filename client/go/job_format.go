@@ -17,6 +17,7 @@ const (
 	resultHeader = "quorate-result"
 	resultTTL    = time.Hour
 	keyBytesMax  = 1024
+	timedOut     = "timeout:" // The value of a signal that ends its wait as a timeout.
 )
 
 func isRaw[T any]() bool {

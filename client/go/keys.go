@@ -8,8 +8,6 @@ import (
 	"github.com/quorate/quorate/client/go/internal/wire"
 )
 
-const fillWithin = 10 * time.Second
-
 // Versioned is the state of a key. Each write gives it a higher version.
 type Versioned[T any] struct {
 	Value   T
@@ -158,41 +156,4 @@ func pages[T any](ctx context.Context, c *Client, decode func(any) T, page func(
 			}
 		}
 	}
-}
-
-// GetOrCompute returns the value of a key. If it is missing, one caller in the cluster computes it
-// while the others wait. After an error or 10 s, the next one computes too. The first value is
-// stored, and expires after ttl unless that is 0.
-func (c *Client) GetOrCompute(
-	ctx context.Context, key string, ttl time.Duration, compute func(context.Context) ([]byte, error),
-) ([]byte, error) {
-	fill := read("GETV", key, "FILL", millis(fillWithin)).waiting()
-	reply, err := c.send(ctx, fill)
-	if value := keyState(reply).Value; value != nil {
-		return value, nil
-	}
-	isStored := false
-	defer func() {
-		if !isStored {
-			c.work.start(func() {
-				late, _ := fill.lateReply()
-				if wire.At(reply, 2) == int64(1) || wire.At(late, 2) == int64(1) {
-					<-fill.conn.command("CANCEL", "FILL", key).done
-				}
-			})
-		}
-	}()
-	if err != nil {
-		return nil, err
-	}
-	value, err := compute(ctx)
-	if err != nil {
-		return nil, err
-	}
-	words := append(setWords(key, value, SetOptions{TTL: ttl, IfAbsent: true}), "GET")
-	earlier, err := call[[]byte](ctx, c, write(words...))
-	if isStored = err == nil; !isStored || earlier != nil {
-		return earlier, err
-	}
-	return value, nil
 }

@@ -8,6 +8,7 @@ import (
 	"iter"
 	"maps"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -95,6 +96,32 @@ func TestOneCallerComputesAndAFailedOnePassesItsTurn(t *testing.T) {
 		served.Add(int64(len(value)))
 	})
 	equal(t, []int64{runs.Load(), served.Load()}, []int64{2, 19})
+}
+
+func TestARunningComputationCannotUndoAnInvalidation(t *testing.T) {
+	url := quoratetest.Start(t, "--shards=4") + "/1"
+	q, other := connect(t, url, nil), connect(t, url, nil)
+	fresh := func(context.Context) ([]byte, error) { return []byte("new"), nil }
+	for _, key := range []string{"a", "b.dlq", "{tag}c", "\xff"} {
+		outdated := func(context.Context) ([]byte, error) { return []byte("old"), other.Invalidate(ctx, key) }
+		// The second computation begins while the marker of the first invalidation exists.
+		for _, client := range []*quorate.Client{q, other} {
+			equal(t, string(must(client.GetOrCompute(within(t, 9*time.Second), key, 0, outdated))), "old")
+			is(t, errOf(q.Get(ctx, key)), quorate.ErrNotFound)
+		}
+		must(q.GetOrCompute(ctx, key, time.Hour, fresh))
+		equal(t, string(must(other.Get(ctx, key))), "new")
+		is(t, q.Invalidate(ctx, key), nil)
+		is(t, errOf(other.Get(ctx, key)), quorate.ErrNotFound)
+	}
+	for _, marker := range []string{"a{a}:invalidated", "{tag}c:invalidated"} {
+		equal(t, must(q.TTL(ctx, marker)) > 23*time.Hour, true)
+	}
+	for _, withoutMarker := range []string{"a{}", strings.Repeat("long", 3000)} {
+		must(q.GetOrCompute(ctx, withoutMarker, 0, fresh))
+		equal(t, q.Invalidate(ctx, withoutMarker) != nil, true)
+		equal(t, string(must(q.Get(ctx, withoutMarker))), "new")
+	}
 }
 
 func TestFollow(t *testing.T) {

@@ -52,7 +52,7 @@ func (d *Delivery) Sleep(_ context.Context, name string, duration time.Duration)
 func WaitFor[R any](_ context.Context, job *Delivery, name string, timeout time.Duration) (R, error) {
 	return valueOf[R](job, &name, func(s *steps) ([]byte, error) {
 		found, err := s.signal(name, with([]string{"SIGNAL", name}, timeout != 0, "TIMEOUT", millis(max(timeout, 0)))...)
-		if err != nil || found.state != "timeout" {
+		if err != nil || found.state != "timeout" && string(found.value) != timedOut {
 			return found.value, err
 		}
 		s.noteError(name, "the signal has not come in time")
@@ -133,6 +133,15 @@ func (h *Handle[R]) Signal(ctx context.Context, name string, value any) (bool, e
 	if err != nil {
 		return false, err
 	}
+	return h.signal(ctx, words)
+}
+
+// TimeOut is like [Handle.Signal], but the [WaitFor] returns [ErrWaitTimeout]. So a test need not wait.
+func (h *Handle[R]) TimeOut(ctx context.Context, name string) (bool, error) {
+	return h.signal(ctx, []string{"QSIGNAL", h.topic, decimal(h.id), name, timedOut})
+}
+
+func (h *Handle[R]) signal(ctx context.Context, words []string) (bool, error) {
 	reply, err := h.client.send(ctx, write(words...))
 	if err == nil && reply == nil {
 		err = fmt.Errorf("%w: job %d of %q is done, was removed, has expired or is unknown", ErrNotFound, h.id, h.topic)

@@ -34,6 +34,26 @@ func TestACancellationCanTakeTheChildrenAlongAtLevel4(t *testing.T) {
 	is(t, errOf(handle.Signal(ctx, "never", nil)), quorate.ErrNotFound)
 }
 
+func TestATestEndsAWaitAsATimeoutAtLevel4(t *testing.T) {
+	task := quorate.NewTask[any, string](client(t), "expenses")
+	handler := func(ctx context.Context, job *quorate.Job[any]) (string, error) {
+		answer, err := quorate.WaitFor[string](ctx, job.Delivery, "approval", 24*time.Hour)
+		if !errors.Is(err, quorate.ErrWaitTimeout) {
+			return answer, err
+		}
+		return quorate.Step(ctx, job.Delivery, "remind", func(context.Context) (string, error) { return "late", nil })
+	}
+	submit := func() *quorate.Handle[string] { return must(task.Submit(ctx, nil, nil)) }
+	early, waiting, signalled := submit(), submit(), submit()
+	equal(t, must(early.TimeOut(ctx, "approval")), true)
+	is(t, task.Work(ctx, handler, untilEmpty), nil)
+	equal(t, []bool{must(waiting.TimeOut(ctx, "approval")), must(waiting.Signal(ctx, "approval", "yes"))}, []bool{true, false})
+	equal(t, must(signalled.Signal(ctx, "approval", "timeout:")), true)
+	is(t, task.Work(ctx, handler, untilEmpty), nil)
+	results := []string{must(early.Result(ctx)), must(waiting.Result(ctx)), must(signalled.Result(ctx))}
+	equal(t, results, []string{"late", "late", "timeout:"})
+}
+
 func TestHooksSeeEachStepOnceAndNoFailureInAWaitAtLevel4(t *testing.T) {
 	t.Parallel()
 	var seen []any

@@ -3,7 +3,6 @@
 import pytest
 from fastapi.testclient import TestClient
 
-import pipeline
 from pipeline import ORDERS, orders, prices, q
 from web import app
 
@@ -39,6 +38,8 @@ def test_an_unknown_item_is_refunded(web):
     assert place(web, ["tea", "unicorn"]).result() == "refunded"
 
 
-def test_an_order_without_an_approval_is_refunded(web, monkeypatch):
-    monkeypatch.setattr(pipeline, "APPROVAL_SECONDS", 0)
-    assert place(web, ["tea"]).result() == "refunded"
+def test_an_order_without_an_approval_is_refunded(web):
+    job = place(web, ["tea"])
+    job.time_out("approval")
+    orders.run_until_empty()
+    assert job.result() == "refunded"

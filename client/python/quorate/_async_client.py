@@ -27,8 +27,9 @@ from ._arguments import (
     word,
 )
 from ._core import Core
-from ._errors import Error, InDoubtError, RefusedError, UnavailableError, UsageError, has_cause
+from ._errors import ConflictError, Error, InDoubtError, RefusedError, UnavailableError, UsageError, has_cause
 from ._hooks import Hook, publish_with_hooks
+from ._invalidation import MARKER_TTL, is_marker_unusable, marker_of
 from ._io.event_loop import LoopRuntime
 from ._io.runtime import Runtime
 from ._job_format import RESULT_HEADER, check_topic, job_id, lifetime_header
@@ -195,7 +196,7 @@ class AsyncClient:
 
         The others wait for this value. If it has not come after `wait`, the next one computes too.
         So does each caller that has reached its time limit. The first result is stored, and expires
-        after `ttl`.
+        after `ttl`. A computation during which `invalidate` was called stores nothing.
         """
         expiry = time_option(b"PX", "ttl", ttl)
         fill_ms = millis("wait", seconds("wait", wait) or 0.001)
@@ -206,16 +207,50 @@ class AsyncClient:
             value = await self.with_timeout(min(self._timeout, _LAST_READ_TIMEOUT)).get(key)
         if value is not None:
             return value
+        marker = marker_of(word(key))
         try:
+            version = await self._version_of_marker(marker)
             computed = word(await compute())
         except BaseException:
-            # The next caller need not wait. Below level 3 this is refused, and the turn runs out.
-            self._core.transport.clean_up(
-                Request([b"CANCEL", b"FILL", word(key)], Resend.READ), self._timeout
-            )
+            self._pass_turn(key)
             raise
-        value = await self.call("SET", key, computed, "NX", "GET", *expiry)
+        try:
+            value = await self._set_unless_changed(marker, version, key, computed, "NX", "GET", *expiry)
+        except ConflictError:
+            self._pass_turn(key)
         return computed if value is None else value
+
+    async def invalidate(self, key: Name) -> None:
+        """Deletes a key, so that no running `get_or_compute` can store an old value in it.
+
+        Call it after the source of the value has changed. It leaves a small key for a day.
+        """
+        transaction = Transaction().delete(key).set(marker_of(word(key)), "", ttl=MARKER_TTL)
+        await self._commit(transaction, strict=False)
+
+    async def _version_of_marker(self, marker: bytes) -> int:
+        try:
+            return (await self.get_versioned(marker)).version
+        except RefusedError as error:
+            if not is_marker_unusable(error):
+                raise
+            return 0
+
+    async def _set_unless_changed(self, marker: bytes, version: int, *arguments: Value) -> Any:
+        transaction = Transaction().watch(marker, version).call("SET", *arguments)
+        try:
+            (reply,) = await self._commit(transaction, strict=False)
+        except RefusedError as error:
+            if not is_marker_unusable(error):
+                raise
+            return await self.call("SET", *arguments)
+        if isinstance(reply, RefusedError):
+            raise reply
+        return reply
+
+    def _pass_turn(self, key: Name) -> None:
+        """The next caller need not wait. Below level 3 this is refused, and the turn runs out."""
+        self._core.transport.clean_up(Request([b"CANCEL", b"FILL", word(key)], Resend.READ), self._timeout)
 
     async def set(
         self,

@@ -185,6 +185,7 @@ class JobHandle:
     cancel = _blocking(AsyncJobHandle.cancel)
     retry = _blocking(AsyncJobHandle.retry)
     signal = _blocking(AsyncJobHandle.signal)
+    time_out = _blocking(AsyncJobHandle.time_out)
 
 
 def _submitted(submitting: Coroutine[Any, Any, AsyncJobHandle]) -> JobHandle:
@@ -287,7 +288,7 @@ class Client:
 
         The others wait for this value. If it has not come after `wait`, the next one computes too.
         So does each caller that has reached its time limit. The first result is stored, and expires
-        after `ttl`.
+        after `ttl`. A computation during which `invalidate` was called stores nothing.
         """
 
         async def computed() -> Value:
@@ -307,6 +308,7 @@ class Client:
     set = _blocking(AsyncClient.set)
     set_many = _blocking(AsyncClient.set_many)
     delete = _blocking(AsyncClient.delete)
+    invalidate = _blocking(AsyncClient.invalidate)
     exists = _blocking(AsyncClient.exists)
     increment = _blocking(AsyncClient.increment)
     expire = _blocking(AsyncClient.expire)

@@ -13,6 +13,8 @@ from ._errors import TooLargeError, UsageError
 from ._protocol.routing import prefix_beside, tag_of, topic_name
 
 RESULT_HEADER = "quorate-result"
+TIMED_OUT = b"timeout:"
+"""The value of a signal that ends its wait as a timeout."""
 _DEFAULT_LIFETIME_MS = 3_600_000
 _LIFETIME_DIGITS_MAX = 15
 _KEY_BYTES_MAX = 1024

@@ -8,7 +8,7 @@ from typing import Any, Literal, NamedTuple
 from ._arguments import Duration, Name, seconds, shown, word
 from ._core import Core
 from ._errors import JobFailedError, JobGoneError, UnavailableError
-from ._job_format import decode_value, encode_value, progress_key, result_key
+from ._job_format import TIMED_OUT, decode_value, encode_value, progress_key, result_key
 from ._job_info import JobInfo, StoredState, job_info
 from ._observers import WAIT_MAX
 from ._protocol.ports import clock
@@ -143,15 +143,22 @@ class AsyncJobHandle:
         Returns False if the name has a value already, or its time is over. Raises `JobGoneError` if
         the job is done or gone. It needs feature level 4.
         """
-        reply = await self._send([b"QSIGNAL", self._topic, word(self._id), word(name), encode_value(value)])
-        if reply is None:
-            why = "it is done, was removed, has expired or is unknown"
-            raise JobGoneError(f"{self._label()} is gone: {why}", why)
-        return bool(reply)
+        return await self._signal(name, encode_value(value))
+
+    async def time_out(self, name: Name) -> bool:
+        """Like `signal`, but the `wait_for` raises `WaitTimeoutError`. So a test need not wait."""
+        return await self._signal(name, TIMED_OUT)
 
     async def retry(self) -> bool:
         """Makes a delayed job or a dead letter ready now. Returns False for any other job."""
         return bool(await self._send([b"QRETRY", self._topic, word(self._id)]))
+
+    async def _signal(self, name: Name, stored: bytes) -> bool:
+        reply = await self._send([b"QSIGNAL", self._topic, word(self._id), word(name), stored])
+        if reply is None:
+            why = "it is done, was removed, has expired or is unknown"
+            raise JobGoneError(f"{self._label()} is gone: {why}", why)
+        return bool(reply)
 
     async def _wait(self, until: float) -> _Sight:
         words = [*self._get_without_body(), b"RESULT", result_key(self._topic, self._id)]

@@ -28,7 +28,7 @@ from ._hooks import publish_with_hooks, step_with_hooks
 from ._io.runtime import Bell
 from ._job_answers import Nack
 from ._job_commits import Committer, after_lack_of_room, after_loss, after_rejection
-from ._job_format import decode_value, encode_value, result_key
+from ._job_format import TIMED_OUT, decode_value, encode_value, result_key
 from ._job_locks import JobLocks
 from ._jobs import Job, Outcome, Reject, Suspended
 from ._messages import receipt
@@ -85,7 +85,7 @@ class Steps:
                 (entry,) = await self._wait(awaited)
             if awaited[0] == b"SLEEP":
                 return None
-            if entry["state"] == b"timeout":
+            if entry["state"] == b"timeout" or entry["value"] == TIMED_OUT:
                 self._raised = name, "the signal has not come in time"
                 raise WaitTimeoutError(f"the signal {shown(name)!r} has not come in time")
             return None if entry["value"] is None else decode_value(entry["value"])

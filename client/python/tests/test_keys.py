@@ -7,7 +7,7 @@ from datetime import timedelta
 import quorate
 from nodes import PATIENCE
 
-from .support import NodeTest, in_thread
+from .support import NodeTest, in_thread, shared_node
 
 
 class KeysTest(NodeTest):
@@ -67,6 +67,37 @@ class KeysTest(NodeTest):
         with self.assertRaises(ZeroDivisionError):
             self.q.get_or_compute(self.name, lambda: 1 // 0, wait=3600)
         self.assertEqual(self.q.with_timeout(2).get_or_compute(self.name, lambda: 1, wait=0), b"1")
+
+    def test_a_running_computation_cannot_undo_an_invalidation(self) -> None:
+        cluster = shared_node(is_secure=True)
+        url = f"quorates://{cluster.add_user('cache', 'cache:')}localhost:{cluster.nodes[0].port}/1"
+        q, other = (self.connect(url, ca_file=cluster.ca_file) for _ in range(2))
+
+        def check(key: bytes) -> None:
+            def outdated() -> str:
+                other.invalidate(key)
+                return "old"
+
+            # The second computation begins while the marker of the first invalidation exists.
+            for _ in range(2):
+                self.assertEqual((q.get_or_compute(key, outdated, wait=3600), q.get(key)), (b"old", None))
+            filling = in_thread(lambda: other.get_or_compute(key, lambda: "new", ttl=600))
+            self.assertEqual((filling.result(PATIENCE), q.get(key)), (b"new", b"new"))
+            q.invalidate(key)
+            self.assertIsNone(other.get(key))
+
+        for key in b"cache:a", b"cache:b.dlq", b"cache:{tag}c", b"cache:\xff":
+            check(key)
+        self.assertEqual([q.ttl(marker) > 80_000 for marker in q.scan("cache:*")], [True] * 4)
+
+    def test_a_key_that_can_have_no_marker_is_computed_but_not_invalidated(self) -> None:
+        cluster = shared_node(is_secure=True)
+        login = cluster.add_user("narrow", "narrow:")
+        q = self.connect(f"quorates://{login}localhost:{cluster.nodes[0].port}", ca_file=cluster.ca_file)
+        cluster.call("ACL", "SETUSER", "narrow", "~exact")
+        for key in "exact", "narrow:{}", "narrow:" + "long" * 3000:
+            self.assertEqual((q.get_or_compute(key, lambda: 1), q.get(key)), (b"1", b"1"))
+            self.assertRaises(quorate.RefusedError, q.invalidate, key)
 
     def test_a_transaction_commits_only_while_its_watched_key_is_unchanged(self) -> None:
         transaction = quorate.Transaction().watch(self.name, 0).set(self.name, 1).increment(self.name, 2)

@@ -168,6 +168,7 @@ class ManualTest(NodeTest):
         self.open("docs/coding/keys.md")
         for heading in "Read and write", "Conditional writes", "One client fills a missing key":
             self.execute(heading)
+        self.execute("Invalidate a computed key")
 
         _, following = self.start("Live configuration")
         poll("the first state", lambda: self.printed)
@@ -306,6 +307,7 @@ class ManualTest(NodeTest):
         names = self.execute("Wait for a signal")
         names["worker"].run_until_empty()
         self.assertEqual(q.job("expenses", names["info"].first_id).result(), {"by": "accounting"})
+        self.execute("Test a timeout", worker=names["worker"])
         album, worker = run("Do work in parallel", "{photos}albums", '["a", "bc"]')
         q.worker("{photos}resize")(lambda job: len(job.body)).run_until_empty()
         worker.run_until_empty()

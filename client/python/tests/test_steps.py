@@ -43,6 +43,28 @@ class StepTest(NodeTest):
         self.assertEqual(self.stored_messages(self.name), 0)
         self.assertRaises(quorate.JobGoneError, handle.signal, "never")
 
+    def test_a_test_ends_a_wait_as_a_timeout(self) -> None:
+        @self.q.worker(self.name)
+        def worker(job: quorate.Job) -> object:
+            try:
+                return job.wait_for("approval", timeout=86_400)
+            except quorate.WaitTimeoutError:
+                job.sleep("remind", 86_400)
+                return "late"
+
+        early, waiting, signalled = (self.q.submit(self.name, "") for _ in range(3))
+        self.assertTrue(early.time_out("approval"))
+        worker.run_until_empty()
+        self.assertEqual((waiting.time_out("approval"), waiting.signal("approval", 1)), (True, False))
+        self.assertEqual(
+            (signalled.signal("approval", "timeout:"), signalled.time_out("approval")), (True, False)
+        )
+        worker.run_until_empty()
+        self.assertEqual((early.time_out("remind"), waiting.signal("remind")), (True, True))
+        worker.run_until_empty()
+        results = [handle.result(PATIENCE) for handle in (early, waiting, signalled)]
+        self.assertEqual(results, ["late", "late", "timeout:"])
+
     def test_a_transaction_signals_in_advance_and_only_once(self) -> None:
         handle = self.q.submit(self.name, "")
         self.assertEqual(

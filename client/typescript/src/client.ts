@@ -19,9 +19,10 @@ import {
   word,
   wordsOf,
 } from "./arguments.js";
-import { hasCode, InDoubtError, messageOf, UsageError } from "./errors.js";
-import { Fills } from "./fills.js";
+import { ConflictError, hasCode, InDoubtError, messageOf, UsageError } from "./errors.js";
+import { type Computed, Fills } from "./fills.js";
 import { type Hook, Hooks } from "./hooks.js";
+import { isMarkerUnusable, MARKER_TTL_MS, markerOf } from "./invalidation.js";
 import { SocketHost } from "./io/sockets.js";
 import { now } from "./io/time.js";
 import { Transport, warnOnConsole } from "./io/transport.js";
@@ -292,7 +293,8 @@ export class Client {
   /**
    * Returns the value of a key. If it is missing, one caller in the cluster computes it, and the
    * others wait for that. The first result is stored. If `compute` throws, the next caller computes
-   * at once. Below feature level 3, one of another client does so only after `wait`.
+   * at once. Below feature level 3, one of another client does so only after `wait`. A computation
+   * during which `invalidate` was called stores nothing.
    */
   async getOrCompute<Binary extends boolean = false>(
     key: Key,
@@ -305,12 +307,32 @@ export class Client {
     const expiry: Word[] = [];
     addTime(expiry, "PX", "ttl", options.ttl);
     const wait = millis("wait", options.wait ?? 10_000) || 1;
-    const store = async (): Promise<Buffer> => {
+    const store = async (): Promise<Computed> => {
+      const marker = markerOf(name);
+      const version = await this.#versionOfMarker(marker, options);
       const computed = word(await compute());
-      const earlier = await this.#write(["SET", name, computed, "NX", "GET", ...expiry], options);
-      return Buffer.isBuffer(earlier) ? earlier : Buffer.from(computed);
+      try {
+        const words = [name, computed, "NX", "GET", ...expiry];
+        const earlier = await this.#setUnlessChanged(marker, version, words, options);
+        return { value: Buffer.isBuffer(earlier) ? earlier : Buffer.from(computed), isStored: true };
+      } catch (error) {
+        if (!(error instanceof ConflictError)) throw error;
+        return { value: Buffer.from(computed), isStored: false };
+      }
     };
     return data(await this.#fills.get(name, store, wait, options), options.binary);
+  }
+
+  /**
+   * Deletes a key, so that no running `getOrCompute` can store an old value in it. Call it after the
+   * source of the value has changed. It leaves a small key for a day.
+   */
+  async invalidate(key: Key, options: CallOptions = {}): Promise<void> {
+    checkCall(options);
+    const transaction = new Transaction()
+      .delete(word(key))
+      .set(markerOf(word(key)), "", { ttl: MARKER_TTL_MS });
+    await this.#commit(transaction, false, options);
   }
 
   /** Writes a key. Returns false if `ifAbsent`, `ifVersion` or `ifValue` does not hold. */
@@ -824,6 +846,30 @@ export class Client {
     this.#locks.close();
     this.#keeper.close();
     await this.#transport.close();
+  }
+
+  async #versionOfMarker(marker: Buffer, options: CallOptions): Promise<number | bigint> {
+    try {
+      return keyState(await this.#read(["GETV", marker], options), true).state.version;
+    } catch (error) {
+      if (!isMarkerUnusable(error)) throw error;
+      return 0;
+    }
+  }
+
+  async #setUnlessChanged(
+    marker: Buffer,
+    version: number | bigint,
+    words: Word[],
+    options: CallOptions,
+  ): Promise<RawReply> {
+    const transaction = new Transaction().watch(marker, version).call("SET", words);
+    const [reply] = await this.#commit(transaction, false, options).catch(async (error) => {
+      if (!isMarkerUnusable(error)) throw error;
+      return [await this.#write(["SET", ...words], options)];
+    });
+    if (reply instanceof Error) throw reply;
+    return reply!;
   }
 
   async #commit(transaction: Transaction, isStrict: boolean, options: CallOptions): Promise<RawReply[]> {

@@ -16,6 +16,12 @@ import type { RawReply, Word } from "./protocol/frames.js";
 import { Request } from "./protocol/request.js";
 import { requestFor } from "./protocol/routing.js";
 
+/** The outcome of a computation. It is not stored if its key was invalidated meanwhile. */
+export interface Computed {
+  value: Buffer;
+  isStored: boolean;
+}
+
 interface Fill {
   request: Request;
   channel: Channel;
@@ -42,7 +48,7 @@ export class Fills {
   }
 
   /** Returns the value of the key, or that of `store`, which has `wait` ms to write it. */
-  async get(key: Word, store: () => Promise<Buffer>, wait: number, options: CallOptions): Promise<Buffer> {
+  async get(key: Word, store: () => Promise<Computed>, wait: number, options: CallOptions): Promise<Buffer> {
     const id = Buffer.from(key).toString("latin1");
     this.#callers.set(id, (this.#callers.get(id) ?? 0) + 1);
     try {
@@ -57,7 +63,7 @@ export class Fills {
   async #get(
     id: string,
     key: Word,
-    store: () => Promise<Buffer>,
+    store: () => Promise<Computed>,
     wait: number,
     options: CallOptions,
   ): Promise<Buffer> {
@@ -79,11 +85,12 @@ export class Fills {
       }
       if (request.error && !turn) throw copyOf(request.error);
     }
+    let computed: Computed | undefined;
     try {
-      return await unlessAborted(store, signal);
-    } catch (error) {
-      if (now() < turn.endsAt) this.#offerTurn(id, turn);
-      throw error;
+      computed = await unlessAborted(store, signal);
+      return computed.value;
+    } finally {
+      if (!computed?.isStored && now() < turn.endsAt) this.#offerTurn(id, turn);
     }
   }
 

@@ -4,7 +4,7 @@ import { addOption, CALL, flag, jobId, optionsCheck, text } from "./arguments.js
 import { JobFailedError, JobGoneError, UnavailableError } from "./errors.js";
 import { now, TIMER_MAX_MS } from "./io/time.js";
 import type { Transport } from "./io/transport.js";
-import { decodeValue, encodeValue, keyOf } from "./job-format.js";
+import { decodeValue, encodeValue, keyOf, TIMED_OUT } from "./job-format.js";
 import { type JobInfo, jobInfo } from "./job-info.js";
 import type { Entry } from "./job-steps.js";
 import { labelOf } from "./job.js";
@@ -149,18 +149,27 @@ export class JobHandle<Result = unknown, Progress = unknown> {
    * the job is done or gone, and needs feature level 4.
    */
   async signal(name: string, value?: unknown, options: CallOptions = {}): Promise<boolean> {
-    checkCall(options);
-    const words = ["QSIGNAL", this.topic, String(this.id), text("name", name), encodeValue(value)];
-    const reply = await this.#send(words, options);
-    if (reply !== null) return Boolean(reply);
-    const why = "it is done, was removed, has expired or is unknown";
-    throw new JobGoneError(`${labelOf(this)} is gone: ${why}`, why);
+    return await this.#signal(name, encodeValue(value), options);
+  }
+
+  /** Like `signal`, but the `waitFor` throws `WaitTimeoutError`. So a test need not wait. */
+  async timeOut(name: string, options: CallOptions = {}): Promise<boolean> {
+    return await this.#signal(name, TIMED_OUT, options);
   }
 
   /** Makes a dead or delayed job ready. Returns false for any other state. */
   async retry(options: CallOptions = {}): Promise<boolean> {
     checkCall(options);
     return Boolean(await this.#send(["QRETRY", this.topic, String(this.id)], options));
+  }
+
+  async #signal(name: string, stored: Word, options: CallOptions): Promise<boolean> {
+    checkCall(options);
+    const words = ["QSIGNAL", this.topic, String(this.id), text("name", name), stored];
+    const reply = await this.#send(words, options);
+    if (reply !== null) return Boolean(reply);
+    const why = "it is done, was removed, has expired or is unknown";
+    throw new JobGoneError(`${labelOf(this)} is gone: ${why}`, why);
   }
 
   async #poll(

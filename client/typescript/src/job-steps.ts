@@ -20,7 +20,7 @@ import {
   WaitTimeoutError,
 } from "./errors.js";
 import type { Hooks } from "./hooks.js";
-import { decodeValue, encodeValue, keyOf, shorten } from "./job-format.js";
+import { decodeValue, encodeValue, keyOf, shorten, TIMED_OUT } from "./job-format.js";
 import type { Nack } from "./job-nacks.js";
 import { type JobLease, Reject, type StepCalls, Suspended } from "./job.js";
 import { receipt } from "./messages.js";
@@ -97,7 +97,7 @@ export class Steps implements StepCalls {
       if (this.#isOpen("signal", name)) await this.#wait(awaited);
       const { state, value } = this.#entries.get(`signal:${name}`)!;
       if (awaited[0] === "SLEEP") return undefined;
-      if (String(state) !== "timeout") return value && decodeValue(name, value);
+      if (String(state) !== "timeout" && !value?.equals(TIMED_OUT)) return value && decodeValue(name, value);
       this.#thrown = { name, reason: "the signal has not come in time" };
       throw new WaitTimeoutError(`the signal ${JSON.stringify(name)} has not come in time`);
     });

@@ -73,6 +73,26 @@ nodeTest("one caller computes a missing value", async ({ q, name }) => {
   assert.deepEqual([values, computed], [["1", "1", "1"], 1]);
 });
 
+nodeTest("a running computation cannot undo an invalidation", async ({ open }) => {
+  const { url } = await startCluster(server(), { shards: 4 });
+  const [q, other] = [await open(`${url}/1`), await open(`${url}/1`)];
+  const wait = 600_000;
+  for (const key of ["a", "ü.dlq", "{tag}c", Buffer.from([255])]) {
+    const outdated = () => other.invalidate(key).then(() => "old");
+    // The second computation begins while the marker of the first invalidation exists.
+    for (const client of [q, other])
+      assert.deepEqual([await client.getOrCompute(key, outdated, { wait }), await q.get(key)], ["old", null]);
+    assert.deepEqual([await q.getOrCompute(key, () => "new", { wait }), await q.get(key)], ["new", "new"]);
+    await q.invalidate(key);
+    assert.equal(await other.get(key), null);
+  }
+  for (const marker of ["a{a}:invalidated", "{tag}c:invalidated"]) assert((await q.ttl(marker)) > 80_000_000);
+  for (const withoutMarker of ["a{}", "long".repeat(3000)]) {
+    assert.deepEqual([await q.getOrCompute(withoutMarker, () => 1), await q.get(withoutMarker)], ["1", "1"]);
+    await assert.rejects(q.invalidate(withoutMarker), /CROSSSLOT|exceeds/);
+  }
+});
+
 nodeTest("a failed or cancelled computation passes its turn on", async ({ q, name }) => {
   const wait = 600_000;
   const controller = new AbortController();

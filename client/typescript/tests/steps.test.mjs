@@ -1,7 +1,7 @@
 // Durable steps, beyond the table that tests/scenarios runs against all libraries.
 
 import assert from "node:assert/strict";
-import { JobGoneError, Transaction } from "quorate";
+import { JobGoneError, Transaction, WaitTimeoutError } from "quorate";
 import { nodeTest } from "./support.mjs";
 
 nodeTest("a step whose reply is lost commits once", async ({ q, name, open, proxy }) => {
@@ -17,6 +17,25 @@ nodeTest("a step whose reply is lost commits once", async ({ q, name, open, prox
   const handle = await q.submit(name, "");
   await (await open(lossy.url)).worker(name, handler, { detached: true }).runUntilEmpty();
   assert.deepEqual([await handle.result(), await q.get(name), runs], ["1970-01-01T00:00:00.000Z", "1", 1]);
+});
+
+nodeTest("a test ends a wait as a timeout", async ({ q, name }) => {
+  const worker = q.worker(name, async (job) => {
+    try {
+      return await job.waitFor("approval", { timeout: 86_400_000 });
+    } catch (error) {
+      if (!(error instanceof WaitTimeoutError)) throw error;
+      return await job.step("remind", () => "late");
+    }
+  });
+  const [early, waiting, signalled] = await Promise.all([1, 2, 3].map(() => q.submit(name, "")));
+  assert(await early.timeOut("approval"));
+  await worker.runUntilEmpty();
+  assert.deepEqual([await waiting.timeOut("approval"), await waiting.signal("approval", 1)], [true, false]);
+  assert(await signalled.signal("approval", "timeout:"));
+  await worker.runUntilEmpty();
+  const results = await Promise.all([early, waiting, signalled].map((handle) => handle.result()));
+  assert.deepEqual(results, ["late", "late", "timeout:"]);
 });
 
 nodeTest("a cancellation can take the children along", async ({ q, name, stored }) => {
