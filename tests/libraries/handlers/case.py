@@ -1,0 +1,148 @@
+"""The job of one program: the part of the outside world in it, and what was seen of it."""
+
+import itertools
+import re
+from collections import Counter
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from nodes import Cluster, fields
+from program import Program, Wait, walk
+from worker_process import Event
+
+_TOPIC = re.compile(r"\{case-\d+\}")
+_numbers = itertools.count(1)
+
+
+class Fault(NamedTuple):
+    kind: str
+    """The same text for all faults that one check finds."""
+    details: str = ""
+
+
+@dataclass(frozen=True)
+class JobState:
+    state: str
+    """That of QGET, `waits` for something that never comes, `done`, or `gone` without a result."""
+    reason: str = ""
+    failures: int = 0
+    awaited: tuple[str, ...] = ()
+    stored_steps: tuple[str, ...] = ()
+    """Without those whose failure is stored."""
+
+
+def topic_of(event: Event) -> str:
+    named = _TOPIC.search(event.text)
+    return event.topic or (named[0] if named else "")
+
+
+@dataclass(eq=False)
+class Case:
+    handler: str
+    program: Program
+    topic: str = field(default_factory=lambda: f"{{case-{next(_numbers)}}}")
+    events: list[Event] = field(default_factory=list)
+    children: Counter[str] = field(default_factory=Counter)
+    settled: JobState | None = None
+    """The state in which the job has come to rest, or hangs."""
+    final: JobState = JobState("unknown")
+    """The state after the end of the worker."""
+    commits: Counter[str] = field(default_factory=Counter)
+    fault: Fault | None = None
+    """What has kept the case from its end."""
+    id: int = 0
+    next_id: int = 0
+    """Of a plain job that follows on the same topic, and takes the same lock."""
+
+    def named(self, event: str) -> list[Event]:
+        return [each for each in self.events if each.event == event]
+
+    @property
+    def open_deliveries(self) -> set[int]:
+        return {it.attempt for it in self.named("began")} - {it.attempt for it in self.named("outcome")}
+
+    @property
+    def hangs_until_stop(self) -> bool:
+        hanging = {event.attempt for event in self.named("hangs")}
+        return not self.program.has_time_limit and bool(hanging & self.open_deliveries)
+
+    def begin(self, cluster: Cluster) -> None:
+        cluster.call("QSET", self.topic, "MAXDELIVER", self.program.max_failures, "BACKOFF", 1)
+        early = [it.name for it in walk(self.program.body) if isinstance(it, Wait) and "early" in it.name]
+        if early:
+            cluster.call("QPAUSE", self.topic)
+        self.id = self._submit(cluster, "program")
+        if early:
+            for name in early:
+                self._signal(cluster, name)
+            cluster.call("QRESUME", self.topic)
+
+    def advance(self, cluster: Cluster) -> bool:
+        """Returns True when the job has come to rest, and the next job is done."""
+        if self.next_id:
+            return self._read(cluster, self.next_id).state == "done"
+        state = self._read(cluster, self.id)
+        for name in state.awaited:
+            if name.startswith("late"):
+                self._signal(cluster, name)
+        if self.hangs_until_stop:
+            self.settled = state
+            return True
+        if state.state in ("done", "gone", "dead", "waits") and not self.open_deliveries:
+            self.settled = state
+            self.next_id = self._submit(cluster, "next")
+        return False
+
+    def give_up(self, cluster: Cluster) -> None:
+        state = self._read(cluster, self.next_id or self.id)
+        if self.next_id:
+            self.fault = Fault("the next job does not end", f"it is {state.state}: {state.reason}")
+        elif self.open_deliveries:
+            self.fault = Fault("a delivery does not end", f"the job is {state.state}")
+        else:
+            self.fault = Fault("the job is stuck", f"it is {state.state}, and awaits {list(state.awaited)}")
+
+    def finish(self, cluster: Cluster) -> None:
+        self.final = self._read(cluster, self.id)
+        counts = fields(cluster.call("HGETALL", self.topic))
+        self.commits = Counter({name: int(count) for name, count in counts.items()})
+
+    def _submit(self, cluster: Cluster, body: str) -> int:
+        return int(cluster.call("PUB", self.topic, body, "ID", body, "HEADER", "quorate-result", 3_600_000))
+
+    def _signal(self, cluster: Cluster, name: str) -> None:
+        cluster.call("QSIGNAL", self.topic, self.id, name, f'json:"{name.partition(".")[0]}"')
+
+    def _read(self, cluster: Cluster, id: int) -> JobState:
+        result, reply = cluster.call("QGET", self.topic, id, "WAIT", 1, "RESULT", f"{self.topic}:result:{id}")
+        if reply is None:
+            return JobState("done" if result == 'json:"done"' else "gone")
+        job, entries = fields(reply), list[dict[str, Any]]()
+        if "steps" in job and job["state"] in ("delayed", "dead"):
+            entries = [fields(entry) for entry in cluster.call("QSTEPS", self.topic, id) or ()]
+        awaited = [it for it in entries if it["awaited"] and it["state"] == "open"]
+        is_endless = job["state"] == "delayed" and awaited and all(map(_never_comes, awaited))
+        return JobState(
+            "waits" if is_endless else job["state"],
+            job["reason"] or "",
+            job["failures"],
+            tuple(it["name"] for it in awaited),
+            tuple(it["name"] for it in entries if it["kind"] == "step" and it["value"].startswith("json:")),
+        )
+
+
+def _never_comes(entry: dict[str, Any]) -> bool:
+    return bool(entry["name"].startswith(("never", "endless"))) and entry["due_in"] is None
+
+
+def run_children(cluster: Cluster, cases: dict[str, Case]) -> None:
+    """Does the work of the topic `children`."""
+    for row in cluster.call("FETCH", "children", "COUNT", 100, "LEASE", 86_400_000, "DETACHED", "FULL") or ():
+        child = fields(row)
+        parent, receipt = fields(child["parent"]), f"{child['id']}@{child['attempt']}"
+        if parent["topic"] in cases:
+            cases[parent["topic"]].children[parent["name"]] += 1
+        if child["body"].startswith("bad"):
+            cluster.call("NACK", "children", receipt, "DEAD", "REASON", child["body"])
+        elif not child["body"].startswith("endless"):
+            cluster.call("ACK", "children", receipt, "RESULT", f'json:"{child["body"]}"')

@@ -1,0 +1,174 @@
+"""Judges a case: by rules that hold for each program, and by the prediction of the model."""
+
+import re
+from collections import Counter
+from collections.abc import Iterator
+
+import model
+import program as p
+from case import Case, Fault
+from generate import Dialect
+from model import Prediction, predict
+
+_REJECTION_LOG = re.compile("is rejected")
+_FAILURE_LOG = re.compile("is rejected|failed in attempt|a job has failed|has reached its time limit")
+_ATTEMPT = re.compile(r"attempt[ =](\d+)")
+_MISUSES = (model.OVERLAP, model.LOCK_OUTSIDE, model.NAME_TWICE, model.NOT_AWAITED)
+
+
+def faults_of(case: Case, dialect: Dialect) -> list[Fault]:
+    if case.fault:
+        return [case.fault]
+    faults = [Fault("a call returns a wrong value", event.text) for event in case.named("wrong")]
+    for check in (_check_end, _check_log, _check_outcomes, _check_commits, _check_cancelled):
+        faults += check(case)
+    if prediction := prediction_for(case, dialect):
+        faults += _compare(case, prediction)
+    return [*faults, *_check_reason(case)]
+
+
+def prediction_for(case: Case, dialect: Dialect) -> Prediction | None:
+    """Returns None also if a slow machine has changed the order of the program's timers."""
+    prediction = predict(case.program, dialect)
+    if not prediction or case.named("outlasted"):
+        return None
+    if prediction.timed_steps > len(case.named("stalls")):
+        return None
+    hanging = {event.attempt for event in case.named("hangs")}
+    limited = {it.attempt for it in case.named("outcome") if re.search(model.TIME_LIMIT, it.text)}
+    return prediction if limited <= hanging else None
+
+
+def _check_end(case: Case) -> Iterator[Fault]:
+    assert case.settled
+    if case.final.state == "gone":
+        yield Fault("the job is gone without its result")
+    elif case.final.state == "leased":
+        yield Fault("the job is leased after SIGTERM")
+    elif case.next_id and case.final.state != case.settled.state:
+        yield Fault("the job has changed after its end", f"from {case.settled.state} to {case.final.state}")
+
+
+def _check_log(case: Case) -> Iterator[Fault]:
+    """The cluster tells each delivery the failures before it, so each line can be compared."""
+    kind = "the log disagrees with the server"
+    lines = [event.text for event in case.named("log") if _FAILURE_LOG.search(event.text)]
+    rejections = list(filter(_REJECTION_LOG.search, lines))
+    if len(rejections) > (case.final.state == "dead"):
+        yield Fault(
+            kind, f"it has {len(rejections)} rejections, and the job is in the state {case.final.state}"
+        )
+    logged = Counter(int(found[1]) if (found := _ATTEMPT.search(line)) else None for line in lines)
+    before = {event.attempt: event.failures for event in case.named("began")}
+    retried = {event.attempt for event in case.named("outcome") if event.text.startswith("Retry")}
+    for attempt, failures in before.items():
+        is_last = attempt == max(before)
+        after = case.final.failures if is_last else before.get(attempt + 1, failures)
+        is_fatal = is_last and case.final.state == "dead"
+        if logged[attempt] > (1 if after or is_fatal else 0):
+            yield Fault(kind, f"it has {logged[attempt]} failures of attempt {attempt}, which left {after}")
+        if (after > failures or is_fatal) and not (logged[attempt] or logged[None] or attempt in retried):
+            yield Fault("a failure is not logged", f"attempt {attempt}")
+
+
+def _check_outcomes(case: Case) -> Iterator[Fault]:
+    outcomes = case.named("outcome")
+    successes = sum(not event.text for event in outcomes)
+    if successes != (case.final.state == "done"):
+        details = f"it has reported {successes} successes, and the job is in the state {case.final.state}"
+        yield Fault("on_outcome disagrees with the server", details)
+    if len({event.attempt for event in outcomes}) < len(outcomes):
+        yield Fault("a delivery has two outcomes")
+
+
+def _check_commits(case: Case) -> Iterator[Fault]:
+    steps = [it for it in p.walk(case.program.body) if isinstance(it, p.Step)]
+    uses = Counter(step.name for step in steps)
+    for step in steps:
+        for at, write in enumerate(step.body):
+            if not isinstance(write, p.Write):
+                continue
+            counts = {name: count for name, count in case.commits.items() if _bare(name) == write.name}
+            if max(counts.values(), default=0) > 1:
+                yield Fault("a step commits twice", step.name)
+            if at == 0 and uses[step.name] == 1 and case.final.state in ("dead", "waits"):
+                stored = {name for name in case.final.stored_steps if _bare(name) == step.name}
+                if stored != {name.replace(write.name, step.name) for name in counts}:
+                    yield Fault("a step and its writes commit apart", step.name)
+    if twice := [name for name, count in case.children.items() if count > 1]:
+        yield Fault("a child is published twice", str(twice))
+
+
+def _check_cancelled(case: Case) -> Iterator[Fault]:
+    effects = set(map(_bare, [*case.children, *case.commits]))
+    for statement in p.walk(case.program.body):
+        if isinstance(statement, p.Around) and statement.form == "cancelled":
+            for name in effects.intersection(_effects_of_calls(statement.body)):
+                yield Fault("a cancelled call takes effect", name)
+
+
+def _effects_of_calls(block: p.Block) -> Iterator[str]:
+    for statement in block:
+        if isinstance(statement, p.Children):
+            yield from statement.names
+        elif isinstance(statement, p.Step):
+            yield from (it.name for it in statement.body if isinstance(it, p.Write))
+        elif not (isinstance(statement, p.Around) and statement.form == "shield"):
+            for inner in p.blocks_of(statement):
+                yield from _effects_of_calls(inner)
+
+
+def _check_reason(case: Case) -> Iterator[Fault]:
+    if case.final.state != "dead":
+        return
+    summary = _summary(case)
+    if not re.search("|".join([*_own_errors(case.program), *_MISUSES]), summary):
+        yield Fault("the reason names no error of the program", summary)
+    if model.OVERLAP in summary and not re.search("timeout|job.[jJ]oin", summary):
+        yield Fault("the reason of a misuse lacks the right form", summary)
+
+
+def _own_errors(program: p.Program) -> Iterator[str]:
+    if program.has_time_limit:
+        yield model.TIME_LIMIT
+    for statement in p.walk(program.body):
+        match statement:
+            case p.Raise(name, kind) if kind != "postpone":
+                yield model.named(name) + f"|{model.STEP_CANCELLED}" * (kind == "panic")
+            case p.Wait(name) if statement.has_timeout:
+                yield model.named(name)
+            case p.Children(names):
+                yield from (model.named(name) for name in names if name.startswith("bad"))
+            case p.Around("short_timeout"):
+                yield f"{model.TIMEOUT}|{model.STEP_CANCELLED}"
+            case p.Around("cancel" | "cancelled"):
+                yield f"{model.CANCELLED}|{model.STEP_CANCELLED}"
+            case p.Together("first" | "group") | p.Around("long_timeout"):
+                yield f"context canceled|{model.STEP_CANCELLED}"
+
+
+def _compare(case: Case, prediction: Prediction) -> Iterator[Fault]:
+    final = case.final
+    state = "hangs" if not case.next_id else final.state
+    if state != prediction.state:
+        yield Fault(f"the job ends as '{state}' instead of '{prediction.state}'", _summary(case))
+        return
+    if state == "dead" and not re.search(prediction.reason, _summary(case)):
+        yield Fault("the reason names another error", f"expected {prediction.reason}, got {_summary(case)}")
+    if state == "waits" and not any(re.search(prediction.reason, name) for name in final.awaited):
+        yield Fault("the job waits for something else", f"expected {prediction.reason}, got {final.awaited}")
+    if state == "hangs" and (final.state != "ready" or final.failures > case.named("began")[-1].failures):
+        yield Fault("SIGTERM does not return the job without a failure", str(final))
+    if case.commits != prediction.commits:
+        yield Fault("other writes commit", f"expected {dict(prediction.commits)}, got {dict(case.commits)}")
+    if set(case.children) != prediction.children:
+        yield Fault("other children exist", f"expected {set(prediction.children)}, got {set(case.children)}")
+
+
+def _summary(case: Case) -> str:
+    """Returns the first line of the reason, because a traceback quotes the program."""
+    return case.final.reason.partition("\n")[0]
+
+
+def _bare(name: str) -> str:
+    return name.partition(".")[0]

@@ -1,0 +1,208 @@
+"""Makes a program of a seed.
+
+Most programs are correct, so that they run to their end. A misuse ends a job at once, and would
+hide what follows it.
+"""
+
+import random
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TypeVar
+
+from program import (
+    Around,
+    Block,
+    CancelLater,
+    Catch,
+    Children,
+    Combinator,
+    ErrorKind,
+    Finally,
+    Hang,
+    Lock,
+    Loop,
+    Pause,
+    Poll,
+    Program,
+    Raise,
+    Sleep,
+    Stall,
+    Statement,
+    Step,
+    Together,
+    Try,
+    Wait,
+    Wrapper,
+    Write,
+    is_fair,
+    walk,
+)
+
+T = TypeVar("T")
+
+_STATEMENTS_MAX = 16
+_DEPTH_MAX = 3
+
+
+@dataclass(frozen=True)
+class Dialect:
+    """What a language has beyond the constructs that all have."""
+
+    wrappers: tuple[Wrapper, ...]
+    has_event_loop: bool
+    """Branches begin in their order, and each runs until it waits."""
+    cancels: bool
+    """A timeout, a group and a first-of cancel the work that still runs."""
+    has_tasks: bool = False
+    has_panic: bool = False
+
+
+_COMMON: tuple[Wrapper, ...] = ("long_timeout", "short_timeout", "thread", "background")
+_CANCELLING: tuple[Wrapper, ...] = (*_COMMON, "cancel", "cancelled", "shield")
+DIALECTS = {
+    "python": Dialect(_COMMON, has_event_loop=False, cancels=False),
+    "asyncio": Dialect(
+        (*_CANCELLING, "unawaited"), has_event_loop=True, cancels=True, has_tasks=True, has_panic=True
+    ),
+    "typescript": Dialect((*_COMMON, "unawaited"), has_event_loop=True, cancels=False),
+    "go": Dialect(_CANCELLING, has_event_loop=False, cancels=True, has_panic=True),
+}
+
+
+def generate(seed: int, dialect: Dialect) -> Program:
+    source = random.Random(seed)
+    while True:
+        program = _Generator(source, dialect).program()
+        if is_fair(program) and len(list(walk(program.body))) <= _STATEMENTS_MAX:
+            return program
+
+
+@dataclass(frozen=True)
+class _Place:
+    depth: int = 0
+    allows_calls: bool = True
+    is_in_step: bool = False
+    is_in_loop: bool = False
+
+
+class _Generator:
+    def __init__(self, source: random.Random, dialect: Dialect) -> None:
+        self._random = source
+        self._dialect = dialect
+        self._count = 0
+        self._step_names: list[str] = []
+        self._hangs = False
+
+    def program(self) -> Program:
+        body = self._block(_Place(), self._pick({1: 2, 2: 4, 3: 3, 4: 1}))
+        return Program(
+            body,
+            max_failures=self._pick({1: 1, 2: 4, 3: 1}),
+            concurrency=self._pick({1: 2, 2: 1}),
+            has_time_limit=self._chance(0.6 if self._hangs else 0.03),
+        )
+
+    def _pick(self, weights: dict[T, float]) -> T:
+        return self._random.choices(list(weights), list(weights.values()))[0]
+
+    def _chance(self, probability: float) -> bool:
+        return self._random.random() < probability
+
+    def _name(self, prefix: str) -> str:
+        self._count += 1
+        return f"{prefix}{self._count}"
+
+    def _block(self, place: _Place, length: int | None = None) -> Block:
+        length = self._pick({1: 3, 2: 2}) if length is None else length
+        return tuple(self._statement(place) for _ in range(length))
+
+    def _statement(self, place: _Place) -> Statement:
+        calls = 1 if place.allows_calls else 0.02
+        nests = 0.5**place.depth if place.depth < _DEPTH_MAX else 0
+        inner = _Place(place.depth + 1, place.allows_calls, place.is_in_step, place.is_in_loop)
+        looped = _Place(inner.depth, inner.allows_calls, inner.is_in_step, is_in_loop=True)
+        makers: dict[Callable[[], Statement], float] = {
+            lambda: self._step(inner): 8 * calls,
+            lambda: self._wait(place): 5 * calls,
+            self._children: 3 * calls,
+            lambda: Write(self._name("write")): 3,
+            Lock: 1.5 if place.is_in_step else 0.3,
+            self._raise: 2.5,
+            lambda: Pause(self._pick({0: 1, 1: 1, 5: 1})): 0.7,
+            self._hang: 0.3,
+            CancelLater: 0.4 * self._dialect.has_tasks,
+            lambda: Loop(self._block(looped)): 1.5 * nests,
+            lambda: self._poll(looped): 2 * nests * calls,
+            lambda: self._try(inner): 6 * nests,
+            lambda: Finally(self._block(inner), self._block(inner, 1)): 2 * nests,
+            lambda: self._together(inner): 4 * nests,
+            lambda: self._around(inner): 5 * nests,
+        }
+        return self._pick(makers)()
+
+    def _step(self, place: _Place, last: Block = ()) -> Step:
+        is_repeated = bool(self._step_names) and self._chance(0.02)
+        name = self._random.choice(self._step_names) if is_repeated else self._name("step")
+        self._step_names.append(name)
+        first = (Write(self._name("write")),) if self._chance(0.6) else ()
+        inside = _Place(place.depth, allows_calls=False, is_in_step=True, is_in_loop=place.is_in_loop)
+        return Step(name, first + (last or self._block(inside, self._pick({0: 3, 1: 3, 2: 1}))))
+
+    def _wait(self, place: _Place) -> Sleep | Wait:
+        kind = self._pick({"sleep": 4, "late": 2, "timed": 2, "never": 0.7, "early": not place.is_in_loop})
+        return Sleep(self._name(kind)) if kind == "sleep" else Wait(self._name(kind))
+
+    def _children(self) -> Children:
+        kinds = ["child"] * self._pick({0: 1, 1: 3, 2: 1}) + [
+            self._pick({"child": 6, "bad": 2, "endless": 0.5})
+        ]
+        self._random.shuffle(kinds)
+        return Children(
+            tuple(map(self._name, kinds)),
+            spawns_overlap=self._chance(0.3),
+            joins=self._chance(0.75),
+            reads=self._pick({"none": 1, "each": 2, "all": 2}),
+        )
+
+    def _raise(self) -> Raise:
+        kind: ErrorKind = self._pick(
+            {"error": 5, "reject": 2, "postpone": 2, "retry": 1, "panic": 0.5 * self._dialect.has_panic}
+        )
+        return Raise(self._name("error"), kind, is_once=kind == "postpone" or self._chance(0.55))
+
+    def _hang(self) -> Hang:
+        self._hangs = True
+        return Hang()
+
+    def _poll(self, place: _Place) -> Poll:
+        fault = (Raise(self._name("error"), is_once=True),) if self._chance(0.5) else ()
+        body = (self._step(place, fault), *self._block(place, self._pick({0: 1, 1: 2})))
+        return Poll(body, self._pick({"errors": 2, "all": 1}))
+
+    def _try(self, place: _Place) -> Try:
+        catches: Catch = self._pick({"failures": 2, "errors": 2, "all": 1})
+        body = (self._step(place, (self._raise(),)),) if self._chance(0.25 * place.allows_calls) else ()
+        return Try(body or self._block(place), catches, self._block(place, self._pick({0: 1, 1: 3})))
+
+    def _together(self, place: _Place) -> Together:
+        form: Combinator = self._pick({"all": 2, "first": 2, "group": 1})
+        without_calls = _Place(place.depth, False, place.is_in_step, place.is_in_loop)
+        others: list[Callable[[], Block]] = [
+            lambda: (Stall(),) if form == "first" else (Pause(1),),
+            lambda: self._block(without_calls),
+            lambda: self._block(place, 1),
+        ]
+        if self._chance(0.2 * place.allows_calls):
+            return Together(form, ((self._wait(place),), (self._wait(place),)))
+        branches = [self._block(place), self._random.choice(others)()]
+        self._random.shuffle(branches)
+        return Together(form, tuple(branches))
+
+    def _around(self, place: _Place) -> Around:
+        form = self._pick({form: 3.0 if form == "short_timeout" else 1 for form in self._dialect.wrappers})
+        if form == "unawaited":
+            return Around(form, (self._step(place) if self._chance(0.5) else self._wait(place),))
+        if form in ("short_timeout", "cancel") and self._chance(0.6):
+            is_step = place.allows_calls and self._chance(0.8)
+            return Around(form, (self._step(place, (Stall(),)) if is_step else Stall(),))
+        return Around(form, self._block(place))

@@ -1,0 +1,70 @@
+"""Runs generated handlers with the asyncio API of Python."""
+
+import asyncio
+import functools
+import sys
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import quorate
+from python_common import GRACE, STALL, load, note_delivery, note_end_of_stall, report
+
+
+async def first_of(*branches: Awaitable[object]) -> object:
+    tasks = [asyncio.ensure_future(branch) for branch in branches]
+    try:
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        return next(task for task in tasks if task.done()).result()
+    finally:
+        for task in tasks:
+            task.cancel()
+
+
+async def stall(job: quorate.Job) -> None:
+    report("stalls", job)
+    try:
+        await asyncio.sleep(STALL)
+        note_end_of_stall(job)
+    finally:
+        report("stalled", job)
+
+
+async def hang(job: quorate.Job) -> None:
+    ended: list[object] = []
+    job.on_outcome(ended.append)
+    if job.lost or ended:
+        raise OSError("the job is over")
+    report("hangs", job)
+    await asyncio.Event().wait()
+
+
+def cancel_after_delivery(job: quorate.Job, task: "asyncio.Task[object]") -> None:
+    job.on_outcome(lambda _: task.get_loop().call_soon(task.cancel))
+
+
+async def handle(handler: Callable[[quorate.Job], Awaitable[object]], job: quorate.Job) -> str:
+    if job.body == b"next":
+        await job.lock(job.topic)
+    else:
+        note_delivery(job)
+        await handler(job)
+    return "done"
+
+
+async def tick(job: quorate.Job) -> None:
+    report("tick")
+
+
+async def main() -> None:
+    helpers: list[Callable[..., Any]] = [first_of, stall, hang, cancel_after_delivery]
+    plans = load({"asyncio": asyncio} | {helper.__name__: helper for helper in helpers})
+    async with quorate.AsyncClient(strict=True) as q:
+        workers = [
+            q.worker(topic, grace=GRACE, **options)(functools.partial(handle, handler))
+            for handler, topic, options in plans
+        ]
+        await asyncio.gather(*(worker.run() for worker in [*workers, q.worker(sys.argv[2])(tick)]))
+
+
+if __name__ == "__main__":
+    asyncio.run(main())

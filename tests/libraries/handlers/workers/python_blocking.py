@@ -1,0 +1,86 @@
+"""Runs generated handlers with the blocking API of Python."""
+
+import concurrent.futures
+import functools
+import sys
+import threading
+import time
+from collections.abc import Callable
+from typing import Any
+
+import quorate
+from python_common import GRACE, STALL, load, note_delivery, note_end_of_stall, report
+
+Work = Callable[[], object]
+
+
+def in_thread(work: Work) -> "concurrent.futures.Future[object]":
+    """Unlike the thread of an executor, this one does not delay the end of the process."""
+    future: concurrent.futures.Future[object] = concurrent.futures.Future()
+
+    def run() -> None:
+        try:
+            future.set_result(work())
+        except BaseException as error:
+            future.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return future
+
+
+def all_of(*branches: Work) -> list[object]:
+    return [future.result() for future in list(map(in_thread, branches))]
+
+
+def first_of(*branches: Work) -> object:
+    return next(concurrent.futures.as_completed(map(in_thread, branches))).result()
+
+
+def group_of(*branches: Work) -> list[object]:
+    futures = list(map(in_thread, branches))
+    concurrent.futures.wait(futures)
+    return [future.result() for future in futures]
+
+
+def stall(job: quorate.Job) -> None:
+    report("stalls", job)
+    time.sleep(STALL)
+    note_end_of_stall(job)
+    report("stalled", job)
+
+
+def hang(job: quorate.Job) -> None:
+    ended = threading.Event()
+    job.on_outcome(lambda _: ended.set())
+    if not (job.lost or ended.is_set()):
+        report("hangs", job)
+    while not (job.lost or ended.wait(0.05)):
+        pass
+    raise OSError("the job is over")
+
+
+def handle(handler: Callable[[quorate.Job], object], job: quorate.Job) -> str:
+    if job.body == b"next":
+        job.lock(job.topic)
+    else:
+        note_delivery(job)
+        handler(job)
+    return "done"
+
+
+def main() -> None:
+    helpers: list[Callable[..., Any]] = [in_thread, all_of, first_of, group_of, stall, hang]
+    plans = load({"time": time} | {helper.__name__: helper for helper in helpers})
+    with quorate.connect(strict=True) as q:
+        runs = [
+            in_thread(q.worker(topic, grace=GRACE, **options)(functools.partial(handle, handler)).run)
+            for handler, topic, options in plans
+        ]
+        # This one handles SIGTERM for all.
+        q.worker(sys.argv[2])(lambda job: report("tick")).run()
+        for run in runs:
+            run.result()
+
+
+if __name__ == "__main__":
+    main()

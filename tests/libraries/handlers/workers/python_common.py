@@ -1,0 +1,76 @@
+"""What both Python workers share. README.md describes their arguments and events."""
+
+import itertools
+import json
+import logging
+import os
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import quorate
+
+GRACE = 0.1
+STALL = 0.5
+
+_raised: set[tuple[bytes, str]] = set()
+_ended: set[tuple[bytes, int]] = set()
+
+
+def report(event: str, job: quorate.Job | None = None, text: str = "", **details: object) -> None:
+    place = {"topic": job.topic.decode(), "attempt": job.attempt} if job else {}
+    # One short system call, so that the lines of threads do not mix.
+    os.write(1, json.dumps({"event": event, "text": text[:500], **place, **details}).encode() + b"\n")
+
+
+class _LogReporter(logging.Handler):
+    def emit(self, record: logging.LogRecord) -> None:
+        report("log", text=record.getMessage())
+
+
+def load(helpers: dict[str, Any]) -> list[tuple[Any, str, dict[str, Any]]]:
+    """Returns the handler, the topic and the options of each worker."""
+    logging.getLogger("quorate").addHandler(_LogReporter())
+    names = {**helpers, "quorate": quorate, "expect": expect, "first_time": first_time, "rounds": rounds}
+    exec(compile(Path(sys.argv[1]).read_text(), sys.argv[1], "exec"), names)
+    return [
+        (
+            names[it["handler"]],
+            it["topic"],
+            {"concurrency": it["concurrency"], "time_limit": it["time_limit_ms"] / 1000 or None},
+        )
+        for it in json.loads(sys.argv[3])
+    ]
+
+
+def note_delivery(job: quorate.Job) -> None:
+    def note_outcome(error: BaseException | None) -> None:
+        _ended.add((job.topic, job.attempt))
+        report("outcome", job, "" if error is None else repr(error))
+
+    report("began", job, failures=job.failures)
+    job.on_outcome(note_outcome)
+
+
+def note_end_of_stall(job: quorate.Job) -> None:
+    if (job.topic, job.attempt) not in _ended:
+        report("outlasted", job)
+
+
+def expect(job: quorate.Job, value: object, expected: object) -> None:
+    if value != expected:
+        report("wrong", job, f"{value!r} instead of {expected!r}")
+
+
+def first_time(job: quorate.Job, name: str) -> bool:
+    is_first = (job.topic, name) not in _raised
+    _raised.add((job.topic, name))
+    return is_first
+
+
+def rounds(job: quorate.Job) -> Iterator[int]:
+    for number in itertools.count():
+        if number == 12_000:
+            report("spins", job)
+        yield number

@@ -1,0 +1,96 @@
+// Runs generated handlers with the TypeScript library. README.md describes the arguments and events.
+
+import { setMaxListeners } from "node:events";
+import { writeSync } from "node:fs";
+import { setTimeout as sleep } from "node:timers/promises";
+import { pathToFileURL } from "node:url";
+
+const GRACE_MS = 100;
+const STALL_MS = 500;
+
+const [library, programs, clock, plans] = process.argv.slice(2);
+const quorate = await import(pathToFileURL(library));
+const raised = new Set();
+const ended = new WeakSet();
+
+function report(event, job, text = "", details = {}) {
+  const line = { event, text: text.slice(0, 500), topic: job?.topic, attempt: job?.attempt, ...details };
+  // A stream would keep the line while a handler blocks the event loop.
+  writeSync(1, `${JSON.stringify(line)}\n`);
+}
+
+// The generated handlers call these.
+Object.assign(globalThis, {
+  quorate,
+  sleep,
+
+  async timeout(ms) {
+    await sleep(ms, undefined, { ref: false });
+    throw new DOMException("the time is over", "TimeoutError");
+  },
+
+  async allSettledOrThrow(promises) {
+    const failed = (await Promise.allSettled(promises)).find(({ status }) => status === "rejected");
+    if (failed) throw failed.reason;
+  },
+
+  async stall(job) {
+    report("stalls", job);
+    await sleep(STALL_MS);
+    if (!ended.has(job)) report("outlasted", job);
+    report("stalled", job);
+  },
+
+  async hang(job) {
+    job.signal.throwIfAborted();
+    if (ended.has(job)) throw new Error("the job is over");
+    report("hangs", job);
+    await new Promise((_, reject) => job.signal.addEventListener("abort", () => reject(job.signal.reason)));
+  },
+
+  expect(job, value, expected) {
+    const [got, wanted] = [JSON.stringify(value), JSON.stringify(expected)];
+    if (got !== wanted) report("wrong", job, `${got} instead of ${wanted}`);
+  },
+
+  firstTime(job, name) {
+    return raised.size < raised.add(`${job.topic} ${name}`).size;
+  },
+
+  *rounds(job) {
+    for (let number = 0; ; number++) {
+      if (number === 12_000) report("spins", job);
+      yield number;
+    }
+  },
+});
+
+async function handle(handler, job) {
+  if (String(job.body) === "next") {
+    await job.lock(job.topic);
+    return "done";
+  }
+  report("began", job, "", { failures: job.failures });
+  job.onOutcome((error) => {
+    ended.add(job);
+    report("outcome", job, error === undefined ? "" : String(error));
+  });
+  await handler(job);
+  return "done";
+}
+
+const handlers = await import(pathToFileURL(programs));
+const q = await quorate.connect(undefined, { strict: true, onWarning: (text) => report("log", null, text) });
+const workers = JSON.parse(plans).map(({ handler, topic, concurrency, time_limit_ms }) =>
+  q.worker(topic, (job) => handle(handlers[handler], job), {
+    concurrency,
+    timeLimit: time_limit_ms || Infinity,
+    grace: GRACE_MS,
+  }),
+);
+const stop = new AbortController();
+setMaxListeners(0, stop.signal);
+process.once("SIGTERM", () => stop.abort());
+workers.push(q.worker(clock, () => report("tick")));
+await Promise.all(workers.map((worker) => worker.run({ signal: stop.signal })));
+await q.close();
