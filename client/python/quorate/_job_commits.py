@@ -113,7 +113,7 @@ class Committer:
                     raise
                 if not self._room.may_wait(error, refused_since):
                     raise
-                await self._transport.runtime.bell().wait(clock() + backoff(refusals))
+                await self._transport.runtime.event().wait(clock() + backoff(refusals))
             else:
                 if refusals:
                     self._room.note_success()

@@ -21,7 +21,7 @@ from typing import Any
 
 from ._arguments import shown
 from ._errors import Error, is_transient
-from ._io.runtime import Bell
+from ._io.runtime import Event
 from ._job_answers import Answers, Nack
 from ._jobs import Job, JobLease
 from ._leases import LeaseKeeper
@@ -74,7 +74,7 @@ class JobSupply:
         """Rows of FETCH. Further objects for each would keep the garbage collector busy."""
         self._ready_bytes = 0
         self._running: dict[JobLease, tuple[Job, float]] = {}
-        self._idle: dict[Bell, None] = {}
+        self._idle: dict[Event, None] = {}
         self._finished_at: deque[float] = deque(maxlen=_PREFETCH_MAX)
         self._fetch: Request | None = None
         self._fetch_at = 0.0
@@ -98,15 +98,15 @@ class JobSupply:
         self._transport.on_push.append(self._on_push)
         self._fill()
 
-    def take(self, bell: Bell) -> Job | None:
-        """Returns the next job. If there is none, the bell rings when there may be one."""
+    def take(self, event: Event) -> Job | None:
+        """Returns the next job. If there is none, the event is set when there may be one."""
         if self._ready and clock() >= self._ready[0][1] + self._lease:
             self._return_unstarted()
         if not self._ready:
-            self._idle[bell] = None
+            self._idle[event] = None
             self._fill()
             return None
-        self._idle.pop(bell, None)
+        self._idle.pop(event, None)
         row, received_at = self._ready.popleft()
         message = self._source.message(row)
         self._ready_bytes -= len(message.body)
@@ -146,7 +146,7 @@ class JobSupply:
             self._transport.end_wait(self._fetch)
         self._return_unstarted()
         while self._idle:
-            self._idle.popitem()[0].ring()
+            self._idle.popitem()[0].set()
 
     def abort(self) -> None:
         """Gives all jobs back, without a failure. Their handlers can no longer commit."""
@@ -246,7 +246,7 @@ class JobSupply:
             self._ready.append((row, received_at))
             self._ready_bytes += len(row[body])
             if self._idle:
-                self._idle.popitem()[0].ring()
+                self._idle.popitem()[0].set()
         if self.is_stopping:
             self._return_unstarted()
         elif rows:

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from ._arguments import shown
 from ._errors import ClosedError
-from ._io.runtime import Bell
+from ._io.runtime import Event
 from ._io.transport import Transport
 from ._protocol.ports import clock
 from ._protocol.request import Request, Resend
@@ -43,7 +43,7 @@ class Lease:
         self.renewal = renewal
         self.ttl = ttl
         self.loss: str | None = None
-        self.watchers: list[Bell] = []
+        self.watchers: list[Event] = []
         self.renew_at = self.valid_until = math.inf
         self.request: Request | None = None
         self.restart(begun_at)
@@ -130,8 +130,8 @@ class LeaseKeeper:
             self.transport.runtime.background_users -= 1
         if lease.loss is None:
             lease.loss = reason
-            for bell in lease.watchers:
-                bell.ring()
+            for event in lease.watchers:
+                event.set()
             if lease.request:
                 self.transport.abandon(lease.request)
             for request in lease.waits:

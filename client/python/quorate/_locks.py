@@ -12,7 +12,7 @@ from types import TracebackType
 from ._arguments import Duration, Name, millis, option, positive_seconds, seconds, word
 from ._core import Core
 from ._errors import Error, LockLostError, LockTimeoutError, RefusedError, UnavailableError, UsageError
-from ._io.runtime import Bell
+from ._io.runtime import Event
 from ._job_context import current_job
 from ._leases import Lease, LockLease
 from ._lock_requests import LockRequester, LockTerms, Role
@@ -137,14 +137,14 @@ class AsyncLock:
         """Waits until the lock is lost or released. Returns False if it is held after `timeout`."""
         lease, until = self._last_lease(), clock() + seconds("timeout", timeout)
         runtime = lease.keeper.transport.runtime
-        bell = runtime.bell()
+        event = runtime.event()
         with runtime.mutex:
-            lease.watchers.append(bell)
+            lease.watchers.append(event)
         try:
-            return await _wait_for_loss(lease, bell, until)
+            return await _wait_for_loss(lease, event, until)
         finally:
             with runtime.mutex:
-                lease.watchers.remove(bell)
+                lease.watchers.remove(event)
 
     async def __aenter__(self) -> "AsyncLock":
         if not await self.acquire():
@@ -203,7 +203,7 @@ class AsyncLock:
         while keeper.is_returning(name, owner):
             if clock() >= until:
                 raise UnavailableError(f"the last request of this owner for {self._name!r} has no reply yet")
-            await runtime.bell().wait(clock() + 0.01)
+            await runtime.event().wait(clock() + 0.01)
 
     def _replace_lost_member(self) -> None:
         """Otherwise a program that joins again after a loss would be listed twice."""
@@ -252,7 +252,7 @@ class AsyncLock:
         return self._lease
 
 
-async def _wait_for_loss(lease: LockLease, bell: Bell, until: float) -> bool:
+async def _wait_for_loss(lease: LockLease, event: Event, until: float) -> bool:
     while not (is_lost := lease.reason_of_loss() is not None) and clock() < until:
-        await bell.wait(min(until, lease.valid_until))
+        await event.wait(min(until, lease.valid_until))
     return is_lost

@@ -223,7 +223,7 @@ class Ticker:
         self._schedule = schedule
         self._timeout = timeout
         self._source = Source(schedule.ticks, lease=_TICK_LEASE)
-        self._bell = transport.runtime.bell()
+        self._event = transport.runtime.event()
         self._fetch: Request | None = None
         self._tick: Message | None = None
         self._is_stopped = False
@@ -234,7 +234,7 @@ class Ticker:
 
     def stop(self) -> None:
         self._is_stopped = True
-        self._bell.ring()
+        self._event.set()
         if self._fetch:
             self._transport.abandon(self._fetch)
 
@@ -262,7 +262,7 @@ class Ticker:
                 if not self._is_stopped:
                     log.warning("the schedule %r is delayed: %s", shown(self._schedule.name), error)
                     self._tick, self._idle_checks = None, 0
-                    await self._bell.wait(clock() + _ERROR_PAUSE)
+                    await self._event.wait(clock() + _ERROR_PAUSE)
 
     async def _step(self, tick: Message | None) -> Message | None:
         """Handles a tick, or waits for one and returns it."""
@@ -312,7 +312,7 @@ class Ticker:
         if self._idle_checks >= _IDLE_CHECKS:
             await self._install(transaction, due_ms, now_ms, self._covered_until_ms)
         else:
-            await self._bell.wait(clock() + _CHECK_AFTER)
+            await self._event.wait(clock() + _CHECK_AFTER)
 
     async def _install(self, transaction: Transaction, due_ms: int, now_ms: int, after_ms: int) -> None:
         """Stores the own rule. A job that the stored rule owes stays due."""

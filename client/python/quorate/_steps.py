@@ -25,7 +25,7 @@ from ._errors import (
     lacks_room,
 )
 from ._hooks import publish_with_hooks, step_with_hooks
-from ._io.runtime import Bell
+from ._io.runtime import Event
 from ._job_answers import Nack
 from ._job_commits import Committer, after_lack_of_room, after_loss, after_rejection
 from ._job_format import TIMED_OUT, decode_value, encode_value, result_key
@@ -68,7 +68,7 @@ class Steps:
         self._raised: tuple[bytes, str] | None = None
         """The name and the reason of an error. If another call follows, it was caught."""
         self._may_overlap = False
-        self._behind_preparation: list[Bell] | None = None
+        self._behind_preparation: list[Event] | None = None
 
     async def step(self, name: bytes, function: Callable[[], object]) -> Any:
         with self._call(name):
@@ -162,11 +162,11 @@ class Steps:
     async def _prepare(self) -> None:
         """Reads the entries, and stores a caught error. Of overlapping spawns, one does that."""
         while self._behind_preparation is not None:
-            self._behind_preparation.append(bell := self._crew.core.transport.runtime.bell())
-            await bell.wait(math.inf)
+            self._behind_preparation.append(event := self._crew.core.transport.runtime.event())
+            await event.wait(math.inf)
             self._check_running()
-        bells: list[Bell] = []
-        self._behind_preparation = bells
+        events: list[Event] = []
+        self._behind_preparation = events
         try:
             if not self._is_loaded:
                 await self._load()
@@ -178,8 +178,8 @@ class Steps:
             self._raised = None
         finally:
             self._behind_preparation = None
-            for bell in bells:
-                bell.ring()
+            for event in events:
+                event.set()
 
     async def _load(self) -> None:
         rows = await self._send([b"QSTEPS", self._job.topic, word(self._job.id)])

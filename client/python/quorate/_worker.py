@@ -163,14 +163,14 @@ class AsyncWorker:
                 if isinstance(error, Exception):
                     log.error("the worker of %r has ended: %s", shown(self._source.topic), error)
                 errors.append(error)
-            ended.ring()
+            ended.set()
 
         async def until_ended() -> None:
             while not errors:
                 await ended.wait(math.inf)
 
         with self._new_run() as run:
-            ended = run.runtime.bell()
+            ended = run.runtime.event()
             run.runtime.spawn(work(), "quorate-worker")
             try:
                 yield
@@ -201,7 +201,7 @@ class AsyncWorker:
         """
         self._is_stop_requested = True
         if run := self._run:
-            run.runtime.call_soon(run.bell.ring)
+            run.runtime.call_soon(run.event.set)
 
 
 class _Run:
@@ -214,11 +214,11 @@ class _Run:
         self._transport = worker._core.transport
         self._timeout = worker._timeout
         self.runtime = self._transport.runtime
-        self.bell = self.runtime.bell()
+        self.event = self.runtime.event()
         self._error: BaseException | None = None
         self._cancels: dict[object, Callable[[], object]] = {}
         self._context = contextvars.copy_context()
-        self._locks = JobLocks(worker._core, self._timeout, self.bell.ring)
+        self._locks = JobLocks(worker._core, self._timeout, self.event.set)
         self._deadlines: dict[object, tuple[Countdown, Job]] = {}
         self._places: set[object] = set()
         self._overruns: set[object] = set()
@@ -244,7 +244,7 @@ class _Run:
                 worker._lease,
                 worker._concurrency,
                 self._timeout,
-                self.bell.ring,
+                self.event.set,
                 needs_strict=worker._core.is_strict,
             )
 
@@ -252,10 +252,10 @@ class _Run:
         with self.runtime.mutex:
             self._grace = grace
             self._supply.stop()
-        self.bell.ring()
+        self.event.set()
 
     async def _stop_when_empty(self) -> None:
-        pause = self.runtime.bell()
+        pause = self.runtime.event()
         while not self._supply.is_stopping:
             if self._supply.is_idle and await is_drained(
                 self._transport, self._worker._source, self._timeout
@@ -292,7 +292,7 @@ class _Run:
     async def _supervise(self) -> None:
         supply = self._supply
         while not (self._worker._is_stop_requested or supply.is_stopping or self._error or supply.error):
-            await self.bell.wait(self._end_late_jobs())
+            await self.event.wait(self._end_late_jobs())
             self._fill_places()
 
     async def _drain(self) -> None:
@@ -305,7 +305,7 @@ class _Run:
             with self.runtime.mutex:
                 if self._supply.is_drained:
                     return
-            await self.bell.wait(min(until, self._end_late_jobs()))
+            await self.event.wait(min(until, self._end_late_jobs()))
 
     def _spawn(self, work: Callable[[], Coroutine[Any, Any, None]], name: str, key: object) -> None:
         async def guarded() -> None:
@@ -315,7 +315,7 @@ class _Run:
                 raise
             except BaseException as error:
                 self._error = self._error or error
-                self.bell.ring()
+                self.event.set()
 
         self._cancels[key] = self.runtime.spawn(guarded(), name)
 
@@ -345,7 +345,7 @@ class _Run:
             self._cancels.pop(place)()
             reason = f"the job has reached its time limit of {self._worker._time_limit:g} s"
             self._finish(job, Outcome(TimeoutError(reason), Nack(backoff=True, reason=reason)))
-            self.bell.ring()
+            self.event.set()
 
     def _finish(self, job: Job, outcome: Outcome) -> None:
         try:
@@ -403,18 +403,18 @@ class _Run:
                 await self._transport.send(Request([b"QINFO", job.topic], Resend.READ), self._timeout)
 
     async def _serve(self, place: object) -> None:
-        bell = self.runtime.bell()
+        event = self.runtime.event()
         while place in self._places:
             with self.runtime.mutex:
                 if self._supply.is_stopping or self._worker._is_stop_requested or self._error:
                     return
-                job = self._supply.take(bell)
+                job = self._supply.take(event)
             if job is None:
-                await bell.wait(math.inf)
+                await event.wait(math.inf)
             else:
                 await self._handle(job, place)
         self._overruns.discard(place)
-        self.bell.ring()
+        self.event.set()
 
     async def _handle(self, job: Job, place: object) -> None:
         outcome = _UNKNOWN
@@ -455,7 +455,7 @@ class _Run:
             return job._lease.steps.outcome
         if isinstance(error, WrongHandlerError):
             self._error = self._error or UsageError(*error.args)
-            self.bell.ring()
+            self.event.set()
             return Outcome(error, Nack(keep=True))
         if job._lease.told_loss:
             return after_loss(job, job._lease.told_loss)

@@ -14,13 +14,13 @@ from .runtime import Runtime
 from .wire import SocketWire
 
 
-class LoopBell:
+class LoopEvent:
     def __init__(self) -> None:
-        self._has_rung = False
+        self._is_set = False
         self._waiter: asyncio.Future[None] | None = None
 
-    def ring(self) -> None:
-        self._has_rung = True
+    def set(self) -> None:
+        self._is_set = True
         if self._waiter is not None and not self._waiter.done():
             try:
                 self._waiter.set_result(None)
@@ -28,16 +28,16 @@ class LoopBell:
                 pass  # The loop was closed while a task waited.
 
     async def wait(self, deadline: float) -> None:
-        if not self._has_rung:
+        if not self._is_set:
             loop = asyncio.get_running_loop()
             self._waiter = loop.create_future()
-            timer = loop.call_later(deadline - clock(), self.ring) if deadline < math.inf else None
+            timer = loop.call_later(deadline - clock(), self.set) if deadline < math.inf else None
             try:
                 await self._waiter
             finally:
                 if timer:
                     timer.cancel()
-        self._has_rung = False
+        self._is_set = False
 
 
 class LoopRuntime(Runtime):
@@ -76,17 +76,17 @@ class LoopRuntime(Runtime):
         if timer := self._timers.pop(alarm, None):
             timer.cancel()
 
-    def bell(self) -> LoopBell:
-        return LoopBell()
+    def event(self) -> LoopEvent:
+        return LoopEvent()
 
     async def wait(self, request: Request) -> None:
-        bell = LoopBell()
-        request.wake = bell.ring
+        event = LoopEvent()
+        request.wake = event.set
         if request.is_done:
             # A loop that repeats a failing call must not starve the other tasks.
             await asyncio.sleep(0)
         while not request.is_done and clock() < request.deadline:
-            await bell.wait(request.deadline)
+            await event.wait(request.deadline)
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> Callable[[], object]:
         task = asyncio.create_task(work, name=name)

@@ -27,10 +27,10 @@ from .mutex import new_mutex
 from .wire import SocketWire
 
 
-class Bell(Protocol):
-    """Wakes one waiter. A ring without a waiter ends the next wait."""
+class Event(Protocol):
+    """Wakes one waiter. If nobody waits, `set` ends the next wait."""
 
-    def ring(self) -> None: ...
+    def set(self) -> None: ...
 
     async def wait(self, deadline: float) -> None: ...
 
@@ -101,7 +101,7 @@ class Runtime(ABC):
     def drop_alarm(self, alarm: Alarm) -> None: ...
 
     @abstractmethod
-    def bell(self) -> Bell: ...
+    def event(self) -> Event: ...
 
     @abstractmethod
     async def wait(self, request: Request) -> None:

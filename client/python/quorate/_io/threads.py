@@ -47,17 +47,17 @@ def run(work: Coroutine[Any, Any, T]) -> T:
     raise RuntimeError("a coroutine of the blocking client has suspended")
 
 
-class ThreadBell:
+class ThreadEvent:
     def __init__(self) -> None:
         self._silent = green.native_lock()
         self._silent.acquire()
 
-    def ring(self) -> None:
+    def set(self) -> None:
         """Takes no lock, so it is safe in a signal handler."""
         try:
             self._silent.release()
         except RuntimeError:
-            pass  # It rings already.
+            pass  # It is set already.
 
     def block(self, deadline: float) -> None:
         while not self._silent.acquire(timeout=min(max(deadline - clock(), 0), _SLEEP_MAX)):
@@ -68,13 +68,13 @@ class ThreadBell:
         self.block(deadline)
 
 
-class GreenBell(ThreadBell):
-    """Lets other greenlets run during the wait. Any thread may ring it."""
+class GreenEvent(ThreadEvent):
+    """Lets other greenlets run during the wait. Any thread may set it."""
 
     _wake: Callable[[], None] | None = None
 
-    def ring(self) -> None:
-        super().ring()
+    def set(self) -> None:
+        super().set()
         if wake := self._wake:
             wake()
 
@@ -126,8 +126,8 @@ class ThreadRuntime(Runtime):
         self._is_polling = False
         self._polled_at = 0.0
         self._called_at = 0.0
-        self._sleepers: dict[ThreadBell, None] = {}
-        self._background_bell = ThreadBell()
+        self._sleepers: dict[ThreadEvent, None] = {}
+        self._background_event = ThreadEvent()
         self._is_dozing = False
         """The background thread sleeps until the driver, a caller with a long wait, leaves."""
         self._waker: tuple[socket.socket, socket.socket] | None = None
@@ -138,12 +138,12 @@ class ThreadRuntime(Runtime):
         if self._waker is None and not self._is_closed:
             self._waker = green.native_socketpair()
         if not self._needs_thread():
-            self._background_bell.ring()
+            self._background_event.set()
         elif not self._has_thread and not self._is_closed:
             green.start_native(self._drive_in_background, "quorate-io")
             self._has_thread = True
         if self.background_requests and self._driver is None:
-            self._background_bell.ring()
+            self._background_event.set()
 
     def _needs_thread(self) -> bool:
         return bool(self.background_requests or self.background_users) or not _is_uwsgi_master()
@@ -156,8 +156,8 @@ class ThreadRuntime(Runtime):
     def drop_alarm(self, alarm: Alarm) -> None:
         self._alarms.pop(alarm, None)
 
-    def bell(self) -> ThreadBell:
-        return GreenBell() if green.library() else ThreadBell()
+    def event(self) -> ThreadEvent:
+        return GreenEvent() if green.library() else ThreadEvent()
 
     async def wait(self, request: Request) -> None:
         if green.library() and not _is_uwsgi_master():
@@ -166,21 +166,21 @@ class ThreadRuntime(Runtime):
             self._wait_in_thread(request)
 
     def _wait_in_greenlet(self, request: Request) -> None:
-        bell = GreenBell()
-        request.wake = bell.ring
+        event = GreenEvent()
+        request.wake = event.set
         # Also if the reply is there already: a loop of calls must let other greenlets run.
         if request.is_done:
-            bell.block(clock() + _YIELD_FOR)
+            event.block(clock() + _YIELD_FOR)
         while not request.is_done and clock() < request.deadline:
-            bell.block(request.deadline)
+            event.block(request.deadline)
 
     def _wait_in_thread(self, request: Request) -> None:
         me = threading.get_ident()
-        bell: ThreadBell | None = None
+        event: ThreadEvent | None = None
         is_nested = self._driver == me
 
         def drive_or_sleep() -> None:
-            nonlocal bell
+            nonlocal event
             while not request.is_done and clock() < request.deadline:
                 with self.mutex:
                     if self._driver is None:
@@ -188,23 +188,23 @@ class ThreadRuntime(Runtime):
                     if self._driver == me:
                         request.wake = self._wake_driver
                     else:
-                        bell = bell or ThreadBell()
-                        request.wake = bell.ring
-                        self._sleepers[bell] = None
+                        event = event or ThreadEvent()
+                        request.wake = event.set
+                        self._sleepers[event] = None
                         # It asks the background thread to leave the next calls to their callers.
                         self._called_at = clock()
                 if self._driver == me:
                     self._turn(request)
-                elif bell and not request.is_done:
-                    bell.block(request.deadline)
+                elif event and not request.is_done:
+                    event.block(request.deadline)
 
         try:
             drive_or_sleep()
         finally:
             with self.mutex:
                 self._called_at = clock()
-                if bell:
-                    self._sleepers.pop(bell, None)
+                if event:
+                    self._sleepers.pop(event, None)
                 self._step_down(me)
             if is_nested:
                 self._send_wake_up()
@@ -218,13 +218,13 @@ class ThreadRuntime(Runtime):
             return False
         self._soon.append(callback)
         self._send_wake_up()
-        self._background_bell.ring()
+        self._background_event.set()
         return True
 
     def close(self) -> None:
         self._is_closed = True
         self._send_wake_up()
-        self._background_bell.ring()
+        self._background_event.set()
         if not self._has_thread:
             self._close_waker()
 
@@ -267,13 +267,13 @@ class ThreadRuntime(Runtime):
             self._driver, self._is_polling = None, False
         if self._driver is None:
             if self._sleepers:
-                bell = next(iter(self._sleepers))
-                bell.ring()
+                event = next(iter(self._sleepers))
+                event.set()
                 # An interrupted caller may have left it here. One that still waits adds it again.
-                self._sleepers.pop(bell, None)
+                self._sleepers.pop(event, None)
             elif self.background_requests or self._is_dozing:
                 self._is_dozing = False
-                self._background_bell.ring()
+                self._background_event.set()
 
     def _drive_in_background(self) -> None:
         me = threading.get_ident()
@@ -293,14 +293,14 @@ class ThreadRuntime(Runtime):
                     self._driver = me
                 self._is_dozing = bool(is_needed) and self._driver != me
             if self._driver != me:
-                self._background_bell.block(now + (_DRIVER_GONE_AFTER if is_needed else _CALLERS_FIRST))
+                self._background_event.block(now + (_DRIVER_GONE_AFTER if is_needed else _CALLERS_FIRST))
                 continue
             try:
                 self._turn(None)
             except Exception:
                 # Without this thread, no lock would be renewed.
                 logging.getLogger("quorate").exception("cannot handle an event of the connection")
-                self._background_bell.block(now + _DRIVER_GONE_AFTER)
+                self._background_event.block(now + _DRIVER_GONE_AFTER)
         with self.mutex:
             self._handle([])
             self._close_waker()

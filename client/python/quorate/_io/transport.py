@@ -11,7 +11,7 @@ from .._protocol.level import Level
 from .._protocol.ports import clock
 from .._protocol.request import Request
 from .._protocol.url import Url
-from .runtime import Bell, Runtime
+from .runtime import Event, Runtime
 
 log = logging.getLogger("quorate")
 
@@ -29,7 +29,7 @@ class Transport:
         self._channels: list[Channel] = []
         self._wait_brake = Brake()
         self._cleanups: set[Request] = set()
-        self._closers: list[Bell] = []
+        self._closers: list[Event] = []
         self._add_channel()
         runtime.on_interrupt = self._reset
         runtime.on_fork = self._forget_after_fork
@@ -86,8 +86,8 @@ class Transport:
             if then:
                 then(request)
             self._cleanups.discard(request)
-            for bell in self._closers:
-                bell.ring()
+            for event in self._closers:
+                event.set()
 
         with self.runtime.mutex:
             self._cleanups.add(request)
@@ -108,14 +108,14 @@ class Transport:
 
     async def settle(self, deadline: float) -> None:
         """Waits for the requests of `clean_up`."""
-        bell = self.runtime.bell()
+        event = self.runtime.event()
         with self.runtime.mutex:
-            self._closers.append(bell)
+            self._closers.append(event)
         try:
-            await self._wait_for_cleanups(bell, deadline)
+            await self._wait_for_cleanups(event, deadline)
         finally:
             with self.runtime.mutex:
-                self._closers.remove(bell)
+                self._closers.remove(event)
 
     def close_sessions(self) -> None:
         with self.runtime.mutex:
@@ -135,9 +135,9 @@ class Transport:
                 return channel
         return None
 
-    async def _wait_for_cleanups(self, bell: Bell, deadline: float) -> None:
+    async def _wait_for_cleanups(self, event: Event, deadline: float) -> None:
         while self._is_cleaning_up() and clock() < deadline:
-            await bell.wait(deadline)
+            await event.wait(deadline)
 
     def _is_cleaning_up(self) -> bool:
         with self.runtime.mutex:

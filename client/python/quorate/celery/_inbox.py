@@ -74,7 +74,7 @@ class Inbox:
     def _forget_node(self) -> None:
         self._cancel_probe = None
 
-    def ring(self) -> None:
+    def set(self) -> None:
         """Wakes the consumers' thread. It needs the mutex."""
         if not self._is_ringing and not self.transport.is_closed:
             self._is_ringing = True
@@ -83,14 +83,14 @@ class Inbox:
     def fail(self, error: Error) -> None:
         """Raises an error that needs a person in the consumers' thread. It needs the mutex."""
         self._error = copy.copy(error)
-        self.ring()
+        self.set()
 
     def refill(self) -> None:
         with self.mutex:
             for source in self.sources:
                 source.refill()
             if self._has_message():
-                self.ring()
+                self.set()
 
     def _has_message(self) -> bool:
         return any(source.is_ready() for source in self.sources)
