@@ -27,6 +27,7 @@ from ._arguments import (
     word,
 )
 from ._core import Core
+from ._delivery import WrongHandlerError
 from ._errors import ConflictError, Error, InDoubtError, RefusedError, UnavailableError, UsageError, has_cause
 from ._hooks import Hook, publish_with_hooks
 from ._invalidation import MARKER_TTL, is_marker_unusable, marker_of
@@ -54,8 +55,16 @@ from ._protocol.ports import clock
 from ._protocol.request import Request, Resend
 from ._schedules import Plan, Schedule, list_schedules
 from ._tenants import TenantInfo, tenant_info
-from ._transaction import Transaction, exec_replies, exec_request, is_empty, only_command
-from ._worker import AsyncWorker, WrongHandlerError
+from ._transaction import (
+    Transaction,
+    check_values,
+    exec_replies,
+    exec_request,
+    is_empty,
+    only_command,
+    transaction_with,
+)
+from ._worker import AsyncWorker
 
 _LAST_READ_TIMEOUT = 2.0
 
@@ -75,6 +84,9 @@ class AsyncClient:
     With `strict`, a transaction or a job commits nothing if one of its commands fails. Without it,
     the other commands take effect, as in Redis. It needs feature level 4.
 
+    JSON changes some values: a tuple comes back as a list, and the key 7 as "7". The client warns
+    once of such a body, step, signal, result or progress. With `exact_values`, it refuses them.
+
     The client connects at its first call, to the nodes in their order, and changes to the next one
     when a node fails. Each write still takes effect once. A cancelled write may take effect.
 
@@ -92,9 +104,10 @@ class AsyncClient:
         timeout: Duration = 30,
         database: int | None = None,
         strict: bool = False,
+        exact_values: bool = False,
     ) -> None:
         self._timeout = positive_seconds("timeout", timeout)
-        self._core = Core(url, ca_file, database, self._runtime, strict)
+        self._core = Core(url, ca_file, database, self._runtime, strict, exact_values)
 
     def __repr__(self) -> str:
         return f"<client of {self._core!r}>"
@@ -156,6 +169,7 @@ class AsyncClient:
         on a key fails, such as `increment` of a text, a `strict` client raises `RefusedError`.
         Without `strict`, the others take effect, and the reply to this one is a `RefusedError`.
         """
+        check_values(transaction, self._core.values)
         return await self._commit(transaction, strict=self._core.is_strict)
 
     async def _commit(self, transaction: Transaction, *, strict: bool) -> list[Any]:
@@ -450,7 +464,7 @@ class AsyncClient:
           returned, it is dropped too. See `on_expiry` of `configure_topic`.
         - `fence`: raises `FencedError` unless this lock is still held.
         """
-        single = Transaction().publish(
+        single = transaction_with(self._core.values).publish(
             topic,
             body,
             json=json,
@@ -490,7 +504,7 @@ class AsyncClient:
 
         With `id` or `unique`, it needs feature level 4.
         """
-        single = Transaction().publish(
+        single = transaction_with(self._core.values).publish(
             topic,
             body,
             json=json,
@@ -536,7 +550,7 @@ class AsyncClient:
         `duplicate`.
         """
         check_topic(word(topic))
-        single = Transaction().publish(
+        single = transaction_with(self._core.values).publish(
             topic,
             body,
             json=json,

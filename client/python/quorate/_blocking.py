@@ -12,12 +12,13 @@ from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from ._arguments import Duration, Name, Value
 from ._async_client import AsyncClient
+from ._delivery import WrongHandlerError
 from ._errors import UsageError
 from ._io.threads import ThreadRuntime, run
 from ._job_handles import AsyncJobHandle
 from ._jobs import Job
 from ._locks import AsyncLock
-from ._worker import AsyncWorker, WrongHandlerError
+from ._worker import AsyncWorker
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -205,8 +206,10 @@ class Worker:
     """Runs a handler for each job of a topic, in threads. `Client.worker` creates it."""
 
     def __init__(self, inner: AsyncWorker) -> None:
-        inner._present_lock = lambda taking: Lock(run(taking))
-        inner._present, inner._is_blocking = run, True
+        handler = inner._settings.handler
+        handler.is_blocking = True
+        handler.present = run
+        handler.present_lock = lambda taking: Lock(run(taking))
         self._inner = inner
 
     schedule = _adapted(AsyncWorker.schedule, _same)
@@ -260,9 +263,10 @@ class Client:
         timeout: Duration = 30,
         database: int | None = None,
         strict: bool = False,
+        exact_values: bool = False,
     ) -> None:
         self._inner: AsyncClient = _ThreadedClient(
-            url, ca_file=ca_file, timeout=timeout, database=database, strict=strict
+            url, ca_file=ca_file, timeout=timeout, database=database, strict=strict, exact_values=exact_values
         )
 
     def __repr__(self) -> str:
@@ -365,6 +369,7 @@ def connect(
     timeout: Duration = 30,
     database: int | None = None,
     strict: bool = False,
+    exact_values: bool = False,
 ) -> Client:
     """Returns a blocking client that is connected and logged in.
 
@@ -380,7 +385,12 @@ def connect(
     With `strict`, a transaction or a job commits nothing if one of its commands fails. Without it,
     the other commands take effect, as in Redis. It needs feature level 4.
 
+    JSON changes some values: a tuple comes back as a list, and the key 7 as "7". The client warns
+    once of such a body, step, signal, result or progress. With `exact_values`, it refuses them.
+
     The client tries the nodes in their order, and changes to the next one when a node fails. Each
     write still takes effect once.
     """
-    return Client(url, ca_file=ca_file, timeout=timeout, database=database, strict=strict).__enter__()
+    return Client(
+        url, ca_file=ca_file, timeout=timeout, database=database, strict=strict, exact_values=exact_values
+    ).__enter__()

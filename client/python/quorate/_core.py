@@ -18,6 +18,7 @@ from ._io.transport import Transport
 from ._leases import LeaseKeeper
 from ._protocol.ports import clock
 from ._protocol.url import DATABASES, parse_url
+from ._values import ValuePolicy
 
 _DEFAULT_URL = "quorate://127.0.0.1"
 _CLOSE_WITHIN = 3.0
@@ -36,10 +37,14 @@ class Core:
         database: int | None,
         runtime: Callable[[Dialer], Runtime],
         strict: bool,
+        exact_values: bool,
     ) -> None:
         if not isinstance(strict, bool):
             raise TypeError(f"strict must be True or False, not {strict!r}")
+        if not isinstance(exact_values, bool):
+            raise TypeError(f"exact_values must be True or False, not {exact_values!r}")
         self.is_strict = strict
+        self.values = ValuePolicy(refuses=exact_values)
         if url is None:
             self._url = parse_url(os.environ.get("QUORATE_URL") or _DEFAULT_URL, "QUORATE_URL")
         elif isinstance(url, str):

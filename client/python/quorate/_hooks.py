@@ -1,7 +1,7 @@
 """Lets an application run code around each publication and each job."""
 
 import contextlib
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from contextvars import Context, copy_context
 from dataclasses import dataclass, field
@@ -11,6 +11,7 @@ from ._arguments import Value, header_options, shown
 from ._errors import RefusedError, has_cause
 from ._jobs import Job
 
+_NO_HOOKS = contextlib.nullcontext()
 _WORDS_OF_OPTION = {b"HEADER": 3, b"FENCE": 3, b"FULL": 1, b"PARENT": 4}
 
 
@@ -61,21 +62,19 @@ def _entered(manager: AbstractContextManager[object], run: Callable[..., object]
     run(manager.__exit__, None, None, None)
 
 
-async def handle_with_hooks(
-    hooks: Sequence[Hook], job: Job, handler: Callable[[Job], Awaitable[object]]
-) -> None:
-    with contextlib.ExitStack() as stack:
-        for hook in hooks:
-            stack.enter_context(_entered(hook.around_handle(job), lambda call, *args: call(*args)))
-        job._lease.context = copy_context()
-        await handler(job)
+def around_handle(hooks: Sequence[Hook], job: Job) -> AbstractContextManager[object]:
+    return _all_entered(hook.around_handle(job) for hook in hooks)
+
+
+def around_step(hooks: Sequence[Hook], job: Job, name: bytes) -> AbstractContextManager[object]:
+    return _all_entered(hook.around_step(job, name) for hook in hooks) if hooks else _NO_HOOKS
 
 
 @contextlib.contextmanager
-def step_with_hooks(hooks: Sequence[Hook], job: Job, name: bytes) -> Iterator[None]:
+def _all_entered(managers: Iterable[AbstractContextManager[object]]) -> Iterator[None]:
     with contextlib.ExitStack() as stack:
-        for hook in hooks:
-            stack.enter_context(_entered(hook.around_step(job, name), lambda call, *args: call(*args)))
+        for manager in managers:
+            stack.enter_context(_entered(manager, lambda call, *args: call(*args)))
         yield
 
 

@@ -143,7 +143,9 @@ class AsyncJobHandle:
         Returns False if the name has a value already, or its time is over. Raises `JobGoneError` if
         the job is done or gone. It needs feature level 4.
         """
-        return await self._signal(name, encode_value(value))
+        stored = encode_value(value)
+        self._core.values.check("signal", value)
+        return await self._signal(name, stored)
 
     async def time_out(self, name: Name) -> bool:
         """Like `signal`, but the `wait_for` raises `WaitTimeoutError`. So a test need not wait."""

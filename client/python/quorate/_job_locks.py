@@ -1,4 +1,4 @@
-"""The locks that the jobs of a worker take with `Job.lock`. Each ends with its job."""
+"""The locks that a job takes with `Job.lock`. Each ends with its job or its step."""
 
 import contextlib
 from collections.abc import Callable, Iterator
@@ -6,78 +6,25 @@ from collections.abc import Callable, Iterator
 from ._arguments import shown, word
 from ._core import Core
 from ._countdown import Countdown
-from ._errors import DeadlockError, Error, FencedError, LockLostError, UsageError
-from ._jobs import Job, JobLease, LockOptions, label_of
+from ._errors import DeadlockError, Error, FencedError, LockLostError, UsageError, lacks_room
+from ._io.transport import Transport
+from ._job_lease import JobLease
+from ._jobs import LockOptions
 from ._locks import AsyncLock
 from ._protocol.request import Request, Resend
 from ._protocol.routing import shard_of, tag_of, topic_name
+from ._transaction import Transaction
 
 
-class JobLocks:
-    def __init__(self, core: Core, timeout: float, on_resume: Callable[[], None]) -> None:
-        """`on_resume` is called when the time limit of a job runs again after a wait."""
-        self.held: dict[JobLease, dict[bytes, AsyncLock]] = {}
-        self._core = core
-        self._transport = core.transport
+class ShardCheck:
+    """Refuses a lock that could not fence the commit of a job. The jobs of a worker share it."""
+
+    def __init__(self, transport: Transport, timeout: float) -> None:
+        self._transport = transport
         self._timeout = timeout
-        self._on_resume = on_resume
         self._shards: int | None = None
 
-    async def take(self, job: Job, name: bytes, options: LockOptions) -> AsyncLock:
-        held = self.held.get(job._lease, {})
-        lock = AsyncLock(
-            self._core,
-            self._timeout,
-            name,
-            ttl=job._lease.ttl if options.ttl is None else options.ttl,
-            wait=options.wait,
-            shared=options.shared,
-            slots=options.slots,
-            # One owner for all, so that the cluster detects a deadlock.
-            owner=next((lock.owner for lock in held.values()), None),
-            job=job._lease,
-        )
-        if name in held:
-            if held[name]._terms.mode != lock._terms.mode:
-                raise UsageError(f"the job holds {shown(name)!r} in another mode; always use the same one")
-            return held[name]
-        with self._pausing(job._lease.countdown):
-            await self._check_shard(topic_name(job.topic), name)
-            job._lease.lacks_lock = True
-            try:
-                await lock.__aenter__()
-            except Error:
-                if not job.lost:
-                    raise
-            job._lease.lacks_lock = False
-        with self._transport.runtime.mutex:
-            if job.lost:
-                lock._drop()
-                raise LockLostError(f"{label_of(job)} is over, so it cannot take a lock")
-            self.held.setdefault(job._lease, {})[name] = lock
-            job.transaction.fence(lock)
-        return lock
-
-    def release(self, lease: JobLease) -> None:
-        """It needs the mutex."""
-        for lock in self.held.pop(lease, {}).values():
-            lock._drop()
-
-    async def explain(self, error: BaseException, job: Job) -> bool:
-        """A deadlock of the job's locks, or the loss of one, is not the fault of the job."""
-        # A handler that releases its lock itself would be fenced in each attempt.
-        locks = [lock for lock in self.held.get(job._lease, {}).values() if lock._is_in_use]
-        if not isinstance(error, (FencedError, LockLostError)):
-            return bool(locks) and isinstance(error, DeadlockError)
-        for lock in locks:
-            # The refusal can arrive before the news of the loss.
-            fence = Request([b"FENCE", word(lock.name), word(lock.token)], Resend.READ)
-            with contextlib.suppress(Error):
-                if lock.lost or not await self._transport.send(fence, self._timeout):
-                    return True
-        return False
-
-    async def _check_shard(self, topic: bytes, name: bytes) -> None:
+    async def check(self, topic: bytes, name: bytes) -> None:
         if tag_of(name) == tag_of(topic):
             return
         if self._shards is None:
@@ -95,10 +42,95 @@ class JobLocks:
     def _close_session(self, opened: list[int]) -> None:
         self._transport.clean_up(Request([b"SESSION", b"CLOSE", word(opened[0])], Resend.READ), self._timeout)
 
+
+class JobLocks:
+    def __init__(
+        self,
+        core: Core,
+        timeout: float,
+        lease: JobLease,
+        shard_check: ShardCheck,
+        countdown: Countdown | None,
+        on_resume: Callable[[], None],
+    ) -> None:
+        """`on_resume` is called when the time limit of the job runs again after a wait."""
+        self._core = core
+        self._transport = lease.keeper.transport
+        self._timeout = timeout
+        self._lease = lease
+        self._shard_check = shard_check
+        self._countdown = countdown
+        self._on_resume = on_resume
+        self._held: dict[bytes, AsyncLock] = {}
+        self._lacks_lock = False
+        """Whether the last call of `take` has not got its lock."""
+
+    async def take(self, name: bytes, options: LockOptions, transaction: Transaction) -> AsyncLock:
+        lease, held = self._lease, self._held.copy()
+        lock = AsyncLock(
+            self._core,
+            self._timeout,
+            name,
+            ttl=lease.ttl if options.ttl is None else options.ttl,
+            wait=options.wait,
+            shared=options.shared,
+            slots=options.slots,
+            # One owner for all, so that the cluster detects a deadlock.
+            owner=next((lock.owner for lock in held.values()), None),
+            job=lease,
+        )
+        if name in held:
+            if held[name]._terms.mode != lock._terms.mode:
+                raise UsageError(f"the job holds {shown(name)!r} in another mode; always use the same one")
+            return held[name]
+        with self._pausing_countdown():
+            await self._shard_check.check(topic_name(lease.message.topic), name)
+            self._lacks_lock = True
+            try:
+                await lock.__aenter__()
+            except Error:
+                if not lease.tell_loss():
+                    raise
+            self._lacks_lock = False
+        with self._transport.runtime.mutex:
+            if not lease.tell_loss():
+                self._held[name] = lock
+                transaction.fence(lock)
+                return lock
+            lock._drop()
+        await self._transport.runtime.pause()  # A loop that tries again must not stop other tasks.
+        raise LockLostError(f"{lease.label} is over, so it cannot take a lock")
+
+    def holds_any(self) -> bool:
+        return bool(self._held)
+
+    def release(self) -> None:
+        with self._transport.runtime.mutex:
+            held, self._held = self._held, {}
+            for lock in held.values():
+                lock._drop()
+
+    def has_lacked_room(self, error: BaseException) -> bool:
+        return self._lacks_lock and lacks_room(error)
+
+    async def explain(self, error: BaseException) -> bool:
+        """A deadlock of the job's locks, or the loss of one, is not the fault of the job."""
+        # A handler that releases its lock itself would be fenced in each attempt.
+        locks = [lock for lock in self._held.copy().values() if lock._is_in_use]
+        if not isinstance(error, (FencedError, LockLostError)):
+            return bool(locks) and isinstance(error, DeadlockError)
+        for lock in locks:
+            # The refusal can arrive before the news of the loss.
+            fence = Request([b"FENCE", word(lock.name), word(lock.token)], Resend.READ)
+            with contextlib.suppress(Error):
+                if lock.lost or not await self._transport.send(fence, self._timeout):
+                    return True
+        return False
+
     @contextlib.contextmanager
-    def _pausing(self, countdown: Countdown | None) -> Iterator[None]:
+    def _pausing_countdown(self) -> Iterator[None]:
         """Otherwise a dead holder of a lock would make dead letters of all jobs that wait."""
-        if countdown:
+        if countdown := self._countdown:
             with self._transport.runtime.mutex:
                 countdown.pause()
         try:

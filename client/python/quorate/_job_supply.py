@@ -23,7 +23,7 @@ from ._arguments import shown
 from ._errors import Error, is_transient
 from ._io.runtime import Event
 from ._job_answers import Answers, Nack
-from ._jobs import Job, JobLease
+from ._job_lease import JobLease
 from ._leases import LeaseKeeper
 from ._messages import ACK_IDS_MAX, Message, Source, idle_block
 from ._protocol.ports import clock
@@ -73,7 +73,8 @@ class JobSupply:
         self._ready: deque[tuple[Any, float]] = deque()
         """Rows of FETCH. Further objects for each would keep the garbage collector busy."""
         self._ready_bytes = 0
-        self._running: dict[JobLease, tuple[Job, float]] = {}
+        self._running: dict[JobLease, float] = {}
+        """When each has begun."""
         self._idle: dict[Event, None] = {}
         self._finished_at: deque[float] = deque(maxlen=_PREFETCH_MAX)
         self._fetch: Request | None = None
@@ -98,7 +99,7 @@ class JobSupply:
         self._transport.on_push.append(self._on_push)
         self._fill()
 
-    def take(self, event: Event) -> Job | None:
+    def take(self, event: Event) -> JobLease | None:
         """Returns the next job. If there is none, the event is set when there may be one."""
         if self._ready and clock() >= self._ready[0][1] + self._lease:
             self._return_unstarted()
@@ -111,31 +112,31 @@ class JobSupply:
         message = self._source.message(row)
         self._ready_bytes -= len(message.body)
         lease = JobLease(self._keeper, [], self._lease, received_at)
-        lease.delivery, lease.row = message, row if isinstance(row, dict) else None
-        job = Job(message.topic, message.group, message.id, message.attempt, message.body, lease)
-        self._running[lease] = job, clock()
+        lease.message, lease.row = message, row if isinstance(row, dict) else None
+        self._running[lease] = clock()
         self._keeper.keep(lease)
         # Only a short cut: with more, `_fill` never fetches.
         if not self._fetch and len(self._ready) < self.concurrency + _PREFETCH_MAX // 2:
             self._fill()
-        return job
+        return lease
 
-    def has(self, job: Job) -> bool:
-        return job._lease in self._running
+    def has(self, lease: JobLease) -> bool:
+        return lease in self._running
 
-    def finish(self, job: Job, nack: Nack | None = None, *, ack: bool = False) -> None:
+    def finish(self, lease: JobLease, nack: Nack | None = None, *, ack: bool = False) -> None:
         """Ends a job with an ACK, with a NACK, or with nothing because it is committed."""
-        entry = self._running.pop(job._lease, None)
-        if entry is None:
+        begun_at = self._running.pop(lease, None)
+        if begun_at is None:
             return
-        self._keeper.end(job._lease, "the job has ended")
-        if (now := clock()) - entry[1] < _QUICK_JOB:
+        self._keeper.end(lease, "the job has ended")
+        if (now := clock()) - begun_at < _QUICK_JOB:
             self._finished_at.append(now)
         if nack:
-            self._answers.nack(job._lease.delivery, job._lease.row, nack)
+            self._answers.nack(lease.message, lease.row, nack)
         elif ack:
             # No FETCH must pass the ACK if the lease may be over, or counts against a tenant.
-            self._answers.ack(job._lease.delivery, now > job._lease.renew_at or job.tenant is not None)
+            has_tenant = lease.row is not None and lease.row.get("tenant") is not None
+            self._answers.ack(lease.message, now > lease.renew_at or has_tenant)
         self._note_progress()
 
     def stop(self) -> None:
@@ -151,8 +152,8 @@ class JobSupply:
     def abort(self) -> None:
         """Gives all jobs back, without a failure. Their handlers can no longer commit."""
         self.stop()
-        for job, _ in list(self._running.values()):
-            self.finish(job, Nack(keep=True))
+        for lease in list(self._running):
+            self.finish(lease, Nack(keep=True))
         if self._fetch:
             self._transport.abandon(self._fetch)
         self._transport.runtime.drop_alarm(self._alarm)
@@ -257,10 +258,9 @@ class JobSupply:
     def _adopt(self, message: Message) -> bool:
         """Gives a delivery to the handler that has blocked the renewal of the previous one."""
         for lease in self._running:
-            is_next = (lease.delivery.id, lease.delivery.attempt + 1) == (message.id, message.attempt)
-            has_waited = lease.steps and (lease.steps.may_have_waited or lease.steps.outcome)
-            if is_next and not has_waited and lease.loss is None and lease.is_overdue():
-                lease.delivery = message
+            is_next = (lease.message.id, lease.message.attempt + 1) == (message.id, message.attempt)
+            if is_next and lease.may_take_next_delivery and lease.loss is None and lease.is_overdue():
+                lease.message = message
                 return True
         return False
 
@@ -297,7 +297,7 @@ class JobSupply:
         source = self._source
         if not isinstance(push, list) or push[:3] != [b"removed", source.topic, source.group or b"default"]:
             return
-        for lease in [lease for lease in self._running if lease.delivery.id == push[3]]:
+        for lease in [lease for lease in self._running if lease.message.id == push[3]]:
             self._keeper.lose(lease, "it was removed")
         for entry in [entry for entry in self._ready if source.message(entry[0]).id == push[3]]:
             self._ready.remove(entry)

@@ -1,39 +1,22 @@
 """What the handler of a worker gets, and the exceptions with which it steers a retry."""
 
-import inspect
-import logging
 import math
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
-from contextvars import Context
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol, cast
 
 from ._arguments import Duration, Name, Value, millis, shown, time_option, word
-from ._countdown import Countdown
 from ._errors import UsageError
-from ._job_answers import Nack
 from ._job_format import RESULT_HEADER, check_topic, lifetime_ms
-from ._leases import Lease
-from ._messages import Message, extend_words
-from ._protocol.ports import clock
-from ._transaction import Transaction, only_command
+from ._job_lease import JobLease
+from ._messages import Message
+from ._transaction import Transaction, only_command, transaction_with
 
-T = TypeVar("T")
+Listener = Callable[[BaseException | None], object]
 
+NOT_PARSED = object()
 _DELAY_MS_MAX = 400 * 86_400_000
-_NOT_PARSED = object()
-
-log = logging.getLogger("quorate")
-
-
-class Outcome(NamedTuple):
-    """How a delivery has ended, and what the worker must still send."""
-
-    error: BaseException | None = None
-    """Why the job is not done."""
-    nack: Nack | None = None
-    needs_ack: bool = False
 
 
 class LockOptions(NamedTuple):
@@ -56,10 +39,6 @@ class DeadLetter:
 class StepCalls(Protocol):
     """The steps of one delivery."""
 
-    outcome: Outcome | None
-    may_have_waited: bool
-    running_calls: int
-
     async def step(self, name: bytes, function: Callable[[], object]) -> Any: ...
 
     async def wait(self, name: bytes, awaited: list[bytes]) -> Any: ...
@@ -71,82 +50,18 @@ class StepCalls(Protocol):
     async def result(self, name: bytes) -> Any: ...
 
 
-class Runner(Protocol):
-    """The worker of a job. With asyncio, its methods return awaitables."""
+class JobCalls(Protocol):
+    """What a job asks of its delivery. With asyncio, the last three methods return awaitables."""
 
-    def take_lock(self, job: "Job", name: Name, options: LockOptions) -> object: ...
+    data: Any
 
-    def set_progress(self, job: "Job", value: object) -> object: ...
+    def on_outcome(self, listener: Listener) -> None: ...
+
+    def take_lock(self, name: Name, options: LockOptions) -> object: ...
+
+    def set_progress(self, value: object) -> object: ...
 
     def call_steps(self, job: "Job", call: Callable[[StepCalls], Coroutine[Any, Any, object]]) -> object: ...
-
-
-class JobLease(Lease):
-    """The part of a running job that changes."""
-
-    delivery: Message
-    """A later one replaces it if the job comes to this worker again while it still runs."""
-    row: Any = None
-    """The map of FETCH FULL, or None below feature level 3."""
-    lacks_lock = False
-    """Whether the last call of `Job.lock` has not got its lock."""
-    told_loss: str | None = None
-    """Is set when the handler has learned of the loss, and so may have given up."""
-    countdown: Countdown | None = None
-    runner: Runner
-    calls: list[Coroutine[Any, Any, object]] | None = None
-    """The calls of locks and steps that the handler must await."""
-    steps: StepCalls | None = None
-    data: Any = _NOT_PARSED
-    result: list[bytes] | None = None
-    """The command that stores the result."""
-    context: Context | None = None
-    """The variables that hooks have set for the handler."""
-    outcome: Outcome | None = None
-    listeners: list[Callable[[BaseException | None], object]] | None = None
-
-    def report(self, outcome: Outcome) -> None:
-        """Calls each listener once, also if the handler's thread adds one at the same time."""
-        self.outcome = outcome
-        while self.listeners:
-            try:
-                listener = self.listeners.pop()
-            except IndexError:
-                return
-            try:
-                listener(outcome.error)
-            except Exception:
-                log.exception("a function of job.on_outcome has failed")
-
-    def note_call(self, call: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
-        self.calls = self.calls or []
-        self.calls.append(call)
-        return call
-
-    def check_awaited(self, *, is_step_running: bool = False) -> None:
-        calls, self.calls = self.calls or (), None
-        ignored = [call for call in calls if inspect.getcoroutinestate(call) == inspect.CORO_CREATED]
-        for call in ignored:
-            call.close()
-        if ignored or is_step_running:
-            raise UsageError(
-                "the handler has returned without waiting for job.lock or a step; await each call of it"
-            )
-
-    def detail(self, name: str) -> Any:
-        if self.row is None:
-            names = "failures, is_last_attempt, first_id, key, age and set_progress"
-            raise UsageError(f"{names} need feature level 3; upgrade the cluster")
-        return self.row[name]
-
-    def is_dead_letter(self) -> bool:
-        return self.row is not None and self.row["max_deliver"] is None
-
-    def renewal_words(self) -> list[bytes]:
-        return extend_words(self.delivery, self.ttl)
-
-    def is_overdue(self) -> bool:
-        return clock() > self.renew_at + self.ttl / 2
 
 
 @dataclass(frozen=True)
@@ -156,6 +71,7 @@ class Job(Message):
     _lease: JobLease = field(repr=False, compare=False)
     transaction: Transaction = field(default_factory=Transaction, repr=False, compare=False)
     """Commits together with the acknowledgement when the handler returns, and so exactly once."""
+    _calls: JobCalls = field(default=cast(JobCalls, None), repr=False, compare=False)
 
     @property
     def lost(self) -> bool:
@@ -163,8 +79,7 @@ class Job(Message):
 
         Once it was seen to be true, nothing of this attempt commits, however the handler ends.
         """
-        self._lease.told_loss = self._lease.reason_of_loss()
-        return self._lease.told_loss is not None
+        return self._lease.tell_loss()
 
     @property
     def failures(self) -> int:
@@ -174,14 +89,14 @@ class Job(Message):
     @property
     def is_last_attempt(self) -> bool:
         """True if a failure now makes the job a dead letter. It needs feature level 3."""
-        return bool(self.failures + 1 >= (self._lease.row["max_deliver"] or 0) > 0)
+        return self._lease.is_last_attempt()
 
     @property
     def data(self) -> Any:
         """The parsed body, if the worker has `json=True`."""
-        if self._lease.data is _NOT_PARSED:
+        if self._calls.data is NOT_PARSED:
             raise UsageError("job.data needs a worker with json=True; job.body has the bytes")
-        return self._lease.data
+        return self._calls.data
 
     @property
     def first_id(self) -> int:
@@ -231,11 +146,7 @@ class Job(Message):
         commit, `TimeoutError` at the time limit, or `JobGoneError` if the worker has lost the job.
         A worker that dies calls nothing, so work that must follow belongs into `transaction`.
         """
-        lease = self._lease
-        lease.listeners = lease.listeners or []
-        lease.listeners.append(listener)
-        if lease.outcome:
-            lease.report(lease.outcome)
+        self._calls.on_outcome(listener)
 
     def set_progress(self, value: object) -> Any:
         """Stores a JSON value for `progress` of the job's handle. An async handler awaits this.
@@ -243,7 +154,7 @@ class Job(Message):
         If the job was removed or lost, nothing is stored, and `lost` is true afterwards. An outage
         is only logged. It needs feature level 3.
         """
-        return self._lease.runner.set_progress(self, value)
+        return self._calls.set_progress(value)
 
     def lock(
         self,
@@ -263,7 +174,7 @@ class Job(Message):
         The options are those of the client's `lock`. By default, `ttl` is the worker's lease. A
         second call with this name returns the same lock, and must ask for the same mode.
         """
-        return self._lease.runner.take_lock(self, name, LockOptions(wait, ttl, shared, slots))
+        return self._calls.take_lock(name, LockOptions(wait, ttl, shared, slots))
 
     def step(self, name: Name, function: Callable[[], object]) -> Any:
         """Calls a function, and stores its value: JSON or bytes. Later deliveries only read it.
@@ -271,18 +182,19 @@ class Job(Message):
         Inside the function, `transaction` and `lock` belong to the step, which commits exactly
         once. The function itself may run again. Its error fails the delivery, even if the handler
         catches it. After `Reject`, and in the last attempt, this raises `StepFailedError` instead.
+        A step that is cancelled, as by a timeout around it, has failed in the same way.
 
         An async handler awaits this call and the four below. They need feature level 4, and each
         needs a name of its own.
         """
         if not callable(function):
             raise TypeError(f"a step needs a function such as a lambda, not {type(function).__name__}")
-        return self._lease.runner.call_steps(self, lambda steps: steps.step(word(name), function))
+        return self._calls.call_steps(self, lambda steps: steps.step(word(name), function))
 
     def sleep(self, name: Name, duration: Duration) -> Any:
         """Leaves the handler, which runs again after this time or a signal with this name."""
         awaited = [b"SLEEP", word(name), millis("duration", duration)]
-        return self._lease.runner.call_steps(self, lambda steps: steps.wait(word(name), awaited))
+        return self._calls.call_steps(self, lambda steps: steps.wait(word(name), awaited))
 
     def wait_for(self, name: Name, *, timeout: Duration | None = None) -> Any:
         """Returns the value of a signal. If none has come, it leaves the handler until one does.
@@ -291,7 +203,7 @@ class Job(Message):
         """
         limit = time_option(b"TIMEOUT", "timeout", None if timeout == math.inf else timeout)
         awaited = [b"SIGNAL", word(name), *limit]
-        return self._lease.runner.call_steps(self, lambda steps: steps.wait(word(name), awaited))
+        return self._calls.call_steps(self, lambda steps: steps.wait(word(name), awaited))
 
     def spawn(
         self,
@@ -312,7 +224,7 @@ class Job(Message):
         By default, it has this job's tenant. With several shards, both topics need one `{tag}`.
         """
         check_topic(word(topic))
-        single = Transaction().publish(
+        single = transaction_with(self.transaction._values).publish(
             topic,
             body,
             json=json,
@@ -327,14 +239,14 @@ class Job(Message):
         async def spawn(steps: StepCalls) -> Child:
             return Child(word(name), word(topic), await steps.spawn(word(name), only_command(single)), self)
 
-        return self._lease.runner.call_steps(self, spawn)
+        return self._calls.call_steps(self, spawn)
 
     def join(self, children: "Iterable[Child]") -> Any:
         """Leaves the handler until all these children have ended, well or not."""
         children = list(children)
         if not all(isinstance(child, Child) for child in children):
             raise TypeError("join needs a list of what job.spawn has returned; an async handler awaits that")
-        return self._lease.runner.call_steps(self, lambda steps: steps.join([it.name for it in children]))
+        return self._calls.call_steps(self, lambda steps: steps.join([it.name for it in children]))
 
 
 @dataclass(frozen=True)
@@ -351,11 +263,7 @@ class Child:
 
         Raises `StepFailedError` if the child has died or was removed. An async handler awaits this.
         """
-        return self._parent._lease.runner.call_steps(self._parent, lambda steps: steps.result(self.name))
-
-
-def label_of(job: Job) -> str:
-    return f"job {job.id} of {shown(job.topic)!r}"
+        return self._parent._calls.call_steps(self._parent, lambda steps: steps.result(self.name))
 
 
 def _check_delay(delay: Duration) -> None:

@@ -17,9 +17,13 @@ def message_of(error: BaseException) -> str:
         return "(its __str__ has failed)"
 
 
-def reason_of(error: BaseException, trace: str | None = None) -> str:
-    """`trace` is the traceback of an exception that comes from another process."""
-    summary = ": ".join(filter(None, (type(error).__name__, message_of(error))))
+def reason_of(error: BaseException, trace: str | None = None, summarized: BaseException | None = None) -> str:
+    """`trace` is the traceback of an exception that comes from another process.
+
+    `summarized` replaces the error in the first line, which would say nothing for a group.
+    """
+    first = error if summarized is None else summarized
+    summary = ": ".join(filter(None, (type(first).__name__, message_of(first))))
     if trace is None:
         try:
             trace = "".join(traceback.format_exception(type(error), error, _from_handler(error)))

@@ -1,347 +1,354 @@
-"""The durable steps of one delivery. docs/coding/writing-a-library.md has the rules.
+"""The calls of durable steps in one delivery. docs/reference/workers.md has the rules.
 
-Invariant: once `outcome` is set, the delivery ends with it, whatever the handler does afterwards.
+Invariant: once the `Decision` has an outcome or is closed, no call runs a function or writes.
 """
 
+import asyncio
 import contextlib
 import inspect
+import logging
 import math
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from dataclasses import dataclass
-from typing import Any
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, NoReturn, Protocol, TypeVar
 
-from ._arguments import shown, word
-from ._core import Core
-from ._errors import (
-    ClosedError,
-    ConflictError,
-    InDoubtError,
-    JobGoneError,
-    RefusedError,
-    StepFailedError,
-    UnavailableError,
-    WaitTimeoutError,
-    has_cause,
-    lacks_room,
-)
-from ._hooks import publish_with_hooks, step_with_hooks
-from ._io.runtime import Event
-from ._job_answers import Nack
-from ._job_commits import Committer, after_lack_of_room, after_loss, after_rejection
-from ._job_format import TIMED_OUT, decode_value, encode_value, result_key
-from ._job_locks import JobLocks
-from ._jobs import Job, Outcome, Reject, Suspended
-from ._messages import receipt
-from ._protocol.request import Request, Resend
-from ._protocol.routing import topic_name
-from ._reasons import fitted, message_of, reason_of
-from ._transaction import exec_replies, exec_request, is_empty
+from . import _outcomes as outcomes
+from ._arguments import shown
+from ._decision import Decision
+from ._errors import JobGoneError, StepFailedError, UsageError, WaitTimeoutError
+from ._hooks import around_step
+from ._io.runtime import Event, is_cancellation
+from ._job_format import TIMED_OUT, decode_value, encode_value
+from ._job_lease import JobLease
+from ._jobs import Job, Reject, Suspended
+from ._outcomes import Outcome
+from ._protocol.ports import clock
+from ._reasons import fitted, message_of
+from ._step_rules import Kind, StepRules
+from ._step_store import StepStore
+from ._transaction import is_empty
+from ._unawaited import NOT_AWAITED, UnawaitedCalls
+from ._values import InexactValueError
+from ._worker_context import WorkerContext
 
-_NAME_BYTES_MAX = 256
+T = TypeVar("T")
+
 _JOINED_MAX = 1024
 _FAILED = b"error:"
+# A wait in another task or thread than the handler's gives the calls beside it this time to begin.
+_SIBLINGS_BEGIN_WITHIN = 0.05
+_REFUSALS_UNTIL_GIVEN_UP = 10
+# No job has more entries, so a finite loop has ended by then.
+_REFUSALS_UNTIL_PARKED = 10_000
+
+log = logging.getLogger("quorate")
 
 
-@dataclass
-class StepCrew:
-    """What steps need from their worker."""
+class StepHost(Protocol):
+    """What steps need from their delivery."""
 
-    core: Core
-    committer: Committer
-    locks: JobLocks
-    outcome_of: Callable[[BaseException, Job], Awaitable[Outcome]]
-    is_stopping: Callable[[], bool]
-    is_blocking: bool
-    has_level_4: bool = False
+    def is_in_handler_task(self) -> bool: ...
+
+    def drop_handler(self) -> None: ...
+
+    def holds_lock(self) -> bool: ...
+
+    def release_locks(self) -> None: ...
+
+    async def outcome_of(self, error: BaseException) -> Outcome: ...
 
 
 class Steps:
-    def __init__(self, job: Job, crew: StepCrew) -> None:
-        self.outcome: Outcome | None = None
-        self.may_have_waited = False
-        self.running_calls = 0
+    def __init__(
+        self,
+        job: Job,
+        lease: JobLease,
+        decision: Decision,
+        unawaited: UnawaitedCalls,
+        host: StepHost,
+        worker: WorkerContext,
+    ) -> None:
         self._job = job
-        self._crew = crew
-        self._entries: dict[tuple[bytes, bytes], Any] = {}
-        self._is_loaded = crew.has_level_4 and "steps" not in (job._lease.row or ())
-        self._names: set[bytes] = set()
-        self._raised: tuple[bytes, str] | None = None
-        """The name and the reason of an error. If another call follows, it was caught."""
-        self._may_overlap = False
-        self._behind_preparation: list[Event] | None = None
+        self._lease = lease
+        self._decision = decision
+        self._unawaited = unawaited
+        self._host = host
+        self._worker = worker
+        self._runtime = worker.runtime
+        self._rules = StepRules(lease)
+        self._store = StepStore(lease, decision, worker)
+        self._failures: dict[bytes, str] = {}
+        """The reasons of the errors that calls have raised. A later call shows they were caught."""
+        self._waiting_for_turn: list[Event] | None = None
+        self._refusals = 0
+
+    # The calls of the handler
 
     async def step(self, name: bytes, function: Callable[[], object]) -> Any:
-        with self._call(name):
-            await self._prepare()
-            if (b"step", name) not in self._entries:
-                await self._run(name, function)
-            return self._value_of_step(name)
+        steps = self._store.steps
+        await self._call("step", name, lambda: name in steps, lambda: self._run(name, function))
+        return await self._value_of_step(name)
 
     async def wait(self, name: bytes, awaited: list[bytes]) -> Any:
-        with self._call(name):
-            await self._prepare()
-            entry = self._entries.get((b"signal", name))
-            if not entry or entry["state"] == b"open":
-                (entry,) = await self._wait(awaited)
-            if awaited[0] == b"SLEEP":
-                return None
-            if entry["state"] == b"timeout" or entry["value"] == TIMED_OUT:
-                self._raised = name, "the signal has not come in time"
-                raise WaitTimeoutError(f"the signal {shown(name)!r} has not come in time")
-            return None if entry["value"] is None else decode_value(entry["value"])
+        signals = self._store.signals
+        await self._call("wait", name, lambda: _is_closed(signals.get(name)), lambda: self._wait(awaited))
+        entry = signals[name]
+        if awaited[0] == b"SLEEP":
+            return None
+        if entry["state"] == b"timeout" or entry["value"] == TIMED_OUT:
+            await self._note_failure(name, "the signal has not come in time")
+            raise WaitTimeoutError(f"the signal {shown(name)!r} has not come in time")
+        return None if entry["value"] is None else decode_value(entry["value"])
 
     async def spawn(self, name: bytes, publication: list[bytes]) -> int:
-        async def send(commands: list[list[bytes]]) -> list[Any]:
-            words = [*commands[0], b"PARENT", *self._delivery(), name]
-            return [await self._crew.committer.write(self._job, lambda: _repeatable(words), is_step=True)]
-
-        with self._call(name, may_overlap=True):
-            await self._prepare()
-            if entry := self._entries.get((b"child", name)):
-                return int(entry["id"])
-            with self._ending_on_errors():
-                (id,) = await publish_with_hooks(self._crew.core.hooks, [publication], send)
-            self._note_progress(id)
-            return int(id)
+        store = self._store
+        id = await self._call(
+            "spawn", name, lambda: name in store.children, lambda: store.spawn(name, publication)
+        )
+        return id or int(store.children[name]["id"])
 
     async def join(self, names: Sequence[bytes]) -> None:
-        with self._call():
-            await self._prepare()
-            await self._join(names)
+        await self._call("join", None, lambda: all(map(self._has_ended, names)), lambda: self._join(names))
 
     async def result(self, name: bytes) -> Any:
-        with self._call():
-            await self._prepare()
-            await self._join([name])
-            if (b"step", name) not in self._entries:
-                entry = self._entries[b"child", name]
-                if entry["state"] == b"failed":
-                    self._raised = name, shown(entry["value"])
-                    raise _failure(*self._raised)
-                if entry["value"] is not None:
-                    return decode_value(entry["value"])
-                await self._adopt_result_key(name, entry)
-            return self._value_of_step(name)
+        await self.join([name])
+        if name not in self._store.steps:
+            child = self._store.children[name]
+            if child["state"] == b"failed":
+                await self._note_failure(name, shown(child["value"]))
+                raise _failure(name, shown(child["value"]))
+            if child["value"] is not None:
+                return decode_value(child["value"])
+            await self._copy_result_key(name)
+        return await self._value_of_step(name)
 
-    @contextlib.contextmanager
-    def _call(self, name: bytes | None = None, *, may_overlap: bool = False) -> Iterator[None]:
-        self._check_running()
-        if self._crew.is_stopping():
-            raise self._end(Outcome(Suspended("the worker stops"), Nack(keep=True)))
-        if misuse := self._misuse(name, may_overlap):
-            raise self._reject(misuse)
-        if name is not None:
-            self._names.add(name)
-        self.running_calls, self._may_overlap = self.running_calls + 1, may_overlap
+    # The end of the handler
+
+    def check_return(self) -> None:
+        """Raises an error if a call still runs."""
+        with self._runtime.mutex:
+            if misuse := self._rules.check_return():
+                raise self._reject(misuse)
+            if self._rules.has_running_call:
+                raise UsageError(NOT_AWAITED)
+
+    async def settle_wait(self) -> None:
+        """Afterwards the decision knows whether the job waits."""
+        await self._store.settle_wait()
+
+    # What all calls share
+
+    async def _call(
+        self, kind: Kind, name: bytes | None, is_stored: Callable[[], bool], work: Callable[[], Awaitable[T]]
+    ) -> T | None:
+        """Does the work of a call, unless its value is stored."""
+        if refusal := self._begin_call(name):
+            await self._refuse(refusal)
+        caught, working = self._failures and dict(self._failures), None
         try:
-            yield
-        finally:
-            self.running_calls -= 1
-
-    def _misuse(self, name: bytes | None, may_overlap: bool) -> str | None:
-        job = self._job
-        if job.group not in (None, b"default") or job._lease.is_dead_letter():
-            return "neither dead letters nor other groups than default have steps; publish a job for this"
-        if self.running_calls and not (may_overlap and self._may_overlap):
-            return "steps, waits and joins run one at a time; do not nest them, and await each"
-        if self._crew.locks.held.get(job._lease):
-            return "the job holds a lock outside of its steps; call job.lock inside the step that needs it"
-        if name in self._names:
-            return f"the name {shown(name)!r} is used twice; in a loop, put a number into it"
-        if name is not None and not 0 < len(name) <= _NAME_BYTES_MAX:
-            return f"a name must have 1 to {_NAME_BYTES_MAX} bytes, not {len(name)}"
-        return None
-
-    def _check_running(self) -> None:
-        if self.outcome and self.outcome.error:
-            raise self.outcome.error
-        if loss := self._job._lease.reason_of_loss():
-            raise self._end(after_loss(self._job, loss))
-        self._job.transaction._check_open()
-
-    async def _prepare(self) -> None:
-        """Reads the entries, and stores a caught error. Of overlapping spawns, one does that."""
-        while self._behind_preparation is not None:
-            self._behind_preparation.append(event := self._crew.core.transport.runtime.event())
-            await event.wait(math.inf)
-            self._check_running()
-        events: list[Event] = []
-        self._behind_preparation = events
-        try:
-            if not self._is_loaded:
-                await self._load()
-            if self._raised and (b"step", self._raised[0]) not in self._entries:
-                name, reason = self._raised
-                await self._store(name, _FAILED + fitted(reason))
-                if not self._entries[b"step", name]["value"].startswith(_FAILED):
-                    raise self._end(Outcome(Suspended("the step has committed after all"), Nack(keep=True)))
-            self._raised = None
-        finally:
-            self._behind_preparation = None
-            for event in events:
-                event.set()
-
-    async def _load(self) -> None:
-        rows = await self._send([b"QSTEPS", self._job.topic, word(self._job.id)])
-        if rows is None:
-            raise self._end_as_stale()
-        self._note(rows)
-        self._is_loaded = self._crew.has_level_4 = True
-
-    def _note(self, rows: list[Any]) -> None:
-        for row in rows:
-            self._entries[b"signal" if row["kind"] == b"sleep" else row["kind"], row["name"]] = row
-
-    async def _run(self, name: bytes, function: Callable[[], object]) -> None:
-        job, crew = self._job, self._crew
-        try:
-            with job.transaction._set_aside(), step_with_hooks(crew.core.hooks, job, name):
-                stored = await self._evaluate(name, function)
-                self._check_running()
-                await (self._store if is_empty(job.transaction) else self._commit)(name, stored)
-        except Exception as error:
-            outcome = self.outcome or await crew.outcome_of(error, job)
-            nack = outcome.nack
-            if self.outcome or not nack or nack.keep or not (nack.dead or job.is_last_attempt):
-                self._end(outcome)
-                raise
-            self._raised = name, nack.reason or ""
-            raise _failure(*self._raised) from error
+            if not self._store.is_loaded:
+                await self._in_turn(self._load)
+            if is_stored():
+                return None
+            self._begin_work(kind)
+            working = kind
+            if caught or self._store.has_unanswered_wait:
+                await self._in_turn(lambda: self._catch_up(caught))
+            return await work()
         except BaseException as error:
-            self._end(Outcome(error, Nack(backoff=True, reason=reason_of(error))))
+            # A step that has begun has failed instead. Any other call may be repeated.
+            if name is not None and is_cancellation(error):
+                self._rules.free_name(name)
             raise
         finally:
-            if crew.locks.held:
-                with crew.core.transport.runtime.mutex:
-                    crew.locks.release(job._lease)
+            with self._runtime.mutex:
+                self._rules.end_call(working)
 
-    async def _evaluate(self, name: bytes, function: Callable[[], object]) -> bytes:
-        lease = self._job._lease
-        outer_calls, lease.calls = lease.calls, None
+    def _begin_call(self, name: bytes | None) -> BaseException | None:
+        with self._runtime.mutex:
+            try:
+                self._decision.check_open()
+            except BaseException as error:
+                return error
+            if self._worker.supply.is_stopping:
+                return self._decision.decide(outcomes.returned(Suspended("the worker stops")))
+            misuse = self._rules.begin_call(name, holds_lock=self._host.holds_lock())
+            return self._reject(misuse) if misuse else None
+
+    def _begin_work(self, kind: Kind) -> None:
+        with self._runtime.mutex:
+            if self._decision.outcome or self._decision.is_closed:
+                self._decision.check_open()
+            if misuse := self._rules.begin_work(kind):
+                raise self._reject(misuse)
+
+    async def _refuse(self, error: BaseException) -> NoReturn:
+        """Keeps a handler that catches every error in a loop from stopping the whole worker."""
+        # Calls that are refused together all read the same number, and so count once.
+        refusals = self._refusals + 1
+        await self._runtime.pause()
+        is_new, self._refusals = refusals > self._refusals, max(refusals, self._refusals)
+        if is_new and refusals == _REFUSALS_UNTIL_GIVEN_UP:
+            log.error(
+                "the handler of %s goes on after its delivery has ended; a loop probably catches every "
+                "error. Let Suspended and the errors of steps pass",
+                self._lease.label,
+            )
+            self._worker.give_up(self._lease)
+        if refusals >= _REFUSALS_UNTIL_PARKED:
+            self._host.drop_handler()
+            await self._runtime.park()
+        raise error if refusals < _REFUSALS_UNTIL_GIVEN_UP else Suspended("this delivery has ended")
+
+    async def _in_turn(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Calls that overlap prepare one after the other, so that only the first sends anything."""
+        while True:
+            with self._runtime.mutex:
+                if self._waiting_for_turn is None:
+                    waiting = self._waiting_for_turn = []
+                    break
+                self._waiting_for_turn.append(event := self._runtime.event())
+            await event.wait(math.inf)
         try:
-            value = function()
-            if inspect.isawaitable(value) and not self._crew.is_blocking:
-                value = await value
-            lease.check_awaited()
+            self._decision.check_open()
+            await work()
         finally:
-            lease.calls = outer_calls
+            with self._runtime.mutex:
+                self._waiting_for_turn = None
+            for event in waiting:
+                event.set()
+        self._decision.check_open()
+
+    async def _load(self) -> None:
+        if not self._store.is_loaded:
+            await self._store.load()
+
+    async def _catch_up(self, caught: dict[bytes, str]) -> None:
+        """Stores caught errors. Otherwise a later delivery could succeed there after the undo."""
+        await self._store.settle_wait()
+        for name, reason in caught.items():
+            if name not in self._store.steps:
+                self._decision.check_open()
+                await self._store.store(name, _FAILED + fitted(reason))
+                if not self._store.steps[name].startswith(_FAILED):
+                    raise self._decision.decide(
+                        outcomes.returned(Suspended("the step has committed after all"))
+                    )
+            self._failures.pop(name, None)
+
+    async def _note_failure(self, name: bytes, reason: str) -> None:
+        # Calls that were begun together with this one must not take the error for a caught one.
+        await self._runtime.pause()
+        self._failures[name] = reason
+
+    def _reject(self, reason: str) -> BaseException:
+        return self._decision.decide(outcomes.rejected(self._lease, Reject(reason)))
+
+    # Steps
+
+    async def _run(self, name: bytes, function: Callable[[], object]) -> None:
         try:
-            return encode_value(value)
+            try:
+                await self._run_and_store(name, function)
+            except Exception as error:
+                self._fail(name, await self._host.outcome_of(error))
+                raise
+        except BaseException as error:
+            if is_cancellation(error):
+                await self._fail_as_cancelled(name, error)
+            elif not isinstance(error, Exception):
+                self._decision.decide(outcomes.failed(self._lease, error))
+            raise
+        finally:
+            self._host.release_locks()
+
+    async def _run_and_store(self, name: bytes, function: Callable[[], object]) -> None:
+        transaction, hooks = self._job.transaction, self._worker.core.hooks
+        with transaction._set_aside(), around_step(hooks, self._job, name):
+            outer_calls = self._unawaited.set_aside()
+            try:
+                value = function()
+                if inspect.isawaitable(value) and not self._worker.handler.is_blocking:
+                    value = await value
+                self._unawaited.check()
+            finally:
+                self._unawaited.restore(outer_calls)
+            self._decision.check_open()
+            stored = self._encode(name, value)
+            if is_empty(transaction):
+                await self._store.store(name, stored)
+            else:
+                await self._store.commit(name, stored, transaction)
+
+    def _encode(self, name: bytes, value: object) -> bytes:
+        try:
+            stored = encode_value(value)
+            self._worker.core.values.check("step", value, name)
+        except InexactValueError as error:
+            raise self._reject(str(error)) from None
         except Exception as error:
             fault = f"the value of the step {shown(name)!r} is neither JSON nor bytes"
             raise self._reject(f"{fault}: {message_of(error)}") from None
+        return stored
 
-    async def _store(self, name: bytes, stored: bytes) -> None:
-        await self._note_step(name, stored, await self._send([b"QSTEP", *self._delivery(), name, stored]))
+    def _fail(self, name: bytes, outcome: Outcome) -> None:
+        """Raises `StepFailedError` if the step will not run again, or else ends the delivery."""
+        nack, is_over = outcome.nack, self._decision.outcome or self._decision.is_closed
+        if is_over or not nack or nack.keep or not (nack.dead or self._lease.is_last_attempt()):
+            self._decision.decide(outcome)
+            return
+        text = "the step %r of %s has failed for good"
+        log.warning(text, shown(name), self._lease.label, exc_info=outcome.error)
+        self._failures[name] = nack.reason or ""
+        raise _failure(name, nack.reason or "") from outcome.error
 
-    async def _commit(self, name: bytes, stored: bytes) -> None:
-        job = self._job
-        commands = [*job.transaction._commands, [b"QSTEP", *self._delivery(), name, stored]]
+    async def _fail_as_cancelled(self, name: bytes, cancellation: BaseException) -> None:
+        error = asyncio.TimeoutError(
+            f"the step {shown(name)!r} was cancelled, for example by a timeout around it"
+        )
+        error.__cause__ = cancellation
+        if self._lease.is_last_attempt():
+            # If all tasks were cancelled, the worker returns the job now, and nothing is undone.
+            with contextlib.suppress(asyncio.CancelledError):
+                await self._runtime.pause()
+        self._fail(name, outcomes.failed(self._lease, error)._replace(is_cancellation=True))
 
-        async def send(final: list[list[bytes]]) -> list[Any]:
-            def request() -> Request:
-                return exec_request(job.transaction, Resend.REPEAT, final, strict=True)
-
-            return exec_replies(await self._crew.committer.write(job, request, is_step=True), strict=True)
-
-        with self._ending_on_errors(is_step=True):
-            try:
-                reply = (await publish_with_hooks(self._crew.core.hooks, commands, send))[-1]
-            except RefusedError as error:
-                if error.command != len(commands) or not has_cause(error, "step_stored", "delivery_ended"):
-                    raise
-                reply = 2 if has_cause(error, "step_stored") else 0
-        await self._note_step(name, stored, reply)
-
-    async def _note_step(self, name: bytes, stored: bytes, reply: int) -> None:
-        self._note_progress(reply)
-        self._entries[b"step", name] = {"value": stored}
-        if reply == 2:
-            await self._load()
-
-    def _note_progress(self, reply: int) -> None:
-        if not reply:
-            raise self._end_as_stale()
-        self._job._lease.row["failures"] = 0
-
-    def _value_of_step(self, name: bytes) -> Any:
-        stored = self._entries[b"step", name]["value"]
+    async def _value_of_step(self, name: bytes) -> Any:
+        stored = self._store.steps[name]
         if stored.startswith(_FAILED):
+            await self._runtime.pause()  # A loop that reads a failure again must not stop other tasks.
             raise _failure(name, shown(stored[len(_FAILED) :]))
         return decode_value(stored)
 
-    async def _join(self, names: Sequence[bytes]) -> None:
-        def is_open(name: bytes) -> bool:
-            entry = self._entries.get((b"child", name))
-            return (b"step", name) not in self._entries and (not entry or entry["state"] == b"open")
+    # Waits and children
 
-        names = list(filter(is_open, names))
+    async def _wait(self, awaited: list[bytes]) -> None:
+        # After QWAIT, a job that waits for two things at once could no longer become a dead letter.
+        if self._host.is_in_handler_task():
+            await self._runtime.pause()
+        else:
+            await self._runtime.event().wait(clock() + _SIBLINGS_BEGIN_WITHIN)
+        await self._store.wait(awaited)
+
+    def _has_ended(self, child: bytes) -> bool:
+        return child in self._store.steps or _is_closed(self._store.children.get(child))
+
+    async def _join(self, names: Sequence[bytes]) -> None:
+        names = [name for name in names if not self._has_ended(name)]
         for at in range(0, len(names), _JOINED_MAX):
             await self._wait([b"CHILDREN", *names[at : at + _JOINED_MAX]])
 
-    async def _wait(self, awaited: list[bytes]) -> list[Any]:
-        self.may_have_waited = True
-        rows = await self._send([b"QWAIT", *self._delivery(), *awaited])
-        if rows is None:
-            raise self._end(Outcome(Suspended(f"the job waits for {shown(awaited[1])!r}")))
-        if rows == 0:
-            raise self._end_as_stale()
-        self.may_have_waited = False
-        self._note(rows)
-        return list(rows)
-
-    async def _adopt_result_key(self, name: bytes, entry: Any) -> None:
+    async def _copy_result_key(self, name: bytes) -> None:
         """A worker from before feature level 4 only sets a key, which expires."""
-        with self._ending_on_errors():
-            read = Request([b"GET", result_key(entry["topic"], entry["id"])], Resend.READ).in_database_0()
-            stored = await self._crew.committer.write(self._job, lambda: read, is_step=True)
+        stored = await self._store.read_result_key(name)
         if stored is None:
             why = "its worker has stored no result, or that has expired"
             raise JobGoneError(f"the child {shown(name)!r} is done, but {why}", why)
-        await self._store(name, stored)
-
-    async def _send(self, words: list[bytes]) -> Any:
-        with self._ending_on_errors():
-            return await self._crew.committer.write(self._job, lambda: _repeatable(words), is_step=True)
-
-    @contextlib.contextmanager
-    def _ending_on_errors(self, *, is_step: bool = False) -> Iterator[None]:
-        """With `is_step`, it lets the refusal of a command pass, which is an error of the step."""
-        try:
-            yield
-        except ConflictError as error:
-            raise self._end(Outcome(error, Nack(keep=True))) from None
-        except RefusedError as error:
-            if lacks_room(error) or has_cause(error, "needs_level"):
-                raise self._end(after_lack_of_room(self._job, error)) from None
-            if has_cause(error, "too_large") or (not is_step and has_cause(error, "bad_syntax")):
-                raise self._reject(str(error)) from None
-            if is_step:
-                raise
-            if error.code == "CROSSSLOT":
-                raise self._reject(f"a child needs the {{tag}} of its parent's topic: {error}") from None
-            raise self._end(Outcome(error, Nack(backoff=True, reason=reason_of(error)))) from None
-        except (UnavailableError, InDoubtError, ClosedError) as error:
-            raise self._end(Outcome(error, Nack(keep=True))) from None
-
-    def _delivery(self) -> list[bytes]:
-        return [self._job.topic, receipt(self._job._lease.delivery)]
-
-    def _reject(self, reason: str) -> BaseException:
-        return self._end(after_rejection(self._job, Reject(reason)))
-
-    def _end_as_stale(self) -> BaseException:
-        # The NACK matters only if this handler has taken over a later delivery meanwhile.
-        return self._end(Outcome(Suspended("this delivery has ended"), Nack(keep=True)))
-
-    def _end(self, outcome: Outcome) -> BaseException:
-        self.outcome = self.outcome or outcome
-        return self.outcome.error or Suspended()
+        self._decision.check_open()
+        await self._store.store(name, stored)
 
 
-def _repeatable(words: list[bytes]) -> Request:
-    """The name of an entry makes a repetition harmless, so this needs no session."""
-    return Request(words, Resend.REPEAT, topic_name(words[1]))
+def _is_closed(entry: Any) -> bool:
+    return entry is not None and entry["state"] != b"open"
 
 
 def _failure(name: bytes, reason: str) -> StepFailedError:

@@ -24,6 +24,9 @@ from ._job_format import encode_value, job_id, to_json
 from ._messages import Message, ack_words
 from ._protocol.request import Request, Resend
 from ._protocol.routing import name_in
+from ._values import Change, Use, ValuePolicy, find_change
+
+HANDLER_HAS_ENDED = "the handler of this job has ended; let it wait for its tasks and threads"
 
 
 class Transaction:
@@ -36,6 +39,9 @@ class Transaction:
     """
 
     _is_sealed = False
+    _values: ValuePolicy | None = None
+    _changes: tuple[tuple[Use, Change], ...] = ()
+    """Without `_values`: what JSON changes in its values, for the client that commits it."""
 
     def __init__(self) -> None:
         self._watched: list[bytes] = []
@@ -130,7 +136,10 @@ class Transaction:
         options += time_option(b"TTL", "ttl", ttl)
         if headers:
             options += header_options(headers)
-        return self.call("PUB", topic, to_json(body) if json else body, *options)
+        stored = to_json(body) if json else body
+        if json:
+            self._check_value("body", body)
+        return self.call("PUB", topic, stored, *options)
 
     def remove_jobs(self, topic: Name, *ids: int | str, forget_id: bool = False) -> "Transaction":
         """Removes jobs, as the client's `remove_jobs` does. Without ids, it adds no command."""
@@ -142,7 +151,9 @@ class Transaction:
 
     def signal(self, topic: Name, id: int | str, name: Name, value: object = None) -> "Transaction":
         """Signals a job. The reply is 1, 0 if it is too late, or None if the job is gone."""
-        return self.call("QSIGNAL", topic, job_id(id), name, encode_value(value))
+        stored = encode_value(value)
+        self._check_value("signal", value)
+        return self.call("QSIGNAL", topic, job_id(id), name, stored)
 
     def ack(self, message: Message) -> "Transaction":
         """Acknowledges a message, and commits only if this delivery is still current."""
@@ -165,9 +176,27 @@ class Transaction:
         finally:
             self._watched, self._commands = before
 
+    def _check_value(self, use: Use, value: object) -> None:
+        if self._values:
+            self._values.check(use, value)
+        elif change := find_change(value):
+            self._changes += ((use, change),)
+
     def _check_open(self) -> None:
         if self._is_sealed:
-            raise UsageError("the handler of this job has ended; let it wait for its tasks and threads")
+            raise UsageError(HANDLER_HAS_ENDED)
+
+
+def transaction_with(values: ValuePolicy | None) -> Transaction:
+    """Returns a transaction that judges each value when it is added."""
+    transaction = Transaction()
+    transaction._values = values
+    return transaction
+
+
+def check_values(transaction: Transaction, values: ValuePolicy) -> None:
+    for use, change in transaction._changes:
+        values.apply(use, change)
 
 
 def is_empty(transaction: Transaction) -> bool:

@@ -13,6 +13,8 @@ from .dial import Dialer
 from .runtime import Runtime
 from .wire import SocketWire
 
+_PARKED_FOR = 1.0
+
 
 class LoopEvent:
     def __init__(self) -> None:
@@ -38,6 +40,11 @@ class LoopEvent:
                 if timer:
                     timer.cancel()
         self._is_set = False
+
+
+class _Never(asyncio.Future[None]):
+    def cancel(self, msg: object = None) -> bool:
+        return False
 
 
 class LoopRuntime(Runtime):
@@ -93,6 +100,21 @@ class LoopRuntime(Runtime):
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task.cancel
+
+    def task_id(self) -> int:
+        return id(asyncio.current_task())
+
+    async def pause(self) -> None:
+        await asyncio.sleep(0)
+
+    async def park(self) -> None:
+        # `asyncio.run` waits for each task, and `Task.cancel` only raises an exception in it. The
+        # method of the base class marks the task as cancelled without resuming it. The delay
+        # slows down a loop that would start the next task.
+        loop, task = asyncio.get_running_loop(), asyncio.current_task()
+        assert task
+        loop.call_later(_PARKED_FOR, asyncio.Future.cancel, task)
+        await _Never(loop=loop)
 
     def call_soon(self, callback: Callable[[], None]) -> bool:
         if self._loop is None or self._is_closed or self.is_inherited:

@@ -31,6 +31,11 @@ def library() -> str | None:
     return None
 
 
+def is_timeout(error: BaseException) -> bool:
+    modules = (sys.modules.get("gevent"), sys.modules.get("eventlet"))
+    return any(module and isinstance(error, module.Timeout) for module in modules)
+
+
 def original(module: str, name: str) -> Any:
     if library() == "eventlet":
         return getattr(import_module("eventlet.patcher").original(module), name)

@@ -10,6 +10,7 @@ Invariant: a forked child never uses the sockets of its parent. Servers such as 
 Python's hooks, so each use of the mutex compares the process id.
 """
 
+import asyncio
 import os
 import socket
 import threading
@@ -25,6 +26,11 @@ from . import green
 from .dial import Dialer
 from .mutex import new_mutex
 from .wire import SocketWire
+
+
+def is_cancellation(error: BaseException) -> bool:
+    """True for the exceptions with which asyncio, gevent and eventlet end a call from outside."""
+    return isinstance(error, asyncio.CancelledError) or green.is_timeout(error)
 
 
 class Event(Protocol):
@@ -110,6 +116,18 @@ class Runtime(ABC):
     @abstractmethod
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> Callable[[], object]:
         """Runs `work` concurrently. Returns a function that cancels it, if that is possible."""
+
+    @abstractmethod
+    def task_id(self) -> int:
+        """Names the running task or thread."""
+
+    @abstractmethod
+    async def pause(self) -> None:
+        """Lets the other tasks or greenlets have a turn."""
+
+    @abstractmethod
+    async def park(self) -> None:
+        """Never returns, and raises nothing that the caller could catch. No exit waits for it."""
 
     @abstractmethod
     def call_soon(self, callback: Callable[[], None]) -> bool:

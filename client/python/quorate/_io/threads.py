@@ -213,6 +213,17 @@ class ThreadRuntime(Runtime):
         green.start_for_application(lambda: run(work), name)
         return lambda: None
 
+    def task_id(self) -> int:
+        return threading.get_ident()
+
+    async def pause(self) -> None:
+        if green.library():
+            GreenEvent().block(clock() + _YIELD_FOR)
+
+    async def park(self) -> None:
+        while True:
+            self.event().block(math.inf)
+
     def call_soon(self, callback: Callable[[], None]) -> bool:
         if self._is_closed or self.is_inherited:
             return False

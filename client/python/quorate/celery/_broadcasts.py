@@ -138,4 +138,4 @@ class Subscriptions:
             for queue in self._queues:
                 if push[1] in queue.patterns:
                     queue.add(push[3])
-                    self._inbox.set()
+                    self._inbox.wake()

@@ -119,7 +119,7 @@ class Deliveries:
             source = self._source(topic)
             places: dict[str | None, bytes | int] = {"sorted": source.topic, "priority": next(_tags)}
             self._consumers[tag] = _Consumer(source, no_ack, callback, places.get(self._order, 0))
-            self._inbox.set()
+            self._inbox.wake()
 
     def cancel(self, tag: str) -> None:
         with self._inbox.mutex:
@@ -237,7 +237,7 @@ class Deliveries:
                 log.warning("cannot fetch tasks of %r, and will try again: %s", topic, error)
             else:
                 self._inbox.fail(error)
-        self._inbox.set()
+        self._inbox.wake()
 
     def _admit(self, consumer: _Consumer, messages: list[Message], now: float) -> None:
         ranks = [other.rank for other in self._consumers.values() if other.priority is not None]
@@ -301,7 +301,7 @@ class Deliveries:
             )
         self._inbox.keeper.end(lease, "the message is answered")
         if not self._inbox.is_in_event_loop:
-            self._inbox.set()
+            self._inbox.wake()
         return message
 
     def _on_alarm(self) -> None:
@@ -311,7 +311,7 @@ class Deliveries:
         for consumer in self._consumers.values():
             if consumer.fetch_at > clock():
                 self._alarm.set(consumer.fetch_at)
-        self._inbox.set()
+        self._inbox.wake()
 
     def _return_untaken(self) -> None:
         """Returns the fetched messages that have waited too long, or have lost their consumer."""

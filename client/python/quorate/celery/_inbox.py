@@ -46,7 +46,7 @@ class Inbox:
         self._cancel_probe: Request | None = None
         self.transport.on_disconnect.append(self._forget_node)
         self._error: Error | None = None
-        self._is_ringing = False
+        self._is_awake = False
         self._reader, self._writer = native_socketpair()
         self._reader.setblocking(True)
 
@@ -74,23 +74,23 @@ class Inbox:
     def _forget_node(self) -> None:
         self._cancel_probe = None
 
-    def set(self) -> None:
+    def wake(self) -> None:
         """Wakes the consumers' thread. It needs the mutex."""
-        if not self._is_ringing and not self.transport.is_closed:
-            self._is_ringing = True
+        if not self._is_awake and not self.transport.is_closed:
+            self._is_awake = True
             self._writer.send(b"\0")
 
     def fail(self, error: Error) -> None:
         """Raises an error that needs a person in the consumers' thread. It needs the mutex."""
         self._error = copy.copy(error)
-        self.set()
+        self.wake()
 
     def refill(self) -> None:
         with self.mutex:
             for source in self.sources:
                 source.refill()
             if self._has_message():
-                self.set()
+                self.wake()
 
     def _has_message(self) -> bool:
         return any(source.is_ready() for source in self.sources)
@@ -108,8 +108,8 @@ class Inbox:
             if error:
                 raise error
             deliver = self._take()
-            if self._is_ringing and not self._has_message():
-                self._is_ringing = False
+            if self._is_awake and not self._has_message():
+                self._is_awake = False
                 self._reader.recv(1)
         if deliver:
             deliver()

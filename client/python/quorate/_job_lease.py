@@ -1,0 +1,57 @@
+"""The lease of a running job, and what the cluster has said about its delivery."""
+
+from typing import Any
+
+from ._arguments import shown
+from ._errors import UsageError
+from ._leases import Lease
+from ._messages import Message, extend_words, receipt
+from ._protocol.ports import clock
+
+
+class JobLease(Lease):
+    message: Message
+    """A later delivery replaces it if the job comes to this worker again while it still runs."""
+    row: Any = None
+    """The map of FETCH FULL, or None below feature level 3."""
+    may_take_next_delivery = True
+    """False if this delivery may have ended for another reason than the end of its lease."""
+    told_loss: str | None = None
+    """Is set when the handler has learned of the loss, and so may have given up."""
+
+    @property
+    def label(self) -> str:
+        return f"job {self.message.id} of {shown(self.message.topic)!r}"
+
+    def tell_loss(self) -> bool:
+        """Returns whether the job is lost, for a handler that asks."""
+        self.told_loss = self.reason_of_loss()
+        return self.told_loss is not None
+
+    def detail(self, name: str) -> Any:
+        if self.row is None:
+            names = "failures, is_last_attempt, first_id, key, age and set_progress"
+            raise UsageError(f"{names} need feature level 3; upgrade the cluster")
+        return self.row[name]
+
+    def has_detail(self, name: str) -> bool:
+        return self.row is not None and name in self.row
+
+    def is_dead_letter(self) -> bool:
+        return self.row is not None and self.row["max_deliver"] is None
+
+    def is_last_attempt(self) -> bool:
+        return bool(self.detail("failures") + 1 >= (self.row["max_deliver"] or 0) > 0)
+
+    def forget_failures(self) -> None:
+        """The cluster does the same when a job stores a step."""
+        self.row["failures"] = 0
+
+    def delivery_words(self) -> list[bytes]:
+        return [self.message.topic, receipt(self.message)]
+
+    def renewal_words(self) -> list[bytes]:
+        return extend_words(self.message, self.ttl)
+
+    def is_overdue(self) -> bool:
+        return clock() > self.renew_at + self.ttl / 2
