@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Generator
 from contextvars import Context, ContextVar
 from typing import Any, NamedTuple
 
+from ._io.event_loop import keep_for_ever
 from ._transaction import Transaction
 
 # Without reference counts, as in PyPy, no two traces are equal.
@@ -39,6 +40,7 @@ def in_context(
             except BaseException as error:
                 resume, value = steps.throw, error
             if is_dropped():
+                keep_for_ever(steps)
                 return True
             awaited = context.run(resume, value)
     except StopIteration:

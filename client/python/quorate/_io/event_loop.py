@@ -1,6 +1,8 @@
 """The runtime of asyncio code. It belongs to the event loop that uses it first."""
 
 import asyncio
+import contextlib
+import importlib
 import math
 from asyncio.proactor_events import BaseProactorEventLoop
 from collections.abc import Callable, Coroutine
@@ -14,6 +16,17 @@ from .runtime import Runtime
 from .wire import SocketWire
 
 _PARKED_FOR = 1.0
+
+
+def keep_for_ever(owner: object) -> None:
+    """Leaks a coroutine that catches every exception in a loop, or the task that has it.
+
+    Its finalizer would raise GeneratorExit in it, at the latest when the interpreter exits. Without
+    an event loop, each `await` then fails at once, and the loop would never end.
+    """
+    with contextlib.suppress(ImportError, AttributeError):
+        ctypes = importlib.import_module("ctypes")
+        ctypes.pythonapi.Py_IncRef(ctypes.py_object(owner))
 
 
 class LoopEvent:
@@ -113,6 +126,7 @@ class LoopRuntime(Runtime):
         # slows down a loop that would start the next task.
         loop, task = asyncio.get_running_loop(), asyncio.current_task()
         assert task
+        keep_for_ever(task)
         loop.call_later(_PARKED_FOR, asyncio.Future.cancel, task)
         await _Never(loop=loop)
 
