@@ -11,7 +11,7 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 
-from case import Case, Fault, run_children, topic_of
+from case import Case, Fault, topic_of
 from nodes import Cluster
 from program import Program
 from worker_process import BrokenWorkerError, Event, WorkerProcess
@@ -90,7 +90,6 @@ class _Batch:
         except BrokenWorkerError as error:
             return Fault(*error.args)
         finally:
-            run_children(self._cluster, self._by_topic)
             for case in self.rested:
                 case.finish(self._cluster)
         return None
@@ -103,7 +102,6 @@ class _Batch:
                 self._quiet_ticks[case := waiting.pop()] = 0
                 case.begin(self._cluster)
             self._tick(process)
-            run_children(self._cluster, self._by_topic)
             for case in list(self._quiet_ticks):
                 if self._advance(case):
                     del self._quiet_ticks[case]

@@ -7,10 +7,11 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from nodes import Cluster, fields
-from program import Program, Wait, walk
+from program import Children, Program, Wait, walk
 from worker_process import Event
 
 _TOPIC = re.compile(r"\{case-\d+\}")
+_LOCK_BUSY_MS = 150
 _numbers = itertools.count(1)
 
 
@@ -68,6 +69,9 @@ class Case:
 
     def begin(self, cluster: Cluster) -> None:
         cluster.call("QSET", self.topic, "MAXDELIVER", self.program.max_failures, "BACKOFF", 1)
+        cluster.call("SET", "text", "no number")
+        if self.program.is_lock_busy:
+            cluster.call("LOCK", self.topic, "OWNER", "runner", "TTL", _LOCK_BUSY_MS)
         early = [it.name for it in walk(self.program.body) if isinstance(it, Wait) and "early" in it.name]
         if early:
             cluster.call("QPAUSE", self.topic)
@@ -81,6 +85,7 @@ class Case:
         """Returns True when the job has come to rest, and the next job is done."""
         if self.next_id:
             return self._read(cluster, self.next_id).state == "done"
+        self._run_children(cluster)
         state = self._read(cluster, self.id)
         for name in state.awaited:
             if name.startswith("late"):
@@ -104,14 +109,29 @@ class Case:
 
     def finish(self, cluster: Cluster) -> None:
         self.final = self._read(cluster, self.id)
+        self._run_children(cluster)
         counts = fields(cluster.call("HGETALL", self.topic))
         self.commits = Counter({name: int(count) for name, count in counts.items()})
+        self.commits.update(cluster.bodies(f"{self.topic}:out"))
+
+    def _run_children(self, cluster: Cluster) -> None:
+        if not any(isinstance(it, Children) for it in walk(self.program.body)):
+            return
+        topic = f"{self.topic}:children"
+        for id, attempt, name in (
+            cluster.call("FETCH", topic, "COUNT", 100, "LEASE", 86_400_000, "DETACHED") or ()
+        ):
+            self.children[name] += 1
+            if name.startswith("bad"):
+                cluster.call("NACK", topic, f"{id}@{attempt}", "DEAD", "REASON", name)
+            elif not name.startswith("endless"):
+                cluster.call("ACK", topic, f"{id}@{attempt}", "RESULT", _value_of(name))
 
     def _submit(self, cluster: Cluster, body: str) -> int:
         return int(cluster.call("PUB", self.topic, body, "ID", body, "HEADER", "quorate-result", 3_600_000))
 
     def _signal(self, cluster: Cluster, name: str) -> None:
-        cluster.call("QSIGNAL", self.topic, self.id, name, f'json:"{name.partition(".")[0]}"')
+        cluster.call("QSIGNAL", self.topic, self.id, name, _value_of(name))
 
     def _read(self, cluster: Cluster, id: int) -> JobState:
         result, reply = cluster.call("QGET", self.topic, id, "WAIT", 1, "RESULT", f"{self.topic}:result:{id}")
@@ -131,18 +151,9 @@ class Case:
         )
 
 
+def _value_of(name: str) -> str:
+    return f'json:"{name.partition(".")[0]}"'
+
+
 def _never_comes(entry: dict[str, Any]) -> bool:
     return bool(entry["name"].startswith(("never", "endless"))) and entry["due_in"] is None
-
-
-def run_children(cluster: Cluster, cases: dict[str, Case]) -> None:
-    """Does the work of the topic `children`."""
-    for row in cluster.call("FETCH", "children", "COUNT", 100, "LEASE", 86_400_000, "DETACHED", "FULL") or ():
-        child = fields(row)
-        parent, receipt = fields(child["parent"]), f"{child['id']}@{child['attempt']}"
-        if parent["topic"] in cases:
-            cases[parent["topic"]].children[parent["name"]] += 1
-        if child["body"].startswith("bad"):
-            cluster.call("NACK", "children", receipt, "DEAD", "REASON", child["body"])
-        elif not child["body"].startswith("endless"):
-            cluster.call("ACK", "children", receipt, "RESULT", f'json:"{child["body"]}"')

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import model
 import program as p
 from case import Case, Fault
-from generate import Dialect
+from dialects import Dialect
 from model import Prediction, predict
 
 _REJECTION_LOG = re.compile("is rejected")
@@ -135,6 +135,8 @@ def _own_errors(program: p.Program) -> Iterator[str]:
         match statement:
             case p.Raise(name, kind) if kind != "postpone":
                 yield model.named(name) + f"|{model.STEP_CANCELLED}" * (kind == "panic")
+            case p.BadCommand():
+                yield model.BAD_COMMAND
             case p.Wait(name) if statement.has_timeout:
                 yield model.named(name)
             case p.Children(names):

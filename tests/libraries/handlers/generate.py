@@ -9,13 +9,16 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TypeVar
 
+from dialects import Dialect
+from fairness import is_fair
 from program import (
     Around,
+    BadCommand,
     Block,
     CancelLater,
     Catch,
     Children,
-    Combinator,
+    Conflict,
     ErrorKind,
     Finally,
     Hang,
@@ -24,6 +27,7 @@ from program import (
     Pause,
     Poll,
     Program,
+    Progress,
     Raise,
     Sleep,
     Stall,
@@ -32,9 +36,7 @@ from program import (
     Together,
     Try,
     Wait,
-    Wrapper,
     Write,
-    is_fair,
     walk,
 )
 
@@ -44,36 +46,11 @@ _STATEMENTS_MAX = 16
 _DEPTH_MAX = 3
 
 
-@dataclass(frozen=True)
-class Dialect:
-    """What a language has beyond the constructs that all have."""
-
-    wrappers: tuple[Wrapper, ...]
-    has_event_loop: bool
-    """Branches begin in their order, and each runs until it waits."""
-    cancels: bool
-    """A timeout, a group and a first-of cancel the work that still runs."""
-    has_tasks: bool = False
-    has_panic: bool = False
-
-
-_COMMON: tuple[Wrapper, ...] = ("long_timeout", "short_timeout", "thread", "background")
-_CANCELLING: tuple[Wrapper, ...] = (*_COMMON, "cancel", "cancelled", "shield")
-DIALECTS = {
-    "python": Dialect(_COMMON, has_event_loop=False, cancels=False),
-    "asyncio": Dialect(
-        (*_CANCELLING, "unawaited"), has_event_loop=True, cancels=True, has_tasks=True, has_panic=True
-    ),
-    "typescript": Dialect((*_COMMON, "unawaited"), has_event_loop=True, cancels=False),
-    "go": Dialect(_CANCELLING, has_event_loop=False, cancels=True, has_panic=True),
-}
-
-
 def generate(seed: int, dialect: Dialect) -> Program:
     source = random.Random(seed)
     while True:
         program = _Generator(source, dialect).program()
-        if is_fair(program) and len(list(walk(program.body))) <= _STATEMENTS_MAX:
+        if is_fair(program, dialect) and len(list(walk(program.body))) <= _STATEMENTS_MAX:
             return program
 
 
@@ -100,6 +77,7 @@ class _Generator:
             max_failures=self._pick({1: 1, 2: 4, 3: 1}),
             concurrency=self._pick({1: 2, 2: 1}),
             has_time_limit=self._chance(0.6 if self._hangs else 0.03),
+            is_lock_busy=Lock() in walk(body) and self._chance(0.4),
         )
 
     def _pick(self, weights: dict[T, float]) -> T:
@@ -125,8 +103,11 @@ class _Generator:
             lambda: self._step(inner): 8 * calls,
             lambda: self._wait(place): 5 * calls,
             self._children: 3 * calls,
-            lambda: Write(self._name("write")): 3,
-            Lock: 1.5 if place.is_in_step else 0.3,
+            self._write: 3,
+            lambda: Conflict(self._name("conflict")): 0.6,
+            BadCommand: 0.3,
+            Progress: 0.5,
+            Lock: 2.5 if place.is_in_step else 0.5,
             self._raise: 2.5,
             lambda: Pause(self._pick({0: 1, 1: 1, 5: 1})): 0.7,
             self._hang: 0.3,
@@ -144,9 +125,12 @@ class _Generator:
         is_repeated = bool(self._step_names) and self._chance(0.02)
         name = self._random.choice(self._step_names) if is_repeated else self._name("step")
         self._step_names.append(name)
-        first = (Write(self._name("write")),) if self._chance(0.6) else ()
+        first = (self._write(),) if self._chance(0.6) else ()
         inside = _Place(place.depth, allows_calls=False, is_in_step=True, is_in_loop=place.is_in_loop)
         return Step(name, first + (last or self._block(inside, self._pick({0: 3, 1: 3, 2: 1}))))
+
+    def _write(self) -> Write:
+        return Write(self._name("write"), is_message=self._chance(0.25))
 
     def _wait(self, place: _Place) -> Sleep | Wait:
         kind = self._pick({"sleep": 4, "late": 2, "timed": 2, "never": 0.7, "early": not place.is_in_loop})
@@ -166,7 +150,7 @@ class _Generator:
 
     def _raise(self) -> Raise:
         kind: ErrorKind = self._pick(
-            {"error": 5, "reject": 2, "postpone": 2, "retry": 1, "panic": 0.5 * self._dialect.has_panic}
+            {"error": 5, "reject": 2, "postpone": 2, "retry": 1, "panic": 0.5 * self._dialect.cancels}
         )
         return Raise(self._name("error"), kind, is_once=kind == "postpone" or self._chance(0.55))
 
@@ -185,7 +169,8 @@ class _Generator:
         return Try(body or self._block(place), catches, self._block(place, self._pick({0: 1, 1: 3})))
 
     def _together(self, place: _Place) -> Together:
-        form: Combinator = self._pick({"all": 2, "first": 2, "group": 1})
+        weights = {"all": 2.0, "first": 2.0, "group": 1.5, "any": 0.7}
+        form = self._pick({form: weights[form] for form in self._dialect.combinators})
         without_calls = _Place(place.depth, False, place.is_in_step, place.is_in_loop)
         others: list[Callable[[], Block]] = [
             lambda: (Stall(),) if form == "first" else (Pause(1),),
@@ -194,15 +179,19 @@ class _Generator:
         ]
         if self._chance(0.2 * place.allows_calls):
             return Together(form, ((self._wait(place),), (self._wait(place),)))
-        branches = [self._block(place), self._random.choice(others)()]
+        branches = [self._block(place)]
+        branches += [self._random.choice(others)() for _ in range(self._pick({1: 6, 2: 1}))]
         self._random.shuffle(branches)
         return Together(form, tuple(branches))
 
     def _around(self, place: _Place) -> Around:
         form = self._pick({form: 3.0 if form == "short_timeout" else 1 for form in self._dialect.wrappers})
+        body: Block
         if form == "unawaited":
-            return Around(form, (self._step(place) if self._chance(0.5) else self._wait(place),))
-        if form in ("short_timeout", "cancel") and self._chance(0.6):
-            is_step = place.allows_calls and self._chance(0.8)
-            return Around(form, (self._step(place, (Stall(),)) if is_step else Stall(),))
-        return Around(form, self._block(place))
+            body = (self._step(place) if self._chance(0.5) else self._wait(place),)
+        elif form in ("short_timeout", "cancel") and self._chance(0.65):
+            slow: Block = (Stall(),) if self._chance(0.8) else (Lock(),)
+            body = (self._step(place, slow),) if place.allows_calls and self._chance(0.8) else slow
+        else:
+            body = self._block(place)
+        return Around(form, body, is_inline=self._chance(0.4))

@@ -1,6 +1,6 @@
 """Programs that have found a fault. Those of the seeds change with the generator."""
 
-from generate import Dialect
+from dialects import Dialect
 from program import (
     Around,
     CancelLater,

@@ -10,7 +10,7 @@ from pathlib import Path
 import render_go
 import render_python
 import render_typescript
-from generate import DIALECTS, Dialect
+from dialects import DIALECTS, Dialect
 from program import Program
 
 _WORKERS = Path(__file__).resolve().parent / "workers"

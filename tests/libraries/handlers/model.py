@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 import program as p
-from generate import Dialect
+from dialects import Dialect
 
 State = Literal["done", "dead", "waits", "hangs"]
 
@@ -24,6 +24,7 @@ TIME_LIMIT = "time ?[lL]imit"
 TIMEOUT = "TimeoutError|deadline exceeded"
 CANCELLED = "^CancelledError|context canceled"
 STEP_CANCELLED = "was cancelled"
+BAD_COMMAND = "not an integer"
 
 
 def named(name: str) -> str:
@@ -72,8 +73,15 @@ class _DecidedError(Exception):
 
 
 @dataclass
-class _Delivery:
+class _Transaction:
     writes: Counter[str] = field(default_factory=Counter)
+    has_conflict: bool = False
+    has_bad_command: bool = False
+
+
+@dataclass
+class _Delivery:
+    transaction: _Transaction = field(default_factory=_Transaction)
     names: set[str] = field(default_factory=set)
     caught: dict[str, str] = field(default_factory=dict)
     rounds: list[int] = field(default_factory=list)
@@ -112,14 +120,22 @@ class _Job:
         self._now = _Delivery()
         try:
             self._block(self._program.body)
+            if self._now.has_abandoned_step:
+                return _DecidedError("fails", NOT_AWAITED)
+            self._commit()
         except _DecidedError as decided:
             return decided
         except _RaisedError as error:
             return _outcome_of(error)
-        if self._now.has_abandoned_step:
-            return _DecidedError("fails", NOT_AWAITED)
-        self._commits += self._now.writes
         return _DecidedError("done")
+
+    def _commit(self) -> None:
+        transaction = self._now.transaction
+        if transaction.has_conflict:
+            raise _DecidedError("returns")
+        if transaction.has_bad_command:
+            raise _RaisedError("error", BAD_COMMAND)
+        self._commits += transaction.writes
 
     def _block(self, block: p.Block) -> None:
         for statement in block:
@@ -134,7 +150,12 @@ class _Job:
             case p.Children():
                 self._family(statement)
             case p.Write(name):
-                self._now.writes[self._numbered(name)] += 1
+                self._now.transaction.writes[self._numbered(name)] += 1
+            case p.Conflict(name) if name not in self._raised_once:
+                self._raised_once.add(name)
+                self._now.transaction.has_conflict = True
+            case p.BadCommand():
+                self._now.transaction.has_bad_command = True
             case p.Lock():
                 self._now.has_lock = True
             case p.Raise(name, kind, is_once) if name not in self._raised_once:
@@ -217,6 +238,8 @@ class _Job:
                 case p.Raise(name, is_once=is_once) if name not in self._raised_once:
                     if is_once or decided.may_be_replaced:
                         raise _RaceError
+                case p.Conflict(name) if name not in self._raised_once:
+                    raise _RaceError
                 case p.Hang() | p.Stall():
                     raise _RaceError
 
@@ -244,19 +267,19 @@ class _Job:
             if reason := self._stored[name]:
                 raise _RaisedError("failure", reason)
             return
-        outer, now.writes, now.is_in_step = now.writes, Counter(), True
+        outer, now.transaction, now.is_in_step = now.transaction, _Transaction(), True
         try:
             self._block(step.body)
             self._timed_steps += bool(timeout)
             if timeout and self._dialect.cancels:
                 raise timeout
             if not timeout:
-                self._commits += now.writes
+                self._commit()
                 self._stored[name], self._failures = None, 0
         except _RaisedError as error:
             raise self._after_error_of_step(name, error) from None
         finally:
-            now.writes, now.is_in_step, now.has_lock = outer, False, False
+            now.transaction, now.is_in_step, now.has_lock = outer, False, False
         if timeout:
             now.has_abandoned_step = True
             raise timeout
@@ -314,14 +337,8 @@ class _Job:
         """Knows two cases: all branches but one only pass time, or two calls begin together."""
         idle = p.Stall if form == "first" else p.Pause
         busy = [branch for branch in branches if not all(isinstance(it, idle) for it in branch) or not branch]
-        if len(busy) == 1:
-            try:
-                self._block(busy[0])
-            except _RaisedError as error:
-                if error.kind == "cancellation":
-                    raise _RaceError from None
-                error.is_in_group |= form == "group" and self._dialect.has_tasks
-                raise
+        if len(busy) == 1 and form != "any":
+            self._in_other_task(busy[0], wraps_errors=form == "group" and self._dialect.has_tasks)
             return
         heads = [branch[0] for branch in branches if branch and self._is_open_call(branch[0])]
         now = self._now
@@ -329,8 +346,16 @@ class _Job:
         if not (self._dialect.has_event_loop and is_plain and len(heads) == len(branches) == 2):
             raise _RaceError
         has_step = any(isinstance(head, p.Step) for head in heads)
-        decided = _DecidedError("dead", f"{OVERLAP}|{NAME_TWICE}" if has_step else TWO_WAITS)
-        raise decided
+        raise _DecidedError("dead", f"{OVERLAP}|{NAME_TWICE}" if has_step else TWO_WAITS)
+
+    def _in_other_task(self, block: p.Block, *, wraps_errors: bool) -> None:
+        try:
+            self._block(block)
+        except _RaisedError as error:
+            if error.kind == "cancellation":
+                raise _RaceError from None
+            error.is_in_group |= wraps_errors
+            raise
 
     def _is_open_call(self, statement: p.Statement) -> bool:
         """Returns whether it is a call that must wait for the cluster, and does nothing else."""
@@ -347,8 +372,10 @@ class _Job:
     def _around(self, form: p.Wrapper, body: p.Block) -> None:
         dialect, now = self._dialect, self._now
         match form, body:
-            case (("long_timeout" | "thread" | "shield"), _):
+            case (("long_timeout" | "task" | "shield"), _):
                 self._block(body)
+            case "thread", _:
+                self._in_other_task(body, wraps_errors=False)
             case "short_timeout", (p.Stall(),):
                 raise _RaisedError("error", TIMEOUT)
             case "short_timeout", (p.Step(name, (*writes, p.Stall())),) if self._can_time_step(writes):

@@ -11,9 +11,17 @@ from typing import Literal
 Block = tuple["Statement", ...]
 ErrorKind = Literal["error", "reject", "postpone", "retry", "panic"]
 Catch = Literal["failures", "errors", "all"]
-Combinator = Literal["all", "first", "group"]
+Combinator = Literal["all", "first", "group", "any"]
 Wrapper = Literal[
-    "long_timeout", "short_timeout", "cancel", "cancelled", "shield", "thread", "background", "unawaited"
+    "long_timeout",
+    "short_timeout",
+    "cancel",
+    "cancelled",
+    "shield",
+    "task",
+    "thread",
+    "background",
+    "unawaited",
 ]
 
 
@@ -57,9 +65,27 @@ class Children:
 
 @dataclass(frozen=True)
 class Write:
-    """Increments a field of the hash that is named like the topic, in the job's transaction."""
+    """Increments a field of the hash that is named like the topic, or publishes to `TOPIC:out`."""
 
     name: str
+    is_message: bool = False
+
+
+@dataclass(frozen=True)
+class Conflict:
+    """The first time, it lets the transaction watch a version that the key does not have."""
+
+    name: str
+
+
+@dataclass(frozen=True)
+class BadCommand:
+    """Adds a command that fails to the transaction."""
+
+
+@dataclass(frozen=True)
+class Progress:
+    pass
 
 
 @dataclass(frozen=True)
@@ -130,7 +156,10 @@ class Finally:
 
 @dataclass(frozen=True)
 class Together:
-    """Runs branches at the same time. A `group` waits for all of them, also after an error."""
+    """Runs branches at the same time.
+
+    A `group` waits for all of them, also after an error, and `any` for the first without one.
+    """
 
     form: Combinator
     branches: tuple[Block, ...]
@@ -140,17 +169,23 @@ class Together:
 class Around:
     """`cancel` comes after a moment, and `cancelled` before the body begins.
 
-    Nothing waits for a body that is in the `background` or `unawaited`.
+    Nothing waits for a body that is in the `background` or `unawaited`. A `task` is the
+    language's usual unit, which may be a thread. A `thread` hands its calls back to the event loop.
     """
 
     form: Wrapper
     body: Block
+    is_inline: bool = False
+    """In asyncio, a timeout then cancels the present task instead of a new one."""
 
 
 Call = Step | Sleep | Wait | Children
 Statement = (
     Call
     | Write
+    | Conflict
+    | BadCommand
+    | Progress
     | Lock
     | Raise
     | Pause
@@ -172,6 +207,8 @@ class Program:
     max_failures: int = 2
     concurrency: int = 1
     has_time_limit: bool = False
+    is_lock_busy: bool = False
+    """Another owner has the lock at first, for longer than a short timeout."""
 
 
 def blocks_of(statement: Statement) -> tuple[Block, ...]:
@@ -193,52 +230,3 @@ def walk(block: Block) -> Iterator[Statement]:
         yield statement
         for inner in blocks_of(statement):
             yield from walk(inner)
-
-
-def has_call(block: Block) -> bool:
-    return any(isinstance(statement, Call) for statement in walk(block))
-
-
-def is_fair(program: Program) -> bool:
-    """Returns False if the program could spin or crash through no fault of its library."""
-    return _is_fair(program.body, is_sequential=True, may_be_cancelled=False)
-
-
-def _is_fair(block: Block, *, is_sequential: bool, may_be_cancelled: bool) -> bool:
-    for statement in block:
-        match statement:
-            case Poll(body) if may_be_cancelled or not _passes_in_the_end(body):
-                return False
-            case Raise(kind="postpone", is_once=False):
-                return False
-            case Hang() | Raise(kind="panic") if not is_sequential:
-                return False
-        forks = isinstance(statement, Together | Around)
-        cancels = isinstance(statement, Together | Around) and statement.form not in ("all", "thread")
-        if not all(
-            _is_fair(
-                inner, is_sequential=is_sequential and not forks, may_be_cancelled=may_be_cancelled or cancels
-            )
-            for inner in blocks_of(statement)
-        ):
-            return False
-    return True
-
-
-def _passes_in_the_end(body: Block) -> bool:
-    """Each round must begin with a call, or the library would have no means to end the loop."""
-
-    def fails_again(statement: Statement) -> bool:
-        match statement:
-            case Raise():
-                return not statement.is_once
-            case Wait():
-                return statement.has_timeout
-            case Children():
-                return any(name.startswith("bad") for name in statement.names)
-            case Around():
-                return statement.form in ("short_timeout", "cancel", "cancelled")
-            case _:
-                return isinstance(statement, Hang | Stall)
-
-    return bool(body) and isinstance(body[0], Call) and not any(map(fails_again, walk(body)))

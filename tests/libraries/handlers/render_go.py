@@ -10,7 +10,7 @@ _WRAPPERS = {
     "cancel": f"withCancelAfter(ctx, {CANCEL_AFTER_MS}*time.Millisecond, ",
     "cancelled": "withCancelled(ctx, ",
     "shield": "withoutCancel(ctx, ",
-    "thread": "allOf(ctx, ",
+    "task": "allOf(ctx, ",
     "background": "inBackground(ctx, ",
 }
 _RETURNED = {
@@ -80,6 +80,14 @@ class _Renderer:
                 )
             case p.Children():
                 self.children(statement)
+            case p.Conflict(name):
+                out.line(f'if firstTime(job, "{name}") {{ job.Tx().Watch("missing", 1) }}')
+            case p.BadCommand():
+                out.line('job.Tx().Increment("text", 1)')
+            case p.Progress():
+                self.checked("job.SetProgress(ctx, 1)")
+            case p.Write(name, is_message=True):
+                out.line(f'job.Tx().Do("PUB", job.Topic+":out", {self.name(name)})')
             case p.Write(name):
                 out.line(f"job.Tx().IncrementField(job.Topic, {self.name(name)}, 1)")
             case p.Lock():

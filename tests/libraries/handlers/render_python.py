@@ -1,6 +1,5 @@
 """Writes a program in Python. workers/python_*.py have the functions that it calls."""
 
-import zlib
 from abc import ABC, abstractmethod
 
 import program as p
@@ -73,6 +72,8 @@ class _Python(ABC):
                 return f"job.wait_for({self.name(name)}{f', timeout={_SLEEP}' * statement.has_timeout})"
             case p.Lock():
                 return "job.lock(job.topic)"
+            case p.Progress():
+                return "job.set_progress(1)"
             case p.Pause(duration_ms):
                 return f"{'asyncio' if self.AWAIT else 'time'}.sleep({duration_ms / 1000:g})"
             case p.Stall():
@@ -89,6 +90,12 @@ class _Python(ABC):
                 out.line(f'expect(job, {self.AWAIT}{self.call(statement)}, "{name}")')
             case p.Children():
                 self.children(statement)
+            case p.Conflict(name):
+                out.line(f'if first_time(job, "{name}"): job.transaction.watch("missing", 1)')
+            case p.BadCommand():
+                out.line('job.transaction.increment("text")')
+            case p.Write(name, is_message=True):
+                out.line(f'job.transaction.publish(job.topic + b":out", {self.name(name)})')
             case p.Write(name):
                 out.line(f"job.transaction.increment_field(job.topic, {self.name(name)})")
             case p.Raise(name, kind, is_once):
@@ -111,8 +118,8 @@ class _Python(ABC):
                 self.attempt(body, "finally:", cleanup)
             case p.Together(form, branches):
                 self.together(form, [self.branch(branch) for branch in branches])
-            case p.Around(form, body):
-                self.around(form, body)
+            case p.Around():
+                self.around(statement)
             case _:
                 out.line(f"{self.AWAIT}{self.call(statement)}")
 
@@ -124,7 +131,10 @@ class _Python(ABC):
 
     def children(self, children: p.Children) -> None:
         variable = self.out.variable("children")
-        spawns = [f'job.spawn({self.name(name)}, "children", "{name}")' for name in children.names]
+        spawns = [
+            f'job.spawn({self.name(name)}, job.topic + b":children", {self.name(name)})'
+            for name in children.names
+        ]
         self.out.line(f"{variable} = {self.values(spawns, children.spawns_overlap)}")
         if children.joins:
             self.out.line(f"{self.AWAIT}job.join({variable})")
@@ -147,7 +157,7 @@ class _Python(ABC):
     def together(self, form: p.Combinator, branches: list[str]) -> None: ...
 
     @abstractmethod
-    def around(self, form: p.Wrapper, body: p.Block) -> None: ...
+    def around(self, around: p.Around) -> None: ...
 
 
 class _Blocking(_Python):
@@ -164,7 +174,8 @@ class _Blocking(_Python):
     def together(self, form: p.Combinator, branches: list[str]) -> None:
         self.out.line(f"{form}_of({', '.join(branches)})")
 
-    def around(self, form: p.Wrapper, body: p.Block) -> None:
+    def around(self, around: p.Around) -> None:
+        form, body = around.form, around.body
         wait = "" if form == "background" else f".result({_TIMEOUTS.get(form, '')})"
         self.out.line(f"in_thread({self.branch(body)}){wait}")
 
@@ -189,11 +200,11 @@ class _Asyncio(_Python):
                 for branch in branches:
                     self.out.line(f"group.create_task({branch})")
 
-    def around(self, form: p.Wrapper, body: p.Block) -> None:
+    def around(self, around: p.Around) -> None:
+        form, body = around.form, around.body
         out = self.out
         match form:
-            # One of the two forms cancels the handler's own task, and the other a new one.
-            case "long_timeout" | "short_timeout" if zlib.crc32(repr(body).encode()) % 2:
+            case "long_timeout" | "short_timeout" if around.is_inline:
                 with out.nested(f"async with asyncio.timeout({_TIMEOUTS[form]}):"):
                     self.block(body)
             case "long_timeout" | "short_timeout":
@@ -208,6 +219,8 @@ class _Asyncio(_Python):
             case "shield":
                 out.line(f"await asyncio.shield({self.branch(body)})")
             case "thread":
+                out.line(f"await through_thread(lambda: {self.branch(body)})")
+            case "task":
                 out.line(f"await asyncio.create_task({self.branch(body)})")
             case "background":
                 out.line(f"asyncio.create_task({self.branch(body)})")

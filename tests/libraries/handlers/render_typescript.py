@@ -6,6 +6,12 @@ import program as p
 from source import LONG_TIMEOUT_MS, SHORT_TIMEOUT_MS, SLEEP_MS, Source
 
 _TIMEOUTS_MS = {"long_timeout": LONG_TIMEOUT_MS, "short_timeout": SHORT_TIMEOUT_MS}
+_COMBINATORS = {
+    "all": "Promise.all",
+    "first": "Promise.race",
+    "group": "allSettledOrThrow",
+    "any": "Promise.any",
+}
 _THROWN_AGAIN = {
     "failures": "!(error instanceof quorate.StepFailedError || error instanceof quorate.WaitTimeoutError)",
     "errors": "error instanceof quorate.Suspended",
@@ -59,6 +65,8 @@ class _Renderer:
                 return f"job.waitFor({self.name(name)}{options})"
             case p.Lock():
                 return "job.lock(job.topic)"
+            case p.Progress():
+                return "job.setProgress(1)"
             case p.Pause(duration_ms):
                 return f"sleep({duration_ms})" if duration_ms else "Promise.resolve()"
             case p.Stall():
@@ -78,6 +86,12 @@ class _Renderer:
                 out.line(f'expect(job, await {self.call(statement)}, "{name}");')
             case p.Children():
                 self.children(statement)
+            case p.Conflict(name):
+                out.line(f'if (firstTime(job, "{name}")) job.transaction.watch("missing", 1);')
+            case p.BadCommand():
+                out.line('job.transaction.increment("text");')
+            case p.Write(name, is_message=True):
+                out.line(f"job.transaction.publish(`${{job.topic}}:out`, {self.name(name)});")
             case p.Write(name):
                 out.line(f"job.transaction.incrementField(job.topic, {self.name(name)});")
             case p.Raise(name, kind, is_once):
@@ -103,10 +117,7 @@ class _Renderer:
                     self.block(cleanup)
             case p.Together(form, branches):
                 promises = ", ".join(map(self.promise, branches))
-                combinator = {"all": "Promise.all", "first": "Promise.race", "group": "allSettledOrThrow"}[
-                    form
-                ]
-                out.line(f"await {combinator}([{promises}]);")
+                out.line(f"await {_COMBINATORS[form]}([{promises}]);")
             case p.Around(form, body):
                 self.around(form, self.promise(body))
             case _:
@@ -124,7 +135,7 @@ class _Renderer:
     def around(self, form: p.Wrapper, promise: str) -> None:
         if form in _TIMEOUTS_MS:
             self.out.line(f"await Promise.race([{promise}, timeout({_TIMEOUTS_MS[form]})]);")
-        elif form == "thread":
+        elif form == "task":
             self.out.line(f"await new Promise(setImmediate).then(() => {promise});")
         elif form == "unawaited" and promise.startswith("job."):
             self.out.line(f"{promise};")
@@ -133,7 +144,10 @@ class _Renderer:
 
     def children(self, children: p.Children) -> None:
         variable = self.out.variable("children")
-        spawns = [f'job.spawn({self.name(name)}, "children", "{name}")' for name in children.names]
+        spawns = [
+            f"job.spawn({self.name(name)}, `${{job.topic}}:children`, {self.name(name)})"
+            for name in children.names
+        ]
         self.out.line(f"const {variable} = {_values(spawns, children.spawns_overlap)};")
         if children.joins:
             self.out.line(f"await job.join({variable});")

@@ -19,7 +19,8 @@ sys.path.append(str(Path(__file__).resolve().parents[1] / "scenarios"))
 from batch import TIME_LIMIT_MS, run_programs
 from case import Case
 from checks import faults_of, prediction_for
-from generate import DIALECTS, generate
+from dialects import DIALECTS
+from generate import generate
 from known import known_programs
 from libraries import Library, libraries_of
 from nodes import Cluster
@@ -50,13 +51,14 @@ def shortest(cluster: Cluster, library: Library, case: Case, kind: str) -> Case:
                 return tried.program
         return None
 
-    return failing[shrink(case.program, first_failing)]
+    return failing[shrink(case.program, library.dialect, first_failing)]
 
 
 def describe(library: Library, case: Case) -> str:
     program = case.program
     limit = f", a time limit of {TIME_LIMIT_MS} ms" * program.has_time_limit
-    lines = [f"With max_failures {program.max_failures}, concurrency {program.concurrency}{limit}:", ""]
+    lock = ", a lock that is busy at first" * program.is_lock_busy
+    lines = [f"With max_failures {program.max_failures}, concurrency {program.concurrency}{limit}{lock}:", ""]
     lines.append(textwrap.indent(library.render(case.handler, program).expandtabs(4), "    "))
     for event in case.events[:_EVENTS_SHOWN_MAX]:
         attempt = f"attempt {event.attempt} " if event.attempt else ""

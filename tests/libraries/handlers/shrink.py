@@ -4,16 +4,20 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
 import program as p
+from dialects import Dialect
+from fairness import is_fair
 
 _TRIED_AT_ONCE = 12
 _ROUNDS_MAX = 12
 
 
-def shrink(program: p.Program, first_failing: Callable[[Sequence[p.Program]], p.Program | None]) -> p.Program:
+def shrink(
+    program: p.Program, dialect: Dialect, first_failing: Callable[[Sequence[p.Program]], p.Program | None]
+) -> p.Program:
     tried = {program}
     for _ in range(_ROUNDS_MAX):
         candidates = [
-            it for it in dict.fromkeys(_simpler_programs(program)) if it not in tried and p.is_fair(it)
+            it for it in dict.fromkeys(_simpler_programs(program)) if it not in tried and is_fair(it, dialect)
         ]
         candidates = sorted(candidates, key=size_of)[:_TRIED_AT_ONCE]
         if not candidates:
@@ -31,6 +35,7 @@ def _simpler_programs(program: p.Program) -> Iterator[p.Program]:
     yield from (replace(program, body=body) for body in _simpler_blocks(program.body))
     yield replace(program, concurrency=1)
     yield replace(program, has_time_limit=False)
+    yield replace(program, is_lock_busy=False)
 
 
 def _simpler_blocks(block: p.Block) -> Iterator[p.Block]:

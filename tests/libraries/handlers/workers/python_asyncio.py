@@ -3,11 +3,11 @@
 import asyncio
 import functools
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
 import quorate
-from python_common import GRACE, STALL, load, note_delivery, note_end_of_stall, report
+from python_common import GRACE, STALL, in_thread, load, note_delivery, note_end_of_stall, report
 
 
 async def first_of(*branches: Awaitable[object]) -> object:
@@ -18,6 +18,14 @@ async def first_of(*branches: Awaitable[object]) -> object:
     finally:
         for task in tasks:
             task.cancel()
+
+
+async def through_thread(call: Callable[[], Coroutine[Any, Any, object]]) -> object:
+    """Makes the call in a thread, as blocking code must that uses an async job."""
+    loop = asyncio.get_running_loop()
+    return await asyncio.wrap_future(
+        in_thread(lambda: asyncio.run_coroutine_threadsafe(call(), loop).result())
+    )
 
 
 async def stall(job: quorate.Job) -> None:
@@ -56,7 +64,7 @@ async def tick(job: quorate.Job) -> None:
 
 
 async def main() -> None:
-    helpers: list[Callable[..., Any]] = [first_of, stall, hang, cancel_after_delivery]
+    helpers: list[Callable[..., Any]] = [first_of, through_thread, stall, hang, cancel_after_delivery]
     plans = load({"asyncio": asyncio} | {helper.__name__: helper for helper in helpers})
     async with quorate.AsyncClient(strict=True) as q:
         workers = [

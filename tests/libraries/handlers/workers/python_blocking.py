@@ -9,23 +9,9 @@ from collections.abc import Callable
 from typing import Any
 
 import quorate
-from python_common import GRACE, STALL, load, note_delivery, note_end_of_stall, report
+from python_common import GRACE, STALL, in_thread, load, note_delivery, note_end_of_stall, report
 
 Work = Callable[[], object]
-
-
-def in_thread(work: Work) -> "concurrent.futures.Future[object]":
-    """Unlike the thread of an executor, this one does not delay the end of the process."""
-    future: concurrent.futures.Future[object] = concurrent.futures.Future()
-
-    def run() -> None:
-        try:
-            future.set_result(work())
-        except BaseException as error:
-            future.set_exception(error)
-
-    threading.Thread(target=run, daemon=True).start()
-    return future
 
 
 def all_of(*branches: Work) -> list[object]:

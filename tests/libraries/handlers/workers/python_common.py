@@ -1,11 +1,13 @@
 """What both Python workers share. README.md describes their arguments and events."""
 
+import concurrent.futures
 import itertools
 import json
 import logging
 import os
 import sys
-from collections.abc import Iterator
+import threading
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -42,6 +44,20 @@ def load(helpers: dict[str, Any]) -> list[tuple[Any, str, dict[str, Any]]]:
         )
         for it in json.loads(sys.argv[3])
     ]
+
+
+def in_thread(work: Callable[[], object]) -> "concurrent.futures.Future[object]":
+    """Unlike the thread of an executor, this one does not delay the end of the process."""
+    future: concurrent.futures.Future[object] = concurrent.futures.Future()
+
+    def run() -> None:
+        try:
+            future.set_result(work())
+        except BaseException as error:
+            future.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return future
 
 
 def note_delivery(job: quorate.Job) -> None:

@@ -59,10 +59,10 @@ func newFamily(parent *quorate.Delivery, names ...string) *family {
 }
 
 func (f *family) spawns() (calls []work) {
-	task := quorate.NewTask[[]byte, string](client, "children")
+	task := quorate.NewTask[[]byte, string](client, f.parent.Topic+":children")
 	for at, name := range f.names {
 		calls = append(calls, func(ctx context.Context) (err error) {
-			f.children[at], err = task.Spawn(ctx, f.parent, name, []byte(bare(name)), nil)
+			f.children[at], err = task.Spawn(ctx, f.parent, name, []byte(name), nil)
 			return err
 		})
 	}
