@@ -26,7 +26,7 @@ jobs:
       - run: deploy/packages/build
       - run: sudo apt-get update && sudo apt-get install --yes netcat-openbsd qemu-user-static redis-tools
       - run: npm ci --ignore-scripts --prefix client/typescript
-      - run: tests/installation/run
+      - run: tests/packaging/installation/run
       - uses: actions/upload-artifact@v6
         with:
           name: packages

@@ -1,6 +1,6 @@
 package quorate_test
 
-// Durable steps, beyond the table that tests/scenarios runs against all libraries.
+// Durable steps, beyond the table that tests/libraries/scenarios runs against all libraries.
 
 import (
 	"context"

@@ -151,7 +151,7 @@ fn the_lists_of_the_libraries_match_the_command_table() {
         ("typescript/src/protocol/commands.ts", typescript()),
         ("go/internal/wire/commands.go", go()),
     ] {
-        let path = format!("{}/../client/{file}", env!("CARGO_MANIFEST_DIR"));
+        let path = format!("{}/../../client/{file}", env!("CARGO_MANIFEST_DIR"));
         if std::env::var_os("QUORATE_BLESS").is_some() {
             std::fs::write(&path, &generated).unwrap();
         }

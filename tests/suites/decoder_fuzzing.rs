@@ -14,6 +14,7 @@ mod targets;
 
 use allocation_counter::measure;
 use bytes::{Bytes, BytesMut};
+use quorate_harness::resp;
 use quorate_protocol::backup;
 use quorate_protocol::cache::{
     CacheClaim, CacheMessage, Changed, Evicted, Grant, Invalidation, LeaseClaim, LeaseGranted, LeaseName,
@@ -39,7 +40,6 @@ use quorate_protocol::placement::{PlacementRules, Zone};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::snapshot_chunks;
 use quorate_protocol::wire::Wire;
-use quorate_tests::support::resp;
 use std::num::NonZeroU64;
 
 use targets::text_requests;

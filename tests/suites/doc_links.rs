@@ -5,15 +5,13 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use quorate_harness::repository;
+
 /// Directories with generated files or with data. They are not checked.
 const SKIPPED_DIRECTORIES: [&str; 7] =
     [".git", "artifacts", "bench-data", "corpus", "node_modules", "quorate-data", "target"];
 /// The directories with code, as the manual writes the beginning of a path.
 const CODE_DIRECTORIES: [&str; 6] = ["bench-client/", "client/", "engine/", "protocol/", "server/", "tests/"];
-
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace")
-}
 
 struct TextFile {
     path: PathBuf,
@@ -27,7 +25,7 @@ impl TextFile {
 
     /// Describes a finding in this file.
     fn hit(&self, what: &str) -> String {
-        let name = self.path.strip_prefix(root()).expect("it lies in the workspace");
+        let name = self.path.strip_prefix(repository()).expect("it lies in the workspace");
         format!("{}: {what}", name.display())
     }
 }
@@ -35,7 +33,7 @@ impl TextFile {
 /// Returns all text files of the repository, except for the recordings of earlier releases.
 fn text_files() -> Vec<TextFile> {
     let mut found = Vec::new();
-    let mut waiting = vec![root().to_owned()];
+    let mut waiting = vec![repository().to_owned()];
     while let Some(path) = waiting.pop() {
         if path.is_dir() {
             let entries =
@@ -101,7 +99,7 @@ fn relative_links_lead_to_files_and_headings() {
 #[test]
 fn the_pages_that_the_code_names_exist() {
     let is_in_path = |c: char| c.is_ascii_alphanumeric() || "/-_.#".contains(c);
-    let readme = root().join("README.md");
+    let readme = repository().join("README.md");
     let mut hits = Vec::new();
     for file in text_files().iter().filter(|file| !file.is_page()) {
         let words = file.text.split(|c| !is_in_path(c));
@@ -123,7 +121,7 @@ fn the_code_that_the_manual_names_exists() {
     for page in text_files().iter().filter(|file| file.is_page()) {
         let text = prose(&page.text);
         let paths = text.split('`').skip(1).step_by(2).filter(is_code);
-        hits.extend(paths.filter(|path| !root().join(path).exists()).map(|path| page.hit(path)));
+        hits.extend(paths.filter(|path| !repository().join(path).exists()).map(|path| page.hit(path)));
     }
     none("files that do not exist", &hits);
 }

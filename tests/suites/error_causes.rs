@@ -130,7 +130,7 @@ fn manual(page: &str) -> String {
 
 #[test]
 fn the_libraries_and_the_manual_have_the_table_of_causes() {
-    let path = |file| format!("{}/../{file}", env!("CARGO_MANIFEST_DIR"));
+    let path = |file| format!("{}/../../{file}", env!("CARGO_MANIFEST_DIR"));
     let page = "docs/reference/errors.md";
     for (file, generated) in [
         ("client/python/quorate/_causes.py", python()),

@@ -1,7 +1,7 @@
-//! Tests the main features of Quorate on three real nodes. The script tests/compose/run also runs
-//! these tests, with nodes in containers.
+//! Tests the main features of Quorate on three real nodes. The script tests/packaging/compose/run
+//! also runs these tests, with nodes in containers.
 
-use quorate_tests::support::{Cluster, poll};
+use quorate_harness::{Cluster, poll};
 
 /// When the lease of a lock ends, the next waiting owner gets the lock. The leader logs that the
 /// old holder did not release the lock.

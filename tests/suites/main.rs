@@ -1,56 +1,11 @@
-//! Tests with real clusters, clients and files, and tests of the source text itself. Each module
-//! tests one subject.
+//! The first tests, which need nothing but the debug build: the functional test on three real
+//! nodes, the transcripts, the decoders, and the rules of the source text.
 
-mod ages;
-mod aliases;
-mod bursts;
-mod cancelled_requests;
-mod check_subcommand;
-mod client_protocols;
-mod client_tracking;
 mod command_lists;
-mod commands_to_any_node;
-mod conditional_writes;
-mod crash;
 mod decoder_fuzzing;
-mod directory_lock;
 mod doc_links;
 mod error_causes;
-mod extreme_requests;
-mod failover;
-mod fencing_tokens;
-mod first_release;
 mod functional;
-mod getv_fill;
-mod handshake_fuzzing;
-mod health_checks;
-mod info;
-mod init_subcommand;
-mod interface;
-mod jobs;
-mod lease_reads;
-mod list_cursors;
-mod live_messages;
-mod lock_holder_failures;
-mod locks;
-mod logins;
-mod metrics;
-mod old_kernel;
 mod protocol_test_vectors;
-mod queues;
-mod redis_rules;
 mod replies;
-mod rights;
-mod rust_client_retries;
-mod scripts;
-mod service_manager;
-mod slow_log;
-mod startup;
-mod suspects;
-mod system_limits;
 mod tidy;
-mod tls_clients;
-mod tls_peers;
-mod typed_input;
-mod users;
-mod waiting_reads;

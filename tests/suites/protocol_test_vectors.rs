@@ -14,7 +14,7 @@ use quorate_protocol::wire::Wire;
 use serde_json::Value;
 
 fn data(name: &str) -> Value {
-    let path = format!("{}/data/{name}", env!("CARGO_MANIFEST_DIR"));
+    let path = format!("{}/../data/{name}", env!("CARGO_MANIFEST_DIR"));
     let text = std::fs::read_to_string(&path).expect("the vectors are readable");
     serde_json::from_str(&text).expect("the vectors are JSON")
 }
@@ -210,7 +210,7 @@ fn numbers() -> String {
 
 #[test]
 fn the_tables_in_the_protocol_document_match_the_code() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/protocol.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/protocol.md");
     let document = std::fs::read_to_string(path).expect("docs/protocol.md");
     let (before, rest) = document.split_once(BEGIN).expect("the document has the start mark");
     let (_, after) = rest.split_once(END).expect("the document has the end mark");

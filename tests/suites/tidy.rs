@@ -4,7 +4,9 @@
 mod imports;
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+
+use quorate_harness::repository;
 
 /// The maximum number of lines in a file, not counting its unit tests.
 const LINES_MAX: usize = 1000;
@@ -28,10 +30,6 @@ const RETIRED_WORDS: [&str; 14] = [
     "somebody",
 ];
 
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace")
-}
-
 struct Source {
     /// The path of the file in the workspace, with `/` as the separator.
     name: String,
@@ -54,7 +52,7 @@ fn sources() -> Vec<Source> {
     let mut found = Vec::new();
     let mut waiting: Vec<PathBuf> =
         ["protocol", "engine", "security", "server", "client", "bench-client", "benches", "tests"]
-            .map(|room| root().join(room))
+            .map(|room| repository().join(room))
             .into();
     while let Some(path) = waiting.pop() {
         if path.is_dir() {
@@ -65,7 +63,7 @@ fn sources() -> Vec<Source> {
             waiting
                 .extend(entries.filter(|path| !path.ends_with("target") && !path.ends_with("node_modules")));
         } else if path.extension().is_some_and(|end| end == "rs") {
-            let name = path.strip_prefix(root()).expect("it lies in the workspace");
+            let name = path.strip_prefix(repository()).expect("it lies in the workspace");
             let name = name.to_string_lossy().replace('\\', "/");
             found.push(Source { name, text: fs::read_to_string(&path).expect("it is text") });
         }
@@ -167,7 +165,7 @@ fn the_engine_is_pure() {
         "engine code that uses std, tokio or random numbers",
         &lines_with(&["std::", "tokio", "thread_rng", "getrandom"], engine),
     );
-    let lib = fs::read_to_string(root().join("engine/src/lib.rs")).expect("it is there");
+    let lib = fs::read_to_string(repository().join("engine/src/lib.rs")).expect("it is there");
     assert!(lib.contains("#![no_std]"));
     none(
         "engine code that uses hash tables, whose order is random",
@@ -230,7 +228,7 @@ fn only_the_event_loop_steps_and_only_the_clock_reads_time() {
 fn unsafe_stands_in_few_files() {
     let may_have = ["storage/mmap.rs", "main.rs", "memory/allocator.rs", "scripts/work_limit.rs"];
     let mut may_have = may_have.map(|file| format!("server/src/{file}")).to_vec();
-    may_have.extend(["tests/network/host.rs", "tests/crowds/forks.rs"].map(String::from));
+    may_have.extend(["tests/harness/network/host.rs", "tests/simulated/crowds/forks.rs"].map(String::from));
     let hits = lines_with(&["unsafe "], |source| is_not_this(source) && !may_have.contains(&source.name));
     none("unsafe code", &hits);
 }
@@ -240,11 +238,11 @@ fn syncing_is_switched_off_in_one_place_that_nothing_shipped_can_reach() {
     let seams = lines_with(&["quorate_no_sync"], is_not_this);
     assert!(
         seams.len() == 1 && seams[0].starts_with("server/src/storage/file_operations.rs:"),
-        "only one line may switch syncing off, for tests/power: {seams:?}"
+        "only one line may switch syncing off, for tests/tools/power: {seams:?}"
     );
     let configurations = [".ci/run", ".cargo/config.toml", "server/Cargo.toml", "Dockerfile", "compose.yaml"];
     for name in configurations {
-        let text = fs::read_to_string(root().join(name)).unwrap_or_default();
+        let text = fs::read_to_string(repository().join(name)).unwrap_or_default();
         assert!(!text.contains("no_sync"), "{name} switches syncing off");
     }
 }

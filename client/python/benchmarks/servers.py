@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-sys.path[:0] = [str(HERE.parent), str(HERE.parents[2] / "tests" / "scenarios")]
+sys.path[:0] = [str(HERE.parent), str(HERE.parents[2] / "tests" / "libraries" / "scenarios")]
 
 from nodes import Cluster, free_port, poll  # noqa: E402
 

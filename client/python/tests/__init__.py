@@ -7,6 +7,6 @@ from pathlib import Path
 REPOSITORY = Path(__file__).resolve().parents[3]
 
 # For `nodes` and `proxy`.
-sys.path.append(str(REPOSITORY / "tests" / "scenarios"))
+sys.path.append(str(REPOSITORY / "tests" / "libraries" / "scenarios"))
 # Many tests cause warnings on purpose.
 logging.getLogger("quorate").addHandler(logging.NullHandler())

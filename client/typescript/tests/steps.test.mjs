@@ -1,4 +1,4 @@
-// Durable steps, beyond the table that tests/scenarios runs against all libraries.
+// Durable steps, beyond the table that tests/libraries/scenarios runs against all libraries.
 
 import assert from "node:assert/strict";
 import { JobGoneError, Transaction, WaitTimeoutError } from "quorate";

@@ -1,6 +1,6 @@
 //! A cluster of engines for tests, with a reliable network and reliable disks.
 //!
-//! The simulator in `tests/sim` also simulates faults of networks and disks.
+//! The simulator in `tests/simulated/simulator` also simulates faults of networks and disks.
 #![allow(dead_code, reason = "each test file uses a part of the functions")]
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -1,4 +1,4 @@
-//! Tests of rules and decisions. tests/suites/rights.rs tries every command on a real node.
+//! Tests of rules and decisions. tests/processes/rights.rs tries every command on a real node.
 
 use super::*;
 use crate::command::{CATEGORIES, find_request, parse};

@@ -6,7 +6,7 @@
 //! on its own thread. Connections that track by prefix (BCAST) are stored separately: they get an
 //! invalidation for each write of a key with one of their prefixes.
 //! The functions only return the invalidations for clients, and the callers send them. So the
-//! simulator (`tests/sim`) can run the same code.
+//! simulator (`tests/simulated/simulator`) can run the same code.
 //!
 //! Invariants:
 //! - The table has an entry for a key only while the read cache of the node has the key. When the

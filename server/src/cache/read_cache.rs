@@ -1,8 +1,8 @@
 //! The cached keys of a node. Client connections read them without the engine.
 //!
 //! The engine decides which keys are cached. Its decisions are effects, which `apply` performs on
-//! the engine's thread. Connections look up keys, each in its own task. The simulator (`tests/sim`)
-//! runs the same code.
+//! the engine's thread. Connections look up keys, each in its own task. The simulator
+//! (`tests/simulated/simulator`) runs the same code.
 //!
 //! A node needs a cache lease from a shard to read the cached keys of that shard. Each new lease
 //! has a new number, the generation. Each cached key stores the generation of its lease.

@@ -46,8 +46,8 @@ const SPARE_SEGMENTS_SPACE_BYTES: u64 = 1 << 30;
 /// Only one thread at a time may change the reserve file.
 static RESERVE: Mutex<()> = Mutex::new(());
 
-/// False only in a special build that syncs nothing. With this build, the test in `tests/power`
-/// must find lost writes. This proves that the test can detect them.
+/// False only in a special build that syncs nothing. With this build, the test in
+/// `tests/tools/power` must find lost writes. This proves that the test can detect them.
 const SYNC_IS_ENABLED: bool = !cfg!(quorate_no_sync);
 
 /// Called when an operation fails because the disk is full. Returns true to repeat the operation,

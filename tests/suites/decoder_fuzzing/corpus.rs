@@ -14,6 +14,9 @@ use quorate_engine::journal::{
     Standing, double_buffered_file,
 };
 use quorate_engine::snapshot::Header;
+use quorate_harness::raw_connection::{encoded, request};
+use quorate_harness::releases::{FIRST, unpack};
+use quorate_harness::resp;
 use quorate_protocol::backup::{Head, Part};
 use quorate_protocol::command::find;
 use quorate_protocol::feature_level::FeatureLevel;
@@ -22,9 +25,6 @@ use quorate_protocol::id::{ClusterId, ShardId};
 use quorate_protocol::peer_framing::put_frame;
 use quorate_protocol::snapshot_chunks::Chunks;
 use quorate_protocol::wire::Wire;
-use quorate_tests::support::raw_connection::{encoded, request};
-use quorate_tests::support::releases::{FIRST, unpack};
-use quorate_tests::support::resp;
 
 use super::targets::{self, SEGMENT_BYTES, SEPARATOR, meta};
 use super::{greetings, link_frames, members, raft_frame, samples, welcomes};
@@ -39,7 +39,7 @@ fn scenarios() -> Vec<Vec<String>> {
         let is_command = find(words[0].as_bytes()).is_some() && !line.contains("huge");
         is_command.then(|| words.join(" "))
     };
-    let scenarios = include_str!("../interface/probes.txt").split("\n\n");
+    let scenarios = include_str!("../../releases/interface/probes.txt").split("\n\n");
     let scenarios = scenarios.map(|scenario| scenario.lines().filter_map(command).collect::<Vec<_>>());
     scenarios.filter(|commands| !commands.is_empty()).collect()
 }
@@ -188,7 +188,7 @@ fn logins() -> Vec<Vec<u8>> {
 
 #[test]
 fn the_fuzz_targets_get_past_the_checksums_of_their_corpus() {
-    let fuzzers = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/targets");
+    let fuzzers = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/targets");
     for (name, target, inputs) in corpus() {
         let accepted = inputs.iter().filter(|input| target(input)).count();
         // Some commands are not for a shard, or are invalid on purpose.

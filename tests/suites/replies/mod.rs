@@ -8,7 +8,7 @@ use quorate_thread_cluster::{Client, Setup, ThreadCluster};
 
 use protocols::Protocol;
 
-const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/suites/replies");
+const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/replies");
 
 /// The simulated time of an input: more than two ticks. A later reply stands below a later input.
 const INPUT_TIME_US: u64 = 50_000;

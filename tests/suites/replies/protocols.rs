@@ -1,11 +1,11 @@
 //! Turns the commands of a transcript into bytes, and the bytes of replies into lines.
 
 use bytes::BytesMut;
+use quorate_harness::raw_connection::{encoded, request};
+use quorate_harness::resp::{encode, read_value};
 use quorate_protocol::frame::{Frame, RequestFrame, decode};
 use quorate_protocol::id::{ClientId, ClientSeq};
 use quorate_protocol::resp::Dialect;
-use quorate_tests::support::raw_connection::{encoded, request};
-use quorate_tests::support::resp::{encode, read_value};
 
 #[derive(Clone, Copy)]
 pub(super) enum Protocol {

@@ -1,4 +1,4 @@
-//! Tests the conversion with parts that are built row by row. `tests/suites/first_release.rs`
+//! Tests the conversion with parts that are built row by row. `tests/releases/first_release.rs`
 //! restores the backups that the first release has written.
 
 use alloc::string::ToString;

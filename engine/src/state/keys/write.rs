@@ -1,6 +1,6 @@
 //! Applies the commands that write keys.
 //!
-//! They follow the Redis 7.4 command reference. `tests/slow/third_party_tools.rs` compares the
+//! They follow the Redis 7.4 command reference. `tests/processes/third_party_tools.rs` compares the
 //! replies with those of Redis.
 
 use bytes::Bytes;

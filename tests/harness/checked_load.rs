@@ -1,0 +1,161 @@
+//! A load on three nodes that notices every lost or repeated write.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use quorate_client::{Client, Connector, Error, Fetch, JobState, Lock, Nack, Publish, Set};
+use tokio::runtime::Runtime;
+use tokio::task::JoinHandle;
+
+use crate::real_cluster::Cluster;
+use crate::wait::poll;
+
+/// The number of rounds that a client has completed, and its task.
+type Worker = (Arc<AtomicU64>, JoinHandle<Result<(), Error>>);
+
+/// The time between the rounds of all clients but the first, which always has a request in flight.
+/// Without it, a load takes all processors from the other tests.
+const PACE: Duration = Duration::from_millis(100);
+const LEASE: Duration = Duration::from_secs(600);
+
+/// Clients that use keys, locks, queues and transactions. Each of them checks its own data in every
+/// round, and ends at the first error.
+pub struct Load {
+    runtime: Runtime,
+    workers: Vec<Worker>,
+    stopping: Arc<AtomicBool>,
+}
+
+impl Load {
+    /// Starts clients whose names begin with `prefix`. `secure` adds their TLS and their login.
+    pub fn start(cluster: &Cluster, prefix: &str, secure: impl Fn(Connector) -> Connector) -> Self {
+        Self::start_at_level(cluster, 1, prefix, secure)
+    }
+
+    /// Like `start`. From level 3 on, the clients also use databases, hashes and the history of
+    /// jobs.
+    pub fn start_at_level(
+        cluster: &Cluster,
+        level: u64,
+        prefix: &str,
+        secure: impl Fn(Connector) -> Connector,
+    ) -> Self {
+        let (runtime, stopping) = (Runtime::new().expect("a runtime"), Arc::default());
+        let worker = |number: usize| {
+            let addresses = (0..3).map(|n| cluster.address(1 + (number + n) % 3).to_string());
+            let database = if level >= 3 { [0, 1, 15][number % 3] } else { 0 };
+            let client = runtime
+                .block_on(secure(Connector::new(addresses).database(database)).connect())
+                .expect("the client connects");
+            let (rounds, prefix) = (Arc::default(), format!("{prefix}{{worker{number}}}"));
+            let pace = (number > 0).then_some(PACE);
+            (
+                Arc::clone(&rounds),
+                runtime.spawn(work(client, level, prefix, pace, rounds, Arc::clone(&stopping))),
+            )
+        };
+        Self { workers: (0..6).map(worker).collect(), runtime, stopping }
+    }
+
+    /// Waits until every client has completed some more rounds.
+    pub fn wait_for_progress(&mut self) {
+        let goals: Vec<u64> =
+            self.workers.iter().map(|(rounds, _)| rounds.load(Ordering::Relaxed) + 5).collect();
+        for ((rounds, task), goal) in self.workers.iter_mut().zip(goals) {
+            poll("progress", || (task.is_finished() || rounds.load(Ordering::Relaxed) >= goal).then_some(()));
+            assert!(!task.is_finished(), "a client has failed: {:?}", self.runtime.block_on(task));
+        }
+    }
+
+    pub fn finish(mut self) {
+        self.wait_for_progress();
+        self.stopping.store(true, Ordering::Relaxed);
+        for (_, task) in self.workers {
+            assert_eq!(self.runtime.block_on(task).expect("no check has failed"), Ok(()));
+        }
+    }
+}
+
+async fn work(
+    client: Client,
+    level: u64,
+    prefix: String,
+    pace: Option<Duration>,
+    rounds: Arc<AtomicU64>,
+    stopping: Arc<AtomicBool>,
+) -> Result<(), Error> {
+    let name = |kind: &str| format!("{prefix}{kind}");
+    let (mut round, mut last_token, mut last_id) = (0_u64, 0, 0);
+    let mut dead_jobs = Vec::new();
+    while !stopping.load(Ordering::Relaxed) {
+        round += 1;
+        let lock = client
+            .lock(name("lock"), Lock::owned_by(name("owner")).ttl(LEASE))
+            .await?
+            .expect("the lock is free");
+        let id = client.publish(name("jobs"), round.to_string(), Publish::default()).await?;
+        assert!(lock.token() > std::mem::replace(&mut last_token, lock.token()) && id > last_id);
+        last_id = id;
+        let jobs = client.fetch(name("jobs"), Fetch::default().count(10).detached(LEASE)).await?;
+        assert_eq!(jobs.iter().map(|job| (job.id, job.attempt)).collect::<Vec<_>>(), [(id, 1)]);
+        let step = client.transaction().ack(&jobs[0]).command(["INCR".to_owned(), name("count")]);
+        let step = step.set(name(&format!("key{round}")), "v", Set::default());
+        step.publish(name("done"), round.to_string(), Publish::default())
+            .exec()
+            .await?
+            .expect("nothing is watched");
+        assert_eq!(client.get(name("count")).await?, Some(round.to_string().into()));
+        if level >= 3 {
+            dead_jobs.push(write_at_level_3(&client, &prefix, round).await?);
+        }
+        assert!(lock.unlock().await?, "the lock was held all the time");
+        rounds.store(round, Ordering::Relaxed);
+        if let Some(pace) = pace {
+            tokio::time::sleep(pace).await;
+        }
+    }
+    for first in (1..=round).step_by(1000) {
+        let keys: Vec<String> =
+            (first..=round).take(1000).map(|round| name(&format!("key{round}"))).collect();
+        let count = keys.len() as u64;
+        assert_eq!(client.exists(keys).await?, count);
+        let done = client.fetch(name("done"), Fetch::default().count(1000).detached(LEASE)).await?;
+        assert!(
+            done.iter()
+                .map(|message| &message.body[..])
+                .eq((first..first + count).map(|n| n.to_string().into_bytes()))
+        );
+    }
+    if level >= 3 {
+        check_at_level_3(&client, &prefix, &dead_jobs).await?;
+    }
+    Ok(())
+}
+
+/// Lets a job with a header die with a reason, and counts it in a hash. Returns its id.
+async fn write_at_level_3(client: &Client, prefix: &str, round: u64) -> Result<u64, Error> {
+    let topic = format!("{prefix}failing");
+    let options = Publish::default().id(round.to_string()).ttl(LEASE).header("round", round.to_string());
+    let id = client.publish(topic.clone(), "job", options).await?;
+    let jobs = client.fetch_full(topic, Fetch::default().count(10).detached(LEASE)).await?;
+    assert_eq!(jobs.iter().map(|job| job.first_id).collect::<Vec<_>>(), [id]);
+    let step = client.transaction().nack_with(&jobs[0], Nack::default().dead().reason(round.to_string()));
+    step.incr_field(format!("{prefix}hash"), id.to_string(), 1).exec().await?.expect("nothing is watched");
+    Ok(id)
+}
+
+async fn check_at_level_3(client: &Client, prefix: &str, dead_jobs: &[u64]) -> Result<(), Error> {
+    let (topic, hash) = (format!("{prefix}failing"), client.get_hash(format!("{prefix}hash")).await?);
+    assert_eq!(hash.len(), dead_jobs.len());
+    for (round, &id) in (1_u64..).zip(dead_jobs) {
+        assert_eq!(hash[id.to_string().as_bytes()], "1");
+        let job = client.job_info(topic.clone(), id).await?.expect("the dead letter exists");
+        assert_eq!((job.state, job.reason), (JobState::Dead, Some(round.to_string().into())));
+        assert_eq!(job.headers["round"], round.to_string());
+    }
+    assert_eq!(client.retry_jobs(topic.clone(), &dead_jobs[..1]).await?, 1);
+    let jobs = client.fetch_full(topic, Fetch::default().count(10).detached(LEASE)).await?;
+    assert_eq!(jobs.iter().map(|job| job.first_id).collect::<Vec<_>>(), dead_jobs[..1]);
+    Ok(())
+}

@@ -1,0 +1,78 @@
+//! Builds the programs that the tests run: the server, the command line client and the load
+//! generator.
+//!
+//! They are built at the first use, with the same features as the running test. So cargo compiles
+//! no library a second time.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::OnceLock;
+
+use quorate_engine::deliberate_bugs::ActiveBug;
+
+/// Whether this crate was built with `--workspace`. Then the engine contains the deliberate bugs of
+/// the simulator, which the programs never enable.
+const IS_WORKSPACE_BUILD: bool = size_of::<ActiveBug>() > 0;
+
+/// Returns the root of the repository.
+#[must_use]
+pub fn repository() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR").trim_end_matches("/tests/harness"))
+}
+
+/// Returns the path of the server's program, and builds it first if necessary. The environment
+/// variable `QUORATE_SERVER` can name another program.
+///
+/// # Panics
+/// If the build fails.
+pub fn binary() -> &'static Path {
+    static BINARY: OnceLock<PathBuf> = OnceLock::new();
+    BINARY.get_or_init(|| match std::env::var_os("QUORATE_SERVER") {
+        Some(other) => other.into(),
+        None => directory().join("quorate-server"),
+    })
+}
+
+/// Returns the path of the command line client, and builds it first if necessary.
+///
+/// # Panics
+/// If the build fails.
+pub fn cli() -> &'static Path {
+    static BINARY: OnceLock<PathBuf> = OnceLock::new();
+    BINARY.get_or_init(|| directory().join("quorate"))
+}
+
+/// Returns the path of the load generator, and builds it first if necessary.
+///
+/// # Panics
+/// If the build fails.
+pub fn bench_client() -> &'static Path {
+    static BINARY: OnceLock<PathBuf> = OnceLock::new();
+    BINARY.get_or_init(|| directory().join("bench-client"))
+}
+
+/// Cargo runs only once, because it waits for other builds, and a test with running nodes cannot.
+fn directory() -> &'static Path {
+    static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
+    DIRECTORY.get_or_init(build)
+}
+
+fn build() -> PathBuf {
+    let this = std::env::current_exe().expect("the path of this program");
+    let directory = this.parent().expect("the directory of this program");
+    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+    let mut build = Command::new(cargo);
+    build.args(["build", "--quiet", "--bin", "quorate-server", "--bin", "quorate", "--bin", "bench-client"]);
+    build.args(IS_WORKSPACE_BUILD.then_some("--workspace")).current_dir(repository());
+    // `cargo build` writes the programs to target/PROFILE/. This program is also there, or it is a
+    // test program, target/PROFILE/deps/TEST-HASH.
+    let mut profile = directory;
+    if directory.ends_with("deps") {
+        profile = directory.parent().expect("the directory of the profile");
+    }
+    if profile.ends_with("release") {
+        build.arg("--release");
+    }
+    assert!(build.status().is_ok_and(|status| status.success()), "the programs cannot be built");
+    profile.into()
+}

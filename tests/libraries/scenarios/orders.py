@@ -1,0 +1,122 @@
+"""Runs 1,000 orders of examples/orders, while workers and nodes die and the code changes."""
+
+import signal
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+from nodes import Cluster, at_once, clean_environment, fields, poll
+from stage import Stage
+
+_ROOT = Path(__file__).resolve().parents[3]
+_ORDERS = 1000
+_OLD = (_ROOT / "examples" / "orders" / "pipeline.py").read_text()
+_APPROVAL = "        if job.wait_for("
+_NEW = _OLD.replace(_APPROVAL, f'        job.step("screen", lambda: book(job, "screens"))\n{_APPROVAL}')
+# Of five orders, one has an unknown item, and one is declined.
+_SHOP = """
+import sys, pipeline
+for line in sys.stdin:
+    verb, first, last = line.split()
+    for number in range(int(first), int(last)):
+        if verb == "place":
+            pipeline.place(number, ["tea", "cup" if number % 5 else "unicorn"])
+        elif number % 5:
+            assert pipeline.decide(number, number % 5 > 1), number
+    print(flush=True)
+"""
+
+
+class Shop:
+    def __init__(self, cluster: Cluster, cleanup: ExitStack) -> None:
+        self._cluster, self._cleanup = cluster, cleanup
+        self._web = self._start(_SHOP)
+        self.workers = [self._start(_OLD), self._start(_OLD)]
+
+    def _start(self, source: str) -> "subprocess.Popen[bytes]":
+        settings = {
+            "QUORATE_URL": "quorate://" + ",".join(node.address for node in self._cluster.nodes),
+            "PYTHONPATH": f"{_ROOT / 'client' / 'python'}:{_ROOT / 'examples' / 'orders'}",
+        }
+        with (self._cluster.directory / "shop.log").open("ab") as log:
+            process = subprocess.Popen(
+                [sys.executable, "-B", "-c", source],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=log,
+                env=clean_environment() | settings,
+            )
+        self._cleanup.enter_context(process)
+        self._cleanup.callback(process.kill)
+        return process
+
+    def begin(self, verb: str, first: int, last: int) -> None:
+        assert self._web.stdin
+        self._web.stdin.write(f"{verb} {first} {last}\n".encode())
+        self._web.stdin.flush()
+
+    def finish(self) -> None:
+        assert self._web.stdout
+        assert self._web.stdout.readline(), "the shop has ended"
+
+    def replace_worker(self, source: str, how: signal.Signals) -> None:
+        old, *self.workers = [*self.workers, self._start(source)]
+        old.send_signal(how)
+
+    def until_booked(self, number: int) -> None:
+        poll(f"order {number} is charged", lambda: self._cluster.call("EXISTS", f"{{shop}}order:{number}"))
+
+    def until_mails(self, count: int) -> None:
+        poll(f"{count} orders have ended", lambda: self.messages("{shop}mails") >= count)
+
+    def messages(self, topic: str) -> int:
+        return int(fields(self._cluster.call("QINFO", topic) or []).get("messages", 0))
+
+    def restart_leader(self) -> None:
+        leader = self._cluster.leader()
+        leader.signal(signal.SIGKILL)
+        leader.start()
+        self._cluster.wait_until_ready()
+
+
+def _expected(number: int) -> dict[str, str]:
+    if number % 5 == 0:
+        return {"charges": "1", "refunds": "1"}
+    return {"charges": "1", "screens": "1"} | (
+        {"refunds": "1"} if number % 5 == 1 else {"shipped_cents": "1650"}
+    )
+
+
+def orders(stage: Stage) -> list[str]:
+    assert _NEW != _OLD
+    with ExitStack() as cleanup:
+        shop = Shop(stage.cluster, cleanup)
+        shop.begin("place", 0, _ORDERS)
+        for number in range(100, _ORDERS, 100):
+            shop.until_booked(number)
+            shop.replace_worker(
+                _OLD if number < 500 else _NEW, signal.SIGKILL if number % 200 else signal.SIGTERM
+            )
+            if number % 400 == 0:
+                shop.restart_leader()
+        shop.finish()
+        # The orders that the old version has begun now pass the further step.
+        shop.begin("decide", 0, _ORDERS)
+        for count in range(300, _ORDERS, 100):
+            shop.until_mails(count)
+            if count % 300 == 0:
+                shop.restart_leader()
+            else:
+                shop.replace_worker(_NEW, signal.SIGKILL)
+        shop.finish()
+        poll("all orders have ended", lambda: shop.messages("{shop}orders") == 0)
+        assert (shop.messages("{shop}mails"), shop.messages("{shop}orders.dlq")) == (_ORDERS, 0)
+
+    def check(first: int) -> None:
+        for number in range(first, first + 100):
+            booked = fields(stage.cluster.call("HGETALL", f"{{shop}}order:{number}"))
+            assert booked == _expected(number), f"order {number} has {booked}"
+
+    at_once(check, range(0, _ORDERS, 100))
+    return [f"{_ORDERS} orders, each step once" if client == "python" else "-" for client in stage.clients]

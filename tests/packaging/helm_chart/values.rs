@@ -1,0 +1,96 @@
+//! Tests which values the chart accepts, and what it makes of them.
+
+use std::path::Path;
+use std::process::Command;
+
+use quorate_harness::releases::{LEVEL_2_COMMIT, LEVEL_3_COMMIT, copy_directory};
+use quorate_harness::{Scratch, run};
+use serde_json::json;
+
+use super::chart::{Objects, PATH, REQUIRED, has_tools, template, tool};
+
+#[test]
+fn the_chart_passes_lint_and_needs_an_image_and_a_secret() {
+    if !has_tools() {
+        return;
+    }
+    let lint = run(tool("helm").args(["lint", "--strict", PATH, REQUIRED]), "");
+    assert_eq!(lint.code, Some(0), "{lint:?}");
+    for (given, missing) in [("--set=image=q", "set existingSecret"), ("--set=existingSecret=s", "set image")]
+    {
+        let output = run(tool("helm").args(["template", PATH, given]), "");
+        assert!(output.code == Some(1) && output.err.contains(missing), "{output:?}");
+    }
+}
+
+#[test]
+fn wrong_values_are_refused_with_their_cause() {
+    if !has_tools() {
+        return;
+    }
+    for (values, cause) in [
+        ("replicaCount: 5", "replicaCount"),
+        ("zones: [a b]", "zones"),
+        ("settings: {zone: a}", "the chart sets zone itself"),
+        ("shards: 0", "shards"),
+        ("backup: {keep: 0}", "keep"),
+        ("storage: {size: 10GB}", "size"),
+        ("replicas: 1", "for a new cluster set founders=1"),
+        ("founders: 1", "a single founder would found an empty cluster"),
+        ("settings: {initial-quorum: majority}", "the chart sets initial-quorum itself"),
+    ] {
+        let output = template(values);
+        assert!(output.code == Some(1) && output.err.contains(cause), "{values}: {output:?}");
+    }
+    for values in [
+        "{replicas: 1, founders: 1}",
+        "{replicas: 0, founded: true}",
+        "{settings: null, tlsNames: null, zones: null}",
+    ] {
+        let output = template(values);
+        assert_eq!(output.code, Some(0), "{values}: {output:?}");
+    }
+}
+
+/// `helm upgrade --reuse-values` puts the defaults of the old chart in the place of the new ones.
+#[test]
+fn the_defaults_of_earlier_charts_give_the_same_objects() {
+    if !has_tools() {
+        return;
+    }
+    let scratch = Scratch::new();
+    let copy = scratch.path().join("quorate");
+    copy_directory(Path::new(PATH), &copy);
+    let render = |chart: &Path| {
+        let arguments = ["template", "quorate", REQUIRED, "--set=backup.existingClaim=backups"];
+        let output = run(tool("helm").args(arguments).arg(chart), "");
+        assert_eq!(output.code, Some(0), "{output:?}");
+        output.out
+    };
+    for commit in [LEVEL_2_COMMIT, LEVEL_3_COMMIT] {
+        let old = run(Command::new("git").args(["-C", PATH, "show", &format!("{commit}:./values.yaml")]), "");
+        assert_eq!(old.code, Some(0), "{old:?}");
+        std::fs::write(copy.join("values.yaml"), old.out).unwrap();
+        assert_eq!(render(&copy), render(Path::new(PATH)), "{commit}");
+    }
+    assert!(!template("zoneLabel: ''").out.contains("QUORATE_ZONE"));
+}
+
+#[test]
+fn settings_become_the_flags_that_they_look_like() {
+    if !has_tools() {
+        return;
+    }
+    let objects = Objects::render(
+        "{ipv6: true, settings: {scripts: off, store-max-memory: 1073741824, allow: [anonymous, plain-clients]}}",
+    );
+    let arguments = objects.pod_template()["spec"]["containers"][0]["args"].as_array().unwrap();
+    for flag in [
+        "--listen=[::]:7411",
+        "--scripts=off",
+        "--store-max-memory=1073741824",
+        "--allow=anonymous,plain-clients",
+    ] {
+        assert!(arguments.contains(&json!(flag)), "{flag} in {arguments:?}");
+    }
+}

@@ -1,0 +1,288 @@
+//! Runs `bench-client` from the command line, against real clusters.
+
+use std::fs;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use quorate_harness::{Client, Cluster, RunOutput, Scratch, bench_client, binary, next_ports, poll, run};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+/// Returns a command that runs one short measurement and prints the results as JSON.
+fn bench(cluster: &Cluster, words: &str) -> Command {
+    let servers: Vec<String> = (1..=cluster.size()).map(|id| cluster.address(id).to_string()).collect();
+    let mut command = Command::new(bench_client());
+    command.args(words.split(' ')).args(["--servers", &servers.join(",")]);
+    command.args(["--runs", "1", "--warmup", "0", "--json", "-"]);
+    command
+}
+
+/// Returns the results of a command that runs one measurement. The command must succeed.
+fn results(output: &RunOutput) -> Value {
+    assert_eq!(output.code, Some(0), "{}", output.err);
+    results_despite_errors(output)
+}
+
+fn results_despite_errors(output: &RunOutput) -> Value {
+    let json: Value = serde_json::from_str(&output.out).expect("the output is JSON");
+    json["runs"][0].clone()
+}
+
+#[test]
+fn every_workload_runs_without_errors_over_both_protocols() {
+    const WORKLOADS: [&str; 19] = [
+        "set",
+        "set --pipeline 8 --distribution sequential",
+        "get --keys 100 --distribution zipf",
+        "mix --keys 100 --reads 50 --pipeline 4",
+        "mix --keys 10 --fields 3 --reads 50",
+        "lock",
+        "lock contended",
+        "lock shared",
+        "lock waiting",
+        "publish --pipeline 8",
+        "queue --batch 8",
+        "queue --cycle",
+        "cold --keys 100",
+        "script --keys 100",
+        "live --subscribers 5 --pipeline 4 --rate 400 --probe",
+        "live --subscribers 2 --rate 40 --connections 2",
+        "mix --keys 100 --reads 50 --pipeline 4 --connections 2",
+        "lock --connections 2",
+        "queue --cycle --connections 2",
+    ];
+    let cluster = Cluster::start(3);
+    for protocol in ["binary", "resp"] {
+        std::thread::scope(|scope| {
+            for workload in WORKLOADS {
+                let words = format!("{workload} --protocol {protocol} --clients 4 --seconds 1");
+                let mut command = bench(&cluster, &words);
+                scope.spawn(move || {
+                    let output = run(&mut command, "");
+                    let results = results(&output);
+                    // On a loaded machine, the first operation may end after the run.
+                    assert!(results["latencies"][0]["count"].as_u64() > Some(0), "{words}: {results}");
+                    assert_eq!(results["errors"], serde_json::json!({}), "{words}: {}", output.err);
+                });
+            }
+        });
+    }
+}
+
+#[test]
+fn hashes_are_measured_in_the_database_of_the_url() {
+    for protocol in ["binary", "resp"] {
+        let cluster = Cluster::start(1);
+        let words = format!("mix --keys 5 --fields 20 --clients 2 --seconds 600 --protocol {protocol}");
+        let mut command = bench(&cluster, &words);
+        command.env("QUORATE_URL", format!("quorate://{}/3", cluster.address(1)));
+        let mut child =
+            command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the program starts");
+        let mut client = cluster.resp_client(1);
+        client.ask(["SELECT", "3"]);
+        poll("a full hash", || {
+            let key = client.ask(["KEYS", "*"]).elements().first()?.text();
+            (client.ask(["HLEN", &key]).text() == "20").then_some(())
+        });
+        assert_eq!(cluster.resp_client(1).ask(["DBSIZE"]).text(), "0");
+        child.kill().and_then(|()| child.wait()).expect("a child process");
+    }
+}
+
+/// Runs a measurement with four clients. The server is frozen when the measurement begins, and
+/// continues after `pause`.
+fn run_with_pause(words: &str, pause: Duration) -> RunOutput {
+    let mut cluster = Cluster::start(1);
+    cluster.signal(1, Signal::STOP);
+    let mut command = bench(&cluster, &format!("{words} --clients 4"));
+    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the program starts");
+    // The server is frozen, but the kernel accepts connections for it. When there are four
+    // connections, all clients have connected and the measurement has begun.
+    let port = format!(":{:04X} ", cluster.port(1));
+    poll("four connected clients", || {
+        let sockets = fs::read_to_string("/proc/net/tcp").ok()?;
+        let connected = sockets.lines().filter(|line| {
+            let fields: Vec<&str> = line.split_whitespace().collect();
+            format!("{} ", fields[2]).ends_with(&port) && fields[3] == "01"
+        });
+        (connected.count() >= 4).then_some(())
+    });
+    std::thread::park_timeout(pause);
+    cluster.signal(1, Signal::CONT);
+    let output = child.wait_with_output().expect("a child process");
+    let text = |bytes| String::from_utf8(bytes).expect("the text is UTF-8");
+    RunOutput { code: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
+}
+
+#[test]
+fn an_open_loop_includes_a_server_pause_in_the_latencies() {
+    let output = run_with_pause("set --rate 500 --seconds 1", Duration::from_millis(400));
+    let latency = &results(&output)["latencies"][0];
+    // The measurement must count the delay of all operations that should have begun during the
+    // pause. If it counted only the four operations that were pending, this percentile would be
+    // low.
+    assert!(latency["p90_us"].as_f64() > Some(200_000.0), "{latency}");
+    assert!(latency["count"].as_u64() > Some(100), "delayed operations are still sent: {latency}");
+}
+
+#[test]
+fn operations_that_finish_after_the_run_are_in_the_latencies() {
+    let output = run_with_pause("set --rate 100 --seconds 0.5", Duration::from_millis(1500));
+    let results = results(&output);
+    assert_eq!(results["operations"], 0, "no operation finished within the run: {results}");
+    assert_eq!(results["latencies"][0]["count"], 50, "{results}");
+    assert!(results["latencies"][0]["p50_us"].as_f64() > Some(500_000.0), "{results}");
+    assert_eq!(results["errors"], serde_json::json!({}));
+}
+
+#[test]
+fn operations_without_a_reply_are_errors() {
+    for (words, unanswered) in [("set --rate 100 --seconds 0.5", 50), ("set --seconds 0.5", 4)] {
+        let output = run_with_pause(words, Duration::from_secs(5));
+        assert_ne!(output.code, Some(0), "no operation succeeded");
+        let results = results_despite_errors(&output);
+        assert_eq!(results["errors"], serde_json::json!({ "UNANSWERED": unanswered }), "{words}");
+        assert!(results["latencies"][0]["p50_us"].is_null(), "{results}");
+    }
+}
+
+#[test]
+fn each_live_message_counts_once_for_each_subscriber() {
+    let cluster = Cluster::start(1);
+    let words =
+        "live --clients 1 --subscribers 3 --patterns 1030 --pipeline 2 --threads 2 --rate 6 --seconds 60";
+    let mut child = bench(&cluster, words).stdout(Stdio::null()).spawn().expect("the program starts");
+    let mut client = cluster.client(1);
+    poll("all patterns", || (client.ask("PUBSUB NUMPAT") == "1030").then_some(()));
+    child.kill().and_then(|()| child.wait()).expect("a child process");
+
+    let words = "live --clients 1 --subscribers 3 --pipeline 2 --threads 2 --rate 60 --seconds 0.5";
+    let results = results(&run(&mut bench(&cluster, words), ""));
+    let counts = [0, 1].map(|series| results["latencies"][series]["count"].as_u64());
+    assert_eq!(counts, [Some(30), Some(10)], "{results}");
+    assert_eq!(results["errors"], serde_json::json!({}));
+    assert!(results["longest_ping_us"].is_null(), "{results}");
+}
+
+#[test]
+fn the_probe_reports_the_pause_of_a_server() {
+    let output = run_with_pause("set --probe --seconds 0.3", Duration::from_millis(400));
+    let results = results(&output);
+    assert!(results["longest_ping_us"].as_f64() > Some(200_000.0), "{results}");
+}
+
+#[test]
+fn ctrl_c_ends_a_measurement_and_removes_its_keys() {
+    let cluster = Cluster::start(1);
+    let mut child =
+        bench(&cluster, "set --seconds 60").stdout(Stdio::null()).spawn().expect("the program starts");
+    let mut client = cluster.client(1);
+    poll("the first keys", || (client.ask("DBSIZE") != "0").then_some(()));
+    let pid = Pid::from_child(&child);
+    kill_process(pid, Signal::INT).expect("the process runs");
+    assert!(!child.wait().expect("a child process").success());
+    assert_eq!(client.ask("DBSIZE"), "0");
+}
+
+#[test]
+fn threads_cannot_share_connections() {
+    let cluster = Cluster::start(1);
+    let set = |connections| {
+        let words = format!("set --clients 4 --threads 2 --connections {connections} --seconds 0.3");
+        run(&mut bench(&cluster, &words), "")
+    };
+    let refused = set(3);
+    assert_eq!(refused.code, Some(1));
+    assert!(refused.err.contains("a multiple of --threads"), "{}", refused.err);
+    assert!(results(&set(2))["operations"].as_u64() > Some(0));
+}
+
+#[test]
+fn rejected_operations_are_counted_as_errors() {
+    let cluster = Cluster::start(1);
+    let too_large = (8 << 20) + 1;
+    let output =
+        run(&mut bench(&cluster, &format!("set --value-size {too_large} --clients 1 --seconds 0.3")), "");
+    assert_ne!(output.code, Some(0), "no operation succeeded");
+    let results = results_despite_errors(&output);
+    assert_eq!(results["operations"], 0);
+    let errors = results["errors"].as_object().expect("a map");
+    assert!(errors.values().any(|count| count.as_u64() > Some(0)), "{results}");
+    assert!(output.err.contains("errors like: "), "the output shows the first error: {}", output.err);
+}
+
+#[test]
+fn throughput_and_latency_are_drawn_as_svg() {
+    let (cluster, scratch) = (Cluster::start(1), Scratch::new());
+    let svg = scratch.path().join("set.svg");
+    let mut command = bench(&cluster, "set --seconds 0.3");
+    let output = run(command.arg("--svg").arg(&svg), "");
+    assert_eq!(output.code, Some(0), "{}", output.err);
+    let picture = fs::read_to_string(&svg).expect("the file is readable");
+    assert!(picture.starts_with("<svg") && picture.trim_end().ends_with("</svg>"));
+    assert!(!picture.contains("NaN"));
+}
+
+#[test]
+fn a_failover_measurement_reports_the_time_to_the_first_write() {
+    let cluster = Cluster::start(3);
+    let pids: Vec<String> = (1..=3).map(|id| cluster.pid(id).to_string()).collect();
+    let servers: Vec<String> = (1..=3).map(|id| cluster.address(id).to_string()).collect();
+    let mut command = Command::new(bench_client());
+    command.args(["failover", "--json", "-", "--pids", &pids.join(","), "--servers", &servers.join(",")]);
+    let output = run(&mut command, "");
+    assert_eq!(output.code, Some(0), "{}", output.err);
+    let json: Value = serde_json::from_str(&output.out).expect("the output is JSON");
+    assert!(json["milliseconds_to_first_write"][0].as_f64() > Some(0.0), "{json}");
+}
+
+#[test]
+fn a_cluster_of_the_benchmark_is_removed_when_it_ends() {
+    let scratch = Scratch::new();
+    let data = scratch.path().join("data");
+    let base = poll("a range of free ports", || next_ports(12).first().copied());
+    let mut command = Command::new(bench_client());
+    command.args(["failover", "--rounds", "1", "--server-binary"]).arg(binary());
+    command.arg("--data-dir").arg(&data).env("BASE_PORT", base.to_string());
+    let output = run(&mut command, "");
+    assert_eq!(output.code, Some(0), "{}", output.err);
+    assert!(output.out.contains("Quorate"), "{}", output.out);
+    assert!(!data.join("data").exists() && !data.join("processes").exists(), "only logs are kept");
+    for id in 1..=3 {
+        let address = ([127, 0, 0, 1], base + 3 * id).into();
+        assert!(Client::try_new(address).is_none(), "node {id} still listens");
+    }
+}
+
+#[test]
+fn existing_data_in_the_data_directory_is_kept() {
+    let scratch = Scratch::new();
+    let file = scratch.path().join("data/precious");
+    fs::create_dir(scratch.path().join("data")).expect("the directory can be created");
+    fs::write(&file, "").expect("the file is writable");
+    let mut command = Command::new(bench_client());
+    command.args(["failover", "--rounds", "1", "--data-dir"]).arg(scratch.path());
+    let output = run(&mut command, "");
+    assert_ne!(output.code, Some(0));
+    assert!(output.err.contains("choose another directory"), "{}", output.err);
+    assert!(file.exists());
+}
+
+#[test]
+fn errors_tell_the_user_what_to_do() {
+    let [port] = quorate_harness::free_ports();
+    let fails = |words: &str, expected: &str| {
+        let output = run(Command::new(bench_client()).args(words.split(' ')), "");
+        assert_ne!(output.code, Some(0));
+        assert!(output.err.contains(expected), "'{expected}' is missing: {}", output.err);
+        assert!(!output.err.contains("panicked"), "{}", output.err);
+    };
+    fails(&format!("set --servers 127.0.0.1:{port}"), "quorate-server dev");
+    fails("set --seconds nan", "give seconds");
+    fails("set --clients 0", "give a number");
+    fails("set --value-size 100000000", "give a number of bytes");
+    fails("queue --value-size 7", "at least 8");
+    fails("queue --clients 1", "--producers");
+    fails("live --subscribers 1000000 --pipeline 1000000", "lower one of them");
+    fails("failover --pids 1", "--servers");
+}

@@ -1,0 +1,72 @@
+// Makes the screenshots of the manual, with a small shop's work on a new `quorate-server dev`:
+//
+//   node tests/processes/browser/page/screenshot.js DIRECTORY [FIRST_PORT] [SECONDS]
+
+import { setTimeout as pause } from "node:timers/promises";
+import { Client, launchBrowser, repeat, times } from "./support.js";
+
+const [directory, firstPort = "7411", seconds = "90"] = process.argv.slice(2);
+const connect = (node) => Client.connect(Number(firstPort) + 10 * (node - 1));
+const wave = (periodMs) => 1 + 0.5 * Math.sin(Date.now() / periodMs);
+
+/** Subscribes to a topic, and answers each message after `workMs`. */
+async function work(node, topic, group, workMs) {
+  const client = await connect(node);
+  client.send(`SUB ${topic} GROUP ${group} PREFETCH 4`);
+  repeat(0, async () => {
+    const [kind, , id] = (await client.line()).split(" ");
+    if (kind.endsWith("message")) setTimeout(() => client.send(`ACK ${topic} ${id} GROUP ${group}`), workMs).unref();
+  });
+}
+
+const browser = await launchBrowser();
+const [shop, second, third] = [await connect(1), await connect(2), await connect(3)];
+await shop.ask("GROUPADD orders billing", "GROUPADD orders shipping", "GROUPDEL orders default");
+const TRACEBACK = `Traceback (most recent call last):
+  File "/srv/shop/mail.py", line 41, in send_email
+    deliver(render(job.data))
+  File "/srv/shop/mail.py", line 23, in deliver
+    smtp.send_message(message)`;
+for (const [name, error] of [
+  ["ann", "TimeoutError: the mail server did not answer in 10 s"],
+  ["bob", "SMTPDataError: (452, 'Mailbox is full')"],
+  ["cid", "TimeoutError: the mail server did not answer in 10 s"],
+  ["dee", "SMTPServerDisconnected: Connection unexpectedly closed"],
+]) {
+  const body = JSON.stringify({ to: `${name}@example.com`, template: "receipt" });
+  await shop.deadLetter("emails", `'${body}' HEADER tenant berlin`, `${error}\n${TRACEBACK}`);
+}
+const schedule = { rule: { cron: "0 3 * * *", timezone: "UTC" }, next: new Date().setUTCHours(27, 0, 0, 0) };
+await shop.ask(`SET emails{emails}:schedule:digest '${JSON.stringify(schedule)}'`, "QSET emails RATE 100 1000");
+await work(3, "emails{emails}:ticks:digest", "default", 0);
+await work(2, "orders", "billing", 5);
+await work(3, "orders", "shipping", 20);
+await work(1, "thumbnails", "default", 300);
+await work(2, "emails", "default", 30);
+repeat(50, () =>
+  shop.ask(
+    ...times(Math.round(200 * wave(7000)), (n) => `GET product:${n % 50}`),
+    ...times(Math.round(40 * wave(4000)), (n) => `SET cart:${n} 1`),
+    ...["orders", "orders", "orders", "emails", "emails", "thumbnails"].map((topic) => `PUB ${topic} x`),
+  ),
+);
+await second.ask("LOCK scheduler OWNER cron-1 TTL 300000", "LOCK stock:berlin OWNER import-7 TTL 300000");
+await pause((seconds - 10) * 1000);
+await third.ask("LOCK invoice:1042 OWNER billing-2 TTL 30000");
+third.send("LOCK stock:berlin OWNER billing-2 WAIT 60000");
+await pause(3000);
+(await connect(1)).send("LOCK invoice:1042 OWNER export-1 WAIT 60000");
+
+for (const [file, width, colorScheme] of [["status-page", 1240, "light"], ["dark", 1240, "dark"], ["phone", 390, "light"]]) {
+  const page = await browser.newPage({ viewport: { width, height: 800 }, colorScheme, deviceScaleFactor: 1.5 });
+  await page.goto(`http://127.0.0.1:${Number(firstPort) + 2}/`);
+  // The rates need a second response.
+  for (let polls = 0; polls < 2; polls++) await page.waitForResponse(/page\/data/);
+  await pause(200);
+  await page.screenshot({ path: `${directory}/${file}.png`, fullPage: true });
+  await page.click("#topics a:has(.badge)");
+  await page.locator("#jobs a").nth(1).click();
+  await page.waitForSelector("#job .reason");
+  await page.screenshot({ path: `${directory}/${file}-jobs.png`, fullPage: true });
+}
+await browser.close();

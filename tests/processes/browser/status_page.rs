@@ -1,0 +1,41 @@
+//! Tests the status page in Chromium. `tests/processes/browser/page/check.js` has the scenarios.
+
+use quorate_harness::browser::Browser;
+use quorate_harness::users::{PASSWORD, add_user};
+use quorate_harness::{Cluster, poll};
+use serde_json::{Value, json};
+
+fn describe(cluster: &Cluster) -> Value {
+    let node =
+        |id| json!({ "client": cluster.port(id), "admin": cluster.admin_port(id), "pid": cluster.pid(id) });
+    json!({ "nodes": (1..=cluster.size()).map(node).collect::<Value>(), "password": PASSWORD })
+}
+
+#[test]
+fn the_page_follows_a_cluster_under_load_until_its_last_node_dies() {
+    let Some(browser) = Browser::find() else { return };
+    let cluster = Cluster::start_sharded(3);
+    browser.check("open", &describe(&cluster));
+}
+
+#[test]
+fn an_operator_finds_reads_and_steers_jobs() {
+    let Some(browser) = Browser::find() else { return };
+    let mut cluster = Cluster::plan(1);
+    (cluster.shards, cluster.flags) = (4, vec!["--page-access", "full"]);
+    cluster.spawn_all();
+    browser.check("jobs", &describe(&cluster));
+}
+
+#[test]
+fn a_user_logs_in_over_tls_and_sees_its_own_names() {
+    let Some(browser) = Browser::find() else { return };
+    let mut cluster = Cluster::plan_secured(1);
+    cluster.flags = vec!["--page-access", "full"];
+    cluster.spawn_all();
+    poll("READY", || (cluster.client(1).ask("READY") == "+OK").then_some(()));
+    add_user(&cluster, "app", "~app:* ~app:j* ~app:jobs %R~shared:* ~exact %W~foreign +@all -mget");
+    assert!(cluster.root(1).ask("PUB shared:news x").parse::<u64>().is_ok());
+    assert!(cluster.root(1).ask("PUB foreign x").parse::<u64>().is_ok());
+    browser.check("secured", &describe(&cluster));
+}

@@ -1,0 +1,80 @@
+//! Tests GETV FILL on real nodes: if many clients read a missing key, one of them must fill it,
+//! that is, compute and write its value. If this client fails, another client must fill the key.
+
+use std::time::Duration;
+
+use quorate_client::{Client, Filled, Options, Set};
+use quorate_harness::metrics::{metric, metric_sum};
+use quorate_harness::{Cluster, poll};
+use tokio::task::JoinSet;
+
+/// Connects a client whose time limits are long enough for a busy machine.
+async fn connect(cluster: &Cluster, node: usize) -> Client {
+    let minute = Duration::from_secs(60);
+    let options = Options { timeout: Some(minute), retry: minute, connect: minute, ..Options::default() };
+    Client::connect_with([cluster.address(node).to_string()], options).await.expect("the client connects")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_of_many_readers_fills_a_missing_key() {
+    const READERS: usize = 48;
+    let cluster = Cluster::start_sharded(3);
+    let minute = Duration::from_secs(60);
+    let mut clients = Vec::new();
+    for n in 0..READERS {
+        clients.push(connect(&cluster, 1 + n % 3).await);
+    }
+    let mut readers = JoinSet::new();
+    for (n, client) in clients.iter().cloned().enumerate() {
+        readers.spawn(async move { (n, client.get_or_lead("key", minute).await.expect("a reply")) });
+    }
+    // Two clients of the text protocol also read the key.
+    let mut connections = [cluster.client(1), cluster.client(2)];
+    let (filler, first) =
+        readers.join_next().await.expect("a reader fills the key").expect("the task did not panic");
+    assert_eq!(first, Filled::Lead);
+    for connection in &mut connections {
+        connection.send("GETV key FILL 60000");
+    }
+    poll("all other readers wait", || {
+        (metric_sum(&cluster, "quorate_fill_waiters") == READERS as u64 + 1).then_some(())
+    });
+    assert_eq!(metric_sum(&cluster, "quorate_fill_leads"), 1);
+    assert!(readers.try_join_next().is_none(), "all other readers wait");
+    assert_eq!(clients[filler].set("key", "value", Set::default().if_version(0)).await, Ok(true));
+    let mut versions = Vec::new();
+    while let Some(reader) = readers.join_next().await {
+        let (_, filled) = reader.expect("the task did not panic");
+        let Filled::Value(value, version) = filled else { panic!("a second reader fills the key") };
+        assert_eq!(value, "value");
+        versions.push(version);
+    }
+    assert_eq!(versions.len(), READERS - 1);
+    assert!(versions.iter().all(|version| *version == versions[0]));
+    for connection in &mut connections {
+        let reply: Vec<String> = (0..3).map(|_| connection.line()).collect();
+        assert_eq!(reply, ["1) value".to_owned(), format!("2) {}", versions[0]), "3) 0".to_owned()]);
+    }
+    let versioned = clients[0].get_versioned("key").await.expect("a reply");
+    assert_eq!(versioned, Some(("value".into(), versions[0])));
+}
+
+#[test]
+fn the_next_waiter_fills_the_key_when_the_fillers_node_dies() {
+    let mut cluster = Cluster::start_sharded(3);
+    let mut requester = cluster.client(1);
+    let home = poll("the key's home", || {
+        let info = requester.ask_all("CACHEINFO key");
+        info.lines().find_map(|line| line.trim().strip_prefix("home: ")?.parse::<usize>().ok())
+    });
+    let (victim, survivor) = (home % 3 + 1, (home + 1) % 3 + 1);
+    let mut filler = cluster.client(victim);
+    filler.send("GETV key FILL 600000");
+    poll("the home knows the filler", || (metric(&cluster, home, "quorate_fill_leads") == 1).then_some(()));
+    let mut waiter = cluster.client(survivor);
+    waiter.send("GETV key FILL 600000");
+    poll("the home knows the waiter", || (metric(&cluster, home, "quorate_fill_waiters") == 1).then_some(()));
+    cluster.kill(victim);
+    let reply = (0..3).map(|_| waiter.line()).collect::<Vec<_>>().join(" ");
+    assert_eq!(reply, "1) (nil) 2) 0 3) 1", "the waiter becomes the filler when the link breaks");
+}

@@ -1,0 +1,8 @@
+//! Tests that the data, interfaces and programs of earlier releases still work.
+
+mod conditional_writes;
+mod feature_levels;
+mod first_release;
+mod interface;
+mod recorded_releases;
+mod rolling_upgrade;

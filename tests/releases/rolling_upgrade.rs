@@ -1,0 +1,406 @@
+//! Tests upgrades with real processes of this release and of each earlier one, as
+//! docs/operating/upgrades.md describes them.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use quorate_harness::releases::{
+    LEVEL_1, LEVEL_2_COMMIT, LEVEL_3_COMMIT, NEWEST, file_hashes, levels, programs, restore_recorded,
+    status_field, wait_for_level,
+};
+use quorate_harness::secret::SecretFile;
+use quorate_harness::{Cluster, Scratch, binary, poll, quorate, run};
+use rustix::process::Signal;
+
+use quorate_harness::checked_load::Load;
+
+const PASSWORD: &str = "the-password-of-the-application";
+
+struct Release {
+    commit: &'static str,
+    level: u64,
+    server: OnceLock<PathBuf>,
+}
+
+static RELEASE_1: Release = Release { commit: LEVEL_1, level: 1, server: OnceLock::new() };
+static RELEASE_2: Release = Release { commit: LEVEL_2_COMMIT, level: 2, server: OnceLock::new() };
+static RELEASE_3: Release = Release { commit: LEVEL_3_COMMIT, level: 3, server: OnceLock::new() };
+
+impl Release {
+    fn server(&self) -> &Path {
+        self.server.get_or_init(|| programs(self.commit).join("quorate-server"))
+    }
+}
+
+/// Makes a test of each of these functions for each release.
+macro_rules! test_each_release {
+    ($($name:ident),* $(,)?) => {
+        mod from_level_1 {
+            $(#[test] fn $name() { super::$name(&super::RELEASE_1) })*
+        }
+        mod from_level_2 {
+            $(#[test] fn $name() { super::$name(&super::RELEASE_2) })*
+        }
+        mod from_level_3 {
+            $(#[test] fn $name() { super::$name(&super::RELEASE_3) })*
+        }
+    };
+}
+
+test_each_release!(
+    a_cluster_with_one_shard_is_upgraded_under_load,
+    a_cluster_with_four_shards_is_upgraded_under_load,
+    a_node_that_was_cut_off_during_the_rise_returns,
+    the_old_release_is_refused_after_the_rise,
+    nodes_of_both_releases_found_and_join_one_cluster,
+    commands_on_all_keys_work_between_both_releases,
+);
+
+fn start_old(old: &Release, shards: u16) -> Cluster {
+    let mut cluster = Cluster::plan(3);
+    cluster.shards = shards;
+    (1..=3).for_each(|node| cluster.set_program(node, old.server()));
+    cluster.spawn_all();
+    if old.level > 1 {
+        (1..=3).for_each(|node| wait_for_level(&cluster, node, old.level));
+    }
+    cluster
+}
+
+fn stop_safely(cluster: &mut Cluster, node: usize) {
+    poll("can-stop", || (quorate(cluster, node, &["can-stop"]).code == Some(0)).then_some(()));
+    assert_eq!(cluster.stop(node), Some(0));
+}
+
+fn start(cluster: &mut Cluster, node: usize, program: &Path, flags: &[&str]) {
+    cluster.set_program(node, program);
+    let mut command = cluster.command(node);
+    command.args(flags);
+    cluster.spawn_with(node, command);
+    cluster.wait_ready(node);
+}
+
+fn upgrade(cluster: &mut Cluster, node: usize) {
+    stop_safely(cluster, node);
+    start(cluster, node, binary(), &[]);
+}
+
+/// The index of the newest snapshot of each shard on a node.
+fn snapshot_indexes(cluster: &Cluster, node: usize) -> Vec<u64> {
+    let status = cluster.client(node).ask_all("STATUS");
+    let indexes = status.lines().filter_map(|line| line.trim().strip_prefix("snapshot: ")?.parse().ok());
+    indexes.take(cluster.shards.into()).collect()
+}
+
+/// Stops node 3 until the others have dropped the log that it needs. Then starts it with this
+/// program, and waits until it has installed a snapshot of each shard.
+fn return_by_snapshot(cluster: &mut Cluster, load: &mut Load, program: &Path) {
+    stop_safely(cluster, 3);
+    load.wait_for_progress();
+    let log_bytes =
+        |cluster: &Cluster, node| quorate_harness::metrics::metric(cluster, node, "quorate_log_bytes");
+    for node in [1, 2] {
+        // A leader keeps the entries for a follower that it has heard of lately.
+        poll("the compaction of the log", || {
+            let before = log_bytes(cluster, node);
+            let is_written = cluster.client(node).ask("SNAPSHOT") == "+OK";
+            (is_written && log_bytes(cluster, node) < before).then_some(())
+        });
+    }
+    let sent = [1, 2].map(|node| snapshot_indexes(cluster, node));
+    start(cluster, 3, program, &[]);
+    poll("the snapshots on node 3", || {
+        let installed = snapshot_indexes(cluster, 3);
+        let is_sent = |(shard, index): (usize, &u64)| sent.iter().any(|indexes| indexes[shard] == *index);
+        installed.iter().enumerate().all(is_sent).then_some(())
+    });
+    load.wait_for_progress();
+}
+
+fn commands_on_all_keys_work_between_both_releases(old: &Release) {
+    // Several shards have leaders of both releases.
+    let mut cluster = start_old(old, 4);
+    upgrade(&mut cluster, 3);
+    for node in [3, 1] {
+        let mut client = cluster.resp_client(node);
+        let mut ask = |line: &str| {
+            poll(line, || Some(client.ask(line.split(' '))).filter(|reply| !reply.text().starts_with('-')))
+        };
+        ask("MSET a 1 b 2 c 3 d 4");
+        assert_eq!(ask("KEYS *").elements().len(), 4);
+        assert_eq!(ask("SCAN 0 TYPE string").elements()[1], ask("SCAN 0").elements()[1]);
+        ask("FLUSHALL");
+        assert_eq!(ask("DBSIZE").text(), "0");
+    }
+}
+
+fn upgrade_under_load(old: &Release, shards: u16) {
+    let mut cluster = start_old(old, shards);
+    let mut load = Load::start_at_level(&cluster, old.level, "", |plain| plain);
+    load.wait_for_progress();
+    return_by_snapshot(&mut cluster, &mut load, binary());
+
+    // The way back.
+    stop_safely(&mut cluster, 3);
+    start(&mut cluster, 3, binary(), &["--max-feature-level", &old.level.to_string()]);
+    let status = quorate(&cluster, 1, &["status"]).out;
+    let expected = format!("feature level {0} (node 1: {0}, node 2: {0}, node 3: {0})\n", old.level);
+    assert!(status.ends_with(&expected), "{status}");
+    stop_safely(&mut cluster, 3);
+    start(&mut cluster, 3, old.server(), &[]);
+
+    for node in [1, 2] {
+        load.wait_for_progress();
+        upgrade(&mut cluster, node);
+    }
+    return_by_snapshot(&mut cluster, &mut load, old.server());
+    (1..=3).for_each(|node| assert_eq!(levels(&cluster, node), [old.level].into(), "node {node}"));
+
+    upgrade(&mut cluster, 3);
+    (1..=3).for_each(|node| wait_for_level(&cluster, node, NEWEST));
+    load.finish();
+    poll("equal digests", || {
+        let digests = |node| {
+            let status = cluster.client(node).ask_all("STATUS");
+            status.lines().filter(|line| line.contains("digest: ")).collect::<String>()
+        };
+        ((1..=3).map(digests).collect::<BTreeSet<_>>().len() == 1).then_some(())
+    });
+    let logs = cluster.logs();
+    assert!(
+        !logs.contains("differ after") && !logs.contains("cannot load a snapshot") && !logs.contains("ERROR"),
+        "{logs}"
+    );
+}
+
+fn a_cluster_with_one_shard_is_upgraded_under_load(old: &Release) {
+    upgrade_under_load(old, 1);
+}
+
+fn a_cluster_with_four_shards_is_upgraded_under_load(old: &Release) {
+    upgrade_under_load(old, 4);
+}
+
+/// Restarts one node after the other with the present settings of the cluster.
+fn restart_all(cluster: &mut Cluster, load: &mut Load, can_stop: &[&str]) {
+    for node in 1..=3 {
+        poll("can-stop", || (quorate(cluster, node, can_stop).code == Some(0)).then_some(()));
+        assert_eq!(cluster.stop(node), Some(0));
+        load.wait_for_progress();
+        start(cluster, node, binary(), &[]);
+        load.wait_for_progress();
+    }
+}
+
+#[test]
+fn an_upgraded_cluster_is_secured_under_load() {
+    let mut cluster = start_old(&RELEASE_1, 4);
+    let mut anonymous = Load::start(&cluster, "old:", |plain| plain);
+    restart_all(&mut cluster, &mut anonymous, &["can-stop"]);
+    (1..=3).for_each(|node| wait_for_level(&cluster, node, NEWEST));
+
+    cluster.secret = Some(SecretFile::generate());
+    cluster.flags = vec!["--allow", "plain-peers,plain-clients,anonymous"];
+    restart_all(&mut cluster, &mut anonymous, &["can-stop"]);
+    let open_to = |cluster: &Cluster, node| {
+        let info = cluster.root(node).ask_all("INFO security");
+        info.split("open_to:").nth(1).and_then(|rest| rest.lines().next()).expect("a field").to_owned()
+    };
+    (1..=3).for_each(|node| assert_eq!(open_to(&cluster, node), "plain-peers,plain-clients,anonymous"));
+
+    assert_eq!(cluster.root(1).ask(&format!("ACL SETUSER app on >{PASSWORD} ~app:* +@all")), "+OK");
+    let (ca, secret) = (cluster.secret_file().ca_path(), cluster.secret_file().path());
+    let mut application = Load::start(&cluster, "app:", |plain| plain.ca_file(&ca).login("app", PASSWORD));
+    application.wait_for_progress();
+    anonymous.finish();
+    let counts = format!("MGET {}", (0..6).map(|n| format!("old:{{worker{n}}}count ")).collect::<String>());
+    let counts_before = cluster.client(1).ask_all(&counts);
+
+    cluster.flags.clear();
+    restart_all(
+        &mut cluster,
+        &mut application,
+        &["--secret-file", secret.to_str().expect("text"), "can-stop"],
+    );
+    application.finish();
+    for node in 1..=3 {
+        assert_eq!(open_to(&cluster, node), "");
+        assert!(cluster.client(node).ask(&counts).starts_with("-NOAUTH"));
+        assert_eq!(cluster.root(node).ask_all(&counts), counts_before);
+    }
+    let logs = cluster.logs();
+    assert!(!logs.contains("differ after") && !logs.contains("ERROR"), "{logs}");
+}
+
+#[test]
+fn a_secured_cluster_is_upgraded_under_load_from_level_2() {
+    upgrade_secured_cluster(&RELEASE_2);
+}
+
+#[test]
+fn a_secured_cluster_is_upgraded_under_load_from_level_3() {
+    upgrade_secured_cluster(&RELEASE_3);
+}
+
+fn upgrade_secured_cluster(old: &Release) {
+    let mut cluster = Cluster::plan(3);
+    (cluster.shards, cluster.secret) = (4, Some(SecretFile::generate_for(quorate_security::Algorithm::P256)));
+    (1..=3).for_each(|node| cluster.set_program(node, old.server()));
+    cluster.spawn_all();
+    let add_user = format!("ACL SETUSER app on >{PASSWORD} ~app:* +@all");
+    poll("the user", || (cluster.root(1).ask(&add_user) == "+OK").then_some(()));
+
+    let (ca, secret) = (cluster.secret_file().ca_path(), cluster.secret_file().path());
+    let mut load =
+        Load::start_at_level(&cluster, old.level, "app:", |plain| plain.ca_file(&ca).login("app", PASSWORD));
+    restart_all(&mut cluster, &mut load, &["--secret-file", secret.to_str().expect("text"), "can-stop"]);
+    (1..=3).for_each(|node| wait_for_level(&cluster, node, NEWEST));
+    load.finish();
+    let logs = cluster.logs();
+    assert!(!logs.contains("differ after") && !logs.contains("ERROR"), "{logs}");
+}
+
+/// The old program must read the logs and snapshots that new leaders have written at its level.
+#[test]
+fn a_whole_cluster_from_level_3_tries_this_release_and_returns_under_load() {
+    let old = &RELEASE_3;
+    let mut cluster = start_old(old, 4);
+    let mut load = Load::start_at_level(&cluster, old.level, "", |plain| plain);
+    let limit = ["--max-feature-level", &old.level.to_string()];
+    for (program, flags) in [(binary(), &limit[..]), (old.server(), &[][..])] {
+        for node in 1..=3 {
+            poll("a snapshot", || (cluster.client(node).ask("SNAPSHOT") == "+OK").then_some(()));
+            load.wait_for_progress();
+            stop_safely(&mut cluster, node);
+            start(&mut cluster, node, program, flags);
+        }
+    }
+    load.finish();
+    let logs = cluster.logs();
+    assert!(!logs.contains("differ after") && !logs.contains("ERROR"), "{logs}");
+}
+
+fn write(cluster: &Cluster, node: usize, command: &str) {
+    poll(command, || (cluster.client(node).ask(command) == "+OK").then_some(()));
+}
+
+/// Upgrades the last old node while `absent` keeps node 3 away. Node 3 has reported its level.
+fn rise_without_node_3(old: &Release, absent: impl FnOnce(&mut Cluster)) -> Cluster {
+    let mut cluster = start_old(old, 4);
+    write(&cluster, 1, "SET before 1");
+    upgrade(&mut cluster, 3);
+    upgrade(&mut cluster, 2);
+    stop_safely(&mut cluster, 1);
+    absent(&mut cluster);
+    start(&mut cluster, 1, binary(), &[]);
+    (1..=2).for_each(|node| wait_for_level(&cluster, node, NEWEST));
+    write(&cluster, 1, "SET after 2");
+    cluster
+}
+
+fn assert_node_3_returns(cluster: &mut Cluster) {
+    wait_for_level(cluster, 3, NEWEST);
+    cluster.wait_ready(3);
+    stop_safely(cluster, 1);
+    write(cluster, 3, "SET last 3");
+    poll("the data", || (cluster.client(3).ask_all("MGET before after") == "1) 1\n2) 2\n").then_some(()));
+}
+
+fn a_node_that_was_cut_off_during_the_rise_returns(old: &Release) {
+    let mut cluster = rise_without_node_3(old, |cluster| cluster.signal(3, Signal::STOP));
+    cluster.signal(3, Signal::CONT);
+    assert_node_3_returns(&mut cluster);
+}
+
+fn the_old_release_is_refused_after_the_rise(old: &Release) {
+    let sentence = format!("the cluster has feature level {NEWEST}, but the release on node");
+    let mut cluster = rise_without_node_3(old, |cluster| cluster.kill(3));
+
+    // The directory of node 3 does not know of the rise, so the other nodes must refuse it.
+    cluster.set_program(3, old.server());
+    cluster.spawn(3);
+    let refusal =
+        format!("{sentence} 3 supports only level {}; start node 3 with a newer release", old.level);
+    poll("both refusals", || (cluster.log(3).matches(&refusal).count() >= 2).then_some(()));
+    assert_eq!(
+        [status_field(&cluster, 3, "level"), status_field(&cluster, 3, "commit")],
+        [&old.level.to_string(), "0"]
+    );
+    assert_eq!(cluster.stop(3), Some(0));
+    start(&mut cluster, 3, binary(), &[]);
+
+    let joining = cluster.plan_node();
+    cluster.set_program(joining, old.server());
+    let output = run(&mut cluster.command(joining), "");
+    assert!(output.code == Some(1) && output.err.contains(&sentence), "{output:?}");
+    assert!(!cluster.data_dir(joining).exists() && !cluster.client(1).ask_all("MEMBERS").contains("node: 4"));
+
+    let scratch = Scratch::new();
+    let (backup, restored) = (scratch.path().join("backup"), scratch.path().join("restored"));
+    assert_eq!(quorate(&cluster, 1, &["snapshot", "save", backup.to_str().expect("text")]).code, Some(0));
+    let output = restore_recorded(old.server(), &backup, &restored);
+    let cause = if old.level == 1 { "another release" } else { "a newer release" };
+    assert!(output.code == Some(1) && output.err.contains(cause) && !restored.exists(), "{output:?}");
+
+    assert_node_3_returns(&mut cluster);
+    cluster.kill(3);
+    cluster.set_program(3, old.server());
+    let before = file_hashes(&cluster.data_dir(3));
+    let output = run(cluster.command(3).arg("--end-with-stdin"), "");
+    assert!(
+        output.code == Some(1) && output.err.contains("hardstate was written by a newer release"),
+        "{output:?}"
+    );
+    assert_eq!(file_hashes(&cluster.data_dir(3)), before);
+}
+
+fn nodes_of_both_releases_found_and_join_one_cluster(old: &Release) {
+    let mut cluster = Cluster::plan(3);
+    cluster.set_program(2, old.server());
+    // Without the old node, the new one has no majority. So it must not raise the level.
+    (1..=2).for_each(|node| cluster.spawn(node));
+    (1..=2).for_each(|node| cluster.wait_ready(node));
+    write(&cluster, 2, "SET k v");
+    assert_eq!(levels(&cluster, 1), [old.level].into());
+
+    // The new node joins through the old one, and the old one through the new one.
+    for (program, member) in [(binary(), 2), (old.server(), 1)] {
+        let node = cluster.plan_node();
+        let mut command = std::process::Command::new(program);
+        command.args(["--node-id", &node.to_string(), "--join", &cluster.peer_address(member).to_string()]);
+        command.args(["--listen", &cluster.address(node).to_string(), "--admin-listen", "127.0.0.1:0"]);
+        command.args(["--peer-listen", &cluster.peer_address(node).to_string(), "--data-dir"]);
+        command.arg(cluster.data_dir(node));
+        cluster.spawn_with(node, command);
+        cluster.wait_ready(node);
+        poll("a read", || (cluster.client(node).ask("GET k") == "v").then_some(()));
+    }
+}
+
+#[test]
+fn a_scan_continues_on_every_node_during_and_after_the_upgrade() {
+    let mut cluster = start_old(&RELEASE_1, 4);
+    write(
+        &cluster,
+        1,
+        &format!("MSET {}", (0..400).map(|n| format!("key{n} v")).collect::<Vec<_>>().join(" ")),
+    );
+    let (mut cursor, mut keys) = (0, Vec::new());
+    let mut next_page = |cluster: &Cluster, node| {
+        let scan = || cluster.client(node).ask_all(&format!("SCAN {cursor} COUNT 10"));
+        let page = poll("a page", || Some(scan()).filter(|page| page.starts_with("1)")));
+        cursor = page.split_whitespace().nth(1).and_then(|word| word.parse::<u64>().ok()).expect("a cursor");
+        keys.extend(page.split_whitespace().filter(|word| word.starts_with("key")).map(str::to_owned));
+        cursor
+    };
+    for upgraded in 1..=3 {
+        (1..=3).for_each(|node| assert!(next_page(&cluster, node) >= 1 << 56, "old nodes must read it"));
+        upgrade(&mut cluster, upgraded);
+    }
+    (1..=3).for_each(|node| wait_for_level(&cluster, node, NEWEST));
+    while let next @ 1.. = next_page(&cluster, 1) {
+        assert!(next < 1 << 53);
+    }
+    assert_eq!((keys.len(), keys.iter().collect::<BTreeSet<_>>().len()), (400, 400));
+}

@@ -1,0 +1,106 @@
+//! The simulated clocks of a node: a monotonic clock and a wall clock.
+//!
+//! Invariants:
+//! - The monotonic clock never goes back while the node's process runs.
+//! - The monotonic clock runs at most 0.5 % faster or slower than simulated time. So the speeds of
+//!   two nodes' clocks differ by at most 1 %, which is the limit that the leases of Quorate assume.
+//!
+//! The monotonic clock behaves like CLOCK_BOOTTIME of Linux: it continues when a process is killed,
+//! and restarts when the machine reboots. In some runs, it stands still while the node is frozen.
+
+use quorate_engine::effect::Now;
+use quorate_harness::rng::Rng;
+
+/// The maximum difference between the speed of a node's monotonic clock and the speed of simulated
+/// time, in millionths.
+const DRIFT_MILLIONTHS: u64 = 5000;
+/// If a node's clock runs fast, less time has passed than the clock shows. This is the smallest
+/// possible ratio of the simulated time to the time on the clock, as (numerator, denominator).
+pub const MIN_REAL_PER_CLOCK_TIME: (u64, u64) = (1_000_000, 1_000_000 + DRIFT_MILLIONTHS);
+/// The true Unix time at the beginning of a run, in milliseconds.
+pub const START_UNIX_MS: u64 = 1_760_000_000_000;
+
+/// A node's monotonic clock and wall clock.
+#[derive(Debug, Clone)]
+pub struct Clock {
+    /// What the monotonic clock showed when the simulated time was `since`, in microseconds.
+    base: u64,
+    since: u64,
+    /// How many microseconds the monotonic clock advances in one second of simulated time.
+    rate: u64,
+    wall: u64,
+}
+
+impl Clock {
+    /// Returns the clocks of a machine that was started some time before the simulation.
+    pub fn new(rng: &mut Rng) -> Self {
+        Self {
+            base: rng.between(1_000_000..1_000_000_000_000),
+            since: 0,
+            rate: 1_000_000 - DRIFT_MILLIONTHS + rng.below(2 * DRIFT_MILLIONTHS + 1),
+            wall: START_UNIX_MS + rng.below(1_000_000),
+        }
+    }
+
+    /// Returns what the clocks show at this simulated time.
+    #[must_use]
+    pub fn read(&self, time: u64) -> Now {
+        let passed = time.saturating_sub(self.since);
+        let mono = self.base + passed / 1000 * self.rate / 1000 + passed % 1000 * self.rate / 1_000_000;
+        Now { mono, wall: self.wall + time / 1000 }
+    }
+
+    /// Returns the first simulated time at which the monotonic clock shows `mono` or more.
+    #[must_use]
+    pub fn when(&self, mono: u64) -> u64 {
+        let ahead = mono.saturating_sub(self.base);
+        let mut time = self.since + ahead / 1000 * 1_000_000_000 / self.rate;
+        while self.read(time).mono < mono {
+            time += 1 + (mono - self.read(time).mono) / 2;
+        }
+        time
+    }
+
+    /// Restarts the monotonic clock at a low value, as the reboot of a machine does.
+    pub fn reboot(&mut self, time: u64, rng: &mut Rng) {
+        self.base = rng.between(1_000_000..60_000_000);
+        self.since = time;
+    }
+
+    /// Stops the monotonic clock from `time` until `until`.
+    pub fn stop(&mut self, time: u64, until: u64) {
+        (self.base, self.since) = (self.read(time).mono, self.since.max(until));
+    }
+
+    /// Sets the wall clock to the true time.
+    pub fn set_right(&mut self) {
+        self.wall = START_UNIX_MS;
+    }
+
+    /// Sets the wall clock to a random time.
+    pub fn jump(&mut self, rng: &mut Rng) {
+        self.wall = START_UNIX_MS / 2 + rng.below(START_UNIX_MS);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_drifts_within_its_bound_and_when_is_the_inverse_of_read() {
+        for seed in 0..50 {
+            let mut rng = Rng::new(seed, 9);
+            let mut clock = Clock::new(&mut rng);
+            let start = clock.read(0).mono;
+            let passed = clock.read(100_000_000).mono - start;
+            assert!((99_500_000..=100_500_000).contains(&passed), "{passed}");
+            for mono in [start, start + 20_000, start + 1_234_567] {
+                let time = clock.when(mono);
+                assert!(clock.read(time).mono >= mono && clock.read(time).mono < mono + 5);
+            }
+            clock.reboot(5_000_000, &mut rng);
+            assert!(clock.read(5_000_000).mono < 60_000_000);
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! The cluster of a scenario, which has no clients and no faults but those of the scenario.
+
+use quorate_engine::consensus::Role;
+use quorate_engine::effect::{Input, NodeMemory, Request};
+use quorate_harness::rng::Rng;
+use quorate_protocol::op::shard_of_topic;
+use quorate_protocol::peer::RemovedJob;
+use quorate_protocol::reply::Reply;
+use quorate_protocol::wire::Added;
+
+use crate::check::violation::CheckResult;
+use crate::history::message_of;
+use crate::parts::event::Event;
+use crate::parts::programs::{FIRST_PROGRAM_CONN, command};
+use crate::replies::{elements, number};
+use crate::run_plan::Plan;
+use crate::world::World;
+
+/// The memory that `Cluster::small_node` has for data.
+pub(super) const CAPACITY_BYTES: u64 = 1 << 20;
+/// Within this time, all leaders know the memory of a node.
+pub(super) const REPORT_US: u64 = 1_000_000;
+/// After a restart, the nodes have a leader and their sessions within this time.
+pub(super) const RECOVERY_US: u64 = 8_000_000;
+const STEP_US: u64 = 5000;
+const TIMEOUT_US: u64 = 30_000_000;
+
+pub(super) struct Cluster {
+    pub world: World,
+    pub rng: Rng,
+    /// A node with `CAPACITY_BYTES`, and the bytes that it needs for other data than keys.
+    pub small_node: Option<(usize, u64)>,
+    last_conn: u64,
+}
+
+pub(super) struct Connection {
+    at: usize,
+    conn: u64,
+    last_request: u64,
+}
+
+impl Cluster {
+    /// The nodes start when time first passes. Until then, the plan can change their settings.
+    pub(super) fn new(plan: Plan, rng: Rng, keep: usize) -> Self {
+        let mut world = World::new(plan, keep);
+        world.load_stopped = true;
+        Self { world, rng, small_node: None, last_conn: FIRST_PROGRAM_CONN }
+    }
+
+    pub(super) fn any_node(&mut self) -> usize {
+        self.rng.index(self.world.nodes.len())
+    }
+
+    /// Returns the memory of the keys on a node, or 0 if it is down.
+    pub(super) fn key_bytes(&self, at: usize) -> u64 {
+        self.world.nodes[at].engine.as_ref().map_or(0, |engine| engine.metrics().store_bytes)
+    }
+
+    pub(super) fn node_with_most_keys(&self) -> usize {
+        (0..self.world.nodes.len()).max_by_key(|at| self.key_bytes(*at)).expect("there are nodes")
+    }
+
+    pub(super) fn run_for(&mut self, time_us: u64) -> CheckResult {
+        for _ in 0..time_us.div_ceil(STEP_US) {
+            if let Some((at, other_bytes)) = self.small_node {
+                let used_bytes = other_bytes + self.key_bytes(at);
+                let memory = NodeMemory {
+                    capacity_bytes: CAPACITY_BYTES,
+                    free_bytes: CAPACITY_BYTES.saturating_sub(used_bytes),
+                    excess_bytes: Added(Some(used_bytes.saturating_sub(CAPACITY_BYTES))),
+                    is_exhausted: false,
+                };
+                self.world.post(at, Input::Memory(memory));
+            }
+            if !self.world.run_until(self.world.time + STEP_US) {
+                return Err("another check has failed".into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Crashes a node, which starts again within `down_max_us`.
+    pub(super) fn restart(&mut self, at: usize, down_max_us: u64) {
+        self.world.crash(at, self.rng.chance(500), false);
+        self.world.schedule(self.world.time + self.rng.below(down_max_us), Event::Start { node: at });
+    }
+
+    /// Restarts the leader of a topic's shard, and waits until the cluster is calm again. After
+    /// that, a reply does not get lost.
+    pub(super) fn restart_leader_of(&mut self, topic: &str) -> CheckResult {
+        let shard = shard_of_topic(topic.as_bytes(), self.world.plan.shards);
+        let leads =
+            |at: &usize| self.world.reports_of(*at).any(|it| it.shard == shard && it.role == Role::Leader);
+        let leader = (0..self.world.nodes.len()).find(leads).ok_or("the topic has no leader")?;
+        self.restart(leader, 2_000_000);
+        self.run_for(RECOVERY_US)
+    }
+
+    /// Sends a command once. Returns `None` if the node is down, or replies with an error.
+    pub(super) fn try_at(&mut self, at: usize, line: &str) -> Result<Option<Reply>, String> {
+        if !self.world.nodes[at].is_up() {
+            return self.run_for(STEP_US).map(|()| None);
+        }
+        let mut connection = self.connect(at);
+        let reply = self.send(&mut connection, line)?;
+        self.close(&connection);
+        Ok(reply.failure().is_none().then_some(reply))
+    }
+
+    pub(super) fn connect(&mut self, at: usize) -> Connection {
+        self.last_conn += 1;
+        self.world.post(at, Input::Connected { conn: self.last_conn, ordered: true, user: None });
+        Connection { at, conn: self.last_conn, last_request: 0 }
+    }
+
+    pub(super) fn close(&mut self, connection: &Connection) {
+        self.world.post(connection.at, Input::Disconnected { conn: connection.conn });
+    }
+
+    /// Sends a command once, and returns its reply or error.
+    pub(super) fn send(&mut self, connection: &mut Connection, line: &str) -> Result<Reply, String> {
+        let request = self.post(connection, line);
+        self.reply_within(request, TIMEOUT_US)?.ok_or_else(|| format!("{line} gets no reply"))
+    }
+
+    /// Sends a command, and returns the numbers of its connection and its request.
+    pub(super) fn post(&mut self, connection: &mut Connection, line: &str) -> (u64, u64) {
+        connection.last_request += 1;
+        let (conn, id) = (connection.conn, connection.last_request);
+        let requests = vec![Request { id, kind: command(line), client: None, after: None }];
+        self.world.post(connection.at, Input::Requests { conn, requests });
+        (conn, id)
+    }
+
+    pub(super) fn reply_within(
+        &mut self,
+        request: (u64, u64),
+        time_us: u64,
+    ) -> Result<Option<Reply>, String> {
+        let deadline = self.world.time + time_us;
+        while self.world.time < deadline {
+            self.run_for(STEP_US)?;
+            if let Some(reply) = self.world.host.0.borrow_mut().replies.remove(&request) {
+                return Ok(Some(reply));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Takes the removals of which a connection was told.
+    pub(super) fn removals(&mut self, connection: &Connection) -> Vec<RemovedJob> {
+        self.world.host.0.borrow_mut().removals.remove(&connection.conn).unwrap_or_default()
+    }
+
+    /// Repeats a command until it succeeds, at one node or else at random ones.
+    pub(super) fn ask_at(&mut self, node: Option<usize>, line: &str) -> Result<Reply, String> {
+        let deadline = self.world.time + TIMEOUT_US;
+        while self.world.time < deadline {
+            let at = node.unwrap_or_else(|| self.any_node());
+            if let Some(reply) = self.try_at(at, line)? {
+                return Ok(reply);
+            }
+        }
+        Err(format!("{line} fails for half a minute"))
+    }
+
+    pub(super) fn ask(&mut self, line: &str) -> Result<Reply, String> {
+        self.ask_at(None, line)
+    }
+
+    /// Waits for a job, and returns its `id@attempt`. No end of a connection ends this delivery.
+    pub(super) fn next_delivery(&mut self, topic: &str, wait_ms: u64) -> Result<Option<String>, String> {
+        let reply = self.ask(&format!("FETCH {topic} BLOCK {wait_ms} LEASE 3600000 DETACHED"))?;
+        Ok(elements(&reply).first().and_then(message_of).map(|(id, attempt, _)| format!("{id}@{attempt}")))
+    }
+
+    /// Sends a command once, on a new connection, and returns its reply or error.
+    pub(super) fn ask_once(&mut self, line: &str) -> Result<Reply, String> {
+        let at = self.any_node();
+        let mut connection = self.connect(at);
+        self.send(&mut connection, line)
+    }
+
+    /// Sends a command while the leader of a topic restarts, so that it may or may not take effect.
+    pub(super) fn lose_reply(&mut self, topic: &str, line: &str) -> CheckResult {
+        let at = self.any_node();
+        let (mut connection, head_start_us) = (self.connect(at), self.rng.below(20_000));
+        self.post(&mut connection, line);
+        self.run_for(head_start_us)?;
+        self.restart_leader_of(topic)
+    }
+
+    /// Writes new keys, whose values have about this size.
+    pub(super) fn fill(&mut self, database: u8, keys: u64, bytes: u64) -> CheckResult {
+        (0..keys).try_for_each(|_| {
+            self.ask(&format!("/{database} SETRANGE k{} {bytes} x", self.last_conn)).map(drop)
+        })
+    }
+
+    pub(super) fn count_keys(&mut self, database: u8) -> Result<u64, String> {
+        self.ask(&format!("/{database} DBSIZE")).map(|reply| number(&reply))
+    }
+}

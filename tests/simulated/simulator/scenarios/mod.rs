@@ -1,0 +1,55 @@
+//! Situations that the random faults of a run do not create. Each has a new cluster, in which the
+//! checks of consensus and of deletions run too.
+
+mod cluster;
+mod differing_settings;
+mod ended_jobs;
+mod failing_job;
+mod full_backlog;
+mod full_node;
+mod late_founder;
+mod step_commits;
+mod step_waits;
+mod tenant_limits;
+mod tenant_shares;
+mod waiting_suspect;
+
+use quorate_harness::rng::Rng;
+
+use crate::check::violation::CheckResult;
+use crate::world::World;
+use cluster::Cluster;
+
+type Scenario = fn(&mut Cluster) -> CheckResult;
+
+const PROPERTIES: [(&str, Scenario); 12] = [
+    ("keys are evicted only to end a shortage", full_node::run),
+    ("a database that any member protects is kept", differing_settings::run),
+    ("FLUSHALL leaves no key", late_founder::run),
+    ("workers drain a full node", full_backlog::run),
+    ("a suspect can wait for another job", waiting_suspect::run),
+    ("callers and workers learn of the end of a job", ended_jobs::run),
+    ("the delay after a failure doubles", failing_job::run),
+    ("tenants get fair shares", tenant_shares::run),
+    ("each tenant has its own limits", tenant_limits::run),
+    ("a step commits once", step_commits::commit_once),
+    ("no entry outlives its job", step_commits::end_with_job),
+    ("no signal or end of a child is missed", step_waits::run),
+];
+
+/// Runs all scenarios, and records their verdicts in `world`. One that fails also leaves its trace
+/// there, with the last `keep` events.
+pub(crate) fn run(world: &mut World, keep: usize) {
+    for ((property, scenario), stream) in PROPERTIES.into_iter().zip(83..) {
+        let mut cluster = Cluster::new(world.plan.for_scenario(), Rng::new(world.plan.seed, stream), keep);
+        let result = scenario(&mut cluster);
+        world.checks.deletion_paths.append(&mut cluster.world.checks.deletion_paths);
+        if let Some(violation) = cluster.world.checks.violation {
+            world.fail(violation.property, format!("in the scenario {property:?}: {}", violation.text));
+        }
+        if !world.record_verdict(property, result.into()) {
+            world.trace = cluster.world.trace;
+            return;
+        }
+    }
+}

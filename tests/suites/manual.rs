@@ -1,0 +1,5 @@
+//! Compiles the Rust example of the manual.
+
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/coding/clients.md")]
+struct ManualExample;

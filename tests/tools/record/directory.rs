@@ -1,0 +1,151 @@
+//! Records a data directory and a backup, and the replies that the release gives for each of them.
+//!
+//! The node has four shards. Its directory has snapshots, a message file, and log entries after the
+//! snapshots.
+
+use std::fmt::Write;
+use std::fs;
+use std::path::Path;
+
+use quorate_harness::releases::{copy_directory, restore_recorded, start_recorded};
+use quorate_harness::{Client, Cluster, Scratch, binary, quorate_command, run};
+
+/// 30 days, in milliseconds. Shard time stands still while the files lie in the repository.
+const LONG: u64 = 2_592_000_000;
+
+pub(crate) fn record(out: &Path) {
+    let server = binary();
+    let mut cluster = start_recorded(server, &out.join("directory"), &["--shards", "4"]);
+    let mut client = cluster.client(1);
+    let mut questions = fill(&mut client, "early");
+    let body = "x".repeat(32 << 10);
+    (0..1100).for_each(|n| drop(ask(&mut client, &format!("PUB large {n}{body}"))));
+    questions.extend(["QINFO large", "FETCH large COUNT 2"].map(str::to_owned));
+    save_backup(&cluster, out);
+    let backup_questions = questions.clone();
+    questions.extend(fill(&mut client, "late"));
+    cluster.stop(1);
+
+    let scratch = Scratch::new();
+    let (copy, restored) = (scratch.path().join("copy"), scratch.path().join("restored"));
+    copy_directory(&out.join("directory"), &copy);
+    write_replies(&start_recorded(server, &copy, &[]), &questions, &out.join("directory.txt"));
+    assert_eq!(restore_recorded(server, &out.join("backup"), &restored).code, Some(0));
+    write_replies(&start_recorded(server, &restored, &[]), &backup_questions, &out.join("backup.txt"));
+}
+
+pub(crate) fn save_backup(cluster: &Cluster, out: &Path) {
+    let mut save = quorate_command(cluster, 1, &[]);
+    save.envs(cluster.secret.as_ref().map(|secret| ("QUORATE_SECRET_FILE", secret.path())));
+    let output = run(save.args(["snapshot", "save"]).arg(out.join("backup")), "");
+    assert_eq!(output.code, Some(0), "{output:?}");
+}
+
+fn ask(client: &mut Client, line: &str) -> String {
+    let reply = client.ask_all(line);
+    assert!(!reply.starts_with('-'), "{line:.80}: {reply}");
+    reply.trim_end().to_owned()
+}
+
+/// Stores data of every kind under names that begin with `p`. Returns the commands that show it.
+/// Their replies depend neither on the time nor on the position in the log.
+fn fill(client: &mut Client, p: &str) -> Vec<String> {
+    let mut ask = |line: String| ask(client, &line);
+    let mut questions = vec!["DBSIZE".to_owned(), "QLIST".to_owned()];
+    for n in 0..8 {
+        ask(format!("SET {p}:key{n} \"value\\x00 {n}\""));
+        questions.push(format!("GETV {p}:key{n}"));
+    }
+    ask(format!("SET {p}:relative v PX {LONG}"));
+    ask(format!("SET {p}:absolute v EXAT 4102444800"));
+    ask(format!("HSET {p}:hash short v long {}", "v".repeat(5000)));
+    ask(format!("COPY {p}:hash {p}:hash DB 15"));
+    ask(format!("QSET {p}:paused RATE 5 1000 MAXLEASED 2"));
+    ask(format!("QPAUSE {p}:paused"));
+    questions.extend([
+        "SELECT 15".into(),
+        format!("HGETV {p}:hash"),
+        "SELECT 0".into(),
+        format!("QINFO {p}:paused"),
+    ]);
+    let sha = ask(format!("SCRIPT LOAD \"return '{p}'\""));
+    let token = ask(format!("LOCK {p}:lock OWNER a TTL {LONG}"));
+    ask(format!("LOCK {p}:slots SLOTS 2 OWNER a TTL {LONG}"));
+    questions.extend([
+        format!("PERSIST {p}:relative"),
+        format!("EXPIRETIME {p}:absolute"),
+        format!("EVALSHA {sha} 0"),
+        format!("FENCE {p}:lock {token}"),
+        format!("LOCK {p}:lock OWNER b"),
+        format!("LOCK {p}:slots SLOTS 2 OWNER b"),
+        format!("LOCK {p}:slots SLOTS 2 OWNER c"),
+    ]);
+
+    let t = format!("{p}:jobs");
+    ask(format!("QSET {t} MAXDELIVER 3 BACKOFF {LONG} DEDUP {LONG} MAXLEN 1000 KEYLIMIT 2 LEASE {LONG}"));
+    ask(format!("GROUPADD {t} audit"));
+    let [leased, failed, dead] =
+        ["leased", "failed", "dead"].map(|body| ask(format!("PUB {t} {body} HEADER trace 1")));
+    ask(format!("FETCH {t} COUNT 3 DETACHED"));
+    ask(format!("NACK {t} {failed}@1 REASON later"));
+    ask(format!("NACK {t} {dead}@1 DEAD REASON never"));
+    for options in ["ID once", "UNIQUE u", "KEY k", "KEY k", "PRIORITY 9", "AT 4102444800000"] {
+        ask(format!("PUB {t} \"{options}\" {options}"));
+    }
+    ask(format!("PUB {t} delayed DELAY {LONG} TTL {LONG}"));
+    questions.extend([
+        format!("QINFO {t}"),
+        format!("PEEK {t} COUNT 20"),
+        format!("PEEK {t}.dlq"),
+        format!("PUB {t} again ID once"),
+        format!("PUB {t} again UNIQUE u"),
+        format!("FETCH {t} COUNT 20"),
+        format!("FETCH {t} GROUP audit COUNT 20"),
+        format!("ACK {t} {leased}"),
+        format!("REDRIVE {t}.dlq"),
+        format!("QINFO {t}"),
+    ]);
+    questions.extend(fill_flow(&mut ask, &format!("{{{p}}}:flows")));
+    questions
+}
+
+/// Stores tenants, and a job with entries of every kind. Returns the commands that show them.
+fn fill_flow(ask: &mut impl FnMut(String) -> String, t: &str) -> Vec<String> {
+    ask(format!("QSET {t} ONEXPIRY DEAD LEASE {LONG}"));
+    ask(format!("QSET {t} TENANT acme MAXLEN 1 MAXLEASED 1"));
+    ask(format!("QPAUSE {t} TENANT paused"));
+    let job = ask(format!("PUB {t} flow TENANT acme"));
+    ask(format!("PUB {t} held TENANT paused"));
+    ask(format!("FETCH {t} DETACHED"));
+    ask(format!("QSTEP {t} {job}@1 charge json:17"));
+    ask(format!("QSIGNAL {t} {job} approval json:true"));
+    ask(format!("QWAIT {t} {job}@1 SLEEP nap 0"));
+    let child = ask(format!("PUB {t}:kids child PARENT {t} {job}@1 price"));
+    ask(format!("QWAIT {t} {job}@1 CHILDREN price"));
+    vec![
+        format!("QINFO {t}"),
+        format!("FETCH {t}"),
+        format!("FETCH {t}:kids"),
+        format!("ACK {t}:kids {child}@1 RESULT json:5"),
+        format!("FETCH {t} COUNT 9"),
+        format!("QSTEP {t} {job}@2 charge again"),
+        format!("QWAIT {t} {job}@2 SIGNAL approval"),
+        format!("QWAIT {t} {job}@2 CHILDREN price"),
+        format!("QRESUME {t} TENANT paused"),
+        format!("FETCH {t}"),
+    ]
+}
+
+/// Writes each command in a line that begins with `> `, and its reply in the lines after it. Ages
+/// are left out, because they grow.
+fn write_replies(cluster: &Cluster, questions: &[String], file: &Path) {
+    let (mut client, mut text) = (cluster.client(1), String::new());
+    for question in questions {
+        writeln!(text, "> {question}").expect("a string grows");
+        let reply = ask(&mut client, question);
+        for line in reply.lines().filter(|line| !line.trim_start().starts_with("age: ")) {
+            writeln!(text, "{line}").expect("a string grows");
+        }
+    }
+    fs::write(file, text).expect("the directory is writable");
+}

@@ -1,0 +1,299 @@
+//! Records a log with every command, and the replies and digests that the release gave for it.
+//!
+//! The result is the data directory `directory` of node 1, and the file `transcript.txt`:
+//!
+//! ```text
+//! reply CONNECTION REQUEST COMMAND => REPLY     the reply in RESP3, with escapes
+//! digest INDEX DIGEST                           as STATUS has shown it
+//! ```
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::fs;
+use std::path::Path;
+
+use bytes::Bytes;
+use quorate_harness::file_corruption::files;
+use quorate_harness::raw_connection::Socket;
+use quorate_harness::releases::{copy_directory, start_recorded_with_secret, transcript_text};
+use quorate_harness::users::{PASSWORD, add_user};
+use quorate_harness::{Client, Cluster, poll};
+use quorate_protocol::command::{Command, parse};
+use quorate_protocol::frame::{Frame, RequestFrame};
+use quorate_protocol::id::{ClientId, ClientSeq};
+use quorate_protocol::reply::Reply;
+
+use crate::random_commands::{RandomCommands, exec};
+
+const CONNECTIONS: usize = 4;
+/// After about 3,500 entries, a snapshot would replace the log.
+const RANDOM_COMMANDS: usize = 2650;
+
+/// A connection with the binary protocol. Every request reaches the engine, so the number of a
+/// request in the log is its correlation ID.
+struct Connection {
+    socket: Socket,
+    number: i64,
+    requests: u64,
+    session: ClientId,
+    unanswered: BTreeMap<u64, String>,
+}
+
+impl Connection {
+    /// The first connection is root's, and the others are a user's.
+    fn open(cluster: &Cluster, at: usize) -> Self {
+        let mut socket = Socket::new(cluster.address(1));
+        let login = match at {
+            0 => format!("AUTH root {}", cluster.secret_file().password()),
+            _ => format!("AUTH app {PASSWORD}"),
+        };
+        assert_eq!(socket.ask(frame(1, &login)), Reply::OK);
+        let id = socket.ask(frame(1, "CLIENT ID"));
+        let (Reply::Int(number), Reply::Array(opened)) = (id, socket.ask(frame(1, "SESSION OPEN"))) else {
+            panic!("the node does not open a session")
+        };
+        let Reply::Int(session) = opened[0] else { panic!("{opened:?} is no session") };
+        Self {
+            socket,
+            number,
+            requests: 1,
+            session: ClientId(session.cast_unsigned()),
+            unanswered: BTreeMap::new(),
+        }
+    }
+}
+
+fn frame(correlation: u64, line: &str) -> RequestFrame {
+    let args = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
+    RequestFrame { correlation, args, ..RequestFrame::default() }
+}
+
+struct Recorder {
+    connections: Vec<Connection>,
+    status: Client,
+    transcript: String,
+}
+
+impl Recorder {
+    /// Sends a command that writes. Returns its reply, unless the command may wait.
+    fn send(&mut self, at: usize, line: &str, seq: Option<u64>) -> Option<Reply> {
+        let connection = &mut self.connections[at];
+        connection.requests += 1;
+        let client =
+            seq.map(|seq| ClientSeq { client: connection.session, seq, lowest: seq.saturating_sub(20) });
+        let request = RequestFrame { client, ..frame(connection.requests, line) };
+        let may_wait = match parse(&request.args) {
+            Ok(Command::Op(op)) if !op.is_read() => op.wait_ms() > 0,
+            _ if line.starts_with("EXEC ") || line.starts_with("SESSION CLOSE ") => false,
+            other => panic!("{line} would not be logged: {other:?}"),
+        };
+        connection.socket.send_frame(request);
+        connection.unanswered.insert(connection.requests, line.to_owned());
+        let reply = (!may_wait).then(|| self.read_replies(at));
+        self.record_digest();
+        reply
+    }
+
+    fn ask(&mut self, line: &str) -> Reply {
+        self.send(0, line, None).expect("the command does not wait")
+    }
+
+    /// The reply to CANCEL is not recorded, because it comes from no log entry.
+    fn cancel_last_request(&mut self) {
+        let connection = &mut self.connections[0];
+        let cancel = frame(connection.requests + 1, &format!("CANCEL {}", connection.requests));
+        assert_eq!(connection.socket.ask(cancel), Reply::OK);
+        assert_eq!(self.read_replies(0), Reply::Nil);
+        self.connections[0].requests += 1;
+    }
+
+    /// Records the replies of a connection up to that to its last request, and returns this one.
+    fn read_replies(&mut self, at: usize) -> Reply {
+        let connection = &mut self.connections[at];
+        loop {
+            let frame = connection.socket.frame().expect("the connection is open");
+            let Frame::Reply { correlation, reply } = frame else { continue };
+            let line = connection.unanswered.remove(&correlation).expect("a request has one reply");
+            if !reply.rejected_before_log() {
+                let (number, text) = (connection.number, transcript_text(&reply));
+                writeln!(self.transcript, "reply {number} {correlation} {line} => {text}")
+                    .expect("a string grows");
+            }
+            if correlation == connection.requests {
+                return reply;
+            }
+        }
+    }
+
+    fn record_digest(&mut self) {
+        let status = self.status.ask_all("STATUS");
+        let field =
+            |name| status.lines().find_map(|line| line.trim().strip_prefix(name)).expect("a field of STATUS");
+        writeln!(self.transcript, "digest {} {}", field("applied: "), field("digest: "))
+            .expect("a string grows");
+    }
+}
+
+pub(crate) fn record(out: &Path) {
+    let mut cluster = Cluster::plan_secured(1);
+    let (_, _) = (cluster.plan_node(), cluster.plan_node());
+    cluster.flags = vec!["--store-max-memory", "64k", "--store-eviction", "lru", "--zone", "a"];
+    start_and_move(&mut cluster);
+    add_user(&cluster, "app", "+@all ~* &*");
+    let connections = (0..CONNECTIONS).map(|at| Connection::open(&cluster, at)).collect();
+    let mut recorder = Recorder { connections, status: cluster.root(1), transcript: String::new() };
+    long_work(&mut recorder, &cluster);
+    children(&mut recorder);
+    random_commands(&mut recorder, &cluster);
+    text_commands(&mut recorder, &cluster);
+    membership(&mut recorder, &mut cluster);
+    let snapshots = files(&cluster.data_dir(1).join("snapshots"), "");
+    assert!(snapshots.is_empty(), "the log is not whole: {snapshots:?}");
+    cluster.stop(1);
+    copy_directory(&cluster.data_dir(1), &out.join("directory"));
+    fs::write(out.join("transcript.txt"), recorder.transcript).expect("the directory is writable");
+}
+
+/// Node 1 stops while a client has a delivery, and starts again with another peer address. This
+/// comes before all recorded replies, because a restart repeats the numbers of connections.
+fn start_and_move(cluster: &mut Cluster) {
+    let mut before = start_recorded_with_secret(&cluster.data_dir(1), &cluster.flags);
+    let mut worker = before.root(1);
+    worker.ask_all("PUB interrupted m");
+    worker.ask_all("FETCH interrupted");
+    before.stop(1);
+    cluster.spawn(1);
+    cluster.wait_ready(1);
+    let address = cluster.peer_address(1).to_string();
+    poll("the new address", || cluster.root(1).ask_all("MEMBERS").contains(&address).then_some(()));
+}
+
+/// Commands whose work continues in later entries, so that the log shows the work budgets.
+fn long_work(recorder: &mut Recorder, cluster: &Cluster) {
+    let many =
+        |command: &str| exec(&(0..300).map(|n| command.replace('#', &n.to_string())).collect::<Vec<_>>());
+    for deletion in ["QDEL many.dlq", "PURGE many", "GROUPDEL many second"] {
+        recorder.ask("QSET many MAXDELIVER 2");
+        recorder.ask("GROUPADD many second FROM START");
+        recorder.ask(&many("PUB many m# KEY k#"));
+        recorder.ask("FETCH many COUNT 300 LEASE 1 DETACHED");
+        let mut has = |topic, field| recorder.status.ask_all(&format!("QINFO {topic}")).contains(field);
+        poll("the end of the leases", || has("many", "delayed: 0\n      unacknowledged: 0").then_some(()));
+        recorder.ask("QSET many MAXDELIVER 1");
+        poll("the dead letters", || {
+            recorder.status.ask_all("PEEK many.dlq COUNT 300").contains("300)").then_some(())
+        });
+        recorder.ask("REDRIVE many.dlq");
+        recorder.ask(deletion);
+        recorder.ask("QDEL many");
+    }
+    recorder.ask(&many("SET short# v PX 1"));
+    recorder.ask(&many("LOCK short# OWNER o TTL 1"));
+    recorder.send(1, &many("LOCK owned#"), None);
+    recorder.connections[1] = Connection::open(cluster, 1);
+    recorder.ask("LOCK held OWNER a");
+    recorder.send(0, "LOCK held OWNER b WAIT 100000", None);
+    recorder.cancel_last_request();
+    ["SETRANGE blocks 9000 x", "SETBIT blocks 7 1"].iter().for_each(|line| drop(recorder.ask(line)));
+    // These values exceed the memory limit, so keys are evicted.
+    (0..40).for_each(|n| drop(recorder.ask(&format!("SETRANGE large{n} 3000 x"))));
+    recorder.ask("FLUSHALL");
+}
+
+/// A parent joins its children, which random commands would hardly ever do.
+fn children(recorder: &mut Recorder) {
+    let mut ask = |line: &str| match recorder.ask(line) {
+        Reply::Int(number) => number,
+        reply => reply.failure().map_or(0, |failure| panic!("{line}: {failure}")),
+    };
+    let parent = ask("PUB parents p TENANT acme");
+    ask("FETCH parents");
+    let [done, dead] =
+        ["done", "dead"].map(|name| ask(&format!("PUB kids c PARENT parents {parent}@1 {name}")));
+    for line in [
+        &format!("QWAIT parents {parent}@1 CHILDREN done dead"),
+        "FETCH kids COUNT 2",
+        &format!("ACK kids {done}@1 RESULT r"),
+        &format!("NACK kids {dead}@1 DEAD REASON never"),
+        "FETCH parents",
+        &format!("QWAIT parents {parent}@2 CHILDREN done dead"),
+        &format!("NACK parents {parent}@2 DEAD"),
+        &format!("QRETRY kids {dead}"),
+        &format!("QRETRY parents {parent}"),
+    ] {
+        ask(line);
+    }
+}
+
+fn random_commands(recorder: &mut Recorder, cluster: &Cluster) {
+    let mut commands = RandomCommands::new();
+    for seq in 1..=RANDOM_COMMANDS as u64 {
+        let at = commands.rng.index(CONNECTIONS);
+        if commands.rng.chance(10) {
+            if commands.rng.chance(500) {
+                recorder.send(at, &format!("SESSION CLOSE {}", recorder.connections[at].session.0), None);
+            }
+            recorder.connections[at] = Connection::open(cluster, at);
+        }
+        let line = commands.next();
+        let seq = commands.rng.chance(300).then_some(seq);
+        let Some(reply) = recorder.send(at, &line, seq) else { continue };
+        commands.learn(&line, &reply);
+        if seq.is_some() && commands.rng.chance(100) {
+            recorder.send(at, &line, seq);
+        }
+    }
+}
+
+/// Commands that the binary protocol lacks, and reads that are logged because they follow a write.
+fn text_commands(recorder: &mut Recorder, cluster: &Cluster) {
+    let mut client = cluster.root(1);
+    for lines in [
+        "SCRIPT LOAD \"return redis.call('incr', KEYS[1])\"",
+        "EVAL \"return redis.call('incr', KEYS[1])\" 1 scripted",
+        "SCRIPT FLUSH",
+        "SELECT 1\nSET other v\nFLUSHDB\nSELECT 0",
+        "SET watched 1\nGET watched\nWATCH watched\nMULTI\nINCR watched\nPUBLISH channel m\nEXEC",
+        "ACL SETUSER other on >0123456789abcdef +@read +lock -get %R~a* &news",
+        "ACL SETUSER other off resetkeys <0123456789abcdef",
+        "ACL DELUSER other missing",
+        &format!("LOCK reset\nSUB reset\nRESET\nAUTH root {}", cluster.secret_file().password()),
+    ] {
+        let reply = client.ask_all(lines);
+        assert!(!reply.starts_with('-'), "{lines}: {reply}");
+        recorder.record_digest();
+    }
+}
+
+/// Nodes join, one loses its manifest, and one is removed while its client holds a lock.
+fn membership(recorder: &mut Recorder, cluster: &mut Cluster) {
+    let wait_for = |recorder: &mut Recorder, command: &str, text: &str, count: usize| {
+        poll(text, || (recorder.status.ask_all(command).matches(text).count() == count).then_some(()));
+        recorder.record_digest();
+    };
+    for id in [2, 3] {
+        cluster.spawn(id);
+        cluster.wait_ready(id);
+    }
+    wait_for(recorder, "MEMBERS", "holds: 1", 3);
+    let is_voter = |cluster: &Cluster, id| !cluster.root(id).ask_all("STATUS").contains("role: learner");
+    poll("three voters", || (is_voter(cluster, 2) && is_voter(cluster, 3)).then_some(()));
+    cluster.kill(3);
+    fs::remove_file(cluster.data_dir(3).join("hardstate")).expect("the node has a manifest");
+    cluster.spawn(3);
+    poll("the new replica", || cluster.root(3).ask_all("STATUS").contains("role: follower").then_some(()));
+    let mut holder = cluster.root(3);
+    poll("the lock", || holder.ask("LOCK orphan").parse::<u64>().ok());
+    cluster.kill(3);
+    let address = cluster.peer_address(2);
+    for line in [
+        &format!("MEMBER ADD 2 {address}"),
+        "MEMBER LEAD ZONE a",
+        "MEMBER DRAIN 3",
+        "MEMBER CANCEL 3",
+        "MEMBER REMOVE 3",
+    ] {
+        assert_eq!(recorder.ask(line), Reply::OK, "{line}");
+    }
+    wait_for(recorder, "MEMBERS", "standing:", 2);
+}
