@@ -95,12 +95,13 @@ import { data, dataOrNull, decoded, fieldsOf, type Reply } from "./replies.js";
 import { listSchedules, removeSchedule, type Schedule } from "./schedules.js";
 import { type TenantInfo, tenantInfo, tenantWords } from "./tenants.js";
 import { entryWords, execReplies, keyWords, SET_OPTIONS, setWords, Transaction } from "./transaction.js";
+import { Values } from "./values.js";
 import { type Handler, Worker } from "./worker.js";
 
 /** When a PUB gets the option FULL, which a cluster knows from feature level 4 on. */
 type Full = "always" | "if known" | "never";
 
-const CLIENT = ["ca", "caFile", "database", "strict", "timeout", "onWarning"] as const;
+const CLIENT = ["ca", "caFile", "database", "strict", "exactValues", "timeout", "onWarning"] as const;
 const checkClient = optionsCheck<ClientOptions>(...CLIENT);
 const checkConnect = optionsCheck<ClientOptions & CallOptions>(...CLIENT, "signal");
 const checkCall = optionsCheck<CallOptions>(...CALL);
@@ -176,6 +177,7 @@ export class Client {
   readonly #locks: LockTable;
   readonly #memberships: Memberships;
   readonly #fills: Fills;
+  readonly #values: Values;
   readonly #workers = new Set<Worker<unknown>>();
   readonly #hooks = new Hooks();
   readonly #isStrict: boolean;
@@ -188,6 +190,9 @@ export class Client {
     const { ca, database = parsed.database, timeout = 30_000, onWarning = warnOnConsole } = options;
     checkFunction("onWarning", onWarning);
     this.#isStrict = flag("strict", options.strict);
+    this.#values = new Values(flag("exactValues", options.exactValues), (message) =>
+      this.#transport.warn(message),
+    );
     if (!Number.isInteger(database) || database < 0 || database >= DATABASES) {
       throw new UsageError("database must be an integer from 0 to 15");
     }
@@ -595,7 +600,7 @@ export class Client {
   async publish(topic: string, body: unknown, options: PublishOptions = {}): Promise<number> {
     checkPublish(options);
     return (await this.#publish(
-      publishWords(topic, body, options),
+      this.#publishWords(topic, body, options),
       countHeaders(options),
       options,
     )) as number;
@@ -610,7 +615,7 @@ export class Client {
   publishFull(topic: string, body: Value, options?: PublishOptions): Promise<Published>;
   async publishFull(topic: string, body: unknown, options: PublishOptions = {}): Promise<Published> {
     checkPublish(options);
-    const words = publishWords(topic, body, options);
+    const words = this.#publishWords(topic, body, options);
     const full = mayBeDuplicate(options) ? "always" : "never";
     const { id, duplicate } = published(await this.#publish(words, countHeaders(options), options, full));
     return { id, duplicate: duplicate ?? false };
@@ -639,18 +644,18 @@ export class Client {
     if (isGiven && options.resultTtl !== undefined) {
       options = { ...options, headers: { ...options.headers, [RESULT_HEADER]: lifetime } };
     }
-    const words = publishWords(topic, body, options);
+    const words = this.#publishWords(topic, body, options);
     checkBase(topic);
     if (!isGiven) words.push("HEADER", RESULT_HEADER, lifetime);
     const headers = countHeaders(options) + Number(!isGiven);
     const full = mayBeDuplicate(options) ? "if known" : "never";
     const { id, duplicate } = published(await this.#publish(words, headers, options, full));
-    return new JobHandle(this.#transport, topic, id, full === "never" ? false : duplicate);
+    return new JobHandle(this.#transport, this.#values, topic, id, full === "never" ? false : duplicate);
   }
 
   /** Returns the handle for the id from `submit` or `publish`. It sends nothing. */
   job<Result = unknown, Progress = unknown>(topic: string, id: JobId): JobHandle<Result, Progress> {
-    return new JobHandle(this.#transport, topic, id);
+    return new JobHandle(this.#transport, this.#values, topic, id);
   }
 
   /** Yields the jobs of a topic, the oldest first. It reads them in pages, and delivers none. */
@@ -766,6 +771,7 @@ export class Client {
       transport: this.#transport,
       keeper: this.#keeper,
       locks: this.#locks,
+      values: this.#values,
       hooks: this.#hooks,
       isStrict: this.#isStrict,
       workers: this.#workers,
@@ -874,10 +880,15 @@ export class Client {
 
   async #commit(transaction: Transaction, isStrict: boolean, options: CallOptions): Promise<RawReply[]> {
     if (transaction.isEmpty) return [];
+    transaction.checkValues(this.#values);
     return await this.#hooks.around(transaction.publications, async (rewrite) => {
       const request = transaction.request("session", undefined, rewrite, isStrict);
       return execReplies(await this.#send(request, options), isStrict);
     });
+  }
+
+  #publishWords(topic: string, body: unknown, options: PublishOptions): Word[] {
+    return publishWords(topic, this.#values.body(body, options.json), options);
   }
 
   #publish(words: Word[], headers: number, options: CallOptions, full: Full = "never"): Promise<RawReply> {

@@ -2,13 +2,10 @@
 //
 // - A submitted job has the header `quorate-result`: the lifetime of its result, in milliseconds.
 // - The keys are `BASE:result:ID` and `BASE:progress:ID`, with the first id of the job.
-// - A value is `json:` and JSON, or `bytes:` and bytes.
+// - values.ts has the format of their values.
 
 import { inspect, types } from "node:util";
-import { word } from "./arguments.js";
 import { RefusedError, UsageError } from "./errors.js";
-import { fromJson, toJson } from "./json.js";
-import type { Word } from "./protocol/frames.js";
 import { tagOf, topicName } from "./protocol/routing.js";
 
 export const RESULT_HEADER = "quorate-result";
@@ -19,7 +16,6 @@ export const LIFETIME_MAX_MS = 1e15 - 1;
 
 const REASON_BYTES_MAX = 4096;
 const GAP = "\n[...]\n";
-const BYTES = Buffer.from("bytes:");
 
 /** Returns the start of the names of a topic. It keeps the shard and a user's prefix. */
 export function baseOf(topic: string): string {
@@ -41,23 +37,6 @@ export function lifetimeOf(header: Buffer | undefined): string {
   return String((/^\d{1,15}$/.test(digits) && Number(digits)) || LIFETIME_MS);
 }
 
-export function encodeValue(value: unknown): Word {
-  if (!ArrayBuffer.isView(value)) return `json:${toJson(value)}`;
-  return Buffer.concat([BYTES, word(value as Uint8Array) as Buffer]);
-}
-
-export function decodeValue(key: string, stored: Buffer): unknown {
-  const start = stored.toString("latin1", 0, BYTES.length);
-  if (start === "bytes:") return stored.subarray(BYTES.length);
-  try {
-    if (start.startsWith("json:")) return fromJson(stored.subarray("json:".length));
-  } catch (error) {
-    if (error instanceof RangeError)
-      throw new UsageError(`cannot read the key ${JSON.stringify(key)}: ${error.message}`);
-  }
-  throw new UsageError(`the key ${JSON.stringify(key)} has a value that no worker has written; delete it`);
-}
-
 /** Returns `Type: message`, then the stack with its causes. A handler can throw anything. */
 export function describe(error: unknown, depth = 0): string {
   try {
@@ -67,9 +46,10 @@ export function describe(error: unknown, depth = 0): string {
     // Other properties stay out: the error of an HTTP client has the credentials of its request.
     const type = error.name === "Error" ? error.constructor.name || "Error" : error.name;
     const frames = String(error.stack).match(/^ +at .*/gm) ?? [];
-    const causes = error instanceof AggregateError ? (error.errors as unknown[]).slice(0, 3) : [error.cause];
     const below =
-      error instanceof RefusedError || depth >= 4 ? [] : causes.filter((cause) => cause !== undefined);
+      error instanceof RefusedError || depth >= 4
+        ? []
+        : causesOf(error).filter((cause) => cause !== undefined);
     const summary = error.message ? `${type}: ${error.message}` : type;
     return [summary, ...frames, ...below.map((cause) => `Caused by ${describe(cause, depth + 1)}`)].join(
       "\n",
@@ -77,6 +57,13 @@ export function describe(error: unknown, depth = 0): string {
   } catch {
     return "the handler threw a value that cannot be shown";
   }
+}
+
+function causesOf(error: Error): unknown[] {
+  if (error instanceof AggregateError) return (error.errors as unknown[]).slice(0, 3);
+  // `await using` throws this if both its block and the disposal have failed.
+  if (error.name !== "SuppressedError") return [error.cause];
+  return [(error as SuppressedError).suppressed, (error as SuppressedError).error];
 }
 
 /** Cuts the middle out of a long reason. The cluster would cut its end, which has the cause. */

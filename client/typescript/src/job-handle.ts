@@ -4,7 +4,7 @@ import { addOption, CALL, flag, jobId, optionsCheck, text } from "./arguments.js
 import { JobFailedError, JobGoneError, UnavailableError } from "./errors.js";
 import { now, TIMER_MAX_MS } from "./io/time.js";
 import type { Transport } from "./io/transport.js";
-import { decodeValue, encodeValue, keyOf, TIMED_OUT } from "./job-format.js";
+import { keyOf, TIMED_OUT } from "./job-format.js";
 import { type JobInfo, jobInfo } from "./job-info.js";
 import type { Entry } from "./job-steps.js";
 import { labelOf } from "./job.js";
@@ -14,6 +14,7 @@ import type { CallOptions, CancelOptions, JobId, JobInfoOptions, JobState } from
 import type { RawReply, Word } from "./protocol/frames.js";
 import { Request } from "./protocol/request.js";
 import { requestFor } from "./protocol/routing.js";
+import type { Values } from "./values.js";
 
 // Below feature level 4, a caller asks again and again whether its job is dead or gone. A result
 // still ends the wait at once.
@@ -51,11 +52,19 @@ export class JobHandle<Result = unknown, Progress = unknown> {
   /** Names the job for life. Another process passes it to `Client.job`. */
   readonly id: number;
   readonly #transport: Transport;
+  readonly #values: Values;
   readonly #duplicate: boolean | null;
 
   /** @internal */
-  constructor(transport: Transport, topic: string, id: JobId, duplicate: boolean | null = null) {
+  constructor(
+    transport: Transport,
+    values: Values,
+    topic: string,
+    id: JobId,
+    duplicate: boolean | null = null,
+  ) {
     this.#transport = transport;
+    this.#values = values;
     this.topic = text("topic", topic);
     this.id = jobId(id);
     this.#duplicate = duplicate;
@@ -90,7 +99,7 @@ export class JobHandle<Result = unknown, Progress = unknown> {
         const [stored, job] = await this.#transport.level.choose(4, wait, () =>
           this.#poll(key, pace, until, signal),
         );
-        if (stored) return decodeValue(key, stored) as Result;
+        if (stored) return this.#values.decode(key, stored) as Result;
         this.#throwIfEnded(job);
       } catch (error) {
         if (!(error instanceof UnavailableError) || signal?.aborted) throw error;
@@ -107,7 +116,7 @@ export class JobHandle<Result = unknown, Progress = unknown> {
     checkCall(options);
     const key = keyOf(this.topic, "progress", this.id);
     const stored = (await this.#send(["GET", key], options)) as Buffer | null;
-    return stored && (decodeValue(key, stored) as Progress);
+    return stored && (this.#values.decode(key, stored) as Progress);
   }
 
   /** Returns the state. It is "done" while a result is stored, and "gone" if nothing is known. */
@@ -138,7 +147,11 @@ export class JobHandle<Result = unknown, Progress = unknown> {
     const count = await this.#send(["QREMOVE", ...job, ...removalFlags(options)], options);
     for (const { kind, state, topic, id } of (entries || []) as unknown as Entry[]) {
       if (String(kind) !== "child" || String(state) !== "open") continue;
-      await new JobHandle(this.#transport, String(topic), id!).cancel({ children: true, timeout, signal });
+      await new JobHandle(this.#transport, this.#values, String(topic), id!).cancel({
+        children: true,
+        timeout,
+        signal,
+      });
     }
     return Boolean(count);
   }
@@ -149,7 +162,7 @@ export class JobHandle<Result = unknown, Progress = unknown> {
    * the job is done or gone, and needs feature level 4.
    */
   async signal(name: string, value?: unknown, options: CallOptions = {}): Promise<boolean> {
-    return await this.#signal(name, encodeValue(value), options);
+    return await this.#signal(name, this.#values.encode("signal", value), options);
   }
 
   /** Like `signal`, but the `waitFor` throws `WaitTimeoutError`. So a test need not wait. */

@@ -3,7 +3,7 @@
 import { type JobLease, labelOf } from "./job.js";
 import { nackWords } from "./messages.js";
 import type { NackOptions } from "./options.js";
-import type { RawReply, Word } from "./protocol/frames.js";
+import type { Word } from "./protocol/frames.js";
 import { Request } from "./protocol/request.js";
 
 const BACKOFF_MAX_MS = 300_000;
@@ -24,47 +24,58 @@ export function doubledDelay(times: number): number {
   return Math.min(withJitter(1000 * 2 ** times), BACKOFF_MAX_MS);
 }
 
-export async function sendNack(lease: JobLease, nack: Nack): Promise<void> {
+/** Returns true if the delivery had ended before, so that the NACK has changed nothing. */
+export async function sendNack(lease: JobLease, nack: Nack): Promise<boolean> {
   const { row, crew } = lease;
   // Below feature level 3, a job has no first id, and NACK no reason.
   if (row.first_id === undefined) nack = { ...nack, reason: undefined };
   const needsLevel4 = nack.backoff || hasLongDelay(nack) || row.expires_in !== undefined;
-  const older = (): Promise<void> => atLevel3(lease, nack);
-  await (needsLevel4 ? crew.transport.level.choose(4, () => atLevel4(lease, nack), older) : older());
+  const older = (): Promise<boolean> => atLevel3(lease, nack);
+  return await (needsLevel4 ? crew.transport.level.choose(4, () => atLevel4(lease, nack), older) : older());
 }
 
 function hasLongDelay({ delay = 0 }: Nack): boolean {
   return delay > LEVEL_3_DELAY_MS_MAX;
 }
 
-async function atLevel4(lease: JobLease, nack: Nack): Promise<void> {
-  const reply = await send(lease, [
+async function atLevel4(lease: JobLease, nack: Nack): Promise<boolean> {
+  const request = await send(lease, [
     ...nackWords(lease.job, nack),
     ...(nack.backoff ? ["BACKOFF"] : []),
     "FULL",
   ]);
-  if (!(reply as { dropped: number } | null)?.dropped) return;
+  if (!(request.reply as { dropped: number } | null)?.dropped) return wasStale(request);
   lease.crew.transport.warn(
     `${labelOf(lease.job)} will be dropped, because its ttl is over before it can run again; ` +
       'configureTopic with { onExpiry: "dead" } keeps such jobs as dead letters',
   );
+  return false;
 }
 
 /** Level 3 has no BACKOFF, and shorter delays. */
-async function atLevel3(lease: JobLease, nack: Nack): Promise<void> {
+async function atLevel3(lease: JobLease, nack: Nack): Promise<boolean> {
   const { job, crew } = lease;
   let { delay } = nack;
   if (nack.backoff) {
-    const info = (await send(lease, ["QINFO", job.topic]).catch(() => null)) as { backoff?: number[] } | null;
+    const info = (await send(lease, ["QINFO", job.topic]).catch(() => null))?.reply as {
+      backoff?: number[];
+    } | null;
     if (!info?.backoff?.length) delay = doubledDelay(job.assumedFailures);
   } else if (hasLongDelay(nack)) {
     crew.transport.warn(`${labelOf(job)} is delayed by only 30 days; a longer delay needs feature level 4`);
     delay = LEVEL_3_DELAY_MS_MAX;
   }
-  await send(lease, nackWords(job, { ...nack, delay }));
+  return wasStale(await send(lease, nackWords(job, { ...nack, delay })));
+}
+
+/** A repetition does not find the delivery that an earlier attempt has ended. */
+function wasStale({ reply, maybeApplied }: Request): boolean {
+  return !reply && !maybeApplied;
 }
 
 /** An answer names its delivery, so a repetition changes nothing and needs no session. */
-function send({ crew }: JobLease, words: Word[]): Promise<RawReply> {
-  return crew.transport.cleanUp(new Request(words, "repeat"));
+async function send({ crew }: JobLease, words: Word[]): Promise<Request> {
+  const request = new Request(words, "repeat");
+  await crew.transport.cleanUp(request);
+  return request;
 }

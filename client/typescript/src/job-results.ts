@@ -1,12 +1,15 @@
 // The commands that store the result and the progress of a job.
 
-import { encodeValue, keyOf, lifetimeOf, RESULT_HEADER } from "./job-format.js";
+import { messageOf } from "./errors.js";
+import { keyOf, lifetimeOf, RESULT_HEADER } from "./job-format.js";
 import type { Row } from "./messages.js";
 import type { Word } from "./protocol/frames.js";
+import { InexactError, type Values } from "./values.js";
 
 interface Delivered {
   readonly job: { readonly topic: string; readonly assumedFirstId: number };
   readonly row: Row;
+  readonly crew: { readonly values: Values };
 }
 
 /** A dead letter keeps the header, but what its handler returns is not the result of the job. */
@@ -14,12 +17,38 @@ export function isSubmitted({ row }: Delivered): boolean {
   return (row.headers?.[RESULT_HEADER] ?? row.parent) !== undefined && row.topic === undefined;
 }
 
-export function setWords({ job, row }: Delivered, kind: "result" | "progress", value: unknown): Word[] {
+function setWords({ job, row, crew }: Delivered, kind: "result" | "progress", value: unknown): Word[] {
   const key = keyOf(job.topic, kind, job.assumedFirstId);
-  return ["SET", key, encodeValue(value), "PX", lifetimeOf(row.headers?.[RESULT_HEADER])];
+  const stored = crew.values.encode(kind, value);
+  return ["SET", key, stored, "PX", lifetimeOf(row.headers?.[RESULT_HEADER])];
 }
 
-/** With several groups, the first result stays. */
+/** It also warns of a value that it refuses, because often nothing awaits `Job.setProgress`. */
+export function progressWords(lease: Delivered, value: unknown): Word[] {
+  try {
+    return setWords(lease, "progress", value);
+  } catch (error) {
+    lease.crew.values.warnOnce(
+      "refused progress",
+      `the progress of a job is not stored: ${messageOf(error)}`,
+    );
+    throw error;
+  }
+}
+
+/** Returns the command that stores a result. Throws a `TypeError` that says why it cannot be stored. */
 export function resultWords(lease: Delivered, value: unknown): Word[] {
-  return [...setWords(lease, "result", value), "NX"];
+  let words: Word[];
+  try {
+    words = setWords(lease, "result", value);
+  } catch (error) {
+    if (error instanceof InexactError) throw error;
+    throw new TypeError(`the result is neither JSON nor bytes: ${messageOf(error)}`);
+  }
+  // A larger one would commit the child, and still count as failed for its parent.
+  const bytes = lease.row.parent ? Buffer.byteLength(words[2]!) : 0;
+  if (bytes > 1 << 20)
+    throw new TypeError(`the result has ${bytes} bytes, but that of a child may have only 1 MiB`);
+  // With several groups, the first result stays.
+  return [...words, "NX"];
 }

@@ -1,6 +1,6 @@
 // The durable steps of one delivery. docs/coding/writing-a-library.md has the rules.
 //
-// Invariant: once `end` is set, the delivery ends with it, whatever the handler does afterwards.
+// This file logs no outcome and answers no delivery. It proposes each ending to `StepContext.decide`.
 
 import {
   ClosedError,
@@ -20,29 +20,40 @@ import {
   WaitTimeoutError,
 } from "./errors.js";
 import type { Hooks } from "./hooks.js";
-import { decodeValue, encodeValue, keyOf, shorten, TIMED_OUT } from "./job-format.js";
-import type { Nack } from "./job-nacks.js";
-import { type JobLease, Reject, type StepCalls, Suspended } from "./job.js";
+import { nextTurn } from "./io/time.js";
+import { afterError, afterLackOfRoom, afterLostLock, type Return, withoutFailure } from "./job-endings.js";
+import { keyOf, shorten, TIMED_OUT } from "./job-format.js";
+import { type CallKind, nameFault, overlapFault, WITH_DEADLINE } from "./job-misuse.js";
+import { type JobLease, labelOf, Reject, type StepCalls, Suspended } from "./job.js";
 import { receipt } from "./messages.js";
 import type { RawReply, Word } from "./protocol/frames.js";
 import { Request } from "./protocol/request.js";
-import { execReplies } from "./transaction.js";
+import { execReplies, Transaction } from "./transaction.js";
+import { InexactError } from "./values.js";
 
-const NAME_BYTES_MAX = 256;
 const JOINED_MAX = 1024;
 const FAILED = "error:";
 
 /** What steps need from their worker. */
 export interface StepCrew {
-  readonly hooks: Hooks;
+  readonly client: { readonly hooks: Hooks };
   readonly stop: AbortSignal;
   hasLevel4: boolean;
-  /** Repeats a request while it finds no room. */
-  write(lease: JobLease, nextRequest: () => Request): Promise<RawReply>;
-  /** Each of these three logs the error, and says how the job returns. */
-  onFailure(lease: JobLease, error: unknown): Nack | undefined;
-  afterLackOfRoom(lease: JobLease, error: unknown): Nack;
-  afterLostLock(lease: JobLease, error: unknown): Nack;
+}
+
+/** What steps need from their delivery. */
+export interface StepContext {
+  /** Whether the ending is decided, or the job is lost. */
+  readonly isOver: boolean;
+  /** Throws if `isOver`. */
+  checkOpen(): void;
+  /** Only the first ending counts. Returns its error. */
+  decide(ending: Return): unknown;
+  /**
+   * Sends a request unless `isOver`, and repeats it while it finds no room. If `endOf` returns an
+   * ending for the reply, that replaces each other one, and its error is thrown.
+   */
+  write(nextRequest: () => Request, endOf?: (reply: RawReply) => Return | undefined): Promise<RawReply>;
 }
 
 /** A map of QSTEPS. */
@@ -63,142 +74,196 @@ function isFailure(stored: Buffer): boolean {
   return stored.toString("latin1", 0, FAILED.length) === FAILED;
 }
 
+/** The NACK matters only if this handler has taken over a later delivery meanwhile. */
+function stale(): Return {
+  return withoutFailure(new Suspended("this delivery has ended"));
+}
+
 export class Steps implements StepCalls {
-  end: { outcome: Nack | undefined; error: unknown } | undefined;
   mayHaveWaited = false;
-  runningCalls = 0;
   readonly #lease: JobLease;
   readonly #crew: StepCrew;
+  readonly #context: StepContext;
   readonly #steps = new Map<string, Buffer>();
   /** Signals and children, by their kind and name. */
   readonly #entries = new Map<string, Entry>();
   readonly #names = new Set<string>();
   #isLoaded: boolean;
-  /** An error that the handler has caught if another call follows. */
-  #thrown: { name: string; reason: string } | undefined;
-  #mayOverlap = false;
-  #preparation: Promise<void> | undefined;
+  #loading: Promise<void> | undefined;
+  /** The calls that wait for `#loading`. Each may turn out to be no read. */
+  readonly #unjudged: CallKind[] = [];
+  /** The reasons of thrown failures, by name. The handler has caught them if it goes on. */
+  readonly #thrown = new Map<string, string>();
+  #storingFailures: Promise<void> | undefined;
+  /** The calls that are no reads. They are of one kind. */
+  #running: { kind: CallKind; count: number } | undefined;
+  /** The name of the running step, from the start of its function. */
+  #begunStep: string | undefined;
 
-  constructor(lease: JobLease, crew: StepCrew) {
+  constructor(lease: JobLease, crew: StepCrew, context: StepContext) {
     this.#lease = lease;
     this.#crew = crew;
+    this.#context = context;
     this.#isLoaded = crew.hasLevel4 && !lease.row.steps;
   }
 
-  step(name: string, work: () => unknown): Promise<unknown> {
-    return this.#call(name, false, async () => {
-      if (!this.#steps.has(name)) await this.#run(name, work);
-      return this.#valueOfStep(name);
-    });
+  /** Whether a call has not ended, and may be no read. */
+  get isBusy(): boolean {
+    return this.#running !== undefined || this.#unjudged.length > 0;
   }
 
-  wait(name: string, awaited: Word[]): Promise<unknown> {
-    return this.#call(name, false, async () => {
-      if (this.#isOpen("signal", name)) await this.#wait(awaited);
-      const { state, value } = this.#entries.get(`signal:${name}`)!;
-      if (awaited[0] === "SLEEP") return undefined;
-      if (String(state) !== "timeout" && !value?.equals(TIMED_OUT)) return value && decodeValue(name, value);
-      this.#thrown = { name, reason: "the signal has not come in time" };
-      throw new WaitTimeoutError(`the signal ${JSON.stringify(name)} has not come in time`);
-    });
+  /** A handler that returns during a wait has let it race with something else. */
+  checkNoWaitIsOpen(): void {
+    if (this.#running?.kind === "wait" || this.#unjudged.includes("wait")) throw new Reject(WITH_DEADLINE);
   }
 
-  spawn(name: string, words: Word[], headers: number): Promise<number> {
-    return this.#call(name, true, async () => {
-      const known = this.#entries.get(`child:${name}`)?.id;
-      if (known) return known;
-      const id = await this.#crew.hooks
+  /** A race with a timer does not end a step, so that it never throws `StepFailedError`. */
+  adviceOnRunningStep(): string | undefined {
+    if (this.#begunStep === undefined) return undefined;
+    const name = JSON.stringify(this.#begunStep);
+    return `the step ${name} was still running; put a timeout inside the function of its step`;
+  }
+
+  async step(name: string, work: () => unknown): Promise<unknown> {
+    await this.#call(
+      "step",
+      name,
+      () => this.#steps.has(name),
+      () => this.#run(name, work),
+    );
+    return this.#valueOfStep(name);
+  }
+
+  async wait(name: string, awaited: Word[]): Promise<unknown> {
+    await this.#call(
+      "wait",
+      name,
+      () => !this.#isOpen("signal", name),
+      () => this.#wait(awaited),
+    );
+    const { state, value } = this.#entries.get(`signal:${name}`)!;
+    if (awaited[0] === "SLEEP") return undefined;
+    if (String(state) !== "timeout" && !value?.equals(TIMED_OUT))
+      return value && this.#lease.crew.values.decode(name, value);
+    this.#thrown.set(name, "the signal has not come in time");
+    throw new WaitTimeoutError(`the signal ${JSON.stringify(name)} has not come in time`);
+  }
+
+  async spawn(name: string, words: Word[], headers: number): Promise<number> {
+    let id: number | null | undefined;
+    const isStored = (): boolean => Boolean((id = this.#entries.get(`child:${name}`)?.id));
+    await this.#call("spawn", name, isStored, async () => {
+      const reply = await this.#crew.client.hooks
         .around([{ words, headers }], (rewrite) =>
-          this.#write(() =>
+          this.#context.write(() =>
             this.#request([...(rewrite?.(words) ?? words), "PARENT", ...this.#delivery(), name]),
           ),
         )
         .catch((error) => this.#throwRefusal(error));
-      this.#noteProgress(id);
-      return id as number;
+      this.#noteProgress(reply);
+      id = reply as number;
     });
+    return id!;
   }
 
   join(names: string[]): Promise<void> {
-    return this.#call(undefined, false, () => this.#join(names));
+    const isOpen = (name: string): boolean => !this.#steps.has(name) && this.#isOpen("child", name);
+    return this.#call(
+      "join",
+      undefined,
+      () => !names.some(isOpen),
+      async () => {
+        const open = names.filter(isOpen);
+        while (open.length > 0) await this.#wait(["CHILDREN", ...open.splice(0, JOINED_MAX)]);
+      },
+    );
   }
 
-  result(name: string): Promise<unknown> {
-    return this.#call(undefined, false, async () => {
-      await this.#join([name]);
-      if (!this.#steps.has(name)) {
-        const entry = this.#entries.get(`child:${name}`)!;
-        if (String(entry.state) === "failed") {
-          this.#thrown = { name, reason: String(entry.value) };
-          throw failure(name, this.#thrown.reason);
-        }
-        if (entry.value) return decodeValue(name, entry.value);
-        await this.#adoptResultKey(name, entry);
+  async result(name: string): Promise<unknown> {
+    await this.join([name]);
+    if (!this.#steps.has(name)) {
+      const entry = this.#entries.get(`child:${name}`)!;
+      if (String(entry.state) === "failed") {
+        this.#thrown.set(name, String(entry.value));
+        throw failure(name, String(entry.value));
       }
-      return this.#valueOfStep(name);
-    });
+      if (entry.value) return this.#lease.crew.values.decode(name, entry.value);
+      await this.#adoptResultKey(name, entry);
+    }
+    return this.#valueOfStep(name);
   }
 
-  async #call<T>(name: string | undefined, mayOverlap: boolean, work: () => Promise<T>): Promise<T> {
-    this.#checkRunning();
-    if (this.#crew.stop.aborted) throw this.#endWith(new Suspended("the worker stops"), { keep: true });
-    const misuse = this.#misuse(name, mayOverlap);
-    if (misuse) throw this.#fail(new Reject(misuse));
-    if (name !== undefined) this.#names.add(name);
-    this.#mayOverlap = mayOverlap;
-    this.runningCalls++;
+  /** Checks a call, and does its `work` unless it is a read. */
+  async #call(
+    kind: CallKind,
+    name: string | undefined,
+    isRead: () => boolean,
+    work: () => Promise<void>,
+  ): Promise<void> {
+    this.#admit(name);
+    if (!this.#isLoaded) {
+      this.#unjudged.push(kind);
+      // If it fails, that decides the ending, so no later call comes here.
+      await (this.#loading ??= this.#load());
+      this.#unjudged.shift();
+      this.#context.checkOpen();
+    }
+    if (isRead()) return;
+    const fault = this.#running && overlapFault(this.#running.kind, kind, this.#begunStep !== undefined);
+    if (fault) throw this.#fail(new Reject(fault));
+    const running = (this.#running ??= { kind, count: 0 });
+    running.count++;
     try {
-      // Of spawns that overlap, only one prepares.
-      await (this.#preparation ??= this.#prepare().finally(() => (this.#preparation = undefined)));
-      return await work();
+      if (this.#thrown.size > 0) this.#storingFailures = this.#storeFailures(this.#storingFailures);
+      // This also lets the calls begin that the handler has made together with this one.
+      await this.#storingFailures;
+      this.#checkMayGoOn();
+      await work();
     } finally {
-      this.runningCalls--;
+      if (--running.count === 0) this.#running = undefined;
     }
   }
 
-  #misuse(name: string | undefined, mayOverlap: boolean): string | undefined {
-    const { job, row, locks } = this.#lease;
-    if ((job.group ?? "default") !== "default" || row.topic !== undefined)
-      return "neither dead letters nor other groups than default have steps; publish a job for this";
-    if (this.runningCalls > 0 && !(mayOverlap && this.#mayOverlap))
-      return "steps, waits and joins run one at a time; do not nest them, and await each";
-    if (locks?.isInUse)
-      return "the job holds a lock outside of its steps; call job.lock inside the step that needs it";
-    if (name === undefined) return undefined;
-    if (this.#names.has(name))
-      return `the name ${JSON.stringify(name)} is used twice; in a loop, put a number into it`;
-    const bytes = Buffer.byteLength(name);
-    if (bytes === 0 || bytes > NAME_BYTES_MAX)
-      return `a name must have 1 to ${NAME_BYTES_MAX} bytes, not ${bytes}`;
-    // Otherwise the name would not be found among the stored ones.
-    return Buffer.from(name).toString() === name
-      ? undefined
-      : "a name must not have half of a surrogate pair";
+  #admit(name: string | undefined): void {
+    const { job, row } = this.#lease;
+    this.#context.checkOpen();
+    if (this.#crew.stop.aborted && this.#begunStep === undefined)
+      throw this.#context.decide(withoutFailure(new Suspended("the worker stops")));
+    if ((job.group ?? "default") !== "default" || row.topic !== undefined) {
+      const fault = "neither dead letters nor other groups than default have steps; publish a job for this";
+      throw this.#fail(new Reject(fault));
+    }
+    this.#checkMayGoOn();
+    if (name === undefined) return;
+    const fault = nameFault(name, this.#names);
+    if (fault) throw this.#fail(new Reject(fault));
+    this.#names.add(name);
   }
 
-  #checkRunning(): void {
-    const lease = this.#lease;
-    if (this.end) throw this.end.error;
-    if (lease.loss !== undefined) throw lease.error(lease.loss);
-    if (lease.job.isSealed)
-      throw new UsageError("the handler of this job has ended; is an await missing in it?");
+  #checkMayGoOn(): void {
+    this.#context.checkOpen();
+    if (!this.#lease.locks?.isInUse || this.#begunStep !== undefined) return;
+    const fault = "the job holds a lock outside of its steps; call job.lock inside the step that needs it";
+    throw this.#fail(new Reject(fault));
   }
 
-  async #prepare(): Promise<void> {
-    if (!this.#isLoaded) await this.#load();
-    if (this.#thrown && !this.#steps.has(this.#thrown.name)) {
-      const { name, reason } = this.#thrown;
+  /** Otherwise a later delivery could succeed there, after the handler has begun to undo its work. */
+  async #storeFailures(earlier: Promise<void> | undefined): Promise<void> {
+    const caught = [...this.#thrown];
+    this.#thrown.clear();
+    await earlier;
+    for (const [name, reason] of caught) {
+      if (this.#steps.has(name)) continue;
       await this.#store(name, FAILED + shorten(reason));
       if (!isFailure(this.#steps.get(name)!))
-        throw this.#endWith(new Suspended("the step has committed after all"), { keep: true });
+        throw this.#context.decide(withoutFailure(new Suspended("the step has committed after all")));
     }
-    this.#thrown = undefined;
   }
 
   async #load(): Promise<void> {
     const { topic, id } = this.#lease.job;
     const rows = await this.#send(["QSTEPS", topic, String(id)]);
-    if (rows === null) throw this.#endAsStale();
+    if (rows === null) throw this.#context.decide(stale());
     this.#note(rows);
     this.#isLoaded = this.#crew.hasLevel4 = true;
   }
@@ -213,34 +278,55 @@ export class Steps implements StepCalls {
 
   async #run(name: string, work: () => unknown): Promise<void> {
     const lease = this.#lease;
-    const restore = lease.job.transaction.setAside();
+    const { job } = lease;
+    const outer = job.transaction.take();
+    let hasReturned = false;
+    this.#begunStep = name;
     try {
-      await this.#crew.hooks.aroundStep(lease.job, name, async () => {
-        const stored = this.#encode(name, await work());
+      await this.#crew.client.hooks.aroundStep(job, name, async () => {
+        this.#context.checkOpen();
+        const value = await work();
+        this.#context.checkOpen();
+        const stored = this.#encode(name, value);
         if (lease.locks?.isWaiting) throw new UsageError("a step has returned without waiting for job.lock");
-        this.#checkRunning();
-        await (lease.job.transaction.isEmpty && !lease.locks?.isInUse
-          ? this.#store(name, stored)
-          : this.#commit(name, stored));
+        // From here on, a write to job.transaction is one of the job again.
+        const own = job.transaction.take();
+        hasReturned = true;
+        await (own || lease.locks?.isInUse
+          ? this.#commit(name, stored, own ?? new Transaction())
+          : this.#store(name, stored));
       });
     } catch (error) {
-      if (this.end || lease.loss !== undefined) throw error;
-      const nack = this.#crew.onFailure(lease, error);
-      if (!nack || nack.keep || !(nack.dead || lease.job.isLastAttempt)) throw this.#endWith(error, nack);
-      this.#thrown = { name, reason: nack.reason ?? "" };
-      throw Object.assign(failure(name, this.#thrown.reason), { cause: error });
+      if (!hasReturned) job.transaction.take();
+      throw this.#context.isOver ? error : this.#onStepError(name, error);
     } finally {
-      restore();
+      this.#begunStep = undefined;
+      if (outer) job.transaction.putBack(outer);
       lease.locks?.release();
     }
   }
 
+  /** Returns the error that the step throws. */
+  #onStepError(name: string, error: unknown): unknown {
+    const { job, crew } = this.#lease;
+    const ending = afterError(this.#lease, error);
+    const nack = ending.answer;
+    if (!nack || nack.keep || !(nack.dead || job.isLastAttempt)) return this.#context.decide(ending);
+    // The job may still end well, so this is not its outcome.
+    crew.transport.warn(`the step ${JSON.stringify(name)} of ${labelOf(job)} has failed for good`, error);
+    const reason = nack.reason ?? "";
+    this.#thrown.set(name, reason);
+    return Object.assign(failure(name, reason), { cause: error });
+  }
+
   #encode(name: string, value: unknown): Word {
     try {
-      return encodeValue(value);
+      return this.#lease.crew.values.encode("step", value, name);
     } catch (error) {
       const fault = `the value of the step ${JSON.stringify(name)} is neither JSON nor bytes`;
-      throw this.#fail(new Reject(`${fault}: ${messageOf(error)}`));
+      throw this.#fail(
+        new Reject(error instanceof InexactError ? error.message : `${fault}: ${messageOf(error)}`),
+      );
     }
   }
 
@@ -248,21 +334,23 @@ export class Steps implements StepCalls {
     await this.#noteStep(name, stored, await this.#send(["QSTEP", ...this.#delivery(), name, stored]));
   }
 
-  async #commit(name: string, stored: Word): Promise<void> {
-    const { job, locks } = this.#lease;
-    const { transaction } = job;
+  async #commit(name: string, stored: Word, transaction: Transaction): Promise<void> {
+    const { locks } = this.#lease;
     const ofLocks = locks?.commands() ?? [];
     let reply = 1;
     try {
-      await this.#crew.hooks.around(transaction.publications, async (rewrite) => {
+      await this.#crew.client.hooks.around(transaction.publications, async (rewrite) => {
         const last = [["QSTEP", ...this.#delivery(), name, stored], ...ofLocks];
-        execReplies(await this.#write(() => transaction.request("repeat", last, rewrite, true)), true);
+        execReplies(
+          await this.#context.write(() => transaction.request("repeat", last, rewrite, true)),
+          true,
+        );
       });
       locks?.onCommit(ofLocks.length);
     } catch (error) {
       const isOwn = error instanceof RefusedError && (error.command ?? 0) > transaction.length;
       if (isOwn && error instanceof FencedError)
-        throw this.#endWith(error, this.#crew.afterLostLock(this.#lease, error));
+        throw this.#context.decide(afterLostLock(this.#lease, error));
       if (!isOwn || !hasCause(error, "step_stored", "delivery_ended")) {
         this.#endUnlessRefused(error);
         throw error;
@@ -279,7 +367,7 @@ export class Steps implements StepCalls {
   }
 
   #noteProgress(reply: RawReply): void {
-    if (reply === 0) throw this.#endAsStale();
+    if (reply === 0) throw this.#context.decide(stale());
     this.#lease.row.failures = 0;
   }
 
@@ -287,43 +375,40 @@ export class Steps implements StepCalls {
     const stored = this.#steps.get(name);
     if (!stored) throw this.#fail(new UsageError("a step hook has returned without awaiting next"));
     if (isFailure(stored)) throw failure(name, stored.toString("utf8", FAILED.length));
-    return decodeValue(name, stored);
+    return this.#lease.crew.values.decode(name, stored);
   }
 
   #isOpen(kind: string, name: string): boolean {
     return String(this.#entries.get(`${kind}:${name}`)?.state ?? "open") === "open";
   }
 
-  async #join(names: string[]): Promise<void> {
-    const open = names.filter((name) => !this.#steps.has(name) && this.#isOpen("child", name));
-    while (open.length > 0) await this.#wait(["CHILDREN", ...open.splice(0, JOINED_MAX)]);
-  }
-
   async #wait(awaited: Word[]): Promise<void> {
+    // QWAIT can end the delivery, and a misuse could then no longer make a dead letter. So the other
+    // side of a race must begin first, also if it is inside an async function.
+    await nextTurn();
+    this.#checkMayGoOn();
+    const endOf = (reply: RawReply): Return | undefined => {
+      if (reply !== null) return reply === 0 ? stale() : undefined;
+      return { answer: undefined, error: new Suspended(`the job waits for ${JSON.stringify(awaited[1])}`) };
+    };
     this.mayHaveWaited = true;
-    const rows = await this.#send(["QWAIT", ...this.#delivery(), ...awaited]);
-    if (rows === null) throw this.#endWith(new Suspended(`the job waits for ${JSON.stringify(awaited[1])}`));
-    if (rows === 0) throw this.#endAsStale();
+    this.#note(await this.#send(["QWAIT", ...this.#delivery(), ...awaited], endOf));
     this.mayHaveWaited = false;
-    this.#note(rows);
+    this.#context.checkOpen();
   }
 
   /** A worker from before feature level 4 only sets a key, which expires. */
   async #adoptResultKey(name: string, { topic, id }: Entry): Promise<void> {
     const read = (): Request =>
       new Request(["GET", keyOf(String(topic), "result", id!)], "read").inDatabase0();
-    const stored = await this.#write(read).catch((error) => this.#throwRefusal(error));
+    const stored = await this.#context.write(read).catch((error) => this.#throwRefusal(error));
     if (stored) return this.#store(name, stored as Buffer);
     const why = "its worker has stored no result, or that has expired";
     throw new JobGoneError(`the child ${JSON.stringify(name)} is done, but ${why}`, why);
   }
 
-  #send(words: Word[]): Promise<RawReply> {
-    return this.#write(() => this.#request(words)).catch((error) => this.#throwRefusal(error));
-  }
-
-  #write(nextRequest: () => Request): Promise<RawReply> {
-    return this.#crew.write(this.#lease, nextRequest);
+  #send(words: Word[], endOf?: (reply: RawReply) => Return | undefined): Promise<RawReply> {
+    return this.#context.write(() => this.#request(words), endOf).catch((error) => this.#throwRefusal(error));
   }
 
   /** The name of an entry makes a repetition harmless, so this needs no session. */
@@ -334,10 +419,10 @@ export class Steps implements StepCalls {
   /** Leaves alone the refusal of a command, which is an error of its step. */
   #endUnlessRefused(error: unknown): void {
     if (lacksRoom(error) || hasCause(error, "needs_level"))
-      throw this.#endWith(error, this.#crew.afterLackOfRoom(this.#lease, error));
+      throw this.#context.decide(afterLackOfRoom(this.#lease, error));
     if (error instanceof TooLargeError) throw this.#fail(new Reject(messageOf(error)));
     if ([ConflictError, UnavailableError, InDoubtError, ClosedError].some((type) => error instanceof type))
-      throw this.#endWith(error, { keep: true });
+      throw this.#context.decide(withoutFailure(error));
   }
 
   #throwRefusal(error: unknown): never {
@@ -352,15 +437,6 @@ export class Steps implements StepCalls {
   }
 
   #fail(error: unknown): unknown {
-    return this.end?.error ?? this.#endWith(error, this.#crew.onFailure(this.#lease, error));
-  }
-
-  #endAsStale(): unknown {
-    // The NACK matters only if this handler has taken over a later delivery meanwhile.
-    return this.#endWith(new Suspended("this delivery has ended"), { keep: true });
-  }
-
-  #endWith(error: unknown, outcome?: Nack): unknown {
-    return (this.end ??= { outcome, error: error ?? new Error(`a step threw ${error}`) }).error;
+    return this.#context.decide(afterError(this.#lease, error));
   }
 }

@@ -8,8 +8,9 @@
 import { ClosedError, isTransient, messageOf } from "./errors.js";
 import { now, TimerAlarm } from "./io/time.js";
 import { type Transport, WITHDRAWN } from "./io/transport.js";
+import { type Answer, REMOVED, TOO_LATE } from "./job-endings.js";
 import { type Nack, sendNack } from "./job-nacks.js";
-import { type JobCrew, JobLease } from "./job.js";
+import { type JobCrew, JobLease, labelOf } from "./job.js";
 import type { LeaseKeeper } from "./leases.js";
 import { ACK_IDS_MAX, answerWords, receipt, type Row, rowsOf, type Source } from "./messages.js";
 import { Fifo } from "./protocol/fifo.js";
@@ -33,16 +34,6 @@ const LATE_PAUSE_MS = 100;
 const ERROR_PAUSE_MS = 1000;
 // Handlers that never wait would otherwise keep the event loop from sending answers and renewals.
 const TURN_MS = 10;
-
-/** Otherwise a job that blocks the event loop would become a dead letter without a warning. */
-export const TOO_LATE =
-  "ended too late, and may run again unless it was removed: " +
-  "the connection broke, or a blocked event loop let the lease end";
-
-export const REMOVED = "it was removed";
-
-/** How a job ends: with an ACK, with this NACK, or with nothing because it is committed. */
-export type Outcome = "ack" | Nack | undefined;
 
 export interface Consumer {
   readonly source: Source;
@@ -100,10 +91,6 @@ export class JobSupply {
     this.#advance();
   }
 
-  has(lease: JobLease): boolean {
-    return this.#running.has(lease);
-  }
-
   /** After a late job: ends the FETCH, which may have got the next delivery of this very job. */
   async endFetch(): Promise<void> {
     const request = this.#fetch;
@@ -111,23 +98,24 @@ export class JobSupply {
     await request?.settled;
   }
 
-  finish(lease: JobLease, outcome: Outcome, time = now()): void {
-    if (!this.#running.delete(lease)) return;
+  finish(lease: JobLease, answer: Answer): void {
+    const time = now();
+    this.#running.delete(lease);
     this.#keeper.drop(lease);
     lease.locks?.end(lease.error("it has ended"));
-    this.#isAckLate ||= outcome === "ack" && lease.isLate(time);
+    this.#isAckLate ||= answer === "ack" && lease.isLate(time);
     if (time - lease.startedAt < QUICK_JOB_MS) {
       this.#finishedAt.push(time);
       if (this.#finishedAt.length > PREFETCH_MAX) this.#finishedAt.shift();
     }
-    if (outcome === "ack" && lease.row.tenant && !this.#isAckLate) {
+    if (answer === "ack" && lease.row.tenant && !this.#isAckLate) {
       // It goes before the next FETCH, so that the job no longer counts against its tenant.
       void this.#answer(this.#ack([receipt(lease.job)]));
-    } else if (outcome === "ack") {
+    } else if (answer === "ack") {
       this.#acks.push(receipt(lease.job));
       if (!this.#isAcking) void this.#sendAcks();
-    } else if (outcome) {
-      this.#return(lease, outcome);
+    } else if (answer) {
+      this.#return(lease, answer);
     }
     this.#advance(time);
   }
@@ -137,13 +125,9 @@ export class JobSupply {
     this.#giveUpUnstarted();
   }
 
-  /** Gives all jobs back, without a failure. Their handlers can no longer commit. */
+  /** Answers all jobs now. Their handlers can no longer commit. */
   abort(): void {
-    for (const lease of this.#running) {
-      this.finish(lease, { keep: true });
-      this.#keeper.end(lease, "the worker has stopped");
-      lease.report(lease.error("the worker has stopped"));
-    }
+    for (const lease of this.#running) lease.run.abort();
     if (this.#fetch) this.#transport.abandon(this.#fetch);
     this.#alarm.clear();
     this.#transport.listeners.delete(this.#listener);
@@ -246,8 +230,7 @@ export class JobSupply {
     this.#turnEndsAt = time + TURN_MS;
     for (const row of rows) {
       const running = late.find(
-        ({ job, steps }) =>
-          job.id === row.id && job.attempt + 1 === row.attempt && !steps?.mayHaveWaited && !steps?.end,
+        ({ job, run }) => job.id === row.id && job.attempt + 1 === row.attempt && run.mayTakeNextDelivery,
       );
       if (running) {
         // No other worker had the job in between, so its handler goes on with the new delivery.
@@ -289,7 +272,11 @@ export class JobSupply {
   }
 
   #return(lease: JobLease, nack: Nack): void {
-    void this.#answer(sendNack(lease, nack));
+    const sending = sendNack(lease, nack).then((wasStale) => {
+      // The log has said that the job has failed, which the cluster does not count.
+      if (wasStale && !nack.keep) this.#transport.warn(`${labelOf(lease.job)} ${TOO_LATE}`);
+    });
+    void this.#answer(sending);
   }
 
   #onPush(push: RawReply): void {

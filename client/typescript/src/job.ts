@@ -2,12 +2,11 @@
 
 import { addTime, checkFunction, millis, optionsCheck, text } from "./arguments.js";
 import { hasCause, JobLostError, lacksRoom, messageOf, UnavailableError, UsageError } from "./errors.js";
-import { now } from "./io/time.js";
+import { nextTurn, now } from "./io/time.js";
 import type { Transport } from "./io/transport.js";
 import { checkBase, LIFETIME_MS, RESULT_HEADER } from "./job-format.js";
-import { JobLocks, JobCall } from "./job-locks.js";
-import { setWords } from "./job-results.js";
-import { fromJson } from "./json.js";
+import { JobLocks } from "./job-locks.js";
+import { progressWords } from "./job-results.js";
 import { ENDED, Lease, type LeaseKeeper } from "./leases.js";
 import type { LockLease, LockTable } from "./lock-table.js";
 import {
@@ -20,10 +19,11 @@ import {
   type Source,
   textsOf,
 } from "./messages.js";
-import type { Fence, JobLockOptions, NackOptions, SpawnOptions, Value, WaitOptions } from "./options.js";
+import type { Fence, JobLockOptions, SpawnOptions, Value, WaitOptions } from "./options.js";
 import type { Word } from "./protocol/frames.js";
 import type { TopicShard } from "./topic-shard.js";
 import { Transaction } from "./transaction.js";
+import type { Values } from "./values.js";
 
 // Progress is not worth that a handler stands still during an outage.
 const PROGRESS_WITHIN_MS = 3000;
@@ -50,14 +50,26 @@ export interface Child<Result = unknown> {
 
 /** The steps of one delivery. */
 export interface StepCalls {
-  readonly end: { outcome: NackOptions | undefined; error: unknown } | undefined;
-  readonly mayHaveWaited: boolean;
-  readonly runningCalls: number;
   step(name: string, work: () => unknown): Promise<unknown>;
   wait(name: string, awaited: Word[]): Promise<unknown>;
   spawn(name: string, words: Word[], headers: number): Promise<number>;
   join(names: string[]): Promise<void>;
   result(name: string): Promise<unknown>;
+}
+
+/** The run of a handler for one delivery. It decides how the delivery ends. */
+export interface Run {
+  readonly steps: StepCalls;
+  /** Whether the handler can go on with the next delivery of its job, after a late lease. */
+  readonly mayTakeNextDelivery: boolean;
+  /** Throws if the ending is decided, or the job is lost. */
+  checkOpen(): void;
+  /** Makes a call that the handler must await. */
+  call<T>(work: () => Promise<T>): Promise<T>;
+  /** Resolves when a call after the end may throw. For an endless loop of such calls, that is never. */
+  refuse(): Promise<void>;
+  /** Answers now, because the worker's grace is over. */
+  abort(): void;
 }
 
 /** A lock that ends with its job. */
@@ -83,6 +95,7 @@ export interface JobCrew {
   readonly transport: Transport;
   readonly keeper: LeaseKeeper;
   readonly locks: LockTable;
+  readonly values: Values;
   readonly hooks: { readonly publish: unknown };
 }
 
@@ -100,12 +113,10 @@ export class JobLease extends Lease {
   readonly crew: JobCrew;
   readonly row: Row;
   startedAt = 0;
-  newSteps: ((lease: JobLease) => StepCalls) | undefined;
-  steps: StepCalls | undefined;
+  /** It is set when the handler begins. */
+  run!: Run;
   shard: TopicShard | undefined;
   locks: JobLocks | undefined;
-  /** The calls of locks and steps that nothing has awaited. */
-  ignoredCalls: Set<unknown> | undefined;
   /** The plain locks under which the handler seems to have written to its transaction. */
   plainLocks: Set<LockLease> | undefined;
   #listeners: ((error: unknown) => unknown)[] | undefined;
@@ -179,7 +190,7 @@ export class JobLease extends Lease {
 async function writeProgress(lease: JobLease, value: unknown): Promise<void> {
   const { transport, keeper } = lease.crew;
   if (lease.loss !== undefined) throw lease.signal.reason;
-  const request = new Transaction().request("read", [lease.renewal(), setWords(lease, "progress", value)]);
+  const request = new Transaction().request("read", [lease.renewal(), progressWords(lease, value)]);
   request.reportsFullDisk = true;
   // A late job may still commit. Its renewal decides whether it is lost.
   const wasLate = lease.isLate(now());
@@ -215,8 +226,8 @@ export class Job<Body = unknown> extends Message {
   }
 
   /**
-   * The parsed body, in a worker with the option `json`. Nothing checks that it has this type. An
-   * integer is a `bigint` if a `number` would change its digits.
+   * The parsed body, in a worker with the option `json`. Nothing checks that it has this type. The
+   * client's option `exactValues` says which integers are a `bigint`.
    */
   get data(): Body {
     if (this.#data === undefined) throw new UsageError("job.data needs a worker with the option json: true");
@@ -281,17 +292,16 @@ export class Job<Body = unknown> extends Message {
     return this.#isSealed;
   }
 
-  /** @internal */
-  get hasEndedItsSteps(): boolean {
-    return this.#lease.steps?.end !== undefined;
-  }
-
-  /** @internal */
-  parse(): void {
+  /**
+   * Returns the error if the body is wrong.
+   * @internal
+   */
+  parse(): Reject | undefined {
     try {
-      this.#data = fromJson(this.body) as Body;
+      this.#data = this.#lease.crew.values.parse(this.body) as Body;
+      return undefined;
     } catch (error) {
-      throw new Reject(`the body is not JSON: ${messageOf(error)}`);
+      return new Reject(`the body is not JSON: ${messageOf(error)}`);
     }
   }
 
@@ -300,7 +310,12 @@ export class Job<Body = unknown> extends Message {
    * or lost. During an outage, it drops the value after 3 s, with a warning.
    */
   setProgress(value: unknown): Promise<void> {
-    const written = writeProgress(this.#lease, value);
+    const lease = this.#lease;
+    const written = writeProgress(lease, value).catch(async (error) => {
+      // Without a turn, a loop that catches this error would stop the event loop for ever.
+      await (lease.loss === undefined ? nextTurn() : lease.run.refuse());
+      throw error;
+    });
     // A callback often cannot await it, and a cancelled job must not end the process.
     written.catch(() => undefined);
     return written;
@@ -333,21 +348,21 @@ export class Job<Body = unknown> extends Message {
    * another mode. In a cluster with several shards, the name needs the `{tag}` of the topic.
    */
   lock(name: string, options: JobLockOptions = {}): Promise<JobLock> {
-    return JobCall.of(this.#lock(name, options), (this.#lease.ignoredCalls ??= new Set()));
+    return this.#lease.run.call(() => this.#lock(name, options));
   }
 
   async #lock(name: string, options: JobLockOptions): Promise<JobLock> {
     checkLock(options);
     const lease = this.#lease;
-    if (lease.loss !== undefined) throw lease.error(lease.loss);
-    if (this.#isSealed) throw new UsageError("the handler of this job has ended; is an await missing in it?");
+    lease.run.checkOpen();
     lease.locks ??= new JobLocks(lease.crew.locks, (claim) => lease.shard?.check(claim, lease.renewal()));
     const { token, signal } = await lease.locks.acquire(name, options, lease.ttl);
     return { name, token, signal };
   }
 
   /**
-   * Calls a function, and stores its value: JSON or bytes. Later deliveries only get the value.
+   * Calls a function, and stores its value: JSON or bytes. Each delivery gets the stored value, so
+   * return `Date.now()` and not a `Date`, which would come back as a string.
    *
    * Inside the function, `transaction` and `lock` belong to the step, which commits exactly once.
    * The function itself may run again. Its error fails the delivery, even if the handler catches
@@ -398,7 +413,8 @@ export class Job<Body = unknown> extends Message {
   spawn(name: string, topic: string, body: unknown, options: SpawnOptions = {}): Promise<Child> {
     return this.#callSteps(async (steps) => {
       checkSpawn(options);
-      const words = publishWords(topic, body, {
+      const encoded = this.#lease.crew.values.body(body, options.json);
+      const words = publishWords(topic, encoded, {
         ...options,
         tenant: options.tenant ?? this.#lease.row.tenant,
       });
@@ -419,14 +435,15 @@ export class Job<Body = unknown> extends Message {
   }
 
   #callSteps<T>(call: (steps: StepCalls) => Promise<T>): Promise<T> {
-    const lease = this.#lease;
-    return JobCall.of(call((lease.steps ??= lease.newSteps!(lease))), (lease.ignoredCalls ??= new Set()));
+    const { run } = this.#lease;
+    return run.call(() => call(run.steps));
   }
 
   /** Commits together with the acknowledgement when the handler returns, and so exactly once. */
   get transaction(): Transaction {
     this.#transaction ??= new Transaction();
     this.#transaction.belongsToJob = true;
+    this.#transaction.values = this.#lease.crew.values;
     this.#transaction.keepsContexts = this.#lease.crew.hooks.publish !== undefined;
     this.#transaction.onCommand ??= () => this.#lease.notePlainLocks();
     if (this.#isSealed) this.#transaction.seal();

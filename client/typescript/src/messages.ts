@@ -4,7 +4,6 @@ import { addOption, addTime, fenceWords, flag, positiveMillis, text, word } from
 import { UsageError } from "./errors.js";
 import type { Transport } from "./io/transport.js";
 import { shorten } from "./job-format.js";
-import { toJson } from "./json.js";
 import type { ConsumerOptions, NackOptions, PublishOptions, RemoveOptions, Value } from "./options.js";
 import type { RawReply, Word } from "./protocol/frames.js";
 import { Request } from "./protocol/request.js";
@@ -103,10 +102,6 @@ export function textsOf(headers: Record<string, Buffer> = {}): Record<string, st
   return Object.fromEntries(Object.entries(headers).map(([name, value]) => [name, value.toString()]));
 }
 
-export function bodyWord(body: unknown, isJson: boolean | undefined): Word {
-  return isJson ? toJson(body) : word(body as Value);
-}
-
 export function addHeaders(words: Word[], headers: Readonly<Record<string, Value>>): Word[] {
   if (typeof headers !== "object" || headers === null || Symbol.iterator in headers) {
     throw new TypeError("headers must be a plain object; Object.fromEntries makes one");
@@ -120,8 +115,8 @@ export function countHeaders({ headers }: PublishOptions): number {
 }
 
 /** The headers come last, so that hooks can replace them. */
-export function publishWords(topic: string, body: unknown, options: PublishOptions): Word[] {
-  const words = ["PUB", text("topic", topic), bodyWord(body, options.json)];
+export function publishWords(topic: string, body: Word, options: PublishOptions): Word[] {
+  const words = ["PUB", text("topic", topic), body];
   addOption(words, "ID", options.id);
   addOption(words, "UNIQUE", options.unique);
   addOption(words, "KEY", options.key);

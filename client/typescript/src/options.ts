@@ -42,6 +42,12 @@ export interface ClientOptions {
    * commands take effect, as in Redis. It needs feature level 4.
    */
   strict?: boolean | undefined;
+  /**
+   * Refuses a body, step, signal, result or progress that would not come back equal, such as a `Date`.
+   * By default, that gets one warning. It also reads each integer from 2^53 on as a `bigint`. By
+   * default, such an integer is a `number` if that shows the same digits, although it may be rounded.
+   */
+  exactValues?: boolean | undefined;
   /** The time limit of each call, with all its retries, in milliseconds. The default is 30 s. */
   timeout?: number | undefined;
   /**

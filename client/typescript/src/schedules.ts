@@ -13,7 +13,7 @@ import { isTransient, messageOf, UsageError } from "./errors.js";
 import { after, Bell } from "./io/time.js";
 import type { Transport } from "./io/transport.js";
 import { baseOf } from "./job-format.js";
-import { ackWords, bodyWord, giveBack, type Message, Source } from "./messages.js";
+import { ackWords, giveBack, type Message, Source } from "./messages.js";
 import { keyState } from "./observers.js";
 import type { ScheduleOptions } from "./options.js";
 import type { RawReply, Word } from "./protocol/frames.js";
@@ -21,6 +21,7 @@ import { Request } from "./protocol/request.js";
 import { tagOf, topicName } from "./protocol/routing.js";
 import { makeRule, nextTime, portable, type Rule } from "./rules.js";
 import { Transaction } from "./transaction.js";
+import type { Values } from "./values.js";
 
 const TICK_LEASE_MS = 5000;
 // The alert for a stalled queue begins at 30 s.
@@ -109,7 +110,7 @@ export class Ticker {
 
   /** `signal` ends `run`. */
   constructor(
-    transport: Transport,
+    { transport, values }: { transport: Transport; values: Values },
     signal: AbortSignal,
     topic: string,
     name: string,
@@ -121,7 +122,7 @@ export class Ticker {
     this.#topic = topic;
     this.#name = name;
     this.#rule = makeRule(options);
-    this.#body = options.body === undefined ? undefined : bodyWord(options.body, isJson);
+    this.#body = options.body === undefined ? undefined : values.body(options.body, isJson);
     this.#isJson = isJson;
     if (Buffer.byteLength(this.#body ?? "") > BODY_MAX_BYTES) {
       throw new UsageError("the body of a schedule may have at most 8 MiB; store the data elsewhere");
@@ -199,7 +200,8 @@ export class Ticker {
       await this.#read(ackWords(tick));
       return undefined;
     }
-    const body = this.#body ?? bodyWord(new Date(due).toISOString().replace("Z", "+00:00"), this.#isJson);
+    const planned = new Date(due).toISOString().replace("Z", "+00:00");
+    const body = this.#body ?? (this.#isJson ? JSON.stringify(planned) : planned);
     transaction.ack(tick).publish(this.#topic, body, { unique: this.#unique });
     return (await this.#advance(transaction, state.rule, Math.max(time, due))) ? undefined : tick;
   }

@@ -14,7 +14,7 @@ import {
   wordsOf,
 } from "./arguments.js";
 import { ConflictError, UsageError } from "./errors.js";
-import { encodeValue } from "./job-format.js";
+import { mayHaveLargeNumber } from "./json.js";
 import {
   ackWords,
   countHeaders,
@@ -36,6 +36,7 @@ import type {
 import type { RawReply, Word } from "./protocol/frames.js";
 import { Request, type Resend } from "./protocol/request.js";
 import { isSelect, nameIn } from "./protocol/routing.js";
+import { type Encoded, encodeBody, encodeValue, type Use, type Values } from "./values.js";
 
 /** A PUB whose last words are its `headers`. */
 export interface Publication {
@@ -63,15 +64,22 @@ const checkMessage = optionsCheck<MessageOptions>(...MESSAGE_OPTIONS);
  * all names need the same `{tag}`.
  */
 export class Transaction {
-  readonly #watched: Word[] = [];
-  readonly #commands: Word[][] = [];
+  #watched: Word[] = [];
+  #commands: Word[][] = [];
+  /** Each function lets the client that commits decide about one value. */
+  readonly #valueChecks: ((values: Values) => void)[] = [];
   #isSealed = false;
+  /**
+   * Only the transaction of a job knows its client before the commit.
+   * @internal
+   */
+  values: Values | undefined;
   /** @internal */
   belongsToJob = false;
   /** @internal */
   keepsContexts = false;
   /** @internal */
-  readonly publications: Publication[] = [];
+  publications: Publication[] = [];
   /** @internal */
   onCommand: (() => void) | undefined;
 
@@ -146,8 +154,8 @@ export class Transaction {
   publish(topic: string, body: Value, options?: MessageOptions): this;
   publish(topic: string, body: unknown, options: MessageOptions = {}): this {
     checkMessage(options);
-    const words = publishWords(topic, body, options);
-    this.#add(words);
+    const words = publishWords(topic, "", options);
+    this.#addWithValue(words, 2, "body", (isExact) => encodeBody(body, options.json, isExact));
     const context = this.keepsContexts ? new AsyncResource("quorate.publish") : undefined;
     this.publications.push({ words, headers: countHeaders(options), context });
     return this;
@@ -170,13 +178,8 @@ export class Transaction {
 
   /** Sends a signal to a job. The reply is 1, 0 if it is too late, or null if the job is gone. */
   signal(topic: string, id: JobId, name: string, value?: unknown): this {
-    return this.#add([
-      "QSIGNAL",
-      text("topic", topic),
-      String(jobId(id)),
-      text("name", name),
-      encodeValue(value),
-    ]);
+    const words: Word[] = ["QSIGNAL", text("topic", topic), String(jobId(id)), text("name", name), ""];
+    return this.#addWithValue(words, 4, "signal", (isExact) => encodeValue(value, isExact));
   }
 
   /** Acknowledges a message, and commits only if this delivery is still current. */
@@ -203,13 +206,35 @@ export class Transaction {
   }
 
   /**
-   * Empties the transaction. The returned function makes it as it was before.
+   * Moves all that the transaction of a job has into a new one, unless it is empty.
    * @internal
    */
-  setAside(): () => void {
-    const lists: unknown[][] = [this.#watched, this.#commands, this.publications];
-    const before = lists.map((list) => list.splice(0));
-    return () => lists.forEach((list, at) => list.splice(0, list.length, ...before[at]!));
+  take(): Transaction | undefined {
+    if (this.isEmpty) return undefined;
+    const taken = new Transaction();
+    taken.putBack(this);
+    return taken;
+  }
+
+  /**
+   * Moves all that `earlier` has to the start of this transaction.
+   * @internal
+   */
+  putBack(earlier: Transaction): void {
+    this.#watched = earlier.#watched.concat(this.#watched);
+    this.#commands = earlier.#commands.concat(this.#commands);
+    this.publications = earlier.publications.concat(this.publications);
+    earlier.#watched = [];
+    earlier.#commands = [];
+    earlier.publications = [];
+  }
+
+  /**
+   * Puts the bodies and the values of signals into their commands, as this client writes them.
+   * @internal
+   */
+  checkValues(values: Values): void {
+    for (const check of this.#valueChecks) check(values);
   }
 
   /** @internal */
@@ -234,6 +259,24 @@ export class Transaction {
 
   #addForJobs(command: string, topic: string, ids: string[], flags: string[] = []): this {
     return this.#add(ids.length > 0 ? [command, text("topic", topic), ...ids, ...flags] : undefined);
+  }
+
+  /** Puts a value at `command[index]`. The caller may change it before the commit, so it is encoded now. */
+  #addWithValue(command: Word[], index: number, use: Use, encode: (isExact: boolean) => Encoded): this {
+    this.#checkOpen();
+    if (this.values) {
+      command[index] = this.values.accept(use, encode(this.values.isExact));
+      return this.#add(command);
+    }
+    const plain = encode(false);
+    const exact = typeof plain.word === "string" && mayHaveLargeNumber(plain.word) ? encode(true) : plain;
+    command[index] = plain.word;
+    if (plain.changes.length > 0 || exact !== plain) {
+      this.#valueChecks.push(
+        (values) => (command[index] = values.accept(use, values.isExact ? exact : plain)),
+      );
+    }
+    return this.#add(command);
   }
 
   #add(command: Word[] | undefined): this {

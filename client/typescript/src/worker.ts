@@ -1,49 +1,24 @@
 // Runs a handler for each job of a topic.
 
 import { AsyncResource } from "node:async_hooks";
-import { types } from "node:util";
 import { checkFunction, count, duration, optionsCheck, positiveMillis, text } from "./arguments.js";
-import {
-  ClosedError,
-  ConflictError,
-  FencedError,
-  hasCause,
-  isTransient,
-  lacksRoom,
-  messageOf,
-  RefusedError,
-  StepFailedError,
-  TooLargeError,
-  UsageError,
-  WaitTimeoutError,
-} from "./errors.js";
-import type { Hooks } from "./hooks.js";
-import { after, Bell, now, onAbort, TimerAlarm } from "./io/time.js";
+import { ClosedError, isTransient, messageOf, UsageError } from "./errors.js";
+import { after, Bell, now, onAbort } from "./io/time.js";
 import { SETTLE_WITHIN_MS } from "./io/transport.js";
-import { describe } from "./job-format.js";
-import { doubledDelay, type Nack, withJitter } from "./job-nacks.js";
-import { isSubmitted, resultWords } from "./job-results.js";
-import { type StepCrew, Steps } from "./job-steps.js";
-import { JobSupply, type Outcome, REMOVED, TOO_LATE } from "./job-supply.js";
-import { type Job, type JobCrew, type JobLease, labelOf, Postpone, Reject, Retry, Suspended } from "./job.js";
-import { ENDED } from "./leases.js";
-import { RELEASED } from "./lock-table.js";
-import { ackWords, isDrained, Source } from "./messages.js";
+import { type CommitCrew, Commits } from "./job-commits.js";
+import { CONTEXT, JobRun, type RunCrew } from "./job-run.js";
+import { JobSupply } from "./job-supply.js";
+import type { Job } from "./job.js";
+import { isDrained, Source } from "./messages.js";
 import type { ScheduleOptions, Value, WorkerOptions } from "./options.js";
-import { backoff } from "./protocol/connection.js";
-import type { RawReply, Word } from "./protocol/frames.js";
 import { Request } from "./protocol/request.js";
 import { RoomWait } from "./room.js";
 import { Ticker } from "./schedules.js";
 import { TopicShard } from "./topic-shard.js";
-import { execReplies, Transaction } from "./transaction.js";
 
 const REFUSED_PAUSE_MS = 1000;
 const LEVEL_WARNING_PAUSE_MS = 60_000;
-const LIMIT_CHECK_MIN_MS = 100;
 const EMPTY_CHECK_MS = 20;
-const OVER_LIMIT = "it has run for longer than its timeLimit";
-const CONTEXT = "quorate.job";
 
 const checkWorker = optionsCheck<WorkerOptions>(
   "concurrency",
@@ -63,40 +38,11 @@ function strictProbe(): Request {
   return new Request(["EXEC", "0", "1", "STRICT"], "read");
 }
 
-/** Returns the command that stores a result. Another attempt would not repair a wrong one. */
-function storing(lease: JobLease, result: unknown): Word[] {
-  let words: Word[];
-  try {
-    words = resultWords(lease, result);
-  } catch (error) {
-    throw new Reject(`the result is neither JSON nor bytes: ${messageOf(error)}`);
-  }
-  // A larger one would commit the child, and still count as failed for its parent.
-  const bytes = lease.row.parent ? Buffer.byteLength(words[2]!) : 0;
-  if (bytes > 1 << 20)
-    throw new Reject(`the result has ${bytes} bytes, but that of a child may have only 1 MiB`);
-  return words;
-}
-
-function rejects(error: unknown): error is Error {
-  return error instanceof Reject || error instanceof StepFailedError || error instanceof WaitTimeoutError;
-}
-
-/** How a delivery has ended. Without `error`, the job is done. */
-interface End {
-  readonly outcome: Outcome;
-  readonly error?: unknown;
-}
-
-const NEEDS_ACK: End = { outcome: "ack" };
-
 /** Does the work of a job. The worker awaits what it returns: the result of a submitted job. */
 export type Handler<Body = unknown> = (job: Job<Body>) => unknown;
 
 /** What a worker needs from its client. */
-export interface Crew extends JobCrew {
-  readonly hooks: Hooks;
-  readonly isStrict: boolean;
+export interface Crew extends CommitCrew {
   /** The workers that run. */
   readonly workers: Set<Worker<unknown>>;
 }
@@ -110,15 +56,12 @@ export class Worker<Body = Value> {
   readonly #grace: number;
   readonly #timeLimit: number;
   readonly #supply: JobSupply;
-  readonly #shard: TopicShard;
   readonly #tickers = new Map<string, Ticker>();
   readonly #stopper = new AbortController();
   readonly #bell = new Bell();
-  readonly #newSteps: (lease: JobLease) => Steps;
-  /** The asynchronous context of the call of `run`. Each job gets a copy. */
-  #context: AsyncResource | undefined;
+  /** It is set when the worker runs. */
+  #runCrew!: RunCrew;
   #room: RoomWait;
-  #hasWarnedOfLock = false;
   #graceEndsAt = Infinity;
   #errors: unknown[] = [];
   #running: Promise<void> | undefined;
@@ -139,22 +82,11 @@ export class Worker<Body = Value> {
       source: new Source(topic, { ...options, lease }),
       lease,
       concurrency: count("concurrency", options.concurrency ?? 1),
-      start: (jobLease) => void this.#handle(jobLease),
+      start: (jobLease) => void new JobRun(jobLease, this.#runCrew).start(),
       onError: (error) => this.#fail(error),
       onProgress: () => this.#bell.ring(),
     });
     this.#room = new RoomWait(lease);
-    this.#shard = new TopicShard(crew.transport, topic);
-    const stepCrew: StepCrew = {
-      hooks: crew.hooks,
-      stop: this.#stopper.signal,
-      hasLevel4: false,
-      write: (job, nextRequest) => this.#sendUntilRoom(job, nextRequest, true),
-      onFailure: (job, error) => this.#onFailure(job, error),
-      afterLackOfRoom: (job, error) => this.#afterLackOfRoom(job, error),
-      afterLostLock: (job, error) => this.#afterLostLock(job, error),
-    };
-    this.#newSteps = (job) => new Steps(job, stepCrew);
   }
 
   /**
@@ -175,14 +107,7 @@ export class Worker<Body = Value> {
     }
     this.#tickers.set(
       name,
-      new Ticker(
-        this.#crew.transport,
-        this.#stopper.signal,
-        this.#topic,
-        name,
-        options,
-        Boolean(this.#options.json),
-      ),
+      new Ticker(this.#crew, this.#stopper.signal, this.#topic, name, options, Boolean(this.#options.json)),
     );
     return this;
   }
@@ -201,7 +126,18 @@ export class Worker<Body = Value> {
     const { signal } = options;
     if (signal?.aborted) this.#beginStop(this.#grace);
     const unlisten = signal && onAbort(signal, () => this.#beginStop(this.#grace));
-    this.#context = new AsyncResource(CONTEXT);
+    this.#runCrew = {
+      client: this.#crew,
+      handler: this.#handler,
+      context: new AsyncResource(CONTEXT),
+      isJson: Boolean(this.#options.json),
+      timeLimit: this.#timeLimit,
+      stop: this.#stopper.signal,
+      supply: this.#supply,
+      commits: new Commits(this.#crew, this.#room, this.#stopper.signal),
+      shard: new TopicShard(this.#crew.transport, this.#topic),
+      hasLevel4: false,
+    };
     this.#crew.workers.add(this);
     await (this.#running = this.#runUntilStopped());
     this.#crew.workers.delete(this);
@@ -302,242 +238,5 @@ export class Worker<Body = Value> {
   /** A stop ends the pause. */
   async #pause(duration: number): Promise<void> {
     await this.#bell.until(() => this.#stopper.signal.aborted, after(duration));
-  }
-
-  readonly #callHandler = (job: Job): unknown =>
-    new AsyncResource(CONTEXT).runInAsyncScope(
-      this.#crew.hooks.handle ? this.#callHooks : this.#handler,
-      undefined,
-      job,
-    );
-
-  readonly #callHooks = (job: Job): unknown =>
-    this.#crew.hooks.handle!(job, async () => {
-      try {
-        return await this.#handler.call(undefined, job);
-      } catch (error) {
-        if (error instanceof Suspended && job.hasEndedItsSteps) return undefined;
-        throw error;
-      }
-    });
-
-  async #handle(lease: JobLease): Promise<void> {
-    const { job } = lease;
-    lease.shard = this.#shard;
-    lease.newSteps = this.#newSteps;
-    let end = NEEDS_ACK;
-    try {
-      if (this.#options.json) {
-        try {
-          job.parse();
-        } catch (rejection) {
-          await this.#showToHooks(job, rejection as Reject);
-          throw rejection;
-        }
-      }
-      const result = this.#context!.runInAsyncScope(this.#callHandler, undefined, job);
-      const value = await (this.#timeLimit === Infinity ? result : this.#withinLimit(lease, result));
-      const transaction = job.seal();
-      if (lease.steps?.end) return this.#finish(lease, lease.steps.end);
-      if (lease.ignoredCalls?.size || lease.locks?.isWaiting || lease.steps?.runningCalls) {
-        throw new UsageError(
-          "the handler has returned without waiting for job.lock or a step; await each call of it",
-        );
-      }
-      if (value && types.isGeneratorObject(value)) {
-        throw new UsageError(
-          "the handler has returned a generator, which nothing would run; iterate over it",
-        );
-      }
-      if (lease.plainLocks) this.#checkPlainLocks(lease);
-      const store = isSubmitted(lease) ? storing(lease, value) : undefined;
-      const needsCommit = transaction || lease.locks || store;
-      const time = now();
-      if (lease.isLate(time)) await this.#supply.endFetch();
-      else if (!needsCommit && lease.loss === undefined) return this.#finish(lease, end, time);
-      if (lease.loss !== undefined) {
-        // A handler that was told of the loss may have given up.
-        if (needsCommit || lease.hasSignal) throw lease.error(lease.loss);
-        // A late ACK still counts until the job is delivered again.
-        end = { outcome: "ack", error: lease.error(lease.loss) };
-      } else if (needsCommit) {
-        end = await this.#commit(lease, transaction ?? new Transaction(), store);
-      }
-    } catch (thrown) {
-      job.seal();
-      end = lease.steps?.end ?? {
-        outcome: this.#onFailure(lease, thrown),
-        error: thrown ?? new Error(`the handler threw ${thrown}`),
-      };
-    }
-    this.#finish(lease, end);
-  }
-
-  #finish(lease: JobLease, { outcome, error }: End, time?: number): void {
-    lease.report(error);
-    this.#supply.finish(lease, outcome, time);
-  }
-
-  /** So a job whose body is wrong has a trace too. No hook can change its outcome. */
-  async #showToHooks(job: Job, rejection: Reject): Promise<void> {
-    try {
-      await this.#context!.runInAsyncScope(() =>
-        this.#crew.hooks.handle?.(job, () => Promise.reject(rejection)),
-      );
-    } catch {
-      // It is the rejection, or a hook has missed job.data.
-    }
-  }
-
-  /** Waits for the result of a handler, and ends its job at the time limit. */
-  async #withinLimit(lease: JobLease, result: unknown): Promise<unknown> {
-    // A wait for a lock does not count: one dead holder would fail all jobs behind it.
-    const left = (time = now()): number =>
-      lease.startedAt + this.#timeLimit + (lease.locks?.waitedUntil(time) ?? 0) - time;
-    let alarm: TimerAlarm | undefined;
-    const limit = new Promise<void>((resolve) => {
-      alarm = new TimerAlarm(() => {
-        if (left() <= 0) resolve();
-        else alarm?.set(now() + Math.max(left(), lease.locks?.isWaiting ? LIMIT_CHECK_MIN_MS : 0));
-      });
-      alarm.set(now() + left());
-    });
-    const value = await Promise.race([result, limit]).finally(() => alarm?.clear());
-    // No timer interrupts a handler that blocks the event loop, so the clock decides.
-    if (left() > 0) return value;
-    this.#crew.keeper.end(lease, OVER_LIMIT);
-    throw lease.error(OVER_LIMIT);
-  }
-
-  #checkPlainLocks({ job, plainLocks = new Set() }: JobLease): void {
-    const lock = [...plainLocks].find(({ loss }) => loss === RELEASED);
-    if (!lock || this.#hasWarnedOfLock) return;
-    this.#hasWarnedOfLock = true;
-    const name = JSON.stringify(lock.name);
-    this.#crew.transport.warn(
-      `${labelOf(job)} wrote to job.transaction while the lock ${name} was held, but commits after its ` +
-        `release; to protect the transaction, use job.lock(${name})`,
-    );
-  }
-
-  /** Throws the errors that are failures of the job. A NACK after a commit changes nothing. */
-  async #commit(lease: JobLease, transaction: Transaction, store?: Word[]): Promise<End> {
-    const { transport, hooks, isStrict } = this.#crew;
-    const { job, locks } = lease;
-    const ofLocks = locks?.commands() ?? [];
-    const storing = store ? [...transaction.switchToDatabase0(transport.database), store] : [];
-    const forParent = store && lease.row.parent ? ["RESULT", store[2]!] : [];
-    const last = [[...ackWords(job), ...forParent], ...ofLocks, ...storing];
-    let request: Request | undefined;
-    try {
-      const replies = await hooks.around(transaction.publications, async (rewrite) => {
-        // The ACK aborts a repetition, so this needs no session.
-        const next = (): Request => (request = transaction.request("repeat", last, rewrite, isStrict));
-        return execReplies(await this.#sendUntilRoom(lease, next), isStrict);
-      });
-      locks?.onCommit(ofLocks.length);
-      for (const reply of replies) {
-        if (reply instanceof RefusedError) {
-          const advice = "connect with { strict: true }, so that such a job commits nothing and fails";
-          transport.warn(`${labelOf(job)} is committed, but one command failed: ${reply.message}; ${advice}`);
-        }
-      }
-      return { outcome: undefined };
-    } catch (error) {
-      if (store && error instanceof TooLargeError) {
-        throw new Reject(`the result, together with job.transaction, is too large: ${error.message}`);
-      }
-      if (!request) throw error;
-      const outcome = this.#onCommitError(lease, error, transaction.length, request.maybeApplied);
-      if (hasCause(error, "delivery_ended"))
-        return { outcome, error: request.maybeApplied ? undefined : lease.error(ENDED) };
-      return { outcome, error };
-    }
-  }
-
-  /** `length` is the number of the handler's own commands. */
-  #onCommitError(lease: JobLease, error: unknown, length: number, maybeApplied: boolean): Outcome {
-    const { transport } = this.#crew;
-    if (error instanceof ConflictError) return { keep: true };
-    if (this.#mayCommitLater(error)) {
-      if (lease.loss !== undefined) throw lease.error(lease.loss);
-      return this.#afterLackOfRoom(lease, error);
-    }
-    if (!(error instanceof RefusedError)) {
-      transport.warn(`${labelOf(lease.job)} may run again: ${messageOf(error)}`);
-      return { keep: true };
-    }
-    if ((error.command ?? 0) <= length) throw error;
-    if (error instanceof FencedError) return this.#afterLostLock(lease, error);
-    if (!hasCause(error, "delivery_ended")) throw error;
-    // An earlier attempt may have committed the job. Otherwise the worker has lost it.
-    if (!maybeApplied) transport.warn(`${labelOf(lease.job)} ${TOO_LATE}`);
-    return undefined;
-  }
-
-  async #sendUntilRoom(lease: JobLease, nextRequest: () => Request, isStep = false): Promise<RawReply> {
-    let refusedSince: number | undefined;
-    for (let refusals = 0; ; await this.#pause(backoff(refusals++))) {
-      const request = nextRequest();
-      request.reportsFullDisk = true;
-      try {
-        const reply = await this.#crew.transport.send(request);
-        if (refusals > 0) this.#room.noteSuccess();
-        return reply;
-      } catch (error) {
-        if (!this.#mayCommitLater(error, isStep) || this.#stopper.signal.aborted || lease.loss !== undefined)
-          throw error;
-        if (!this.#room.mayWait(error, (refusedSince ??= now()))) throw error;
-      }
-    }
-  }
-
-  #afterLostLock({ job }: JobLease, error: unknown): Nack {
-    this.#crew.transport.warn(`${labelOf(job)} will run again: ${messageOf(error)}`);
-    return { delay: withJitter(REFUSED_PAUSE_MS), keep: true };
-  }
-
-  /** A refusal that passes must not turn healthy jobs into dead letters. */
-  #afterLackOfRoom({ job }: JobLease, error: unknown): Nack {
-    this.#crew.transport.warn(`${labelOf(job)} will run again: ${messageOf(error)}`);
-    return { delay: doubledDelay(job.attempt - 1), keep: true, reason: messageOf(error) };
-  }
-
-  #mayCommitLater(error: unknown, isStep = false): boolean {
-    // After a failover, the next node may not know the new level yet.
-    return lacksRoom(error) || ((isStep || this.#crew.isStrict) && hasCause(error, "needs_level"));
-  }
-
-  #onFailure(lease: JobLease, error: unknown): Nack | undefined {
-    const { transport } = this.#crew;
-    const { job } = lease;
-    // The handler has probably given up because of the job's signal.
-    if (lease.loss !== undefined && lease.loss !== OVER_LIMIT) {
-      if (this.#supply.has(lease))
-        transport.warn(`${labelOf(job)} ${lease.loss === REMOVED ? "was removed" : TOO_LATE}`);
-      return undefined;
-    }
-    if (error instanceof Postpone) return { delay: error.delay, keep: true };
-    if (lease.locks?.explains(error)) return this.#afterLostLock(lease, error);
-    if (lease.locks?.lackedRoom(error)) return this.#afterLackOfRoom(lease, error);
-    const reason = this.#reasonOf(lease, error);
-    if (error instanceof Retry) {
-      if (error.isCut) transport.warn(`${labelOf(job)} is delayed by only 400 days`);
-      return { delay: error.delay, reason };
-    }
-    const isRejected = rejects(error);
-    transport.warn(
-      `${labelOf(job)} ${isRejected ? "is rejected" : "failed"} in attempt ${job.attempt}`,
-      error,
-    );
-    // A dead letter cannot become one again.
-    const isDead = job.topic.endsWith(".dlq") || lease.row.topic !== undefined;
-    return isRejected && !isDead ? { dead: true, reason } : { backoff: true, reason };
-  }
-
-  #reasonOf(lease: JobLease, error: unknown): string {
-    if (lease.loss === OVER_LIMIT)
-      return `the job has run for longer than its time limit of ${this.#timeLimit} ms`;
-    return describe((rejects(error) && error.message) || error);
   }
 }

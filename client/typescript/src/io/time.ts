@@ -9,6 +9,11 @@ export function now(): number {
   return performance.now();
 }
 
+/** Resolves after the event loop has had a turn for its timers and sockets. */
+export function nextTurn(): Promise<void> {
+  return new Promise((resolve) => setImmediate(resolve));
+}
+
 /** An alarm that does not keep the process alive. */
 export class TimerAlarm implements Alarm {
   readonly #callback: () => void;

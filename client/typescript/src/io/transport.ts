@@ -11,7 +11,7 @@ import { Level } from "../protocol/level.js";
 import type { Host } from "../protocol/ports.js";
 import type { Request } from "../protocol/request.js";
 import type { Url } from "../protocol/url.js";
-import { after, Bell, now, onAbort, TIMER_MAX_MS } from "./time.js";
+import { after, Bell, nextTurn, now, onAbort, TIMER_MAX_MS } from "./time.js";
 
 // It is longer than an election on slow links.
 export const SETTLE_WITHIN_MS = 5000;
@@ -63,13 +63,13 @@ export class Transport {
 
   /** Returns the reply. The time that the command may wait is added to `timeout`. */
   send(request: Request, timeout = this.timeout, signal?: AbortSignal): Promise<RawReply> {
-    if (this.isClosing) return raise(new ClosedError());
+    if (this.isClosing) return raiseClosed();
     return this.cleanUp(request, timeout, signal);
   }
 
   /** Like `send`, for a request that returns a lock or a message. `close` waits for it. */
   cleanUp(request: Request, timeout = this.timeout, signal?: AbortSignal): Promise<RawReply> {
-    if (this.#isClosed) return raise(new ClosedError());
+    if (this.#isClosed) return raiseClosed();
     return new Promise((resolve, reject) => {
       signal?.throwIfAborted();
       const unlisten =
@@ -176,6 +176,12 @@ export class Transport {
     inUse.add(channel);
     return channel;
   }
+}
+
+/** Without a turn, a loop that repeats its call after each error would stop the event loop for ever. */
+async function raiseClosed(): Promise<never> {
+  await nextTurn();
+  throw new ClosedError();
 }
 
 /** Throws the error with the stack of the code that awaits it, instead of that of a socket. */

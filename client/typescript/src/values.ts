@@ -1,0 +1,109 @@
+// Writes and reads the bodies, steps, signals, results and progress of one client.
+//
+// A value that would not come back equal gets one warning. With `exactValues`, it is refused.
+
+import { types } from "node:util";
+import { word } from "./arguments.js";
+import { UsageError } from "./errors.js";
+import { type Change, findChanges, instanceKind } from "./json-changes.js";
+import { fromJson, toJson } from "./json.js";
+import type { Value } from "./options.js";
+import type { Word } from "./protocol/frames.js";
+
+const BYTES = Buffer.from("bytes:");
+const JSON_PREFIX = "json:";
+const PATH_LENGTH_MAX = 200;
+const LONE_SURROGATE = /\p{Surrogate}/u;
+
+const SUBJECTS = {
+  body: "the body",
+  step: "the value of the step",
+  signal: "the value of the signal",
+  result: "the result",
+  progress: "the progress",
+};
+
+/** What a value is for. */
+export type Use = keyof typeof SUBJECTS;
+
+/** The refusal of a value by `exactValues`. Callers know it as a `TypeError`. */
+export class InexactError extends TypeError {}
+
+/** A value as it is sent, and the parts of it that would not come back equal. */
+export interface Encoded {
+  readonly word: Word;
+  readonly changes: readonly Change[];
+}
+
+export function encodeBody(body: unknown, isJson: boolean | undefined, isExact: boolean): Encoded {
+  if (isJson) return { word: toJson(body, isExact), changes: findChanges(body, isExact) };
+  const isBroken = typeof body === "string" && LONE_SURROGATE.test(body);
+  const changes = isBroken ? [{ kind: "a text with half of a surrogate pair", path: "" }] : [];
+  return { word: word(body as Value), changes };
+}
+
+/** Returns `json:` and JSON, or `bytes:` and bytes. */
+export function encodeValue(value: unknown, isExact: boolean): Encoded {
+  if (!ArrayBuffer.isView(value)) {
+    return { word: JSON_PREFIX + toJson(value, isExact), changes: findChanges(value, isExact) };
+  }
+  const changes = types.isUint8Array(value) ? [] : [{ kind: instanceKind(value), path: "" }];
+  return { word: Buffer.concat([BYTES, word(value as Uint8Array) as Buffer]), changes };
+}
+
+export class Values {
+  readonly isExact: boolean;
+  readonly #warn: (message: string) => void;
+  readonly #warned = new Set<string>();
+
+  constructor(isExact: boolean, warn: (message: string) => void) {
+    this.isExact = isExact;
+    this.#warn = warn;
+  }
+
+  body(body: unknown, isJson: boolean | undefined): Word {
+    return this.accept("body", encodeBody(body, isJson, this.isExact));
+  }
+
+  encode(use: Use, value: unknown, stepName?: string): Word {
+    return this.accept(use, encodeValue(value, this.isExact), stepName);
+  }
+
+  /** Warns once for each use and kind of change. With `exactValues`, it throws instead. */
+  accept(use: Use, { word, changes }: Encoded, stepName?: string): Word {
+    if (changes.length === 0) return word;
+    const news = changes.filter(({ kind }) => !this.#warned.has(`${use} ${kind}`));
+    if (news.length === 0) return word;
+    const subject = use === "step" ? `${SUBJECTS.step} ${JSON.stringify(stepName)}` : SUBJECTS[use];
+    const faults = news.map(({ kind, path }) =>
+      path ? `has ${kind} at ${path.slice(0, PATH_LENGTH_MAX)}` : `is ${kind}`,
+    );
+    const text = `not come back equal: it ${faults.join(", and ")}. Convert it to plain JSON`;
+    if (this.isExact) throw new InexactError(`${subject} would ${text}`);
+    for (const { kind } of news) this.#warned.add(`${use} ${kind}`);
+    this.#warn(`${subject} will ${text}; with exactValues: true, such a value is refused`);
+    return word;
+  }
+
+  warnOnce(key: string, message: string): void {
+    if (!this.#warned.has(key)) this.#warn(message);
+    this.#warned.add(key);
+  }
+
+  parse(json: Buffer): unknown {
+    return fromJson(json, this.isExact);
+  }
+
+  /** `key` is the key or the entry that has stored the value. */
+  decode(key: string, stored: Buffer): unknown {
+    const start = stored.toString("latin1", 0, BYTES.length);
+    if (start === "bytes:") return stored.subarray(BYTES.length);
+    try {
+      if (start.startsWith(JSON_PREFIX)) return this.parse(stored.subarray(JSON_PREFIX.length));
+    } catch (error) {
+      if (error instanceof RangeError)
+        throw new UsageError(`cannot read the key ${JSON.stringify(key)}: ${error.message}`);
+    }
+    throw new UsageError(`the key ${JSON.stringify(key)} has a value that no worker has written; delete it`);
+  }
+}
