@@ -11,7 +11,7 @@ from fastapi.responses import JSONResponse
 import quorate
 from quorate.opentelemetry import instrument
 
-q = quorate.AsyncClient(strict=True)
+q = quorate.AsyncClient(strict=True, exact_values=True)
 instrument(q)
 
 

@@ -10,7 +10,7 @@ APPROVAL_SECONDS = 24 * 3600
 RETRY_SECONDS = 7 * 24 * 3600
 CENTS = {"tea": 450, "cup": 1200, "pot": 3900}
 
-q = quorate.Client(strict=True)
+q = quorate.Client(strict=True, exact_values=True)
 
 
 def place(number: int, items: list[str]) -> quorate.JobHandle:
