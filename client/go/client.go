@@ -45,6 +45,13 @@ type Options struct {
 	// The job has then failed. By default, the other commands take effect, as in Redis. It needs
 	// feature level 4. Below it, a worker takes no job.
 	Strict bool
+	// ExactValues refuses a body, result, progress, signal or value of a step that would not come back
+	// equal from its JSON, such as a struct with data in an unexported field, or a string that is no
+	// UTF-8. The caller gets [ErrInvalid]; a step or a result makes its job a dead letter. By default,
+	// such a value is stored, and the client logs one warning for each kind of loss.
+	//
+	// In an `any`, each integer from 2^53 on is then an [encoding/json.Number], and a float stays a float64.
+	ExactValues bool
 }
 
 // Client is the connection to a cluster. Create one for each process; goroutines share it.
@@ -61,13 +68,14 @@ type Client struct {
 	handlers              group // Code of the program, which may never end.
 	io                    group
 
-	pool          pool
-	brake         brake // For waiting requests. The places of a link limit the others.
-	sessions      sessions
-	locks         lockTable
-	level         level
-	removals      removals
-	resultWaiters atomic.Int64 // The callers that poll for the result of a job.
+	pool           pool
+	brake          brake // For waiting requests. The places of a link limit the others.
+	sessions       sessions
+	locks          lockTable
+	level          level
+	removals       removals
+	resultWaiters  atomic.Int64 // The callers that poll for the result of a job.
+	warnedOfValues sync.Map     // The keys are a use and a fault.
 }
 
 // Connect returns a client that is logged in at a node. It waits for nodes that are starting, and

@@ -34,7 +34,7 @@ type dispatcher struct {
 	readyBytes int
 	countMax   int // Of the next FETCH.
 	running    map[*Delivery]struct{}
-	overruns   int
+	overruns   map[*Delivery]struct{} // The handlers that go on after their jobs.
 	acks       []string
 	// The receipts of removed jobs. The news may come just before the job itself.
 	removed []string
@@ -60,7 +60,7 @@ func (m message) body() []byte { return wire.As[[]byte](m.row.Get("body")) }
 // dispatch returns when ctx has ended and all jobs are answered. It calls drained as soon as no
 // handler may go on.
 func dispatch(ctx context.Context, w *worker, drained func()) {
-	p := dispatcher{worker: w, countMax: idsMax, running: map[*Delivery]struct{}{}}
+	p := dispatcher{worker: w, countMax: idsMax, running: map[*Delivery]struct{}{}, overruns: map[*Delivery]struct{}{}}
 	stop, closing := ctx.Done(), w.client.open.Done()
 	var grace <-chan time.Time
 	removals := w.client.removals.listen(w.source)
@@ -100,7 +100,7 @@ func dispatch(ctx context.Context, w *worker, drained func()) {
 			closing, stop, grace = nil, nil, time.After(0)
 		case <-grace:
 			for d := range p.running {
-				d.takeAway(errWorkerStopped, func() { d.nack(nack{keeps: true}) })
+				d.returnAtStop()
 			}
 			drained()
 		}
@@ -142,11 +142,14 @@ func (p *dispatcher) dropRemoved(receipts []string) {
 }
 
 func (p *dispatcher) note(o outcome) {
-	if p.overruns += o.overruns; o.overruns > 0 && p.overruns == overrunsMax+1 {
-		p.client.log().Warn("quorate: many handlers still run after the end of their context", "topic", p.topic)
-	}
-	if o.job == nil {
+	if !o.isOver {
+		delete(p.overruns, o.job)
 		return
+	}
+	if o.isOverrun && !o.job.hasReturned.Load() {
+		if p.overruns[o.job] = struct{}{}; len(p.overruns) == overrunsMax+1 {
+			p.client.log().Warn("quorate: many handlers still run after the end of their context", "topic", p.topic)
+		}
 	}
 	delete(p.running, o.job)
 	if o.needsAck {
@@ -158,7 +161,7 @@ func (p *dispatcher) note(o outcome) {
 }
 
 func (p *dispatcher) freePlaces() int {
-	return max(p.Concurrency-len(p.running)-max(p.overruns-overrunsMax, 0), 0)
+	return max(p.Concurrency-len(p.running)-max(len(p.overruns)-overrunsMax, 0), 0)
 }
 
 func (p *dispatcher) startJobs() {

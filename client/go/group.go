@@ -83,3 +83,24 @@ func sleep(ctx context.Context, d time.Duration) bool {
 func jitter(d time.Duration) time.Duration { return d + rand.N(d/4+1) }
 
 func backoff(failures int) time.Duration { return jitter(12 * time.Millisecond << min(failures, 5)) }
+
+// A turn is a mutex whose wait ends with a context. The zero value is free.
+type turn struct {
+	once  sync.Once
+	taken chan struct{}
+}
+
+func (t *turn) take(ctx context.Context) error {
+	t.once.Do(func() { t.taken = make(chan struct{}, 1) })
+	if err := contextError(ctx); err != nil {
+		return err
+	}
+	select {
+	case t.taken <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return contextError(ctx)
+	}
+}
+
+func (t *turn) give() { <-t.taken }

@@ -44,19 +44,22 @@ type Delivery struct {
 	tx           Tx
 	stopWatching func() bool
 	begunAt      time.Time
-	// The first to set this answers the delivery: the handler, its time limit, or the end of the
-	// worker.
-	isDecided atomic.Bool
-	limit     countdown
-	steps     atomic.Pointer[steps]
+	wasWoken     bool // See worker.woken.
+	ending       ending
+	refusals     refusals
+	hasReturned  atomic.Bool
+	hasSucceeded atomic.Bool // The handler has returned nil, and no late call was reported yet.
+	limit        countdown
+	steps        atomic.Pointer[steps]
 
-	locking sync.Mutex // Held during Lock.
+	locking turn // Held during Lock.
 	mu      sync.Mutex
 	locks   []*Lock
 	// For OnOutcome.
-	listeners  []func(error)
-	hasOutcome bool
-	outcome    error
+	listeners           []func(error)
+	hasOutcome          bool
+	outcome             error
+	hasLockOutsideSteps atomic.Bool
 	// The last error of Lock that came from a full or unavailable cluster.
 	lockRefusal atomic.Pointer[error]
 }
@@ -120,10 +123,15 @@ func (d *Delivery) lock(ctx context.Context, q lockRequest) (*Lock, error) {
 	if q.Owner != "" {
 		return nil, invalid("the worker chooses the Owner of a job's locks")
 	}
+	if err := d.admit(); err != nil {
+		return nil, fmt.Errorf("%w: %w", errLockAfterEnd, err)
+	}
 	d.limit.pause()
 	defer d.limit.resume()
-	d.locking.Lock()
-	defer d.locking.Unlock()
+	if err := d.locking.take(ctx); err != nil {
+		return nil, err
+	}
+	defer d.locking.give()
 	q.TTL = cmp.Or(q.TTL, d.lease.ttl)
 	for _, held := range d.heldLocks() {
 		if q.Owner = held.owner; held.name != q.name {
@@ -148,9 +156,12 @@ func (d *Delivery) lock(ctx context.Context, q lockRequest) (*Lock, error) {
 	d.mu.Lock()
 	d.locks = append(d.locks, lock)
 	d.mu.Unlock()
-	if d.isDecided.Load() {
+	if d.ending.refusal() != nil {
 		lock.release(ctx)
-		return nil, fmt.Errorf("%w: it is over, so it cannot take a lock", ErrJobLost)
+		return nil, errLockAfterEnd
+	}
+	if d.ending.runningCall() != stepCall {
+		d.hasLockOutsideSteps.Store(true)
 	}
 	d.tx.Fence(lock)
 	d.worker.client.work.start(func() {
@@ -160,6 +171,8 @@ func (d *Delivery) lock(ctx context.Context, q lockRequest) (*Lock, error) {
 	})
 	return lock, nil
 }
+
+var errLockAfterEnd = fmt.Errorf("%w: it is over, so it cannot take a lock", ErrJobLost)
 
 var errNoWorker = invalid("the job comes from no worker; in a test, use quoratetest and WorkOptions.UntilEmpty")
 
@@ -187,12 +200,12 @@ func (d *Delivery) SetProgress(ctx context.Context, value any) error {
 	if d.worker == nil {
 		return errNoWorker
 	}
-	text, err := toJSON(value)
+	text, err := d.worker.client.encodeJSON(subject{use: asProgress}, value)
 	if err != nil {
 		return err
 	}
 	set := []string{"SET", beside(d.Topic, "progress", decimal(d.ID)), "json:" + text, "PX", lifetimeIn(d.Headers)}
-	r, _ := new(Tx).request(set, d.renewal())
+	r, _ := new(Tx).request(d.worker.client, set, d.renewal())
 	r.reportsFullDisk = true
 	limited, cancel := context.WithTimeout(ctx, progressWithin)
 	defer cancel()
@@ -209,35 +222,4 @@ func (d *Delivery) SetProgress(ctx context.Context, value any) error {
 
 func (d *Delivery) renewal() []string {
 	return d.worker.command("EXTEND", d.receipt, "LEASE", millis(d.lease.ttl))
-}
-
-// verdict is an error that says what happens to its job.
-type verdict struct {
-	error
-	nack        nack
-	isPostponed bool
-}
-
-func returning(err error, n nack) error { return &verdict{error: err, nack: n} }
-
-func (v *verdict) Unwrap() error { return v.error }
-
-func (v *verdict) Is(target error) bool { return target == ErrPostponed && v.isPostponed }
-
-// Postpone returns an error for a handler: the job runs again after the delay, without a failure.
-// A delay counts as at most 400 days, or 30 days below feature level 4, with a warning. A negative
-// one means now. The same holds for [RetryAfter].
-func Postpone(delay time.Duration) error {
-	return &verdict{fmt.Errorf("the job is postponed by %v", delay), nack{keeps: true}.after(delay), true}
-}
-
-// RetryAfter returns an error for a handler: the job fails, and runs again after this delay instead
-// of the topic's backoff.
-func RetryAfter(delay time.Duration, reason error) error {
-	return returning(cmp.Or(reason, errors.New("the handler has asked for a retry")), nack{}.after(delay))
-}
-
-// Reject returns an error for a handler: the job becomes a dead letter at once.
-func Reject(reason error) error {
-	return returning(cmp.Or(reason, errors.New("the handler has rejected the job")), nack{isDead: true})
 }

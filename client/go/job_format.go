@@ -3,8 +3,6 @@ package quorate
 // Clients in other languages share these formats. docs/coding/writing-a-library.md describes them.
 
 import (
-	"bytes"
-	"encoding/json"
 	"fmt"
 	"math"
 	"strconv"
@@ -19,58 +17,6 @@ const (
 	keyBytesMax  = 1024
 	timedOut     = "timeout:" // The value of a signal that ends its wait as a timeout.
 )
-
-func isRaw[T any]() bool {
-	_, ok := any((*T)(nil)).(*[]byte)
-	return ok
-}
-
-func toJSON(value any) (string, error) {
-	var text bytes.Buffer
-	encoder := json.NewEncoder(&text)
-	encoder.SetEscapeHTML(false)
-	if err := encoder.Encode(value); err != nil {
-		return "", invalid("%w", err)
-	}
-	return string(bytes.TrimSpace(text.Bytes())), nil
-}
-
-func encodeBody[T any](body T) (string, error) {
-	if raw, ok := any(&body).(*[]byte); ok {
-		return string(*raw), nil
-	}
-	return toJSON(&body)
-}
-
-func decodeBody[T any](stored []byte, body *T) error {
-	if raw, ok := any(body).(*[]byte); ok {
-		*raw = stored
-		return nil
-	}
-	return fromJSON(stored, body)
-}
-
-func encodeResult[R any](result R) (string, error) {
-	text, err := encodeBody(result)
-	if isRaw[R]() {
-		return "bytes:" + text, err
-	}
-	return "json:" + text, err
-}
-
-func decodeResult[R any](stored []byte) (result R, err error) {
-	kind, rest, _ := bytes.Cut(stored, []byte(":"))
-	if raw, ok := any(rest).(R); ok && string(kind) == "bytes" {
-		return raw, nil
-	}
-	if string(kind) != "json" {
-		return result, invalid("the result is of the kind %.20q, and no %T", kind, result)
-	}
-	if err := decodeBody(rest, &result); err != nil {
-		return result, invalid("the result is no %T: %w", result, err)
-	}
-	return result, nil
-}
 
 // beside returns a name that has the shard of a topic, and the prefix of its user.
 func beside(topic, kind, name string) string {

@@ -3,20 +3,15 @@ package quorate
 // One delivery, from the start of its handler to its answer.
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
-	"runtime/debug"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/quorate/quorate/client/go/internal/wire"
 )
-
-const reasonBytesMax = 4096
 
 var errGoexit = errors.New("the handler has called runtime.Goexit")
 
@@ -32,12 +27,13 @@ func (w *worker) begin(m message) *Delivery {
 		Age:          fromMillis(m.row.Int("age")),
 		Headers:      headersIn(m.row),
 		worker:       w,
-		tx:           Tx{isOfJob: true},
 		receipt:      receiptOf(m.row),
 		isDeadLetter: m.row.Get("max_deliver") == nil,
 		row:          m.row,
 		begunAt:      time.Now(),
 	}
+	d.tx.job = d
+	_, d.wasWoken = w.woken.LoadAndDelete(d.ID)
 	if d.isDeadLetter && m.row.Get("topic") != nil {
 		d.DeadLetter = &DeadLetter{Topic: m.row.Text("topic"), Group: m.row.Text("group"), Reason: m.row.Text("reason")}
 	}
@@ -57,71 +53,147 @@ func (w *worker) begin(m message) *Delivery {
 	return d
 }
 
+// handlerEnd says how a handler has ended, or why the worker gives it up.
+type handlerEnd struct {
+	result string // To store, or "".
+	err    error
+	loss   error // If the handler still runs: the cause for its context.
+	loops  bool  // It ignores the errors of its calls, so one of these will end it.
+}
+
 func (d *Delivery) run(body []byte) {
-	w := d.worker
-	result, err, reason := "", errGoexit, errGoexit.Error()
+	w, end := d.worker, handlerEnd{err: errGoexit}
 	defer func() {
 		if cause := recover(); cause != nil {
-			err = fmt.Errorf("panic: %v\n%s", cause, debug.Stack())
-			reason = err.Error()
+			end.err = panicError(cause)
 		}
-		if !w.answers.enter() {
-			return
+		if d.hasReturned.Store(true); w.answers.enter() {
+			defer w.answers.leave()
+			d.conclude(end)
 		}
-		defer w.answers.leave()
-		if d.isDecided.Swap(true) {
-			w.report(outcome{overruns: -1})
-			return
-		}
-		d.limit.pause()
-		w.report(outcome{job: d, needsAck: d.answer(result, err, reason)})
 	}()
-	returned := aroundHandle(d.lease.ctx, w.client.options.Hooks, d, func(ctx context.Context) (err error) {
-		result, err = w.handler(ctx, d, body)
-		if end, _ := d.steps.Load().outcome(); end != nil && errors.Is(err, ErrSuspended) {
-			return nil // It is no failure.
-		}
+	var result string
+	err := aroundHandle(d.lease.ctx, w.client.options.Hooks, d, func(ctx context.Context) (err error) {
+		result, err = d.callHandler(ctx, body)
 		return err
 	})
-	if err = returned; err != nil {
-		// The methods of an error may panic too, for example those of a nil pointer.
-		reason = err.Error()
+	checkError(err)
+	end = handlerEnd{result: result, err: err}
+}
+
+// callHandler is in the stack of the handler's goroutine, where isOnHandlersGoroutine finds it.
+//
+//go:noinline
+func (d *Delivery) callHandler(ctx context.Context, body []byte) (string, error) {
+	result, err := d.worker.handler(ctx, d, body)
+	if errors.Is(err, ErrSuspended) && errors.Is(d.ending.refusal(), ErrSuspended) {
+		return "", nil // For the hooks, it is no failure.
+	}
+	return result, err
+}
+
+// giveUp answers for a handler that still runs.
+func (d *Delivery) giveUp(end handlerEnd) { d.worker.answers.start(func() { d.conclude(end) }) }
+
+func (d *Delivery) overrun() {
+	err := fmt.Errorf("the job has reached its time limit of %v", d.worker.TimeLimit)
+	d.giveUp(handlerEnd{err: err, loss: fmt.Errorf("%w: %w: %w", ErrJobLost, err, context.DeadlineExceeded)})
+}
+
+func (d *Delivery) returnAtStop() {
+	loss := fmt.Errorf("%w: its worker has stopped", ErrJobLost)
+	d.giveUp(handlerEnd{err: returning(loss, nack{keeps: true}), loss: loss})
+}
+
+// conclude is the only function that decides how a delivery ends. The answer, the line in the log and
+// the error for OnOutcome all follow from that.
+func (d *Delivery) conclude(end handlerEnd) {
+	decided, running, isFirst := d.ending.close()
+	if !isFirst {
+		if end.loss == nil {
+			d.worker.report(outcome{job: d})
+		}
+		return
+	}
+	d.limit.pause()
+	loss := context.Cause(d.lease.ctx)
+	if end.loss != nil {
+		d.lease.end(end.loss)
+	}
+	waits, fact := d.ending.settle()
+
+	var err error
+	switch {
+	case errors.Is(decided, ErrSuspended):
+		err = decided
+	case loss != nil: // The handler may have returned nil because it was told to stop.
+		err = notCommitted(loss)
+	case decided == errPanicInStep && end.err != nil && end.loss == nil: // It has the stack.
+		err = end.err
+	case decided != nil:
+		err = decided
+	case end.err != nil:
+		err = ownError(end.err)
+	case running == waitCall:
+		err = overlapOf(waitCall, waitCall)
+	case running != noCall:
+		err = invalid("the handler has returned while a step still runs; wait for each goroutine that uses the job")
+	}
+
+	needsAck := false
+	switch {
+	case fact != nil:
+		d.answer(fact)
+		if waits && !errors.Is(decided, ErrSuspended) && loss == nil && end.loss == nil {
+			d.wake(err)
+		}
+	case err != nil:
+		if decided == nil && loss == nil && end.loss != nil {
+			d.report(end.loss)
+		}
+		d.answer(err)
+	default:
+		d.hasSucceeded.Store(true)
+		// In a batch, the ACK could come after the next FETCH, and the job would count against its tenant.
+		if needsAck = end.result == "" && d.tx.length() == 0 && d.Tenant == ""; !needsAck {
+			err = d.commit(end.result)
+		}
+		d.answer(err)
+	}
+	d.release()
+	d.worker.report(outcome{job: d, isOver: true, needsAck: needsAck, isOverrun: end.loss != nil && !end.loops})
+}
+
+// answer tells the listeners, the log and the cluster of a job that is done, or that returns.
+func (d *Delivery) answer(err error) {
+	if d.report(err); err == nil {
+		return
+	}
+	v := d.verdictOn(err)
+	if !v.nack.keeps {
+		d.log().ErrorContext(d.lease.ctx, "quorate: a job has failed", "error", err)
+		v.nack.reason = reasonOf(err)
+	} else if v.warning != "" {
+		d.log().Warn("quorate: "+v.warning, "error", err)
+	}
+	if v.nack.isNeedless {
+		return
+	}
+	if err := d.worker.client.nack(d.worker.source, d.row, v.nack); err != nil {
+		d.log().Warn("quorate: cannot return a job, so it waits for the end of its lease", "error", err)
 	}
 }
 
-// answer returns true if the worker must still acknowledge the job.
-func (d *Delivery) answer(result string, err error, reason string) (needsAck bool) {
-	defer d.release()
-	switch end, isBusy := d.steps.Load().outcome(); {
-	case end == errPanicInStep && err != nil: // It has the stack.
-	case end != nil:
-		err, reason = end, end.Error()
-	case isBusy && err == nil:
-		err = invalid("the handler has returned while a step still runs")
-		reason = err.Error()
+// wake lets a job run again whose QWAIT was on its way when the handler chose another end. That wait
+// may never end, as in a race with a sleep.
+func (d *Delivery) wake(chosen error) {
+	d.worker.woken.Store(d.ID, nil)
+	_, err := d.worker.client.send(context.Background(), cleanup("QRETRY", d.Topic, decimal(d.ID)))
+	if err != nil {
+		d.log().Warn("quorate: a job waits, although its handler has a mistake", "error", chosen)
+	} else {
+		d.log().Warn("quorate: a job will run again, because its handler went on while a wait began", "error", chosen)
 	}
-	if loss := context.Cause(d.lease.ctx); loss != nil && !errors.Is(err, ErrSuspended) {
-		// The handler may have returned nil because it was told to stop.
-		d.log().Warn("quorate: a job is not committed", "error", loss)
-		d.report(loss)
-		d.nack(nack{keeps: true})
-		return false
-	}
-	// In a batch, the ACK could come after the next FETCH, and the job would count against its tenant.
-	if err == nil && result == "" && d.tx.length() == 0 && d.Tenant == "" {
-		d.report(nil)
-		return true
-	}
-	if err == nil {
-		if err = d.commit(result); err == nil {
-			d.report(nil)
-			return false
-		}
-		reason = err.Error()
-	}
-	d.report(err)
-	d.fail(err, reason)
-	return false
 }
 
 // commit needs no session, because the ACK aborts a repetition. The lease is renewed meanwhile.
@@ -136,12 +208,12 @@ func (d *Delivery) commit(result string) error {
 		key := beside(d.Topic, "result", decimal(d.ID))
 		further = append(further, []string{"SET", key, result, "NX", "PX", lifetimeIn(d.Headers)})
 	}
-	r, err := d.tx.request(further...)
+	r, err := d.tx.request(c, further...)
 	if err != nil {
 		return err
 	}
 	r.lane, r.isCleanup, r.reportsFullDisk = jobLane, true, true
-	replies, err := untilRoom(d, r, c.options.Strict, c.execForProgram)
+	replies, err := untilRoom(context.Background(), d, r, c.options.Strict, d.lease.ctx.Err, c.execForProgram)
 	switch cause, command := causeOf(err); {
 	case err == ErrConflict:
 		return returning(err, nack{keeps: true})
@@ -150,20 +222,15 @@ func (d *Delivery) commit(result string) error {
 		if r.mayHaveRun {
 			return nil
 		}
-		err = fmt.Errorf("%w: it was removed, or its lease has ended", ErrJobLost)
-		d.log().Warn("quorate: a job is not committed", "error", err)
-		return returning(err, nack{keeps: true})
+		return notCommitted(fmt.Errorf("%w: it was removed, or its lease has ended", ErrJobLost))
 	case errors.Is(err, ErrTooLarge) && result != "":
 		return Reject(fmt.Errorf("the result and the job's transaction are too large: %w", err))
 	case mayCommitLater(err, c.options.Strict) && d.lease.ctx.Err() != nil:
-		err = context.Cause(d.lease.ctx)
-		d.log().Warn("quorate: a job is not committed", "error", err)
-		return returning(err, nack{keeps: true})
+		return notCommitted(context.Cause(d.lease.ctx))
 	case mayCommitLater(err, c.options.Strict):
-		return returning(err, d.afterLackOfRoom(err))
+		return d.afterLackOfRoom(err)
 	case isTransient(err), err == ErrClosed:
-		d.log().Warn("quorate: a job may run again", "error", err)
-		return returning(err, nack{keeps: true}.after(time.Second))
+		return &verdict{error: err, nack: nack{keeps: true}.after(time.Second), warning: "a job may run again"}
 	}
 	for _, reply := range replies {
 		if failure, ok := reply.(error); ok {
@@ -175,95 +242,6 @@ func (d *Delivery) commit(result string) error {
 }
 
 func (d *Delivery) isChild() bool { return wire.As[wire.Map](d.row).Get("parent") != nil }
-
-// untilRoom repeats a request of a job while it finds no room.
-func untilRoom[T any](d *Delivery, r *request, needsLevel4 bool, send func(context.Context, *request) (T, error)) (T, error) {
-	w := d.worker
-	var refusedSince time.Time
-	for refusals := 0; ; refusals++ {
-		attempt := *r
-		replies, err := send(context.Background(), &attempt)
-		r.mayHaveRun = attempt.mayHaveRun
-		if refusals == 0 {
-			// Later attempts must not append to words that an old connection may still read.
-			refusedSince, r.words = time.Now(), slices.Clip(r.words)
-		} else if err == nil {
-			w.room.noteSuccess()
-		}
-		if err == nil || !mayCommitLater(err, needsLevel4) || isClosed(w.stopping) ||
-			!w.room.mayWait(err, refusedSince) || !sleep(d.lease.ctx, backoff(refusals)) {
-			return replies, err
-		}
-	}
-}
-
-func mayCommitLater(err error, needsLevel4 bool) bool {
-	// After a failover, the next node may not know the new level yet.
-	return errors.Is(err, ErrFull) || hasCause(err, CauseDiskFull) || needsLevel4 && hasCause(err, CauseNeedsLevel)
-}
-
-func (d *Delivery) afterLackOfRoom(err error) nack {
-	d.log().Warn("quorate: a job will run again", "error", err)
-	return nack{keeps: true, reason: detail(err)}.after(doubledDelay(d.Attempt - 1))
-}
-
-// fail returns a job that is not done.
-func (d *Delivery) fail(err error, reason string) {
-	n := d.nackFor(err)
-	if !n.keeps {
-		d.log().ErrorContext(d.lease.ctx, "quorate: a job has failed", "error", err)
-		n.reason = reasonOf(err, reason)
-	}
-	if !n.isNeedless {
-		d.nack(n)
-	}
-}
-
-func reasonOf(err error, text string) string {
-	return cmp.Or(strings.ToValidUTF8(text[:min(len(text), reasonBytesMax)], "?"), fmt.Sprintf("%T", err))
-}
-
-// nackFor says what an error means for its job. Not each error is a failure.
-func (d *Delivery) nackFor(err error) nack {
-	n, v := nack{backsOff: true}, new(verdict)
-	switch refusal := d.lockRefusal.Load(); {
-	case errors.As(err, &v):
-		n = v.nack
-	case d.worker.client.open.Err() != nil:
-		n = nack{keeps: true} // Close has ended the calls of the handler.
-	case refusal != nil && errors.Is(err, *refusal):
-		n = d.afterLackOfRoom(*refusal)
-	case d.comesFromLocks(err):
-		d.log().Warn("quorate: a job will run again", "error", err)
-		n = nack{keeps: true}.after(jitter(time.Second))
-	}
-	if n.isDead && (d.isDeadLetter || wire.TopicName(d.Topic) != d.Topic) {
-		n = nack{backsOff: true} // A dead letter cannot become one again.
-	}
-	return n
-}
-
-// comesFromLocks reports a deadlock of the job's locks, or the loss of one. Neither is its fault.
-func (d *Delivery) comesFromLocks(err error) bool {
-	for _, lock := range d.heldLocks() {
-		switch {
-		case errors.Is(err, ErrDeadlock):
-			return true
-		case errors.Is(err, ErrFenced), errors.Is(err, ErrLockLost):
-			// The refusal can arrive before the news of the loss.
-			if isHeld, _ := asBool(d.worker.client.send(context.Background(), cleanup(lock.fence()...))); !isHeld {
-				return true
-			}
-		}
-	}
-	return false
-}
-
-func (d *Delivery) nack(n nack) {
-	if err := d.worker.client.nack(d.worker.source, d.row, n); err != nil {
-		d.log().Warn("quorate: cannot return a job, so it waits for the end of its lease", "error", err)
-	}
-}
 
 // report calls the functions of OnOutcome. Only the first outcome counts.
 func (d *Delivery) report(err error) {
@@ -304,26 +282,6 @@ func (d *Delivery) releaseLocks() {
 	for _, lock := range locks {
 		lock.release(context.Background())
 	}
-}
-
-func (d *Delivery) overrun() {
-	err := fmt.Errorf("the job has reached its time limit of %v", d.worker.TimeLimit)
-	d.takeAway(fmt.Errorf("%w: %w", err, context.DeadlineExceeded), func() { d.fail(err, err.Error()) })
-}
-
-// takeAway answers for a handler that still runs.
-func (d *Delivery) takeAway(why error, answer func()) {
-	d.worker.answers.start(func() {
-		if !d.isDecided.Swap(true) {
-			d.limit.pause()
-			loss := fmt.Errorf("%w: %w", ErrJobLost, why)
-			d.lease.end(loss)
-			d.report(loss)
-			answer()
-			d.release()
-			d.worker.report(outcome{job: d, overruns: 1})
-		}
-	})
 }
 
 func (d *Delivery) log() *slog.Logger {

@@ -147,6 +147,10 @@ func pages[T any](ctx context.Context, c *Client, decode func(any) T, page func(
 				return
 			}
 			for _, row := range wire.As[[]any](wire.At(reply, 1)) {
+				if err := contextError(ctx); err != nil {
+					yield(*new(T), err)
+					return
+				}
 				if !yield(decode(row), nil) {
 					return
 				}

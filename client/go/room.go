@@ -1,6 +1,10 @@
 package quorate
 
 import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
 	"sync"
 	"time"
 )
@@ -36,4 +40,41 @@ func (r *roomWait) noteSuccess() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.topicFullSince = time.Time{}
+}
+
+// untilRoom repeats a request of a job while it finds no room, and while ended returns nil.
+func untilRoom[T any](
+	ctx context.Context, d *Delivery, r *request, needsLevel4 bool, ended func() error,
+	send func(context.Context, *request) (T, error),
+) (T, error) {
+	w := d.worker
+	var refusedSince time.Time
+	for refusals := 0; ; refusals++ {
+		attempt := *r
+		replies, err := send(ctx, &attempt)
+		r.mayHaveRun, r.abandoned = attempt.mayHaveRun, attempt.abandoned
+		if refusals == 0 {
+			// Later attempts must not append to words that an old connection may still read.
+			refusedSince, r.words = time.Now(), slices.Clip(r.words)
+		} else if err == nil {
+			w.room.noteSuccess()
+		}
+		if err == nil || !mayCommitLater(err, needsLevel4) || isClosed(w.stopping) || !w.room.mayWait(err, refusedSince) {
+			return replies, err
+		}
+		select {
+		case <-time.After(backoff(refusals)):
+		case <-d.lease.ctx.Done():
+		case <-ctx.Done():
+			return replies, fmt.Errorf("%w: %s", contextError(ctx), detail(err))
+		}
+		if ended() != nil {
+			return replies, err
+		}
+	}
+}
+
+func mayCommitLater(err error, needsLevel4 bool) bool {
+	// After a failover, the next node may not know the new level yet.
+	return errors.Is(err, ErrFull) || hasCause(err, CauseDiskFull) || needsLevel4 && hasCause(err, CauseNeedsLevel)
 }

@@ -139,7 +139,7 @@ func (t *Topic[T]) tickers(schedules []Schedule) (all []*ticker, err error) {
 		if k.own, err = s.rule(); err != nil {
 			return nil, err
 		}
-		if k.body, err = scheduledBody[T](s); err != nil {
+		if k.body, err = scheduledBody[T](t.client, s); err != nil {
 			return nil, err
 		}
 		if err := checkBeside(t.name, k.ticks.topic+".dlq"); err != nil {
@@ -150,7 +150,7 @@ func (t *Topic[T]) tickers(schedules []Schedule) (all []*ticker, err error) {
 	return all, nil
 }
 
-func scheduledBody[T any](s Schedule) (func(due time.Time) string, error) {
+func scheduledBody[T any](c *Client, s Schedule) (func(due time.Time) string, error) {
 	planned := func(due time.Time) string {
 		text := due.UTC().Format("2006-01-02T15:04:05.000-07:00")
 		if isRaw[T]() {
@@ -158,14 +158,14 @@ func scheduledBody[T any](s Schedule) (func(due time.Time) string, error) {
 		}
 		return `"` + text + `"`
 	}
-	if s.Body == nil && decodeBody([]byte(planned(time.Now())), new(T)) == nil {
+	if s.Body == nil && decodeBody(c, []byte(planned(time.Now())), new(T)) == nil {
 		return planned, nil
 	}
 	body, ok := s.Body.(T)
 	if !ok && s.Body != nil {
 		return nil, invalid("the body of the schedule %q is a %T, and must be a %T", s.Name, s.Body, body)
 	}
-	stored, err := encodeBody(body)
+	stored, err := encodeBody(c, subject{use: asBody}, body)
 	if len(stored) > 8<<20 {
 		err = fmt.Errorf("%w: the body of the schedule %q may have 8 MiB", ErrTooLarge, s.Name)
 	}

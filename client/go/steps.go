@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/quorate/quorate/client/go/internal/wire"
@@ -14,13 +15,18 @@ import (
 // Step calls a function, and stores its value like a result. Later deliveries only get the value.
 //
 // Inside the function, [Delivery.Tx] and [Delivery.Lock] belong to the step, which commits exactly
-// once. The function itself may run again. Its error fails the delivery, even if the handler ignores
-// it. After [Reject], and in the last attempt, Step returns [ErrStepFailed] instead.
+// once. The function itself may run again. Its error or panic fails the delivery, even if the handler
+// ignores or recovers it. After [Reject], and in the last attempt, Step returns [ErrStepFailed] instead.
 //
-// Steps, waits and children need feature level 4, and each needs a name of its own. A handler
-// returns each of their errors that it does not know, such as [ErrSuspended].
+// The end of ctx is such an error too, before the function and during the commit. But if the
+// function returns a value after that end, the commit still gets 1 s.
+//
+// Steps, waits and children need feature level 4, and each needs a name of its own. They run one at
+// a time; only spawns, and calls whose values are stored, may overlap. A handler returns each of
+// their errors that it does not know, such as [ErrSuspended]. If it goes on calling instead, the
+// worker answers without it at the 10th call, and ends its goroutine at the 10,000th.
 func Step[R any](ctx context.Context, job *Delivery, name string, work func(context.Context) (R, error)) (R, error) {
-	return valueOf[R](job, &name, func(s *steps) ([]byte, error) {
+	return valueOf[R](ctx, job, stepsCall{kind: stepCall, name: name}, func(s *steps) ([]byte, error) {
 		if work == nil {
 			return nil, s.reject("the function of the step %q is nil", name)
 		}
@@ -29,7 +35,7 @@ func Step[R any](ctx context.Context, job *Delivery, name string, work func(cont
 			if err != nil {
 				return "", err
 			}
-			stored, err := encodeResult(value)
+			stored, err := encodeResult(job.worker.client, subject{asStep, name}, value)
 			if err != nil {
 				return "", s.reject("cannot encode the value of the step %q: %w", name, err)
 			}
@@ -39,23 +45,24 @@ func Step[R any](ctx context.Context, job *Delivery, name string, work func(cont
 }
 
 // Sleep returns [ErrSuspended] until the time has passed, or a signal with this name has come. The
-// job then runs again.
-func (d *Delivery) Sleep(_ context.Context, name string, duration time.Duration) error {
-	return d.callSteps(&name, false, func(s *steps) error {
-		_, err := s.signal(name, "SLEEP", name, millis(max(duration, 0)))
+// job then runs again. The context limits only the call, and not the sleep.
+func (d *Delivery) Sleep(ctx context.Context, name string, duration time.Duration) error {
+	return d.callSteps(ctx, stepsCall{kind: waitCall, name: name}, func(s *steps) error {
+		_, err := s.signal(ctx, name, "SLEEP", name, millis(max(duration, 0)))
 		return err
 	})
 }
 
 // WaitFor returns the value of a signal, or [ErrSuspended] until one has come. After the timeout,
-// counted from the first call, it returns [ErrWaitTimeout]. With 0, it waits for ever.
-func WaitFor[R any](_ context.Context, job *Delivery, name string, timeout time.Duration) (R, error) {
-	return valueOf[R](job, &name, func(s *steps) ([]byte, error) {
-		found, err := s.signal(name, with([]string{"SIGNAL", name}, timeout != 0, "TIMEOUT", millis(max(timeout, 0)))...)
+// counted from the first call, it returns [ErrWaitTimeout]. With 0, it waits for ever. The context
+// limits only the call, and not the wait.
+func WaitFor[R any](ctx context.Context, job *Delivery, name string, timeout time.Duration) (R, error) {
+	return valueOf[R](ctx, job, stepsCall{kind: waitCall, name: name}, func(s *steps) ([]byte, error) {
+		found, err := s.signal(ctx, name, with([]string{"SIGNAL", name}, timeout != 0, "TIMEOUT", millis(max(timeout, 0)))...)
 		if err != nil || found.state != "timeout" && string(found.value) != timedOut {
 			return found.value, err
 		}
-		s.noteError(name, "the signal has not come in time")
+		s.noteFailure(name, "the signal has not come in time")
 		return nil, Reject(fmt.Errorf("%w: %q", ErrWaitTimeout, name))
 	})
 }
@@ -70,29 +77,46 @@ type Child[R any] struct {
 // Spawned is a [*Child] with any type of result.
 type Spawned interface{ childName() string }
 
-func (c *Child[R]) childName() string { return c.name }
+func (c *Child[R]) childName() string {
+	if c == nil {
+		return ""
+	}
+	return c.name
+}
+
+var errNoChild = invalid("the child is nil; check the error of Spawn")
 
 // ID names the child for life.
 func (c *Child[R]) ID() int64 { return c.id }
 
 // Result returns the value of the child's handler, and waits like [Delivery.Join] if it must. It
 // returns [ErrStepFailed] if the child has died or was removed.
-func (c *Child[R]) Result(context.Context) (R, error) {
-	return valueOf[R](c.parent, nil, func(s *steps) ([]byte, error) { return s.result(c.name) })
+func (c *Child[R]) Result(ctx context.Context) (R, error) {
+	if c == nil {
+		return *new(R), errNoChild
+	}
+	call := stepsCall{kind: joinCall, children: []string{c.name}}
+	return valueOf[R](ctx, c.parent, call, func(s *steps) ([]byte, error) { return s.result(ctx, c.name) })
 }
 
 // Spawn publishes a child of a job, once. By default, it has the tenant of its parent. It can have
 // no ID, Unique or Key. With several shards, both topics need one {tag}.
+//
+// If ctx ends while the request is on its way, the error also matches [ErrInDoubt]. Another Spawn with
+// this name is safe.
 func (t *Task[T, R]) Spawn(ctx context.Context, parent *Delivery, name string, body T, options *PublishOptions) (*Child[R], error) {
 	child := &Child[R]{parent: parent, name: name}
-	err := parent.callSteps(&name, true, func(s *steps) error {
+	err := parent.callSteps(ctx, stepsCall{kind: spawnCall, name: name}, func(s *steps) error {
 		if child.id = s.entry("child", name).id; child.id != 0 {
 			return nil
 		}
+		if err := s.prepare(ctx); err != nil {
+			return err
+		}
 		o := orZero(options)
 		o.ResultTTL, o.Tenant = cmp.Or(o.ResultTTL, resultTTL), cmp.Or(o.Tenant, parent.Tenant)
-		return t.publish(ctx, body, o, func(_ context.Context, words []string) error {
-			reply, err := s.send(append(words, "PARENT", parent.Topic, parent.receipt, name)...)
+		return t.publish(ctx, body, o, func(ctx context.Context, words []string) error {
+			reply, err := s.send(ctx, nil, append(words, "PARENT", parent.Topic, parent.receipt, name)...)
 			if child.id = wire.As[int64](reply); err != nil {
 				return err
 			}
@@ -105,20 +129,28 @@ func (t *Task[T, R]) Spawn(ctx context.Context, parent *Delivery, name string, b
 	return child, nil
 }
 
-// Join returns [ErrSuspended] until all these children have ended, well or not.
-func (d *Delivery) Join(_ context.Context, children ...Spawned) error {
+// Join returns [ErrSuspended] until all these children have ended, well or not. The context limits
+// only the call, and not the wait.
+func (d *Delivery) Join(ctx context.Context, children ...Spawned) error {
 	names := make([]string, len(children))
 	for at, child := range children {
-		names[at] = child.childName()
+		if child != nil {
+			names[at] = child.childName()
+		}
 	}
-	return d.callSteps(nil, false, func(s *steps) error { return s.join(names) })
+	return d.callSteps(ctx, stepsCall{kind: joinCall, children: names}, func(s *steps) error {
+		if slices.Contains(names, "") {
+			return errNoChild
+		}
+		return s.join(ctx, names)
+	})
 }
 
-func valueOf[R any](job *Delivery, name *string, read func(*steps) ([]byte, error)) (value R, err error) {
-	err = job.callSteps(name, false, func(s *steps) error {
+func valueOf[R any](ctx context.Context, job *Delivery, call stepsCall, read func(*steps) ([]byte, error)) (value R, err error) {
+	err = job.callSteps(ctx, call, func(s *steps) error {
 		stored, err := read(s)
 		if err == nil && stored != nil {
-			value, err = decodeResult[R](stored)
+			value, err = decodeResult[R](job.worker.client, stored)
 		}
 		return err
 	})
@@ -129,20 +161,24 @@ func valueOf[R any](job *Delivery, name *string, read func(*steps) ([]byte, erro
 // advance. It returns false if the name has a value already or its time is over, and [ErrNotFound] if
 // the job is done or gone. It needs feature level 4.
 func (h *Handle[R]) Signal(ctx context.Context, name string, value any) (bool, error) {
-	words, err := signalWords(h.topic, h.id, name, value)
+	encoded, err := encodeSignal(name, value)
 	if err != nil {
 		return false, err
 	}
-	return h.signal(ctx, words)
+	stored, err := encoded.storedBy(h.client)
+	if err != nil {
+		return false, err
+	}
+	return h.signal(ctx, name, stored)
 }
 
 // TimeOut is like [Handle.Signal], but the [WaitFor] returns [ErrWaitTimeout]. So a test need not wait.
 func (h *Handle[R]) TimeOut(ctx context.Context, name string) (bool, error) {
-	return h.signal(ctx, []string{"QSIGNAL", h.topic, decimal(h.id), name, timedOut})
+	return h.signal(ctx, name, timedOut)
 }
 
-func (h *Handle[R]) signal(ctx context.Context, words []string) (bool, error) {
-	reply, err := h.client.send(ctx, write(words...))
+func (h *Handle[R]) signal(ctx context.Context, name, stored string) (bool, error) {
+	reply, err := h.client.send(ctx, write("QSIGNAL", h.topic, decimal(h.id), name, stored))
 	if err == nil && reply == nil {
 		err = fmt.Errorf("%w: job %d of %q is done, was removed, has expired or is unknown", ErrNotFound, h.id, h.topic)
 	}
@@ -151,19 +187,11 @@ func (h *Handle[R]) signal(ctx context.Context, words []string) (bool, error) {
 
 // Signal is like [Handle.Signal]. Its reply is 1, 0 if it is too late, or nil if the job is gone.
 func (tx *Tx) Signal(topic string, id int64, name string, value any) {
-	if words, err := signalWords(topic, id, name, value); err != nil {
+	if encoded, err := encodeSignal(name, value); err != nil {
 		tx.fail(err)
 	} else {
-		tx.add(words...)
+		tx.addCommand(txCommand{[]string{"QSIGNAL", topic, decimal(id), name}, &encoded})
 	}
-}
-
-func signalWords(topic string, id int64, name string, value any) ([]string, error) {
-	stored, err := encodeResult(value)
-	if raw, ok := value.([]byte); ok {
-		stored, err = encodeResult(raw)
-	}
-	return []string{"QSIGNAL", topic, decimal(id), name, stored}, err
 }
 
 // removeWithChildren removes each job before its children, so that it does not see them fail.

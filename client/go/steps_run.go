@@ -10,14 +10,12 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/quorate/quorate/client/go/internal/wire"
 )
 
-const (
-	nameBytesMax = 256
-	failedPrefix = "error:"
-)
+const failedPrefix = "error:"
 
 // entry is a map of QSTEPS.
 type entry struct {
@@ -36,130 +34,95 @@ func entryOf(reply any) entry {
 
 type steps struct {
 	job       *Delivery
-	preparing sync.Mutex // Of spawns that overlap, only one prepares.
-	isLoaded  bool
+	preparing turn // Of calls that overlap, only one loads the entries or stores the failures.
+	isLoaded  atomic.Bool
 
-	mu sync.Mutex
-	// Once it is set, the delivery ends with this error, whatever the handler does afterwards.
-	end          error
-	entries      map[[2]string]entry // By kind and name.
-	names        map[string]bool
-	runningCalls int
-	mayOverlap   bool
-	// The name and the reason of an error that the handler has dealt with if another call follows.
-	returned *[2]string
+	mu      sync.Mutex
+	entries map[[2]string]entry // By kind and name.
+	names   map[string]bool
+	// The handler has dealt with these if it goes on to a call that is not stored.
+	failures []failure
+	// It is closed when a wait that its context has ended has its reply.
+	lateWait <-chan struct{}
 }
 
-// callSteps runs a call if the rules allow it. A join has no name.
-func (d *Delivery) callSteps(name *string, mayOverlap bool, call func(*steps) error) error {
-	if d == nil || d.worker == nil {
-		return errNoWorker
+type failure struct{ name, reason string }
+
+func newSteps(d *Delivery) *steps {
+	return &steps{job: d, entries: map[[2]string]entry{}, names: map[string]bool{}}
+}
+
+func (s *steps) loadOnce(ctx context.Context) error {
+	// Without entries, QSTEPS only makes sure that no function runs below feature level 4.
+	isEmpty := wire.As[wire.Map](s.job.row).Int("steps") == 0
+	if s.isLoaded.Load() || isEmpty && (s.job.worker.hasLevel4.Load() || ctx.Err() != nil) {
+		return nil
 	}
-	d.steps.CompareAndSwap(nil, &steps{job: d, entries: map[[2]string]entry{}, names: map[string]bool{}})
-	s := d.steps.Load()
-	if err := s.checkRunning(); err != nil {
+	if err := s.preparing.take(ctx); err != nil {
 		return err
 	}
-	if isClosed(d.worker.stopping) {
-		return s.suspend("the worker stops", nack{keeps: true})
+	defer s.preparing.give()
+	if s.isLoaded.Load() {
+		return nil
 	}
-	misuse := s.enter(name, mayOverlap)
-	defer s.leave()
-	if misuse != "" {
-		return s.reject("%s", misuse)
-	}
-	if err := s.prepare(); err != nil {
-		return err
-	}
-	return call(s)
+	return s.load(ctx)
 }
 
-func (s *steps) enter(name *string, mayOverlap bool) (misuse string) {
-	hasLocks := len(s.job.heldLocks()) > 0
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	switch s.runningCalls++; {
-	case s.job.worker.groupName() != "default" || s.job.isDeadLetter:
-		return "neither dead letters nor other groups than default have steps; publish a job for this"
-	case s.runningCalls > 1 && (!mayOverlap || !s.mayOverlap):
-		return "steps, waits and joins run one at a time; do not nest them, and wait for each"
-	case hasLocks:
-		return "the job holds a lock outside of its steps; call job.Lock inside the step that needs it"
-	case name == nil:
-	case s.names[*name]:
-		return fmt.Sprintf("the name %q is used twice; in a loop, put a number into it", *name)
-	case *name == "" || len(*name) > nameBytesMax:
-		return fmt.Sprintf("a name must have 1 to %d bytes, not %d", nameBytesMax, len(*name))
-	default:
-		s.names[*name] = true
-	}
-	s.mayOverlap = mayOverlap
-	return ""
-}
-
-func (s *steps) leave() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.runningCalls--
-}
-
-// outcome returns the error with which the steps have ended the delivery. The receiver may be nil.
-func (s *steps) outcome() (end error, isBusy bool) {
-	if s == nil {
-		return nil, false
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.end, s.runningCalls > 0
-}
-
-func (s *steps) checkRunning() error {
-	end, _ := s.outcome()
-	if end == nil && s.job.isDecided.Load() {
-		return cmp.Or(context.Cause(s.job.lease.ctx), invalid("the handler of this job has ended"))
-	}
-	return cmp.Or(end, context.Cause(s.job.lease.ctx))
-}
-
-func (s *steps) prepare() error {
-	s.preparing.Lock()
-	defer s.preparing.Unlock()
-	if !s.isLoaded && (wire.As[wire.Map](s.job.row).Int("steps") > 0 || !s.job.worker.hasLevel4.Load()) {
-		if err := s.load(); err != nil {
-			return err
-		}
-	}
-	s.isLoaded = true
-	returned := s.returned
-	if s.returned = nil; returned == nil || s.entry("step", returned[0]).value != nil {
-		return s.checkRunning()
-	}
-	if err := s.store(returned[0], failedPrefix+returned[1]); err != nil {
-		return err
-	}
-	if !bytes.HasPrefix(s.entry("step", returned[0]).value, []byte(failedPrefix)) {
-		return s.suspend("the step has committed after all", nack{keeps: true})
-	}
-	return nil
-}
-
-func (s *steps) noteError(name, reason string) {
-	s.preparing.Lock()
-	defer s.preparing.Unlock()
-	s.returned = &[2]string{name, reason}
-}
-
-func (s *steps) load() error {
-	reply, err := s.send("QSTEPS", s.job.Topic, decimal(wire.As[wire.Map](s.job.row).Int("id")))
+func (s *steps) load(ctx context.Context) error {
+	reply, err := s.send(ctx, nil, "QSTEPS", s.job.Topic, decimal(wire.As[wire.Map](s.job.row).Int("id")))
 	if err != nil {
 		return err
 	}
 	if reply == nil {
 		return s.noteProgress(0)
 	}
-	s.job.worker.hasLevel4.Store(true)
 	s.noteRows(reply)
+	s.isLoaded.Store(true)
+	s.job.worker.hasLevel4.Store(true)
 	return nil
+}
+
+// prepare comes before a call runs a function, spawns or waits.
+func (s *steps) prepare(ctx context.Context) error {
+	s.mu.Lock()
+	failures, lateWait := s.failures, s.lateWait
+	s.mu.Unlock()
+	if lateWait != nil {
+		await(ctx, lateWait)
+	}
+	if err := cmp.Or(s.job.refusal(), contextError(ctx)); err != nil || len(failures) == 0 {
+		return err
+	}
+	if err := s.preparing.take(ctx); err != nil {
+		return err
+	}
+	defer s.preparing.give()
+	for _, f := range failures {
+		if s.entry("step", f.name).value == nil {
+			if err := s.store(ctx, nil, f.name, failedPrefix+f.reason); err != nil {
+				return err
+			}
+		}
+		if !bytes.HasPrefix(s.entry("step", f.name).value, []byte(failedPrefix)) {
+			return s.committedAfterAll()
+		}
+	}
+	s.mu.Lock()
+	s.failures = slices.DeleteFunc(slices.Clone(s.failures), func(f failure) bool {
+		return s.entries[[2]string{"step", f.name}].value != nil
+	})
+	s.mu.Unlock()
+	return s.job.refusal()
+}
+
+func (s *steps) committedAfterAll() error {
+	return s.suspend("the step has committed after all", nack{})
+}
+
+func (s *steps) noteFailure(name, reason string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.failures = append(s.failures, failure{name, reason})
 }
 
 func (s *steps) noteRows(reply any) {
@@ -187,6 +150,23 @@ func (s *steps) isOpen(kind, name string) bool {
 	return cmp.Or(s.entry(kind, name).state, "open") == "open"
 }
 
+func (s *steps) hasEnded(child string) bool {
+	return s.entry("step", child).value != nil || !s.isOpen("child", child)
+}
+
+// isStored reports whether a call only reads.
+func (s *steps) isStored(call stepsCall) bool {
+	switch call.kind {
+	case stepCall:
+		return s.entry("step", call.name).value != nil
+	case spawnCall:
+		return s.entry("child", call.name).id != 0
+	case waitCall:
+		return !s.isOpen("signal", call.name)
+	}
+	return !slices.ContainsFunc(call.children, func(child string) bool { return !s.hasEnded(child) })
+}
+
 func (s *steps) step(ctx context.Context, name string, work func(context.Context) (string, error)) ([]byte, error) {
 	if s.entry("step", name).value == nil {
 		if err := s.run(ctx, name, work); err != nil {
@@ -197,77 +177,116 @@ func (s *steps) step(ctx context.Context, name string, work func(context.Context
 }
 
 func (s *steps) run(ctx context.Context, name string, work func(context.Context) (string, error)) error {
-	d, hasReturned := s.job, false
+	d := s.job
 	defer d.tx.setAside()()
 	defer d.releaseLocks()
-	defer func() {
-		if !hasReturned {
-			_ = s.endWith(errPanicInStep)
-		}
-	}()
-	err := aroundStep(ctx, d.worker.client.options.Hooks, d, name, func(ctx context.Context) error {
-		stored, err := work(ctx)
-		if err = cmp.Or(err, s.checkRunning()); err != nil {
-			return err
-		}
-		if d.tx.length() == 0 {
-			return s.store(name, stored)
-		}
-		return s.commit(name, stored)
-	})
-	if hasReturned = true; err == nil || s.checkRunning() != nil {
-		return cmp.Or(s.checkRunning(), err)
+	err := s.prepare(ctx)
+	wasCancelled := isCancellation(ctx, err)
+	if err == nil {
+		err = s.tryStep(ctx, name, work)
 	}
-	n := d.nackFor(err)
-	if n.keeps || !n.isDead && !d.LastAttempt {
-		return s.endWith(returning(err, n))
+	if refusal := d.refusal(); err == nil || refusal != nil {
+		return refusal
+	}
+	v := d.verdictOn(ownError(err))
+	if v.nack.keeps || !v.nack.isDead && !d.LastAttempt {
+		return d.ending.decide(v)
 	}
 	d.log().ErrorContext(ctx, "quorate: a step has failed for good", "step", name, "error", err)
-	reason := reasonOf(err, err.Error())
-	s.noteError(name, reason)
+	reason := reasonOf(err)
+	s.noteFailure(name, reason)
+	if wasCancelled {
+		return Reject(fmt.Errorf("%w: %q has failed: %w", ErrStepFailed, name, err))
+	}
 	return stepFailure(name, reason)
 }
 
 var errPanicInStep = errors.New("a step has panicked")
 
+// tryStep runs the function of a step, and commits it.
+func (s *steps) tryStep(ctx context.Context, name string, work func(context.Context) (string, error)) (err error) {
+	d, hasReturned := s.job, false
+	defer func() {
+		switch cause := recover(); {
+		case cause != nil && d.LastAttempt:
+			err = panicError(cause)
+		case cause != nil:
+			_ = d.ending.decide(errPanicInStep)
+			panic(cause)
+		case !hasReturned:
+			_ = d.ending.decide(fmt.Errorf("the step %q has called runtime.Goexit", name))
+		}
+	}()
+	err = aroundStep(ctx, d.worker.client.options.Hooks, d, name, func(ctx context.Context) error {
+		stored, err := work(ctx)
+		if err = cmp.Or(err, d.refusal()); err != nil {
+			return err
+		}
+		if ctx.Err() != nil {
+			// The function has had its effect all the same, so its value is worth a short wait.
+			var cancel context.CancelFunc
+			ctx, cancel = releaseContext(ctx, patience)
+			defer cancel()
+		}
+		if d.tx.length() == 0 {
+			return s.store(ctx, s.noteLateCommit, name, stored)
+		}
+		return s.commit(ctx, name, stored)
+	})
+	checkError(err)
+	hasReturned = true
+	return err
+}
+
+func (s *steps) noteLateCommit(reply any, _ bool) {
+	if reply != nil {
+		_ = s.committedAfterAll()
+	}
+}
+
 func stepFailure(name, reason string) error {
 	return Reject(fmt.Errorf("%w: %q has failed: %s", ErrStepFailed, name, reason))
 }
 
-func (s *steps) store(name, stored string) error {
-	reply, err := s.send("QSTEP", s.job.Topic, s.job.receipt, name, stored)
+func (s *steps) store(ctx context.Context, late lateHandler, name, stored string) error {
+	reply, err := s.send(ctx, late, "QSTEP", s.job.Topic, s.job.receipt, name, stored)
 	if err != nil {
 		return err
 	}
-	return s.noteStep(name, stored, wire.As[int64](reply))
+	return s.noteStep(ctx, name, stored, wire.As[int64](reply))
 }
 
-func (s *steps) commit(name, stored string) error {
+func (s *steps) commit(ctx context.Context, name, stored string) error {
 	d := s.job
-	r, err := d.tx.request([]string{"QSTEP", d.Topic, d.receipt, name, stored}, []string{"STRICT"})
+	r, err := d.tx.request(d.worker.client, []string{"QSTEP", d.Topic, d.receipt, name, stored}, []string{"STRICT"})
 	if err != nil {
 		return err
 	}
-	reply, err := s.write(r)
+	reply, err := s.write(ctx, s.noteLateCommit, r)
 	switch cause, command := causeOf(err); {
 	case err == nil && reply == nil:
-		return s.endWith(returning(ErrConflict, nack{keeps: true}))
+		return d.ending.decide(returning(ErrConflict, nack{keeps: true}))
 	case err == nil:
-		return s.noteStep(name, stored, 1)
+		return s.noteStep(ctx, name, stored, 1)
 	case command > d.tx.commandCount() && cause == CauseStepStored:
-		return s.noteStep(name, stored, 2)
+		return s.noteStep(ctx, name, stored, 2)
 	case command > d.tx.commandCount() && cause == CauseDeliveryEnded:
 		return s.noteProgress(0)
 	}
 	return err
 }
 
-func (s *steps) noteStep(name, stored string, reply int64) error {
+func (s *steps) noteStep(ctx context.Context, name, stored string, reply int64) error {
 	if err := s.noteProgress(reply); err != nil {
 		return err
 	}
-	if s.note(entry{kind: "step", name: name, value: []byte(stored)}); reply == 2 {
-		return s.load()
+	if reply != 2 {
+		s.note(entry{kind: "step", name: name, value: []byte(stored)})
+		return nil
+	}
+	// An earlier value counts. Without it, the handler can go on neither with the step nor without.
+	if err := s.load(ctx); err != nil {
+		return s.committedAfterAll()
 	}
 	return nil
 }
@@ -278,14 +297,17 @@ func (s *steps) noteProgress(reply int64) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.job.Failures, s.job.LastAttempt = 0, wire.As[wire.Map](s.job.row).Int("max_deliver") <= 1
+	// Only a change is written, because other goroutines of the handler may read these fields.
+	if d := s.job; d.Failures != 0 {
+		d.Failures, d.LastAttempt = 0, wire.As[wire.Map](d.row).Int("max_deliver") <= 1
+	}
 	return nil
 }
 
 func (s *steps) valueOfStep(name string) ([]byte, error) {
 	stored := s.entry("step", name).value
 	if stored == nil {
-		return nil, s.endWith(invalid("a hook has returned nil although the step %q is not stored", name))
+		return nil, s.job.ending.decide(invalid("a hook has returned nil although the step %q is not stored", name))
 	}
 	if reason, isFailure := bytes.CutPrefix(stored, []byte(failedPrefix)); isFailure {
 		return nil, stepFailure(name, string(reason))
@@ -293,40 +315,37 @@ func (s *steps) valueOfStep(name string) ([]byte, error) {
 	return stored, nil
 }
 
-func (s *steps) signal(name string, awaited ...string) (entry, error) {
+func (s *steps) signal(ctx context.Context, name string, awaited ...string) (entry, error) {
 	if s.isOpen("signal", name) {
-		if err := s.wait(awaited); err != nil {
+		if err := s.wait(ctx, awaited); err != nil {
 			return entry{}, err
 		}
 	}
 	return s.entry("signal", name), nil
 }
 
-func (s *steps) join(names []string) error {
-	names = slices.DeleteFunc(names, func(name string) bool {
-		return s.entry("step", name).value != nil || !s.isOpen("child", name)
-	})
-	for some := range slices.Chunk(names, idsMax) {
-		if err := s.wait(append([]string{"CHILDREN"}, some...)); err != nil {
+func (s *steps) join(ctx context.Context, names []string) error {
+	for some := range slices.Chunk(slices.DeleteFunc(names, s.hasEnded), idsMax) {
+		if err := s.wait(ctx, append([]string{"CHILDREN"}, some...)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (s *steps) result(name string) ([]byte, error) {
-	if err := s.join([]string{name}); err != nil {
+func (s *steps) result(ctx context.Context, name string) ([]byte, error) {
+	if err := s.join(ctx, []string{name}); err != nil {
 		return nil, err
 	}
 	switch child := s.entry("child", name); {
 	case s.entry("step", name).value != nil:
 	case child.state == "failed":
-		s.noteError(name, string(child.value))
+		s.noteFailure(name, string(child.value))
 		return nil, stepFailure(name, string(child.value))
 	case child.value != nil:
 		return child.value, nil
 	default:
-		if err := s.adoptResultKey(child); err != nil {
+		if err := s.adoptResultKey(ctx, child); err != nil {
 			return nil, err
 		}
 	}
@@ -334,71 +353,47 @@ func (s *steps) result(name string) ([]byte, error) {
 }
 
 // adoptResultKey reads the key that a worker from before feature level 4 sets, and which expires.
-func (s *steps) adoptResultKey(child entry) error {
-	reply, err := s.write(read("GET", beside(child.topic, "result", decimal(child.id))).shared())
+func (s *steps) adoptResultKey(ctx context.Context, child entry) error {
+	reply, err := s.write(ctx, nil, read("GET", beside(child.topic, "result", decimal(child.id))).shared())
 	if err != nil {
 		return err
 	}
 	if reply == nil {
 		return fmt.Errorf("%w: the child %q is done, but has stored no result, or that has expired", ErrNotFound, child.name)
 	}
-	return s.store(child.name, wire.Text(reply))
+	return s.store(ctx, nil, child.name, wire.Text(reply))
 }
 
-func (s *steps) wait(awaited []string) error {
-	reply, err := s.send(append([]string{"QWAIT", s.job.Topic, s.job.receipt}, awaited...)...)
+func (s *steps) wait(ctx context.Context, awaited []string) error {
+	d := s.job
+	d.holdBack(ctx)
+	if err := s.prepare(ctx); err != nil {
+		return err
+	}
+	// The reply may end the delivery, so the answer also waits until it is noted.
+	if !d.ending.beginRequest() {
+		return d.refusal()
+	}
+	defer d.ending.endRequest()
+	noteReply := func(reply any) error {
+		if _, hasRows := reply.([]any); hasRows {
+			s.noteRows(reply)
+			return d.refusal()
+		}
+		if reply == nil {
+			d.ending.noteWaiting()
+		}
+		return s.suspend(fmt.Sprintf("it waits for %q", awaited[1]), nack{isNeedless: true})
+	}
+	reply, err := s.send(ctx, func(reply any, isKnown bool) {
+		if isKnown {
+			_ = noteReply(reply)
+		} else {
+			_ = s.suspend("it is unknown whether it waits", nack{})
+		}
+	}, append([]string{"QWAIT", d.Topic, d.receipt}, awaited...)...)
 	if err != nil {
 		return err
 	}
-	if _, hasRows := reply.([]any); !hasRows {
-		return s.suspend(fmt.Sprintf("it waits for %q", awaited[1]), nack{isNeedless: true})
-	}
-	s.noteRows(reply)
-	return nil
-}
-
-// send needs no session, because the name of an entry makes a repetition harmless.
-func (s *steps) send(words ...string) (any, error) {
-	reply, err := s.write(read(words...))
-	switch {
-	case err == nil:
-		return reply, nil
-	case codeOf(err) == "CROSSSLOT":
-		return nil, s.reject("a child needs the {tag} of its parent's topic: %w", err)
-	case hasCause(err, CauseBadSyntax):
-		return nil, s.reject("%w", err)
-	}
-	return nil, s.endWith(err)
-}
-
-// write ends the delivery after each error but the refusal of a command, which is that of its step.
-func (s *steps) write(r *request) (any, error) {
-	d := s.job
-	r.lane, r.isCleanup, r.reportsFullDisk = jobLane, true, true
-	reply, err := untilRoom(d, r, true, d.worker.client.send)
-	switch {
-	case mayCommitLater(err, true):
-		err = s.endWith(returning(err, d.afterLackOfRoom(err)))
-	case errors.Is(err, ErrTooLarge):
-		err = s.reject("%w", err)
-	case isTransient(err), err == ErrClosed:
-		err = s.endWith(returning(err, nack{keeps: true}))
-	}
-	return reply, err
-}
-
-func (s *steps) suspend(why string, n nack) error {
-	n.keeps = true
-	return s.endWith(returning(fmt.Errorf("%w: %s", ErrSuspended, why), n))
-}
-
-func (s *steps) reject(format string, args ...any) error {
-	return s.endWith(Reject(fmt.Errorf(format, args...)))
-}
-
-func (s *steps) endWith(err error) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.end = cmp.Or(s.end, err)
-	return s.end
+	return noteReply(reply)
 }

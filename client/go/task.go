@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/quorate/quorate/client/go/internal/jsonvalue"
 	"github.com/quorate/quorate/client/go/internal/wire"
 )
 
@@ -90,7 +91,7 @@ func (h *Handle[R]) Result(ctx context.Context) (R, error) {
 		case err != nil:
 			return *new(R), err
 		case seen.result != nil:
-			return decodeResult[R](seen.result)
+			return decodeResult[R](h.client, seen.result)
 		case seen.job.State == JobDead:
 			return *new(R), fmt.Errorf("%w: %s", ErrJobFailed, cmp.Or(seen.job.Reason, "no reason is stored"))
 		case seen.job.State == "":
@@ -160,7 +161,7 @@ func (h *Handle[R]) Progress(ctx context.Context, into any) error {
 	if err != nil {
 		return err
 	}
-	if err := fromJSON(bytes.TrimPrefix(stored, []byte("json:")), into); err != nil {
+	if err := jsonvalue.Decode(bytes.TrimPrefix(stored, []byte("json:")), into, h.client.options.ExactValues); err != nil {
 		return invalid("%w", err)
 	}
 	return nil

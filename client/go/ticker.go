@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/quorate/quorate/client/go/internal/jsonvalue"
 	"github.com/quorate/quorate/client/go/internal/wire"
 )
 
@@ -164,14 +165,14 @@ func (k *ticker) advance(ctx context.Context, tx *Tx, r rule, after int64) error
 }
 
 func (k *ticker) store(ctx context.Context, tx *Tx, s storedSchedule) error {
-	value, _ := toJSON(s)
-	tx.add("SET", k.key, value)
+	value, _ := jsonvalue.Encode(s, false)
+	tx.add("SET", k.key, string(value))
 	return k.commitWithTick(ctx, tx, s.Next)
 }
 
 func (k *ticker) commitWithTick(ctx context.Context, tx *Tx, due int64) error {
 	at := decimal(due)
-	r, _ := tx.request(k.ticks.command("PUB", at, "AT", at, "UNIQUE", at, "TTL", "20000"))
+	r, _ := tx.request(k.client, k.ticks.command("PUB", at, "AT", at, "UNIQUE", at, "TTL", "20000"))
 	return k.client.execOwn(ctx, r)
 }
 

@@ -13,7 +13,7 @@ import (
 
 // Topic is a queue of jobs whose bodies have the type T. A []byte is stored as it is, and any other
 // type as JSON. A number in an `any` is a float64, but an integer that a float64 would change, such
-// as an id with 19 digits, is an [encoding/json.Number].
+// as an id with 19 digits, is an [encoding/json.Number]. See also [Options.ExactValues].
 type Topic[T any] struct {
 	client *Client
 	name   string
@@ -102,7 +102,7 @@ func (t *Topic[T]) PublishTx(ctx context.Context, tx *Tx, body T, options *Publi
 }
 
 func (t *Topic[T]) publish(ctx context.Context, body T, o PublishOptions, send func(context.Context, []string) error) error {
-	stored, err := encodeBody(body)
+	stored, err := encodeBody(t.client, subject{use: asBody}, body)
 	if err != nil {
 		return err
 	}

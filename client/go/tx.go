@@ -18,9 +18,14 @@ import (
 type Tx struct {
 	mu       sync.Mutex
 	watched  []string // Keys and versions.
-	commands [][]string
+	commands []txCommand
 	err      error
-	isOfJob  bool
+	job      *Delivery // It is nil unless the worker commits the transaction.
+}
+
+type txCommand struct {
+	words  []string
+	signal *signalValue // If it is set, it follows the words.
 }
 
 var errNilTx = invalid("the transaction is nil; pass new(quorate.Tx)")
@@ -83,10 +88,15 @@ func (tx *Tx) Do(command string, args ...any) {
 	}
 }
 
-func (tx *Tx) add(words ...string) {
+func (tx *Tx) add(words ...string) { tx.addCommand(txCommand{words: words}) }
+
+func (tx *Tx) addCommand(command txCommand) {
+	if tx.job != nil {
+		tx.job.warnIfLate("a command for job.Tx")
+	}
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	tx.commands = append(tx.commands, words)
+	tx.commands = append(tx.commands, command)
 }
 
 func (tx *Tx) fail(err error) {
@@ -126,16 +136,30 @@ func (tx *Tx) commandCount() int {
 }
 
 // request returns an EXEC without a session, with further commands at its end.
-func (tx *Tx) request(further ...[]string) (*request, error) {
+func (tx *Tx) request(c *Client, further ...[]string) (*request, error) {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
 	r := read(append([]string{"EXEC", decimal(len(tx.watched) / 2)}, tx.watched...)...)
 	if len(tx.watched) > 0 {
 		r.name = tx.watched[0]
 	}
-	for _, words := range slices.Concat(tx.commands, further) {
+	add := func(words []string) {
 		r.words = append(append(r.words, decimal(len(words))), words...)
 		r.name = cmp.Or(r.name, wire.NameIn(words))
+	}
+	for _, command := range tx.commands {
+		words := command.words
+		if command.signal != nil {
+			stored, err := command.signal.storedBy(c)
+			if err != nil {
+				return r, err
+			}
+			words = append(slices.Clip(words), stored)
+		}
+		add(words)
+	}
+	for _, words := range further {
+		add(words)
 	}
 	return r, tx.err
 }
@@ -149,10 +173,10 @@ func (c *Client) Commit(ctx context.Context, tx *Tx) ([]any, error) {
 	if tx == nil {
 		return nil, errNilTx
 	}
-	if tx.isOfJob {
+	if tx.job != nil {
 		return nil, invalid("the worker commits the transaction of a job; return nil from the handler instead")
 	}
-	r, err := tx.request()
+	r, err := tx.request(c)
 	if err != nil || tx.length() == 0 {
 		return nil, err
 	}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -84,7 +83,7 @@ func (t *Task[T, R]) Work(ctx context.Context, handler func(context.Context, *Jo
 	w := &worker{client: t.client, source: source{t.name, o.Group}, WorkOptions: o, values: context.WithoutCancel(ctx)}
 	w.handler = func(ctx context.Context, d *Delivery, body []byte) (string, error) {
 		job := &Job[T]{Delivery: d}
-		if err := decodeBody(body, &job.Body); err != nil {
+		if err := decodeBody(t.client, body, &job.Body); err != nil {
 			if err = fmt.Errorf("the body is not JSON of a %T: %w", job.Body, err); o.RetryWrongShape && json.Valid(body) {
 				return "", err
 			}
@@ -95,7 +94,7 @@ func (t *Task[T, R]) Work(ctx context.Context, handler func(context.Context, *Jo
 		if err != nil || !wantsResult && !d.isChild() || d.isDeadLetter {
 			return "", err
 		}
-		stored, err := encodeResult(result)
+		stored, err := encodeResult(t.client, subject{use: asResult}, result)
 		if err != nil {
 			return "", Reject(fmt.Errorf("cannot encode the result: %w", err))
 		}
@@ -121,6 +120,8 @@ type worker struct {
 	room     roomWait
 	// The cluster has accepted a command of steps.
 	hasLevel4 atomic.Bool
+	// The ids of the jobs that Delivery.wake has made ready. Their next waits are held back for longer.
+	woken sync.Map
 
 	stop     context.CancelFunc
 	stopping <-chan struct{}
@@ -128,11 +129,12 @@ type worker struct {
 	ended    chan struct{}
 }
 
-// outcome tells the dispatcher that a job is over, or that a handler has returned after its job.
+// outcome tells the dispatcher that a job is over, or else that a handler has returned after its job.
 type outcome struct {
-	job      *Delivery
-	needsAck bool
-	overruns int
+	job       *Delivery
+	isOver    bool
+	needsAck  bool
+	isOverrun bool // The handler goes on, and may never end.
 }
 
 func (w *worker) run(ctx context.Context, tickers []*ticker) error {
@@ -247,8 +249,6 @@ func (w *worker) pausedJobs(ctx context.Context, info wire.Map) (count int64) {
 	}
 	return count
 }
-
-var errWorkerStopped = errors.New("its worker has stopped")
 
 func (w *worker) warnOfPlainLock() {
 	w.warning.Do(func() {

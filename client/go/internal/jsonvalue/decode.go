@@ -1,0 +1,181 @@
+// Package jsonvalue writes and reads JSON without changing its numbers, and finds the values that
+// JSON would change.
+package jsonvalue
+
+import (
+	"bytes"
+	"encoding/json"
+	"math"
+	"reflect"
+	"strconv"
+	"strings"
+)
+
+const (
+	// A float64 holds each integer with up to this many digits.
+	exactDigitsMax = 15
+	// From here on, several integers have the same float64.
+	largeInteger = 1 << 53
+)
+
+// Decode is like json.Unmarshal, with two differences. An integer type also accepts a number such as
+// 3.0. And an `any` gets a json.Number for an integer that a float64 would change, or with isExact
+// for each large integer: otherwise a job could commit under another id than its publisher has sent.
+// All other numbers stay float64, because programs assert this type.
+func Decode(text []byte, into any, isExact bool) error {
+	if err := json.Unmarshal(text, into); err != nil {
+		target := reflect.ValueOf(into)
+		if target.Kind() != reflect.Pointer || target.IsNil() || !json.Valid(text) {
+			return err
+		}
+		rewritten := replaceNumbers(text, plainInteger)
+		if bytes.Equal(rewritten, text) {
+			return err
+		}
+		target.Elem().SetZero()
+		return Decode(rewritten, into, isExact)
+	}
+	if !hasManyDigits(text) {
+		return nil
+	}
+	decoded := reflect.ValueOf(into).Elem()
+	if decodesItself(decoded.Type()) {
+		return nil
+	}
+	exact, decoder := reflect.New(decoded.Type()), json.NewDecoder(bytes.NewReader(text))
+	decoder.UseNumber()
+	if err := decoder.Decode(exact.Interface()); err != nil {
+		return err
+	}
+	if isExact {
+		restoreIntegers(decoded, exact.Elem(), isLarge)
+	} else {
+		restoreIntegers(decoded, exact.Elem(), changesAsFloat)
+	}
+	return nil
+}
+
+// replaceNumbers takes valid JSON. The function gets each number without its sign.
+func replaceNumbers(text []byte, replace func(string) string) []byte {
+	rewritten := make([]byte, 0, len(text))
+	for start := 0; start < len(text); {
+		end := start + 1
+		switch first := text[start]; {
+		case first == '"':
+			for ; text[end] != '"'; end++ {
+				if text[end] == '\\' {
+					end++
+				}
+			}
+			end++
+			rewritten = append(rewritten, text[start:end]...)
+		case '0' <= first && first <= '9':
+			for end < len(text) && strings.IndexByte("0123456789.eE+-", text[end]) >= 0 {
+				end++
+			}
+			rewritten = append(rewritten, replace(string(text[start:end]))...)
+		default:
+			rewritten = append(rewritten, first)
+		}
+		start = end
+	}
+	return rewritten
+}
+
+// plainInteger writes a whole number of up to 64 bits without a fraction and an exponent.
+func plainInteger(number string) string {
+	mantissa, power, hasPower := strings.Cut(strings.ToLower(number), "e")
+	whole, fraction, _ := strings.Cut(mantissa, ".")
+	digits := strings.TrimRight(whole+fraction, "0")
+	zeros := len(whole) - len(digits)
+	if digits = strings.TrimLeft(digits, "0"); digits == "" {
+		return "0"
+	}
+	if hasPower {
+		exponent, err := strconv.ParseInt(power, 10, 16)
+		if err != nil {
+			return number
+		}
+		zeros += int(exponent)
+	}
+	if zeros < 0 || len(digits)+zeros > len("18446744073709551615") {
+		return number
+	}
+	digits += strings.Repeat("0", zeros)
+	// The sender of 1.2345678901234568e18 has a float, whose last digits are not zeros.
+	if hasPower && changesAsFloat(json.Number(digits)) {
+		return number
+	}
+	return digits
+}
+
+func hasManyDigits(text []byte) bool {
+	digits := 0
+	for _, b := range text {
+		if digits++; b < '0' || b > '9' {
+			digits = 0
+		} else if digits > exactDigitsMax {
+			return true
+		}
+	}
+	return false
+}
+
+func decodesItself(t reflect.Type) bool {
+	return reflect.PointerTo(t).Implements(reflect.TypeFor[json.Unmarshaler]())
+}
+
+// restoreIntegers copies the chosen numbers from exact, which has the same JSON with each number as
+// a json.Number.
+func restoreIntegers(decoded, exact reflect.Value, isChosen func(json.Number) bool) {
+	if !decoded.IsValid() || !exact.IsValid() || decoded.Type() != exact.Type() || decodesItself(exact.Type()) {
+		return
+	}
+	switch exact.Kind() {
+	case reflect.Interface:
+		if !decoded.CanSet() {
+			return
+		}
+		if number, ok := exact.Interface().(json.Number); ok && isChosen(number) {
+			decoded.Set(exact)
+		} else {
+			restoreIntegers(decoded.Elem(), exact.Elem(), isChosen)
+		}
+	case reflect.Pointer:
+		restoreIntegers(decoded.Elem(), exact.Elem(), isChosen)
+	case reflect.Slice, reflect.Array:
+		for i := range min(decoded.Len(), exact.Len()) {
+			restoreIntegers(decoded.Index(i), exact.Index(i), isChosen)
+		}
+	case reflect.Struct:
+		for i := range exact.NumField() {
+			if field := exact.Type().Field(i); field.IsExported() || field.Anonymous {
+				restoreIntegers(decoded.Field(i), exact.Field(i), isChosen)
+			}
+		}
+	case reflect.Map:
+		for entry := exact.MapRange(); decoded.CanInterface() && entry.Next(); {
+			if stored := decoded.MapIndex(entry.Key()); stored.IsValid() {
+				// The value of a map cannot be changed in place.
+				value := reflect.New(stored.Type()).Elem()
+				value.Set(stored)
+				restoreIntegers(value, entry.Value(), isChosen)
+				decoded.SetMapIndex(entry.Key(), value)
+			}
+		}
+	}
+}
+
+// changesAsFloat reports an integer whose float64 has another value, or is written with other
+// digits.
+func changesAsFloat(number json.Number) bool {
+	digits := number.String()
+	float, _ := number.Float64()
+	return !strings.ContainsAny(digits, ".eE") &&
+		(strconv.FormatFloat(float, 'f', 0, 64) != digits || strconv.FormatFloat(float, 'f', -1, 64) != digits)
+}
+
+func isLarge(number json.Number) bool {
+	float, _ := number.Float64()
+	return !strings.ContainsAny(number.String(), ".eE") && math.Abs(float) >= largeInteger
+}

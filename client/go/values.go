@@ -1,0 +1,138 @@
+package quorate
+
+// Bodies, results, signals and the values of steps. docs/coding/writing-a-library.md has their format.
+
+import (
+	"bytes"
+	"fmt"
+	"reflect"
+
+	"github.com/quorate/quorate/client/go/internal/jsonvalue"
+)
+
+// A use says what a value is for.
+type use string
+
+const (
+	asBody     use = "the body"
+	asResult   use = "the result"
+	asProgress use = "the progress"
+	asSignal   use = "the value of the signal"
+	asStep     use = "the value of the step"
+)
+
+// subject names a value in a warning or an error.
+type subject struct {
+	use  use
+	name string // Of a step or a signal.
+}
+
+func (s subject) String() string {
+	if s.name == "" {
+		return string(s.use)
+	}
+	return fmt.Sprintf("%s %q", s.use, s.name)
+}
+
+// judge refuses a value that would not come back equal, or warns once of each such fault.
+func (c *Client) judge(what subject, loss *jsonvalue.Loss) error {
+	if loss == nil {
+		return nil
+	}
+	if c.options.ExactValues {
+		return invalid("%v would not come back equal: %v", what, loss)
+	}
+	if _, isKnown := c.warnedOfValues.LoadOrStore([2]string{string(what.use), loss.Fault}, nil); !isKnown {
+		const text = "quorate: %v will not come back equal: %v. With Options.ExactValues, such a value is refused"
+		c.log().Warn(fmt.Sprintf(text, what, loss))
+	}
+	return nil
+}
+
+// toJSON takes the value itself, or a pointer to it. Only through a pointer, methods with a pointer
+// as their receiver are found.
+func toJSON(value any, isExact bool) (string, *jsonvalue.Loss, error) {
+	text, err := jsonvalue.Encode(value, isExact)
+	if err != nil {
+		return "", nil, invalid("%w", err)
+	}
+	return string(text), jsonvalue.FindLoss(reflect.Indirect(reflect.ValueOf(value)), text), nil
+}
+
+func (c *Client) encodeJSON(what subject, value any) (string, error) {
+	text, loss, err := toJSON(value, c.options.ExactValues)
+	if err != nil {
+		return "", err
+	}
+	return text, c.judge(what, loss)
+}
+
+func isRaw[T any]() bool {
+	_, ok := any((*T)(nil)).(*[]byte)
+	return ok
+}
+
+func encodeBody[T any](c *Client, what subject, body T) (string, error) {
+	if raw, ok := any(&body).(*[]byte); ok {
+		return string(*raw), nil
+	}
+	return c.encodeJSON(what, &body)
+}
+
+func decodeBody[T any](c *Client, stored []byte, body *T) error {
+	if raw, ok := any(body).(*[]byte); ok {
+		*raw = stored
+		return nil
+	}
+	return jsonvalue.Decode(stored, body, c.options.ExactValues)
+}
+
+func encodeResult[R any](c *Client, what subject, result R) (string, error) {
+	text, err := encodeBody(c, what, result)
+	if isRaw[R]() {
+		return "bytes:" + text, err
+	}
+	return "json:" + text, err
+}
+
+func decodeResult[R any](c *Client, stored []byte) (result R, err error) {
+	kind, rest, _ := bytes.Cut(stored, []byte(":"))
+	if raw, ok := any(rest).(R); ok && string(kind) == "bytes" {
+		return raw, nil
+	}
+	if string(kind) != "json" {
+		return result, invalid("the result is of the kind %.20q, and no %T", kind, result)
+	}
+	if err := decodeBody(c, rest, &result); err != nil {
+		return result, invalid("the result is no %T: %w", result, err)
+	}
+	return result, nil
+}
+
+// A signalValue is encoded in both ways, because a transaction does not know which client will
+// commit it.
+type signalValue struct {
+	name            string
+	stored, exactly string
+	loss, exactLoss *jsonvalue.Loss
+}
+
+func encodeSignal(name string, value any) (s signalValue, err error) {
+	if raw, ok := value.([]byte); ok {
+		stored := "bytes:" + string(raw)
+		return signalValue{name: name, stored: stored, exactly: stored}, nil
+	}
+	if s.stored, s.loss, err = toJSON(value, false); err != nil {
+		return s, err
+	}
+	s.exactly, s.exactLoss, err = toJSON(value, true)
+	s.name, s.stored, s.exactly = name, "json:"+s.stored, "json:"+s.exactly
+	return s, err
+}
+
+func (s signalValue) storedBy(c *Client) (string, error) {
+	if c.options.ExactValues {
+		return s.exactly, c.judge(subject{asSignal, s.name}, s.exactLoss)
+	}
+	return s.stored, c.judge(subject{asSignal, s.name}, s.loss)
+}
