@@ -141,10 +141,10 @@ class Delivery:
 
     def on_outcome(self, listener: Listener) -> None:
         with self._worker.runtime.mutex:
-            if not self._outcome:
-                self._listeners = [listener, *(self._listeners or ())]
-                return
-        _call_listener(listener, self._outcome)
+            listeners = self._listeners = self._listeners or []
+            listeners.append(listener)
+        if self._outcome:
+            _call_listeners(listeners, self._outcome)
 
     def set_progress(self, value: object) -> object:
         worker = self._worker
@@ -256,9 +256,7 @@ class Delivery:
             return await self.outcome_of(error)
 
     def _finish(self, outcome: Outcome) -> None:
-        mutex = self._worker.runtime.mutex
-        with mutex:
-            self._outcome = outcome
+        self._outcome = outcome
         try:
             if outcome.log_text:
                 traceback = outcome.error if outcome.logs_traceback else None
@@ -266,22 +264,23 @@ class Delivery:
             if self._listeners:
                 _call_listeners(self._listeners, outcome)
         finally:
-            with mutex:
+            with self._worker.runtime.mutex:
                 self._worker.supply.finish(self.lease, outcome.nack, ack=outcome.needs_ack)
                 if self._locks:
                     self._locks.release()
 
 
 def _call_listeners(listeners: list[Listener], outcome: Outcome) -> None:
+    """Calls each once, the last one first, also if another thread does the same."""
     while listeners:
-        _call_listener(listeners.pop(0), outcome)
-
-
-def _call_listener(listener: Listener, outcome: Outcome) -> None:
-    try:
-        listener(outcome.error)
-    except Exception:
-        log.exception("a function of job.on_outcome has failed")
+        try:
+            listener = listeners.pop()
+        except IndexError:
+            return
+        try:
+            listener(outcome.error)
+        except Exception:
+            log.exception("a function of job.on_outcome has failed")
 
 
 def _explains_cancellation(error: BaseException) -> bool:

@@ -209,9 +209,7 @@ class WorkerRun:
         delivery = deliveries.get(place)
         while place in self._places or delivery:
             if delivery:
-                with runtime.mutex:
-                    is_given_up = deliveries.pop(place, None) is None
-                if is_given_up:
+                if not deliveries.pop(place, None):
                     self._forget_overrun(delivery.lease)
                     return
                 await delivery.answer()
@@ -262,9 +260,9 @@ class WorkerRun:
 
     def _give_up(self, place: object, delivery: Delivery, why: str, outcome: Outcome | None = None) -> None:
         with self.runtime.mutex:
-            if self._deliveries.get(place) is not delivery:
+            # The place may take its delivery out at any time, but needs the mutex to add the next.
+            if self._deliveries.get(place) is not delivery or not self._deliveries.pop(place, None):
                 return
-            del self._deliveries[place]
             self._places.remove(place)
             if not delivery.has_handler_ended:
                 self._overruns.add(delivery.lease)
