@@ -135,6 +135,7 @@ class Core:
             await transport.settle(clock() + _CLOSE_WITHIN)
         finally:
             self._end(keeper)
+        transport.runtime.let_threads_rest()
 
 
 def _after_fork() -> None:

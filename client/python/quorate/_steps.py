@@ -155,9 +155,8 @@ class Steps:
                 await self._in_turn(lambda: self._catch_up(caught))
             return await work()
         except BaseException as error:
-            # A step that has begun has failed instead. Any other call may be repeated.
             if name is not None and is_cancellation(error):
-                self._rules.free_name(name)
+                await self._note_cancellation(kind, name, error)
             raise
         finally:
             with self._runtime.mutex:
@@ -253,9 +252,7 @@ class Steps:
                 self._fail(name, await self._host.outcome_of(error))
                 raise
         except BaseException as error:
-            if is_cancellation(error):
-                await self._fail_as_cancelled(name, error)
-            elif not isinstance(error, Exception):
+            if not isinstance(error, Exception) and not is_cancellation(error):
                 self._decision.decide(outcomes.failed(self._lease, error))
             raise
         finally:
@@ -301,16 +298,24 @@ class Steps:
         self._failures[name] = nack.reason or ""
         raise _failure(name, nack.reason or "") from outcome.error
 
-    async def _fail_as_cancelled(self, name: bytes, cancellation: BaseException) -> None:
-        error = asyncio.TimeoutError(
-            f"the step {shown(name)!r} was cancelled, for example by a timeout around it"
-        )
+    async def _note_cancellation(self, kind: Kind, name: bytes, cancellation: BaseException) -> None:
+        """A step that is cancelled has failed. Any other call may be repeated."""
+        if kind != "step":
+            self._rules.free_name(name)
+            return
+        text = f"the step {shown(name)!r} was cancelled, for example by a timeout around it"
+        error = asyncio.TimeoutError(text)
         error.__cause__ = cancellation
+        outcome = outcomes.failed(self._lease, error)._replace(is_cancellation=True)
+        if not self._store.is_loaded or name in self._store.steps:
+            # The step may be stored, so the handler must not undo anything.
+            self._decision.decide(outcome)
+            return
         if self._lease.is_last_attempt():
             # If all tasks were cancelled, the worker returns the job now, and nothing is undone.
             with contextlib.suppress(asyncio.CancelledError):
                 await self._runtime.pause()
-        self._fail(name, outcomes.failed(self._lease, error)._replace(is_cancellation=True))
+        self._fail(name, outcome)
 
     async def _value_of_step(self, name: bytes) -> Any:
         stored = self._store.steps[name]

@@ -1,6 +1,11 @@
 """What a child inherits from a fork that runs no hooks of Python, as a server in C makes it."""
 
 import signal
+import sys
+import time
+import unittest
+
+from nodes import poll
 
 from .support import NodeTest, next_line
 
@@ -65,3 +70,41 @@ async def worker(job):
 asyncio.run(worker.run())
 """)
         self.assertEqual(next_line(program), str(-signal.SIGTERM))
+
+
+@unittest.skipUnless(sys.platform == "linux", "it reads /proc")
+class IdleClientTest(NodeTest):
+    def test_no_thread_runs_after_a_call_has_returned(self) -> None:
+        """A thread that waits for the GIL wakes every 5 ms. The child of a fork would hang."""
+        program = self.start_program("""
+import ctypes, threading
+sleep_with_gil = ctypes.PyDLL(None).usleep
+def locked():
+    with q.lock(name):
+        q.set(name, 1)
+def wake_ups():
+    others = set(os.listdir("/proc/self/task")) - {str(threading.get_native_id())}
+    lines = [line for task in others for line in open(f"/proc/self/task/{task}/status")]
+    return sum(int(line.split()[1]) for line in lines if line.startswith("voluntary"))
+q.close()
+q, counts = quorate.Client(), []
+for call, seconds in [(lambda: q.set(name, 1), 1.2), *[(locked, 0.2), (lambda: q.get(name), 0.2)] * 2]:
+    call()
+    try:
+        before = wake_ups()
+    except OSError:
+        before = wake_ups()  # A thread has just ended.
+    sleep_with_gil(int(seconds * 1e6))
+    counts.append(wake_ups() - before)
+print(max(counts))
+""")
+        # Each thread may still have had to block once.
+        self.assertLess(int(next_line(program)), 5)
+
+    def test_the_first_write_after_an_idle_time_avoids_a_closed_connection(self) -> None:
+        q = self.connect(self.url)
+        connection = q.call("CLIENT", "ID")
+        self.assertEqual(self.cluster.call("CLIENT", "KILL", "ID", connection), 1)
+        poll("the client is idle", lambda since=time.monotonic(): time.monotonic() > since + 0.5)  # noqa: B008
+        # Without an owner, this is never sent twice.
+        self.assertGreater(q.call("LOCK", self.name, "TTL", 1000), 0)

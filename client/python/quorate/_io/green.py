@@ -131,10 +131,11 @@ def hub() -> _GeventHub | _EventletHub:
     return cast(_GeventHub | _EventletHub, _this_thread.hub)
 
 
-def start_native(work: Work, name: str) -> None:
+def start_native(work: Work, name: str) -> threading.Thread | None:
     if not library():
-        threading.Thread(target=work, name=name, daemon=True).start()
-        return
+        thread = threading.Thread(target=work, name=name, daemon=True)
+        thread.start()
+        return thread
     creators_hub = hub()
 
     def run() -> None:
@@ -143,6 +144,7 @@ def start_native(work: Work, name: str) -> None:
 
     log.addFilter(_log_in_hub)
     _start_thread(run, ())
+    return None
 
 
 def start_for_application(work: Work, name: str) -> None:

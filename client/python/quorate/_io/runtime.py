@@ -50,12 +50,16 @@ class Runtime(ABC):
         """The number of requests whose replies no caller waits for."""
         self.background_users = 0
         """The number of leases, workers and consumers. They need I/O while nobody calls."""
+        self.is_consumer = False
+        """The connection has fetched messages. They end with it, so PING must keep it in use."""
         self.on_interrupt: Callable[[], None] = lambda: None
         """Called after an exception, such as KeyboardInterrupt, has ended a callback halfway."""
         self.on_fork: Callable[[], None] = lambda: None
         """Called in a forked child, before it gets the mutex."""
         self._dialer = dialer
         self._wires: dict[SocketWire, None] = {}
+        self._dial_thread: threading.Thread | None = None
+        """The last one that has delivered its result, and so is about to end."""
         self._mutex = new_mutex()
         self._creator_pid = self._mutex_pid = os.getpid()
 
@@ -80,9 +84,15 @@ class Runtime(ABC):
             if not self.call_soon(lambda: wire.dialed(result)) and not isinstance(result, Error):
                 result.close()
 
+        def open_and_deliver() -> None:
+            result = self._dialer.open(address, turn)
+            if not green.library():
+                self._dial_thread = threading.current_thread()
+            deliver(result)
+
         # Resolving a name has no time limit, so it must not block a caller.
         try:
-            green.start_native(lambda: deliver(self._dialer.open(address, turn)), "quorate-dial")
+            green.start_native(open_and_deliver, "quorate-dial")
         except RuntimeError as error:
             deliver(UnavailableError(str(error)))
         return wire
@@ -95,6 +105,12 @@ class Runtime(ABC):
         # A thread that did not survive the fork may hold the old mutex.
         self._mutex = new_mutex()
         self._mutex_pid = os.getpid()
+
+    def watch_while(self, condition: Callable[[], bool]) -> None:  # noqa: B027
+        """Keeps reading the sockets while this holds, also if the client is idle."""
+
+    def let_threads_rest(self) -> None:  # noqa: B027
+        """If the client is idle or closed, waits until none of its threads needs the GIL."""
 
     @abstractmethod
     def attend(self) -> None:

@@ -2,9 +2,13 @@
 
 One thread at a time, the *driver*, waits for the sockets and handles their events. A caller becomes
 the driver if there is none, so its reply needs no switch to another thread. Other callers sleep
-until the driver has their reply or leaves. A background thread drives while nobody calls, for
-renewals, pushes and PING. In the master of uWSGI, it exists only while something depends on it.
-With gevent or eventlet it always drives, because a greenlet can be kept from running.
+until the driver has their reply or leaves. A background thread drives while nobody calls, if
+a lease, a request or a consumer needs that. With gevent or eventlet it always drives, because a
+greenlet can be kept from running.
+
+Invariant: when a call leaves the client idle, it returns only after the background thread has
+*parked*, which is to block without a timeout. If C code forks while a thread waits for the GIL, the
+child hangs. So an idle client reads nothing, and sends no PING.
 
 Subtlety: sockets are read only under the mutex, and never block. So a second driver, as in a
 signal handler that makes a call, does no harm.
@@ -12,7 +16,6 @@ signal handler that makes a call, does no harm.
 
 import logging
 import math
-import select
 import socket
 import sys
 import threading
@@ -25,6 +28,7 @@ from .._protocol.request import Request
 from . import green
 from .dial import Dialer
 from .runtime import Runtime
+from .thread_waits import SLEEP_MAX, GreenEvent, ThreadEvent, wait_readable
 from .wire import SocketWire
 
 T = TypeVar("T")
@@ -32,9 +36,8 @@ T = TypeVar("T")
 # The background thread leaves the sockets to the callers for this time after each call.
 _CALLERS_FIRST = 0.02
 _YIELD_FOR = 0.001
-# On Windows, Ctrl-C interrupts no wait, and its handler runs only afterwards.
-_SLEEP_MAX = 0.25 if sys.platform == "win32" else 3600.0
 _DRIVER_GONE_AFTER = 1.0
+_PARKS_WITHIN = 5.0
 
 
 def run(work: Coroutine[Any, Any, T]) -> T:
@@ -45,69 +48,6 @@ def run(work: Coroutine[Any, Any, T]) -> T:
         return cast(T, end.value)
     work.close()
     raise RuntimeError("a coroutine of the blocking client has suspended")
-
-
-class ThreadEvent:
-    def __init__(self) -> None:
-        self._silent = green.native_lock()
-        self._silent.acquire()
-
-    def set(self) -> None:
-        """Takes no lock, so it is safe in a signal handler."""
-        try:
-            self._silent.release()
-        except RuntimeError:
-            pass  # It is set already.
-
-    def block(self, deadline: float) -> None:
-        while not self._silent.acquire(timeout=min(max(deadline - clock(), 0), _SLEEP_MAX)):
-            if clock() >= deadline:
-                return
-
-    async def wait(self, deadline: float) -> None:
-        self.block(deadline)
-
-
-class GreenEvent(ThreadEvent):
-    """Lets other greenlets run during the wait. Any thread may set it."""
-
-    _wake: Callable[[], None] | None = None
-
-    def set(self) -> None:
-        super().set()
-        if wake := self._wake:
-            wake()
-
-    def block(self, deadline: float) -> None:
-        hub = green.hub()
-        woken = hub.semaphore(0)
-        self._wake = lambda: hub.post(woken.release)
-        try:
-            if self._silent.locked():
-                woken.acquire(timeout=min(max(deadline - clock(), 0), _SLEEP_MAX))
-            self._silent.acquire(blocking=False)
-        finally:
-            self._wake = None
-
-
-if sys.platform == "win32":
-    _select = green.original("select", "select")
-
-    def _readable(reads: list[int], writes: list[int], timeout: float) -> list[int]:
-        try:
-            return list(_select(reads, writes, [], timeout)[0])
-        except OSError:
-            return []  # Another thread has closed a socket.
-
-else:
-    _poll = green.original("select", "poll")
-
-    def _readable(reads: list[int], writes: list[int], timeout: float) -> list[int]:
-        """Waits for any event. Unlike `select`, `poll` accepts descriptors above 1,023."""
-        poll = _poll()
-        for fd in reads:
-            poll.register(fd, select.POLLIN | select.POLLOUT if fd in writes else select.POLLIN)
-        return [fd for fd, events in poll.poll(timeout * 1000) if events != select.POLLOUT]
 
 
 def _is_uwsgi_master() -> bool:
@@ -132,21 +72,49 @@ class ThreadRuntime(Runtime):
         """The background thread sleeps until the driver, a caller with a long wait, leaves."""
         self._waker: tuple[socket.socket, socket.socket] | None = None
         self._has_thread = False
+        self._thread: threading.Thread | None = None
+        """With gevent or eventlet, there is no such object."""
+        self._is_parked = False
+        """Only the background thread changes this, so that no signal can leave it wrong."""
+        self._was_woken = False
+        """Since it has parked."""
+        self._must_watch: Callable[[], bool] | None = None
+        self._waiting_for_park: list[ThreadEvent] = []
         self._is_closed = False
 
     def attend(self) -> None:
         if self._waker is None and not self._is_closed:
             self._waker = green.native_socketpair()
-        if not self._needs_thread():
-            self._background_event.set()
-        elif not self._has_thread and not self._is_closed:
-            green.start_native(self._drive_in_background, "quorate-io")
+        is_needed = self._needs_background()
+        if not self._has_thread and not self._is_closed and (is_needed or not _is_uwsgi_master()):
+            self._thread = green.start_native(self._drive_in_background, "quorate-io")
             self._has_thread = True
-        if self.background_requests and self._driver is None:
-            self._background_event.set()
+        if is_needed == self._is_parked or (self.background_requests and self._driver is None):
+            self._wake_background()
+        if not is_needed and self._driver is None and clock() > self._polled_at + _CALLERS_FIRST:
+            self._catch_up()
 
-    def _needs_thread(self) -> bool:
-        return bool(self.background_requests or self.background_users) or not _is_uwsgi_master()
+    def watch_while(self, condition: Callable[[], bool]) -> None:
+        self._must_watch = condition
+        self._wake_background()
+
+    def _needs_background(self) -> bool:
+        if self.background_requests or self.background_users or self._soon or self._must_watch:
+            return True
+        return (self.is_consumer or green.library() is not None) and not _is_uwsgi_master()
+
+    def _wake_background(self) -> None:
+        self._was_woken = True
+        self._background_event.set()
+
+    def _catch_up(self) -> None:
+        """Reads what has come during an idle time, so that no request goes to a closed socket."""
+        if self._wires:
+            self._driver = me = threading.get_ident()
+            try:
+                self._handle_safely(wait_readable([wire.fd for wire in self._wires], [], 0))
+            finally:
+                self._step_down(me)
 
     def alarm(self, callback: Callable[[], None]) -> Alarm:
         alarm = Alarm(callback, self._alarm_changed)
@@ -181,9 +149,10 @@ class ThreadRuntime(Runtime):
 
         def drive_or_sleep() -> None:
             nonlocal event
+            patience = _DRIVER_GONE_AFTER
             while not request.is_done and clock() < request.deadline:
                 with self.mutex:
-                    if self._driver is None:
+                    if self._driver is None or self._is_driver_gone():
                         self._driver, self._polled_at = me, clock()
                     if self._driver == me:
                         request.wake = self._wake_driver
@@ -196,7 +165,8 @@ class ThreadRuntime(Runtime):
                 if self._driver == me:
                     self._turn(request)
                 elif event and not request.is_done:
-                    event.block(request.deadline)
+                    event.block(min(request.deadline, clock() + patience))
+                    patience *= 2
 
         try:
             drive_or_sleep()
@@ -208,6 +178,38 @@ class ThreadRuntime(Runtime):
                 self._step_down(me)
             if is_nested:
                 self._send_wake_up()
+        if self._dial_thread or not (self.background_users or self._is_at_rest()):
+            self.let_threads_rest()
+
+    def _is_at_rest(self) -> bool:
+        return not self._has_thread or (self._is_parked and not self._was_woken)
+
+    def _is_driver_gone(self) -> bool:
+        """KeyboardInterrupt can hit a caller just before it steps down."""
+        return not self._is_polling and clock() > self._polled_at + _DRIVER_GONE_AFTER
+
+    def let_threads_rest(self) -> None:
+        if green.library() or sys.is_finalizing() or self._thread is threading.current_thread():
+            return
+        # A signal handler may call while its thread has the mutex, which the others need to go on.
+        if cast(Any, self.mutex)._is_owned():
+            return
+        dialing, self._dial_thread = self._dial_thread, None
+        if dialing:
+            dialing.join(_PARKS_WITHIN)
+        if self._is_closed and self._thread and not self.is_inherited:
+            self._thread.join(_PARKS_WITHIN)
+        elif not self._is_closed and not self._needs_background():
+            self._wait_for_park()
+
+    def _wait_for_park(self) -> None:
+        with self.mutex:
+            if self._is_at_rest():
+                return
+            self._waiting_for_park.append(parked := ThreadEvent())
+            self._wake_background()
+            self._wake_driver()
+        parked.block(clock() + _PARKS_WITHIN)
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> Callable[[], object]:
         green.start_for_application(lambda: run(work), name)
@@ -229,13 +231,13 @@ class ThreadRuntime(Runtime):
             return False
         self._soon.append(callback)
         self._send_wake_up()
-        self._background_event.set()
+        self._wake_background()
         return True
 
     def close(self) -> None:
         self._is_closed = True
         self._send_wake_up()
-        self._background_event.set()
+        self._wake_background()
         if not self._has_thread:
             self._close_waker()
 
@@ -282,39 +284,59 @@ class ThreadRuntime(Runtime):
                 event.set()
                 # An interrupted caller may have left it here. One that still waits adds it again.
                 self._sleepers.pop(event, None)
-            elif self.background_requests or self._is_dozing:
+            elif self.background_requests or self._is_dozing or (self._is_parked and self.is_consumer):
                 self._is_dozing = False
-                self._background_event.set()
+                self._wake_background()
 
     def _drive_in_background(self) -> None:
         me = threading.get_ident()
         while not self._is_closed:
             with self.mutex:
-                if not self._needs_thread():
-                    self._has_thread = False
+                now, is_parked = clock(), self._park_if_idle(me)
+                has_turn = self.background_requests or now >= self._called_at + _CALLERS_FIRST
+                if not is_parked and not has_turn:
                     self._step_down(me)
-                    return
-                now = clock()
-                is_needed = self.background_requests or now >= self._called_at + _CALLERS_FIRST
-                # KeyboardInterrupt can hit a caller just before it steps down.
-                is_gone = not self._is_polling and now > self._polled_at + _DRIVER_GONE_AFTER
-                if not is_needed:
-                    self._step_down(me)
-                elif self._driver is None or is_gone:
+                elif not is_parked and (self._driver is None or self._is_driver_gone()):
                     self._driver = me
-                self._is_dozing = bool(is_needed) and self._driver != me
-            if self._driver != me:
-                self._background_event.block(now + (_DRIVER_GONE_AFTER if is_needed else _CALLERS_FIRST))
-                continue
-            try:
-                self._turn(None)
-            except Exception:
-                # Without this thread, no lock would be renewed.
-                logging.getLogger("quorate").exception("cannot handle an event of the connection")
-                self._background_event.block(now + _DRIVER_GONE_AFTER)
+                self._is_dozing = bool(has_turn) and not is_parked and self._driver != me
+                self._release_waiting_for_park()
+            if is_parked:
+                self._background_event.block_without_timeout()
+            elif self._driver != me:
+                self._background_event.block(now + (_DRIVER_GONE_AFTER if has_turn else _CALLERS_FIRST))
+            else:
+                self._turn_in_background()
         with self.mutex:
             self._handle([])
             self._close_waker()
+            self._has_thread = False
+            self._release_waiting_for_park()
+
+    def _park_if_idle(self, me: int) -> bool:
+        self._is_parked = False
+        if self._must_watch and not self._must_watch():
+            self._must_watch = None
+        if self._needs_background():
+            return False
+        self._is_dozing = False
+        self._step_down(me)
+        self._was_woken = False
+        self._background_event.clear()
+        # `call_soon` and `close` take no mutex, so `clear` may have removed their wake-up.
+        self._is_parked = not (self._soon or self._is_closed)
+        return self._is_parked
+
+    def _release_waiting_for_park(self) -> None:
+        while self._waiting_for_park:
+            self._waiting_for_park.pop().set()
+
+    def _turn_in_background(self) -> None:
+        try:
+            self._turn(None)
+        except Exception:
+            # Without this thread, no lock would be renewed.
+            logging.getLogger("quorate").exception("cannot handle an event of the connection")
+            self._background_event.block(clock() + _DRIVER_GONE_AFTER)
 
     def _turn(self, request: Request | None) -> None:
         """Waits once for the sockets, the next alarm or the deadline, and handles the events."""
@@ -326,19 +348,22 @@ class ThreadRuntime(Runtime):
             writes = self._descriptors_with_backlog()
             until = min(self._next_alarm, request.deadline) if request else self._next_alarm
             self._is_polling = True
-        readable = _readable(reads, writes, 0 if self._soon else min(max(until - clock(), 0), _SLEEP_MAX))
+        readable = wait_readable(reads, writes, 0 if self._soon else min(max(until - clock(), 0), SLEEP_MAX))
         with self.mutex:
             self._is_polling = False
-            self._polled_at = clock()
-            try:
-                if reads[-1] in readable:
-                    self._drain_waker(self._waker[0])
-                self._handle(readable)
-            except BaseException:
-                for alarm in self._alarms:
-                    alarm.when = self._next_alarm = 0
-                self.on_interrupt()
-                raise
+            if reads[-1] in readable:
+                self._drain_waker(self._waker[0])
+            self._handle_safely(readable)
+
+    def _handle_safely(self, readable: list[int]) -> None:
+        self._polled_at = clock()
+        try:
+            self._handle(readable)
+        except BaseException:
+            for alarm in self._alarms:
+                alarm.when = self._next_alarm = 0
+            self.on_interrupt()
+            raise
 
     def _descriptors_with_backlog(self) -> list[int]:
         return [wire.fd for wire in self._wires if wire.backlog]

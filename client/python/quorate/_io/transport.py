@@ -98,6 +98,8 @@ class Transport:
         with self.runtime.mutex:
             if channel := self._channel_of(request):
                 channel.expire(request, error)
+                if request.undo:
+                    self.runtime.watch_while(self._expects_late_reply)
             if not request.is_done:
                 request.end_unsent(error or UnavailableError("the request was withdrawn"))
 
@@ -129,6 +131,9 @@ class Transport:
                 channel.close()
             self.runtime.close()
 
+    def _expects_late_reply(self) -> bool:
+        return any(channel.expects_late_reply() for channel in self._channels)
+
     def _channel_of(self, request: Request) -> Channel | None:
         for channel in self._channels:
             if request in channel:
@@ -154,6 +159,8 @@ class Transport:
         if self.is_closed:
             request.end_unsent(ClosedError("the client is closed"))
             return
+        if request.words[0] == b"FETCH":
+            self.runtime.is_consumer = True
         self.runtime.attend()
         request.wait_until = clock() + request.wait
         request.deadline = request.wait_until + timeout

@@ -140,6 +140,10 @@ class Channel:
         if self._open:
             self._connection.open()
 
+    def expects_late_reply(self) -> bool:
+        """True if a caller has left a request whose reply may have to be undone."""
+        return any(request.is_done and request.undo for request in self._sent.values())
+
     def needs_node(self) -> bool:
         return bool(self._open)
 
@@ -266,6 +270,7 @@ class Channel:
         error = request.error
         if error is None:
             session.is_open = True
+            self._connection.note_reply_to(request.sent_at)
             if session.id is None:
                 session.id, self.shards = request.reply[:2]
         elif session.id is not None and isinstance(error, RefusedError) and error.code == "ERR":

@@ -103,11 +103,16 @@ class Connection:
         return self._refusal if clock() < self._dial_at else None
 
     def may_be_stale(self) -> bool:
-        """True after a freeze of the process. What arrives at first may be as old as the freeze."""
+        """True after a freeze or an idle time. What arrives at first may be as old as that."""
         now = clock()
         if self.is_ready and now - self._heard_at > _STALE_AFTER:
             self._stale_until = now + 2 * (_PING_AFTER + _ANSWER_WITHIN)
         return now < self._stale_until
+
+    def note_reply_to(self, request_sent_at: float) -> None:
+        """The reply to a recent request shows that the connection is not stale."""
+        if clock() - request_sent_at < _PING_AFTER:
+            self._stale_until = 0.0
 
     def trouble(self) -> str:
         """Says why there is no connection."""
