@@ -124,6 +124,14 @@ func TestARunningComputationCannotUndoAnInvalidation(t *testing.T) {
 	}
 }
 
+func TestAKeyThatBecomesAHashDuringItsComputationIsAnError(t *testing.T) {
+	q := client(t)
+	_, err := q.GetOrCompute(ctx, "k", 0, func(context.Context) ([]byte, error) {
+		return []byte("v"), errOf(q.Do(ctx, "HSET", "k", "a", "1"))
+	})
+	equal(t, err.(*quorate.ServerError).Code, "WRONGTYPE")
+}
+
 func TestFollow(t *testing.T) {
 	q, direct, p := withProxy(t, nil)
 	next := pull(t, q.Follow(ctx, "k"))

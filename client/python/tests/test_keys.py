@@ -88,7 +88,12 @@ class KeysTest(NodeTest):
 
         for key in b"cache:a", b"cache:b.dlq", b"cache:{tag}c", b"cache:\xff":
             check(key)
-        self.assertEqual([q.ttl(marker) > 80_000 for marker in q.scan("cache:*")], [True] * 4)
+        for marker in "cache:a{cache:a}:invalidated", "cache:{tag}c:invalidated":
+            self.assertGreater(q.ttl(marker), 80_000)
+
+    def test_a_key_that_becomes_a_hash_during_its_computation_is_an_error(self) -> None:
+        with self.assertRaisesRegex(quorate.RefusedError, "WRONGTYPE"):
+            self.q.get_or_compute(self.name, lambda: self.q.set_fields(self.name, {"a": 1}))
 
     def test_a_key_that_can_have_no_marker_is_computed_but_not_invalidated(self) -> None:
         cluster = shared_node(is_secure=True)

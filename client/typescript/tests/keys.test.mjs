@@ -93,6 +93,11 @@ nodeTest("a running computation cannot undo an invalidation", async ({ open }) =
   }
 });
 
+nodeTest("a key that becomes a hash during its computation is an error", async ({ q, name }) => {
+  const compute = () => q.setFields(name, { a: 1 });
+  await assert.rejects(q.getOrCompute(name, compute), { code: "WRONGTYPE" });
+});
+
 nodeTest("a failed or cancelled computation passes its turn on", async ({ q, name }) => {
   const wait = 600_000;
   const controller = new AbortController();
