@@ -16,7 +16,7 @@ async function countWords(job: Job<Order>): Promise<Report> {
 }
 
 export const app = Fastify({ bodyLimit: 8 * 2 ** 20 });
-export const q = instrument(new Client(undefined, { strict: true }));
+export const q = instrument(new Client(undefined, { strict: true, exactValues: true }));
 // The grace ends before Kubernetes would kill the process, so a long job returns without a failure.
 export const worker = q.worker("reports", countWords, { json: true, concurrency: 8, grace: 20_000 });
 worker.schedule("hourly", { every: 3_600_000, body: { text: "the hourly report" } });
@@ -39,7 +39,7 @@ const schema = {
 
 app.post<Create>("/reports", { schema }, async (request, reply) => {
   const id = request.headers["idempotency-key"];
-  const job = await q.submit<Report>("reports", request.body, { json: true, id });
+  const job = await q.submit<Report>("reports", { text: request.body.text }, { json: true, id });
   try {
     return request.query.wait ? await job.result({ timeout: 30_000 }) : { id: job.id };
   } catch (error) {
