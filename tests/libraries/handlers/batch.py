@@ -9,7 +9,7 @@ import itertools
 import json
 import time
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 
 from case import Case, Fault, topic_of
 from nodes import Cluster
@@ -66,13 +66,24 @@ class _Batch:
         self.rested: list[Case] = []
         self._cluster = cluster
         self._by_topic = {case.topic: case for case in cases}
-        self._clock = f"clock-{next(_numbers)}"
+        self._clock = ""
+        self._waiting = cases[::-1]
         self._quiet_ticks: dict[Case, int] = {}
         """For each case that runs, the ticks since its last event."""
         self._counts: Counter[str] = Counter()
+        self._is_interrupted = False
 
     def run(self, command: list[str]) -> Fault | None:
-        """Returns a fault of the whole process."""
+        """Returns a fault of a whole process."""
+        try:
+            while self._waiting or self._quiet_ticks:
+                self._run_process(command)
+        except BrokenWorkerError as error:
+            return Fault(*error.args)
+        return None
+
+    def _run_process(self, command: list[str]) -> None:
+        cases = [case for case in self.cases if case not in self.rested]
         plans = [
             {
                 "handler": case.handler,
@@ -80,28 +91,33 @@ class _Batch:
                 "concurrency": case.program.concurrency,
                 "time_limit_ms": TIME_LIMIT_MS * case.program.has_time_limit,
             }
-            for case in self.cases
+            for case in cases
         ]
+        self._clock = f"clock-{next(_numbers)}"
+        self._counts.clear()
+        self._is_interrupted = False
         process = WorkerProcess([*command, self._clock, json.dumps(plans)], self._cluster)
         try:
             with contextlib.closing(process):
                 self._drive(process)
-                self._note(process.terminate())
-        except BrokenWorkerError as error:
-            return Fault(*error.args)
+                for event in process.terminate():
+                    self._note(event)
         finally:
-            for case in self.rested:
-                case.finish(self._cluster)
-        return None
+            for case in cases:
+                if case in self.rested:
+                    case.finish(self._cluster)
+        for case in self._quiet_ticks:
+            case.note(Event("restart"))
 
     def _drive(self, process: WorkerProcess) -> None:
-        waiting = self.cases[::-1]
         self._tick(process)
-        while waiting or self._quiet_ticks:
-            while waiting and sum(ticks < 20 for ticks in self._quiet_ticks.values()) < _PROGRAMS_AT_ONCE:
-                self._quiet_ticks[case := waiting.pop()] = 0
+        while self._waiting or self._quiet_ticks:
+            while self._waiting and self._busy_cases() < _PROGRAMS_AT_ONCE:
+                self._quiet_ticks[case := self._waiting.pop()] = 0
                 case.begin(self._cluster)
             self._tick(process)
+            if self._is_interrupted:
+                return
             for case in list(self._quiet_ticks):
                 if self._advance(case):
                     del self._quiet_ticks[case]
@@ -111,6 +127,10 @@ class _Batch:
             self._tick(process)
             if self._counts["stalls"] == self._counts["stalled"]:
                 break
+
+    def _busy_cases(self) -> int:
+        """One that seems stuck must not hold up the others."""
+        return sum(ticks < _STUCK_AFTER_TICKS / 10 for ticks in self._quiet_ticks.values())
 
     def _advance(self, case: Case) -> bool:
         """Returns whether the case is over."""
@@ -127,15 +147,18 @@ class _Batch:
     def _tick(self, process: WorkerProcess) -> None:
         has_spun, due_at = self._counts["spins"], time.monotonic() + _TICK_SECONDS_MIN
         self._cluster.call("PUB", self._clock, "")
-        self._note(process.until_tick())
+        for event in process.until_tick():
+            self._note(event)
+            if self._is_interrupted:
+                return
         if has_spun:
             raise BrokenWorkerError("a loop spins for ever", "")
         time.sleep(max(due_at - time.monotonic(), 0))
 
-    def _note(self, events: Iterable[Event]) -> None:
-        for event in events:
-            self._counts[event.event] += 1
-            if case := self._by_topic.get(topic_of(event)):
-                case.events.append(event)
-                if case in self._quiet_ticks:
-                    self._quiet_ticks[case] = 0
+    def _note(self, event: Event) -> None:
+        self._counts[event.event] += 1
+        if case := self._by_topic.get(topic_of(event)):
+            self._is_interrupted |= case.program.is_interrupted and not case.events
+            case.note(event)
+            if case in self._quiet_ticks:
+                self._quiet_ticks[case] = 0

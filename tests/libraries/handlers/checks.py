@@ -1,5 +1,6 @@
 """Judges a case: by rules that hold for each program, and by the prediction of the model."""
 
+import itertools
 import re
 from collections import Counter
 from collections.abc import Iterator
@@ -12,6 +13,7 @@ from model import Prediction, predict
 
 _REJECTION_LOG = re.compile("is rejected")
 _FAILURE_LOG = re.compile("is rejected|failed in attempt|a job has failed|has reached its time limit")
+_LOOP_LOG = "goes on after its delivery has ended"
 _ATTEMPT = re.compile(r"attempt[ =](\d+)")
 _MISUSES = (model.OVERLAP, model.LOCK_OUTSIDE, model.NAME_TWICE, model.NOT_AWAITED)
 
@@ -32,11 +34,17 @@ def prediction_for(case: Case, dialect: Dialect) -> Prediction | None:
     prediction = predict(case.program, dialect)
     if not prediction or case.named("outlasted"):
         return None
+    if case.named("restart") and any(map(_counts_in_the_process, p.walk(case.program.body))):
+        return None
     if prediction.timed_steps > len(case.named("stalls")):
         return None
     hanging = {event.attempt for event in case.named("hangs")}
     limited = {it.attempt for it in case.named("outcome") if re.search(model.TIME_LIMIT, it.text)}
     return prediction if limited <= hanging else None
+
+
+def _counts_in_the_process(statement: p.Statement) -> bool:
+    return isinstance(statement, p.Conflict) or (isinstance(statement, p.Raise) and statement.is_once)
 
 
 def _check_end(case: Case) -> Iterator[Fault]:
@@ -59,22 +67,25 @@ def _check_log(case: Case) -> Iterator[Fault]:
             kind, f"it has {len(rejections)} rejections, and the job is in the state {case.final.state}"
         )
     logged = Counter(int(found[1]) if (found := _ATTEMPT.search(line)) else None for line in lines)
-    before = {event.attempt: event.failures for event in case.named("began")}
+    # The failures before each delivery, and after the last one.
+    counts = sorted((event.attempt, event.failures) for event in case.named("began"))
     retried = {event.attempt for event in case.named("outcome") if event.text.startswith("Retry")}
-    for attempt, failures in before.items():
-        is_last = attempt == max(before)
-        after = case.final.failures if is_last else before.get(attempt + 1, failures)
-        is_fatal = is_last and case.final.state == "dead"
+    for (attempt, failures), (later, after) in itertools.pairwise([*counts, (0, case.final.failures)]):
+        is_fatal = not later and case.final.state == "dead"
         if logged[attempt] > (1 if after or is_fatal else 0):
             yield Fault(kind, f"it has {logged[attempt]} failures of attempt {attempt}, which left {after}")
         if (after > failures or is_fatal) and not (logged[attempt] or logged[None] or attempt in retried):
             yield Fault("a failure is not logged", f"attempt {attempt}")
+    if case.named("loops") and not any(_LOOP_LOG in event.text for event in case.named("log")):
+        yield Fault("the log does not name a loop that catches every error")
 
 
 def _check_outcomes(case: Case) -> Iterator[Fault]:
     outcomes = case.named("outcome")
     successes = sum(not event.text for event in outcomes)
-    if successes != (case.final.state == "done"):
+    is_done = case.final.state == "done"
+    # A commit can be on its way when the grace ends.
+    if successes > is_done or (successes < is_done and not case.named("restart")):
         details = f"it has reported {successes} successes, and the job is in the state {case.final.state}"
         yield Fault("on_outcome disagrees with the server", details)
     if len({event.attempt for event in outcomes}) < len(outcomes):

@@ -76,8 +76,10 @@ class _Generator:
             body,
             max_failures=self._pick({1: 1, 2: 4, 3: 1}),
             concurrency=self._pick({1: 2, 2: 1}),
-            has_time_limit=self._chance(0.6 if self._hangs else 0.03),
+            has_time_limit=self._chance(0.5 if self._hangs else 0.03),
             is_lock_busy=Lock() in walk(body) and self._chance(0.4),
+            wants_result=self._chance(0.6),
+            is_interrupted=self._chance(0.02),
         )
 
     def _pick(self, weights: dict[T, float]) -> T:
@@ -110,7 +112,7 @@ class _Generator:
             Lock: 2.5 if place.is_in_step else 0.5,
             self._raise: 2.5,
             lambda: Pause(self._pick({0: 1, 1: 1, 5: 1})): 0.7,
-            self._hang: 0.3,
+            self._hang: 0.6,
             CancelLater: 0.4 * self._dialect.has_tasks,
             lambda: Loop(self._block(looped)): 1.5 * nests,
             lambda: self._poll(looped): 2 * nests * calls,
@@ -178,17 +180,21 @@ class _Generator:
             lambda: self._block(place, 1),
         ]
         if self._chance(0.2 * place.allows_calls):
-            return Together(form, ((self._wait(place),), (self._wait(place),)))
+            first = Wait(self._name("never")) if self._chance(0.4) else self._wait(place)
+            return Together(form, ((first,), (self._wait(place),)))
         branches = [self._block(place)]
         branches += [self._random.choice(others)() for _ in range(self._pick({1: 6, 2: 1}))]
         self._random.shuffle(branches)
         return Together(form, tuple(branches))
 
     def _around(self, place: _Place) -> Around:
-        form = self._pick({form: 3.0 if form == "short_timeout" else 1 for form in self._dialect.wrappers})
+        weights = {"short_timeout": 3.0, "cancelled": 2.0}
+        form = self._pick({form: weights.get(form, 1) for form in self._dialect.wrappers})
         body: Block
         if form == "unawaited":
             body = (self._step(place) if self._chance(0.5) else self._wait(place),)
+        elif form == "cancelled" and self._chance(0.4 * place.allows_calls):
+            body = (self._children(),)
         elif form in ("short_timeout", "cancel") and self._chance(0.65):
             slow: Block = (Stall(),) if self._chance(0.8) else (Lock(),)
             body = (self._step(place, slow),) if place.allows_calls and self._chance(0.8) else slow

@@ -260,7 +260,8 @@ class _Job:
                 if failed not in self._stored:
                     self._stored[failed], self._failures = reason, 0
 
-    def _step(self, step: p.Step, timeout: _RaisedError | None = None) -> None:
+    def _step(self, step: p.Step, interruption: _RaisedError | None = None) -> None:
+        """An interruption comes from outside, when the body has run."""
         now, name = self._now, self._numbered(step.name)
         self._begin_call(name, is_read=name in self._stored)
         if name in self._stored:
@@ -270,19 +271,19 @@ class _Job:
         outer, now.transaction, now.is_in_step = now.transaction, _Transaction(), True
         try:
             self._block(step.body)
-            self._timed_steps += bool(timeout)
-            if timeout and self._dialect.cancels:
-                raise timeout
-            if not timeout:
+            self._timed_steps += bool(interruption and interruption.reason == TIMEOUT)
+            if interruption and self._dialect.cancels:
+                raise interruption
+            if not interruption:
                 self._commit()
                 self._stored[name], self._failures = None, 0
         except _RaisedError as error:
             raise self._after_error_of_step(name, error) from None
         finally:
             now.transaction, now.is_in_step, now.has_lock = outer, False, False
-        if timeout:
+        if interruption:
             now.has_abandoned_step = True
-            raise timeout
+            raise interruption
 
     def _after_error_of_step(self, name: str, error: _RaisedError) -> Exception:
         decided = _outcome_of(error)
@@ -290,9 +291,7 @@ class _Job:
             decided.reason += f"|{STEP_CANCELLED}"
             decided.may_be_replaced = True
         is_last_attempt = self._failures + 1 >= self._program.max_failures
-        if decided.outcome == "dead" or (
-            decided.outcome == "fails" and is_last_attempt and error.kind != "panic"
-        ):
+        if decided.outcome == "dead" or (decided.outcome == "fails" and is_last_attempt):
             return self._failure(name, decided.reason)
         return decided
 
@@ -379,15 +378,15 @@ class _Job:
             case "short_timeout", (p.Stall(),):
                 raise _RaisedError("error", TIMEOUT)
             case "short_timeout", (p.Step(name, (*writes, p.Stall())),) if self._can_time_step(writes):
-                if self._numbered(name) in self._stored and not dialect.has_event_loop:
-                    # Go looks at the context first, which may have ended on a busy machine.
-                    raise _RaceError
                 kind: Literal["cancellation", "error"] = "cancellation" if dialect.has_tasks else "error"
                 self._step(p.Step(name, tuple(writes)), _RaisedError(kind, TIMEOUT))
             case "cancelled", _ if dialect.has_tasks:
                 raise _RaisedError("cancellation", CANCELLED)
             case "cancelled", (head, *_) if isinstance(head, p.Call) and not (now.is_in_step or now.has_lock):
-                raise _RaisedError("error", CANCELLED)
+                if not isinstance(head, p.Step):
+                    raise _RaisedError("error", CANCELLED)
+                self._step(p.Step(head.name), _RaisedError("error", CANCELLED))
+                raise _RaceError
             case _:
                 raise _RaceError
 

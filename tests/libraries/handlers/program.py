@@ -209,6 +209,10 @@ class Program:
     has_time_limit: bool = False
     is_lock_busy: bool = False
     """Another owner has the lock at first, for longer than a short timeout."""
+    wants_result: bool = True
+    """A job without a result and a transaction takes a shorter way through its worker."""
+    is_interrupted: bool = False
+    """The process gets SIGTERM when the handler has begun, and a new one takes over."""
 
 
 def blocks_of(statement: Statement) -> tuple[Block, ...]:

@@ -17,6 +17,7 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parents[1] / "scenarios"))
 
 from batch import TIME_LIMIT_MS, run_programs
+from bugs import BUGS
 from case import Case
 from checks import faults_of, prediction_for
 from dialects import DIALECTS
@@ -56,9 +57,13 @@ def shortest(cluster: Cluster, library: Library, case: Case, kind: str) -> Case:
 
 def describe(library: Library, case: Case) -> str:
     program = case.program
-    limit = f", a time limit of {TIME_LIMIT_MS} ms" * program.has_time_limit
-    lock = ", a lock that is busy at first" * program.is_lock_busy
-    lines = [f"With max_failures {program.max_failures}, concurrency {program.concurrency}{limit}{lock}:", ""]
+    settings = {
+        f"max_failures {program.max_failures}, concurrency {program.concurrency}": True,
+        f"a time limit of {TIME_LIMIT_MS} ms": program.has_time_limit,
+        "a lock that is busy at first": program.is_lock_busy,
+        "no result": not program.wants_result,
+    }
+    lines = [f"With {', '.join(text for text, applies in settings.items() if applies)}:", ""]
     lines.append(textwrap.indent(library.render(case.handler, program).expandtabs(4), "    "))
     for event in case.events[:_EVENTS_SHOWN_MAX]:
         attempt = f"attempt {event.attempt} " if event.attempt else ""
@@ -93,6 +98,21 @@ def check_library(cluster: Cluster, library: Library, programs: Mapping[str, Pro
     return not by_kind
 
 
+def check_bugs(cluster: Cluster, library: Library) -> bool:
+    """The checks must find each deliberate bug, and blame only its program."""
+    is_ok = True
+    for bug, (program, kind) in BUGS.items():
+        os.environ["DELIBERATE_BUG"] = bug
+        cases = try_programs(cluster, library, {"guilty": program, "innocent": Program(())})
+        guilty, innocent = ([fault.kind for fault in faults_of(case, library.dialect)] for case in cases)
+        is_found = kind in guilty and not innocent
+        print(
+            f"{bug:28}{'found' if is_found else f'FAILED with {guilty} and {innocent}'}: {kind}", flush=True
+        )
+        is_ok &= is_found
+    return is_ok
+
+
 def parse_seeds(text: str) -> list[int]:
     ranges = [re.fullmatch(r"(\d+)(?:\.\.(\d+))?", part) for part in text.split(",")]
     bounds = [(int(found[1]), int(found[2] or found[1])) for found in ranges if found]
@@ -112,6 +132,7 @@ def parse_options() -> argparse.Namespace:
         "--checkout", type=Path, default=Path(__file__).resolve().parents[3], help="has the libraries to test"
     )
     add("--no-shrink", action="store_true", help="show a failing program as it was generated")
+    add("--bugs", action="store_true", help="test the checks, with deliberate bugs in the Python library")
     add("--print", action="store_true", help="only print the programs")
     options = parser.parse_args()
     if not options.print and not (options.server and os.access(options.server, os.X_OK)):
@@ -128,6 +149,9 @@ def main() -> int:
     # The nodes must end with this process.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     libraries, is_ok = libraries_of(options.checkout.resolve()), True
+    if options.bugs:
+        with closing(Cluster(options.server, size=options.nodes)) as cluster:
+            return 0 if check_bugs(cluster, libraries["asyncio"]) else 1
     for library in map(libraries.__getitem__, options.client or libraries):
         programs = {} if options.seeds else known_programs(library.dialect)
         programs |= {f"seed_{seed}": generate(seed, library.dialect) for seed in options.seeds or _GATE_SEEDS}

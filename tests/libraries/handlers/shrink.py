@@ -36,6 +36,7 @@ def _simpler_programs(program: p.Program) -> Iterator[p.Program]:
     yield replace(program, concurrency=1)
     yield replace(program, has_time_limit=False)
     yield replace(program, is_lock_busy=False)
+    yield replace(program, is_interrupted=False)
 
 
 def _simpler_blocks(block: p.Block) -> Iterator[p.Block]:

@@ -84,7 +84,7 @@ class WorkerProcess:
                 return
             if event.event == "spins":
                 # The test has failed already, so it need not be patient.
-                cpu_limit = self._cpu_seconds() + _FROZEN_AFTER_CPU_SECONDS / 10
+                cpu_limit = self._cpu_seconds() + _FROZEN_AFTER_CPU_SECONDS / 5
             yield event
         raise BrokenWorkerError(fault, "")
 

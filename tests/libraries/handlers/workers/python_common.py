@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+import python_bugs
 import quorate
 
 GRACE = 0.1
@@ -33,6 +34,8 @@ class _LogReporter(logging.Handler):
 
 def load(helpers: dict[str, Any]) -> list[tuple[Any, str, dict[str, Any]]]:
     """Returns the handler, the topic and the options of each worker."""
+    if bug := os.environ.get("DELIBERATE_BUG"):
+        getattr(python_bugs, bug)()
     logging.getLogger("quorate").addHandler(_LogReporter())
     names = {**helpers, "quorate": quorate, "expect": expect, "first_time": first_time, "rounds": rounds}
     exec(compile(Path(sys.argv[1]).read_text(), sys.argv[1], "exec"), names)
@@ -87,6 +90,6 @@ def first_time(job: quorate.Job, name: str) -> bool:
 
 def rounds(job: quorate.Job) -> Iterator[int]:
     for number in itertools.count():
-        if number == 12_000:
-            report("spins", job)
+        if event := {50: "loops", 12_000: "spins"}.get(number):
+            report(event, job)
         yield number

@@ -59,6 +59,7 @@ Object.assign(globalThis, {
 
   *rounds(job) {
     for (let number = 0; ; number++) {
+      if (number === 50) report("loops", job);
       if (number === 12_000) report("spins", job);
       yield number;
     }

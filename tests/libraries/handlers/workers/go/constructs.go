@@ -94,7 +94,10 @@ func firstTime(job *quorate.Delivery, name string) bool {
 func rounds(job *quorate.Delivery) iter.Seq[int] {
 	return func(yield func(int) bool) {
 		for number := 0; yield(number); number++ {
-			if number == 12_000 {
+			switch number {
+			case 50:
+				report("loops", job, "")
+			case 12_000:
 				report("spins", job, "")
 			}
 		}
