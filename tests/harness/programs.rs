@@ -2,7 +2,8 @@
 //! generator.
 //!
 //! They are built at the first use, with the same features as the running test. So cargo compiles
-//! no library a second time.
+//! no library a second time. If `QUORATE_TEST_PROGRAMS` names a directory with the programs, no
+//! test calls cargo. The gate sets it, because it starts a process for each test.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -54,7 +55,7 @@ pub fn bench_client() -> &'static Path {
 /// Cargo runs only once, because it waits for other builds, and a test with running nodes cannot.
 fn directory() -> &'static Path {
     static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
-    DIRECTORY.get_or_init(build)
+    DIRECTORY.get_or_init(|| std::env::var_os("QUORATE_TEST_PROGRAMS").map_or_else(build, PathBuf::from))
 }
 
 fn build() -> PathBuf {

@@ -19,6 +19,10 @@ use crate::scratch::Scratch;
 use crate::secret::SecretFile;
 use crate::wait::poll;
 
+/// On a busy machine, a leader can wait for a processor or a disk for longer than the default
+/// election timeout. It would then be replaced in a test that is about something else.
+const PATIENT_ELECTION_TIMEOUT: &str = "1s";
+
 /// One node of a cluster.
 #[derive(Debug)]
 struct Node {
@@ -69,6 +73,8 @@ pub struct Cluster {
     pub shards: u16,
     /// Additional command line flags of all nodes.
     pub flags: Vec<&'static str>,
+    /// The lower bound of the election timeout of all nodes. `None`: the server's default.
+    pub election_timeout: Option<&'static str>,
     /// The secret with which nodes start from now on.
     pub secret: Option<SecretFile>,
 }
@@ -80,11 +86,7 @@ impl Cluster {
     /// If a node does not become ready.
     #[must_use]
     pub fn start(n: usize) -> Self {
-        Self::running().unwrap_or_else(|| {
-            let mut this = Self::plan(n);
-            this.spawn_and_settle();
-            this
-        })
+        Self::running().unwrap_or_else(|| Self::plan(n).spawned())
     }
 
     /// Starts a cluster with one shard and a secret, and waits until every node is ready.
@@ -93,11 +95,7 @@ impl Cluster {
     /// If a node does not become ready.
     #[must_use]
     pub fn start_secured(n: usize) -> Self {
-        let mut this = Self::plan_secured(n);
-        this.spawn_and_settle();
-        // READY follows the state of a node one tick later than STATUS.
-        (1..=n).for_each(|id| poll("READY", || (this.client(id).ask("READY") == "+OK").then_some(())));
-        this
+        Self::plan_secured(n).spawned()
     }
 
     /// Allocates ports, directories and a secret for a cluster, but starts no node.
@@ -129,7 +127,15 @@ impl Cluster {
         };
         let nodes: Vec<Node> = ports.split(',').map(node).collect();
         let scratch = Scratch::existing(logs.into());
-        Some(Self { scratch, founders: nodes.len(), nodes, shards: 1, flags: Vec::new(), secret: None })
+        Some(Self {
+            scratch,
+            founders: nodes.len(),
+            nodes,
+            shards: 1,
+            flags: Vec::new(),
+            election_timeout: None,
+            secret: None,
+        })
     }
 
     /// Starts a cluster with 16 shards, whose leaders are on different nodes, and waits until every
@@ -139,20 +145,7 @@ impl Cluster {
     /// If a node does not become ready.
     #[must_use]
     pub fn start_sharded(n: usize) -> Self {
-        Self::start_at(vec![Place::here(); n])
-    }
-
-    /// Starts a cluster with 16 shards and waits until every node is ready. `places` contains the
-    /// IP address and the network namespace of each node.
-    ///
-    /// # Panics
-    /// If a node does not become ready.
-    #[must_use]
-    pub fn start_at(places: Vec<Place>) -> Self {
-        let mut this = Self::plan_at(places);
-        this.shards = 16;
-        this.spawn_and_settle();
-        this
+        Self::plan(n).sharded().spawned()
     }
 
     /// Allocates ports and directories for a cluster, but starts no node.
@@ -166,7 +159,31 @@ impl Cluster {
     pub fn plan_at(places: Vec<Place>) -> Self {
         let founders = places.len();
         let nodes = places.into_iter().map(Node::at).collect();
-        Self { scratch: Scratch::new(), nodes, founders, shards: 1, flags: Vec::new(), secret: None }
+        let election_timeout = (founders > 1).then_some(PATIENT_ELECTION_TIMEOUT);
+        Self {
+            scratch: Scratch::new(),
+            nodes,
+            founders,
+            shards: 1,
+            flags: Vec::new(),
+            election_timeout,
+            secret: None,
+        }
+    }
+
+    /// Gives a planned cluster 16 shards.
+    #[must_use]
+    pub fn sharded(mut self) -> Self {
+        self.shards = 16;
+        self
+    }
+
+    /// Gives a planned cluster the election timeout that users get. This is for measurements, and
+    /// for tests that are about elections or leases.
+    #[must_use]
+    pub fn with_default_timing(mut self) -> Self {
+        self.election_timeout = None;
+        self
     }
 
     /// Starts all nodes and waits until every node is ready, and knows the leaders of all shards.
@@ -186,9 +203,18 @@ impl Cluster {
 
     /// Starts all nodes and waits until node 1 leads shard 0. Another node can win the first
     /// election, and would then hand over in the middle of a test.
-    fn spawn_and_settle(&mut self) {
+    ///
+    /// # Panics
+    /// If a node does not become ready.
+    #[must_use]
+    pub fn spawned(mut self) -> Self {
         self.spawn_all();
         poll("the preferred leader", || (1..=self.size()).all(|id| self.leader(id) == 1).then_some(()));
+        // READY follows the state of a node one tick later than STATUS.
+        for id in 1..=self.size() {
+            poll("READY", || (self.client(id).ask("READY") == "+OK").then_some(()));
+        }
+        self
     }
 
     /// The nodes with which the cluster is created, in the format of `--initial-cluster`.
@@ -239,7 +265,9 @@ impl Cluster {
     }
 
     /// Sets the program with which a node starts from now on, for example that of another release.
+    /// Early releases have no setting for the election timeout, so all nodes get the default.
     pub fn set_program(&mut self, id: usize, program: &Path) {
+        self.election_timeout = None;
         self.node(id).program = Some(program.to_owned());
     }
 
@@ -272,6 +300,9 @@ impl Cluster {
         }
         command.args(["--listen", &address(node.client), "--peer-listen", &address(node.peer)]);
         command.args(&self.flags).args(["--admin-listen", &address(node.admin)]);
+        if let Some(timeout) = self.election_timeout {
+            command.args(["--min-election-timeout", timeout]);
+        }
         if let Some(secret) = &self.secret {
             command.arg("--secret-file").arg(secret.path());
         }

@@ -57,7 +57,7 @@ pub fn unpack(release: &str, name: &str) -> Scratch {
 }
 
 /// Returns the directory with `quorate-server` and `quorate` of a release. The first call on a
-/// machine builds them from the history, which takes minutes. So only slow tests use it.
+/// machine builds them from the history, which takes minutes.
 #[must_use]
 pub fn programs(commit: &str) -> PathBuf {
     programs_with_profile(commit, "dev")

@@ -31,7 +31,7 @@ fn keys_led_by(cluster: &Cluster, leader: usize, seen_by: usize) -> Vec<String> 
 
 #[test]
 fn keys_of_a_killed_leader_are_soon_writable_again() {
-    let mut cluster = Cluster::start_sharded(3);
+    let mut cluster = Cluster::plan(3).sharded().with_default_timing().spawned();
     for victim in 1..=3 {
         let other = victim % 3 + 1;
         let keys = keys_led_by(&cluster, victim, other);
@@ -56,7 +56,7 @@ fn keys_of_a_killed_leader_are_soon_writable_again() {
 /// will. So this node can safely send them to the next leader.
 #[test]
 fn requests_to_a_frozen_leader_are_sent_to_the_next_leader() {
-    let mut cluster = Cluster::start_sharded(3);
+    let mut cluster = Cluster::plan(3).sharded().with_default_timing().spawned();
     let frozen = cluster.leader(1);
     let other = frozen % 3 + 1;
     let keys = keys_led_by(&cluster, frozen, other);
@@ -91,7 +91,7 @@ fn requests_to_a_frozen_leader_are_sent_to_the_next_leader() {
 
 #[test]
 fn clients_of_other_nodes_do_not_notice_a_stopping_leader() {
-    let mut cluster = Cluster::start_sharded(3);
+    let mut cluster = Cluster::plan(3).sharded().with_default_timing().spawned();
     let leader = cluster.leader(1);
     let others = [leader % 3 + 1, (leader + 1) % 3 + 1];
     let keys = keys_led_by(&cluster, leader, others[0]);
@@ -134,7 +134,7 @@ fn clients_of_other_nodes_do_not_notice_a_stopping_leader() {
 /// nodes can do without it.
 #[test]
 fn a_node_says_whether_it_can_stop() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::plan(3).with_default_timing().spawned();
     let answer = |cluster: &Cluster, expected: &str| {
         poll(expected, || {
             Client::try_new(cluster.address(1))?.try_ask_all("STATUS")?.contains(expected).then_some(())

@@ -27,7 +27,7 @@ fn wait_for_can_stop(cluster: &Cluster, id: usize, code: i32, words: &str) {
 /// nodes `slow` takes `sync_ms`.
 fn start_with_slow_disks(scratch: &Scratch, slow: &[usize], sync_ms: &str) -> Option<(Cluster, PathBuf)> {
     let library = compile_library("slow_services.c", scratch)?;
-    let (mut cluster, switch) = (Cluster::plan(3), scratch.path().join("slow"));
+    let (mut cluster, switch) = (Cluster::plan(3).with_default_timing(), scratch.path().join("slow"));
     for id in 1..=3 {
         let mut command = cluster.command(id);
         if slow.contains(&id) {
@@ -96,7 +96,7 @@ fn equally_slow_disks_permit_a_stop() {
 
 #[test]
 fn load_and_an_election_change_no_answer() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::plan(3).with_default_timing().spawned();
     let (is_done, address) = (AtomicBool::new(false), cluster.address(1));
     let mut observer = cluster.client(2);
     poll("the permissions", || (observer.ask_all("MEMBERS").matches("stop: ok").count() == 3).then_some(()));
@@ -134,7 +134,7 @@ fn load_and_an_election_change_no_answer() {
 
 #[test]
 fn a_node_that_the_others_cannot_reach_says_so() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::plan(3).with_default_timing().spawned();
     cluster.stop(3);
     let [port] = free_ports();
     let command = command_with(&cluster, 3, &[("--peer-listen", format!("127.0.0.1:{port}"))]);
@@ -150,7 +150,7 @@ fn a_node_that_the_others_cannot_reach_says_so() {
 
 #[test]
 fn a_clone_is_refused_and_named() {
-    let (mut cluster, scratch) = (Cluster::start(3), Scratch::new());
+    let (mut cluster, scratch) = (Cluster::plan(3).with_default_timing().spawned(), Scratch::new());
     let (copy, log) = (scratch.path().join("copy"), scratch.path().join("log"));
     cluster.stop(3);
     copy_directory(&cluster.data_dir(3), &copy);
@@ -223,7 +223,7 @@ fn a_node_without_a_majority_is_not_ready_and_logs_why() {
     std::thread::scope(|scope| {
         for is_leader in [true, false] {
             scope.spawn(move || {
-                let mut cluster = Cluster::start(3);
+                let mut cluster = Cluster::plan(3).with_default_timing().spawned();
                 let left = if is_leader { cluster.leader(1) } else { 1 + cluster.leader(1) % 3 };
                 let frozen: Vec<usize> = (1..=3).filter(|id| *id != left).collect();
                 wait_for_readiness(&cluster, left, "200");
@@ -259,7 +259,7 @@ fn a_node_without_a_majority_is_not_ready_and_logs_why() {
 
 #[test]
 fn no_node_may_stop_just_after_another_one() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::plan(3).with_default_timing().spawned();
     let leader = cluster.leader(1);
     let (stopped, asked) = (1 + leader % 3, 1 + (leader + 1) % 3);
     let mut client = cluster.client(asked);

@@ -5,7 +5,7 @@ use quorate_harness::{Cluster, poll};
 
 #[test]
 fn without_lease_reads_each_read_needs_a_majority() {
-    let mut cluster = Cluster::plan(3);
+    let mut cluster = Cluster::plan(3).with_default_timing();
     cluster.flags = vec!["--lease-reads", "off"];
     cluster.spawn_all();
     assert_eq!(cluster.client(1).ask("SET k v"), "+OK");
@@ -24,7 +24,7 @@ fn without_lease_reads_each_read_needs_a_majority() {
 #[test]
 fn the_election_timeout_has_a_lower_bound_that_outlasts_a_restart() {
     let mut cluster = Cluster::plan(3);
-    cluster.flags = vec!["--min-election-timeout", "1.5s"];
+    cluster.election_timeout = Some("1.5s");
     cluster.spawn_all();
     poll("the round trips", || {
         let text = metrics(&cluster, 1);
@@ -36,7 +36,7 @@ fn the_election_timeout_has_a_lower_bound_that_outlasts_a_restart() {
     assert_eq!(status.matches("round_trip_us").count(), 2, "{status}");
 
     cluster.kill(1);
-    cluster.flags.clear();
+    cluster.election_timeout = None;
     cluster.spawn(1);
     poll("the fall of the stored timeout", || {
         cluster.log(1).contains("the election timeout is now 240 ms").then_some(())

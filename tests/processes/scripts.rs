@@ -1,5 +1,5 @@
-//! Tests Lua scripts through real nodes. `slow/client_libraries.rs` also runs the scripts of
-//! redis-py, and `slow/script_limits.rs` those that reach a limit of work.
+//! Tests Lua scripts through real nodes. `client_libraries.rs` also runs the scripts of
+//! redis-py, and `script_limits.rs` those that reach a limit of work.
 
 use std::thread;
 

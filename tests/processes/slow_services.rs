@@ -13,7 +13,7 @@ fn write_through(cluster: &Cluster, id: usize, command: &str) {
 fn leaders_are_elected_if_each_sync_takes_half_a_second() {
     let scratch = Scratch::new();
     let Some(library) = compile_library("slow_services.c", &scratch) else { return };
-    let mut cluster = Cluster::plan(3);
+    let mut cluster = Cluster::plan(3).with_default_timing();
     for id in 1..=3 {
         let mut command = cluster.command(id);
         command.env("LD_PRELOAD", &library).env("SYNC_MS", "500");
@@ -34,7 +34,7 @@ fn leaders_are_elected_if_each_sync_takes_half_a_second() {
 fn a_leader_with_a_slow_disk_can_be_drained() {
     let scratch = Scratch::new();
     let Some(library) = compile_library("slow_services.c", &scratch) else { return };
-    let mut cluster = Cluster::plan(3);
+    let mut cluster = Cluster::plan(3).with_default_timing();
     for id in 1..=3 {
         let mut command = cluster.command(id);
         command.env("LD_PRELOAD", &library).env("SYNC_MS", "130");
@@ -53,7 +53,7 @@ fn a_cluster_forms_with_slow_lookups_and_keeps_its_addresses_when_they_fail() {
     let scratch = Scratch::new();
     let Some(library) = compile_library("slow_services.c", &scratch) else { return };
     let broken = scratch.path().join("broken");
-    let mut cluster = Cluster::plan(3);
+    let mut cluster = Cluster::plan(3).with_default_timing();
     let founders = cluster.founders();
     let start = |cluster: &mut Cluster, id: usize, may_break: bool| {
         let usual = cluster.command(id);

@@ -20,7 +20,7 @@ const LATE_OUTPUT_MS: u64 = 24_000;
 #[test]
 fn a_client_that_vanishes_loses_its_locks_within_a_minute() {
     let Some(network) = or_skip(Network::new(2)) else { return };
-    let cluster = Cluster::start_at(network.places());
+    let cluster = Cluster::plan_at(network.places()).sharded().spawned();
     let mut other = cluster.client(2);
     assert_ne!(other.ask("LOCK promised"), "(nil)");
 

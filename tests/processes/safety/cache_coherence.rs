@@ -369,8 +369,10 @@ fn run_faults(cluster: &mut Cluster, network: Option<&Network>, traffic: &Traffi
 /// the nodes use the loopback interface, and the test disconnects no node.
 fn cluster() -> (Cluster, Option<Network>) {
     match or_skip(Network::new(3).map_err(|why| format!("no node is cut off: {why}"))) {
-        Some(network) => (Cluster::start_at(network.places()), Some(network)),
-        None => (Cluster::start(3), None),
+        Some(network) => {
+            (Cluster::plan_at(network.places()).sharded().with_default_timing().spawned(), Some(network))
+        }
+        None => (Cluster::plan(3).with_default_timing().spawned(), None),
     }
 }
 

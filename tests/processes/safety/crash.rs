@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 /// continues, it becomes a follower and returns no old value.
 #[test]
 fn a_frozen_leader_is_replaced_and_serves_no_stale_value() {
-    let mut cluster = Cluster::start_sharded(3);
+    let mut cluster = Cluster::plan(3).sharded().with_default_timing().spawned();
     let frozen = cluster.leader(1);
     let other = frozen % 3 + 1;
     let mut client = cluster.client(other);
@@ -54,7 +54,7 @@ fn a_frozen_leader_is_replaced_and_serves_no_stale_value() {
 
 #[test]
 fn waiting_requests_survive_the_death_of_the_leader() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::plan(3).with_default_timing().spawned();
     let leader = cluster.leader(1);
     let (near, far) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let mut holder = cluster.client(near);
@@ -81,7 +81,7 @@ fn waiting_requests_survive_the_death_of_the_leader() {
 
 #[test]
 fn a_stopping_node_completes_its_requests_and_releases_its_locks() {
-    let mut cluster = Cluster::start_sharded(3);
+    let mut cluster = Cluster::plan(3).sharded().with_default_timing().spawned();
     let leader = cluster.leader(1);
     let mut holder = cluster.client(leader);
     assert!(holder.ask("LOCK mine").parse::<u64>().is_ok());
@@ -166,7 +166,7 @@ fn a_single_node_keeps_all_data_when_it_is_killed() {
 /// for an election.
 #[test]
 fn a_stopping_leader_transfers_its_shards() {
-    let mut cluster = Cluster::start_sharded(3);
+    let mut cluster = Cluster::plan(3).sharded().with_default_timing().spawned();
     let leader = cluster.leader(1);
     assert!(cluster.log(leader).contains("this node leads shards"));
     assert_eq!(cluster.stop(leader), Some(0));

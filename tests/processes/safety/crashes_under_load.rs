@@ -165,7 +165,7 @@ fn wait_for_rounds(progress: &AtomicU64, rounds: u64) {
 
 #[test]
 fn no_acknowledged_write_is_lost_when_nodes_are_killed_under_load() {
-    let mut cluster = Cluster::start_sharded(3);
+    let mut cluster = Cluster::plan(3).sharded().with_default_timing().spawned();
     let addresses = addresses(&cluster);
     let (over, progress) = (AtomicBool::new(false), AtomicU64::new(0));
     let results: Vec<Acknowledged> = std::thread::scope(|scope| {

@@ -88,7 +88,7 @@ fn granted(waiter: &mut Client, lock: &str, former: u64, start: u64, max_ms: u64
 
 #[test]
 fn the_locks_of_a_killed_client_go_to_waiters_on_other_nodes() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::plan(3).with_default_timing().spawned();
     let mut holder = ClientProcess::start(&cluster, 1);
     let own = token(&holder.ask("LOCK own"));
     let mut next = wait_for_lock(&cluster, 2, "own", 1);
@@ -104,7 +104,7 @@ fn the_locks_of_a_killed_client_go_to_waiters_on_other_nodes() {
 
 #[test]
 fn a_paused_client_cannot_overwrite_data_of_the_next_owner() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::plan(3).with_default_timing().spawned();
     let mut holder = ClientProcess::start(&cluster, 1);
     let former = token(&holder.ask("LOCK db OWNER paused TTL 600000"));
     assert_eq!(holder.ask(&format!("SET data-of-db old FENCE db {former}")), "OK");
@@ -127,7 +127,7 @@ fn a_paused_client_cannot_overwrite_data_of_the_next_owner() {
 /// other three are still a majority.
 #[test]
 fn the_locks_of_killed_and_paused_nodes_go_to_waiters_on_other_nodes() {
-    let mut cluster = Cluster::start(5);
+    let mut cluster = Cluster::plan(5).with_default_timing().spawned();
     let leader = cluster.leader(1);
     let [killed, paused, near, far] = [1, 2, 3, 4].map(|n| (leader + n - 1) % 5 + 1);
     let (mut on_killed, mut on_paused) = (cluster.client(killed), cluster.client(paused));
@@ -174,7 +174,7 @@ fn the_locks_of_killed_and_paused_nodes_go_to_waiters_on_other_nodes() {
 /// end the lease in time.
 #[test]
 fn a_lease_ends_although_the_leader_is_killed_or_paused() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::plan(3).with_default_timing().spawned();
     for signal in [Signal::STOP, Signal::KILL] {
         let leader = cluster.leader(1);
         let (near, far) = (leader % 3 + 1, (leader + 1) % 3 + 1);

@@ -28,7 +28,9 @@ type Link = (usize, usize);
 /// Starts a cluster in which each node has its own network. Returns `None` if this machine does not
 /// support that. Then the test is skipped.
 fn cluster() -> Option<(Cluster, Network)> {
-    or_skip(Network::new(3)).map(|network| (Cluster::start_at(network.places()), network))
+    or_skip(Network::new(3)).map(|network| {
+        (Cluster::plan_at(network.places()).sharded().with_default_timing().spawned(), network)
+    })
 }
 
 /// Returns three keys, one for the writing client of each node. Node `leader` leads the shards of

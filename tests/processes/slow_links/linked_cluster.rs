@@ -55,7 +55,7 @@ impl LinkedCluster {
     pub(super) fn found(link: Link, transport: Transport) -> Option<Self> {
         let network = network(3)?;
         network.set_node_links(link);
-        let mut cluster = Cluster::plan_at(network.places());
+        let mut cluster = Cluster::plan_at(network.places()).with_default_timing();
         if transport == Transport::Tls {
             cluster.secret = Some(SecretFile::generate());
             // Only the connections between the nodes matter here.

@@ -14,7 +14,7 @@ fn a_link_delays_limits_counts_and_loses_packets() {
     let namespace = || std::fs::read_link("/proc/thread-self/ns/net").unwrap();
     let outside = namespace();
     let Some(network) = network(1) else { return };
-    let mut cluster = Cluster::plan_at(network.places());
+    let mut cluster = Cluster::plan_at(network.places()).with_default_timing();
     cluster.spawn_all();
     let mut client = cluster.resp_client(1);
     let mut time_of_set_ms = |link, bytes| {

@@ -72,7 +72,7 @@ fn watch(cluster: &mut Cluster, what: &str, event: impl FnOnce(&mut Cluster)) {
 }
 
 fn waiters(flags: &Flags) {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::plan(3).with_default_timing().spawned();
     // The first timer of a new cluster can be late.
     park_timeout(Duration::from_secs(1));
     watch(&mut cluster, "no crowd", |_| park_timeout(WATCH_TIME));
@@ -102,7 +102,7 @@ fn waiters(flags: &Flags) {
 
 #[allow(clippy::disallowed_methods, reason = "PUB AT takes the wall time")]
 fn due_jobs(jobs: u64) {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::plan(3).with_default_timing().spawned();
     let mut client = cluster.client(cluster.leader(1));
     let due = SystemTime::now() + Duration::from_millis(2000 + jobs / 40);
     let due_ms = due.duration_since(UNIX_EPOCH).expect("the clock is set").as_millis();

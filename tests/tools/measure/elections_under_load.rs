@@ -50,7 +50,7 @@ fn write(
 }
 
 pub(crate) fn measure(seconds: u64) {
-    let cluster = Cluster::start_sharded(3);
+    let cluster = Cluster::plan(3).sharded().with_default_timing().spawned();
     settle(&cluster);
     let read_terms = |id| terms(&mut Client::try_new(cluster.address(id))?);
     let before: Vec<_> = (1..=3).map(|id| read_terms(id).expect("the node serves")).collect();

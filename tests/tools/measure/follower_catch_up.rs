@@ -45,7 +45,7 @@ fn publish(client: &mut RespClient, count: usize) {
 }
 
 pub(crate) fn measure(gib: usize) {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::plan(3).with_default_timing().spawned();
     let leader = cluster.leader(1);
     let (late, follower) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     cluster.kill(late);

@@ -27,7 +27,7 @@ fn wake_ups(pid: u32) -> u64 {
 }
 
 pub(crate) fn measure(seconds: u64) {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::plan(3).with_default_timing().spawned();
     settle(&cluster);
     let pids: Vec<u32> = (1..=3).map(|id| cluster.pid(id)).collect();
     let before: Vec<_> = pids.iter().map(|pid| (cpu(*pid), wake_ups(*pid))).collect();

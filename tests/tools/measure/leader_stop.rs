@@ -23,7 +23,7 @@ fn write(mut client: Client, key: &str, over: &AtomicBool) -> (u64, u64, Vec<Str
 }
 
 pub(crate) fn measure(rounds: usize) {
-    let mut cluster = Cluster::start_sharded(3);
+    let mut cluster = Cluster::plan(3).sharded().with_default_timing().spawned();
     let (mut during_stop, mut undisturbed, mut exits) = (Vec::new(), Vec::new(), Vec::new());
     for round in 0..rounds {
         let leaders = settle(&cluster);

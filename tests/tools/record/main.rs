@@ -1,5 +1,5 @@
 //! `record`: records what the present programs store and reply, for the tests in
-//! `slow/recorded_releases.rs`. docs/internals/releases.md says when to run it.
+//! `tests/releases/recorded_releases.rs`. docs/internals/releases.md says when to run it.
 //!
 //! ```text
 //! cargo run -p quorate-record -- VERSION

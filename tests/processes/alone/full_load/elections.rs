@@ -35,7 +35,7 @@ fn settled_terms(cluster: &Cluster) -> Vec<String> {
 
 #[test]
 fn high_load_causes_no_election() {
-    let cluster = Cluster::start_sharded(3);
+    let cluster = Cluster::plan(3).sharded().with_default_timing().spawned();
     let before = settled_terms(&cluster);
     std::thread::scope(|scope| {
         for n in 0..16 {
@@ -55,7 +55,7 @@ fn high_load_causes_no_election() {
 #[test]
 fn five_thousand_clients_reconnect_without_an_election() {
     allow_many_sockets();
-    let mut cluster = Cluster::start_secured(3);
+    let mut cluster = Cluster::plan_secured(3).with_default_timing().spawned();
     let before = settled_terms(&cluster);
     let leader = cluster.leader(1);
     let follower = leader % 3 + 1;

@@ -15,7 +15,7 @@ async fn connect(cluster: &Cluster, node: usize) -> Client {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hundreds_of_large_values_break_no_connections() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::plan(3).with_default_timing().spawned();
     let client = connect(&cluster, 3).await;
     assert_eq!(client.set("big", vec![1; 1 << 20], Set::default()).await, Ok(true));
     // The clients read through all nodes. So the large replies also pass the connections from the
@@ -51,7 +51,7 @@ async fn hundreds_of_large_values_break_no_connections() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_missed_many_entries_catches_up() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::plan(3).with_default_timing().spawned();
     let client = connect(&cluster, 1).await;
     cluster.kill(3);
     for n in 0..40 {

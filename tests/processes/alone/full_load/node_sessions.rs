@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 /// sessions in time, because otherwise their clients would lose their locks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_session_ends_while_many_clients_write_the_largest_values() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::plan(3).with_default_timing().spawned();
     let mut holders: Vec<Client> = (1..=3).map(|node| cluster.client(node)).collect();
     for (n, holder) in holders.iter_mut().enumerate() {
         assert!(holder.ask(&format!("LOCK held-{n}")).parse::<u64>().is_ok());

@@ -52,7 +52,7 @@ impl Servers {
         let program = program.canonicalize().unwrap_or_else(|why| panic!("{}: {why}", program.display()));
         let (scratch, mut cluster) = (Scratch::new(), Cluster::plan(nodes));
         // In callgrind, a turn takes fifty times as long.
-        cluster.flags = vec!["--min-election-timeout", "3s"];
+        cluster.election_timeout = Some("3s");
         for node in 1..=nodes {
             cluster.set_program(node, &program);
             let mut command = callgrind(&program, &scratch);

@@ -326,7 +326,7 @@ fn snapshots(limit: &Limit) -> String {
 
 /// Only one of three nodes has the limit. It is stopped for a while, and then needs a snapshot.
 fn follower(limit: &Limit) -> String {
-    let mut cluster = Cluster::plan(3);
+    let mut cluster = Cluster::plan(3).with_default_timing();
     (1..=2).for_each(|id| cluster.spawn(id));
     limit.spawn(&mut cluster, 3);
     (1..=3).for_each(|id| cluster.wait_ready(id));

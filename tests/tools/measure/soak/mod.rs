@@ -90,7 +90,7 @@ pub(crate) fn run(flags: &Flags) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let runtime = runtime.expect("the system can start threads");
     let (extra_place, founders) = places.split_last().expect("the network has places for nodes");
-    let mut cluster = Cluster::start_at(founders.to_vec());
+    let mut cluster = Cluster::plan_at(founders.to_vec()).sharded().with_default_timing().spawned();
     let extra_node = cluster.plan_node_at(extra_place.clone());
     let addresses = (1..=extra_node).map(|id| cluster.address(id).to_string()).collect();
     let ledger = Arc::new(Ledger::new());
