@@ -3,15 +3,28 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
 permissions:
   contents: read
 concurrency:
-  group: gate-${{ github.ref }}
+  group: gate-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
+env:
+  RUST_VERSION: 1.95.0
+  CACHE: /opt/gate
 jobs:
   gate:
+    strategy:
+      fail-fast: false
+      matrix:
+        # A change gets the first tier. At night and by hand, both tiers run, in pieces that fit a runner's disk.
+        arguments: >-
+          ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request') && '[""]'
+          || '["all first compute", "all nodes", "all libraries", "all alone"]') }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
+    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v5
         with:
@@ -26,6 +39,29 @@ jobs:
           go-version: "1.26"
           cache: false
       - uses: mamba-org/setup-micromamba@v2
-      - run: rustup toolchain install 1.95.0 --profile default && rustup default 1.95.0
-      # As root, because tests make network namespaces and mounts.
-      - run: sudo env "PATH=$PATH" "RUSTUP_HOME=$HOME/.rustup" .ci/run
+      - run: rustup toolchain install "$RUST_VERSION" --profile default && rustup default "$RUST_VERSION"
+      - name: Let root reach the home directory
+        # Its mode is 750, and after `unshare --map-root-user`, root has no privileges over the files of other users.
+        run: chmod o+x "$HOME"
+      - run: sudo install -d -o "$USER" "$CACHE"
+      - uses: actions/cache/restore@v4
+        id: cache
+        with:
+          path: ${{ env.CACHE }}
+          # Only an exact key restores it, so that unused builds do not pile up. The pieces use that of the first tier.
+          key: gate-${{ env.RUST_VERSION }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.ci/tools', '.ci/releases') }}
+      - name: Run the gate
+        # As root, because tests make network namespaces and mounts.
+        run: |
+          sudo chown -hR root "$CACHE"
+          # shellcheck disable=SC2086 # a list of words
+          sudo env CI=true "PATH=$PATH" "RUSTUP_HOME=$HOME/.rustup" "XDG_CACHE_HOME=$CACHE" "CARGO_HOME=$CACHE/cargo" \
+            .ci/run $ARGUMENTS
+          sudo chown -hR "$USER" "$CACHE"
+        env:
+          ARGUMENTS: ${{ matrix.arguments }}
+      - uses: actions/cache/save@v4
+        if: github.event_name == 'push' && steps.cache.outputs.cache-hit != 'true'
+        with:
+          path: ${{ env.CACHE }}
+          key: ${{ steps.cache.outputs.cache-primary-key }}

@@ -26,6 +26,9 @@ jobs:
       - run: deploy/packages/build
       - run: sudo apt-get update && sudo apt-get install --yes netcat-openbsd qemu-user-static redis-tools
       - run: npm ci --ignore-scripts --prefix client/typescript
+      - name: Let root reach the home directory
+        # Its mode is 750, and after `unshare --map-root-user`, root has no privileges over the files of other users.
+        run: chmod o+x "$HOME"
       - run: tests/packaging/installation/run
       - uses: actions/upload-artifact@v6
         with:
