@@ -240,7 +240,8 @@ fn syncing_is_switched_off_in_one_place_that_nothing_shipped_can_reach() {
         seams.len() == 1 && seams[0].starts_with("server/src/storage/file_operations.rs:"),
         "only one line may switch syncing off, for tests/tools/power: {seams:?}"
     );
-    let configurations = [".ci/run", ".cargo/config.toml", "server/Cargo.toml", "Dockerfile", "compose.yaml"];
+    let configurations =
+        [".ci/stages", ".cargo/config.toml", "server/Cargo.toml", "Dockerfile", "compose.yaml"];
     for name in configurations {
         let text = fs::read_to_string(repository().join(name)).unwrap_or_default();
         assert!(!text.contains("no_sync"), "{name} switches syncing off");

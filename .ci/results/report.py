@@ -1,0 +1,119 @@
+"""Ends a run of the gate: reruns failed process tests, and prints the times, the flaky tests and all failures.
+
+The failures come last, because a long output is cut at its beginning.
+"""
+
+import argparse
+import contextlib
+import os
+import sys
+import time
+from pathlib import Path
+from typing import NamedTuple
+
+from outcomes import Batch, Outcome, results_directory
+from runners import RUNNERS
+
+RERUNS_MAX = 10
+"""So many failures are no accident."""
+SLOWEST_TESTS = 15
+LINES_OF_ALL_FAILURES = 600
+
+
+class Stage(NamedTuple):
+    name: str
+    seconds: int
+    processor_seconds: int
+    status: int
+
+
+class Finding(NamedTuple):
+    stage: str
+    name: str
+    output: str
+
+
+def passes_alone(batch: Batch, outcome: Outcome) -> bool:
+    os.chdir(batch.directory)
+    environment = dict(os.environ)
+    with (results_directory() / "reruns.log").open("a") as log, contextlib.redirect_stdout(log):
+        os.environ.clear()
+        os.environ.update(batch.environment)
+        outcomes = RUNNERS[batch.runner](outcome.alone)
+    os.environ.clear()
+    os.environ.update(environment)
+    return all(again.failure is None for again in outcomes) and any(again.name == outcome.name for again in outcomes)
+
+
+def judge(batches: list[Batch], may_rerun: bool) -> tuple[list[Finding], list[Finding]]:
+    """Returns the flaky tests and the failed ones."""
+    failures = [(batch, outcome) for batch in batches for outcome in batch.outcomes if outcome.failure is not None]
+    may_rerun = may_rerun and len(failures) <= RERUNS_MAX
+    flaky: list[Finding] = []
+    failed: list[Finding] = []
+    for batch, outcome in failures:
+        gets_rerun = may_rerun and batch.may_rerun and outcome.alone and "safety" not in outcome.name.lower()
+        is_flaky = gets_rerun and passes_alone(batch, outcome)
+        (flaky if is_flaky else failed).append(Finding(batch.stage, outcome.name, outcome.failure or ""))
+    return flaky, failed
+
+
+def excerpt(output: str, lines_max: int) -> str:
+    """The assertion stands at the beginning of the output of a test, and at the end of that of a command."""
+    lines = [line[:300] for line in output.strip().splitlines()]
+    if len(lines) > lines_max:
+        lines[lines_max // 3 : -(2 * lines_max // 3)] = ["…"]
+    return "".join(f"    {line}\n" for line in lines)
+
+
+def minutes(seconds: float) -> str:
+    return f"{int(seconds) // 60:3} min {int(seconds) % 60:02} s"
+
+
+def print_times(stages: list[Stage], batches: list[Batch], failed: list[Finding], seconds: float) -> None:
+    print("\n== Stages; + marks a build or an installation")
+    for stage in stages:
+        result = "FAILED" if any(finding.stage == stage.name for finding in failed) else "passed"
+        print(f"{stage.name:18}{minutes(stage.seconds)}  CPU {minutes(stage.processor_seconds)}  {result}")
+    print(f"{'total':18}{minutes(seconds)}  CPU {minutes(sum(stage.processor_seconds for stage in stages))}")
+    print("\n== The slowest tests and commands")
+    times = [(outcome.seconds, batch.stage, outcome.name) for batch in batches for outcome in batch.outcomes]
+    for test_seconds, stage_name, name in sorted(times, reverse=True)[:SLOWEST_TESTS]:
+        print(f"{test_seconds:6.0f} s  {stage_name}: {name[:140]}")
+
+
+def print_findings(title: str, findings: list[Finding], lines_max: int) -> None:
+    if findings:
+        print(f"\n== {title}")
+    for finding in findings:
+        print(f"-- {finding.stage}: {finding.name}\n{excerpt(finding.output, lines_max)}")
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--seconds", type=int, required=True, help="the time of the run so far")
+    parser.add_argument("--no-rerun", action="store_true")
+    options = parser.parse_args()
+    start = time.monotonic() - options.seconds
+    rows = map(str.split, (results_directory() / "stages").read_text().splitlines())
+    stages = [Stage(name, *map(int, numbers)) for name, *numbers in rows]
+    batches = Batch.load_all()
+
+    flaky, failed = judge(batches, not options.no_rerun)
+    for stage in (stage for stage in stages if stage.status != 0):
+        log = Path(results_directory(), f"{stage.name}.log").read_text(errors="replace")
+        failed.append(Finding(stage.name, f"it has ended with the exit code {stage.status}", log))
+
+    print_times(stages, batches, failed, time.monotonic() - start)
+    print_findings("Flaky: these have passed only on their rerun. Repair them before the next feature", flaky, 30)
+    print_findings("Failures", failed, min(120, max(15, LINES_OF_ALL_FAILURES // max(1, len(failed)))))
+    for word, findings in (("flaky", flaky), ("FAILED", failed)):
+        for finding in findings:
+            print(f"{word} {finding.stage}: {finding.name[:140]}")
+    passed = sum(outcome.failure is None for batch in batches for outcome in batch.outcomes) + len(flaky)
+    print(f"{passed} passed, {len(failed)} failed")
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
