@@ -16,6 +16,7 @@ import {
   optionsCheck,
   positiveMillis,
   text,
+  tooManyArguments,
   word,
   wordsOf,
 } from "./arguments.js";
@@ -24,7 +25,7 @@ import { type Computed, Fills } from "./fills.js";
 import { type Hook, Hooks } from "./hooks.js";
 import { isMarkerUnusable, MARKER_TTL_MS, markerOf } from "./invalidation.js";
 import { SocketHost } from "./io/sockets.js";
-import { now } from "./io/time.js";
+import { now, unlessAborted } from "./io/time.js";
 import { Transport, warnOnConsole } from "./io/transport.js";
 import { checkBase, LIFETIME_MAX_MS, LIFETIME_MS, RESULT_HEADER } from "./job-format.js";
 import { JobHandle } from "./job-handle.js";
@@ -94,7 +95,16 @@ import { DATABASES, parseUrl, type Url } from "./protocol/url.js";
 import { data, dataOrNull, decoded, fieldsOf, type Reply } from "./replies.js";
 import { listSchedules, removeSchedule, type Schedule } from "./schedules.js";
 import { type TenantInfo, tenantInfo, tenantWords } from "./tenants.js";
-import { entryWords, execReplies, keyWords, SET_OPTIONS, setWords, Transaction } from "./transaction.js";
+import {
+  entryWords,
+  execReplies,
+  keyWords,
+  type Publication,
+  type Rewrite,
+  SET_OPTIONS,
+  setWords,
+  Transaction,
+} from "./transaction.js";
 import { Values } from "./values.js";
 import { type Handler, Worker } from "./worker.js";
 
@@ -153,6 +163,7 @@ export async function connect(
   url?: string,
   options: ClientOptions & Pick<CallOptions, "signal"> = {},
 ): Promise<Client> {
+  if (arguments.length > 2) throw tooManyArguments("connect", 2);
   checkConnect(options);
   const { signal, ...clientOptions } = options;
   const client = new Client(url, clientOptions);
@@ -186,6 +197,7 @@ export class Client {
   /** Creates a client that connects at its first call. The function `connect` describes `url`. */
   constructor(url?: string, options: ClientOptions = {}) {
     const parsed = urlOf(url);
+    if (arguments.length > 2) throw tooManyArguments("new Client", 2);
     checkClient(options);
     const { ca, database = parsed.database, timeout = 30_000, onWarning = warnOnConsole } = options;
     checkFunction("onWarning", onWarning);
@@ -218,7 +230,11 @@ export class Client {
    * Stops the workers as `Worker.stop` does, releases the locks, and ends the connection. Calls
    * that wait for a lock, a message or a change throw `ClosedError`. The others have 5 s to finish.
    */
-  close(): Promise<void> {
+  close(): Promise<void>;
+  close(options?: object): Promise<void> {
+    // It may be the listener of an event, so it takes any argument.
+    if (options?.constructor === Object)
+      this.#transport.warn("close has no options; for a shorter wait, call worker.stop({ grace }) first");
     return (this.#closing ??= this.#close());
   }
 
@@ -404,7 +420,10 @@ export class Client {
     let cursor = "0";
     do {
       const [next, keys] = (await this.#read(["SCAN", cursor, ...filter], options)) as [Buffer, Buffer[]];
-      for (const key of keys) yield data(key, options.binary);
+      yield* untilAborted(
+        keys.map((key) => data(key, options.binary)),
+        options,
+      );
       cursor = next.toString();
     } while (cursor !== "0");
   }
@@ -668,7 +687,8 @@ export class Client {
     addOption(filter, "TENANT", options.tenant);
     addOption(filter, "KEY", options.key);
     addOption(filter, "CONTAINS", options.contains);
-    for await (const page of this.#pages("PEEK", topic, filter, options)) yield* page.map(jobInfo);
+    for await (const page of this.#pages("PEEK", topic, filter, options))
+      yield* untilAborted(page.map(jobInfo), options);
   }
 
   /** Yields the tenants that have jobs, limits or a pause, by name. It needs feature level 4. */
@@ -676,7 +696,8 @@ export class Client {
     checkGroup(options);
     const filter: Word[] = [];
     addOption(filter, "GROUP", options.group);
-    for await (const page of this.#pages("QTENANTS", topic, filter, options)) yield* page.map(tenantInfo);
+    for await (const page of this.#pages("QTENANTS", topic, filter, options))
+      yield* untilAborted(page.map(tenantInfo), options);
   }
 
   /** Removes jobs in any state, and returns their number. A running handler cannot commit. */
@@ -881,7 +902,7 @@ export class Client {
   async #commit(transaction: Transaction, isStrict: boolean, options: CallOptions): Promise<RawReply[]> {
     if (transaction.isEmpty) return [];
     transaction.checkValues(this.#values);
-    return await this.#hooks.around(transaction.publications, async (rewrite) => {
+    return await this.#aroundPublish(transaction.publications, options, async (rewrite) => {
       const request = transaction.request("session", undefined, rewrite, isStrict);
       return execReplies(await this.#send(request, options), isStrict);
     });
@@ -892,9 +913,19 @@ export class Client {
   }
 
   #publish(words: Word[], headers: number, options: CallOptions, full: Full = "never"): Promise<RawReply> {
-    return this.#hooks.around([{ words, headers }], (rewrite) =>
+    return this.#aroundPublish([{ words, headers }], options, (rewrite) =>
       this.#sendMessage(rewrite?.(words) ?? words, full, options),
     );
+  }
+
+  /** A slow hook must not hold up a caller who has cancelled. */
+  #aroundPublish<T>(
+    publications: Publication[],
+    { signal }: CallOptions,
+    send: (rewrite?: Rewrite) => Promise<T>,
+  ): Promise<T> {
+    if (!this.#hooks.publish) return send();
+    return unlessAborted(() => this.#hooks.around(publications, send), signal);
   }
 
   #sendMessage(words: Word[], full: Full, options: CallOptions): Promise<RawReply> {
@@ -1005,6 +1036,14 @@ function urlOf(url: string | undefined): Url {
   if (url === undefined) return parseUrl(process.env.QUORATE_URL || "quorate://127.0.0.1", "QUORATE_URL");
   if (typeof url === "string") return parseUrl(url);
   throw new UsageError('the URL must be one string, such as "quorate://host1,host2:7411"');
+}
+
+/** The caller may need long for the items of one page. */
+function* untilAborted<T>(page: T[], { signal }: CallOptions): Generator<T, void, undefined> {
+  for (const item of page) {
+    signal?.throwIfAborted();
+    yield item;
+  }
 }
 
 function sumOf(replies: RawReply[]): number {

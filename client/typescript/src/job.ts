@@ -1,6 +1,14 @@
 // What the handler of a worker gets, and the errors with which it steers a retry.
 
-import { addTime, checkFunction, millis, optionsCheck, text } from "./arguments.js";
+import {
+  addTime,
+  checkFunction,
+  checkPlainOptions,
+  millis,
+  optionsCheck,
+  text,
+  tooManyArguments,
+} from "./arguments.js";
 import { hasCause, JobLostError, lacksRoom, messageOf, UnavailableError, UsageError } from "./errors.js";
 import { nextTurn, now } from "./io/time.js";
 import type { Transport } from "./io/transport.js";
@@ -311,6 +319,9 @@ export class Job<Body = unknown> extends Message {
    */
   setProgress(value: unknown): Promise<void> {
     const lease = this.#lease;
+    // It may be the listener of an event, where an error would end the process.
+    if (arguments.length > 1)
+      lease.crew.values.warnOnce("arguments of progress", "job.setProgress stores only its first argument");
     const written = writeProgress(lease, value).catch(async (error) => {
       // Without a turn, a loop that catches this error would stop the event loop for ever.
       await (lease.loss === undefined ? nextTurn() : lease.run.refuse());
@@ -387,9 +398,9 @@ export class Job<Body = unknown> extends Message {
   /** Returns the value of a signal. If none has come, it leaves the handler until one does. */
   waitFor<T = unknown>(name: string, options: WaitOptions = {}): Promise<T> {
     return this.#callSteps(async (steps) => {
+      checkPlainOptions(options);
       const { timeout, ...others } = options;
-      if (typeof options !== "object" || Object.keys(others).length > 0)
-        throw new UsageError("the only option of waitFor is { timeout }");
+      if (Object.keys(others).length > 0) throw new UsageError("the only option of waitFor is { timeout }");
       const awaited = ["SIGNAL", text("name", name)];
       addTime(awaited, "TIMEOUT", "timeout", timeout === Infinity ? undefined : timeout);
       return (await steps.wait(name, awaited)) as T;
@@ -422,7 +433,12 @@ export class Job<Body = unknown> extends Message {
       const isGiven = options.headers?.[RESULT_HEADER] !== undefined;
       if (!isGiven) words.push("HEADER", RESULT_HEADER, String(LIFETIME_MS));
       const id = await steps.spawn(text("name", name), words, countHeaders(options) + Number(!isGiven));
-      return { name, topic, id, result: () => this.#callSteps(() => steps.result(name)) };
+      const result = (surplus?: unknown): Promise<unknown> =>
+        this.#callSteps(async () => {
+          if (surplus !== undefined) throw tooManyArguments("child.result", 0);
+          return await steps.result(name);
+        });
+      return { name, topic, id, result };
     });
   }
 
@@ -483,6 +499,7 @@ export class Retry extends Error {
   /** Takes the delay in milliseconds. It counts as at most 400 days, with a warning. */
   constructor(delay: number) {
     super(`run the job again after ${delay} ms`);
+    if (arguments.length > 1) throw tooManyArguments("new Retry", 1);
     this.delay = Math.min(millis("delay", delay), DELAY_MS_MAX);
     this.isCut = delay > DELAY_MS_MAX;
   }
@@ -498,6 +515,7 @@ export class Postpone extends Error {
   /** Takes the delay in milliseconds, at most 400 days. */
   constructor(delay: number) {
     super(`postpone the job by ${delay} ms`);
+    if (arguments.length > 1) throw tooManyArguments("new Postpone", 1);
     this.delay = millis("delay", delay);
     if (delay > DELAY_MS_MAX) throw new UsageError("a job can be postponed by at most 400 days");
   }

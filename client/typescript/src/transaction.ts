@@ -10,6 +10,7 @@ import {
   millis,
   optionsCheck,
   text,
+  tooManyArguments,
   word,
   wordsOf,
 } from "./arguments.js";
@@ -82,6 +83,11 @@ export class Transaction {
   publications: Publication[] = [];
   /** @internal */
   onCommand: (() => void) | undefined;
+
+  /** Creates an empty transaction. The options belong to the client, and to its `commit`. */
+  constructor() {
+    if (arguments.length > 0) throw tooManyArguments("new Transaction", 0, "pass it to commit of a client");
+  }
 
   /** The number of commands. */
   get length(): number {
@@ -311,7 +317,8 @@ export function entryWords(call: string, entries: Entries): Word[] {
   }
   const words: Word[] = [];
   for (const pair of Symbol.iterator in entries ? entries : Object.entries(entries)) {
-    if (typeof pair !== "object") throw new TypeError("each entry must be a pair of a key and a value");
+    if (typeof pair !== "object" || pair.length > 2)
+      throw new TypeError("each entry must be a pair of a key and a value");
     words.push(word(pair[0]), word(pair[1]));
   }
   return words;

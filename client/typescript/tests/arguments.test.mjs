@@ -1,0 +1,175 @@
+// No call drops an argument without a word, and each obeys its signal.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { Client, connect, Postpone, Retry, Transaction } from "quorate";
+import { instrument } from "quorate/opentelemetry";
+import { startNode } from "quorate/testing";
+import { poll } from "./nodes.mjs";
+import { nodeTest } from "./support.mjs";
+
+const ignore = () => {};
+const INTERNAL = ["switchToDatabase0", "take", "putBack", "checkValues", "seal", "request", "parse"];
+
+function methodsOf(object) {
+  const properties = Object.entries(Object.getOwnPropertyDescriptors(Object.getPrototypeOf(object)));
+  const names = properties.filter(([, { value }]) => typeof value === "function").map(([name]) => name);
+  return names.filter((name) => name !== "constructor" && !INTERNAL.includes(name));
+}
+
+/** Returns the result of a handler. */
+async function inJob(q, topic, handler) {
+  await q.configureTopic(topic, { maxFailures: 1 });
+  const handle = await q.submit(topic, "ä");
+  await q.worker(topic, handler).runUntilEmpty();
+  return handle.result();
+}
+
+nodeTest("each method refuses an argument too many", async ({ q, name }) => {
+  const objects = [q, new Transaction(), q.job(name, 1), q.worker(name, ignore), await q.lock(name)];
+  await inJob(q, name, (job) => void objects.push(job));
+  for (const object of objects) {
+    for (const method of methodsOf(object).filter((each) => each !== "close" && each !== "setProgress")) {
+      await assert.rejects(
+        async () => object[method](..."abcde"),
+        /^TypeError: \w+\.\w+ takes at most/,
+        method,
+      );
+    }
+  }
+});
+
+nodeTest("a second name gets an error that shows the list", async ({ q, name }) => {
+  const transaction = new Transaction();
+  assert.throws(() => transaction.delete("a", "b"), /use delete\(\["a", "b"\]\)/);
+  assert.throws(() => transaction.deleteFields("key", "a", "b"), /use deleteFields\(key, \["a", "b"\]\)/);
+  assert.throws(() => transaction.retryJobs(name, 1, 2), /use retryJobs\(topic, \[1, 2\]\)/);
+  assert.equal(transaction.length, 0);
+  await assert.rejects(q.delete("a", "b"), TypeError);
+});
+
+nodeTest("a method still works as a callback", async ({ q, name, open, warnings }) => {
+  const transaction = new Transaction().delete(name, undefined);
+  for (const keys of [["a", "b"], new Set("cd"), new Map([[0, "e"]])])
+    keys.forEach(transaction.delete, transaction);
+  assert.deepEqual([transaction.length, [7, 8].map(q.job.bind(q, name)).map(({ id }) => id)], [6, [7, 8]]);
+  await (await open()).close("SIGTERM", 15);
+  assert.deepEqual(warnings, []);
+});
+
+nodeTest("other arguments that would be dropped are reported", async ({ q, url, name, open, warnings }) => {
+  const calls = [
+    () => new Transaction({ strict: true }),
+    () => new Retry(1, "why"),
+    () => new Postpone(1, "why"),
+    () => new Client(url, {}, { strict: true }),
+    () => connect(url, {}, { strict: true }),
+    () => q.set(name, "", new Map([["ttl", 1]])),
+    () => q.set(name, "", new Date()),
+    () => q.setMany([[name, "", 1000]]),
+    () => instrument(q, "provider"),
+    () => startNode("quorate-server"),
+  ];
+  for (const call of calls) await assert.rejects(async () => call(), TypeError, String(call));
+  const text = await inJob(q, name, async (job) => {
+    const child = await job.spawn("child", `${name}:children`, "");
+    await assert.rejects(child.result({ timeout: 1 }), /child\.result takes no argument/);
+    await assert.rejects(job.waitFor("a", AbortSignal.abort()), TypeError);
+    assert.throws(() => job.text("latin1"), /use body\.toString/);
+    await job.setProgress(1, 100);
+    return job.text("utf8");
+  });
+  await (await open()).close({ timeout: 1 });
+  assert.deepEqual(
+    [text, ...warnings.map(([message]) => message.split(" ")[0])],
+    ["ä", "job.setProgress", "close"],
+  );
+});
+
+nodeTest("each call obeys its signal while no node answers", async ({ q, name, open, proxy }) => {
+  const via = await proxy();
+  const other = await open(via.url, { timeout: 600_000 });
+  const lock = await other.lock(name, { ttl: 600_000 });
+  const message = { topic: name, id: 1, attempt: 1 };
+  const argumentsOf = {
+    "": "connect result progress state info cancel retry release",
+    a: "get getVersioned invalidate delete exists ttl scan follow getHash getHashVersioned followHash lock tryLock leader followLeader members followMembers jobs tenants pauseTopic resumeTopic schedules fetch timeOut",
+    "a a": "set getField deleteFields campaign join publish publishFull submit removeSchedule signal",
+    "a 1": "increment expire removeJobs retryJobs",
+    "a a 1": "incrementField",
+  };
+  const lists = {
+    call: ["PING", []],
+    commit: [new Transaction().delete(name)],
+    getMany: [[name]],
+    getOrCompute: [name, () => ""],
+    setMany: [{ a: 1 }],
+    setFields: [name, { a: 1 }],
+    withLock: [name, ignore],
+    publishMany: [name, [""]],
+    configureTopic: [name],
+    configureTenant: [name, "a"],
+    ack: [message],
+    nack: [message],
+    extend: [message, 1],
+  };
+  for (const [words, methods] of Object.entries(argumentsOf)) {
+    const list = words.split(" ").flatMap((word) => (word ? [Number(word) || word] : []));
+    for (const method of methods.split(" ")) lists[method] = list;
+  }
+  via.mode = "silent";
+  const controller = new AbortController();
+  const { signal } = controller;
+  const calls = [connect(via.url, { signal, onWarning: ignore })];
+  for (const object of [other, other.job(name, 1), lock]) {
+    for (const method of methodsOf(object).filter(
+      (each) => !["close", "addHook", "job", "worker"].includes(each),
+    )) {
+      const options = method.startsWith("configure") ? { signal, maxLength: 1 } : { signal };
+      const result = object[method](...lists[method], options);
+      calls.push(result.next?.() ?? result);
+    }
+  }
+  const ends = Promise.allSettled(calls);
+  await poll("the calls are sent", () => via.sent.includes("QGET"));
+  controller.abort(new Error("enough"));
+  assert.deepEqual(new Set((await ends).map(({ reason }) => reason)), new Set([signal.reason]));
+  via.mode = "pass";
+  via.cut();
+  await q.call("PING");
+});
+
+nodeTest("a signal ends a slow hook's call, and a page", async ({ q, name, stored }) => {
+  await q.setMany({ [`${name}:a`]: 1, [`${name}:b`]: 1 });
+  for (const tenant of "ab") await q.publish(name, "", { tenant });
+  for (const [method, subject] of Object.entries({ scan: `${name}:*`, jobs: name, tenants: name })) {
+    const controller = new AbortController();
+    const items = q[method](subject, { signal: controller.signal });
+    await items.next();
+    controller.abort();
+    await assert.rejects(items.next(), { name: "AbortError" }, method);
+  }
+  const gate = new AbortController();
+  const sendings = [];
+  q.addHook({ publish: (_, next) => sendings[sendings.push(once(gate.signal, "abort").then(next)) - 1] });
+  for (const call of [
+    (signal) => q.publish(name, "", { signal }),
+    (signal) => q.publishMany(name, [""], { signal }),
+  ]) {
+    const controller = new AbortController();
+    const published = call(controller.signal);
+    controller.abort();
+    await assert.rejects(published, { name: "AbortError" });
+  }
+  gate.abort();
+  await Promise.allSettled(sendings);
+  assert.deepEqual([sendings.length, await stored()], [2, 2]);
+});
+
+nodeTest("a loop that repeats a call of a closed client lets timers run", async ({ program }) => {
+  const child = program(`
+    await q.close();
+    setTimeout(() => process.exit(0));
+    for (;;) await q.get(name).catch(() => {});`);
+  assert.deepEqual(await child.ended, [0, null]);
+});
