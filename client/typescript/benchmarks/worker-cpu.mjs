@@ -48,7 +48,8 @@ printRow("CPU in µs", "this", "other", "ratio");
 for (const [title, load] of Object.entries(LOADS)) {
   const times = [[], []];
   for (let round = 0; round < Number(values.rounds); round++) {
-    for (const side of round % 2 ? [1, 0] : [0, 1]) times[side].push(await microsOf(libraries[side], url, load));
+    for (const side of round % 2 ? [1, 0] : [0, 1])
+      times[side].push(await microsOf(libraries[side], url, load));
   }
   printRow(title, ...times.map(median), median(times[0].map((time, round) => time / times[1][round])));
 }

@@ -100,7 +100,7 @@ export class JobRun implements Run, StepContext {
       const rejection = this.#crew.isJson ? this.#lease.job.parse() : undefined;
       if (rejection) await this.#showToHooks(rejection);
       if (this.#crew.timeLimit !== Infinity) this.#watchTimeLimit();
-      const value = await this.#crew.context.runInAsyncScope(() => this.#callHandler());
+      const value = await this.#crew.context.runInAsyncScope(this.#callHandler, this);
       if (!this.#endHandler("ended")) return;
       const commit = this.#onReturn(value);
       if (commit) this.#ending = await commit;
@@ -230,8 +230,12 @@ export class JobRun implements Run, StepContext {
     const store = isSubmitted(lease) ? storing(lease, value) : undefined;
     const transaction = lease.job.seal() ?? (lease.locks || store ? new Transaction() : undefined);
     this.#ending = RETURNED;
-    const isLate = lease.isLate(now());
-    if (!transaction && !isLate && lease.loss === undefined) return undefined;
+    const time = now();
+    const isLate = lease.isLate(time);
+    if (!transaction && !isLate && lease.loss === undefined) {
+      this.#answerIfDue(time);
+      return undefined;
+    }
     this.#isCommitting = true;
     return this.#commit(transaction, store, isLate);
   }
@@ -302,17 +306,18 @@ export class JobRun implements Run, StepContext {
     return ending.error;
   }
 
-  #answerIfDue(): void {
+  /** `time` saves a look at the clock, which is a part of the cost of an empty job. */
+  #answerIfDue(time?: number): void {
     if (this.#ending && this.#handler !== "running" && this.#requests === 0 && !this.#isCommitting) {
-      this.#answer(this.#ending);
+      this.#answer(this.#ending, time);
     }
   }
 
-  #answer({ answer, error, warning }: Ending): void {
+  #answer({ answer, error, warning }: Ending, time?: number): void {
     if (this.#isAnswered) return;
     this.#isAnswered = true;
     if (warning) this.#lease.crew.transport.warn(...warning);
     this.#lease.report(error);
-    this.#crew.supply.finish(this.#lease, answer);
+    this.#crew.supply.finish(this.#lease, answer, time);
   }
 }

@@ -98,8 +98,7 @@ export class JobSupply {
     await request?.settled;
   }
 
-  finish(lease: JobLease, answer: Answer): void {
-    const time = now();
+  finish(lease: JobLease, answer: Answer, time = now()): void {
     this.#running.delete(lease);
     this.#keeper.drop(lease);
     lease.locks?.end(lease.error("it has ended"));

@@ -66,7 +66,7 @@ test("the example of a test runs, without OpenTelemetry", async () => {
 test("both kinds of module have strict types", async () => {
   const blocks = examples("ts").map((block, index) => `export async function example${index}() {\n${block}}`);
   const consumer = `
-    import { type Client, connect, type SetOptions, Transaction, type Worker } from "quorate";
+    import { type Client, connect, type SetOptions, Transaction, WaitTimeoutError, type Worker } from "quorate";
     import { startNode } from "quorate/testing";
     declare function instrument(client: Client): Client;
     declare const q: Client, worker: Worker, parts: number[], signal: AbortSignal;

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import typescript from "typescript";
-import { connect, Transaction } from "quorate";
+import { connect, Transaction, WaitTimeoutError } from "quorate";
 import { instrument } from "quorate/opentelemetry";
 import { environment, poll, start, startCluster } from "./nodes.mjs";
 import { examples, nodeTest, PACKAGE, server } from "./support.mjs";
@@ -15,7 +15,7 @@ function runExample(source, names) {
   return new Function(`${compiled}; return example;`)()(names);
 }
 
-const [connecting, hashes, locks, workers, results, steering, hooks, schedules, elections, ...others] =
+const [connecting, hashes, locks, workers, results, steps, steering, hooks, schedules, elections, ...others] =
   examples("ts");
 assert.deepEqual(others, []);
 
@@ -78,6 +78,18 @@ nodeTest("the examples of steering, hooks and results", async ({ q }) => {
   assert.deepEqual([await job.state(), await job.cancel()], ["ready", true]);
   for (const source of [hooks, results]) await runExample(source, names);
   assert.deepEqual(lines, ["shop", { words: 2 }]);
+});
+
+nodeTest("the example of steps", async ({ q, warnings }) => {
+  const controller = new AbortController();
+  const ended = runExample(steps, { q, WaitTimeoutError, signal: controller.signal });
+  const handle = await q.submit("expenses", "");
+  await poll("the wait", async () => (await handle.info()).waitsFor === "signal");
+  await handle.timeOut("approval");
+  const { askedAt, answer } = await handle.result();
+  assert.deepEqual([typeof askedAt, answer, warnings], ["number", "nobody has answered", []]);
+  controller.abort();
+  await ended;
 });
 
 nodeTest("the example of schedules", async ({ q, name }) => {
