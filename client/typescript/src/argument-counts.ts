@@ -55,6 +55,7 @@ const WORKER: Counts<Worker> = { schedule: 2, run: 1, runUntilEmpty: 1, stop: 1 
 const LOCK: Counts<Lock> = { release: 1 };
 
 const ADVICE: Record<string, string> = {
+  "client.set": "options must be an object, such as { ttl: 1000 }",
   "transaction.delete": 'for several keys, use delete(["a", "b"])',
   "transaction.deleteFields": 'for several fields, use deleteFields(key, ["a", "b"])',
   "transaction.retryJobs": "for several jobs, use retryJobs(topic, [1, 2])",
