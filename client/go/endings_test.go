@@ -201,6 +201,21 @@ func TestEachEndOfAStepInTheLastAttemptLetsTheHandlerUndoAtLevel4(t *testing.T) 
 	}
 }
 
+func TestTheErrorThatHasCancelledAStepEndsTheJobAtLevel4(t *testing.T) {
+	topic := quorate.NewTopic[int](client(t), "jobs")
+	for own, want := range map[error]string{nil: "delayed 1 context canceled", io.EOF: "delayed 1 EOF", quorate.Reject(io.EOF): "dead 1 EOF"} {
+		is(t, topic.Configure(ctx, quorate.TopicSettings{Backoff: []time.Duration{time.Hour}}), nil)
+		id := must(topic.Publish(ctx, 1, nil))
+		is(t, topic.Work(ctx, func(ctx context.Context, j *job) error {
+			ctx, cancel := context.WithCancel(ctx)
+			defer cancel()
+			_, _ = quorate.Step(ctx, j.Delivery, "hotel", func(context.Context) (int, error) { cancel(); return 0, ctx.Err() })
+			return own
+		}, untilEmpty), nil)
+		equal(t, stateOf(topic, id)+" "+must(topic.Job(ctx, id)).Reason, want)
+	}
+}
+
 func TestAStepThatEndsAfterItsContextKeepsItsValueAtLevel4(t *testing.T) {
 	task := quorate.NewTask[int, int](client(t), "jobs")
 	handle := must(task.Submit(ctx, 1, nil))

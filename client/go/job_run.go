@@ -128,8 +128,8 @@ func (d *Delivery) conclude(end handlerEnd) {
 		err = decided
 	case loss != nil: // The handler may have returned nil because it was told to stop.
 		err = notCommitted(loss)
-	case decided == errPanicInStep && end.err != nil && end.loss == nil: // It has the stack.
-		err = end.err
+	case yieldsToHandler(decided) && end.err != nil && end.loss == nil:
+		err = ownError(end.err)
 	case decided != nil:
 		err = decided
 	case end.err != nil:

@@ -190,6 +190,7 @@ func (s *steps) run(ctx context.Context, name string, work func(context.Context)
 	}
 	v := d.verdictOn(ownError(err))
 	if v.nack.keeps || !v.nack.isDead && !d.LastAttempt {
+		v.yieldsToHandler = ctx.Err() == context.Canceled && isCancellation(ctx, err)
 		return d.ending.decide(v)
 	}
 	d.log().ErrorContext(ctx, "quorate: a step has failed for good", "step", name, "error", err)
@@ -201,7 +202,7 @@ func (s *steps) run(ctx context.Context, name string, work func(context.Context)
 	return stepFailure(name, reason)
 }
 
-var errPanicInStep = errors.New("a step has panicked")
+var errPanicInStep = &verdict{error: errors.New("a step has panicked"), nack: nack{backsOff: true}, yieldsToHandler: true}
 
 // tryStep runs the function of a step, and commits it.
 func (s *steps) tryStep(ctx context.Context, name string, work func(context.Context) (string, error)) (err error) {

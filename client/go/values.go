@@ -56,7 +56,7 @@ func toJSON(value any, isExact bool) (string, *jsonvalue.Loss, error) {
 	if err != nil {
 		return "", nil, invalid("%w", err)
 	}
-	return string(text), jsonvalue.FindLoss(reflect.Indirect(reflect.ValueOf(value)), text), nil
+	return string(text), jsonvalue.FindLoss(reflect.Indirect(reflect.ValueOf(value)), text, isExact), nil
 }
 
 func (c *Client) encodeJSON(what subject, value any) (string, error) {

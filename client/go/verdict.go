@@ -22,6 +22,9 @@ type verdict struct {
 	nack        nack
 	isPostponed bool
 	warning     string // For the log, if it is no failure.
+	// It ends the delivery, but an error of the handler says more: it has the stack of a panic, or it is
+	// why an errgroup has cancelled a step.
+	yieldsToHandler bool
 }
 
 func returning(err error, n nack) error { return &verdict{error: err, nack: n} }
@@ -46,6 +49,11 @@ func RetryAfter(delay time.Duration, reason error) error {
 // Reject returns an error for a handler: the job becomes a dead letter at once.
 func Reject(reason error) error {
 	return returning(cmp.Or(reason, errors.New("the handler has rejected the job")), nack{isDead: true})
+}
+
+func yieldsToHandler(decided error) bool {
+	v, ok := decided.(*verdict)
+	return ok && v.yieldsToHandler
 }
 
 func suspension(why string, n nack) error {

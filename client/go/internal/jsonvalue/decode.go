@@ -23,36 +23,34 @@ const (
 // for each large integer: otherwise a job could commit under another id than its publisher has sent.
 // All other numbers stay float64, because programs assert this type.
 func Decode(text []byte, into any, isExact bool) error {
-	if err := json.Unmarshal(text, into); err != nil {
-		target := reflect.ValueOf(into)
-		if target.Kind() != reflect.Pointer || target.IsNil() || !json.Valid(text) {
-			return err
-		}
-		rewritten := replaceNumbers(text, plainInteger)
-		if bytes.Equal(rewritten, text) {
-			return err
-		}
-		target.Elem().SetZero()
-		return Decode(rewritten, into, isExact)
-	}
-	if !hasManyDigits(text) {
+	err := json.Unmarshal(text, into)
+	if err == nil && !hasManyDigits(text) {
 		return nil
 	}
-	decoded := reflect.ValueOf(into).Elem()
-	if decodesItself(decoded.Type()) {
-		return nil
-	}
-	exact, decoder := reflect.New(decoded.Type()), json.NewDecoder(bytes.NewReader(text))
-	decoder.UseNumber()
-	if err := decoder.Decode(exact.Interface()); err != nil {
+	target := reflect.ValueOf(into)
+	if err != nil && (target.Kind() != reflect.Pointer || target.IsNil() || !json.Valid(text)) {
 		return err
 	}
-	if isExact {
-		restoreIntegers(decoded, exact.Elem(), isLarge)
-	} else {
-		restoreIntegers(decoded, exact.Elem(), changesAsFloat)
+	decoded := target.Elem()
+	// An integer with more than 308 digits is an error for a float64, but not for a json.Number.
+	if (err == nil || isExact) && !decodesItself(decoded.Type()) {
+		exact, decoder := reflect.New(decoded.Type()), json.NewDecoder(bytes.NewReader(text))
+		decoder.UseNumber()
+		if err = decoder.Decode(exact.Interface()); err == nil && isExact {
+			restoreIntegers(decoded, exact.Elem(), isLarge)
+		} else if err == nil {
+			restoreIntegers(decoded, exact.Elem(), changesAsFloat)
+		}
 	}
-	return nil
+	if err == nil {
+		return nil
+	}
+	rewritten := replaceNumbers(text, plainInteger)
+	if bytes.Equal(rewritten, text) {
+		return err
+	}
+	decoded.SetZero()
+	return Decode(rewritten, into, isExact)
 }
 
 // replaceNumbers takes valid JSON. The function gets each number without its sign.
@@ -175,7 +173,8 @@ func changesAsFloat(number json.Number) bool {
 		(strconv.FormatFloat(float, 'f', 0, 64) != digits || strconv.FormatFloat(float, 'f', -1, 64) != digits)
 }
 
+// isLarge reports an integer from 2^53 on, or a number that no float64 can hold.
 func isLarge(number json.Number) bool {
 	float, _ := number.Float64()
-	return !strings.ContainsAny(number.String(), ".eE") && math.Abs(float) >= largeInteger
+	return math.IsInf(float, 0) || !strings.ContainsAny(number.String(), ".eE") && math.Abs(float) >= largeInteger
 }

@@ -23,7 +23,7 @@ func lossOf(t *testing.T, value any, isExact bool) *Loss {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return FindLoss(pointer.Elem(), text)
+	return FindLoss(pointer.Elem(), text, isExact)
 }
 
 type (
@@ -142,8 +142,19 @@ func TestExactNumbersKeepTheirKindInAnAny(t *testing.T) {
 		if err = errors.Join(err, Decode(text, &back, true)); err != nil || !reflect.DeepEqual(back, build()) || !reflect.DeepEqual(sent, build()) {
 			t.Fatalf("%s: %+v, %v", text, back, err)
 		}
-		if loss := FindLoss(reflect.ValueOf(sent), text); loss != nil {
+		if loss := FindLoss(reflect.ValueOf(sent), text, true); loss != nil {
 			t.Fatalf("%s: %v", text, loss)
+		}
+	}
+}
+
+func TestAnIntegerOfAnyLengthIsReadExactly(t *testing.T) {
+	huge := json.Number("1" + strings.Repeat("0", 400))
+	for _, sent := range []any{huge, []any{1.5, huge, map[string]any{"a": "-" + huge}}} {
+		var back any
+		text, _ := Encode(sent, true)
+		if err := Decode(text, &back, true); err != nil || !reflect.DeepEqual(back, sent) || lossOf(t, sent, true) != nil {
+			t.Errorf("%s: %v, %v", text, back, err)
 		}
 	}
 }
@@ -199,7 +210,7 @@ func TestAPlainValueWouldPassTheComparison(t *testing.T) {
 			if loss := (comparison{}).compare(value, back.Elem()); loss != nil {
 				t.Fatalf("seed %d, %v %s: %v", seed, value.Type(), text, loss)
 			}
-		} else if loss := FindLoss(value, text); loss != nil && strings.Contains(loss.Error(), "panic") {
+		} else if loss := FindLoss(value, text, false); loss != nil && strings.Contains(loss.Error(), "panic") {
 			t.Fatalf("seed %d, %v %s: %v", seed, value.Type(), text, loss)
 		}
 	}
