@@ -107,11 +107,11 @@ func (e *ending) noteWaiting() {
 }
 
 // close returns what the calls have done so far. Only its first caller answers the delivery.
-func (e *ending) close() (decided error, running callKind, isFirst bool) {
+func (e *ending) close() (isFirst bool, running callKind, decided error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	isFirst, e.isClosed = !e.isClosed, true
-	return e.decided, e.kind, isFirst
+	return isFirst, e.kind, e.decided
 }
 
 // settle waits for the requests that are on their way.

@@ -149,6 +149,9 @@ func errorOf(frame wire.Frame) error {
 
 // causeOf also returns the number of the command.
 func causeOf(err error) (Cause, int) {
+	if err == nil {
+		return "", 0 // errors.As would allocate.
+	}
 	var refusal *ServerError
 	if errors.As(err, &refusal) {
 		return refusal.Cause, refusal.Command

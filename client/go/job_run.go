@@ -108,7 +108,7 @@ func (d *Delivery) returnAtStop() {
 // conclude is the only function that decides how a delivery ends. The answer, the line in the log and
 // the error for OnOutcome all follow from that.
 func (d *Delivery) conclude(end handlerEnd) {
-	decided, running, isFirst := d.ending.close()
+	isFirst, running, decided := d.ending.close()
 	if !isFirst {
 		if end.loss == nil {
 			d.worker.report(outcome{job: d})

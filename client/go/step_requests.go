@@ -40,7 +40,7 @@ func (s *steps) write(ctx context.Context, late lateHandler, r *request) (any, e
 	}
 	defer d.ending.endRequest()
 	switch {
-	case isCancellation(ctx, err):
+	case err == nil, isCancellation(ctx, err):
 	case mayCommitLater(err, true):
 		err = d.ending.decide(d.afterLackOfRoom(err))
 	case errors.Is(err, ErrTooLarge):

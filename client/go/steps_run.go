@@ -33,9 +33,10 @@ func entryOf(reply any) entry {
 }
 
 type steps struct {
-	job       *Delivery
-	preparing turn // Of calls that overlap, only one loads the entries or stores the failures.
-	isLoaded  atomic.Bool
+	job        *Delivery
+	preparing  turn // Of calls that overlap, only one loads the entries or stores the failures.
+	isLoaded   atomic.Bool
+	hadEntries bool // At the start of this delivery.
 
 	mu      sync.Mutex
 	entries map[[2]string]entry // By kind and name.
@@ -49,13 +50,13 @@ type steps struct {
 type failure struct{ name, reason string }
 
 func newSteps(d *Delivery) *steps {
-	return &steps{job: d, entries: map[[2]string]entry{}, names: map[string]bool{}}
+	hadEntries := wire.As[wire.Map](d.row).Int("steps") > 0
+	return &steps{job: d, hadEntries: hadEntries, entries: map[[2]string]entry{}, names: map[string]bool{}}
 }
 
 func (s *steps) loadOnce(ctx context.Context) error {
 	// Without entries, QSTEPS only makes sure that no function runs below feature level 4.
-	isEmpty := wire.As[wire.Map](s.job.row).Int("steps") == 0
-	if s.isLoaded.Load() || isEmpty && (s.job.worker.hasLevel4.Load() || ctx.Err() != nil) {
+	if s.isLoaded.Load() || !s.hadEntries && (s.job.worker.hasLevel4.Load() || ctx.Err() != nil) {
 		return nil
 	}
 	if err := s.preparing.take(ctx); err != nil {

@@ -25,8 +25,9 @@ func Encode(value any, isExact bool) ([]byte, error) {
 		return text, nil
 	}
 	// The large floats are the numbers that differ in the JSON of this copy.
-	shrinkLargeFloats(reflect.ValueOf(&value).Elem(), 0)
-	other, err := Encode(value, false)
+	shrunk := value
+	shrinkLargeFloats(reflect.ValueOf(&shrunk).Elem(), 0)
+	other, err := Encode(shrunk, false)
 	if err != nil {
 		return nil, err
 	}
