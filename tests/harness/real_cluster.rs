@@ -210,9 +210,10 @@ impl Cluster {
     pub fn spawned(mut self) -> Self {
         self.spawn_all();
         poll("the preferred leader", || (1..=self.size()).all(|id| self.leader(id) == 1).then_some(()));
-        // READY follows the state of a node one tick later than STATUS.
+        // Readiness follows the state of a node one tick later than STATUS. A refused READY would
+        // count as an error in the statistics.
         for id in 1..=self.size() {
-            poll("READY", || (self.client(id).ask("READY") == "+OK").then_some(()));
+            poll("/readyz", || self.http(id, "GET /readyz")?.starts_with("HTTP/1.1 200").then_some(()));
         }
         self
     }

@@ -62,7 +62,7 @@ fn locks_of_a_connection_are_released_when_it_ends() {
 
 #[test]
 fn a_minority_rejects_requests_within_a_second_and_recovers() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::plan(3).with_default_timing().spawned();
     let mut client = cluster.client(3);
     assert_eq!(client.ask("SET before 1"), "+OK");
     for id in [1, 2] {
