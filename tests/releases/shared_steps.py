@@ -1,0 +1,114 @@
+"""Passes jobs with steps through the libraries of a release and the present ones.
+
+Usage: shared_steps.py SERVER TREE TREE
+
+.ci/released-clients makes the trees. Both have the scenarios of the release, whose README describes
+the drivers. One has the libraries of the release, and the other one the present libraries.
+
+The libraries take turns. Each replays what the earlier ones have stored, runs two steps, spawns a
+child for the next one, and waits for a signal. One job ends in each turn, and its result shows what
+that library has read.
+"""
+
+import json
+import sys
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+SERVER, RELEASED, PRESENT = sys.argv[1], Path(sys.argv[2]), Path(sys.argv[3])
+sys.path.insert(0, str(RELEASED / "tests" / "scenarios"))
+
+from driver import Driver  # noqa: E402
+from nodes import Cluster, fields, poll, release_ports  # noqa: E402
+
+TOPIC = "{shared}jobs"
+CHILDREN = f"{TOPIC}:child"
+
+
+def driver_commands() -> dict[str, list[str]]:
+    """The two versions alternate."""
+    commands = {}
+    for language in ("python_blocking", "typescript", "python_asyncio", "go"):
+        for version, tree in (("released", RELEASED), ("present", PRESENT)):
+            source = tree / "tests" / "scenarios" / "drivers" / language
+            commands[f"{version}-{language}"] = {
+                "typescript": ["node", f"{source}.mjs"],
+                "go": [str(tree / "programs" / "scenario-driver-go")],
+            }.get(language, [sys.executable, "-E", "-S", f"{source}.py"])
+    return commands
+
+
+def calls_of(turn: str) -> list[list[object]]:
+    return [
+        ["step", turn, "write"],
+        ["step?", f"{turn}:failure", "write+reject"],
+        ["spawn", f"{turn}:child", [["step", turn, "return"], ["sleep", "nap", 1]]],
+        ["wait", f"{turn}:signal", 0],
+        ["result", f"{turn}:child", 0],
+    ]
+
+
+def signal_of(turn: str) -> object:
+    return {"for": [turn, 2.5, None]}
+
+
+def values_of(turn: str) -> list[object]:
+    return [turn, "failed", signal_of(turn), [turn]]
+
+
+def take_turn(cluster: Cluster, driver: Driver, earlier: list[str], jobs: list[int]) -> None:
+    """The first of these jobs ends in this turn, and the others go on to their next signal."""
+
+    def info(job: int) -> dict[str, object]:
+        return fields(cluster.call("QGET", TOPIC, job) or [])
+
+    driver.send("flow", CHILDREN)
+    poll("the end of the children", lambda: not fields(cluster.call("QINFO", CHILDREN) or []).get("messages"))
+    if earlier:
+        for job in jobs:
+            cluster.call(
+                "QSIGNAL", TOPIC, job, f"{earlier[-1]}:signal", "json:" + json.dumps(signal_of(earlier[-1]))
+            )
+    # Otherwise this library would run its own children.
+    cluster.call("QPAUSE", CHILDREN)
+    driver.send("flow", TOPIC)
+    poll("the end of a job", lambda: not info(jobs[0]))
+    poll("the waits for a signal", lambda: all(info(job)["waits_for"] == "signal" for job in jobs[1:]))
+    driver.stop("flow")
+    cluster.call("QRESUME", CHILDREN)
+
+    result = json.loads(cluster.call("GET", f"{TOPIC}:result:{jobs[0]}").removeprefix("json:"))
+    assert result == [value for turn in earlier for value in values_of(turn)], f"the result is {result}"
+    ran = sorted(name for name, *_ in driver.events("ran", TOPIC))
+    assert ran == sorted([driver.client, f"{driver.client}:failure"] * len(jobs[1:])), (
+        f"these steps have run: {ran}"
+    )
+    driver.finish()
+
+
+def main() -> None:
+    commands = driver_commands()
+    # The first library comes again, and ends the job that has passed through all.
+    turns = [*commands, next(iter(commands))]
+    with ExitStack() as cleanup:
+        cleanup.callback(release_ports)
+        cluster = cleanup.enter_context(closing(Cluster(SERVER, size=1)))
+        settings = {"QUORATE_URL": f"quorate://{cluster.nodes[0].address}"}
+        jobs = []
+        for count in range(len(turns)):
+            script = json.dumps([call for turn in turns[:count] for call in calls_of(turn)])
+            jobs.append(cluster.call("PUB", TOPIC, script, "ID", count, "HEADER", "quorate-result", 600_000))
+        for at, name in enumerate(turns):
+            print(f"the turn of {name}", flush=True)
+            driver = Driver(name, commands[name], settings, cluster.directory / f"{name}.log")
+            cleanup.callback(driver.kill)
+            try:
+                take_turn(cluster, driver, turns[:at], jobs[at:])
+            finally:
+                print(driver.log.read_text(errors="replace")[-2000:], end="")
+        commits = int(cluster.call("GET", f"{TOPIC}:done"))
+        assert commits == sum(range(len(turns))), f"the steps have {commits} commits"
+
+
+if __name__ == "__main__":
+    main()
