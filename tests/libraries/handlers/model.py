@@ -289,7 +289,7 @@ class _Job:
         decided = _outcome_of(error)
         if error.kind == "cancellation":
             decided.reason += f"|{STEP_CANCELLED}"
-            decided.may_be_replaced = True
+        decided.may_be_replaced = error.kind in ("cancellation", "panic") or error.reason == CANCELLED
         is_last_attempt = self._failures + 1 >= self._program.max_failures
         if decided.outcome == "dead" or (decided.outcome == "fails" and is_last_attempt):
             return self._failure(name, decided.reason)
@@ -360,9 +360,8 @@ class _Job:
         """Returns whether it is a call that must wait for the cluster, and does nothing else."""
         match statement:
             case p.Step(name, body):
-                return self._numbered(name) not in self._stored and all(
-                    isinstance(it, p.Write) for it in body
-                )
+                # The writes of a step could commit before the other call begins.
+                return self._numbered(name) not in self._stored and not body
             case p.Sleep(name) | p.Wait(name):
                 return not name.startswith("early")
             case _:

@@ -4,6 +4,8 @@ import contextlib
 import json
 import os
 import queue
+import resource
+import signal
 import subprocess
 import tempfile
 import time
@@ -13,8 +15,9 @@ from pathlib import Path
 
 from nodes import PATIENCE, Cluster, clean_environment, in_thread
 
-# A process is frozen if it uses so much processor time without taking a job that waits.
-_FROZEN_AFTER_CPU_SECONDS = 3
+# A loop that catches every error may use a second until its library ends it, and several may run.
+_FROZEN_AFTER_CPU_SECONDS = 10
+_BUSY_CPU_SECONDS = 0.5
 
 
 @dataclass(frozen=True)
@@ -35,6 +38,7 @@ class WorkerProcess:
         url = "quorate://" + ",".join(node.address for node in cluster.nodes)
         self._errors = tempfile.TemporaryFile()  # noqa: SIM115
         self._events: queue.SimpleQueue[Event | None] = queue.SimpleQueue()
+        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # For SIGQUIT.
         self._process = subprocess.Popen(
             command,
             stdin=subprocess.DEVNULL,
@@ -72,21 +76,30 @@ class WorkerProcess:
             raise BrokenWorkerError("the worker has crashed", self._last_words())
 
     def _until_end(self, fault: str) -> Iterator[Event]:
-        deadline, cpu_limit = time.monotonic() + PATIENCE, self._cpu_seconds() + _FROZEN_AFTER_CPU_SECONDS
-        while time.monotonic() < deadline:
+        """A busy machine lets time pass, so that counts only for a process that is idle."""
+        cpu_before, deadline = self._cpu_seconds(), time.monotonic() + PATIENCE
+        cpu_limit = cpu_before + _FROZEN_AFTER_CPU_SECONDS
+        while True:
             try:
                 event = self._events.get(timeout=0.2)
             except queue.Empty:
-                if self._cpu_seconds() > cpu_limit:
+                if (cpu := self._cpu_seconds()) > cpu_limit:
                     break
-                continue
-            if event is None:
-                return
-            if event.event == "spins":
-                # The test has failed already, so it need not be patient.
-                cpu_limit = self._cpu_seconds() + _FROZEN_AFTER_CPU_SECONDS / 5
-            yield event
-        raise BrokenWorkerError(fault, "")
+                if cpu > cpu_before + _BUSY_CPU_SECONDS:
+                    cpu_before, deadline = cpu, time.monotonic() + PATIENCE
+            else:
+                if event is None:
+                    return
+                if event.event == "spins":
+                    # The test has failed already, so it need not be patient.
+                    cpu_limit = self._cpu_seconds() + _BUSY_CPU_SECONDS
+                yield event
+            if time.monotonic() > deadline:
+                break
+        limit = "time" if time.monotonic() > deadline else "processor time"
+        # Python and Go then print their stacks.
+        self._process.send_signal(signal.SIGQUIT)
+        raise BrokenWorkerError(fault, f"its {limit} is over; {self._last_words()}")
 
     def _cpu_seconds(self) -> float:
         """Returns 0 on a system without /proc."""
@@ -96,6 +109,8 @@ class WorkerProcess:
         return 0
 
     def _last_words(self) -> str:
-        code = self._process.wait(PATIENCE)
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            self._process.wait(PATIENCE)
         self._errors.seek(0)
-        return f"its exit code is {code}\n{self._errors.read().decode(errors='replace')[-2000:]}"
+        errors = self._errors.read().decode(errors="replace")
+        return f"its exit code is {self._process.returncode}\n{errors[-4000:]}"

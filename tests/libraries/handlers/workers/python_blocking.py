@@ -58,13 +58,14 @@ def main() -> None:
     helpers: list[Callable[..., Any]] = [in_thread, all_of, first_of, group_of, stall, hang]
     plans = load({"time": time} | {helper.__name__: helper for helper in helpers})
     with quorate.connect(strict=True) as q:
-        runs = [
-            in_thread(q.worker(topic, grace=GRACE, **options)(functools.partial(handle, handler)).run)
+        workers = [
+            q.worker(topic, grace=GRACE, **options)(functools.partial(handle, handler))
             for handler, topic, options in plans
         ]
-        # This one handles SIGTERM for all.
+        runs = [in_thread(worker.run) for worker in workers]
         q.worker(sys.argv[2])(lambda job: report("tick")).run()
-        for run in runs:
+        for worker, run in zip(workers, runs, strict=True):
+            worker.stop()  # SIGTERM has missed a thread that had not begun.
             run.result()
 
 

@@ -1,10 +1,12 @@
 """What both Python workers share. README.md describes their arguments and events."""
 
 import concurrent.futures
+import faulthandler
 import itertools
 import json
 import logging
 import os
+import signal
 import sys
 import threading
 from collections.abc import Callable, Iterator
@@ -34,6 +36,7 @@ class _LogReporter(logging.Handler):
 
 def load(helpers: dict[str, Any]) -> list[tuple[Any, str, dict[str, Any]]]:
     """Returns the handler, the topic and the options of each worker."""
+    faulthandler.register(signal.SIGQUIT, chain=True)
     if bug := os.environ.get("DELIBERATE_BUG"):
         getattr(python_bugs, bug)()
     logging.getLogger("quorate").addHandler(_LogReporter())
