@@ -256,6 +256,12 @@ class Delivery:
             return await self.outcome_of(error)
 
     def _finish(self, outcome: Outcome) -> None:
+        if outcome.nack:
+            with self._worker.runtime.mutex:
+                self.lease.announced_nack = outcome.nack
+                if outcome.is_failure and not self._worker.supply.has(self.lease):
+                    # The end of the grace has returned the job while this thread was on its way.
+                    outcome = outcomes.returned(outcomes.loss_error(self.lease, "the worker has stopped"))
         self._outcome = outcome
         try:
             if outcome.log_text:

@@ -4,6 +4,7 @@ from typing import Any
 
 from ._arguments import shown
 from ._errors import UsageError
+from ._job_answers import Nack
 from ._leases import Lease
 from ._messages import Message, extend_words, receipt
 from ._protocol.ports import clock
@@ -18,6 +19,8 @@ class JobLease(Lease):
     """False if this delivery may have ended for another reason than the end of its lease."""
     told_loss: str | None = None
     """Is set when the handler has learned of the loss, and so may have given up."""
+    announced_nack: Nack | None = None
+    """The log and the listeners are told of this answer, so a stop must not send another one."""
 
     @property
     def label(self) -> str:

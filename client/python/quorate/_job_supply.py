@@ -150,10 +150,10 @@ class JobSupply:
             self._idle.popitem()[0].set()
 
     def abort(self) -> None:
-        """Gives all jobs back, without a failure. Their handlers can no longer commit."""
+        """Gives all jobs back, without a new failure. Their handlers can no longer commit."""
         self.stop()
         for lease in list(self._running):
-            self.finish(lease, Nack(keep=True))
+            self.finish(lease, lease.announced_nack or Nack(keep=True))
         if self._fetch:
             self._transport.abandon(self._fetch)
         self._transport.runtime.drop_alarm(self._alarm)

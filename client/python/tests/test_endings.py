@@ -364,3 +364,22 @@ threading.Thread(target=report, daemon=True).start()
         with self.assertLogs("quorate"):
             self.run_async(handler, time_limit=0.2)
         self.assert_dead(handles, "1 to 256 bytes")
+
+
+class StopTest(EndingTest):
+    def test_a_logged_rejection_stands_if_the_grace_ends_before_it_is_sent(self) -> None:
+        @self.q.worker(self.name, grace=0)
+        def worker(job):
+            def outlast_the_worker(_):
+                worker.stop()
+                stopped.wait(PATIENCE)
+
+            job.on_outcome(outlast_the_worker)
+            raise quorate.Reject("no such customer")
+
+        handles, stopped = self.submit(), threading.Event()
+        self.addCleanup(stopped.set)
+        with self.assertLogs("quorate") as logs:
+            worker.run()
+        self.assertIn("is rejected", logs.output[0])
+        self.assert_dead(handles, "no such customer")
