@@ -5,8 +5,6 @@ use std::time::Duration;
 
 use quorate_harness::Cluster;
 
-use crate::leaders_and_terms::settle;
-
 /// Returns the CPU time that a process has used, user and system, in hundredths of a second.
 fn cpu(pid: u32) -> u64 {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).expect("the process runs");
@@ -28,7 +26,6 @@ fn wake_ups(pid: u32) -> u64 {
 
 pub(crate) fn measure(seconds: u64) {
     let cluster = Cluster::plan(3).with_default_timing().spawned();
-    settle(&cluster);
     let pids: Vec<u32> = (1..=3).map(|id| cluster.pid(id)).collect();
     let before: Vec<_> = pids.iter().map(|pid| (cpu(*pid), wake_ups(*pid))).collect();
     std::thread::park_timeout(Duration::from_secs(seconds));

@@ -8,7 +8,6 @@
 
 mod commands_by_id;
 mod crowds;
-mod elections_under_load;
 mod follower_catch_up;
 mod idle_nodes;
 mod instructions;
@@ -36,12 +35,6 @@ enum Args {
     Crowds(crowds::Flags),
     /// Count the instructions and allocations of each operation, with valgrind
     Instructions(instructions::Flags),
-    /// Count changes of term under full load
-    Load {
-        /// The duration of the load
-        #[arg(long, default_value_t = 120)]
-        seconds: u64,
-    },
     /// Measure the CPU time and wake-ups of three idle nodes
     Idle {
         /// The duration of the measurement
@@ -79,7 +72,6 @@ fn main() -> ExitCode {
         Args::LeaderStop { rounds } => leader_stop::measure(rounds),
         Args::Crowds(flags) => crowds::measure(&flags),
         Args::Instructions(flags) => instructions::measure(&flags),
-        Args::Load { seconds } => elections_under_load::measure(seconds),
         Args::Idle { seconds } => idle_nodes::measure(seconds),
         Args::Lag { gib } => follower_catch_up::measure(gib),
         Args::LockMemory { locks } => lock_memory::measure(locks),
