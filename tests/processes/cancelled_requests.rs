@@ -1,10 +1,8 @@
-//! Tests requests that their client no longer wants: it has sent CANCEL, or has left the node.
+//! Tests requests whose client has left the node.
 
-use std::collections::BTreeMap;
 use std::net::Shutdown;
 use std::time::Duration;
 
-use quorate_harness::metrics::metrics;
 use quorate_harness::raw_connection::{Socket, request};
 use quorate_harness::{Cluster, millis, poll};
 use quorate_protocol::reply::Reply;
@@ -26,33 +24,6 @@ fn first(reply: Reply) -> Reply {
 
 fn await_field(socket: &mut Socket, line: &str, name: &'static str, value: i64) {
     poll(name, || (field(&ask(socket, line), name) == Reply::Int(value)).then_some(()));
-}
-
-/// Returns the reply to the cancelled request.
-fn cancel(socket: &mut Socket, id: u64) -> Reply {
-    socket.send_frame(request(0, &format!("CANCEL {id}")));
-    let replies = BTreeMap::from([socket.reply(), socket.reply()]);
-    assert_eq!(replies[&0], Reply::OK);
-    replies[&id].clone()
-}
-
-#[test]
-fn a_standby_is_no_long_wait_and_is_cancelled_across_a_change_of_the_leader() {
-    let mut cluster = Cluster::start(3);
-    let leader = cluster.leader(1);
-    let mut client = Socket::new(cluster.address(leader % 3 + 1));
-    ask(&mut client, "LOCK lock");
-    client.send_frame(request(1, "LOCK lock OWNER next WAIT 600000 STANDBY"));
-    await_field(&mut client, "LOCKINFO lock", "waiting", 1);
-    let wait = poll("a wait of some length", || {
-        let wait = first(ask(&mut client, "LOCKWAITS"));
-        matches!(field(&wait, "waited"), Reply::Int(1200..)).then_some(wait)
-    });
-    assert_eq!(field(&wait, "standby"), Reply::Int(1));
-    assert!(metrics(&cluster, leader).contains("quorate_lock_longest_wait_seconds 0.0\n"));
-    cluster.kill(leader);
-    assert_eq!(cancel(&mut client, 1), Reply::Nil);
-    await_field(&mut client, "LOCKINFO lock", "waiting", 0);
 }
 
 #[test]

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use quorate_harness::{Client, Cluster, millis, poll};
 use quorate_protocol::op::shard_of;
-use quorate_thread_cluster::{Setup, ThreadCluster};
 use rustix::process::Signal;
 
 /// The maximum time that clients may wait for a new leader. The usual time is much shorter, and
@@ -128,32 +127,4 @@ fn clients_of_other_nodes_do_not_notice_a_stopping_leader() {
         after.contains("this node leads no shard"),
         "the node must transfer leadership before it stops: {log}"
     );
-}
-
-/// Before an operator stops a node, a script can read in STATUS of this node whether the other
-/// nodes can do without it.
-#[test]
-fn a_node_says_whether_it_can_stop() {
-    let mut cluster = Cluster::plan(3).with_default_timing().spawned();
-    let answer = |cluster: &Cluster, expected: &str| {
-        poll(expected, || {
-            Client::try_new(cluster.address(1))?.try_ask_all("STATUS")?.contains(expected).then_some(())
-        });
-    };
-    answer(&cluster, "stop: ok");
-    cluster.kill(3);
-    answer(&cluster, "stop: no: shard 0 would have no majority of up-to-date replicas");
-    cluster.spawn(3);
-    answer(&cluster, "stop: ok");
-}
-
-#[test]
-fn a_transaction_with_select_that_is_in_doubt_leaves_no_database() {
-    let mut cluster = ThreadCluster::start(Setup { shards: 1, ..Setup::default() });
-    let leader = cluster.leader(0).expect("no node has failed");
-    let client = cluster.connect(leader);
-    assert_eq!(cluster.ask(client, "SET k kept"), ["OK"]);
-    cluster.isolate(leader, false);
-    let replies = cluster.ask(client, "MULTI; SELECT 2; SET k v; EXEC; FLUSHDB");
-    assert!(replies[3].starts_with("-INDOUBT") && replies[4].starts_with("-ERR no database"), "{replies:?}");
 }

@@ -1,10 +1,10 @@
 //! Tests GETV FILL on real nodes: if many clients read a missing key, one of them must fill it,
-//! that is, compute and write its value. If this client fails, another client must fill the key.
+//! that is, compute and write its value.
 
 use std::time::Duration;
 
 use quorate_client::{Client, Filled, Options, Set};
-use quorate_harness::metrics::{metric, metric_sum};
+use quorate_harness::metrics::metric_sum;
 use quorate_harness::{Cluster, poll};
 use tokio::task::JoinSet;
 
@@ -57,24 +57,4 @@ async fn one_of_many_readers_fills_a_missing_key() {
     }
     let versioned = clients[0].get_versioned("key").await.expect("a reply");
     assert_eq!(versioned, Some(("value".into(), versions[0])));
-}
-
-#[test]
-fn the_next_waiter_fills_the_key_when_the_fillers_node_dies() {
-    let mut cluster = Cluster::start_sharded(3);
-    let mut requester = cluster.client(1);
-    let home = poll("the key's home", || {
-        let info = requester.ask_all("CACHEINFO key");
-        info.lines().find_map(|line| line.trim().strip_prefix("home: ")?.parse::<usize>().ok())
-    });
-    let (victim, survivor) = (home % 3 + 1, (home + 1) % 3 + 1);
-    let mut filler = cluster.client(victim);
-    filler.send("GETV key FILL 600000");
-    poll("the home knows the filler", || (metric(&cluster, home, "quorate_fill_leads") == 1).then_some(()));
-    let mut waiter = cluster.client(survivor);
-    waiter.send("GETV key FILL 600000");
-    poll("the home knows the waiter", || (metric(&cluster, home, "quorate_fill_waiters") == 1).then_some(()));
-    cluster.kill(victim);
-    let reply = (0..3).map(|_| waiter.line()).collect::<Vec<_>>().join(" ");
-    assert_eq!(reply, "1) (nil) 2) 0 3) 1", "the waiter becomes the filler when the link breaks");
 }

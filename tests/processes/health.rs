@@ -1,14 +1,13 @@
-//! Tests what `can-stop`, `/readyz`, MEMBERS and the log say about slow disks, load, elections,
-//! stops, a lost majority, a wrong address and a clone. `slow_services.c` slows the disks.
+//! Tests what `can-stop`, `/readyz`, MEMBERS and the log say about slow disks, stops, a lost
+//! majority, a wrong address and a clone. `slow_services.c` slows the disks.
 
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_harness::external_programs::compile_library;
 use quorate_harness::releases::copy_directory;
-use quorate_harness::{Client, Cluster, Scratch, free_ports, millis, poll, quorate};
+use quorate_harness::{Client, Cluster, Scratch, free_ports, poll, quorate};
 use rustix::process::Signal;
 
 fn wait_for_line(cluster: &Cluster, id: usize, line: &str) {
@@ -92,44 +91,6 @@ fn equally_slow_disks_permit_a_stop() {
     let Some((cluster, _)) = start_with_slow_disks(&scratch, &[1, 2, 3], "260") else { return };
     (1..=3).for_each(|id| wait_for_line(&cluster, id, "slow disk: a write took"));
     (1..=3).for_each(|id| wait_for_can_stop(&cluster, id, 0, ""));
-}
-
-#[test]
-fn load_and_an_election_change_no_answer() {
-    let mut cluster = Cluster::plan(3).with_default_timing().spawned();
-    let (is_done, address) = (AtomicBool::new(false), cluster.address(1));
-    let mut observer = cluster.client(2);
-    poll("the permissions", || (observer.ask_all("MEMBERS").matches("stop: ok").count() == 3).then_some(()));
-    let (mut answers, mut refusals) = (0, 0);
-    std::thread::scope(|scope| {
-        for _ in 0..16 {
-            scope.spawn(|| {
-                let mut client = Client::try_new(address).expect("the node runs");
-                while !is_done.load(Ordering::Relaxed) {
-                    (0..20).for_each(|_| client.send("INCR n"));
-                    (0..20).for_each(|_| drop(client.line()));
-                }
-            });
-        }
-        let end = millis() + 4000;
-        poll("the end of the load", || {
-            answers += 1;
-            refusals += usize::from(
-                observer.ask_all("MEMBERS").contains("stop: no") || observer.ask("READY") != "+OK",
-            );
-            (millis() > end).then_some(())
-        });
-        is_done.store(true, Ordering::Relaxed);
-    });
-    // A pause of the machine is a true reason for a refusal.
-    assert!(refusals * 10 < answers, "{refusals} of {answers}");
-
-    cluster.kill(1);
-    poll("the log line", || {
-        assert_eq!(observer.ask("READY"), "+OK");
-        cluster.log(2).contains("node 1 is silent: it has no connection").then_some(())
-    });
-    assert!(!cluster.log(2).contains("no leader"));
 }
 
 #[test]

@@ -1,119 +1,18 @@
-//! Tests the option CURSOR of LOCKS, LOCKWAITS, QLIST and QSTATS.
+//! Tests that the command line follows the cursors of lists. The simulated cluster tests the lists.
 
-use quorate_harness::resp::{RespClient, Value};
-use quorate_harness::users::{add_user, log_in};
-use quorate_harness::{Cluster, poll, quorate};
-
-/// Reads a whole list, and calls `between` with each cursor. Returns the sorted values of `field`.
-fn read_all(client: &mut RespClient, words: &str, field: &str, mut between: impl FnMut(&str)) -> Vec<String> {
-    let (mut cursor, mut values) = ("0".to_owned(), Vec::new());
-    loop {
-        let page = client.ask(words.split(' ').chain(["CURSOR", &cursor]));
-        let [next, rows] = page.elements() else { panic!("{words}: {page}") };
-        let value =
-            |row: &Value| Some(row.elements().chunks(2).find(|pair| pair[0].text() == field)?[1].text());
-        values.extend(rows.elements().iter().map(|row| value(row).expect("the field")));
-        cursor = next.text();
-        if cursor == "0" {
-            values.sort();
-            return values;
-        }
-        between(&cursor);
-    }
-}
-
-fn send_all(client: &mut RespClient, lines: impl IntoIterator<Item = String>) {
-    let lines: Vec<String> = lines.into_iter().collect();
-    let replies = client.pipeline(lines.iter().map(|line| line.split(' ')));
-    assert_eq!(replies.iter().find(|reply| matches!(reply, Value::Error(_))), None);
-}
+use quorate_harness::{Cluster, quorate};
 
 #[test]
-fn what_stays_during_a_scan_of_all_shards_is_listed_once() {
-    let cluster = Cluster::start_sharded(1);
-    let [mut client, mut other] = [(); 2].map(|()| cluster.resp_client(1));
-    let names: Vec<String> = (10..70).map(|n| format!("n{n}")).collect();
-    let create = |name: &String| [format!("LOCK {name} OWNER {name} TTL 600000"), format!("PUB {name} m")];
-    send_all(&mut other, names.iter().flat_map(create));
-    let remove = |name: &String| [format!("LOCKFORCE {name}"), format!("QDEL {name}")];
-    for (command, field) in [("LOCKS", "name"), ("QLIST", "topic"), ("QSTATS", "topic")] {
-        let passing: Vec<String> = names.iter().map(|name| format!("{name}-{command}")).collect();
-        send_all(&mut other, passing[..30].iter().flat_map(create));
-        let mut changes = passing[..30].iter().zip(&passing[30..]);
-        let change = |_: &str| {
-            changes
-                .next()
-                .into_iter()
-                .for_each(|(old, new)| send_all(&mut other, [remove(old), create(new)].concat()));
-        };
-        let mut listed = read_all(&mut client, &format!("{command} COUNT 3"), field, change);
-        listed.retain(|name| !name.contains('-'));
-        assert_eq!(listed, names, "{command}");
-        let matching = read_all(&mut client, &format!("{command} MATCH n?5"), field, |_| ());
-        assert_eq!(matching, ["n15", "n25", "n35", "n45", "n55", "n65"], "{command}");
-    }
-
-    // A page can end between the holders of one lock, and between its waiters.
-    send_all(&mut other, names[..5].iter().map(|owner| format!("LOCK one SHARED OWNER {owner} TTL 600000")));
-    assert_eq!(read_all(&mut client, "LOCKS MATCH one COUNT 2", "owner", |_| ()), names[..5]);
-    let mut waiters: Vec<_> = (0..5).map(|_| cluster.resp_client(1)).collect();
-    for (waiter, owner) in waiters.iter_mut().zip(&names[5..]) {
-        waiter.send(["LOCK", "one", "OWNER", owner, "WAIT", "600000"]);
-    }
-    poll("all waiters", || {
-        (read_all(&mut client, "LOCKWAITS COUNT 2", "waiter", |_| ()) == names[5..10]).then_some(())
-    });
-
-    for (words, error) in [
-        ("LOCKS CURSOR 7", "-ERR invalid cursor"),
-        ("QLIST CURSOR 16-0-", "-ERR invalid cursor"),
-        ("LOCKWAITS COUNT 1", "-ERR syntax error: MATCH and COUNT need CURSOR"),
-    ] {
-        assert!(client.ask(words.split(' ')).text().starts_with(error), "{words}");
-    }
-}
-
-#[test]
-fn a_search_that_is_too_long_for_one_request_takes_several_pages() {
+fn show_completes_a_search_that_takes_several_pages() {
     let cluster = Cluster::start(1);
-    let mut client = cluster.resp_client(1);
+    let mut client = cluster.client(1);
     let name = |n: usize| format!("{}{n}", "a".repeat(200));
-    send_all(
-        &mut client,
-        (100..250).flat_map(|n| [format!("LOCK {}", name(n)), format!("PUB {} m", name(n))]),
-    );
+    let lines: Vec<_> = (100..250).map(|n| format!("LOCK {0}\nPUB {0} m", name(n))).collect();
+    assert!(!client.ask_all(&lines.join("\n")).contains('-'));
     let pattern = format!("*{}249", "a".repeat(100));
-    for (command, field, shown) in [("LOCKS", "name", "locks"), ("QLIST", "topic", "queues")] {
-        let refusal = client.ask([command, "MATCH", &pattern]).text();
-        assert!(refusal.starts_with("-ERR") && refusal.contains("use CURSOR"), "{refusal}");
-        let mut pages = 1;
-        assert_eq!(
-            read_all(&mut client, &format!("{command} MATCH {pattern}"), field, |_| pages += 1),
-            [name(249)]
-        );
-        assert!(pages > 4, "{pages}");
+    for (command, shown) in [("LOCKS", "locks"), ("QLIST", "queues")] {
+        assert!(client.ask(&format!("{command} MATCH {pattern}")).contains("use CURSOR"));
         let output = quorate(&cluster, 1, &["-o", "json", "show", shown, &pattern]);
         assert!(output.code == Some(0) && output.out.contains(&name(249)), "{output:?}");
-    }
-}
-
-#[test]
-fn a_cursor_shows_no_foreign_name() {
-    let cluster = Cluster::start_secured(1);
-    add_user(&cluster, "all", "+@all ~*");
-    add_user(&cluster, "app", "+@all ~m:* ~one");
-    let [mut all, mut app] = ["all", "app"].map(|user| log_in(&cluster, 1, user));
-    let names = ["a", "m:1", "m:2", "n", "one", "one-secret"];
-    send_all(&mut all, names.iter().flat_map(|name| [format!("LOCK {name}"), format!("PUB {name} m")]));
-    for (command, field) in [("LOCKS", "name"), ("QLIST", "topic"), ("QSTATS", "topic")] {
-        let own = |cursor: &str| assert!(cursor.ends_with("-6d3a32"), "{command}: {cursor} is not m:2");
-        assert_eq!(read_all(&mut app, &format!("{command} MATCH m:* COUNT 1"), field, own), ["m:1", "m:2"]);
-        let none = |cursor: &str| panic!("{command}: {cursor}");
-        assert_eq!(read_all(&mut app, &format!("{command} MATCH one COUNT 1"), field, none), ["one"]);
-        assert!(app.ask([command, "CURSOR", "0"]).text().starts_with("-NOPERM"));
-        // Cursors at the foreign names `a` and `n`.
-        let mut page = |cursor| app.ask([command, "CURSOR", cursor, "MATCH", "m:*"]);
-        assert_eq!(page("0-0-61").elements()[1].elements().len(), 2);
-        assert_eq!(page("0-0-6e").to_string(), "*2 $1 0 *0");
     }
 }

@@ -1,72 +1,7 @@
-//! Tests SUBSCRIBE, PUBLISH and PUBSUB on three real nodes, over all protocols.
+//! Tests subscribers that a node closes or names in its log.
 
-use quorate_harness::raw_connection::{Socket, request};
+use quorate_harness::raw_connection::Socket;
 use quorate_harness::{Cluster, poll, resp};
-use quorate_protocol::frame::Frame;
-use quorate_protocol::reply::Reply;
-
-#[test]
-fn a_message_reaches_the_subscribers_of_all_nodes_and_protocols() {
-    let cluster = Cluster::start(3);
-    let [mut resp2, mut resp3, mut binary] = [1, 2, 3].map(|node| Socket::new(cluster.address(node)));
-    let (mut lines, mut publisher) = (cluster.client(2), cluster.client(3));
-    resp2.send(&resp::encode(["SUBSCRIBE", "news", "other"]));
-    resp2.expect(
-        b"*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n*3\r\n$9\r\nsubscribe\r\n$5\r\nother\r\n:2\r\n",
-    );
-    resp3.send(b"HELLO 3\r\nPSUBSCRIBE n?ws n*\r\n");
-    while resp3.line() != "n?ws" {}
-    resp3.expect(b":1\r\n>3\r\n$10\r\npsubscribe\r\n$2\r\nn*\r\n:2\r\n");
-    let notice = [Reply::text("subscribe"), Reply::text("news"), Reply::Int(1)];
-    assert_eq!(binary.ask(request(1, "SUBSCRIBE news")), Reply::Array([Reply::Array(notice.into())].into()));
-    assert_eq!(lines.ask("SUBSCRIBE news"), "subscribe news 1");
-
-    assert_eq!(publisher.ask("PUBLISH news hello"), "5", "one client has two matching subscriptions");
-    assert_eq!(publisher.ask("PUBLISH nothing hello"), "1");
-    resp2.expect(b"*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$5\r\nhello\r\n");
-    let by_pattern = |pattern: &str, channel: &str| {
-        let (p, c) = (pattern.len(), channel.len());
-        format!(">4\r\n$8\r\npmessage\r\n${p}\r\n{pattern}\r\n${c}\r\n{channel}\r\n$5\r\nhello\r\n")
-    };
-    for (pattern, channel) in [("n*", "news"), ("n?ws", "news"), ("n*", "nothing")] {
-        resp3.expect(by_pattern(pattern, channel).as_bytes());
-    }
-    let message = Reply::Array(["message", "news", "hello"].map(Reply::text).into());
-    assert_eq!(binary.frame(), Some(Frame::Push { reply: message }));
-    assert_eq!(lines.line(), "message news hello");
-
-    assert_eq!(publisher.ask_all("PUBSUB CHANNELS"), "1) news\n2) other\n");
-    assert_eq!(publisher.ask_all("PUBSUB CHANNELS o*"), "1) other\n");
-    assert_eq!(publisher.ask_all("PUBSUB NUMSUB news none"), "1) news\n2) 3\n3) none\n4) 0\n");
-    assert_eq!(publisher.ask("PUBSUB NUMPAT"), "2");
-
-    // SSUBSCRIBE has its own channels: a message to its channel `news` does not reach the
-    // subscribers of SUBSCRIBE `news`.
-    assert_eq!(lines.ask("SSUBSCRIBE news"), "ssubscribe news 1");
-    assert_eq!(publisher.ask("SPUBLISH news sharded"), "1");
-    assert_eq!(lines.line(), "smessage news sharded");
-    assert_eq!(lines.ask("SUNSUBSCRIBE"), "sunsubscribe news 0");
-    assert_eq!(lines.ask("UNSUBSCRIBE"), "unsubscribe news 0");
-    assert_eq!(lines.ask("PUNSUBSCRIBE"), "punsubscribe (nil) 0");
-    drop(resp3);
-    poll("the end of the patterns", || (publisher.ask("PUBSUB NUMPAT") == "0").then_some(()));
-    assert_eq!(publisher.ask("PUBLISH news last"), "2");
-}
-
-#[test]
-fn a_message_follows_the_earlier_writes_of_its_publisher() {
-    let cluster = Cluster::start(3);
-    let (mut subscriber, mut reader) = (cluster.client(1), cluster.client(1));
-    let mut publisher = Socket::new(cluster.address(2));
-    assert_eq!(subscriber.ask("SUBSCRIBE changed"), "subscribe changed 1");
-    for n in 0..200 {
-        publisher.send(format!("SET key {n}\r\nPUBLISH changed {n}\r\nSET key later\r\n").as_bytes());
-        assert_eq!(subscriber.line(), format!("message changed {n}"));
-        let value = reader.ask("GET key");
-        assert!(value == n.to_string() || value == "later", "{value} after message {n}");
-        publisher.expect(b"+OK\r\n1\r\n+OK\r\n");
-    }
-}
 
 #[test]
 fn a_subscriber_that_does_not_read_is_disconnected_with_a_reason() {

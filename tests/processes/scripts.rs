@@ -12,27 +12,6 @@ const INCREMENT: &str =
     "EVAL \"redis.call('set', KEYS[1], (redis.call('get', KEYS[1]) or 0) + 1) return 1\" 1 n";
 
 #[test]
-fn every_node_knows_a_loaded_script_also_after_a_restart() {
-    let mut cluster = Cluster::start(3);
-    let sha = cluster.client(1).ask("SCRIPT LOAD \"return 'loaded'\"");
-    assert_eq!(cluster.client(2).ask(&format!("EVALSHA {sha} 0")), "loaded");
-    for id in 1..=3 {
-        cluster.kill(id);
-    }
-    for id in 1..=3 {
-        cluster.spawn(id);
-    }
-    for id in 1..=3 {
-        cluster.wait_ready(id);
-    }
-    let mut client = cluster.client(3);
-    assert_eq!(client.ask(&format!("EVALSHA {} 0", sha.to_uppercase())), "loaded");
-    assert_eq!(client.ask("SCRIPT FLUSH"), "+OK");
-    assert!(client.ask(&format!("EVALSHA {sha} 0")).starts_with("-NOSCRIPT"));
-    assert!(client.ask("SCRIPT LOAD \"if\"").starts_with("-ERR Error compiling script"));
-}
-
-#[test]
 fn scripts_that_are_too_deep_or_too_large_get_an_error() {
     let cluster = Cluster::start(1);
     let mut client = cluster.resp_client(1);

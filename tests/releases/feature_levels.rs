@@ -14,8 +14,8 @@ use quorate_engine::journal::{
 use quorate_engine::snapshot::{Loader, Writer};
 use quorate_engine::state::outcome::Ctx;
 use quorate_harness::metrics::metric;
-use quorate_harness::releases::{NEWEST, copy_directory, file_hashes, levels, status_field, wait_for_level};
-use quorate_harness::{Client, Cluster, binary, poll, quorate, run};
+use quorate_harness::releases::{NEWEST, copy_directory, file_hashes, wait_for_level};
+use quorate_harness::{Cluster, binary, poll, quorate, run};
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{LogPos, ShardId};
 use quorate_protocol::op::{Append, Op};
@@ -42,97 +42,26 @@ fn the_version_names_the_feature_level() {
 }
 
 #[test]
-fn a_new_cluster_logs_no_command_below_level_4_although_a_founder_is_absent() {
+fn status_shows_the_level_that_each_member_has_reported() {
     let mut cluster = Cluster::plan(3);
-    cluster.shards = 4;
-    cluster.spawn(1);
-    cluster.spawn(2);
-    let mut client = cluster.client(1);
-    for key in 0..20 {
-        poll("a write", || (client.ask(&format!("SET k{key} v")) == "+OK").then_some(()));
-    }
-    cluster.wait_ready(2);
-    poll("the report of node 1", || {
-        (level_line(&cluster, 2) == "feature level 4 (node 1: 4, node 2: 4, node 3: -)").then_some(())
-    });
-    assert_eq!(metric(&cluster, 1, "quorate_feature_level"), 4);
-    cluster.stop(1);
-    let logs = read(&cluster.data_dir(1)).0.entries;
-    assert_eq!(logs.len(), 4);
-    let commands = logs.values().flatten().filter(|entry| entry.kind == COMMANDS);
-    assert_eq!(commands.filter_map(|entry| Batch::level_of(&entry.data)).min(), Some(FeatureLevel(4)));
-}
-
-#[test]
-fn the_level_rises_when_the_last_member_allows_it_and_never_falls() {
-    let mut cluster = Cluster::plan(3);
-    cluster.shards = 4;
+    let wait_for_line = |cluster: &Cluster, line: &str| {
+        poll(line, || (level_line(cluster, 2) == line).then_some(()));
+    };
     // Node 2 is the only other founder that runs, so the first leader learns of the limit.
     spawn_limited(&mut cluster, 1);
     cluster.spawn(2);
-    cluster.wait_ready(2);
+    wait_for_line(&cluster, "feature level 1 (node 1: 1, node 2: 4, node 3: -)");
     cluster.spawn(3);
-    (1..=3).for_each(|node| cluster.wait_ready(node));
-    assert_eq!(level_line(&cluster, 2), "feature level 1 (node 1: 1, node 2: 4, node 3: 4)");
-
+    let limited = "feature level 1 (node 1: 1, node 2: 4, node 3: 4)";
+    wait_for_line(&cluster, limited);
     cluster.stop(1);
-    poll("a write", || (cluster.client(2).ask("SET k v") == "+OK").then_some(()));
-    assert_eq!(levels(&cluster, 2), [1].into());
-    assert_eq!(
-        level_line(&cluster, 2),
-        "feature level 1 (node 1: 1, node 2: 4, node 3: 4)",
-        "the report is stored"
-    );
+    wait_for_line(&cluster, limited);
 
     cluster.spawn(1);
     (1..=3).for_each(|node| wait_for_level(&cluster, node, NEWEST));
     let status: serde_json::Value =
         serde_json::from_str(&quorate(&cluster, 1, &["--output", "json", "status"]).out).expect("JSON");
     assert_eq!((&status["level"], &status["nodes"][2]["reported_level"]), (&4.into(), &4.into()));
-
-    cluster.stop(1);
-    spawn_limited(&mut cluster, 1);
-    cluster.wait_ready(1);
-    assert_eq!(status_field(&cluster, 1, "reported_level"), "4", "the operator must not see a way back");
-    assert!(cluster.log(1).contains("--max-feature-level 1 has no effect"), "{}", cluster.log(1));
-    poll("a read", || (cluster.client(1).ask("GET k") == "v").then_some(()));
-}
-
-fn messages(client: &mut Client, topic: &str) -> u64 {
-    let info = client.ask_all(&format!("QINFO {topic}"));
-    info.lines().find_map(|line| line.strip_prefix("messages: ")?.parse().ok()).unwrap_or(0)
-}
-
-fn make_dead_letters(client: &mut Client, count: u64) {
-    assert_eq!(client.ask("QSET t MAXDELIVER 1"), "+OK");
-    client.ask_all(&(0..count).map(|n| format!("PUB t m{n}")).collect::<Vec<_>>().join("\n"));
-    client.ask_all(&format!("FETCH t COUNT {count} LEASE 1 DETACHED"));
-    poll("the dead letters", || (messages(client, "t.dlq") == count).then_some(()));
-}
-
-#[test]
-fn every_dead_letter_that_redrive_counts_has_arrived_for_the_next_command() {
-    let cluster = Cluster::start(3);
-    let (mut client, mut other) = (cluster.client(1), cluster.client(2));
-    for (next, reply) in
-        [("QDEL t.dlq", "0"), ("PURGE t.dlq", "0"), ("FETCH t.dlq", "(nil)"), ("REDRIVE t.dlq", "0")]
-    {
-        make_dead_letters(&mut client, 1000);
-        // As `printf … | nc -N` does, the client sends both commands and closes its side.
-        let mut pipeline = cluster.client(3);
-        pipeline.send(&format!("REDRIVE t.dlq\n{next}"));
-        pipeline.shutdown_write();
-        assert_eq!([pipeline.line(), pipeline.line()], ["1000", reply], "{next}");
-        assert_eq!(other.ask("QDEL t"), "1000", "after {next}");
-    }
-
-    // A deletion by another client takes effect before the REDRIVE or after it.
-    make_dead_letters(&mut client, 1000);
-    client.send("REDRIVE t.dlq");
-    let deleted: u64 = other.ask("QDEL t.dlq").parse().expect("a number");
-    assert!(deleted == 0 || deleted == 1000, "{deleted}");
-    assert_eq!(client.line(), (1000 - deleted).to_string());
-    assert_eq!(messages(&mut other, "t"), 1000 - deleted);
 }
 
 fn read(directory: &Path) -> (Recovered, journal::Journal, Vec<Io>) {
@@ -310,23 +239,4 @@ fn replicas_that_differ_are_logged_counted_and_shown_and_must_not_stop() {
     wait_for(&cluster, 1, 0);
     wait_for(&cluster, 2, 0);
     assert_eq!(metric(&cluster, 1, "quorate_divergences_total"), 1);
-}
-
-#[test]
-fn a_client_can_keep_the_cursor_of_scan_in_a_double() {
-    let mut cluster = Cluster::plan(1);
-    cluster.shards = 64;
-    cluster.spawn_all();
-    let mut client = cluster.client(1);
-    let pairs: Vec<String> = (0..500).map(|n| format!("key{n} v")).collect();
-    poll("the keys", || (client.ask(&format!("MSET {}", pairs.join(" "))) == "+OK").then_some(()));
-    let (mut cursor, mut keys) = (0.0, 0);
-    while cursor != 0.0 || keys == 0 {
-        let page = client.ask_all(&format!("SCAN {cursor} COUNT 3"));
-        let number = page.split_whitespace().nth(1).expect("a cursor");
-        assert!(number.parse::<u64>().is_ok_and(|number| number < 1 << 53), "{page}");
-        cursor = number.parse::<f64>().expect("a number");
-        keys += page.matches("key").count();
-    }
-    assert_eq!(keys, 500);
 }

@@ -1,6 +1,5 @@
 //! Tests that the data, interfaces and programs of earlier releases still work.
 
-mod conditional_writes;
 mod feature_levels;
 mod first_release;
 mod interface;

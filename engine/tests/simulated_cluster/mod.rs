@@ -1,7 +1,11 @@
 //! A cluster of engines for tests, with a reliable network and reliable disks.
 //!
-//! The simulator in `tests/simulated/simulator` also simulates faults of networks and disks.
+//! `disk.rs` and `effects.rs` also serve the cluster with the server's connections, in
+//! `tests/simulated/cluster`. Only the simulator has faults of networks and disks.
 #![allow(dead_code, reason = "each test file uses a part of the functions")]
+
+mod disk;
+mod effects;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -10,128 +14,18 @@ use quorate_engine::cache::CacheEffect;
 use quorate_engine::deliberate_bugs::ActiveBug;
 use quorate_engine::effect::{Effect, Input, NodeCommand, Now, Request, RequestKind, Side, TICK};
 use quorate_engine::engine::{Config, Counts, Engine};
-use quorate_engine::journal::{Entry, File, FilePart, Io, Meta, RESET, Recovered, ReplicaRecord};
+use quorate_engine::journal::{Io, Meta};
 use quorate_protocol::acl::User;
 use quorate_protocol::command::{Command, parse};
 use quorate_protocol::feature_level::FeatureLevel;
-use quorate_protocol::id::{Boot, ClusterId, Identity, NodeId, ShardId};
-use quorate_protocol::members::MemberList;
+use quorate_protocol::id::{Boot, NodeId, ShardId};
 use quorate_protocol::op::{Expiry, Op, Set, When};
-use quorate_protocol::peer::{SnapshotFrame, SnapshotPiece};
+use quorate_protocol::peer::SnapshotFrame;
 use quorate_protocol::placement::Zone;
 use quorate_protocol::reply::Reply;
 
-/// The durable state of a node.
-#[derive(Default, Clone)]
-pub(crate) struct Disk {
-    pub(crate) rows: BTreeMap<ShardId, ReplicaRecord>,
-    pub(crate) entries: BTreeMap<ShardId, Vec<Entry>>,
-    pub(crate) files: BTreeMap<File, Vec<u8>>,
-    pub(crate) members: Option<MemberList>,
-}
-
-impl Disk {
-    fn write(&mut self, rows: Vec<(ShardId, ReplicaRecord)>, entries: Vec<Entry>) {
-        self.rows.extend(rows);
-        for entry in entries {
-            let log = self.entries.entry(entry.shard).or_default();
-            if entry.kind == RESET {
-                log.clear();
-                continue;
-            }
-            let existing = log.partition_point(|existing| existing.index < entry.index);
-            log.truncate(existing);
-            log.push(entry);
-        }
-    }
-
-    /// Removes the log entries that snapshots replace, as the journal of a server does.
-    pub(crate) fn compact(&mut self) {
-        for (shard, log) in &mut self.entries {
-            let covered = self.rows.get(shard).map_or(0, |record| record.snapshot.0);
-            log.drain(..log.partition_point(|entry| entry.index <= covered));
-        }
-    }
-
-    fn perform(&mut self, ios: Vec<Io>) {
-        for io in ios {
-            match io {
-                Io::Write { file, offset, bytes } => {
-                    let content = self.files.entry(file).or_default();
-                    let (start, end) = (
-                        usize::try_from(offset).expect("a file fits in memory"),
-                        usize::try_from(offset).expect("a file fits in memory") + bytes.len(),
-                    );
-                    content.resize(content.len().max(end), 0);
-                    content[start..end].copy_from_slice(&bytes);
-                }
-                Io::Remove { file } => drop(self.files.remove(&file)),
-                Io::Create { .. } | Io::Sync { .. } => {}
-            }
-        }
-    }
-
-    /// Reads parts of files. Returns `None` if a file does not exist.
-    fn read(&self, parts: &[FilePart]) -> Option<Bytes> {
-        let read = |part: &FilePart| {
-            let file = self.files.get(&part.file)?;
-            let place = |offset: u64| usize::try_from(offset).expect("a file fits in memory").min(file.len());
-            Some(&file[place(part.offset)..place(part.offset + part.length)])
-        };
-        let parts: Option<Vec<&[u8]>> = parts.iter().map(read).collect();
-        Some(parts?.concat().into())
-    }
-
-    /// Returns the state that the journal of a server would recover from this disk.
-    pub(crate) fn recover(&self, meta: Meta) -> Recovered {
-        let mut entries = self.entries.clone();
-        let mut snapshots = BTreeMap::new();
-        for (&shard, record) in &self.rows {
-            if let Some(log) = entries.get_mut(&shard) {
-                log.retain(|entry| entry.index > record.snapshot.0);
-            }
-            if record.snapshot.0 > 0 {
-                let file = &self.files[&File::Snapshot(shard, record.snapshot.0)];
-                snapshots.insert(shard, Bytes::from(file.clone()));
-            }
-        }
-        let mut messages: BTreeMap<ShardId, BTreeMap<u64, Bytes>> = BTreeMap::new();
-        for (name, file) in &self.files {
-            if let File::Messages(shard, number) = name {
-                messages.entry(*shard).or_default().insert(*number, file.clone().into());
-            }
-        }
-        Recovered {
-            meta,
-            records: self.rows.clone(),
-            snapshots,
-            messages,
-            entries,
-            damage: Vec::new(),
-            members: self.members.clone(),
-            lockout_us: 0,
-        }
-    }
-}
-
-/// A file with queue messages that is mapped into memory. As in the server, another thread frees a
-/// large file, so that the engine need not wait.
-struct Mapping(Vec<u8>);
-
-impl AsRef<[u8]> for Mapping {
-    fn as_ref(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-impl Drop for Mapping {
-    fn drop(&mut self) {
-        if self.0.len() > 1 << 20 {
-            let bytes = std::mem::take(&mut self.0);
-            std::thread::spawn(move || drop(bytes));
-        }
-    }
-}
+pub(crate) use disk::{Disk, meta};
+use effects::Outcome;
 
 /// Measures the duration of engine turns, with a clock that the benchmark provides.
 pub(crate) struct Watch {
@@ -229,17 +123,6 @@ pub(crate) struct SimulatedCluster {
     /// If set, measures the work of a turn: a function that reads two counters of an engine, and
     /// for each counter its largest increase in one turn.
     pub(crate) turn_work: TurnWork,
-}
-
-pub(crate) fn meta(node: u64, founders: &[(NodeId, String)]) -> Meta {
-    Meta {
-        cluster: ClusterId(1),
-        node: NodeId(node),
-        identity: Identity(u128::from(node)),
-        boot: Boot(1),
-        shards: 16,
-        founders: founders.to_vec(),
-    }
 }
 
 impl SimulatedCluster {
@@ -357,7 +240,16 @@ impl SimulatedCluster {
         self.leaders().iter().all(|leader| leader.is_some_and(|(node, _)| nodes.contains(&node)))
     }
 
-    fn send(&mut self, from: NodeId, to: NodeId, input: Input) {
+    fn send(&mut self, from: NodeId, to: NodeId, mut input: Input) {
+        match &mut input {
+            Input::Raft { frame, .. } => {
+                frame.messages.retain(|message| Some(message.kind) != self.lost_message_kind);
+            }
+            Input::Snapshot { frame: SnapshotFrame::Piece(piece), .. } => {
+                *self.sent.entry(to).or_default() += piece.bytes.len();
+            }
+            _ => {}
+        }
         if !self.cut_links.contains(&(from.0, to.0))
             && !self.cut_off.contains(&from)
             && !self.cut_off.contains(&to)
@@ -412,72 +304,35 @@ impl SimulatedCluster {
     }
 
     pub(crate) fn perform(&mut self, node: NodeId, effect: Effect) {
-        let disk = self.disks.get_mut(&node).expect("every node has a disk");
-        match effect {
-            Effect::Persist(persist) => {
-                disk.write(persist.records, persist.entries);
-                disk.members = persist.members.or(disk.members.take());
-                persist.unneeded.iter().for_each(|file| drop(disk.files.remove(file)));
-                if self.suspended_commits.contains(&node) {
-                    self.unreported_commits.insert(node, persist.seq);
-                    return;
-                }
-                self.inbox.push_back((node, Input::Persisted(persist.seq)));
-            }
+        let effect = match effect {
             Effect::Background { number, ios } if self.suspended_writers.contains(&node) => {
-                self.suspended_plans.push((node, number, ios));
+                return self.suspended_plans.push((node, number, ios));
             }
-            Effect::Background { number, ios } => {
-                disk.perform(ios);
-                self.inbox.push_back((node, Input::BackgroundDone(number)));
+            effect => effect,
+        };
+        let disk = self.disks.get_mut(&node).expect("every node has a disk");
+        match effects::perform(node, disk, effect) {
+            Outcome::DiskDone(Input::Persisted(seq)) if self.suspended_commits.contains(&node) => {
+                self.unreported_commits.insert(node, seq);
             }
-            Effect::SendPiece { to, at, parts } => {
-                let bytes = disk.read(&parts).unwrap_or_default();
-                *self.sent.entry(to).or_default() += bytes.len();
-                let frame = SnapshotFrame::Piece(SnapshotPiece { at, bytes });
-                self.send(node, to, Input::Snapshot { from: node, frame });
-            }
-            Effect::ReadPiece { conn, request, parts } => {
-                let bytes = Ok(disk.read(&parts));
-                self.inbox.push_back((node, Input::PieceRead { conn, request, bytes }));
-            }
-            Effect::Map(file) => {
-                let bytes = disk.files.get(&file).map(|file| Bytes::from_owner(Mapping(file.clone())));
-                self.inbox.push_back((node, Input::Mapped { file, bytes }));
-            }
-            Effect::ReadLog { shard, from } => {
-                let is_needed = disk.rows.get(&shard).is_some_and(|record| from > record.snapshot.0);
-                let entries = disk.entries.get(&shard).filter(|_| is_needed);
-                let entries =
-                    entries.map(|log| log[log.partition_point(|entry| entry.index < from)..].to_vec());
-                self.inbox.push_back((node, Input::LogRead { shard, from, entries }));
-            }
-            Effect::Stop(why) => panic!("{why}"),
-            Effect::Snapshot { to, frame } => self.send(node, to, Input::Snapshot { from: node, frame }),
-            Effect::Raft { to, mut frame } => {
-                frame.messages.retain(|message| Some(message.kind) != self.lost_message_kind);
-                self.send(node, to, Input::Raft { from: node, frame: Box::new(frame) });
-            }
-            Effect::Link { peer, side, frame } => {
-                let other = if side == Side::Opener { Side::Reached } else { Side::Opener };
-                self.send(node, peer, Input::Link { peer: node, side: other, frame });
-            }
+            Outcome::DiskDone(input) => self.inbox.push_back((node, input)),
+            Outcome::Sent(to, input) => self.send(node, to, input),
+            Outcome::Logged(_, line) => self.logs.push((node, line)),
+            Outcome::ForServer(effect) => self.record(node, effect),
+            Outcome::Nothing => {}
+        }
+    }
+
+    /// Keeps what tests check of the effects on connections, caches and users.
+    fn record(&mut self, node: NodeId, effect: Effect) {
+        match effect {
             Effect::Reply { conn, request, reply } => self.replies.push((node, conn, request, reply)),
             Effect::Cache(CacheEffect::Fill { key, until, .. }) => {
                 self.cached_until.insert((node, key), until);
             }
             Effect::Users(users) => self.users.entry(node).or_default().0 = users,
             Effect::UsersValidUntil(until) => self.users.entry(node).or_default().1 = until,
-            Effect::Push { .. }
-            | Effect::Close { .. }
-            | Effect::BypassCache(_)
-            | Effect::ReadAhead(_)
-            | Effect::Members(_)
-            | Effect::FeatureLevel(_)
-            | Effect::Cache(_)
-            | Effect::Track(_) => {}
-            Effect::Log(_, line) => self.logs.push((node, line)),
-            Effect::LogEvent(_, event) => self.logs.push((node, event.to_string())),
+            _ => {}
         }
     }
 

@@ -137,6 +137,11 @@ impl<S: Session> Driver<S> {
                     self.waits_since_us = now_us;
                     break;
                 }
+                Next::Wait(InputWait::Bytes | InputWait::Stall)
+                    if connection.node.shared.stopping.is_cancelled() =>
+                {
+                    connection.stop_reading();
+                }
                 Next::Wait(_) => {
                     let waited_us = u128::from(now_us - self.waits_since_us);
                     return Ok(

@@ -86,7 +86,7 @@ fn stop_at_once(why: &str) -> ! {
 /// The time limit for a stopping node to report its closed client connections to the shards. When a
 /// shard gets the report, it releases the locks of these connections at once. Without the report,
 /// the shard would release them only after it has heard nothing from the node for some time.
-const CLOSE_REPORT_TIMEOUT_US: u64 = 500_000;
+pub const CLOSE_REPORT_TIMEOUT_US: u64 = 500_000;
 
 /// Runs the engine until the node stops and has reported its closed client connections to the
 /// shards.

@@ -39,10 +39,10 @@ use crate::{admin_port, memory, peers};
 use event_loop::DiskListener;
 
 /// The time limit for a stopping node to answer the requests that it has already read.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time limit for a stopping node to transfer the leadership of its shards to other nodes. The
 /// transfer is the first step of the stop.
-const RESIGN_TIMEOUT: Duration = Duration::from_secs(2);
+pub const RESIGN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The approximate memory of a key that the node remembers for CLIENT TRACKING.
 const TRACKED_KEY_BYTES: usize = 512;
 const LOADING_STATUS: &str = "loading the data directory";

@@ -53,33 +53,6 @@ fn a_frozen_leader_is_replaced_and_serves_no_stale_value() {
 }
 
 #[test]
-fn waiting_requests_survive_the_death_of_the_leader() {
-    let mut cluster = Cluster::plan(3).with_default_timing().spawned();
-    let leader = cluster.leader(1);
-    let (near, far) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    let mut holder = cluster.client(near);
-    let held: u64 = holder.ask("LOCK db OWNER holder TTL 600000").parse().expect("a fencing token");
-    let mut waiter = cluster.client(far);
-    waiter.send("LOCK db OWNER waiter WAIT 600000");
-    let mut consumer = cluster.client(far);
-    consumer.send("FETCH jobs BLOCK 600000");
-    let waiting = |line: &str, client: &mut Client| client.ask_all(line).contains("waiting: 1");
-    let mut observer = cluster.client(near);
-    poll("a waiting LOCK and a waiting FETCH", || {
-        (waiting("LOCKINFO db", &mut observer) && waiting("QINFO jobs", &mut observer)).then_some(())
-    });
-    cluster.kill(leader);
-    poll("a new leader", || (cluster.leader(near) != leader).then_some(()));
-    poll("the release of the lock", || {
-        (holder.ask(&format!("UNLOCK db OWNER holder TOKEN {held}")) == "1").then_some(())
-    });
-    let token: u64 = waiter.line().parse().expect("the waiter is granted the lock");
-    assert!(token > held);
-    let id = poll("a published message", || observer.ask("PUB jobs late ID once").parse::<u64>().ok());
-    assert_eq!(consumer.line(), format!("1) {id} 1 late"));
-}
-
-#[test]
 fn a_stopping_node_completes_its_requests_and_releases_its_locks() {
     let mut cluster = Cluster::plan(3).sharded().with_default_timing().spawned();
     let leader = cluster.leader(1);
@@ -160,19 +133,4 @@ fn a_single_node_keeps_all_data_when_it_is_killed() {
         kill_process(Pid::from_child(&node), Signal::KILL).expect("a child process");
         node.wait().expect("a child process");
     }
-}
-
-/// Before a leader stops, it transfers leadership to another node. So clients do not have to wait
-/// for an election.
-#[test]
-fn a_stopping_leader_transfers_its_shards() {
-    let mut cluster = Cluster::plan(3).sharded().with_default_timing().spawned();
-    let leader = cluster.leader(1);
-    assert!(cluster.log(leader).contains("this node leads shards"));
-    assert_eq!(cluster.stop(leader), Some(0));
-    let log = cluster.log(leader);
-    let last = log.lines().rfind(|line| line.contains("this node leads")).expect("the node has led shards");
-    assert!(last.contains("leads no shard"), "{log}");
-    let other = leader % 3 + 1;
-    assert_eq!(cluster.client(other).ask("LOCK db").parse::<u64>().map(drop), Ok(()));
 }

@@ -2,11 +2,9 @@
 //! can move before others join it.
 
 use std::fs;
-use std::net::TcpStream;
 use std::process::Command;
 
 use quorate_harness::{Cluster, binary, free_ports, poll, run};
-use rustix::process::Signal;
 
 /// Starts three nodes that have a key, and that know each other's data directories.
 fn cluster_with_data(flags: &[&'static str]) -> Cluster {
@@ -156,25 +154,4 @@ fn a_node_that_cannot_reach_the_leader_gets_no_vote() {
     assert!(cluster.client(second).ask("GET k").starts_with("-CLUSTERDOWN"));
     assert!(cluster.log(second).contains(&format!("cannot connect to node 1 at 127.0.0.1:{old_port}")));
     assert_eq!(cluster.client(1).ask("APPEND k w"), "2");
-}
-
-#[test]
-fn a_founder_that_starts_late_waits_for_the_level_before_it_flushes() {
-    let mut cluster = Cluster::plan(3);
-    (1..=2).for_each(|id| cluster.spawn(id));
-    cluster.wait_ready(1);
-    let mut first = cluster.client(1);
-    assert_eq!(["SELECT 1", "SET k v"].map(|line| first.ask(line)), ["+OK"; 2]);
-    (1..=2).for_each(|id| cluster.signal(id, Signal::STOP));
-    cluster.spawn(3);
-    poll("the port", || TcpStream::connect(cluster.address(3)).ok());
-    let mut late = cluster.resp_client(3);
-    let reply = late.ask(["HSET", "h", "f", "v"]).text();
-    assert!(reply.starts_with("-CLUSTERDOWN"), "the node cannot know that the level is too low: {reply}");
-    late.send(["FLUSHALL"]);
-    (1..=2).for_each(|id| cluster.signal(id, Signal::CONT));
-    if late.read().text() != "OK" {
-        poll("the flush", || (late.ask(["FLUSHALL"]).text() == "OK").then_some(()));
-    }
-    assert_eq!(poll("the size", || first.ask("DBSIZE").parse::<u64>().ok()), 0);
 }

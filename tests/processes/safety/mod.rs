@@ -6,7 +6,6 @@ mod cache_coherence;
 mod crash;
 mod crashes_under_load;
 mod disk_failures;
-mod fencing_tokens;
 mod founding;
 mod key_file_reloads;
 mod lock_holder_failures;

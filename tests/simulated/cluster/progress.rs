@@ -5,7 +5,7 @@ use quorate_thread_cluster::{Setup, ThreadCluster};
 #[test]
 fn a_frozen_node_costs_the_clients_of_the_others_no_lock() {
     for frozen in 1..=5 {
-        let setup = Setup { nodes: 5, shards: 8, round_trip_us: 150_000, seed: frozen };
+        let setup = Setup { round_trip_us: 150_000, seed: frozen, ..Setup::new(5, 8) };
         let mut cluster =
             ThreadCluster::start_with(setup, |config| config.election_timeout_min_us = 3_000_000);
         cluster.run_for(20_000_000);

@@ -141,7 +141,7 @@ impl Run {
         for _ in 0..steps {
             for user in &mut *users {
                 if self.rng.chance(4) {
-                    self.cluster.kill(user.client);
+                    self.cluster.kill_connection(user.client);
                     *user = self.connect();
                 }
                 if user.unanswered.is_empty() {

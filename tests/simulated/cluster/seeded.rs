@@ -28,8 +28,7 @@ impl Run {
     /// With `has_faults`, nodes are cut off, and the leaders of some runs are often busy.
     pub(crate) fn new(seed: u64, has_faults: bool, bug: Option<Bug>) -> Self {
         let mut rng = Rng::new(seed, 0);
-        let setup =
-            Setup { nodes: 3, shards: SHARDS, round_trip_us: rng.pick(&[2000, 10_000, 20_000]), seed };
+        let setup = Setup { round_trip_us: rng.pick(&[2000, 10_000, 20_000]), seed, ..Setup::new(3, SHARDS) };
         let has_busy_leaders = has_faults && rng.chance(300);
         let cluster = ThreadCluster::start_with(setup, |config| {
             config.bug = ActiveBug(bug);

@@ -2,11 +2,12 @@
 //! lists their inputs.
 
 mod protocols;
+mod settings;
 
-use quorate_protocol::feature_level::FeatureLevel;
 use quorate_thread_cluster::{Client, Setup, ThreadCluster};
 
 use protocols::Protocol;
+use settings::{number, set_in_cluster, set_in_node};
 
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/replies");
 
@@ -31,6 +32,7 @@ transcripts! {
     causes
     connections
     databases
+    failovers
     fencing_tokens
     hashes
     job_ends
@@ -38,6 +40,7 @@ transcripts! {
     live_messages
     locks
     queues
+    restarts
     scripts
     scripts_as_in_redis
     steps
@@ -65,10 +68,6 @@ fn check(name: &str) {
     });
 }
 
-fn number<T: std::str::FromStr>(text: &str) -> T {
-    text.parse().unwrap_or_else(|_| panic!("'{text}' is no number"))
-}
-
 #[derive(Clone)]
 struct Connection {
     name: String,
@@ -78,56 +77,79 @@ struct Connection {
 
 struct Case {
     cluster: ThreadCluster,
-    nodes: u64,
     connections: Vec<Connection>,
 }
 
 impl Case {
     fn start(settings: &str) -> Self {
         let mut setup = Setup { shards: 1, round_trip_us: ROUND_TRIP_US, ..Setup::default() };
-        let mut level = FeatureLevel::NEWEST;
-        for setting in settings.split(' ') {
-            match setting.split_once('=') {
-                Some(("nodes", value)) => setup.nodes = number(value),
-                Some(("shards", value)) => setup.shards = number(value),
-                Some(("seed", value)) => setup.seed = number(value),
-                Some(("level", value)) => level = FeatureLevel(number(value)),
-                _ => panic!("'{setting}' is no setting"),
-            }
+        let mut settings: Vec<&str> = settings.split(' ').collect();
+        settings.retain(|setting| !set_in_cluster(&mut setup, setting));
+        let mut cluster = ThreadCluster::start_with(setup, |config| {
+            settings.iter().for_each(|setting| set_in_node(config, setting));
+        });
+        if setup.shards == 1 {
+            // So the inputs can name the leader.
+            cluster.wait_for_preferred_leaders();
         }
-        let mut cluster = ThreadCluster::start_with(setup, |config| config.max_level = level);
         cluster.run_for(START_TIME_US);
-        Self { cluster, nodes: setup.nodes, connections: Vec::new() }
+        Self { cluster, connections: Vec::new() }
     }
 
     fn perform(&mut self, input: &str) -> String {
         let mut output = String::new();
-        match input.split_once(' ').expect("an input has several words") {
+        match input.split_once(' ').unwrap_or((input, "")) {
             ("connect", list) => list.split(' ').for_each(|connection| self.connect(connection)),
             ("advance", ms) => self.cluster.run_for(1000 * number::<u64>(ms)),
             ("close", name) => {
                 let client = self.connection(name).client;
                 self.connections.retain(|connection| connection.client != client);
-                self.cluster.buffers(client).has_input_ended = true;
+                self.cluster.close(client);
                 self.cluster.run_for(INPUT_TIME_US);
             }
-            ("gauge", name) => {
-                output = (1..=self.nodes).map(|node| self.gauge(node, name)).sum::<u64>().to_string()
+            ("gauge", name) => output = self.cluster.metric_sum(&format!("quorate_{name}")).to_string(),
+            ("metric", words) => {
+                let (node, name) = words.split_once(' ').expect("metric NODE NAME");
+                output = self.cluster.metric(number(node), &format!("quorate_{name}"));
             }
-            (name, commands) => output = self.ask(name, commands),
+            ("log", words) => {
+                let (node, text) = words.split_once(' ').expect("log NODE TEXT");
+                let line = self.cluster.log(number(node)).lines().rfind(|line| line.contains(text));
+                output.extend(line);
+            }
+            (name, commands) if self.connections.iter().any(|connection| connection.name == name) => {
+                output = self.ask(name, commands);
+            }
+            (verb, words) => self.change_cluster(verb, words),
         }
         output.lines().flat_map(|line| [line, "\n"]).collect::<String>() + &self.take_output()
     }
 
-    fn gauge(&self, node: u64, name: &str) -> u64 {
-        let counts = self.cluster.shared(node).counts.lock();
-        let value = match name {
-            "fill_leads" => counts.fills[0],
-            "fill_waiters" => counts.fills[1],
-            "waiting_reads" => counts.waiting_reads,
-            _ => panic!("'{name}' is no gauge"),
-        };
-        value as u64
+    fn change_cluster(&mut self, verb: &str, words: &str) {
+        let cluster = &mut self.cluster;
+        let (settings, nodes): (Vec<&str>, Vec<&str>) = words.split(' ').partition(|word| word.contains('='));
+        let nodes = nodes.into_iter().map(number::<u64>);
+        match verb {
+            "kill" => nodes.for_each(|node| cluster.kill(node)),
+            "stop" => nodes.for_each(|node| cluster.stop(node)),
+            "freeze" => nodes.for_each(|node| cluster.freeze(node)),
+            "thaw" => nodes.for_each(|node| cluster.thaw(node)),
+            "isolate" => nodes.for_each(|node| cluster.isolate(node, false)),
+            "cut" => {
+                let [first, second] = Vec::from_iter(nodes).try_into().expect("cut NODE NODE");
+                cluster.cut(first, second, false);
+            }
+            "repair" => cluster.repair(),
+            "restart" => {
+                for node in nodes {
+                    settings.iter().for_each(|setting| set_in_node(cluster.config(node), setting));
+                    cluster.start_node(node);
+                }
+            }
+            "ready" => cluster.wait_ready(),
+            _ => panic!("'{verb}' is no input, and is not connected"),
+        }
+        cluster.run_for(INPUT_TIME_US);
     }
 
     fn connection(&self, name: &str) -> Connection {

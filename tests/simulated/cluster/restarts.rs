@@ -1,0 +1,38 @@
+//! Tests nodes that start again from snapshots and message files.
+
+use quorate_engine::journal::File;
+use quorate_thread_cluster::{Setup, ThreadCluster};
+
+#[test]
+fn a_follower_fetches_the_files_that_it_has_missed_and_serves_them_after_a_restart() {
+    let mut cluster = ThreadCluster::start_with(Setup::new(3, 1), |config| {
+        config.log_memory = 4096;
+        config.message_memory = 4096;
+    });
+    cluster.wait_for_preferred_leaders();
+    cluster.kill(3);
+    let (client, bodies) = (cluster.connect(1), Vec::from_iter((0..300).map(|n| format!("{n:01000}"))));
+    for (n, body) in bodies.iter().enumerate() {
+        cluster.ask(client, &format!("PUB jobs {body}"));
+        if n == 200 {
+            cluster.run_for(15_000_000);
+            assert_eq!(cluster.ask_last(client, "SNAPSHOT"), "OK");
+        }
+    }
+    cluster.kill(2);
+    cluster.start_node(3);
+    cluster.wait_ready();
+    assert_eq!(cluster.ask_last(client, "SET k v"), "OK");
+    assert!(cluster.files(3).any(|file| matches!(file, File::Snapshot(..))));
+    assert!(cluster.files(3).any(|file| matches!(file, File::Messages(..))));
+
+    // Only node 3 has the last write, so it leads.
+    cluster.kill(1);
+    cluster.kill(3);
+    (2..=3).for_each(|node| cluster.start_node(node));
+    cluster.wait_ready();
+    assert_eq!(cluster.leader(0), Some(3));
+    let client = cluster.connect(3);
+    let jobs = cluster.call(client, ["FETCH", "jobs", "COUNT", "1000"]);
+    assert!(jobs.elements().iter().map(|job| job.elements()[2].text()).eq(bodies), "{jobs:.200}");
+}
