@@ -28,6 +28,8 @@ class Row:
 
 NAP = ["sleep", "nap", 200]
 REFUND = ["step", "refund", "write"]
+# More calls than a worker refuses before it gives a handler up.
+LETTERS = "abcdefghijkl"
 TABLE = {
     "replay": Row([["step", "a", "write"], NAP, ["step", "b", "write"]], ["a", "b"], "a b", 2),
     "own_transaction": Row([["do", "", "write"], ["step", "a", "write"], NAP], ["a"], "a", 2),
@@ -68,6 +70,21 @@ TABLE = {
     "repeated_name": Row([["step", "a", "write"], ["sleep?", "a", 1]], "used twice", "a", 1),
     "empty_name": Row([["step?", "", "write"]], "1 to 256 bytes"),
     "nested_call": Row([["step?", "a", [NAP]]], "do not nest", "a"),
+    "nested_step": Row([["step?", "a", [REFUND]]], "put a timeout inside the function of its step", "a"),
+    "nested_read": Row(
+        [["spawn", "c", [["step", "b", "return"]]], ["join", "", 0], ["step", "a", [["result", "c", 0]]]],
+        [[["b"]]],
+        "a",
+        circumstance="other_language",
+    ),
+    "rejection_after_misuse": Row([["step?", "", "write"], ["do", "", "reject"]], "1 to 256 bytes"),
+    "misuse_after_error": Row([["step?", "a", "raise"], ["step", "", "write"]], "1 to 256 bytes", "a a"),
+    "calls_after_suspension": Row(
+        [["sleep?", "nap", 200], *(["step?", name, "write"] for name in LETTERS)],
+        list(LETTERS),
+        " ".join(LETTERS),
+        len(LETTERS),
+    ),
     "lock_outside": Row([["do", "", "lock"], NAP], "holds a lock"),
     "large_value": Row([["step?", "a", "write+large"]], "8 MiB", "a"),
     "wrong_value": Row([["step?", "a", "write+function"]], "the value of the step", "a"),

@@ -67,8 +67,8 @@ function reportOutcome(job, error) {
 }
 
 /** Runs a script of step_outcomes.py. */
-async function play(job, script) {
-  const [values, children] = [[], new Map()];
+async function play(job, script, children = new Map()) {
+  const values = [];
   const act = async (actions) => {
     let result;
     for (const action of actions.split("+")) result = await steps[action](job);
@@ -78,7 +78,7 @@ async function play(job, script) {
     step: (name, argument) =>
       job.step(name, async () => {
         report("ran", job.topic, name);
-        return (await (Array.isArray(argument) ? play(job, argument) : act(argument))) ?? name;
+        return (await (Array.isArray(argument) ? play(job, argument, children) : act(argument))) ?? name;
       }),
     wait: (name, timeout) => job.waitFor(name, { timeout: timeout || undefined }),
     result: (name) => children.get(name).result(),
