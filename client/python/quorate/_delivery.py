@@ -19,10 +19,11 @@ from ._decision import Decision
 from ._errors import Error, UsageError
 from ._hooks import around_handle
 from ._io.runtime import is_cancellation
+from ._job_context import current_job
 from ._job_lease import JobLease
 from ._job_locks import JobLocks
 from ._job_values import parse_body, result_command, store_progress
-from ._jobs import NOT_PARSED, Job, Listener, LockOptions, StepCalls, Suspended
+from ._jobs import NOT_PARSED, Job, Listener, LockOptions, StepCalls, Suspended, new_job
 from ._outcomes import Outcome
 from ._protocol.ports import clock
 from ._protocol.request import Request, Resend
@@ -84,11 +85,9 @@ class Delivery:
 
     async def run_handler(self) -> None:
         """Notes how the handler ends, for `answer`."""
-        message, row, handler = self.lease.message, self.lease.row, self._worker.handler
-        job = Job(
-            message.topic, message.group, message.id, message.attempt, message.body,
-            self.lease, self.transaction, self,
-        )  # fmt: skip
+        current_job.set(self)
+        row, handler = self.lease.row, self._worker.handler
+        job = new_job(self.lease, self.transaction, self)
         try:
             if hooks := self._worker.core.hooks:
                 with around_handle(hooks, job):
@@ -169,6 +168,11 @@ class Delivery:
                 steps = self._steps or Steps(job, self.lease, self._decision, unawaited, self, self._worker)
                 self._steps = steps
         return self._worker.handler.present(unawaited.note(call(steps)))
+
+    def warn_of_early_release(self) -> None:
+        if not self._worker.has_warned_of_lock:
+            self._worker.has_warned_of_lock = True
+            log.warning("job.transaction was written under a lock that ends before the commit; use job.lock")
 
     # For the steps
 

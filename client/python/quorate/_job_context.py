@@ -6,7 +6,7 @@ import types
 import weakref
 from collections.abc import Awaitable, Callable, Generator
 from contextvars import Context, ContextVar
-from typing import Any, NamedTuple
+from typing import Any, Protocol
 
 from ._io.event_loop import keep_for_ever
 from ._transaction import Transaction
@@ -15,10 +15,11 @@ from ._transaction import Transaction
 _count_references: Callable[[object], object] = getattr(sys, "getrefcount", lambda _: object())
 
 
-class CurrentJob(NamedTuple):
+class CurrentJob(Protocol):
     transaction: Transaction
-    warn_of_early_release: Callable[[], None]
-    """Called if a lock under which the transaction has grown ends before the commit."""
+
+    def warn_of_early_release(self) -> None:
+        """Called if a lock under which the transaction has grown ends before the commit."""
 
 
 current_job: ContextVar[CurrentJob | None] = ContextVar("job", default=None)

@@ -249,6 +249,13 @@ class Job(Message):
         return self._calls.call_steps(self, lambda steps: steps.join([it.name for it in children]))
 
 
+def new_job(lease: JobLease, transaction: Transaction, calls: JobCalls) -> Job:
+    """The constructor of a frozen class is slow, and this runs for each job."""
+    job = object.__new__(Job)
+    job.__dict__.update(lease.message.__dict__, _lease=lease, transaction=transaction, _calls=calls)
+    return job
+
+
 @dataclass(frozen=True)
 class Child:
     """A job that `Job.spawn` has published."""

@@ -104,9 +104,11 @@ class Source:
         return [self.message(row) for row in reply or ()]
 
     def message(self, row: Any) -> Message:
-        if isinstance(row, dict):
-            return Message(self.topic, self.group, row["id"], row["attempt"], row["body"])
-        return Message(self.topic, self.group, *row[:3])
+        id, attempt, body = (row["id"], row["attempt"], row["body"]) if isinstance(row, dict) else row[:3]
+        # The constructor of a frozen class is slow, and this runs for each job.
+        message = object.__new__(Message)
+        message.__dict__.update(topic=self.topic, group=self.group, id=id, attempt=attempt, body=body)
+        return message
 
 
 async def is_drained(transport: Transport, source: Source, timeout: float) -> bool:

@@ -46,3 +46,4 @@ class WorkerContext:
     """A handler that was given up will never run again, so it no longer counts."""
     has_level_4: bool = False
     """Whether a command of steps has succeeded."""
+    has_warned_of_lock: bool = False

@@ -8,7 +8,6 @@ Invariant: whoever takes a delivery out of `_deliveries` ends it.
 import asyncio
 import contextvars
 import functools
-import logging
 import math
 from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass
@@ -18,7 +17,7 @@ from . import _outcomes as outcomes
 from ._core import Core
 from ._delivery import Delivery
 from ._job_commits import Committer
-from ._job_context import CurrentJob, current_job, in_context, traces_on
+from ._job_context import in_context, traces_on
 from ._job_lease import JobLease
 from ._job_locks import ShardCheck
 from ._job_supply import JobSupply
@@ -32,8 +31,6 @@ from ._worker_context import Handler, WorkerContext
 # With more handlers that still run after they were given up, a worker replaces no further one.
 _OVERRUNS_MAX = 32
 _ASK_EMPTY_AFTER = 0.02
-
-log = logging.getLogger("quorate")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -72,7 +69,6 @@ class WorkerRun:
         """By their places."""
         self._overruns: set[JobLease] = set()
         """The jobs whose handlers still run after they were given up."""
-        self._has_warned = False
         self._tickers = [Ticker(self._transport, plan, timeout) for plan in plans]
         with self.runtime.mutex:
             self.runtime.background_users += 1
@@ -222,18 +218,13 @@ class WorkerRun:
             if not delivery:
                 await event.wait(math.inf)
                 continue
-            variables = self._variables.copy()
-            variables.run(current_job.set, CurrentJob(delivery.transaction, self._warn_of_plain_lock))
             traces = task and traces_on(task)
-            has_suspended = await in_context(variables, delivery.run_handler(), delivery.is_dropped)
+            has_suspended = await in_context(
+                self._variables.copy(), delivery.run_handler(), delivery.is_dropped
+            )
             if task and (has_suspended or traces != traces_on(task)) and place in deliveries:
                 self._spawn(functools.partial(self._serve, place), "quorate-worker", place)
                 return
-
-    def _warn_of_plain_lock(self) -> None:
-        if not self._has_warned:
-            self._has_warned = True
-            log.warning("job.transaction was written under a lock that ends before the commit; use job.lock")
 
     # Handlers that do not end
 
